@@ -36,11 +36,11 @@ pub(crate) enum ControllerRpcRequest {
         /// How long to wait for it, in milliseconds.
         wait_ms: u32,
     },
-    /// Which group served which shard at an epoch, or does now.
+    /// Returns the shard map at an epoch, or the current one.
     History(Option<Epoch>),
     /// A node's heartbeat.
     Alive(NodeHeartbeat),
-    /// Is the node a member of the group? For that group's leader.
+    /// Asks a group's leader whether the node is a member.
     Member {
         /// The group.
         group: GroupId,
@@ -59,7 +59,7 @@ pub(crate) enum ControllerRpcRequest {
         /// to address it.
         relay: bool,
     },
-    /// Which build does the node run?
+    /// Returns the node's build.
     Build,
 }
 
@@ -148,7 +148,7 @@ mod tests {
     use proto::{ClusterSettings, ControllerChange, ShardId, SpaceId, Spaces};
     use std::collections::BTreeMap;
 
-    /// What goes over the wire does not drift.
+    /// The wire encoding does not change.
     #[test]
     fn golden_messages() {
         let execute = ControllerRpcRequest::Execute(ControllerCommand {

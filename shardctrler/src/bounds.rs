@@ -26,7 +26,7 @@ pub const EPOCH_MAX: u64 = 1 << 62;
 /// The most replicas of one group.
 pub const REPLICAS_MAX: u32 = 9;
 
-/// The most members that one group may report: those that are wanted, and those that are not any more.
+/// The most members that one group may report, including those that await removal.
 pub const MEMBERS_MAX: usize = 64;
 
 /// The longest address, in bytes.
@@ -41,8 +41,7 @@ pub const ZONE_BYTES_MAX: usize = 64;
 /// The most bytes kept of the reason for an aborted move.
 pub const WHY_BYTES_MAX: usize = 128;
 
-/// How many lost disks of a node are remembered, so that a late message from one of them is not taken for
-/// another loss.
+/// How many lost disks of a node the controller remembers, so that a late message from one is not mistaken for another loss.
 pub const FORMER_MAX: usize = 8;
 
 /// The upper limit of the setting for concurrent moves.
@@ -58,18 +57,18 @@ pub const MOVES_DEFAULT: u32 = 4;
 /// `docs/architecture/shards.md`.
 pub const COPY_BYTES_PER_SECOND_DEFAULT: u64 = 8 << 20;
 
-/// How long a node may be silent before it counts as dead, unless set otherwise, in milliseconds.
+/// The default failure timeout, in milliseconds: how long a node may be silent before it counts as dead.
 pub const DEAD_AFTER_DEFAULT_MS: u64 = 60_000;
 
 /// The minimum of that timeout, in milliseconds. Nodes send a heartbeat each second and may need three more to notice a
 /// leader change, so a lower value would mark many dead at each election.
 pub const DEAD_AFTER_MIN_MS: u64 = 5_000;
 
-/// The most epochs back that the map is known, beside the present one.
+/// The most past epochs whose maps the history retains.
 pub const HISTORY_EPOCHS_MAX: usize = 4096;
 
-/// The most runs of shards that the history holds in all, of at most [`HISTORY_RUN_BYTES_MAX`] each.
+/// The most shard ranges in the history, of at most [`HISTORY_RUN_BYTES_MAX`] each.
 pub const HISTORY_RUNS_MAX: usize = 1 << 16;
 
-/// What one run of shards takes in the history, in memory; encoded it is smaller.
+/// The in-memory size of one shard range in the history; its encoding is smaller.
 pub const HISTORY_RUN_BYTES_MAX: usize = 24;

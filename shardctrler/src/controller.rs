@@ -31,7 +31,7 @@ use proto::{
 use state::{ClusterState, GroupLeaderHint};
 use std::collections::BTreeMap;
 
-/// All that the controller knows. Equal on every replica that executed the same commands.
+/// The controller's complete state. Equal on every replica that executed the same commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Controller {
     state: ClusterState,
@@ -106,7 +106,7 @@ impl Controller {
     /// to the current epoch.
     ///
     /// # Errors
-    /// [`ControllerError::Invalid`] where the address is another's.
+    /// [`ControllerError::Invalid`] if another node has the address.
     pub(crate) fn check_http(&self, node: NodeId, spec: &NodeSpec) -> Result<(), ControllerError> {
         self.state.check_http(node, spec)
     }
@@ -199,7 +199,7 @@ impl ClusterState {
             Change::MembersReport(ref report) => self.apply_members_report(report, hints),
             Change::SpaceAdd(ref space) => {
                 spaces::add_space(&mut extension.spaces, space)?;
-                // No node of an earlier build has gone on.
+                // Nodes of earlier builds stop at this command, so all remaining nodes support spaces.
                 extension.level = extension.level.max(Level::SPACES);
                 Ok(())
             }

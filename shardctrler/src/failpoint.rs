@@ -1,8 +1,8 @@
 //! Failpoints at which tests pause or kill the controller's leader: just before it proposes a command, and after the commit
 //! but before the reply.
 //!
-//! Nothing without the feature `failpoints`. With it, the leader calls the installed hook at each of them,
-//! and the answer waits for as long as the hook does.
+//! Inactive without the feature `failpoints`. With it, the leader calls the installed hook at each failpoint, and delays the
+//! reply until the hook returns.
 
 /// The stage that a command has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,5 +1,5 @@
-//! A node's handle on the controller. It [follows](follow) the map, sends commands to the [leader](call_node) of group 0, answers
-//! other nodes, [sends heartbeats](life) and, while its replica leads, detects failed nodes.
+//! A node's handle on the controller. It [follows](map_sync) the map, sends commands to the [leader](leader_rpc) of group 0,
+//! answers other nodes, [sends heartbeats](heartbeat) and, while its replica leads, detects failed nodes.
 //!
 //! Relies on the controller's state machine to reject stale commands. Must never resend a command whose outcome is unknown;
 //! the caller decides that.
@@ -46,7 +46,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a replica may lack leader contact before the node fetches the map from other nodes.
 const LEADER_CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Why a command was not answered.
+/// Why a command failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ExecuteError {
     /// The controller rejected it; nothing has changed.
@@ -77,9 +77,9 @@ pub struct ControllerHandleConfig {
 pub struct InitialClusterLayout {
     /// The number of shards; it never changes.
     pub shards: u32,
-    /// How many groups of data.
+    /// The number of data groups.
     pub groups: u32,
-    /// How many replicas of a group.
+    /// The replication factor.
     pub replicas: u32,
 }
 
@@ -91,7 +91,7 @@ pub struct ControllerHandle {
     settings: ControllerHandleConfig,
     standing: Mutex<NodeMembershipStatus>,
     map: watch::Sender<Option<Arc<ClusterMap>>>,
-    /// Those of `map`, or of a later one.
+    /// The spaces of `map`, or of a later map.
     spaces: watch::Sender<Arc<Spaces>>,
     /// The cluster's level as far as this node knows; never decreases.
     level: watch::Sender<Level>,
@@ -99,7 +99,7 @@ pub struct ControllerHandle {
     is_level_found: watch::Sender<bool>,
     /// The level that this node's disk implies. Other nodes may override it.
     supposed: Mutex<Level>,
-    /// The level that the controller keeps, by the same map.
+    /// The level that the controller stores, according to the same map.
     agreed: Mutex<Level>,
     /// The last known leader of group 0: another node named it, or it answered as the leader.
     leader: Mutex<Option<NodeId>>,
@@ -247,7 +247,7 @@ impl ControllerHandle {
         }
     }
 
-    /// Which group served which shard at an epoch, or does now.
+    /// The shard map at an epoch, or the current one.
     ///
     /// # Errors
     /// [`ExecuteError`].
@@ -275,13 +275,12 @@ impl ControllerHandle {
         }
     }
 
-    /// Whether a map of `epoch` is what the controller says now, as far as that could be found out.
+    /// Whether `epoch` is the controller's current epoch, as far as this node can determine.
     pub async fn is_current(&self, epoch: Epoch, deadline: Duration) -> bool {
         matches!(self.history(None, deadline).await, Ok(map) if map.epoch == epoch)
     }
 
-    /// Whether a node is a member of a group, as the group's leader says; `None` where none of `members`
-    /// leads it, or none could be reached.
+    /// Whether a node is a member of a group, according to its leader; `None` if none of `members` leads it or is reachable.
     pub async fn is_member(
         &self,
         group: GroupId,
@@ -305,7 +304,7 @@ impl ControllerHandle {
     /// confirmed the leadership.
     ///
     /// # Errors
-    /// [`CallRejection::Unsupported`] where it is not understood.
+    /// [`CallRejection::Unsupported`] if this build cannot decode the request.
     pub async fn serve<F>(
         &self,
         body: &[u8],
@@ -347,7 +346,7 @@ impl ControllerHandle {
     }
 }
 
-/// Whether a replica was lately known to be as fresh as a leader that a quorum confirmed.
+/// Whether a replica was recently as up to date as a leader that a quorum confirmed.
 fn has_leader_contact(group: &Group<ControllerMachine>) -> bool {
     group.lag().is_some_and(|lag| lag < LEADER_CONTACT_TIMEOUT)
 }

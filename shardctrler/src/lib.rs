@@ -1,5 +1,4 @@
-//! The shard controller: it knows the nodes, the groups and which group serves which shard, and decides what
-//! belongs where.
+//! The shard controller: it stores the nodes, the groups and the shard map, and decides the placement of shards and replicas.
 //!
 //! # The problem
 //!
@@ -10,15 +9,14 @@
 //! commands to the leader and, on the leader, detects failed nodes. The drivers that copy shards and change members ask the
 //! controller for the next step and report the result.
 //!
-//! # The words
+//! # Vocabulary
 //!
-//! The map's version is its *epoch*; it rises with every change but that of a group's leader. A shard has an
-//! *owner*, which serves it, and a *target*, which will; where they differ it is *due*. A few due shards at a
-//! time have a *move*, known by the epoch at which it started. A group has *replicas* that are wanted, each
-//! under the *incarnation* of its node (what the node's disk is), and *members* that its leader reported
-//! last, each on the disk that it was added with. Group 0 is such a group too, from its leader's first report on: it
-//! is placed like the others, but owns no shard and never leaves. A group that was removed is *leaving* until it owns
-//! nothing, then *spent*, then gone; its id is never used again.
+//! The map's version is its *epoch*; it rises with every change except a change of leader. A shard has an *owner*, which serves
+//! it, and a *target*, which will; if they differ it is *due*. A few due shards at a time have a *move*, identified by the epoch
+//! at which it started. A group has desired *replicas*, each under its node's *incarnation* (the id of the node's disk), and the
+//! *members* that its leader last reported, each on the disk that it was added with. Group 0 is such a group too, from its
+//! leader's first report on: it is placed like the others, but owns no shard and never leaves. A removed group is *leaving* until
+//! it owns nothing, then *drained*, then deleted; its id is never reused.
 //!
 //! # How a change travels
 //!
@@ -35,17 +33,16 @@
 //! The owner changes in the same command that reports the destination as serving. Operators may fence a command with an
 //! epoch; it is rejected if the map has changed since.
 //!
-//! # What is promised
+//! # Guarantees
 //!
 //! - A rejected command has changed nothing, and its error says what to do next.
-//! - At equal weights no group gets two shards more than another; otherwise shares follow the weights after
-//!   Webster's method. As few shards as possible change their target, and none between groups that give and
-//!   take nothing. What [`ShardMove`](proto::ControllerChange::ShardMove) puts somewhere stays there until
-//!   shards are next balanced: by a group that is added, removed or weighed anew, or by
-//!   [`ShardRebalance`](proto::ControllerChange::ShardRebalance).
-//! - Replicas of a group are on distinct nodes in as many zones as there are; a node that drains or is dead
-//!   is given none; a group never gives up a replica on a dead node before there is another place for it.
-//! - Every epoch's map can be asked for, thousands of epochs back.
+//! - At equal weights no group gets two shards more than another; otherwise shares follow the weights by Webster's method.
+//!   As few shards as possible change their target, and none moves between groups whose shares are unchanged. A shard placed by
+//!   [`ShardMove`](proto::ControllerChange::ShardMove) stays until the next rebalance: a group is added, removed or reweighted,
+//!   or an operator sends [`ShardRebalance`](proto::ControllerChange::ShardRebalance).
+//! - A group's replicas are on distinct nodes in as many zones as possible. A draining or dead node gets none. A group keeps
+//!   a replica on a dead node until another node can take it.
+//! - Clients can query the maps of thousands of past epochs.
 //!
 //! # An example
 //!

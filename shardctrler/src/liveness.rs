@@ -106,7 +106,7 @@ impl NodeFailureDetector {
 }
 
 /// The groups that are leaving, own no shard and take part in no move: their replicas can be dropped, then they are
-/// [gone](ControllerChange::GroupGone). A group that is spent stays so.
+/// [deleted](ControllerChange::GroupGone). A drained group stays drained.
 pub fn drained_groups(map: &ClusterMap) -> impl Iterator<Item = GroupId> + '_ {
     let is_spent = |view: &&GroupView| {
         let shards = map.shard_map.runs.iter().map(|run| (run.owner, run.target));
@@ -116,8 +116,7 @@ pub fn drained_groups(map: &ClusterMap) -> impl Iterator<Item = GroupId> + '_ {
     map.groups.iter().filter(is_spent).map(|view| view.group)
 }
 
-/// Whether a group in this state has nothing left to do, given each shard's owner and target, and where each move
-/// comes from and goes.
+/// Whether a group in this state is drained, given each shard's owner and target, and each move's source and destination.
 pub(crate) fn is_drained_group(
     group: GroupId,
     state: Option<GroupState>,
@@ -155,7 +154,7 @@ mod tests {
         controller
     }
 
-    /// Judges each second from `begin` to `end`, and expects no verdict.
+    /// Runs the detector each second from `begin` to `end`, and expects no change.
     fn assert_no_changes(
         liveness: &mut NodeFailureDetector,
         begin: Instant,
@@ -267,8 +266,7 @@ mod tests {
         assert_eq!(liveness.detect_changes(at(41), &map).len(), 3);
     }
 
-    /// A group is gone once it has nothing to do and every living node has said that it holds no replica of
-    /// it.
+    /// A group is deleted once it is drained and every live node has reported that it holds no replica of it.
     #[test]
     fn groups_are_gone_when_nobody_holds_them() {
         let mut controller = controller();

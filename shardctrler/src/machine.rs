@@ -14,7 +14,7 @@ use proto::{ControllerCommand, ControllerResult};
 use raftstore::{ApplyContext, LoadError, Machine, SnapshotChunk, SnapshotCopyId};
 use snapshot::{ActiveSnapshots, SnapshotAssembler};
 
-/// Group 0.
+/// The state machine of group 0.
 #[derive(Debug, Default)]
 pub struct ControllerMachine {
     controller: Controller,
@@ -28,7 +28,7 @@ impl ControllerMachine {
         Self::default()
     }
 
-    /// What is replicated.
+    /// The replicated state.
     pub fn controller(&self) -> &Controller {
         &self.controller
     }

@@ -3,14 +3,14 @@
 //! A pure function returns the next step. The group's leader executes it, waits for it to finish and reports the members,
 //! which determine the following step. This order never risks committed data:
 //!
-//! 1. learners that are not wanted, or have lost their disks, are removed: they cost nothing but traffic;
-//! 2. a voter that lost its disk is removed: it must not vote with amnesia, nor count as holding what it lost;
-//! 3. a learner that has caught up is given a vote, in one joint change with a voter that is not wanted any
-//!    more (Raft, section 6), so that the number of voters stays odd;
-//! 4. a replica that is missing is added as a learner;
-//! 5. voters too many are removed.
+//! 1. remove learners that are unwanted or have lost their disks: they only cost traffic;
+//! 2. remove a voter that lost its disk: it must neither vote without its state nor count as holding lost entries;
+//! 3. promote a learner that has caught up, in one joint change with the removal of an unwanted voter (Raft, section 6),
+//!    so that the number of voters stays odd;
+//! 4. add a missing replica as a learner;
+//! 5. remove surplus voters.
 //!
-//! No step is named that a quorum of live voters could not commit, or after which there would be none.
+//! The function returns only steps that a quorum of live voters can commit, and that leave such a quorum.
 
 use proto::{Incarnation, NodeId};
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ pub enum MembershipStep {
     AddLearner {
         /// The node.
         node: NodeId,
-        /// Which disk of it.
+        /// The node's incarnation.
         incarnation: Incarnation,
     },
     /// Once the learner has caught up, give it a vote.
@@ -99,7 +99,7 @@ pub fn next_membership_step(
     if let Some((&node, _)) = voters.iter().find(|(node, disk)| is_wiped(node, disk)) {
         return remove_voter(node);
     }
-    // A dead voter is given up before a live one, and the leader last.
+    // Remove dead voters before live ones, and the leader last.
     let unwanted = voters.iter().filter(|(node, _)| !is_wanted(node));
     let replacing =
         unwanted.min_by_key(|(node, disk)| (is_live(**node, **disk, disks), leader == Some(**node)));

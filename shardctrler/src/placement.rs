@@ -1,4 +1,4 @@
-//! What belongs where: shards to groups, replicas to nodes, leaders to replicas.
+//! Placement: assigns shards to groups, replicas to nodes, and leaders to replicas.
 //!
 //! Pure, deterministic functions that know neither epochs nor moves in flight, so every replica of the controller computes
 //! the same placement. Each starts from the current placement and changes as little as possible.

@@ -86,7 +86,7 @@ pub async fn has_leader(host: &Host, map: &ClusterMap, group: GroupId) -> bool {
     let view = map.groups.iter().find(|view| view.group == group);
     let is_asked = |of: &NodeId| *of != node && view.is_some_and(|view| view.voters.contains_key(of));
     for other in map.nodes.iter().filter(|other| is_asked(&other.node)) {
-        // Only a leader says who the members are, and only once it is confirmed.
+        // Only a confirmed leader answers membership queries.
         let answer =
             call_node(host, other.node, &other.spec.peer, &ControllerRpcRequest::Member { group, node })
                 .await;
@@ -126,7 +126,7 @@ fn classify_handshake_error(address: &str, error: HandshakeError) -> SeedError {
 mod tests {
     use super::*;
 
-    /// Only what asking again cannot change counts as a refusal.
+    /// Only a failure that a retry cannot fix counts as a rejection.
     #[test]
     fn refusals_that_stay() {
         let of = |error: HandshakeError| matches!(classify_handshake_error("a:1", error), SeedError::Refused(why) if why.starts_with("a:1: "));

@@ -154,8 +154,8 @@ fn sixty_four_of_256() {
     assert_eq!(assign_shards(&held, &weights(3)), three);
 }
 
-/// A shard that has not started to move is sent elsewhere before one whose data would have to be copied, one
-/// under way last; and a shard returns where its data is.
+/// Placement first reassigns a shard whose move has not started, then one that needs a new copy, and last one that is moving. A
+/// shard returns to the group that has its data.
 #[test]
 fn cheap_shards_move_first() {
     let weights: BTreeMap<GroupId, u32> = [(GroupId(1), 1), (GroupId(2), 1)].into();

@@ -1,5 +1,5 @@
-//! Links the program with the simulator's `entropy.c` in the place of the operating system's randomness, and tells it
-//! which compiler made it.
+//! Links the program with the simulator's `entropy.c` in place of the operating system's randomness, and passes it the compiler's
+//! version.
 
 use std::process::Command;
 

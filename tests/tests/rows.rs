@@ -41,7 +41,7 @@ fn holds_test(source: &str, function: &str) -> bool {
         .any(|at| attributes(at).any(|line| line.starts_with("#[test]") || line.starts_with("#[tokio::test")))
 }
 
-/// Every test that a row names exists, and a section that tells how many rows it has has so many.
+/// Every test that a row names exists, and each section's stated row count is correct.
 #[test]
 fn every_named_test_exists() {
     for (section, rows) in sections() {

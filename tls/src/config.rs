@@ -15,7 +15,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
-/// Who connects.
+/// The kind of peer that connects to a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListenerAudience {
     /// Clients, which authenticate with a token.
@@ -63,16 +63,16 @@ struct TlsIdentity {
     self_check: CertificateSelfCheck,
     /// Whether the certificate passes this node's own peer hostname check.
     is_peer: bool,
-    /// Of the first certificate that expires.
+    /// The validity period of the certificate that expires first.
     validity: Option<ValidityPeriod>,
 }
 
 impl Tls {
     /// Loads the files if the mode needs them. A certificate that peers would reject is still loaded, as there is no better
-    /// one: see [`flaw`](Self::certificate_problem).
+    /// one: see [`certificate_problem`](Self::certificate_problem).
     ///
     /// # Errors
-    /// Which file is wrong.
+    /// Names the invalid file.
     pub fn new(mode: TlsMode, settings: impl Into<TlsSettings>) -> Result<Self, Error> {
         Ok(Self(RwLock::new(LoadedTlsState::default().load_next(mode, settings.into())?)))
     }
@@ -81,7 +81,7 @@ impl Tls {
     /// an error if peers would reject the new certificate but accept the current one.
     ///
     /// # Errors
-    /// Which file is wrong.
+    /// Names the invalid file.
     pub fn reload(&self, mode: TlsMode, settings: impl Into<TlsSettings>) -> Result<bool, Error> {
         let next = self.state().load_next(mode, settings.into())?;
         let mut state = self.0.write().unwrap_or_else(PoisonError::into_inner);
@@ -93,7 +93,7 @@ impl Tls {
         Ok(has_changed)
     }
 
-    /// Reads the same files again; says whether they have changed.
+    /// Reloads the same files; returns whether they have changed.
     ///
     /// # Errors
     /// As [`reload`](Self::reload).

@@ -20,9 +20,9 @@ pub struct CertificateFiles {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {why}", path.display())]
 pub struct Error {
-    /// Which file.
+    /// The file's path.
     pub path: PathBuf,
-    /// What is wrong with it.
+    /// The cause.
     pub why: String,
 }
 

@@ -5,7 +5,7 @@
 //! private **key** proves ownership. Nodes authenticate with certificates, clients with tokens. Any certificate signed by
 //! the CA identifies a node, unless the allowed peer names are configured.
 //!
-//! # Changing over
+//! # Migration
 //! A listener can accept both plain and encrypted connections, because no other supported protocol starts with TLS's first
 //! byte. A cluster can therefore migrate through the steps of [`TlsMode`] without rejecting connections. Files and mode can be
 //! [reloaded](Tls::reload) at any time and apply to new connections.

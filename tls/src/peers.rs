@@ -16,7 +16,7 @@ const ANY_LABEL: &str = "*.";
 /// The most certificate names listed in an error; there may be hundreds.
 const REPORTED_NAMES_MAX: usize = 5;
 
-/// Whether a text can be among those that [`TlsSettings::peer_hostnames`](crate::TlsSettings::peer_hostnames) holds.
+/// Whether a text is a valid entry of [`TlsSettings::peer_hostnames`](crate::TlsSettings::peer_hostnames).
 pub fn is_peer_hostname(name: &str) -> bool {
     match name.strip_prefix(ANY_LABEL) {
         Some(domain) => !domain.ends_with('.') && DnsName::try_from(domain).is_ok(),
@@ -27,7 +27,7 @@ pub fn is_peer_hostname(name: &str) -> bool {
 /// Checks that the certificate has one of `hostnames`, unless the list is empty.
 ///
 /// # Errors
-/// Which names it has instead.
+/// Lists the certificate's actual names.
 pub(crate) fn check_peer_hostname(
     certificate: &CertificateDer<'_>,
     hostnames: &[String],
@@ -109,7 +109,7 @@ impl ClientCertVerifier for PeerVerifier {
 mod tests {
     use super::*;
 
-    /// Names and addresses are taken, and any label in front of a domain; other patterns and URLs are not.
+    /// Names, addresses and single-label wildcards are valid; other patterns and URLs are not.
     #[test]
     fn hostnames_are_checked() {
         for good in ["n1", "n1.example.com", "*.nodes.example.com", "10.0.0.1", "::1"] {

@@ -32,9 +32,9 @@ pub(crate) struct PlaintextRejection {
 }
 
 enum RejectionPhase {
-    /// Holds what has arrived.
+    /// Holds the bytes received so far.
     ReadingHead(Vec<u8>),
-    /// Holds what is left to send.
+    /// Holds the unsent rest of the response.
     Responding(Vec<u8>),
     /// Counts the discarded bytes.
     Discarding(usize),
@@ -46,7 +46,7 @@ impl PlaintextRejection {
         Self { phase: RejectionPhase::ReadingHead(Vec::new()), deadline: Box::pin(sleep(REJECTION_TIMEOUT)) }
     }
 
-    /// Ready when `stream` is to be closed.
+    /// Ready when the caller should close `stream`.
     pub(crate) fn poll<S: AsyncRead + AsyncWrite + Unpin>(
         &mut self,
         cx: &mut Context<'_>,
@@ -103,7 +103,7 @@ fn contains_ignore_case(bytes: &[u8], part: &[u8]) -> bool {
 
 /// A problem document like those of the HTTP API.
 fn https_required_response(head: &[u8]) -> Vec<u8> {
-    // Released clients of ours go on to another node only after an error that is retryable.
+    // Released flotilla clients fail over to another node only after a retryable error.
     let retryable = contains_ignore_case(head, OWN_CLIENT_HEADER);
     let document = format!(
         "{{\"type\":\"urn:flotilla:error:https_required\",\"title\":\"Bad Request\",\"status\":400,\
@@ -125,7 +125,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
     use tokio::time::Instant;
 
-    /// What a client reads that first sends all of `request`, through a pipe that holds `pipe_bytes`.
+    /// The response that a client reads after sending all of `request` through a pipe that holds `pipe_bytes`.
     async fn reply_to(request: &[u8], pipe_bytes: usize) -> String {
         let (mut client, mut server) = duplex(pipe_bytes);
         let rejecting = async move {

@@ -28,7 +28,7 @@ pub(crate) struct CertificateProblem {
 /// A node's certificate chain and trusted CAs.
 #[derive(Clone, Debug)]
 pub(crate) struct CertificateSelfCheck {
-    /// Its certificate, and those between it and the authority.
+    /// Its certificate, followed by any intermediates.
     pub(crate) chain: Vec<CertificateDer<'static>>,
     pub(crate) roots: Arc<RootCertStore>,
     /// The verifier for other nodes' certificates.
@@ -54,7 +54,7 @@ impl CertificateSelfCheck {
             .err()
     }
 
-    /// Whether the certificate says that its holder is reached at `host`, a name or an address.
+    /// Whether the certificate is valid for `host`, a name or an address.
     pub(crate) fn covers_host(&self, host: &str) -> bool {
         let own = self.chain.first().and_then(|own| ParsedCertificate::try_from(own).ok());
         let name = ServerName::try_from(host.trim_start_matches('[').trim_end_matches(']')).ok();

@@ -33,7 +33,7 @@ pub struct MaybeTlsStream<S> {
 }
 
 enum ConnectionPhase<S> {
-    /// Nothing has come yet.
+    /// No byte has arrived yet.
     New {
         stream: PeekedStream<S>,
         config: Arc<ServerConfig>,

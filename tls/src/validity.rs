@@ -50,7 +50,7 @@ mod tests {
     use super::*;
     use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
-    /// A certificate's time is read in both ways in which it may be written, and of other bytes none is.
+    /// Both time encodings parse, and other bytes do not.
     #[test]
     fn times_are_read() {
         let certificate = |year| {

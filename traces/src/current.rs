@@ -6,12 +6,12 @@ tokio::task_local! {
     static CURRENT: TraceContext;
 }
 
-/// Runs `work` with `context` as the [`current_trace_context`] context.
+/// Runs `work` with `context` as its [`current_trace_context`].
 pub async fn with_trace_context<T>(context: TraceContext, work: impl Future<Output = T>) -> T {
     CURRENT.scope(context, work).await
 }
 
-/// The context that this task works in; `None` where it is not traced.
+/// This task's trace context; `None` if it is not traced.
 pub fn current_trace_context() -> Option<TraceContext> {
     CURRENT.try_with(TraceContext::clone).ok()
 }
@@ -20,7 +20,7 @@ pub fn current_trace_context() -> Option<TraceContext> {
 mod tests {
     use super::*;
 
-    /// What is done within a context knows it, and nothing else does.
+    /// Only work inside a context's scope sees that context.
     #[tokio::test]
     async fn work_knows_its_context() {
         let context: TraceContext =

@@ -7,7 +7,7 @@ use proto::trace::TraceContext;
 use std::borrow::Cow;
 use tokio::time::Instant;
 
-/// The methods that are told apart.
+/// The methods that span names distinguish.
 const METHODS: [&str; 9] = ["GET", "HEAD", "PUT", "POST", "DELETE", "PATCH", "OPTIONS", "CONNECT", "TRACE"];
 
 /// The lowest server error status.
@@ -18,8 +18,8 @@ const SERVER_FAULTS: u16 = 500;
 const AUTH_FAILURE_STATUSES: [u16; 2] = [401, 403];
 
 impl Tracer {
-    /// Begins a span for a request by HTTP, from when it `began` on; `None` where it is not to be traced. `header` gives all
-    /// values of a header in their order.
+    /// Starts a span for an HTTP request at `began`; `None` if the request is not sampled. `header` returns all values of a
+    /// header in order.
     pub fn request<'h, V>(
         &self,
         method: &str,
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
     use crate::record::AttributeValue;
 
-    /// A request is called by its method and route, and has failed where the server says so.
+    /// A request's span is named by its method and route, and fails on a server error.
     #[tokio::test]
     async fn requests_are_named() {
         let (tracer, mut ended) = Tracer::new(1.0, || 0, || 1);
@@ -92,7 +92,7 @@ mod tests {
         assert_eq!(attributes[2], ("error.type", "503".to_owned().into()));
     }
 
-    /// A caller who is not let in leaves nothing, though its context is sampled, nor do the request's last stages.
+    /// An unauthorized request exports neither its span nor later child spans, even if its context is sampled.
     #[tokio::test]
     async fn unauthorized_requests_are_not_traced() {
         let (tracer, mut ended) = Tracer::new(0.0, || 0, || 1);

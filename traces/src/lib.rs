@@ -33,7 +33,7 @@
 //! ```
 //!
 //! # What is missing
-//! - Links between traces: what is done for several at once is in the trace of one of them.
+//! - Links between traces: work done for several traces at once appears in only one of them.
 //! - Baggage, and headers of other systems (B3, `uber-trace-id`).
 
 mod current;

@@ -50,9 +50,9 @@ impl From<u64> for AttributeValue {
 /// A span's parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParentSpan {
-    /// Its number.
+    /// The parent's span id.
     pub span: SpanId,
-    /// Whether that is another program's, or another node's.
+    /// Whether the parent is in another program or node.
     pub is_remote: bool,
 }
 
@@ -63,9 +63,9 @@ pub struct SpanRecord {
     pub trace: TraceId,
     /// The trace's `tracestate`.
     pub state: TraceState,
-    /// Its own number.
+    /// The span's id.
     pub span: SpanId,
-    /// `None` for the first of a trace.
+    /// `None` for a trace's root span.
     pub parent: Option<ParentSpan>,
     /// The operation's name, without per-request detail.
     pub name: Cow<'static, str>,

@@ -13,10 +13,10 @@ const QUEUE_MAX: usize = 4_096;
 /// A clock or a random number generator.
 pub(crate) type NumberSource = Box<dyn Fn() -> u64 + Send + Sync>;
 
-/// What became of the spans that have ended.
+/// Counts of finished spans by export outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SpanExportCounts {
-    /// A collector has taken them.
+    /// Accepted by a collector.
     pub sent: u64,
     /// Dropped because the queue was full.
     pub dropped: u64,
@@ -75,7 +75,7 @@ impl SpanRecorder {
         TraceId(NonZeroU128::new(drawn).unwrap_or(NonZeroU128::MIN))
     }
 
-    /// A new span.
+    /// A random span id.
     pub(crate) fn new_span_id(&self) -> SpanId {
         SpanId(NonZeroU64::new(self.random_u64()).unwrap_or(NonZeroU64::MIN))
     }
@@ -94,22 +94,22 @@ impl FinishedSpanReceiver {
         self.queue.recv_many(into, max).await
     }
 
-    /// Up to `max` spans that are there already.
+    /// Up to `max` spans that are already queued.
     pub fn ready(&mut self, max: usize) -> Vec<SpanRecord> {
         std::iter::from_fn(|| self.queue.try_recv().ok()).take(max).collect()
     }
 
-    /// Counts spans that a collector has taken.
+    /// Counts spans that a collector has accepted.
     pub fn sent(&self, spans: u64) {
         self.shared.sent.fetch_add(spans, Ordering::Relaxed);
     }
 
-    /// Counts spans that no collector has taken.
+    /// Counts spans that no collector has accepted.
     pub fn failed(&self, spans: u64) {
         self.shared.failed.fetch_add(spans, Ordering::Relaxed);
     }
 
-    /// The time of day, in nanoseconds since 1970.
+    /// The wall time, in nanoseconds since 1970.
     pub fn now_ns(&self) -> u64 {
         (self.shared.clock)()
     }

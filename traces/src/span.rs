@@ -88,7 +88,7 @@ impl Span {
         self.record.as_mut().expect("the record leaves when the span is dropped")
     }
 
-    /// Its number.
+    /// The span's id.
     pub fn id(&self) -> SpanId {
         self.record().span
     }

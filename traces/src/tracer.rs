@@ -1,5 +1,5 @@
-//! Decides which requests are traced. Where a request brings a context, its sampled bit decides; of the others, a share is
-//! traced.
+//! Decides which requests are traced. If a request has a context, its sampled flag decides; other requests are sampled at a
+//! configured ratio.
 
 use crate::record::SpanKind;
 use crate::recorder::{FinishedSpanReceiver, SpanExportCounts, SpanRecorder};
@@ -16,7 +16,7 @@ pub struct Tracer(Option<EnabledTracer>);
 #[derive(Clone)]
 struct EnabledTracer {
     recorder: Arc<SpanRecorder>,
-    /// A request without a context is traced where the number drawn for it is below this: 2⁶⁴ for all of them.
+    /// A request without a context is traced if its random number is below this; 2⁶⁴ traces all.
     sample_threshold: u128,
 }
 
@@ -29,7 +29,7 @@ impl Tracer {
         random: impl Fn() -> u64 + Send + Sync + 'static,
     ) -> (Self, FinishedSpanReceiver) {
         let (recorder, ended) = SpanRecorder::new(Box::new(clock), Box::new(random));
-        // Out of bounds, and where it is no number, the nearest bound holds.
+        // A ratio that is out of range or NaN is clamped.
         let drawn_below = (share.min(1.0) * 2_f64.powi(64)) as u128;
         (Self(Some(EnabledTracer { recorder: Arc::new(recorder), sample_threshold: drawn_below })), ended)
     }
@@ -39,12 +39,12 @@ impl Tracer {
         self.0.is_some()
     }
 
-    /// Begins a span for a request that brings no context; `None` where it is not to be traced.
+    /// Starts a span for a request without a context; `None` if it is not sampled.
     pub fn begin(&self, name: impl Into<Cow<'static, str>>, kind: SpanKind) -> Option<Span> {
         self.start_local_root_span(|| None, name, kind, Instant::now)
     }
 
-    /// Begins a span of a trace that came from elsewhere; `None` where that is not sampled.
+    /// Starts a span that continues a remote trace; `None` if that is not sampled.
     pub fn go_on(
         &self,
         context: TraceContext,
@@ -72,7 +72,7 @@ impl Tracer {
         is_sampled.then(|| Span::new_local_root(recorder.clone(), came, name.into(), kind, began()))
     }
 
-    /// What became of its spans so far.
+    /// The export counts of its spans so far.
     pub fn counts(&self) -> SpanExportCounts {
         self.0.as_ref().map(|tracing| tracing.recorder.counts()).unwrap_or_default()
     }
@@ -87,14 +87,14 @@ mod tests {
 
     const SAMPLED: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
-    /// A tracer whose random numbers run once through all of them, in as many steps.
+    /// A tracer whose random numbers sweep the whole range once, in this many steps.
     fn tracer(share: f64, steps: u64) -> (Tracer, FinishedSpanReceiver) {
         let drawn = AtomicU64::new(0);
         let step = u64::MAX / steps;
         Tracer::new(share, || 1_000_000, move || drawn.fetch_add(step, Ordering::Relaxed))
     }
 
-    /// Of requests without a context so many are traced as was said; the bounds mean all and none.
+    /// Requests without a context are sampled at the configured ratio; the bounds mean all and none.
     #[tokio::test]
     async fn a_share_is_traced() {
         for (share, expected) in
@@ -132,7 +132,7 @@ mod tests {
         assert_eq!(off.counts(), SpanExportCounts::default());
     }
 
-    /// Spans name each other, and their times hang together though the time of day stands still.
+    /// Spans reference their parents, and their times stay consistent even if the wall clock stands still.
     #[tokio::test(start_paused = true)]
     async fn spans_hang_together() {
         let (tracer, mut ended) = tracer(1.0, 1 << 40);

@@ -1,6 +1,6 @@
 //! `_redirects`: one rule a line, `source [name=value…] target [status[!]] [Condition=value,value…]`.
 //!
-//! Where Netlify and Cloudflare Pages differ (the default status, shadowing, trailing slashes), Netlify decides.
+//! Where Netlify and Cloudflare Pages differ (the default status, shadowing, trailing slashes), this follows Netlify.
 
 use crate::legacy::{LegacyRedirect, is_legacy_source, legacy_status};
 use crate::pattern::{UrlPattern, WILDCARDS_MAX, split_http_url};
@@ -37,12 +37,12 @@ pub(crate) struct Redirect {
     pub(crate) is_forced: bool,
 }
 
-/// What the rules say about a request.
+/// The result of matching a request against the rules.
 #[derive(Debug, Default)]
 pub(crate) struct RedirectLookup<'a> {
     /// The first rule that applies. It has no destination if the request's text does not fit into its target.
     pub(crate) rule: Option<(&'a Redirect, Option<ExpandedTarget>)>,
-    /// What the conditions on the way have read.
+    /// The request headers that the evaluated conditions read.
     pub(crate) vary: VaryHeaders,
     /// Whether a forced rule applies to this URL for some visitors.
     pub(crate) may_be_forced: bool,
@@ -130,7 +130,7 @@ impl Redirects {
 }
 
 impl Redirect {
-    /// Whether the response has a `ParameterLocation`, and not the target's content.
+    /// Whether the response has a `Location` header instead of the target's content.
     pub(crate) fn is_redirect(&self) -> bool {
         self.status / 100 == 3
     }
@@ -144,7 +144,7 @@ impl Redirect {
         let (status, is_forced, conditions) = split_status(rest)?;
         let mut conditions =
             conditions.iter().map(|word| RedirectCondition::parse(word)).collect::<Result<Vec<_>, _>>()?;
-        // Cloudflare ignores the fragment. On Netlify, whose `!` this is, the rule never matches, and must not replace the page.
+        // Cloudflare ignores the fragment. On Netlify, the source of `!`, the rule never matches and must not replace the page.
         if is_forced && source.contains('#') {
             return Err("browsers do not send the fragment of a source".to_owned());
         }
@@ -250,7 +250,7 @@ fn split_status<'a>(words: &'a [&'a str]) -> Result<(u16, bool, &'a [&'a str]), 
     }
 }
 
-/// Whether a rule with this word keeps some visitors from files.
+/// Whether a rule with this word denies some visitors access to files.
 fn is_restriction(word: &str) -> bool {
     word.ends_with('!') || word.to_ascii_lowercase().starts_with("role=")
 }

@@ -7,10 +7,10 @@ use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode_str,
 use std::borrow::Cow;
 use std::ops::Range;
 
-/// What no part of a URL may contain. Browsers read a backslash as a slash.
+/// The characters that no part of a URL may contain. Browsers read a backslash as a slash.
 const ILLEGAL: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'\\').add(b'`').add(b'%');
 
-/// What a path may not contain.
+/// The characters that a path may not contain.
 const NOT_IN_PATH: &AsciiSet = &ILLEGAL.add(b'?').add(b'#').add(b'{').add(b'}').add(b'^').add(b'|');
 
 /// Everything but the unreserved characters of RFC 3986.
@@ -27,7 +27,7 @@ pub(crate) struct RequestPath<'a> {
 }
 
 impl<'a> RequestPath<'a> {
-    /// Reads a request target; `None` if it is no path or leads out of the site.
+    /// Parses a request target; `None` if it is not a path or escapes the site's root.
     pub(crate) fn parse(target: &'a str) -> Option<Self> {
         let target = target.split_once('#').map_or(target, |(target, _)| target);
         let (raw, query) = target.split_once('?').unwrap_or((target, ""));

@@ -10,23 +10,23 @@ use crate::target::ExpandedTarget;
 use service_http1::HttpRejection;
 use std::sync::Arc;
 
-/// In a site of an older release, a rewrite to a path without a file consults the rules again, at most so often. Netlify and
+/// The rewrite limit for sites of older releases, where a rewrite to a path without a file consults the rules again. Netlify and
 /// Cloudflare Pages never do.
 const LEGACY_CHAIN_MAX: usize = 2;
 
-/// What answers a request, and which of its headers that depends on.
+/// The source of a response, and the request headers that it depends on.
 #[derive(Debug)]
 pub(crate) struct ResolvedRequest {
     pub(crate) found: ResponseSource,
     pub(crate) vary: VaryHeaders,
 }
 
-/// What answers a request.
+/// The source of a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ResponseSource {
     /// A file, with the status and the site's headers.
     File(Arc<SiteFile>, u16, CustomHeaders),
-    /// An encoded `ParameterLocation`, with the status.
+    /// An encoded `Location` header, with the status.
     Redirect(String, u16),
     /// The encoded URL at another origin.
     Proxy(String),
@@ -77,7 +77,7 @@ struct Router<'a> {
 }
 
 impl Router<'_> {
-    /// The file itself, the folder's index, or the page without its ending.
+    /// Finds the file itself, the folder's index, or the page whose extension the path omits.
     fn find_page(&self, path: &str) -> Option<Arc<SiteFile>> {
         match path.ends_with('/') {
             true => (self.file)(&format!("{path}index.html")),

@@ -35,7 +35,7 @@ pub(crate) struct ManifestEntry {
     pub(crate) bytes: u64,
     /// Its `Last-Modified`, in seconds since 1970.
     pub(crate) modified: u64,
-    /// The same, compressed.
+    /// The compressed copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) gzip: Option<CompressedBlob>,
 }

@@ -1,4 +1,4 @@
-//! The request properties that rules can test, and the `VaryHeaders` header that lists them for caches.
+//! The request properties that rules can test, and the `Vary` header that lists them for caches.
 //!
 //! The server has no GeoIP database. All of this comes from the request, so a condition is never access control.
 
@@ -22,13 +22,13 @@ pub(crate) struct SiteRequest<'a> {
     is_encrypted: bool,
 }
 
-/// A condition of a redirect. It holds if one of its lowercase values fits.
+/// A condition of a redirect. It holds if one of its lowercase values matches.
 #[derive(Clone, Debug)]
 pub(crate) enum RedirectCondition {
     Country(Vec<String>),
     Language(Vec<String>),
     Cookie(Vec<String>),
-    /// Of a source that starts with `http://`.
+    /// Implied by a source that starts with `http://`.
     PlainHttp,
 }
 
@@ -40,7 +40,7 @@ impl<'a> SiteRequest<'a> {
     /// `is_encrypted` describes the connection.
     ///
     /// # Errors
-    /// If the target is no path of a site.
+    /// If the target is not a valid path within a site.
     pub(crate) fn new(request: &'a Request<'a, 'a>, is_encrypted: bool) -> Result<Self, HttpRejection> {
         let path = RequestPath::parse(request.target)
             .ok_or(HttpRejection { status: 400, why: "this is no path" })?;

@@ -26,7 +26,7 @@ pub(crate) const ANY: &str = "*";
 /// The delay before an incomplete site is loaded again.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// What a host's key holds.
+/// The value stored under a host's key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SiteRecord {
     /// The manifest's hash.

@@ -14,7 +14,7 @@ pub(crate) struct Template(Vec<TemplatePart>);
 #[derive(Clone, Debug)]
 enum TemplatePart {
     Text(String),
-    /// By its position.
+    /// A capture, by its position.
     Capture(usize),
 }
 

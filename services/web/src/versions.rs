@@ -1,4 +1,4 @@
-//! The versions of each host: which content is a new one, which one `back` returns to, and the dates of their files.
+//! Each host's version history: detects new content, selects the version that `back` restores, and dates the files.
 //!
 //! A cache may know a file by its date alone, and build tools give different contents the same date, or an earlier one. So a
 //! host's first version keeps the files' own dates, and after that a file is dated by the version in which it changed. Going back
@@ -14,7 +14,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Each site that a host has shown, by its number.
+/// The key prefix of each host's published versions, by number.
 pub(crate) const VERSIONS: &str = "{web}/versions/";
 
 /// How many versions are retained.
@@ -108,7 +108,7 @@ impl<'a> SiteVersions<'a> {
     }
 
     /// The record that replaces `current`, with its manifest stored; `None` if the host shows this content already. `stored`
-    /// has the sums of the manifests that were stored before.
+    /// has the hashes of the manifests that are already stored.
     async fn prepare_next_version(
         &self,
         host: &str,
@@ -196,7 +196,7 @@ fn version_key(host: &str, version: u64) -> String {
     format!("{VERSIONS}{host}/{version:010}")
 }
 
-/// Whether two versions come from the same folder but for its dates, also if an older release published one of them.
+/// Whether two versions differ only in their dates, even if an older release published one of them.
 fn has_same_content(one: &Manifest, other: &Manifest) -> bool {
     let (ours, theirs) = (&one.rules, &other.rules);
     let has_same_rules = match (&ours.rule_files, &theirs.rule_files) {

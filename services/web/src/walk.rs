@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 /// The most files, and the most folders, of a site.
 const FILES_MAX: usize = 100_000;
 
-/// How the backup, swap and recovery files of editors and merge tools end.
+/// The suffixes of the backup, swap and recovery files of editors and merge tools.
 const BACKUP_ENDINGS: [&str; 10] =
     ["~", ".bak", ".kate-swp", ".orig", ".rej", ".save", ".swo", ".swp", "___jb_old___", "___jb_tmp___"];
 
-/// Whether a file or folder is part of a site: what is hidden is not, but for `.well-known`.
+/// Whether a file or folder is part of a site. Hidden ones are not, except `.well-known`.
 pub(crate) fn is_public(name: &str) -> bool {
     !name.starts_with('.') || name == ".well-known"
 }
@@ -35,7 +35,7 @@ pub(crate) fn list_site_files(
     warnings: &mut Warnings,
 ) -> Result<BTreeMap<String, PathBuf>, Failure> {
     let root = root.canonicalize().map_err(|error| format!("cannot open {}: {error}", root.display()))?;
-    // Each folder comes with the folders on the way to it, itself last: links can lead round in circles.
+    // Each folder carries its ancestors, itself last, because links can form cycles.
     let (mut found, mut folders) = (BTreeMap::new(), vec![(String::new(), vec![root.clone()])]);
     let mut folder_count = 0;
     while let Some((path, ancestors)) = folders.pop() {

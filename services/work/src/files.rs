@@ -2,8 +2,8 @@
 //!
 //! | Key | Holds |
 //! |---|---|
-//! | `sent/{DIGEST}` | how long the file is, where its chunks are, and when it was sent or needed last |
-//! | `uses/{DIGEST}/KEY` | that it is needed as long as that key is there: a job's, or a holder's |
+//! | `sent/{DIGEST}` | the file's length, its chunks' location, and when it was last uploaded or needed |
+//! | `uses/{DIGEST}/KEY` | a reference that retains the file while `KEY`, a job's or a holder's, exists |
 //! | `files/DIGEST/LIFE/PIECE` | a chunk |
 //!
 //! A file that is removed and uploaded again gets a new generation (`LIFE`), so deleting the old chunks never touches the

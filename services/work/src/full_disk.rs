@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-/// How the system words `ENOSPC` and `EDQUOT`. Reasons are text by the time that their directory is known.
+/// The system's messages for `ENOSPC` and `EDQUOT`. A reason is already text when its directory becomes known.
 const FULL_DISK_ERRORS: [&str; 2] = ["No space left on device", "quota exceeded"];
 
 /// `why`, with `directory` added if it reports a full disk and names no path.

@@ -6,11 +6,11 @@
 //! | `states/{job}/begun/NAME` | from the first attempt on | the last attempt |
 //! | `states/{job}/progress/NAME` | once an attempt reports progress | its progress |
 //! | `states/{job}/record/NAME` | always | the specification and the outcome |
-//! | `states/{job}/running/NAME` | while a worker's lease lives | the claim, on which rests what the worker writes; another version of it once the task is called off, until that worker has ended what it had begun |
-//! | `queue/{job}/open/NAME` | until the task is over | what workers need to know to choose it |
-//! | `queue/{job}/taken/NAME` | as long as the claim, and while the task pauses | nothing |
+//! | `states/{job}/running/NAME` | while the worker's lease lasts | the claim; cancellation rewrites it to fence off the worker |
+//! | `queue/{job}/open/NAME` | until the task is over | the fields by which workers select it |
+//! | `queue/{job}/taken/NAME` | as long as the claim, and during a retry backoff | nothing |
 //! | `holders/{name}` | as long as a holder needs files without a job | nothing |
-//! | `logs/{job}/NAME/ATTEMPT/LINE` | until the job is forgotten | a [chunk](crate::chunk_suffix) of output, from that entry on |
+//! | `logs/{job}/NAME/ATTEMPT/LINE` | until the job is deleted | a [chunk](crate::log_chunk) of output, from that entry on |
 //!
 //! Keys under `tasks/` belong to the service host. Workers watch only `queue/`, and a job's waiters watch `states/{job}/`. A
 //! watch reports a transaction's changes in key order or in request order; in both, a task ends before its claim is deleted.

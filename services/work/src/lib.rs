@@ -5,7 +5,7 @@
 //! partitioned, or wake from a pause and assume that they still hold a task.
 //!
 //! # Vocabulary
-//! A **task** is an [`TaskSpec`] and its state; a **job** is all tasks that were submitted under one name. A **worker** is a
+//! A **task** is a [`TaskSpec`] and its state; a **job** is all tasks that were submitted under one name. A **worker** is a
 //! process with **executors**, one for each kind of task that it runs, and **slots**, one for each concurrent task. An
 //! **attempt** is one execution of a task; its **claim** is a key attached to the worker's lease.
 //!

@@ -1,4 +1,4 @@
-//! Buffers an attempt's output on its way to the cluster, in [chunks](crate::chunk_suffix) of which the newest are kept.
+//! Buffers an attempt's output on its way to the cluster, in [chunks](crate::log_chunk) of which the newest are kept.
 //!
 //! A sealed chunk never changes, so a write may be repeated. Chunks are written in order, and old ones are deleted only
 //! after their successors are stored: whenever the worker dies, a reader can tell how much is missing. The buffer never
@@ -18,7 +18,7 @@ pub(crate) const OUTPUT_BYTES_MAX: u64 = 2 << 20;
 /// it.
 const STORED_BYTES_MAX: u64 = 16 << 20;
 
-/// What a chunk's key counts towards [`STORED_BYTES_MAX`].
+/// The bytes that a chunk's key adds towards [`STORED_BYTES_MAX`].
 const KEY_BYTES: u64 = 64;
 
 /// The maximum chunk size, if the cluster's value limit allows it.

@@ -1,5 +1,4 @@
-//! Reads an attempt's stored [chunks](crate::chunk_suffix) back: as exact bytes with an account of what is missing, or as lines of
-//! text.
+//! Reads an attempt's stored [chunks](crate::log_chunk) back: as exact bytes with a report of missing parts, or as lines of text.
 
 #[cfg(test)]
 mod tests;
@@ -27,7 +26,7 @@ pub struct LogLine {
     pub text: String,
 }
 
-/// What an attempt has printed, byte for byte.
+/// An attempt's exact output.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AttemptOutput {

@@ -56,7 +56,7 @@ pub(crate) struct ClaimHolder {
     pub(crate) draw: u64,
 }
 
-/// What workers know of a task before they claim it.
+/// The queue entry that workers read before they claim a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QueuedTask {
     pub(crate) kind: String,

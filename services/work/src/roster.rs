@@ -11,7 +11,7 @@ use service_recipes::from_json;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// What a worker publishes about itself.
+/// The record that a worker publishes about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WorkerRecord {
     pub(crate) slots: usize,

@@ -25,7 +25,7 @@ pub struct WorkService {
 }
 
 impl WorkService {
-    /// Its workers have these executors, and those that linked services add through a [`ExecutorFactory`].
+    /// Its workers have these executors, and those that linked services add through an [`ExecutorFactory`].
     pub fn new(hands: fn() -> Vec<Arc<dyn TaskExecutor>>) -> Self {
         Self { hands, services: Vec::new }
     }

@@ -22,7 +22,7 @@ const ATTEMPTS_DEFAULT: u32 = 3;
 /// The failure reason of an attempt whose worker's lease expired.
 pub(crate) const WORKER_LOST: &str = "the worker was lost";
 
-/// How the reason starts for an attempt that exceeded its time limit.
+/// The prefix of the failure reason of an attempt that exceeded its time limit.
 pub(crate) const TIMED_OUT: &str = "timed out: ";
 
 /// The specification of a task, identified by its job and its name. Submitting it twice creates one task.
@@ -237,7 +237,7 @@ impl UploadedFile {
     }
 }
 
-/// Braces select a key's shard, and control characters are unreadable.
+/// Rejects braces, which select a key's shard, and control characters, which are unreadable.
 pub(crate) fn check_name(what: &str, name: &str) -> Result<(), Error> {
     let is_bad = |letter: char| letter.is_control() || matches!(letter, '{' | '}');
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(is_bad) {

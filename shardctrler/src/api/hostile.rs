@@ -66,7 +66,7 @@ fn samples() -> Vec<Vec<u8>> {
     questions.iter().map(proto::encode).chain(words.iter().map(proto::encode)).collect()
 }
 
-/// Reads `bytes` as either.
+/// Decodes `bytes` as a request and as a response.
 fn decode_as_both(bytes: &[u8]) {
     read_back::<ControllerRpcRequest>(bytes, BOUND);
     read_back::<ControllerRpcResponse>(bytes, BOUND);
@@ -75,8 +75,7 @@ fn decode_as_both(bytes: &[u8]) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 999, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Any bytes are a message or none, and so are messages that were damaged; neither takes more memory than
-    /// its bytes pay for.
+    /// Random bytes and corrupted messages either decode or fail, using memory in proportion to their length.
     #[test]
     fn any_bytes(bytes in prop::collection::vec(any::<u8>(), 0..100), damaged in damaged(samples())) {
         decode_as_both(&[&[proto::VERSION][..], &bytes].concat());

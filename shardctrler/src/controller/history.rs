@@ -20,7 +20,7 @@ type Assignment = (GroupId, GroupId);
 pub(super) struct ShardMapHistory {
     /// The oldest retained epoch; 0 before bootstrap.
     oldest: Epoch,
-    /// For each epoch after the oldest, in order: what was replaced at it.
+    /// For each epoch after the oldest, in order: the ranges that it replaced.
     replaced: VecDeque<Vec<ShardRange>>,
 }
 
@@ -42,7 +42,7 @@ impl ShardMapHistory {
         }
     }
 
-    /// The map at `epoch`, given what it is now.
+    /// Rebuilds the map at `epoch` from the current one.
     pub(super) fn map_at(
         &self,
         epoch: Epoch,
@@ -62,7 +62,7 @@ impl ShardMapHistory {
         Ok(coalesce_ranges((0..).map(ShardId).zip(assignments)))
     }
 
-    /// The oldest epoch that can be gone back to.
+    /// The oldest retained epoch.
     pub(super) fn oldest(&self) -> Epoch {
         self.oldest
     }
@@ -119,8 +119,7 @@ mod tests {
             .collect()
     }
 
-    /// Beyond the bound of epochs the oldest are forgotten and say so; those that are left answer as they
-    /// were.
+    /// Beyond the epoch limit, queries for the oldest epochs fail; retained epochs return their original maps.
     #[test]
     fn epochs_are_forgotten() {
         let map = |epoch: u64| shards(&[1, 1 + epoch % 3, 1, 1 + epoch % 2]);
@@ -145,7 +144,7 @@ mod tests {
         assert_eq!(history.map_at(Epoch(last + 1), &map(last)), ahead);
     }
 
-    /// The history keeps to its bound of runs, whatever changes at once.
+    /// The history stays within its range limit, however many shards change at once.
     #[test]
     fn runs_are_bounded() {
         let count = HISTORY_RUNS_MAX / 2 + 1;

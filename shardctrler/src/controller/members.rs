@@ -1,4 +1,4 @@
-//! What groups' leaders report of their members.
+//! Applies the membership reports of group leaders.
 
 use super::bootstrap::{check_in_range, invalid_error};
 use super::nodes::stale_error;

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 /// The controller's state, without the history and the groups' leaders.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct ClusterState {
-    /// The version of all this.
+    /// The version of this state.
     pub(super) epoch: Epoch,
     /// `None` until bootstrap; everything else is empty until then.
     pub(super) birth: Option<BootstrapConfig>,
@@ -87,7 +87,7 @@ pub(super) type Replicas = BTreeMap<NodeId, Incarnation>;
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct GroupRecord {
     pub(super) state: GroupState,
-    /// From 1; counts only while the group serves.
+    /// At least 1; applies only while the group serves.
     pub(super) weight: u32,
     /// Its first members; never changed.
     pub(super) first: Replicas,
@@ -123,7 +123,7 @@ impl GroupRecord {
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct ShardRecord {
-    /// Where it is served. Changes only when a move is done.
+    /// The group that serves it. Changes only when a move completes.
     pub(super) owner: GroupId,
     /// The group that will serve it: always one that serves.
     pub(super) target: GroupId,
@@ -176,7 +176,7 @@ pub(super) struct GroupLeaderHint {
 }
 
 /// The controller's own group. It is placed by the same rules as the others but apart from them: it owns no
-/// shards, weighs next to nothing, and never leaves. It is known from its leader's first report on.
+/// shards, adds almost no load, and never leaves. It exists from its leader's first report on.
 pub(super) const CONTROLLER_GROUP_ID: GroupId = GroupId(0);
 
 impl ClusterState {
@@ -185,7 +185,7 @@ impl ClusterState {
         self.groups.iter().filter(|(id, _)| **id != CONTROLLER_GROUP_ID)
     }
 
-    /// The nodes as they are now.
+    /// Each node's current incarnation and liveness.
     pub(super) fn disks(&self) -> BTreeMap<NodeId, NodeDiskStatus> {
         let disk =
             |node: &NodeRecord| NodeDiskStatus { incarnation: node.spec.incarnation, live: !node.dead };

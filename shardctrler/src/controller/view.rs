@@ -4,7 +4,7 @@ use super::Controller;
 use proto::{ClusterMap, ControllerError, Epoch, FailedMoveView, GroupView, MoveView, NodeView, ShardMap};
 
 impl Controller {
-    /// Which group served, and which would serve, each shard at `epoch`; now, where that is `None`.
+    /// Each shard's owner and target at `epoch`, or currently if that is `None`.
     ///
     /// # Errors
     /// [`ControllerError::Unborn`], [`ControllerError::EpochAhead`] or [`ControllerError::EpochForgotten`].
@@ -18,7 +18,7 @@ impl Controller {
         Ok(ShardMap { epoch, shards, runs: self.history.map_at(epoch, &state.shards)? })
     }
 
-    /// Everything that routers, replicas and operators follow, as it is now.
+    /// The current cluster map, which routers, replicas and operators follow.
     ///
     /// # Errors
     /// [`ControllerError::Unborn`].

@@ -12,10 +12,10 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// How often other nodes are asked for the level, until this one has found out.
+/// How often this node polls the others for the level, until it is confirmed.
 const LEVEL_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a node that joins may take to say which build it runs.
+/// How long a joining node may take to report its build.
 const NEWCOMER_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// Each node's build, or why it did not answer.
@@ -153,7 +153,7 @@ impl ControllerHandle {
 /// The highest level that all first members of a cluster read.
 ///
 /// # Errors
-/// Which of them has not said what it reads.
+/// Names the members that have not reported their level.
 pub(super) fn common_level(builds: &NodeBuilds) -> Result<Level, String> {
     if let Some((node, _)) = builds.iter().find(|(_, build)| build.is_err()) {
         return Err(format!("{node} has not said yet which build it runs"));
@@ -204,7 +204,7 @@ mod tests {
     use crate::Controller;
     use proto::{BootstrapConfig, ControllerChange, ControllerCommand, Incarnation};
 
-    /// A level is raised only where each node has said that it reads it; a later build than this one does.
+    /// The level rises only if every node has reported that it supports it; later builds do.
     #[test]
     fn every_node_counts() {
         let later = NodeBuildInfo { version: "9".into(), latest: Level::LATEST.0 + 7, level: 1 };
@@ -222,7 +222,7 @@ mod tests {
         assert_eq!(check_all_support_level(&builds, Level::FIRST), Ok(()));
     }
 
-    /// A cluster begins at what all of its first nodes read, and not before each has said what that is.
+    /// A cluster bootstraps at the highest level that all initial nodes support, once each has reported it.
     #[test]
     fn first_nodes_agree() {
         let mut builds = NodeBuilds::from([

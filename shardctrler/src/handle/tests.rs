@@ -57,7 +57,7 @@ async fn start_node(network: &SimulatedNetwork, node: u64) -> (Arc<ControllerHan
     (handle, tasks)
 }
 
-/// A node without a replica that is told that it leads goes on asking others.
+/// A node without a replica ignores a hint that it is the leader, and keeps calling other nodes.
 #[tokio::test(start_paused = true)]
 async fn a_node_is_not_talked_into_leading() {
     let (handle, _tasks) = start_node(&SimulatedNetwork::new(), 1).await;

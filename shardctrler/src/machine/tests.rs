@@ -74,7 +74,7 @@ fn load_machine(pieces: &[Vec<u8>]) -> ControllerMachine {
     machine
 }
 
-/// What this build cannot read stops the machine, by a panic that says so.
+/// Input that this build cannot decode stops the state machine with an explanatory panic.
 fn panics_on_apply(machine: &mut ControllerMachine, bytes: &[u8]) -> bool {
     let applied = || machine.apply(ApplyContext { index: 2, time_ms: 2 }, bytes);
     let panic = match catch_unwind(AssertUnwindSafe(applied)) {

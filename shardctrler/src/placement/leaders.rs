@@ -50,8 +50,8 @@ pub fn balance_leaders(groups: &BTreeMap<GroupId, LeaderCandidates>) -> BTreeMap
     leaders
 }
 
-/// Groups and their new leaders, by which the first node of the chain leads one group fewer, the last one
-/// more, and those between as many as before.
+/// Finds a chain of leader transfers after which its first node leads one group fewer, its last node one more, and the others as
+/// many as before.
 fn find_transfer_chain(
     groups: &BTreeMap<GroupId, LeaderCandidates>,
     leaders: &BTreeMap<GroupId, NodeId>,
@@ -86,7 +86,7 @@ fn find_transfer_chain(
     })
 }
 
-/// The chain that ends at `node`, in any order: each step stands for itself.
+/// The chain that ends at `node`, in any order: its steps are independent.
 fn trace_back_chain(
     reached: &BTreeMap<NodeId, Option<(NodeId, GroupId)>>,
     mut node: NodeId,

@@ -1,15 +1,14 @@
 //! Assigns replicas to nodes.
 //!
-//! Each group's replicas are on distinct nodes that are fit, spread over as many zones as there are, and
-//! nodes carry replicas in proportion to their weights. A replica on a node that is not fit is given up only
-//! for one that takes its place, so a group never shrinks; and of the replicas on fit nodes a group gives up
-//! one at most, so that a change never takes a group's quorum.
+//! Each group's replicas are on distinct eligible nodes, spread over as many zones as possible, and nodes hold replicas in
+//! proportion to their weights. A replica on an ineligible node is removed only with a replacement, so a group never shrinks. A
+//! group moves at most one replica from an eligible node, so a change never costs it its quorum.
 
 use proto::{GroupId, NodeId};
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A node as a place for replicas.
+/// A node as input to replica placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlacementNode<'a> {
     /// Its failure domain.
@@ -51,8 +50,7 @@ impl PartialEq for WeightedReplicaLoad {
 
 impl Eq for WeightedReplicaLoad {}
 
-/// The nodes for the replicas of each group, given where they are; `wanted` of them for each, as far as there
-/// are nodes.
+/// Chooses `wanted` nodes for each group's replicas, or fewer if nodes are lacking, starting from the current placement.
 pub fn place_group_replicas(
     sites: &BTreeMap<NodeId, PlacementNode<'_>>,
     groups: &BTreeMap<GroupId, BTreeSet<NodeId>>,
@@ -79,7 +77,7 @@ pub fn place_group_replicas(
 /// A candidate replica move. The smallest is best: first by zone spread, then from the most loaded node to the least loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ReplicaRelocation {
-    /// Replicas in the zone that it goes to, less those in the one that it leaves.
+    /// The replicas in the destination's zone, minus those in the source's.
     crowding: i64,
     left: Reverse<WeightedReplicaLoad>,
     joined: WeightedReplicaLoad,
@@ -94,15 +92,15 @@ impl ReplicaRelocation {
     }
 }
 
-/// The sites, and how many replicas each has so far.
+/// The nodes, and how many replicas each has so far.
 struct ReplicaPlanner<'a> {
     sites: &'a BTreeMap<NodeId, PlacementNode<'a>>,
     loads: BTreeMap<NodeId, u64>,
 }
 
 impl ReplicaPlanner<'_> {
-    /// Adds what is missing, then replaces what is not fit: a node that lost its disk may return to where it
-    /// was, and must not count as the place of another.
+    /// Adds missing replicas, then replaces those on ineligible nodes: a node that lost its disk may regain its own replica, and
+    /// must not count as the replacement for another.
     fn repair_group(&mut self, replicas: &mut BTreeSet<NodeId>, wanted: usize) {
         let unfit: Vec<NodeId> = replicas.iter().filter(|node| !self.is_eligible(node)).copied().collect();
         let missing = wanted.saturating_sub(replicas.len());
@@ -112,7 +110,7 @@ impl ReplicaPlanner<'_> {
         }
     }
 
-    /// The best exchange that makes things better at all, in one of `groups`.
+    /// The best move that improves the placement of one of `groups`.
     fn best_relocation(
         &self,
         placed: &BTreeMap<GroupId, BTreeSet<NodeId>>,
@@ -136,7 +134,7 @@ impl ReplicaPlanner<'_> {
         exchanges.min()
     }
 
-    /// The fit nodes of each zone, the least loaded first.
+    /// The eligible nodes of each zone, the least loaded first.
     fn ranked_zones(&self) -> Vec<Vec<NodeId>> {
         let mut zones: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
         for (&node, site) in self.sites.iter().filter(|(_, site)| site.fit) {
@@ -150,8 +148,7 @@ impl ReplicaPlanner<'_> {
         self.sites.get(node).is_some_and(|site| site.fit)
     }
 
-    /// The best node for another replica of a group: in the zone with the fewest of its fit ones, then with
-    /// the least load.
+    /// The best node for another replica of a group: in the zone with the fewest of its eligible replicas, then the least loaded.
     fn best_node_to_add(&self, replicas: &BTreeSet<NodeId>) -> Option<NodeId> {
         let free = self.sites.iter().filter(|(node, site)| site.fit && !replicas.contains(node));
         let crowd =
@@ -165,7 +162,7 @@ impl ReplicaPlanner<'_> {
         replicas.filter(|other| zone(other) == zone(&node)).count() as i64
     }
 
-    /// The load of `node` with so many more replicas.
+    /// The load that `node` would have with this many more replicas.
     fn node_load(&self, node: NodeId, more: u64) -> WeightedReplicaLoad {
         let replicas = self.loads.get(&node).copied().unwrap_or(0) + more;
         WeightedReplicaLoad { replicas, weight: self.sites.get(&node).map_or(1, |site| site.weight) }

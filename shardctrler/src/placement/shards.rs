@@ -1,33 +1,31 @@
 //! Assigns shards to groups.
 //!
-//! Each group's quota is its share by weight after Webster's method (Balinski and Young, "Fair Representation",
-//! 1982): shards are dealt one by one, each to the group whose weight is largest against twice what it has and one.
-//! At equal weights no two quotas differ by more than one. The method was chosen because it is coherent: a group that
-//! comes, goes or changes its weight takes from others or gives to them, and no two others exchange anything. By
-//! largest remainders they might.
+//! Each group's quota is its share by weight under Webster's method (Balinski and Young, "Fair Representation", 1982): each shard
+//! in turn goes to the group with the highest weight / (2 · shards so far + 1). At equal weights no two quotas differ by more
+//! than one. The method is coherent: adding, removing or reweighting a group moves shards only to or from that group. The largest
+//! remainder method could also move shards between other groups.
 //!
-//! Where groups have the same claim to a shard, it goes to one that has it already, so that as few shards change
-//! their group as the weights allow: those whose group is gone, and those by which a group exceeds its quota. They go
-//! to groups below their quota and nowhere else, so nothing moves between bystanders.
+//! Ties go to the group that already has the shard, so that as few shards move as the weights allow: those of removed groups, and
+//! those above a group's quota. They move only to groups below their quota, so other groups are unaffected.
 
 use proto::GroupId;
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// A shard as it is placed now.
+/// A shard's current placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardPlacement {
     /// The group that will serve it.
     pub target: GroupId,
-    /// Where it is served.
+    /// The group that serves it.
     pub owner: GroupId,
-    /// Its target before; its target itself where that never changed.
+    /// Its previous target, or its current one if that never changed.
     pub origin: GroupId,
     /// Whether a move of it has started.
     pub moving: bool,
 }
 
-/// How many shards each of the groups should have, given how many of `held` it has; `weights` are from 1.
+/// Each group's quota of shards, given how many of `held` it has; `weights` are at least 1.
 pub fn shard_quotas(held: &[ShardPlacement], weights: &BTreeMap<GroupId, u32>) -> BTreeMap<GroupId, usize> {
     let targets = count_by_group(held.iter().map(|held| held.target));
     let homeless = held.iter().filter(|held| !weights.contains_key(&held.target));
@@ -55,7 +53,7 @@ pub fn shard_quotas(held: &[ShardPlacement], weights: &BTreeMap<GroupId, u32>) -
 struct GroupQuotaPriority {
     group: GroupId,
     weight: u32,
-    /// What it was dealt so far.
+    /// The shards allotted to it so far.
     dealt: usize,
     /// How many shards it has.
     held: usize,
@@ -107,7 +105,7 @@ pub fn assign_shards(held: &[ShardPlacement], weights: &BTreeMap<GroupId, u32>) 
     }
     movers.sort_unstable();
 
-    // A shard that can go where its data is goes there, then one that can go back to its earlier target.
+    // Prefer the group that has the shard's data, then the shard's previous target.
     movers.retain(|&shard| !room.try_assign(held[shard].owner, &mut targets[shard]));
     movers.retain(|&shard| !room.try_assign(held[shard].origin, &mut targets[shard]));
     for shard in movers {

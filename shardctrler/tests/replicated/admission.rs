@@ -11,9 +11,9 @@ use tokio::time::sleep;
 /// More than all of them need.
 const TIME: Duration = Duration::from_secs(60);
 
-/// Of nodes that join at the same instant with one HTTP address among them one is admitted, and the others hear
-/// whose the address is; those with addresses of their own are all admitted meanwhile. The leader itself is
-/// asked: it looks at the map for all of them before it has carried out anything.
+/// Of nodes that join at once with the same HTTP address, one is admitted and the others learn which node has it; nodes with
+/// their own addresses are all admitted. The requests go to the leader, which checks all of them against the map before it
+/// executes any.
 #[tokio::test(start_paused = true)]
 async fn an_http_address_is_given_once() {
     let cluster = Cluster::start(1, 41).await;
@@ -48,8 +48,7 @@ async fn an_http_address_is_given_once() {
     cluster.end().await;
 }
 
-/// Whichever node is asked, a group whose id would leave none for others is neither planned nor added, and the next ones
-/// are.
+/// Every node refuses to plan or add a group whose id would exhaust the id space, and still accepts the next groups.
 #[tokio::test(start_paused = true)]
 async fn the_last_id_is_not_given() {
     let cluster = Cluster::start(1, 1).await;

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 /// More than a cluster needs to be born.
 const LONG: Duration = Duration::from_secs(20);
 
-/// Two of three first nodes say this of their builds: one of them at least is heard by the leader, which knows its own.
+/// Two of three initial nodes report this build, so the leader, which knows its own, receives at least one such report.
 fn two_say(says: Says) -> BTreeMap<u64, Says> {
     BTreeMap::from([(2, says), (3, says)])
 }
@@ -36,8 +36,8 @@ async fn a_birth_waits_for_all_first_nodes() {
     }
 }
 
-/// A node of the first release is not taken into a cluster that writes what it cannot read though its map does not tell a
-/// level, and hears why; one of a later build is.
+/// A cluster rejects, with the reason, a first-release node that cannot read its formats, even if its map records no level. It
+/// admits a later build.
 #[tokio::test(start_paused = true)]
 async fn who_cannot_read_a_cluster_does_not_join_it() {
     let cluster = Cluster::start_mixed(3, 1, two_say(Says::FirstRelease), 53).await;

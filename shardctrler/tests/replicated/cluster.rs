@@ -1,4 +1,4 @@
-//! Nodes with a replica of the controller's group and a handle on it: started, crashed, cut off and asked.
+//! Test nodes with a controller replica and a handle; tests start, crash, partition and query them.
 
 use bytes::Bytes;
 use proto::{
@@ -43,7 +43,7 @@ struct Node {
 /// The question which build a node runs, as it is on the wire.
 const BUILD: [u8; 2] = [1, 7];
 
-/// What a node says when it is asked which build it runs, where that is not this one.
+/// A node's reply to a build request, if it simulates another build.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Says {
     Nothing,
@@ -357,8 +357,8 @@ impl Cluster {
         self.change(node, ControllerChange::GroupRemove { group: GroupId(group) }).await.unwrap();
     }
 
-    /// Says that moves have ended until none is left, and that groups are gone that own nothing any more; the map then.
-    /// The leader says so as well, of groups that no node holds, and may be first.
+    /// Reports moves as done until none is left, and drained groups as deleted; returns the resulting map. The leader also
+    /// deletes groups that no node holds, and may do so first.
     pub async fn settle(&self, node: u64) -> Arc<ClusterMap> {
         loop {
             let map = self.map().await;

@@ -1,4 +1,4 @@
-//! Which nodes are judged to live, and which are asked, while leaders are cut off and nodes do not answer.
+//! Failure detection and request routing while leaders are partitioned and nodes do not respond.
 
 use crate::cluster::{Cluster, NODES, SHARDS, eventually};
 use proto::{ControllerChange, Epoch, NodeState};

@@ -1,5 +1,5 @@
 //! The controller as it runs: a replicated machine on five nodes with simulated disks and network, in virtual time,
-//! asked through the nodes' handles. The public examination's rows of a shard controller, each a test of its name.
+//! called through the nodes' handles. Each row of the public shard controller test suite has a test of the same name.
 //!
 //! Nothing moves shards here: each test says itself that a move has ended, as its destination would.
 //!

@@ -30,8 +30,8 @@ fn groups(map: &ClusterMap) -> Vec<u64> {
     map.groups.iter().map(|view| view.group.0).filter(|group| *group != 0).collect()
 }
 
-/// LeaveJoin: groups join and leave, alone and several at once, asked of any node; after each step every node knows
-/// that exactly those that are there share all shards evenly, and those that left own none in the end.
+/// LeaveJoin: groups join and leave, singly and several at once, through any node. After each step every node sees the shards
+/// spread evenly over exactly the current groups, and groups that left eventually own none.
 #[tokio::test(start_paused = true)]
 async fn leave_join() {
     let cluster = Cluster::start(1, 1).await;
@@ -51,8 +51,8 @@ async fn leave_join() {
     cluster.end().await;
 }
 
-/// HistoricalQueries: each epoch's map is told by every node as it was then, also after nodes crashed one by one and
-/// all at once, with what their logs and snapshots hold.
+/// HistoricalQueries: every node returns each epoch's original map, also after nodes crash one by one or all at once and recover
+/// from their logs and snapshots.
 #[tokio::test(start_paused = true)]
 async fn historical_queries() {
     let cluster = Cluster::start(2, 2).await;
@@ -110,7 +110,7 @@ async fn moves() {
     cluster.end().await;
 }
 
-/// What one of several clients was told of its changes.
+/// The results that one client received for its changes.
 #[derive(Default)]
 struct Told {
     joined: BTreeSet<u64>,
@@ -151,8 +151,8 @@ async fn client(handle: Arc<shardctrler::ControllerHandle>) -> Told {
     told
 }
 
-/// ConcurrentLeaveJoin: ten clients, two on each node, let groups join and leave at the same time while the leader is
-/// cut off in their midst; on the map in the end is what they were told, each change made once.
+/// ConcurrentLeaveJoin: ten clients, two on each node, add and remove groups concurrently while the leader is partitioned. The
+/// final map matches their results, with each change applied once.
 #[tokio::test(start_paused = true)]
 async fn concurrent_leave_join() {
     let cluster = Cluster::start(1, 4).await;

@@ -38,7 +38,7 @@ impl Bank {
         Ok(Self { ground, accounts })
     }
 
-    /// Moves money until told to end.
+    /// Transfers money until stopped.
     pub async fn tell(self: Arc<Self>, client: Client, mut rng: StdRng, pause_max: Duration) {
         while !self.ground.has_ended() {
             if let Err(error) = self.transfer(&client, &mut rng).await {
@@ -48,7 +48,7 @@ impl Bank {
         }
     }
 
-    /// Adds up what there is until told to end.
+    /// Sums the balances until stopped.
     pub async fn audit(self: Arc<Self>, client: Client, mut rng: StdRng, pause_max: Duration) {
         let mut seen = vec![Revision(0); self.accounts];
         while !self.ground.has_ended() {

@@ -1,4 +1,4 @@
-//! Where clients work: what tells them to end, and hears what they see.
+//! The clients' environment, which stops them and records their observations.
 
 use client::{Code, Error};
 use rand::RngExt;
@@ -27,7 +27,7 @@ pub enum Promise {
     Rest,
 }
 
-/// Where clients work: a cluster, and whoever hears what they see of it.
+/// The clients' environment: a cluster, and a recorder of their observations.
 pub trait Ground: Send + Sync + 'static {
     /// Whether clients are to end.
     fn has_ended(&self) -> bool;
@@ -39,7 +39,7 @@ pub trait Ground: Send + Sync + 'static {
     fn object(&self, promise: Promise, what: String);
 }
 
-/// Hears what a client was told instead of an answer. A disk may be full for a while; nothing else is refused.
+/// Checks an error that a client received. A disk may be full for a while; no other rejection is allowed.
 pub(crate) fn hear(ground: &Arc<dyn Ground>, who: fmt::Arguments<'_>, error: &Error) {
     ground.note(format_args!("{who} is told: {error}"));
     let is_refusal = |code: &Code| !matches!(code, Code::InsufficientStorage | Code::LeaseEnded);

@@ -1,5 +1,5 @@
-//! Who holds a lock counts, and nobody else does meanwhile: each reads the count and writes the next number, on no other condition
-//! than its lease. Now and then one falls asleep in between, often for longer than its lease lasts.
+//! Only the holder of a lock increments a counter: it reads the count and writes the next number, conditional only on its lease.
+//! A holder sometimes sleeps in between, often for longer than its lease's TTL.
 
 use crate::ground::{Ground, Promise, hear, lock, number, rest};
 use client::{Client, Code, Error, Lease, WritePrecondition};
@@ -27,12 +27,12 @@ pub struct Holders {
 }
 
 impl Holders {
-    /// Nobody holds the lock yet, nor has counted. Leases last for `ttl`.
+    /// Starts with a free lock and no increments. Leases last for `ttl`.
     pub fn new(ground: Arc<dyn Ground>, ttl: Duration) -> Self {
         Self { ground, ttl, counted: Mutex::default() }
     }
 
-    /// Takes turns with others until told to end.
+    /// Competes for the lock until stopped.
     pub async fn work(self: Arc<Self>, who: u64, client: Client, mut rng: StdRng, pause_max: Duration) {
         while !self.ground.has_ended() {
             if let Err(error) = self.take_turn(who, &client, &mut rng).await {
@@ -93,7 +93,7 @@ impl Holders {
         Ok(())
     }
 
-    /// Looks at the count once everything is mended: nobody's was lost.
+    /// Checks, after all faults have healed, that no increment was lost.
     pub async fn judge(&self, client: &Client) {
         let last = lock(&self.counted).last_key_value().map_or(0, |(number, _)| *number);
         match client.get(COUNT).await {

@@ -1,14 +1,14 @@
-//! Clients that rely on each other, by transactions, leases, sequences and watches. Each looks at what it is told, and objects
-//! where that cannot be, whatever happens to the cluster meanwhile. They work on simulated clusters and on real processes alike.
+//! Clients that coordinate through transactions, leases, sequences and watches. Each checks its replies and reports those that
+//! are impossible under any fault. They run on simulated clusters and on real processes alike.
 //!
 //! | Who | What must hold |
 //! |---|---|
 //! | [`Bank`] | money is moved, never made or lost: each audit sees all of it |
 //! | [`Lists`] | there is an order of all transactions that explains what each has read |
-//! | [`Holders`] | who counts while holding a lock counts alone, however long it was asleep |
+//! | [`Holders`] | only a lock's holder increments the counter, however long it sleeps |
 //! | [`Numbers`] | numbers come in the order of the writes, without a gap |
 //! | [`ReadYourWrites`] | a client sees what it has written, whichever replica it reads from |
-//! | [`Watchers`] | every change is heard once and in order |
+//! | [`Watchers`] | every change arrives once and in order |
 
 mod bank;
 mod ground;

@@ -53,7 +53,7 @@ impl Lists {
         self.moments.fetch_add(1, Ordering::SeqCst)
     }
 
-    /// Reads and adds until told to end.
+    /// Reads and appends until stopped.
     pub async fn work(self: Arc<Self>, client: Client, mut rng: StdRng, pause_max: Duration) {
         while !self.ground.has_ended() {
             let value = self.values.fetch_add(1, Ordering::SeqCst);

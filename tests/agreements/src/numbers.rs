@@ -17,7 +17,7 @@ pub struct Numbers {
 
 #[derive(Default)]
 struct Written {
-    /// What was written under each number that somebody was told.
+    /// The value written under each acknowledged number.
     told: BTreeMap<u64, String>,
     /// Writes that may have taken effect.
     unknown: u64,
@@ -29,7 +29,7 @@ impl Numbers {
         Self { ground, written: Mutex::default() }
     }
 
-    /// Writes until told to end.
+    /// Writes until stopped.
     pub async fn work(self: Arc<Self>, who: u64, client: Client, mut rng: StdRng, pause_max: Duration) {
         for count in 0_u64.. {
             if self.ground.has_ended() {
@@ -48,7 +48,7 @@ impl Numbers {
         }
     }
 
-    /// Hears of a number that was taken when somebody had been told `last` before.
+    /// Records a number whose write began after `last` was acknowledged.
     fn hear(&self, last: u64, number: u64, value: String) {
         if number <= last {
             let what = format!("{number} is given to {value} after {last} was given");

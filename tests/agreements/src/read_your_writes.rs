@@ -50,7 +50,7 @@ impl ReadYourWrites {
         Self { ground }
     }
 
-    /// Writes and reads until told to end.
+    /// Writes and reads until stopped.
     ///
     /// # Panics
     /// If a client cannot follow its own writes from the beginning.
@@ -64,7 +64,7 @@ impl ReadYourWrites {
             let done = match rng.random_range(0..3) {
                 0 => writer.write(&[at]).await,
                 1 => self.read(&writer, at).await,
-                // The write tells how far replicas must have come, and nothing of the transaction before it.
+                // The write's reply sets how far replicas must have applied, but reveals nothing about the transaction before it.
                 _ => match writer.write(&[at, next]).await {
                     Ok(()) => writer.write(&[neighbour]).await.and(self.read(&writer, at).await),
                     error => error,

@@ -11,10 +11,10 @@ use tokio::time::{Instant, sleep};
 /// How long the last changes may take once everything is mended.
 const CATCH_UP_TIME: Duration = Duration::from_secs(30);
 
-/// How often it is looked whether they are heard.
+/// The interval between checks of the watchers' progress.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// What all of them heard, and who has heard how much. The watchers end when it is dropped.
+/// The changes that the watchers received, and each one's progress. Dropping it stops the watchers.
 pub struct Watchers {
     ground: Arc<dyn Ground>,
     heard: Arc<Mutex<Heard>>,
@@ -25,17 +25,17 @@ pub struct Watchers {
 struct Heard {
     /// What every change was.
     changes: BTreeMap<(ShardId, Revision), (Vec<u8>, ChangeKind)>,
-    /// How far each watcher has heard each shard.
+    /// Each watcher's progress in each shard.
     reached: Vec<Reached>,
-    /// How often a watcher was told that some changes are forgotten.
+    /// How many compaction notices the watchers received.
     gaps: usize,
 }
 
-/// How far a watcher has heard.
+/// One watcher's progress.
 #[derive(Default)]
 struct Reached {
     shards: BTreeMap<ShardId, Revision>,
-    /// Whether it was told that some changes are forgotten: those of a shard that it has not heard of since may be among them.
+    /// Whether it received a compaction notice, which may cover any shard from which it has had no change since.
     has_gaps: bool,
 }
 
@@ -54,7 +54,7 @@ impl Watchers {
         Ok(Self { ground, heard, _watching: watching })
     }
 
-    /// Waits until all have heard of what these keys are at, and objects where one does not; `shard` tells where a key is.
+    /// Waits until all watchers reach these keys' revisions, and reports any that does not; `shard` maps a key to its shard.
     pub async fn hear_all(
         &self,
         client: &Client,
@@ -76,7 +76,7 @@ impl Watchers {
         }
     }
 
-    /// Who has not heard of this change.
+    /// A watcher that has not received this change.
     fn lags_at(&self, (shard, revision): (ShardId, Revision)) -> Option<usize> {
         let heard = lock(&self.heard);
         heard.reached.iter().position(|reached| match reached.shards.get(&shard) {
@@ -85,7 +85,7 @@ impl Watchers {
         })
     }
 
-    /// How many changes there were, and how often a watcher was told that some are forgotten.
+    /// The number of changes, and of compaction notices.
     pub fn count(&self) -> (usize, usize) {
         let heard = lock(&self.heard);
         (heard.changes.len(), heard.gaps)
@@ -120,7 +120,7 @@ async fn follow(ground: Arc<dyn Ground>, heard: Arc<Mutex<Heard>>, number: usize
 }
 
 impl Heard {
-    /// Holds a change against what this watcher and others have heard.
+    /// Checks a change against those that this watcher and others have received.
     fn take(&mut self, number: usize, change: Change) -> Result<(), String> {
         let Change { kind, key, shard, revision, .. } = change;
         let reached = &mut self.reached[number];

@@ -7,8 +7,7 @@ use crate::stopwatch::Stopwatch;
 use crate::{Answer, Call, Core, End, History, Interval, Limits, Verdict};
 use std::collections::BTreeMap;
 
-/// What is wrong with a history: the first key, in the order of how much was asked of them, that has no
-/// order.
+/// A violation in a history: the first key, ordered by operation count, that is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// The key.
@@ -18,7 +17,7 @@ pub struct Failure {
     pub core: Core<State>,
 }
 
-/// What a key's register was asked, with the places in [`History::calls`].
+/// The operations on a key's register, with their indexes in [`History::calls`].
 #[derive(Default)]
 struct Part<'h> {
     calls: Vec<usize>,

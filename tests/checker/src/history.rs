@@ -1,4 +1,4 @@
-//! What clients asked and were answered, as a list of events in the order in which they happened.
+//! The clients' requests and replies, as a list of events in the order in which they happened.
 
 use std::collections::BTreeMap;
 
@@ -174,7 +174,7 @@ pub struct Item {
 /// Something that happened at a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// It asked.
+    /// The client invoked an operation.
     Invoke(Operation),
     /// It was answered.
     Ok(Answer),
@@ -187,11 +187,11 @@ pub enum Event {
 /// An event with who, when and where.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The client. It has one operation under way at a time.
+    /// The client. It has one operation in flight at a time.
     pub process: u64,
     /// When, in nanoseconds since some beginning; never before the entry in front of it.
     pub time_ns: u64,
-    /// The node that was asked, or that answered, where known.
+    /// The node that received the request, or that replied, if known.
     pub node: Option<String>,
     /// What.
     pub event: Event,
@@ -203,7 +203,7 @@ pub enum OrderError {
     /// A process has one operation at a time.
     #[error("process {0} invokes an operation while another one is under way")]
     InvokedTwice(u64),
-    /// Nothing was asked.
+    /// A completion has no invocation.
     #[error("process {0} completes an operation that it did not invoke")]
     NotInvoked(u64),
     /// Entries stand in the order of their times.
@@ -224,7 +224,7 @@ pub enum OrderError {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
     entries: Vec<Entry>,
-    /// Where each process's operation that is under way was invoked.
+    /// The index of the invocation of each process's pending operation.
     pending: BTreeMap<u64, usize>,
 }
 
@@ -239,7 +239,7 @@ impl History {
         &self.entries
     }
 
-    /// The operation that a process has under way.
+    /// A process's pending operation.
     pub fn pending(&self, process: u64) -> Option<&Operation> {
         match &self.entries[*self.pending.get(&process)?].event {
             Event::Invoke(operation) => Some(operation),
@@ -306,9 +306,9 @@ impl History {
 /// An operation of a history from its invocation to its end. Times are places among the entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Call<'h> {
-    /// What was asked.
+    /// The invoked operation.
     pub operation: &'h Operation,
-    /// The entry that says so.
+    /// The index of its invocation.
     pub invoked: usize,
     /// The entry with its end; `None` where the history ends before.
     pub completed: Option<usize>,

@@ -205,7 +205,7 @@ impl Row {
         let mut row = Self {
             process: entry.process,
             kind: kind(&entry.event),
-            // Without an operation under way the entry is refused, whatever its line.
+            // An entry without a pending operation is rejected, whatever its line.
             f: operation.map_or(Function::Get, Function::of),
             key: operation.map(|operation| text(key_or_prefix(operation))),
             value: None,

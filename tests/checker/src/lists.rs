@@ -1,9 +1,9 @@
 //! Could transactions over several keys have come one after the other, each at one moment between its beginning and its end?
 //!
-//! Each transaction reads lists and adds a value to some of them, and no value is added to a list twice. So what a list holds
-//! tells in which order its writers came, and what a reader saw tells between which of them it came. These orders, and that
-//! of real time, make a graph; where it has a circle, no order of all transactions explains what they saw (Kingsbury and
-//! Alvaro, *Elle*, 2020). It takes time and memory in proportion to the history.
+//! Each transaction reads lists and appends a value to some of them, and no value is appended to a list twice. So a list's
+//! contents give the order of its writers, and a read places its reader between two of them. These orders and real-time order
+//! form a graph; if it has a cycle, no serial order explains the reads (Kingsbury and Alvaro, *Elle*, 2020). Time and memory are
+//! proportional to the history.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -36,7 +36,7 @@ pub enum End {
 /// Why no order of the transactions explains what they saw.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Anomaly {
-    /// Somebody read a value that nobody added, or whose transaction failed.
+    /// A transaction read a value that was never appended, or whose transaction failed.
     FromNowhere {
         /// The list.
         list: String,
@@ -61,7 +61,7 @@ pub struct Step {
     pub earlier: usize,
     /// The later one.
     pub later: usize,
-    /// What says so.
+    /// The reason for this order.
     pub why: Why,
 }
 

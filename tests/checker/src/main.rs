@@ -1,5 +1,5 @@
-//! Reads a history from a file, says whether it is linearizable, and draws it where it is not. Ends with 0 if
-//! it is, 1 if it is not, 2 if that could not be told.
+//! Reads a history from a file, reports whether it is linearizable, and draws it if not. Exits with 0 if it is, 1 if it is not,
+//! and 2 if the check is inconclusive.
 
 use checker::{Failure, History, Limits, Verdict, check, html, jsonl, shrink};
 use clap::Parser;

@@ -34,8 +34,7 @@ impl Recorder {
     /// Notes that `process` asks `operation`, now.
     ///
     /// # Panics
-    /// If that process has an operation under way: a client that asks several things at a time is several
-    /// processes.
+    /// If that process has a pending operation: a client with concurrent requests counts as several processes.
     pub fn invoke(&self, process: u64, operation: Operation) -> Ticket {
         self.note(process, None, Event::Invoke(operation));
         Ticket { recorder: self.clone(), process, node: None, ended: false }
@@ -76,7 +75,7 @@ impl fmt::Debug for Recorder {
     }
 }
 
-/// An operation under way. One that is dropped, because its task was, ends with an unknown outcome.
+/// A pending operation. If it is dropped with its task, it ends with an unknown outcome.
 #[derive(Debug)]
 #[must_use = "a ticket that is dropped says that the outcome is unknown"]
 pub struct Ticket {

@@ -15,7 +15,7 @@ pub enum State {
     Present {
         /// Its value; `None` for one that no client read, nor anything that became of it.
         value: Option<Arc<[u8]>>,
-        /// How many changes made it so; 1 where no client asked.
+        /// The number of changes so far; 1 if no client depends on the version.
         version: u64,
     },
 }
@@ -92,8 +92,8 @@ impl<'h> Reply<'h> {
 
 /// The register with versions that each key of the store is; absent at the beginning.
 ///
-/// It is made for the operations and answers that it will be asked about, and remembers no more than they can
-/// tell apart, so that the search meets the same state more often.
+/// It is built for the operations and replies that it will check, and keeps only the state that they can distinguish, so that the
+/// search meets the same state more often.
 #[derive(Clone, Debug, Default)]
 pub struct Register<'h> {
     /// The values that were read; `None` where every value is kept.

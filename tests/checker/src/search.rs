@@ -32,7 +32,7 @@ const STATES_MAX: usize = 16;
 /// first, so that the two are concurrent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Interval<O, A> {
-    /// What was asked.
+    /// The invoked operation.
     pub operation: O,
     /// When.
     pub invoked: u64,

@@ -21,7 +21,7 @@ const ATTEMPTS_MIN: u32 = 20;
 enum Keep {
     /// It stays as it was.
     Whole,
-    /// It says less: a read nothing, a write only that it was asked.
+    /// It constrains less: a read constrains nothing, and a write keeps only its invocation.
     Weakened,
 }
 

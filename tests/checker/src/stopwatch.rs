@@ -1,4 +1,4 @@
-//! The one door to the clock: how long a search takes, and when a recorded event happened.
+//! The only access to the clock: times searches and recorded events.
 
 use std::time::{Duration, Instant};
 

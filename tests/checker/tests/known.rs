@@ -1,4 +1,4 @@
-//! Small histories that are right or wrong for a reason that can be told in a sentence.
+//! Small histories that are valid or invalid for a one-sentence reason.
 
 use checker::{
     Answer, Event, Exceeded, History, Item, Limits, Operation, Verdict, check, html, jsonl, shrink,
@@ -137,7 +137,7 @@ fn known_histories_get_their_verdicts() {
     for (reason, text) in WRONG {
         assert!(check(&history(text), &Limits::default()).failure().is_some(), "{reason}");
     }
-    // What failed for certain cannot be seen, although it was asked for.
+    // A write that definitely failed must not be visible.
     let seen = history("1 put a; 1 = fail; 2 get; 2 = a");
     assert!(check(&seen, &Limits::default()).failure().is_some());
 }

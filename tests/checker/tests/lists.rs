@@ -90,7 +90,7 @@ fn stale_reads_are_found() {
         transaction(5, 6, &[("a", &[1])], &[]),
     ];
     assert_eq!(reasons(&history), [Why::Time, Why::Without("a".into())]);
-    // Also where nobody ever sees it.
+    // Even if no transaction ever reads it.
     assert_eq!(reasons(&history[..2]), [Why::Time, Why::Without("a".into())]);
 }
 

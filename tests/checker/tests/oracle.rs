@@ -101,7 +101,7 @@ struct Mix {
     unique: bool,
 }
 
-/// An operation that took effect at `at`, asked before and answered after it.
+/// An operation that took effect at `at`, between its invocation and its reply.
 struct Done {
     at: u64,
     invoked: u64,
@@ -110,8 +110,7 @@ struct Done {
     event: Event,
 }
 
-/// A history of one key that a correct store had: operations carried out one after the other, each with its
-/// answer, between an earlier moment at which it was asked and a later one at which it was answered.
+/// A correct store's history of one key: operations execute one at a time, each between its invocation and its reply.
 fn correct(rng: &mut Rng, mix: Mix) -> History {
     let mut held: Held = None;
     let mut done = Vec::new();

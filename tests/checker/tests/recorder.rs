@@ -8,7 +8,7 @@ fn events(history: &History) -> Vec<(u64, &Event)> {
     history.entries().iter().map(|entry| (entry.process, &entry.event)).collect()
 }
 
-/// A recorded run is the history of what was asked and answered, in its order, and can be checked.
+/// A recorded run is the ordered history of its requests and replies, and can be checked.
 #[test]
 fn a_run_is_recorded_and_checked() {
     let recorder = Recorder::new();

@@ -68,7 +68,7 @@ impl Admin {
         leader.map(|(_, node)| node)
     }
 
-    /// The newest map that any node tells.
+    /// The newest map that any node returns.
     pub(crate) async fn map(&self) -> Option<Value> {
         let maps = self.look_everywhere("/v1/cluster/map").await;
         maps.into_iter().map(|(_, map)| map).max_by_key(|map| map["epoch"].as_u64())

@@ -103,7 +103,7 @@ impl Agreed {
         };
     }
 
-    /// Looks at what they have done, once they were told to end and nothing fails any more; `keys` are those of others.
+    /// Checks the clients' results after they have stopped and all faults have healed; `keys` belong to other workloads.
     pub(crate) async fn judge(mut self, keys: BTreeSet<Vec<u8>>) -> Result<()> {
         while let Some(ended) = self.working.join_next().await {
             ended?;

@@ -110,7 +110,7 @@ pub(crate) struct Http {
     count: u64,
 }
 
-/// What one attempt tells.
+/// The outcome of one attempt.
 enum Attempt {
     /// It is over.
     Ended(Event),
@@ -186,7 +186,7 @@ async fn attempt(request: RequestBuilder, operation: &Operation, until: Instant)
     };
     let (status, version) = (response.status(), version(&response));
     let Ok(Ok(body)) = timeout_at(until, response.bytes()).await else {
-        // The head has told all that a write's answer tells; of a read, nothing is known yet.
+        // The head holds a write's whole result; a read's result is still unknown.
         return Ok(Attempt::Unknown);
     };
     let ended = |answer| Ok(Attempt::Ended(Event::Ok(answer)));

@@ -1,5 +1,4 @@
-//! What the machine allows, found by trying it: nothing is installed, and what is missing is told with the
-//! command that would bring it.
+//! Probes the machine's capabilities. Installs nothing, and reports each missing one with the command that provides it.
 
 use crate::{command, network};
 use std::path::{Path, PathBuf};

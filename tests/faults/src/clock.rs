@@ -25,7 +25,7 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// A clock that is right, told by `file`.
+    /// An initially correct clock, controlled through `file`.
     pub(crate) fn new(file: PathBuf) -> Result<Self> {
         let clock = Self { file };
         clock.set_right()?;
@@ -81,7 +81,7 @@ mod tests {
     use std::path::Path;
     use std::process::Command;
 
-    /// Tells both clocks twice, a fifth of a second apart, each between two readings of the kernel's own.
+    /// Prints both clocks twice, 200 ms apart, each between two readings of the kernel's clock.
     const TELLER: &str = r#"
         #define _GNU_SOURCE
         #include <stdio.h>
@@ -108,7 +108,7 @@ mod tests {
         }
     "#;
 
-    /// What a clock told, in nanoseconds, and what the time was just before and just after.
+    /// A clock reading, in nanoseconds, and the true time just before and after it.
     #[derive(Clone, Copy, Debug)]
     struct Told {
         before: i64,
@@ -123,7 +123,7 @@ mod tests {
         }
     }
 
-    /// The wall clock and the monotonic one, each as told twice.
+    /// Two readings each of the wall clock and the monotonic clock.
     #[derive(Debug)]
     struct Teller {
         wall: [Told; 2],
@@ -167,8 +167,8 @@ mod tests {
         }
     }
 
-    /// A process tells the true time while its clocks are right; one whose wall clock is set tells that wrong
-    /// and the other right; and where both are set, both are wrong by as much.
+    /// A process reads the true time while its clocks are correct. Setting its wall clock leaves the monotonic clock correct;
+    /// setting both shifts both equally.
     #[test]
     fn a_clock_is_set() {
         const SECOND: i64 = 1_000_000_000;
@@ -183,7 +183,7 @@ mod tests {
         assert!(is_off(both.wall, -10) && is_off(both.monotonic, -10), "{both:?}");
     }
 
-    /// A process that is started to drift gains or loses on both clocks what it was told to, all the while.
+    /// A process started with drift gains or loses time on both clocks at the configured rate.
     #[test]
     fn both_clocks_drift() {
         /// What the shim rounds off.

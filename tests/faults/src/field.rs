@@ -186,7 +186,7 @@ impl Field {
         }
     }
 
-    /// When the run began: all times that are told count from here.
+    /// When the run began: all reported times are relative to this.
     pub(crate) fn started(&self) -> Instant {
         self.log.started
     }
@@ -195,7 +195,7 @@ impl Field {
     pub(crate) fn say(&self, what: &str) {
         let line = format!("{:8.2}s  {what}", self.log.started.elapsed().as_secs_f64());
         let mut file = self.log.file.lock().unwrap_or_else(PoisonError::into_inner);
-        // What cannot be told is not worth the run: the verdict is in the exit status.
+        // A failed log write must not abort the run: the verdict is in the exit status.
         if writeln!(file, "{line}").is_ok() && writeln!(std::io::stdout(), "{line}").is_err() {
             drop(file);
         }

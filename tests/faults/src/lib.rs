@@ -7,7 +7,7 @@
 //! whether any client saw what a correct store could not have shown.
 //!
 //! # Vocabulary
-//! The words are Jepsen's. The **workload** is what clients ask for; what they asked and were answered is the
+//! The terms are Jepsen's. The **workload** is the clients' operations; the record of their requests and replies is the
 //! **history**. A **fault** has a kind, a victim and a duration; the **schedule** is the list of all faults
 //! of a run, drawn from its seed before the run begins; the **nemesis** inflicts them. A **process** is one
 //! life after another of one node. A **finding** is anything that must not be: a key whose history has no

@@ -1,5 +1,5 @@
-//! Runs real processes under real faults and says what came of it. Ends with 0 if nothing is wrong, 1 if
-//! something is, 2 if that could not be told.
+//! Runs real processes under real faults and reports the result. Exits with 0 if nothing is wrong, 1 if something is, and 2 if
+//! the run is inconclusive.
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, ValueEnum};

@@ -16,7 +16,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// A process that was told to stop takes no longer, unless something is wrong with it.
+/// The longest that a healthy process takes to stop.
 const STOP: Duration = Duration::from_secs(30);
 
 /// How long a node that was started is waited for before the next one's turn.
@@ -174,7 +174,7 @@ async fn rolling_restart(field: &Field) -> Result<bool> {
 async fn kill_all(field: &Field, fault: &Fault) -> Result<bool> {
     let mut nodes: Vec<OwnedMutexGuard<Node>> = Vec::new();
     for id in field.first().chain([field.spare()]) {
-        // Nothing else is under way by the schedule; what is late is given a moment.
+        // The schedule has no other active fault; allow a moment for late ones.
         let held = timeout(LATE, field.hold(id)).await;
         nodes.extend(held.ok().filter(|node| node.process.is_running()));
     }

@@ -29,7 +29,7 @@ const READY: Duration = Duration::from_secs(60);
 /// The key whose value is a number that rises.
 const KEY: &str = "number";
 
-/// What one read was told, and what it may not be told.
+/// One read's result, and the bound below which it is stale.
 struct Told {
     /// Whether it was sent while the leader stood still.
     during: bool,
@@ -119,7 +119,7 @@ async fn a_stopped_leader_answers_nothing_stale() {
     writing.await.expect("writes are acknowledged");
     let told = reading.join_all().await;
 
-    // Only a read that was sent after another client's write was acknowledged can be told something stale.
+    // Only a read that was sent after another client's write was acknowledged can return a stale value.
     let matters = |it: &&Told| it.at_least > 1 && it.value.is_some();
     let answered = |during| told.iter().filter(matters).filter(|it| it.during == during).count();
     println!(

@@ -38,7 +38,7 @@ impl Report {
         (self.faults.values().sum(), self.faults.len())
     }
 
-    /// How many operations were asked for.
+    /// The number of invoked operations.
     pub fn operations(&self) -> u64 {
         self.judgement.operations()
     }

@@ -174,7 +174,7 @@ async fn start_workers(
     Ok(working)
 }
 
-/// Why a worker ended though it was not told to; none ever does unless the harness fails.
+/// Why a worker ended before it was stopped, which happens only if the harness fails.
 async fn first_failure(working: &mut JoinSet<Result<()>>) -> anyhow::Error {
     match working.join_next().await {
         Some(Ok(Err(error))) => error.context("a client"),

@@ -8,7 +8,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// How many faults are under way at once at most.
+/// The most concurrent faults.
 const AT_ONCE_MAX: usize = 3;
 
 /// What can be inflicted.
@@ -30,7 +30,7 @@ pub enum Kind {
     Halves,
     /// A node that hears nothing of the others, nor they of it.
     Isolation,
-    /// A node that is not heard by the others, or does not hear them.
+    /// A one-way partition: a node cannot send to the others, or cannot receive from them.
     OneWay,
     /// A share of packets is lost.
     Loss,
@@ -83,7 +83,7 @@ impl Kind {
         Self::Groups,
     ];
 
-    /// As it is told and asked for.
+    /// Its name in reports and arguments.
     pub fn name(self) -> &'static str {
         match self {
             Self::Kill => "kill",
@@ -115,7 +115,7 @@ impl Kind {
         matches!(self, Self::Halves | Self::Isolation | Self::OneWay | Self::Loss | Self::Delay)
     }
 
-    /// Whether nothing else is under way meanwhile.
+    /// Whether no other fault may overlap it.
     fn is_alone(self) -> bool {
         matches!(self, Self::RollingRestart | Self::KillAll)
     }

@@ -17,18 +17,18 @@ const KEY_TIME: Duration = Duration::from_secs(60);
 /// So many failing keys are drawn.
 const DRAWN_MAX: usize = 5;
 
-/// So many times without an answer are told.
+/// How many periods without a reply the report lists.
 const SILENCES_SHOWN: usize = 3;
 
 /// What a history comes to.
 #[derive(Debug, Default)]
 pub(crate) struct Judgement {
-    /// Operations by what was asked and how that ended.
+    /// Operation counts by kind and outcome.
     pub(crate) counts: BTreeMap<(&'static str, &'static str), u64>,
     pub(crate) keys: usize,
     /// Keys whose history has no order.
     pub(crate) wrong: Vec<String>,
-    /// Keys of which it could not be told.
+    /// The keys whose check was inconclusive.
     pub(crate) unknown: Vec<String>,
     /// Appends that are missing, doubled or out of place.
     pub(crate) appends_wrong: Vec<String>,

@@ -38,7 +38,7 @@ struct Slot {
     generation: u32,
     operations: u32,
     unknown: u32,
-    /// The version that was heard of last, by whomever.
+    /// The last version that any client saw.
     version: u64,
 }
 
@@ -113,7 +113,7 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// Calls until `stop` says so.
+    /// Sends requests until `stop` is set.
     pub(crate) async fn work(mut self, stop: watch::Receiver<bool>) -> Result<()> {
         let mut chance = StdRng::seed_from_u64(self.seed);
         for count in 0_u64.. {

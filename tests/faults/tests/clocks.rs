@@ -6,7 +6,7 @@ use faults::{Kind, run_services};
 use service_model::Plan;
 use std::time::Duration;
 
-/// How long faults are inflicted; up to three are under way at once.
+/// How long faults are injected; up to three are active at once.
 const LENGTH: Duration = Duration::from_secs(20);
 const PACE: Duration = Duration::from_secs(1);
 

@@ -12,9 +12,8 @@
 //!   counts.txt ─────────────────────── old, new, ratio ◀────────────────────────────┘
 //! ```
 //!
-//! What it does not see: what an instruction costs, waiting, the kernel, other threads, and what the simulated world
-//! stands in for (sled, the journal, sockets). Ends with 0 if nothing grew, 1 if something did, 2 if that could not be
-//! told.
+//! It does not measure the cost of an instruction, waiting, the kernel, other threads, or the parts that the simulator replaces
+//! (sled, the journal, sockets). Exits with 0 if nothing grew, 1 if something did, and 2 if the run is inconclusive.
 
 mod counts;
 mod fleet;

@@ -29,7 +29,7 @@ pub struct Workload {
     /// Its name on the command line and in the file of counts.
     pub name: &'static str,
     kind: Kind,
-    /// How many operations are under way at any time.
+    /// The number of operations in flight.
     in_flight: u64,
     /// How many operations the shorter of two runs does: as many as make what an operation takes plain beside what
     /// the start takes, within seconds.

@@ -27,7 +27,7 @@ type Connection = SendRequest<Full<Bytes>>;
 #[derive(Debug)]
 pub struct Http {
     network: Arc<dyn Network>,
-    /// Connections on which nothing is under way, by address.
+    /// Idle connections, by address.
     idle: Mutex<BTreeMap<String, Vec<Connection>>>,
     /// Sent with every request.
     headers: Vec<(&'static str, String)>,

@@ -29,7 +29,7 @@ pub(crate) enum RedisReply {
     Array(Vec<String>),
 }
 
-/// The error for a reply that tells nothing about the outcome.
+/// The error for a reply that leaves the outcome unknown.
 pub(crate) fn unexpected(reply: impl fmt::Debug) -> io::Error {
     io::Error::other(format!("unexpected reply: {reply:?}"))
 }

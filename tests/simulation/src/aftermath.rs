@@ -1,5 +1,5 @@
-//! What must hold within a time, and so can be told only once everything is mended: a writer gets its turn among transactions that lock
-//! its key, and a key with a time to live goes in time though all nodes are restarted.
+//! Liveness checks, which can run only after all faults have healed: transactions that lock a key do not starve its writer, and a
+//! key with a TTL expires on time even if all nodes restart.
 
 use crate::fleet::Fleet;
 use crate::plan::SHARDS;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How many transactions are under way at a time, and for how long before the writer comes.
+/// How many transactions are in flight at once, and for how long before the writer starts.
 const TRANSACTIONS: u64 = 32;
 const LEAD: Duration = Duration::from_millis(300);
 

@@ -1,5 +1,5 @@
-//! The clients: each a session of the client crate's, with several calls under way (single ones, batches and
-//! scans, by turns slowly and in bursts) on a few keys that all share.
+//! The clients. Each is a session of the client crate with several calls in flight (single operations, batches and scans,
+//! alternately slow and in bursts) on a few shared keys.
 
 use crate::fleet::{Fleet, http_address};
 use crate::http::Http;
@@ -83,7 +83,7 @@ pub struct Workload {
     processes: AtomicU64,
     called: AtomicU64,
     answered: AtomicU64,
-    /// The key that was written last, as far as a caller was told.
+    /// The key of the last acknowledged write.
     written: watch::Sender<Vec<u8>>,
 }
 
@@ -135,7 +135,7 @@ impl Workload {
         }
     }
 
-    /// Calls, one after the other, until told to end.
+    /// Makes sequential calls until stopped.
     pub async fn call_on(self: Arc<Self>, client: Connected, number: u64, caller: u64) {
         let mut rng = StdRng::seed_from_u64(seed_of(
             self.fleet.plan.seed,
@@ -186,10 +186,9 @@ impl Workload {
         }
     }
 
-    /// Waits a while; with the probability `looks` no longer than until a caller is told of a write: the key
-    /// that it wrote, then.
+    /// Waits a while. With probability `looks`, returns early with the key of the next acknowledged write.
     ///
-    /// What is stale somewhere is stale for moments mostly, which are just after a write was told to be done.
+    /// Most stale values last only moments, just after a write is acknowledged.
     pub async fn pause(&self, rng: &mut StdRng, ms_max: u64, looks: f64) -> Option<Vec<u8>> {
         let pause = sleep(Duration::from_millis(rng.random_range(0..=ms_max)));
         if !rng.random_bool(looks) {
@@ -323,7 +322,7 @@ impl Workload {
         self.recorder.invoke(process, operation.clone())
     }
 
-    /// Notes what a walker was told; whether the outcome is known.
+    /// Records a walker's reply; returns whether the outcome is known.
     pub fn end_walk(&self, process: u64, operation: &Operation, ticket: Ticket, what: Told) -> bool {
         match what {
             Told::Answer(answer) => {

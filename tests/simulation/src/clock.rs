@@ -1,4 +1,4 @@
-//! A node's wall clock, which is off, runs at a rate of its own, and jumps when told to.
+//! A node's wall clock, which has an offset, drifts, and jumps on request.
 
 use raftstore::Clock;
 use std::sync::Arc;

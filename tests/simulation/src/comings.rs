@@ -1,5 +1,5 @@
-//! Nodes come and go: a further node joins while everything is under way, and one of all nodes is drained and
-//! removed, as people have a cluster do it. Faults befall a newcomer as they befall the others.
+//! Membership changes: a new node joins during the workload, and one node is drained and removed, as an operator would do it.
+//! Faults affect the new node like the others.
 
 use crate::fleet::Fleet;
 use crate::operator::Operator;
@@ -94,8 +94,8 @@ impl Comings {
         let certainly = async {
             loop {
                 match self.any(Method::POST, &undrain).await {
-                    // Also where it was never drained. No removal that is still on its way is carried out any
-                    // more: each was asked for at an epoch before this.
+                    // Even if it was never drained. No removal still in flight can take effect: each is fenced to an earlier
+                    // epoch.
                     Some(200) => return Membership::Member,
                     Some(404) => return Membership::Removed,
                     _ => sleep(PACE).await,
@@ -116,7 +116,7 @@ impl Comings {
         self.fleet.dismiss(node, HEARING).await;
     }
 
-    /// Asks any node that runs to remove `node` from the map that it tells; the status.
+    /// Asks any running node to remove `node` at the epoch of its map; returns the status.
     async fn ask_to_remove(&mut self, node: u64) -> Option<u16> {
         let asked = *self.fleet.up().choose(&mut self.rng)?;
         let epoch = self.operator.map(asked).await?["epoch"].as_u64()?;

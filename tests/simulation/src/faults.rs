@@ -1,5 +1,4 @@
-//! Faults, one after the other and several at a time, until they are told to end; then each takes itself
-//! back.
+//! Injects faults, in sequence and concurrently, until stopped; each fault then heals itself.
 
 use crate::fleet::{Fleet, host};
 use crate::http::{Mishaps, SharedMishaps};

@@ -24,7 +24,7 @@ const BURIAL: Duration = Duration::from_millis(10);
 /// How long a node may go on after its disk has refused something.
 const REFUSED_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// How often the nodes are asked whether they must stop.
+/// How often the monitor checks whether a node must stop.
 const MONITOR_PACE: Duration = Duration::from_millis(20);
 
 /// How long a node that was removed and whose power was cut may take to be gone.
@@ -80,7 +80,7 @@ struct Slot {
     wiped: bool,
     /// Its disk was put back from an older copy: it may find out, and stop.
     put_back: bool,
-    /// Its removal was asked for: it may find itself removed.
+    /// Its removal was requested, so it may find itself removed.
     leaving: bool,
 }
 
@@ -326,7 +326,7 @@ impl Fleet {
     }
 
     /// A copy of a disk with one bit flipped. `None` where a majority might be lost to flips, and where the
-    /// bit belongs to a log's last record: no reader can tell that from a write that was cut short.
+    /// bit belongs to a log's last record: no reader can distinguish that from a torn write.
     fn flipped(&self, node: u64, whole: &SimulatedDisk, seed: u64) -> Option<SimulatedDisk> {
         if !self.may_forget(node) {
             return None;
@@ -377,7 +377,7 @@ impl Fleet {
         self.start_or_lose(node).await;
     }
 
-    /// Whether a node's removal was asked for.
+    /// Whether a node's removal was requested.
     pub fn is_leaving(&self, node: u64) -> bool {
         lock(&self.slots)[&node].leaving
     }
@@ -551,7 +551,7 @@ pub fn watcher_host(watcher: u64) -> String {
     format!("10.0.4.{watcher}")
 }
 
-/// Where somebody is who relies on others.
+/// The host of a client of the `agreements` workloads.
 pub fn agreed_host(number: u64) -> String {
     format!("10.0.5.{number}")
 }

@@ -57,8 +57,8 @@ impl Http {
         self.0.repeated.load(Ordering::Relaxed)
     }
 
-    /// A run is shorter than any session's life: a node that says that one is over has lost it. Clients bear
-    /// that, and would not tell.
+    /// A run is shorter than any session's TTL, so a node that reports an expired session has lost it. Clients tolerate that, and
+    /// would not report it.
     fn check_sessions(&self, reply: &Reply) {
         let Ok(batch) = proto::decode::<proto::BatchReply<'_>>(&reply.body) else { return };
         for error in batch.answers.iter().filter_map(|answer| answer.as_ref().err()) {

@@ -13,7 +13,7 @@
 //! # What a run does
 //!
 //! For so many simulated seconds clients read and write a few keys through the client crate (often one that
-//! another client was just told to have written), an operator moves shards and adds and removes groups and transfers
+//! another client has just written successfully), an operator moves shards and adds and removes groups and transfers
 //! leadership, and faults happen. By half of the seeds a further node joins, and mostly one of all is drained and removed
 //! then; by half of them nodes go for a while and come back. At the end everything is mended, the cluster must
 //! come to rest with all voters that its groups should have, every key is read once more, what must hold within
@@ -24,8 +24,8 @@
 //! One thread, tokio's clock stood still and moved on only when no task has anything to do, and random
 //! numbers from the seed. tokio draws numbers of its own (which waiter a change of a `watch` wakes first);
 //! these come from the operating system, which `entropy.c` replaces in this program. Threads that may block
-//! are replaced by the simulated disk, which runs their work at once. What the world tells of time is on the
-//! wire only in HTTP's `Date`, of which the trace tells the length.
+//! are replaced by the simulated disk, which runs their work at once. Real time reaches the wire only in HTTP's `Date` header, of
+//! which the trace records only the length.
 //!
 //! # What is missing
 //!

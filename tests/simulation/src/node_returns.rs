@@ -18,7 +18,7 @@ const PROBABILITY: f64 = 0.5;
 /// The longest sync of a node's disk meanwhile, in milliseconds.
 const SYNC_MS_MAX: u64 = 1_500;
 
-/// The pause before a node is asked again.
+/// The interval between polls of a node.
 const PACE: Duration = Duration::from_millis(500);
 
 /// See the module.

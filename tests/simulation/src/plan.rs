@@ -63,7 +63,7 @@ pub struct Plan {
     pub groups: u32,
     /// How many clients there are, each with a session of its own.
     pub clients: u64,
-    /// How many calls each client has under way.
+    /// How many calls each client has in flight.
     pub calls: u64,
     /// How many walkers there are.
     pub walkers: u64,

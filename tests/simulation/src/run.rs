@@ -44,14 +44,14 @@ const RESTARTS_EVERY: u64 = 8;
 /// How often it is looked whether it has.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// How much is told of a history that is wrong: states of a key, and characters of a state or an answer.
+/// Limits on the report of an invalid history: states per key, and characters per state or reply.
 const STATES_SHOWN: usize = 3;
 const TOLD_CHARS: usize = 160;
 
 /// As much as the main thread of a program has.
 const STACK_BYTES: usize = 8 << 20;
 
-/// Runs a plan; prints every event where the options say so.
+/// Runs a plan; prints every event if the options enable that.
 ///
 /// It has a thread of its own, whose hash maps order their keys by the seed alone: by how many others were made in a
 /// thread before, too, and one that logs makes some.
@@ -261,8 +261,8 @@ async fn agree(
     Agreed::begin(fleet, workload, (watching, others), callers).await.map(Some)
 }
 
-/// Puts a node's disk back from a copy that was made while it ran, with calls under way and nothing else wrong: of three
-/// nodes one may have forgotten what it told, if the others are there to say so.
+/// Restores a node's disk from a copy made while it ran, with calls in flight and no other fault: one of three nodes may forget
+/// what it acknowledged, if the others are available to detect that.
 async fn put_back(fleet: &Fleet, operator: &Operator) {
     for node in fleet.down() {
         fleet.start_or_lose(node).await;

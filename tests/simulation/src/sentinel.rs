@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 /// How often everything is looked at.
 const PACE: Duration = Duration::from_millis(50);
 
-/// How often leaders are asked to be confirmed, in looks.
+/// The interval between leadership confirmations, in polls.
 const CONFIRM_EVERY: u64 = 4;
 
 /// How long a leader may take to be confirmed.

@@ -51,7 +51,7 @@ const FIVE_NODES_EVERY: u64 = 4;
 /// By default, one of so many seeds has freezes. The others have none, so that they can check schedules.
 const FREEZES_EVERY: u64 = 3;
 
-/// How long doors and tasks may take to run again after the last fault: twice the host's longest restart delay.
+/// How long listeners and tasks may take to run again after the last fault: twice the host's longest restart delay.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -148,7 +148,7 @@ async fn exercise(
     Ok(report.checked)
 }
 
-/// Every door and task must run again once the faults are over, those that no workload uses included.
+/// Every listener and task must run again once the faults are over, including those that no workload uses.
 async fn check_recovery(cluster: &SimulatedCluster, violations: &Violations) {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     while !cluster.failed_parts().is_empty() && Instant::now() < deadline {

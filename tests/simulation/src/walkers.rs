@@ -42,7 +42,7 @@ impl Walker {
         Self { fleet: fleet.clone(), workload: workload.clone(), http, rng }
     }
 
-    /// Calls, one after the other, until told to end.
+    /// Makes sequential calls until stopped.
     pub async fn run(mut self) {
         let nodes = self.fleet.nodes();
         let mut process = self.workload.process();

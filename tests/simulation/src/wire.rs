@@ -80,7 +80,7 @@ impl Power {
     }
 }
 
-/// What of a message the trace tells.
+/// The part of a message that the trace records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Detail {
     /// Its length and checksum.

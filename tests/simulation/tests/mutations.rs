@@ -1,5 +1,5 @@
-//! Guarantees that are left out are noticed: the short form of what tests/README.md tells of all.
-//! `tests/tests/architecture.rs` holds that only this program leaves one out.
+//! The simulator detects disabled guarantees: a subset of the mutations that tests/README.md describes.
+//! `tests/tests/architecture.rs` checks that only this program disables one.
 
 #![expect(clippy::print_stdout, reason = "which seed it was, and what noticed")]
 

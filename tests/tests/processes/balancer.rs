@@ -125,7 +125,7 @@ async fn no_request_is_lost() {
     some_more().await;
     drop(first);
     some_more().await;
-    // One dies, and nobody says so.
+    // One dies without notice.
     drop(second);
     some_more().await;
     cluster.node(3).kill().await;

@@ -31,7 +31,7 @@ fn series(text: &str) -> BTreeSet<&str> {
 /// misses nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboards_and_alerts_name_what_is_there() {
-    // One service with a door: others have none to count at.
+    // One service with a listener: the others have no listener metrics.
     let door = format!("services.sample.listen={}", Ports::take(1).address(0));
     let settings = vec!["services.sample.enabled=true".to_owned(), door];
     let cluster = Cluster::start(Shape { nodes: 1, settings, ..Shape::default() }).await;

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 /// No lease needs a renewal during a test.
 const TTL: Duration = Duration::from_secs(600);
 
-/// Counts watch requests, and refuses them if it is told to.
+/// Counts watch requests, and optionally rejects them.
 #[derive(Debug)]
 struct WatchCounter {
     http: Http,

@@ -42,8 +42,7 @@ async fn half_copied(cluster: &Cluster, shard: u64) {
     .await;
 }
 
-/// Appends until it is told to stop, to keys in the shard that moves and elsewhere; returns what each must
-/// hold.
+/// Appends to keys inside and outside the moving shard until stopped; returns each key's expected value.
 async fn append(client: Client, number: usize, stopped: watch::Receiver<bool>) -> BTreeMap<String, String> {
     let mut expected: BTreeMap<String, String> = BTreeMap::new();
     for count in (0..).take_while(|_| !*stopped.borrow()) {

@@ -9,11 +9,11 @@ const TABLE: &str = include_str!("permissions.txt");
 pub struct Endpoint {
     /// The service; `node` for the node's own API.
     pub service: String,
-    /// The HTTP door that serves it; `None` for the node's own port.
+    /// The HTTP listener that serves it; `None` for the node's own port.
     pub door: Option<String>,
     /// An HTTP method, `ANY`, `PAGE` or `DOOR`.
     pub method: String,
-    /// The path pattern, or the name of a door.
+    /// The path pattern, or the name of a listener.
     pub pattern: String,
 }
 

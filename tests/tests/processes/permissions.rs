@@ -1,7 +1,7 @@
-//! The permission matrix: every route, console page and door of a node against every kind of caller.
+//! The permission matrix: every route, console page and listener of a node against every kind of caller.
 //!
 //! The node says what it serves: `/openapi.json` comes from the route table of its own API, `/v1/services/routes` from the
-//! services' routers, and `/v1/services` lists the doors. `permissions.txt` says who may use each.
+//! services' routers, and `/v1/services` lists the listeners. `permissions.txt` says who may use each.
 
 use crate::permission_table::{Case, Endpoint, cases, example_path};
 use crate::secured::SecuredCluster;
@@ -31,11 +31,11 @@ pub struct Matrix {
     pub node: SecuredCluster,
     /// By the tokens' names.
     tokens: BTreeMap<String, String>,
-    /// What `/v1/services` says of each door.
+    /// Each listener's entry in `/v1/services`.
     doors: Vec<Value>,
 }
 
-/// Every route, page and door has a decision in the table, and the node decides that way for every caller.
+/// Every route, page and listener has a decision in the table, and the node decides that way for every caller.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_endpoint_follows_the_permission_table() {
     let (matrix, cases) = (Matrix::start().await, cases());
@@ -117,7 +117,7 @@ impl Matrix {
         served
     }
 
-    /// The methods of a route at an HTTP door, from its refusal of one that it does not take. `GET` includes `HEAD`.
+    /// The methods of a route at an HTTP listener, from its rejection of an unsupported one. `GET` includes `HEAD`.
     async fn methods_at_door(&self, service: &str, door: &str, pattern: &str) -> Vec<String> {
         let url = format!("http://{}{}", text(&self.door(service, door)["listen"]), example_path(pattern));
         let response = send(Method::TRACE, &url, Some(&self.node.admin), String::new()).await;
@@ -227,7 +227,7 @@ async fn door_result(door: &Value, protocol: &str, token: Option<&str>) -> &'sta
     results.iter().find(|(start, _)| answer.starts_with(start)).map_or("no answer", |(_, result)| result)
 }
 
-/// Whether a door that cannot ask for a token answers nothing, and says why.
+/// Whether a listener that cannot ask for a token answers nothing, and reports why.
 async fn is_closed(door: &Value, protocol: &str) -> bool {
     let address = text(&door["listen"]);
     let answer = async {

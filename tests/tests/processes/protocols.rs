@@ -119,7 +119,7 @@ async fn protocols_are_translated() {
         );
     }
 
-    // By HTTP/1.1, one after the other on a connection: whoever reads a body where there is none would lose the next answer.
+    // HTTP/1.1 requests share one connection: a client that reads a body where there is none would lose the next response.
     let mut stream = TcpStream::connect(ports.address(1)).await.expect("the door is open");
     for host in ["old", "new"] {
         for (what, status) in [("HEAD /", "200"), ("GET /empty", "204"), ("GET /same", "304")] {

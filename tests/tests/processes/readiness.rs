@@ -18,8 +18,8 @@ async fn unready_for(node: &Node, reason: &str) {
 }
 
 /// A node is not ready while an endpoint cannot listen, and says which. Once it is, after a first start and after a restart, the
-/// first request with a token succeeds at the API and at the services' ports, and the balancer has its configuration. A door that
-/// the access settings keep shut (that of `members`) holds nothing back.
+/// first request with a token succeeds at the API and at the services' ports, and the balancer has its configuration. A listener
+/// that the access settings keep closed (that of `members`) does not delay readiness.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_request_after_ready_succeeds() {
     let ports = Ports::take(5);

@@ -220,11 +220,11 @@ async fn programs_run_under_a_lock() {
     let script = "(trap '' TERM; exec sleep 62.5) & exit 3";
     assert_eq!(lock(&["--", "sh", "-c", script]).await.code(), Some(3));
     assert!(!is_running("sleep 62.5"));
-    // The lock is taken away: the program is told, ends in its own time, and so does what it has started.
+    // The lock is revoked: the program gets SIGTERM and exits in its own time, and so do its children.
     let script = "trap 'sleep 0.2; echo told; exit 3' TERM; sleep 61.5 & wait";
     let arguments = ["--ttl", "4s", "--", "sh", "-c", script];
     let (ended, ()) = tokio::join!(lock(&arguments), async {
-        // Taken away before its holder has heard that it has it, the lock would be taken again.
+        // If the lock were revoked before its holder learned of the grant, the holder would acquire it again.
         eventually("the program runs", || async { is_running("sleep 61.5").then_some(()) }).await;
         client.delete("locks/{job}/holder").await.expect("somebody holds it");
     });

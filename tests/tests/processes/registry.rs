@@ -112,7 +112,7 @@ async fn a_program_is_found_while_it_runs() {
     };
     let taken = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = taken.local_addr().expect("it has one");
-    // Told to end, the program sees whether others could still find it.
+    // On shutdown, the program checks whether others can still find it.
     let look = format!("curl -s --noproxy '*' http://{}/v1/registry/job", cluster.nodes()[0].http());
     let mut program = run(
         address.port(),

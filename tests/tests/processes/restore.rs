@@ -209,7 +209,7 @@ async fn waiting(node: &str, line: &'static str, barrier: &Arc<Barrier>) -> Stri
     .await
 }
 
-/// A cluster that holds keys is refused even where the node that is asked does not know of them.
+/// A restore rejects a cluster that holds keys, even if the contacted node does not know of them.
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_rejects_a_cluster_with_keys() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;

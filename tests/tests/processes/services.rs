@@ -83,8 +83,8 @@ async fn a_service_that_is_off_says_so() {
     }
 }
 
-/// A service that opens a port is off in `flotilla server` until it is asked for. Its task runs on one node at a time, and on
-/// another once that one was killed.
+/// A service that opens a port is off in `flotilla server` until it is enabled. Its task runs on one node at a time, and moves to
+/// another once that node is killed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_outlives_its_node() {
     let ports = Ports::take(4);

@@ -116,8 +116,8 @@ impl Source<'_> {
     }
 }
 
-/// Where the shard that moves is, and its name as a path has it. It begins in the first group: two of its nodes at least
-/// have replicas of the controller's group, whoever led that first.
+/// The hash tag of the moving shard, and its form in a path. The shard starts in the first group, at least two of whose nodes
+/// have controller replicas, whichever node led the controller first.
 const MOVES: &str = "{moves}";
 const MOVES_IN_PATH: &str = "%7Bmoves%7D";
 

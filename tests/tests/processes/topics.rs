@@ -110,7 +110,7 @@ async fn late_acknowledgements_undo_nothing() {
     expect(&mut subscribe(&nodes, 1, "bills AS ann").await, "bills", [13]).await;
 }
 
-/// A group is told once how many messages retention removed, pending or never delivered, also if no message is left.
+/// A group learns once how many messages retention removed, pending or never delivered, even if no message is left.
 #[tokio::test(flavor = "multi_thread")]
 async fn groups_learn_of_removed_messages() {
     let nodes = Messaging::start(1).await;
@@ -156,7 +156,7 @@ async fn groups_learn_of_removed_messages() {
     expect(&mut newcomer, "mail", [21]).await;
 }
 
-/// Another member gets what one member does not acknowledge, and is told if retention has removed it.
+/// Another member receives a message that one member does not acknowledge, or a notice if retention has removed it.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "waits for the acknowledgement timeout of 30 s"]
 async fn unacknowledged_messages_move_on() {

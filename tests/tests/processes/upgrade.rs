@@ -33,7 +33,7 @@ async fn what_is_new_waits_for_the_end_of_an_upgrade() {
     assert_eq!(status(&node, "/v1/spaces", r#"{"name":"new"}"#).await, 409);
     assert_eq!(status(&node, "/v1/leases?ttl=5000", "").await, 400);
     let refused = run(["lock", "l", "--nodes", &cluster.seeds().join(","), "--", "true"]).await;
-    // Nobody tries for as long as a command may take.
+    // The command fails without retrying until its timeout.
     let names_it =
         refused.stderr.contains("`flotilla upgrade finish`") && !refused.stderr.contains("attempts");
     assert!(refused.code() == Some(125) && names_it, "{}", refused.stderr);

@@ -18,18 +18,18 @@ pub trait Collector: Send + Sync + 'static {
     fn take(&self, body: Bytes) -> BoxFuture<'_, Result<CollectorResponse, String>>;
 }
 
-/// What a collector answers.
+/// A collector's response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CollectorResponse {
     /// The HTTP status.
     pub status: u16,
-    /// What the header `Retry-After` says.
+    /// The value of the `Retry-After` header.
     pub retry_after: Option<String>,
     /// The body, or its beginning.
     pub body: Bytes,
 }
 
-/// A collector's address for traces.
+/// A collector that receives traces over HTTP.
 #[derive(Clone, Debug)]
 pub struct HttpCollector {
     client: reqwest::Client,
@@ -72,7 +72,7 @@ impl Collector for HttpCollector {
     }
 }
 
-/// The deepest cause, which says what happened. The address stays out of it: it may hold a password.
+/// The root cause's message. It omits the URL, which may hold a password.
 fn root_cause_message(error: &reqwest::Error) -> String {
     if error.is_timeout() {
         return "no answer in time".to_owned();
@@ -90,7 +90,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    /// A status counts though the body behind it breaks off, which then says nothing; without one there is no answer.
+    /// A status counts even if the body is truncated, and that body is ignored; without a status there is no response.
     #[tokio::test]
     async fn a_broken_body_is_an_answer() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -12,7 +12,7 @@ use prost::Message;
 /// The instrumentation scope's name.
 const SCOPE: &str = "flotilla";
 
-/// In a span's flags, beside those of its trace: whether it is known where its parent was, and that it was elsewhere.
+/// Span flags, beside the trace flags: whether it is known if the parent is remote, and whether it is.
 const PARENT_IS_KNOWN: u32 = 0x100;
 const PARENT_IS_REMOTE: u32 = 0x200;
 const SAMPLED: u32 = 1;
@@ -34,7 +34,7 @@ pub(super) fn encode_export_request(resource: &[(&'static str, String)], spans: 
 
 /// The number of spans that a successful response reports as rejected.
 pub(super) fn rejected_span_count(answer: &[u8]) -> u64 {
-    // What it says beside its status is optional, and may be JSON.
+    // The response body is optional, and may be JSON.
     let answer = ExportTraceServiceResponse::decode(answer).unwrap_or_default();
     let refused = answer.partial_success.map_or(0, |partial| partial.rejected_spans);
     u64::try_from(refused).unwrap_or(0)
@@ -85,7 +85,7 @@ mod tests {
     use crate::{TraceContext, Tracer};
     use opentelemetry_proto::tonic::collector::trace::v1::ExportTracePartialSuccess;
 
-    /// A collector reads the ids, the parent, the times and the words of a span.
+    /// A collector can decode a span's ids, parent, times and text fields.
     #[tokio::test]
     async fn spans_are_told_whole() {
         const NOW_NS: u64 = 1 << 60;
@@ -113,12 +113,12 @@ mod tests {
         assert_eq!((span.name.as_str(), span.trace_state.as_str(), span.flags), ("work", "a=1", 0x301));
         assert_eq!((span.kind, span.status.as_ref().unwrap().message.as_str()), (2, "no room"));
         assert_eq!(span.attributes, [to_key_value("count", 3.into())]);
-        // It began before the time of day was asked for, by as long as the test has taken.
+        // The span began before the wall clock was read, by as long as the test has taken.
         assert!(span.start_time_unix_nano > NOW_NS / 2 && span.start_time_unix_nano <= NOW_NS);
         assert!(span.end_time_unix_nano >= span.start_time_unix_nano);
     }
 
-    /// What a collector refuses of a request is read from its answer; whatever else stands there says nothing.
+    /// The count of rejected spans comes from the response; any other body is ignored.
     #[test]
     fn refusals_are_read() {
         let partial_success =

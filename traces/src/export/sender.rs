@@ -17,7 +17,7 @@ const BATCH_MAX: usize = 512;
 /// How long the first span of a batch waits for others.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
 
-/// The first pause after a failure, less a random part; each is twice as long as the one before, up to a bound.
+/// The initial backoff, before jitter; it doubles with each failure, up to a bound.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
@@ -35,7 +35,7 @@ pub(super) struct SpanBatchSender {
     ended: FinishedSpanReceiver,
     resource: Resource,
     collector: Arc<dyn Collector>,
-    /// Set once what is left is to be sent without delay.
+    /// Set once the sender must flush the remaining spans without delay.
     stop: watch::Receiver<bool>,
     /// The earliest time of the next request, for any batch.
     not_before: Option<Instant>,
@@ -43,7 +43,7 @@ pub(super) struct SpanBatchSender {
     has_warned: bool,
 }
 
-/// What an answer means for a batch.
+/// The outcome of sending a batch.
 #[derive(Debug, PartialEq, Eq)]
 enum ExportOutcome {
     /// Accepted, except for this many spans.
@@ -79,7 +79,7 @@ impl SpanBatchSender {
         *self.stop.borrow()
     }
 
-    /// The next batch: a full one, or what has come in a while. Empty once nothing more comes.
+    /// The next batch, once it is full or its delay has passed. Empty once no more spans can arrive.
     async fn next_batch(&mut self) -> Vec<SpanRecord> {
         let mut spans = Vec::new();
         let mut until = None;
@@ -170,7 +170,7 @@ impl SpanBatchSender {
     }
 }
 
-/// Ends once it is time to stop.
+/// Resolves when the sender must stop.
 async fn wait_for_stop(stop: &mut watch::Receiver<bool>) {
     // If the sender is dropped, this task has been aborted too.
     drop(stop.wait_for(|stop| *stop).await);
@@ -251,14 +251,14 @@ mod tests {
             drop(self.tracer.begin("a", SpanKind::Internal));
         }
 
-        /// When the collector was asked, in seconds from `began`, to within a tenth.
+        /// The times of the requests to the collector, in seconds from `began`, to within a tenth.
         fn request_times(&self, began: Instant) -> Vec<f64> {
             let asked = self.told.asked.lock().unwrap();
             asked.iter().map(|at| ((*at - began).as_secs_f64() * 10.0).round() / 10.0).collect()
         }
     }
 
-    /// What comes within a second leaves together, and a full batch at once.
+    /// Spans that end within a second share a batch, and a full batch is sent at once.
     #[tokio::test(start_paused = true)]
     async fn spans_are_gathered() {
         let (stand, began) = (ExporterFixture::new([status(200)]), Instant::now());

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
-/// How long a task waits before the user is told why.
+/// How long a task waits before the follower prints the reason.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// The delay while a worker seems free: workers publish their load every 2 s.

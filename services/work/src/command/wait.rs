@@ -1,4 +1,4 @@
-//! What a command does while it waits for a job: it explains delays, cancels the job on a signal, and reports skipped input.
+//! Waits for a job on behalf of a command: explains delays, cancels the job on a signal, and reports skipped input.
 
 use service_cli::signals::ShutdownSignals;
 use service_cli::terminal::print_note;

@@ -44,7 +44,7 @@ the signal that interrupted `run`.";
 pub(super) struct WorkArgs {
     #[command(flatten)]
     nodes: Nodes,
-    /// How long one request to the cluster may take, retries included; --time-limit limits the program
+    /// Timeout of one request to the cluster, retries included; use --time-limit to limit the program
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
     timeout: Duration,
     /// List the jobs of services too
@@ -65,7 +65,7 @@ pub(super) struct WorkArgs {
     /// log: keep printing until the task is over, through retries
     #[arg(short, long)]
     follow: bool,
-    /// log: which attempt's output [default: the latest]
+    /// log: the attempt whose output to print [default: the latest]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     attempt: Option<u32>,
     /// What to do, see below; -- goes before words that begin with a dash

@@ -44,7 +44,7 @@ pub(super) struct WorkerArgs {
     /// How many tasks run at the same time [default: one for each processor]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
     slots: Option<u16>,
-    /// Where the worker creates the folder for its tasks' files; it removes that folder on exit
+    /// The directory in which the worker creates a folder for task files; it removes that folder on exit
     #[arg(long, value_name = "FOLDER", default_value = ".")]
     folder: PathBuf,
     /// The address at which other workers fetch MapReduce map output from this one, as 10.0.0.7:7500; port 0 picks a free port

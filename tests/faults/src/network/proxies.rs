@@ -266,7 +266,7 @@ mod tests {
     use super::*;
     use tokio::net::TcpSocket;
 
-    /// A connection's caller is told by its process: this one.
+    /// The proxy identifies a connection's caller by its process: this one.
     #[tokio::test]
     async fn callers_are_told_by_their_process() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -277,8 +277,7 @@ mod tests {
         drop(caller);
     }
 
-    /// Two connections from one port to two places are told apart, also when the first has ended and its row
-    /// lingers.
+    /// Two connections from one port to two destinations stay distinct, even if the first has closed and its row lingers.
     #[tokio::test]
     async fn connections_from_one_port_are_told_apart() {
         let first = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -13,7 +13,7 @@ pub(super) fn settings(service: &dyn Service, host: &str) -> Settings {
     settings
 }
 
-/// Where the service called `name` listens on `host`; `None` if it has no door.
+/// Where the service called `name` listens on `host`; `None` if it has no listener.
 pub(super) fn door_address(name: &str, host: &str) -> Option<String> {
     let service = all().into_iter().find(|service| service.name() == name)?;
     Some(settings(&*service, host).doors?.listen)

@@ -94,7 +94,7 @@ impl SimulatedCluster {
         Ok(Self { nodes, network, datagrams, executions, pause_kinds, rng: Mutex::new(rng), records })
     }
 
-    /// The doors and tasks that wait for a restart after a failure. Gossip always does: it needs a real socket.
+    /// The listeners and tasks that wait for a restart after a failure. Gossip always does: it needs a real socket.
     pub(super) fn failed_parts(&self) -> Vec<(NodeId, PartStatus)> {
         let parts = (1..)
             .zip(&self.nodes)

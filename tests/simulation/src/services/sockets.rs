@@ -1,4 +1,4 @@
-//! The sockets of doors: TCP on the simulated network, and UDP as queues that lose only what overflows them.
+//! The sockets of listeners: TCP on the simulated network, and UDP as queues that drop datagrams only on overflow.
 
 use crate::lock;
 use bytes::Bytes;

@@ -60,7 +60,7 @@ async fn a_voter_is_there() {
     votes(&cluster, [1, 2, 3]).await;
     cluster.tell(3, "drain").await;
     votes(&cluster, [1, 2, 4]).await;
-    // By then it has heard that it is no member any more, and drops its replica.
+    // By then it has learned of its removal, and drops its replica.
     sleep(Duration::from_millis(3_400)).await;
     cluster.tell(3, "undrain").await;
     cluster.tell(4, "drain").await;

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-/// `x-origin` tells a backend's response from a proxy's own.
+/// `x-origin` distinguishes a backend's response from a proxy's own.
 const DEFAULT_HEAD: &str = "HTTP/1.1 200 OK\r\nX-Origin: 1\r\nContent-Length: 2\r\n\r\n";
 
 /// Headers that a transcript shows, beside those that begin with `x-`. Proxies differ in the others by design.
