@@ -73,7 +73,7 @@ impl ChannelSubscriptions {
         }
     }
 
-    /// Subscribes or unsubscribes, with a reply for each name. It returns once the other nodes know, so that their counts are right.
+    /// Subscribes or unsubscribes, with a reply for each name. Waits for the other nodes, so that their counts are correct.
     pub(crate) async fn update_subscriptions(&mut self, name: &str, names: &[Bytes]) -> Vec<Reply> {
         let begins = !name.contains("unsub");
         let names =
@@ -102,7 +102,7 @@ impl ChannelSubscriptions {
             return told;
         }
         self.bus.propagated().await;
-        // After the confirmation, a RESP2 client would take a message for the reply to its next command.
+        // After the confirmation, a RESP2 client would mistake a message for the reply to its next command.
         let mut replies = self.take_messages();
         replies.extend(told);
         replies
@@ -210,7 +210,7 @@ mod tests {
     use super::*;
     use crate::channels::channel_access_error;
 
-    /// A message that still waits when a client unsubscribes comes before the confirmation, and none after it.
+    /// Messages still queued when a client unsubscribes arrive before the confirmation, never after it.
     #[tokio::test]
     async fn no_message_follows_the_confirmation() {
         let (bus, channel) = (Arc::new(Bus::default()), Bytes::from_static(b"news"));
@@ -233,7 +233,7 @@ mod tests {
             assert!(channel_access_error(command, &names("_chat.person.0a")).is_some(), "{command}");
             assert!(channel_access_error(command, &names("_chatter")).is_none(), "{command}");
         }
-        // Its channels are others, whatever they are called.
+        // Sharded channels have their own namespace, so any name is allowed.
         assert!(channel_access_error("ssubscribe", &names("_chat.a")).is_none());
     }
 }

@@ -129,7 +129,7 @@ async fn remove_if_dead(keys: &Client, place: &[u8], id: u64, time: ClusterTime)
     remove_items(keys, place, id).await
 }
 
-/// Where the items begin, if this is the head of the list `id`.
+/// The key of the list's first item, if this is the head of the list `id`.
 fn list_start(head: &KeyHead, id: u64) -> Option<Vec<u8>> {
     match &head.value {
         HeadValue::Collection(many) if many.id == id && many.kind == CollectionType::List => {

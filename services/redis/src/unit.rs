@@ -72,7 +72,7 @@ pub(crate) fn execute_command(view: &mut TxnView<'_>, asked: &CommandRequest) ->
     view.script.check_permission = Some(dispatch::check_permission);
     match (asked.spec.run)(view, asked.arguments()) {
         Ok(reply) => {
-            // Some share their code with writes, and a lane must not commit what that leaves.
+            // Some read-only commands share code with writes; the lane must not commit the changes that this code makes.
             if asked.is_read_only() {
                 view.roll_back();
             }

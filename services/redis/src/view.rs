@@ -98,11 +98,11 @@ pub(crate) struct TxnView<'a> {
     /// The current command's database.
     pub(crate) db: u16,
     pub(crate) time: ClusterTime,
-    /// Whether a change holds a duration that starts at `time`, so that a `time` that lags would shorten it.
+    /// Whether a change holds a duration that starts at `time`; a stale `time` would shorten it.
     pub(crate) starts_duration: bool,
     /// How long scripts may still run.
     pub(crate) script_time_left: Duration,
-    /// How long blocking reads have taken since a script's meter has last accounted for them.
+    /// The time spent in blocking reads that the script's meter has not yet accounted for.
     pub(crate) read_wait: Duration,
     pub(crate) script: ScriptContext,
     /// The bytes of all changes so far, those that were overwritten or rolled back included.
@@ -113,7 +113,7 @@ pub(crate) struct TxnView<'a> {
     undo: Vec<(StoreKey, Option<PendingWrite>)>,
     command_start: usize,
     gaps: EmptyRanges,
-    /// About how many records the range reads in `needs` request.
+    /// The approximate number of records that the pending range reads request.
     needed_rows: usize,
     /// The prefixes of collections created in this view, whose items are all known.
     created: BTreeSet<StoreKey>,
@@ -154,7 +154,7 @@ impl<'a> TxnView<'a> {
         Self::from_source(ViewSource::Fixed(known), time)
     }
 
-    /// A view in which [`call_command`](Self::call_command) reads what is missing. It must not be used on a thread of the runtime.
+    /// A view in which [`call_command`](Self::call_command) fetches missing data. Never use it on a runtime thread.
     pub(crate) fn blocking(known: &'a mut ReadCache, read: &'a BlockingRead, time: ClusterTime) -> Self {
         Self::from_source(ViewSource::Blocking { known, read, reads: 0 }, time)
     }
@@ -241,7 +241,7 @@ impl<'a> TxnView<'a> {
                 Some(before) => self.changes.insert(at, before),
                 None => self.changes.remove(&at),
             };
-            // An item that comes back may lie in a gap.
+            // A restored item may lie in a range recorded as empty.
             if undone.is_none_or(|change| change.value.is_none()) {
                 self.gaps = EmptyRanges::default();
             }
@@ -573,7 +573,7 @@ impl<'a> TxnView<'a> {
     pub(crate) fn remove_item(&mut self, of: &CollectionHandle, section: u8, name: &[u8]) {
         let at = of.item_key(section, name);
         if self.is_newly_created(of) {
-            // The store never had it.
+            // The item was never written to the store.
             let before = self.changes.remove(&at);
             self.undo.push((at, before));
         } else {

@@ -25,7 +25,7 @@ use tokio::time::sleep;
 /// How often a watch checks whether it can narrow or end. Clients that block again at once keep the watch they had.
 const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The most keys that are watched one by one, and how many messages in one interval must have woken no waiter for that.
+/// The watch narrows to at most this many keys, and only after this many messages in one interval woke no waiter.
 const NARROW_KEYS_MAX: usize = 8;
 const UNWANTED_MESSAGES_MIN: usize = 10;
 
@@ -55,7 +55,7 @@ struct SharedWatch {
 
 #[derive(Default)]
 struct WaiterRegistry {
-    /// The sender is here so that a wake-up needs no `Arc<Key>`, whose drop takes the registry's lock.
+    /// Holds the sender so that a wake-up need not upgrade the weak reference; dropping that `Arc` takes the registry's lock.
     keys: BTreeMap<Vec<u8>, (Weak<WaitedKey>, watch::Sender<()>)>,
     /// What the feeds cover: all of `keys` and `recent_keys`. Empty exactly while no task runs the watch.
     scopes: Vec<WatchScope>,
@@ -144,7 +144,7 @@ impl SharedWatch {
         }
     }
 
-    /// Wakes waiters by the feeds of `scopes`.
+    /// Wakes waiters on events from the feeds of `scopes`.
     async fn deliver_wakeups(&self, scopes: &[WatchScope]) -> Infallible {
         let mut feeds = select_all(scopes.iter().cloned().map(&self.open_feed));
         while let Some(wakeup) = feeds.next().await {
@@ -185,7 +185,7 @@ impl WaiterRegistry {
         woken.into_iter().for_each(|(_, changes)| changes.send_replace(()));
     }
 
-    /// Narrows the scopes to the keys that had waiters in the last interval, if that pays.
+    /// Narrows the scopes to the last interval's awaited keys, if there is at most one, or few while other keys change often.
     fn narrow_scopes(&mut self) -> &[WatchScope] {
         let mut wanted = std::mem::take(&mut self.recent_keys);
         wanted.extend(self.keys.keys().take(NARROW_KEYS_MAX + 1).cloned());

@@ -84,7 +84,7 @@ pub(crate) fn remove_scored_members(
             view.remove_item(&set, NAMES, &encode_member_key(name)?);
             view.remove_item(&set, SCORES, &encode_score_key(*score, name));
         }
-        // Items that were read after their head has changed can be more; such a view is never committed.
+        // Items read after the head has changed can outnumber its count; such a view is never committed.
         set.meta.count = set.meta.count.saturating_sub(members.len() as u64);
     }
     view.save_head(&set);

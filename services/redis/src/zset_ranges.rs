@@ -147,7 +147,7 @@ fn read_by_rank(
 
 /// The key just before all members with a score, or just after them.
 fn score_bound_key(score: f64, is_behind: bool) -> Vec<u8> {
-    // Even infinity leaves room above it.
+    // The encoding of infinity can still be incremented.
     (u64::from_be_bytes(encode_score(score)) + u64::from(is_behind)).to_be_bytes().to_vec()
 }
 

@@ -1,4 +1,4 @@
-//! Which checks this node runs. A change of the registry costs work for the checks that it touches, not for all.
+//! Assigns checks to this node. After a registry change, it examines only the affected checks.
 
 use crate::catalogue::RegistryCache;
 use crate::check_id::CheckId;

@@ -17,7 +17,7 @@ use service_recipes::{Mirror, MirrorCursor, MirrorEntry};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
 
-/// See the module.
+/// An in-memory copy of the registry, which a watch keeps up to date.
 #[derive(Debug)]
 pub struct RegistryCache {
     mirror: Mirror<RegistryValue>,
@@ -56,7 +56,7 @@ impl RegistryCache {
         Ok(self.with_machine_checks(gathering).programs)
     }
 
-    /// The registered service names that equal `name` but for letter case.
+    /// The registered service names that equal `name`, ignoring case.
     pub fn service_spellings(&self, name: &str) -> BTreeSet<String> {
         self.index.lock().service_spellings(&self.mirror, name)
     }

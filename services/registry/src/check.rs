@@ -129,7 +129,7 @@ fn serialize_options<S: Serializer>(more: &Map<String, Value>, serializer: S) ->
     serializer.collect_map(more.get(OPTIONS_FIELD).and_then(Value::as_object).into_iter().flatten())
 }
 
-/// What a check's key holds.
+/// The value of a check's key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct StoredCheck {
     pub(crate) check: Check,

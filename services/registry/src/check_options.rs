@@ -44,7 +44,7 @@ pub struct CheckOptions {
     pub output_bytes_max: usize,
 }
 
-/// All that decides how a check runs.
+/// A check's full configuration: its definition and its options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CheckDefinition {
     pub(crate) check: Check,
@@ -93,7 +93,7 @@ impl CheckOptions {
         let Some(name) = &self.tls_server_name else { return Ok(()) };
         match ServerName::try_from(name.as_str()) {
             Ok(ServerName::DnsName(_)) => Ok(()),
-            // An HTTP client would connect to that address.
+            // With an IP address as the server name, the HTTP client would connect to that address.
             Ok(_) if check.http.as_ref().is_none_or(|url| url.contains(name)) => Ok(()),
             _ => Err(bad_request(format!("tls_server_name must be a DNS name or the URL's host: {name:?}"))),
         }

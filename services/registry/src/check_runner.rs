@@ -19,7 +19,7 @@ use tokio::time::sleep;
 /// The delay after a round whose result could not be stored.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// What the runners of one node share.
+/// The state that one node's runners share.
 #[derive(Clone)]
 pub(crate) struct CheckRunnerContext {
     pub(crate) registry: Registry,
@@ -29,7 +29,7 @@ pub(crate) struct CheckRunnerContext {
     pub(crate) lease: watch::Receiver<Option<LeaseId>>,
 }
 
-/// See the module.
+/// The task that runs one check on its owner node.
 pub(crate) struct CheckRunner {
     context: CheckRunnerContext,
     id: CheckId,
@@ -90,8 +90,8 @@ impl CheckRunner {
     /// Stores a probe's result, unless the check has changed since the probe began.
     async fn store_result(&mut self, finding: CheckResult, fence: LeaseId) -> Result<bool, Error> {
         if finding.status == HealthStatus::Critical {
-            // A pause that no local clock shows may have broken the probe's connection. This makes the host count it and drop
-            // the runner.
+            // A pause that local clocks missed may have broken the probe's connection. Reading the time makes the host
+            // detect the pause and drop the runner.
             self.context.registry.client.fresh_time().await?;
         }
         let before_probe = self.known.1;

@@ -36,7 +36,7 @@ impl CheckState {
         self.stored.as_ref().map(|(stored, _)| &stored.check)
     }
 
-    /// The extra fields of the checked instance, as [`Program::more`](crate::InstanceWithHealth::more).
+    /// The extra fields of the checked instance, as in [`InstanceWithHealth::more`](crate::InstanceWithHealth::more).
     pub fn instance_fields(&self) -> Option<&Map<String, serde_json::Value>> {
         self.instance.as_ref().map(|(entry, _)| &entry.more)
     }
@@ -156,7 +156,7 @@ async fn commit_fenced(state: &CheckState, write: Transaction, fence: LeaseId) -
     }
 }
 
-/// Also `None` for a malformed value, which listings omit too.
+/// Also returns `None` for a malformed value, which listings omit too.
 fn parse_with_revision<T: serde::de::DeserializeOwned>(found: Option<Value>) -> Option<(T, Revision)> {
     let found = found?;
     Some((serde_json::from_slice(&found.bytes).ok()?, found.revision))

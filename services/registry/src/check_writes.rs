@@ -332,7 +332,7 @@ impl Registry {
         self.client.put(key, value).await.map(drop)
     }
 
-    /// What [`set_machine`](Self::set_machine) has stored for a machine.
+    /// The fields that [`set_machine`](Self::set_machine) has stored for a machine.
     ///
     /// # Errors
     /// As [`Client::get`].

@@ -60,7 +60,7 @@ fn escape_controls(text: &str) -> String {
 mod tests {
     use super::*;
 
-    /// A registration can neither start a line of its own nor send commands to a terminal.
+    /// Listings escape control characters, so a registration cannot inject lines or terminal commands.
     #[test]
     fn control_characters_are_escaped() {
         assert_eq!(escape_controls("wéb\n\x1b[2J\u{9b}"), r"wéb\n\u{1b}[2J\u{9b}");

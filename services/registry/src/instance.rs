@@ -139,7 +139,7 @@ impl Instance {
 mod tests {
     use super::*;
 
-    /// An IPv6 address is read without brackets and has one pair in an endpoint, however it was stored.
+    /// Parsing strips an IPv6 address's brackets, and an endpoint has exactly one pair, whichever form was stored.
     #[test]
     fn brackets_are_optional() {
         for address in ["::1", "[::1]"] {

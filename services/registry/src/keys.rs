@@ -25,7 +25,7 @@ pub(crate) const OF_MACHINE: &str = "/";
 /// The longest name after escaping, in bytes. A check's key holds three names, and must also fit the store's key limit.
 const NAME_BYTES_MAX: usize = 5_000;
 
-/// Earlier releases refused control characters in names, so all their keys stay as they are.
+/// Earlier releases rejected control characters in names, so escaping with one changes none of their keys.
 const ESCAPE: char = '\u{1f}';
 
 /// Each reserved character, and the letter that follows [`ESCAPE`] in its place.
@@ -111,7 +111,7 @@ mod tests {
         }
     }
 
-    /// Names that earlier releases accepted keep their keys; an empty or oversized name is refused by its role.
+    /// Names that earlier releases accepted keep their keys; the error for an empty or oversized name says which name it is.
     #[test]
     fn names_are_checked() {
         assert_eq!(instance_key("web", "10.0.0.7:80 %2F").unwrap(), "services/{web}/10.0.0.7:80 %2F");

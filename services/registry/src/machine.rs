@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The field of [`Program::more`](crate::InstanceWithHealth::more) that names the instance's machine.
+/// The field of [`InstanceWithHealth::more`](crate::InstanceWithHealth::more) that names the instance's machine.
 pub const MACHINE_FIELD: &str = "Machine";
 
 /// The field that names the node of an instance in Consul's catalog. That is its machine unless [`MACHINE_FIELD`] is set.

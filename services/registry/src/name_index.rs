@@ -18,7 +18,7 @@ pub(crate) enum IndexedNameKind {
     Service,
 }
 
-/// See the module. It catches up with the mirror at each lookup.
+/// An index of instances and checks by name. Each lookup first applies the mirror's new changes.
 #[derive(Debug, Default)]
 pub(crate) struct NameIndex {
     cursor: MirrorCursor,

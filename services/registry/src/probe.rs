@@ -187,7 +187,7 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_millis(200);
 
-    /// An answer that is read only after a pause of this process is no timeout.
+    /// A response that is read late because this process was paused does not count as a timeout.
     #[tokio::test(start_paused = true)]
     async fn a_pause_is_no_timeout() {
         let (answer, answered) = oneshot::channel();

@@ -56,7 +56,7 @@ impl Registry {
     /// returns `None`, so does this, without a write.
     ///
     /// # Errors
-    /// As [`register`](Self::register) and [`validate`](Self::check). An invalid check is refused before anything is written.
+    /// As [`register`](Self::register) and [`check`](Self::check). An invalid check is rejected before any write.
     pub async fn register_with_checks(
         &self,
         service: &str,

@@ -1,4 +1,4 @@
-//! The handle of the registry, and its reads. `registration` and `checks` have the writes.
+//! The registry's client and its reads. The writes are in `registration` and `check_writes`.
 
 use crate::check_id::CheckSubject;
 use crate::instance::{Instance, StoredInstance};
@@ -13,7 +13,7 @@ use tokio::time::sleep;
 /// The delay after a write with an unknown outcome.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// While a lease request is unanswered, another follows after each delay, up to this many in all.
+/// The maximum number of hedged lease requests, and the delay between them.
 const GRANT_REQUESTS_MAX: u32 = 4;
 const GRANT_HEDGE_DELAY: Duration = Duration::from_millis(300);
 

@@ -62,7 +62,7 @@ struct WriteParams {
 struct DeregisterParams {
     /// The owner that registered the instance.
     owner: Option<String>,
-    /// Removes the instance of any owner.
+    /// Removes the instance regardless of its owner.
     #[serde(default)]
     force: bool,
 }

@@ -69,7 +69,7 @@ impl Service for Sample {
 /// Reads the board and its version, which is 0 before the first notice.
 async fn read_board(client: &Client) -> Result<(String, Version), Error> {
     let Some(value) = client.get(KEY).await? else { return Ok(Default::default()) };
-    // `pin` refuses control characters, but any program may write the key, and terminals show it.
+    // `add_notice` rejects control characters, but any program may write the key, and terminals display the board.
     let escape = |c: char| match c.is_control() && c != '\n' {
         true => c.escape_default().to_string(),
         false => c.to_string(),

@@ -1,7 +1,7 @@
 //! Cluster time as one node's scheduler reads it.
 //!
-//! Agreed wall time moves ahead of cluster time for two reasons: clocks were set forward, or the cluster was down and its time stood
-//! still. Only in the second case has time passed. A node that ran meanwhile tells them apart by its monotonic clock.
+//! Agreed wall time moves ahead of cluster time for two reasons: clocks were set forward, or the cluster was down and its time
+//! stopped. Only in the second case has time passed. A node that kept running distinguishes them by its monotonic clock.
 
 use client::{Client, ClusterTime, Error};
 use parking_lot::Mutex;
@@ -65,7 +65,7 @@ mod tests {
     use std::time::Duration;
     use tokio::time::advance;
 
-    /// Wall time that outruns both the monotonic clock and cluster time has stepped; an outage and a paused machine are no steps.
+    /// Wall time that outruns both the monotonic clock and cluster time has stepped; outages and machine pauses are not steps.
     #[tokio::test(start_paused = true)]
     async fn steps_differ_from_outages_and_pauses() {
         let detector = ClockStepDetector::default();
@@ -80,7 +80,7 @@ mod tests {
         assert_eq!(stepped_at(61_002, 200_000), Some(61_001));
     }
 
-    /// The correction of the offset after a failover is no step, though the lag came with an earlier reading.
+    /// The offset's correction after a failover is not a step, even if an earlier reading showed the lag.
     #[tokio::test(start_paused = true)]
     async fn a_failover_is_no_step() {
         let detector = ClockStepDetector::default();

@@ -47,11 +47,11 @@ enum ScheduleCommand {
     Next {
         #[command(flatten)]
         of: ScheduleNameArgs,
-        /// How many times
+        /// The number of times to print
         #[arg(long, default_value_t = 5)]
         count: usize,
     },
-    /// Print the runs in progress, and how runs ended, the latest first
+    /// Print the runs in progress and the results of finished runs, latest first
     History(ScheduleNameArgs),
     /// Print the output of a run
     Log(RunSelectorArgs),
@@ -59,9 +59,9 @@ enum ScheduleCommand {
     Run(ScheduleNameArgs),
     /// Cancel runs in progress
     Cancel(RunSelectorArgs),
-    /// Skip all times until `resume`
+    /// Pause a schedule: skip its runs until `resume`
     Pause(ScheduleNameArgs),
-    /// End a pause; skipped times are not run
+    /// Resume a paused schedule; skipped runs are not caught up
     Resume(ScheduleNameArgs),
     /// Remove a schedule with its history and logs, and cancel its runs in progress
     Remove {

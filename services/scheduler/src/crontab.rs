@@ -1,7 +1,7 @@
 //! Reads a crontab as Debian's cron does: jobs, variables and comments. Pure: it sees neither files nor the cluster.
 //!
-//! Every line that is not empty or a comment becomes a job, a variable of later jobs, or a [`CrontabDiagnostic`]. A line that cron accepts but
-//! reads differently from how it looks (`fri-mon`, `1#2`) is rejected.
+//! Every line that is not empty or a comment becomes a job, a variable of later jobs, or a [`CrontabDiagnostic`]. The parser
+//! rejects a line that cron accepts but interprets in a misleading way (`fri-mon`, `1#2`).
 
 mod command;
 mod fields;
@@ -28,7 +28,7 @@ pub enum CrontabFormat {
     System,
 }
 
-/// What a crontab holds.
+/// A parsed crontab.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Crontab {
@@ -118,7 +118,7 @@ impl CrontabParser<'_> {
         self.variables.get("CRON_TZ").map(String::as_str).filter(|zone| !zone.is_empty()).unwrap_or(self.zone)
     }
 
-    /// What a variable would do in some cron and does not do here.
+    /// A warning for a variable that some cron implementation acts on and the scheduler ignores.
     fn variable_warning(&self, name: &str, value: &str) -> Option<String> {
         let effect = match name {
             _ if value.is_empty() => return None,

@@ -1,7 +1,7 @@
 //! Creates, changes and removes schedules, and checks the names that they refer to.
 //!
-//! A schedule that follows another writes the keys of its whole chain in the same transaction, so neither a concurrent removal nor a
-//! concurrent change can leave it without a predecessor or close a cycle.
+//! A schedule that follows another writes the keys of its whole chain in the same transaction, so neither a concurrent removal
+//! nor a concurrent change can leave it without a predecessor or close a cycle.
 
 use crate::model::ScheduleState;
 use crate::schedule::{RunTarget, Schedule, check_name};
@@ -21,7 +21,7 @@ use service_work::{UploadedFile, WorkClient};
 /// The maximum length of a chain of schedules.
 const CHAIN_MAX: usize = 16;
 
-/// What [`SchedulerClient::apply`] did.
+/// The outcome of [`SchedulerClient::apply`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ApplyOutcome {
@@ -91,7 +91,7 @@ impl SchedulerClient {
     /// Checks a schedule as [`apply`](Self::apply) checks a new one, and writes nothing.
     ///
     /// # Errors
-    /// As `delete`.
+    /// As [`apply`](Self::apply).
     pub async fn validate(&self, name: &str, schedule: &Schedule) -> Result<(), Error> {
         let schedule = Schedule { when: schedule.when.normalized(), ..schedule.clone() };
         schedule.check(name, self.now_ms().await?)?;
@@ -124,7 +124,7 @@ impl SchedulerClient {
         Ok(chain)
     }
 
-    /// Rejects a MapReduce job that reads a space that does not exist, or a job that has no output and will have none.
+    /// Rejects a MapReduce job whose input is a missing space, or another job that has no output and will have none.
     async fn check_inputs(&self, target: &RunTarget) -> Result<(), Error> {
         let RunTarget::MapReduce(job) = target else { return Ok(()) };
         for input in &job.input {
@@ -178,7 +178,7 @@ impl SchedulerClient {
     /// [`Error::NotFound`] if there is no such schedule; without `force`, [`Error::Rejected`] if others follow it.
     pub async fn delete(&self, name: &str, force: bool) -> Result<Vec<ActiveRun>, Error> {
         check_name(name)?;
-        // Set once a transaction was sent: if its reply is lost, the schedule is gone and its runs are not.
+        // Set once a transaction was sent: if its reply is lost, the schedule may be gone while its runs still need cleanup.
         let mut active = None;
         while let Some(found) = self.load_schedule(name).await? {
             if !force {

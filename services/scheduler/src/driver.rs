@@ -56,7 +56,7 @@ const PRUNE_BATCH: usize = 10;
 /// The number of attempts at a failure notice. They span some minutes, so the receiver has time to restart.
 const NOTICE_ATTEMPTS_MAX: u32 = 12;
 
-/// What a node mirrors of a key.
+/// The part of a key's value that a node mirrors.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum MirroredKey {
     /// Also holds the name of the schedule that it follows.
@@ -79,7 +79,7 @@ fn parse_mirrored_key(record: &Record) -> Option<MirroredKey> {
     Some(MirroredKey::Node)
 }
 
-/// What a node's tasks share. It outlives their restarts after a pause.
+/// The state that a node's tasks share. It outlives their restarts after a pause.
 #[derive(Debug, Default)]
 pub(crate) struct SchedulerNodeState {
     clock: ClockStepDetector,
@@ -453,7 +453,7 @@ impl ScheduleDriver {
         jobs: Vec<String>,
     ) -> Result<(), Error> {
         let due = async {
-            // Also without a next time: a step back may bring one.
+            // Wake up even without a next due time: a backward clock step may create one.
             let next_ms = found.state.next_decision_ms(&found.schedule, times).unwrap_or(u64::MAX);
             loop {
                 let ClockReading { time, .. } = self.read_clock().await?;

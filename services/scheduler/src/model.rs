@@ -456,7 +456,7 @@ mod tests {
             let second = settle(&schedule, &first.state, 2 * MINUTE, &none);
             let runs: Vec<_> = second.state.runs.iter().map(|run| (run.is_waiting, run.ending)).collect();
             assert_eq!((runs, outcomes(&second)), (going, ended), "{overlap:?}");
-            // Once the first has ended, who waits has its turn.
+            // Once the first run has ended, the queued run starts.
             let fates = BTreeMap::from([(first.state.runs[0].id.clone(), done())]);
             let third = settle(&schedule, &second.state, 2 * MINUTE, &fates);
             assert!(third.state.runs.iter().all(|run| !run.is_waiting), "{overlap:?}");
@@ -494,7 +494,7 @@ mod tests {
                 61 * MINUTE,
                 &BTreeMap::new(),
             );
-            // The last two times are a minute past at most.
+            // The last two times are at most a minute old, so they are not missed.
             assert_eq!(decided.state.runs.len(), runs + 1, "{missed:?}");
             assert_eq!(
                 (decided.state.decided_ms, decided.ended.len()),
@@ -507,7 +507,7 @@ mod tests {
                 );
             }
         }
-        // Of more than are decided at once, one run makes up for all.
+        // A single run catches up even if more times were missed than one decision covers.
         let long = settle(
             &schedule(OverlapPolicy::Allow, MissedRunPolicy::Once),
             &ScheduleState::new(0),
@@ -515,7 +515,7 @@ mod tests {
             &BTreeMap::new(),
         );
         assert_eq!(long.state.runs.len(), 3);
-        // One after the other, also where a run that is due is left out while another goes on.
+        // Catch-up runs execute in sequence, even under the overlap policy `Skip`.
         let all = settle(
             &schedule(OverlapPolicy::Skip, MissedRunPolicy::All),
             &ScheduleState::new(0),

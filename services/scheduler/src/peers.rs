@@ -1,6 +1,6 @@
 //! Finds the nodes that hang, so that others take over their schedules before their keys expire.
 //!
-//! A wrong verdict costs only duplicate work: each decision about a schedule is a conditional write.
+//! A false positive costs only duplicate work: each decision about a schedule is a conditional write.
 
 use futures_util::future::join_all;
 use service_host::Host;

@@ -164,7 +164,7 @@ async fn start_run(State(host): State<Host>, Path(name): Path<String>) -> Result
 }
 
 impl RunPath {
-    /// The store, after checking that it has this run.
+    /// Returns a client, after checking that this run exists.
     async fn checked_client(&self, host: &Host) -> Result<SchedulerClient, Problem> {
         let schedules = scheduler_client(host);
         map_not_found(schedules.run_status(&self.name, Some(&self.run)).await, &self.name)?;

@@ -46,7 +46,7 @@ pub struct Schedule {
     /// What happens to times at which the cluster, or this service, was down.
     #[serde(default)]
     pub missed: MissedRunPolicy,
-    /// How often a failed run is retried, with backoff.
+    /// How many times a failed run is retried, with backoff.
     #[serde(default)]
     pub retries: u32,
     /// The timeout of one attempt, in ms.
@@ -67,7 +67,7 @@ fn default_keep() -> u32 {
     KEEP_DEFAULT
 }
 
-/// What a run executes.
+/// The work that a run executes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase", deny_unknown_fields)]
 #[schemars(rename = "Target")]
@@ -130,7 +130,7 @@ pub struct MessageTarget {
     pub payload: Option<String>,
 }
 
-/// What happens if a run is due while the previous one has not ended.
+/// The policy for a run that is due while the previous one has not ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(rename = "Overlap")]
@@ -146,7 +146,7 @@ pub enum OverlapPolicy {
     Queue,
 }
 
-/// What happens to due times at which no run could start.
+/// The policy for due times at which no run could start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(rename = "Missed")]
@@ -184,7 +184,7 @@ impl RunTarget {
         }
     }
 
-    /// A copy with `told` as its body or payload, unless it has one.
+    /// A copy with the given body or payload, unless the target already has one.
     pub(crate) fn with_default_body(&self, told: String) -> Self {
         match self.clone() {
             Self::Request(HttpTarget { body: None, mut headers, url, method }) => {

@@ -19,7 +19,7 @@ use std::collections::{HashMap, HashSet};
 /// The most schedules, and the most runs of each, whose tasks are read at once.
 const CONCURRENT_READS_MAX: usize = 8;
 
-/// A schedule with what its runs are doing.
+/// A schedule with the status of its runs.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[non_exhaustive]
 #[schemars(rename = "Status")]
@@ -185,7 +185,7 @@ impl SchedulerClient {
                 else {
                     continue;
                 };
-                // A schedule's runs are in one shard, so revisions order them whatever clocks did. Ties go to the later name.
+                // A schedule's runs are in one shard, so revisions order them despite clock steps. Ties go to the later name.
                 let order = (record.revision, ended.was_dispatched());
                 if latest.get(name).is_none_or(|(before, _)| order >= *before) {
                     latest.insert(name.to_owned(), (order, ended));

@@ -3,8 +3,8 @@
 //! | Key in the space `schedule` | Holds |
 //! |---|---|
 //! | `known/schedules/{name}` | the definition |
-//! | `known/states/{name}` | how it goes on: until when it is decided, and which runs have not ended |
-//! | `known/nodes/NODE` | that a node starts runs; the agreed wall time, which nodes of older releases read |
+//! | `known/states/{name}` | the state: the last decided time, and the runs that have not ended |
+//! | `known/nodes/NODE` | a scheduler node's membership; the agreed wall time, which nodes of older releases read |
 //! | `timelines/{name}` | the [`WallClockHistory`]; a key of its own, because older releases refuse a state with further fields |
 //! | `runs/{name}/ID` | a run that has ended |
 //!
@@ -256,7 +256,7 @@ impl SchedulerClient {
         let mut records = self.scan_records(&runs_key(name)).await?;
         if records.len() > 1 {
             let timeline = self.space.get(timeline_key(name)).await?;
-            // Names from a clock that was ahead would stay the latest, and retention would remove the runs after them.
+            // Ids from a clock that was ahead would always sort last, and retention would remove newer runs instead.
             if timeline
                 .and_then(|value| from_json::<WallClockHistory>(&value.bytes))
                 .is_some_and(|timeline| timeline.has_rewound())
@@ -298,7 +298,7 @@ impl SchedulerClient {
         Ok(id)
     }
 
-    /// Adds a run of that name, unless there is or was one. A run that follows another schedule's has that schedule's fence as its
+    /// Adds a run with this id, unless one exists or existed. A run triggered by another schedule has that schedule's fence as
     /// `cause`: it is not added to a paused schedule, and fails with [`Error::VersionMismatch`] once the fence does not hold.
     pub(crate) async fn add_run(
         &self,

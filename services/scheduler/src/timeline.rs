@@ -1,7 +1,7 @@
 //! Keeps a schedule correct when the agreed wall time steps. Pure: cluster time is an argument.
 //!
-//! A schedule's [`ScheduleState`] is in wall time, which every release reads. Its timeline records the offset from cluster time at which that
-//! state was written, and which wall times the schedule has been through. When the offset changes:
+//! A schedule's [`ScheduleState`] is in wall time, which every release reads. Its timeline records the offset from cluster time
+//! at which that state was written, and which wall times the schedule has covered. When the offset changes:
 //!
 //! | | Forward | Back |
 //! |---|---|---|
@@ -18,8 +18,8 @@ use crate::times::{ParsedTrigger, ScheduleTrigger, format_run_id};
 use client::ClusterTime;
 use serde::{Deserialize, Serialize};
 
-/// For this long after a step back no time is repeated, in ms. A step of up to this size therefore repeats nothing, and no step keeps a
-/// schedule silent for longer.
+/// For this long after a backward step no time is repeated, in ms. A step of up to this size therefore repeats nothing, and
+/// no step suspends a schedule for longer.
 const PROBATION_MS: u64 = 3_600_000;
 
 /// The most periods that a timeline keeps; beyond that the oldest is merged into the next, or dropped.
@@ -38,7 +38,7 @@ pub(crate) struct WallClockHistory {
     periods: Vec<WallClockPeriod>,
     /// The wall time until which the times of earlier periods are skipped.
     probation_until_ms: u64,
-    /// How often the schedule went back to earlier times.
+    /// How many times the schedule was rewound.
     rewinds: u32,
     /// The latest wall time that was decided before a rewind: names up to it may be in use.
     named_until_ms: u64,
@@ -103,7 +103,7 @@ impl WallClockHistory {
     }
 
     /// Rewinds an adjusted `state` that is still decided far ahead: after several small steps back, or because a node of an older
-    /// release went by its own clock. Only nodes call this; a client may have its time from one node of an older release.
+    /// release used its own clock. Only nodes call this; a client may get its time from a single node of an older release.
     pub(crate) fn repair(&mut self, state: &mut ScheduleState, when: &ScheduleTrigger, now_ms: u64) {
         if state.decided_ms > now_ms.saturating_add(LATE_MS) {
             // Without a recent step, the times ahead cannot really have been reached.

@@ -64,7 +64,7 @@ impl ScheduleTrigger {
 
     /// The form in which a schedule stores these times.
     ///
-    /// In cron a day must match both day fields if one of them starts with `*`. The parser does not apply that to `*/2`, but requires
+    /// In cron a day must match both day fields if one starts with `*`. The parser does not apply that to `*/2`, but requires
     /// both where a `+` precedes the day of the week. The stored form spells the rule out, so nodes of every release agree on the
     /// days, and a schedule that an older release stored keeps its own.
     #[must_use]
@@ -205,11 +205,11 @@ mod tests {
     fn calendar_edge_cases_are_handled() {
         let (oslo, spring, autumn) = ("Europe/Oslo", "2027-03-27T12:00:00Z", "2026-10-24T12:00:00Z");
         let cases = [
-            // A time of day that is left out, and one that comes twice.
+            // A skipped time of day, and a repeated one.
             ("30 2 * * *", oslo, spring, "03-28 03:00 +02:00, 03-29 02:30 +02:00"),
             ("30 2 * * *", oslo, autumn, "10-25 02:30 +02:00, 10-26 02:30 +01:00"),
             ("0 2,14 * * *", oslo, autumn, "10-25 02:00 +02:00, 10-25 14:00 +01:00, 10-26 02:00 +01:00"),
-            // What goes by the hours that pass.
+            // Interval expressions, which follow elapsed time.
             ("0 */2 28 3 *", oslo, spring, "03-28 00:00 +01:00, 03-28 04:00 +02:00"),
             (
                 "*/30 2 * * *",
@@ -232,7 +232,7 @@ mod tests {
                 "2026-09-05T12:00:00Z",
                 "09-06 01:00 -03:00, 09-07 00:00 -03:00",
             ),
-            // Days that few years or months have, either of two kinds of days, and names.
+            // Dates that few years or months have, day of month or weekday, and names.
             ("0 0 29 2 *", "UTC", "2025-01-01T00:00:00Z", "02-29 00:00 +00:00"),
             ("0 0 31 * *", "UTC", "2026-01-31T00:00:00Z", "03-31 00:00 +00:00, 05-31 00:00 +00:00"),
             (

@@ -46,15 +46,15 @@ pub(crate) struct StreamArgs {
 enum StreamSubcommand {
     /// Start a job, or resume a stopped one
     Run {
-        /// Its description, in TOML or JSON
+        /// The job's description file, in TOML or JSON
         file: PathBuf,
         /// Read the existing input once and wait for the results; Ctrl-C stops the batch
         #[arg(long)]
         batch: bool,
-        /// Exit with 1 if the batch skipped records, values or files; its results stay
+        /// Exit with 1 if the batch skipped records, values or files; its results are kept
         #[arg(long, requires = "batch")]
         strict: bool,
-        /// Process new input at this interval, as 5s, instead of record by record
+        /// Process new input at this interval, such as 5s, instead of record by record
         #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "batch")]
         every: Option<Duration>,
     },
@@ -68,19 +68,19 @@ enum StreamSubcommand {
     /// Print a job's results: those of its last batch, updated by later records
     Show {
         job: String,
-        /// Only the group with these values, as ada or customer=ada
+        /// Print only the group with these values, such as ada or customer=ada
         #[arg(long, value_name = "VALUE")]
         group: Vec<String>,
         /// How many of the latest results to print
         #[arg(long, value_name = "COUNT", default_value_t = 100)]
         limit: usize,
-        /// Print the records that came too late instead
+        /// Print the late records instead of the results
         #[arg(long)]
         late: bool,
     },
     /// Stop a job; `run` resumes it
     Stop { job: String },
-    /// Remove a job and its state; what it has written to its sink stays
+    /// Remove a job and its state; results already written to its sink are kept
     Remove { job: String },
 }
 

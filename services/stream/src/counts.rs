@@ -20,7 +20,7 @@ pub(crate) struct RecordCounts {
     /// Records that counted, but lack the field of an aggregate.
     #[serde(default, skip_serializing_if = "SkipReasonCounts::is_empty")]
     pub(crate) incomplete: SkipReasonCounts,
-    /// What a batch over files did not read, as sentences. It is set at the batch's end.
+    /// Messages about the input that a batch over files did not read. Set at the batch's end.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) file_notes: Vec<String>,
 }
@@ -38,7 +38,7 @@ impl RecordCounts {
         self.file_notes.extend(other.file_notes);
     }
 
-    /// One sentence for each reason why the results lack something.
+    /// One sentence for each reason why the results are incomplete.
     pub(crate) fn describe(&self) -> Vec<String> {
         let uncategorized = self.unread.saturating_sub(self.unread_by_reason.total());
         let others = [

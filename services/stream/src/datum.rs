@@ -37,7 +37,7 @@ impl FieldValue {
         }
     }
 
-    /// Like `of`, but numeric text becomes a number, so that `9` is less than `10` in CSV input too.
+    /// Like `from_json`, but numeric text becomes a number, so that `9` is less than `10` in CSV input too.
     pub(crate) fn from_json_comparable(value: Option<&Value>) -> Result<Option<Self>, String> {
         let datum = Self::from_json(value)?;
         Ok(datum.map(|datum| match datum {

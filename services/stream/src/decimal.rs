@@ -17,7 +17,7 @@ const UNITS_MAX: i128 = 1_000_000_000_000_000_000 * ONE;
 /// Further significant digits cannot be represented.
 const SIGNIFICANT_MAX: usize = 36;
 
-/// See the module.
+/// A fixed-point decimal with nine fractional digits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FixedDecimal(i128);
 

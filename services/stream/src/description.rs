@@ -4,12 +4,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What a job reads, computes and writes. Unknown fields are rejected; the values are validated when the job starts.
+/// A job's source, computation and sink. Unknown fields are rejected; the values are validated when the job starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Description")]
 pub struct StreamJobDescription {
-    /// The job's name: lowercase letters, digits, `-`, `_` and points.
+    /// The job's name: lowercase letters, digits, `-`, `_` and `.`.
     pub name: String,
     /// The fields that records are grouped by.
     #[serde(default, skip_serializing_if = "OneOrManyNames::is_empty")]
@@ -84,7 +84,7 @@ pub struct SourceConfig {
     /// The keys' space.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub space: Option<String>,
-    /// Files, or patterns of them, as `/var/log/shop/*.log`: each line is a record.
+    /// File paths or globs, such as `/var/log/shop/*.log`; each line is a record.
     #[serde(skip_serializing_if = "OneOrManyNames::is_empty")]
     pub files: OneOrManyNames,
     /// `json` or `text`.
@@ -126,7 +126,7 @@ pub struct MapStep {
     /// Files that the program needs.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<String>,
-    /// What the program reads and writes: `json`, or `text`.
+    /// The format of the program's input and output: `json` or `text`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub format: Option<String>,
 }
@@ -165,7 +165,7 @@ pub struct WindowConfig {
     pub idle: Option<String>,
 }
 
-/// At most one of `keys`, `topic` and `file`.
+/// The output: at most one of `keys`, `topic` and `file`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Sink")]

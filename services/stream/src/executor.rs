@@ -233,7 +233,7 @@ impl StreamAttempt<'_> {
         Ok(())
     }
 
-    /// Advances the watermark by a `silence` of the source that has lasted for the job's idle time.
+    /// Advances the watermark by `silence`, once the source has been silent for the job's idle time.
     async fn advance_while_idle(
         &mut self,
         source: &mut SourceReader,

@@ -1,5 +1,5 @@
-//! Measures how long a source has been silent, for `window.idle`. It uses the monotonic clock, and counts only silence that a read has
-//! shown: records that arrive while the worker is paused or waits between rounds must not become late by that.
+//! Measures how long a source has been silent, for `window.idle`. It uses the monotonic clock, and counts only silence that a
+//! read has confirmed: otherwise records that arrive while the worker is paused or between rounds would become late.
 
 use std::time::Duration;
 use tokio::time::Instant;
@@ -7,7 +7,7 @@ use tokio::time::Instant;
 /// A read that ends this much after its timeout was interrupted by a pause.
 const OVERRUN_MAX: Duration = Duration::from_millis(250);
 
-/// See the module.
+/// Tracks how long a source has been silent.
 #[derive(Debug)]
 pub(crate) struct IdleTimer {
     /// When the source last returned something.
@@ -19,13 +19,13 @@ impl IdleTimer {
         Self { active_at: Instant::now() }
     }
 
-    /// The source has returned something.
+    /// Records that the source has returned data.
     pub(crate) fn reset(&mut self) {
         self.active_at = Instant::now();
     }
 
-    /// How long the source has been silent, after a read that began at `started` has just ended empty; `None` if the read overran its
-    /// `timeout`, because a timer that fires after a pause wins against records that are still in the socket.
+    /// How long the source has been silent, after a read that began at `started` returned nothing; `None` if the read overran its
+    /// `timeout`, because after a pause the timer can fire before the records in the socket are read.
     pub(crate) fn idle_duration(&self, started: Instant, timeout: Duration) -> Option<Duration> {
         (started.elapsed() <= timeout + OVERRUN_MAX).then(|| self.active_at.elapsed())
     }

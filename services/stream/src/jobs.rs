@@ -57,7 +57,7 @@ pub struct StreamJobClient {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct StreamJobRecord {
     description: StreamJobDescription,
-    /// How often it was started, which numbers its batches.
+    /// How many times it was started; this numbers its batches.
     begun: u64,
 }
 
@@ -139,7 +139,7 @@ pub struct StreamJobResults {
 pub struct StartedStreamJob {
     /// Its name.
     pub name: String,
-    /// The names of its tasks, among those of [`task_job_name`](StreamJobClient::tasks).
+    /// The names of its tasks, among those that [`tasks`](StreamJobClient::tasks) returns.
     pub tasks: Vec<String>,
 }
 
@@ -274,7 +274,7 @@ impl StreamJobClient {
         })
     }
 
-    /// A stream waits for a space to be created; a batch must end.
+    /// Rejects a missing source or sink space: a stream can wait for its creation, but a batch must end.
     async fn check_spaces(&self, plan: &StreamJobPlan) -> Result<(), StreamJobError> {
         let source =
             if let SourcePlan::Keys { space, .. } = &plan.source { Some(("source", space)) } else { None };

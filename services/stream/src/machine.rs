@@ -63,12 +63,12 @@ pub(crate) enum WindowStage {
     Over,
 }
 
-/// See the module.
+/// One group's aggregate state in one window.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct WindowAggregateCell {
     pub(crate) until: i64,
     pub(crate) stage: WindowStage,
-    /// How often its result was emitted.
+    /// How many times its result was emitted.
     pub(crate) told: u32,
     /// Which of its two storage slots holds it. A write staged before its commit uses the other slot, and leaves the
     /// committed value intact.
@@ -88,7 +88,7 @@ pub(crate) struct EmittedWindowResult {
     pub(crate) partials: Option<Vec<PartialAggregate>>,
 }
 
-/// What has changed since the last commit.
+/// The changes since the last commit.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct WindowStateChanges {
     pub(crate) cells: Vec<(GroupWindowKey, WindowAggregateCell)>,
@@ -112,7 +112,7 @@ pub(crate) struct ApplyEventProgress {
     pub(crate) late: Vec<i64>,
 }
 
-/// See the module.
+/// The pure state machine that aggregates a job's records into cells.
 #[derive(Debug)]
 pub(crate) struct WindowAggregator {
     rules: WindowingRules,

@@ -28,7 +28,7 @@ pub(crate) const KEPT_MAX: usize = 10_000;
 const COMMIT_LIMITS: CommitLimits =
     CommitLimits { changes: 400, bytes: 256 << 10, cells: 50_000, cells_bytes: 32 << 20 };
 
-/// See the module.
+/// A validated and compiled job description.
 #[derive(Clone, Debug)]
 pub(crate) struct StreamJobPlan {
     pub(crate) source: SourcePlan,
@@ -507,7 +507,7 @@ keys = "sales/"
             let why = wrong(from, to);
             assert!(why.starts_with(field), "{to}: {why}");
         }
-        // Words that mean nothing are told with their line.
+        // The error for an unknown field gives its line.
         let why = wrong("lateness = ", "latenes = ");
         assert!(why.contains("latenes") && why.contains("line"), "{why}");
     }

@@ -87,7 +87,7 @@ pub(crate) struct LateRecord {
     pub(crate) record: String,
 }
 
-/// See the module.
+/// The pure state machine that turns source entries into commits.
 #[derive(Debug)]
 pub(crate) struct StreamProcessor {
     pub(crate) checkpoint: StreamCheckpoint,

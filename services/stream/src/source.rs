@@ -147,7 +147,7 @@ impl SourceReader {
         match self {
             Self::Topic(topic) => topic.lag(client).await == Some(0),
             Self::Keys(keys) => keys.is_drained().await,
-            // The worker reads them itself.
+            // The worker reads files locally, so no node can delay them.
             Self::Files(_) => true,
         }
     }

@@ -31,7 +31,7 @@ const DELETE_BATCH_KEYS: usize = 500;
 /// How many of the latest late records each part retains.
 pub(crate) const LATE_RECORDS_MAX: u64 = 1_000;
 
-/// See the module.
+/// An attempt's fenced access to the stored state of one layer.
 pub(crate) struct CheckpointStore<'t> {
     attempt: &'t AttemptContext,
     pub(crate) space: Client,
@@ -98,7 +98,7 @@ impl<'t> CheckpointStore<'t> {
         }
     }
 
-    /// Like `guarded`, and also conditional on the checkpoint's version.
+    /// Like `claim_guarded_txn`, and also conditional on the checkpoint's version.
     fn begin_txn(&self) -> Transaction {
         let mine = if self.version == Version(0) {
             WritePrecondition::Absent
@@ -402,7 +402,7 @@ impl<'t> CheckpointStore<'t> {
         Ok(())
     }
 
-    /// Removes all keys with a prefix while the attempt holds its task: a job that is removed and begun again uses the same keys.
+    /// Removes all keys with a prefix while the attempt holds its task: a job that is removed and restarted reuses the keys.
     async fn remove_while_claimed(&self, prefix: &str) -> Result<(), AttemptError> {
         let mut pages =
             self.space.scan(Range { page_records: DELETE_BATCH_KEYS as u32, ..Range::prefix(prefix) });

@@ -100,7 +100,7 @@ impl ConditionOutcome {
     }
 }
 
-/// Whether the browser takes gzip, by its `accept-encoding`.
+/// Whether the request's `accept-encoding` allows gzip.
 pub(crate) fn accepts_gzip(request: &Request<'_, '_>) -> bool {
     let weight = |coding: &str| {
         let weight =
@@ -179,7 +179,7 @@ mod tests {
     }
 
     proptest! {
-        /// A part is always within the file, and never empty.
+        /// A resolved range is always within the file, and never empty.
         #[test]
         fn any_range(range in "bytes=[0-9]{0,20}-[0-9]{0,20}", bytes in 0..1000_u64) {
             if let ConditionOutcome::Part { from, bytes: count } = ConditionOutcome::from_range(&range, bytes) {

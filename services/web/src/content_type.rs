@@ -2,7 +2,7 @@
 
 const UNKNOWN: &str = "application/octet-stream";
 
-/// Where the list of `mime_guess` lacks the registered type that browsers and players expect.
+/// Overrides for extensions where `mime_guess` lacks the registered type that browsers and players expect.
 const CORRECTIONS: [(&str, &str); 15] = [
     ("cjs", "text/javascript"),
     ("ico", "image/vnd.microsoft.icon"),
@@ -33,7 +33,7 @@ pub(crate) fn content_type_of(path: &str) -> String {
     }
 }
 
-/// Whether compressing it is worth a try.
+/// Whether the content is likely to compress.
 pub(crate) fn is_compressible(kind: &str) -> bool {
     const PARTS: [&str; 8] = ["text/", "json", "xml", "yaml", "toml", "mpegurl", "wasm", "font/ttf"];
     PARTS.iter().any(|part| kind.contains(part)) || kind == "font/otf" || kind == "image/bmp"
@@ -43,7 +43,7 @@ pub(crate) fn is_compressible(kind: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Files get the types that browsers insist on, in any letter case.
+    /// Files get the types that browsers require, whatever the extension's letter case.
     #[test]
     fn names_tell_kinds() {
         for (path, kind) in [

@@ -29,7 +29,7 @@ static NOT_PUBLIC: LazyLock<Vec<IpNet>> = LazyLock::new(|| {
     ranges.split(' ').map(|range| range.parse().expect("the list holds CIDR ranges")).collect()
 });
 
-/// The setting `services.web.proxy_allow`: what proxy rules may reach beside public addresses.
+/// The setting `services.web.proxy_allow`: the non-public addresses that proxy rules may also reach.
 ///
 /// It is written as addresses, `address:port` pairs and CIDR ranges, separated by commas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,7 +76,7 @@ pub(crate) struct EgressPolicy {
     allow: ProxyAllowlist,
     /// `None` without a cluster.
     client: Option<Client>,
-    /// The addresses of the cluster's nodes, and when they were last asked for.
+    /// The addresses of the cluster's nodes, and the time of the last refresh attempt.
     members: Mutex<Option<(BTreeSet<IpAddr>, Instant)>>,
 }
 
@@ -123,7 +123,7 @@ async fn member_addresses(client: &Client) -> Result<BTreeSet<IpAddr>, HttpRejec
     for node in client.cluster().await.map_err(resolution_error)?.nodes {
         match lookup_host(&node.http).await {
             Ok(addresses) => members.extend(addresses.map(destination)),
-            // The name of a node that is down may be gone, and then leads no rule there either.
+            // A down node's name may no longer resolve; a rule then cannot reach it by that name either.
             Err(error) => tracing::debug!(%error, address = node.http, "cannot resolve a node's address"),
         }
     }
@@ -145,7 +145,7 @@ fn is_public(ip: IpAddr) -> bool {
     !NOT_PUBLIC.iter().any(|range| range.contains(&ip))
 }
 
-/// The address that packets end at: IPv4-mapped and NAT64 addresses stand for an IPv4 address.
+/// The effective destination: IPv4-mapped and NAT64 addresses map to their IPv4 address.
 fn destination(address: SocketAddr) -> IpAddr {
     match address.ip().to_canonical() {
         IpAddr::V6(ip) if ip.segments()[..6] == [0x64, 0xff9b, 0, 0, 0, 0] => {
@@ -156,7 +156,7 @@ fn destination(address: SocketAddr) -> IpAddr {
     }
 }
 
-/// The system binds a socket only to its own addresses. Nothing is sent. An error of another kind counts as yes.
+/// Tests by binding a socket, which works only for local addresses and sends nothing. Other errors count as local.
 fn is_of_this_machine(ip: IpAddr) -> bool {
     !UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
 }
@@ -185,7 +185,7 @@ mod tests {
         assert!(is_of_this_machine(Ipv4Addr::LOCALHOST.into()));
     }
 
-    /// The setting opens ranges, addresses and single ports, and nothing beside them.
+    /// The setting allows ranges, addresses and single ports, and nothing else.
     #[test]
     fn the_setting_opens_what_it_names() {
         let allow = "10.0.0.0/8, 127.0.0.1:9000,fd00::1";

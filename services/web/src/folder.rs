@@ -50,7 +50,7 @@ impl FolderSite {
         if path.ends_with('/') || is_left_out || !parts().all(is_public) {
             return None;
         }
-        // A link may lead anywhere: it must end within the folder.
+        // A symlink may point anywhere, so its target must be within the folder.
         let place = parts().fold(self.root.clone(), |place, part| place.join(part)).canonicalize().ok()?;
         let metadata = fs::metadata(&place).ok().filter(Metadata::is_file)?;
         if !place.starts_with(&self.root) {
@@ -70,7 +70,7 @@ mod tests {
     use service_http1::{Request, header_slots};
     use std::os::unix::fs::symlink;
 
-    /// Nothing outside of the folder is served, nor what is hidden, whatever links there are.
+    /// Hidden files and files outside the folder are never served, even through symlinks.
     #[test]
     fn nothing_leaves_the_folder() {
         let place = tempfile::tempdir().unwrap();

@@ -1,5 +1,5 @@
-//! What of a message the proxy passes on. Browsers send the console's cookie to every port of a host, and a site's author chooses
-//! the origin, so a flotilla token never leaves here.
+//! Filters the messages that the proxy forwards. Browsers send the console's cookie to every port of a host, and a site's
+//! author chooses the origin, so the proxy never forwards a flotilla token.
 
 use crate::request_path::decode_parameter;
 use crate::site_request::{SiteRequest, VaryHeaders};
@@ -99,7 +99,7 @@ impl<W: AsyncWrite + Unpin + Send> Responder for OriginResponder<'_, W> {
         if !self.vary.0.is_empty() && response.status >= 200 {
             headers.push("vary", self.vary.0.join(", "));
         }
-        // With chunks the browser keeps its connection.
+        // Chunked framing lets the browser keep its connection.
         let framing =
             if response.framing == Framing::UntilClose { Framing::Chunked } else { response.framing };
         self.browser.stage(&Response { headers: &headers.borrowed(), framing, ..*response })

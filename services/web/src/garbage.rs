@@ -16,7 +16,7 @@ use tokio::time::sleep;
 /// The collection interval.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(3_600);
 
-/// This key exists for [`COLLECT_INTERVAL`] of cluster time after a collection. A timer would start over with each pause or takeover of the task.
+/// Exists for [`COLLECT_INTERVAL`] of cluster time after a collection. A timer would restart with each pause or failover.
 const COLLECTED: &str = "garbage/collected";
 
 /// How often the task checks whether a collection is due.

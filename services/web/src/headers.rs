@@ -33,7 +33,7 @@ struct HeaderRule {
     attached: Vec<(String, String, Template)>,
 }
 
-/// What the rules make of one response's headers: lowercase names, without a value if the header is detached.
+/// The rules' effect on one response's headers: lowercase names, without a value if the header is removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CustomHeaders(Vec<(String, Option<String>)>);
 
@@ -220,8 +220,8 @@ impl CustomHeaders {
     }
 }
 
-/// Whether a line starts a block. Indentation is optional on both platforms. It decides only for a line that is neither a path nor
-/// a header, so that the headers below a mistyped path do not join the block above.
+/// Whether a line starts a block. Indentation is optional on both platforms. It decides only for a line that is neither a path
+/// nor a header, so that the headers below a mistyped path do not join the block above.
 fn is_source(line: &str) -> bool {
     let text = line.trim_start();
     let is_field =
@@ -243,7 +243,7 @@ fn check_is_custom(name: &str) -> Result<(), String> {
     }
 }
 
-/// Where a file is shown: a folder's index at the folder, another page without its ending.
+/// A file's pretty URL path: the folder for an index page, and no `.html` for other pages.
 fn pretty_path(file: &str) -> &str {
     match file.strip_suffix("index.html") {
         Some(folder) if folder.ends_with('/') => folder,

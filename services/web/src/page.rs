@@ -82,7 +82,7 @@ pub(crate) fn serve_folder(
             .await
             .map_err(|error| format!("cannot listen on {listen}: {error}"))?;
         tell(&format!("{folder} is at http://{}/", listener.local_addr()?));
-        // On loopback only this machine's users can ask, and they reach its other ports anyway.
+        // On loopback only local users can connect, and they can reach this machine's other ports anyway.
         let is_local = listener.local_addr()?.ip().is_loopback();
         let allow = if is_local { ProxyAllowlist::loopback() } else { ProxyAllowlist::default() };
         let proxy = Arc::new(Proxy::new(EgressPolicy::new(allow, None)));
@@ -98,7 +98,7 @@ pub(crate) fn serve_folder(
             let peer = Peer { address: address.ip(), is_encrypted: false };
             tokio::spawn(async move {
                 let answered = AtomicU64::new(0);
-                // Browsers keep connections that they do not need.
+                // Limit the lifetime, because browsers keep idle connections open.
                 match timeout(
                     CONNECTION_LIFETIME,
                     WebConnection::new(&source, &proxy, &answered, stream, peer).run(),

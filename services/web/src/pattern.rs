@@ -77,7 +77,7 @@ impl UrlPattern {
         pattern.check_wildcard_limit()
     }
 
-    /// Reads a source of the first stored format: a placeholder is a whole segment, a final `*` a subtree, and nothing is decoded.
+    /// Parses a source in the legacy format: a placeholder is a whole segment, a final `*` a subtree, and nothing is decoded.
     ///
     /// # Errors
     /// The cause, for a warning.
@@ -214,7 +214,7 @@ struct WildcardMatcher<'a> {
     /// For each wildcard, the lowest end that has failed. The search reaches a wildcard at ever lower offsets, so it never needs
     /// to try an end twice.
     failed_from: [usize; WILDCARDS_MAX],
-    /// Of the successful match, the last first.
+    /// The captures of the successful match, in reverse order.
     ranges: Vec<Range<usize>>,
 }
 
@@ -300,7 +300,7 @@ mod tests {
         }
     }
 
-    /// A search that plain backtracking would never finish comes to an end.
+    /// A match that takes exponential time with plain backtracking terminates.
     #[test]
     fn many_wildcards_do_not_backtrack() {
         let path = format!("/b{}", "a".repeat(4_000));

@@ -7,10 +7,10 @@ use crate::pattern::UrlPattern;
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use std::collections::BTreeMap;
 
-/// Of a longer literal only the end is a key. That bounds the automaton, and the keys that can end at one byte of a path.
+/// Only the end of a longer literal is indexed. That bounds the automaton, and the keys that can end at one byte of a path.
 const KEY_BYTES_MAX: usize = 48;
 
-/// See the module.
+/// An index of patterns by their literal text.
 #[derive(Debug, Default)]
 pub(crate) struct PatternIndex {
     /// `None` without keys.
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Of thousands of rules a request looks only at those whose text it contains, wherever their wildcards are.
+    /// Among thousands of rules, a lookup returns only those whose literal text the path contains, wherever their wildcards are.
     #[test]
     fn the_index_narrows_the_search() {
         let sources = (0..2_000).flat_map(|n| [format!("/docs/{n}/*"), format!("/*/x/*-{n}.html")]);
@@ -79,7 +79,7 @@ mod tests {
     }
 
     proptest! {
-        /// The index hides no pattern that matches.
+        /// The index never omits a matching pattern.
         #[test]
         fn no_match_is_hidden(
             sources in prop::collection::vec("/(\\*|:x|-|ü|/){0,4}", 0..8),

@@ -1,6 +1,6 @@
 //! Proxies a request to another origin, for a rule with status 200 and an absolute target.
 //!
-//! [`service_http1::proxy`] streams both bodies. Every request has a connection of its own, to an address that [`EgressPolicy`] has
+//! [`service_http1::proxy`] streams both bodies. Every request has its own connection, to an address that [`EgressPolicy`] has
 //! just checked. A request is never sent twice, and the origin's redirects go to the browser.
 
 use crate::egress::EgressPolicy;
@@ -91,7 +91,7 @@ impl Proxy {
         }
     }
 
-    /// Passes on the request, whose body is next on `reader`, and writes the response. Returns whether another request may follow.
+    /// Forwards the request, whose body is next on `reader`, and writes the response. Returns whether another request may follow.
     ///
     /// # Errors
     /// If a response cannot be completed. The caller closes the connection, so that the browser notices.

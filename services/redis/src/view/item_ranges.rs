@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 const OPEN_READ_MIN: usize = 256;
 const OPEN_READ_GROWTH: usize = 4;
 
-/// The most records that are read beyond what a command has asked for.
+/// The maximum read-ahead beyond a command's request, in records.
 const READ_AHEAD_MAX: usize = 16_384;
 
 /// With fewer changes than this, skipping deleted items costs less than remembering them.
@@ -37,7 +37,7 @@ pub(crate) enum ScanDirection {
 pub(super) struct EmptyRanges(BTreeMap<(StoreKey, ScanDirection), (Vec<u8>, Vec<u8>)>);
 
 impl EmptyRanges {
-    /// Shortens the gaps around a new item, whose section is the first `prefix_bytes` of its key.
+    /// Shrinks the empty ranges around a new item, whose section is the first `prefix_bytes` of its key.
     pub(super) fn record_put(&mut self, (db, key): &StoreKey, prefix_bytes: usize) {
         if self.0.is_empty() {
             return;
@@ -77,7 +77,7 @@ impl ItemRangeQuery {
         Self { start: [&prefix, from].concat(), end, prefix, count, direction, is_open: false }
     }
 
-    /// How many records to read if `missing` are lacking and `known` of the same range are cached.
+    /// How many records to read, given `missing` uncached and `known` cached records of the same range.
     fn read_count(&self, missing: usize, known: usize) -> usize {
         let guess = (known * (OPEN_READ_GROWTH - 1)).max(OPEN_READ_MIN);
         let needed = if self.is_open { missing.min(guess) } else { missing };
@@ -206,7 +206,7 @@ impl TxnView<'_> {
         make: impl Fn(&[u8], &Bytes) -> T,
     ) -> Vec<T> {
         let (db, direction) = (of.head_key.0, query.direction);
-        // A range over all sections has no gap: `record_put` would not find it.
+        // A range over all sections is never recorded as empty: `record_put` would not find it.
         let has_gap = self.changes.len() >= GAP_CHANGES_MIN && query.prefix.len() > of.base.len();
         let section = has_gap.then(|| ((db, query.prefix.clone()), direction));
         let gap = section.as_ref().and_then(|section| self.gaps.0.get(section));

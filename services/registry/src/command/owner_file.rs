@@ -1,6 +1,6 @@
 //! Distinguishes a restart of `flotilla run` from a second copy.
 //!
-//! A run locks a file that holds its registry owner. If the run is killed, the file stays and the system releases the lock, so the
+//! A run locks a file that holds its registry owner. If the run is killed, the file stays and the OS releases the lock, so the
 //! next run inherits the owner and replaces the registration at once. A second copy finds the file locked.
 
 use rustix::process::geteuid;
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 /// At most this much of the file is read, in bytes.
 const OWNER_BYTES_MAX: u64 = 64;
 
-/// See the module. Dropping it removes the file.
+/// The locked file that holds a run's owner id. Dropping it removes the file.
 pub(super) struct OwnerFile {
     pub(super) owner: String,
     path: PathBuf,
@@ -21,7 +21,7 @@ pub(super) struct OwnerFile {
 }
 
 impl OwnerFile {
-    /// Locks the file in `folder` that runs with the same `identity` share; `None` if another process holds it.
+    /// Locks the file for `identity` in `folder`; `None` if another process holds the lock.
     ///
     /// # Errors
     /// If the file cannot be written, or is not this user's.
@@ -53,7 +53,7 @@ impl Drop for OwnerFile {
     }
 }
 
-/// An owner that no other process has.
+/// Generates a unique owner id.
 pub(super) fn random_owner() -> String {
     format!("run-{:016x}", rand::random::<u64>())
 }

@@ -36,7 +36,7 @@ const INTERVAL_WITHOUT_TTL: Duration = Duration::from_secs(3);
 /// The name of the check that `--check` adds.
 const SCRIPT: &str = "script";
 
-/// The pause before the cluster, or the program's port, is tried again.
+/// The delay before retrying the cluster or the program's port.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 const HELP: &str = "Environment of the program:
@@ -49,7 +49,7 @@ Exit codes, beside those of the program:
 
 /// Run a server program, and keep it in the registry while it runs.
 ///
-/// The command registers the program once its port accepts connections, and deregisters it when it exits or is about to be stopped.
+/// The command registers the program once its port accepts connections, and deregisters it on exit or before stopping it.
 /// If another process has registered the same instance, this command leaves that registration alone and waits for it to end.
 #[derive(Debug, Args)]
 #[command(after_help = format!("{HELP}\n\n{SIGNALS_HELP}\nSIGTERM and SIGINT deregister the program first."))]
@@ -69,13 +69,13 @@ pub(super) struct RunArgs {
     /// A tag that clients can filter by; may be given several times
     #[arg(long = "tag", value_name = "WORD")]
     tags: Vec<String>,
-    /// A shell command that checks the health repeatedly: exit code 0 is passing, 1 warning, any other critical
+    /// A shell command run periodically as a health check: exit code 0 is passing, 1 warning, any other critical
     #[arg(long, value_name = "SCRIPT")]
     check: Option<String>,
     /// How long the registration lasts without a renewal: 10s, 1m
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
     ttl: Duration,
-    /// The delay between deregistering the program and signalling it, for clients that have just looked it up
+    /// The delay between deregistering the program and signalling it, so that clients can drain
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_time)]
     drain: Duration,
     #[command(flatten)]
@@ -85,7 +85,7 @@ pub(super) struct RunArgs {
     command: Vec<OsString>,
 }
 
-/// The registration of the program, and what renews it.
+/// Registers the program and renews its registration.
 struct InstanceRegistrar {
     registry: Registry,
     service: String,
@@ -99,7 +99,7 @@ struct InstanceRegistrar {
 impl RunArgs {
     /// The owner to register under, and the file that passes it on to a restart.
     fn acquire_owner(&self, instance: &str) -> (Option<String>, Option<OwnerFile>) {
-        // A restart inherits the script's check, which suits it only with a script and the same TTL.
+        // A restart inherits the script's check, which is valid only if the restart has a script and the same TTL.
         let identity = (self.nodes.given(), &self.service, instance, self.check.as_ref().map(|_| self.ttl));
         let file = match OwnerFile::lock(&std::env::temp_dir(), identity) {
             Ok(None) => return (Some(random_owner()), None),
@@ -189,7 +189,7 @@ async fn supervise_program(
     }
 }
 
-/// What changes a program's registration.
+/// The program's exit, or a signal to stop it.
 enum ProgramEvent {
     Exited(Result<ExitCode, Failure>),
     /// A signal that asks the program to exit, and was not forwarded yet.

@@ -76,7 +76,7 @@ async fn a_closed_idle_connection_is_no_failure() {
     }
 }
 
-/// A probe sends its method, headers and body, and stops at a redirect if it is told to.
+/// A probe sends its method, headers and body, and does not follow redirects if its options disable them.
 #[tokio::test]
 async fn http_options_reach_the_server() {
     let mut server = Server::start(None).await;

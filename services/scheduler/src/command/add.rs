@@ -1,4 +1,4 @@
-//! `flotilla schedule add`: from the command line to one schedule.
+//! `flotilla schedule add`: builds a schedule from the command line.
 
 use super::options::{RunOptions, parse_variant};
 use super::{files, report, target};
@@ -28,7 +28,7 @@ An expression with a * or a step in its seconds, minutes or hours follows elapse
 #[command(group(ArgGroup::new("when").required(true).args(["cron", "every", "at", "after"])))]
 #[command(group(ArgGroup::new("what").required(true).args(["url", "topic", "mapreduce", "command"])))]
 pub(super) struct AddArgs {
-    /// Its name: letters, digits, -, _ and .
+    /// The schedule's name: letters, digits, -, _ and .
     name: String,
     /// A cron expression: minute, hour, day, month and weekday, optionally after seconds; or @daily and the like
     #[arg(long, value_name = "EXPRESSION")]
@@ -42,13 +42,13 @@ pub(super) struct AddArgs {
     /// Run once, at a time like 2026-12-24T18:00:00+01:00
     #[arg(long, value_name = "MOMENT")]
     at: Option<String>,
-    /// Run after each successful run of that schedule
+    /// Run after each successful run of the named schedule
     #[arg(long, value_name = "NAME")]
     after: Option<String>,
     /// Send an HTTP request to this URL instead of running a program
     #[arg(long, value_name = "URL")]
     url: Option<String>,
-    /// Publish a message on that topic instead of running a program
+    /// Publish a message on this topic instead of running a program
     #[arg(long, value_name = "TOPIC")]
     topic: Option<String>,
     /// Submit the MapReduce job that this JSON file describes
@@ -63,13 +63,13 @@ pub(super) struct AddArgs {
     /// The working directory of the program or job [default: the current one]
     #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["url", "topic"])]
     directory: Option<PathBuf>,
-    /// The one worker that may run the program
+    /// Run the program only on this worker
     #[arg(long, value_name = "WORKER", requires = "command")]
     on: Option<String>,
-    /// What happens if the schedule is due and its last run has not ended
+    /// What to do if a run is due while the previous one is still in progress
     #[arg(long, value_name = "allow|skip|replace|queue", default_value = "skip", value_parser = parse_variant::<OverlapPolicy>)]
     overlap: OverlapPolicy,
-    /// What runs for times that were missed while the cluster was down: one run, a run for each, or nothing
+    /// How to catch up on times missed while the cluster was down: one run, one run for each, or none
     #[arg(long, value_name = "once|all|skip", default_value = "once", value_parser = parse_variant::<MissedRunPolicy>)]
     missed: MissedRunPolicy,
     #[command(flatten)]

@@ -65,7 +65,7 @@ pub(super) fn directory_text(directory: &Path) -> Result<String, Failure> {
 mod tests {
     use super::*;
 
-    /// Every Unicode form of a file gives the same text, and another encoding is reported with its line unless only comments have it.
+    /// All Unicode encodings decode to the same text; invalid bytes outside comments are reported with their line.
     #[test]
     fn encodings_are_decoded_or_named() {
         let text = "@daily echo grüß\n";

@@ -47,7 +47,7 @@ pub(super) fn detect_format(file: Option<&Path>, text: &str, accounts: &HomeDire
     let is_account = |name: &str| accounts.home(name).is_some() && !is_on_path(name);
     let has_account = system.iter().filter_map(|job| job.user.as_deref()).any(is_account);
     let starts_with_root = |job: &CronJob| job.command.split_whitespace().next() == Some("root");
-    // A line that lacks its user field must not turn root into the command of all others.
+    // If one line lacks its user field, `root` in the other lines must not be parsed as their command.
     if has_account && system.len() == user.len() || user.iter().any(starts_with_root) {
         CrontabFormat::System
     } else {
@@ -67,7 +67,7 @@ pub(super) fn possible_user(job: &CronJob) -> Option<&str> {
 mod tests {
     use super::*;
 
-    /// A user field is recognised by the file's place or by an account's name, and a program is not taken for a user.
+    /// The file's path or an account name implies a user field; a program's name is not mistaken for a user.
     #[test]
     fn formats_are_detected() {
         let accounts =

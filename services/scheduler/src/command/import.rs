@@ -1,7 +1,7 @@
 //! `flotilla schedule import`: a schedule for each job of a crontab.
 //!
-//! A job's name is `PREFIX.PROGRAM-HASH`. The hash covers its user, command and worker, and neither its times nor its line, so an edited
-//! crontab changes the schedules that it made before. An import that stops halfway is completed by running it again.
+//! A job's name is `PREFIX.PROGRAM-HASH`. The hash covers its user, command and worker, not its times or line number, so
+//! importing an edited crontab updates the existing schedules. Running an interrupted import again completes it.
 
 use super::files::{directory_text, read_text, resolve_directory};
 use super::format::{HomeDirectories, detect_format, possible_user};
@@ -39,7 +39,7 @@ Exit codes: 0 all jobs imported, 1 a line was rejected (the others are imported)
 #[derive(Debug, Args)]
 #[command(after_help = IMPORT_HELP)]
 pub(super) struct ImportArgs {
-    /// The crontab; the standard input if this is missing or -
+    /// The crontab file; standard input if omitted or -
     file: Option<PathBuf>,
     /// Print what would happen, and change nothing
     #[arg(long)]
@@ -50,7 +50,7 @@ pub(super) struct ImportArgs {
     /// The time zone of jobs without CRON_TZ [default: this machine's]
     #[arg(long, value_name = "ZONE")]
     zone: Option<String>,
-    /// What the schedules' names start with [default: the file's name, or crontab]
+    /// The prefix of the schedules' names [default: the file's name, or crontab]
     #[arg(long, value_name = "NAME")]
     prefix: Option<String>,
     /// Remove the schedules with this prefix whose jobs are not in the crontab any more
@@ -59,13 +59,13 @@ pub(super) struct ImportArgs {
     /// The jobs' working directory [default: HOME, as in cron]
     #[arg(long, value_name = "DIRECTORY")]
     directory: Option<PathBuf>,
-    /// The one worker that may run the jobs
+    /// Run the jobs only on this worker
     #[arg(long, value_name = "WORKER")]
     on: Option<String>,
-    /// What happens if a job is due and its last run has not ended [default: allow, as in cron]
+    /// What to do if a job is due while its previous run is still in progress [default: allow, as in cron]
     #[arg(long, value_name = "allow|skip|replace|queue", value_parser = parse_variant::<OverlapPolicy>)]
     overlap: Option<OverlapPolicy>,
-    /// What runs for times that were missed while the cluster was down [default: skip, as in cron]
+    /// How to catch up on times missed while the cluster was down [default: skip, as in cron]
     #[arg(long, value_name = "once|all|skip", value_parser = parse_variant::<MissedRunPolicy>)]
     missed: Option<MissedRunPolicy>,
     #[command(flatten)]
@@ -101,8 +101,8 @@ impl ImportArgs {
             }
             names.insert(name);
         }
-        // The job of a rejected line is still wanted, and an empty input more likely means that `crontab -l` failed than
-        // that all jobs should go.
+        // Do not prune after a rejected line, whose job is still needed, or on empty input: it is more likely that
+        // `crontab -l` failed than that the user removed all jobs.
         let prunes = self.prune && rejected == 0 && !names.is_empty();
         for name in existing.keys().filter(|name| !names.contains(*name) && is_imported(name, &prefix)) {
             self.handle_stale(&schedules, name, prunes).await?;
@@ -156,7 +156,7 @@ impl ImportArgs {
         })
     }
 
-    /// Prints the rejected lines, and all that is not imported as it is written, in the order of the lines.
+    /// Prints the rejected lines and the warnings about settings that are not imported as written, in line order.
     fn report_diagnostics(&self, crontab: &Crontab) {
         let rejected = crontab.rejected.iter().map(|it| (it.line, format!("rejected: {}", it.message)));
         let warnings = crontab.warnings.iter().map(|it| (it.line, format!("warning: {}", it.message)));
@@ -194,7 +194,7 @@ impl ImportArgs {
         Ok(schedule)
     }
 
-    /// The job's name, which is none of those `taken` by earlier lines. The same crontab may have been imported under another prefix,
+    /// Chooses a name that no earlier line has `taken`. The same crontab may have been imported under another prefix,
     /// as from a file and then from a pipe: an identical schedule keeps that name, so that the job does not run twice.
     fn choose_name(
         &self,
@@ -263,7 +263,7 @@ fn name_stem(job: &CronJob, worker: Option<&str>) -> String {
     let identity =
         [job.user.as_deref().unwrap_or_default(), worker.unwrap_or_default(), &job.command].join("\n");
     let hash = service_recipes::to_hex(&Sha256::digest(identity)[..HASH_DIGITS / 2]);
-    // In `test -x A && A` and `cd A && B` the last part says most.
+    // In `test -x A && A` and `cd A && B` the last command is the most descriptive.
     let last = job.command.rsplit("&&").next().unwrap_or_default();
     let is_program = |word: &&str| {
         let is_syntax =

@@ -8,19 +8,19 @@ use std::time::Duration;
 
 #[derive(Debug, Args)]
 pub(super) struct RunOptions {
-    /// How often a failed run is retried
+    /// How many times to retry a failed run
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     retries: u32,
-    /// How long one attempt may take
+    /// The timeout of one attempt
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     time_limit: Option<Duration>,
-    /// How long after its time a run may end, all attempts included
+    /// The deadline of a run, counted from its due time and including all attempts
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     deadline: Option<Duration>,
-    /// The URL to which a failed run is reported
+    /// Report failed runs to this URL
     #[arg(long, value_name = "URL")]
     failure_url: Option<String>,
-    /// The topic on which a failed run is reported
+    /// Report failed runs on this topic
     #[arg(long, value_name = "TOPIC", conflicts_with = "failure_url")]
     failure_topic: Option<String>,
     /// How many finished runs the history keeps
@@ -51,7 +51,7 @@ impl RunOptions {
     }
 }
 
-/// A variant by the name that it has in a schedule's JSON.
+/// Parses an enum variant by its name in a schedule's JSON.
 pub(super) fn parse_variant<T: DeserializeOwned>(name: &str) -> serde_json::Result<T> {
     serde_json::from_value(name.into())
 }

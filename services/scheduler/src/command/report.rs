@@ -1,4 +1,4 @@
-//! What the `schedule` commands print about schedules and their runs.
+//! Prints schedules and their runs for the `schedule` commands.
 
 use crate::model::RunOutcome;
 use crate::page::{format_next_time, format_outcome, format_target, format_when};

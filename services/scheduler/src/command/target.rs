@@ -1,4 +1,4 @@
-//! Turns a command line or a MapReduce job's file into what a schedule runs, so that it means the same on a worker as in this shell.
+//! Converts a command line or a MapReduce job file into a target that behaves on a worker as it would in this shell.
 
 use super::files::{directory_text, read_text};
 use crate::schedule::ProgramTarget;
@@ -59,8 +59,8 @@ pub(super) async fn build_program(
     Ok(program)
 }
 
-/// One word with shell syntax is a command line for a shell, unless a file has that name. Otherwise the words are the program and its
-/// arguments, after any `NAME=VALUE`.
+/// A single word with shell syntax is a shell command line, unless a file has that name. Otherwise the words are the program
+/// and its arguments, after any `NAME=VALUE`.
 fn parse_command_line(words: &[String], directory: &Path) -> ProgramTarget {
     if let [line] = words
         && !line.is_empty()

@@ -1,4 +1,4 @@
-//! The time fields of a crontab line: checked against cron's grammar, and written as an expression that means the same times here.
+//! Validates a crontab line's time fields against cron's grammar, and converts them to an equivalent scheduler expression.
 
 use super::split_first_word;
 use std::collections::BTreeSet;
@@ -54,8 +54,8 @@ pub(super) fn split_time_fields(line: &str) -> Result<(String, &str), String> {
         fields.push((text.to_owned(), values));
         rest = after;
     }
-    // When clocks change, cron treats a job as an interval only if its minute or hour starts with `*`. The scheduler does so for any
-    // step, so a step in a range becomes the list of its values.
+    // When clocks change, cron treats a job as an interval only if its minute or hour starts with `*`. The scheduler does so
+    // for any step, so a step in a range becomes the list of its values.
     let clock = &mut fields[..2];
     if clock.iter().all(|(text, _)| !text.starts_with('*')) {
         for (text, values) in clock.iter_mut().filter(|(text, _)| text.contains(['/', '*'])) {

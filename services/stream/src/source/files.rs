@@ -39,7 +39,7 @@ const LINGER: Duration = Duration::from_secs(5);
 /// The length of the prefix that identifies a file, or less if it was shorter when found.
 const FIRST_BYTES: u64 = 256;
 
-/// See the module.
+/// A source that tails files.
 #[derive(Debug)]
 pub(crate) struct FileSourceReader {
     patterns: Vec<String>,
@@ -317,7 +317,7 @@ impl TailedFile {
         Ok(())
     }
 
-    /// Fails a batch. A stream continues, since log rotation puts compressed copies beside the files that it follows.
+    /// A compressed file fails a batch. A stream skips it, because log rotation puts compressed copies beside live files.
     fn skip_compressed(
         &mut self,
         number: u32,

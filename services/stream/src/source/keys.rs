@@ -26,10 +26,10 @@ const HOLD_SPLIT: u32 = 1;
 /// A watch reply with this many changes means that more are pending.
 const BACKLOG_CHANGES_MIN: usize = 256;
 
-/// How long a node may take to show that it serves watches.
+/// The timeout for opening a watch that tests whether the node responds.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// See the module.
+/// A source that lists and then watches the keys with a prefix.
 #[derive(Debug)]
 pub(crate) struct KeySourceReader {
     client: Client,

@@ -16,7 +16,7 @@ const BATCH_LINGER: Duration = Duration::from_millis(2);
 /// The timeout for the first message of a non-empty topic.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// See the module.
+/// A source that reads a durable topic.
 #[derive(Debug)]
 pub(crate) struct TopicSourceReader {
     name: String,

@@ -49,7 +49,7 @@ async fn lines_are_read_once() {
     add(&log, "ee\n\nfour\n");
     add(&folder.path().join("b.log"), "other\n");
     assert_eq!(lines(&patterns, &mut at).await, ["four", "other", "three"]);
-    // Renamed, with a line that nobody had read, and begun anew.
+    // Rotate the file while it has an unread line.
     add(&log, "five\n");
     std::fs::rename(&log, &old).unwrap();
     add(&log, "six\n");
