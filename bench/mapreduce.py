@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Counting the words of a large text: flotilla's own function and streaming programs beside pipelines of coreutils and DuckDB, in turns.
+"""Word count on a large text: flotilla's built-in function and streaming programs against coreutils pipelines and DuckDB, in turns.
 
     pip install duckdb                                   # left out where it is not there
     bench/mapreduce.py target/release/flotilla           # 1 GiB of text, three rounds
     bench/mapreduce.py target/release/flotilla --rounds 1 --kill-every 10
 
-The text is made from a seed, in a folder that is removed at the end. Everything listens on loopback, and is ended at the end. All
-results are held against each other.
+The script generates the text from a seed in a temporary directory. All processes listen on loopback and stop at the end. It
+checks that all results agree.
 """
 
 from __future__ import annotations
@@ -67,17 +67,17 @@ COPY (SELECT word, count(*) FROM (
 
 
 def make_text(path: Path, size: int, seed: int) -> None:
-    """Words as often as in a language: few of them very often, and new ones to the end."""
-    dice = random.Random(seed)
+    """Generates words with natural-language frequencies: a few very common ones, and a long tail."""
+    rng = random.Random(seed)
     letters = "etaoinshrdlucmfwypvbgkjqxz"
-    words = ["".join(dice.choices(letters, k=dice.choice((2, 3, 4, 5, 6, 7, 9, 12)))) for _ in range(VOCABULARY)]
+    words = ["".join(rng.choices(letters, k=rng.choice((2, 3, 4, 5, 6, 7, 9, 12)))) for _ in range(VOCABULARY)]
     weights = [1 / (rank + 3) for rank in range(VOCABULARY)]
-    drawn = dice.choices(words, weights, k=BLOCK_BYTES // 5)
+    drawn = rng.choices(words, weights, k=BLOCK_BYTES // 5)
     lines = [" ".join(drawn[at : at + WORDS_OF_A_LINE]) for at in range(0, len(drawn), WORDS_OF_A_LINE)]
     with path.open("w") as text:
         written = block = 0
         while written < size:
-            dice.shuffle(lines)
+            rng.shuffle(lines)
             for at in range(0, len(lines), 50):
                 piece = "\n".join(lines[at : at + 50]) + f" b{block}n{at}\n"
                 written += text.write(piece)
@@ -89,25 +89,25 @@ def make_text(path: Path, size: int, seed: int) -> None:
 class Site:
     """Three nodes and two workers, each a process; or one node with a worker in it."""
 
-    def __init__(self, flotilla: Path, folder: Path, is_mortal: bool) -> None:
+    def __init__(self, flotilla: Path, folder: Path, injects_faults: bool) -> None:
         self.flotilla, self.folder = flotilla, folder
         self.environment = {**os.environ, "TMPDIR": str(folder)}
-        # A write for each word would be all that is measured.
+        # Otherwise one write per word would dominate the measurement.
         self.environment.pop("PYTHONUNBUFFERED", None)
         self.nodes: list[subprocess.Popen[bytes]] = []
         self.workers: list[subprocess.Popen[bytes]] = []
-        if is_mortal:
+        if injects_faults:
             self.environment["FLOTILLA_NODES"] = ",".join(f"127.0.0.1:{PORT + n}" for n in range(1, 4))
             self.nodes = [self.node(n) for n in range(1, 4)]
         else:
             self.environment["FLOTILLA_NODES"] = f"127.0.0.1:{PORT + 1}"
             self.nodes = [self.start("dev", "--nodes", "1", "--port", str(PORT), "--log", "warn")]
         subprocess.run([str(flotilla), "ready", "--timeout", "60s"], env=self.environment, check=True, stdout=subprocess.DEVNULL)
-        if is_mortal:
+        if injects_faults:
             self.workers = [self.worker() for _ in range(2)]
 
     def start(self, *words: str) -> subprocess.Popen[bytes]:
-        """A process of flotilla's, which writes into a file."""
+        """Starts a flotilla process that logs to a file."""
         with (self.folder / "log").open("ab") as log:
             return subprocess.Popen([str(self.flotilla), *words], stdout=log, stderr=log, env=self.environment)
 
@@ -120,11 +120,11 @@ class Site:
         )  # fmt: skip
 
     def worker(self) -> subprocess.Popen[bytes]:
-        """One of two workers: one processor is for each."""
+        """Starts one of two workers, each with one CPU."""
         return self.start("worker", "--slots", "1", "--folder", str(self.folder))
 
     def kill(self, deaths: int) -> None:
-        """Ends a worker at once, and starts another; the second time also the node that drives the jobs."""
+        """Kills a worker and starts another; the second time, also the node that drives the jobs."""
         at = deaths % 2
         self.workers[at].kill()
         self.workers[at].wait()
@@ -141,12 +141,12 @@ class Site:
                     break
 
     def spent(self) -> float:
-        """Seconds of the processors so far, of these processes and of all commands that have ended."""
+        """CPU seconds used so far by these processes and all finished commands."""
         used = resource.getrusage(resource.RUSAGE_CHILDREN)
         ticks = 0
         for process in [*self.workers, *self.nodes]:
             fields = Path(f"/proc/{process.pid}/stat").read_text().rsplit(")", 1)[1].split()
-            # Its own, and those of programs that it has waited for.
+            # The process's own time, and that of its reaped children.
             ticks += sum(map(int, fields[11:15]))
         return used.ru_utime + used.ru_stime + ticks / os.sysconf("SC_CLK_TCK")
 
@@ -158,15 +158,15 @@ class Site:
             process.wait(30)
 
 
-class Taken(NamedTuple):
-    """What a command has taken, in seconds. Who dies takes its part of the processors' time along."""
+class Timing(NamedTuple):
+    """A command's duration in seconds. The CPU time of killed processes is not counted."""
 
     time: float
     processors: float
 
 
-def shell(command: str, site: Site, kill_every: float | None) -> Taken:
-    """Runs a command; meanwhile workers die, where that is asked for."""
+def shell(command: str, site: Site, kill_every: float | None) -> Timing:
+    """Runs a command, and kills workers meanwhile if requested."""
     began, before, deaths = time.monotonic(), site.spent(), 0
     process = subprocess.Popen(
         ["bash", "-o", "pipefail", "-c", command], cwd=site.folder, env=site.environment, stdout=subprocess.DEVNULL
@@ -182,11 +182,11 @@ def shell(command: str, site: Site, kill_every: float | None) -> Taken:
         sys.exit(f"failed with {code}: {command}")
     if deaths:
         print(f"{deaths} workers were killed", file=sys.stderr)
-    return Taken(time.monotonic() - began, site.spent() - before)
+    return Timing(time.monotonic() - began, site.spent() - before)
 
 
 def digest(counts: Path, is_uniq: bool) -> str:
-    """A result's checksum, whatever its order: one file, or a folder of them."""
+    """An order-independent checksum of a result file or directory."""
     files = sorted(counts.glob("part-*")) if counts.is_dir() else [counts]
     turned = """ | awk '{ print $2 "\\t" $1 }'""" if is_uniq else ""
     command = f"cat {' '.join(map(str, files))}{turned} | LC_ALL=C sort"
@@ -194,7 +194,7 @@ def digest(counts: Path, is_uniq: bool) -> str:
 
 
 def main() -> None:
-    """Makes the text, and runs all beside a cluster."""
+    """Generates the text, starts a cluster and runs all contenders."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("flotilla", type=Path)
     parser.add_argument("--mib", type=int, default=1024, help="how long the text is")
@@ -208,7 +208,7 @@ def main() -> None:
         make_text(folder / "text", args.mib << 20, args.seed)
         for program, source in (("mapper.py", MAPPER), ("reducer.py", REDUCER), ("duck.py", DUCKDB)):
             (folder / program).write_text(source)
-        site = Site(args.flotilla.resolve(), folder, is_mortal=args.kill_every is not None)
+        site = Site(args.flotilla.resolve(), folder, injects_faults=args.kill_every is not None)
         try:
             measure(args, site)
         finally:
@@ -216,7 +216,7 @@ def main() -> None:
 
 
 def measure(args: argparse.Namespace, site: Site) -> None:
-    """Runs all in turns, and prints a row for each."""
+    """Runs the contenders in turns, and prints a row for each."""
     sort = f"LC_ALL=C sort --parallel={os.cpu_count()} -S {args.memory} -T {site.folder}"
     split = "LC_ALL=C tr -s '[:space:]' '\\n'"
     run = f"{site.flotilla} mapreduce run --input text --output out"
@@ -230,21 +230,21 @@ def measure(args: argparse.Namespace, site: Site) -> None:
     }
     if importlib.util.find_spec("duckdb"):
         others["DuckDB"] = f"{sys.executable} duck.py text out {args.memory}B"
-    taken: dict[str, list[Taken]] = {name: [] for name in (*own, *others)}
+    timings: dict[str, list[Timing]] = {name: [] for name in (*own, *others)}
     results: dict[str, str] = {}
     for _ in range(args.rounds):
         for row, command in (own | others).items():
-            taken[row].append(shell(command, site, args.kill_every if row in own else None))
+            timings[row].append(shell(command, site, args.kill_every if row in own else None))
             out = site.folder / "out"
             results[row] = digest(out, is_uniq="uniq" in row)
             shutil.rmtree(out) if out.is_dir() else out.unlink()
-            print("{:8.1f} s, {:8.1f} s of the processors  {}".format(*taken[row][-1], row), file=sys.stderr)
+            print("{:8.1f} s, {:8.1f} s of the processors  {}".format(*timings[row][-1], row), file=sys.stderr)
     if len(set(results.values())) != 1:
         sys.exit(f"the results differ: {results}")
     print("| | seconds | from | to | of the processors |\n|---|---|---|---|---|")
-    for row, all_taken in taken.items():
-        seconds = [one.time for one in all_taken]
-        processors = statistics.median(one.processors for one in all_taken)
+    for row, row_timings in timings.items():
+        seconds = [one.time for one in row_timings]
+        processors = statistics.median(one.processors for one in row_timings)
         print(f"| {row} | {statistics.median(seconds):.1f} | {min(seconds):.1f} | {max(seconds):.1f} | {processors:.1f} |")
 
 

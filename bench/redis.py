@@ -23,12 +23,12 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-HTTP, PEERS, DOORS, REDIS = 7501, 7511, 7521, 7531
+HTTP, PEERS, FIRST_LISTENER_PORT, REDIS = 7501, 7511, 7521, 7531
 NODES = 3
 
 
 class Row(NamedTuple):
-    """A command, by so many connections, so many at a time on each."""
+    """A command with its connection count and pipeline depth."""
 
     command: str
     connections: int
@@ -36,7 +36,7 @@ class Row(NamedTuple):
 
 
 class Reading(NamedTuple):
-    """What one run found."""
+    """The result of one run."""
 
     per_second: float
     p99_ms: float
@@ -45,7 +45,7 @@ class Reading(NamedTuple):
 
 @contextmanager
 def running(command: list[str], log: Path) -> Iterator[int]:
-    """A process, for as long as this is open; its id."""
+    """Runs a process for the duration of the context, and yields its pid."""
     with log.open("ab") as output, subprocess.Popen(command, stdout=output, stderr=output) as process:
         try:
             yield process.pid
@@ -58,7 +58,7 @@ def running(command: list[str], log: Path) -> Iterator[int]:
 
 
 def start(stack: ExitStack, flotilla: Path, folder: Path) -> list[int]:
-    """Three nodes with their doors open; their processes."""
+    """Starts three nodes with Redis listeners, and returns their pids."""
     members = ",".join(f"{n + 1}=127.0.0.1:{PEERS + n}/127.0.0.1:{HTTP + n}" for n in range(NODES))
     threads = max(1, (os.cpu_count() or 1) // NODES)
     pids = []
@@ -67,7 +67,7 @@ def start(stack: ExitStack, flotilla: Path, folder: Path) -> list[int]:
             str(flotilla), "server", "--node", str(n + 1), "--data", str(folder / f"n{n + 1}"), "--members", members,
             "--peer-listen", f"127.0.0.1:{PEERS + n}", "--http-listen", f"127.0.0.1:{HTTP + n}",
             "--set", f"worker_threads={threads}", "--set", "services.redis.enabled=true",
-            "--set", f"services.redis.listen=127.0.0.1:{DOORS + n}",
+            "--set", f"services.redis.listen=127.0.0.1:{FIRST_LISTENER_PORT + n}",
         ]  # fmt: skip
         pids.append(stack.enter_context(running(command, folder / f"n{n + 1}.log")))
     for n in range(NODES):
@@ -76,7 +76,7 @@ def start(stack: ExitStack, flotilla: Path, folder: Path) -> list[int]:
 
 
 def wait_for(url: str) -> None:
-    """Until something answers there with 200."""
+    """Waits until the URL returns 200."""
     for _ in range(300):
         try:
             with urllib.request.urlopen(url, timeout=2):
@@ -87,7 +87,7 @@ def wait_for(url: str) -> None:
 
 
 def leader() -> int:
-    """The node that leads the data, counted from 0: callers who ask it are spared a hop."""
+    """The zero-based index of the data group's leader; requests to it save a hop."""
     import json
 
     with urllib.request.urlopen(f"http://127.0.0.1:{HTTP}/v1/cluster", timeout=5) as answer:
@@ -96,7 +96,7 @@ def leader() -> int:
 
 
 def cpu_seconds(pids: list[int]) -> float:
-    """What the processes have taken of the processors so far."""
+    """The CPU time that the processes have used so far."""
     ticks = 0
     for pid in pids:
         fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
@@ -151,7 +151,7 @@ def main() -> None:
             requests = arguments.requests if row.connections > 1 else arguments.requests // 20 * row.pipeline
             pairs = []
             for _ in range(arguments.rounds):
-                ours = measure(DOORS + leader(), row, requests, nodes)
+                ours = measure(FIRST_LISTENER_PORT + leader(), row, requests, nodes)
                 pairs.append((ours, measure(REDIS, row, requests, peer)))
             ratios = sorted(ours.per_second / theirs.per_second for ours, theirs in pairs)
             middle = [statistics.median(values) for values in zip(*(ours for ours, _ in pairs), strict=True)]

@@ -22,7 +22,7 @@ from collections.abc import Iterable
 from contextlib import ExitStack
 from pathlib import Path
 
-from redis import DOORS, REDIS, leader, running, start  # bench/redis.py, which is first on the path
+from redis import FIRST_LISTENER_PORT, REDIS, leader, running, start  # bench/redis.py, which is first on the path
 
 # A key's letter says which collection it holds. Each has 10 n items, and the last three commands take 10 n keys.
 COMMANDS = """
@@ -57,7 +57,7 @@ class Connection:
         return line
 
     def time_ms(self, commands: Iterable[list[str]]) -> float:
-        """Sends commands in one go and reads their replies."""
+        """Pipelines commands and reads their replies."""
         encoded = [f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words) for words in commands]
         request = "".join(encoded).encode()
         begun = time.perf_counter()
@@ -136,7 +136,7 @@ def main() -> None:
         stack.enter_context(running(redis, folder / "redis.log"))
         start(stack, arguments.flotilla, folder)
         time.sleep(1)
-        ours, theirs = Connection(DOORS + leader()), Connection(REDIS)
+        ours, theirs = Connection(FIRST_LISTENER_PORT + leader()), Connection(REDIS)
         if arguments.all:
             compare_all(ours, theirs, arguments.count)
         elif not compare_pops(ours, theirs, arguments.rounds):

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The web server beside nginx, and the balancer beside HAProxy: the same files and programs, asked by wrk in turns.
+"""Compares the web server with nginx and the balancer with HAProxy: wrk requests the same files and upstreams from each in turn.
 
     apt-get install nginx-light haproxy wrk      # on Debian
     bench/serving.py target/dist/flotilla
@@ -23,7 +23,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-# From here on, one after the other.
+# Ports are consecutive from here.
 PORT = 8390
 HTTP, PEER, WEB, BALANCER, NGINX, HAPROXY, FIRST, SECOND = range(PORT, PORT + 8)
 
@@ -67,7 +67,7 @@ backend back
 
 
 class Reading(NamedTuple):
-    """What one run of wrk found."""
+    """The result of one wrk run."""
 
     per_second: float
     p99_ms: float
@@ -76,7 +76,7 @@ class Reading(NamedTuple):
 
 @contextmanager
 def running(command: list[str], folder: Path) -> Iterator[int]:
-    """A process, for as long as this is open; its id."""
+    """Runs a process for the duration of the context, and yields its pid."""
     log = (folder / f"{Path(command[0]).name}.log").open("ab")
     process = subprocess.Popen(command, stdout=log, stderr=log)
     try:
@@ -97,31 +97,31 @@ def wait_for(port: int, path: str = "/small.txt") -> None:
 
 
 def processor_time(process: int) -> float:
-    """That of a process and of those it has started, in seconds."""
+    """The CPU seconds of a process and its children."""
     children = Path(f"/proc/{process}/task/{process}/children").read_text().split()
     fields = Path(f"/proc/{process}/stat").read_text().rsplit(")", 1)[1].split()
     own = (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
     return own + sum(processor_time(int(child)) for child in children)
 
 
-def ask(port: int, file: str, process: int, seconds: int) -> Reading:
+def run_wrk(port: int, file: str, process: int, seconds: int) -> Reading:
     command = ["wrk", "-t1", "-c32", f"-d{seconds}s", "--latency", f"http://127.0.0.1:{port}/{file}"]
     before = processor_time(process)
-    said = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    wrk_output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     used = processor_time(process) - before
-    if "Non-2xx" in said or "Socket errors" in said:
-        sys.exit(f"port {port} did not answer all requests:\n{said}")
-    rate = re.search(r"Requests/sec:\s+([\d.]+)", said)
-    count = re.search(r"(\d+) requests in", said)
-    late = re.search(r"\n\s+99%\s+([\d.]+)(us|ms|s)", said)
-    if not (rate and count and late):
-        sys.exit(f"wrk said something else:\n{said}")
-    unit = {"us": 1e-3, "ms": 1.0, "s": 1e3}[late[2]]
-    return Reading(float(rate[1]), float(late[1]) * unit, used / int(count[1]) * 1e6)
+    if "Non-2xx" in wrk_output or "Socket errors" in wrk_output:
+        sys.exit(f"port {port} did not answer all requests:\n{wrk_output}")
+    rate = re.search(r"Requests/sec:\s+([\d.]+)", wrk_output)
+    count = re.search(r"(\d+) requests in", wrk_output)
+    p99_match = re.search(r"\n\s+99%\s+([\d.]+)(us|ms|s)", wrk_output)
+    if not (rate and count and p99_match):
+        sys.exit(f"unexpected output from wrk:\n{wrk_output}")
+    unit = {"us": 1e-3, "ms": 1.0, "s": 1e3}[p99_match[2]]
+    return Reading(float(rate[1]), float(p99_match[1]) * unit, used / int(count[1]) * 1e6)
 
 
 def compare(what: str, file: str, ours: tuple[int, int], theirs: tuple[int, int], rounds: int, seconds: int) -> None:
-    pairs = [(ask(ours[0], file, ours[1], seconds), ask(theirs[0], file, theirs[1], seconds)) for _ in range(rounds)]
+    pairs = [(run_wrk(ours[0], file, ours[1], seconds), run_wrk(theirs[0], file, theirs[1], seconds)) for _ in range(rounds)]
     row = [what]
     for field in Reading._fields:
         ratios = sorted(getattr(own, field) / max(getattr(their, field), 1e-9) for own, their in pairs)

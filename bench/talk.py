@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Publish and subscribe beside Redis, in turns, and what connected but silent clients cost a node.
+"""Compares publish and subscribe with Redis, in turns, and measures what idle clients cost a node.
 
     apt-get install redis-server     # on Debian
     bench/talk.py target/dist/flotilla
@@ -21,17 +21,17 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
-from redis import DOORS, REDIS, cpu_seconds, running, start  # bench/redis.py
+from redis import FIRST_LISTENER_PORT, REDIS, cpu_seconds, running, start  # bench/redis.py
 
 TOPIC, PAYLOAD_BYTES = b"bench", 100
 HEAD = b"*3\r\n$7\r\nmessage\r\n$%d\r\n%s\r\n$%d\r\n" % (len(TOPIC), TOPIC, PAYLOAD_BYTES)
 FRAME_BYTES = len(HEAD) + PAYLOAD_BYTES + 2
-# So many messages are under way before the slowest subscriber has them.
+# The maximum number of messages in flight to the slowest subscriber.
 AHEAD_MAX = 512
 
 
 class Subscriber(asyncio.Protocol):
-    """Counts messages, and notes how old the newest of each piece is."""
+    """Counts messages, and records the age of the newest in each chunk."""
 
     def __init__(self) -> None:
         self.rest = b""
@@ -51,7 +51,7 @@ class Subscriber(asyncio.Protocol):
         if whole:
             last = self.rest[(whole - 1) * FRAME_BYTES : whole * FRAME_BYTES]
             if not last.startswith(HEAD):
-                raise SystemExit(f"a subscriber hears something else: {last!r}")
+                raise SystemExit(f"a subscriber received an unexpected message: {last!r}")
             self.ages_ms.append((time.monotonic_ns() - int(last[len(HEAD) : len(HEAD) + 20])) / 1e6)
             self.rest = self.rest[whole * FRAME_BYTES :]
             self.count += whole
@@ -59,7 +59,7 @@ class Subscriber(asyncio.Protocol):
 
 
 class Reading(NamedTuple):
-    """Messages that came to subscribers, a second, and how long they took."""
+    """Messages delivered per second, and their latency."""
 
     per_second: float
     p99_ms: float
@@ -71,13 +71,13 @@ async def fan_out(port: int, subscribers: int, messages: int) -> Reading:
     pairs = [await loop.create_connection(Subscriber, "127.0.0.1", port) for _ in range(subscribers)]
     for transport, _ in pairs:
         transport.write(b"SUBSCRIBE %s\r\n" % TOPIC)
-    heard = [protocol for _, protocol in pairs]
-    while not all(one.confirmed for one in heard):
+    receivers = [protocol for _, protocol in pairs]
+    while not all(one.confirmed for one in receivers):
         await asyncio.sleep(0.01)
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
 
     async def at_least(count: int) -> None:
-        for one in heard:
+        for one in receivers:
             while one.count < count:
                 one.news.clear()
                 await asyncio.wait_for(one.news.wait(), 30)
@@ -99,14 +99,14 @@ async def fan_out(port: int, subscribers: int, messages: int) -> Reading:
         await at_least(sent - AHEAD_MAX)
     await at_least(sent)
     took = time.monotonic() - began
-    for one in heard:
+    for one in receivers:
         one.ages_ms.clear()
     for _ in range(300):
         publish()
         sent += 1
         await answered(1)
         await at_least(sent)
-    ages = [age for one in heard for age in one.ages_ms]
+    ages = [age for one in receivers for age in one.ages_ms]
     for transport, _ in pairs:
         transport.close()
     writer.close()
@@ -114,13 +114,13 @@ async def fan_out(port: int, subscribers: int, messages: int) -> Reading:
 
 
 def memory_bytes(pid: int) -> int:
-    """What a process has of its own in memory."""
+    """A process's private memory."""
     rollup = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
     return sum(int(line.split()[1]) << 10 for line in rollup if line.startswith("Private_"))
 
 
 async def idle(port: int, pid: int, clients: int, seconds: float) -> tuple[float, float]:
-    """Bytes for a client that has asked once and is silent since, and the processor time that it takes in an hour, in ms."""
+    """The bytes, and the CPU ms per hour, that a client costs when it idles after one request."""
 
     async def cpu() -> float:
         before = cpu_seconds([pid])
@@ -135,10 +135,10 @@ async def idle(port: int, pid: int, clients: int, seconds: float) -> tuple[float
         await reader.readline()
         streams.append(writer)
     await asyncio.sleep(1)
-    taken, beside = memory_bytes(pid) - before, await cpu()
+    bytes_used, beside = memory_bytes(pid) - before, await cpu()
     for writer in streams:
         writer.close()
-    return taken / clients, (beside - alone) / seconds * 3600 * 1000 / clients
+    return bytes_used / clients, (beside - alone) / seconds * 3600 * 1000 / clients
 
 
 def main() -> None:
@@ -163,7 +163,7 @@ def main() -> None:
             messages = max(arguments.deliveries // subscribers, AHEAD_MAX)
             pairs = []
             for _ in range(arguments.rounds):
-                ours = asyncio.run(fan_out(DOORS, subscribers, messages))
+                ours = asyncio.run(fan_out(FIRST_LISTENER_PORT, subscribers, messages))
                 pairs.append((ours, asyncio.run(fan_out(REDIS, subscribers, messages))))
             ratios = sorted(ours.per_second / theirs.per_second for ours, theirs in pairs)
             ours, theirs = (
@@ -175,9 +175,9 @@ def main() -> None:
                 f"{ours[1]:>8.2f}, {theirs[1]:.2f}",
                 flush=True,
             )
-        for title, port, pid in (("flotilla", DOORS, nodes[0]), ("Redis", REDIS, peer)):
-            taken, cpu_ms = asyncio.run(idle(port, pid, arguments.clients, arguments.seconds))
-            print(f"{arguments.clients} silent clients of {title}: {taken:,.0f} bytes each, {cpu_ms:.1f} ms an hour each")
+        for title, port, pid in (("flotilla", FIRST_LISTENER_PORT, nodes[0]), ("Redis", REDIS, peer)):
+            bytes_used, cpu_ms = asyncio.run(idle(port, pid, arguments.clients, arguments.seconds))
+            print(f"{arguments.clients} silent clients of {title}: {bytes_used:,.0f} bytes each, {cpu_ms:.1f} ms an hour each")
 
 
 if __name__ == "__main__":

@@ -2,17 +2,17 @@
 #
 #   docker build -f deploy/Dockerfile -t flotilla .
 #
-# The fully optimised build takes as long as one outside: minutes. PROFILE=release is quicker to build and a
-# little slower to run. To take crates from a mirror, lend cargo's configuration to the build; it stays out of
+# The fully optimised build takes minutes, as it does outside Docker. PROFILE=release builds faster and runs a
+# little slower. To use a crate mirror, pass cargo's configuration as a secret, which stays out of
 # the image: --secret id=cargo,src=$HOME/.cargo/config.toml
 
 FROM rust:1.95.0-slim-trixie AS build
 ARG PROFILE=dist
 WORKDIR /src
 COPY . .
-# What was downloaded and compiled before is kept between builds, outside of the image. Cargo tells by their times
-# whether files have changed, and those of a copy may be older than what an earlier build made of others: ours are
-# touched. `install` finds the binary whatever the profile calls its folder. Names of functions stay in it, for backtraces.
+# Downloads and compiled output are cached between builds, outside the image. Cargo detects changes by mtime, and copied
+# files may be older than the cached output of different sources, so we touch
+# them. `install` finds the binary in any profile's directory. The binary keeps its symbols, for backtraces.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target,sharing=locked \
     --mount=type=secret,id=cargo,target=/usr/local/cargo/config.toml \
@@ -23,17 +23,17 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
 
 FROM debian:13.8-slim
 COPY --from=build /out/bin/flotilla /usr/local/bin/flotilla
-# By number, so that Kubernetes can see that it is not root. A new volume takes the directory's owner over.
+# Numeric, so that Kubernetes can verify that the user is not root. A new volume inherits the directory's owner.
 COPY --from=build --chown=10001:10001 /out/data /var/lib/flotilla
 USER 10001:10001
 WORKDIR /var/lib/flotilla
-# The data lie one folder deeper than the volume: that folder is the node's own to protect.
-# Commands in the container ask its own node first.
+# The data directory is one level below the volume, so that the node owns it and can set its permissions.
+# Commands in the container try the local node first.
 ENV FLOTILLA_DATA=/var/lib/flotilla/data FLOTILLA_NODES=127.0.0.1:7101
 VOLUME /var/lib/flotilla
 EXPOSE 7101 7201
-# Healthy is what /readyz calls ready: `docker compose up --wait` ends once requests are served.
+# The health check uses /readyz, so `docker compose up --wait` returns once the nodes serve requests.
 HEALTHCHECK --interval=5s --timeout=5s --start-period=1m CMD ["flotilla", "ready", "--timeout", "4s"]
-# flotilla itself is process 1 and gets the signals: SIGTERM hands leadership over, finishes requests and ends it.
+# flotilla is PID 1 and receives signals: on SIGTERM it transfers leadership, finishes requests and exits.
 ENTRYPOINT ["flotilla"]
 CMD ["server"]

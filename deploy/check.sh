@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Tries the image and compose.yaml with a Docker engine, the way that people use them, and says what held.
+# Tests the image and compose.yaml on a Docker engine as a user would, and reports which checks passed.
 #
 #   deploy/check.sh            builds the image first, which takes minutes
-#   deploy/check.sh IMAGE      tries one that is there
+#   deploy/check.sh IMAGE      tests an existing image
 #
-# Needs docker with compose, curl, and 127.0.0.1:7101 to 7193 free. What it starts is called flotilla-check and is gone at the
+# Needs docker with compose, curl, and 127.0.0.1:7101 to 7193 free. It names what it starts flotilla-check and removes it at the
 # end.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -14,7 +14,7 @@ scratch=$(mktemp -d)
 checks=0
 
 compose() { docker compose --progress quiet --project-name "$name" --file deploy/compose.yaml "$@"; }
-# In a container of its own, beside a node of the cluster: the host needs no flotilla.
+# Runs in its own container next to a node, so the host needs no flotilla.
 flotilla() { docker run --rm --interactive --network "container:$1" "$FLOTILLA_IMAGE" "${@:2}"; }
 health() { docker inspect --format '{{.State.Health.Status}}' "$1"; }
 
@@ -61,7 +61,7 @@ cluster() {
     ok "nodes do not run as root, and their files are read-only but for the volume"
 }
 
-# Has the numbers from $1 to $2 written by way of n3, and returns once that is under way.
+# Writes the numbers from $1 to $2 through n3, and returns once the writes have started.
 write() {
     seq "$1" "$2" | flotilla "$name-n3-1" kv import - --format lines --nodes n3:7101 >"$scratch/import" 2>&1 &
     writing=$!
@@ -90,7 +90,7 @@ nothing_lost() {
     ok "of 200000 keys written meanwhile none is missing, after down and up, too"
 }
 
-# A node of its own that may take 256 MiB, and is given more.
+# A separate node, limited to 256 MiB, that receives more data than fits.
 little_memory() {
     local why
     docker run --detach --name "$name" --memory 256m "$FLOTILLA_IMAGE" >/dev/null

@@ -2,22 +2,22 @@
 # the services at the ports that `flotilla dev` uses (docs/reference/deployment.md lists them):
 #
 #   docker compose -f deploy/compose.yaml up -d --wait
-#   docker compose -f deploy/compose.yaml down             stops them; `down -v` takes their data, too
+#   docker compose -f deploy/compose.yaml down             stops them; `down -v` deletes their data, too
 #
-# With Prometheus at http://127.0.0.1:9090 and Grafana at http://127.0.0.1:3000, which have the alerts and dashboards that
-# lie beside this file, and Jaeger at http://127.0.0.1:16686, which shows requests on their way, before the first start:
+# To add Prometheus (http://127.0.0.1:9090), Grafana (http://127.0.0.1:3000), this directory's alerts and dashboards,
+# and Jaeger for request traces (http://127.0.0.1:16686), run this before the first start:
 #
 #   echo COMPOSE_PROFILES=observability >> deploy/.env
 #
-# That changes the nodes' settings: docs/reference/observability.md has the way for a cluster that runs.
+# That changes the nodes' settings; for a running cluster, see docs/reference/observability.md.
 name: flotilla
 
 x-node: &node
   image: ${FLOTILLA_IMAGE:-flotilla}
   restart: unless-stopped
-  # A node takes at most 17 s to hand over, finish and close, and mostly less than one.
+  # A node takes at most 17 s to transfer leadership, finish requests and exit; usually under 1 s.
   stop_grace_period: 20s
-  # It writes to its volume alone, and needs no right beyond that.
+  # The node writes only to its volume and needs no other privileges.
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
@@ -28,8 +28,8 @@ x-settings: &settings
   FLOTILLA_MEMBERS: 1=n1:7201/n1:7101,2=n2:7201/n2:7101,3=n3:7201/n3:7101
   FLOTILLA_PEER_LISTEN: 0.0.0.0:7201
   FLOTILLA_HTTP_LISTEN: 0.0.0.0:7101
-  # There is neither encryption nor authentication. That is right here alone: the network below holds only
-  # these containers, and their ports are published on this machine's loopback. Publish them no further.
+  # There is no encryption or authentication. That is safe only here: the network below contains only
+  # these containers, and their ports are published on loopback. Do not expose them further.
   FLOTILLA_INSECURE: "true"
   FLOTILLA_SERVICES_BALANCER_ENABLED: "true"
   FLOTILLA_SERVICES_BALANCER_LISTEN: 0.0.0.0:8080
@@ -49,14 +49,14 @@ x-settings: &settings
   FLOTILLA_SERVICES_SAMPLE_LISTEN: 0.0.0.0:7301
   FLOTILLA_SERVICES_WEB_ENABLED: "true"
   FLOTILLA_SERVICES_WEB_LISTEN: 0.0.0.0:8081
-  # With Jaeger all requests are shown there; without, nothing is traced.
+  # With Jaeger the nodes trace every request; without it, none.
   FLOTILLA_TRACES_ENDPOINT: ${COMPOSE_PROFILES:+http://jaeger:4318}
   FLOTILLA_TRACES_SHARE: 1
 
 services:
   n1:
     <<: *node
-    # Here alone: several builds at once would contend for the image's name.
+    # Only this service builds: parallel builds would contend for the image name.
     build:
       context: ..
       dockerfile: deploy/Dockerfile
@@ -111,11 +111,11 @@ services:
   worker:
     <<: *node
     command: [worker, --name, worker]
-    # Reaps what programs leave behind.
+    # Reaps orphaned child processes.
     init: true
     environment:
       FLOTILLA_NODES: n1:7101,n2:7101,n3:7101
-    # The image's check is for nodes.
+    # The image's health check applies only to nodes.
     healthcheck: { disable: true }
     depends_on: [n1, n2, n3]
     tmpfs: [/tmp]
@@ -138,7 +138,7 @@ services:
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
     environment:
-      # Who reaches it on this machine's loopback may look; `admin` may change things.
+      # Anonymous users on this machine's loopback can view; `admin` can edit.
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_ANALYTICS_REPORTING_ENABLED: "false"
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /var/lib/grafana/dashboards/cluster.json

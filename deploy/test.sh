@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Builds and tries all that lies in this folder, as far as this machine can, and says what it could not try.
+# Builds and tests everything in this directory that this machine supports, and reports what it skipped.
 #
 #   deploy/test.sh
 #
-# FLOTILLA is the binary to pack and to ask; without it the fully optimised one is built, which takes minutes. Needs Debian, or
-# what comes of it, with curl and jq; as root it installs what else it uses, and the package itself, which is gone at the end.
+# FLOTILLA is the binary to package and test; by default it builds the fully optimised one, which takes minutes. Needs Debian or
+# a derivative, with curl and jq. As root it installs its other tools, and the package itself, which it removes at the end.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 scratch=$(mktemp -d)
@@ -31,7 +31,7 @@ not_here() {
 }
 is_root() { [ "$(id --user)" -eq 0 ]; }
 
-# Prometheus and its judge of metrics and rules, out of their package: nothing is installed, and no service begins.
+# Extracts Prometheus and promtool from their package, without installing it or starting a service.
 find_prometheus() {
     prometheus=$(command -v prometheus || true) promtool=$(command -v promtool || true)
     [ -z "$prometheus" ] || [ -z "$promtool" ] || return 0
@@ -119,10 +119,10 @@ figures() {
     not_here "the dashboards in Grafana: Debian has none"
 }
 
-# What Prometheus answers to a question, as JSON.
+# Runs a Prometheus query and prints the JSON response.
 ask() { curl --silent --show-error --fail --data-urlencode "query=$1" http://127.0.0.1:7990/api/v1/query; }
 
-# Has Prometheus watch the cluster for a while, with the configuration that lies here, and asks it what the panels ask.
+# Runs Prometheus against the cluster with this directory's configuration, then runs the panels' queries.
 watched() {
     local up=0 expr silent=0 count=0
     sed 's/n\([123]\):7101/127.0.0.1:790\1/g; s/interval: 15s/interval: 1s/' deploy/prometheus/prometheus.yml >"$scratch/prometheus.yml"
@@ -141,7 +141,7 @@ watched() {
     while read -r expr; do
         count=$((count + 1))
         ask "$expr" >"$scratch/answer" || fail "Prometheus refuses $expr"
-        # What is only shown where it is above nothing may well have nothing to show.
+        # A query that filters on "> 0" may have no results.
         [ "$(jq '.data.result | length' "$scratch/answer")" -gt 0 ] || [[ $expr == *"> 0" ]] || { silent=$((silent + 1)) && echo "no data: $expr"; }
     done < <(panels)
     [ "$silent" -eq 0 ] || fail "$silent of $count panels are empty"
@@ -152,7 +152,7 @@ watched() {
     ok "Prometheus watches a cluster, has data for all $count questions of the dashboards, and no alert"
 }
 
-# What the dashboards' panels ask, for the cluster that runs here.
+# Prints the dashboards' queries for the local cluster.
 panels() {
     jq --raw-output '.panels[].targets[]?.expr' deploy/grafana/dashboards/*.json |
         sed 's/\$__rate_interval/5s/g; s/\$job/flotilla/g; s/\$instance/.*/g'

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Three nodes on this machine, each a process of its own, for trying out what happens when one dies.
+# Runs three nodes as separate local processes, for experiments with node failure.
 #
 #   three-nodes.sh start         starts those that do not run, and waits until all are ready
 #   three-nodes.sh leader        prints the node that leads group 1
-#   three-nodes.sh kill N        SIGKILL, no goodbye
+#   three-nodes.sh kill N        SIGKILL, no graceful shutdown
 #   three-nodes.sh stop          SIGTERM to all: leaderships are handed over, requests finished
 #
 # FLOTILLA is the binary (release/flotilla in CARGO_TARGET_DIR or target), DIR the data (.flotilla/three-nodes). Node N
@@ -29,8 +29,8 @@ runs() {
     return 1
 }
 
-# Ends with an error where node $1's process has ended. It is looked for more than once, because one that was started
-# this instant may not have its own command line yet.
+# Fails if node $1's process has exited. Checks several times, because a process that has only just
+# started may not have its own command line yet.
 must_run() {
     for _ in $(seq 5); do
         runs "$1" && return
@@ -46,7 +46,7 @@ start() {
     mkdir -p "$dir"
     for n in 1 2 3; do
         runs "$n" && continue
-        # It would be that one that answers below.
+        # Another process on this port would answer the readiness check below.
         curl -s -m 2 -o /dev/null "http://127.0.0.1:710$n/healthz" && { echo "something else answers at 127.0.0.1:710$n: end it first" >&2; exit 1; }
         setsid "$flotilla" server --node "$n" --data "$dir/n$n" --members "$members" \
             --peer-listen "127.0.0.1:720$n" --http-listen "127.0.0.1:710$n" --set "worker_threads=$threads" >>"$dir/n$n.log" 2>&1 </dev/null &

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Makes tests/scorecard.md of tests/scorecard.rows and what cargo-nextest or `cargo test` said.
+"""Generates tests/scorecard.md from tests/scorecard.rows and the output of cargo-nextest or `cargo test`.
 
     tests/run 2>&1 | python3 tests/scorecard.py
 
@@ -17,7 +17,7 @@ HERE = Path(__file__).resolve().parent
 ROWS, TABLE = HERE / "scorecard.rows", HERE / "scorecard.md"
 NOT_RUN = "not run"
 
-# A row: its name, what it asks, its tests, why there is none.
+# A row: its name, its requirement, its tests, and the reason if it has none.
 Row = tuple[str, str, list[str], str]
 # A test: its binary's name, and its own name there.
 Test = tuple[str, str]
@@ -53,7 +53,7 @@ def target_and_name(test: str) -> Test:
 
 
 def results(output: Iterable[str]) -> dict[Test, str]:
-    """What each test of each binary came to; where it ran more than once, the last time."""
+    """The result of each test of each binary; the last one if it ran more than once."""
     seen: dict[Test, str] = {}
     target = None
     for line in output:
@@ -71,7 +71,7 @@ def results(output: Iterable[str]) -> dict[Test, str]:
 
 
 def earlier() -> dict[str, str]:
-    """The results in the table as it stands, by row."""
+    """The results in the current table, by row."""
     if not TABLE.exists():
         return {}
     rows = re.findall(r"^\| ([^|]+) \| [^|]+ \| [^|]+ \| ([^|]+) \|$", TABLE.read_text(encoding="utf-8"), re.M)
@@ -79,7 +79,7 @@ def earlier() -> dict[str, str]:
 
 
 def result_of(named: list[str], seen: dict[Test, str], before: str) -> str:
-    """One row's result: the worst of its tests'; the last one where none of them ran."""
+    """A row's result: the worst of its tests, or the previous result if none ran."""
     if not named:
         return "not yet"
     now = [seen.get(target_and_name(test)) for test in named]

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Packs a binary with its unit, manual and completions for Debian and what comes of it, and prints the package's path.
+# Packages a binary with its unit, manual and completions for Debian and derivatives, and prints the package's path.
 #
 #   deploy/debian/build.sh [DIR]        into DIR, or target/debian
 #
-# FLOTILLA is the binary; without it the fully optimised one is built, which takes minutes. MAINTAINER is who answers for
+# FLOTILLA is the binary; by default the script builds the fully optimised one, which takes minutes. MAINTAINER is the maintainer of
 # the package. Needs dpkg-deb, and neither root nor debhelper.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)
@@ -22,7 +22,7 @@ trap 'rm -rf "$tree"' EXIT
 chmod 755 "$tree"
 
 install -D --mode 755 "$FLOTILLA" "$tree/usr/bin/flotilla"
-# Names of functions stay in it, for backtraces.
+# Keep symbols, for backtraces.
 strip --strip-debug "$tree/usr/bin/flotilla"
 install -D --mode 644 "$here/flotilla.service" "$tree/usr/lib/systemd/system/flotilla.service"
 mkdir -p "$tree/etc/flotilla" "$tree/usr/share/man/man1" "$tree/usr/share/doc/flotilla/examples"
@@ -38,7 +38,7 @@ cat "$here/copyright" "$root/LICENSE-MIT" >"$tree/usr/share/doc/flotilla/copyrig
 printf 'flotilla (%s) unstable; urgency=medium\n\n  * This release.\n\n -- %s  %s\n' "$version" \
     "$maintainer" "$(date --rfc-email)" | gzip --best --no-name >"$tree/usr/share/doc/flotilla/changelog.gz"
 
-# The oldest C library that has all that the binary asks for.
+# The oldest libc that has all the symbols that the binary needs.
 libc=$(grep -aoE 'GLIBC_[0-9]+\.[0-9]+' "$FLOTILLA" | sort -uV | tail -n 1)
 install -D --mode 755 --target-directory "$tree/DEBIAN" "$here"/{postinst,prerm,postrm}
 echo /etc/flotilla/flotilla.toml >"$tree/DEBIAN/conffiles"
@@ -54,8 +54,8 @@ Priority: optional
 Description: fault-tolerant, sharded key/value store
  flotilla replicates keys over the nodes of a cluster with Raft: a write that
  was acknowledged is on the disks of a majority, a read sees every write
- acknowledged before it, and the cluster goes on while a majority of its nodes
- does. One binary runs nodes and asks them.
+ acknowledged before it, and the cluster is available while a majority of its nodes
+ is. One binary is both server and client.
 CONTROL
 chmod -R u=rwX,go=rX "$tree"
 mkdir -p "$out"

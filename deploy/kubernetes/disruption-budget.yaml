@@ -1,4 +1,4 @@
-# Kubernetes empties one node at a time: two of three are a majority.
+# Kubernetes evicts one node at a time: two of three are a quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,5 +1,5 @@
-# A second barrier beside TLS and tokens, where the cluster's network enforces such policies: clients come from
-# this namespace alone, and only nodes speak to nodes.
+# A second barrier besides TLS and tokens, if the network enforces policies: clients connect only from
+# this namespace, and only nodes reach the peer port.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -1,4 +1,4 @@
-# What clients connect to: any node that is ready, each of which answers for all.
+# The client endpoint: any ready node can serve any request.
 apiVersion: v1
 kind: Service
 metadata:
@@ -17,7 +17,7 @@ metadata:
   labels: { app.kubernetes.io/name: flotilla }
 spec:
   clusterIP: None
-  # Nodes must find each other before any of them is ready: only together are they a cluster.
+  # Nodes must resolve each other before they are ready, because readiness needs a quorum.
   publishNotReadyAddresses: true
   selector: { app.kubernetes.io/name: flotilla }
   ports:

@@ -9,24 +9,24 @@ spec:
   # Pod flotilla-1 is node 1.
   ordinals: { start: 1 }
   serviceName: flotilla-nodes
-  # All at once: none is ready before a majority has started. Updates go one by one all the same.
+  # Start in parallel: no pod is ready until a majority has started. Updates still roll one pod at a time.
   podManagementPolicy: Parallel
   selector:
     matchLabels: { app.kubernetes.io/name: flotilla }
   template:
     metadata:
       labels: { app.kubernetes.io/name: flotilla }
-      # For a Prometheus that finds pods by them; network-policy.yaml lets it in from this namespace alone. It needs a token.
+      # For Prometheus pod discovery. Prometheus needs a token, and network-policy.yaml admits it only from this namespace.
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/scheme: https
         prometheus.io/port: "7101"
         prometheus.io/path: /metrics
     spec:
-      # The node's settings are variables that begin with FLOTILLA_, and so would be those about the service.
+      # The node reads FLOTILLA_ variables as settings, and service link variables would have the same prefix.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # A node takes at most 17 s to hand over, finish and close.
+      # A node takes at most 17 s to transfer leadership, finish requests and exit.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -35,7 +35,7 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
-      # On different machines, where there are as many.
+      # Spread over different machines, if there are enough.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -44,7 +44,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: flotilla }
       containers:
         - name: flotilla
-          # The image that deploy/Dockerfile builds, by the name that it has in your registry.
+          # The image from deploy/Dockerfile; use its name in your registry.
           image: flotilla:0.1.0
           env:
             - name: FLOTILLA_NODE
@@ -77,7 +77,7 @@ spec:
             httpGet: { path: /readyz, port: http, scheme: HTTPS }
             periodSeconds: 2
             timeoutSeconds: 2
-          # It looks at nothing but whether the process answers: a node that waits for others is not started again.
+          # Checks only that the process responds, so Kubernetes does not restart a node that waits for its peers.
           livenessProbe:
             httpGet: { path: /healthz, port: http, scheme: HTTPS }
             periodSeconds: 10
@@ -85,7 +85,7 @@ spec:
             failureThreshold: 6
           resources:
             requests: { cpu: 500m, memory: 1Gi }
-            # The data stand in memory: near this limit a node takes no new ones.
+            # The node holds its data in memory, and rejects new data near this limit.
             limits: { memory: 1Gi }
           securityContext:
             allowPrivilegeEscalation: false

@@ -1,18 +1,18 @@
-# When somebody should look at a cluster. Each alert says what is wrong and what to do; flotilla.tests.yml has an example
+# Alerts for a flotilla cluster. Each says what is wrong and what to do; flotilla.tests.yml has an example
 # of each. A cluster is what one job scrapes.
 groups:
   - name: flotilla
     rules:
       - alert: FlotillaGroupNotServing
-        # Of its replicas even the one that heard last of a confirmed leader did so long ago.
+        # No replica of the group has had recent contact with a confirmed leader.
         expr: min by (job, group) (flotilla_group_lag_seconds) > 5
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: Group {{ $labels.group }} has no leader that a majority confirms
+          summary: Group {{ $labels.group }} has no leader confirmed by a quorum
           description: >-
             Its keys can be neither read nor written. Start the nodes that are down: `flotilla status` shows which, and
-            `flotilla doctor` says what keeps them from each other. Wipe no data directory meanwhile.
+            `flotilla doctor` shows why they cannot connect. Do not wipe any data directory meanwhile.
 
       - alert: FlotillaNodeDown
         expr: up{job="flotilla"} == 0
@@ -21,7 +21,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} does not answer
           description: >-
-            Its groups go on while a majority of their replicas does. Look at its log, and start it again with the same
+            Its groups stay available while they have a quorum. Check its log, and restart it with the same
             directory.
 
       - alert: FlotillaNodeNotReady
@@ -29,17 +29,17 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Node {{ $labels.instance }} runs and is not ready
-          description: "It says what it waits for: `flotilla ready --nodes {{ $labels.instance }}`."
+          summary: Node {{ $labels.instance }} is running but not ready
+          description: "To see what the node is waiting for, run `flotilla ready --nodes {{ $labels.instance }}`."
 
       - alert: FlotillaRefusesData
         expr: flotilla_refuses_data == 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: Node {{ $labels.instance }} takes no new data for want of {{ $labels.shortage }}
+          summary: Node {{ $labels.instance }} rejects new data because it is short of {{ $labels.shortage }}
           description: >-
-            Reads and deletes go on. Delete keys, or give the node more: it takes writes again by itself.
+            Reads and deletes still work. Delete keys or add capacity; the node then accepts writes again automatically.
 
       - alert: FlotillaDiskLow
         expr: flotilla_disk_low == 1
@@ -48,8 +48,8 @@ groups:
         annotations:
           summary: The disk of node {{ $labels.instance }} is nearly full
           description: >-
-            Make room on it before new data is refused. What is left is flotilla_disk_room_bytes, of which
-            flotilla_disk_needed_bytes are not given to new data.
+            Free disk space before the node rejects new data. The free space is flotilla_disk_room_bytes, of which
+            flotilla_disk_needed_bytes are reserved and unavailable for new data.
 
       - alert: FlotillaDiskSlow
         expr: >-
@@ -57,9 +57,9 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "Syncs of the log take {{ $value | humanizeDuration }} on node {{ $labels.instance }}"
+          summary: "Log syncs take {{ $value | humanizeDuration }} on node {{ $labels.instance }}"
           description: >-
-            Every write waits for a sync on a majority of disks. Look for what else writes to this one, or exchange it.
+            Every write waits for a sync on a majority of disks. Check what else writes to this disk, or replace it.
 
       - alert: FlotillaReplicaLags
         expr: >-
@@ -68,18 +68,18 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Node {{ $labels.instance }} has lost touch with the leader of group {{ $labels.group }}"
+          summary: "Node {{ $labels.instance }} has lost contact with the leader of group {{ $labels.group }}"
           description: >-
-            The group has a replica less that counts. Look at the node's log, and at the network between it and the leader.
+            The group has one working replica fewer. Check the node's log and the network between it and the leader.
 
       - alert: FlotillaLeadersChange
         expr: max by (job, group) (changes(flotilla_group_term[15m])) > 4
         labels: { severity: warning }
         annotations:
-          summary: "Group {{ $labels.group }} has elected {{ $value }} times in 15 minutes"
+          summary: "Group {{ $labels.group }} has held {{ $value }} elections in 15 minutes"
           description: >-
-            Nothing is served during an election. Nodes are short of processor time, disks stall, or the network loses
-            packets: raise raft.election_timeout_ms_min and _max where that cannot be helped.
+            The group serves no requests during an election. Nodes lack CPU time, disks stall, or the network loses
+            packets: raise raft.election_timeout_ms_min and _max if you cannot fix the cause.
 
       - alert: FlotillaRequestsFail
         expr: >-
@@ -90,10 +90,10 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests fail"
           description: >-
-            `sum by (route, status) (rate(flotilla_http_requests_total[5m]))` tells which; the nodes' logs tell why.
+            `sum by (route, status) (rate(flotilla_http_requests_total[5m]))` shows which; the nodes' logs show why.
 
       - alert: FlotillaClocksDiffer
-        # By how much each clock is ahead of Prometheus's own.
+        # Compares each clock's offset from Prometheus's clock.
         expr: >-
           max by (job) (flotilla_clock_seconds - timestamp(flotilla_clock_seconds))
           - min by (job) (flotilla_clock_seconds - timestamp(flotilla_clock_seconds)) > 1
@@ -102,10 +102,10 @@ groups:
         annotations:
           summary: "The nodes' clocks are {{ $value | humanizeDuration }} apart"
           description: >-
-            Keys are safe, and leases run by another clock; what is scheduled comes early or late, and logs mislead. Have
-            chrony or systemd-timesyncd set the clocks.
+            Keys are safe, and leases use cluster time, but schedules run early or late and log timestamps mislead. Use
+            chrony or systemd-timesyncd to synchronise the clocks.
 
-      # By days, and by the part of its lifetime that is left: a certificate that lasts a day is renewed by a program.
+      # The threshold depends on both days and share of lifetime left, because one-day certificates are renewed automatically.
       - alert: FlotillaCertificateExpires
         expr: >-
           flotilla_certificate_expires_timestamp_seconds - time()
@@ -113,10 +113,10 @@ groups:
           >= clamp_max((flotilla_certificate_expires_timestamp_seconds - flotilla_certificate_not_before_timestamp_seconds) / 10, 3 * 86400)
         labels: { severity: warning }
         annotations:
-          summary: "A certificate that node {{ $labels.instance }} shows is good for {{ $value | humanizeDuration }}"
+          summary: "A certificate that node {{ $labels.instance }} presents expires in {{ $value | humanizeDuration }}"
           description: >-
-            From then on neither clients nor other nodes connect to it. Make new ones, as by `flotilla cert`, and put them in
-            the place of the old: they hold within seconds, without a restart.
+            After that, clients and other nodes cannot connect to it. Create new certificates, for example with `flotilla cert`, and
+            replace the old ones: the node loads them within seconds, without a restart.
 
       - alert: FlotillaCertificateExpires
         expr: >-
@@ -124,17 +124,17 @@ groups:
           < clamp_max((flotilla_certificate_expires_timestamp_seconds - flotilla_certificate_not_before_timestamp_seconds) / 10, 3 * 86400)
         labels: { severity: critical }
         annotations:
-          summary: "A certificate that node {{ $labels.instance }} shows is good for no more than {{ $value | humanizeDuration }}"
+          summary: "A certificate that node {{ $labels.instance }} presents expires in only {{ $value | humanizeDuration }}"
           description: >-
-            Put a new one in its place today, as `flotilla cert` makes them: then neither clients nor other nodes are cut off.
+            Replace it today, for example with `flotilla cert`, or clients and other nodes will be unable to connect.
 
       - alert: FlotillaFilesShort
         expr: process_open_fds{job="flotilla"} / process_max_fds{job="flotilla"} > 0.9
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Node {{ $labels.instance }} may open hardly any more files and connections
-          description: Raise the hard limit (LimitNOFILE= of its unit, ulimit -Hn), and start the node again.
+          summary: Node {{ $labels.instance }} is close to its limit of open files and connections
+          description: Raise the hard limit (LimitNOFILE= of its unit, ulimit -Hn), and restart the node.
 
       - alert: FlotillaReleasesDiffer
         expr: count by (job) (count by (job, version) (flotilla_build_info)) > 1
@@ -142,16 +142,16 @@ groups:
         labels: { severity: info }
         annotations:
           summary: "{{ $value }} releases run in one cluster"
-          description: End the upgrade that was begun.
+          description: Finish the rolling upgrade.
 
       - alert: FlotillaServiceFails
         expr: increase(flotilla_service_failures_total[15m]) > 5
         labels: { severity: warning }
         annotations:
-          summary: "Service {{ $labels.service }} fails again and again on node {{ $labels.instance }}"
-          description: "`GET /v1/services` of the node tells which part does, and what went wrong last."
+          summary: "Service {{ $labels.service }} fails repeatedly on node {{ $labels.instance }}"
+          description: "`GET /v1/services` on the node shows the failing part and its last error."
 
-  # The same lag by its name in milliseconds, for queries that go by that.
+  # The same lag in milliseconds, for queries that use that name.
   - name: flotilla-names
     rules:
       - record: flotilla_group_lag_ms

@@ -3,7 +3,7 @@ rule_files: [flotilla.rules.yml]
 evaluation_interval: 15s
 
 tests:
-  - name: a cluster that is well has no alert
+  - name: a healthy cluster fires no alert
     interval: 15s
     input_series:
       - { series: 'up{job="flotilla",instance="n1"}', values: "1x240" }
@@ -21,7 +21,7 @@ tests:
       - { series: 'flotilla_certificate_not_before_timestamp_seconds{job="flotilla",instance="n1"}', values: "0x240" }
       - { series: 'flotilla_certificate_expires_timestamp_seconds{job="flotilla",instance="n2"}', values: "Inf+0x240" }
       - { series: 'flotilla_certificate_not_before_timestamp_seconds{job="flotilla",instance="n2"}', values: "-Inf+0x240" }
-      # One that lasts a day.
+      # A one-day certificate.
       - { series: 'flotilla_certificate_expires_timestamp_seconds{job="flotilla",instance="n3"}', values: "86400x240" }
       - { series: 'flotilla_certificate_not_before_timestamp_seconds{job="flotilla",instance="n3"}', values: "0x240" }
       - { series: 'process_open_fds{job="flotilla",instance="n1"}', values: "100x240" }
@@ -31,7 +31,7 @@ tests:
       - { series: 'flotilla_service_failures_total{job="flotilla-services",instance="n1",service="web",task="follow"}', values: "2x240" }
       - { series: 'flotilla_http_requests_total{job="flotilla",instance="n1",route="/v1/batch",method="POST",status="200"}', values: "0+1000x240" }
       - { series: 'flotilla_http_requests_total{job="flotilla",instance="n1",route="/v1/batch",method="POST",status="503"}', values: "0+1x240" }
-      # Who asks whether a node is ready is answered so as long as it is not.
+      # Readiness probes get this status while a node is not ready.
       - { series: 'flotilla_http_requests_total{job="flotilla",instance="n1",route="/readyz",method="GET",status="503"}', values: "0+500x240" }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 1h, exp_samples: [] }
@@ -41,10 +41,10 @@ tests:
           - { labels: 'flotilla_group_lag_ms{job="flotilla",instance="n1",group="1"}', value: 100 }
           - { labels: 'flotilla_group_lag_ms{job="flotilla",instance="n2",group="1"}', value: 200 }
 
-  - name: each alert has its occasion
+  - name: each alert fires on its condition
     interval: 15s
     input_series:
-      # Group 1 has lost its majority, and one node never heard of a leader; of group 2 one replica is cut off.
+      # Group 1 has lost its quorum, and one node has never seen a leader; one replica of group 2 is partitioned.
       - { series: 'flotilla_group_lag_seconds{job="flotilla",instance="n1",group="1"}', values: "0+15x240" }
       - { series: 'flotilla_group_lag_seconds{job="flotilla",instance="n2",group="1"}', values: "Inf+0x240" }
       - { series: 'flotilla_group_lag_seconds{job="flotilla",instance="n1",group="2"}', values: "0.1x240" }
@@ -63,7 +63,7 @@ tests:
       - { series: 'flotilla_certificate_not_before_timestamp_seconds{job="flotilla",instance="n1"}', values: "-7000000x240" }
       - { series: 'flotilla_certificate_expires_timestamp_seconds{job="flotilla",instance="n2"}', values: "100000x240" }
       - { series: 'flotilla_certificate_not_before_timestamp_seconds{job="flotilla",instance="n2"}', values: "-7000000x240" }
-      # One that lasts a day, and has an hour left.
+      # A one-day certificate with an hour left.
       - { series: 'flotilla_certificate_expires_timestamp_seconds{job="flotilla",instance="n4"}', values: "7200x240" }
       - { series: 'flotilla_certificate_not_before_timestamp_seconds{job="flotilla",instance="n4"}', values: "-79200x240" }
       - { series: 'process_open_fds{job="flotilla",instance="n1"}', values: "1000x240" }

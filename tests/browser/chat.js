@@ -1,5 +1,5 @@
 // @ts-check
-// What the page at /chat promises, in a browser: node chat.js BINARY, with Chromium's path in CHROMIUM. `run` sees to both.
+// Browser tests of /chat: node chat.js BINARY, with Chromium's path in CHROMIUM. `run` provides both.
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
@@ -22,7 +22,7 @@ before(async () => {
 after(() => browser.close());
 
 /**
- * Somebody who has come in.
+ * Opens the chat and signs a user in.
  * @param {string} node
  * @param {string} name
  * @param {import("playwright-core").BrowserContextOptions} [options]
@@ -54,7 +54,7 @@ test("people talk at different nodes, and text stays text", { timeout: HANGS_MS 
   await bob.page.getByText(text).waitFor();
   assert.equal(await bob.page.locator("#messages img").count(), 0);
 
-  // What was said last is changed with the arrow up.
+  // The up arrow edits the last message.
   await say(bob.page, "a mistkae");
   await ann.page.getByText("a mistkae").waitFor();
   await bob.page.keyboard.press("ArrowUp");

@@ -12,11 +12,11 @@ import { setTimeout as pause } from "node:timers/promises";
 
 /** @typedef {import("node:child_process").ChildProcess} ChildProcess */
 
-// Below the ports that systems hand out to connections that begin here.
+// Below the ephemeral port range.
 const PORTS = { first: 20_000, last: 31_000 };
 
 /**
- * A port with nothing at those that a cluster of three takes above it; `FLOTILLA_TEST_PORT` names another.
+ * A base port above which three nodes' ports are free; `FLOTILLA_TEST_PORT` overrides it.
  * @returns {Promise<number>}
  */
 async function freePort() {

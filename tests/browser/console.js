@@ -1,7 +1,7 @@
 // @ts-check
-// What the console promises, in a browser: node console.js BINARY, with Chromium's path in CHROMIUM. `run` sees to both.
+// Browser tests of the console: node console.js BINARY, with Chromium's path in CHROMIUM. `run` provides both.
 //
-// Every wait is for something to be seen. The one deadline there is ends a test that hangs.
+// Every wait is for a visible condition. The only timeout ends a hung test.
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
@@ -45,7 +45,7 @@ test("an election is seen after a node is stopped by its button, and writes go o
   t.after(cluster.end);
   const first = await open(cluster.url(1));
   const old = await leader(first.page);
-  // The page is to stay where it is.
+  // The page must not navigate.
   const { page, faults } = await open(cluster.url((old % 3) + 1));
   await leader(page);
 

@@ -1,11 +1,11 @@
 // @ts-check
-// Pages as tests look at them.
+// Opens pages for tests.
 
-/** What takes longer hangs. */
+/** A wait that takes longer counts as hung. */
 export const HANGS_MS = 120_000;
 
 /**
- * A page that must neither load anything from elsewhere nor run what is not the console's.
+ * Opens a page that must not load external resources or run scripts other than the console's.
  * @param {import("playwright-core").Browser} browser
  * @param {string} url
  * @param {import("playwright-core").BrowserContextOptions} [options]

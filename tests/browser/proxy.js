@@ -22,7 +22,7 @@ export async function proxy(node) {
     }
     const headers = { ...incoming.headers, host: new URL(node).host };
     const upstream = request(node + path.slice(PREFIX.length), { method: incoming.method, headers }, (response) => {
-      // A page that is left closes its stream, which is no fault.
+      // A page closes its stream on navigation; that is not an error.
       pipeline(response, outgoing.writeHead(response.statusCode ?? 502, response.headers), () => {});
     });
     incoming.pipe(upstream).on("error", (error) => outgoing.destroy(error));

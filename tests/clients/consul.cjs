@@ -7,23 +7,23 @@ const Consul = require("consul");
 const consul = new Consul({ host: "127.0.0.1", port: Number(process.argv[2]) });
 
 /**
- * What a watch tells first that is wanted.
+ * Returns the first watch result that matches the predicate.
  * @param {object} watched
- * @param {(told: any) => boolean} isWanted
+ * @param {(update: any) => boolean} matches
  */
-async function first(watched, isWanted) {
+async function first(watched, matches) {
   const watch = consul.watch(watched);
-  const told = await new Promise((resolve, reject) => {
-    watch.on("change", (/** @type {any} */ told) => isWanted(told) && resolve(told));
+  const update = await new Promise((resolve, reject) => {
+    watch.on("change", (/** @type {any} */ update) => matches(update) && resolve(update));
     watch.on("error", reject);
   });
   watch.end();
-  return told;
+  return update;
 }
 
 async function main() {
   await consul.agent.service.register({ name: "shop", id: "shop-1", port: 80, tags: ["v2"], check: { ttl: "10s" } });
-  const found = first({ method: consul.health.service, options: { service: "shop", passing: true } }, (told) => told.length);
+  const found = first({ method: consul.health.service, options: { service: "shop", passing: true } }, (update) => update.length);
   await consul.agent.check.pass("service:shop-1");
   const [{ Service, Checks }] = await found;
   assert.deepEqual([Service.ID, Service.Port, Service.Address, Service.Tags], ["shop-1", 80, "127.0.0.1", ["v2"]]);
@@ -33,7 +33,7 @@ async function main() {
   const [holder, other] = [await consul.session.create({ ttl: "15s", lockdelay: "1s" }), await consul.session.create()];
   assert.equal(await consul.kv.set({ key: "lock", value: "a", acquire: holder.ID }), true);
   assert(!(await consul.kv.set({ key: "lock", value: "b", acquire: other.ID })));
-  const free = first({ method: consul.kv.get, options: { key: "lock" } }, (told) => told && !told.Session);
+  const free = first({ method: consul.kv.get, options: { key: "lock" } }, (update) => update && !update.Session);
   await consul.session.destroy(holder.ID);
   assert.equal((await free).Value, "a");
   assert(!(await consul.kv.set({ key: "lock", value: "b", acquire: other.ID })), "the lock's delay is not over");

@@ -1,4 +1,4 @@
-"""Has py-consul's tests ask flotilla: its own fixtures would start Consul in Docker, a new one for each test."""
+"""Points py-consul's tests at flotilla; its own fixtures would start Consul in Docker for each test."""
 
 from __future__ import annotations
 
@@ -15,31 +15,31 @@ VERSION = "1.21.0"
 
 
 class Instance(NamedTuple):
-    """What the suite's own fixture gives, without a container."""
+    """Replaces the suite's fixture, without a container."""
 
     container: None
     port: int
     version: str
 
 
-def ask(method: str, path: str, **more: Any) -> requests.Response:
+def send_request(method: str, path: str, **more: Any) -> requests.Response:
     answer = requests.request(method, f"http://127.0.0.1:{PORT}/v1/{path}", timeout=30, **more)
     answer.raise_for_status()
     return answer
 
 
 def clear() -> None:
-    """Leaves no more than a Consul that has just started."""
-    ask("DELETE", "kv/?recurse")
-    for session in ask("GET", "session/list").json():
-        ask("PUT", f"session/destroy/{session['ID']}")
-    for service in ask("GET", "agent/services").json():
-        ask("PUT", f"agent/service/deregister/{quote(service, safe='')}")
-    for check in ask("GET", "agent/checks").json():
-        ask("PUT", f"agent/check/deregister/{quote(check, safe='')}")
-    for node in ask("GET", "catalog/nodes").json():
+    """Resets the state to that of a newly started Consul."""
+    send_request("DELETE", "kv/?recurse")
+    for session in send_request("GET", "session/list").json():
+        send_request("PUT", f"session/destroy/{session['ID']}")
+    for service in send_request("GET", "agent/services").json():
+        send_request("PUT", f"agent/service/deregister/{quote(service, safe='')}")
+    for check in send_request("GET", "agent/checks").json():
+        send_request("PUT", f"agent/check/deregister/{quote(check, safe='')}")
+    for node in send_request("GET", "catalog/nodes").json():
         if node["Node"] != "flotilla":
-            ask("PUT", "catalog/deregister", json={"Node": node["Node"]})
+            send_request("PUT", "catalog/deregister", json={"Node": node["Node"]})
 
 
 @pytest.fixture

@@ -1,10 +1,10 @@
-"""Compares the times that flotilla's schedules mean with those of croniter, for random expressions around changes of clocks.
+"""Compares flotilla's schedule times with croniter's, for random expressions around DST transitions.
 
     cargo build -p service-scheduler --example times
     pip install croniter==8.0.0
     python3 tests/clients/cron.py target/debug/examples/times [COUNT] [SEED]
 
-Both agree but where clocks are changed, and there in two ways that are known. Whatever else differs ends this with 1.
+They differ only at DST transitions, in two known ways. Any other difference exits with 1.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from zoneinfo import ZoneInfo
 
 from croniter import croniter
 
-# Clocks are changed by an hour, by half of one, at midnight, never, and south of the equator.
+# Zones that shift by an hour, by half an hour, at midnight, never, and in the southern hemisphere.
 ZONES = (
     "Europe/Oslo",
     "Europe/London",
@@ -37,7 +37,7 @@ TIMES = 24
 MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 DAYS = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
 
-# What may differ, and why.
+# The accepted differences and their reasons.
 TWICE = "a time of day that comes twice: flotilla runs what has fixed times once, croniter twice"
 GAP = "a time that is left out: flotilla makes up for what has fixed times, croniter also for what has steps"
 
@@ -48,14 +48,14 @@ class Case(NamedTuple):
     after: datetime
 
 
-def field(dice: random.Random, low: int, high: int, names: tuple[str, ...] = ()) -> str:
+def field(rng: random.Random, low: int, high: int, names: tuple[str, ...] = ()) -> str:
     """A field of an expression: everything, a value, a list, a range, or a step in one."""
 
     def value(number: int) -> str:
-        return names[number - low] if names and dice.random() < 0.3 else str(number)
+        return names[number - low] if names and rng.random() < 0.3 else str(number)
 
-    first, last = sorted(dice.sample(range(low, high + 1), 2))
-    step = dice.randint(2, max(2, (high - low) // 2))
+    first, last = sorted(rng.sample(range(low, high + 1), 2))
+    step = rng.randint(2, max(2, (high - low) // 2))
     kinds = {
         "*": 5,
         value(first): 4,
@@ -64,28 +64,28 @@ def field(dice: random.Random, low: int, high: int, names: tuple[str, ...] = ())
         f"*/{step}": 2,
         f"{first}-{last}/{step}": 1,
     }
-    return dice.choices(list(kinds), list(kinds.values()))[0]
+    return rng.choices(list(kinds), list(kinds.values()))[0]
 
 
 def changes(zone: ZoneInfo, year: int) -> list[datetime]:
-    """The moments of that year at which the zone's clocks are changed."""
+    """The zone's DST transitions in that year."""
     hours = (datetime(year, 1, 1, tzinfo=timezone.utc) + timedelta(hours=hour) for hour in range(366 * 24))
     offsets = [(hour, hour.astimezone(zone).utcoffset()) for hour in hours]
     return [hour for (_, before), (hour, after) in zip(offsets, offsets[1:]) if before != after]
 
 
-def draw(dice: random.Random, known: dict[str, list[datetime]]) -> Case:
-    hours = field(dice, 0, 4) if dice.random() < 0.7 else field(dice, 0, 23)
-    fields = [field(dice, 0, 59), hours, "*", "*", "*"]
-    if dice.random() < 0.4:
-        fields[2] = field(dice, 1, 31)
-    if dice.random() < 0.3:
-        fields[3] = field(dice, 1, 12, MONTHS)
-    if dice.random() < 0.4:
-        fields[4] = field(dice, 0, 6, DAYS)
-    zone = dice.choice(ZONES)
+def draw(rng: random.Random, known: dict[str, list[datetime]]) -> Case:
+    hours = field(rng, 0, 4) if rng.random() < 0.7 else field(rng, 0, 23)
+    fields = [field(rng, 0, 59), hours, "*", "*", "*"]
+    if rng.random() < 0.4:
+        fields[2] = field(rng, 1, 31)
+    if rng.random() < 0.3:
+        fields[3] = field(rng, 1, 12, MONTHS)
+    if rng.random() < 0.4:
+        fields[4] = field(rng, 0, 6, DAYS)
+    zone = rng.choice(ZONES)
     around = known[zone] or [datetime(2027, 3, 28, 1, tzinfo=timezone.utc)]
-    after = dice.choice(around) - timedelta(minutes=dice.randint(0, 1500))
+    after = rng.choice(around) - timedelta(minutes=rng.randint(0, 1500))
     return Case(" ".join(fields), zone, after)
 
 
@@ -95,7 +95,7 @@ def theirs(case: Case) -> list[int]:
 
 
 def ours(program: str, cases: list[Case]) -> list[list[int]]:
-    asked = "".join(
+    requests = "".join(
         json.dumps(
             {
                 "when": {"cron": case.expression, "zone": case.zone},
@@ -106,13 +106,13 @@ def ours(program: str, cases: list[Case]) -> list[list[int]]:
         + "\n"
         for case in cases
     )
-    answered = subprocess.run([program], input=asked, capture_output=True, text=True, check=True)
-    told = [json.loads(line) for line in answered.stdout.splitlines()]
-    return [[time // 1000 for time in times] if isinstance(times, list) else [] for times in told]
+    completed = subprocess.run([program], input=requests, capture_output=True, text=True, check=True)
+    replies = [json.loads(line) for line in completed.stdout.splitlines()]
+    return [[time // 1000 for time in times] if isinstance(times, list) else [] for times in replies]
 
 
 def why(case: Case, time: int, is_ours: bool) -> str | None:
-    """Why a time is only one side's; None where there is no reason."""
+    """The known reason why only one side has this time, or None."""
     zone = ZoneInfo(case.zone)
     moment = datetime.fromtimestamp(time, zone)
     has_steps = any(sign in part for part in case.expression.split()[:2] for sign in "*/")
@@ -126,14 +126,14 @@ def why(case: Case, time: int, is_ours: bool) -> str | None:
 def main() -> int:
     program, *rest = sys.argv[1:]
     count, seed = int(rest[0]) if rest else 10_000, int(rest[1]) if len(rest) > 1 else 25
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     known = {zone: [change for year in (2026, 2027) for change in changes(ZoneInfo(zone), year)] for zone in ZONES}
-    cases = [draw(dice, known) for _ in range(count)]
+    cases = [draw(rng, known) for _ in range(count)]
     reasons: Counter[str] = Counter()
     wrong = same = 0
     for case, own in zip(cases, ours(program, cases)):
         other = theirs(case)
-        # Where one side has more times, the lists end at different ones.
+        # If one side has more times, the lists end at different times.
         end = min(own[-1:] + other[-1:], default=0)
         only = [(time, time in own) for time in sorted(set(own) ^ set(other)) if time <= end]
         same += not only

@@ -1,9 +1,9 @@
-"""Fifty people talk and twenty programs follow a topic that is kept, while nodes are killed, stopped and cut off: nobody misses anything,
-sees anything twice, or in another order.
+"""Fifty users chat and twenty subscribers follow a durable topic while nodes are killed, paused and partitioned. No client sees a gap,
+a duplicate or a different order.
 
 python faults.py FLOTILLA
 
-Three nodes on loopback, from port 8600 on. As root, links between nodes are cut by iptables; else that part is left out.
+Three nodes on loopback, from port 8600 up. Partitions use iptables, and are skipped without root.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ HTTP, PEERS, CHAT, TOPICS = 8600, 8610, 8620, 8630
 NODES = 3
 PEOPLE, EACH = 50, 8
 SUBSCRIBERS, PUBLISHED = 20, 300
-# Only ends what hangs: a busy machine takes several times as long as an idle one.
-PATIENCE = 600
+# Only ends a hung test: a busy machine is several times slower than an idle one.
+TIMEOUT_S = 600
 
 binary = sys.argv[1]
-trouble = (OSError, EOFError, asyncio.TimeoutError, websockets.WebSocketException, json.JSONDecodeError)
+RETRYABLE_ERRORS = (OSError, EOFError, asyncio.TimeoutError, websockets.WebSocketException, json.JSONDecodeError)
 
 
 class Cluster:
-    """Three nodes, and what happens to them."""
+    """Three nodes and their fault injection."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -50,8 +50,8 @@ class Cluster:
         with (self.folder / f"n{n}.log").open("ab") as log:
             return subprocess.Popen(command, stdout=log, stderr=log)
 
-    async def suffer(self) -> None:
-        """Each node in turn is killed, stopped for a while, or cut off from the others."""
+    async def inject_faults(self) -> None:
+        """Kills, pauses or partitions each node in turn."""
         await asyncio.sleep(2)
         self.nodes[0].kill()
         self.nodes[0].wait()
@@ -71,7 +71,7 @@ class Cluster:
 
     @staticmethod
     def cut(n: int, action: str) -> None:
-        """Drops what goes to and from a node's port for other nodes, or lets it pass again."""
+        """Blocks or unblocks traffic to and from a node's peer port."""
         for side in ("--dport", "--sport"):
             rule = ["INPUT", "-i", "lo", "-p", "tcp", side, str(PEERS + n), "-j", "DROP"]
             subprocess.run(["iptables", action, *rule], check=True)
@@ -87,7 +87,7 @@ def any_node(but: int | None = None) -> int:
 
 
 async def person(name: str) -> list[str]:
-    """Says its part, once each, and gives back all that was said in the room, by the numbers."""
+    """Sends each of a user's messages once, and returns all of the room's messages in order."""
     seen: list[str] = []
     left = [f"{name} {n}" for n in range(EACH)]
     secret, node = f"secret of {name}", any_node()
@@ -104,30 +104,30 @@ async def person(name: str) -> list[str]:
                 await socket.send(json.dumps({"do": "join", "room": "storm", "after": len(seen)}))
                 is_in = False
                 while len(seen) < PEOPLE * EACH:
-                    told = json.loads(await asyncio.wait_for(socket.recv(), 20))
-                    if told.get("kind") == "say":
-                        assert told["number"] == len(seen) + 1, f"{name} has {len(seen)} and is told {told}"
-                        seen.append(told["text"])
-                    elif "said" in told and told.get("id") == (left[0] if left else None):
+                    message = json.loads(await asyncio.wait_for(socket.recv(), 20))
+                    if message.get("kind") == "say":
+                        assert message["number"] == len(seen) + 1, f"{name} has {len(seen)} and received {message}"
+                        seen.append(message["text"])
+                    elif "said" in message and message.get("id") == (left[0] if left else None):
                         left.pop(0)
                         await asyncio.sleep(random.uniform(0.5, 4))
-                    elif "joined" in told:
+                    elif "joined" in message:
                         is_in = True
-                    elif "error" in told:
+                    elif "error" in message:
                         await asyncio.sleep(0.5)
                     else:
                         continue
-                    if is_in and left and told.get("kind") != "say":
-                        # The same stamp again says nothing twice.
+                    if is_in and left and message.get("kind") != "say":
+                        # Resending with the same stamp creates no duplicate.
                         text = left[0]
                         await socket.send(json.dumps({"do": "say", "room": "storm", "text": text, "stamp": text, "id": text}))
-        except trouble:
+        except RETRYABLE_ERRORS:
             await asyncio.sleep(0.3)
     return seen
 
 
 async def subscriber() -> list[str]:
-    """All that was published, by the numbers."""
+    """Returns all published messages in order."""
     seen: list[str] = []
     node = any_node()
     while len(seen) < PUBLISHED:
@@ -138,31 +138,31 @@ async def subscriber() -> list[str]:
             ) as socket:
                 await socket.send(json.dumps({"sub": "storm.log", "from": len(seen) + 1}))
                 while len(seen) < PUBLISHED:
-                    told = json.loads(await asyncio.wait_for(socket.recv(), 20))
-                    if "topic" in told:
-                        assert told["number"] == len(seen) + 1, f"{len(seen)} were seen, and then {told}"
-                        seen.append(told["data"])
-        except trouble:
+                    message = json.loads(await asyncio.wait_for(socket.recv(), 20))
+                    if "topic" in message:
+                        assert message["number"] == len(seen) + 1, f"{len(seen)} were seen, and then {message}"
+                        seen.append(message["data"])
+        except RETRYABLE_ERRORS:
             await asyncio.sleep(0.3)
     return seen
 
 
 async def publish() -> None:
-    """Publishes each message until a node says that it is kept."""
+    """Retries each message until a node confirms that it is stored."""
     for n in range(PUBLISHED):
         while True:
             try:
                 status = await post(any_node(), f"/v1/pubsub/topics/storm.log?stamp=m{n}", f"message {n}")
                 if status == 200:
                     break
-            except trouble:
+            except RETRYABLE_ERRORS:
                 pass
             await asyncio.sleep(0.2)
         await asyncio.sleep(0.05)
 
 
 async def post(node: int, path: str, body: str, method: str = "POST", kind: str = "text/plain") -> int:
-    """The status of an answer."""
+    """Returns the response's status."""
     reader, writer = await asyncio.wait_for(asyncio.open_connection("127.0.0.1", HTTP + node), 3)
     try:
         writer.write(
@@ -177,7 +177,7 @@ async def post(node: int, path: str, body: str, method: str = "POST", kind: str 
 
 
 async def get(node: int, path: str) -> str:
-    """An answer, as it came."""
+    """Returns the raw response."""
     reader, writer = await asyncio.open_connection("127.0.0.1", HTTP + node)
     try:
         writer.write(f"GET {path} HTTP/1.1\r\nhost: 127.0.0.1\r\nconnection: close\r\n\r\n".encode())
@@ -195,15 +195,15 @@ async def main() -> None:
                     setting = post(0, "/v1/pubsub/settings/storm.log", "{}", "PUT", "application/json")
                     if await setting == 204:
                         break
-                except trouble:
+                except RETRYABLE_ERRORS:
                     pass
                 await asyncio.sleep(0.3)
             for n in range(NODES):
-                # Nodes hear of settings one after the other.
+                # Settings reach the nodes at different times.
                 while "200 OK" not in await get(n, "/v1/pubsub/settings/storm.log"):
                     await asyncio.sleep(0.1)
-            everybody = [person(f"p{n}") for n in range(PEOPLE)] + [subscriber() for _ in range(SUBSCRIBERS)]
-            done = await asyncio.wait_for(asyncio.gather(cluster.suffer(), publish(), *everybody), PATIENCE)
+            clients = [person(f"p{n}") for n in range(PEOPLE)] + [subscriber() for _ in range(SUBSCRIBERS)]
+            done = await asyncio.wait_for(asyncio.gather(cluster.inject_faults(), publish(), *clients), TIMEOUT_S)
         finally:
             cluster.end()
     people, subscribers = done[2 : 2 + PEOPLE], done[2 + PEOPLE :]

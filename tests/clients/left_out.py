@@ -8,7 +8,7 @@ import pytest
 
 
 def leave_out(config: pytest.Config, items: list[pytest.Item], name: str) -> None:
-    """Takes out what `name` lists, each of which there must be: `file::Class::test`, or all of it that begins so with `*` at the end."""
+    """Deselects the tests that `name` lists, as `file::Class::test` or a prefix ending in `*`. Each entry must match a test."""
     path = Path(__file__).with_name(name)
     lines = [line for line in path.read_text(encoding="utf-8").splitlines() if line and not line.startswith("#")]
     named = {line.split()[0]: 0 for line in lines}
@@ -19,8 +19,8 @@ def leave_out(config: pytest.Config, items: list[pytest.Item], name: str) -> Non
         if found is not None:
             named[found] += 1
             left_out.append(item)
-    strangers = [each for each, count in named.items() if count == 0]
-    if strangers:
-        raise pytest.UsageError(f"{name} names tests that are not there: {', '.join(strangers)}")
+    unmatched = [each for each, count in named.items() if count == 0]
+    if unmatched:
+        raise pytest.UsageError(f"{name} names tests that are not there: {', '.join(unmatched)}")
     items[:] = [item for item in items if item not in left_out]
     config.hook.pytest_deselected(items=left_out)

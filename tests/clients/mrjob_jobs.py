@@ -23,10 +23,10 @@ STOP_WORDS = "stop-words.txt"
 
 
 class Words(MRJob):
-    """How often each word is there, and with --most the one that is there most often; words of a file are left out."""
+    """Counts words, or with --most finds the most frequent one; skips the words listed in a file."""
 
     def configure_args(self) -> None:
-        """Adds what tells the three jobs apart."""
+        """Adds the options that distinguish the three jobs."""
         super().configure_args()
         self.add_passthru_arg("--most", action="store_true")
         self.add_file_arg("--stop-words")
@@ -42,7 +42,7 @@ class Words(MRJob):
         self.left_out = set(Path(path).read_text().split()) if path else set()
 
     def split(self, _: None, line: str) -> Iterator[tuple[str, int]]:
-        """Each word once."""
+        """Emits each word with a count of 1."""
         for word in line.split():
             if word not in self.left_out:
                 yield word, 1
@@ -50,7 +50,7 @@ class Words(MRJob):
                 self.increment_counter("words", "left out")
 
     def add(self, word: str, counts: Iterator[int]) -> Iterator[tuple[str, int]]:
-        """All of one word."""
+        """Sums one word's counts."""
         yield word, sum(counts)
 
     def gather(self, word: str, count: int) -> Iterator[tuple[None, tuple[int, str]]]:
@@ -64,7 +64,7 @@ class Words(MRJob):
 
 
 def run(flotilla: str, node: str, folder: Path, *more: str) -> tuple[dict[str, int], str]:
-    """What one job puts out, and what mrjob says of it."""
+    """Returns one job's output and mrjob's log."""
     jar = folder / "streaming.jar"
     jar.touch()
     hadoop = f"{flotilla} mapreduce hadoop --root {folder / 'hdfs'}"
@@ -80,19 +80,19 @@ def run(flotilla: str, node: str, folder: Path, *more: str) -> tuple[dict[str, i
 
 
 def main() -> None:
-    """Runs the three jobs, and holds them against what Python counts."""
+    """Runs the three jobs, and compares their results with Python's counts."""
     flotilla, node = sys.argv[1:]
-    wanted = dict(Counter(TEXT.split()))
+    expected = dict(Counter(TEXT.split()))
     with tempfile.TemporaryDirectory(prefix="flotilla-mrjob-") as name:
         folder = Path(name)
         (folder / "text").write_text(TEXT)
         (folder / STOP_WORDS).write_text("the over\n")
-        assert run(flotilla, node, folder)[0] == wanted
-        assert run(flotilla, node, folder, "--most")[0] == {"the": wanted["the"]}
-        found, said = run(flotilla, node, folder, "--stop-words", str(folder / STOP_WORDS))
-        assert found == {word: count for word, count in wanted.items() if word not in ("the", "over")}
-        assert "left out=800" in said, said
-        # What they have put into the cluster's stead of HDFS is gone.
+        assert run(flotilla, node, folder)[0] == expected
+        assert run(flotilla, node, folder, "--most")[0] == {"the": expected["the"]}
+        found, job_log = run(flotilla, node, folder, "--stop-words", str(folder / STOP_WORDS))
+        assert found == {word: count for word, count in expected.items() if word not in ("the", "over")}
+        assert "left out=800" in job_log, job_log
+        # The jobs have removed their files from the cluster's HDFS substitute.
         left = [path for path in (folder / "hdfs").rglob("*") if path.is_file()]
         assert not left, left
     print("mrjob: 3 passed, 0 failed")

@@ -1,4 +1,4 @@
-// Redis' clients for Node.js, as they are out of the box: node redis.cjs PORT
+// Redis clients for Node.js with their default settings: node redis.cjs PORT
 
 const assert = require("node:assert/strict");
 const { createClient } = require("redis");
@@ -19,8 +19,8 @@ async function main() {
   const ioredis = new IoRedis({ port, host: "127.0.0.1" });
   await ioredis.set("ioredis", "hello");
   assert.equal(await ioredis.get("ioredis"), "hello");
-  const heard = new Promise((resolve) => redis.duplicate().connect().then((ear) => ear.subscribe("news", resolve).then(() => ioredis.publish("news", "hi"))));
-  assert.equal(await heard, "hi");
+  const received = new Promise((resolve) => redis.duplicate().connect().then((subscriber) => subscriber.subscribe("news", resolve).then(() => ioredis.publish("news", "hi"))));
+  assert.equal(await received, "hi");
   assert.equal(await ioredis.zadd("zset", 1, "a", 2, "b"), 2);
   assert.deepEqual(await ioredis.zrange("zset", 0, -1, "WITHSCORES"), ["a", "1", "b", "2"]);
   await ioredis.del("node-redis", "ioredis", "count", "hash", "zset");

@@ -1,4 +1,4 @@
-"""Leaves out the tests of redis-py that are about what this door does not offer."""
+"""Skips the redis-py tests for features that this listener does not support."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""People in one room: some by WebSocket, some by lines, at all nodes. All see the same in the same order, and frames are as RFC 6455 wants them.
+"""Users join one room at all nodes, by WebSocket or the line protocol. All see the same messages in order, and frames follow RFC 6455.
 
 python talk.py CHAT-HTTP,CHAT-HTTP,… CHAT-LINES,…      each a list of host:port
 """
@@ -21,7 +21,7 @@ EACH = 5
 
 
 async def by_socket(name: str, node: str) -> list[str]:
-    """Says five things, and gives back what it has seen of all."""
+    """Sends five messages, and returns all messages received."""
     async with websockets.connect(f"ws://{node}/v1/chat/socket", proxy=None) as socket:
         await socket.send(json.dumps({"do": "hello", "nick": name}))
         assert json.loads(await socket.recv())["welcome"] == name
@@ -30,17 +30,17 @@ async def by_socket(name: str, node: str) -> list[str]:
             await socket.send(json.dumps({"do": "say", "room": "suite", "text": f"{name} {n}"}))
         seen = []
         while len(seen) < PEOPLE * EACH:
-            told = json.loads(await socket.recv())
-            assert "error" not in told, told
-            if told.get("kind") == "say":
-                assert told["number"] == len(seen) + 1, f"a gap: {told}"
-                seen.append(told["text"])
+            reply = json.loads(await socket.recv())
+            assert "error" not in reply, reply
+            if reply.get("kind") == "say":
+                assert reply["number"] == len(seen) + 1, f"a gap: {reply}"
+                seen.append(reply["text"])
         return seen
 
 
-async def by_lines(name: str, door: str) -> list[str]:
-    """The same with what `nc` does."""
-    host, port = door.split(":")
+async def by_lines(name: str, address: str) -> list[str]:
+    """The same over the line protocol, as with `nc`."""
+    host, port = address.split(":")
     reader, writer = await asyncio.open_connection(host, int(port))
     writer.write(f"{name}\n/join suite\n".encode())
     seen: dict[int, str] = {}
@@ -59,7 +59,7 @@ async def by_lines(name: str, door: str) -> list[str]:
 
 
 def frame(opcode: int, payload: bytes, *, is_last: bool = True, is_masked: bool = True) -> bytes:
-    """A frame as RFC 6455, section 5.2, has it."""
+    """Encodes a frame (RFC 6455, section 5.2)."""
     head = bytes([(0x80 if is_last else 0) | opcode])
     mask_bit = 0x80 if is_masked else 0
     if len(payload) < 126:
@@ -75,7 +75,7 @@ def frame(opcode: int, payload: bytes, *, is_last: bool = True, is_masked: bool 
 
 
 async def read_frame(reader: asyncio.StreamReader) -> tuple[int, bytes]:
-    """The next frame: its opcode and its payload. What servers send has no mask."""
+    """Reads the next frame's opcode and payload. Server frames are unmasked."""
     first, second = await reader.readexactly(2)
     length = second & 0x7F
     assert not second & 0x80, "a server's frame is masked"
@@ -90,7 +90,7 @@ TEXT, BINARY, CLOSE, PING, PONG, MORE = 1, 2, 8, 9, 10, 0
 
 
 async def exchange(frames: bytes) -> list[tuple[int, bytes]]:
-    """What a node answers to some frames, until it ends the connection or has said something."""
+    """Sends frames, and returns the node's replies up to its first message or the end of the connection."""
     host, port = HTTP[0].split(":")
     reader, writer = await asyncio.open_connection(host, int(port))
     key = base64.b64encode(os.urandom(16)).decode()
@@ -114,14 +114,14 @@ async def exchange(frames: bytes) -> list[tuple[int, bytes]]:
 
 
 async def frames() -> None:
-    """Masks, pieces, text that is none, closing, sizes."""
+    """Checks masking, fragmentation, invalid text, closing and size limits."""
     hello = b'{"do":"hello","nick":"frames"}'
-    (opcode, told), = await exchange(frame(TEXT, hello))
-    assert opcode == TEXT and json.loads(told)["welcome"] == "frames", told
-    # A message in pieces, with a ping between them.
+    (opcode, reply), = await exchange(frame(TEXT, hello))
+    assert opcode == TEXT and json.loads(reply)["welcome"] == "frames", reply
+    # A fragmented message with a ping between the fragments.
     pieces = frame(TEXT, hello[:9], is_last=False) + frame(PING, b"?") + frame(MORE, hello[9:])
-    (opcode, told), = await exchange(pieces)
-    assert (opcode, told) == (PONG, b"?"), (opcode, told)
+    (opcode, reply), = await exchange(pieces)
+    assert (opcode, reply) == (PONG, b"?"), (opcode, reply)
     ends = {
         "a frame without a mask": frame(TEXT, hello, is_masked=False),
         "text that is not UTF-8": frame(TEXT, b"\xff\xfe"),
@@ -134,8 +134,8 @@ async def frames() -> None:
     for what, sent in ends.items():
         answers = await exchange(sent)
         assert answers[-1][0] in (CLOSE, -1), f"{what}: {answers}"
-    (opcode, told), = await exchange(frame(CLOSE, struct.pack(">H", 1000)))
-    assert opcode == CLOSE and told[:2] == struct.pack(">H", 1000), (opcode, told)
+    (opcode, reply), = await exchange(frame(CLOSE, struct.pack(">H", 1000)))
+    assert opcode == CLOSE and reply[:2] == struct.pack(">H", 1000), (opcode, reply)
 
 
 async def main() -> None:

@@ -1,5 +1,5 @@
-"""What clients' own suites do not ask of Redis' commands: waits that end while something comes or outlast a key of the wrong type,
-and transactions called off.
+"""Redis cases that client suites miss: blocking commands that time out as an item arrives or outlast a key of the wrong type,
+and aborted transactions.
 
 python waits.py PORT
 """
@@ -20,7 +20,7 @@ def caller() -> redis.Redis:
 
 
 def pops_lose_nothing() -> None:
-    """Items come just as waits for them end: each is given to somebody, or still there."""
+    """Items arrive just as blocking pops time out: each is either delivered or still stored."""
     one, other = caller(), caller()
     taken: list[str] = []
     for n in range(60):
@@ -36,7 +36,7 @@ def pops_lose_nothing() -> None:
 
 
 def readers_do_not_queue() -> None:
-    """Who waits for what is new keeps nobody from what is there."""
+    """A reader that blocks for new entries does not delay readers of existing ones."""
     one, other = caller(), caller()
     one.xadd("log", {"n": 1})
     waiting = threading.Thread(target=lambda: one.xread({"log": "$"}, block=0), daemon=True)
@@ -48,7 +48,7 @@ def readers_do_not_queue() -> None:
 
 
 def idle_consumers_are_idle() -> None:
-    """A consumer without anything to do is noted once, and not again and again."""
+    """The server records an idle consumer once, not repeatedly."""
     one, other = caller(), caller()
     other.xgroup_create("log", "group", id="$")
     waiting = threading.Thread(target=lambda: one.xreadgroup("group", "one", {"log": ">"}, block=0), daemon=True)
@@ -120,7 +120,7 @@ def wrong_types_do_not_end_a_wait() -> None:
 
 
 def transactions_called_off() -> None:
-    """Where a watched key has changed, nothing of a transaction happens; else all of it, in its order."""
+    """If a watched key has changed, no command of a transaction runs; otherwise all run in order."""
     one, other = caller(), caller()
     one.set("watched", 1)
     with one.pipeline() as pipeline:

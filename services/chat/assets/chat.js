@@ -1,5 +1,5 @@
-// Rooms in the browser. What is said comes in numbers without a gap: after a break the page says the last one that it
-// has, to whichever node answers, and what was not answered is sent once more under the same stamp.
+// The chat client. Events are numbered without gaps: after a disconnect the page sends its last number
+// to any node that responds, and resends unacknowledged commands with the same stamp.
 
 const $ = (id) => document.getElementById(id);
 const make = (name, text, kind) => {
@@ -18,14 +18,14 @@ const others = document.body.dataset.nodes.split(" ").filter((node) => node && n
 const rooms = new Map();
 const unsent = new Map();
 let current = "lobby";
-// What the same page has brought from a node that does not answer any more.
+// State handed over by this page on a node that stopped responding.
 if (location.hash.startsWith("#from=")) {
   try {
-    const brought = JSON.parse(decodeURIComponent(location.hash.slice(6)));
-    for (const name of ["nick", "secret", "rooms"]) store.set(name, brought[name]);
-    brought.unsent.forEach((command) => unsent.set(command.id, { command }));
-    current = brought.current;
-  } catch { /* Somebody has typed it. */ }
+    const handover = JSON.parse(decodeURIComponent(location.hash.slice(6)));
+    for (const name of ["nick", "secret", "rooms"]) store.set(name, handover[name]);
+    handover.unsent.forEach((command) => unsent.set(command.id, { command }));
+    current = handover.current;
+  } catch { /* Ignore a malformed, hand-typed fragment. */ }
   history.replaceState(null, "", location.pathname);
 }
 let nick = store.get("nick");
@@ -55,46 +55,46 @@ function connect() {
   isWelcomed = false;
   socket = new WebSocket(new URL("socket", import.meta.url).href.replace(/^http/, "ws"));
   socket.onopen = () => send({ do: "hello", nick, secret: store.get("secret") });
-  socket.onmessage = ({ data }) => hear(JSON.parse(data));
+  socket.onmessage = ({ data }) => onMessage(JSON.parse(data));
   socket.onclose = () => {
     if (!nick) return;
     $("status").textContent = "Not connected: trying again…";
     failures += 1;
-    if (failures > 3) moveOn();
+    if (failures > 3) failOver();
     setTimeout(connect, pause);
     pause = Math.min(pause * 1.6, 5000);
   };
 }
 
-// Nodes tell another one's page nothing: that one answers at all is enough, and the page goes on there.
-function moveOn() {
+// Cross-origin responses are opaque, so any response counts as healthy and the page moves to that node.
+function failOver() {
   const answers = others.map((node) => fetch(`${location.protocol}//${node}/healthz`, { mode: "no-cors", cache: "no-store" }).then(() => node));
   Promise.any(answers).then((node) => {
-    const brought = { nick, secret: store.get("secret"), rooms: store.get("rooms"), current, unsent: [...unsent.values()].map(({ command }) => command) };
-    location.replace(`${location.protocol}//${node}/chat#from=${encodeURIComponent(JSON.stringify(brought))}`);
+    const handover = { nick, secret: store.get("secret"), rooms: store.get("rooms"), current, unsent: [...unsent.values()].map(({ command }) => command) };
+    location.replace(`${location.protocol}//${node}/chat#from=${encodeURIComponent(JSON.stringify(handover))}`);
   }, () => {});
 }
 
-function hear(told) {
-  if (told.welcome) return welcome(told);
-  if (told.number !== undefined && told.kind) return happened(told);
-  if (told.here) { room(told.here).people = told.people; return drawPeople(); }
-  if (told.typing) return typing(told);
-  if (told.joined) { room(told.joined).topic = told.topic; return drawHead(); }
-  if (told.history) return older(told);
-  if (told.found) return found(told);
-  if (told.private) {
-    room(told.private, `@${told.who}`).title = `@${told.who}`;
+function onMessage(message) {
+  if (message.welcome) return welcome(message);
+  if (message.number !== undefined && message.kind) return onEvent(message);
+  if (message.here) { room(message.here).people = message.people; return drawPeople(); }
+  if (message.typing) return typing(message);
+  if (message.joined) { room(message.joined).topic = message.topic; return drawHead(); }
+  if (message.history) return onHistory(message);
+  if (message.found) return onSearchResults(message);
+  if (message.private) {
+    room(message.private, `@${message.who}`).title = `@${message.who}`;
     remember();
-    if (told.id) show(told.private); else send({ do: "join", room: told.private, after: room(told.private).last ?? undefined });
+    if (message.id) show(message.private); else send({ do: "join", room: message.private, after: room(message.private).last ?? undefined });
     return drawRooms();
   }
-  if (told.banned) { rooms.delete(told.banned); remember(); show("lobby"); }
-  if (told.said !== undefined && told.id) unsent.delete(told.id);
-  if (told.error) trouble(told);
+  if (message.banned) { rooms.delete(message.banned); remember(); show("lobby"); }
+  if (message.said !== undefined && message.id) unsent.delete(message.id);
+  if (message.error) onError(message);
 }
 
-function trouble({ error, id }) {
+function onError({ error, id }) {
   const text = error.replace(/^[a-z_]+: /, "");
   // Another person has taken the name while the page was not connected.
   if (!isWelcomed && error.startsWith("bad_request")) {
@@ -116,9 +116,9 @@ function trouble({ error, id }) {
   $("status").textContent = text;
 }
 
-function welcome(told) {
+function welcome(message) {
   isWelcomed = true;
-  store.set("secret", told.secret);
+  store.set("secret", message.secret);
   store.set("nick", nick);
   pause = 300;
   failures = 0;
@@ -126,10 +126,10 @@ function welcome(told) {
   $("chat").hidden = false;
   $("status").textContent = "";
   let known = [];
-  try { known = JSON.parse(store.get("rooms") || "[]"); } catch { /* It is written anew. */ }
-  for (const [name, title] of [["lobby", "lobby"], ...known, ...Object.entries(told.private).map(([name, who]) => [name, `@${who}`])]) room(name, title);
+  try { known = JSON.parse(store.get("rooms") || "[]"); } catch { /* The page rewrites the list. */ }
+  for (const [name, title] of [["lobby", "lobby"], ...known, ...Object.entries(message.private).map(([name, who]) => [name, `@${who}`])]) room(name, title);
   for (const { name, last } of rooms.values()) {
-    room(name).read = Math.max(room(name).read, told.read[name] ?? 0);
+    room(name).read = Math.max(room(name).read, message.read[name] ?? 0);
     send({ do: "join", room: name, after: last ?? undefined });
   }
   for (const { command } of unsent.values()) send(command);
@@ -138,7 +138,7 @@ function welcome(told) {
 
 const isMention = (event) => event.who !== nick && new RegExp(`(^|[^\\p{L}\\d])@?${nick.replace(/[.*+?^${}()|[\]\\]/g, "\\$&")}($|[^\\p{L}\\d])`, "iu").test(event.text ?? "");
 
-function happened(event) {
+function onEvent(event) {
   const own = room(event.room);
   if (event.number <= (own.last ?? 0)) return;
   if (own.last === null) own.first = event.number;
@@ -161,10 +161,10 @@ function apply(own, event) {
   else if (target) Object.assign(target, event.kind === "delete" ? { text: null } : { text: event.text, changed: true });
 }
 
-function older({ history, events }) {
+function onHistory({ history, events }) {
   const own = room(history);
   own.hasAll = events.length === 0 || events[0].number === 1;
-  own.isAsking = false;
+  own.isLoading = false;
   const before = [...own.events.values()];
   own.events = new Map();
   events.forEach((event) => apply(own, event));
@@ -176,13 +176,13 @@ function older({ history, events }) {
   list.scrollTop = list.scrollHeight - left;
 }
 
-function found({ events }) {
+function onSearchResults({ events }) {
   const list = $("messages");
   list.replaceChildren(make("li", events.length ? `${events.length} found. Clear the search to go back.` : "Nothing was found.", "quiet"), ...events.map((event) => line(event, null)));
 }
 
 function words(text, into) {
-  // Links are the only thing that is more than text.
+  // Links are the only markup.
   for (const part of text.split(/(https?:\/\/[^\s<>"]+)/)) {
     if (/^https?:\/\//.test(part)) {
       const link = make("a", part);
@@ -404,8 +404,8 @@ $("messages").onscroll = () => {
   const list = $("messages");
   const own = room(current);
   if (list.scrollHeight - list.scrollTop - list.clientHeight < 60) $("newest").hidden = true;
-  if (list.scrollTop < 200 && own.first > 1 && !own.hasAll && !own.isAsking && !$("search").text.value) {
-    own.isAsking = true;
+  if (list.scrollTop < 200 && own.first > 1 && !own.hasAll && !own.isLoading && !$("search").text.value) {
+    own.isLoading = true;
     send({ do: "history", room: current, before: own.first });
   }
 };

@@ -1,17 +1,16 @@
-// What a page does beyond showing itself: it puts fresh views in place as the node sends them, lets what moved be seen
-// moving, and goes on with another node when its own is gone. The node renders every view; no text is made into markup
-// here.
+// Live updates for the console: applies the views that the node sends, animates moved elements,
+// and fails over to another node when its own is down. The node renders every view; this script never turns text into markup.
 
-// The node sends something at least every second. So long without a word, and it is gone.
-const SILENCE_MS = 3500;
-// A node that only lost a connection is back by then.
-const PATIENCE_MS = 1200;
-// Time to read where the page goes.
-const READING_MS = 1300;
-// Between two orders of one form.
-const REST_MS = 500;
-// A node that takes longer to answer is not worth going to.
-const ANSWER_MS = 1500;
+// The node sends an event at least every second; after this much silence it counts as down.
+const IDLE_TIMEOUT_MS = 3500;
+// A node that only dropped the connection is back within this time.
+const RECONNECT_TIMEOUT_MS = 1200;
+// Time for the user to read the failover notice.
+const NOTICE_MS = 1300;
+// Minimum delay between two submissions of a form.
+const SUBMIT_DELAY_MS = 500;
+// Failover skips a node that takes longer to respond.
+const PROBE_TIMEOUT_MS = 1500;
 
 // Where the node's paths begin: "/", or a proxy's prefix.
 const ROOT = new URL("..", import.meta.url).pathname;
@@ -23,77 +22,77 @@ const through = document.getElementById("through");
 let nodes = JSON.parse(page.nodes);
 let stream = null;
 let openedAt = 0;
-let heardAt = 0;
+let lastEventAt = 0;
 let lostAt = null;
 let isLeaving = false;
 let isChanged = false;
-let said = "";
+let lastNotice = "";
 
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 const now = () => performance.now();
 
-// The stream from the own node.
+// The event stream from this page's node.
 
 function listen() {
   stream?.close();
   openedAt = now();
   const opened = (stream = new EventSource(page.live));
   opened.addEventListener("view", (event) => {
-    heard();
+    onEvent();
     show(JSON.parse(event.data));
   });
   opened.addEventListener("nodes", (event) => {
     nodes = JSON.parse(event.data);
   });
-  opened.addEventListener("beat", heard);
+  opened.addEventListener("beat", onEvent);
   opened.onerror = () => {
     opened.close();
-    if (opened === stream) lose();
+    if (opened === stream) onDisconnect();
   };
 }
 
-function heard() {
-  heardAt = now();
+function onEvent() {
+  lastEventAt = now();
   through.classList.add("live");
-  if (lostAt !== null) found();
+  if (lostAt !== null) onReconnect();
 }
 
-function found() {
+function onReconnect() {
   lostAt = null;
   document.body.classList.remove("lost");
-  say();
+  showNotice();
 }
 
-function lose() {
+function onDisconnect() {
   if (lostAt !== null || isLeaving || document.hidden) return;
   lostAt = now();
   through.classList.remove("live");
-  seek();
+  failOver();
 }
 
-// Another node, where the own one does not come back.
+// Failover, if this page's node does not come back.
 
-async function seek() {
+async function failOver() {
   while (lostAt !== null) {
     await pause(400);
     if (lostAt === null || isLeaving) return;
-    if (stream.readyState === EventSource.CLOSED || now() - openedAt > SILENCE_MS) listen();
-    if (now() - lostAt < PATIENCE_MS) continue;
+    if (stream.readyState === EventSource.CLOSED || now() - openedAt > IDLE_TIMEOUT_MS) listen();
+    if (now() - lostAt < RECONNECT_TIMEOUT_MS) continue;
     document.body.classList.add("lost");
-    if (notice.hidden) say(`Node ${page.node} does not answer.`);
+    if (notice.hidden) showNotice(`Node ${page.node} does not answer.`);
     const next = await firstToAnswer();
     if (lostAt === null || isLeaving) return;
     if (next === null) {
       const others = nodes.filter((node) => String(node.id) !== page.node).map((node) => node.http);
       const tried = others.length ? `, and from here neither does ${others.join(" or ")}` : "";
-      say(`Node ${page.node} does not answer${tried}. This page tries on.`);
-      await pause(READING_MS);
+      showNotice(`Node ${page.node} does not answer${tried}. This page tries on.`);
+      await pause(NOTICE_MS);
     } else if (isChanged) {
-      say(`Node ${page.node} does not answer. What you typed is only on this page: copy it, then `, next);
-      await pause(READING_MS);
+      showNotice(`Node ${page.node} does not answer. What you typed is only on this page: copy it, then `, next);
+      await pause(NOTICE_MS);
     } else {
-      say(`Node ${page.node} does not answer. Going on with node ${next.id} …`);
-      await pause(READING_MS);
+      showNotice(`Node ${page.node} does not answer. Going on with node ${next.id} …`);
+      await pause(NOTICE_MS);
       if (lostAt === null) return;
       isLeaving = true;
       location.replace(at(next));
@@ -101,20 +100,20 @@ async function seek() {
   }
 }
 
-// Nodes refuse to tell another origin's page anything. That one answers at all is enough; the first in the list that
-// does so gets a head start.
+// Cross-origin responses are opaque, so any response counts as healthy. Nodes earlier in the list
+// get a head start.
 async function firstToAnswer() {
   const others = nodes.filter((node) => String(node.id) !== page.node);
-  const asked = others.map(async (node, place) => {
+  const probes = others.map(async (node, place) => {
     await pause(place * 150);
-    const signal = AbortSignal.timeout(ANSWER_MS);
+    const signal = AbortSignal.timeout(PROBE_TIMEOUT_MS);
     await fetch(`${location.protocol}//${node.http}/healthz`, { mode: "no-cors", cache: "no-store", signal });
     return node;
   });
-  return Promise.any(asked).catch(() => null);
+  return Promise.any(probes).catch(() => null);
 }
 
-// The same view at another node, which is told whom it stands in for, as far down as it is read here.
+// The URL of this view on another node, with the failed node's id and the scroll position.
 function at(node) {
   const url = new URL(location.href);
   url.searchParams.set("instead-of", page.node);
@@ -122,10 +121,10 @@ function at(node) {
   return `${location.protocol}//${node.http}/${url.pathname.slice(ROOT.length)}${url.search}${url.hash}`;
 }
 
-function say(text = "", next = null) {
+function showNotice(text = "", next = null) {
   const what = `${text} ${next?.id}`;
-  if (what === said) return;
-  said = what;
+  if (what === lastNotice) return;
+  lastNotice = what;
   notice.textContent = text;
   notice.hidden = text === "";
   if (next !== null) {
@@ -136,7 +135,7 @@ function say(text = "", next = null) {
   }
 }
 
-// Fresh views.
+// View updates.
 
 function show(html) {
   const fresh = document.createElement("template");
@@ -149,13 +148,13 @@ function show(html) {
   const focused = document.activeElement;
   const form = focused?.closest("#live form");
   renew(live, fresh.content);
-  // A button that its own press made vanish leaves the keyboard to the one in its place.
+  // If pressing a button removed it, focus its replacement.
   if (!focused?.isConnected) form?.querySelector("button")?.focus({ preventScroll: true });
-  if (places.size > 0) fly(places);
+  if (places.size > 0) animateMoves(places);
 }
 
-// Makes the children of `old` those of `fresh`, and keeps each element that can stay: with it stay focus, selection and
-// what is scrolled or open.
+// Patches the children of `old` to match `fresh`. Reuses elements where possible, to preserve focus, selection,
+// scroll position and open state.
 function renew(old, fresh) {
   const named = new Map();
   for (const child of old.children) if (child.dataset.name) named.set(child.dataset.name, child);
@@ -183,7 +182,7 @@ function renew(old, fresh) {
   }
 }
 
-// What the page itself sets.
+// Attributes that the page sets itself.
 const OWN = ["open", "aria-busy"];
 
 function renewAttributes(old, fresh) {
@@ -195,8 +194,8 @@ function renewAttributes(old, fresh) {
   }
 }
 
-// What is shown by another element than before has moved: it comes from where it was.
-function fly(places) {
+// An item that a different element now shows has moved: animate it from its old position.
+function animateMoves(places) {
   const flights = [];
   for (const element of live.querySelectorAll("[data-moves]")) {
     const before = places.get(element.dataset.moves);
@@ -210,8 +209,8 @@ function fly(places) {
   }
 }
 
-// Forms that change something elsewhere than on this page are sent without leaving it. A form rests for a moment after
-// each answer: its buttons may have become others below a finger that presses twice.
+// Submits forms that act outside this page without navigating. A form ignores input briefly after
+// each response, because a double click could hit a button that has changed.
 
 document.addEventListener("submit", async (event) => {
   const form = event.target;
@@ -223,15 +222,15 @@ document.addEventListener("submit", async (event) => {
   try {
     const answer = await fetch(form.getAttribute("action"), { method: "POST", body, headers: { accept: "application/json" } });
     const problem = answer.ok ? {} : await answer.json();
-    if (lostAt === null) say(problem.detail);
+    if (lostAt === null) showNotice(problem.detail);
   } catch {
-    // The node that was asked may have been told to stop: the stream notices.
+    // The request may have stopped this node; the event stream detects that.
   }
-  await pause(REST_MS);
+  await pause(SUBMIT_DELAY_MS);
   form.removeAttribute("aria-busy");
 });
 
-// What opens is what somebody wants to go on with: a field to fill in, or the way back from a deletion.
+// When a section opens, focus its input field, or the link that cancels a deletion.
 
 document.addEventListener(
   "toggle",
@@ -241,14 +240,14 @@ document.addEventListener(
   true,
 );
 
-// What is typed is not lost by a slip: the browser asks before it leaves.
+// Protects unsaved input: the browser asks for confirmation before leaving.
 
 document.addEventListener("input", (event) => {
   if (event.target.closest("[data-keeps]")) isChanged = true;
 });
 document.addEventListener("submit", (event) => {
   if (event.target.dataset.keeps === undefined) return;
-  // Nobody is there to take it.
+  // The node is down and cannot accept the form.
   if (lostAt !== null) event.preventDefault();
   else isChanged = false;
 });
@@ -256,14 +255,14 @@ addEventListener("beforeunload", (event) => {
   if (isChanged) event.preventDefault();
 });
 
-// A page that is not looked at asks for nothing.
+// A hidden page sends no requests.
 
 document.addEventListener("visibilitychange", () => {
   if (document.hidden) {
     stream.close();
-    if (lostAt !== null) found();
+    if (lostAt !== null) onReconnect();
   } else {
-    heardAt = now();
+    lastEventAt = now();
     listen();
   }
 });
@@ -274,7 +273,7 @@ addEventListener("pagehide", () => {
 addEventListener("pageshow", (event) => {
   if (!event.persisted) return;
   isLeaving = false;
-  heardAt = now();
+  lastEventAt = now();
   listen();
 });
 
@@ -287,10 +286,10 @@ if (address.searchParams.has("instead-of")) {
   address.searchParams.delete("down");
   history.replaceState(null, "", address);
 }
-heardAt = now();
+lastEventAt = now();
 listen();
 setInterval(() => {
-  if (document.hidden || lostAt !== null || now() - heardAt < SILENCE_MS) return;
+  if (document.hidden || lostAt !== null || now() - lastEventAt < IDLE_TIMEOUT_MS) return;
   stream.close();
-  lose();
+  onDisconnect();
 }, 500);

@@ -1,17 +1,17 @@
-// Keeps what is marked by data-fresh as it is now, as long as somebody looks: the node renders it, no text is made into markup here.
+// Refreshes data-fresh elements while the page is visible. The node renders them; this script never turns text into markup.
 
-// The pause between looks, and how much longer than a look it is at least: what takes the node long is asked seldom.
+// The pause between polls, and its minimum as a multiple of a poll's duration, so that slow pages poll less often.
 const PAUSE_MS = 1000;
 const PAUSE_FACTOR = 8;
-const ANSWER_MS = 10_000;
+const TIMEOUT_MS = 10_000;
 
-// The node's last words for each element.
+// The last HTML that the node sent for each element.
 const shown = new WeakMap();
 
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 const isAtEnd = (box) => box.scrollHeight - box.scrollTop - box.clientHeight < 8;
 
-// Puts fresh content in place. Who reads a log stays where they are, at its end where they were there.
+// Replaces the content. A log keeps its scroll position, or stays at the end if it was there.
 function renew(old, fresh) {
   const boxes = [...old.querySelectorAll("pre")].map((box) => (isAtEnd(box) ? null : box.scrollTop));
   const buttons = [...old.querySelectorAll("button")];
@@ -23,14 +23,14 @@ function renew(old, fresh) {
   if (next?.textContent === word) next?.focus({ preventScroll: true });
 }
 
-async function look() {
-  const answer = await fetch(location.href, { headers: { accept: "text/html" }, signal: AbortSignal.timeout(ANSWER_MS) });
+async function poll() {
+  const answer = await fetch(location.href, { headers: { accept: "text/html" }, signal: AbortSignal.timeout(TIMEOUT_MS) });
   if (!answer.ok) return;
   const page = new DOMParser().parseFromString(await answer.text(), "text/html");
   for (const old of document.querySelectorAll("[data-fresh]")) {
     const fresh = page.getElementById(old.id);
     const text = fresh?.innerHTML;
-    // Somebody is about to press what has opened.
+    // Skip an element with an open section: the user may be about to click in it.
     if (text === undefined || text === shown.get(old) || old.querySelector("details[open]")) continue;
     shown.set(old, text);
     renew(old, fresh);
@@ -39,7 +39,7 @@ async function look() {
 
 for (;;) {
   const began = performance.now();
-  // A node that does not answer is what the console's own script deals with.
-  if (!document.hidden) await look().catch(() => {});
+  // The console's script handles an unresponsive node.
+  if (!document.hidden) await poll().catch(() => {});
   await pause(Math.max(PAUSE_MS, PAUSE_FACTOR * (performance.now() - began)));
 }

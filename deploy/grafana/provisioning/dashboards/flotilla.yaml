@@ -1,4 +1,4 @@
-# Every dashboard of this folder, as the sources have it.
+# Provisions every dashboard in this directory from its source file.
 apiVersion: 1
 providers:
   - name: flotilla
