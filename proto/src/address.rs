@@ -17,7 +17,7 @@ pub fn split_address(address: &str) -> Option<(&str, u16)> {
 ///
 /// # Errors
 /// A message for the user if `text` has another form.
-pub fn bare_address(text: &str) -> Result<String, String> {
+pub fn strip_url_scheme(text: &str) -> Result<String, String> {
     let text = text.trim();
     let bare = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")).unwrap_or(text);
     let bare = bare.strip_suffix('/').unwrap_or(bare);
@@ -60,10 +60,10 @@ mod tests {
     /// Seeds may be given as addresses or as plain HTTP URLs, nothing else.
     #[test]
     fn bare_addresses() {
-        assert_eq!(bare_address("http://127.0.0.1:7101/").as_deref(), Ok("127.0.0.1:7101"));
-        assert_eq!(bare_address("[::1]:7101").as_deref(), Ok("[::1]:7101"));
+        assert_eq!(strip_url_scheme("http://127.0.0.1:7101/").as_deref(), Ok("127.0.0.1:7101"));
+        assert_eq!(strip_url_scheme("[::1]:7101").as_deref(), Ok("[::1]:7101"));
         for bad in ["", "localhost", ":80", "h:port", "http://h:1/path", "u@h:1"] {
-            assert!(bare_address(bad).is_err(), "{bad}");
+            assert!(strip_url_scheme(bad).is_err(), "{bad}");
         }
     }
 }

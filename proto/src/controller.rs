@@ -51,7 +51,7 @@ pub struct BootstrapConfig {
 
 /// Which groups to add.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum GroupsToAdd {
+pub enum AddGroupsSpec {
     /// This many groups, with the next free ids.
     Count(u32),
     /// These ids. Each must exceed every id ever used, because a node that was down may still hold replicas of an old group.
@@ -135,7 +135,7 @@ pub enum ControllerChange {
     /// Adds groups, places their replicas and balances the shards.
     GroupAdd {
         /// The groups.
-        groups: GroupsToAdd,
+        groups: AddGroupsSpec,
         /// Their share of shards, relative to the other groups; at least 1.
         weight: u32,
     },
@@ -431,7 +431,7 @@ pub enum ControllerError {
 }
 
 /// The advice for an operator if the cluster's level is too low.
-pub const UPGRADE_FIRST: &str = "`flotilla upgrade` tells which nodes run an earlier build, and `flotilla upgrade finish` raises the level";
+pub const UPGRADE_FIRST: &str = "`flotilla upgrade` lists the nodes that run an earlier build, and `flotilla upgrade finish` raises the level";
 
 /// The result of one controller command.
 pub type ControllerResult = Result<ControllerReply, ControllerError>;

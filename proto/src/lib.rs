@@ -39,12 +39,12 @@ mod transaction;
 mod transaction_status;
 
 pub use access::{Access, Caller, Right, permit};
-pub use address::{bare_address, split_address};
+pub use address::{split_address, strip_url_scheme};
 pub use batch::{BatchReply, BatchRequest, Consistency, Item};
 pub use codec::{DecodeError, VERSION, decode, decode_part, encode, encode_into};
 pub use controller::{
-    BootstrapConfig, ClusterMap, ClusterSettings, ControllerChange, ControllerCommand, ControllerError,
-    ControllerReply, ControllerResult, FailedMoveView, GroupState, GroupView, GroupsToAdd, Incarnation,
+    AddGroupsSpec, BootstrapConfig, ClusterMap, ClusterSettings, ControllerChange, ControllerCommand,
+    ControllerError, ControllerReply, ControllerResult, FailedMoveView, GroupState, GroupView, Incarnation,
     MembersReport, MoveState, MoveView, NodeSpec, NodeState, NodeView, PlannedMove, ShardMap, ShardRange,
     UPGRADE_FIRST,
 };
@@ -55,7 +55,7 @@ pub use ids::{ClientId, Epoch, GroupId, LeaseId, NodeId, Revision, Sequence, Sha
 pub use lease::{KeyExpiry, LEASE_TTL_MS_MAX, LeaseCommand, LeaseDependency};
 pub use level::{ControllerStateExtension, Level};
 pub use lifecycle::{
-    MoveCommand, MoveStep, PieceContinuation, ShardCopyId, ShardLifecycleError, ShardLifecycleResult,
+    ChunkContinuation, MoveCommand, MoveStep, ShardCopyId, ShardLifecycleError, ShardLifecycleResult,
     ShardState,
 };
 pub use limits::Limits;
@@ -63,10 +63,10 @@ pub use operation::{
     Command, Operation, OperationResult, Record, Reply, SessionStamp, Write, WritePrecondition,
 };
 pub use optimistic::{
-    ExtendedReply, RangeCondition, RangeDigest, SCANNED_KEYS_MAX, SequenceClaim, SequencePosition,
+    ExtendedTransactionReply, RangeCondition, RangeDigest, SCANNED_KEYS_MAX, SequenceClaim, SequencePosition,
     TransactionExtension, numbered_key,
 };
-pub use settings::{OutOfRange, Setting, SettingRange, SettingVisitor};
+pub use settings::{SettingDescriptor, SettingOutOfRangeError, SettingRange, SettingVisitor};
 pub use shard::{
     SHARDS_DEFAULT, SHARDS_MAX, ShardSet, hashed_part, keys_of_shards, shard_of, shard_of_prefix,
 };
@@ -76,23 +76,23 @@ pub use space::{
 };
 pub use token::{ParseWriteTokenError, WriteToken};
 pub use transaction::{
-    Condition, ConditionCheck, KeyMutation, KeyPrecondition, QualifiedKeyRef, SequenceAdvance,
+    Condition, ConditionPredicate, KeyMutation, KeyPrecondition, QualifiedKeyRef, SequenceAdvance,
     ShardTransactionPart, TransactionAction, TransactionId, TransactionReadValue, TransactionReply,
     TransactionRequest, TransactionStep,
 };
-pub use transaction_status::{ShardTransactionStatus, TransactionMessage};
+pub use transaction_status::{ShardTransactionStatus, TransactionDecisionMessage};
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    BootstrapConfig as Birth, ConditionCheck as Test, ControllerResult as ControllerAnswer,
-    ControllerStateExtension as Extension, FailedMoveView as SetbackView, FailureOutcome as Outcome,
-    GroupsToAdd as NewGroups, KeyExpiry as Stay, KeyMutation as Effect, KeyPrecondition as Guard,
-    LeaseCommand as LeaseWord, LeaseDependency as Tie, OperationResult as Answer,
-    ParseWriteTokenError as NoToken, PieceContinuation as PieceEnd, QualifiedKeyRef as Place,
-    SequenceAdvance as Tally, SessionStamp as Stamp, ShardCopyId as CopyToken,
-    ShardLifecycleError as LifecycleError, ShardLifecycleResult as LifecycleAnswer, ShardRange as ShardRun,
-    ShardTransactionPart as Part, ShardTransactionStatus as Standing, SpaceStatus as SpaceStanding,
-    TransactionAction as Action, TransactionMessage as Word, TransactionReadValue as Found,
-    TransactionStep as Step, WritePrecondition as Expect,
+    AddGroupsSpec as NewGroups, BootstrapConfig as Birth, ChunkContinuation as PieceEnd,
+    ConditionPredicate as Test, ControllerResult as ControllerAnswer, ControllerStateExtension as Extension,
+    FailedMoveView as SetbackView, FailureOutcome as Outcome, KeyExpiry as Stay, KeyMutation as Effect,
+    KeyPrecondition as Guard, LeaseCommand as LeaseWord, LeaseDependency as Tie, OperationResult as Answer,
+    ParseWriteTokenError as NoToken, QualifiedKeyRef as Place, SequenceAdvance as Tally,
+    SessionStamp as Stamp, ShardCopyId as CopyToken, ShardLifecycleError as LifecycleError,
+    ShardLifecycleResult as LifecycleAnswer, ShardRange as ShardRun, ShardTransactionPart as Part,
+    ShardTransactionStatus as Standing, SpaceStatus as SpaceStanding, TransactionAction as Action,
+    TransactionDecisionMessage as Word, TransactionReadValue as Found, TransactionStep as Step,
+    WritePrecondition as Expect,
 };

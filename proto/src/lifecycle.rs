@@ -153,7 +153,7 @@ pub enum MoveStep<'a> {
         /// Which piece of it, from 0 without a gap.
         number: u64,
         /// Whether this is the last piece, produced after the source froze for this move.
-        end: PieceContinuation,
+        end: ChunkContinuation,
         /// The piece as the source's state machine produced it; empty if nothing was left.
         bytes: &'a [u8],
     },
@@ -181,7 +181,7 @@ pub enum MoveStep<'a> {
 
 /// What follows a chunk of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum PieceContinuation {
+pub enum ChunkContinuation {
     /// Another piece.
     More,
     /// Nothing: this is the last piece. The shard is served after [`MoveStep::Activate`].

@@ -2,7 +2,7 @@
 //! is unchanged.
 //!
 //! A [`TransactionExtension`] follows a [`TransactionRequest`](crate::TransactionRequest) in the same message, and the answer is an
-//! [`ExtendedReply`]. Both need [`Level::RANGES`](crate::Level::RANGES); an earlier build refuses the message for its stray bytes.
+//! [`ExtendedTransactionReply`]. Both need [`Level::RANGES`](crate::Level::RANGES); an earlier build refuses the message for its stray bytes.
 
 use crate::{QualifiedKeyRef, Revision, ShardId};
 use bincode::{BorrowDecode, Decode, Encode};
@@ -79,7 +79,7 @@ pub struct SequencePosition {
 
 /// The answer to a transaction with a [`TransactionExtension`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct ExtendedReply {
+pub struct ExtendedTransactionReply {
     /// Whether all conditions, ranges and claims held. If not, nothing was done.
     pub held: bool,
     /// One for each of [`TransactionExtension::sequences`].
@@ -127,7 +127,8 @@ mod tests {
         let bytes = b"\x01\x01\x00\x01p\x01s\x01\x01t\x01\x03\x02\x07\x01\x00\x01p\x04\x05\x01\x00\x01p";
         assert_eq!(crate::encode(&extension), bytes);
         assert_eq!(crate::decode(bytes), Ok(extension));
-        let reply = ExtendedReply { held: true, positions: vec![SequencePosition { last: 4, next: 6 }] };
+        let reply =
+            ExtendedTransactionReply { held: true, positions: vec![SequencePosition { last: 4, next: 6 }] };
         assert_eq!(crate::encode(&reply), [1, 1, 1, 4, 6]);
     }
 }

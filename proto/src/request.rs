@@ -15,18 +15,20 @@ mod permission;
 mod transaction;
 mod watch;
 
-pub use cluster::{Cluster, Group, Node};
-pub use item::{BatchResults, EncodedBatchReply, IdempotencyKey, LeaseView, OperationBatch};
-pub use permission::{KeyAccess, LeaseAccess, RequiredPermission};
+pub use cluster::{ClusterTopology, TopologyGroup, TopologyNode};
+pub use item::{BatchResults, EncodedBatchReply, IdempotencyKey, LeaseTtlStatus, OperationBatch};
+pub use permission::{KeyAccessTarget, LeaseAccessKind, RequiredPermission};
 pub use transaction::{
-    KeyAction, KeyCondition, KeyReadResult, NumberClaim, QualifiedKey, ScannedRange, Transaction,
-    TransactionDependencies, TransactionResult,
+    KeyAction, KeyCondition, KeyReadResult, QualifiedKey, ScannedRangeCondition, SequenceNumberClaim,
+    Transaction, TransactionDependencies, TransactionResult,
 };
 pub use watch::{
-    FreshnessCheck, KeyChange, Watch, WatchNotification, WatchPollResult, WatchRequest, WatchTarget,
+    FreshnessCheck, KeyChange, Watch, WatchLongPollResult, WatchNotification, WatchRequest, WatchTarget,
 };
 
-use crate::{Code, Error, ExtendedReply, KeyExpiry, LeaseId, Revision, SpaceId, Version, WriteToken, trace};
+use crate::{
+    Code, Error, ExtendedTransactionReply, KeyExpiry, LeaseId, Revision, SpaceId, Version, WriteToken, trace,
+};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 use std::time::Instant;
@@ -130,8 +132,8 @@ impl<'a> Request<'a> {
         &self,
         mut check: impl FnMut(RequiredPermission<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let key = |key| KeyAccess::key(self.space, key);
-        let prefix = |prefix| KeyAccess::prefix(self.space, prefix);
+        let key = |key| KeyAccessTarget::key(self.space, key);
+        let prefix = |prefix| KeyAccessTarget::prefix(self.space, prefix);
         match &self.operation {
             Operation::Batch { message, .. } => check(RequiredPermission::Batch(message)),
             Operation::Items(OperationBatch { operations, .. }) => operations.iter().try_for_each(|item| {
@@ -144,29 +146,31 @@ impl<'a> Request<'a> {
                 check(RequiredPermission::NewLease { near: near.as_deref() })
             }
             Operation::Lease(LeaseRequest::Look(lease)) => {
-                check(RequiredPermission::Lease(*lease, LeaseAccess::Read))
+                check(RequiredPermission::Lease(*lease, LeaseAccessKind::Read))
             }
             Operation::Lease(LeaseRequest::KeepAlive(lease)) => {
-                check(RequiredPermission::Lease(*lease, LeaseAccess::Use))
+                check(RequiredPermission::Lease(*lease, LeaseAccessKind::Use))
             }
             Operation::Lease(LeaseRequest::Revoke(lease)) => {
-                check(RequiredPermission::Lease(*lease, LeaseAccess::Revoke))
+                check(RequiredPermission::Lease(*lease, LeaseAccessKind::Revoke))
             }
             Operation::LeasedWrite { write, terms } => {
                 check(RequiredPermission::for_operation(self.space, &write.to_wire(), terms.stay))
             }
-            Operation::PutNext { prefix: of, terms, .. } => check(prefix(of).write("put next", terms.stay)),
+            Operation::PutNext { prefix: of, terms, .. } => {
+                check(prefix(of).write_permission("put next", terms.stay))
+            }
             Operation::ForgetSequence { prefix: of } => {
-                check(prefix(of).write("forget the last number of", KeyExpiry::Forever))
+                check(prefix(of).write_permission("forget the last number of", KeyExpiry::Forever))
             }
             Operation::RaiseSequence { prefix: of, .. } => {
-                check(prefix(of).write("raise the last number of", KeyExpiry::Forever))
+                check(prefix(of).write_permission("raise the last number of", KeyExpiry::Forever))
             }
             Operation::Watch(WatchRequest { watched: WatchTarget::Prefix(of), .. }) => {
-                check(prefix(of).read())
+                check(prefix(of).read_permission())
             }
             Operation::Watch(WatchRequest { watched: WatchTarget::Key(of), .. })
-            | Operation::LastChange { key: of } => check(key(of).read()),
+            | Operation::LastChange { key: of } => check(key(of).read_permission()),
             Operation::Cluster => Ok(()),
             Operation::Backup(_) => check(RequiredPermission::Backup),
             Operation::LeaseKeys { .. } | Operation::ResolveSpace => check(RequiredPermission::Internal),
@@ -206,9 +210,9 @@ replies! {
     /// The result of a transaction.
     Transaction(TransactionResult),
     /// The result of a transaction that relies on scans or sequences.
-    Extended(ExtendedReply),
+    Extended(ExtendedTransactionReply),
     /// The state of a lease.
-    Lease(LeaseView),
+    Lease(LeaseTtlStatus),
     /// Keys, with the names of their spaces.
     Keys(Vec<QualifiedKey<String>>),
     /// The key that was created in a sequence.
@@ -216,13 +220,13 @@ replies! {
     /// A number of a sequence.
     Number(u64),
     /// The result of a long poll.
-    Changes(WatchPollResult),
+    Changes(WatchLongPollResult),
     /// An open watch.
     Watch(Box<dyn Watch>),
     /// The record of a key's last change.
-    LastChange(LastChange),
+    LastChange(LastChangeRecord),
     /// The node's view of the cluster.
-    Cluster(Cluster),
+    Cluster(ClusterTopology),
     /// The id of a space.
     Space(SpaceId),
     /// The encoded answer of a replica to `flotilla backup`.
@@ -273,7 +277,7 @@ pub struct SequencedKey {
 
 /// Who changed a key last, and when. Shards store this encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct LastChange {
+pub struct LastChangeRecord {
     /// The name of the writer's token.
     pub token: String,
     /// When a node received the write, in milliseconds since 1970.

@@ -55,7 +55,7 @@ macro_rules! settings {
             /// # Errors
             /// The first field that is outside its range.
             #[allow(dead_code, reason = "a private struct may declare no range")]
-            $visibility fn check_ranges(&self) -> Result<(), $crate::OutOfRange> {
+            $visibility fn check_ranges(&self) -> Result<(), $crate::SettingOutOfRangeError> {
                 $($($crate::SettingRange::new::<$type>($range).check(stringify!($field), self.$field)?;)?)+
                 Ok(())
             }
@@ -66,7 +66,7 @@ macro_rules! settings {
                 $(V: $crate::SettingVisitor<$type>,)+
             {
                 $(
-                    let setting = $crate::Setting::new(stringify!($field), concat!($($doc, "\n"),+))
+                    let setting = $crate::SettingDescriptor::new(stringify!($field), concat!($($doc, "\n"),+))
                         $(.with_range($crate::SettingRange::new::<$type>($range)))?
                         $(.with_reloadable($reloadable))?;
                     visitor.visit(setting, &mut self.$field);
@@ -79,7 +79,7 @@ macro_rules! settings {
 /// The declaration of one setting, apart from its type and value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Setting {
+pub struct SettingDescriptor {
     /// The key within its section.
     pub name: &'static str,
     /// What operators read; may span lines.
@@ -90,7 +90,7 @@ pub struct Setting {
     pub is_reloadable: bool,
 }
 
-impl Setting {
+impl SettingDescriptor {
     /// A setting without a range that needs a restart.
     pub const fn new(name: &'static str, description: &'static str) -> Self {
         Self { name, description, range: None, is_reloadable: false }
@@ -112,7 +112,7 @@ impl Setting {
 /// Reads or changes the settings of type `T` in a struct declared by [`settings!`](crate::settings!).
 pub trait SettingVisitor<T> {
     /// Receives one setting and its field.
-    fn visit(&mut self, setting: Setting, value: &mut T);
+    fn visit(&mut self, setting: SettingDescriptor, value: &mut T);
 }
 
 /// The inclusive bounds of an unsigned integer setting. Displays as `1 to 64` or `at least 1`.
@@ -143,10 +143,10 @@ impl SettingRange {
     ///
     /// # Errors
     /// If `value` is outside this range.
-    pub fn check(self, field: &'static str, value: impl TryInto<u64>) -> Result<(), OutOfRange> {
+    pub fn check(self, field: &'static str, value: impl TryInto<u64>) -> Result<(), SettingOutOfRangeError> {
         let value = value.try_into().unwrap_or(u64::MAX);
         let is_within = (self.min..=self.max.unwrap_or(u64::MAX)).contains(&value);
-        if is_within { Ok(()) } else { Err(OutOfRange { field, range: self, value }) }
+        if is_within { Ok(()) } else { Err(SettingOutOfRangeError { field, range: self, value }) }
     }
 }
 
@@ -163,7 +163,7 @@ impl fmt::Display for SettingRange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field} must be {range}, not {value}")]
 #[non_exhaustive]
-pub struct OutOfRange {
+pub struct SettingOutOfRangeError {
     /// The setting's name.
     pub field: &'static str,
     /// What it may be.
@@ -172,8 +172,8 @@ pub struct OutOfRange {
     pub value: u64,
 }
 
-impl From<OutOfRange> for String {
-    fn from(error: OutOfRange) -> Self {
+impl From<SettingOutOfRangeError> for String {
+    fn from(error: SettingOutOfRangeError) -> Self {
         error.to_string()
     }
 }

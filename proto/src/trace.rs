@@ -63,7 +63,7 @@ impl TraceContext {
     {
         let mut parents = header(TRACEPARENT);
         let (Some(parent), None) = (parents.next(), parents.next()) else { return None };
-        let context = parse(parent)?;
+        let context = parse_traceparent(parent)?;
         // An unsampled trace has no state worth propagating.
         let state = if context.is_sampled {
             TraceState::from_headers(header(TRACESTATE))
@@ -84,7 +84,7 @@ impl FromStr for TraceContext {
     type Err = ParseTraceContextError;
 
     fn from_str(text: &str) -> Result<Self, ParseTraceContextError> {
-        parse(text.as_bytes()).ok_or(ParseTraceContextError)
+        parse_traceparent(text.as_bytes()).ok_or(ParseTraceContextError)
     }
 }
 
@@ -107,7 +107,7 @@ impl fmt::Display for SpanId {
 }
 
 /// Later versions start with the same fields and may continue after another dash. Version ff is invalid.
-fn parse(text: &[u8]) -> Option<TraceContext> {
+fn parse_traceparent(text: &[u8]) -> Option<TraceContext> {
     let (text, more) = text.trim_ascii().split_at_checked(TEXT_BYTES)?;
     let is_whole = match parse_hex(&text[..2])? {
         0 => more.is_empty(),
@@ -225,7 +225,7 @@ mod tests {
                 text.iter().take(count).for_each(|byte| changed[usize::from(*byte) % TEXT_BYTES] = byte % 128);
                 text = changed;
             }
-            if let Some(context) = parse(&text) {
+            if let Some(context) = parse_traceparent(&text) {
                 prop_assert_eq!(context.to_string().parse(), Ok(context));
             }
         }

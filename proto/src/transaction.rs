@@ -58,12 +58,12 @@ pub struct Condition<'a> {
     /// The key.
     pub place: QualifiedKeyRef<'a>,
     /// The check.
-    pub test: ConditionCheck<'a>,
+    pub test: ConditionPredicate<'a>,
 }
 
 /// See [`Condition`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub enum ConditionCheck<'a> {
+pub enum ConditionPredicate<'a> {
     /// It exists or not, or is at a version.
     Is(WritePrecondition),
     /// It has this value.

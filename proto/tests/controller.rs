@@ -1,11 +1,11 @@
 //! The bytes of the controller's messages: they are on disks and on the wire.
 
 use proto::{
-    Access, BootstrapConfig, ClusterMap, ClusterSettings, ControllerChange, ControllerCommand,
+    Access, AddGroupsSpec, BootstrapConfig, ClusterMap, ClusterSettings, ControllerChange, ControllerCommand,
     ControllerError, ControllerReply, ControllerResult, Epoch, FailedMoveView, GroupId, GroupState,
-    GroupView, GroupsToAdd, Incarnation, Level, MembersReport, MoveState, MoveView, NodeId, NodeSpec,
-    NodeState, NodeView, PlannedMove, ShardId, ShardMap, ShardRange, Space, SpaceChange, SpaceId,
-    SpaceLimits, Spaces, decode, encode,
+    GroupView, Incarnation, Level, MembersReport, MoveState, MoveView, NodeId, NodeSpec, NodeState, NodeView,
+    PlannedMove, ShardId, ShardMap, ShardRange, Space, SpaceChange, SpaceId, SpaceLimits, Spaces, decode,
+    encode,
 };
 use std::collections::BTreeMap;
 
@@ -65,9 +65,9 @@ fn golden_changes() {
         (Change::NodeRemove { node: NODE }, b"\x04\x07".into()),
         (Change::NodeDead { node: NODE, incarnation, judged }, b"\x05\x07\x03\x05".into()),
         (Change::NodeAlive { node: NODE, incarnation, judged }, b"\x06\x07\x03\x05".into()),
-        (Change::GroupAdd { groups: GroupsToAdd::Count(2), weight: 1 }, b"\x07\x00\x02\x01".into()),
+        (Change::GroupAdd { groups: AddGroupsSpec::Count(2), weight: 1 }, b"\x07\x00\x02\x01".into()),
         (
-            Change::GroupAdd { groups: GroupsToAdd::Ids([GROUP].into()), weight: 1 },
+            Change::GroupAdd { groups: AddGroupsSpec::Ids([GROUP].into()), weight: 1 },
             b"\x07\x01\x01\x08\x01".into(),
         ),
         (Change::GroupRemove { group: GROUP }, b"\x08\x08".into()),

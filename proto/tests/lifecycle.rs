@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use proto::{
-    Command, Epoch, GroupId, MoveCommand, MoveStep, PieceContinuation, ShardCopyId, ShardId,
+    ChunkContinuation, Command, Epoch, GroupId, MoveCommand, MoveStep, ShardCopyId, ShardId,
     ShardLifecycleError, ShardLifecycleResult, ShardSet, ShardState, decode, encode,
 };
 
@@ -13,9 +13,9 @@ fn golden_steps() {
     let piece = |end| MoveStep::ImportPiece { copy, number: 5, end, bytes: b"xy" };
     let golden: [(MoveStep<'_>, &[u8]); 10] = [
         (MoveStep::ImportBegin { from: GroupId(4), copy }, &[0, 4, 251, 44, 1]),
-        (piece(PieceContinuation::More), &[1, 251, 44, 1, 5, 0, 2, b'x', b'y']),
-        (piece(PieceContinuation::Last), &[1, 251, 44, 1, 5, 1, 2, b'x', b'y']),
-        (piece(PieceContinuation::Activate), &[1, 251, 44, 1, 5, 2, 2, b'x', b'y']),
+        (piece(ChunkContinuation::More), &[1, 251, 44, 1, 5, 0, 2, b'x', b'y']),
+        (piece(ChunkContinuation::Last), &[1, 251, 44, 1, 5, 1, 2, b'x', b'y']),
+        (piece(ChunkContinuation::Activate), &[1, 251, 44, 1, 5, 2, 2, b'x', b'y']),
         (MoveStep::Activate { copy }, &[2, 251, 44, 1]),
         (MoveStep::Freeze { to: GroupId(6) }, &[3, 6]),
         (MoveStep::Drop, &[4]),

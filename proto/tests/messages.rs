@@ -2,12 +2,13 @@
 
 use proptest::prelude::*;
 use proto::{
-    BatchReply, BatchRequest, ClientId, Code, Command, Condition, ConditionCheck, Consistency, DecodeError,
-    Epoch, Error, GroupId, Item, KeyExpiry, KeyMutation, KeyPrecondition, KnownSpaces, LeaseCommand,
-    LeaseDependency, LeaseId, NodeId, Operation, OperationResult, QualifiedKeyRef, Record, Reply, Revision,
-    Sequence, SequenceAdvance, SessionStamp, ShardId, ShardSet, ShardTransactionPart, ShardTransactionStatus,
-    SpaceId, TransactionAction, TransactionId, TransactionMessage, TransactionReadValue, TransactionReply,
-    TransactionRequest, TransactionStep, Version, Write, WritePrecondition, decode, encode,
+    BatchReply, BatchRequest, ClientId, Code, Command, Condition, ConditionPredicate, Consistency,
+    DecodeError, Epoch, Error, GroupId, Item, KeyExpiry, KeyMutation, KeyPrecondition, KnownSpaces,
+    LeaseCommand, LeaseDependency, LeaseId, NodeId, Operation, OperationResult, QualifiedKeyRef, Record,
+    Reply, Revision, Sequence, SequenceAdvance, SessionStamp, ShardId, ShardSet, ShardTransactionPart,
+    ShardTransactionStatus, SpaceId, TransactionAction, TransactionDecisionMessage, TransactionId,
+    TransactionReadValue, TransactionReply, TransactionRequest, TransactionStep, Version, Write,
+    WritePrecondition, decode, encode,
 };
 
 fn stamp() -> SessionStamp {
@@ -74,7 +75,7 @@ fn golden_agreements() {
             own(Operation::Conclude {
                 key: b"k",
                 transaction: [8; 16],
-                word: TransactionMessage::Finish { committed: true },
+                word: TransactionDecisionMessage::Finish { committed: true },
             }),
             &[1, 0, 9, 0, 6, 1, b'k', 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 1, 1],
         ),
@@ -145,9 +146,9 @@ fn golden_transactions() {
         conditions: vec![
             Condition {
                 place: QualifiedKeyRef { space: Some("s"), ..place },
-                test: ConditionCheck::Is(WritePrecondition::Present),
+                test: ConditionPredicate::Is(WritePrecondition::Present),
             },
-            Condition { place, test: ConditionCheck::Holds(b"v") },
+            Condition { place, test: ConditionPredicate::Holds(b"v") },
         ],
         then: vec![
             TransactionAction::Get(place),

@@ -1,13 +1,13 @@
 //! The cluster as a node describes it to clients.
 
-use crate::{GroupId, Limits, NodeId, SHARDS_MAX, ShardId, bare_address, shard_of};
+use crate::{GroupId, Limits, NodeId, SHARDS_MAX, ShardId, shard_of, strip_url_scheme};
 
 /// The most nodes or groups that a description may list.
 const MEMBERS_MAX: usize = 1 << 14;
 
 /// A cluster's nodes, groups and shard assignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cluster {
+pub struct ClusterTopology {
     /// The cluster's name.
     pub name: String,
     /// The epoch of the node's shard map; 0 if it reported none. The higher epoch wins.
@@ -17,25 +17,25 @@ pub struct Cluster {
     /// The size limits of the node that described the cluster. The client does not send larger keys, values or batches.
     pub limits: Limits,
     /// Its nodes, by id.
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<TopologyNode>,
     /// Its data groups, by id.
-    pub groups: Vec<Group>,
+    pub groups: Vec<TopologyGroup>,
     /// `shard_groups[s]` is the group that holds shard `s`; one for each shard.
     pub shard_groups: Vec<GroupId>,
 }
 
-/// A node of a [`Cluster`].
+/// A node of a [`ClusterTopology`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Node {
+pub struct TopologyNode {
     /// Its id.
     pub id: NodeId,
     /// The address of its HTTP front end, `host:port`.
     pub http: String,
 }
 
-/// A group of a [`Cluster`].
+/// A group of a [`ClusterTopology`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Group {
+pub struct TopologyGroup {
     /// Its id.
     pub id: GroupId,
     /// The leader, as far as the answering node knows.
@@ -46,7 +46,7 @@ pub struct Group {
     pub replicas: Vec<NodeId>,
 }
 
-impl Cluster {
+impl ClusterTopology {
     /// Checks and sorts a node's description, and fills `shard_groups` from its `(first shard, last shard, group)` ranges.
     ///
     /// # Errors
@@ -62,7 +62,7 @@ impl Cluster {
             return Err("the cluster has not formed, or the node has not reached it yet".to_owned());
         }
         for node in &mut self.nodes {
-            node.http = bare_address(&node.http)?;
+            node.http = strip_url_scheme(&node.http)?;
         }
         self.nodes.sort_by_key(|node| node.id);
         self.groups.sort_by_key(|group| group.id);
@@ -83,12 +83,12 @@ impl Cluster {
     }
 
     /// The group called `id`.
-    pub fn group(&self, id: GroupId) -> Option<&Group> {
+    pub fn group(&self, id: GroupId) -> Option<&TopologyGroup> {
         self.groups.binary_search_by_key(&id, |group| group.id).ok().map(|at| &self.groups[at])
     }
 }
 
-impl Group {
+impl TopologyGroup {
     /// A group from the plain numbers of a node's description.
     pub fn new(id: u64, leader: Option<u64>, term: u64, replicas: &[u64]) -> Self {
         let replicas = replicas.iter().copied().map(NodeId).collect();

@@ -3,7 +3,7 @@
 
 use crate::{
     Consistency, Epoch, Error, LeaseCommand, LeaseId, NodeId, Revision, ShardTransactionStatus,
-    TransactionId, TransactionMessage, Version, WritePrecondition, WriteToken,
+    TransactionDecisionMessage, TransactionId, Version, WritePrecondition, WriteToken,
 };
 use bytes::Bytes;
 use std::fmt;
@@ -100,7 +100,7 @@ pub enum Operation {
         /// Which transaction.
         transaction: TransactionId,
         /// The message about the transaction.
-        word: TransactionMessage,
+        word: TransactionDecisionMessage,
     },
     /// Grants a lease or acts on an existing one. Sent only between nodes.
     Lease {
@@ -202,7 +202,7 @@ pub enum Reply {
         revision: Revision,
     },
     /// `Lease`: the lease's status.
-    Lease(LeaseView),
+    Lease(LeaseTtlStatus),
     /// `Lease`, if it removes keys, and `Expire`.
     Released {
         /// Whether some are left.
@@ -212,7 +212,7 @@ pub enum Reply {
 
 /// The status of a lease. An expired or revoked lease has no time left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaseView {
+pub struct LeaseTtlStatus {
     /// The lease's id.
     pub lease: LeaseId,
     /// The TTL that each renewal grants.
@@ -239,7 +239,7 @@ impl Reply {
                 Self::Transaction { standing: *standing, revision: *revision }
             }
             crate::Reply::Lease { lease, ttl_ms, left_ms } => {
-                Self::Lease(LeaseView { lease: *lease, ttl_ms: *ttl_ms, left_ms: *left_ms })
+                Self::Lease(LeaseTtlStatus { lease: *lease, ttl_ms: *ttl_ms, left_ms: *left_ms })
             }
             crate::Reply::Released { more } => Self::Released { more: *more },
             // A partial scan result converts like a page: the code that merges them checks that none is missing.

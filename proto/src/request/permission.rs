@@ -7,7 +7,7 @@ use bytes::Bytes;
 #[derive(Clone, Copy, Debug)]
 pub enum RequiredPermission<'a> {
     /// To read or write keys.
-    Keys(KeyAccess<'a>),
+    Keys(KeyAccessTarget<'a>),
     /// The permissions required by the items of this encoded batch, all in the request's space. Most callers have full
     /// access there, so the batch is not decoded here.
     Batch(&'a Bytes),
@@ -17,7 +17,7 @@ pub enum RequiredPermission<'a> {
         near: Option<&'a [u8]>,
     },
     /// To do something with an existing lease.
-    Lease(LeaseId, LeaseAccess),
+    Lease(LeaseId, LeaseAccessKind),
     /// To copy replicas.
     Backup,
     /// No caller has this permission: only the node itself sends the request.
@@ -27,7 +27,7 @@ pub enum RequiredPermission<'a> {
 /// An access to a key, or to the keys under a prefix.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
-pub struct KeyAccess<'a> {
+pub struct KeyAccessTarget<'a> {
     /// Whether it reads or writes.
     pub right: Right,
     /// The name of the space.
@@ -44,7 +44,7 @@ pub struct KeyAccess<'a> {
 
 /// What a caller does with an existing lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeaseAccess {
+pub enum LeaseAccessKind {
     /// Reads its TTL.
     Read,
     /// Renews it, or attaches a key to it.
@@ -56,28 +56,28 @@ pub enum LeaseAccess {
 impl<'a> RequiredPermission<'a> {
     /// The permission that one operation needs in `space`; `stay` is the expiry of a key that it writes.
     pub fn for_operation(space: &'a str, item: &Operation<'a>, stay: KeyExpiry) -> Self {
-        let access = |key| KeyAccess::key(space, key);
+        let access = |key| KeyAccessTarget::key(space, key);
         match *item {
-            Operation::Get { key } => access(key).read(),
+            Operation::Get { key } => access(key).read_permission(),
             Operation::Scan { prefix, .. } | Operation::Last { prefix, .. } => {
-                KeyAccess::prefix(space, prefix).read()
+                KeyAccessTarget::prefix(space, prefix).read_permission()
             }
-            Operation::Put { key, .. } => access(key).write("put", stay),
-            Operation::Append { key, .. } => access(key).write("append to", stay),
-            Operation::Delete { key, .. } => access(key).write("delete", stay),
+            Operation::Put { key, .. } => access(key).write_permission("put", stay),
+            Operation::Append { key, .. } => access(key).write_permission("append to", stay),
+            Operation::Delete { key, .. } => access(key).write_permission("delete", stay),
             Operation::Lease { word: LeaseCommand::KeepAlive(lease), .. } => {
-                Self::Lease(lease, LeaseAccess::Use)
+                Self::Lease(lease, LeaseAccessKind::Use)
             }
             // The node refuses the remaining items from any caller, as a bad request.
             Operation::Lease { .. } => Self::NewLease { near: None },
             Operation::Transact { key, .. } | Operation::Conclude { key, .. } | Operation::Expire { key } => {
-                Self::Keys(KeyAccess { right: Right::Write, ..access(key) })
+                Self::Keys(KeyAccessTarget { right: Right::Write, ..access(key) })
             }
         }
     }
 }
 
-impl<'a> KeyAccess<'a> {
+impl<'a> KeyAccessTarget<'a> {
     pub(super) fn key(space: &'a str, key: &'a [u8]) -> Self {
         Self { right: Right::Read, space, key, is_prefix: false, verb: None, lease: None }
     }
@@ -86,11 +86,11 @@ impl<'a> KeyAccess<'a> {
         Self { is_prefix: true, ..Self::key(space, prefix) }
     }
 
-    pub(super) fn read(self) -> RequiredPermission<'a> {
+    pub(super) fn read_permission(self) -> RequiredPermission<'a> {
         RequiredPermission::Keys(self)
     }
 
-    pub(super) fn write(self, verb: &'static str, stay: KeyExpiry) -> RequiredPermission<'a> {
+    pub(super) fn write_permission(self, verb: &'static str, stay: KeyExpiry) -> RequiredPermission<'a> {
         let lease = if let KeyExpiry::WithLease(lease) = stay { Some(lease) } else { None };
         RequiredPermission::Keys(Self { right: Right::Write, verb: Some(verb), lease, ..self })
     }

@@ -1,10 +1,10 @@
 //! Transactions as owned values. Clones share the bytes of keys and values.
 
-use super::{KeyAccess, RequiredPermission};
+use super::{KeyAccessTarget, RequiredPermission};
 use crate::{
-    Code, ConditionCheck, Error, KeyExpiry, LeaseId, QualifiedKeyRef, RangeDigest, Revision, Right, ShardId,
-    TransactionAction, TransactionExtension, TransactionReadValue, TransactionReply, TransactionRequest,
-    Version, WritePrecondition, decode, encode,
+    Code, ConditionPredicate, Error, KeyExpiry, LeaseId, QualifiedKeyRef, RangeDigest, Revision, Right,
+    ShardId, TransactionAction, TransactionExtension, TransactionReadValue, TransactionReply,
+    TransactionRequest, Version, WritePrecondition, decode, encode,
 };
 use bytes::Bytes;
 
@@ -58,16 +58,16 @@ pub struct Transaction {
 #[derive(Clone, Debug, Default)]
 pub struct TransactionDependencies {
     /// Ranges that must be as the client scanned them.
-    pub ranges: Vec<ScannedRange>,
+    pub ranges: Vec<ScannedRangeCondition>,
     /// Numbers that the transaction takes.
-    pub claims: Vec<NumberClaim>,
+    pub claims: Vec<SequenceNumberClaim>,
     /// The prefixes of the sequences whose positions the reply reports.
     pub sequences: Vec<QualifiedKey>,
 }
 
 /// See [`RangeCondition`](crate::RangeCondition).
 #[derive(Clone, Debug)]
-pub struct ScannedRange<S = Option<String>> {
+pub struct ScannedRangeCondition<S = Option<String>> {
     /// The space, and the prefix of the keys.
     pub prefix: QualifiedKey<S>,
     /// The lower bound, inclusive.
@@ -80,7 +80,7 @@ pub struct ScannedRange<S = Option<String>> {
 
 /// See [`SequenceClaim`](crate::SequenceClaim).
 #[derive(Clone, Debug)]
-pub struct NumberClaim<S = Option<String>> {
+pub struct SequenceNumberClaim<S = Option<String>> {
     /// The space, and the prefix of the sequence.
     pub prefix: QualifiedKey<S>,
     /// The last number, as the client read it.
@@ -163,8 +163,8 @@ impl Transaction {
         };
         let place = |place| QualifiedKey::from_wire(message, place);
         let test = |test| match test {
-            ConditionCheck::Is(expect) => KeyCondition::Is(expect),
-            ConditionCheck::Holds(value) => KeyCondition::Holds(message.slice_ref(value)),
+            ConditionPredicate::Is(expect) => KeyCondition::Is(expect),
+            ConditionPredicate::Holds(value) => KeyCondition::Holds(message.slice_ref(value)),
         };
         let action = |action| match action {
             TransactionAction::Get(of) => KeyAction::Get(place(of)),
@@ -202,24 +202,25 @@ impl Transaction {
         space: &'a str,
     ) -> impl Iterator<Item = RequiredPermission<'a>> {
         let key = move |place: &'a QualifiedKey| {
-            KeyAccess::key(place.space.as_deref().unwrap_or(space), &place.key)
+            KeyAccessTarget::key(place.space.as_deref().unwrap_or(space), &place.key)
         };
-        let prefix = move |place| KeyAccess { is_prefix: true, ..key(place) };
-        let conditions = self.conditions.iter().map(move |(place, _)| key(place).read());
+        let prefix = move |place| KeyAccessTarget { is_prefix: true, ..key(place) };
+        let conditions = self.conditions.iter().map(move |(place, _)| key(place).read_permission());
         let actions = self.then.iter().chain(&self.otherwise).map(move |action| match action {
-            KeyAction::Get(place) => key(place).read(),
-            KeyAction::Put(place, _, stay) => key(place).write("put", *stay),
-            KeyAction::Delete(place) => key(place).write("delete", KeyExpiry::Forever),
+            KeyAction::Get(place) => key(place).read_permission(),
+            KeyAction::Put(place, _, stay) => key(place).write_permission("put", *stay),
+            KeyAction::Delete(place) => key(place).write_permission("delete", KeyExpiry::Forever),
         });
         let prefixes = self.reliance.iter().flat_map(move |reliance| {
-            let ranges = reliance.ranges.iter().map(move |range| prefix(&range.prefix).read());
+            let ranges = reliance.ranges.iter().map(move |range| prefix(&range.prefix).read_permission());
             let claims = reliance
                 .claims
                 .iter()
-                .map(move |it| prefix(&it.prefix).write("put next", KeyExpiry::Forever));
+                .map(move |it| prefix(&it.prefix).write_permission("put next", KeyExpiry::Forever));
             // Only a writer learns the position of a sequence, though reading it changes nothing.
-            let position =
-                move |place| RequiredPermission::Keys(KeyAccess { right: Right::Write, ..prefix(place) });
+            let position = move |place| {
+                RequiredPermission::Keys(KeyAccessTarget { right: Right::Write, ..prefix(place) })
+            };
             ranges.chain(claims).chain(reliance.sequences.iter().map(position))
         });
         conditions.chain(actions).chain(prefixes)
@@ -235,7 +236,7 @@ impl QualifiedKey {
 impl TransactionDependencies {
     fn from_wire(message: &Bytes, extension: TransactionExtension<'_>) -> Self {
         let place = |place| QualifiedKey::from_wire(message, place);
-        let ranges = extension.ranges.into_iter().map(|range| ScannedRange {
+        let ranges = extension.ranges.into_iter().map(|range| ScannedRangeCondition {
             prefix: place(range.prefix),
             start: message.slice_ref(range.start),
             last: range.last.map(|last| message.slice_ref(last)),
@@ -243,7 +244,7 @@ impl TransactionDependencies {
         });
         let claims = extension.claims.iter();
         let claims =
-            claims.map(|it| NumberClaim { prefix: place(it.prefix), last: it.last, taken: it.taken });
+            claims.map(|it| SequenceNumberClaim { prefix: place(it.prefix), last: it.last, taken: it.taken });
         let sequences = extension.sequences.into_iter().map(place).collect();
         Self { ranges: ranges.collect(), claims: claims.collect(), sequences }
     }

@@ -32,7 +32,7 @@ pub struct WatchRequest {
 
 /// The result of a long poll.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct WatchPollResult {
+pub struct WatchLongPollResult {
     /// The changes of each shard in order; none if the wait has ended first.
     pub changes: Vec<Arc<KeyChange>>,
     /// See [`WatchNotification::Compacted`].

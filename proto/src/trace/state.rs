@@ -31,7 +31,7 @@ impl TraceState {
             if member.is_empty() {
                 continue;
             }
-            if members.len() == MEMBERS_MAX || !is_member(member) {
+            if members.len() == MEMBERS_MAX || !is_valid_member(member) {
                 return Self::default();
             }
             members.push(member);
@@ -57,15 +57,15 @@ impl fmt::Display for TraceState {
 }
 
 /// `key=value`, of ASCII alone.
-fn is_member(member: &[u8]) -> bool {
+fn is_valid_member(member: &[u8]) -> bool {
     let Some(equals) = member.iter().position(|byte| *byte == b'=') else { return false };
     let (key, value) = (&member[..equals], &member[equals + 1..]);
     let is_fit = |byte: &u8| matches!(byte, b' '..=b'~') && *byte != b'=';
-    is_key(key) && (1..=VALUE_BYTES_MAX).contains(&value.len()) && value.iter().all(is_fit)
+    is_valid_key(key) && (1..=VALUE_BYTES_MAX).contains(&value.len()) && value.iter().all(is_fit)
 }
 
 /// Validates a key by level 2 of the recommendation, a superset of level 1.
-fn is_key(key: &[u8]) -> bool {
+fn is_valid_key(key: &[u8]) -> bool {
     let begins = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let is_fit = |byte: &u8| begins(byte) || b"_-*/@".contains(byte);
     key.len() <= KEY_BYTES_MAX && key.first().is_some_and(begins) && key.iter().all(is_fit)

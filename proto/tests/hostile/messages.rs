@@ -2,14 +2,14 @@
 
 use bincode::Encode;
 use proto::{
-    BatchReply, BatchRequest, BootstrapConfig, ClientId, ClusterMap, Code, Command, Condition,
-    ConditionCheck, Consistency, ControllerChange, ControllerCommand, ControllerReply, ControllerResult,
-    Epoch, Error, GroupId, GroupsToAdd, Incarnation, Item, KeyExpiry, KeyMutation, KeyPrecondition,
-    KnownSpaces, LeaseDependency, LeaseId, MembersReport, MoveCommand, MoveStep, NodeId, NodeSpec, Operation,
-    OperationResult, PieceContinuation, QualifiedKeyRef, Record, Reply, Revision, Sequence, SequenceAdvance,
-    SessionStamp, ShardCopyId, ShardId, ShardLifecycleResult, ShardTransactionPart, Space, SpaceId, Spaces,
-    TransactionAction, TransactionId, TransactionReadValue, TransactionReply, TransactionRequest,
-    TransactionStep, Version, Write, WritePrecondition, decode, encode,
+    AddGroupsSpec, BatchReply, BatchRequest, BootstrapConfig, ChunkContinuation, ClientId, ClusterMap, Code,
+    Command, Condition, ConditionPredicate, Consistency, ControllerChange, ControllerCommand,
+    ControllerReply, ControllerResult, Epoch, Error, GroupId, Incarnation, Item, KeyExpiry, KeyMutation,
+    KeyPrecondition, KnownSpaces, LeaseDependency, LeaseId, MembersReport, MoveCommand, MoveStep, NodeId,
+    NodeSpec, Operation, OperationResult, QualifiedKeyRef, Record, Reply, Revision, Sequence,
+    SequenceAdvance, SessionStamp, ShardCopyId, ShardId, ShardLifecycleResult, ShardTransactionPart, Space,
+    SpaceId, Spaces, TransactionAction, TransactionId, TransactionReadValue, TransactionReply,
+    TransactionRequest, TransactionStep, Version, Write, WritePrecondition, decode, encode,
 };
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ pub fn read(bytes: &[u8]) {
     as_each!(BatchRequest<'_>, BatchReply<'_>, Command<'_>, OperationResult<'_>, ShardLifecycleResult);
     as_each!(ControllerCommand, ControllerResult, ClusterMap, Spaces);
     as_each!(TransactionRequest<'_>, TransactionReply<'_>, TransactionStep<'_>);
-    as_each!((TransactionRequest<'_>, proto::TransactionExtension<'_>), proto::ExtendedReply);
+    as_each!((TransactionRequest<'_>, proto::TransactionExtension<'_>), proto::ExtendedTransactionReply);
 }
 
 /// Messages as they are sent, of every shape that has a length in it.
@@ -65,7 +65,7 @@ pub fn samples() -> Vec<Vec<u8>> {
     put(&mut all, &BatchReply { answers, lag_ms: 4 });
     let write = Write { shard: ShardId(1), stamp: Some(stamp), operation: operations[1].clone() };
     let copy = ShardCopyId(1);
-    let piece = MoveStep::ImportPiece { copy, number: 2, end: PieceContinuation::More, bytes: b"piece" };
+    let piece = MoveStep::ImportPiece { copy, number: 2, end: ChunkContinuation::More, bytes: b"piece" };
     let moved = MoveCommand { shard: ShardId(7), epoch: Epoch(5), step: piece };
     let commands = [
         Command::Write(write.clone()),
@@ -87,7 +87,7 @@ pub fn samples() -> Vec<Vec<u8>> {
     };
     let space = Space { name: "billing".into(), ..Space::default() };
     put(&mut all, &Spaces { last: SpaceId(300), live: [(SpaceId(3), space.clone())].into() });
-    let groups = GroupsToAdd::Ids([GroupId(4), GroupId(5)].into());
+    let groups = AddGroupsSpec::Ids([GroupId(4), GroupId(5)].into());
     let changes = [
         ControllerChange::Birth(BootstrapConfig { shards: 16, groups: 2, replicas: 3, nodes }),
         ControllerChange::NodeJoin { node: NodeId(4), spec: spec() },
@@ -104,7 +104,7 @@ pub fn samples() -> Vec<Vec<u8>> {
         deadline_ms: 1_000,
         request_id: 5,
         leases: vec![LeaseId(9)],
-        conditions: vec![Condition { place, test: ConditionCheck::Holds(b"value") }],
+        conditions: vec![Condition { place, test: ConditionPredicate::Holds(b"value") }],
         then: vec![
             TransactionAction::Put(place, b"value", KeyExpiry::For(300)),
             TransactionAction::Get(place),
