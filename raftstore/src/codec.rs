@@ -13,8 +13,8 @@
 //! ```
 
 use crate::types::{
-    Address, CommittedLeaderId, Entry, EntryData, LogId, Membership, Payload, ReplicaDescriptor, ReplicaId,
-    SnapshotMeta, StoredMembership, Vote,
+    Address, CommittedLeaderId, Entry, LogEntryPayload, LogId, Membership, MembershipNodeRecord, Payload,
+    ReplicaId, SnapshotMeta, StoredMembership, Vote,
 };
 use bytes::{Buf, BufMut, Bytes};
 use proto::Incarnation;
@@ -149,7 +149,7 @@ pub(crate) fn encode_entry(into: &mut Vec<u8>, entry: &Entry) {
     into.put_u32_le(0);
     match &entry.payload {
         Payload::Blank => {}
-        Payload::Normal(EntryData(bytes)) => into.put_slice(bytes),
+        Payload::Normal(LogEntryPayload(bytes)) => into.put_slice(bytes),
         Payload::Membership(membership) => encode_membership(into, membership),
     }
     let length = u32::try_from(into.len() - length_at - 4)
@@ -167,7 +167,7 @@ pub(crate) fn decode_entry(from: &mut Bytes) -> DecodeResult<Entry> {
     let payload = match kind {
         BLANK if payload.is_empty() => Payload::Blank,
         BLANK => return decode_error("entry", "a blank entry carries bytes"),
-        DATA => Payload::Normal(EntryData(Bytes::copy_from_slice(&payload))),
+        DATA => Payload::Normal(LogEntryPayload(Bytes::copy_from_slice(&payload))),
         MEMBERSHIP => {
             let membership = decode_membership(&mut payload)?;
             Payload::Membership(expect_end(&payload, "membership", membership)?)
@@ -190,7 +190,7 @@ fn encode_membership(into: &mut impl BufMut, membership: &Membership) {
     }
     encode_count(into, membership.nodes().count());
     for (&id, node) in membership.nodes() {
-        let ReplicaDescriptor { address, replica } = &**node;
+        let MembershipNodeRecord { address, replica } = &**node;
         into.put_u64_le(id);
         encode_string(into, &address.peer);
         encode_string(into, &address.http);
@@ -223,7 +223,7 @@ fn decode_membership(from: &mut Bytes) -> DecodeResult<Membership> {
         let id = take_u64(from, what)?;
         let peer = decode_string(from, what)?;
         let address = Address { peer, http: decode_string(from, what)? };
-        nodes.insert(id, Arc::new(ReplicaDescriptor { address, replica: decode_replica_id(from)? }));
+        nodes.insert(id, Arc::new(MembershipNodeRecord { address, replica: decode_replica_id(from)? }));
     }
     if configs.is_empty() {
         return Ok(Membership::default());
@@ -265,7 +265,7 @@ mod tests {
         let node = |n: u64| {
             let address = Address { peer: format!("h:{n}"), http: format!("w:{n}") };
             let replica = ReplicaId { incarnation: Incarnation(u128::MAX / u128::from(n)), generation: n };
-            Arc::new(ReplicaDescriptor { address, replica })
+            Arc::new(MembershipNodeRecord { address, replica })
         };
         Membership::new(
             vec![BTreeSet::from([1, 2]), BTreeSet::from([2, 3])],
@@ -277,7 +277,7 @@ mod tests {
     fn entries() -> Vec<Entry> {
         vec![
             Entry { log_id: id(1, 0), payload: Payload::Blank },
-            Entry { log_id: id(2, 7), payload: Payload::Normal(EntryData(Bytes::from_static(b"abc"))) },
+            Entry { log_id: id(2, 7), payload: Payload::Normal(LogEntryPayload(Bytes::from_static(b"abc"))) },
             Entry { log_id: id(3, 9), payload: Payload::Membership(membership()) },
         ]
     }
@@ -298,7 +298,7 @@ mod tests {
         let mut bytes = Vec::new();
         let address = Address { peer: "p".into(), http: "w".into() };
         let replica = ReplicaId { incarnation: Incarnation(5 << 120 | 7), generation: 3 };
-        let one = Arc::new(ReplicaDescriptor { address, replica });
+        let one = Arc::new(MembershipNodeRecord { address, replica });
         let one = Membership::new(vec![BTreeSet::from([1])], BTreeMap::from([(1, one)]));
         encode_membership(&mut bytes, &one.unwrap());
         let want: &[u8] =

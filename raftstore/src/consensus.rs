@@ -16,7 +16,7 @@ use openraft::async_runtime::WatchReceiver;
 use state_machine::Raft;
 
 /// Resolves once a replica has stopped, with the reason if it stopped by itself.
-pub(crate) async fn stop_reason(raft: &Raft) -> Option<String> {
+pub(crate) async fn wait_for_stop_reason(raft: &Raft) -> Option<String> {
     // Waiting on `metrics` wakes at every tick. The server metrics change only with the role, and close with the core, after
     // the reason is recorded.
     let mut role = raft.server_metrics();

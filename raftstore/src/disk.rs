@@ -277,13 +277,13 @@ pub(crate) async fn run_blocking_io<T: Send + 'static>(
 
 /// An open table whose holder may be dropped on any thread: see [`Disk::release`].
 #[derive(Debug)]
-pub(crate) struct OpenTable {
+pub(crate) struct OpenTableHandle {
     disk: Arc<dyn Disk>,
     /// Taken out only when this is dropped.
     table: Option<Arc<dyn Table>>,
 }
 
-impl OpenTable {
+impl OpenTableHandle {
     pub(crate) fn new(disk: Arc<dyn Disk>, table: Arc<dyn Table>) -> Self {
         Self { disk, table: Some(table) }
     }
@@ -294,7 +294,7 @@ impl OpenTable {
     }
 }
 
-impl Deref for OpenTable {
+impl Deref for OpenTableHandle {
     type Target = dyn Table;
 
     fn deref(&self) -> &Self::Target {
@@ -302,7 +302,7 @@ impl Deref for OpenTable {
     }
 }
 
-impl Drop for OpenTable {
+impl Drop for OpenTableHandle {
     fn drop(&mut self) {
         if let Some(table) = self.table.take() {
             self.disk.release(table);

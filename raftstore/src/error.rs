@@ -84,7 +84,7 @@ pub enum MemberError {
     UnderWay(GroupId),
     /// A majority of the current or the new voters is unreachable: the change could not complete, and would block writes
     /// meanwhile.
-    #[error("no majority of the voters of {0} was heard from")]
+    #[error("no majority of the voters of {0} replied")]
     NoQuorum(GroupId),
     /// The node does not respond, or has no replica of the group: retry once it has.
     #[error("{node} is not ready for {group}: {why}")]

@@ -12,17 +12,17 @@ mod peer;
 mod reads;
 mod status;
 
-pub(crate) use admission::GroupAdmission;
+pub(crate) use admission::GroupWriteAdmission;
 pub use status::{GroupStatus, RaftRole};
 
 use crate::amnesia::formation::BootstrapRecord;
-use crate::amnesia::rollback_check::RollbackChecker;
-use crate::capacity::flow_control::FlowControl;
-use crate::consensus::proposer::{ProposalTimings, Proposer};
-use crate::consensus::read_index::ReadIndexer;
+use crate::amnesia::rollback_check::DiskRollbackDetector;
+use crate::capacity::flow_control::LogFlowControl;
+use crate::consensus::proposer::{ProposalTimings, ProposerHandle};
+use crate::consensus::read_index::ReadIndexHandle;
 use crate::consensus::staleness::StalenessTracker;
 use crate::consensus::state_machine::{Raft, SharedStateMachine};
-use crate::consensus::stop_reason;
+use crate::consensus::wait_for_stop_reason;
 use crate::error::{ProposeError, ReadError};
 use crate::machine::Machine;
 use crate::mutation::{Mutation, is_on};
@@ -48,17 +48,17 @@ pub(crate) enum JoinMode {
 }
 
 /// The state of a group's replica on this node, shared by its handles.
-pub(crate) struct GroupReplica {
+pub(crate) struct SharedReplicaState {
     pub(crate) id: GroupId,
     pub(crate) node: NodeId,
     pub(crate) raft: Raft,
     pub(crate) shared: Arc<SharedStateMachine>,
     pub(crate) snapshots: SnapshotStore,
-    pub(crate) flow: Arc<FlowControl>,
-    pub(crate) admission: Arc<GroupAdmission>,
+    pub(crate) flow: Arc<LogFlowControl>,
+    pub(crate) admission: Arc<GroupWriteAdmission>,
     pub(crate) staleness: Arc<StalenessTracker>,
-    pub(crate) proposer: Proposer,
-    pub(crate) reads: ReadIndexer,
+    pub(crate) proposer: ProposerHandle,
+    pub(crate) reads: ReadIndexHandle,
     pub(crate) transport: Arc<Transport>,
     /// Whether the machine holds everything it may have served before this start; once true, it stays true.
     pub(crate) recovered: AtomicBool,
@@ -68,7 +68,7 @@ pub(crate) struct GroupReplica {
     /// [`crate::amnesia::rollback_check`]); an initial member also until it has persisted the initial membership, because after
     /// a crash it would not remember its earlier replies.
     pub(crate) established: AtomicBool,
-    pub(crate) continuity: Arc<RollbackChecker>,
+    pub(crate) continuity: Arc<DiskRollbackDetector>,
     pub(crate) formation: Arc<RwLock<BootstrapRecord>>,
     /// Held while a membership change runs from this replica.
     pub(crate) changes: Arc<tokio::sync::Mutex<()>>,
@@ -76,7 +76,7 @@ pub(crate) struct GroupReplica {
 
 /// A handle to a group's replica on this node; cheap to clone.
 pub struct Group<M: Machine + ?Sized> {
-    pub(crate) inner: Arc<GroupReplica>,
+    pub(crate) inner: Arc<SharedReplicaState>,
     machine: PhantomData<fn(&M)>,
 }
 
@@ -91,7 +91,7 @@ impl<M: Machine + ?Sized> Clone for Group<M> {
 
 impl<M: Machine + ?Sized> Group<M> {
     /// The replica's machine must be an `M`.
-    pub(crate) fn from_replica(inner: Arc<GroupReplica>) -> Self {
+    pub(crate) fn from_replica(inner: Arc<SharedReplicaState>) -> Self {
         Self { inner, machine: PhantomData }
     }
 
@@ -210,6 +210,6 @@ impl<M: Machine + ?Sized> Group<M> {
 
     /// Resolves once the replica has stopped, with the reason if it stopped by itself.
     pub(crate) async fn wait_until_stopped(&self) -> Option<String> {
-        stop_reason(&self.inner.raft).await
+        wait_for_stop_reason(&self.inner.raft).await
     }
 }

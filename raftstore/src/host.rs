@@ -8,12 +8,12 @@ mod formation;
 mod replica_lifecycle;
 
 use crate::amnesia::formation::BootstrapRecord;
-use crate::amnesia::replica_generation::ReplicaGenerations;
-use crate::amnesia::rollback_check::RollbackChecker;
+use crate::amnesia::replica_generation::ReplicaGenerationTable;
+use crate::amnesia::rollback_check::DiskRollbackDetector;
 use crate::amnesia::witness::PeerDiskWitness;
-use crate::capacity::admission::WriteAdmission;
+use crate::capacity::admission::WriteAdmissionGate;
 use crate::capacity::peer_shortages;
-use crate::capacity::reserve::DiskHeadroom;
+use crate::capacity::reserve::DiskSpaceMeasurement;
 use crate::config::{RaftConfig, StorageConfig};
 use crate::disk::Disk;
 use crate::error::{Fatal, StorageError};
@@ -21,7 +21,7 @@ use crate::failure::FatalErrorSignal;
 use crate::network::Network;
 use crate::replicas::ReplicaRegistry;
 use crate::runtime::Clock;
-use crate::services::PeerServices;
+use crate::services::PeerRequestHandler;
 use crate::storage::{NodeIdentity, NodeStorage, StorageStats};
 use crate::transport::{
     CallError, HandshakeError, Transport, TransportConfig, TransportServer, TransportStats,
@@ -61,8 +61,8 @@ pub struct Host {
     server: TransportServer,
     replicas: Arc<ReplicaRegistry>,
     dispatcher: Arc<InboundDispatcher>,
-    generations: tokio::sync::Mutex<ReplicaGenerations>,
-    continuity: Arc<RollbackChecker>,
+    generations: tokio::sync::Mutex<ReplicaGenerationTable>,
+    continuity: Arc<DiskRollbackDetector>,
     /// Background tasks that run until the host stops.
     tasks: [AbortHandle; 3],
     failure: FatalErrorSignal,
@@ -97,12 +97,18 @@ impl Host {
         let transport =
             Transport::new(config.node, config.cluster.clone(), network, config.transport.clone());
         let (formation, failure) = (BootstrapRecord::load(&disk).await?, FatalErrorSignal::new());
-        let continuity =
-            RollbackChecker::load(config.node, formation.incarnation, &disk, &storage, &transport, &failure)
-                .await?;
+        let continuity = DiskRollbackDetector::load(
+            config.node,
+            formation.incarnation,
+            &disk,
+            &storage,
+            &transport,
+            &failure,
+        )
+        .await?;
         let dispatcher = InboundDispatcher::new(formation, PeerDiskWitness::load(&disk).await?);
         let replicas = dispatcher.replicas.clone();
-        let generations = tokio::sync::Mutex::new(ReplicaGenerations::load(&disk).await?);
+        let generations = tokio::sync::Mutex::new(ReplicaGenerationTable::load(&disk).await?);
         let server = transport
             .serve(&config.listen, dispatcher.clone())
             .await
@@ -135,7 +141,7 @@ impl Host {
     fn start_capacity_reporting(&self) {
         let replicas = Arc::downgrade(&self.replicas);
         let listed = replicas.clone();
-        self.storage.set_data_size_source(move |group| listed.upgrade()?.by_group(group)?.data_bytes());
+        self.storage.set_data_size_source(move |group| listed.upgrade()?.find_by_group(group)?.data_bytes());
         let intake = self.intake().clone();
         let (node, transport) = (self.config.node, self.transport.clone());
         tokio::spawn(peer_shortages::report_shortages(
@@ -182,7 +188,7 @@ impl Host {
     ///
     /// # Panics
     /// When called again.
-    pub fn set_services(&self, services: Arc<dyn PeerServices>) {
+    pub fn set_services(&self, services: Arc<dyn PeerRequestHandler>) {
         assert!(self.dispatcher.set_services(services), "a host's services are set once");
     }
 
@@ -235,7 +241,7 @@ impl Host {
         self.continuity.wait_confirmed().await;
     }
 
-    /// Whether [`wait_confirmed`](Self::vouched) would return at once.
+    /// Whether [`vouched`](Self::vouched) would return at once.
     pub fn is_vouched(&self) -> bool {
         self.continuity.is_confirmed()
     }
@@ -248,7 +254,7 @@ impl Host {
 
     /// The node that reported a later position of this node's disk, and its address: it knows a cluster that the disk may
     /// have lost track of.
-    pub fn rollback_witness(&self) -> Option<(NodeId, String)> {
+    pub fn disk_rollback_reporter(&self) -> Option<(NodeId, String)> {
         self.continuity.rollback_witness()
     }
 
@@ -287,13 +293,13 @@ impl Host {
     }
 
     /// The admission state that decides whether this node accepts new data; other components can report shortages to it.
-    pub fn intake(&self) -> &Arc<WriteAdmission> {
-        self.storage.reserve().intake()
+    pub fn intake(&self) -> &Arc<WriteAdmissionGate> {
+        self.storage.disk_reserve().write_admission()
     }
 
     /// The last measurement of this node's disk space; `None` if the disk is unbounded or has no reserve.
-    pub fn disk_room(&self) -> Option<DiskHeadroom> {
-        *self.storage.reserve().watch_headroom().borrow()
+    pub fn disk_room(&self) -> Option<DiskSpaceMeasurement> {
+        *self.storage.disk_reserve().watch_headroom().borrow()
     }
 
     /// Whether the node must stop because its disk was full. It can be restarted at once, using its released reserve.
@@ -308,7 +314,7 @@ impl Host {
 
     /// Transfers this node's leaderships to other nodes so that writes continue at once; best effort within `deadline`.
     pub async fn hand_over(&self, deadline: Duration) {
-        let groups = self.replicas.all();
+        let groups = self.replicas.running_replicas();
         join_all(groups.iter().map(|group| group.transfer_leadership(deadline))).await;
     }
 
@@ -318,7 +324,7 @@ impl Host {
     /// # Errors
     /// [`Fatal`] if the log could not be closed cleanly. It is recovered at the next start all the same.
     pub async fn shutdown(&self) -> Result<(), Fatal> {
-        let groups = self.replicas.all();
+        let groups = self.replicas.running_replicas();
         join_all(groups.iter().map(|group| group.shutdown())).await;
         self.replicas.clear();
         self.tasks.iter().for_each(AbortHandle::abort);

@@ -131,8 +131,8 @@ mod types;
 
 pub use amnesia::disk_reset::reset_disk;
 pub use amnesia::formation::has_formed;
-pub use capacity::admission::{ResourceShortage, WriteAdmission};
-pub use capacity::reserve::{AdmissionPermit, DiskHeadroom};
+pub use capacity::admission::{ResourceShortage, WriteAdmissionGate};
+pub use capacity::reserve::{DiskSpaceMeasurement, DiskWritePermit};
 pub use config::{RaftConfig, StorageConfig};
 pub use consensus::proposer::ProposalTimings;
 pub use consensus::state_machine::COPY_LAST_BYTES;
@@ -149,11 +149,11 @@ pub use machine::{
 pub use network::{
     LinkConfig, LinkCounters, Listener, Network, SimulatedNetwork, Stream, TcpNetwork, WriteObserver,
 };
-pub use pause::{PauseStopwatch, detect_pauses};
-pub use probe::Probe;
-pub use replicas::ReplicaClaim;
+pub use pause::{ProcessPauseTimer, detect_pauses};
+pub use probe::PeerAddressProbe;
+pub use replicas::ReplicaClaimGuard;
 pub use runtime::{Clock, SeedableRandom, SimulatedClock, SystemClock, random, seed};
-pub use services::PeerServices;
+pub use services::PeerRequestHandler;
 pub use storage::snapshot::PIECE_BYTES_MAX;
 pub use storage::{LATENCY_BUCKETS, NodeIdentity, StorageStats};
 pub use transport::{
@@ -165,11 +165,12 @@ pub use types::{Address, Member};
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    AdmissionPermit as Admitted, ApplyContext as Moment, CallRejection as Refusal, DiskFault as Fault,
-    DiskHeadroom as DiskRoom, DiskSpace as Space, HandshakeError as GreetError,
-    HandshakeRejection as Unwelcome, LinkConfig as Link, NodeIdentity as Identity, PeerServices as Services,
-    PowerLossEffect as Effect, ProposalTimings as Took, RaftRole as Role, RaftRpcCounts as RaftCalls,
-    ResourceShortage as Shortage, SeedableRandom as Random, SnapshotChunk as CopyStep,
-    SnapshotCopyId as CopyId, SyncFrequency as Syncs, WriteAdmission as Intake, WriteObserver as Observer,
-    panic_unreadable_command as unreadable, reset_disk as begin_anew,
+    ApplyContext as Moment, CallRejection as Refusal, DiskFault as Fault, DiskSpace as Space,
+    DiskSpaceMeasurement as DiskRoom, DiskWritePermit as Admitted, HandshakeError as GreetError,
+    HandshakeRejection as Unwelcome, LinkConfig as Link, NodeIdentity as Identity,
+    PeerRequestHandler as Services, PowerLossEffect as Effect, ProposalTimings as Took, RaftRole as Role,
+    RaftRpcCounts as RaftCalls, ResourceShortage as Shortage, SeedableRandom as Random,
+    SnapshotChunk as CopyStep, SnapshotCopyId as CopyId, SyncFrequency as Syncs,
+    WriteAdmissionGate as Intake, WriteObserver as Observer, panic_unreadable_command as unreadable,
+    reset_disk as begin_anew,
 };

@@ -3,7 +3,7 @@
 //! Whatever is timed across a pause looks slow. A thread that does nothing but tick finds the gaps, so that callers can subtract
 //! them before they blame a disk or a node. Without [`detect_pauses`], as in a simulation, there are none.
 
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use std::io;
 use std::sync::Mutex;
 use std::thread;
@@ -23,12 +23,12 @@ static TICKS: Mutex<Option<PauseDetectorState>> = Mutex::new(None);
 /// # Errors
 /// If the thread cannot be started.
 pub fn detect_pauses() -> io::Result<()> {
-    let mut ticks = lock(&TICKS);
+    let mut ticks = lock_mutex(&TICKS);
     if ticks.is_none() {
         thread::Builder::new().name("pause-detector".to_owned()).spawn(|| {
             loop {
                 thread::park_timeout(TICK_INTERVAL);
-                if let Some(ticks) = lock(&TICKS).as_mut() {
+                if let Some(ticks) = lock_mutex(&TICKS).as_mut() {
                     ticks.tick(now());
                 }
             }
@@ -40,17 +40,17 @@ pub fn detect_pauses() -> io::Result<()> {
 
 /// A stopwatch that runs only while the process does not.
 #[derive(Clone, Copy, Debug)]
-pub struct PauseStopwatch(Duration);
+pub struct ProcessPauseTimer(Duration);
 
-impl PauseStopwatch {
+impl ProcessPauseTimer {
     /// Starts at zero.
     pub fn start() -> Self {
-        Self(total_paused())
+        Self(total_pause_time())
     }
 
     /// For how long the process was paused since the start; each pause may count up to 100 ms too long.
     pub fn paused_for(self) -> Duration {
-        total_paused().saturating_sub(self.0)
+        total_pause_time().saturating_sub(self.0)
     }
 }
 
@@ -62,18 +62,18 @@ struct PauseDetectorState {
 
 impl PauseDetectorState {
     fn tick(&mut self, now: Instant) {
-        *self = Self { last: now, paused: self.paused_until(now) };
+        *self = Self { last: now, paused: self.total_paused_at(now) };
     }
 
     /// Includes a pause that has just ended: the caller may wake before the thread does.
-    fn paused_until(&self, now: Instant) -> Duration {
+    fn total_paused_at(&self, now: Instant) -> Duration {
         let gap = now.saturating_duration_since(self.last);
         if gap > GAP_MAX { self.paused + gap } else { self.paused }
     }
 }
 
-fn total_paused() -> Duration {
-    lock(&TICKS).as_ref().map_or(Duration::ZERO, |ticks| ticks.paused_until(now()))
+fn total_pause_time() -> Duration {
+    lock_mutex(&TICKS).as_ref().map_or(Duration::ZERO, |ticks| ticks.total_paused_at(now()))
 }
 
 #[expect(clippy::disallowed_methods, reason = "pauses happen in real time, and no simulation detects them")]
@@ -91,10 +91,10 @@ mod tests {
         let (start, pause) = (now(), Duration::from_secs(20));
         let mut ticks = PauseDetectorState { last: start, paused: Duration::ZERO };
         (1..=100).for_each(|tick| ticks.tick(start + TICK_INTERVAL * tick));
-        assert_eq!(ticks.paused_until(ticks.last + GAP_MAX), Duration::ZERO);
+        assert_eq!(ticks.total_paused_at(ticks.last + GAP_MAX), Duration::ZERO);
         let resumed = ticks.last + pause;
-        assert_eq!(ticks.paused_until(resumed), pause);
+        assert_eq!(ticks.total_paused_at(resumed), pause);
         ticks.tick(resumed);
-        assert_eq!(ticks.paused_until(resumed + TICK_INTERVAL), pause);
+        assert_eq!(ticks.total_paused_at(resumed + TICK_INTERVAL), pause);
     }
 }

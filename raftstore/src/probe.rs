@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Connects to a peer address once and reports what answers there.
-pub struct Probe(Arc<Transport>);
+pub struct PeerAddressProbe(Arc<Transport>);
 
-impl Probe {
+impl PeerAddressProbe {
     /// A probe for nodes of `cluster`.
     ///
     /// # Panics

@@ -3,7 +3,7 @@
 //! Must never let two replicas of one group run at once: a task that opens or drops one claims its group first.
 
 use crate::error::Fatal;
-use crate::locks::{lock, read, write};
+use crate::locks::{lock_mutex, read_lock, write_lock};
 use crate::transport::RaftMessageHandler;
 use crate::types::{Address, ReplicaId};
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use tokio::sync::broadcast;
 /// A group's replica as the host drives it, independent of its machine type.
 pub(crate) trait HostedReplica: Send + Sync {
     fn group(&self) -> GroupId;
-    fn peer_replica(&self) -> Arc<dyn RaftMessageHandler>;
+    fn message_handler(&self) -> Arc<dyn RaftMessageHandler>;
     /// This replica's id, once it participates in its group.
     fn replica_id(&self) -> Option<ReplicaId>;
     /// The voters known to this replica, and their peer addresses.
@@ -52,70 +52,70 @@ pub(crate) struct ReplicaRegistry {
 }
 
 /// The exclusive right to open or drop a group's replica on this node; released on drop.
-pub struct ReplicaClaim {
+pub struct ReplicaClaimGuard {
     replicas: Arc<ReplicaRegistry>,
     group: GroupId,
 }
 
-impl ReplicaClaim {
+impl ReplicaClaimGuard {
     /// Which group is claimed.
     pub fn group(&self) -> GroupId {
         self.group
     }
 }
 
-impl Drop for ReplicaClaim {
+impl Drop for ReplicaClaimGuard {
     fn drop(&mut self) {
-        lock(&self.replicas.claimed).remove(&self.group);
+        lock_mutex(&self.replicas.claimed).remove(&self.group);
     }
 }
 
 impl ReplicaRegistry {
     /// Claims a group until the claim is dropped.
-    pub(crate) fn claim(self: &Arc<Self>, group: GroupId) -> Result<ReplicaClaim, Fatal> {
-        if lock(&self.claimed).insert(group) {
-            return Ok(ReplicaClaim { replicas: self.clone(), group });
+    pub(crate) fn claim(self: &Arc<Self>, group: GroupId) -> Result<ReplicaClaimGuard, Fatal> {
+        if lock_mutex(&self.claimed).insert(group) {
+            return Ok(ReplicaClaimGuard { replicas: self.clone(), group });
         }
         Err(Fatal::Group { group, why: "it is being opened or dropped already".into() })
     }
 
     /// Whether a group is being opened or dropped.
     pub(crate) fn is_claimed(&self, group: GroupId) -> bool {
-        lock(&self.claimed).contains(&group)
+        lock_mutex(&self.claimed).contains(&group)
     }
 
     /// The replica of a group, if one is running.
-    pub(crate) fn by_group(&self, group: GroupId) -> Option<Arc<dyn HostedReplica>> {
-        self.read().by_group.get(&group).cloned()
+    pub(crate) fn find_by_group(&self, group: GroupId) -> Option<Arc<dyn HostedReplica>> {
+        self.lock_read().by_group.get(&group).cloned()
     }
 
     /// The replica that receives frames for `mailbox`, if it is running.
-    pub(crate) fn by_mailbox(&self, mailbox: GroupId) -> Option<Arc<dyn HostedReplica>> {
-        self.read().by_mailbox.get(&mailbox).cloned()
+    pub(crate) fn find_by_mailbox(&self, mailbox: GroupId) -> Option<Arc<dyn HostedReplica>> {
+        self.lock_read().by_mailbox.get(&mailbox).cloned()
     }
 
     /// All replicas that run.
-    pub(crate) fn all(&self) -> Vec<Arc<dyn HostedReplica>> {
-        self.read().by_group.values().cloned().collect()
+    pub(crate) fn running_replicas(&self) -> Vec<Arc<dyn HostedReplica>> {
+        self.lock_read().by_group.values().cloned().collect()
     }
 
     /// Registers a running replica, so that its peers find it at `mailbox`.
     pub(crate) fn register(&self, replica: Arc<dyn HostedReplica>, mailbox: GroupId) {
-        let mut running = self.write();
+        let mut running = self.lock_write();
         running.by_mailbox.insert(mailbox, replica.clone());
         running.by_group.insert(replica.group(), replica);
     }
 
     /// Unregisters a replica.
     pub(crate) fn unregister(&self, group: GroupId) {
-        let mut running = self.write();
+        let mut running = self.lock_write();
         running.by_group.remove(&group);
         running.by_mailbox.retain(|_, replica| replica.group() != group);
     }
 
     /// Unregisters all replicas.
     pub(crate) fn clear(&self) {
-        *self.write() = RunningReplicas::default();
+        *self.lock_write() = RunningReplicas::default();
     }
 
     /// Makes local leaders resume replication at once to nodes that are `heard` from. Ends with the transport.
@@ -123,7 +123,7 @@ impl ReplicaRegistry {
         loop {
             match heard.recv().await {
                 Ok(node) => {
-                    for replica in self.all() {
+                    for replica in self.running_replicas() {
                         replica.retry_replication(node).await;
                     }
                 }
@@ -134,11 +134,11 @@ impl ReplicaRegistry {
         }
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, RunningReplicas> {
-        read(&self.running)
+    fn lock_read(&self) -> RwLockReadGuard<'_, RunningReplicas> {
+        read_lock(&self.running)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, RunningReplicas> {
-        write(&self.running)
+    fn lock_write(&self) -> RwLockWriteGuard<'_, RunningReplicas> {
+        write_lock(&self.running)
     }
 }

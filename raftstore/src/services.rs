@@ -26,7 +26,7 @@ pub(crate) const POSITION: u8 = 4;
 pub(crate) const MEMBERS: u8 = 5;
 
 /// Handles other nodes' requests on the request lane, apart from Raft's messages.
-pub trait PeerServices: Send + Sync + 'static {
+pub trait PeerRequestHandler: Send + Sync + 'static {
     /// Executes a request; `service` numbers from 16 are free. The future is dropped once `deadline` has passed.
     ///
     /// # Errors

@@ -32,10 +32,10 @@ use crate::disk::{Disk, run_blocking_io};
 use crate::error::StorageError;
 use log::GroupLog;
 use log::queue::LogWriteQueue;
-use log::recovery::{RecoveredStorage, recover};
+use log::recovery::{LogRecoveryResult, recover};
 use log::writer::LogWriter;
 use proto::GroupId;
-use shared::{SharedStorage, StorageHandle};
+use shared::{SharedStorage, StorageCloseGuard};
 use snapshot::SnapshotStore;
 use snapshot_tables::TableRemovalQueue;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ use tokio::sync::watch;
 /// stores made from it.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeStorage {
-    handle: Arc<StorageHandle>,
+    handle: Arc<StorageCloseGuard>,
 }
 
 impl NodeStorage {
@@ -71,13 +71,13 @@ impl NodeStorage {
                 recover(&disk, &bin, &config)
             }
         };
-        let RecoveredStorage { groups, next_snapshot, log } = run_blocking_io(&disk, work).await??;
+        let LogRecoveryResult { groups, next_snapshot, log } = run_blocking_io(&disk, work).await??;
         let shared = SharedStorage::new(disk, config, queue, bin, groups, next_snapshot);
         let writer = LogWriter::new(Arc::clone(&shared), log);
         shared.disk.drive("log-writer", Box::pin(writer.run()))?;
         let (ended, queue) = (shared.ended.subscribe(), Arc::clone(&shared.queue));
         tokio::spawn(Arc::clone(&shared.reserve).maintain(ended, move || queue.wake_writer()));
-        let storage = Self { handle: Arc::new(StorageHandle { shared }) };
+        let storage = Self { handle: Arc::new(StorageCloseGuard { shared }) };
         let stats = storage.stats();
         tracing::info!(
             groups = storage.groups().len(),
@@ -128,7 +128,7 @@ impl NodeStorage {
     }
 
     /// The disk space reserve.
-    pub(crate) fn reserve(&self) -> &Arc<DiskReserve> {
+    pub(crate) fn disk_reserve(&self) -> &Arc<DiskReserve> {
         &self.handle.shared.reserve
     }
 

@@ -50,26 +50,26 @@ mod stats;
 mod tests;
 mod window;
 
-pub(crate) use append::LogFloor;
+pub(crate) use append::ReplicationLogFloor;
 pub use call::CallError;
 pub use config::TransportConfig;
 pub use handshake_error::{HandshakeError, HandshakeRejection};
 pub use inbound::CallRejection;
-pub(crate) use inbound::{InboundHandler, RaftMessageHandler, ReplicaStopped, SnapshotSink};
+pub(crate) use inbound::{InboundHandler, RaftMessageHandler, ReplicaStoppedError, SnapshotSink};
 pub(crate) use server::TransportServer;
 pub(crate) use snapshot::{SnapshotChunkReader, SnapshotChunkSource};
 pub use stats::{LaneStats, RaftRpcCounts, TransportStats};
 
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use crate::network::Network;
 use crate::types::Address;
 use bytes::Bytes;
 use handshake::{ADDRESS_BYTES_MAX, ANY_NODE, CLUSTER_BYTES_MAX, HelloMessage};
 use lane_kind::LaneKind;
 use local::LocalNodeContext;
-use peer::Peer;
+use peer::RemotePeer;
 use proto::{GroupId, NodeId};
-pub(crate) use raft_client::LeaderLease;
+pub(crate) use raft_client::LeaseExpiredFlag;
 use raft_client::{RaftClientFactory, RaftPeerClient};
 use reachability::ReachabilityTracker;
 use std::collections::BTreeMap;
@@ -89,7 +89,7 @@ pub(crate) struct Transport {
 #[derive(Default)]
 struct PeerTable {
     /// Keyed by id alone: while a node moves, groups may know it at different addresses and still share its lanes.
-    known: BTreeMap<NodeId, Arc<Peer>>,
+    known: BTreeMap<NodeId, Arc<RemotePeer>>,
     closed: bool,
 }
 
@@ -138,8 +138,8 @@ impl Transport {
     pub(crate) fn raft_client_factory<D: SnapshotChunkSource>(
         self: &Arc<Self>,
         group: GroupId,
-        floor: LogFloor,
-        lease: LeaderLease,
+        floor: ReplicationLogFloor,
+        lease: LeaseExpiredFlag,
     ) -> RaftClientFactory<D> {
         RaftClientFactory { transport: self.clone(), group, floor, lease, snapshots: PhantomData }
     }
@@ -152,7 +152,8 @@ impl Transport {
         address: &Address,
     ) -> RaftPeerClient<D> {
         let peer = self.peer(target, &address.peer);
-        let (local, floor, lease) = (self.local.clone(), LogFloor::default(), LeaderLease::default());
+        let (local, floor, lease) =
+            (self.local.clone(), ReplicationLogFloor::default(), LeaseExpiredFlag::default());
         RaftPeerClient { local, peer, group, heartbeats: false, floor, lease, snapshots: PhantomData }
     }
 
@@ -219,7 +220,7 @@ impl Transport {
     /// Closes all lanes; queued and later requests fail. The server is stopped separately.
     pub(crate) async fn shutdown(&self) {
         let peers = {
-            let mut peers = lock(&self.peers);
+            let mut peers = lock_mutex(&self.peers);
             peers.closed = true;
             std::mem::take(&mut peers.known)
         };
@@ -228,13 +229,13 @@ impl Transport {
         }
     }
 
-    fn peer(&self, id: NodeId, address: &str) -> Arc<Peer> {
+    fn peer(&self, id: NodeId, address: &str) -> Arc<RemotePeer> {
         self.local.addresses.add_if_new(id, address);
-        let mut peers = lock(&self.peers);
+        let mut peers = lock_mutex(&self.peers);
         if let Some(peer) = peers.known.get(&id) {
             return peer.clone();
         }
-        let peer = Arc::new(Peer::new(id, &self.local.config, peers.closed));
+        let peer = Arc::new(RemotePeer::new(id, &self.local.config, peers.closed));
         if !peers.closed {
             peers.known.insert(id, peer.clone());
         }

@@ -46,7 +46,7 @@ pub(crate) struct ReplicaId {
 impl ReplicaId {
     /// The address of frames of `group` for exactly this replica. Two replicas of one group on one disk never share one; any
     /// other two do with a probability of one in 2^64.
-    pub(crate) fn mailbox(self, group: GroupId) -> GroupId {
+    pub(crate) fn mailbox_id(self, group: GroupId) -> GroupId {
         let Incarnation(disk) = self.incarnation;
         let words = [(disk >> 64) as u64, disk as u64, group.0, self.generation];
         GroupId(words.into_iter().fold(0, |hash, word| splitmix64(hash ^ word)))
@@ -69,26 +69,26 @@ fn splitmix64(word: u64) -> u64 {
 
 /// A member's entry in a membership, which is stored in the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct ReplicaDescriptor {
+pub(crate) struct MembershipNodeRecord {
     pub(crate) address: Address,
     pub(crate) replica: ReplicaId,
 }
 
-impl fmt::Display for ReplicaDescriptor {
+impl fmt::Display for MembershipNodeRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}", self.replica, self.address)
     }
 }
 
 /// openraft's node type; shared, because openraft clones it often.
-pub(crate) type Node = Arc<ReplicaDescriptor>;
+pub(crate) type Node = Arc<MembershipNodeRecord>;
 
 /// An entry's data: replicated time and the commands that were gathered into it, encoded once by the proposer
 /// (see [`crate::consensus::commands`]) and never again on the way to disk, wire and machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct EntryData(pub(crate) Bytes);
+pub(crate) struct LogEntryPayload(pub(crate) Bytes);
 
-impl fmt::Display for EntryData {
+impl fmt::Display for LogEntryPayload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}B", self.0.len())
     }
@@ -108,7 +108,7 @@ pub(crate) struct EntryReplies {
 pub(crate) struct TypeConfig;
 
 impl RaftTypeConfig for TypeConfig {
-    type D = EntryData;
+    type D = LogEntryPayload;
     type R = EntryReplies;
     type NodeId = u64;
     type Node = Node;
@@ -150,7 +150,7 @@ pub(crate) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
 pub(crate) type CommittedLeaderId = openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>;
 pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
-pub(crate) type Payload = openraft::EntryPayload<EntryData, u64, Node>;
+pub(crate) type Payload = openraft::EntryPayload<LogEntryPayload, u64, Node>;
 pub(crate) type Membership = openraft::Membership<u64, Node>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn mailboxes_do_not_drift() {
         let of = |disk, group, generation| {
-            ReplicaId { incarnation: Incarnation(disk), generation }.mailbox(GroupId(group)).0
+            ReplicaId { incarnation: Incarnation(disk), generation }.mailbox_id(GroupId(group)).0
         };
         assert_eq!(of(1 << 64 | 2, 3, 4), 0xd55c_cd4a_eb3c_cafb);
         let boxes = [of(1, 1, 0), of(1 << 64, 1, 0), of(1, 2, 0), of(1, 1, 1), of(2, 1, 0), of(1, 1, 2)];

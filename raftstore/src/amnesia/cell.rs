@@ -14,12 +14,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 use std::sync::Arc;
 
 /// The name of a cell, and the version of its content.
-pub(crate) struct MetadataCell {
+pub(crate) struct MetadataCellDescriptor {
     pub(crate) name: &'static str,
     pub(crate) version: u8,
 }
 
-impl MetadataCell {
+impl MetadataCellDescriptor {
     /// Reads the cell from disk, if it exists, and decodes it.
     ///
     /// # Errors
@@ -57,7 +57,7 @@ impl MetadataCell {
     ///
     /// # Errors
     /// [`DecodeError`] if it is damaged or of another version.
-    pub(crate) fn unseal(&self, mut cell: Bytes) -> Result<Bytes, DecodeError> {
+    pub(crate) fn verify_and_unwrap(&self, mut cell: Bytes) -> Result<Bytes, DecodeError> {
         let what = self.name;
         if take_u8(&mut cell, what)? != self.version {
             return Err(DecodeError { what, why: "unknown version" });

@@ -9,7 +9,7 @@
 //!                               · where `by` was reached, UTF-8 up to the end
 //! ```
 
-use crate::amnesia::cell::MetadataCell;
+use crate::amnesia::cell::MetadataCellDescriptor;
 use crate::amnesia::position::DiskPosition;
 use crate::codec::{DecodeError, take_u64, take_u128};
 use crate::disk::Disk;
@@ -19,11 +19,11 @@ use proto::{Incarnation, NodeId};
 use std::fmt;
 use std::sync::Arc;
 
-const CELL: MetadataCell = MetadataCell { name: "forgotten", version: 1 };
+const CELL: MetadataCellDescriptor = MetadataCellDescriptor { name: "forgotten", version: 1 };
 
 /// See the [module](self).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DiskRollback {
+pub(crate) struct DiskRollbackRecord {
     pub(crate) by: NodeId,
     /// That node's address; empty if unknown.
     pub(crate) at: String,
@@ -31,7 +31,7 @@ pub(crate) struct DiskRollback {
     pub(crate) here: DiskPosition,
 }
 
-impl fmt::Display for DiskRollback {
+impl fmt::Display for DiskRollbackRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { by, known, here, .. } = self;
         write!(
@@ -41,7 +41,7 @@ impl fmt::Display for DiskRollback {
     }
 }
 
-impl DiskRollback {
+impl DiskRollbackRecord {
     /// Loads the rollback recorded for `incarnation`, if any.
     pub(crate) async fn load(disk: &Arc<dyn Disk>, incarnation: Incarnation) -> Result<Option<Self>, Fatal> {
         let remembered = CELL.load(disk, Self::decode).await?;
@@ -65,7 +65,7 @@ impl DiskRollback {
 
     fn decode(cell: Bytes) -> Result<(Incarnation, Self), DecodeError> {
         let what = CELL.name;
-        let mut rest = CELL.unseal(cell)?;
+        let mut rest = CELL.verify_and_unwrap(cell)?;
         let incarnation = Incarnation(take_u128(&mut rest, what)?);
         let by = NodeId(take_u64(&mut rest, what)?);
         let (known, here) =
@@ -81,9 +81,9 @@ mod tests {
     use super::*;
     use crate::disk::SimulatedDisk;
 
-    fn forgotten() -> DiskRollback {
+    fn forgotten() -> DiskRollbackRecord {
         let (known, here) = (DiskPosition { starts: 8, record: 258 }, DiskPosition { starts: 7, record: 12 });
-        DiskRollback { by: NodeId(2), at: "b:1".into(), known, here }
+        DiskRollbackRecord { by: NodeId(2), at: "b:1".into(), known, here }
     }
 
     /// The cell's layout does not drift, and a damaged one is refused.
@@ -98,10 +98,10 @@ mod tests {
         for bit in 0..cell.len() * 8 {
             let mut flipped = cell.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(DiskRollback::decode(flipped.into()).is_err());
+            assert!(DiskRollbackRecord::decode(flipped.into()).is_err());
         }
         for length in 0..cell.len() {
-            assert!(DiskRollback::decode(cell.slice(..length)).is_err());
+            assert!(DiskRollbackRecord::decode(cell.slice(..length)).is_err());
         }
     }
 
@@ -109,9 +109,9 @@ mod tests {
     #[tokio::test]
     async fn another_disk_has_forgotten_nothing() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-        assert_eq!(DiskRollback::load(&disk, Incarnation(7)).await.unwrap(), None);
+        assert_eq!(DiskRollbackRecord::load(&disk, Incarnation(7)).await.unwrap(), None);
         forgotten().save(&disk, Incarnation(7)).await.unwrap();
-        assert_eq!(DiskRollback::load(&disk, Incarnation(7)).await.unwrap(), Some(forgotten()));
-        assert_eq!(DiskRollback::load(&disk, Incarnation(8)).await.unwrap(), None);
+        assert_eq!(DiskRollbackRecord::load(&disk, Incarnation(7)).await.unwrap(), Some(forgotten()));
+        assert_eq!(DiskRollbackRecord::load(&disk, Incarnation(8)).await.unwrap(), None);
     }
 }

@@ -18,7 +18,7 @@
 //!                               per member: node u64, incarnation u128
 //! ```
 
-use crate::amnesia::cell::MetadataCell;
+use crate::amnesia::cell::MetadataCellDescriptor;
 use crate::codec::{DecodeError, expect_end, take_u8, take_u16, take_u64, take_u128};
 use crate::disk::Disk;
 use crate::error::Fatal;
@@ -29,7 +29,7 @@ use rand::Rng;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const CELL: MetadataCell = MetadataCell { name: "formation", version: 2 };
+const CELL: MetadataCellDescriptor = MetadataCellDescriptor { name: "formation", version: 2 };
 
 /// A disk's incarnation and the cluster's initial members, as persisted and as sent to other initial members.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ impl BootstrapRecord {
     }
 
     fn decode(cell: Bytes) -> Result<Self, DecodeError> {
-        Self::decode_reply(CELL.unseal(cell)?)
+        Self::decode_reply(CELL.verify_and_unwrap(cell)?)
     }
 
     /// Encodes the reply to another initial member's request.

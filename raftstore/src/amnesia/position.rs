@@ -11,7 +11,7 @@
 //! position                     starts u64 · record u64
 //! ```
 
-use crate::amnesia::cell::MetadataCell;
+use crate::amnesia::cell::MetadataCellDescriptor;
 use crate::codec::{DecodeError, expect_end, take_u8, take_u64, take_u128};
 use crate::disk::Disk;
 use crate::error::Fatal;
@@ -20,7 +20,7 @@ use proto::Incarnation;
 use std::fmt;
 use std::sync::Arc;
 
-const CELL: MetadataCell = MetadataCell { name: "position", version: 1 };
+const CELL: MetadataCellDescriptor = MetadataCellDescriptor { name: "position", version: 1 };
 
 /// The format version of requests and replies.
 const VERSION: u8 = 1;
@@ -62,9 +62,9 @@ impl DiskPosition {
 }
 
 /// The starts that a disk has counted; a disk of an earlier build has counted none.
-pub(crate) async fn load_starts(disk: &Arc<dyn Disk>) -> Result<u64, Fatal> {
+pub(crate) async fn load_start_count(disk: &Arc<dyn Disk>) -> Result<u64, Fatal> {
     let decode = |cell| {
-        let mut rest = CELL.unseal(cell)?;
+        let mut rest = CELL.verify_and_unwrap(cell)?;
         let starts = take_u64(&mut rest, CELL.name)?;
         expect_end(&rest, CELL.name, starts)
     };
@@ -72,7 +72,7 @@ pub(crate) async fn load_starts(disk: &Arc<dyn Disk>) -> Result<u64, Fatal> {
 }
 
 /// Persists the start count.
-pub(crate) async fn save_starts(disk: &Arc<dyn Disk>, starts: u64) -> Result<(), Fatal> {
+pub(crate) async fn save_start_count(disk: &Arc<dyn Disk>, starts: u64) -> Result<(), Fatal> {
     CELL.save(disk, CELL.seal(&starts.to_le_bytes())).await
 }
 
@@ -161,12 +161,12 @@ mod tests {
         }
 
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-        assert_eq!(load_starts(&disk).await.unwrap(), 0);
-        save_starts(&disk, 258).await.unwrap();
-        assert_eq!(load_starts(&disk).await.unwrap(), 258);
+        assert_eq!(load_start_count(&disk).await.unwrap(), 0);
+        save_start_count(&disk, 258).await.unwrap();
+        assert_eq!(load_start_count(&disk).await.unwrap(), 258);
         let cell = disk.read_cell("position").unwrap().unwrap();
         assert_eq!((cell[0], &cell[5..]), (1, &position[..8]));
         disk.write_cell("position", &cell[..12]).unwrap();
-        assert!(load_starts(&disk).await.is_err(), "a damaged cell is no other count");
+        assert!(load_start_count(&disk).await.is_err(), "a damaged cell is no other count");
     }
 }

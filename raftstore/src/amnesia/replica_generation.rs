@@ -9,7 +9,7 @@
 //!                           per group: group u64, generation u64 (from 1), forgotten u8 (0 or 1)
 //! ```
 
-use crate::amnesia::cell::MetadataCell;
+use crate::amnesia::cell::MetadataCellDescriptor;
 use crate::codec::{DecodeError, expect_end, take_u8, take_u32, take_u64};
 use crate::disk::Disk;
 use crate::error::Fatal;
@@ -18,7 +18,7 @@ use proto::GroupId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const CELL: MetadataCell = MetadataCell { name: "lives", version: 1 };
+const CELL: MetadataCellDescriptor = MetadataCellDescriptor { name: "lives", version: 1 };
 
 /// The generation of a group that this disk has dropped before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,9 +31,9 @@ pub(crate) struct ReplicaGeneration {
 
 /// See the module. Groups that were never dropped are not in it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ReplicaGenerations(BTreeMap<GroupId, ReplicaGeneration>);
+pub(crate) struct ReplicaGenerationTable(BTreeMap<GroupId, ReplicaGeneration>);
 
-impl ReplicaGenerations {
+impl ReplicaGenerationTable {
     /// Loads the generations; a disk without the cell has dropped nothing.
     pub(crate) async fn load(disk: &Arc<dyn Disk>) -> Result<Self, Fatal> {
         Ok(CELL.load(disk, Self::decode).await?.unwrap_or_default())
@@ -70,7 +70,7 @@ impl ReplicaGenerations {
     fn decode(cell: Bytes) -> Result<Self, DecodeError> {
         let what = CELL.name;
         let refuse = |why| Err(DecodeError { what, why });
-        let mut rest = CELL.unseal(cell)?;
+        let mut rest = CELL.verify_and_unwrap(cell)?;
         let mut generations = BTreeMap::new();
         for _ in 0..take_u32(&mut rest, what)? {
             let group = GroupId(take_u64(&mut rest, what)?);
@@ -94,21 +94,21 @@ mod tests {
     /// The cell's layout does not drift; a damaged one is refused, and so passes for no other generation.
     #[tokio::test]
     async fn golden_cell() {
-        let generations = ReplicaGenerations(BTreeMap::from([(
+        let generations = ReplicaGenerationTable(BTreeMap::from([(
             GroupId(3),
             ReplicaGeneration { number: 2, forgotten: true },
         )]));
         let cell = generations.encode();
         assert_eq!(cell[0], 1);
         assert_eq!(cell[5..], [1, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1]);
-        assert_eq!(ReplicaGenerations::decode(cell.clone()), Ok(generations));
+        assert_eq!(ReplicaGenerationTable::decode(cell.clone()), Ok(generations));
         for bit in 0..cell.len() * 8 {
             let mut flipped = cell.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(ReplicaGenerations::decode(flipped.into()).is_err());
+            assert!(ReplicaGenerationTable::decode(flipped.into()).is_err());
         }
         for length in 0..cell.len() {
-            assert!(ReplicaGenerations::decode(cell.slice(..length)).is_err());
+            assert!(ReplicaGenerationTable::decode(cell.slice(..length)).is_err());
         }
     }
 
@@ -116,11 +116,11 @@ mod tests {
     #[tokio::test]
     async fn generations_outlast_the_process() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-        let mut generations = ReplicaGenerations::load(&disk).await.unwrap();
+        let mut generations = ReplicaGenerationTable::load(&disk).await.unwrap();
         assert_eq!(generations.generation(GroupId(1)), ReplicaGeneration { number: 0, forgotten: true });
         let ended = ReplicaGeneration { number: 1, forgotten: false };
         generations.set(&disk, GroupId(1), ended).await.unwrap();
-        let again = ReplicaGenerations::load(&disk).await.unwrap();
+        let again = ReplicaGenerationTable::load(&disk).await.unwrap();
         assert_eq!((again.generation(GroupId(1)), again.generation(GroupId(2)).number), (ended, 0));
         assert_eq!(again, generations);
     }

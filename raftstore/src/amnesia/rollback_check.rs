@@ -23,9 +23,10 @@
 //!
 //! Must never mistake a crash for a rollback: only durable positions are reported.
 
-use crate::amnesia::disk_rollback::DiskRollback;
+use crate::amnesia::disk_rollback::DiskRollbackRecord;
 use crate::amnesia::position::{
-    DiskPosition, decode_reply, decode_report, encode_reply, encode_report, load_starts, save_starts,
+    DiskPosition, decode_reply, decode_report, encode_reply, encode_report, load_start_count,
+    save_start_count,
 };
 use crate::amnesia::witness::PeerDiskWitness;
 use crate::disk::Disk;
@@ -80,7 +81,7 @@ struct RollbackCheckState {
     takes_part: bool,
     /// Whether any local replica may be active, even one that is alone in its group.
     may_send: bool,
-    rollback: Option<DiskRollback>,
+    rollback: Option<DiskRollbackRecord>,
 }
 
 impl RollbackCheckState {
@@ -128,7 +129,7 @@ impl Drop for AwaitedVotersGuard<'_> {
 }
 
 /// See the [module](self).
-pub(crate) struct RollbackChecker {
+pub(crate) struct DiskRollbackDetector {
     node: NodeId,
     incarnation: Incarnation,
     disk: Arc<dyn Disk>,
@@ -142,7 +143,7 @@ pub(crate) struct RollbackChecker {
     failure: FatalErrorSignal,
 }
 
-impl RollbackChecker {
+impl DiskRollbackDetector {
     pub(crate) async fn load(
         node: NodeId,
         incarnation: Incarnation,
@@ -151,11 +152,12 @@ impl RollbackChecker {
         transport: &Arc<Transport>,
         failure: &FatalErrorSignal,
     ) -> Result<Arc<Self>, Fatal> {
-        let forgotten = DiskRollback::load(disk, incarnation).await?;
+        let forgotten = DiskRollbackRecord::load(disk, incarnation).await?;
         if let Some(forgotten) = &forgotten {
             tracing::error!(%node, "replicas keep silent: {forgotten}");
         }
-        let found = DiskPosition { starts: load_starts(disk).await?, record: storage.durable_sequence() };
+        let found =
+            DiskPosition { starts: load_start_count(disk).await?, record: storage.durable_sequence() };
         let state = RollbackCheckState {
             starts: found.starts,
             awaits_stragglers: true,
@@ -265,11 +267,11 @@ impl RollbackChecker {
             if may_speak {
                 return;
             }
-            self.count_start().await;
+            self.increment_start_count().await;
         }
     }
 
-    async fn count_start(&self) {
+    async fn increment_start_count(&self) {
         let _counting = self.counting.lock().await;
         let starts = {
             let state = self.state.borrow();
@@ -282,7 +284,7 @@ impl RollbackChecker {
             // Completes even if the caller is cancelled: on a slow disk no caller would ever wait long enough.
             let (disk, state) = (self.disk.clone(), self.state.clone());
             let saving = tokio::spawn(async move {
-                save_starts(&disk, starts).await?;
+                save_start_count(&disk, starts).await?;
                 state.send_modify(|state| (state.starts, state.is_counted) = (starts, true));
                 Ok::<_, Fatal>(())
             });
@@ -374,7 +376,7 @@ impl RollbackChecker {
                 listeners.entry(node).or_default();
             }
         }
-        replicas.all().iter().for_each(|replica| listeners.extend(replica.voters()));
+        replicas.running_replicas().iter().for_each(|replica| listeners.extend(replica.voters()));
         listeners.remove(&self.node);
         listeners
     }
@@ -410,12 +412,12 @@ impl RollbackChecker {
         told: DiskPosition,
         latest: DiskPosition,
         known: DiskPosition,
-    ) -> Option<DiskRollback> {
+    ) -> Option<DiskRollbackRecord> {
         if !latest.is_behind(known) {
             self.state.send_if_modified(|state| state.reported.insert(by, told.starts) != Some(told.starts));
             return None;
         }
-        let forgotten = DiskRollback { by, at: self.transport.peer_address(by), known, here: latest };
+        let forgotten = DiskRollbackRecord { by, at: self.transport.peer_address(by), known, here: latest };
         let mut has_spoken = false;
         let is_news = self.state.send_if_modified(|state| {
             let is_news = state.rollback.is_none();
@@ -431,7 +433,7 @@ impl RollbackChecker {
     }
 
     /// Records the rollback on disk and stops the node.
-    async fn stop_on_rollback(&self, forgotten: DiskRollback) {
+    async fn stop_on_rollback(&self, forgotten: DiskRollbackRecord) {
         if let Err(fatal) = forgotten.save(&self.disk, self.incarnation).await {
             tracing::warn!(node = %self.node, %fatal, "the next start has to find out again that the disk is behind");
         }

@@ -10,19 +10,19 @@
 //!                             per disk: node u64, incarnation u128, position     a node's latest disk first
 //! ```
 
-use crate::amnesia::cell::MetadataCell;
+use crate::amnesia::cell::MetadataCellDescriptor;
 use crate::amnesia::position::DiskPosition;
 use crate::codec::{DecodeError, expect_end, take_u32, take_u64, take_u128};
 use crate::disk::Disk;
 use crate::error::Fatal;
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use bytes::{BufMut, Bytes, BytesMut};
 use proto::{Incarnation, NodeId};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-const CELL: MetadataCell = MetadataCell { name: "witness", version: 1 };
+const CELL: MetadataCellDescriptor = MetadataCellDescriptor { name: "witness", version: 1 };
 
 /// How often peers' record numbers are persisted, if they changed.
 const SAVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -41,7 +41,7 @@ struct UpdateCounts {
 }
 
 #[derive(Debug, Default)]
-struct PeerDiskPositions {
+struct PeerDiskWitnessState {
     disks: BTreeMap<NodeId, Vec<(Incarnation, DiskPosition)>>,
     received: UpdateCounts,
     /// The counts that are persisted.
@@ -52,7 +52,7 @@ struct PeerDiskPositions {
 #[derive(Debug)]
 pub(crate) struct PeerDiskWitness {
     disk: Arc<dyn Disk>,
-    known: Mutex<PeerDiskPositions>,
+    known: Mutex<PeerDiskWitnessState>,
     /// Held while the cell is written, so that an older version never lands last and nodes that start together share a
     /// write.
     writing: tokio::sync::Mutex<()>,
@@ -62,7 +62,7 @@ impl PeerDiskWitness {
     /// Reads what this disk remembers.
     pub(crate) async fn load(disk: &Arc<dyn Disk>) -> Result<Self, Fatal> {
         let disks = CELL.load(disk, decode).await?.unwrap_or_default();
-        let known = PeerDiskPositions { disks, ..PeerDiskPositions::default() };
+        let known = PeerDiskWitnessState { disks, ..PeerDiskWitnessState::default() };
         Ok(Self { disk: disk.clone(), known: Mutex::new(known), writing: tokio::sync::Mutex::default() })
     }
 
@@ -74,15 +74,15 @@ impl PeerDiskWitness {
         incarnation: Incarnation,
         position: DiskPosition,
     ) -> Result<DiskPosition, Fatal> {
-        let before = lock(&self.known).record_position(node, incarnation, position);
+        let before = lock_mutex(&self.known).record_position(node, incarnation, position);
         // Also covers updates of earlier callers that were cancelled.
-        self.save_unless(|heard, saved| heard.starts == saved.starts).await?;
+        self.save_unless_persisted(|heard, saved| heard.starts == saved.starts).await?;
         Ok(before)
     }
 
     /// Persists the updates received since the last save.
     pub(crate) async fn save(&self) -> Result<(), Fatal> {
-        self.save_unless(|heard, saved| heard == saved).await
+        self.save_unless_persisted(|heard, saved| heard == saved).await
     }
 
     /// Saves periodically for as long as the node runs.
@@ -96,26 +96,29 @@ impl PeerDiskWitness {
     }
 
     /// Writes the cell, unless enough of the updates are persisted by then.
-    async fn save_unless(&self, is_enough: impl Fn(UpdateCounts, UpdateCounts) -> bool) -> Result<(), Fatal> {
-        let is_saved = |known: &PeerDiskPositions| is_enough(known.received, known.saved);
-        if is_saved(&lock(&self.known)) {
+    async fn save_unless_persisted(
+        &self,
+        is_enough: impl Fn(UpdateCounts, UpdateCounts) -> bool,
+    ) -> Result<(), Fatal> {
+        let is_saved = |known: &PeerDiskWitnessState| is_enough(known.received, known.saved);
+        if is_saved(&lock_mutex(&self.known)) {
             return Ok(());
         }
         let _writing = self.writing.lock().await;
         let (cell, heard) = {
-            let known = lock(&self.known);
+            let known = lock_mutex(&self.known);
             if is_saved(&known) {
                 return Ok(());
             }
             (encode(&known.disks), known.received)
         };
         CELL.save(&self.disk, cell).await?;
-        lock(&self.known).saved = heard;
+        lock_mutex(&self.known).saved = heard;
         Ok(())
     }
 }
 
-impl PeerDiskPositions {
+impl PeerDiskWitnessState {
     fn record_position(
         &mut self,
         node: NodeId,
@@ -160,7 +163,7 @@ fn encode(disks: &BTreeMap<NodeId, Vec<(Incarnation, DiskPosition)>>) -> Bytes {
 
 fn decode(cell: Bytes) -> Result<BTreeMap<NodeId, Vec<(Incarnation, DiskPosition)>>, DecodeError> {
     let what = CELL.name;
-    let mut rest = CELL.unseal(cell)?;
+    let mut rest = CELL.verify_and_unwrap(cell)?;
     let mut disks: BTreeMap<NodeId, Vec<(Incarnation, DiskPosition)>> = BTreeMap::new();
     for _ in 0..take_u32(&mut rest, what)? {
         let node = NodeId(take_u64(&mut rest, what)?);
@@ -232,7 +235,7 @@ mod tests {
         witness.record_position(NODE, Incarnation(9), at(1, 1)).await.unwrap();
         witness.save().await.unwrap();
         assert_eq!(disk.counters().operations, written);
-        assert_eq!(lock(&witness.known).disks[&NODE].len(), DISKS_MAX);
+        assert_eq!(lock_mutex(&witness.known).disks[&NODE].len(), DISKS_MAX);
     }
 
     /// Nodes that start together share a write: reports received while the disk was busy are written together.
@@ -253,6 +256,6 @@ mod tests {
         assert!(heard.into_iter().all(|before| before.unwrap() == at(0, 0)));
         assert_eq!(disk.counters().operations, written + 1);
         let again = PeerDiskWitness::load(&(Arc::new(disk) as Arc<dyn Disk>)).await.unwrap();
-        assert_eq!(lock(&again.known).disks.len(), 6);
+        assert_eq!(lock_mutex(&again.known).disks.len(), 6);
     }
 }

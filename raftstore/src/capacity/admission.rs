@@ -1,11 +1,11 @@
 //! Whether this node accepts new data.
 //!
 //! A node that runs short of a resource keeps serving reads, deletes and consensus, and rejects writes that would grow its
-//! data. The disk and memory monitors report a shortage ([`WriteAdmission::refuse`]) and its end ([`WriteAdmission::resume`]). Proposers of
+//! data. The disk and memory monitors report a shortage ([`WriteAdmissionGate::refuse`]) and its end ([`WriteAdmissionGate::resume`]). Proposers of
 //! new data check first, so a rejected write is in no log and has no effect. Must cost a write almost nothing while there is
 //! no shortage.
 
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,7 +42,7 @@ impl fmt::Display for ResourceShortage {
 
 /// The reasons for which a node rejects new data, normally none. Proposers of new data check it first.
 #[derive(Debug, Default)]
-pub struct WriteAdmission {
+pub struct WriteAdmissionGate {
     reasons: Mutex<BTreeMap<ResourceShortage, Arc<str>>>,
     /// Whether there are any.
     refuses: AtomicBool,
@@ -50,12 +50,12 @@ pub struct WriteAdmission {
     began: Notify,
 }
 
-impl WriteAdmission {
+impl WriteAdmissionGate {
     /// Rejects new data from now on because of a shortage. `why` is a readable reason: how much is available and how much is
     /// needed. Repeated calls replace the reason; only the first is logged.
     pub fn refuse(&self, shortage: ResourceShortage, why: impl Into<Arc<str>>) {
         let why = why.into();
-        let mut reasons = lock(&self.reasons);
+        let mut reasons = lock_mutex(&self.reasons);
         if reasons.insert(shortage, Arc::clone(&why)).is_none() {
             tracing::warn!(%shortage, %why, "node takes no new data, reads and deletes go on");
         }
@@ -75,7 +75,7 @@ impl WriteAdmission {
 
     /// Ends a shortage. New data is accepted again once no shortage remains.
     pub fn resume(&self, shortage: ResourceShortage) {
-        let mut reasons = lock(&self.reasons);
+        let mut reasons = lock_mutex(&self.reasons);
         if reasons.remove(&shortage).is_some() {
             tracing::info!(%shortage, "node has enough of it again to take new data");
         }
@@ -87,12 +87,12 @@ impl WriteAdmission {
         if !self.refuses.load(Ordering::Relaxed) {
             return None;
         }
-        lock(&self.reasons).values().next().cloned()
+        lock_mutex(&self.reasons).values().next().cloned()
     }
 
     /// All reasons why no new data is taken.
     pub fn reasons(&self) -> BTreeMap<ResourceShortage, Arc<str>> {
-        lock(&self.reasons).clone()
+        lock_mutex(&self.reasons).clone()
     }
 }
 
@@ -103,7 +103,7 @@ mod tests {
     /// New data is refused as long as there is too little of anything, with the present reason.
     #[test]
     fn every_shortage_counts() {
-        let intake = WriteAdmission::default();
+        let intake = WriteAdmissionGate::default();
         assert_eq!(intake.refusal(), None);
         intake.refuse(ResourceShortage::Memory, "1 MiB left");
         intake.refuse(ResourceShortage::Disk, "2 MiB left");

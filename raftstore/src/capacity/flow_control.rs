@@ -41,7 +41,7 @@ pub(crate) fn disk_bytes_max(config: &RaftConfig, data_bytes: u64) -> u64 {
 
 /// How far one copy lets the log grow. Pure.
 #[derive(Debug)]
-pub(crate) struct LogAllowance {
+pub(crate) struct LogGrowthAllowance {
     /// The space for the log and the new snapshot: the bound minus the previous snapshot.
     bytes_max: u64,
     record_copied: u64,
@@ -49,7 +49,7 @@ pub(crate) struct LogAllowance {
     log_bytes_max: u64,
 }
 
-impl LogAllowance {
+impl LogGrowthAllowance {
     /// Starts a copy with `remaining` bytes to copy and a log of `log_bytes`.
     pub(crate) fn new(bytes_max: u64, remaining: u64, log_bytes: u64) -> Self {
         let mut allowance = Self { bytes_max, record_copied: 0, log_bytes_max: log_bytes };
@@ -91,7 +91,7 @@ impl LogAllowance {
 }
 
 /// One replica's flow control, shared by its log writers and its snapshot builder.
-pub(crate) struct FlowControl {
+pub(crate) struct LogFlowControl {
     config: RaftConfig,
     /// Bytes of this replica's log that are not purged.
     log_bytes: Box<dyn Fn() -> u64 + Send + Sync>,
@@ -101,7 +101,7 @@ pub(crate) struct FlowControl {
     waited_micros: AtomicU64,
 }
 
-impl FlowControl {
+impl LogFlowControl {
     pub(crate) fn new(config: &RaftConfig, log_bytes: Box<dyn Fn() -> u64 + Send + Sync>) -> Self {
         let log_bytes_max = watch::Sender::new(u64::MAX);
         Self { config: config.clone(), log_bytes, log_bytes_max, waited_micros: AtomicU64::new(0) }
@@ -133,19 +133,19 @@ impl FlowControl {
     }
 
     /// How long writers have waited, since this replica started.
-    pub(crate) fn waited(&self) -> Duration {
+    pub(crate) fn total_wait_time(&self) -> Duration {
         Duration::from_micros(self.waited_micros.load(Ordering::Relaxed))
     }
 
     /// Starts a copy of `data_bytes` beside a snapshot of `last_bytes`. The limits apply until the result is dropped.
-    pub(crate) fn begin_snapshot(&self, last_bytes: u64, data_bytes: u64) -> SnapshotThrottle<'_> {
+    pub(crate) fn begin_snapshot(&self, last_bytes: u64, data_bytes: u64) -> SnapshotThrottleGuard<'_> {
         let bytes_max = disk_bytes_max(&self.config, data_bytes).saturating_sub(last_bytes);
-        let allowance = LogAllowance::new(bytes_max, data_bytes, (self.log_bytes)());
-        SnapshotThrottle { control: self, last_bytes, allowance }
+        let allowance = LogGrowthAllowance::new(bytes_max, data_bytes, (self.log_bytes)());
+        SnapshotThrottleGuard { control: self, last_bytes, allowance }
     }
 }
 
-impl fmt::Debug for FlowControl {
+impl fmt::Debug for LogFlowControl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("FlowControl").field(&*self.log_bytes_max.borrow()).finish()
     }
@@ -153,13 +153,13 @@ impl fmt::Debug for FlowControl {
 
 /// The limits that one copy sets; dropped with it, however it ends.
 #[derive(Debug)]
-pub(crate) struct SnapshotThrottle<'a> {
-    control: &'a FlowControl,
+pub(crate) struct SnapshotThrottleGuard<'a> {
+    control: &'a LogFlowControl,
     last_bytes: u64,
-    allowance: LogAllowance,
+    allowance: LogGrowthAllowance,
 }
 
-impl SnapshotThrottle<'_> {
+impl SnapshotThrottleGuard<'_> {
     /// Updates the bound after the data has grown or shrunk to `data_bytes`.
     pub(crate) fn resize(&mut self, data_bytes: u64) {
         let bytes_max = disk_bytes_max(&self.control.config, data_bytes).saturating_sub(self.last_bytes);
@@ -177,7 +177,7 @@ impl SnapshotThrottle<'_> {
     }
 }
 
-impl Drop for SnapshotThrottle<'_> {
+impl Drop for SnapshotThrottleGuard<'_> {
     fn drop(&mut self) {
         self.control.log_bytes_max.send_replace(u64::MAX);
     }
@@ -200,7 +200,7 @@ mod tests {
     fn the_worst_writers_use_up_the_room_evenly() {
         let (bytes_max, log) = (1_800 * KIB, 300 * KIB);
         let (mut remaining, mut grown, mut stretches) = (1_000 * KIB, 0, vec![0; 10]);
-        let mut allowance = LogAllowance::new(bytes_max, remaining, log);
+        let mut allowance = LogGrowthAllowance::new(bytes_max, remaining, log);
         let mut copied = 0;
         grown += allowance.log_bytes_max() - log;
         while remaining > 0 {
@@ -228,7 +228,7 @@ mod tests {
     /// Allowance that slow writers leave unused is neither lost nor granted twice.
     #[test]
     fn what_is_not_used_is_kept() {
-        let mut allowance = LogAllowance::new(1_800 * KIB, 1_000 * KIB, 300 * KIB);
+        let mut allowance = LogGrowthAllowance::new(1_800 * KIB, 1_000 * KIB, 300 * KIB);
         for left in (0..1_000).rev() {
             allowance.record_copied(KIB, left * KIB, 300 * KIB);
         }
@@ -241,7 +241,7 @@ mod tests {
     /// With no free space at all, a copy still admits an eighth of what it copies.
     #[test]
     fn writers_are_never_stopped() {
-        let mut allowance = LogAllowance::new(0, 1_000 * KIB, 300 * KIB);
+        let mut allowance = LogGrowthAllowance::new(0, 1_000 * KIB, 300 * KIB);
         allowance.record_copied(800 * KIB, 200 * KIB, 300 * KIB);
         assert_eq!(allowance.log_bytes_max(), 400 * KIB);
     }
@@ -251,7 +251,7 @@ mod tests {
     async fn writers_wait_for_the_copy() {
         let log = Arc::new(AtomicU64::new(0));
         let bytes = log.clone();
-        let control = FlowControl::new(&config(), Box::new(move || bytes.load(Ordering::Relaxed)));
+        let control = LogFlowControl::new(&config(), Box::new(move || bytes.load(Ordering::Relaxed)));
         log.store(u64::MAX - 1, Ordering::Relaxed);
         control.admit().await;
         log.store(400 * KIB, Ordering::Relaxed);
@@ -271,7 +271,7 @@ mod tests {
             }
         };
         tokio::join!(control.admit(), copying);
-        let waited = control.waited();
+        let waited = control.total_wait_time();
         assert!(waited > Duration::ZERO);
         log.store(2_000 * KIB, Ordering::Relaxed);
         assert!(control.is_full());
@@ -283,7 +283,7 @@ mod tests {
     /// that.
     #[test]
     fn the_bound_follows_the_data() {
-        let control = FlowControl::new(&config(), Box::new(|| 900 * KIB));
+        let control = LogFlowControl::new(&config(), Box::new(|| 900 * KIB));
         let limit = |data_bytes: u64| {
             let mut copy = control.begin_snapshot(500 * KIB, 600 * KIB);
             copy.resize(data_bytes);

@@ -9,8 +9,8 @@
 //! answer     empty
 //! ```
 
-use crate::capacity::admission::WriteAdmission;
-use crate::locks::lock;
+use crate::capacity::admission::WriteAdmissionGate;
+use crate::locks::lock_mutex;
 use crate::replicas::{HostedReplica, ReplicaRegistry};
 use crate::services;
 use crate::transport::Transport;
@@ -45,7 +45,7 @@ pub(crate) struct PeerShortages {
 impl PeerShortages {
     /// Records a peer's report.
     pub(crate) fn record_report(&self, from: NodeId, why: &Bytes) {
-        let mut refusing = lock(&self.refusing);
+        let mut refusing = lock_mutex(&self.refusing);
         if why.is_empty() {
             refusing.remove(&from);
         } else {
@@ -56,11 +56,11 @@ impl PeerShortages {
     }
 
     /// The peers that reject new data, and why.
-    pub(crate) fn all(&self) -> BTreeMap<NodeId, Arc<str>> {
+    pub(crate) fn rejecting_peers(&self) -> BTreeMap<NodeId, Arc<str>> {
         if !self.any.load(Ordering::Relaxed) {
             return BTreeMap::new();
         }
-        let mut refusing = lock(&self.refusing);
+        let mut refusing = lock_mutex(&self.refusing);
         refusing.retain(|_, (_, said)| said.elapsed() < REPORT_TTL);
         self.any.store(!refusing.is_empty(), Ordering::Relaxed);
         refusing.iter().map(|(&node, (why, _))| (node, Arc::clone(why))).collect()
@@ -73,7 +73,7 @@ pub(crate) async fn report_shortages(
     own: NodeId,
     replicas: Weak<ReplicaRegistry>,
     transport: Arc<Transport>,
-    intake: Arc<WriteAdmission>,
+    intake: Arc<WriteAdmissionGate>,
     mut ended: watch::Receiver<bool>,
 ) {
     loop {
@@ -82,7 +82,7 @@ pub(crate) async fn report_shortages(
             _ = ended.wait_for(|ended| *ended) => return,
             why = intake.wait_until_rejecting() => why,
         };
-        let Some(groups) = replicas.upgrade().map(|replicas| replicas.all()) else { return };
+        let Some(groups) = replicas.upgrade().map(|replicas| replicas.running_replicas()) else { return };
         let yielding = join_all(groups.iter().map(|group| group.yield_leadership()));
         let telling = broadcast_shortage(own, &groups, &transport, Bytes::copy_from_slice(why.as_bytes()));
         tokio::join!(yielding, telling, tokio::time::sleep(REPORT_INTERVAL));
@@ -104,7 +104,7 @@ async fn broadcast_shortage(
         let call = transport.call(node, &address.peer, services::INTAKE, word.clone(), REPORT_INTERVAL);
         async move {
             if let Err(error) = call.await {
-                tracing::debug!(%node, %error, "node was not told whether new data is taken here");
+                tracing::debug!(%node, %error, "cannot notify the peer whether this node accepts new data");
             }
         }
     });
@@ -119,7 +119,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_report_expires_unless_repeated() {
         let nodes = PeerShortages::default();
-        let refusing = || nodes.all().into_keys().map(|node| node.0).collect::<Vec<_>>();
+        let refusing = || nodes.rejecting_peers().into_keys().map(|node| node.0).collect::<Vec<_>>();
         assert!(refusing().is_empty());
         for node in [2, 3] {
             nodes.record_report(NodeId(node), &Bytes::from_static(b"disk is full"));

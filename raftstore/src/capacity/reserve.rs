@@ -11,20 +11,20 @@
 //!                                                                                    └─▶ intake: refused or taken
 //! ```
 //!
-//! Owns the ballast and the disk shortage in [`WriteAdmission`]. Must never let new data use the reserve, nor make a system call for
+//! Owns the ballast and the disk shortage in [`WriteAdmissionGate`]. Must never let new data use the reserve, nor make a system call for
 //! each write.
 
 mod budget;
 mod plan;
 
-pub use budget::AdmissionPermit;
+pub use budget::DiskWritePermit;
 
-use crate::capacity::admission::{ResourceShortage, WriteAdmission};
+use crate::capacity::admission::{ResourceShortage, WriteAdmissionGate};
 use crate::config::StorageConfig;
 use crate::disk::{Disk, DiskError, DiskSpace, run_blocking_io};
 use crate::error::StorageError;
-use crate::locks::lock;
-use budget::DiskBudget;
+use crate::locks::lock_mutex;
+use budget::DiskWriteBudget;
 use plan::{DiskSpacePlan, SnapshotSpaceNeeds, free_bytes_min, reserve_bytes, snapshot_disk_bytes};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -63,7 +63,7 @@ type DataBytes = Box<dyn Fn() -> u64 + Send + Sync>;
 
 /// The space on a node's disk at the last measurement, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DiskHeadroom {
+pub struct DiskSpaceMeasurement {
     /// The measured space.
     pub space: DiskSpace,
     /// Space withheld from new data, for the next snapshot and for the log.
@@ -76,8 +76,8 @@ pub struct DiskHeadroom {
 pub(crate) struct DiskReserve {
     disk: Arc<dyn Disk>,
     config: StorageConfig,
-    intake: Arc<WriteAdmission>,
-    budget: DiskBudget,
+    intake: Arc<WriteAdmissionGate>,
+    budget: DiskWriteBudget,
     /// Log growth since the last measurement, and the growth that triggers the next.
     written: AtomicU64,
     written_max: AtomicU64,
@@ -85,7 +85,7 @@ pub(crate) struct DiskReserve {
     data_bytes: DataBytes,
     /// Held while space is measured and the ballast resized.
     state: Mutex<ReserveState>,
-    watch_headroom: watch::Sender<Option<DiskHeadroom>>,
+    watch_headroom: watch::Sender<Option<DiskSpaceMeasurement>>,
     /// Notifies only when the value changes.
     watch_low_space: watch::Sender<bool>,
 }
@@ -128,7 +128,7 @@ impl DiskReserve {
             disk,
             config,
             intake: Arc::default(),
-            budget: DiskBudget::unlimited(),
+            budget: DiskWriteBudget::unlimited(),
             written: AtomicU64::new(0),
             written_max: AtomicU64::new(u64::MAX),
             due: Notify::new(),
@@ -140,12 +140,12 @@ impl DiskReserve {
     }
 
     /// Whether this node takes new data.
-    pub(crate) fn intake(&self) -> &Arc<WriteAdmission> {
+    pub(crate) fn write_admission(&self) -> &Arc<WriteAdmissionGate> {
         &self.intake
     }
 
     /// The last measurement; `None` if the disk is unbounded or has no reserve. Changes with each measurement.
-    pub(crate) fn watch_headroom(&self) -> watch::Receiver<Option<DiskHeadroom>> {
+    pub(crate) fn watch_headroom(&self) -> watch::Receiver<Option<DiskSpaceMeasurement>> {
         self.watch_headroom.subscribe()
     }
 
@@ -170,7 +170,7 @@ impl DiskReserve {
                 _ = ended.wait_for(|ended| *ended) => return,
                 () = self.measure_async() => {}
             }
-            if self.watch_headroom.borrow().is_none() && lock(&self.state).failed.is_none() {
+            if self.watch_headroom.borrow().is_none() && lock_mutex(&self.state).failed.is_none() {
                 return;
             }
             if self.is_low() {
@@ -200,7 +200,7 @@ impl DiskReserve {
 
     /// Releases the ballast for good: the disk filled up anyway, and the next start needs the space. Blocks.
     pub(crate) fn release_ballast(&self) {
-        let mut keeping = lock(&self.state);
+        let mut keeping = lock_mutex(&self.state);
         keeping.given_up = true;
         if let Err(error) = self.disk.set_ballast(0) {
             tracing::warn!(%error, "could not release the ballast");
@@ -209,7 +209,7 @@ impl DiskReserve {
 
     /// Measures free space and adjusts ballast and admission. Blocks.
     pub(crate) fn measure(&self) {
-        let mut keeping = lock(&self.state);
+        let mut keeping = lock_mutex(&self.state);
         if self.config.reserve_bytes == 0 || keeping.given_up {
             return;
         }
@@ -227,7 +227,7 @@ impl DiskReserve {
     }
 
     fn measure_with(&self, keeping: &mut ReserveState) -> Result<(), DiskError> {
-        let settled = self.budget.settled();
+        let settled = self.budget.settled_bytes();
         self.written.store(0, Ordering::Relaxed);
         let Some(space) = self.disk.space()? else { return Ok(()) };
         let now = Instant::now();
@@ -286,7 +286,7 @@ impl DiskReserve {
         keeping: &mut ReserveState,
         now: Instant,
     ) {
-        if plan.is_short(keeping.refuses) {
+        if plan.is_short_of_space(keeping.refuses) {
             let since = *keeping.short_since.get_or_insert(now);
             keeping.refuses |= now - since >= ADMISSION_TIMEOUT;
             self.budget.set_limits(settled, 0, plan.drawable_bytes(space));
@@ -296,7 +296,7 @@ impl DiskReserve {
             let bytes = if ample { u64::MAX } else { plan.spare_bytes / BUDGET_SHARE };
             self.budget.set_limits(settled, bytes, plan.drawable_bytes(space));
         }
-        let room = DiskHeadroom { space, needed: plan.needed_bytes, is_low: plan.is_low };
+        let room = DiskSpaceMeasurement { space, needed: plan.needed_bytes, is_low: plan.is_low };
         if keeping.refuses {
             self.intake.refuse(ResourceShortage::Disk, self.describe_shortage(&room));
         } else {
@@ -308,18 +308,18 @@ impl DiskReserve {
         }
         let (left, needed) = (format_mebibytes(space.room()), format_mebibytes(room.needed));
         match plan.is_low {
-            true => tracing::warn!(room = %left, %needed, "disk is filling up{}", self.location()),
-            false => tracing::info!(room = %left, %needed, "disk has room again{}", self.location()),
+            true => tracing::warn!(room = %left, %needed, "disk is filling up{}", self.location_suffix()),
+            false => tracing::info!(room = %left, %needed, "disk has room again{}", self.location_suffix()),
         }
     }
 
-    fn describe_shortage(&self, room: &DiskHeadroom) -> String {
+    fn describe_shortage(&self, room: &DiskSpaceMeasurement) -> String {
         let (left, needed) = (format_space_left(room.space), format_mebibytes(room.needed));
-        format!("disk is full{}: {left}, and {needed} are needed to go on", self.location())
+        format!("disk is full{}: {left}, and {needed} are needed to go on", self.location_suffix())
     }
 
     /// ` at /var/lib/flotilla`, to follow a statement about the disk; empty where the disk has no directory.
-    pub(crate) fn location(&self) -> String {
+    pub(crate) fn location_suffix(&self) -> String {
         self.disk.directory().map(|directory| format!(" at {}", directory.display())).unwrap_or_default()
     }
 
@@ -328,7 +328,7 @@ impl DiskReserve {
     ///
     /// # Errors
     /// The reason for the rejection.
-    pub(crate) async fn admit(&self, bytes: u64, until: Instant) -> Result<AdmissionPermit<'_>, Arc<str>> {
+    pub(crate) async fn admit(&self, bytes: u64, until: Instant) -> Result<DiskWritePermit<'_>, Arc<str>> {
         let mut since = None;
         loop {
             if let Some(why) = self.intake.refusal() {
@@ -342,7 +342,7 @@ impl DiskReserve {
             // Writes in flight may use less space than was counted for them.
             if now >= until || waited >= ADMISSION_TIMEOUT && self.budget.is_idle() {
                 // Less would fit, but to take one value and not another would puzzle people.
-                lock(&self.state).refuses = true;
+                lock_mutex(&self.state).refuses = true;
                 self.due.notify_one();
                 return Err(self.describe_shortage(&self.watch_headroom.borrow().unwrap_or_default()).into());
             }
@@ -376,7 +376,7 @@ impl DiskReserve {
         if room.space.free >= PLENTY_BYTES {
             return;
         }
-        let free_min = self.log_bytes(room.space);
+        let free_min = self.log_headroom_bytes(room.space);
         let suffices = |space: DiskSpace| space.ballast == 0 || space.free >= free_min.saturating_add(bytes);
         if !matches!(self.disk.space(), Ok(Some(space)) if suffices(space)) {
             self.measure();
@@ -384,7 +384,7 @@ impl DiskReserve {
     }
 
     /// The free space that the log alone needs until the next measurement.
-    fn log_bytes(&self, space: DiskSpace) -> u64 {
+    fn log_headroom_bytes(&self, space: DiskSpace) -> u64 {
         free_bytes_min(reserve_bytes(&self.config, space)) / 2
     }
 
@@ -400,7 +400,7 @@ impl DiskReserve {
     pub(crate) fn has_space_for_snapshot(&self, data_bytes: u64) -> bool {
         let room = *self.watch_headroom.borrow();
         room.is_none_or(|room| {
-            room.space.room() >= snapshot_disk_bytes(data_bytes) + self.log_bytes(room.space)
+            room.space.room() >= snapshot_disk_bytes(data_bytes) + self.log_headroom_bytes(room.space)
         })
     }
 
@@ -415,9 +415,9 @@ impl DiskReserve {
         self.measure();
         let bytes = snapshot_disk_bytes(data_bytes);
         let number = {
-            let mut keeping = lock(&self.state);
-            if let Some(DiskHeadroom { space, .. }) = *self.watch_headroom.borrow() {
-                let taken = keeping.lent.values().sum::<u64>().saturating_add(self.log_bytes(space));
+            let mut keeping = lock_mutex(&self.state);
+            if let Some(DiskSpaceMeasurement { space, .. }) = *self.watch_headroom.borrow() {
+                let taken = keeping.lent.values().sum::<u64>().saturating_add(self.log_headroom_bytes(space));
                 if space.room() < bytes.saturating_add(taken) {
                     let why = format!("it takes {}, {}", format_mebibytes(bytes), format_space_left(space));
                     return Err(StorageError::NoRoom(why));
@@ -436,7 +436,7 @@ impl DiskReserve {
 
 impl Drop for ReserveDrawGuard {
     fn drop(&mut self) {
-        self.reserve.budget.settle(self.bytes);
+        self.reserve.budget.record_write_ended(self.bytes);
     }
 }
 
@@ -450,14 +450,14 @@ impl SnapshotReservation {
         if reserve.watch_headroom.borrow().is_none() {
             return Ok(());
         }
-        let lacks = |space: &DiskSpace| space.free < bytes.saturating_add(reserve.log_bytes(*space));
+        let lacks = |space: &DiskSpace| space.free < bytes.saturating_add(reserve.log_headroom_bytes(*space));
         if reserve.disk.space()?.as_ref().is_some_and(lacks) {
             reserve.measure();
             if let Some(space) = reserve.disk.space()?.filter(lacks) {
                 return Err(StorageError::NoRoom(format_space_left(space)));
             }
         }
-        if let Some(lent) = lock(&reserve.state).lent.get_mut(&self.number) {
+        if let Some(lent) = lock_mutex(&reserve.state).lent.get_mut(&self.number) {
             *lent = lent.saturating_sub(bytes);
         }
         Ok(())
@@ -466,7 +466,7 @@ impl SnapshotReservation {
 
 impl Drop for SnapshotReservation {
     fn drop(&mut self) {
-        lock(&self.reserve.state).lent.remove(&self.number);
+        lock_mutex(&self.reserve.state).lent.remove(&self.number);
         self.reserve.due.notify_one();
     }
 }

@@ -4,7 +4,7 @@
 //! The thresholds are bytes, not entries, so disk usage is bounded whatever the entries' size. Kept behind the snapshot:
 //! `log_bytes_kept`, so that a slightly lagging follower is served from the log; and what a follower needs that is receiving
 //! an older snapshot or replicating from the log, up to a limit. Beyond that limit the follower's stream is closed (see
-//! [`LogFloor`]), and it starts over with a newer snapshot. That happens before disk usage would make writers wait for the
+//! [`ReplicationLogFloor`]), and it starts over with a newer snapshot. That happens before disk usage would make writers wait for the
 //! follower (see [`crate::capacity::flow_control`]). The limit applies to the log each follower needs, not to the whole log:
 //! at the end of a copy the log is at its longest, and nearly all of it is about to be purged.
 //!
@@ -14,13 +14,13 @@
 //! Replicas apply the same bytes, so they would all build snapshots at once, and a write would find no majority of idle
 //! disks. So their snapshots are staggered; see [`SnapshotSchedule`].
 
-use crate::capacity::flow_control::{FlowControl, disk_bytes_max};
+use crate::capacity::flow_control::{LogFlowControl, disk_bytes_max};
 use crate::config::RaftConfig;
 use crate::consensus::state_machine::{Raft, SharedStateMachine};
-use crate::consensus::stop_reason;
+use crate::consensus::wait_for_stop_reason;
 use crate::storage::log::GroupLog;
 use crate::storage::snapshot::SnapshotStore;
-use crate::transport::LogFloor;
+use crate::transport::ReplicationLogFloor;
 use openraft::async_runtime::WatchReceiver;
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,7 +87,7 @@ fn replayed_bytes_max(last_bytes: u64, data_bytes: u64) -> u64 {
 }
 
 /// The most bytes of log that are held for a follower.
-fn held_bytes_max(config: &RaftConfig, last_bytes: u64, data_bytes: u64) -> u64 {
+fn follower_log_bytes_max(config: &RaftConfig, last_bytes: u64, data_bytes: u64) -> u64 {
     bytes_left_under_bound(config, last_bytes, data_bytes, data_bytes / HELD_ROOM_SHARE)
         .max(config.snapshot_log_bytes_min)
 }
@@ -183,7 +183,7 @@ fn staggered_due_bytes(due_bytes: u64, maker: u64, rank: VoterRank) -> u64 {
 
 /// The last index that may be purged, or `None` where nothing may. `held` are indexes that followers hold: each needs
 /// what comes after it.
-fn purge_upto(view: LogStats, kept_bytes: u64, held: impl Iterator<Item = u64>) -> Option<u64> {
+fn last_purgeable_index(view: LogStats, kept_bytes: u64, held: impl Iterator<Item = u64>) -> Option<u64> {
     let mean = (view.applied_bytes / view.applied_entries.max(1)).max(1);
     let kept = kept_bytes / mean;
     let upto = held.fold(view.snapshot.saturating_sub(kept), u64::min);
@@ -196,8 +196,8 @@ pub(crate) struct LogCompactor {
     pub(crate) shared: Arc<SharedStateMachine>,
     pub(crate) snapshots: SnapshotStore,
     pub(crate) config: RaftConfig,
-    pub(crate) floor: LogFloor,
-    pub(crate) flow: Arc<FlowControl>,
+    pub(crate) floor: ReplicationLogFloor,
+    pub(crate) flow: Arc<LogFlowControl>,
     pub(crate) log: GroupLog,
 }
 
@@ -216,8 +216,8 @@ impl LogCompactor {
     /// Runs until the group stops.
     pub(crate) async fn run(self) {
         let mut applied = self.shared.watch_applied_index();
-        let mut turn = SnapshotSchedule::new(self.sizes().last_bytes, self.shared.installed_snapshots());
-        let reserve = self.snapshots.reserve().clone();
+        let mut turn = SnapshotSchedule::new(self.sizes().last_bytes, self.shared.installed_snapshot_count());
+        let reserve = self.snapshots.disk_reserve().clone();
         let mut low = reserve.watch_low_space();
         // Check once at startup: the replayed log may already warrant a snapshot.
         loop {
@@ -226,7 +226,7 @@ impl LogCompactor {
             let comes = turn.should_snapshot(
                 &self.config,
                 sizes,
-                self.shared.installed_snapshots(),
+                self.shared.installed_snapshot_count(),
                 self.voter_rank(),
             );
             if (comes || is_low && frees_enough_space(sizes))
@@ -244,7 +244,7 @@ impl LogCompactor {
             tokio::select! {
                 biased;
                 changed = applied.changed() => changed.expect("the sender lives in what this task shares"),
-                _ = stop_reason(&self.raft) => return,
+                _ = wait_for_stop_reason(&self.raft) => return,
                 // Retry a postponed purge even if no client writes any more.
                 changed = low.changed() => changed.expect("the sender lives in what this task shares"),
                 () = tokio::time::sleep(if is_low { LOW_SPACE_CHECK_INTERVAL } else { IDLE_CHECK_INTERVAL }) => {}
@@ -255,14 +255,14 @@ impl LogCompactor {
 
     fn sizes(&self) -> ReplicaSizes {
         let last_bytes = self.snapshots.current().map_or(0, |snapshot| snapshot.bytes);
-        let uncovered_bytes = self.shared.uncovered_bytes();
+        let uncovered_bytes = self.shared.bytes_since_snapshot();
         let (least, voters) =
             (self.config.snapshot_log_bytes_min, self.voter_rank().map_or(1, |rank| rank.voters));
         // The machine is asked only where its size may matter: where a snapshot may be due, or the log held too long.
         let matters = last_bytes >= least
             || uncovered_bytes >= least / voters
             || self.flow.log_bytes() >= least
-            || self.snapshots.reserve().is_low();
+            || self.snapshots.disk_reserve().is_low();
         let data_bytes = if matters { self.shared.data_bytes() } else { 0 };
         ReplicaSizes { last_bytes, data_bytes, uncovered_bytes }
     }
@@ -319,20 +319,20 @@ impl LogCompactor {
         let view = LogStats {
             snapshot,
             purged,
-            applied_entries: self.shared.applied_entries(),
+            applied_entries: self.shared.applied_entry_count(),
             applied_bytes: self.shared.applied_bytes(),
         };
-        let is_low = self.snapshots.reserve().is_low();
+        let is_low = self.snapshots.disk_reserve().is_low();
         let held_bytes_max = match is_low {
             true => data_bytes / LEAST_DUE_SHARE,
-            false => held_bytes_max(&self.config, last_bytes, data_bytes),
+            false => follower_log_bytes_max(&self.config, last_bytes, data_bytes),
         };
         let kept_bytes = if is_low { 0 } else { self.config.log_bytes_kept };
         // A follower below what was purged needs a snapshot.
         let held = followers.iter().copied().chain(self.snapshots.indexes_in_use()).filter(|&index| {
             index >= purged && (index >= snapshot || self.log.bytes_after(index) < held_bytes_max)
         });
-        let Some(upto) = purge_upto(view, kept_bytes, held) else { return true };
+        let Some(upto) = last_purgeable_index(view, kept_bytes, held) else { return true };
         let purged_or_postponed = self.raft.trigger().purge_log(upto).await.is_ok();
         // openraft postpones a purge as long as a stream is open to a follower that is below it.
         if followers.iter().any(|matched| (purged..upto).contains(matched)) {
@@ -495,7 +495,7 @@ mod tests {
     fn followers_let_go_before_writers_wait() {
         const MIB: u64 = 1 << 20;
         let config = RaftConfig::default();
-        let held = |last: u64, data: u64| held_bytes_max(&config, last * MIB, data * MIB) / MIB;
+        let held = |last: u64, data: u64| follower_log_bytes_max(&config, last * MIB, data * MIB) / MIB;
         assert_eq!([held(0, 0), held(1_200, 1_024), held(3_000, 1_024)], [128, 602, 64]);
         for last in (1_024..1_600).step_by(16) {
             assert!(held(last, 1_024) > snapshot_threshold_bytes(&config, last * MIB, 1_024 * MIB) / MIB);
@@ -551,15 +551,15 @@ mod tests {
     #[test]
     fn keeps_bytes_behind_the_snapshot() {
         let none = std::iter::empty;
-        assert_eq!(purge_upto(view(), 50_000, none()), Some(950));
-        assert_eq!(purge_upto(view(), 0, none()), Some(1_000));
-        assert_eq!(purge_upto(view(), 900_000, none()), None);
+        assert_eq!(last_purgeable_index(view(), 50_000, none()), Some(950));
+        assert_eq!(last_purgeable_index(view(), 0, none()), Some(1_000));
+        assert_eq!(last_purgeable_index(view(), 900_000, none()), None);
     }
 
     /// Followers in the log hold it, the last of them most; one that is ahead of the snapshot holds nothing.
     #[test]
     fn followers_hold_the_log() {
-        let upto = |held: &[u64]| purge_upto(view(), 0, held.iter().copied());
+        let upto = |held: &[u64]| last_purgeable_index(view(), 0, held.iter().copied());
         assert_eq!(upto(&[700, 900]), Some(700));
         assert_eq!(upto(&[1_500]), Some(1_000));
         assert_eq!(upto(&[100]), None);

@@ -4,14 +4,14 @@
 //! Owns the queue of a group's proposals. Relies on openraft calling back for every entry
 //! it took, or dropping the callback. Must never answer a proposal that may be in the log with "no effect".
 
-use crate::capacity::flow_control::FlowControl;
+use crate::capacity::flow_control::LogFlowControl;
 use crate::config::RaftConfig;
 use crate::consensus::batching::yield_while_queue_grows;
 use crate::consensus::commands::{self, COMMAND_OVERHEAD};
-use crate::consensus::replicated_time::ReplicatedTime;
+use crate::consensus::replicated_time::ReplicatedClock;
 use crate::consensus::state_machine::Raft;
 use crate::error::ProposeError;
-use crate::types::{EntryData, EntryReplies, ProposalCallback, TypeConfig};
+use crate::types::{EntryReplies, LogEntryPayload, ProposalCallback, TypeConfig};
 use bytes::Bytes;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt};
@@ -38,7 +38,7 @@ pub struct ProposalTimings {
 }
 
 /// Commands waiting to be proposed in one entry, and the channel for their replies.
-struct Proposal {
+struct QueuedProposal {
     commands: CommandBatch,
     /// One queue permit per command.
     permits: OwnedSemaphorePermit,
@@ -93,23 +93,23 @@ fn command_size(command: &Bytes) -> (usize, usize) {
 
 /// The handle through which commands are proposed; cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Proposer {
+pub(crate) struct ProposerHandle {
     group: GroupId,
-    queue: mpsc::UnboundedSender<Proposal>,
+    queue: mpsc::UnboundedSender<QueuedProposal>,
     /// A permit for each command that may wait: what bounds the queue.
     permits: Arc<Semaphore>,
     room: BatchLimits,
     command_bytes_max: usize,
 }
 
-impl Proposer {
+impl ProposerHandle {
     /// Starts the gathering task of a group. It ends when the last handle is dropped or the group stops.
     pub(crate) fn start(
         group: GroupId,
         raft: Raft,
         config: &RaftConfig,
-        time: Arc<ReplicatedTime>,
-        flow: Arc<FlowControl>,
+        time: Arc<ReplicatedClock>,
+        flow: Arc<LogFlowControl>,
     ) -> Self {
         let (queue, proposals) = mpsc::unbounded_channel();
         let room = BatchLimits { commands_max: config.entry_commands_max, bytes_max: config.entry_bytes_max };
@@ -194,25 +194,25 @@ impl Proposer {
             return Err(ProposeError::Overloaded(group));
         };
         let (reply, answers) = oneshot::channel();
-        if self.queue.send(Proposal { commands, permits, since: Instant::now(), reply }).is_err() {
+        if self.queue.send(QueuedProposal { commands, permits, since: Instant::now(), reply }).is_err() {
             return Err(ProposeError::NotLeader { group, leader: None });
         }
         answers.await.unwrap_or(Err(ProposeError::Unknown { group, why: "the group stopped" }))
     }
 }
 
-/// The task behind a [`Proposer`].
+/// The task behind a [`ProposerHandle`].
 struct ProposalBatcher {
     group: GroupId,
     raft: Raft,
-    time: Arc<ReplicatedTime>,
-    flow: Arc<FlowControl>,
+    time: Arc<ReplicatedClock>,
+    flow: Arc<LogFlowControl>,
     /// One permit per entry in flight.
     in_flight: Arc<Semaphore>,
     room: BatchLimits,
     /// A proposal that did not fit the entry before; goes first into the next.
-    carried: Option<Proposal>,
-    proposals: mpsc::UnboundedReceiver<Proposal>,
+    carried: Option<QueuedProposal>,
+    proposals: mpsc::UnboundedReceiver<QueuedProposal>,
 }
 
 impl ProposalBatcher {
@@ -232,7 +232,7 @@ impl ProposalBatcher {
             let commands =
                 proposals.iter().flat_map(|proposal| &proposal.commands.commands).map(|command| &command[..]);
             let data = commands::encode_commands(self.time.now_ms(), &commands.collect::<Vec<_>>());
-            let leave = |Proposal { commands, permits, since, reply }| {
+            let leave = |QueuedProposal { commands, permits, since, reply }| {
                 drop(permits);
                 ProposalWaiter { commands: commands.commands.len(), since, reply }
             };
@@ -243,21 +243,21 @@ impl ProposalBatcher {
                 reply_to_proposers(group, left, result, waiting);
             });
             // An error means that the group stopped and dropped the callback, which answers all as unknown.
-            if let Err(fatal) = self.raft.write(EntryData(data)).responder(callback).await {
+            if let Err(fatal) = self.raft.write(LogEntryPayload(data)).responder(callback).await {
                 tracing::debug!(%group, %fatal, "proposals end with the group");
                 return;
             }
         }
     }
 
-    async fn next_proposal(&mut self) -> Option<Proposal> {
+    async fn next_proposal(&mut self) -> Option<QueuedProposal> {
         match self.carried.take() {
             Some(proposal) => Some(proposal),
             None => self.proposals.recv().await,
         }
     }
 
-    fn collect_batch(&mut self, first: Proposal) -> Vec<Proposal> {
+    fn collect_batch(&mut self, first: QueuedProposal) -> Vec<QueuedProposal> {
         let (mut count, mut bytes) = first.commands.size();
         let mut gathered = vec![first];
         while let Ok(next) = self.proposals.try_recv() {

@@ -20,12 +20,12 @@ type ReadIndexSender = oneshot::Sender<Result<u64, ReadError>>;
 
 /// The handle through which reads are confirmed; cheap to clone.
 #[derive(Clone)]
-pub(crate) struct ReadIndexer {
+pub(crate) struct ReadIndexHandle {
     group: GroupId,
     queue: mpsc::Sender<ReadIndexSender>,
 }
 
-impl ReadIndexer {
+impl ReadIndexHandle {
     /// Starts a group's confirming task. It ends when the last handle is dropped.
     pub(crate) fn start(group: GroupId, raft: Raft, config: &RaftConfig) -> Self {
         let (queue, waiting) = mpsc::channel(config.reads_waiting_max);

@@ -6,7 +6,7 @@
 //! that another leader proposed. Time stops while a whole group is down, and loses one message delay at a leader change:
 //! things may expire late, never early.
 
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use crate::runtime::Clock;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(crate) struct ReplicatedTime {
+pub(crate) struct ReplicatedClock {
     clock: Arc<dyn Clock>,
     lock_anchor: Mutex<Option<TimeAnchor>>,
 }
@@ -37,13 +37,13 @@ impl TimeAnchor {
     }
 }
 
-impl ReplicatedTime {
+impl ReplicatedClock {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, lock_anchor: Mutex::default() }
     }
 
     fn lock_anchor(&self) -> MutexGuard<'_, Option<TimeAnchor>> {
-        lock(&self.lock_anchor)
+        lock_mutex(&self.lock_anchor)
     }
 
     /// The machine's time is `time_ms` after an entry that another leader proposed, or after a snapshot.
@@ -74,9 +74,9 @@ mod tests {
         }
     }
 
-    fn at(wall_ms: u64) -> (Arc<Wall>, ReplicatedTime) {
+    fn at(wall_ms: u64) -> (Arc<Wall>, ReplicatedClock) {
         let wall = Arc::new(Wall(wall_ms.into()));
-        (wall.clone(), ReplicatedTime::new(wall))
+        (wall.clone(), ReplicatedClock::new(wall))
     }
 
     async fn pass(ms: u64) {

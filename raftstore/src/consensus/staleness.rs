@@ -1,11 +1,11 @@
 //! How far a replica's state machine lags behind its leader, in time, as reported by stale reads.
 //!
 //! A leader's messages carry its commit index for as long as no other leader can have been elected (see
-//! [`LeaderLease`](crate::transport::LeaderLease)). Once this replica has applied that index, it is as fresh as the leader
+//! [`LeaseExpiredFlag`](crate::transport::LeaseExpiredFlag)). Once this replica has applied that index, it is as fresh as the leader
 //! was when the message arrived. The message's transit time is not counted, so the lag is a lower bound, short by one
 //! message delay.
 
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use crate::types::LogId;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -14,11 +14,11 @@ use tokio::time::Instant;
 /// Tracks how far a follower lags behind its leader's commits.
 #[derive(Debug)]
 pub(crate) struct StalenessTracker {
-    record_leader_commit: Mutex<LeaderProgress>,
+    record_leader_commit: Mutex<StalenessTrackerState>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct LeaderProgress {
+struct StalenessTrackerState {
     /// The highest term whose leader sent a message; older leaders are ignored.
     term: u64,
     /// When this replica was last known to hold all that its leader had committed.
@@ -27,7 +27,7 @@ struct LeaderProgress {
     pending: Option<(Instant, u64)>,
 }
 
-impl LeaderProgress {
+impl StalenessTrackerState {
     fn advance_to_applied(&mut self, applied: u64) {
         if let Some((at, _)) = self.pending.filter(|&(_, committed)| committed <= applied) {
             self.fresh_at = Some(at);
@@ -44,7 +44,7 @@ impl StalenessTracker {
     /// Records that the leader of `term` has committed `committed`, while `applied` is applied here.
     pub(crate) fn record_leader_commit(&self, term: u64, committed: LogId, applied: u64) {
         let now = Instant::now();
-        let mut heard = lock(&self.record_leader_commit);
+        let mut heard = lock_mutex(&self.record_leader_commit);
         if term < heard.term {
             return;
         }
@@ -65,7 +65,7 @@ impl StalenessTracker {
 
     /// The lag with `applied` applied; `None` if no leader has reported since the start.
     pub(crate) fn lag(&self, applied: u64) -> Option<Duration> {
-        let mut heard = lock(&self.record_leader_commit);
+        let mut heard = lock_mutex(&self.record_leader_commit);
         heard.advance_to_applied(applied);
         heard.fresh_at.map(|at| at.elapsed())
     }

@@ -4,15 +4,15 @@
 //! Owns the machine and its last applied log id. Relies on entries being committed when they arrive here. Must never hold
 //! the machine's lock across an await: readers and the next entry wait for it.
 
-use crate::capacity::flow_control::FlowControl;
+use crate::capacity::flow_control::LogFlowControl;
 use crate::codec::ENTRY_OVERHEAD;
 use crate::consensus::commands;
-use crate::consensus::replicated_time::ReplicatedTime;
+use crate::consensus::replicated_time::ReplicatedClock;
 use crate::consensus::snapshot_rate_limit::SnapshotRateLimiter;
 use crate::error::StorageError;
-use crate::locks::{read, write};
+use crate::locks::{read_lock, write_lock};
 use crate::machine::{ApplyContext, Machine, SnapshotCopyId};
-use crate::storage::snapshot::{BuildSlotGuard, Snapshot, SnapshotStore};
+use crate::storage::snapshot::{BuildSlotGuard, SnapshotHandle, SnapshotStore};
 use crate::types::{EntryReplies, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -27,7 +27,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-type OpenraftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, Snapshot>;
+type OpenraftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHandle>;
 
 /// How much of the machine is copied under one hold of its lock: tens of microseconds of work.
 const COPY_BYTES: usize = 96 << 10;
@@ -44,12 +44,12 @@ const COPY_ROUNDS_MAX: u64 = 4;
 const RESIZE_CHECK_BYTES: u64 = 16 << 20;
 
 /// The openraft instance of every group. Not generic over the machine, so it is compiled once.
-pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachineAdapter>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, OpenraftStateMachine>;
 
 /// Creates an empty machine; called at startup and for each installed snapshot.
 pub(crate) type MachineFactory = Box<dyn Fn() -> Box<dyn Machine> + Send + Sync>;
 
-struct AppliedState {
+struct StateMachineState {
     machine: Box<dyn Machine>,
     /// The last entry whose commands the machine holds; goes only forward.
     applied: Option<LogId>,
@@ -61,8 +61,8 @@ struct AppliedState {
 pub(crate) struct SharedStateMachine {
     group: GroupId,
     factory: MachineFactory,
-    time: Arc<ReplicatedTime>,
-    state: RwLock<AppliedState>,
+    time: Arc<ReplicatedClock>,
+    state: RwLock<StateMachineState>,
     /// The index up to which the machine may be read; 0 before the first entry. Follows `state.applied`.
     watch_applied_index: watch::Sender<u64>,
     /// Entries and their bytes applied since this replica started.
@@ -75,9 +75,9 @@ pub(crate) struct SharedStateMachine {
 }
 
 impl SharedStateMachine {
-    pub(crate) fn new(group: GroupId, factory: MachineFactory, time: Arc<ReplicatedTime>) -> Arc<Self> {
+    pub(crate) fn new(group: GroupId, factory: MachineFactory, time: Arc<ReplicatedClock>) -> Arc<Self> {
         let state =
-            AppliedState { machine: factory(), applied: None, membership: StoredMembership::default() };
+            StateMachineState { machine: factory(), applied: None, membership: StoredMembership::default() };
         Arc::new(Self {
             group,
             factory,
@@ -120,7 +120,7 @@ impl SharedStateMachine {
     }
 
     /// How many entries were applied since this replica started.
-    pub(crate) fn applied_entries(&self) -> u64 {
+    pub(crate) fn applied_entry_count(&self) -> u64 {
         self.applied_entries.load(Ordering::Relaxed)
     }
 
@@ -130,12 +130,12 @@ impl SharedStateMachine {
     }
 
     /// How many bytes of entries were applied since the last snapshot, or since this replica started.
-    pub(crate) fn uncovered_bytes(&self) -> u64 {
+    pub(crate) fn bytes_since_snapshot(&self) -> u64 {
         self.applied_bytes().saturating_sub(self.covered_bytes.load(Ordering::Relaxed))
     }
 
     /// How many snapshots were installed since this replica started.
-    pub(crate) fn installed_snapshots(&self) -> u64 {
+    pub(crate) fn installed_snapshot_count(&self) -> u64 {
         self.installed_snapshots.load(Ordering::Relaxed)
     }
 
@@ -158,12 +158,12 @@ impl SharedStateMachine {
 
     // A panic inside a machine stops the group's task; readers may still read the remaining state, which is no worse than
     // before the unfinished command.
-    fn lock_read(&self) -> RwLockReadGuard<'_, AppliedState> {
-        read(&self.state)
+    fn lock_read(&self) -> RwLockReadGuard<'_, StateMachineState> {
+        read_lock(&self.state)
     }
 
-    fn lock_write(&self) -> RwLockWriteGuard<'_, AppliedState> {
-        write(&self.state)
+    fn lock_write(&self) -> RwLockWriteGuard<'_, StateMachineState> {
+        write_lock(&self.state)
     }
 
     /// Applies an entry; `own` means that this replica proposed it.
@@ -205,7 +205,7 @@ impl SharedStateMachine {
     }
 
     /// Loads a snapshot into a new machine, then swaps it for the one in use.
-    async fn install_snapshot(&self, meta: &SnapshotMeta, snapshot: &Snapshot) -> io::Result<()> {
+    async fn install_snapshot(&self, meta: &SnapshotMeta, snapshot: &SnapshotHandle) -> io::Result<()> {
         let mut machine = (self.factory)();
         let mut pieces = snapshot.read();
         while let Some(piece) = pieces.next().await? {
@@ -218,8 +218,11 @@ impl SharedStateMachine {
             "a snapshot never takes a machine back: {:?}",
             state.applied
         );
-        let loaded =
-            AppliedState { machine, applied: meta.last_log_id, membership: meta.last_membership.clone() };
+        let loaded = StateMachineState {
+            machine,
+            applied: meta.last_log_id,
+            membership: meta.last_membership.clone(),
+        };
         let replaced = std::mem::replace(&mut *state, loaded);
         drop(state);
         self.covered_bytes.fetch_max(self.applied_bytes(), Ordering::Relaxed);
@@ -232,15 +235,15 @@ impl SharedStateMachine {
 }
 
 /// The state machine that openraft drives.
-pub(crate) struct StateMachineAdapter {
+pub(crate) struct OpenraftStateMachine {
     pub(crate) shared: Arc<SharedStateMachine>,
     pub(crate) snapshots: SnapshotStore,
-    pub(crate) flow: Arc<FlowControl>,
+    pub(crate) flow: Arc<LogFlowControl>,
     pub(crate) copy_bytes_per_second_max: u64,
 }
 
-impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
-    type SnapshotData = Snapshot;
+impl RaftStateMachine<TypeConfig> for OpenraftStateMachine {
+    type SnapshotData = SnapshotHandle;
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
@@ -271,7 +274,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         }
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Snapshot) -> io::Result<()> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotHandle) -> io::Result<()> {
         let _slot = self.snapshots.slot().acquire_for_install().await;
         // Make the snapshot durable and current before anything relies on it: after this the log below it may be purged.
         self.snapshots.install(&snapshot).await?;
@@ -291,17 +294,17 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
 pub(crate) struct SnapshotBuilder {
     shared: Arc<SharedStateMachine>,
     snapshots: SnapshotStore,
-    flow: Arc<FlowControl>,
+    flow: Arc<LogFlowControl>,
     bytes_per_second_max: u64,
 }
 
 /// Ends the copy on drop, so that the machine stops tracking changes for it.
-struct CopyGuard<'a> {
+struct SnapshotCopyGuard<'a> {
     shared: &'a SharedStateMachine,
     copy: SnapshotCopyId,
 }
 
-impl Drop for CopyGuard<'_> {
+impl Drop for SnapshotCopyGuard<'_> {
     fn drop(&mut self) {
         self.shared.lock_write().machine.copy_end(self.copy);
     }
@@ -342,7 +345,7 @@ impl SnapshotBuilder {
     /// Builds a snapshot, or waits for one that the leader sends meanwhile. If the disk is full, waits for space: an error
     /// would make openraft stop the replica.
     async fn build(&mut self) -> io::Result<OpenraftSnapshot> {
-        let last_log_id = |snapshot: &Snapshot| snapshot.meta.last_log_id;
+        let last_log_id = |snapshot: &SnapshotHandle| snapshot.meta.last_log_id;
         let before = self.snapshots.current().as_ref().and_then(last_log_id);
         loop {
             let slot = self.snapshots.slot().acquire_for_build().await;
@@ -368,12 +371,12 @@ impl SnapshotBuilder {
         let started = Instant::now();
         let mut writer = self.snapshots.create(self.shared.data_bytes()).await?;
         let copy = self.shared.lock_write().machine.copy_begin();
-        let _ends = CopyGuard { shared: &self.shared, copy };
+        let _ends = SnapshotCopyGuard { shared: &self.shared, copy };
         let (mut copied, mut began_with) = (0_u64, None);
         let mut pace = SnapshotRateLimiter::new(started, self.bytes_per_second_max);
         let last_bytes = self.snapshots.current().map_or(0, |snapshot| snapshot.bytes);
         let (mut flow, mut sized) = (self.flow.begin_snapshot(last_bytes, self.shared.data_bytes()), 0);
-        let (applied_before, waited_before) = (self.shared.applied_bytes(), self.flow.waited());
+        let (applied_before, waited_before) = (self.shared.applied_bytes(), self.flow.total_wait_time());
         let (meta, covered_bytes) = loop {
             let outrun = began_with.is_some_and(|bytes: u64| copied > bytes.saturating_mul(COPY_ROUNDS_MAX));
             let step = self.copy_next_batch(copy, outrun);
@@ -405,7 +408,7 @@ impl SnapshotBuilder {
         drop(flow);
         self.shared.covered_bytes.fetch_max(covered_bytes, Ordering::Relaxed);
         let took_ms = started.elapsed().as_millis();
-        let writers_waited_ms = (self.flow.waited() - waited_before).as_millis();
+        let writers_waited_ms = (self.flow.total_wait_time() - waited_before).as_millis();
         let (group, bytes) = (self.shared.group, snapshot.bytes);
         let index = meta.last_log_id.map(|id| id.index());
         tracing::info!(%group, bytes, took_ms, writers_waited_ms, index, "snapshot made");
@@ -414,7 +417,7 @@ impl SnapshotBuilder {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
-    type SnapshotData = Snapshot;
+    type SnapshotData = SnapshotHandle;
 
     async fn build_snapshot(&mut self) -> io::Result<OpenraftSnapshot> {
         self.build().await

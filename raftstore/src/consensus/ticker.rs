@@ -11,29 +11,29 @@
 use crate::config::RaftConfig;
 use crate::consensus::state_machine::Raft;
 use crate::runtime::{RaftRuntime, timer_grid};
-use crate::transport::LeaderLease;
+use crate::transport::LeaseExpiredFlag;
 use openraft::ServerState;
 use openraft::async_runtime::{AsyncRuntime, Instant, WatchReceiver};
 use std::time::Duration;
 
 /// The task that controls one replica's ticks. It ends when the replica stops.
-pub(crate) struct RaftTicker {
+pub(crate) struct RaftTickerTask {
     raft: Raft,
     heartbeat_interval: Duration,
     election_timeout_min: Duration,
     election_timeout_max: Duration,
-    lease: LeaderLease,
+    lease: LeaseExpiredFlag,
 }
 
-impl Drop for RaftTicker {
+impl Drop for RaftTickerTask {
     // Re-enable ticks however the task ends, even by a panic.
     fn drop(&mut self) {
         self.raft.runtime_config().tick(true);
     }
 }
 
-impl RaftTicker {
-    pub(crate) fn new(raft: Raft, config: &RaftConfig, lease: LeaderLease) -> Self {
+impl RaftTickerTask {
+    pub(crate) fn new(raft: Raft, config: &RaftConfig, lease: LeaseExpiredFlag) -> Self {
         Self {
             raft,
             heartbeat_interval: Duration::from_millis(config.heartbeat_interval_ms),

@@ -5,7 +5,7 @@
 //! which the seed decides, and may damage the last value that it keeps.
 
 use super::{Disk, DiskError, DiskSpace, SyncFrequency, Table, VALUE_BYTES_MAX, take_up_to_bytes};
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rand::rngs::StdRng;
@@ -26,7 +26,7 @@ pub enum DiskFault {
 }
 
 impl DiskFault {
-    fn error(self, during: &str) -> DiskError {
+    fn to_error(self, during: &str) -> DiskError {
         let kind = match self {
             Self::Failed => io::Error::other("input/output error"),
             Self::Full => io::Error::from(io::ErrorKind::StorageFull),
@@ -71,7 +71,7 @@ struct SimulatedDiskState {
     /// Names as a crash leaves them, before any of `changes`.
     durable_names: BTreeMap<String, u64>,
     /// Unsynced changes of the directory, oldest first.
-    changes: Vec<DirectoryChange>,
+    changes: Vec<UnsyncedDirectoryChange>,
     /// Every table under either kind of name, or held open.
     contents: BTreeMap<u64, TableContents>,
     next_id: u64,
@@ -96,7 +96,7 @@ struct SimulatedDiskState {
 }
 
 #[derive(Clone, Debug)]
-enum DirectoryChange {
+enum UnsyncedDirectoryChange {
     Made(String, u64),
     Removed(String),
 }
@@ -119,40 +119,40 @@ impl SimulatedDisk {
 
     /// Lets each sync take this long, by tokio's clock.
     pub fn set_sync_delay(&self, delay: Duration) {
-        lock(&self.state).sync_delay = delay;
+        lock_mutex(&self.state).sync_delay = delay;
     }
 
     /// Fails the write after `successes` more.
     pub fn fail_write(&self, successes: u64, fault: DiskFault) {
-        let mut state = lock(&self.state);
+        let mut state = lock_mutex(&self.state);
         state.fail_write = Some((state.counters.writes + successes, fault));
     }
 
     /// Fails the sync after `successes` more. Its writes never become durable, even if a later sync succeeds, as on systems
     /// that drop failed pages from their cache.
     pub fn fail_sync(&self, successes: u64, fault: DiskFault) {
-        let mut state = lock(&self.state);
+        let mut state = lock_mutex(&self.state);
         state.fail_sync = Some((state.counters.syncs + successes, fault));
     }
 
     /// Lets the next write of a cell fail, which leaves the cell as it was.
-    pub fn fail_cell(&self, name: &str, fault: DiskFault) {
-        lock(&self.state).fail_cell = Some((name.to_owned(), fault));
+    pub fn fail_next_cell_write(&self, name: &str, fault: DiskFault) {
+        lock_mutex(&self.state).fail_cell = Some((name.to_owned(), fault));
     }
 
     /// Lets offloaded work that writes a cell take this much longer, by tokio's clock.
-    pub fn stall_cell(&self, name: &str, time: Duration) {
-        lock(&self.state).stall_cell = Some((name.to_owned(), time));
+    pub fn delay_cell_writes(&self, name: &str, time: Duration) {
+        lock_mutex(&self.state).stall_cell = Some((name.to_owned(), time));
     }
 
     /// Limits the disk to `bytes` of values: writes beyond that fail as on a full device.
     pub fn set_capacity(&self, bytes: u64) {
-        lock(&self.state).capacity = Some(bytes);
+        lock_mutex(&self.state).capacity = Some(bytes);
     }
 
     /// Simulates another program using `bytes`, or as many as are free.
     pub fn fill(&self, bytes: u64) {
-        let mut state = lock(&self.state);
+        let mut state = lock_mutex(&self.state);
         state.foreign = 0;
         state.foreign = state.space().map_or(0, |space| space.free.min(bytes));
     }
@@ -160,19 +160,19 @@ impl SimulatedDisk {
     /// Cuts the power after `successes` more operations: the next one and all later ones fail. [`crash`](Self::crash)
     /// decides which data survives.
     pub fn die_at(&self, successes: u64, effect: PowerLossEffect) {
-        let mut state = lock(&self.state);
+        let mut state = lock_mutex(&self.state);
         state.die_at = Some((state.counters.operations + successes, effect));
     }
 
     /// Whether the power went, by [`die_at`](Self::die_at) or [`crash`](Self::crash).
     pub fn is_dead(&self) -> bool {
-        lock(&self.state).dead
+        lock_mutex(&self.state).dead
     }
 
     /// Cuts the power. Returns the disk as the machine finds it when it starts again; this one, and every
     /// handle to it, is dead from now on.
     pub fn crash(&self, seed: u64) -> Self {
-        let mut state = lock(&self.state);
+        let mut state = lock_mutex(&self.state);
         state.dead = true;
         let survived = state.state_after_crash(&mut StdRng::seed_from_u64(seed));
         Self { state: Arc::new(Mutex::new(survived)) }
@@ -180,7 +180,7 @@ impl SimulatedDisk {
 
     /// A copy of the disk as it stands, unsynced changes and all; neither knows of the other.
     pub fn duplicate(&self) -> Self {
-        let mut state = lock(&self.state).clone();
+        let mut state = lock_mutex(&self.state).clone();
         state.contents.values_mut().for_each(|table| table.handles = 0);
         Self { state: Arc::new(Mutex::new(state)) }
     }
@@ -189,7 +189,7 @@ impl SimulatedDisk {
     /// value.
     pub fn flip_bit(&self, seed: u64) -> Option<(String, u64)> {
         let mut rng = StdRng::seed_from_u64(seed);
-        let mut state = lock(&self.state);
+        let mut state = lock_mutex(&self.state);
         let SimulatedDiskState { names, contents, .. } = &mut *state;
         let mut places = Vec::new();
         for (name, id) in names.iter() {
@@ -211,11 +211,11 @@ impl SimulatedDisk {
 
     /// This disk's operation counters.
     pub fn counters(&self) -> DiskCounters {
-        lock(&self.state).counters
+        lock_mutex(&self.state).counters
     }
 
     fn open_handle(&self, id: u64, name: &str) -> Arc<dyn Table> {
-        lock(&self.state).table(id).handles += 1;
+        lock_mutex(&self.state).table(id).handles += 1;
         Arc::new(SimulatedTable { disk: self.clone(), id, name: name.to_owned() })
     }
 }
@@ -255,10 +255,10 @@ impl SimulatedDiskState {
         self.counters.writes += 1;
         self.counters.bytes_written += value.len() as u64;
         if let Some((_, fault)) = self.fail_write.filter(|(at, _)| *at == number) {
-            return Err(fault.error("write"));
+            return Err(fault.to_error("write"));
         }
         if self.space().is_some_and(|space| space.free < value.len() as u64) {
-            return Err(DiskFault::Full.error("write"));
+            return Err(DiskFault::Full.to_error("write"));
         }
         let value = Bytes::copy_from_slice(value);
         let table = self.table(id);
@@ -274,11 +274,11 @@ impl SimulatedDiskState {
         let table = self.table(id);
         let pending = std::mem::take(&mut table.pending);
         if let Some((_, fault)) = failed {
-            return Err(fault.error("sync"));
+            return Err(fault.to_error("sync"));
         }
         table.durable.extend(pending);
         // The directory's changes are kept in order, so those before this table's making come along.
-        let made = |change: &DirectoryChange| matches!(change, DirectoryChange::Made(_, made) if *made == id);
+        let made = |change: &UnsyncedDirectoryChange| matches!(change, UnsyncedDirectoryChange::Made(_, made) if *made == id);
         if let Some(last) = self.changes.iter().rposition(made) {
             for change in self.changes.drain(..=last).collect::<Vec<_>>() {
                 change.apply(&mut self.durable_names);
@@ -288,14 +288,14 @@ impl SimulatedDiskState {
         Ok(())
     }
 
-    fn bytes(&self) -> u64 {
+    fn used_bytes(&self) -> u64 {
         let tables = self.names.values().filter_map(|id| self.contents.get(id));
         tables.flat_map(|table| table.visible.values()).map(|value| value.len() as u64).sum()
     }
 
     fn space(&self) -> Option<DiskSpace> {
         let (total, ballast) = (self.capacity?, self.ballast);
-        let taken = self.bytes() + ballast + self.foreign;
+        let taken = self.used_bytes() + ballast + self.foreign;
         Some(DiskSpace { free: total.saturating_sub(taken), total, ballast })
     }
 
@@ -304,7 +304,9 @@ impl SimulatedDiskState {
         let Self { names, durable_names, changes, contents, .. } = self;
         let named = |id: u64| names.values().chain(durable_names.values()).any(|&named| named == id);
         let made = |id: u64| {
-            changes.iter().any(|change| matches!(change, DirectoryChange::Made(_, made) if *made == id))
+            changes
+                .iter()
+                .any(|change| matches!(change, UnsyncedDirectoryChange::Made(_, made) if *made == id))
         };
         contents.retain(|&id, table| table.handles > 0 || named(id) || made(id));
     }
@@ -340,7 +342,7 @@ impl SimulatedDiskState {
     }
 }
 
-impl DirectoryChange {
+impl UnsyncedDirectoryChange {
     fn apply(self, names: &mut BTreeMap<String, u64>) {
         match self {
             Self::Made(name, id) => {
@@ -379,14 +381,14 @@ impl TableContents {
 
 impl Disk for SimulatedDisk {
     fn create(&self, table: &str, _: SyncFrequency) -> Result<Arc<dyn Table>, DiskError> {
-        let id = lock(&self.state).run_operation(|state| {
+        let id = lock_mutex(&self.state).run_operation(|state| {
             if state.names.contains_key(table) {
                 return Err(DiskError::Exists(table.to_owned()));
             }
             let id = state.next_id;
             state.next_id += 1;
             state.names.insert(table.to_owned(), id);
-            state.changes.push(DirectoryChange::Made(table.to_owned(), id));
+            state.changes.push(UnsyncedDirectoryChange::Made(table.to_owned(), id));
             state.contents.insert(id, TableContents::default());
             Ok(id)
         })?;
@@ -394,7 +396,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn open(&self, table: &str) -> Result<Arc<dyn Table>, DiskError> {
-        let state = lock(&self.state);
+        let state = lock_mutex(&self.state);
         state.check_powered()?;
         let id = state.names.get(table).copied();
         drop(state);
@@ -402,9 +404,9 @@ impl Disk for SimulatedDisk {
     }
 
     fn remove(&self, table: &str) -> Result<(), DiskError> {
-        lock(&self.state).run_operation(|state| {
+        lock_mutex(&self.state).run_operation(|state| {
             if state.names.remove(table).is_some() {
-                state.changes.push(DirectoryChange::Removed(table.to_owned()));
+                state.changes.push(UnsyncedDirectoryChange::Removed(table.to_owned()));
             }
             Ok(())
         })
@@ -412,7 +414,7 @@ impl Disk for SimulatedDisk {
 
     /// There are none: making and removing are one step here.
     fn remove_leftovers(&self) -> Result<(), DiskError> {
-        lock(&self.state).check_powered()
+        lock_mutex(&self.state).check_powered()
     }
 
     fn release(&self, table: Arc<dyn Table>) {
@@ -420,21 +422,21 @@ impl Disk for SimulatedDisk {
     }
 
     fn tables(&self) -> Result<Vec<String>, DiskError> {
-        let state = lock(&self.state);
+        let state = lock_mutex(&self.state);
         state.check_powered()?;
         Ok(state.names.keys().cloned().collect())
     }
 
     fn read_cell(&self, name: &str) -> Result<Option<Bytes>, DiskError> {
-        let state = lock(&self.state);
+        let state = lock_mutex(&self.state);
         state.check_powered()?;
         Ok(state.cells.get(name).cloned())
     }
 
     fn write_cell(&self, name: &str, value: &[u8]) -> Result<(), DiskError> {
-        lock(&self.state).run_operation(|state| {
+        lock_mutex(&self.state).run_operation(|state| {
             if let Some((_, fault)) = state.fail_cell.take_if(|(cell, _)| cell == name) {
-                return Err(fault.error("write"));
+                return Err(fault.to_error("write"));
             }
             state.stalls |= state.stall_cell.as_ref().is_some_and(|(cell, _)| cell == name);
             state.cells.insert(name.to_owned(), Bytes::copy_from_slice(value));
@@ -443,39 +445,39 @@ impl Disk for SimulatedDisk {
     }
 
     fn read_mark(&self) -> Result<Option<u64>, DiskError> {
-        let state = lock(&self.state);
+        let state = lock_mutex(&self.state);
         state.check_powered()?;
         Ok(state.mark)
     }
 
     fn write_mark(&self, mark: u64) -> Result<(), DiskError> {
-        lock(&self.state).run_operation(|state| {
+        lock_mutex(&self.state).run_operation(|state| {
             state.mark = Some(mark);
             Ok(())
         })
     }
 
     fn sync_mark(&self) -> Result<(), DiskError> {
-        lock(&self.state).run_operation(|state| {
+        lock_mutex(&self.state).run_operation(|state| {
             state.durable_mark = state.mark;
             Ok(())
         })
     }
 
     fn bytes(&self) -> Result<u64, DiskError> {
-        let state = lock(&self.state);
+        let state = lock_mutex(&self.state);
         state.check_powered()?;
-        Ok(state.bytes())
+        Ok(state.used_bytes())
     }
 
     fn space(&self) -> Result<Option<DiskSpace>, DiskError> {
-        let state = lock(&self.state);
+        let state = lock_mutex(&self.state);
         state.check_powered()?;
         Ok(state.space())
     }
 
     fn set_ballast(&self, bytes: u64) -> Result<u64, DiskError> {
-        let mut state = lock(&self.state);
+        let mut state = lock_mutex(&self.state);
         state.check_powered()?;
         state.ballast = 0;
         state.ballast = state.space().map_or(0, |space| space.free.min(bytes));
@@ -488,11 +490,11 @@ impl Disk for SimulatedDisk {
     }
 
     fn offload(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
-        let Some((_, time)) = lock(&self.state).stall_cell.clone() else { return work };
+        let Some((_, time)) = lock_mutex(&self.state).stall_cell.clone() else { return work };
         let disk = self.clone();
         Box::pin(async move {
             work.await;
-            if mem::take(&mut lock(&disk.state).stalls) {
+            if mem::take(&mut lock_mutex(&disk.state).stalls) {
                 tokio::time::sleep(time).await;
             }
         })
@@ -511,11 +513,11 @@ impl Table for SimulatedTable {
         if value.len() > VALUE_BYTES_MAX {
             return Err(DiskError::TooLarge(value.len()));
         }
-        lock(&self.disk.state).run_operation(|state| state.put(self.id, key, value))
+        lock_mutex(&self.disk.state).run_operation(|state| state.put(self.id, key, value))
     }
 
     fn scan(&self, from: u64, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, DiskError> {
-        let mut state = lock(&self.disk.state);
+        let mut state = lock_mutex(&self.disk.state);
         state.check_powered()?;
         let values = state.table(self.id).visible.range(from..).map(|(&key, value)| (key, value.clone()));
         Ok(take_up_to_bytes(bytes_max, values).collect())
@@ -523,19 +525,19 @@ impl Table for SimulatedTable {
 
     fn sync(&self) -> BoxFuture<'_, Result<(), DiskError>> {
         Box::pin(async move {
-            let delay = lock(&self.disk.state).sync_delay;
+            let delay = lock_mutex(&self.disk.state).sync_delay;
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
             }
             tracing::trace!(table = self.name, "sync");
-            lock(&self.disk.state).run_operation(|state| state.sync(self.id))
+            lock_mutex(&self.disk.state).run_operation(|state| state.sync(self.id))
         })
     }
 }
 
 impl Drop for SimulatedTable {
     fn drop(&mut self) {
-        let mut state = lock(&self.disk.state);
+        let mut state = lock_mutex(&self.disk.state);
         state.table(self.id).handles -= 1;
         state.collect_garbage();
     }

@@ -42,7 +42,7 @@ mod tests;
 
 use super::durable_mark::{SLOT_BYTES, SLOT_OFFSETS, decode_slot, encode_slot};
 use super::{Disk, DiskError, DiskSpace, SyncFrequency, Table};
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use ballast::BallastFile;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -69,7 +69,7 @@ const OPENING_BYTES: u64 = 16 << 20;
 pub struct SledDisk {
     root: Arc<LockedDataDir>,
     ballast: BallastFile,
-    mark: Mutex<MarkFile>,
+    mark: Mutex<DurableMarkFile>,
     /// Held while a cell is written: a cancelled caller may start the next write before the last one ends.
     cells: Mutex<()>,
     registry: Arc<TableRegistry<SledTable>>,
@@ -98,7 +98,7 @@ impl LockedDataDir {
 }
 
 #[derive(Debug)]
-struct MarkFile {
+struct DurableMarkFile {
     file: Option<Arc<File>>,
     /// Whether the file's name is durable.
     named: bool,
@@ -153,7 +153,7 @@ impl SledDisk {
         Ok(Self {
             ballast,
             root: Arc::new(LockedDataDir { path: path.to_path_buf(), syncer, _lock: lock }),
-            mark: Mutex::new(MarkFile { file: None, named: false, next_slot: 0 }),
+            mark: Mutex::new(DurableMarkFile { file: None, named: false, next_slot: 0 }),
             cells: Mutex::default(),
             registry: Arc::default(),
         })
@@ -187,7 +187,7 @@ impl SledDisk {
 
     /// The names of the tables that are open, in order.
     #[cfg(test)]
-    pub(crate) fn open_tables(&self) -> Vec<String> {
+    pub(crate) fn open_table_names(&self) -> Vec<String> {
         self.registry.open_table_names()
     }
 
@@ -195,7 +195,7 @@ impl SledDisk {
         self.root.path.join("mark")
     }
 
-    fn mark_file(&self, mark: &mut MarkFile) -> Result<Arc<File>, DiskError> {
+    fn open_mark_file(&self, mark: &mut DurableMarkFile) -> Result<Arc<File>, DiskError> {
         if mark.file.is_none() {
             mark.file = Some(Arc::new(open_file(&self.mark_path())?));
         }
@@ -273,7 +273,7 @@ impl Disk for SledDisk {
     }
 
     fn write_cell(&self, name: &str, value: &[u8]) -> Result<(), DiskError> {
-        let _alone = lock(&self.cells);
+        let _alone = lock_mutex(&self.cells);
         let folder = self.root.path.join("cells");
         let (path, next) = (folder.join(name), folder.join(format!("{name}.next")));
         let write = || {
@@ -299,7 +299,7 @@ impl Disk for SledDisk {
         };
         let [first, second] = SLOT_OFFSETS.map(slot);
         let greatest = first.max(second);
-        lock(&self.mark).next_slot = usize::from(first >= second);
+        lock_mutex(&self.mark).next_slot = usize::from(first >= second);
         match greatest {
             // Nothing whole, but nothing else either: its creation was cut short.
             None if bytes.iter().all(|&byte| byte == 0) => Ok(None),
@@ -309,8 +309,8 @@ impl Disk for SledDisk {
     }
 
     fn write_mark(&self, value: u64) -> Result<(), DiskError> {
-        let mut mark = lock(&self.mark);
-        let file = self.mark_file(&mut mark)?;
+        let mut mark = lock_mutex(&self.mark);
+        let file = self.open_mark_file(&mut mark)?;
         let offset = SLOT_OFFSETS[mark.next_slot];
         file.write_all_at(&encode_slot(value), offset).map_err(io_error_for("write", &self.mark_path()))?;
         mark.next_slot = 1 - mark.next_slot;
@@ -319,14 +319,14 @@ impl Disk for SledDisk {
 
     fn sync_mark(&self) -> Result<(), DiskError> {
         let (file, named) = {
-            let mut mark = lock(&self.mark);
-            (self.mark_file(&mut mark)?, mark.named)
+            let mut mark = lock_mutex(&self.mark);
+            (self.open_mark_file(&mut mark)?, mark.named)
         };
         // Marks may be written meanwhile.
         self.root.sync_data(&file, &self.mark_path())?;
         if !named {
             self.root.sync_folder(&self.root.path)?;
-            lock(&self.mark).named = true;
+            lock_mutex(&self.mark).named = true;
         }
         Ok(())
     }

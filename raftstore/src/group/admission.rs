@@ -14,9 +14,9 @@
 
 use super::{Group, RaftRole};
 use crate::capacity::peer_shortages::PeerShortages;
-use crate::capacity::reserve::{AdmissionPermit, DiskReserve, ReserveDrawGuard};
+use crate::capacity::reserve::{DiskReserve, DiskWritePermit, ReserveDrawGuard};
 use crate::error::ProposeError;
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use crate::machine::Machine;
 use proto::NodeId;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,7 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One replica's view of the capacity for its group's data.
 #[derive(Debug)]
-pub(crate) struct GroupAdmission {
+pub(crate) struct GroupWriteAdmission {
     node: NodeId,
     pub(crate) reserve: Arc<DiskReserve>,
     refusing: Arc<PeerShortages>,
@@ -53,7 +53,7 @@ pub(crate) struct GroupAdmission {
     draws_until: Mutex<Option<Instant>>,
 }
 
-impl GroupAdmission {
+impl GroupWriteAdmission {
     pub(crate) fn new(node: NodeId, reserve: Arc<DiskReserve>, refusing: Arc<PeerShortages>) -> Self {
         Self {
             node,
@@ -68,8 +68,8 @@ impl GroupAdmission {
     /// Why too few of `voters` have capacity to commit new data; `None` if enough have. A voter that is not `heard` from
     /// counts as having none.
     fn quorum_shortage(&self, voters: &[NodeId], heard: impl Fn(NodeId) -> bool) -> Option<String> {
-        let mut refusing = self.refusing.all();
-        if let Some(why) = self.reserve.intake().refusal() {
+        let mut refusing = self.refusing.rejecting_peers();
+        if let Some(why) = self.reserve.write_admission().refusal() {
             refusing.insert(self.node, why);
         }
         if refusing.is_empty() {
@@ -103,9 +103,9 @@ impl GroupAdmission {
             let is_patient = now - *since.get_or_insert(now) < FOLLOWER_WAIT_TIMEOUT;
             if !is_patient {
                 // The deletes among these entries may be the only way to free space here.
-                *lock(&self.draws_until) = Some(now + RESERVE_DRAW_PERIOD);
+                *lock_mutex(&self.draws_until) = Some(now + RESERVE_DRAW_PERIOD);
             }
-            if lock(&self.draws_until).is_some_and(|until| now < until)
+            if lock_mutex(&self.draws_until).is_some_and(|until| now < until)
                 && let Some(drawn) = self.reserve.draw_from_reserve(bytes)
             {
                 return Some(drawn);
@@ -127,7 +127,7 @@ impl<M: Machine + ?Sized> Group<M> {
     ///
     /// # Errors
     /// [`ProposeError::NoRoom`]; [`ProposeError::NotLeader`] if a voter with capacity is about to lead.
-    pub async fn admit(&self, bytes: u64, until: Instant) -> Result<AdmissionPermit<'_>, ProposeError> {
+    pub async fn admit(&self, bytes: u64, until: Instant) -> Result<DiskWritePermit<'_>, ProposeError> {
         if let Some(why) = self.shortage() {
             return Err(self.rejection_error(why));
         }
@@ -150,10 +150,10 @@ impl<M: Machine + ?Sized> Group<M> {
     /// Why the group accepts no new data from this node, if that is so.
     pub fn shortage(&self) -> Option<String> {
         let admission = &self.inner.admission;
-        if let Some(why) = admission.reserve.intake().refusal() {
+        if let Some(why) = admission.reserve.write_admission().refusal() {
             return Some(format!("{}: {why}", self.inner.node));
         }
-        if admission.refusing.all().is_empty() {
+        if admission.refusing.rejecting_peers().is_empty() {
             return None;
         }
         admission.quorum_shortage(&self.status().voters, |voter| self.is_responsive(voter))
@@ -163,16 +163,17 @@ impl<M: Machine + ?Sized> Group<M> {
     /// has capacity and no transfer failed recently.
     fn transfer_target(&self) -> Option<NodeId> {
         let admission = &self.inner.admission;
-        admission.reserve.intake().refusal()?;
+        admission.reserve.write_admission().refusal()?;
         let status = self.status();
-        let in_vain = lock(&admission.last_failed_transfer).is_some_and(|at| at.elapsed() < TRANSFER_BACKOFF);
+        let in_vain =
+            lock_mutex(&admission.last_failed_transfer).is_some_and(|at| at.elapsed() < TRANSFER_BACKOFF);
         if in_vain || status.role != RaftRole::Leader {
             return None;
         }
         if admission.quorum_shortage(&status.voters, |voter| self.is_responsive(voter)).is_some() {
             return None;
         }
-        let refusing = admission.refusing.all();
+        let refusing = admission.refusing.rejecting_peers();
         let able = status.voters.iter().filter(|voter| {
             **voter != self.inner.node && !refusing.contains_key(voter) && self.is_responsive(**voter)
         });
@@ -186,7 +187,7 @@ impl<M: Machine + ?Sized> Group<M> {
         match self.hand_over(Some(to), TRANSFER_TIMEOUT).await {
             Ok(()) => tracing::info!(%group, %to, "leadership goes where there is room for new data"),
             Err(error) => {
-                *lock(&self.inner.admission.last_failed_transfer) = Some(Instant::now());
+                *lock_mutex(&self.inner.admission.last_failed_transfer) = Some(Instant::now());
                 tracing::info!(%group, %to, %error, "leadership was not taken, new data is refused");
             }
         }

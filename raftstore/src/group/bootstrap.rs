@@ -2,9 +2,9 @@
 
 use super::{Group, JoinMode};
 use crate::error::Fatal;
-use crate::locks::read;
+use crate::locks::read_lock;
 use crate::machine::Machine;
-use crate::types::{Address, Member, Node, ReplicaDescriptor, ReplicaId};
+use crate::types::{Address, Member, MembershipNodeRecord, Node, ReplicaId};
 use openraft::errors::{InitializeError, RaftError};
 use proto::{Incarnation, NodeId};
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ impl<M: Machine + ?Sized> Group<M> {
     }
 
     fn initial_incarnation(&self, node: NodeId) -> Option<Incarnation> {
-        let formation = read(&self.inner.formation);
+        let formation = read_lock(&self.inner.formation);
         formation.members.as_ref()?.get(&node).copied()
     }
 
@@ -52,7 +52,7 @@ impl<M: Machine + ?Sized> Group<M> {
         self.check_first_member(members)?;
         self.inner.continuity.wait_confirmed().await;
         let alone = members.len() == 1;
-        let descriptor = |member: &Member| ReplicaDescriptor {
+        let descriptor = |member: &Member| MembershipNodeRecord {
             address: member.address.clone(),
             // A single-member group knows its generation; the members of a larger one must all write identical descriptors.
             replica: ReplicaId {

@@ -16,7 +16,7 @@ impl HostedReplica for AnyGroup {
         self.id()
     }
 
-    fn peer_replica(&self) -> Arc<dyn RaftMessageHandler> {
+    fn message_handler(&self) -> Arc<dyn RaftMessageHandler> {
         self.inner.clone()
     }
 

@@ -44,12 +44,12 @@ impl<M: Machine + ?Sized> Group<M> {
         let refuse = |why: &str| MemberError::Refused { group: self.inner.id, why: why.to_owned() };
         let successors = status.voters.iter().filter(|voter| status.heard.contains(voter));
         let chosen = to.or(most_up_to_date(&status, successors));
-        let chosen = chosen.ok_or_else(|| refuse("no other voter is heard from"))?;
+        let chosen = chosen.ok_or_else(|| refuse("no other voter is reachable"))?;
         if !status.voters.contains(&chosen) {
             return Err(refuse("leadership goes to voters only"));
         }
         if !status.heard.contains(&chosen) {
-            return Err(refuse(&format!("{chosen} is not heard from")));
+            return Err(refuse(&format!("{chosen} is not reachable")));
         }
         let stopped = |error: String| MemberError::Unknown { group: self.inner.id, why: error };
         let asked = self.inner.raft.trigger().transfer_leader(chosen.0).await;

@@ -23,7 +23,7 @@ use crate::error::{MemberError, ReadError};
 use crate::machine::Machine;
 use crate::mutation::{Mutation, is_on};
 use crate::services;
-use crate::types::{Address, LogId, Member, Membership, Node, ReplicaDescriptor, ReplicaId, TypeConfig};
+use crate::types::{Address, LogId, Member, Membership, MembershipNodeRecord, Node, ReplicaId, TypeConfig};
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
@@ -80,11 +80,11 @@ impl<M: Machine + ?Sized> Group<M> {
         let until = Instant::now() + deadline;
         let change = self.begin_membership_change(until).await?;
         let replica = self.fetch_replica_id(node, member, until).await?;
-        let descriptor = Arc::new(ReplicaDescriptor { address: member.address.clone(), replica });
+        let descriptor = Arc::new(MembershipNodeRecord { address: member.address.clone(), replica });
         match change.view.member(node) {
             Some(known) if *known == descriptor => Ok(()),
             Some(known) if known.replica == replica => {
-                Err(self.rejected_change("it is a member at another address"))
+                Err(self.change_rejected_error("it is a member at another address"))
             }
             Some(_) => Err(MemberError::Former { group: self.id(), node }),
             None => {
@@ -179,11 +179,12 @@ impl<M: Machine + ?Sized> Group<M> {
         let until = Instant::now() + deadline;
         self.inner.transport.set_peer_address(node, &address.peer);
         let change = self.begin_membership_change(until).await?;
-        let known = change.view.member(node).ok_or_else(|| self.rejected_change("it is not a member"))?;
+        let known =
+            change.view.member(node).ok_or_else(|| self.change_rejected_error("it is not a member"))?;
         if known.address == *address {
             return Ok(());
         }
-        let moved = Arc::new(ReplicaDescriptor { address: address.clone(), replica: known.replica });
+        let moved = Arc::new(MembershipNodeRecord { address: address.clone(), replica: known.replica });
         self.commit_membership_change(change, MembershipChange::SetNodes([(node.0, moved)].into()), until)
             .await
     }
@@ -204,7 +205,7 @@ impl<M: Machine + ?Sized> Group<M> {
             }
             let added = voters.difference(&present);
             if let Some(stranger) = added.clone().find(|&&node| change.view.member(node).is_none()) {
-                return Err(self.rejected_change(&format!("{stranger} is not a member")));
+                return Err(self.change_rejected_error(&format!("{stranger} is not a member")));
             }
             let named_at = change.view.at;
             let Some(&behind) = added.clone().find(|&&node| !self.has_caught_up(node, named_at)) else {
@@ -269,7 +270,7 @@ impl<M: Machine + ?Sized> Group<M> {
         while !self.has_caught_up(node, named_at) {
             match timeout_at(until, data.changed()).await {
                 Err(_) => return Err(MemberError::NotCaughtUp { group, node }),
-                Ok(Err(_)) => return Err(self.rejected_change("it has stopped")),
+                Ok(Err(_)) => return Err(self.change_rejected_error("it has stopped")),
                 Ok(Ok(())) if self.status().role == RaftRole::Leader => {}
                 Ok(Ok(())) => return Err(MemberError::NotLeader { group, leader: self.leader() }),
             }
@@ -302,7 +303,7 @@ impl<M: Machine + ?Sized> Group<M> {
         Ok(replica)
     }
 
-    fn rejected_change(&self, why: &str) -> MemberError {
+    fn change_rejected_error(&self, why: &str) -> MemberError {
         MemberError::Refused { group: self.id(), why: why.to_owned() }
     }
 
@@ -319,7 +320,7 @@ impl<M: Machine + ?Sized> Group<M> {
             Ok(Err(ReadError::NotLeader { leader, .. })) => {
                 return Err(MemberError::NotLeader { group, leader });
             }
-            Ok(Err(ReadError::Stopped(_))) => return Err(self.rejected_change("it has stopped")),
+            Ok(Err(ReadError::Stopped(_))) => return Err(self.change_rejected_error("it has stopped")),
             Ok(Err(ReadError::NoQuorum(_) | ReadError::Overloaded(_))) | Err(_) => {
                 return Err(MemberError::NoQuorum(group));
             }
@@ -344,7 +345,7 @@ impl<M: Machine + ?Sized> Group<M> {
             let settled = effective == committed && membership.get_joint_config().len() == 1;
             (MembershipView { membership, at: *effective.log_id() }, settled)
         });
-        view.await.map_err(|fatal| self.rejected_change(&fatal.to_string()))
+        view.await.map_err(|fatal| self.change_rejected_error(&fatal.to_string()))
     }
 
     /// Starts a change and waits for it until the deadline; the change continues after that.
@@ -398,7 +399,7 @@ impl<M: Machine + ?Sized> Group<M> {
             | ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
                 MemberError::UnderWay(group)
             }
-            ClientWriteError::ChangeMembershipError(error) => self.rejected_change(&error.to_string()),
+            ClientWriteError::ChangeMembershipError(error) => self.change_rejected_error(&error.to_string()),
         }
     }
 

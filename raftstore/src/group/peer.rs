@@ -2,14 +2,14 @@
 //!
 //! A follower also records its leader's commit index here, for [`StalenessTracker`].
 
-use super::{GroupAdmission, GroupReplica};
+use super::{GroupWriteAdmission, SharedReplicaState};
 use crate::consensus::staleness::StalenessTracker;
 use crate::consensus::state_machine::{Raft, SharedStateMachine};
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use crate::storage::log::record::entry_bytes;
-use crate::storage::snapshot::{ReceiveSlotGuard, Snapshot, SnapshotReader, SnapshotWriter};
+use crate::storage::snapshot::{ReceiveSlotGuard, SnapshotHandle, SnapshotReader, SnapshotWriter};
 use crate::transport::{
-    RaftMessageHandler, ReplicaStopped, SnapshotChunkReader, SnapshotChunkSource, SnapshotSink,
+    RaftMessageHandler, ReplicaStoppedError, SnapshotChunkReader, SnapshotChunkSource, SnapshotSink,
 };
 use crate::types::{
     AppendEntriesRequest, SnapshotMeta, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
@@ -34,14 +34,14 @@ const OUTVOTED: &str = "its sender leads no more, or the replica has stopped";
 /// The error for a log that no elected leader can have; openraft relies on never seeing one.
 const CONTRADICTS: &str = "the leader's log contradicts what was committed and applied here";
 
-fn stopped_error<E: std::fmt::Display>(error: E) -> ReplicaStopped {
-    ReplicaStopped(error.to_string())
+fn stopped_error<E: std::fmt::Display>(error: E) -> ReplicaStoppedError {
+    ReplicaStoppedError(error.to_string())
 }
 
 /// Records the commit index in a leader's message.
 fn record_leader_commit(
     staleness: &StalenessTracker,
-    admission: &GroupAdmission,
+    admission: &GroupWriteAdmission,
     shared: &SharedStateMachine,
     request: &AppendEntriesRequest,
 ) {
@@ -66,7 +66,7 @@ fn conflicts_with_applied(shared: &SharedStateMachine, request: &AppendEntriesRe
         .conflicts_with_applied(request.vote.leader_id().term, request.prev_log_id.into_iter().chain(entries))
 }
 
-impl RaftMessageHandler for GroupReplica {
+impl RaftMessageHandler for SharedReplicaState {
     /// A replica that is alone in its group has not had its disk confirmed, and the disk may be a copy from a time when it
     /// was alone. A node that contacts it may then be a member that knows better.
     fn accepts_messages_from(&self, peer: NodeId, at: &str) -> bool {
@@ -82,7 +82,7 @@ impl RaftMessageHandler for GroupReplica {
     fn append(
         &self,
         request: AppendEntriesRequest,
-    ) -> BoxFuture<'static, Result<StreamAppendResult, ReplicaStopped>> {
+    ) -> BoxFuture<'static, Result<StreamAppendResult, ReplicaStoppedError>> {
         record_leader_commit(&self.staleness, &self.admission, &self.shared, &request);
         let (prev, raft, shared) = (request.prev_log_id, self.raft.clone(), self.shared.clone());
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
@@ -100,7 +100,7 @@ impl RaftMessageHandler for GroupReplica {
     fn stream_append(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest>,
-    ) -> BoxStream<'static, Result<StreamAppendResult, ReplicaStopped>> {
+    ) -> BoxStream<'static, Result<StreamAppendResult, ReplicaStoppedError>> {
         let (staleness, shared, admission) =
             (self.staleness.clone(), self.shared.clone(), self.admission.clone());
         let contradicted = Arc::new(AtomicBool::new(false));
@@ -126,7 +126,7 @@ impl RaftMessageHandler for GroupReplica {
                     let bytes = request.entries.iter().map(|entry| entry_bytes(entry) as u64).sum();
                     room = admission.admit_entries(bytes, last.log_id.index(), || voter_ids(&raft)).await;
                 }
-                lock(&drawn).push_back(room);
+                lock_mutex(&drawn).push_back(room);
                 request
             }
         });
@@ -137,7 +137,7 @@ impl RaftMessageHandler for GroupReplica {
             .map(move |result| {
                 // Dropped with the reply stream.
                 let _ = &is_open;
-                drop(lock(&answered).pop_front());
+                drop(lock_mutex(&answered).pop_front());
                 result.map_err(stopped_error::<Fatal<TypeConfig>>)
             })
             .chain(
@@ -148,12 +148,15 @@ impl RaftMessageHandler for GroupReplica {
             .boxed()
     }
 
-    fn vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, ReplicaStopped>> {
+    fn vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, ReplicaStoppedError>> {
         let raft = self.raft.clone();
         async move { raft.vote(request).await.map_err(stopped_error::<RaftError<TypeConfig>>) }.boxed()
     }
 
-    fn pre_vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, ReplicaStopped>> {
+    fn pre_vote(
+        &self,
+        request: VoteRequest,
+    ) -> BoxFuture<'static, Result<VoteResponse, ReplicaStoppedError>> {
         let raft = self.raft.clone();
         async move { raft.pre_vote(request).await.map_err(stopped_error::<RaftError<TypeConfig>>) }.boxed()
     }
@@ -161,7 +164,7 @@ impl RaftMessageHandler for GroupReplica {
     fn transfer_leader(
         &self,
         request: TransferLeaderRequest,
-    ) -> BoxFuture<'static, Result<TransferLeaderResponse, ReplicaStopped>> {
+    ) -> BoxFuture<'static, Result<TransferLeaderResponse, ReplicaStoppedError>> {
         let raft = self.raft.clone();
         async move { raft.handle_transfer_leader(request).await.map_err(stopped_error) }.boxed()
     }
@@ -228,7 +231,7 @@ impl SnapshotSink for IncomingSnapshot {
             if shared.conflicts_with_applied(vote.leader_id().term, meta.last_log_id) {
                 return Err(io::Error::other(CONTRADICTS));
             }
-            let snapshot: Snapshot = writer.finish(meta.clone()).await?;
+            let snapshot: SnapshotHandle = writer.finish(meta.clone()).await?;
             let received = openraft::Snapshot { meta, snapshot };
             raft.install_full_snapshot(vote, received).await.map_err(io::Error::other)
         }
@@ -236,7 +239,7 @@ impl SnapshotSink for IncomingSnapshot {
     }
 }
 
-impl SnapshotChunkSource for Snapshot {
+impl SnapshotChunkSource for SnapshotHandle {
     fn chunk_reader(&self) -> Box<dyn SnapshotChunkReader> {
         Box::new(self.read())
     }
@@ -248,7 +251,7 @@ impl SnapshotChunkReader for SnapshotReader {
     }
 
     fn wait_for_withdrawal(&self) -> BoxFuture<'static, ()> {
-        Box::pin(SnapshotReader::withdrawn(self))
+        Box::pin(SnapshotReader::wait_for_withdrawal(self))
     }
 }
 

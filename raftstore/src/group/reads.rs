@@ -96,12 +96,12 @@ impl<M: Machine + ?Sized> Group<M> {
     /// # Errors
     /// [`ReadError::NoQuorum`] if that takes longer than `deadline`, [`ReadError::Stopped`] with the group.
     pub async fn wait_for_recovery(&self, deadline: Duration) -> Result<(), ReadError> {
-        let recovered = tokio::time::timeout(deadline, self.recover());
+        let recovered = tokio::time::timeout(deadline, self.wait_until_recovered());
         recovered.await.unwrap_or(Err(ReadError::NoQuorum(self.inner.id)))
     }
 
     /// As [`wait_for_recovery`](Self::wait_for_recovery), for as long as the group runs.
-    pub(crate) async fn recover(&self) -> Result<(), ReadError> {
+    pub(crate) async fn wait_until_recovered(&self) -> Result<(), ReadError> {
         let stopped = ReadError::Stopped(self.inner.id);
         let confirmed = async {
             while !self.has_recovered() {

@@ -5,10 +5,10 @@ use crate::amnesia::rollback_check;
 use crate::amnesia::witness::PeerDiskWitness;
 use crate::capacity::peer_shortages::PeerShortages;
 use crate::group::membership;
-use crate::locks::{read, write};
+use crate::locks::{read_lock, write_lock};
 use crate::mutation::{Mutation, is_on};
 use crate::replicas::{HostedReplica, ReplicaRegistry};
-use crate::services::{self, PeerServices};
+use crate::services::{self, PeerRequestHandler};
 use crate::transport::{CallRejection, InboundHandler, RaftMessageHandler};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, ready};
@@ -25,7 +25,7 @@ pub(super) struct InboundDispatcher {
     /// The disk positions that peers have reported.
     pub(super) witness: Arc<PeerDiskWitness>,
     /// The services of the host's user.
-    services: OnceLock<Arc<dyn PeerServices>>,
+    services: OnceLock<Arc<dyn PeerRequestHandler>>,
 }
 
 impl InboundDispatcher {
@@ -41,15 +41,15 @@ impl InboundDispatcher {
     }
 
     pub(super) fn formation(&self) -> BootstrapRecord {
-        read(&self.formation).clone()
+        read_lock(&self.formation).clone()
     }
 
     pub(super) fn set_formation(&self, formation: BootstrapRecord) {
-        *write(&self.formation) = formation;
+        *write_lock(&self.formation) = formation;
     }
 
     /// Sets the services of the host's user; whether there were none before.
-    pub(super) fn set_services(&self, services: Arc<dyn PeerServices>) -> bool {
+    pub(super) fn set_services(&self, services: Arc<dyn PeerRequestHandler>) -> bool {
         self.services.set(services).is_ok()
     }
 
@@ -58,7 +58,7 @@ impl InboundDispatcher {
         let group = membership::decode_group_request(question);
         let group = group.map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         self.replicas
-            .by_group(group)
+            .find_by_group(group)
             .ok_or_else(|| CallRejection::Unavailable(format!("this node has no replica of {group}")))
     }
 
@@ -94,8 +94,8 @@ impl InboundDispatcher {
 impl InboundHandler for InboundDispatcher {
     /// Frames are addressed to a replica, not to a group: see [`crate::group::membership`].
     fn replica(&self, mailbox: GroupId) -> Option<Arc<dyn RaftMessageHandler>> {
-        let replica = self.replicas.by_mailbox(mailbox)?;
-        replica.replica_id().is_some().then(|| replica.peer_replica())
+        let replica = self.replicas.find_by_mailbox(mailbox)?;
+        replica.replica_id().is_some().then(|| replica.message_handler())
     }
 
     fn call(

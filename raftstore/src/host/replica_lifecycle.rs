@@ -2,20 +2,20 @@
 
 use super::Host;
 use crate::amnesia::replica_generation::ReplicaGeneration;
-use crate::capacity::flow_control::FlowControl;
+use crate::capacity::flow_control::LogFlowControl;
 use crate::consensus::compaction::LogCompactor;
-use crate::consensus::proposer::Proposer;
-use crate::consensus::read_index::ReadIndexer;
-use crate::consensus::replicated_time::ReplicatedTime;
+use crate::consensus::proposer::ProposerHandle;
+use crate::consensus::read_index::ReadIndexHandle;
+use crate::consensus::replicated_time::ReplicatedClock;
 use crate::consensus::staleness::StalenessTracker;
-use crate::consensus::state_machine::{MachineFactory, SharedStateMachine, StateMachineAdapter};
-use crate::consensus::ticker::RaftTicker;
+use crate::consensus::state_machine::{MachineFactory, OpenraftStateMachine, SharedStateMachine};
+use crate::consensus::ticker::RaftTickerTask;
 use crate::error::Fatal;
-use crate::group::{AnyGroup, Group, GroupAdmission, GroupReplica, JoinMode, membership};
+use crate::group::{AnyGroup, Group, GroupWriteAdmission, JoinMode, SharedReplicaState, membership};
 use crate::machine::Machine;
-use crate::replicas::ReplicaClaim;
+use crate::replicas::ReplicaClaimGuard;
 use crate::runtime::{PanicSupervisor, RaftRuntime};
-use crate::transport::{LeaderLease, LogFloor};
+use crate::transport::{LeaseExpiredFlag, ReplicationLogFloor};
 use crate::types::ReplicaId;
 use futures_util::future::{BoxFuture, FutureExt};
 use openraft::async_runtime::AsyncRuntime;
@@ -67,7 +67,7 @@ impl Host {
         id: GroupId,
         standing: JoinMode,
         fresh: MachineFactory,
-    ) -> BoxFuture<'_, Result<Arc<GroupReplica>, Fatal>> {
+    ) -> BoxFuture<'_, Result<Arc<SharedReplicaState>, Fatal>> {
         self.start_replica(id, standing, fresh).boxed()
     }
 
@@ -76,17 +76,17 @@ impl Host {
         id: GroupId,
         standing: JoinMode,
         fresh: MachineFactory,
-    ) -> Result<Arc<GroupReplica>, Fatal> {
+    ) -> Result<Arc<SharedReplicaState>, Fatal> {
         let failed = |why: String| Fatal::Group { group: id, why };
         // Two replicas on one log would destroy it, so claim the group before creating anything.
         let _claim = self.replicas.claim(id)?;
-        if self.replicas.by_group(id).is_some() {
+        if self.replicas.find_by_group(id).is_some() {
             return Err(failed("it runs on this node already".into()));
         }
         let generation = self.prepare_generation(id).await?;
         let replica = ReplicaId { incarnation: self.incarnation(), generation };
         let raft_config = &self.config.raft;
-        let time = Arc::new(ReplicatedTime::new(self.clock.clone()));
+        let time = Arc::new(ReplicatedClock::new(self.clock.clone()));
         let shared = SharedStateMachine::new(id, fresh, time.clone());
         let snapshots = self.storage.snapshots(id);
         let mut log = self.storage.log(id);
@@ -96,15 +96,15 @@ impl Host {
             let log = log.clone();
             move || log.bytes()
         };
-        let flow = Arc::new(FlowControl::new(raft_config, Box::new(log_bytes)));
+        let flow = Arc::new(LogFlowControl::new(raft_config, Box::new(log_bytes)));
         let compacted = log.clone();
-        let machine = StateMachineAdapter {
+        let machine = OpenraftStateMachine {
             shared: shared.clone(),
             snapshots: snapshots.clone(),
             flow: flow.clone(),
             copy_bytes_per_second_max: raft_config.snapshot_bytes_per_second_max,
         };
-        let (floor, lease) = (LogFloor::default(), LeaderLease::default());
+        let (floor, lease) = (ReplicationLogFloor::default(), LeaseExpiredFlag::default());
         let network = self.transport.raft_client_factory(id, floor.clone(), lease.clone());
         // It may campaign once a membership names it, but not if one names only its predecessor.
         let openraft = openraft::Config { enable_elect: false, ..(*raft_config.to_openraft()?).clone() };
@@ -122,19 +122,19 @@ impl Host {
         };
         // The compactor calls into the machine too: if that panics, the group must stop.
         supervisor.supervise(async { drop(RaftRuntime::spawn(compactor.run())) }).await;
-        tokio::spawn(RaftTicker::new(raft.clone(), raft_config, lease).run());
-        let group = AnyGroup::from_replica(Arc::new(GroupReplica {
+        tokio::spawn(RaftTickerTask::new(raft.clone(), raft_config, lease).run());
+        let group = AnyGroup::from_replica(Arc::new(SharedReplicaState {
             id,
             node: self.config.node,
-            proposer: Proposer::start(id, raft.clone(), raft_config, time, flow.clone()),
-            reads: ReadIndexer::start(id, raft.clone(), raft_config),
+            proposer: ProposerHandle::start(id, raft.clone(), raft_config, time, flow.clone()),
+            reads: ReadIndexHandle::start(id, raft.clone(), raft_config),
             raft,
             shared,
             snapshots,
             flow,
-            admission: Arc::new(GroupAdmission::new(
+            admission: Arc::new(GroupWriteAdmission::new(
                 self.config.node,
-                self.storage.reserve().clone(),
+                self.storage.disk_reserve().clone(),
                 self.dispatcher.refusing.clone(),
             )),
             staleness: Arc::new(StalenessTracker::new()),
@@ -148,9 +148,9 @@ impl Host {
             changes: Arc::default(),
         }));
         tokio::spawn(membership::monitor_replica(group.clone()));
-        self.watch_group(&group, supervisor);
+        self.watch_group_failure(&group, supervisor);
         Self::recover_group(&group);
-        self.replicas.register(Arc::new(group.clone()), replica.mailbox(id));
+        self.replicas.register(Arc::new(group.clone()), replica.mailbox_id(id));
         Ok(group.inner)
     }
 
@@ -180,7 +180,7 @@ impl Host {
     ///
     /// # Errors
     /// [`Fatal::Group`] if it is being opened or dropped already.
-    pub fn begin_drop(&self, id: GroupId) -> Result<ReplicaClaim, Fatal> {
+    pub fn begin_drop(&self, id: GroupId) -> Result<ReplicaClaimGuard, Fatal> {
         self.replicas.claim(id)
     }
 
@@ -188,9 +188,9 @@ impl Host {
     ///
     /// # Errors
     /// [`Fatal::Storage`] if the disk fails.
-    pub async fn finish_drop(&self, claim: ReplicaClaim) -> Result<(), Fatal> {
+    pub async fn finish_drop(&self, claim: ReplicaClaimGuard) -> Result<(), Fatal> {
         let id = claim.group();
-        let hosted = self.replicas.by_group(id);
+        let hosted = self.replicas.find_by_group(id);
         let mut generation = self.generations.lock().await.generation(id);
         if hosted.is_none() && generation.forgotten && !self.storage.groups().contains(&id) {
             return Ok(());
@@ -224,7 +224,7 @@ impl Host {
             .await
     }
 
-    fn watch_group(&self, group: &AnyGroup, supervisor: PanicSupervisor) {
+    fn watch_group_failure(&self, group: &AnyGroup, supervisor: PanicSupervisor) {
         let (group, failure) = (group.clone(), self.failure.clone());
         tokio::spawn(async move {
             let why = tokio::select! {
@@ -242,7 +242,7 @@ impl Host {
     fn recover_group(group: &AnyGroup) {
         let group = group.clone();
         tokio::spawn(async move {
-            match group.recover().await {
+            match group.wait_until_recovered().await {
                 Ok(()) => tracing::debug!(group = %group.id(), "replica has recovered"),
                 Err(error) => tracing::debug!(%error, "replica did not recover"),
             }

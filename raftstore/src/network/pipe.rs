@@ -1,6 +1,6 @@
 //! One direction of a simulated connection: bytes that arrive later, in order, or never.
 
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use bytes::{Buf, Bytes};
 use std::collections::VecDeque;
 use std::io;
@@ -19,7 +19,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// Whether and when a chunk is delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ChunkDelivery {
+pub(crate) enum ChunkDeliveryDecision {
     /// It arrives after the delay, and after the time that the link takes to carry it.
     Arrives { delay: Duration, bytes_per_second: Option<u64> },
     /// It never arrives, nor does anything after it: a gap ends a stream of bytes.
@@ -69,7 +69,7 @@ fn connection_reset_error() -> io::Error {
 impl SimulatedPipe {
     /// Resets the pipe, dropping everything in flight.
     pub(crate) fn reset(&self) {
-        let mut state = lock(&self.0);
+        let mut state = lock_mutex(&self.0);
         state.reset = true;
         state.chunks.clear();
         state.wake_all();
@@ -77,34 +77,34 @@ impl SimulatedPipe {
 
     /// Whether bytes of it vanished.
     pub(crate) fn has_lost_bytes(&self) -> bool {
-        lock(&self.0).lost
+        lock_mutex(&self.0).lost
     }
 
     /// Closes the write side; if the close is lost, the reader never learns of it.
-    pub(crate) fn close_write(&self, fate: ChunkDelivery) {
-        let mut state = lock(&self.0);
+    pub(crate) fn close_write(&self, fate: ChunkDeliveryDecision) {
+        let mut state = lock_mutex(&self.0);
         match fate {
-            ChunkDelivery::Vanishes => state.lost = true,
-            ChunkDelivery::Arrives { delay, .. } if !state.ended => {
+            ChunkDeliveryDecision::Vanishes => state.lost = true,
+            ChunkDeliveryDecision::Arrives { delay, .. } if !state.ended => {
                 state.ended = true;
                 let due = Instant::now() + delay;
                 state.last_due = Some(state.last_due.map_or(due, |last| last.max(due)));
             }
-            ChunkDelivery::Arrives { .. } => {}
+            ChunkDeliveryDecision::Arrives { .. } => {}
         }
         state.wake_all();
     }
 
     /// The reader is gone and the writer's next write fails.
     pub(crate) fn close_read(&self) {
-        let mut state = lock(&self.0);
+        let mut state = lock_mutex(&self.0);
         state.unread = true;
         state.wake_all();
     }
 
     /// How many of `length` bytes a write would take now.
     pub(crate) fn poll_capacity(&self, context: &Context<'_>, length: usize) -> Poll<io::Result<usize>> {
-        let mut state = lock(&self.0);
+        let mut state = lock_mutex(&self.0);
         if state.reset || state.unread {
             return Poll::Ready(Err(connection_reset_error()));
         }
@@ -121,10 +121,10 @@ impl SimulatedPipe {
     }
 
     /// Writes bytes that fit into the buffer.
-    pub(crate) fn write(&self, bytes: &[u8], fate: ChunkDelivery) {
-        let mut state = lock(&self.0);
+    pub(crate) fn write(&self, bytes: &[u8], fate: ChunkDeliveryDecision) {
+        let mut state = lock_mutex(&self.0);
         state.buffered += bytes.len();
-        let ChunkDelivery::Arrives { delay, bytes_per_second } = fate else {
+        let ChunkDeliveryDecision::Arrives { delay, bytes_per_second } = fate else {
             state.lost = true;
             return;
         };
@@ -151,7 +151,7 @@ impl SimulatedPipe {
         alarm: &mut Option<Pin<Box<Sleep>>>,
     ) -> Poll<io::Result<()>> {
         loop {
-            let mut state = lock(&self.0);
+            let mut state = lock_mutex(&self.0);
             if state.reset {
                 return Poll::Ready(Err(connection_reset_error()));
             }

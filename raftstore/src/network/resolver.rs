@@ -4,7 +4,7 @@
 //! a time, however many callers ask for it, and a cached result is used if the lookup is slow or fails. The threads belong
 //! to no runtime, so they never delay a runtime's shutdown.
 
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
@@ -86,7 +86,7 @@ impl DnsResolver {
         &self,
         name: &str,
     ) -> io::Result<(Vec<SocketAddr>, watch::Receiver<Option<LookupResult>>)> {
-        let mut names = lock(&self.cache);
+        let mut names = lock_mutex(&self.cache);
         if names.len() >= NAMES_MAX && !names.contains_key(name) {
             names.retain(|_, known| known.in_flight.is_some());
         }
@@ -101,7 +101,7 @@ impl DnsResolver {
                 true => Err(io::Error::new(io::ErrorKind::NotFound, "the name has no address")),
                 false => Ok(addresses),
             });
-            if let Some(known) = lock(&names.cache).get_mut(&name) {
+            if let Some(known) = lock_mutex(&names.cache).get_mut(&name) {
                 known.in_flight = None;
                 if let Ok(addresses) = &found {
                     known.addresses.clone_from(addresses);

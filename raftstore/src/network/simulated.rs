@@ -4,9 +4,9 @@
 //! bytes silently, like a partition: connections that lost any hang until the link is healed, and are then reset, because
 //! their streams have a gap. New connections over a cut link hang too.
 
-use super::pipe::{ChunkDelivery, SimulatedPipe};
+use super::pipe::{ChunkDeliveryDecision, SimulatedPipe};
 use super::{Listener, Network, Stream};
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use futures_util::future::BoxFuture;
 use rand::RngExt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -87,14 +87,14 @@ impl SimulatedNetworkState {
         self.counters.entry(direction.clone()).or_default()
     }
 
-    fn sample_delivery(&self, direction: &LinkDirection) -> ChunkDelivery {
+    fn sample_delivery(&self, direction: &LinkDirection) -> ChunkDeliveryDecision {
         if self.cut.contains(direction) {
-            return ChunkDelivery::Vanishes;
+            return ChunkDeliveryDecision::Vanishes;
         }
         let link = self.link(direction);
         let (min, max) = (link.delay_min, link.delay_max.max(link.delay_min));
         let delay = if min == max { min } else { crate::random().random_range(min..=max) };
-        ChunkDelivery::Arrives { delay, bytes_per_second: link.bytes_per_second }
+        ChunkDeliveryDecision::Arrives { delay, bytes_per_second: link.bytes_per_second }
     }
 
     fn live_connections(&mut self) -> Vec<Arc<SimulatedConnection>> {
@@ -111,7 +111,7 @@ pub struct SimulatedNetwork {
 
 impl fmt::Debug for SimulatedNetwork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = lock(&self.state);
+        let state = lock_mutex(&self.state);
         f.debug_struct("SimulatedNetwork")
             .field("counters", &state.counters)
             .field("cut", &state.cut)
@@ -136,17 +136,17 @@ impl SimulatedNetwork {
 
     /// Sets the behaviour of links that have no settings of their own.
     pub fn set_default_link(&self, link: LinkConfig) {
-        lock(&self.state).default_link = link;
+        lock_mutex(&self.state).default_link = link;
     }
 
     /// Sets how one link behaves from now on.
     pub fn set_link(&self, from: &str, to: &str, link: LinkConfig) {
-        lock(&self.state).links.insert(link_direction(from, to), link);
+        lock_mutex(&self.state).links.insert(link_direction(from, to), link);
     }
 
     /// Makes bytes from one host to another vanish, not those that come back.
     pub fn cut(&self, from: &str, to: &str) {
-        lock(&self.state).cut.insert(link_direction(from, to));
+        lock_mutex(&self.state).cut.insert(link_direction(from, to));
     }
 
     /// Cuts all links between the hosts of two sides, both ways.
@@ -160,7 +160,7 @@ impl SimulatedNetwork {
     /// Ends all cuts. Connections that lost bytes are reset.
     pub fn heal(&self) {
         let connections = {
-            let mut state = lock(&self.state);
+            let mut state = lock_mutex(&self.state);
             state.cut.clear();
             state.live_connections()
         };
@@ -175,7 +175,7 @@ impl SimulatedNetwork {
     /// Breaks all connections between two hosts; new ones can be made.
     pub fn reset(&self, one: &str, other: &str) {
         let ends = [link_direction(one, other), link_direction(other, one)];
-        let connections = lock(&self.state).live_connections();
+        let connections = lock_mutex(&self.state).live_connections();
         connections
             .iter()
             .filter(|connection| ends.contains(&connection.ends))
@@ -184,25 +184,25 @@ impl SimulatedNetwork {
 
     /// A link's traffic counters.
     pub fn counters(&self, from: &str, to: &str) -> LinkCounters {
-        lock(&self.state).counters.get(&link_direction(from, to)).copied().unwrap_or_default()
+        lock_mutex(&self.state).counters.get(&link_direction(from, to)).copied().unwrap_or_default()
     }
 
     /// Shows every write to `observer` from now on.
     pub fn observe(&self, observer: WriteObserver) {
-        lock(&self.state).observer = Some(observer);
+        lock_mutex(&self.state).observer = Some(observer);
     }
 
     async fn connect(&self, from: &str, address: &str) -> io::Result<SimulatedStream> {
         let to = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let (there, back) = (link_direction(from, to), link_direction(to, from));
         for way in [&there, &back] {
-            let fate = lock(&self.state).sample_delivery(way);
+            let fate = lock_mutex(&self.state).sample_delivery(way);
             match fate {
-                ChunkDelivery::Vanishes => std::future::pending().await,
-                ChunkDelivery::Arrives { delay, .. } => tokio::time::sleep(delay).await,
+                ChunkDeliveryDecision::Vanishes => std::future::pending().await,
+                ChunkDeliveryDecision::Arrives { delay, .. } => tokio::time::sleep(delay).await,
             }
         }
-        let mut state = lock(&self.state);
+        let mut state = lock_mutex(&self.state);
         let refused =
             || io::Error::new(io::ErrorKind::ConnectionRefused, format!("connection refused: {address}"));
         let listener = state.listeners.get(address).cloned().ok_or_else(refused)?;
@@ -268,7 +268,7 @@ impl Network for SimulatedHost {
                     return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, why));
                 }
             };
-            let mut state = lock(&self.network.state);
+            let mut state = lock_mutex(&self.network.state);
             let address = if port == "0" {
                 state.next_port += 1;
                 format!("{}:{}", self.name, 49_151 + state.next_port)
@@ -311,7 +311,7 @@ impl Listener for SimulatedListener {
 impl Drop for SimulatedListener {
     fn drop(&mut self) {
         self.accepted.close();
-        let mut state = lock(&self.network.state);
+        let mut state = lock_mutex(&self.network.state);
         if state.listeners.get(&self.address).is_some_and(mpsc::Sender::is_closed) {
             state.listeners.remove(&self.address);
         }
@@ -345,14 +345,15 @@ impl AsyncWrite for SimulatedStream {
         let count = std::task::ready!(self.write.poll_capacity(context, from.len()))?;
         let bytes = &from[..count];
         let (fate, breaks, observer) = {
-            let mut state = lock(&self.network.state);
+            let mut state = lock_mutex(&self.network.state);
             let fate = state.sample_delivery(&self.out);
             let probability = state.link(&self.out).reset_probability;
             let breaks = probability > 0.0 && crate::random().random_bool(probability);
             let counters = state.counters(&self.out);
             counters.writes += 1;
             counters.bytes += count as u64;
-            counters.bytes_lost += if fate == ChunkDelivery::Vanishes || breaks { count as u64 } else { 0 };
+            counters.bytes_lost +=
+                if fate == ChunkDeliveryDecision::Vanishes || breaks { count as u64 } else { 0 };
             (fate, breaks, state.observer.clone())
         };
         if let Some(observer) = observer {
@@ -372,7 +373,7 @@ impl AsyncWrite for SimulatedStream {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let fate = lock(&self.network.state).sample_delivery(&self.out);
+        let fate = lock_mutex(&self.network.state).sample_delivery(&self.out);
         self.write.close_write(fate);
         Poll::Ready(Ok(()))
     }
@@ -380,9 +381,9 @@ impl AsyncWrite for SimulatedStream {
 
 impl Drop for SimulatedStream {
     fn drop(&mut self) {
-        let fate = lock(&self.network.state).sample_delivery(&self.out);
+        let fate = lock_mutex(&self.network.state).sample_delivery(&self.out);
         self.write.close_write(fate);
-        if fate != ChunkDelivery::Vanishes && !self.write.has_lost_bytes() {
+        if fate != ChunkDeliveryDecision::Vanishes && !self.write.has_lost_bytes() {
             self.read.close_read();
         }
     }

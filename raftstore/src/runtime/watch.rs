@@ -33,11 +33,11 @@ const CHANGE: u64 = 2;
 impl<T> WatchChannelState<T> {
     // A lock is poisoned where `modify` of a sender panicked: openraft's task has ended by that, and its watchers
     // must see the last value and then the end.
-    fn read(&self) -> RwLockReadGuard<'_, T> {
+    fn lock_read(&self) -> RwLockReadGuard<'_, T> {
         self.value.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, T> {
+    fn lock_write(&self) -> RwLockWriteGuard<'_, T> {
         self.value.write().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -51,13 +51,13 @@ impl<T> WatchChannelState<T> {
         (state & CLOSED != 0).then_some(Err(RecvError(())))
     }
 
-    fn sender(self: &Arc<Self>) -> Sender<T> {
+    fn new_sender(self: &Arc<Self>) -> Sender<T> {
         self.senders.fetch_add(1, Ordering::Relaxed);
         Sender(self.clone())
     }
 
     /// A receiver that has seen the changes up to `seen`.
-    fn receiver(self: &Arc<Self>, seen: u64) -> Receiver<T> {
+    fn new_receiver(self: &Arc<Self>, seen: u64) -> Receiver<T> {
         self.receivers.fetch_add(1, Ordering::Relaxed);
         Receiver { shared: self.clone(), seen }
     }
@@ -68,7 +68,7 @@ pub struct Sender<T>(Arc<WatchChannelState<T>>);
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        self.0.sender()
+        self.0.new_sender()
     }
 }
 
@@ -90,7 +90,7 @@ pub struct Receiver<T> {
 
 impl<T> Clone for Receiver<T> {
     fn clone(&self) -> Self {
-        self.shared.receiver(self.seen)
+        self.shared.new_receiver(self.seen)
     }
 }
 
@@ -113,7 +113,7 @@ impl Watch for OrderedWatch {
             receivers: AtomicUsize::new(0),
             waiting: Notify::new(),
         });
-        (shared.sender(), shared.receiver(0))
+        (shared.new_sender(), shared.new_receiver(0))
     }
 }
 
@@ -134,7 +134,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<OrderedWatch, T> for Sender<T> 
     where
         F: FnOnce(&mut T) -> bool,
     {
-        let mut value = self.0.write();
+        let mut value = self.0.lock_write();
         let modified = modify(&mut value);
         if modified {
             self.0.state.fetch_add(CHANGE, Ordering::AcqRel);
@@ -147,11 +147,11 @@ impl<T: OptionalSend + OptionalSync> WatchSender<OrderedWatch, T> for Sender<T> 
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
-        self.0.read()
+        self.0.lock_read()
     }
 
     fn subscribe(&self) -> Receiver<T> {
-        self.0.receiver(self.0.state.load(Ordering::Acquire) & !CLOSED)
+        self.0.new_receiver(self.0.state.load(Ordering::Acquire) & !CLOSED)
     }
 }
 
@@ -172,11 +172,11 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<OrderedWatch, T> for Receiver
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
-        self.shared.read()
+        self.shared.lock_read()
     }
 
     fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
-        let value = self.shared.read();
+        let value = self.shared.lock_read();
         self.seen = self.shared.state.load(Ordering::Acquire) & !CLOSED;
         value
     }

@@ -17,13 +17,13 @@ pub(crate) mod writer;
 use crate::disk::run_blocking_io;
 use crate::error::StorageError;
 use crate::storage::increment;
-use crate::storage::shared::{SharedStorage, StorageHandle};
+use crate::storage::shared::{SharedStorage, StorageCloseGuard};
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use futures_util::stream::{self, Stream, StreamExt};
-use index::EntryRun;
+use index::LogEntryRun;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
-use queue::{QueuedWrite, WriteCompletion};
-use record::{LogOperation, entry_bytes, next_index};
+use queue::{QueuedWrite, WriteCompletionCallback};
+use record::{LogWriteOperation, entry_bytes, next_index};
 use state::{GroupLogState, GroupStorage};
 use std::fmt::Debug;
 use std::io;
@@ -37,20 +37,20 @@ const READ_ATTEMPTS: usize = 8;
 /// One group's log.
 #[derive(Clone, Debug)]
 pub(crate) struct GroupLog {
-    handle: Arc<StorageHandle>,
+    handle: Arc<StorageCloseGuard>,
     pub(crate) group: Arc<GroupStorage>,
 }
 
 /// The entries that a read must fetch.
 struct LogReadPlan {
     /// On disk, in order.
-    runs: Vec<EntryRun>,
+    runs: Vec<LogEntryRun>,
     /// After these, from memory.
     memory: Vec<Entry>,
 }
 
 impl GroupLog {
-    pub(crate) fn new(handle: Arc<StorageHandle>, group: Arc<GroupStorage>) -> Self {
+    pub(crate) fn new(handle: Arc<StorageCloseGuard>, group: Arc<GroupStorage>) -> Self {
         Self { handle, group }
     }
 
@@ -71,8 +71,8 @@ impl GroupLog {
     /// Waits for queue capacity, then updates the view and queues the operation in one step.
     async fn enqueue(
         &self,
-        operation: LogOperation,
-        done: WriteCompletion,
+        operation: LogWriteOperation,
+        done: WriteCompletionCallback,
         change: impl FnOnce(&mut GroupLogState) -> Result<(), String>,
     ) -> Result<(), StorageError> {
         let shared = self.shared();
@@ -121,7 +121,7 @@ impl GroupLog {
             state.times_forgotten += 1;
             Ok(())
         };
-        self.enqueue(LogOperation::Forget, WriteCompletion::Waiter(tell), clear).await?;
+        self.enqueue(LogWriteOperation::Forget, WriteCompletionCallback::Waiter(tell), clear).await?;
         told.await.unwrap_or(Err(StorageError::Closed))
     }
 
@@ -174,8 +174,8 @@ impl GroupLogState {
             bytes += more;
             below
         };
-        let on_disk = durable.index.range(start, end.min(in_memory).max(start));
-        let runs: Vec<EntryRun> =
+        let on_disk = durable.index.runs_in_range(start, end.min(in_memory).max(start));
+        let runs: Vec<LogEntryRun> =
             on_disk.take_while(|run| below(usize::try_from(run.bytes).unwrap_or(usize::MAX))).collect();
         let complete = runs.last().is_none_or(|run| run.last + 1 >= end.min(in_memory));
         let memory = match complete {
@@ -265,7 +265,7 @@ impl RaftLogReader<TypeConfig> for GroupLog {
         let (first, last) = (range.start().index(), *range.end());
         let state = self.group.lock_state();
         let in_memory = state.view.tail.first_index().unwrap_or(last.index() + 1).max(first);
-        let on_disk = state.durable.index.range(first, in_memory.min(last.index() + 1));
+        let on_disk = state.durable.index.runs_in_range(first, in_memory.min(last.index() + 1));
         let on_disk = on_disk.map(|run| LogId::new(crate::types::CommittedLeaderId::new(run.term), run.last));
         let memory = state.view.tail.range(in_memory, last.index() + 1).map(|entry| entry.log_id);
         let mut ids: Vec<LogId> = Vec::new();
@@ -298,7 +298,8 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
     /// Returns once the vote is durable.
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let (tell, told) = oneshot::channel();
-        self.enqueue(LogOperation::Vote(*vote), WriteCompletion::Waiter(tell), |_| Ok(())).await?;
+        self.enqueue(LogWriteOperation::Vote(*vote), WriteCompletionCallback::Waiter(tell), |_| Ok(()))
+            .await?;
         Ok(told.await.unwrap_or(Err(StorageError::Closed))?)
     }
 
@@ -307,7 +308,11 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         let shared = self.shared();
         let mut state = self.group.lock_state();
         state.view.committed = committed;
-        let item = QueuedWrite::new(&self.group, LogOperation::Commit(committed), WriteCompletion::Unawaited);
+        let item = QueuedWrite::new(
+            &self.group,
+            LogWriteOperation::Commit(committed),
+            WriteCompletionCallback::Unawaited,
+        );
         Ok(shared.queue.push(item).map_err(|_| shared.stop_error())?)
     }
 
@@ -323,8 +328,8 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let readable = entries.clone();
-        let done = WriteCompletion::Flushed(callback);
-        Ok(self.enqueue(LogOperation::Append(entries), done, |state| state.append(readable)).await?)
+        let done = WriteCompletionCallback::Flushed(callback);
+        Ok(self.enqueue(LogWriteOperation::Append(entries), done, |state| state.append(readable)).await?)
     }
 
     /// Returns at once: this group's later operations are queued behind it, so no later entry is ever durable before the
@@ -334,7 +339,9 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
             state.truncate(last_log_id);
             Ok(())
         };
-        Ok(self.enqueue(LogOperation::Truncate(last_log_id), WriteCompletion::Unawaited, cut).await?)
+        Ok(self
+            .enqueue(LogWriteOperation::Truncate(last_log_id), WriteCompletionCallback::Unawaited, cut)
+            .await?)
     }
 
     /// Returns at once: a purge that a crash undoes only leaves entries that no replica needs.
@@ -343,6 +350,6 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
             state.purge(log_id);
             Ok(())
         };
-        Ok(self.enqueue(LogOperation::Purge(log_id), WriteCompletion::Unawaited, purge).await?)
+        Ok(self.enqueue(LogWriteOperation::Purge(log_id), WriteCompletionCallback::Unawaited, purge).await?)
     }
 }

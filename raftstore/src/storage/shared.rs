@@ -10,7 +10,7 @@ use crate::capacity::reserve::DiskReserve;
 use crate::config::StorageConfig;
 use crate::disk::{Disk, DiskError};
 use crate::error::StorageError;
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use proto::GroupId;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +20,7 @@ use tokio::sync::watch;
 
 /// Held by every handle; closes the queue when dropped.
 #[derive(Debug)]
-pub(crate) struct StorageHandle {
+pub(crate) struct StorageCloseGuard {
     pub(crate) shared: Arc<SharedStorage>,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct SharedStorage {
     pub(super) ended: watch::Sender<bool>,
 }
 
-impl Drop for StorageHandle {
+impl Drop for StorageCloseGuard {
     fn drop(&mut self) {
         self.shared.queue.close();
     }
@@ -99,13 +99,13 @@ impl SharedStorage {
     }
 
     pub(crate) fn group(&self, id: GroupId) -> Arc<GroupStorage> {
-        let mut groups = lock(&self.groups);
+        let mut groups = lock_mutex(&self.groups);
         Arc::clone(groups.entry(id).or_insert_with(|| Arc::new(GroupStorage::new(id))))
     }
 
     /// All groups, in order.
     pub(crate) fn all_groups(&self) -> Vec<Arc<GroupStorage>> {
-        lock(&self.groups).values().cloned().collect()
+        lock_mutex(&self.groups).values().cloned().collect()
     }
 
     /// The data of the largest group. Where its machine does not know yet, it is at most what the last snapshot and the
@@ -120,7 +120,7 @@ impl SharedStorage {
             .unwrap_or(0)
     }
 
-    pub(crate) fn next_snapshot(&self) -> u64 {
+    pub(crate) fn allocate_snapshot_number(&self) -> u64 {
         self.next_snapshot.fetch_add(1, Ordering::Relaxed)
     }
 
@@ -157,7 +157,7 @@ impl SharedStorage {
         let is_full = error.is_full();
         let error = match error {
             StorageError::Disk(DiskError::Io { during, error }) if is_full => {
-                let during = format!("disk is full{}: {during}", self.reserve.location());
+                let during = format!("disk is full{}: {during}", self.reserve.location_suffix());
                 DiskError::Io { during, error }.into()
             }
             error => error,

@@ -16,18 +16,18 @@ mod reader;
 mod slot;
 mod writer;
 
-pub(crate) use super::snapshot_tables::Snapshot;
+pub(crate) use super::snapshot_tables::SnapshotHandle;
 pub(crate) use reader::SnapshotReader;
-pub(crate) use slot::{BuildSlotGuard, ReceiveSlotGuard, SnapshotSlot};
+pub(crate) use slot::{BuildSlotGuard, ReceiveSlotGuard, SnapshotSlotLock};
 pub(crate) use writer::SnapshotWriter;
 
 use crate::capacity::reserve::DiskReserve;
 use crate::disk::run_blocking_io;
 use crate::error::StorageError;
-use crate::storage::log::queue::{QueuedWrite, WriteCompletion};
-use crate::storage::log::record::LogOperation;
+use crate::storage::log::queue::{QueuedWrite, WriteCompletionCallback};
+use crate::storage::log::record::LogWriteOperation;
 use crate::storage::log::state::{GroupLogState, GroupStorage};
-use crate::storage::shared::StorageHandle;
+use crate::storage::shared::StorageCloseGuard;
 use crate::storage::snapshot_tables::StoredSnapshot;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -42,21 +42,21 @@ const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// One group's snapshots, until the group is erased.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotStore {
-    handle: Arc<StorageHandle>,
+    handle: Arc<StorageCloseGuard>,
     group: Arc<GroupStorage>,
-    slot: Arc<SnapshotSlot>,
+    slot: Arc<SnapshotSlotLock>,
     /// The [`GroupLogState::times_forgotten`] of the group when this was made.
     times_forgotten: u64,
 }
 
 impl SnapshotStore {
-    pub(crate) fn new(handle: Arc<StorageHandle>, group: Arc<GroupStorage>) -> Self {
+    pub(crate) fn new(handle: Arc<StorageCloseGuard>, group: Arc<GroupStorage>) -> Self {
         let times_forgotten = group.lock_state().times_forgotten;
         Self { handle, group, slot: Arc::default(), times_forgotten }
     }
 
     /// The slot for writing one snapshot beside the current one.
-    pub(crate) fn slot(&self) -> &Arc<SnapshotSlot> {
+    pub(crate) fn slot(&self) -> &Arc<SnapshotSlotLock> {
         &self.slot
     }
 
@@ -75,7 +75,7 @@ impl SnapshotStore {
     }
 
     /// The disk space reserve.
-    pub(crate) fn reserve(&self) -> &Arc<DiskReserve> {
+    pub(crate) fn disk_reserve(&self) -> &Arc<DiskReserve> {
         &self.handle.shared.reserve
     }
 
@@ -85,7 +85,7 @@ impl SnapshotStore {
     /// If the storage has stopped or the group was erased; [`StorageError::NoRoom`] if the disk lacks the space.
     pub(crate) async fn create(&self, data_bytes: u64) -> Result<SnapshotWriter, StorageError> {
         self.check_writable()?;
-        let reserve = Arc::clone(self.reserve());
+        let reserve = Arc::clone(self.disk_reserve());
         let loan =
             run_blocking_io(
                 &self.handle.shared.disk,
@@ -104,7 +104,7 @@ impl SnapshotStore {
             tokio::time::sleep(SPACE_POLL_INTERVAL).await;
             self.handle.shared.check_open()?;
             self.check_writable()?;
-            if self.reserve().has_space_for_snapshot(data_bytes()) {
+            if self.disk_reserve().has_space_for_snapshot(data_bytes()) {
                 return Ok(());
             }
         }
@@ -115,14 +115,14 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// If the disk fails, the storage has stopped or the group was erased; the current snapshot then stays.
-    pub(crate) async fn install(&self, snapshot: &Snapshot) -> Result<(), StorageError> {
-        let number = |snapshot: &Snapshot| snapshot.manifest().number;
+    pub(crate) async fn install(&self, snapshot: &SnapshotHandle) -> Result<(), StorageError> {
+        let number = |snapshot: &SnapshotHandle| snapshot.manifest().number;
         if self.current().as_ref().map(number) == Some(number(snapshot)) {
             return Ok(());
         }
         let (tell, told) = oneshot::channel();
-        let operation = LogOperation::Snapshot(Box::new(snapshot.manifest().clone()));
-        let item = QueuedWrite::new(&self.group, operation, WriteCompletion::Waiter(tell));
+        let operation = LogWriteOperation::Snapshot(Box::new(snapshot.manifest().clone()));
+        let item = QueuedWrite::new(&self.group, operation, WriteCompletionCallback::Waiter(tell));
         let item = QueuedWrite { snapshot: Some(Box::new(snapshot.clone())), ..item };
         self.handle.shared.submit(item, |state| self.check_not_erased(state)).await?;
         told.await.unwrap_or(Err(StorageError::Closed))
@@ -148,7 +148,7 @@ impl SnapshotStore {
     }
 
     /// The snapshot that a restart would find.
-    pub(crate) fn current(&self) -> Option<Snapshot> {
+    pub(crate) fn current(&self) -> Option<SnapshotHandle> {
         self.group.lock_state().durable.snapshot.clone()
     }
 }

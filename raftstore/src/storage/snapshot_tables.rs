@@ -1,9 +1,9 @@
 //! A finished snapshot and its tables, which are removed once no handle to them is left and a newer one is current.
 
 use super::manifest::{SnapshotManifest, table_name};
-use crate::disk::{Disk, OpenTable, SyncFrequency};
+use crate::disk::{Disk, OpenTableHandle, SyncFrequency};
 use crate::error::StorageError;
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use crate::types::SnapshotMeta;
 use proto::GroupId;
 use std::fmt;
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 /// A finished snapshot. As long as a handle to it is held, it can be read.
 #[derive(Clone)]
-pub(crate) struct Snapshot {
+pub(crate) struct SnapshotHandle {
     pub(crate) meta: SnapshotMeta,
     /// The bytes of all chunks.
     pub(crate) bytes: u64,
@@ -40,7 +40,7 @@ impl StoredSnapshot {
     }
 }
 
-impl Snapshot {
+impl SnapshotHandle {
     pub(crate) fn new(manifest: SnapshotManifest, tables: Arc<SnapshotTables>) -> Self {
         let (meta, bytes) = (manifest.meta.clone(), manifest.bytes);
         let stored = StoredSnapshot { manifest, tables, withdrawn: watch::Sender::new(false) };
@@ -85,13 +85,13 @@ impl Snapshot {
     }
 
     /// Marks the tables for removal after the last handle: another snapshot is current, durably.
-    pub(crate) fn supersede(self) -> Weak<StoredSnapshot> {
+    pub(crate) fn mark_superseded(self) -> Weak<StoredSnapshot> {
         self.stored.tables.set_remove_on_drop(true);
         Arc::downgrade(&self.stored)
     }
 }
 
-impl fmt::Debug for Snapshot {
+impl fmt::Debug for SnapshotHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Snapshot").field(&self.stored.manifest).finish()
     }
@@ -126,20 +126,20 @@ impl SnapshotTables {
     }
 
     /// Creates the next part's table. Only one task creates parts at a time, so the counter is not locked during disk I/O.
-    pub(super) fn create_part(&self) -> Result<OpenTable, StorageError> {
+    pub(super) fn create_part(&self) -> Result<OpenTableHandle, StorageError> {
         let part = self.part_count();
         let table = self.disk.create(&self.part_name(part), SyncFrequency::Seldom)?;
-        *lock(&self.part_count) = part + 1;
-        Ok(OpenTable::new(Arc::clone(&self.disk), table))
+        *lock_mutex(&self.part_count) = part + 1;
+        Ok(OpenTableHandle::new(Arc::clone(&self.disk), table))
     }
 
-    pub(super) fn open(&self, part: u32) -> Result<OpenTable, StorageError> {
+    pub(super) fn open(&self, part: u32) -> Result<OpenTableHandle, StorageError> {
         let table = self.disk.open(&self.part_name(part))?;
-        Ok(OpenTable::new(Arc::clone(&self.disk), table))
+        Ok(OpenTableHandle::new(Arc::clone(&self.disk), table))
     }
 
     pub(super) fn part_count(&self) -> u32 {
-        *lock(&self.part_count)
+        *lock_mutex(&self.part_count)
     }
 
     fn part_name(&self, part: u32) -> String {
@@ -174,7 +174,7 @@ pub(crate) struct TableRemovalQueue {
 
 impl fmt::Debug for TableRemovalQueue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Bin").field(&*lock(&self.tables)).finish()
+        f.debug_tuple("Bin").field(&*lock_mutex(&self.tables)).finish()
     }
 }
 
@@ -186,16 +186,16 @@ impl TableRemovalQueue {
 
     /// Adds tables that no reader needs any more.
     pub(crate) fn schedule_removal(&self, tables: impl Iterator<Item = String>) {
-        lock(&self.tables).extend(tables);
+        lock_mutex(&self.tables).extend(tables);
         (self.wake)();
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.tables).is_empty()
+        lock_mutex(&self.tables).is_empty()
     }
 
     /// Takes everything out.
     pub(crate) fn take_all(&self) -> Vec<String> {
-        std::mem::take(&mut lock(&self.tables))
+        std::mem::take(&mut lock_mutex(&self.tables))
     }
 }

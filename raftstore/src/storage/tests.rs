@@ -10,7 +10,7 @@ mod snapshots;
 
 use super::*;
 use crate::disk::{SimulatedDisk, SledDisk};
-use crate::types::{CommittedLeaderId, Entry, EntryData, LogId, Payload, TypeConfig, Vote};
+use crate::types::{CommittedLeaderId, Entry, LogEntryPayload, LogId, Payload, TypeConfig, Vote};
 use bytes::Bytes;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
@@ -52,7 +52,10 @@ fn id(term: u64, index: u64) -> LogId {
 
 fn entry(term: u64, index: u64, bytes: usize) -> Entry {
     let fill = (index as u8).wrapping_mul(31).wrapping_add(term as u8);
-    Entry { log_id: id(term, index), payload: Payload::Normal(EntryData(Bytes::from(vec![fill; bytes]))) }
+    Entry {
+        log_id: id(term, index),
+        payload: Payload::Normal(LogEntryPayload(Bytes::from(vec![fill; bytes]))),
+    }
 }
 
 fn entries(term: u64, range: std::ops::Range<u64>, bytes: usize) -> Vec<Entry> {

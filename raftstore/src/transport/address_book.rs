@@ -9,7 +9,7 @@
 //! Must never grow through unknown peers: the addresses per node are bounded, and a hello adds nothing for a node that no
 //! group, map or configuration has named.
 
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use proto::NodeId;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
@@ -18,29 +18,29 @@ use std::sync::Mutex;
 const ADDRESSES_MAX: usize = 8;
 
 #[derive(Debug, Default)]
-struct KnownAddresses {
+struct AddressBookState {
     own: String,
     others: BTreeMap<NodeId, VecDeque<String>>,
 }
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub(crate) struct AddressBook(Mutex<KnownAddresses>);
+pub(crate) struct AddressBook(Mutex<AddressBookState>);
 
 impl AddressBook {
     /// This node's advertised address; empty if it has none.
     pub(crate) fn own_address(&self) -> String {
-        lock(&self.0).own.clone()
+        lock_mutex(&self.0).own.clone()
     }
 
     /// Sets this node's advertised address.
     pub(crate) fn advertise(&self, own: &str) {
-        lock(&self.0).own = own.to_owned();
+        lock_mutex(&self.0).own = own.to_owned();
     }
 
     /// Adds an address that a node had at some time; it goes first unless it was known already.
     pub(crate) fn add_if_new(&self, node: NodeId, address: &str) {
-        let mut known = lock(&self.0);
+        let mut known = lock_mutex(&self.0);
         let addresses = known.others.entry(node).or_default();
         if !addresses.iter().any(|known| known == address) {
             move_to_front(addresses, address);
@@ -49,30 +49,30 @@ impl AddressBook {
 
     /// Records a node's current address.
     pub(crate) fn set_current(&self, node: NodeId, address: &str) {
-        move_to_front(lock(&self.0).others.entry(node).or_default(), address);
+        move_to_front(lock_mutex(&self.0).others.entry(node).or_default(), address);
     }
 
     /// Records the current address that a peer claiming to be `node` sent, if that node is known.
     pub(crate) fn update_from_hello(&self, node: NodeId, address: &str) {
-        if let Some(addresses) = lock(&self.0).others.get_mut(&node) {
+        if let Some(addresses) = lock_mutex(&self.0).others.get_mut(&node) {
             move_to_front(addresses, address);
         }
     }
 
     /// Every node with a recorded address, in order.
     pub(crate) fn nodes(&self) -> Vec<NodeId> {
-        lock(&self.0).others.keys().copied().collect()
+        lock_mutex(&self.0).others.keys().copied().collect()
     }
 
     /// The address to try next; empty if no address of the node is known.
     pub(crate) fn next_address(&self, node: NodeId) -> String {
-        let known = lock(&self.0);
+        let known = lock_mutex(&self.0);
         known.others.get(&node).and_then(|addresses| addresses.front()).cloned().unwrap_or_default()
     }
 
     /// Records that the node was not reached at this address: others are tried before it again.
     pub(crate) fn record_failure(&self, node: NodeId, address: &str) {
-        let mut known = lock(&self.0);
+        let mut known = lock_mutex(&self.0);
         let addresses = known.others.get_mut(&node);
         // Another of the node's lanes may have rotated the list already.
         if let Some(addresses) = addresses.filter(|of| of.front().is_some_and(|front| front == address)) {
@@ -137,7 +137,7 @@ mod tests {
         for port in 0..100 {
             addresses.add_if_new(NODE, &format!("a:{port}"));
         }
-        assert_eq!(lock(&addresses.0).others[&NODE].len(), ADDRESSES_MAX);
+        assert_eq!(lock_mutex(&addresses.0).others[&NODE].len(), ADDRESSES_MAX);
         assert_eq!(addresses.next_address(NODE), "a:99");
     }
 }

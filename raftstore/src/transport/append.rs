@@ -8,7 +8,7 @@
 //! that replication was cancelled.
 //!
 //! openraft purges nothing that a stream may still have to read, and streams do not end by themselves: a slow but responsive
-//! follower would pin its leader's log for ever. So the stream of a follower that falls below the group's [`LogFloor`] ends
+//! follower would pin its leader's log for ever. So the stream of a follower that falls below the group's [`ReplicationLogFloor`] ends
 //! with an error; openraft then purges, and continues with the snapshot.
 //!
 //! A request without entries, a **notice**, carries only the leader's commit index. It waits briefly for the next request,
@@ -21,10 +21,10 @@
 
 use super::batch::CapacityPermit;
 use super::config::TransportConfig;
-use super::frame::{Frame, Kind, encode};
+use super::frame::{Frame, FrameKind, encode};
 use super::message::{APPEND_OVERHEAD, AppendHeader, decode_append_reply, encode_append};
-use super::queue::{CallFailure, LaneQueue, ReplyResult, StreamCall};
-use super::rpc_error::{decode_failure_reason, rpc_error, rpc_rejection};
+use super::queue::{LaneCallError, LaneCallQueue, ReplyResult, StreamCallHandle};
+use super::rpc_error::{decode_failure_reason, rpc_error, rpc_rejected_error};
 use super::window::SendWindow;
 use crate::codec::ENTRY_OVERHEAD;
 use crate::mutation::{Mutation, is_on};
@@ -53,18 +53,18 @@ pub(crate) type AppendItem = Result<StreamAppendResult, RPCError<TypeConfig>>;
 /// A stream's dependencies other than its requests.
 #[derive(Clone)]
 pub(crate) struct AppendStreamContext {
-    pub(crate) queue: Arc<LaneQueue>,
+    pub(crate) queue: Arc<LaneCallQueue>,
     pub(crate) group: GroupId,
     pub(crate) config: Arc<TransportConfig>,
     pub(crate) window: SendWindow,
-    pub(crate) floor: LogFloor,
+    pub(crate) floor: ReplicationLogFloor,
 }
 
 /// The index below which followers of one group are no longer served from this node's log.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LogFloor(Arc<watch::Sender<u64>>);
+pub(crate) struct ReplicationLogFloor(Arc<watch::Sender<u64>>);
 
-impl LogFloor {
+impl ReplicationLogFloor {
     /// Closes the open streams to followers below `index`. Streams opened later are not rejected: openraft knows by then
     /// what was purged.
     pub(crate) fn raise(&self, index: u64) {
@@ -73,14 +73,14 @@ impl LogFloor {
 }
 
 /// Splits an outgoing request into frames of bounded size.
-struct AppendSplitter {
+struct AppendRequestSplitter {
     head: AppendHeader,
     entries: Peekable<std::vec::IntoIter<Entry>>,
     /// Whether the first part is still to be sent: it goes even where there are no entries.
     first: bool,
 }
 
-impl AppendSplitter {
+impl AppendRequestSplitter {
     fn new(request: AppendEntriesRequest) -> Self {
         Self {
             head: AppendHeader::from_request(&request),
@@ -139,10 +139,10 @@ struct InflightAppend {
 /// The state of one stream. Sequences count its frames from 0.
 struct AppendStream<S> {
     appender: AppendStreamContext,
-    call: StreamCall,
+    call: StreamCallHandle,
     /// `None` once it has ended.
     input: Option<S>,
-    parts: Option<AppendSplitter>,
+    parts: Option<AppendRequestSplitter>,
     /// When openraft created the request that is being split.
     made: Instant,
     /// A delayed notice that the next request may replace; while it is set there are no parts.
@@ -252,7 +252,7 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
         self.made = Instant::now();
         if !request.entries.is_empty() {
             self.waiting = None;
-            self.parts = Some(AppendSplitter::new(request));
+            self.parts = Some(AppendRequestSplitter::new(request));
         } else if self.waiting.replace(request).is_none() {
             self.waited.as_mut().reset(self.made + COMMIT_NOTICE_DELAY);
         }
@@ -260,7 +260,7 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
 
     fn flush_commit_notice(&mut self) {
         if let Some(notice) = self.waiting.take() {
-            self.parts = Some(AppendSplitter::new(notice));
+            self.parts = Some(AppendRequestSplitter::new(notice));
         }
     }
 
@@ -270,7 +270,7 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
         let matched = self.matched.filter(|&matched| matched < floor)?;
         let group = self.appender.group;
         tracing::info!(%group, matched, floor, "a follower is too slow for the log: the leader sends it a snapshot");
-        Some(Err(rpc_rejection(format!(
+        Some(Err(rpc_rejected_error(format!(
             "the log is purged up to {floor}, the follower has it up to {matched}"
         ))))
     }
@@ -293,11 +293,11 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
             return Ok(());
         };
         let put = |into: &mut Vec<u8>| encode_append(into, self.next_sequence, &head, &entries);
-        let bytes = encode(Kind::Append, self.appender.group, self.call.id(), capacity, put);
+        let bytes = encode(FrameKind::Append, self.appender.group, self.call.id(), capacity, put);
         if bytes.len() > config.frame_bytes_max {
             let (group, size, max) = (self.appender.group, bytes.len(), config.frame_bytes_max);
             tracing::error!(%group, "an entry is too large for a frame: {size} bytes, at most {max}");
-            return Err(rpc_rejection(format!(
+            return Err(rpc_rejected_error(format!(
                 "entry is too large for a frame: {size} bytes, at most {max}"
             )));
         }
@@ -312,7 +312,7 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
         if self.in_flight.is_empty()
             && let Some(PendingAppendFrame { bytes, room }) = self.ready.take()
         {
-            let room = self.appender.window.or_reserved_capacity(bytes.len(), room);
+            let room = self.appender.window.acquire_shared_or_reserved(bytes.len(), room);
             self.ready = Some(PendingAppendFrame { bytes, room });
         }
     }
@@ -323,7 +323,9 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
             self.progress = Instant::now();
         }
         let length = bytes.len();
-        self.call.send(Kind::Append, bytes, Some(hold.clone())).map_err(|failure| rpc_error(&failure))?;
+        self.call
+            .send(FrameKind::Append, bytes, Some(hold.clone()))
+            .map_err(|failure| rpc_error(&failure))?;
         self.in_flight.push_back(InflightAppend { bytes: length, made: self.made, _hold: hold });
         self.in_flight_bytes += length;
         self.next_sequence += 1;
@@ -346,8 +348,8 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
     }
 
     fn decode_reply(&self, Frame { kind, payload, .. }: Frame) -> AppendItem {
-        if kind != Kind::Appended {
-            return Err(rpc_rejection(decode_failure_reason(payload)));
+        if kind != FrameKind::Appended {
+            return Err(rpc_rejected_error(decode_failure_reason(payload)));
         }
         let wrong = |why: String| RPCError::Network(NetworkError::from_string(why));
         let (sequence, outcome) = decode_append_reply(payload).map_err(|error| wrong(error.to_string()))?;
@@ -358,7 +360,7 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
     }
 
     /// The failure to end with, unless there was progress since the timer was set.
-    fn check_progress_timeout(&mut self) -> Option<CallFailure> {
+    fn check_progress_timeout(&mut self) -> Option<LaneCallError> {
         let deadline = self.progress + self.progress_timeout;
         if Instant::now() >= deadline {
             return Some(self.call.abort_on_timeout(self.progress_timeout));

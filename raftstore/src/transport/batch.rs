@@ -1,7 +1,7 @@
 //! Batches queued frames into one write. There is no timer: whatever is queued when the writer is free is sent together, so
 //! a lone frame is sent at once and many cost one system call.
 
-use super::frame::Kind;
+use super::frame::FrameKind;
 use super::stats::{LaneCounters, add_to_counter};
 use bytes::{Buf, Bytes, BytesMut};
 use std::collections::VecDeque;
@@ -18,7 +18,7 @@ pub(crate) type CapacityPermit = Arc<OwnedSemaphorePermit>;
 
 /// A frame waiting to be sent.
 pub(crate) struct OutgoingFrame {
-    pub(crate) kind: Kind,
+    pub(crate) kind: FrameKind,
     pub(crate) bytes: Bytes,
     /// Kept until the bytes are written.
     pub(crate) hold: Option<CapacityPermit>,
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     fn frame(bytes: Vec<u8>) -> OutgoingFrame {
-        OutgoingFrame { kind: Kind::Reply, bytes: Bytes::from(bytes), hold: None }
+        OutgoingFrame { kind: FrameKind::Reply, bytes: Bytes::from(bytes), hold: None }
     }
 
     /// Small and large frames leave in the order in which they came, whatever the writer takes at a time.

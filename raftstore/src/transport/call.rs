@@ -4,10 +4,10 @@
 //! handed to a connection, or if the receiver says so; after any other failure it may have been, or may still be.
 
 use super::config::TransportConfig;
-use super::frame::{Frame, HEADER, Kind};
+use super::frame::{Frame, FrameKind, HEADER};
 use super::inbound::CallRejection;
 use super::message::{encode_request, encode_truncated_text};
-use super::queue::LaneQueue;
+use super::queue::LaneCallQueue;
 use crate::codec::{DecodeError, decode_string, take_u8};
 use bytes::{BufMut, Bytes};
 use proto::GroupId;
@@ -40,7 +40,7 @@ impl CallError {
 
 /// Sends one request and waits for its reply, without retries.
 pub(crate) async fn send_request(
-    queue: &Arc<LaneQueue>,
+    queue: &Arc<LaneCallQueue>,
     config: &TransportConfig,
     service: u8,
     body: &Bytes,
@@ -53,10 +53,10 @@ pub(crate) async fn send_request(
     }
     let deadline_ms = u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX);
     let put = |into: &mut Vec<u8>| encode_request(into, service, deadline_ms, body);
-    let call = queue.start_call(Kind::Request, GroupId(0), REQUEST_OVERHEAD + body.len(), put);
+    let call = queue.start_call(FrameKind::Request, GroupId(0), REQUEST_OVERHEAD + body.len(), put);
     let call = call.map_err(|failure| CallError::NotDelivered(failure.reason))?;
     match call.wait_for_reply(deadline).await {
-        Ok(Frame { kind: Kind::Reply, payload, .. }) => Ok(payload),
+        Ok(Frame { kind: FrameKind::Reply, payload, .. }) => Ok(payload),
         Ok(Frame { payload, .. }) => Err(match decode_rejection(payload) {
             Ok(Some(refusal)) => CallError::Refused(refusal),
             Ok(None) => {

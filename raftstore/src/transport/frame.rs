@@ -41,9 +41,9 @@ macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $byte:literal,)*) => {
         /// A frame's message type.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub(crate) enum Kind { $($(#[$doc])* $name = $byte,)* }
+        pub(crate) enum FrameKind { $($(#[$doc])* $name = $byte,)* }
 
-        impl Kind {
+        impl FrameKind {
             fn from_byte(byte: u8) -> Option<Self> {
                 match byte { $($byte => Some(Self::$name),)* _ => None }
             }
@@ -98,8 +98,8 @@ pub(crate) const KINDS: usize = 82;
 /// A frame as received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Frame {
-    pub(crate) kind: Kind,
-    /// The mailbox of the replica that is meant (see [`crate::types::ReplicaId::mailbox`]), not the group's own id; 0
+    pub(crate) kind: FrameKind,
+    /// The mailbox of the replica that is meant (see [`crate::types::ReplicaId::mailbox_id`]), not the group's own id; 0
     /// for none.
     pub(crate) group: GroupId,
     /// The call, stream or transfer, chosen by the maker of the connection; 0 for none.
@@ -110,7 +110,7 @@ pub(crate) struct Frame {
 
 /// The bytes of a frame whose payload `put` writes.
 pub(crate) fn encode(
-    kind: Kind,
+    kind: FrameKind,
     group: GroupId,
     id: u64,
     capacity: usize,
@@ -244,7 +244,7 @@ fn decode(mut bytes: Bytes) -> Result<Frame, FrameError> {
         return Err(FrameError::Version(version));
     }
     let kind = bytes.get_u8();
-    let kind = Kind::from_byte(kind).ok_or(FrameError::Kind(kind))?;
+    let kind = FrameKind::from_byte(kind).ok_or(FrameError::Kind(kind))?;
     let group = GroupId(bytes.get_u64_le());
     let id = bytes.get_u64_le();
     Ok(Frame { kind, group, id, payload: bytes })
@@ -265,7 +265,7 @@ mod tests {
     }
 
     fn abc() -> Bytes {
-        encode(Kind::Append, GroupId(3), 258, 3, |into| into.put_slice(b"abc"))
+        encode(FrameKind::Append, GroupId(3), 258, 3, |into| into.put_slice(b"abc"))
     }
 
     /// The layout does not drift.
@@ -283,8 +283,12 @@ mod tests {
     /// Frames that arrive together come out one by one, and what follows a cut is an error.
     #[tokio::test]
     async fn frames_come_back() {
-        let frame =
-            Frame { kind: Kind::Append, group: GroupId(3), id: 258, payload: Bytes::from_static(b"abc") };
+        let frame = Frame {
+            kind: FrameKind::Append,
+            group: GroupId(3),
+            id: 258,
+            payload: Bytes::from_static(b"abc"),
+        };
         let twice = [abc(), abc()].concat();
         assert_eq!(read_all(&twice, 64).await.unwrap(), [frame.clone(), frame]);
         for cut in 1..abc().len() {

@@ -15,7 +15,7 @@
 //! mistaken for it: it would vote and acknowledge in its name. `to` 0 asks which node is there: the welcome names it, and
 //! the connection ends. `at` is the sender's advertised address, empty if it has none.
 
-use super::frame::{Frame, FrameError, FrameReader, Kind, encode};
+use super::frame::{Frame, FrameError, FrameKind, FrameReader, encode};
 use super::handshake_error::{HandshakeError, HandshakeRejection};
 use super::lane_kind::LaneKind;
 use super::local::LocalNodeContext;
@@ -62,7 +62,7 @@ impl HelloMessage {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        encode(Kind::Hello, GroupId(0), 0, 64, |into| {
+        encode(FrameKind::Hello, GroupId(0), 0, 64, |into| {
             into.put_slice(MAGIC);
             into.put_u16_le(self.protocol);
             into.put_u8(self.lane as u8);
@@ -74,7 +74,7 @@ impl HelloMessage {
     }
 
     fn decode(frame: &Frame) -> Result<Self, HandshakeRejection> {
-        if frame.kind != Kind::Hello {
+        if frame.kind != FrameKind::Hello {
             return Err(HandshakeRejection::Malformed(format!("expected a hello, found {:?}", frame.kind)));
         }
         Self::decode_payload(frame.payload.clone())
@@ -144,7 +144,7 @@ where
     })?;
     let mut answer = answer.ok_or_else(|| failed(&"connection ended before it was welcome"))?;
     match answer.kind {
-        Kind::Welcome => {
+        FrameKind::Welcome => {
             let node = decode_welcome(answer.payload)?;
             if hello.to == ANY_NODE || hello.to == node {
                 return Ok(node);
@@ -152,7 +152,7 @@ where
             Err(HandshakeRejection::Node(format!("{} was looked for, and welcome by {node}", hello.to))
                 .into())
         }
-        Kind::Refused => {
+        FrameKind::Refused => {
             let code = take_u8(&mut answer.payload, "refusal")?;
             Err(rejection_from_code(code, decode_string(&mut answer.payload, "refusal")?).into())
         }
@@ -209,7 +209,7 @@ where
 
 /// The frame with which `node` accepts a connection.
 pub(crate) fn encode_welcome(node: NodeId) -> Bytes {
-    encode(Kind::Welcome, GroupId(0), 0, 10, |into| {
+    encode(FrameKind::Welcome, GroupId(0), 0, 10, |into| {
         into.put_u16_le(PROTOCOL);
         into.put_u64_le(node.0);
     })
@@ -230,7 +230,7 @@ pub(crate) fn encode_handshake_rejection(why: &HandshakeRejection) -> Bytes {
         return Bytes::from(format!("{head}\r\ncontent-length: {length}\r\n\r\n{problem}"));
     }
     let (code, text) = why.code_and_text();
-    encode(Kind::Refused, GroupId(0), 0, 64, |into| {
+    encode(FrameKind::Refused, GroupId(0), 0, 64, |into| {
         into.put_u8(code);
         encode_truncated_text(into, text);
     })
@@ -260,7 +260,7 @@ mod tests {
         send_hello(hello, &mut FrameReader::new(answer, HELLO_BYTES_MAX), &mut tokio::io::sink()).await
     }
 
-    fn framed(kind: Kind, payload: &[u8]) -> Bytes {
+    fn framed(kind: FrameKind, payload: &[u8]) -> Bytes {
         encode(kind, GroupId(0), 0, 0, |into| into.put_slice(payload))
     }
 
@@ -325,11 +325,11 @@ mod tests {
         assert!(malformed(&HelloMessage { at: "a".repeat(ADDRESS_BYTES_MAX + 1), ..hello() }.encode()).await);
         let whole = hello().encode().slice(HEADER..);
         for length in 0..whole.len() {
-            assert!(malformed(&framed(Kind::Hello, &whole[..length])).await, "{length}");
+            assert!(malformed(&framed(FrameKind::Hello, &whole[..length])).await, "{length}");
         }
-        assert!(malformed(&framed(Kind::Hello, &[&whole[..], &[0]].concat())).await);
-        assert!(malformed(&framed(Kind::Hello, &[&whole[..10], &[9], &whole[11..]].concat())).await);
-        assert!(malformed(&framed(Kind::Welcome, &whole)).await);
+        assert!(malformed(&framed(FrameKind::Hello, &[&whole[..], &[0]].concat())).await);
+        assert!(malformed(&framed(FrameKind::Hello, &[&whole[..10], &[9], &whole[11..]].concat())).await);
+        assert!(malformed(&framed(FrameKind::Welcome, &whole)).await);
     }
 
     /// A node that asks which one is there gets its id; one that wants a certain node accepts no other's welcome.
@@ -354,7 +354,7 @@ mod tests {
             answered(&hello(), &encode_handshake_rejection(&in_use)).await,
             Err(HandshakeError::Refused(in_use))
         );
-        let unknown = answered(&hello(), &framed(Kind::Refused, &[99, 2, 0, b'n', b'o'])).await;
+        let unknown = answered(&hello(), &framed(FrameKind::Refused, &[99, 2, 0, b'n', b'o'])).await;
         assert_eq!(unknown, Err(HandshakeError::Refused(HandshakeRejection::Malformed("no".into()))));
     }
 
@@ -382,15 +382,15 @@ mod tests {
         };
         let welcomed = encode_welcome(NodeId(17));
         for length in 0..welcomed.len() - HEADER {
-            assert!(unreached(&framed(Kind::Welcome, &welcomed[HEADER..][..length])).await, "{length}");
+            assert!(unreached(&framed(FrameKind::Welcome, &welcomed[HEADER..][..length])).await, "{length}");
             assert!(unreached(&welcomed[..HEADER + length]).await, "{length}");
         }
-        assert!(unreached(&framed(Kind::Welcome, &[&welcomed[HEADER..], &[0]].concat())).await);
-        assert!(unreached(&framed(Kind::Welcome, &[1, 0, 17, 0, 0, 0, 0, 0, 0, 0])).await);
+        assert!(unreached(&framed(FrameKind::Welcome, &[&welcomed[HEADER..], &[0]].concat())).await);
+        assert!(unreached(&framed(FrameKind::Welcome, &[1, 0, 17, 0, 0, 0, 0, 0, 0, 0])).await);
         assert!(unreached(&encode_welcome(ANY_NODE)).await);
-        assert!(unreached(&framed(Kind::Pong, &welcomed[HEADER..])).await);
+        assert!(unreached(&framed(FrameKind::Pong, &welcomed[HEADER..])).await);
         for cut in [&[][..], &[3], &[3, 2], &[3, 2, 0, b'n'], &[3, 1, 0, 0xff]] {
-            assert!(unreached(&framed(Kind::Refused, cut)).await, "{cut:?}");
+            assert!(unreached(&framed(FrameKind::Refused, cut)).await, "{cut:?}");
         }
         assert!(unreached(b"").await);
     }

@@ -50,7 +50,7 @@ pub enum CallRejection {
 /// The replica has stopped; carries the reason, for logs.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("replica stopped: {0}")]
-pub(crate) struct ReplicaStopped(pub(crate) String);
+pub(crate) struct ReplicaStoppedError(pub(crate) String);
 
 /// One group's replica, as its peers reach it.
 pub(crate) trait RaftMessageHandler: Send + Sync + 'static {
@@ -62,26 +62,27 @@ pub(crate) trait RaftMessageHandler: Send + Sync + 'static {
     fn append(
         &self,
         request: AppendEntriesRequest,
-    ) -> BoxFuture<'static, Result<StreamAppendResult, ReplicaStopped>>;
+    ) -> BoxFuture<'static, Result<StreamAppendResult, ReplicaStoppedError>>;
 
     /// Appends in order, answered in order. The answers end after the first that is not a success, or once the
     /// requests have ended and are answered.
     fn stream_append(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest>,
-    ) -> BoxStream<'static, Result<StreamAppendResult, ReplicaStopped>>;
+    ) -> BoxStream<'static, Result<StreamAppendResult, ReplicaStoppedError>>;
 
     /// A candidate's request for this replica's vote.
-    fn vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, ReplicaStopped>>;
+    fn vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, ReplicaStoppedError>>;
 
     /// A pre-vote: asks whether a vote would be granted.
-    fn pre_vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, ReplicaStopped>>;
+    fn pre_vote(&self, request: VoteRequest)
+    -> BoxFuture<'static, Result<VoteResponse, ReplicaStoppedError>>;
 
     /// The leader asks another replica to lead.
     fn transfer_leader(
         &self,
         request: TransferLeaderRequest,
-    ) -> BoxFuture<'static, Result<TransferLeaderResponse, ReplicaStopped>>;
+    ) -> BoxFuture<'static, Result<TransferLeaderResponse, ReplicaStoppedError>>;
 
     /// Prepares to receive a snapshot from the leader identified by `vote`. Preempts any snapshot being received; the future
     /// waits for that.

@@ -11,12 +11,12 @@
 use super::batch;
 use super::config::TransportConfig;
 use super::dial::{PeerConnection, dial};
-use super::frame::{Frame, FrameError, FrameReader, HEADER, Kind};
+use super::frame::{Frame, FrameError, FrameKind, FrameReader, HEADER};
 use super::handshake::HelloMessage;
 use super::handshake_error::HandshakeError;
 use super::lane_kind::LaneKind;
 use super::local::LocalNodeContext;
-use super::queue::LaneQueue;
+use super::queue::LaneCallQueue;
 use super::stats::add_to_counter;
 use crate::network::Stream;
 use proto::{GroupId, NodeId};
@@ -29,14 +29,14 @@ use tokio::task::JoinHandle;
 
 /// One connection to a peer, with its queue and task; the task ends on drop.
 pub(crate) struct PeerLane {
-    pub(crate) queue: Arc<LaneQueue>,
+    pub(crate) queue: Arc<LaneCallQueue>,
     task: JoinHandle<()>,
 }
 
 impl PeerLane {
     pub(crate) fn start(local: Arc<LocalNodeContext>, kind: LaneKind, peer: NodeId) -> Self {
         let name = format!("{peer} {}", kind.name());
-        let queue = LaneQueue::new(kind, name, &local.config, local.counters.clone(), local.ids.clone());
+        let queue = LaneCallQueue::new(kind, name, &local.config, local.counters.clone(), local.ids.clone());
         let queue = Arc::new(queue);
         let driver = LaneConnectionTask { local, peer, queue: queue.clone() };
         Self { queue, task: tokio::spawn(driver.run()) }
@@ -92,7 +92,7 @@ impl ReconnectBackoff {
 struct LaneConnectionTask {
     local: Arc<LocalNodeContext>,
     peer: NodeId,
-    queue: Arc<LaneQueue>,
+    queue: Arc<LaneCallQueue>,
 }
 
 impl LaneConnectionTask {
@@ -166,7 +166,7 @@ impl LaneConnectionTask {
 /// Delivers replies until the connection ends.
 async fn read_replies(
     reader: &mut FrameReader<ReadHalf<Box<dyn Stream>>>,
-    queue: &LaneQueue,
+    queue: &LaneCallQueue,
     answered: &AtomicBool,
 ) -> String {
     loop {
@@ -182,7 +182,7 @@ async fn read_replies(
         let counters = queue.lane_counters();
         add_to_counter(&counters.frames_received, 1);
         add_to_counter(&counters.bytes_received, (HEADER + frame.payload.len()) as u64);
-        if frame.kind == Kind::Pong {
+        if frame.kind == FrameKind::Pong {
             continue;
         }
         if let Err(why) = deliver_reply(queue, frame, answered) {
@@ -192,26 +192,26 @@ async fn read_replies(
     }
 }
 
-fn deliver_reply(queue: &LaneQueue, frame: Frame, answered: &AtomicBool) -> Result<(), &'static str> {
+fn deliver_reply(queue: &LaneCallQueue, frame: Frame, answered: &AtomicBool) -> Result<(), &'static str> {
     answered.store(true, Ordering::Relaxed);
     queue.deliver_reply(frame)
 }
 
 /// Returns when the peer has been silent for too long while a reply is outstanding, or after the idle timeout.
-async fn monitor_liveness(config: &TransportConfig, queue: &LaneQueue, received: &AtomicU64) -> String {
+async fn monitor_liveness(config: &TransportConfig, queue: &LaneCallQueue, received: &AtomicU64) -> String {
     let tick = config.silence_timeout() / 4;
     let (mut heard, mut silent, mut idle) = (0, 0_u32, Duration::ZERO);
     loop {
         tokio::time::sleep(tick).await;
         let before = std::mem::replace(&mut heard, received.load(Ordering::Relaxed));
-        let due = queue.awaits_reply();
+        let due = queue.is_awaiting_reply();
         idle = if due || heard != before || queue.has_frames() { Duration::ZERO } else { idle + tick };
         silent = if due && heard == before { silent + 1 } else { 0 };
         if idle >= config.idle_timeout() {
             return "connection was idle".to_owned();
         }
         match silent {
-            2 => queue.send_control_frame(Kind::Ping, GroupId(0), 0),
+            2 => queue.send_control_frame(FrameKind::Ping, GroupId(0), 0),
             4.. => return format!("peer was silent for {} ms", config.silence_timeout_ms),
             _ => {}
         }

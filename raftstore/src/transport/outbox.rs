@@ -2,9 +2,9 @@
 
 use super::batch::{CapacityPermit, FrameBatch, OutgoingFrame};
 use super::call::encode_rejection;
-use super::frame::{Kind, encode};
+use super::frame::{FrameKind, encode};
 use super::inbound::CallRejection;
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use proto::GroupId;
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -33,26 +33,26 @@ struct OutboxState {
 impl ReplyOutbox {
     pub(crate) fn push(
         &self,
-        kind: Kind,
+        kind: FrameKind,
         group: GroupId,
         id: u64,
         hold: Option<CapacityPermit>,
         put: impl FnOnce(&mut Vec<u8>),
     ) {
         let bytes = encode(kind, group, id, 64, put);
-        lock(&self.state).frames.push_back(OutgoingFrame { kind, bytes, hold });
+        lock_mutex(&self.state).frames.push_back(OutgoingFrame { kind, bytes, hold });
         self.wake.notify_one();
     }
 
     /// The number of queued replies.
     pub(super) fn len(&self) -> usize {
-        lock(&self.state).frames.len()
+        lock_mutex(&self.state).frames.len()
     }
 
     /// Queues a frame that reports a failure or the end of a stream.
     pub(crate) fn push_failure(
         &self,
-        kind: Kind,
+        kind: FrameKind,
         group: GroupId,
         id: u64,
         hold: Option<CapacityPermit>,
@@ -65,18 +65,18 @@ impl ReplyOutbox {
 
     /// Answers a ping.
     pub(super) fn queue_pong(&self) {
-        lock(&self.state).pong = true;
+        lock_mutex(&self.state).pong = true;
         self.wake.notify_one();
     }
 
     /// Moves waiting frames into `batch`.
     pub(super) fn fill_batch(&self, batch: &mut FrameBatch) {
-        let mut state = lock(&self.state);
+        let mut state = lock_mutex(&self.state);
         let mut taken = 0;
         if std::mem::take(&mut state.pong) {
             batch.push(OutgoingFrame {
-                kind: Kind::Pong,
-                bytes: encode(Kind::Pong, GroupId(0), 0, 0, |_| ()),
+                kind: FrameKind::Pong,
+                bytes: encode(FrameKind::Pong, GroupId(0), 0, 0, |_| ()),
                 hold: None,
             });
             taken += 1;

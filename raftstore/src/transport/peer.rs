@@ -5,42 +5,42 @@ use super::config::TransportConfig;
 use super::lane::PeerLane;
 use super::lane_kind::LaneKind;
 use super::local::LocalNodeContext;
-use super::queue::LaneQueue;
+use super::queue::LaneCallQueue;
 use super::window::SendWindow;
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use proto::NodeId;
 use std::sync::{Arc, Mutex};
 use tokio::sync::Semaphore;
 
 #[derive(Default)]
-struct PeerLanes {
+struct PeerLaneSet {
     started: [Option<PeerLane>; LaneKind::ALL.len()],
     /// Once set, no lane is kept; a newly requested one starts closed.
     closed: bool,
 }
 
 /// A remote node, independent of its address.
-pub(crate) struct Peer {
+pub(crate) struct RemotePeer {
     pub(crate) id: NodeId,
-    lanes: Mutex<PeerLanes>,
+    lanes: Mutex<PeerLaneSet>,
     pub(crate) window: SendWindow,
     /// Snapshots that may be sent at the same time.
     pub(crate) snapshots: Arc<Semaphore>,
 }
 
-impl Peer {
+impl RemotePeer {
     pub(crate) fn new(id: NodeId, config: &TransportConfig, closed: bool) -> Self {
         Self {
             id,
-            lanes: Mutex::new(PeerLanes { closed, ..PeerLanes::default() }),
+            lanes: Mutex::new(PeerLaneSet { closed, ..PeerLaneSet::default() }),
             window: SendWindow::new(config.window_bytes),
             snapshots: Arc::new(Semaphore::new(config.snapshots_max)),
         }
     }
 
     /// The queue of a lane.
-    pub(crate) fn queue(&self, local: &Arc<LocalNodeContext>, kind: LaneKind) -> Arc<LaneQueue> {
-        let mut lanes = lock(&self.lanes);
+    pub(crate) fn queue(&self, local: &Arc<LocalNodeContext>, kind: LaneKind) -> Arc<LaneCallQueue> {
+        let mut lanes = lock_mutex(&self.lanes);
         let closed = lanes.closed;
         let slot = &mut lanes.started[kind as usize - 1];
         if let Some(lane) = slot {
@@ -57,7 +57,7 @@ impl Peer {
     /// Fails everything queued and ends the lanes' tasks.
     pub(crate) async fn shut_down(&self) {
         let started = {
-            let mut lanes = lock(&self.lanes);
+            let mut lanes = lock_mutex(&self.lanes);
             lanes.closed = true;
             std::mem::take(&mut lanes.started)
         };

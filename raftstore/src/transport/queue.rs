@@ -6,10 +6,10 @@
 
 use super::batch::{CapacityPermit, FrameBatch, OutgoingFrame};
 use super::config::{STREAM_REQUESTS_MAX, TransportConfig};
-use super::frame::{Frame, Kind, encode};
+use super::frame::{Frame, FrameKind, encode};
 use super::lane_kind::LaneKind;
 use super::stats::{LaneCounters, TransportCounters, add_to_counter};
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use bytes::Bytes;
 use proto::GroupId;
 use std::collections::{BTreeMap, VecDeque};
@@ -27,7 +27,7 @@ const CONTROLS_MAX: usize = 8_192;
 /// Why a call or stream got no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
-pub(crate) struct CallFailure {
+pub(crate) struct LaneCallError {
     /// Whether any of it was handed to a connection: it may then have been executed.
     pub(crate) sent: bool,
     /// Whether it timed out.
@@ -37,7 +37,7 @@ pub(crate) struct CallFailure {
 }
 
 /// A reply, or why there will be none.
-pub(crate) type ReplyResult = Result<Frame, CallFailure>;
+pub(crate) type ReplyResult = Result<Frame, LaneCallError>;
 
 enum ReplySender {
     Call(oneshot::Sender<ReplyResult>),
@@ -83,7 +83,7 @@ fn lane_queue_bytes_max(kind: LaneKind, config: &TransportConfig) -> usize {
 }
 
 /// One lane's queue, shared by callers and the connection's task.
-pub(crate) struct LaneQueue {
+pub(crate) struct LaneCallQueue {
     pub(crate) kind: LaneKind,
     /// For logs and errors: `n2 entries`.
     pub(crate) name: String,
@@ -97,7 +97,7 @@ pub(crate) struct LaneQueue {
     pub(crate) wake: Notify,
 }
 
-impl LaneQueue {
+impl LaneCallQueue {
     pub(crate) fn new(
         kind: LaneKind,
         name: String,
@@ -121,20 +121,20 @@ impl LaneQueue {
         self.counters.lane(self.kind)
     }
 
-    /// Starts a call. Await its reply with [`UnaryCall::wait_for_reply`]; dropping the call cancels it.
+    /// Starts a call. Await its reply with [`UnaryCallHandle::wait_for_reply`]; dropping the call cancels it.
     ///
     /// # Errors
-    /// [`CallFailure`] if a bound is reached or the lane is closed; nothing was sent.
+    /// [`LaneCallError`] if a bound is reached or the lane is closed; nothing was sent.
     pub(crate) fn start_call(
         self: &Arc<Self>,
-        kind: Kind,
+        kind: FrameKind,
         group: GroupId,
         capacity: usize,
         put: impl FnOnce(&mut Vec<u8>),
-    ) -> Result<UnaryCall, CallFailure> {
+    ) -> Result<UnaryCallHandle, LaneCallError> {
         let (reply, answer) = oneshot::channel();
         let id = self.register(ReplySender::Call(reply))?;
-        let call = UnaryCall { id, queue: self.clone(), wait_for_reply: answer };
+        let call = UnaryCallHandle { id, queue: self.clone(), wait_for_reply: answer };
         let bytes = encode(kind, group, id, capacity, put);
         self.send(id, OutgoingFrame { kind, bytes, hold: None })?;
         Ok(call)
@@ -144,37 +144,37 @@ impl LaneQueue {
     ///
     /// # Errors
     /// As [`start_call`](Self::start_call).
-    pub(crate) fn open_stream(self: &Arc<Self>, group: GroupId) -> Result<StreamCall, CallFailure> {
+    pub(crate) fn open_stream(self: &Arc<Self>, group: GroupId) -> Result<StreamCallHandle, LaneCallError> {
         let (reply, answers) = mpsc::channel(REPLIES_MAX);
         let id = self.register(ReplySender::Stream(reply))?;
-        Ok(StreamCall { id, group, queue: self.clone(), answers })
+        Ok(StreamCallHandle { id, group, queue: self.clone(), answers })
     }
 
-    fn reject_unsent(&self, why: &str) -> CallFailure {
+    fn reject_unsent(&self, why: &str) -> LaneCallError {
         add_to_counter(&self.lane_counters().refused, 1);
-        CallFailure { sent: false, timed_out: false, reason: format!("{why}: {}", self.name) }
+        LaneCallError { sent: false, timed_out: false, reason: format!("{why}: {}", self.name) }
     }
 
-    fn register(&self, waiting: ReplySender) -> Result<u64, CallFailure> {
+    fn register(&self, waiting: ReplySender) -> Result<u64, LaneCallError> {
         let id = self.ids.fetch_add(1, Ordering::Relaxed);
-        let mut state = lock(&self.state);
+        let mut state = lock_mutex(&self.state);
         if state.closed {
             return Err(self.reject_unsent("transport is shut down"));
         }
         if state.pending.len() >= self.pending_max {
-            return Err(self.reject_unsent("too many calls are under way"));
+            return Err(self.reject_unsent("too many calls are in flight"));
         }
         state.pending.insert(id, PendingCall { sent: false, waiting });
         add_to_counter(&self.lane_counters().in_flight, 1);
         Ok(id)
     }
 
-    fn send(&self, owner: u64, frame: OutgoingFrame) -> Result<(), CallFailure> {
+    fn send(&self, owner: u64, frame: OutgoingFrame) -> Result<(), LaneCallError> {
         {
-            let mut state = lock(&self.state);
+            let mut state = lock_mutex(&self.state);
             if !state.pending.contains_key(&owner) {
                 let reason = format!("stream is over: {}", self.name);
-                return Err(CallFailure { sent: true, timed_out: false, reason });
+                return Err(LaneCallError { sent: true, timed_out: false, reason });
             }
             if state.bytes + frame.bytes.len() > self.bytes_max {
                 return Err(self.reject_unsent("too many bytes wait to be written"));
@@ -188,9 +188,9 @@ impl LaneQueue {
 
     /// Queues a frame that has no reply. If too many are queued, it is dropped: pings and stream ends only save time and
     /// memory.
-    pub(crate) fn send_control_frame(&self, kind: Kind, group: GroupId, id: u64) {
+    pub(crate) fn send_control_frame(&self, kind: FrameKind, group: GroupId, id: u64) {
         {
-            let mut state = lock(&self.state);
+            let mut state = lock_mutex(&self.state);
             if state.controls >= CONTROLS_MAX || state.closed {
                 return;
             }
@@ -201,7 +201,7 @@ impl LaneQueue {
 
     /// Moves waiting frames into `batch`; from now on their owners count as sent.
     pub(crate) fn fill_batch(&self, batch: &mut FrameBatch) {
-        let state = &mut *lock(&self.state);
+        let state = &mut *lock_mutex(&self.state);
         while !batch.is_full() {
             let Some(QueuedFrame { owner, frame }) = state.frames.pop_front() else { return };
             state.bytes -= frame.bytes.len();
@@ -220,11 +220,11 @@ impl LaneQueue {
     /// A description of the peer's protocol violation; the connection must end.
     pub(crate) fn deliver_reply(&self, frame: Frame) -> Result<(), &'static str> {
         let last = match frame.kind {
-            Kind::Reply | Kind::Failed | Kind::End => true,
-            Kind::Appended | Kind::SnapshotProgress => false,
+            FrameKind::Reply | FrameKind::Failed | FrameKind::End => true,
+            FrameKind::Appended | FrameKind::SnapshotProgress => false,
             _ => return Err("peer sent a frame that answers nothing"),
         };
-        let mut state = lock(&self.state);
+        let mut state = lock_mutex(&self.state);
         if last {
             let pending = state.pending.remove(&frame.id);
             // A peer may end a stream of which something still waits to be written.
@@ -259,7 +259,7 @@ impl LaneQueue {
 
     /// Records that a connection was made.
     pub(crate) fn on_connected(&self) {
-        lock(&self.state).unreachable = None;
+        lock_mutex(&self.state).unreachable = None;
     }
 
     /// Fails the calls sent on a connection that has ended. Unsent ones wait for the next connection.
@@ -270,7 +270,7 @@ impl LaneQueue {
     /// Records that the peer could not be reached. Front-end calls fail at once, because another node may serve them; Raft's
     /// calls wait for the next attempt until their deadline.
     pub(crate) fn on_unreachable(&self, reason: &str) {
-        lock(&self.state).unreachable = Some(reason.to_owned());
+        lock_mutex(&self.state).unreachable = Some(reason.to_owned());
         if self.kind == LaneKind::Request {
             self.fail_pending(reason, |_| true);
         }
@@ -278,19 +278,19 @@ impl LaneQueue {
 
     /// Fails everything, now and from now on.
     pub(crate) fn close(&self) {
-        lock(&self.state).closed = true;
+        lock_mutex(&self.state).closed = true;
         self.fail_pending("transport is shut down", |_| true);
     }
 
     fn fail_pending(&self, reason: &str, which: impl Fn(&PendingCall) -> bool) {
         let failed: Vec<PendingCall> = {
-            let state = &mut *lock(&self.state);
+            let state = &mut *lock_mutex(&self.state);
             let failed: Vec<_> = state.pending.extract_if(.., |_, pending| which(pending)).collect();
             state.drop_orphaned_frames();
             failed.into_iter().map(|(_, pending)| pending).collect()
         };
         for pending in failed {
-            let failure = CallFailure { sent: pending.sent, timed_out: false, reason: reason.to_owned() };
+            let failure = LaneCallError { sent: pending.sent, timed_out: false, reason: reason.to_owned() };
             self.complete_call(pending, Err(failure));
         }
     }
@@ -299,11 +299,11 @@ impl LaneQueue {
     /// of it was sent.
     fn cancel_call(&self, id: u64, end_of: Option<GroupId>) -> Option<bool> {
         let sent = {
-            let state = &mut *lock(&self.state);
+            let state = &mut *lock_mutex(&self.state);
             let pending = state.pending.remove(&id)?;
             state.drop_frames_of(id);
             if let Some(group) = end_of.filter(|_| pending.sent && state.controls < CONTROLS_MAX) {
-                state.push_control(Kind::End, group, id);
+                state.push_control(FrameKind::End, group, id);
             }
             pending.sent
         };
@@ -314,22 +314,22 @@ impl LaneQueue {
 
     /// Whether anything waits to be written.
     pub(crate) fn has_frames(&self) -> bool {
-        !lock(&self.state).frames.is_empty()
+        !lock_mutex(&self.state).frames.is_empty()
     }
 
     /// Whether anything that was sent waits for an answer.
-    pub(crate) fn awaits_reply(&self) -> bool {
-        lock(&self.state).pending.values().any(|pending| pending.sent)
+    pub(crate) fn is_awaiting_reply(&self) -> bool {
+        lock_mutex(&self.state).pending.values().any(|pending| pending.sent)
     }
 
-    fn timeout_failure(&self, sent: bool, after: Duration) -> CallFailure {
+    fn timeout_failure(&self, sent: bool, after: Duration) -> LaneCallError {
         add_to_counter(&self.lane_counters().timeouts, 1);
-        let cause = match (&lock(&self.state).unreachable, sent) {
+        let cause = match (&lock_mutex(&self.state).unreachable, sent) {
             (Some(why), _) => why.clone(),
             (None, true) => "no answer".to_owned(),
             (None, false) => "no connection".to_owned(),
         };
-        CallFailure {
+        LaneCallError {
             sent,
             timed_out: true,
             reason: format!("{cause} within {} ms: {}", after.as_millis(), self.name),
@@ -338,7 +338,7 @@ impl LaneQueue {
 }
 
 impl LaneQueueState {
-    fn push_control(&mut self, kind: Kind, group: GroupId, id: u64) {
+    fn push_control(&mut self, kind: FrameKind, group: GroupId, id: u64) {
         let bytes = encode(kind, group, id, 0, |_| ());
         self.bytes += bytes.len();
         self.controls += 1;
@@ -366,17 +366,17 @@ impl LaneQueueState {
 }
 
 /// A call in flight.
-pub(crate) struct UnaryCall {
+pub(crate) struct UnaryCallHandle {
     id: u64,
-    queue: Arc<LaneQueue>,
+    queue: Arc<LaneCallQueue>,
     wait_for_reply: oneshot::Receiver<ReplyResult>,
 }
 
-impl UnaryCall {
+impl UnaryCallHandle {
     /// Waits up to `timeout` for the reply.
     ///
     /// # Errors
-    /// [`CallFailure`], which says whether the call was sent.
+    /// [`LaneCallError`], which says whether the call was sent.
     pub(crate) async fn wait_for_reply(mut self, timeout: Duration) -> ReplyResult {
         if let Ok(answer) = tokio::time::timeout(timeout, &mut self.wait_for_reply).await {
             // No call is dropped unanswered; if one is, it may have been executed.
@@ -393,31 +393,31 @@ impl UnaryCall {
     }
 }
 
-impl Drop for UnaryCall {
+impl Drop for UnaryCallHandle {
     fn drop(&mut self) {
         self.queue.cancel_call(self.id, None);
     }
 }
 
 /// A stream in flight.
-pub(crate) struct StreamCall {
+pub(crate) struct StreamCallHandle {
     id: u64,
     group: GroupId,
-    queue: Arc<LaneQueue>,
+    queue: Arc<LaneCallQueue>,
     answers: mpsc::Receiver<ReplyResult>,
 }
 
-impl StreamCall {
+impl StreamCallHandle {
     /// Sends the next frame of the stream.
     ///
     /// # Errors
-    /// [`CallFailure`] if the stream is over or a bound is reached.
+    /// [`LaneCallError`] if the stream is over or a bound is reached.
     pub(crate) fn send(
         &self,
-        kind: Kind,
+        kind: FrameKind,
         bytes: Bytes,
         hold: Option<CapacityPermit>,
-    ) -> Result<(), CallFailure> {
+    ) -> Result<(), LaneCallError> {
         self.queue.send(self.id, OutgoingFrame { kind, bytes, hold })
     }
 
@@ -428,7 +428,7 @@ impl StreamCall {
 
     /// The next answer. Dropping the future loses none.
     pub(crate) async fn next_reply(&mut self) -> ReplyResult {
-        let closed = || CallFailure {
+        let closed = || LaneCallError {
             sent: true,
             timed_out: false,
             reason: format!("stream is over: {}", self.queue.name),
@@ -437,13 +437,13 @@ impl StreamCall {
     }
 
     /// Aborts the stream for lack of progress, and returns the failure.
-    pub(crate) fn abort_on_timeout(&self, after: Duration) -> CallFailure {
+    pub(crate) fn abort_on_timeout(&self, after: Duration) -> LaneCallError {
         let sent = self.queue.cancel_call(self.id, Some(self.group)).unwrap_or(true);
         self.queue.timeout_failure(sent, after)
     }
 }
 
-impl Drop for StreamCall {
+impl Drop for StreamCallHandle {
     fn drop(&mut self) {
         self.queue.cancel_call(self.id, Some(self.group));
     }

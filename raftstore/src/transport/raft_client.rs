@@ -2,20 +2,20 @@
 //! retries; see [`super::rpc_error`].
 
 use super::Transport;
-use super::append::{self, AppendItem, AppendStreamContext, LogFloor};
-use super::frame::{Frame, Kind};
+use super::append::{self, AppendItem, AppendStreamContext, ReplicationLogFloor};
+use super::frame::{Frame, FrameKind};
 use super::lane_kind::LaneKind;
 use super::local::LocalNodeContext;
 use super::message::{
     self, AppendHeader, decode_append_result, decode_transfer_response, decode_vote_response,
 };
-use super::peer::Peer;
-use super::queue::LaneQueue;
-use super::rpc_error::{decode_failure_reason, rpc_error, rpc_malformed, rpc_rejection};
+use super::peer::RemotePeer;
+use super::queue::LaneCallQueue;
+use super::rpc_error::{decode_failure_reason, malformed_reply_error, rpc_error, rpc_rejected_error};
 use super::snapshot::{self, SnapshotChunkSource};
 use crate::codec::DecodeError;
 use crate::types::{
-    AppendEntriesRequest, Node, ReplicaDescriptor, SnapshotResponse, StreamAppendResult,
+    AppendEntriesRequest, MembershipNodeRecord, Node, SnapshotResponse, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, TypeConfig, Vote, VoteRequest, VoteResponse,
 };
 use bytes::Bytes;
@@ -44,11 +44,11 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Whether this node's lease as the leader of one group has expired. Another leader may have been elected by then, and have
 /// committed more. So followers are not sent the commit index: they would take it for the latest one.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LeaderLease {
+pub(crate) struct LeaseExpiredFlag {
     expired: Arc<AtomicBool>,
 }
 
-impl LeaderLease {
+impl LeaseExpiredFlag {
     pub(crate) fn set_expired(&self, expired: bool) {
         self.expired.store(expired, Ordering::Relaxed);
     }
@@ -64,16 +64,16 @@ impl LeaderLease {
 pub(crate) struct RaftClientFactory<D> {
     pub(crate) transport: Arc<Transport>,
     pub(crate) group: GroupId,
-    pub(crate) floor: LogFloor,
-    pub(crate) lease: LeaderLease,
+    pub(crate) floor: ReplicationLogFloor,
+    pub(crate) lease: LeaseExpiredFlag,
     pub(crate) snapshots: PhantomData<fn() -> D>,
 }
 
 impl<D: SnapshotChunkSource> RaftClientFactory<D> {
     /// Messages to a member are addressed to exactly the replica that the membership names, and reach no other.
     fn client(&self, target: u64, node: &Node) -> RaftPeerClient<D> {
-        let ReplicaDescriptor { address, replica } = &**node;
-        let client = self.transport.raft_client(replica.mailbox(self.group), NodeId(target), address);
+        let MembershipNodeRecord { address, replica } = &**node;
+        let client = self.transport.raft_client(replica.mailbox_id(self.group), NodeId(target), address);
         RaftPeerClient { lease: self.lease.clone(), ..client }
     }
 }
@@ -94,17 +94,17 @@ impl<D: SnapshotChunkSource> RaftNetworkFactory<TypeConfig> for RaftClientFactor
 /// One group's client for one peer.
 pub(crate) struct RaftPeerClient<D> {
     pub(crate) local: Arc<LocalNodeContext>,
-    pub(crate) peer: Arc<Peer>,
+    pub(crate) peer: Arc<RemotePeer>,
     pub(crate) group: GroupId,
     /// Whether appends are heartbeats and travel on their lane.
     pub(crate) heartbeats: bool,
-    pub(crate) floor: LogFloor,
-    pub(crate) lease: LeaderLease,
+    pub(crate) floor: ReplicationLogFloor,
+    pub(crate) lease: LeaseExpiredFlag,
     pub(crate) snapshots: PhantomData<fn() -> D>,
 }
 
 impl<D: SnapshotChunkSource> RaftPeerClient<D> {
-    fn queue(&self, lane: LaneKind) -> Arc<LaneQueue> {
+    fn queue(&self, lane: LaneKind) -> Arc<LaneCallQueue> {
         self.peer.queue(&self.local, lane)
     }
 
@@ -116,20 +116,20 @@ impl<D: SnapshotChunkSource> RaftPeerClient<D> {
     /// Sends one RPC, on the heartbeat lane for heartbeats and otherwise on the entries lane, and decodes the reply.
     async fn send_rpc<T>(
         &self,
-        kind: Kind,
+        kind: FrameKind,
         action: RPCTypes,
         timeout: Duration,
         put: impl FnOnce(&mut Vec<u8>),
         take: impl FnOnce(Bytes) -> Result<T, DecodeError>,
     ) -> Result<T, RPCError<TypeConfig>> {
-        let lane = if kind == Kind::Heartbeat { LaneKind::Heartbeat } else { LaneKind::Entries };
+        let lane = if kind == FrameKind::Heartbeat { LaneKind::Heartbeat } else { LaneKind::Entries };
         let call =
             self.queue(lane).start_call(kind, self.group, 64, put).map_err(|failure| rpc_error(&failure))?;
         match call.wait_for_reply(timeout).await {
-            Ok(Frame { kind: Kind::Reply, payload, .. }) => {
-                take(payload).map_err(|error| rpc_malformed(&error))
+            Ok(Frame { kind: FrameKind::Reply, payload, .. }) => {
+                take(payload).map_err(|error| malformed_reply_error(&error))
             }
-            Ok(frame) => Err(rpc_rejection(decode_failure_reason(frame.payload))),
+            Ok(frame) => Err(rpc_rejected_error(decode_failure_reason(frame.payload))),
             Err(failure) if failure.timed_out && failure.sent => Err(self.timeout_error(action, timeout)),
             Err(failure) => Err(rpc_error(&failure)),
         }
@@ -139,7 +139,7 @@ impl<D: SnapshotChunkSource> RaftPeerClient<D> {
         assert!(request.entries.is_empty(), "openraft's heartbeat carries no entries");
         let head = AppendHeader::from_request(request);
         let put = |into: &mut Vec<u8>| message::encode_heartbeat(into, &head);
-        self.send_rpc(Kind::Heartbeat, RPCTypes::AppendEntries, timeout, put, decode_append_result).await
+        self.send_rpc(FrameKind::Heartbeat, RPCTypes::AppendEntries, timeout, put, decode_append_result).await
     }
 }
 
@@ -189,7 +189,7 @@ impl<D: SnapshotChunkSource> NetVote<TypeConfig> for RaftPeerClient<D> {
         option: RPCOption,
     ) -> Result<VoteResponse, RPCError<TypeConfig>> {
         let put = |into: &mut Vec<u8>| message::encode_vote_request(into, &request);
-        self.send_rpc(Kind::Vote, RPCTypes::Vote, option.soft_ttl(), put, decode_vote_response).await
+        self.send_rpc(FrameKind::Vote, RPCTypes::Vote, option.soft_ttl(), put, decode_vote_response).await
     }
 
     async fn pre_vote(
@@ -198,7 +198,7 @@ impl<D: SnapshotChunkSource> NetVote<TypeConfig> for RaftPeerClient<D> {
         option: RPCOption,
     ) -> Result<VoteResponse, RPCError<TypeConfig>> {
         let put = |into: &mut Vec<u8>| message::encode_vote_request(into, &request);
-        self.send_rpc(Kind::PreVote, RPCTypes::Vote, option.soft_ttl(), put, decode_vote_response).await
+        self.send_rpc(FrameKind::PreVote, RPCTypes::Vote, option.soft_ttl(), put, decode_vote_response).await
     }
 }
 
@@ -210,8 +210,14 @@ impl<D: SnapshotChunkSource> NetTransferLeader<TypeConfig> for RaftPeerClient<D>
     ) -> Result<TransferLeaderResponse, RPCError<TypeConfig>> {
         let put = |into: &mut Vec<u8>| message::encode_transfer_request(into, &request);
         let timeout = option.soft_ttl();
-        self.send_rpc(Kind::TransferLeader, RPCTypes::TransferLeader, timeout, put, decode_transfer_response)
-            .await
+        self.send_rpc(
+            FrameKind::TransferLeader,
+            RPCTypes::TransferLeader,
+            timeout,
+            put,
+            decode_transfer_response,
+        )
+        .await
     }
 }
 
@@ -225,7 +231,7 @@ impl<D: SnapshotChunkSource> NetSnapshot<TypeConfig> for RaftPeerClient<D> {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse, StreamingError<TypeConfig>> {
-        let transfer = snapshot::SnapshotTransfer {
+        let transfer = snapshot::SnapshotSendContext {
             queue: self.queue(LaneKind::Bulk),
             group: self.group,
             config: self.local.config.clone(),

@@ -2,7 +2,7 @@
 //! wakes the tasks that wait to retry.
 
 use super::handshake_error::HandshakeError;
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use proto::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -57,7 +57,7 @@ impl ReachabilityTracker {
     /// A connection to a peer was made at `address`.
     pub(crate) fn record_connected(&self, peer: NodeId, address: &str) {
         let was_lost = {
-            let mut peers = lock(&self.peers);
+            let mut peers = lock_mutex(&self.peers);
             let before = peers
                 .insert(peer, PeerConnectionStatus { was_reached: true, ..PeerConnectionStatus::default() });
             before.is_some_and(|before| before.is_lost)
@@ -71,7 +71,7 @@ impl ReachabilityTracker {
     /// An attempt to connect to a peer at `address` has failed.
     pub(crate) fn record_connect_failure(&self, peer: NodeId, address: &str, error: &HandshakeError) {
         let (node, is_news) = (self.node, self.is_new_failure(peer, address, error));
-        let was_reached = lock(&self.peers).get(&peer).is_some_and(|peer| peer.was_reached);
+        let was_reached = lock_mutex(&self.peers).get(&peer).is_some_and(|peer| peer.was_reached);
         match error {
             _ if !is_news => tracing::debug!(%node, %peer, %address, "peer is still not reached: {error}"),
             // Nodes are started one after another.
@@ -86,7 +86,7 @@ impl ReachabilityTracker {
 
     /// Records a failure; returns whether it is new, that is, the peer's loss or this rejection was not known yet.
     fn is_new_failure(&self, peer: NodeId, address: &str, error: &HandshakeError) -> bool {
-        let mut peers = lock(&self.peers);
+        let mut peers = lock_mutex(&self.peers);
         let peer = peers.entry(peer).or_default();
         let is_first = !std::mem::replace(&mut peer.is_lost, true);
         match error {

@@ -9,7 +9,7 @@
 use super::batch::{self, CapacityPermit};
 use super::call::{encode_rejection, encode_reply_too_large};
 use super::config::{STREAM_REQUESTS_MAX, TransportConfig};
-use super::frame::{Frame, FrameReader, HEADER, Kind};
+use super::frame::{Frame, FrameKind, FrameReader, HEADER};
 use super::handshake::HelloMessage;
 use super::inbound::{CallRejection, InboundHandler, RaftMessageHandler};
 use super::lane_kind::LaneKind;
@@ -20,8 +20,8 @@ use super::message::{
     encode_vote_response,
 };
 use super::outbox::ReplyOutbox;
-use super::receive_append::{self, InboundAppendStream};
-use super::receive_snapshot::{self, SnapshotTransferPart};
+use super::receive_append::{self, InboundAppendHandle};
+use super::receive_snapshot::{self, SnapshotTransferFrame};
 use super::stats::add_to_counter;
 use crate::codec::DecodeError;
 use crate::network::Stream;
@@ -62,9 +62,9 @@ pub(crate) struct InboundConnection {
     /// Calls of front ends that may be in progress.
     calls: Arc<Semaphore>,
     /// Streams whose task runs, by id. Frames of any other stream are dropped: it has ended, and its sender was notified.
-    streams: BTreeMap<u64, InboundAppendStream>,
+    streams: BTreeMap<u64, InboundAppendHandle>,
     /// Transfers whose task runs, by id.
-    transfers: BTreeMap<u64, (mpsc::UnboundedSender<SnapshotTransferPart>, AbortHandle)>,
+    transfers: BTreeMap<u64, (mpsc::UnboundedSender<SnapshotTransferFrame>, AbortHandle)>,
     /// Each returns the id of the stream or transfer that ended with it, 0 for others.
     tasks: JoinSet<u64>,
 }
@@ -167,9 +167,9 @@ impl InboundConnection {
     /// Dispatches a frame. Waits only for capacity in the budget.
     async fn handle_frame(&mut self, frame: Frame) -> Result<(), DecodeError> {
         match frame.kind {
-            Kind::Ping => self.outbox.queue_pong(),
-            Kind::End => self.abort_stream(frame.id),
-            Kind::Request => self.handle_request(frame)?,
+            FrameKind::Ping => self.outbox.queue_pong(),
+            FrameKind::End => self.abort_stream(frame.id),
+            FrameKind::Request => self.handle_request(frame)?,
             _ => {
                 let cost = (frame.payload.len() + FRAME_COST).min(self.budget_bytes);
                 let cost = u32::try_from(cost).expect("frames are bounded far below 4 GiB");
@@ -183,14 +183,14 @@ impl InboundConnection {
 
     fn handle_admitted_frame(&mut self, frame: Frame, hold: CapacityPermit) -> Result<(), DecodeError> {
         match frame.kind {
-            Kind::Append => return self.handle_append(frame, hold),
-            Kind::SnapshotBegin => return self.begin_snapshot(frame, hold),
-            Kind::SnapshotPiece => {
-                self.forward_snapshot_part(frame.id, SnapshotTransferPart::Piece(frame.payload, hold))
+            FrameKind::Append => return self.handle_append(frame, hold),
+            FrameKind::SnapshotBegin => return self.begin_snapshot(frame, hold),
+            FrameKind::SnapshotPiece => {
+                self.forward_snapshot_part(frame.id, SnapshotTransferFrame::Piece(frame.payload, hold))
             }
-            Kind::SnapshotEnd => self.forward_snapshot_part(
+            FrameKind::SnapshotEnd => self.forward_snapshot_part(
                 frame.id,
-                SnapshotTransferPart::End(decode_count(frame.payload)?, hold),
+                SnapshotTransferFrame::End(decode_count(frame.payload)?, hold),
             ),
             _ => return self.handle_raft_rpc(frame, hold),
         }
@@ -201,7 +201,7 @@ impl InboundConnection {
     fn find_replica(
         &self,
         frame: &Frame,
-        kind: Kind,
+        kind: FrameKind,
         hold: &CapacityPermit,
     ) -> Option<Arc<dyn RaftMessageHandler>> {
         let (node, group) = (self.local.node, frame.group);
@@ -222,7 +222,7 @@ impl InboundConnection {
             }
             if self.streams.len() >= STREAMS_MAX {
                 self.outbox.push_failure(
-                    Kind::End,
+                    FrameKind::End,
                     frame.group,
                     frame.id,
                     Some(hold),
@@ -230,7 +230,7 @@ impl InboundConnection {
                 );
                 return Ok(());
             }
-            let Some(replica) = self.find_replica(&frame, Kind::End, &hold) else { return Ok(()) };
+            let Some(replica) = self.find_replica(&frame, FrameKind::End, &hold) else { return Ok(()) };
             let stream = receive_append::spawn_append_stream(
                 &mut self.tasks,
                 replica,
@@ -243,7 +243,7 @@ impl InboundConnection {
         let Some(stream) = self.streams.get_mut(&frame.id) else { return Ok(()) };
         if let Some(why) = stream.push(sequence, request, hold.clone())? {
             self.streams.remove(&frame.id);
-            self.outbox.push_failure(Kind::End, frame.group, frame.id, Some(hold), why);
+            self.outbox.push_failure(FrameKind::End, frame.group, frame.id, Some(hold), why);
         }
         Ok(())
     }
@@ -261,7 +261,7 @@ impl InboundConnection {
         let (vote, meta) = decode_snapshot_begin(frame.payload.clone())?;
         if self.transfers.len() >= self.local.config.snapshots_max {
             self.outbox.push_failure(
-                Kind::Failed,
+                FrameKind::Failed,
                 frame.group,
                 frame.id,
                 Some(hold),
@@ -272,7 +272,7 @@ impl InboundConnection {
         if self.transfers.contains_key(&frame.id) {
             return Err(DecodeError { what: "snapshot", why: "the transfer has begun already" });
         }
-        let Some(replica) = self.find_replica(&frame, Kind::Failed, &hold) else { return Ok(()) };
+        let Some(replica) = self.find_replica(&frame, FrameKind::Failed, &hold) else { return Ok(()) };
         let (parts, receiver) = mpsc::unbounded_channel();
         let (group, id) = (frame.group, frame.id);
         let (outbox, config) = (self.outbox.clone(), self.local.config.clone());
@@ -284,7 +284,7 @@ impl InboundConnection {
     }
 
     /// Parts of a transfer that has ended are dropped: its sender was notified.
-    fn forward_snapshot_part(&mut self, id: u64, part: SnapshotTransferPart) {
+    fn forward_snapshot_part(&mut self, id: u64, part: SnapshotTransferFrame) {
         if let Some((parts, _)) = self.transfers.get(&id)
             && parts.send(part).is_err()
         {
@@ -302,33 +302,36 @@ impl InboundConnection {
         self.tasks.spawn(async move {
             match future.await {
                 Ok(payload) => {
-                    outbox.push(Kind::Reply, group, id, Some(hold), |into| into.put_slice(&payload))
+                    outbox.push(FrameKind::Reply, group, id, Some(hold), |into| into.put_slice(&payload))
                 }
-                Err(why) => outbox.push_failure(Kind::Failed, group, id, Some(hold), why),
+                Err(why) => outbox.push_failure(FrameKind::Failed, group, id, Some(hold), why),
             }
             0
         });
     }
 
     fn handle_raft_rpc(&mut self, frame: Frame, hold: CapacityPermit) -> Result<(), DecodeError> {
-        let Some(replica) = self.find_replica(&frame, Kind::Failed, &hold) else { return Ok(()) };
+        let Some(replica) = self.find_replica(&frame, FrameKind::Failed, &hold) else { return Ok(()) };
         let payload = frame.payload.clone();
         match frame.kind {
-            Kind::Heartbeat => {
+            FrameKind::Heartbeat => {
                 let outcome = replica.append(decode_heartbeat(payload)?);
                 self.spawn_reply(&frame, hold, async move {
                     outcome.await.map(|o| encode_to_vec(|into| encode_append_result(into, &o)))
                 });
             }
-            Kind::Vote | Kind::PreVote => {
+            FrameKind::Vote | FrameKind::PreVote => {
                 let request = decode_vote_request(payload)?;
-                let vote =
-                    if frame.kind == Kind::Vote { replica.vote(request) } else { replica.pre_vote(request) };
+                let vote = if frame.kind == FrameKind::Vote {
+                    replica.vote(request)
+                } else {
+                    replica.pre_vote(request)
+                };
                 self.spawn_reply(&frame, hold, async move {
                     vote.await.map(|v| encode_to_vec(|into| encode_vote_response(into, &v)))
                 });
             }
-            Kind::TransferLeader => {
+            FrameKind::TransferLeader => {
                 let done = replica.transfer_leader(decode_transfer_request(payload)?);
                 let done = async move {
                     done.await.map(|r| encode_to_vec(|into| encode_transfer_response(into, &r)))
@@ -365,14 +368,13 @@ impl InboundConnection {
             if let Ok(result) = tokio::time::timeout(deadline, done).await {
                 match result {
                     Ok(reply) if reply.len() + HEADER <= bytes_max => {
-                        outbox.push(Kind::Reply, group, id, hold, |into| into.put_slice(&reply));
+                        outbox.push(FrameKind::Reply, group, id, hold, |into| into.put_slice(&reply));
                     }
-                    Ok(reply) => outbox.push(Kind::Failed, group, id, hold, |into| {
+                    Ok(reply) => outbox.push(FrameKind::Failed, group, id, hold, |into| {
                         encode_reply_too_large(into, reply.len())
                     }),
-                    Err(refusal) => {
-                        outbox.push(Kind::Failed, group, id, hold, |into| encode_rejection(into, &refusal))
-                    }
+                    Err(refusal) => outbox
+                        .push(FrameKind::Failed, group, id, hold, |into| encode_rejection(into, &refusal)),
                 }
             }
             drop(slot);
@@ -385,7 +387,8 @@ impl InboundConnection {
         let refusal =
             CallRejection::Overloaded(format!("{} has too many calls of yours in progress", self.local.node));
         if self.outbox.len() < 2 * self.local.config.calls_in_progress_max {
-            self.outbox.push(Kind::Failed, GroupId(0), id, None, |into| encode_rejection(into, &refusal));
+            self.outbox
+                .push(FrameKind::Failed, GroupId(0), id, None, |into| encode_rejection(into, &refusal));
         }
     }
 }

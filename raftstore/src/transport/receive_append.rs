@@ -4,12 +4,12 @@
 
 use super::batch::CapacityPermit;
 use super::config::STREAM_REQUESTS_MAX;
-use super::frame::Kind;
+use super::frame::FrameKind;
 use super::inbound::RaftMessageHandler;
 use super::message::encode_append_reply;
 use super::outbox::ReplyOutbox;
 use crate::codec::DecodeError;
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use crate::types::AppendEntriesRequest;
 use futures_util::StreamExt;
 use proto::GroupId;
@@ -19,7 +19,7 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio::task::{AbortHandle, JoinSet};
 
 /// A stream whose task runs.
-pub(crate) struct InboundAppendStream {
+pub(crate) struct InboundAppendHandle {
     /// The sequence that the next request must have.
     next: u64,
     requests: mpsc::Sender<(AppendEntriesRequest, CapacityPermit)>,
@@ -33,13 +33,13 @@ pub(crate) fn spawn_append_stream(
     group: GroupId,
     id: u64,
     outbox: Arc<ReplyOutbox>,
-) -> InboundAppendStream {
+) -> InboundAppendHandle {
     let (requests, receiver) = mpsc::channel(STREAM_REQUESTS_MAX);
     let task = tasks.spawn(serve_append_stream(replica, group, id, receiver, outbox));
-    InboundAppendStream { next: 0, requests, task }
+    InboundAppendHandle { next: 0, requests, task }
 }
 
-impl InboundAppendStream {
+impl InboundAppendHandle {
     /// Forwards a request to the replica; returns `Some` with the reason if the stream has ended instead.
     pub(crate) fn push(
         &mut self,
@@ -55,7 +55,7 @@ impl InboundAppendStream {
             Ok(()) => Ok(None),
             // If the task already sent its own end, the sender has left the stream and drops this one.
             Err(TrySendError::Closed(_)) => Ok(Some("the stream is over")),
-            Err(TrySendError::Full(_)) => Ok(Some("too many requests are under way")),
+            Err(TrySendError::Full(_)) => Ok(Some("too many requests are in flight")),
         }
     }
 
@@ -85,7 +85,7 @@ async fn serve_append_stream(
     let shared = progress.clone();
     let input = futures_util::stream::unfold((requests, shared), |(mut requests, shared)| async move {
         let next = requests.recv().await;
-        let mut progress = lock(&shared);
+        let mut progress = lock_mutex(&shared);
         let Some((request, hold)) = next else {
             progress.ended = true;
             return None;
@@ -97,10 +97,10 @@ async fn serve_append_stream(
     let mut outcomes = replica.stream_append(input.boxed());
     let mut sequence = 0;
     while let Some(outcome) = outcomes.next().await {
-        let hold = lock(&progress).holds.pop_front();
+        let hold = lock_mutex(&progress).holds.pop_front();
         match outcome {
             Ok(outcome) => {
-                outbox.push(Kind::Appended, group, id, hold, |into| {
+                outbox.push(FrameKind::Appended, group, id, hold, |into| {
                     encode_append_reply(into, sequence, &outcome)
                 });
                 if outcome.is_err() {
@@ -108,14 +108,14 @@ async fn serve_append_stream(
                 }
             }
             Err(stopped) => {
-                outbox.push_failure(Kind::End, group, id, hold, stopped);
+                outbox.push_failure(FrameKind::End, group, id, hold, stopped);
                 return id;
             }
         }
         sequence += 1;
     }
-    if !lock(&progress).ended {
-        outbox.push_failure(Kind::End, group, id, None, "the replica ended the stream");
+    if !lock_mutex(&progress).ended {
+        outbox.push_failure(FrameKind::End, group, id, None, "the replica ended the stream");
     }
     id
 }

@@ -5,7 +5,7 @@
 
 use super::batch::CapacityPermit;
 use super::config::TransportConfig;
-use super::frame::Kind;
+use super::frame::FrameKind;
 use super::inbound::RaftMessageHandler;
 use super::outbox::ReplyOutbox;
 use crate::codec::encode_vote;
@@ -24,7 +24,7 @@ const SILENCE_FACTOR: u32 = 2;
 
 /// The frames of a transfer after its first. Queued parts are bounded by the capacity that each holds in the connection's
 /// budget.
-pub(crate) enum SnapshotTransferPart {
+pub(crate) enum SnapshotTransferFrame {
     /// A chunk of the machine's state.
     Piece(Bytes, CapacityPermit),
     /// The end of the transfer, with the number of chunks.
@@ -50,7 +50,7 @@ pub(crate) async fn serve_snapshot_transfer(
     id: u64,
     vote: Vote,
     meta: SnapshotMeta,
-    mut parts: mpsc::UnboundedReceiver<SnapshotTransferPart>,
+    mut parts: mpsc::UnboundedReceiver<SnapshotTransferFrame>,
     outbox: Arc<ReplyOutbox>,
     config: Arc<TransportConfig>,
 ) -> u64 {
@@ -58,12 +58,12 @@ pub(crate) async fn serve_snapshot_transfer(
     let mut receiving = SnapshotReceiver { group, id, outbox: outbox.clone(), tick, pieces: 0, bytes: 0 };
     match receiving.receive(replica, vote, meta, &mut parts, &config).await {
         Ok(Some(response)) => {
-            outbox.push(Kind::Reply, group, id, None, |into| encode_vote(into, &response.vote))
+            outbox.push(FrameKind::Reply, group, id, None, |into| encode_vote(into, &response.vote))
         }
         Ok(None) => tracing::info!(%group, "snapshot's sender gave up"),
         Err(error) => {
             tracing::warn!(%group, "snapshot was not taken: {error}");
-            outbox.push_failure(Kind::Failed, group, id, None, error);
+            outbox.push_failure(FrameKind::Failed, group, id, None, error);
         }
     }
     id
@@ -76,7 +76,7 @@ impl SnapshotReceiver {
         replica: Arc<dyn RaftMessageHandler>,
         vote: Vote,
         meta: SnapshotMeta,
-        parts: &mut mpsc::UnboundedReceiver<SnapshotTransferPart>,
+        parts: &mut mpsc::UnboundedReceiver<SnapshotTransferFrame>,
         config: &TransportConfig,
     ) -> io::Result<Option<SnapshotResponse>> {
         let silence = config.progress_timeout() * SILENCE_FACTOR;
@@ -90,15 +90,15 @@ impl SnapshotReceiver {
             };
             match part.map_err(|_| io::Error::other(format!("nothing came for {silence:?}")))? {
                 None => return Ok(None),
-                Some(SnapshotTransferPart::Piece(piece, hold)) => {
+                Some(SnapshotTransferFrame::Piece(piece, hold)) => {
                     let bytes = piece.len() as u64;
                     self.with_progress_reports(sink.append(piece)).await?;
                     self.pieces += 1;
                     self.bytes += bytes;
                     self.send_progress(Some(hold));
                 }
-                Some(SnapshotTransferPart::End(pieces, hold)) if pieces == self.pieces => break hold,
-                Some(SnapshotTransferPart::End(pieces, _)) => {
+                Some(SnapshotTransferFrame::End(pieces, hold)) if pieces == self.pieces => break hold,
+                Some(SnapshotTransferFrame::End(pieces, _)) => {
                     return Err(io::Error::other(format!("{} pieces came of {pieces}", self.pieces)));
                 }
             }
@@ -110,7 +110,7 @@ impl SnapshotReceiver {
 
     fn send_progress(&self, hold: Option<CapacityPermit>) {
         self.outbox
-            .push(Kind::SnapshotProgress, self.group, self.id, hold, |into| into.put_u64_le(self.bytes));
+            .push(FrameKind::SnapshotProgress, self.group, self.id, hold, |into| into.put_u64_le(self.bytes));
     }
 
     /// Waits for `future`, sending periodic progress frames meanwhile.

@@ -6,14 +6,14 @@
 //! deadline, does not know the group, or whose replica has stopped is `Unreachable`: it is retried less and less often,
 //! until it connects itself (see [`crate::replicas::ReplicaRegistry::retry_on_reconnect`]).
 
-use super::queue::CallFailure;
+use super::queue::LaneCallError;
 use crate::codec::{DecodeError, decode_string, take_u8};
 use crate::types::TypeConfig;
 use bytes::Bytes;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 
 /// `Network` if the request was sent, otherwise `Unreachable`.
-pub(crate) fn rpc_error(failure: &CallFailure) -> RPCError<TypeConfig> {
+pub(crate) fn rpc_error(failure: &LaneCallError) -> RPCError<TypeConfig> {
     if failure.sent {
         RPCError::Network(NetworkError::from_string(failure))
     } else {
@@ -22,12 +22,12 @@ pub(crate) fn rpc_error(failure: &CallFailure) -> RPCError<TypeConfig> {
 }
 
 /// An error after which openraft backs off: the peer is reachable but rejects the request.
-pub(crate) fn rpc_rejection(why: String) -> RPCError<TypeConfig> {
+pub(crate) fn rpc_rejected_error(why: String) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(why))
 }
 
 /// The error for a malformed reply.
-pub(crate) fn rpc_malformed(error: &DecodeError) -> RPCError<TypeConfig> {
+pub(crate) fn malformed_reply_error(error: &DecodeError) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::from_string(error))
 }
 

@@ -13,7 +13,7 @@ use super::lane_kind::LaneKind;
 use super::local::LocalNodeContext;
 use super::receive::{IDLE_FACTOR, InboundConnection};
 use super::stats::add_to_counter;
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use crate::network::{Listener, Stream};
 use bytes::Bytes;
 use proto::NodeId;
@@ -59,7 +59,7 @@ impl TransportServer {
     pub(crate) async fn shutdown(&self) {
         let mut task = self.task.lock().await;
         // Dropping the sender stops the task.
-        drop(lock(&self.stop).take());
+        drop(lock_mutex(&self.stop).take());
         if !task.is_finished()
             && let Err(error) = (&mut *task).await
             && error.is_panic()
@@ -130,7 +130,7 @@ fn log_task_panic(done: Result<(), tokio::task::JoinError>) {
 impl TransportServerState {
     /// Logs a rejection, unless the same one was logged before.
     fn log_rejection(&self, name: &str, why: HandshakeRejection) {
-        let mut registry = lock(&self.registry);
+        let mut registry = lock_mutex(&self.registry);
         if registry.logged_rejections.contains(&why) {
             return;
         }
@@ -191,7 +191,7 @@ impl TransportServerState {
             reason = session.run(reader, writer) => reason,
         };
         tracing::debug!(node = %self.local.node, peer = %from, lane = lane.name(), "connection ended: {reason}");
-        let mut registry = lock(&self.registry);
+        let mut registry = lock_mutex(&self.registry);
         if registry.connections.get(&(from, lane)).is_some_and(|(present, _)| *present == serial) {
             registry.connections.remove(&(from, lane));
         }
@@ -199,7 +199,7 @@ impl TransportServerState {
 
     fn register(&self, from: NodeId, lane: LaneKind) -> (u64, oneshot::Receiver<()>) {
         let (alive, superseded) = oneshot::channel();
-        let mut registry = lock(&self.registry);
+        let mut registry = lock_mutex(&self.registry);
         registry.serial += 1;
         let serial = registry.serial;
         registry.connections.insert((from, lane), (serial, alive));

@@ -3,10 +3,10 @@
 //! longer than any silence timeout.
 
 use super::config::TransportConfig;
-use super::frame::{Frame, HEADER, Kind, encode};
+use super::frame::{Frame, FrameKind, HEADER, encode};
 use super::message::{decode_count, decode_vote_payload, encode_snapshot_begin};
-use super::queue::{LaneQueue, StreamCall};
-use super::rpc_error::{decode_failure_reason, rpc_error, rpc_rejection};
+use super::queue::{LaneCallQueue, StreamCallHandle};
+use super::rpc_error::{decode_failure_reason, rpc_error, rpc_rejected_error};
 use crate::types::{SnapshotMeta, SnapshotResponse, TypeConfig, Vote};
 use bytes::{BufMut, Bytes};
 use futures_util::future::BoxFuture;
@@ -36,8 +36,8 @@ pub(crate) trait SnapshotChunkReader: Send {
 type TransferResult<T> = Result<T, StreamingError<TypeConfig>>;
 
 /// A transfer's dependencies other than the snapshot.
-pub(crate) struct SnapshotTransfer {
-    pub(crate) queue: Arc<LaneQueue>,
+pub(crate) struct SnapshotSendContext {
+    pub(crate) queue: Arc<LaneCallQueue>,
     pub(crate) group: GroupId,
     pub(crate) config: Arc<TransportConfig>,
     /// Bounds the transfers to one peer.
@@ -46,13 +46,13 @@ pub(crate) struct SnapshotTransfer {
 
 /// A transfer in progress.
 struct SnapshotSender {
-    transfer: SnapshotTransfer,
-    call: StreamCall,
+    transfer: SnapshotSendContext,
+    call: StreamCallHandle,
     sent_bytes: u64,
     acked_bytes: u64,
 }
 
-impl SnapshotTransfer {
+impl SnapshotSendContext {
     /// Sends the snapshot and waits until it is installed or refused. Dropping the future ends it at the
     /// receiver too.
     ///
@@ -75,17 +75,17 @@ impl SnapshotTransfer {
         };
         let call = self.queue.open_stream(self.group).map_err(|failure| rpc_error(&failure))?;
         let mut sending = SnapshotSender { transfer: self, call, sent_bytes: 0, acked_bytes: 0 };
-        sending.send_frame(Kind::SnapshotBegin, 128, |into| encode_snapshot_begin(into, vote, meta))?;
+        sending.send_frame(FrameKind::SnapshotBegin, 128, |into| encode_snapshot_begin(into, vote, meta))?;
         // The snapshot is released after its last chunk: installing it may take longer than sending it.
         let count = tokio::select! {
             biased;
             () = withdrawn => return Err(withdrawn_error()),
             count = sending.send_chunks(pieces) => count?,
         };
-        sending.send_frame(Kind::SnapshotEnd, 8, |into| into.put_u64_le(count))?;
+        sending.send_frame(FrameKind::SnapshotEnd, 8, |into| into.put_u64_le(count))?;
         loop {
             let Frame { kind, payload, .. } = sending.next_reply().await?;
-            if kind == Kind::Reply {
+            if kind == FrameKind::Reply {
                 let vote = decode_vote_payload(payload).map_err(|error| protocol_error(error.to_string()))?;
                 return Ok(SnapshotResponse::new(vote));
             }
@@ -95,7 +95,12 @@ impl SnapshotTransfer {
 }
 
 impl SnapshotSender {
-    fn send_frame(&self, kind: Kind, capacity: usize, put: impl FnOnce(&mut Vec<u8>)) -> TransferResult<()> {
+    fn send_frame(
+        &self,
+        kind: FrameKind,
+        capacity: usize,
+        put: impl FnOnce(&mut Vec<u8>),
+    ) -> TransferResult<()> {
         let bytes = encode(kind, self.transfer.group, self.call.id(), capacity, put);
         self.call.send(kind, bytes, None).map_err(|failure| rpc_error(&failure).into())
     }
@@ -117,7 +122,7 @@ impl SnapshotSender {
             let (group, max) = (self.transfer.group, config.frame_bytes_max);
             tracing::error!(%group, "a snapshot's piece is too large for a frame: {length} bytes, at most {max}");
             let why = format!("snapshot's piece is too large for a frame: {length} bytes, at most {max}");
-            return Err(rpc_rejection(why).into());
+            return Err(rpc_rejected_error(why).into());
         }
         while self.in_flight_bytes() > 0
             && self.in_flight_bytes() + length > config.snapshot_window_bytes as u64
@@ -125,7 +130,7 @@ impl SnapshotSender {
             let Frame { kind, payload, .. } = self.next_reply().await?;
             self.handle_progress(kind, payload)?;
         }
-        self.send_frame(Kind::SnapshotPiece, piece.len(), |into| into.put_slice(piece))?;
+        self.send_frame(FrameKind::SnapshotPiece, piece.len(), |into| into.put_slice(piece))?;
         self.sent_bytes += length;
         Ok(())
     }
@@ -143,9 +148,9 @@ impl SnapshotSender {
     }
 
     /// Records how much was acknowledged; any other frame means that the transfer ended early.
-    fn handle_progress(&mut self, kind: Kind, payload: Bytes) -> TransferResult<()> {
-        if kind != Kind::SnapshotProgress {
-            return Err(rpc_rejection(decode_failure_reason(payload)).into());
+    fn handle_progress(&mut self, kind: FrameKind, payload: Bytes) -> TransferResult<()> {
+        if kind != FrameKind::SnapshotProgress {
+            return Err(rpc_rejected_error(decode_failure_reason(payload)).into());
         }
         let taken = decode_count(payload).map_err(|error| protocol_error(error.to_string()))?;
         if taken < self.acked_bytes || taken > self.sent_bytes {
@@ -158,7 +163,7 @@ impl SnapshotSender {
 }
 
 fn withdrawn_error() -> StreamingError<TypeConfig> {
-    rpc_rejection("the snapshot was withdrawn for a newer one".into()).into()
+    rpc_rejected_error("the snapshot was withdrawn for a newer one".into()).into()
 }
 
 fn protocol_error(why: String) -> StreamingError<TypeConfig> {

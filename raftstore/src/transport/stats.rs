@@ -1,6 +1,6 @@
 //! Transport counters by lane, as plain numbers for status and metrics.
 
-use super::frame::{KINDS, Kind};
+use super::frame::{FrameKind, KINDS};
 use super::lane_kind::LaneKind;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,7 +14,7 @@ macro_rules! counters {
         pub(crate) struct LaneCounters { $(pub(crate) $name: AtomicU64,)* }
 
         impl LaneCounters {
-            fn read(&self) -> LaneStats {
+            fn to_stats(&self) -> LaneStats {
                 LaneStats { $($name: self.$name.load(Ordering::Relaxed),)* }
             }
         }
@@ -100,25 +100,25 @@ impl TransportCounters {
         &self.lanes[lane as usize - 1]
     }
 
-    pub(crate) fn count_sent(&self, kind: Kind) {
+    pub(crate) fn count_sent(&self, kind: FrameKind) {
         add_to_counter(&self.sent[kind as usize], 1);
     }
 
     pub(crate) fn to_stats(&self) -> TransportStats {
-        let sent = |kind: Kind| self.sent[kind as usize].load(Ordering::Relaxed);
+        let sent = |kind: FrameKind| self.sent[kind as usize].load(Ordering::Relaxed);
         TransportStats {
-            entries: self.lane(LaneKind::Entries).read(),
-            heartbeat: self.lane(LaneKind::Heartbeat).read(),
-            bulk: self.lane(LaneKind::Bulk).read(),
-            request: self.lane(LaneKind::Request).read(),
+            entries: self.lane(LaneKind::Entries).to_stats(),
+            heartbeat: self.lane(LaneKind::Heartbeat).to_stats(),
+            bulk: self.lane(LaneKind::Bulk).to_stats(),
+            request: self.lane(LaneKind::Request).to_stats(),
             sent: RaftRpcCounts {
-                appends: sent(Kind::Append),
-                heartbeats: sent(Kind::Heartbeat),
-                votes: sent(Kind::Vote),
-                pre_votes: sent(Kind::PreVote),
-                transfers: sent(Kind::TransferLeader),
-                snapshots: sent(Kind::SnapshotBegin),
-                snapshot_pieces: sent(Kind::SnapshotPiece),
+                appends: sent(FrameKind::Append),
+                heartbeats: sent(FrameKind::Heartbeat),
+                votes: sent(FrameKind::Vote),
+                pre_votes: sent(FrameKind::PreVote),
+                transfers: sent(FrameKind::TransferLeader),
+                snapshots: sent(FrameKind::SnapshotBegin),
+                snapshot_pieces: sent(FrameKind::SnapshotPiece),
             },
         }
     }

@@ -41,7 +41,7 @@ impl SendWindow {
     }
 
     /// Waits for `room` or for reserved capacity, whichever comes first; for the only in-flight frame of a stream.
-    pub(crate) fn or_reserved_capacity(
+    pub(crate) fn acquire_shared_or_reserved(
         &self,
         bytes: usize,
         room: BoxFuture<'static, CapacityPermit>,

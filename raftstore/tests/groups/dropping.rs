@@ -230,7 +230,7 @@ async fn a_dropped_replica_is_counted_before_it_is_forgotten() {
         let leader = cluster.leader().await;
         let dropping = leader % 3 + 1;
         let host = cluster.node(dropping).host.clone();
-        cluster.rack.disk(dropping).fail_cell("lives", DiskFault::Full);
+        cluster.rack.disk(dropping).fail_next_cell_write("lives", DiskFault::Full);
         let failed = host.drop_group(G).await;
         assert!(matches!(failed, Err(Fatal::Full(_))), "{failed:?}");
         cluster.rack.arm(at, PowerLossEffect::Lost, &[dropping], &[dropping], 2);

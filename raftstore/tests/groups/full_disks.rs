@@ -5,7 +5,7 @@ use crate::cluster::{AGREEMENT, Cluster, ELECTION, MS, SECOND, Settings, address
 use crate::shrinking::{Ballast, LADEN};
 use bytes::Bytes;
 use proto::NodeId;
-use raftstore::{DiskFault, DiskHeadroom, Group, ProposeError};
+use raftstore::{DiskFault, DiskSpaceMeasurement, Group, ProposeError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -119,7 +119,7 @@ impl Laden {
         };
         let leader = eventually("a leader that all agree on", ELECTION, agreed).await;
         let laden = Self { cluster, groups, leader, full: leader % 3 + 1 };
-        let DiskHeadroom { space, needed, .. } = laden.room();
+        let DiskSpaceMeasurement { space, needed, .. } = laden.room();
         laden.cluster.rack.disk(laden.full).fill(space.room() - needed - 8 * MIB);
         for _ in 0..200 {
             laden.put().await;
@@ -135,7 +135,7 @@ impl Laden {
         sleep(100 * MS).await;
     }
 
-    fn room(&self) -> DiskHeadroom {
+    fn room(&self) -> DiskSpaceMeasurement {
         self.cluster.node(self.full).host.disk_room().expect("the disk has an end")
     }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(super) struct DiskBudget {
+pub(super) struct DiskWriteBudget {
     /// All bytes that were ever let in while they were counted.
     admitted: AtomicU64,
     /// Those of them whose write has ended, in the log or not.
@@ -20,20 +20,20 @@ pub(super) struct DiskBudget {
 
 /// A permit for new data in flight to a log; dropped once its write has ended.
 #[derive(Debug)]
-pub struct AdmissionPermit<'a> {
-    budget: Option<&'a DiskBudget>,
+pub struct DiskWritePermit<'a> {
+    budget: Option<&'a DiskWriteBudget>,
     bytes: u64,
 }
 
-impl Drop for AdmissionPermit<'_> {
+impl Drop for DiskWritePermit<'_> {
     fn drop(&mut self) {
         if let Some(budget) = self.budget {
-            budget.settle(self.bytes);
+            budget.record_write_ended(self.bytes);
         }
     }
 }
 
-impl DiskBudget {
+impl DiskWriteBudget {
     /// One that lets everything in.
     pub(super) fn unlimited() -> Self {
         Self {
@@ -45,16 +45,16 @@ impl DiskBudget {
     }
 
     /// Admits `bytes` if they fit into the remaining budget.
-    pub(super) fn try_admit(&self, bytes: u64) -> Option<AdmissionPermit<'_>> {
+    pub(super) fn try_admit(&self, bytes: u64) -> Option<DiskWritePermit<'_>> {
         let admitted_max = self.admitted_max.load(Ordering::Relaxed);
         if admitted_max == u64::MAX {
-            return Some(AdmissionPermit { budget: None, bytes });
+            return Some(DiskWritePermit { budget: None, bytes });
         }
         // Made only where it fits: to drop one settles its bytes.
-        self.try_charge(bytes, admitted_max).then(|| AdmissionPermit { budget: Some(self), bytes })
+        self.try_charge(bytes, admitted_max).then(|| DiskWritePermit { budget: Some(self), bytes })
     }
 
-    /// Admits `bytes` if the reserve can bear them. They count until the caller has them [settled](Self::settle).
+    /// Admits `bytes` if the reserve can bear them. They count until the caller has them [settled](Self::record_write_ended).
     pub(super) fn try_draw_reserve(&self, bytes: u64) -> bool {
         self.try_charge(bytes, self.drawn_max.load(Ordering::Relaxed))
     }
@@ -68,18 +68,18 @@ impl DiskBudget {
     }
 
     /// Records that the write of `bytes` admitted earlier has ended.
-    pub(super) fn settle(&self, bytes: u64) {
+    pub(super) fn record_write_ended(&self, bytes: u64) {
         self.settled.fetch_add(bytes, Ordering::Release);
     }
 
     /// The bytes settled so far; read this before measuring, for [`set_limits`](Self::set_limits).
-    pub(super) fn settled(&self) -> u64 {
+    pub(super) fn settled_bytes(&self) -> u64 {
         self.settled.load(Ordering::Acquire)
     }
 
     /// Whether no admitted write is in flight.
     pub(super) fn is_idle(&self) -> bool {
-        self.settled() >= self.admitted.load(Ordering::Relaxed)
+        self.settled_bytes() >= self.admitted.load(Ordering::Relaxed)
     }
 
     /// Sets the limits: space for `bytes` was measured after `settled` had ended, and the reserve can bear `drawn_bytes`.
@@ -97,17 +97,17 @@ mod tests {
     /// Admitted data counts until its write has ended and space was measured after that.
     #[test]
     fn nothing_is_dealt_out_twice() {
-        let budget = DiskBudget::unlimited();
+        let budget = DiskWriteBudget::unlimited();
         drop(budget.try_admit(u64::MAX).unwrap());
         assert!(budget.is_idle());
-        budget.set_limits(budget.settled(), 100, 0);
+        budget.set_limits(budget.settled_bytes(), 100, 0);
         let first = budget.try_admit(60).unwrap();
         assert!(budget.try_admit(60).is_none() && !budget.is_idle());
         let second = budget.try_admit(40).unwrap();
         drop(first);
         assert!(budget.try_admit(1).is_none(), "the room was not measured since");
         // The first has ended and is in what was measured; the second still comes.
-        budget.set_limits(budget.settled(), 50, 0);
+        budget.set_limits(budget.settled_bytes(), 50, 0);
         assert!(budget.try_admit(11).is_none());
         drop((budget.try_admit(10).unwrap(), second));
         assert!(budget.is_idle());
@@ -116,15 +116,15 @@ mod tests {
     /// Bytes that a follower draws from the reserve count until they are written and space has been measured again.
     #[test]
     fn the_reserve_is_not_drawn_twice() {
-        let budget = DiskBudget::unlimited();
+        let budget = DiskWriteBudget::unlimited();
         assert!(!budget.try_draw_reserve(1), "the room was not measured yet");
-        budget.set_limits(budget.settled(), 0, 100);
+        budget.set_limits(budget.settled_bytes(), 0, 100);
         assert!(budget.try_admit(1).is_none() && budget.try_draw_reserve(60) && !budget.try_draw_reserve(60));
-        budget.set_limits(budget.settled(), 0, 100);
+        budget.set_limits(budget.settled_bytes(), 0, 100);
         assert!(!budget.try_draw_reserve(60), "the first is still on its way");
-        budget.settle(60);
+        budget.record_write_ended(60);
         assert!(!budget.try_draw_reserve(60), "the room was not measured since");
-        budget.set_limits(budget.settled(), 0, 70);
+        budget.set_limits(budget.settled_bytes(), 0, 70);
         assert!(budget.try_draw_reserve(60));
     }
 }

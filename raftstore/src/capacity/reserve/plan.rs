@@ -76,7 +76,7 @@ impl DiskSpacePlan {
 
     /// Whether there is too little space for new data. Resuming needs more space than rejecting, so that a nearly full disk
     /// does not flap with every write.
-    pub(super) fn is_short(&self, refuses: bool) -> bool {
+    pub(super) fn is_short_of_space(&self, refuses: bool) -> bool {
         self.spare_bytes < self.reserve_bytes / if refuses { 2 } else { 8 }
     }
 
@@ -125,7 +125,7 @@ mod tests {
         let first = plan(50_000, 0, 320, None);
         assert_eq!((first.reserve_bytes, first.needed_bytes), (64 * MIB, (64 + 334) * MIB));
         assert_eq!(first.ballast_bytes, (32 + 334) * MIB);
-        assert!(!first.is_low && !first.is_short(false));
+        assert!(!first.is_low && !first.is_short_of_space(false));
         assert_eq!(plan(50_000 - 366, 366, 320, None), first);
     }
 
@@ -134,10 +134,13 @@ mod tests {
     #[test]
     fn a_disk_that_fills_up() {
         let low = plan(1_000, 366, 320, None);
-        assert!(low.is_low && !low.is_short(false), "{low:?}");
+        assert!(low.is_low && !low.is_short_of_space(false), "{low:?}");
         let short = plan(39, 366, 320, None);
-        assert!(short.is_short(false) && short.ballast_bytes == 366 * MIB, "{short:?}");
-        assert!(plan(45, 366, 320, None).is_short(true) && !plan(45, 366, 320, None).is_short(false));
+        assert!(short.is_short_of_space(false) && short.ballast_bytes == 366 * MIB, "{short:?}");
+        assert!(
+            plan(45, 366, 320, None).is_short_of_space(true)
+                && !plan(45, 366, 320, None).is_short_of_space(false)
+        );
         // Another program has filled it to the last byte.
         let full = plan(0, 366, 320, None);
         assert_eq!((full.spare_bytes, full.ballast_bytes), (0, 334 * MIB));

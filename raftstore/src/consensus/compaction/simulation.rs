@@ -9,7 +9,7 @@
 //! covers it, it receives the leader's snapshot, loads it, and resumes from the log.
 
 use super::*;
-use crate::capacity::flow_control::LogAllowance;
+use crate::capacity::flow_control::LogGrowthAllowance;
 
 const MIB: u64 = 1 << 20;
 const DATA: f64 = 1024.0 * MIB as f64;
@@ -77,7 +77,7 @@ struct IncomingSnapshotModel {
 }
 
 struct SnapshotBuildModel {
-    allowance: LogAllowance,
+    allowance: LogGrowthAllowance,
     reached: f64,
     dirty: f64,
     copied: f64,
@@ -99,7 +99,7 @@ impl SimulatedNode {
         rules.flow_control && self.log_bytes() >= limit
     }
 
-    fn write(&mut self, bytes: f64, worst: bool) {
+    fn append_to_log(&mut self, bytes: f64, worst: bool) {
         self.log += bytes;
         if let Some(copy) = &mut self.copy {
             let clean = copy.reached - copy.dirty;
@@ -108,7 +108,7 @@ impl SimulatedNode {
     }
 
     /// Copies `bytes`, or begins where a snapshot is due.
-    fn copy(&mut self, bytes: f64, rules: &CompactionRules) {
+    fn advance_snapshot_build(&mut self, bytes: f64, rules: &CompactionRules) {
         let log_bytes = self.log_bytes();
         if let Some(copy) = &mut self.copy {
             copy.copied += bytes;
@@ -119,7 +119,7 @@ impl SimulatedNode {
         } else if self.incoming.is_none() && self.log - self.covered >= (rules.due)(self.last as u64) as f64 {
             let bytes_max =
                 disk_bytes_max(&RaftConfig::default(), DATA as u64).saturating_sub(self.last as u64);
-            let allowance = LogAllowance::new(bytes_max, DATA as u64, log_bytes);
+            let allowance = LogGrowthAllowance::new(bytes_max, DATA as u64, log_bytes);
             self.copy = Some(SnapshotBuildModel { allowance, reached: 0.0, dirty: 0.0, copied: 0.0 });
         }
         let copied = self.copy.as_ref().map_or(0.0, |copy| copy.copied);
@@ -152,7 +152,7 @@ impl SimulatedNode {
 
     /// The log that is behind a follower is not purged, unless that is too much.
     fn log_needed_by(&self, follower: &SimulatedNode, rules: &CompactionRules) -> Option<f64> {
-        let held_bytes_max = held_bytes_max(&RaftConfig::default(), self.last as u64, DATA as u64);
+        let held_bytes_max = follower_log_bytes_max(&RaftConfig::default(), self.last as u64, DATA as u64);
         let needed = follower.incoming.as_ref().map_or(follower.log, |incoming| incoming.upto);
         let held = if rules.holds_by_each { self.log - needed } else { self.log - self.purged };
         (held < held_bytes_max as f64).then_some(needed)
@@ -219,7 +219,7 @@ fn share_disks(mut demands: [f64; 6], load: SimulatedWorkload) -> [f64; 6] {
 }
 
 /// Writes twelve times the data.
-fn run(load: SimulatedWorkload, rules: &CompactionRules) -> SimulationResult {
+fn run_simulation(load: SimulatedWorkload, rules: &CompactionRules) -> SimulationResult {
     let mut nodes: [SimulatedNode; 3] = Default::default();
     // Their turns, as they stand after the first snapshots.
     for (place, node) in nodes.iter_mut().enumerate() {
@@ -249,10 +249,10 @@ fn run(load: SimulatedWorkload, rules: &CompactionRules) -> SimulationResult {
         }
         let shares = share_disks(demands, load);
         for (place, node) in nodes.iter_mut().enumerate() {
-            node.write(shares[place], load.worst);
+            node.append_to_log(shares[place], load.worst);
             // Only without giving way are there both, and then they share.
             let both = if node.copy.is_some() && node.incoming.is_some() { 2.0 } else { 1.0 };
-            node.copy(shares[3 + place] / both, rules);
+            node.advance_snapshot_build(shares[3 + place] / both, rules);
             node.receive_snapshot(shares[3 + place] / both);
         }
         purge(&mut nodes, rules);
@@ -282,7 +282,7 @@ fn default_snapshot_threshold(last_bytes: u64) -> u64 {
 }
 
 /// The same, with space for a copy of the given number of eighths of the data.
-fn due_with_room<const EIGHTHS: u64>(last_bytes: u64) -> u64 {
+fn threshold_with_headroom<const EIGHTHS: u64>(last_bytes: u64) -> u64 {
     let (config, data_bytes) = (RaftConfig::default(), DATA as u64);
     let room = bytes_left_under_bound(&config, last_bytes, data_bytes, data_bytes / 8 * EIGHTHS);
     room.min(replayed_bytes_max(last_bytes, data_bytes)).max(data_bytes / LEAST_DUE_SHARE)
@@ -297,14 +297,14 @@ fn bound_mib() -> u64 {
 /// snapshot after another. And the writers never stop: there is no second in which they get less than an eighth of
 /// what the disk could carry of logs alone.
 #[test]
-fn the_bound_holds_whatever_the_load() {
+fn disk_bound_holds_under_any_load() {
     for (disk_mib_s, writes_mib_s) in [(100, 25), (100, 100), (200, 30), (400, 100), (800, 100)] {
         for (worst, slow_mib_s) in [false, true]
             .into_iter()
             .flat_map(|worst| [None, Some(20), Some(60), Some(100)].map(|slow| (worst, slow)))
         {
             let load = SimulatedWorkload { disk_mib_s, writes_mib_s, worst, slow_mib_s };
-            let outcome = run(load, &RULES);
+            let outcome = run_simulation(load, &RULES);
             assert!(outcome.peak_mib <= bound_mib() + 8, "{load:?}: {outcome:?}");
             let could = (disk_mib_s as f64 / 3.0).min(writes_mib_s as f64);
             assert!(outcome.least_mib_s >= could / 8.0, "{load:?}: {outcome:?}");
@@ -314,11 +314,11 @@ fn the_bound_holds_whatever_the_load() {
 
 /// Why an incoming snapshot preempts a copy: the bound allows only one beside the last.
 #[test]
-fn beside_a_copy_there_is_no_room_for_what_comes_in() {
+fn incoming_snapshot_must_preempt_build() {
     let load = SimulatedWorkload { disk_mib_s: 400, writes_mib_s: 40, worst: false, slow_mib_s: Some(60) };
-    let both = run(load, &CompactionRules { gives_way: false, withdraws: false, ..RULES });
+    let both = run_simulation(load, &CompactionRules { gives_way: false, withdraws: false, ..RULES });
     assert!(both.third_mib > bound_mib() + 256 && both.received > 5, "{both:?}");
-    let one = run(load, &CompactionRules { withdraws: false, ..RULES });
+    let one = run_simulation(load, &CompactionRules { withdraws: false, ..RULES });
     assert!(one.third_mib <= bound_mib() + 8 && one.received > 5, "{one:?}");
 }
 
@@ -327,9 +327,9 @@ fn beside_a_copy_there_is_no_room_for_what_comes_in() {
 #[test]
 fn a_leader_has_no_room_for_three_snapshots() {
     let load = SimulatedWorkload { disk_mib_s: 400, writes_mib_s: 100, worst: false, slow_mib_s: Some(60) };
-    let three = run(load, &CompactionRules { withdraws: false, ..RULES });
+    let three = run_simulation(load, &CompactionRules { withdraws: false, ..RULES });
     assert!(three.peak_mib > bound_mib() + 256, "{three:?}");
-    let two = run(load, &RULES);
+    let two = run_simulation(load, &RULES);
     assert!(two.peak_mib <= bound_mib() + 8, "{two:?}");
 }
 
@@ -340,8 +340,8 @@ fn a_leader_has_no_room_for_three_snapshots() {
 fn followers_that_keep_up_are_not_sent_snapshots() {
     for (disk_mib_s, writes_mib_s) in [(100, 25), (200, 30), (400, 100)] {
         let load = SimulatedWorkload { disk_mib_s, writes_mib_s, worst: false, slow_mib_s: None };
-        let by_each = run(load, &RULES);
-        let all_or_nothing = run(load, &CompactionRules { holds_by_each: false, ..RULES });
+        let by_each = run_simulation(load, &RULES);
+        let all_or_nothing = run_simulation(load, &CompactionRules { holds_by_each: false, ..RULES });
         assert!(by_each.received == 0 && all_or_nothing.received > 5, "{by_each:?} {all_or_nothing:?}");
         assert!(by_each.mean_mib_s > 1.3 * all_or_nothing.mean_mib_s, "{by_each:?} {all_or_nothing:?}");
     }
@@ -352,7 +352,7 @@ fn followers_that_keep_up_are_not_sent_snapshots() {
 fn writers_are_not_slowed_where_the_disk_keeps_up() {
     for worst in [false, true] {
         let load = SimulatedWorkload { disk_mib_s: 400, writes_mib_s: 30, worst, slow_mib_s: None };
-        let outcome = run(load, &RULES);
+        let outcome = run_simulation(load, &RULES);
         assert!(outcome.least_mib_s > 29.9 && outcome.peak_mib < bound_mib(), "{outcome:?}");
     }
 }
@@ -362,7 +362,7 @@ fn writers_are_not_slowed_where_the_disk_keeps_up() {
 #[test]
 fn without_flow_control_there_is_no_bound() {
     let load = SimulatedWorkload { disk_mib_s: 200, writes_mib_s: 100, worst: false, slow_mib_s: None };
-    let outcome = run(load, &CompactionRules { flow_control: false, ..RULES });
+    let outcome = run_simulation(load, &CompactionRules { flow_control: false, ..RULES });
     assert!(outcome.peak_mib > 3 * bound_mib(), "{outcome:?}");
 }
 
@@ -370,12 +370,12 @@ fn without_flow_control_there_is_no_bound() {
 /// recopy all writes exceeds the bound; with all of it, copies are so frequent that writers on saturated disks get less
 /// throughput than with half.
 #[test]
-fn half_of_the_data_is_the_room_of_a_copy() {
+fn snapshot_needs_half_the_data_free() {
     let worst = SimulatedWorkload { disk_mib_s: 200, writes_mib_s: 30, worst: true, slow_mib_s: None };
-    let quarter = run(worst, &CompactionRules { due: due_with_room::<2>, ..RULES });
+    let quarter = run_simulation(worst, &CompactionRules { due: threshold_with_headroom::<2>, ..RULES });
     assert!(quarter.peak_mib > bound_mib() + 64, "{quarter:?}");
     let load = SimulatedWorkload { worst: false, ..worst };
-    let half = run(load, &RULES);
-    let whole = run(load, &CompactionRules { due: due_with_room::<8>, ..RULES });
+    let half = run_simulation(load, &RULES);
+    let whole = run_simulation(load, &CompactionRules { due: threshold_with_headroom::<8>, ..RULES });
     assert!(half.mean_mib_s > 1.1 * whole.mean_mib_s, "{half:?} {whole:?}");
 }

@@ -1,9 +1,9 @@
 //! Three nodes with a few idle groups on a simulated network, watched as they wake.
 
-use super::{RaftTicker, timer_grid};
+use super::{RaftTickerTask, timer_grid};
 use crate::disk::SimulatedDisk;
 use crate::network::SimulatedNetwork;
-use crate::transport::LeaderLease;
+use crate::transport::LeaseExpiredFlag;
 use crate::{
     Address, ApplyContext, Group, Host, HostConfig, LoadError, Machine, RaftConfig, RaftRole, SimulatedClock,
     SnapshotChunk, SnapshotCopyId, StorageConfig, TransportConfig,
@@ -200,6 +200,6 @@ async fn an_end_of_the_ticker_leaves_ticks() {
     sleep(timer_grid::time_to_next_line(between + 2 * BEAT) + BEAT).await;
     assert_eq!(count_wakeups(leader, between).await, 0);
     sleep(2 * BEAT).await;
-    drop(RaftTicker::new(leader.inner.raft.clone(), &RaftConfig::default(), LeaderLease::default()));
+    drop(RaftTickerTask::new(leader.inner.raft.clone(), &RaftConfig::default(), LeaseExpiredFlag::default()));
     assert!(count_wakeups(leader, between).await >= 3, "openraft ticks about five times a heartbeat");
 }

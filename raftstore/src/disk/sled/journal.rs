@@ -91,7 +91,7 @@ impl TableJournal {
     }
 
     /// Writes all values of this lap. Returns the file, whose sync makes them durable.
-    pub(super) fn write(&mut self) -> Result<(Arc<File>, PathBuf), DiskError> {
+    pub(super) fn write_to_file(&mut self) -> Result<(Arc<File>, PathBuf), DiskError> {
         let (fresh, at) = (&self.frames[self.written..], FORMAT.len() + self.written);
         self.file.write_all_at(fresh, at as u64).map_err(super::io_error_for("write", &self.path))?;
         self.written = self.frames.len();
@@ -180,7 +180,7 @@ mod tests {
     }
 
     fn sync(journal: &mut TableJournal) {
-        let (file, _) = journal.write().unwrap();
+        let (file, _) = journal.write_to_file().unwrap();
         file.sync_data().unwrap();
     }
 

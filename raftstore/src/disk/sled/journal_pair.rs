@@ -55,7 +55,7 @@ impl JournalPair {
     }
 
     /// Whether the next sync is sled's.
-    pub(super) fn is_direct(&self) -> bool {
+    pub(super) fn is_bypassed(&self) -> bool {
         self.direct
     }
 
@@ -65,14 +65,14 @@ impl JournalPair {
     }
 
     /// Resets both journals, once everything is durable in sled.
-    pub(super) fn begin_laps(&mut self) {
+    pub(super) fn reset_both(&mut self) {
         self.direct = false;
         self.active.begin_lap();
         self.sealed.begin_lap();
     }
 
     /// Whether the sealed journal's values may go to sled: a sync has begun for them, and has returned for all earlier puts.
-    pub(super) fn is_behind(&self) -> bool {
+    pub(super) fn can_flush_sealed(&self) -> bool {
         !self.direct && self.failure.is_none() && !self.sealed.is_empty() && self.sealed.is_written()
     }
 

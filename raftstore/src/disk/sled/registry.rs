@@ -5,7 +5,7 @@
 //! these lists and is never held during disk I/O.
 
 use super::super::Table;
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -34,7 +34,7 @@ struct TableRegistryState<T> {
 
 /// The exclusive right to create, open or rename a table's directory.
 #[derive(Debug)]
-pub(super) struct TableNameClaim<'a, T> {
+pub(super) struct TableNameGuard<'a, T> {
     registry: &'a TableRegistry<T>,
     table: &'a str,
 }
@@ -55,24 +55,24 @@ impl<T> TableRegistry<T> {
     }
 
     fn update_and_notify<R>(&self, change: impl FnOnce(&mut TableRegistryState<T>) -> R) -> R {
-        let changed = change(&mut lock(&self.names));
+        let changed = change(&mut lock_mutex(&self.names));
         self.changed.notify_all();
         changed
     }
 
     /// Waits for the exclusive right to a table's directory, whether or not the table is open.
-    pub(super) fn claim<'a>(&'a self, table: &'a str) -> TableNameClaim<'a, T> {
-        let mut names = lock(&self.names);
+    pub(super) fn claim<'a>(&'a self, table: &'a str) -> TableNameGuard<'a, T> {
+        let mut names = lock_mutex(&self.names);
         while names.claimed.contains(table) {
             names = self.wait(names);
         }
         names.claimed.insert(table.to_owned());
-        TableNameClaim { registry: self, table }
+        TableNameGuard { registry: self, table }
     }
 
     /// Returns the table if it is open, otherwise the right to open it.
-    pub(super) fn find_or_claim<'a>(&'a self, table: &'a str) -> Result<Arc<T>, TableNameClaim<'a, T>> {
-        let mut names = lock(&self.names);
+    pub(super) fn find_or_claim<'a>(&'a self, table: &'a str) -> Result<Arc<T>, TableNameGuard<'a, T>> {
+        let mut names = lock_mutex(&self.names);
         loop {
             if !names.claimed.contains(table) {
                 match names.open.get(table).map(Weak::upgrade) {
@@ -85,7 +85,7 @@ impl<T> TableRegistry<T> {
             names = self.wait(names);
         }
         names.claimed.insert(table.to_owned());
-        Err(TableNameClaim { registry: self, table })
+        Err(TableNameGuard { registry: self, table })
     }
 
     /// Records that a table's database is closed.
@@ -101,7 +101,7 @@ impl<T> TableRegistry<T> {
 
     /// Waits until every released table is closed, unless another handle keeps it open.
     pub(super) fn wait_for_releases(&self) {
-        let mut names = lock(&self.names);
+        let mut names = lock_mutex(&self.names);
         while names.releasing > 0 {
             names = self.wait(names);
         }
@@ -110,11 +110,11 @@ impl<T> TableRegistry<T> {
     /// The names of the tables that are open.
     #[cfg(test)]
     pub(super) fn open_table_names(&self) -> Vec<String> {
-        lock(&self.names).open.keys().cloned().collect()
+        lock_mutex(&self.names).open.keys().cloned().collect()
     }
 }
 
-impl<T> TableNameClaim<'_, T> {
+impl<T> TableNameGuard<'_, T> {
     /// Lists the table as open, and ends the claim.
     pub(super) fn register_open(self, table: &Arc<T>) {
         let name = self.table.to_owned();
@@ -122,7 +122,7 @@ impl<T> TableNameClaim<'_, T> {
     }
 }
 
-impl<T> Drop for TableNameClaim<'_, T> {
+impl<T> Drop for TableNameGuard<'_, T> {
     fn drop(&mut self) {
         self.registry.update_and_notify(|names| names.claimed.remove(self.table));
     }

@@ -5,7 +5,7 @@ use super::data_dir::restrict_path;
 use super::journal_pair::JournalPair;
 use super::registry::TableRegistry;
 use super::{CREATED_MARKER, LockedDataDir, SledDisk, io_error_for, open_file};
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
@@ -121,7 +121,7 @@ impl SledTable {
         };
         let last = table.tree_first_keys().last().copied();
         // An existing tree's size was not recorded, so it takes only replacements.
-        *lock(&table.last_tree) = last.map(|tree| (tree, TREE_BYTES_MAX));
+        *lock_mutex(&table.last_tree) = last.map(|tree| (tree, TREE_BYTES_MAX));
         if new.is_none() {
             JournalPair::read(&table.folder)?.iter().try_for_each(|values| table.replay_journal(values))?;
         }
@@ -183,7 +183,7 @@ impl SledTable {
 
     /// The tree that a new value goes to; counts the value.
     fn assign_tree(&self, key: u64, length: usize) -> u64 {
-        let mut last = lock(&self.last_tree);
+        let mut last = lock_mutex(&self.last_tree);
         let bytes = length + VALUE_OVERHEAD;
         match &mut *last {
             Some((tree, taken)) if key >= *tree && *taken + bytes <= TREE_BYTES_MAX => {
@@ -231,19 +231,19 @@ impl SledTable {
     }
 
     fn put_journalled(&self, newest: &Mutex<JournalPair>, key: u64, value: &[u8]) -> Result<(), DiskError> {
-        if lock(newest).try_put(key, value) {
+        if lock_mutex(newest).try_put(key, value) {
             return Ok(());
         }
         // There may be space again if a journal was just being copied to sled.
-        let _alone = lock(&self.sled_write_lock);
-        let mut newest = lock(newest);
+        let _alone = lock_mutex(&self.sled_write_lock);
+        let mut newest = lock_mutex(newest);
         if let Some(error) = newest.failure() {
             return Err(error.clone());
         }
         if newest.try_put(key, value) {
             return Ok(());
         }
-        if !newest.is_direct() {
+        if !newest.is_bypassed() {
             newest.bypass_journals();
             self.copy_journals_to_sled(&newest)?;
         }
@@ -251,9 +251,9 @@ impl SledTable {
     }
 
     fn sync_journalled(&self, newest: &Mutex<JournalPair>) -> Result<(), DiskError> {
-        if lock(newest).is_direct() {
+        if lock_mutex(newest).is_bypassed() {
             self.flush()?;
-            lock(newest).begin_laps();
+            lock_mutex(newest).reset_both();
             return Ok(());
         }
         // Readers need not wait for the disk.
@@ -261,33 +261,33 @@ impl SledTable {
             let (file, path): (Arc<File>, PathBuf) = written?;
             self.root.sync_data(&file, &path)
         };
-        if !lock(newest).sealed.is_written() {
-            let written = lock(newest).sealed.write();
+        if !lock_mutex(newest).sealed.is_written() {
+            let written = lock_mutex(newest).sealed.write_to_file();
             sync(written)?;
         }
-        let written = lock(newest).active.write();
+        let written = lock_mutex(newest).active.write_to_file();
         sync(written)
     }
 
     /// Durably copies the sealed journal's values to sled.
     fn flush_sealed_journal(&self, newest: &Mutex<JournalPair>) -> Result<(), DiskError> {
         let values: Vec<(u64, Vec<u8>)> = {
-            let newest = lock(newest);
-            if !newest.is_behind() {
+            let newest = lock_mutex(newest);
+            if !newest.can_flush_sealed() {
                 return Ok(());
             }
             newest.sealed.values(0).map(|(key, value)| (key, value.to_vec())).collect()
         };
         self.insert_all(values.iter().map(|(key, value)| (*key, &value[..])))?;
         self.flush()?;
-        lock(newest).reset_sealed();
+        lock_mutex(newest).reset_sealed();
         Ok(())
     }
 
     /// Records the failure, if `outcome` is one.
     fn record_failure<T>(&self, outcome: Result<T, DiskError>) -> Result<T, DiskError> {
         if let (Err(error), Some(newest)) = (&outcome, &self.journals) {
-            lock(newest).record_failure(error);
+            lock_mutex(newest).record_failure(error);
         }
         outcome
     }
@@ -317,11 +317,11 @@ impl SledTable {
     /// Moves all journalled values to sled and removes the journals, unless something has failed.
     fn close_journals(&self) -> Result<(), DiskError> {
         let Some(newest) = &self.journals else { return Ok(()) };
-        let newest = lock(newest);
+        let newest = lock_mutex(newest);
         if newest.failure().is_some() {
             return Ok(());
         }
-        if !newest.is_direct() {
+        if !newest.is_bypassed() {
             self.copy_journals_to_sled(&newest)?;
         }
         self.flush()?;
@@ -342,7 +342,7 @@ impl Table for SledTable {
 
     fn scan(&self, from: u64, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, DiskError> {
         // Read the journals first: values copied to sled meanwhile are then found twice, not missed.
-        let newest = self.journals.as_ref().map(|newest| lock(newest).scan(from, bytes_max));
+        let newest = self.journals.as_ref().map(|newest| lock_mutex(newest).scan(from, bytes_max));
         let found = self.scan_sled(from, bytes_max)?;
         let Some(newest) = newest.filter(|newest| !newest.is_empty()) else { return Ok(found) };
         let mut merged: BTreeMap<u64, Bytes> = found.into_iter().collect();
@@ -360,13 +360,13 @@ impl Table for SledTable {
     }
 
     fn is_behind(&self) -> bool {
-        self.journals.as_ref().is_some_and(|newest| lock(newest).is_behind())
+        self.journals.as_ref().is_some_and(|newest| lock_mutex(newest).can_flush_sealed())
     }
 
     fn catch_up(&self) -> Result<(), DiskError> {
         let Some(newest) = &self.journals else { return Ok(()) };
         // Held until a failure is recorded: nothing may be written to sled after one.
-        let _alone = lock(&self.sled_write_lock);
+        let _alone = lock_mutex(&self.sled_write_lock);
         self.record_failure(self.flush_sealed_journal(newest))
     }
 }

@@ -1,7 +1,7 @@
 //! Tests of what the real disk makes durable and when, and of which operations block each other.
 
 use super::*;
-use crate::disk::OpenTable;
+use crate::disk::OpenTableHandle;
 use crate::disk::sled::journal::JOURNAL_BYTES;
 use futures_util::FutureExt;
 use std::collections::BTreeMap;
@@ -31,8 +31,8 @@ impl RecordingSyncer {
     fn record_sync(&self, file: &File, path: &Path) -> std::io::Result<()> {
         let inode = file.metadata()?.ino();
         let bytes = if path.is_dir() { Vec::new() } else { fs::read(path)? };
-        lock(&self.syncs).push(RecordedSync { path: path.to_path_buf(), inode, bytes });
-        if lock(&self.fails).as_deref() == Some(path) {
+        lock_mutex(&self.syncs).push(RecordedSync { path: path.to_path_buf(), inode, bytes });
+        if lock_mutex(&self.fails).as_deref() == Some(path) {
             return Err(std::io::Error::other("input/output error"));
         }
         Ok(())
@@ -40,11 +40,11 @@ impl RecordingSyncer {
 
     /// The syncs since this was last asked.
     fn take_syncs(&self) -> Vec<RecordedSync> {
-        std::mem::take(&mut lock(&self.syncs))
+        std::mem::take(&mut lock_mutex(&self.syncs))
     }
 
     fn fail_syncs_of(&self, path: Option<PathBuf>) {
-        *lock(&self.fails) = path;
+        *lock_mutex(&self.fails) = path;
     }
 }
 
@@ -364,7 +364,7 @@ impl FileSyncer for CrashImageSyncer {
             for name in [CREATED_MARKER, "conf", "db", "journal", "journal.2"] {
                 fs::copy(path.with_file_name(name), table.join(name))?;
             }
-            lock(&self.crash_images).push((acknowledged, picture));
+            lock_mutex(&self.crash_images).push((acknowledged, picture));
         }
         file.sync_data()
     }
@@ -397,7 +397,7 @@ fn sled_catches_up_beside_the_writing() {
         }
         done.store(true, Ordering::SeqCst);
     });
-    let pictures = std::mem::take(&mut *lock(&photographer.crash_images));
+    let pictures = std::mem::take(&mut *lock_mutex(&photographer.crash_images));
     assert!(pictures.len() >= 10, "{} pictures", pictures.len());
     for (acknowledged, picture) in pictures {
         let disk = SledDisk::open(picture.path()).unwrap();
@@ -467,7 +467,7 @@ impl FileSyncer for BlockingSyncer {
         if path.ends_with("slow/conf") {
             self.reached.send(()).map_err(std::io::Error::other)?;
             // Times out so that the test fails instead of hanging.
-            let passed = lock(&self.passed).recv_timeout(Duration::from_secs(20));
+            let passed = lock_mutex(&self.passed).recv_timeout(Duration::from_secs(20));
             self.overtaken.store(passed.is_ok(), Ordering::SeqCst);
         }
         Ok(())
@@ -522,7 +522,7 @@ fn the_end_of_a_runtime_is_no_failure() {
 }
 
 async fn until_closed(disk: &SledDisk, table: &str) {
-    while disk.open_tables().iter().any(|open| open == table) {
+    while disk.open_table_names().iter().any(|open| open == table) {
         tokio::task::yield_now().await;
     }
 }
@@ -533,12 +533,12 @@ async fn until_closed(disk: &SledDisk, table: &str) {
 fn releasing_a_table_blocks_no_worker() {
     with_the_blocking_thread_busy(async |disk, free| {
         let table = disk.create("t", SyncFrequency::Seldom).unwrap();
-        drop(OpenTable::new(disk.clone(), table));
-        assert_eq!(disk.open_tables(), ["t"]);
+        drop(OpenTableHandle::new(disk.clone(), table));
+        assert_eq!(disk.open_table_names(), ["t"]);
         free();
         until_closed(&disk, "t").await;
         let table = disk.create("u", SyncFrequency::Seldom).unwrap();
-        drop(OpenTable::new(disk.clone(), table));
+        drop(OpenTableHandle::new(disk.clone(), table));
         let path = disk.root.path.clone();
         drop(disk);
         SledDisk::open(path).unwrap();

@@ -10,7 +10,7 @@ use std::ops::Range;
 
 /// Consecutive entries of one term in one record. Invariant: `first <= last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct EntryRun {
+pub(crate) struct LogEntryRun {
     pub(crate) first: u64,
     pub(crate) last: u64,
     pub(crate) term: u64,
@@ -21,7 +21,7 @@ pub(crate) struct EntryRun {
     pub(crate) bytes: u64,
 }
 
-impl EntryRun {
+impl LogEntryRun {
     fn entry_count(&self) -> u64 {
         self.last - self.first + 1
     }
@@ -35,8 +35,8 @@ impl EntryRun {
 }
 
 /// Splits one record's entries into runs by term.
-pub(crate) fn split_into_runs(entries: &[Entry], segment: u64, sequence: u64) -> Vec<EntryRun> {
-    let mut runs: Vec<EntryRun> = Vec::new();
+pub(crate) fn split_into_runs(entries: &[Entry], segment: u64, sequence: u64) -> Vec<LogEntryRun> {
+    let mut runs: Vec<LogEntryRun> = Vec::new();
     for entry in entries {
         let (index, term) = (entry.log_id.index(), entry.log_id.committed_leader_id().term);
         let bytes = entry_bytes(entry) as u64;
@@ -45,7 +45,7 @@ pub(crate) fn split_into_runs(entries: &[Entry], segment: u64, sequence: u64) ->
                 run.last = index;
                 run.bytes += bytes;
             }
-            _ => runs.push(EntryRun { first: index, last: index, term, segment, sequence, bytes }),
+            _ => runs.push(LogEntryRun { first: index, last: index, term, segment, sequence, bytes }),
         }
     }
     runs
@@ -77,13 +77,13 @@ impl SegmentUsageTable {
         self.segments.remove(&segment);
     }
 
-    fn add_run(&mut self, run: &EntryRun) {
+    fn add_run(&mut self, run: &LogEntryRun) {
         let usage = self.segments.entry(run.segment).or_default();
         usage.runs += 1;
         usage.bytes += run.bytes;
     }
 
-    fn remove_run(&mut self, run: &EntryRun) {
+    fn remove_run(&mut self, run: &LogEntryRun) {
         let usage = self.segments.entry(run.segment).or_default();
         usage.runs -= 1;
         usage.bytes -= run.bytes;
@@ -93,16 +93,16 @@ impl SegmentUsageTable {
 /// One group's runs. Invariant: in order, without overlap; without holes, too, once recovery is over.
 #[derive(Debug, Default)]
 pub(crate) struct EntryLocationIndex {
-    runs: VecDeque<EntryRun>,
+    runs: VecDeque<LogEntryRun>,
     bytes: u64,
 }
 
 impl EntryLocationIndex {
-    pub(crate) fn first(&self) -> Option<&EntryRun> {
+    pub(crate) fn first(&self) -> Option<&LogEntryRun> {
         self.runs.front()
     }
 
-    pub(crate) fn last(&self) -> Option<&EntryRun> {
+    pub(crate) fn last(&self) -> Option<&LogEntryRun> {
         self.runs.back()
     }
 
@@ -118,37 +118,37 @@ impl EntryLocationIndex {
     }
 
     /// The runs that hold entries from `start` up to, not including, `end`, cut to these.
-    pub(crate) fn range(&self, start: u64, end: u64) -> impl Iterator<Item = EntryRun> {
+    pub(crate) fn runs_in_range(&self, start: u64, end: u64) -> impl Iterator<Item = LogEntryRun> {
         let from = self.runs.partition_point(|run| run.last < start);
         let runs = self.runs.range(from..).take_while(move |run| start < end && run.first < end);
         runs.map(move |run| run.slice(run.first.max(start), run.last.min(end - 1)))
     }
 
     /// The runs stored in a segment.
-    pub(crate) fn in_segment(&self, segment: u64) -> impl Iterator<Item = EntryRun> {
+    pub(crate) fn runs_in_segment(&self, segment: u64) -> impl Iterator<Item = LogEntryRun> {
         self.runs.iter().filter(move |run| run.segment == segment).copied()
     }
 
     /// The parts of a run that are still live at the location it names.
-    pub(crate) fn live_parts(&self, run: &EntryRun) -> Vec<EntryRun> {
-        let place = |run: &EntryRun| (run.segment, run.sequence, run.term);
-        self.range(run.first, run.last + 1).filter(|found| place(found) == place(run)).collect()
+    pub(crate) fn live_parts(&self, run: &LogEntryRun) -> Vec<LogEntryRun> {
+        let place = |run: &LogEntryRun| (run.segment, run.sequence, run.term);
+        self.runs_in_range(run.first, run.last + 1).filter(|found| place(found) == place(run)).collect()
     }
 
     /// Appends a run. Existing entries at its indexes are replaced, and all that follow them are dropped.
-    pub(crate) fn append(&mut self, run: EntryRun, ledger: &mut SegmentUsageTable) {
+    pub(crate) fn append(&mut self, run: LogEntryRun, ledger: &mut SegmentUsageTable) {
         self.truncate(run.first, ledger);
         self.replace(self.runs.len()..self.runs.len(), &[run], ledger);
     }
 
     /// Records a new location for entries; adds them if they are not indexed yet.
-    pub(crate) fn relocate(&mut self, run: EntryRun, ledger: &mut SegmentUsageTable) {
+    pub(crate) fn relocate(&mut self, run: LogEntryRun, ledger: &mut SegmentUsageTable) {
         let from = self.runs.partition_point(|old| old.last < run.first);
         let to = self.runs.partition_point(|old| old.first <= run.last);
         let overlapped = self.runs.range(from..to);
         let before = overlapped.clone().next().filter(|old| old.first < run.first);
         let after = overlapped.clone().next_back().filter(|old| old.last > run.last);
-        let parts: Vec<EntryRun> = [
+        let parts: Vec<LogEntryRun> = [
             before.map(|old| old.slice(old.first, run.first - 1)),
             Some(run),
             after.map(|old| old.slice(run.last + 1, old.last)),
@@ -173,7 +173,7 @@ impl EntryLocationIndex {
         self.replace(0..whole + usize::from(cut.is_some()), cut.as_slice(), ledger);
     }
 
-    fn replace(&mut self, range: Range<usize>, by: &[EntryRun], ledger: &mut SegmentUsageTable) {
+    fn replace(&mut self, range: Range<usize>, by: &[LogEntryRun], ledger: &mut SegmentUsageTable) {
         let at = range.start;
         for run in self.runs.range(range.clone()) {
             ledger.remove_run(run);
@@ -194,8 +194,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn run(first: u64, last: u64, segment: u64) -> EntryRun {
-        EntryRun { first, last, term: 1, segment, sequence: segment * 100, bytes: (last - first + 1) * 10 }
+    fn run(first: u64, last: u64, segment: u64) -> LogEntryRun {
+        LogEntryRun { first, last, term: 1, segment, sequence: segment * 100, bytes: (last - first + 1) * 10 }
     }
 
     /// The places of all entries, one by one.
@@ -250,11 +250,11 @@ mod tests {
                 prop_assert_eq!(index.bytes(), model.len() as u64 * 10);
                 prop_assert_eq!(ledger.live_bytes(), index.bytes());
                 for segment in 1..=segment {
-                    let runs = index.in_segment(segment).count() as u64;
+                    let runs = index.runs_in_segment(segment).count() as u64;
                     prop_assert_eq!(ledger.usage(segment).runs, runs);
                 }
                 let cut: BTreeMap<u64, u64> =
-                    index.range(5, 20).flat_map(|run| (run.first..=run.last).map(move |i| (i, run.segment))).collect();
+                    index.runs_in_range(5, 20).flat_map(|run| (run.first..=run.last).map(move |i| (i, run.segment))).collect();
                 prop_assert_eq!(cut, model.range(5..20).map(|(&i, &s)| (i, s)).collect());
             }
         }
@@ -266,8 +266,8 @@ mod tests {
         let (mut index, mut ledger) = (EntryLocationIndex::default(), SegmentUsageTable::default());
         index.append(run(1, 5, 1), &mut ledger);
         for at in 0..8 {
-            assert_eq!(index.range(at, at).count(), 0, "at {at}");
+            assert_eq!(index.runs_in_range(at, at).count(), 0, "at {at}");
         }
-        assert_eq!(index.range(3, 4).map(|run| (run.first, run.last)).collect::<Vec<_>>(), [(3, 3)]);
+        assert_eq!(index.runs_in_range(3, 4).map(|run| (run.first, run.last)).collect::<Vec<_>>(), [(3, 3)]);
     }
 }

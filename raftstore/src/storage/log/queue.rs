@@ -4,12 +4,12 @@
 //! the write is done, so the bound covers writes in flight too. Commit marks take no capacity and do not wake the writer;
 //! they go out with the next write.
 
-use super::index::EntryRun;
-use super::record::{LogOperation, OPERATION_OVERHEAD, entry_bytes};
+use super::index::LogEntryRun;
+use super::record::{LogWriteOperation, OPERATION_OVERHEAD, entry_bytes};
 use super::state::GroupStorage;
 use crate::error::StorageError;
-use crate::locks::lock;
-use crate::storage::snapshot_tables::Snapshot;
+use crate::locks::lock_mutex;
+use crate::storage::snapshot_tables::SnapshotHandle;
 use crate::types::TypeConfig;
 use openraft::storage::IOFlushed;
 use std::collections::VecDeque;
@@ -29,7 +29,7 @@ const MANIFEST_BYTES: usize = 1024;
 const SMALL_BYTES: usize = 32;
 
 /// How the log writer reports that an operation is durable, or never will be.
-pub(crate) enum WriteCompletion {
+pub(crate) enum WriteCompletionCallback {
     /// No caller waits for it.
     Unawaited,
     /// openraft, for appended entries.
@@ -38,7 +38,7 @@ pub(crate) enum WriteCompletion {
     Waiter(oneshot::Sender<Result<(), StorageError>>),
 }
 
-impl WriteCompletion {
+impl WriteCompletionCallback {
     pub(crate) fn complete(self, result: Result<(), StorageError>) {
         match self {
             Self::Unawaited => {}
@@ -55,30 +55,34 @@ impl WriteCompletion {
 /// A queued operation with its context.
 pub(crate) struct QueuedWrite {
     pub(crate) group: Arc<GroupStorage>,
-    pub(crate) operation: LogOperation,
+    pub(crate) operation: LogWriteOperation,
     /// The group's count of truncations when this was added, see [`super::state::ReplicaLogView`].
     pub(crate) truncations: u64,
     /// How often the group had been erased by then; see [`super::state::State`].
     pub(crate) times_forgotten: u64,
     pub(crate) bytes: usize,
-    pub(crate) done: WriteCompletion,
+    pub(crate) done: WriteCompletionCallback,
     /// The snapshot that a snapshot operation's manifest describes.
-    pub(crate) snapshot: Option<Box<Snapshot>>,
+    pub(crate) snapshot: Option<Box<SnapshotHandle>>,
     /// Where a carry operation's entries were stored when it was queued.
-    pub(crate) origin: Option<Box<EntryRun>>,
+    pub(crate) origin: Option<Box<LogEntryRun>>,
     /// Queue capacity, released when the item is dropped.
     pub(crate) permit: Option<OwnedSemaphorePermit>,
 }
 
 impl QueuedWrite {
     /// Creates an item that holds no capacity yet.
-    pub(crate) fn new(group: &Arc<GroupStorage>, operation: LogOperation, done: WriteCompletion) -> Self {
+    pub(crate) fn new(
+        group: &Arc<GroupStorage>,
+        operation: LogWriteOperation,
+        done: WriteCompletionCallback,
+    ) -> Self {
         let bytes = OPERATION_OVERHEAD
             + match &operation {
-                LogOperation::Append(entries) | LogOperation::Carry(entries) => {
+                LogWriteOperation::Append(entries) | LogWriteOperation::Carry(entries) => {
                     entries.iter().map(entry_bytes).sum()
                 }
-                LogOperation::Snapshot(_) => MANIFEST_BYTES,
+                LogWriteOperation::Snapshot(_) => MANIFEST_BYTES,
                 _ => SMALL_BYTES,
             };
         let group = Arc::clone(group);
@@ -151,7 +155,7 @@ impl LogWriteQueue {
     /// # Errors
     /// The item, if the queue is closed.
     pub(crate) fn push(&self, item: QueuedWrite) -> Result<(), Box<QueuedWrite>> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = lock_mutex(&self.waiting);
         if waiting.closed {
             return Err(Box::new(item));
         }
@@ -172,7 +176,7 @@ impl LogWriteQueue {
 
     /// Wakes the writer though nothing was added.
     pub(crate) fn wake_writer(&self) {
-        lock(&self.waiting).needs_write = true;
+        lock_mutex(&self.waiting).needs_write = true;
         self.arrived.notify_one();
     }
 
@@ -182,7 +186,7 @@ impl LogWriteQueue {
         loop {
             let arrived = self.arrived.notified();
             {
-                let mut waiting = lock(&self.waiting);
+                let mut waiting = lock_mutex(&self.waiting);
                 if waiting.needs_write || waiting.closed {
                     let batch = waiting.take_batch(bytes_max);
                     return (!batch.is_empty() || !waiting.closed).then_some(batch);
@@ -194,7 +198,7 @@ impl LogWriteQueue {
 
     /// Rejects further items.
     pub(crate) fn close(&self) {
-        lock(&self.waiting).closed = true;
+        lock_mutex(&self.waiting).closed = true;
         self.acquire_capacity.close();
         self.arrived.notify_one();
     }
@@ -202,7 +206,7 @@ impl LogWriteQueue {
     /// Closes the queue and returns everything in it.
     pub(crate) fn close_and_drain(&self) -> Vec<QueuedWrite> {
         self.close();
-        lock(&self.waiting).items.drain(..).collect()
+        lock_mutex(&self.waiting).items.drain(..).collect()
     }
 }
 
@@ -223,5 +227,5 @@ impl WriteQueueState {
 }
 
 fn is_commit_mark(item: &QueuedWrite) -> bool {
-    matches!(item.operation, LogOperation::Commit(_))
+    matches!(item.operation, LogWriteOperation::Commit(_))
 }

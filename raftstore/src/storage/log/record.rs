@@ -47,7 +47,7 @@ const _: () = assert!(2 * crate::config::QUEUE_BYTES_MAX <= RECORD_BYTES_MAX);
 
 /// One write of a group. Most are entries, which are on the heap; rare large variants are boxed too.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum LogOperation {
+pub(crate) enum LogWriteOperation {
     /// This is the first record of the segment.
     Begin(u64),
     /// Appends entries after the last one.
@@ -70,7 +70,7 @@ pub(crate) enum LogOperation {
     Forget,
 }
 
-/// See [`LogOperation::Checkpoint`].
+/// See [`LogWriteOperation::Checkpoint`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct GroupLogCheckpoint {
     pub(crate) vote: Option<Vote>,
@@ -93,7 +93,7 @@ impl GroupLogCheckpoint {
     }
 }
 
-impl LogOperation {
+impl LogWriteOperation {
     fn kind(&self) -> u8 {
         match self {
             Self::Begin(_) => 0,
@@ -182,7 +182,7 @@ pub(crate) struct RecordEncoder {
 
 impl RecordEncoder {
     /// Adds an operation.
-    pub(crate) fn push(&mut self, group: GroupId, operation: &LogOperation) {
+    pub(crate) fn push(&mut self, group: GroupId, operation: &LogWriteOperation) {
         self.body.put_u64_le(group.0);
         self.body.put_u8(operation.kind());
         let length_at = self.body.len();
@@ -274,7 +274,7 @@ impl OperationDecoder {
     }
 
     /// Decodes only the entries of one group, skipping other operations.
-    pub(crate) fn entries_of(mut self, group: GroupId) -> Result<Vec<Entry>, DecodeError> {
+    pub(crate) fn decode_group_entries(mut self, group: GroupId) -> Result<Vec<Entry>, DecodeError> {
         let mut entries = Vec::new();
         while !self.body.is_empty() {
             let (owner, kind, mut payload) = self.decode_header()?;
@@ -292,15 +292,15 @@ impl OperationDecoder {
         Ok((group, kind, take_bytes(&mut self.body, length, "operation")?))
     }
 
-    fn decode_operation(&mut self) -> Result<(GroupId, LogOperation), DecodeError> {
+    fn decode_operation(&mut self) -> Result<(GroupId, LogWriteOperation), DecodeError> {
         let (group, kind, mut payload) = self.decode_header()?;
-        let operation = LogOperation::decode_payload(kind, &mut payload)?;
+        let operation = LogWriteOperation::decode_payload(kind, &mut payload)?;
         expect_end(&payload, "operation", (group, operation))
     }
 }
 
 impl Iterator for OperationDecoder {
-    type Item = Result<(GroupId, LogOperation), DecodeError>;
+    type Item = Result<(GroupId, LogWriteOperation), DecodeError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         (!self.body.is_empty()).then(|| self.decode_operation())
@@ -315,7 +315,7 @@ pub(crate) fn next_index(id: Option<&LogId>) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{CommittedLeaderId, EntryData};
+    use crate::types::{CommittedLeaderId, LogEntryPayload};
     use proptest::prelude::*;
 
     fn id(term: u64, index: u64) -> LogId {
@@ -323,14 +323,14 @@ mod tests {
     }
 
     fn entry(index: u64, bytes: usize) -> Entry {
-        Entry { log_id: id(1, index), payload: Payload::Normal(EntryData(vec![7; bytes].into())) }
+        Entry { log_id: id(1, index), payload: Payload::Normal(LogEntryPayload(vec![7; bytes].into())) }
     }
 
     fn manifest() -> SnapshotManifest {
         SnapshotManifest { number: 7, meta: Default::default(), parts: 2, values: 3, pieces: 4, bytes: 5 }
     }
 
-    fn every_operation() -> Vec<LogOperation> {
+    fn every_operation() -> Vec<LogWriteOperation> {
         let checkpoint = GroupLogCheckpoint {
             vote: Some(Vote::new(1, 2)),
             committed: Some(id(1, 4)),
@@ -340,21 +340,21 @@ mod tests {
             snapshot: Some(manifest()),
         };
         vec![
-            LogOperation::Begin(3),
-            LogOperation::Append(vec![entry(1, 2), entry(2, 0)]),
-            LogOperation::Vote(Vote::new_committed(1, 2)),
-            LogOperation::Truncate(None),
-            LogOperation::Purge(id(1, 2)),
-            LogOperation::Commit(Some(id(1, 2))),
-            LogOperation::Snapshot(Box::new(manifest())),
-            LogOperation::Carry(vec![entry(3, 1)]),
-            LogOperation::Checkpoint(Box::new(checkpoint)),
-            LogOperation::Checkpoint(Box::default()),
-            LogOperation::Forget,
+            LogWriteOperation::Begin(3),
+            LogWriteOperation::Append(vec![entry(1, 2), entry(2, 0)]),
+            LogWriteOperation::Vote(Vote::new_committed(1, 2)),
+            LogWriteOperation::Truncate(None),
+            LogWriteOperation::Purge(id(1, 2)),
+            LogWriteOperation::Commit(Some(id(1, 2))),
+            LogWriteOperation::Snapshot(Box::new(manifest())),
+            LogWriteOperation::Carry(vec![entry(3, 1)]),
+            LogWriteOperation::Checkpoint(Box::new(checkpoint)),
+            LogWriteOperation::Checkpoint(Box::default()),
+            LogWriteOperation::Forget,
         ]
     }
 
-    fn write(operations: &[LogOperation]) -> RecordEncoder {
+    fn write(operations: &[LogWriteOperation]) -> RecordEncoder {
         let mut record = RecordEncoder::default();
         operations.iter().for_each(|operation| record.push(GroupId(9), operation));
         record
@@ -363,7 +363,7 @@ mod tests {
     /// The layout does not drift: the part's header, the operation's header, and each kind's payload.
     #[test]
     fn golden_bytes() {
-        let (key, part) = write(&[LogOperation::Purge(id(2, 3))]).parts(258).next().unwrap();
+        let (key, part) = write(&[LogWriteOperation::Purge(id(2, 3))]).parts(258).next().unwrap();
         assert_eq!(key, 258 << 16);
         let body = [9, 0, 0, 0, 0, 0, 0, 0, 4, 16, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0];
         let header = [1, 2, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0];
@@ -371,7 +371,7 @@ mod tests {
         assert_eq!(part[13..17], crc32fast::hash(&[&header[..], &body].concat()).to_le_bytes());
         assert_eq!(part[17..], body);
 
-        let payload = |operation: &LogOperation| {
+        let payload = |operation: &LogWriteOperation| {
             let mut bytes = Vec::new();
             operation.encode_payload(&mut bytes);
             (operation.kind(), bytes)
@@ -391,7 +391,7 @@ mod tests {
     #[test]
     fn operations_come_back() {
         let mut operations = every_operation();
-        operations.push(LogOperation::Append((0..5).map(|index| entry(index, 100_000)).collect()));
+        operations.push(LogWriteOperation::Append((0..5).map(|index| entry(index, 100_000)).collect()));
         let record = write(&operations);
         let mut body = Vec::new();
         for (number, (key, value)) in (0..).zip(record.parts(5)) {
@@ -404,9 +404,9 @@ mod tests {
         let found: Vec<_> = OperationDecoder::new(body.clone()).collect::<Result<_, _>>().unwrap();
         assert!(found.iter().all(|(group, _)| *group == GroupId(9)));
         assert_eq!(found.into_iter().map(|(_, operation)| operation).collect::<Vec<_>>(), operations);
-        let entries = OperationDecoder::new(body.clone()).entries_of(GroupId(9)).unwrap();
+        let entries = OperationDecoder::new(body.clone()).decode_group_entries(GroupId(9)).unwrap();
         assert_eq!(entries.len(), 2 + 1 + 5);
-        assert_eq!(OperationDecoder::new(body).entries_of(GroupId(8)).unwrap(), vec![]);
+        assert_eq!(OperationDecoder::new(body).decode_group_entries(GroupId(8)).unwrap(), vec![]);
     }
 
     /// No flipped bit, no cut and no other place goes unnoticed.
@@ -431,7 +431,7 @@ mod tests {
         fn arbitrary_bodies_never_panic(body in proptest::collection::vec(any::<u8>(), 0..300)) {
             let body = Bytes::from(body);
             let read = OperationDecoder::new(body.clone()).take(100).collect::<Result<Vec<_>, _>>();
-            let entries = OperationDecoder::new(body.clone()).entries_of(GroupId(0));
+            let entries = OperationDecoder::new(body.clone()).decode_group_entries(GroupId(0));
             prop_assert!(body.is_empty() || body.len() >= OPERATION_OVERHEAD || read.is_err() && entries.is_err());
         }
     }

@@ -11,21 +11,21 @@
 //! older segment, and is recognised by what follows it.
 
 use super::index::SegmentUsageTable;
-use super::record::{LogOperation, OperationDecoder, next_index};
+use super::record::{LogWriteOperation, OperationDecoder, next_index};
 use super::segment::{LogRecord, RecordReadError, RecordReader, parse_segment_name, segment_name};
 use super::state::{DurableLogState, GroupLogState, GroupStorage, ReplicaLogView, trim_tail_caches};
 use crate::config::StorageConfig;
 use crate::disk::Disk;
 use crate::error::StorageError;
 use crate::storage::manifest::parse_table_name;
-use crate::storage::snapshot_tables::{Snapshot, SnapshotTables, TableRemovalQueue};
+use crate::storage::snapshot_tables::{SnapshotHandle, SnapshotTables, TableRemovalQueue};
 use proto::GroupId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// The result of recovery.
 #[derive(Debug)]
-pub(crate) struct RecoveredStorage {
+pub(crate) struct LogRecoveryResult {
     pub(crate) groups: BTreeMap<GroupId, Arc<GroupStorage>>,
     pub(crate) next_snapshot: u64,
     pub(crate) log: LogWritePosition,
@@ -53,22 +53,22 @@ pub(crate) fn recover(
     disk: &Arc<dyn Disk>,
     bin: &Arc<TableRemovalQueue>,
     config: &StorageConfig,
-) -> Result<RecoveredStorage, StorageError> {
+) -> Result<LogRecoveryResult, StorageError> {
     let tables = disk.tables()?;
     let mut segments: Vec<u64> = tables.iter().filter_map(|name| parse_segment_name(name)).collect();
     segments.sort_unstable();
-    let mut replay = LogReplay { tail_bytes_max: config.tail_bytes_max, ..LogReplay::default() };
+    let mut replay = LogReplayState { tail_bytes_max: config.tail_bytes_max, ..LogReplayState::default() };
     for &segment in &segments {
         let reader = RecordReader::new(disk.open(&segment_name(segment))?);
         replay.replay_segment(segment, reader)?;
     }
-    replay.check_mark(disk.read_mark()?)?;
+    replay.check_durable_mark(disk.read_mark()?)?;
     replay.check_groups()?;
     replay.finish(disk, bin, &tables)
 }
 
 #[derive(Debug, Default)]
-struct LogReplay {
+struct LogReplayState {
     groups: BTreeMap<GroupId, Arc<GroupStorage>>,
     end: LogWritePosition,
     /// The sequence that comes next, once one is known.
@@ -82,7 +82,7 @@ struct LogReplay {
     fresh: usize,
 }
 
-impl LogReplay {
+impl LogReplayState {
     fn replay_segment(&mut self, segment: u64, mut reader: RecordReader) -> Result<(), StorageError> {
         self.end.segments.push_back(SegmentInfo { number: segment, bytes: 0 });
         let mut first = true;
@@ -91,10 +91,10 @@ impl LogReplay {
                 Ok(None) => return Ok(()),
                 Ok(Some(record)) => self.replay_record(segment, record, first)?,
                 Err(RecordReadError::Damaged { sequence, why }) => {
-                    let damage = RecordReadError::Damaged { sequence, why }.in_segment(segment);
+                    let damage = RecordReadError::Damaged { sequence, why }.into_storage_error(segment);
                     return self.handle_damaged_record(sequence, damage, &mut reader, segment);
                 }
-                Err(error) => return Err(error.in_segment(segment)),
+                Err(error) => return Err(error.into_storage_error(segment)),
             }
             first = false;
         }
@@ -109,7 +109,7 @@ impl LogReplay {
         segment: u64,
     ) -> Result<(), StorageError> {
         let in_turn = *self.expected.get_or_insert(sequence) == sequence;
-        if !in_turn || reader.has_record_after(sequence).map_err(|error| error.in_segment(segment))? {
+        if !in_turn || reader.has_record_after(sequence).map_err(|error| error.into_storage_error(segment))? {
             return Err(damage);
         }
         tracing::warn!(%damage, "the last record was cut short");
@@ -119,7 +119,7 @@ impl LogReplay {
 
     fn replay_record(&mut self, segment: u64, record: LogRecord, first: bool) -> Result<(), StorageError> {
         let LogRecord { sequence, body, bytes } = record;
-        let refuse = |why: String| RecordReadError::Damaged { sequence, why }.in_segment(segment);
+        let refuse = |why: String| RecordReadError::Damaged { sequence, why }.into_storage_error(segment);
         if let Some(expected) = self.expected.filter(|expected| *expected != sequence) {
             // Damage at the end of the segment before was not the end of the log.
             return Err(self
@@ -130,7 +130,7 @@ impl LogReplay {
         self.damage = None;
         let mut operations = OperationDecoder::new(body);
         if first
-            && !matches!(operations.next(), Some(Ok((_, LogOperation::Begin(named)))) if named == segment)
+            && !matches!(operations.next(), Some(Ok((_, LogWriteOperation::Begin(named)))) if named == segment)
         {
             return Err(refuse("it does not begin the segment".into()));
         }
@@ -156,12 +156,13 @@ impl LogReplay {
         segment: u64,
         sequence: u64,
         group: GroupId,
-        operation: LogOperation,
+        operation: LogWriteOperation,
     ) -> Result<(), String> {
         let group = self.groups.entry(group).or_insert_with(|| Arc::new(GroupStorage::new(group)));
         let mut state = group.lock_state();
         let GroupLogState { view, durable, .. } = &mut *state;
-        let before = matches!(operation, LogOperation::Checkpoint(_)).then(|| durable.checkpoint.clone());
+        let before =
+            matches!(operation, LogWriteOperation::Checkpoint(_)).then(|| durable.checkpoint.clone());
         durable.apply(&operation, segment, sequence, &mut self.end.ledger);
         if self.has_read_record && before.is_some_and(|before| before != durable.checkpoint) {
             return Err(format!("checkpoint of {} contradicts the records before it", group.id));
@@ -170,7 +171,7 @@ impl LogReplay {
         Ok(())
     }
 
-    fn check_mark(&self, mark: Option<u64>) -> Result<(), StorageError> {
+    fn check_durable_mark(&self, mark: Option<u64>) -> Result<(), StorageError> {
         let last = self.end.sequence;
         match mark {
             Some(mark) if last < mark => {
@@ -199,7 +200,7 @@ impl LogReplay {
         disk: &Arc<dyn Disk>,
         bin: &Arc<TableRemovalQueue>,
         tables: &[String],
-    ) -> Result<RecoveredStorage, StorageError> {
+    ) -> Result<LogRecoveryResult, StorageError> {
         trim_tail_caches(self.groups.values(), self.tail_bytes_max);
         let (mut current, mut next_snapshot) = (BTreeSet::new(), 1);
         for group in self.groups.values() {
@@ -214,7 +215,7 @@ impl LogReplay {
                     manifest.number,
                     manifest.parts,
                 );
-                let snapshot = Snapshot::new(manifest.clone(), Arc::new(owned));
+                let snapshot = SnapshotHandle::new(manifest.clone(), Arc::new(owned));
                 snapshot.check_tables(tables)?;
                 current.insert((group.id, manifest.number));
                 // An empty snapshot has no tables that would reveal its number.
@@ -231,14 +232,14 @@ impl LogReplay {
                 disk.remove(name)?;
             }
         }
-        Ok(RecoveredStorage { groups: self.groups, next_snapshot, log: self.end })
+        Ok(LogRecoveryResult { groups: self.groups, next_snapshot, log: self.end })
     }
 }
 
 /// Applies an operation to the tail. Returns the bytes of new entries.
-fn apply_to_tail(view: &mut ReplicaLogView, operation: LogOperation) -> usize {
+fn apply_to_tail(view: &mut ReplicaLogView, operation: LogWriteOperation) -> usize {
     match operation {
-        LogOperation::Append(entries) => {
+        LogWriteOperation::Append(entries) => {
             let before = view.tail.bytes();
             for entry in entries {
                 let index = entry.log_id.index();
@@ -251,9 +252,9 @@ fn apply_to_tail(view: &mut ReplicaLogView, operation: LogOperation) -> usize {
             }
             return view.tail.bytes().saturating_sub(before);
         }
-        LogOperation::Truncate(after) => view.tail.truncate(next_index(after.as_ref())),
-        LogOperation::Purge(upto) => view.tail.purge(upto.index() + 1),
-        LogOperation::Forget => view.tail.clear(),
+        LogWriteOperation::Truncate(after) => view.tail.truncate(next_index(after.as_ref())),
+        LogWriteOperation::Purge(upto) => view.tail.purge(upto.index() + 1),
+        LogWriteOperation::Forget => view.tail.clear(),
         _ => {}
     }
     0

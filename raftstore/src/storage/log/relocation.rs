@@ -5,9 +5,9 @@
 //! too", so a crash between the carry and the removal leaves two copies of the same entries, and recovery takes the later
 //! one.
 
-use super::index::EntryRun;
-use super::queue::{QueuedWrite, WriteCompletion};
-use super::record::LogOperation;
+use super::index::LogEntryRun;
+use super::queue::{QueuedWrite, WriteCompletionCallback};
+use super::record::LogWriteOperation;
 use super::segment::{RecordReader, segment_name};
 use super::state::GroupStorage;
 use crate::disk::DiskError;
@@ -36,19 +36,20 @@ pub(super) async fn relocate_live_entries(
         if group.lock_state().durable.index.live_parts(&run).is_empty() {
             continue;
         }
-        let entries = reader.read_run(group.id, &run).map_err(|error| error.in_segment(segment))?;
-        let item = QueuedWrite::new(&group, LogOperation::Carry(entries), WriteCompletion::Unawaited);
+        let entries = reader.read_run(group.id, &run).map_err(|error| error.into_storage_error(segment))?;
+        let item =
+            QueuedWrite::new(&group, LogWriteOperation::Carry(entries), WriteCompletionCallback::Unawaited);
         shared.submit(QueuedWrite { origin: Some(Box::new(run)), ..item }, |_| Ok(())).await?;
     }
     Ok(())
 }
 
 /// The live runs of all groups in a segment.
-fn live_runs_in_segment(shared: &SharedStorage, segment: u64) -> Vec<(Arc<GroupStorage>, EntryRun)> {
+fn live_runs_in_segment(shared: &SharedStorage, segment: u64) -> Vec<(Arc<GroupStorage>, LogEntryRun)> {
     let mut runs = Vec::new();
     for group in shared.all_groups() {
         let state = group.lock_state();
-        runs.extend(state.durable.index.in_segment(segment).map(|run| (Arc::clone(&group), run)));
+        runs.extend(state.durable.index.runs_in_segment(segment).map(|run| (Arc::clone(&group), run)));
     }
     runs
 }

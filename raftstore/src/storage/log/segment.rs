@@ -1,10 +1,10 @@
 //! Segments: the tables that hold the log, `log-00000001` and so on, and how records are read from them.
 
-use super::index::EntryRun;
+use super::index::LogEntryRun;
 use super::record::{OperationDecoder, decode_part, part_key};
 use crate::disk::{Disk, DiskError, Table};
 use crate::error::StorageError;
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use crate::types::Entry;
 use bytes::{Bytes, BytesMut};
 use proto::GroupId;
@@ -107,13 +107,17 @@ impl RecordReader {
     }
 
     /// One group's entries of a run.
-    pub(crate) fn read_run(&mut self, group: GroupId, run: &EntryRun) -> Result<Vec<Entry>, RecordReadError> {
+    pub(crate) fn read_run(
+        &mut self,
+        group: GroupId,
+        run: &LogEntryRun,
+    ) -> Result<Vec<Entry>, RecordReadError> {
         let damaged = |why: String| RecordReadError::Damaged { sequence: run.sequence, why };
         self.seek(part_key(run.sequence, 0));
         let record = self.next()?.filter(|record| record.sequence == run.sequence);
         let record = record.ok_or_else(|| damaged("it is missing".into()))?;
         let mut entries = OperationDecoder::new(record.body)
-            .entries_of(group)
+            .decode_group_entries(group)
             .map_err(|error| damaged(error.to_string()))?;
         // A record may hold entries that it also truncates, but never two with the same term and index.
         entries.retain(|entry| {
@@ -155,7 +159,7 @@ impl RecordReader {
 
 impl RecordReadError {
     /// Converts to a storage error that names the segment.
-    pub(crate) fn in_segment(self, segment: u64) -> StorageError {
+    pub(crate) fn into_storage_error(self, segment: u64) -> StorageError {
         match self {
             Self::Disk(error) => error.into(),
             Self::Damaged { sequence, why } => StorageError::Damaged {
@@ -187,7 +191,7 @@ impl OpenSegmentCache {
     }
 
     /// The entries of consecutive runs of one group. Blocks.
-    pub(crate) fn read_runs(&self, group: GroupId, runs: &[EntryRun]) -> Result<Vec<Entry>, StorageError> {
+    pub(crate) fn read_runs(&self, group: GroupId, runs: &[LogEntryRun]) -> Result<Vec<Entry>, StorageError> {
         let mut entries = Vec::new();
         let mut reader: Option<(u64, RecordReader)> = None;
         for run in runs {
@@ -195,14 +199,16 @@ impl OpenSegmentCache {
                 Some(reader) if reader.0 == run.segment => reader,
                 reader => reader.insert((run.segment, RecordReader::new(self.get_or_open(run.segment)?))),
             };
-            entries.append(&mut reader.read_run(group, run).map_err(|error| error.in_segment(run.segment))?);
+            entries.append(
+                &mut reader.read_run(group, run).map_err(|error| error.into_storage_error(run.segment))?,
+            );
         }
         Ok(entries)
     }
 
     fn get_or_open(&self, segment: u64) -> Result<Arc<dyn Table>, DiskError> {
         let used = Instant::now();
-        let mut open = lock(&self.open);
+        let mut open = lock_mutex(&self.open);
         if let Some(at) = open.iter().position(|open| open.number == segment)
             && let Some(found) = open.remove(at)
         {
@@ -213,7 +219,7 @@ impl OpenSegmentCache {
         // Opening is slow, so release the lock meanwhile.
         drop(open);
         let table = self.disk.open(&segment_name(segment))?;
-        let mut open = lock(&self.open);
+        let mut open = lock_mutex(&self.open);
         open.push_back(OpenSegment { number: segment, table: Arc::clone(&table), used });
         let closed = if open.len() > OPEN_MAX { open.pop_front() } else { None };
         drop(open);
@@ -226,7 +232,7 @@ impl OpenSegmentCache {
     pub(crate) fn evict_unused(&self, oldest: u64) -> Vec<Arc<dyn Table>> {
         let now = Instant::now();
         let stale = |segment: &mut OpenSegment| segment.number < oldest || now - segment.used > IDLE_TIMEOUT;
-        let mut open = lock(&self.open);
+        let mut open = lock_mutex(&self.open);
         let mut taken = Vec::new();
         while let Some(at) = open.iter_mut().position(stale)
             && let Some(segment) = open.remove(at)
@@ -237,7 +243,7 @@ impl OpenSegmentCache {
     }
 
     pub(crate) fn clear(&self) {
-        let closed = std::mem::take(&mut *lock(&self.open));
+        let closed = std::mem::take(&mut *lock_mutex(&self.open));
         drop(closed);
     }
 }
@@ -245,7 +251,7 @@ impl OpenSegmentCache {
 impl Drop for OpenSegmentCache {
     /// A reader that went on after the log writer had ended may have opened segments again.
     fn drop(&mut self) {
-        let open = std::mem::take(&mut *lock(&self.open));
+        let open = std::mem::take(&mut *lock_mutex(&self.open));
         open.into_iter().for_each(|segment| self.disk.release(segment.table));
     }
 }

@@ -4,11 +4,11 @@
 //! The view is changed by the group's own calls, the durable side only by the log writer (and by recovery,
 //! before it starts), in the order of the records.
 
-use super::index::{EntryLocationIndex, EntryRun, SegmentUsageTable, split_into_runs};
-use super::record::{GroupLogCheckpoint, LogOperation, entry_bytes, next_index};
+use super::index::{EntryLocationIndex, LogEntryRun, SegmentUsageTable, split_into_runs};
+use super::record::{GroupLogCheckpoint, LogWriteOperation, entry_bytes, next_index};
 use super::tail::{LogTailCache, fair_size_limit};
-use crate::locks::lock;
-use crate::storage::snapshot_tables::{Snapshot, StoredSnapshot};
+use crate::locks::lock_mutex;
+use crate::storage::snapshot_tables::{SnapshotHandle, StoredSnapshot};
 use crate::types::{Entry, LogId, Vote};
 use proto::GroupId;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -52,7 +52,7 @@ pub(crate) struct DurableLogState {
     pub(crate) checkpoint: GroupLogCheckpoint,
     pub(crate) index: EntryLocationIndex,
     /// The snapshot that the checkpoint names.
-    pub(crate) snapshot: Option<Snapshot>,
+    pub(crate) snapshot: Option<SnapshotHandle>,
     /// Earlier snapshots that a reader may still hold.
     pub(crate) retired: Vec<Weak<StoredSnapshot>>,
 }
@@ -63,7 +63,7 @@ impl GroupStorage {
     }
 
     pub(crate) fn lock_state(&self) -> MutexGuard<'_, GroupLogState> {
-        lock(&self.lock_state)
+        lock_mutex(&self.lock_state)
     }
 }
 
@@ -136,31 +136,31 @@ impl GroupLogState {
 /// About what the view's entries from `start` up to `end` take; never more than all of them.
 fn range_bytes(view: &ReplicaLogView, index: &EntryLocationIndex, start: u64, end: u64) -> u64 {
     let in_memory = view.tail.first_index().unwrap_or(next_index(view.last.as_ref()));
-    let disk: u64 = index.range(start, end.min(in_memory).max(start)).map(|run| run.bytes).sum();
+    let disk: u64 = index.runs_in_range(start, end.min(in_memory).max(start)).map(|run| run.bytes).sum();
     let memory: u64 = view.tail.range(start.max(in_memory), end).map(|entry| entry_bytes(entry) as u64).sum();
     (disk + memory).min(view.log_bytes)
 }
 
 impl DurableLogState {
     /// Replaces the checkpoint's snapshot with another, or with none.
-    pub(crate) fn replace_snapshot(&mut self, snapshot: Option<Snapshot>) {
+    pub(crate) fn replace_snapshot(&mut self, snapshot: Option<SnapshotHandle>) {
         let old = std::mem::replace(&mut self.snapshot, snapshot);
         self.retired.retain(|retired| retired.strong_count() > 0);
-        self.retired.extend(old.map(Snapshot::supersede));
+        self.retired.extend(old.map(SnapshotHandle::mark_superseded));
     }
 
     /// Applies an operation that a record in `segment` has made durable.
     pub(crate) fn apply(
         &mut self,
-        operation: &LogOperation,
+        operation: &LogWriteOperation,
         segment: u64,
         sequence: u64,
         ledger: &mut SegmentUsageTable,
     ) {
         let Self { checkpoint, index, .. } = self;
         match operation {
-            LogOperation::Begin(_) => {}
-            LogOperation::Append(entries) => {
+            LogWriteOperation::Begin(_) => {}
+            LogWriteOperation::Append(entries) => {
                 for run in split_into_runs(entries, segment, sequence) {
                     index.append(run, ledger);
                 }
@@ -169,32 +169,32 @@ impl DurableLogState {
                 }
                 checkpoint.last = entries.last().map(|entry| entry.log_id).or(checkpoint.last);
             }
-            LogOperation::Vote(vote) => checkpoint.vote = Some(*vote),
-            LogOperation::Truncate(after) => {
+            LogWriteOperation::Vote(vote) => checkpoint.vote = Some(*vote),
+            LogWriteOperation::Truncate(after) => {
                 index.truncate(next_index(after.as_ref()), ledger);
                 if next_index(checkpoint.last.as_ref()) > next_index(after.as_ref()) {
                     checkpoint.last = (*after).max(checkpoint.purged);
                 }
             }
-            LogOperation::Purge(upto) => {
+            LogWriteOperation::Purge(upto) => {
                 index.purge(upto.index() + 1, ledger);
                 checkpoint.purged = checkpoint.purged.max(Some(*upto));
                 checkpoint.clamp_last_to_purged();
                 checkpoint.first = checkpoint.first.max(upto.index() + 1);
             }
-            LogOperation::Commit(committed) => checkpoint.committed = *committed,
-            LogOperation::Snapshot(manifest) => checkpoint.snapshot = Some((**manifest).clone()),
-            LogOperation::Carry(entries) => {
+            LogWriteOperation::Commit(committed) => checkpoint.committed = *committed,
+            LogWriteOperation::Snapshot(manifest) => checkpoint.snapshot = Some((**manifest).clone()),
+            LogWriteOperation::Carry(entries) => {
                 split_into_runs(entries, segment, sequence)
                     .into_iter()
                     .for_each(|run| index.relocate(run, ledger));
             }
-            LogOperation::Checkpoint(whole) => {
+            LogWriteOperation::Checkpoint(whole) => {
                 *checkpoint = (**whole).clone();
                 // Builds of level 2 and below took the entry of the latest term for the last one.
                 checkpoint.clamp_last_to_purged();
             }
-            LogOperation::Forget => {
+            LogWriteOperation::Forget => {
                 index.truncate(0, ledger);
                 *checkpoint = GroupLogCheckpoint::default();
             }
@@ -207,7 +207,7 @@ impl DurableLogState {
         if let Some((last, next)) = index.first_gap() {
             return Some(format!("entries {} to {} are missing", last + 1, next - 1));
         }
-        let last = index.last().map(|run: &EntryRun| (run.term, run.last));
+        let last = index.last().map(|run: &LogEntryRun| (run.term, run.last));
         let known = checkpoint.last.map(|id| (id.committed_leader_id().term, id.index()));
         let purged = checkpoint.purged.map(|id| (id.committed_leader_id().term, id.index()));
         if last.or(purged) != known {
@@ -228,7 +228,7 @@ impl DurableLogState {
         let is_other = |(what, id): (&str, LogId)| {
             let (term, at) = (id.committed_leader_id().term, id.index());
             let purged = checkpoint.purged.filter(|purged| purged.index() == at);
-            let there = index.range(at, at + 1).next().map(|run| run.term);
+            let there = index.runs_in_range(at, at + 1).next().map(|run| run.term);
             let there = there.or(purged.map(|purged| purged.committed_leader_id().term))?;
             (there != term)
                 .then(|| format!("entry {at} is of term {there} in the log, of {term} by the {what}"))

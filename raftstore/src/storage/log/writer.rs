@@ -13,17 +13,17 @@
 //! removed oldest first, so the remaining ones have no gap. Recovery treats a preallocated table that was never written as
 //! an empty segment. It is removed like any other, after those before it.
 
-use super::queue::{QueuedWrite, WriteCompletion};
-use super::record::{GroupLogCheckpoint, LogOperation, RecordEncoder};
+use super::queue::{QueuedWrite, WriteCompletionCallback};
+use super::record::{GroupLogCheckpoint, LogWriteOperation, RecordEncoder};
 use super::recovery::{LogWritePosition, SegmentInfo};
 use super::relocation::relocate_live_entries;
 use super::segment::segment_name;
 use super::state::{GroupStorage, trim_tail_caches};
 use crate::disk::{DiskError, SyncFrequency, Table, run_blocking_io};
 use crate::error::StorageError;
-use crate::locks::lock;
+use crate::locks::lock_mutex;
 use crate::mutation;
-use crate::pause::PauseStopwatch;
+use crate::pause::ProcessPauseTimer;
 use crate::storage::increment;
 use crate::storage::shared::SharedStorage;
 use crate::types::LogId;
@@ -212,8 +212,8 @@ impl LogWriter {
             chore.join().await;
         }
         self.shared.check_not_failed()?;
-        if lock(&self.spare).take().is_some() {
-            self.shared.disk.remove(&segment_name(self.next_segment()))?;
+        if lock_mutex(&self.spare).take().is_some() {
+            self.shared.disk.remove(&segment_name(self.next_segment_number()))?;
         }
         // A failure of the mark alone harms no acknowledged write, but indicates a failing disk.
         if self.active.is_some() {
@@ -256,13 +256,13 @@ impl LogWriter {
 
     /// The items of a batch that must still be written, carries first, because they describe the log before the batch. Also
     /// returns the completions of snapshots that newer ones have superseded.
-    fn filter_batch(&self, batch: Vec<QueuedWrite>) -> (Vec<QueuedWrite>, Vec<WriteCompletion>) {
+    fn filter_batch(&self, batch: Vec<QueuedWrite>) -> (Vec<QueuedWrite>, Vec<WriteCompletionCallback>) {
         let mut newest: BTreeMap<GroupId, Option<LogId>> = BTreeMap::new();
         let (mut carries, mut others, mut overtaken) = (Vec::new(), Vec::new(), Vec::new());
         for mut item in batch {
             match &mut item.operation {
-                LogOperation::Carry(_) => carries.extend(retain_live_entries(item)),
-                LogOperation::Snapshot(manifest) => {
+                LogWriteOperation::Carry(_) => carries.extend(retain_live_entries(item)),
+                LogWriteOperation::Snapshot(manifest) => {
                     let current = || current_snapshot_log_id(&item.group);
                     let newest = newest.entry(item.group.id).or_insert_with(current);
                     if manifest.meta.last_log_id < *newest {
@@ -286,7 +286,7 @@ impl LogWriter {
         let sequence = self.log.sequence + 1;
         let mut bytes = 0;
         // A put may have to wait for earlier puts.
-        let (pauses, started) = (PauseStopwatch::start(), Instant::now());
+        let (pauses, started) = (ProcessPauseTimer::start(), Instant::now());
         for (key, part) in record.parts(sequence) {
             self.shared.reserve.ensure_log_space(part.len() as u64);
             table.put(key, &part)?;
@@ -323,27 +323,27 @@ impl LogWriter {
             self.close_full_segment(full).await;
         }
         self.rotates_early = false;
-        let number = self.next_segment();
+        let number = self.next_segment_number();
         self.making_spare.join().await;
         self.shared.check_not_failed()?;
-        let spare = lock(&self.spare).take();
+        let spare = lock_mutex(&self.spare).take();
         let table = match spare {
             Some(spare) => spare,
             None => self.shared.disk.create(&segment_name(number), SyncFrequency::Often)?,
         };
         self.log.segments.push_back(SegmentInfo { number, bytes: 0 });
         self.active = Some(Arc::clone(&table));
-        record.push(GroupId(0), &LogOperation::Begin(number));
+        record.push(GroupId(0), &LogWriteOperation::Begin(number));
         for group in self.shared.all_groups() {
             let checkpoint = group.lock_state().durable.checkpoint.clone();
             if checkpoint != GroupLogCheckpoint::default() {
-                record.push(group.id, &LogOperation::Checkpoint(Box::new(checkpoint)));
+                record.push(group.id, &LogWriteOperation::Checkpoint(Box::new(checkpoint)));
             }
         }
         Ok(table)
     }
 
-    fn next_segment(&self) -> u64 {
+    fn next_segment_number(&self) -> u64 {
         self.log.segments.back().map_or(0, |segment| segment.number) + 1
     }
 
@@ -373,13 +373,13 @@ impl LogWriter {
     fn preallocate_segment(&mut self) {
         let Some(active) = self.log.segments.back().filter(|_| self.active.is_some()) else { return };
         let half_full = active.bytes >= self.shared.config.segment_bytes / 2;
-        if !half_full || !self.making_spare.is_idle() || lock(&self.spare).is_some() {
+        if !half_full || !self.making_spare.is_idle() || lock_mutex(&self.spare).is_some() {
             return;
         }
         let (disk, spare) = (Arc::clone(&self.shared.disk), Arc::clone(&self.spare));
-        let name = segment_name(self.next_segment());
+        let name = segment_name(self.next_segment_number());
         self.making_spare.start(&self.shared, async move {
-            *lock(&spare) = Some(disk.create(&name, SyncFrequency::Often)?);
+            *lock_mutex(&spare) = Some(disk.create(&name, SyncFrequency::Often)?);
             Ok(())
         });
     }
@@ -395,7 +395,7 @@ impl LogWriter {
             let mut state = group.lock_state();
             state.durable.apply(&operation, segment, sequence, &mut self.log.ledger);
             match operation {
-                LogOperation::Append(entries) => {
+                LogWriteOperation::Append(entries) => {
                     self.fresh += bytes;
                     increment(&counters.entries, entries.len() as u64);
                     let last = entries.last().filter(|_| state.view.truncations == truncations);
@@ -403,16 +403,16 @@ impl LogWriter {
                         state.view.tail.set_durable(last.log_id.index() + 1);
                     }
                 }
-                LogOperation::Carry(_) => increment(&counters.bytes_carried, bytes as u64),
+                LogWriteOperation::Carry(_) => increment(&counters.bytes_carried, bytes as u64),
                 // A vote of an erased replica must not show in the group's next one.
-                LogOperation::Vote(vote) if state.times_forgotten == times_forgotten => {
+                LogWriteOperation::Vote(vote) if state.times_forgotten == times_forgotten => {
                     state.view.vote = Some(vote);
                 }
-                LogOperation::Snapshot(_) => {
+                LogWriteOperation::Snapshot(_) => {
                     snapshot.iter().for_each(|snapshot| snapshot.keep_tables());
                     state.durable.replace_snapshot(snapshot.map(|snapshot| *snapshot));
                 }
-                LogOperation::Forget => state.durable.replace_snapshot(None),
+                LogWriteOperation::Forget => state.durable.replace_snapshot(None),
                 _ => {}
             }
             drop(state);
@@ -505,7 +505,7 @@ fn current_snapshot_log_id(group: &GroupStorage) -> Option<LogId> {
 
 /// Keeps the entries of a carry that are still where they were when it was queued; `None` if none is.
 fn retain_live_entries(mut item: QueuedWrite) -> Option<QueuedWrite> {
-    let (LogOperation::Carry(entries), Some(origin)) = (&mut item.operation, &item.origin) else {
+    let (LogWriteOperation::Carry(entries), Some(origin)) = (&mut item.operation, &item.origin) else {
         return None;
     };
     let standing = item.group.lock_state().durable.index.live_parts(origin);

@@ -67,14 +67,14 @@ fn decode_value(id: SnapshotValueId, mut value: Bytes) -> Result<Bytes, String> 
 
 /// Concatenates chunks and splits them into values.
 #[derive(Debug)]
-pub(super) struct ChunkPacker {
+pub(super) struct SnapshotChunkPacker {
     next: SnapshotValueId,
     stream: BytesMut,
     pub(super) pieces: u64,
     pub(super) bytes: u64,
 }
 
-impl ChunkPacker {
+impl SnapshotChunkPacker {
     pub(super) fn new(group: GroupId, snapshot: u64) -> Self {
         let next = SnapshotValueId { group, snapshot, value: 0 };
         Self { next, stream: BytesMut::new(), pieces: 0, bytes: 0 }
@@ -112,13 +112,13 @@ impl ChunkPacker {
 
 /// Reassembles chunks from values.
 #[derive(Debug)]
-pub(super) struct ChunkUnpacker {
+pub(super) struct SnapshotChunkUnpacker {
     next: SnapshotValueId,
     stream: BytesMut,
     whole: VecDeque<Bytes>,
 }
 
-impl ChunkUnpacker {
+impl SnapshotChunkUnpacker {
     pub(super) fn new(group: GroupId, snapshot: u64) -> Self {
         let next = SnapshotValueId { group, snapshot, value: 0 };
         Self { next, stream: BytesMut::new(), whole: VecDeque::new() }
@@ -168,7 +168,7 @@ mod tests {
     /// The layout does not drift.
     #[test]
     fn golden_bytes() {
-        let mut packer = ChunkPacker::new(GroupId(1), 7);
+        let mut packer = SnapshotChunkPacker::new(GroupId(1), 7);
         packer.push(b"ab");
         packer.push(b"");
         let values = packer.drain_values(true);
@@ -187,7 +187,7 @@ mod tests {
         #[test]
         fn pieces_come_back(sizes in proptest::collection::vec(0usize..300_000, 0..6)) {
             let pieces: Vec<Vec<u8>> = sizes.iter().zip(1u8..).map(|(&size, byte)| vec![byte; size]).collect();
-            let (mut packer, mut unpacker) = (ChunkPacker::new(GroupId(1), 2), ChunkUnpacker::new(GroupId(1), 2));
+            let (mut packer, mut unpacker) = (SnapshotChunkPacker::new(GroupId(1), 2), SnapshotChunkUnpacker::new(GroupId(1), 2));
             let mut values = Vec::new();
             for piece in &pieces {
                 packer.push(piece);
@@ -208,17 +208,17 @@ mod tests {
         /// A flipped bit, a value left out and a value of another snapshot are all refused.
         #[test]
         fn damage_is_refused(bit in 0usize..80, snapshot in 0u64..2, left_out in any::<bool>()) {
-            let mut packer = ChunkPacker::new(GroupId(1), 2);
+            let mut packer = SnapshotChunkPacker::new(GroupId(1), 2);
             packer.push(b"hello");
             let (_, mut value) = packer.drain_values(true).remove(0);
             if snapshot == 0 && !left_out {
                 let at = bit % (value.len() * 8);
                 value[at / 8] ^= 1 << (at % 8);
-                prop_assert!(ChunkUnpacker::new(GroupId(1), 2).push(0, value.into()).is_err());
+                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2).push(0, value.into()).is_err());
             } else if left_out {
-                prop_assert!(ChunkUnpacker::new(GroupId(1), 2).push(1, value.into()).is_err());
+                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2).push(1, value.into()).is_err());
             } else {
-                prop_assert!(ChunkUnpacker::new(GroupId(1), 2 + snapshot).push(0, value.into()).is_err());
+                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2 + snapshot).push(0, value.into()).is_err());
             }
         }
     }

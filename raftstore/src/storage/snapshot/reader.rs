@@ -1,8 +1,8 @@
 //! Reads a snapshot's chunks in order.
 
-use super::Snapshot;
-use super::chunks::ChunkUnpacker;
-use crate::disk::{OpenTable, run_blocking_io};
+use super::SnapshotHandle;
+use super::chunks::SnapshotChunkUnpacker;
+use crate::disk::{OpenTableHandle, run_blocking_io};
 use crate::error::StorageError;
 use bytes::Bytes;
 
@@ -12,23 +12,23 @@ const READ_BYTES: usize = 1 << 20;
 /// Reads chunks in order; memory is bounded by the read-ahead plus one chunk.
 #[derive(Debug)]
 pub(crate) struct SnapshotReader {
-    snapshot: Snapshot,
+    snapshot: SnapshotHandle,
     /// Taken while in use: a cancelled call leaves the reader unusable.
     progress: Option<SnapshotReadCursor>,
 }
 
 #[derive(Debug)]
 struct SnapshotReadCursor {
-    unpacker: ChunkUnpacker,
+    unpacker: SnapshotChunkUnpacker,
     pieces: u64,
     part: u32,
-    table: Option<OpenTable>,
+    table: Option<OpenTableHandle>,
 }
 
-impl Snapshot {
+impl SnapshotHandle {
     /// Reads the chunks in order, from the first.
     pub(crate) fn read(&self) -> SnapshotReader {
-        let unpacker = ChunkUnpacker::new(self.tables().group, self.manifest().number);
+        let unpacker = SnapshotChunkUnpacker::new(self.tables().group, self.manifest().number);
         let progress = SnapshotReadCursor { unpacker, pieces: 0, part: 0, table: None };
         SnapshotReader { snapshot: self.clone(), progress: Some(progress) }
     }
@@ -65,8 +65,8 @@ impl SnapshotReader {
         Ok(piece)
     }
 
-    /// See [`Snapshot::wait_for_withdrawal`].
-    pub(crate) fn withdrawn(&self) -> impl Future<Output = ()> + Send + use<> {
+    /// See [`SnapshotHandle::wait_for_withdrawal`].
+    pub(crate) fn wait_for_withdrawal(&self) -> impl Future<Output = ()> + Send + use<> {
         self.snapshot.wait_for_withdrawal()
     }
 
@@ -84,7 +84,7 @@ impl SnapshotReader {
 
 impl SnapshotReadCursor {
     /// Reads at least one value.
-    fn read(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
+    fn read(&mut self, snapshot: &SnapshotHandle) -> Result<(), StorageError> {
         let tables = snapshot.tables();
         loop {
             if self.part == snapshot.manifest().parts {
@@ -116,6 +116,6 @@ impl SnapshotReadCursor {
     }
 }
 
-fn damaged_snapshot_error(snapshot: &Snapshot, why: String) -> StorageError {
+fn damaged_snapshot_error(snapshot: &SnapshotHandle, why: String) -> StorageError {
     StorageError::Snapshot { snapshot: format!("{:?}", snapshot.tables()), why }
 }

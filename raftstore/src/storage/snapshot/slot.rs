@@ -11,11 +11,11 @@ use tokio::sync::watch;
 
 /// One replica's slot; see the [module](self).
 #[derive(Debug, Default)]
-pub(crate) struct SnapshotSlot(watch::Sender<SlotHolders>);
+pub(crate) struct SnapshotSlotLock(watch::Sender<SnapshotSlotState>);
 
 /// The slot's holders and waiters.
 #[derive(Debug, Default)]
-struct SlotHolders {
+struct SnapshotSlotState {
     copying: bool,
     /// Snapshots being received, in the order in which they began. The first holds the slot, the others wait for it.
     receiving: BTreeSet<u64>,
@@ -25,14 +25,14 @@ struct SlotHolders {
     installing: u64,
 }
 
-impl SlotHolders {
+impl SnapshotSlotState {
     /// Whether an incoming snapshot preempts a copy.
     fn has_incoming(&self) -> bool {
         !self.receiving.is_empty() || self.installing > 0
     }
 }
 
-impl SnapshotSlot {
+impl SnapshotSlotLock {
     /// Waits until no snapshot is incoming and no other copy is in progress.
     pub(crate) async fn acquire_for_build(self: &Arc<Self>) -> BuildSlotGuard {
         let mut holders = self.0.subscribe();
@@ -72,7 +72,7 @@ impl SnapshotSlot {
         slot
     }
 
-    async fn wait_until(&self, condition: impl FnMut(&SlotHolders) -> bool) {
+    async fn wait_until(&self, condition: impl FnMut(&SnapshotSlotState) -> bool) {
         let mut holders = self.0.subscribe();
         drop(holders.wait_for(condition).await.expect("the slot is there as long as a task waits for it"));
     }
@@ -80,12 +80,12 @@ impl SnapshotSlot {
 
 /// Held while the machine is copied.
 #[derive(Debug)]
-pub(crate) struct BuildSlotGuard(Arc<SnapshotSlot>);
+pub(crate) struct BuildSlotGuard(Arc<SnapshotSlotLock>);
 
 impl BuildSlotGuard {
     /// Resolves once the copy is preempted.
     pub(crate) async fn wait_for_preemption(&self) {
-        self.0.wait_until(SlotHolders::has_incoming).await;
+        self.0.wait_until(SnapshotSlotState::has_incoming).await;
     }
 }
 
@@ -98,7 +98,7 @@ impl Drop for BuildSlotGuard {
 /// Held while a snapshot's chunks are received, until it is installed.
 #[derive(Debug)]
 pub(crate) struct ReceiveSlotGuard {
-    slot: Arc<SnapshotSlot>,
+    slot: Arc<SnapshotSlotLock>,
     number: u64,
 }
 
@@ -119,7 +119,7 @@ impl Drop for ReceiveSlotGuard {
 
 /// Held while a snapshot replaces the machine.
 #[derive(Debug)]
-pub(crate) struct InstallSlotGuard(Arc<SnapshotSlot>);
+pub(crate) struct InstallSlotGuard(Arc<SnapshotSlotLock>);
 
 impl Drop for InstallSlotGuard {
     fn drop(&mut self) {
@@ -141,7 +141,7 @@ mod tests {
     /// An incoming snapshot preempts a copy, and no other copy starts until it is installed or has failed.
     #[tokio::test]
     async fn a_copy_gives_way() {
-        let slot = Arc::new(SnapshotSlot::default());
+        let slot = Arc::new(SnapshotSlotLock::default());
         let copy = slot.acquire_for_build().await;
         assert!(waits(slot.acquire_for_build()), "one copy at a time");
         assert!(waits(copy.wait_for_preemption()));
@@ -162,7 +162,7 @@ mod tests {
     /// behind.
     #[tokio::test]
     async fn the_later_one_is_received() {
-        let slot = Arc::new(SnapshotSlot::default());
+        let slot = Arc::new(SnapshotSlotLock::default());
         let first = slot.acquire_for_receive().await;
         assert!(waits(first.wait_for_preemption()));
         assert!(waits(slot.acquire_for_receive()), "and given up at once");

@@ -1,9 +1,9 @@
 //! Writes a snapshot from its chunks.
 
-use super::chunks::ChunkPacker;
-use super::{PIECE_BYTES_MAX, Snapshot, SnapshotStore};
+use super::chunks::SnapshotChunkPacker;
+use super::{PIECE_BYTES_MAX, SnapshotHandle, SnapshotStore};
 use crate::capacity::reserve::SnapshotReservation;
-use crate::disk::{OpenTable, run_blocking_io};
+use crate::disk::{OpenTableHandle, run_blocking_io};
 use crate::error::StorageError;
 use crate::storage::manifest::SnapshotManifest;
 use crate::storage::snapshot_tables::SnapshotTables;
@@ -18,7 +18,7 @@ const BUFFER_BYTES: usize = 1 << 20;
 pub(crate) struct SnapshotWriter {
     store: SnapshotStore,
     tables: Arc<SnapshotTables>,
-    packer: ChunkPacker,
+    packer: SnapshotChunkPacker,
     /// The part that takes the next value, and its size. Taken during a write: a cancelled call leaves the snapshot
     /// unusable.
     part: Option<OpenSnapshotPart>,
@@ -27,17 +27,17 @@ pub(crate) struct SnapshotWriter {
 
 #[derive(Debug, Default)]
 struct OpenSnapshotPart {
-    table: Option<OpenTable>,
+    table: Option<OpenTableHandle>,
     bytes: usize,
 }
 
 impl SnapshotWriter {
     pub(super) fn new(store: SnapshotStore, loan: SnapshotReservation) -> Self {
         let (shared, group) = (&store.handle.shared, store.group.id);
-        let number = shared.next_snapshot();
+        let number = shared.allocate_snapshot_number();
         let tables = SnapshotTables::new(Arc::clone(&shared.disk), Arc::clone(&shared.bin), group, number, 0);
         tables.set_remove_on_drop(true);
-        let packer = ChunkPacker::new(group, number);
+        let packer = SnapshotChunkPacker::new(group, number);
         Self {
             store,
             tables: Arc::new(tables),
@@ -71,7 +71,7 @@ impl SnapshotWriter {
     ///
     /// # Errors
     /// If the disk fails, the storage has stopped or the group was erased.
-    pub(crate) async fn finish(mut self, meta: SnapshotMeta) -> Result<Snapshot, StorageError> {
+    pub(crate) async fn finish(mut self, meta: SnapshotMeta) -> Result<SnapshotHandle, StorageError> {
         self.flush(true).await?;
         let manifest = SnapshotManifest {
             number: self.tables.number,
@@ -81,7 +81,7 @@ impl SnapshotWriter {
             pieces: self.packer.pieces,
             bytes: self.packer.bytes,
         };
-        Ok(Snapshot::new(manifest, self.tables))
+        Ok(SnapshotHandle::new(manifest, self.tables))
     }
 
     /// Writes the buffered values; at the `end`, all of them, and syncs.

@@ -1,7 +1,7 @@
 //! openraft's own suite for log storages, on both disks, with a machine that keeps what the suite asks for.
 
 use super::*;
-use crate::storage::snapshot::{Snapshot, SnapshotStore};
+use crate::storage::snapshot::{SnapshotHandle, SnapshotStore};
 use crate::types::{SnapshotMeta, StoredMembership};
 use futures_util::{Stream, StreamExt};
 use openraft::errors::ErrorSource;
@@ -9,7 +9,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::alias::ErrorSourceOf;
 
-type OpenraftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, Snapshot>;
+type OpenraftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHandle>;
 
 /// A machine that remembers only its last applied entry and membership.
 #[derive(Clone)]
@@ -20,7 +20,7 @@ struct StubStateMachine {
 }
 
 impl StubStateMachine {
-    async fn store(&self, meta: SnapshotMeta) -> Result<Snapshot, io::Error> {
+    async fn store(&self, meta: SnapshotMeta) -> Result<SnapshotHandle, io::Error> {
         let mut writer = self.snapshots.create(0).await?;
         writer.append(b"state").await?;
         let snapshot = writer.finish(meta).await?;
@@ -30,7 +30,7 @@ impl StubStateMachine {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for StubStateMachine {
-    type SnapshotData = Snapshot;
+    type SnapshotData = SnapshotHandle;
 
     async fn build_snapshot(&mut self) -> Result<OpenraftSnapshot, io::Error> {
         let meta = SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
@@ -40,7 +40,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StubStateMachine {
 }
 
 impl RaftStateMachine<TypeConfig> for StubStateMachine {
-    type SnapshotData = Snapshot;
+    type SnapshotData = SnapshotHandle;
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
@@ -65,7 +65,11 @@ impl RaftStateMachine<TypeConfig> for StubStateMachine {
         self.clone()
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Snapshot) -> Result<(), io::Error> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: SnapshotHandle,
+    ) -> Result<(), io::Error> {
         assert_eq!(snapshot.meta, *meta);
         self.store(meta.clone()).await?;
         (self.applied, self.membership) = (meta.last_log_id, meta.last_membership.clone());

@@ -418,7 +418,7 @@ fn a_snapshot_that_is_given_up_blocks_no_worker() {
         for _ in 0..3 {
             writer.append(vec![7; 1 << 20]).await.unwrap();
         }
-        let open = || disk.open_tables().into_iter().filter(|name| name.starts_with("snap-")).count();
+        let open = || disk.open_table_names().into_iter().filter(|name| name.starts_with("snap-")).count();
         assert_eq!(open(), 2);
         // The only thread that may close them is busy until the sender is dropped.
         let (free, freed) = std::sync::mpsc::channel::<()>();

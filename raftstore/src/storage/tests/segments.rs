@@ -1,8 +1,8 @@
 //! Segments: begun, emptied, removed.
 
 use super::*;
-use crate::storage::log::queue::{QueuedWrite, WriteCompletion};
-use crate::storage::log::record::LogOperation;
+use crate::storage::log::queue::{QueuedWrite, WriteCompletionCallback};
+use crate::storage::log::record::LogWriteOperation;
 use std::time::Duration;
 
 fn config() -> StorageConfig {
@@ -191,7 +191,8 @@ fn large_records_go_in_parts() {
 /// Entries on their way out of an old segment, as the log stood when they were read.
 fn carried(log: &GroupLog, moved: Vec<Entry>) -> QueuedWrite {
     let origin = log.group.lock_state().durable.index.first().copied().unwrap();
-    let item = QueuedWrite::new(&log.group, LogOperation::Carry(moved), WriteCompletion::Unawaited);
+    let item =
+        QueuedWrite::new(&log.group, LogWriteOperation::Carry(moved), WriteCompletionCallback::Unawaited);
     QueuedWrite { origin: Some(Box::new(origin)), ..item }
 }
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::codec::decode_string;
-use crate::types::{CommittedLeaderId, EntryData, Membership, Payload, StoredMembership};
+use crate::types::{CommittedLeaderId, LogEntryPayload, Membership, Payload, StoredMembership};
 use proptest::prelude::*;
 
 fn id(term: u64, index: u64) -> LogId {
@@ -22,7 +22,7 @@ fn append() -> AppendEntriesRequest {
         leader_commit: Some(id(2, 5)),
         entries: vec![
             Entry { log_id: id(3, 7), payload: Payload::Blank },
-            Entry { log_id: id(3, 8), payload: Payload::Normal(EntryData(Bytes::from_static(b"abc"))) },
+            Entry { log_id: id(3, 8), payload: Payload::Normal(LogEntryPayload(Bytes::from_static(b"abc"))) },
         ],
     }
 }

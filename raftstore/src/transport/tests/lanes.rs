@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::network::LinkConfig;
-use crate::transport::frame::{HEADER, Kind, encode};
+use crate::transport::frame::{FrameKind, HEADER, encode};
 use crate::transport::handshake::{HelloMessage, PROTOCOL};
 use crate::transport::lane_kind::LaneKind;
 use openraft::errors::ReplicationClosed;
@@ -116,16 +116,16 @@ async fn hostile_connections_end() {
         HelloMessage { protocol, lane: LaneKind::Heartbeat, from, to, cluster, at }.encode()
     };
     let refused = send_raw_bytes(&pair, b"SSH-2.0-client\r\n").await;
-    assert_eq!(refused[9], Kind::Refused as u8);
+    assert_eq!(refused[9], FrameKind::Refused as u8);
     assert!(send_raw_bytes(&pair, b"GET / HTTP/1.1\r\n\r\n").await.starts_with(b"HTTP/1.1 400 "));
     let refused = send_raw_bytes(&pair, &hello(PROTOCOL + 1)).await;
-    assert_eq!(refused[9], Kind::Refused as u8);
+    assert_eq!(refused[9], FrameKind::Refused as u8);
     assert!(String::from_utf8_lossy(&refused).contains("you speak 3, this node speaks 2"));
     let oversized = [&hello(PROTOCOL)[..], &(65_u32 << 10).to_le_bytes()].concat();
     let welcomed = send_raw_bytes(&pair, &oversized).await;
-    assert_eq!((welcomed[9], welcomed.len()), (Kind::Welcome as u8, HEADER + 10));
-    let nonsense = [hello(PROTOCOL), encode(Kind::Vote, GROUP, 1, 0, |into| into.push(9))].concat();
-    assert_eq!(send_raw_bytes(&pair, &nonsense).await[9], Kind::Welcome as u8);
+    assert_eq!((welcomed[9], welcomed.len()), (FrameKind::Welcome as u8, HEADER + 10));
+    let nonsense = [hello(PROTOCOL), encode(FrameKind::Vote, GROUP, 1, 0, |into| into.push(9))].concat();
+    assert_eq!(send_raw_bytes(&pair, &nonsense).await[9], FrameKind::Welcome as u8);
     send_heartbeat(&mut pair.heartbeat_client(GROUP).await).await.unwrap().unwrap();
 }
 
@@ -134,7 +134,7 @@ async fn hostile_connections_end() {
 async fn idle_connections_end() {
     let pair = TestNodePair::simulated().await;
     let silent = send_raw_bytes(&pair, b"").await;
-    assert_eq!(silent[9], Kind::Refused as u8);
+    assert_eq!(silent[9], FrameKind::Refused as u8);
     let mut heartbeats = pair.heartbeat_client(GROUP).await;
     send_heartbeat(&mut heartbeats).await.unwrap().unwrap();
     assert_eq!(pair.one.stats().heartbeat.connections_lost, 0);

@@ -9,7 +9,7 @@ mod shutdown;
 mod snapshots;
 mod streams;
 
-use super::inbound::{CallRejection, InboundHandler, RaftMessageHandler, ReplicaStopped, SnapshotSink};
+use super::inbound::{CallRejection, InboundHandler, RaftMessageHandler, ReplicaStoppedError, SnapshotSink};
 
 use super::raft_client::RaftPeerClient;
 use super::server::TransportServer;
@@ -17,7 +17,7 @@ use super::snapshot::{SnapshotChunkReader, SnapshotChunkSource};
 use super::{Transport, TransportConfig};
 use crate::network::{Network, SimulatedNetwork, TcpNetwork};
 use crate::types::{
-    Address, AppendEntriesRequest, CommittedLeaderId, Entry, EntryData, LogId, Payload, SnapshotMeta,
+    Address, AppendEntriesRequest, CommittedLeaderId, Entry, LogEntryPayload, LogId, Payload, SnapshotMeta,
     SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, TypeConfig, Vote,
     VoteRequest, VoteResponse,
 };
@@ -44,7 +44,7 @@ pub(super) fn id(index: u64) -> LogId {
 
 /// An append of one entry of the given size at `index`.
 pub(super) fn append(index: u64, bytes: usize) -> AppendEntriesRequest {
-    let payload = Payload::Normal(EntryData(Bytes::from(vec![7; bytes])));
+    let payload = Payload::Normal(LogEntryPayload(Bytes::from(vec![7; bytes])));
     AppendEntriesRequest {
         vote: Vote::new_committed(1, 1),
         prev_log_id: index.checked_sub(1).map(id),
@@ -127,7 +127,7 @@ impl RaftMessageHandler for FakeReplicaHandle {
     fn append(
         &self,
         request: AppendEntriesRequest,
-    ) -> BoxFuture<'static, Result<StreamAppendResult, ReplicaStopped>> {
+    ) -> BoxFuture<'static, Result<StreamAppendResult, ReplicaStoppedError>> {
         self.0.heartbeats.fetch_add(1, Ordering::SeqCst);
         async move { Ok(Ok(request.prev_log_id)) }.boxed()
     }
@@ -135,7 +135,7 @@ impl RaftMessageHandler for FakeReplicaHandle {
     fn stream_append(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest>,
-    ) -> BoxStream<'static, Result<StreamAppendResult, ReplicaStopped>> {
+    ) -> BoxStream<'static, Result<StreamAppendResult, ReplicaStoppedError>> {
         let replica = self.0.clone();
         // As openraft does, requests are taken in as they come, ahead of their answers.
         let (taken, answers) = mpsc::unbounded_channel();
@@ -159,7 +159,7 @@ impl RaftMessageHandler for FakeReplicaHandle {
             let (replica, last): (Arc<FakeReplica>, Option<LogId>) = answers.recv().await?;
             pass(&replica.gate).await;
             if *replica.stopped.lock().unwrap() {
-                return Some((Err(ReplicaStopped("told so".into())), None));
+                return Some((Err(ReplicaStoppedError("told so".into())), None));
             }
             let conflict = *replica.conflict_at.lock().unwrap();
             match last.filter(|last| conflict == Some(last.index())) {
@@ -170,18 +170,21 @@ impl RaftMessageHandler for FakeReplicaHandle {
         answers.boxed()
     }
 
-    fn vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, ReplicaStopped>> {
+    fn vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, ReplicaStoppedError>> {
         async move { Ok(VoteResponse::new(request.vote, request.last_log_id, true)) }.boxed()
     }
 
-    fn pre_vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, ReplicaStopped>> {
+    fn pre_vote(
+        &self,
+        request: VoteRequest,
+    ) -> BoxFuture<'static, Result<VoteResponse, ReplicaStoppedError>> {
         async move { Ok(VoteResponse::new(request.vote, request.last_log_id, false)) }.boxed()
     }
 
     fn transfer_leader(
         &self,
         _request: TransferLeaderRequest,
-    ) -> BoxFuture<'static, Result<TransferLeaderResponse, ReplicaStopped>> {
+    ) -> BoxFuture<'static, Result<TransferLeaderResponse, ReplicaStoppedError>> {
         async move { Ok(Ok(())) }.boxed()
     }
 

@@ -3,9 +3,9 @@
 use super::*;
 use crate::runtime::RaftInstant;
 use crate::transport::batch::FrameBatch;
-use crate::transport::frame::{Frame, Kind};
+use crate::transport::frame::{Frame, FrameKind};
 use crate::transport::lane_kind::LaneKind;
-use crate::transport::queue::LaneQueue;
+use crate::transport::queue::LaneCallQueue;
 use openraft::async_runtime::Instant as _;
 
 const OPTION_TTL: Duration = Duration::from_millis(100);
@@ -269,17 +269,17 @@ async fn unknown_groups_and_stopped_replicas_back_off() {
 #[tokio::test(start_paused = true)]
 async fn a_stream_that_was_ended_leaves_nothing_in_its_lane() {
     let (config, kind) = (TransportConfig::default(), LaneKind::Entries);
-    let queue = LaneQueue::new(kind, "n2 entries".into(), &config, Arc::default(), Arc::default());
+    let queue = LaneCallQueue::new(kind, "n2 entries".into(), &config, Arc::default(), Arc::default());
     let queue = Arc::new(queue);
     let stream = queue.open_stream(GROUP).unwrap();
     for _ in 0..3 {
-        stream.send(Kind::Append, Bytes::from_static(b"waits"), None).unwrap();
+        stream.send(FrameKind::Append, Bytes::from_static(b"waits"), None).unwrap();
     }
-    let end = Frame { kind: Kind::End, group: GROUP, id: stream.id(), payload: Bytes::new() };
+    let end = Frame { kind: FrameKind::End, group: GROUP, id: stream.id(), payload: Bytes::new() };
     queue.deliver_reply(end).unwrap();
     queue.fill_batch(&mut FrameBatch::new(1_000));
     for _ in 0..2 {
-        queue.send_control_frame(Kind::Ping, GroupId(0), 0);
+        queue.send_control_frame(FrameKind::Ping, GroupId(0), 0);
         assert!(queue.has_frames(), "a ping still goes out");
         queue.fill_batch(&mut FrameBatch::new(1_000));
     }
