@@ -1,7 +1,7 @@
 //! Carries a write's author from the request to the log, for the write audit.
 //!
 //! ```text
-//!   HTTP or a service ── Writer ──▶ router: audited space? ── Author ──▶ leader's log ──▶ machine: the key's LastChange
+//!   HTTP or a service ── Writer ──▶ router: audited space? ── Author ──▶ leader's log ──▶ machine: the key's LastChangeRecord
 //! ```
 //! The node that authenticates a request sets its author. A caller cannot supply one.
 
@@ -57,7 +57,7 @@ pub(crate) fn author_of(
             spaces.insert(space);
         }
     };
-    for operation in items.iter().map(|item| &item.operation).filter(|operation| has_author(operation)) {
+    for operation in items.iter().map(|item| &item.operation).filter(|operation| needs_author(operation)) {
         match decode_transaction_step(operation) {
             Ok(Some(step)) => changed_spaces(&step).for_each(&mut add),
             Ok(None) => add(space),
@@ -77,7 +77,7 @@ pub(crate) fn author_of(
 }
 
 /// Whether an operation changes keys that its caller named. Deletions by lease or TTL expiry have no author.
-pub(crate) fn has_author(operation: &Operation<'_>) -> bool {
+pub(crate) fn needs_author(operation: &Operation<'_>) -> bool {
     matches!(
         operation,
         Operation::Put { .. }

@@ -128,7 +128,7 @@ impl NodeConfig {
         self.storage.validate()?;
         self.transport.validate()?;
         self.validate_limits()?;
-        self.validate_frames()?;
+        self.validate_frame_sizes()?;
         self.http.validate_hosts()?;
         self.http.validate(&self.limits).map_err(|error| error.to_string())
     }
@@ -203,7 +203,7 @@ impl NodeConfig {
     }
 
     /// Checks that frames can carry everything that the limits allow.
-    fn validate_frames(&self) -> Result<(), String> {
+    fn validate_frame_sizes(&self) -> Result<(), String> {
         let entry = self.raft.command_bytes_max.max(self.raft.entry_bytes_max).saturating_add(FRAME_OVERHEAD);
         let frame = self.transport.frame_bytes_max;
         if entry > frame {

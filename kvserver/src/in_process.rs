@@ -2,8 +2,8 @@
 
 use crate::audit::WriterIdentity;
 use crate::http::keep_alive::KeepAliveTimer;
-use crate::permission::check_service;
-use crate::rejection::check_bounds;
+use crate::permission::check_allowed_for_services;
+use crate::rejection::check_argument_ranges;
 use crate::service::{Service, WATCH_BEGIN_TIME, wait_for_changes};
 use crate::stages::traced;
 use futures_util::future::FutureExt;
@@ -38,7 +38,8 @@ pub fn send_from_service<'a>(
         _ => ("request", None),
     };
     let span = request.trace.take().and_then(|trace| tracer.go_on(trace, name, SpanKind::Internal));
-    let checked = check_service(&request).and_then(|()| check_bounds(&request.operation));
+    let checked =
+        check_allowed_for_services(&request).and_then(|()| check_argument_ranges(&request.operation));
     let reply = match (checked, long_poll) {
         (Err(error), _) => ready(Err(error)).boxed(),
         (Ok(()), None) => node.send(request),
@@ -65,7 +66,7 @@ async fn long_poll_watch(
         tokio::select! {
             biased;
             changes = &mut changes => return changes.map(Reply::Changes),
-            () = timer.tick() => on_keep_alive(),
+            () = timer.wait_until_due() => on_keep_alive(),
         }
     }
 }

@@ -9,12 +9,14 @@ use std::marker::PhantomData;
 pub(crate) struct JsonInteger<T>(pub(crate) T);
 
 /// For a required field.
-pub(crate) fn whole<'de, D: Deserializer<'de>, T: TryFrom<u64>>(deserializer: D) -> Result<T, D::Error> {
+pub(crate) fn deserialize_integer<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
     JsonInteger::deserialize(deserializer).map(|JsonInteger(number)| number)
 }
 
 /// For a field that may be null or, with serde's `default`, omitted.
-pub(crate) fn whole_or_null<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
+pub(crate) fn deserialize_optional<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
     let given = Option::deserialize(deserializer)?;
@@ -22,10 +24,10 @@ pub(crate) fn whole_or_null<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
 }
 
 /// For a field whose null differs from being omitted.
-pub(crate) fn whole_or_told_null<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
+pub(crate) fn deserialize_nullable<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
     deserializer: D,
 ) -> Result<Option<Option<T>>, D::Error> {
-    whole_or_null(deserializer).map(Some)
+    deserialize_optional(deserializer).map(Some)
 }
 
 impl<'de, T: TryFrom<u64>> Deserialize<'de> for JsonInteger<T> {

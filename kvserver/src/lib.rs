@@ -45,15 +45,15 @@ pub use config::{JoinConfig, NodeConfig};
 pub use error::{NodeFailure, StartError};
 pub use http::{Config as HttpConfig, OriginGuard};
 pub use in_process::send_from_service;
-pub use node::{Node, NodeDependencies, ReadinessHook, RouterFactory, ServiceHooks, memory_bound};
-pub use service::{BatchCall, Service};
+pub use node::{Node, NodeDependencies, ReadinessHook, RouterFactory, ServiceHttpHooks, memory_bound};
+pub use service::{BatchWithDeadline, Service};
 pub use stages::traced;
-pub use startup::member_list::configured_members;
+pub use startup::member_list::fetch_configured_members;
 pub use tokens::{fresh_token, is_node_token};
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    BatchCall as Call, JoinConfig as Join, NodeDependencies as Parts, NodeFailure as Failure,
+    BatchWithDeadline as Call, JoinConfig as Join, NodeDependencies as Parts, NodeFailure as Failure,
     OriginGuard as Guard, RouterFactory as Mount,
 };

@@ -65,13 +65,13 @@ pub(crate) use records::{BULK_ID_BITS, BULK_PREPARE_MS, last_change_key};
 pub use resume_point::CopyResumePoint;
 pub use scan::ScanRange;
 pub use shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused, ShardCopyStep};
-pub use transactions::RecoveryTask;
+pub use transactions::TransactionRecoveryTask;
 use transactions::transaction_step;
 pub use usage::{SpaceUsage, StoreUsage};
 
 use bounds::{HISTORY_BYTES_MAX, SHARDS_MAX};
 use bytes::Bytes;
-use copy::{CopyTracker, MachineMetadata, ShardSection};
+use copy::{CopyTracker, MachineMetadata, PositionInShard};
 use exactly_once::SessionLimits;
 use idle_sessions::ShardIdleIndex;
 use keys::VersionedValue;
@@ -92,7 +92,7 @@ use std::sync::Mutex;
 #[doc(hidden)]
 pub use self::{
     CopyResumePoint as Held, DroppedData as Garbage, KeyEventKind as Change, KeyExpiry as KeyStay,
-    RecoveryTask as Errand, ShardEvent as Event, ShardSummary as ShardView, StoreUsage as Usage,
+    ShardEvent as Event, ShardSummary as ShardView, StoreUsage as Usage, TransactionRecoveryTask as Errand,
 };
 
 /// A summary of one shard.
@@ -136,7 +136,7 @@ pub struct KvMachine {
 }
 
 /// The result of applying a command.
-enum ApplyResult {
+enum CommandApplyResult {
     Write(OperationResult<'static>),
     Lifecycle(ShardLifecycleResult),
 }
@@ -150,7 +150,7 @@ impl Default for KvMachine {
 impl KvMachine {
     /// Creates an empty machine.
     pub fn new() -> Self {
-        Self::with_bounds(SessionLimits::FORMAT)
+        Self::with_session_limits(SessionLimits::FORMAT)
     }
 
     /// Creates an empty machine whose watch history keeps at most `history_bytes_max` key bytes per shard beyond the
@@ -159,7 +159,7 @@ impl KvMachine {
         Self { history_bytes_max, ..Self::new() }
     }
 
-    fn with_bounds(bounds: SessionLimits) -> Self {
+    fn with_session_limits(bounds: SessionLimits) -> Self {
         Self {
             time_ms: 0,
             shards: BTreeMap::new(),
@@ -186,16 +186,16 @@ impl KvMachine {
 
     /// Looks up a key of a space; `None` if it is absent or its shard is not served here.
     pub fn get_in<'a>(&'a self, shard: ShardId, space: SpaceId, key: &[u8]) -> Option<Record<'a>> {
-        self.served_shard(shard).ok()?.record(space, key)
+        self.served_shard(shard).ok()?.key_record(space, key)
     }
 
     /// One page of the keys of `default` over all shards that are served here, in byte order, as a
     /// [`Reply::Share`].
     pub fn scan(&self, range: &ScanRange<'_>) -> Reply<'_> {
-        self.scan_in(SpaceId::DEFAULT, range)
+        self.scan_space(SpaceId::DEFAULT, range)
     }
 
-    fn scan_in(&self, space: SpaceId, range: &ScanRange<'_>) -> Reply<'_> {
+    fn scan_space(&self, space: SpaceId, range: &ScanRange<'_>) -> Reply<'_> {
         let is_served = |shard: &Shard| matches!(shard.state, ShardState::Serving { .. });
         let served = || self.shards.iter().filter(|(_, shard)| is_served(shard));
         let (records, more) = scan::scan_page(served().filter_map(|(_, shard)| shard.keys(space)), range);
@@ -245,7 +245,7 @@ impl KvMachine {
                             scan::scan_page(self.served_shard(shard)?.keys(space).into_iter(), &range);
                         Ok(Reply::Page { records, more })
                     }
-                    None => Ok(self.scan_in(space, &range)),
+                    None => Ok(self.scan_space(space, &range)),
                 }
             }
             Operation::Last { prefix, before, limit, bytes_max } => {
@@ -275,7 +275,7 @@ impl KvMachine {
         revision: Revision,
     ) -> Option<impl Iterator<Item = ShardEvent<'_>> + '_> {
         let events = self.shards.get(&shard).map(|shard| &shard.events);
-        let known = events.is_none_or(|events| events.floor() <= revision);
+        let known = events.is_none_or(|events| events.window_floor() <= revision);
         known.then(|| events.into_iter().flat_map(move |events| events.events_after(revision)))
     }
 
@@ -297,7 +297,7 @@ impl KvMachine {
         space: SpaceId,
         key: &[u8],
     ) -> Option<Record<'a>> {
-        self.shards.get(&shard)?.record(space, key)
+        self.shards.get(&shard)?.key_record(space, key)
     }
 
     /// Like [`events_after`](Self::events_after), but includes this replica's longer, unreplicated history.
@@ -311,7 +311,7 @@ impl KvMachine {
 
     /// A hash of the whole state, equal on all replicas; for tests and replica comparison. Walks all data.
     pub fn digest(&self) -> u64 {
-        digest::digest(self)
+        digest::machine_digest(self)
     }
 
     /// Executes a write, or returns its cached reply.
@@ -319,7 +319,7 @@ impl KvMachine {
         if write.shard.0 >= SHARDS_MAX {
             return Err(Error::new(Code::BadRequest, format!("shard is out of range: {}", write.shard)));
         }
-        let holds_any = self.served_shard(write.shard)?.derived.locks.count() > 0;
+        let holds_any = self.served_shard(write.shard)?.derived.locks.locked_key_count() > 0;
         if space != SpaceId::DEFAULT {
             self.check_space_writable(space)?;
         }
@@ -371,21 +371,23 @@ impl KvMachine {
         }
     }
 
-    fn apply_command(&mut self, at: ApplyContext, command: &[u8]) -> ApplyResult {
+    fn apply_command(&mut self, at: ApplyContext, command: &[u8]) -> CommandApplyResult {
         let (author, command) =
             decode_command(command).unwrap_or_else(|why| raftstore::panic_unreadable_command(at, &why));
         self.time_ms = self.time_ms.max(at.time_ms);
         self.expire_sessions();
         match command {
             Command::Write(write) => {
-                ApplyResult::Write(self.execute_with_author(author, SpaceId::DEFAULT, &write))
+                CommandApplyResult::Write(self.execute_with_author(author, SpaceId::DEFAULT, &write))
             }
             Command::WriteIn { space, write } => {
-                ApplyResult::Write(self.execute_with_author(author, space, &write))
+                CommandApplyResult::Write(self.execute_with_author(author, space, &write))
             }
-            Command::Own { shards, epoch } => ApplyResult::Lifecycle(self.bootstrap_shards(&shards, epoch)),
-            Command::Move(command) => ApplyResult::Lifecycle(self.apply_move_step(at.index, &command)),
-            Command::Spaces(known) => ApplyResult::Lifecycle(self.apply_space_list(&known)),
+            Command::Own { shards, epoch } => {
+                CommandApplyResult::Lifecycle(self.bootstrap_shards(&shards, epoch))
+            }
+            Command::Move(command) => CommandApplyResult::Lifecycle(self.apply_move_step(at.index, &command)),
+            Command::Spaces(known) => CommandApplyResult::Lifecycle(self.apply_space_list(&known)),
         }
     }
 
@@ -437,10 +439,10 @@ fn execute_operation(
         Operation::Expire { .. } => return leases::expire_due(id, shard, (now_ms, copies)),
         _ => {}
     }
-    let outcome = shard.write(space, operation);
+    let outcome = shard.execute_write(space, operation);
     if let (Some((existed, exists)), Some(key)) = (outcome.existence_change(), operation.key()) {
-        copies.mark_changed(id, &ShardSection::Key(space, Cow::Borrowed(key)), existed, exists);
-        copies.mark_changed(id, &ShardSection::Tail, true, true);
+        copies.mark_changed(id, &PositionInShard::Key(space, Cow::Borrowed(key)), existed, exists);
+        copies.mark_changed(id, &PositionInShard::Tail, true, true);
         audit::record_change(id, shard, (space, key), outcome, copies);
         if shard.derived.has_expiring_keys() && !matches!(operation, Operation::Append { .. }) {
             leases::clear_key_expiry(id, shard, (space, key), copies);
@@ -483,8 +485,8 @@ impl Machine for KvMachine {
         let result = self.apply_command(at, command);
         self.answer.clear();
         match result {
-            ApplyResult::Write(answer) => proto::encode_into(&answer, &mut self.answer),
-            ApplyResult::Lifecycle(answer) => proto::encode_into(&answer, &mut self.answer),
+            CommandApplyResult::Write(answer) => proto::encode_into(&answer, &mut self.answer),
+            CommandApplyResult::Lifecycle(answer) => proto::encode_into(&answer, &mut self.answer),
         }
         Bytes::copy_from_slice(&self.answer)
     }

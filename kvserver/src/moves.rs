@@ -27,8 +27,8 @@ pub mod watch;
 
 pub(crate) use destination::MoveSupervisor;
 pub(crate) use message::MOVE_SERVICE;
-pub(crate) use progress::{EndedMove, MoveProgress, MoveTracker};
-pub(crate) use source::MoveSource;
+pub(crate) use progress::{EndedMove, MoveProgress, MoveProgressTracker};
+pub(crate) use source::MoveSourceServer;
 
 use crate::replica::Replica;
 use bytes::Bytes;
@@ -42,7 +42,7 @@ async fn propose_step(
     step: MoveCommand<'_>,
 ) -> Result<ShardLifecycleResult, ProposeError> {
     let answer = replica.group.propose(Bytes::from(proto::encode(&Command::Move(step)))).await?;
-    decode_answer(replica.group.id(), &answer)
+    decode_step_reply(replica.group.id(), &answer)
 }
 
 /// Proposes several steps, in one log entry if they fit; returns their replies in any order.
@@ -52,10 +52,10 @@ async fn propose_steps(
 ) -> Vec<Result<ShardLifecycleResult, ProposeError>> {
     let commands = steps.map(|step| Bytes::from(proto::encode(&Command::Move(step))));
     let answers = replica.group.propose_all(commands, |_| {});
-    answers.map(|(_, answer)| decode_answer(replica.group.id(), &answer?)).collect().await
+    answers.map(|(_, answer)| decode_step_reply(replica.group.id(), &answer?)).collect().await
 }
 
-fn decode_answer(group: GroupId, answer: &[u8]) -> Result<ShardLifecycleResult, ProposeError> {
+fn decode_step_reply(group: GroupId, answer: &[u8]) -> Result<ShardLifecycleResult, ProposeError> {
     // The machine answers every step; a malformed reply would come from another build.
     proto::decode(answer).map_err(|_| ProposeError::Unknown { group, why: "its answer is malformed" })
 }

@@ -13,9 +13,9 @@ mod upgrade;
 use crate::config::NodeConfig;
 use crate::error::{NodeFailure, StartError};
 use crate::http::{self, ServerExtensions};
-use crate::leadership::transfer::Leadership;
+use crate::leadership::transfer::LeaderTransferService;
 use crate::leadership::{LEADERSHIP_SERVICE, monitor};
-use crate::moves::{MOVE_SERVICE, MoveSource, MoveSupervisor, MoveTracker};
+use crate::moves::{MOVE_SERVICE, MoveProgressTracker, MoveSourceServer, MoveSupervisor};
 use crate::reconcile::idle_node::IdleNodeMonitor;
 use crate::reconcile::membership_driver::MembershipDriver;
 use crate::reconcile::replica_reconciler::{ReplicaReconciler, expected_groups};
@@ -25,18 +25,18 @@ use crate::routing::router::{
     AUTHORED_BATCH_SERVICE, BATCH_SERVICE, NodesWithoutTracing, Router, SPACE_BATCH_SERVICE, TRACED_SERVICE,
 };
 use crate::routing::routes::RoutingTable;
-use crate::routing::shard_traffic::ShardTraffic;
+use crate::routing::shard_traffic::ShardTrafficCounters;
 use crate::routing::spaces::{SpaceDirectory, local_space_reports};
 use crate::service::{ExtraMetricsHook, Service};
-use crate::stages::SlowLog;
-use crate::startup::cluster_shape::{self, ClusterShape};
-use crate::startup::known_peers::KnownPeers;
+use crate::stages::SlowLogRateLimiter;
+use crate::startup::cluster_shape::{self, BootstrapClusterShape};
+use crate::startup::known_peers::PersistedPeerList;
 use crate::startup::member_list::{self, MEMBER_LIST_SERVICE};
-use crate::startup::stale_disk::{self, StaleDiskMonitor};
-use crate::startup::voter_readiness::VoterReadiness;
+use crate::startup::stale_disk::{self, StaleDiskWipeMonitor};
+use crate::startup::voter_readiness::VoterReadinessGate;
 use crate::startup::{formation, join, level};
 use crate::tokens::{TokenStore, TokenSyncTask};
-use crate::transactions::ShardClient;
+use crate::transactions::InternalShardClient;
 use crate::transactions::driver::TransactionRecoveryDriver;
 use crate::watching;
 use crate::watching::dispatcher::{FILTERED_WATCH_SERVICE, WATCH_SERVICE};
@@ -50,7 +50,7 @@ use memory::MemoryMonitor;
 pub use memory::memory_bound;
 use proto::{Epoch, GroupId, Level, NodeId, NodeSpec};
 use raftstore::{
-    Address, CallRejection, Clock, Disk, Fatal, Host, HostConfig, Network, PeerServices, SledDisk,
+    Address, CallRejection, Clock, Disk, Fatal, Host, HostConfig, Network, PeerRequestHandler, SledDisk,
     SystemClock, TcpNetwork, has_formed,
 };
 use shardctrler::{
@@ -84,12 +84,12 @@ const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub type RouterFactory = Box<dyn FnOnce(Arc<dyn Service>) -> axum::Router + Send>;
 
 /// The routes and readiness hook that a node's in-process services add to its HTTP port.
-pub struct ServiceHooks {
+pub struct ServiceHttpHooks {
     routes: Box<dyn FnOnce(Arc<dyn Service>) -> Vec<ServiceRoute> + Send>,
     readiness: ReadinessHook,
 }
 
-impl ServiceHooks {
+impl ServiceHttpHooks {
     /// `routes` is called once, with the node, before the node listens.
     pub fn new(routes: impl FnOnce(Arc<dyn Service>) -> Vec<ServiceRoute> + Send + 'static) -> Self {
         Self { routes: Box::new(routes), readiness: Arc::new(|readiness| readiness) }
@@ -222,7 +222,7 @@ impl Node {
         config: NodeConfig,
         parts: NodeDependencies,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        Self::start_with_services(config, parts, ServiceHooks::new(|_| Vec::new()))
+        Self::start_with_services(config, parts, ServiceHttpHooks::new(|_| Vec::new()))
     }
 
     /// Starts a node as [`start_from`](Self::start_from) does, with services in its process.
@@ -232,7 +232,7 @@ impl Node {
     pub fn start_with_services(
         config: NodeConfig,
         parts: NodeDependencies,
-        hooks: ServiceHooks,
+        hooks: ServiceHttpHooks,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
             if let Some(disk) = parts.disk.clone() {
@@ -241,7 +241,8 @@ impl Node {
             // With its own data directory, the node also enforces its memory limit.
             let memory = MemoryMonitor::for_process(config.memory_bytes_max);
             let disk = Arc::new(SledDisk::open(&config.data).map_err(Fatal::from)?);
-            let mut node = Self::start_on_disk(memory.fit_config(config), disk, parts, hooks).await?;
+            let mut node =
+                Self::start_on_disk(memory.cap_config_to_limit(config), disk, parts, hooks).await?;
             let (intake, replicas) = (node.router.host.intake().clone(), node.router.replicas.clone());
             node.tasks.spawn(memory.run(intake, move || replicas.data_bytes()));
             Ok(node)
@@ -252,7 +253,7 @@ impl Node {
         config: NodeConfig,
         disk: Arc<dyn Disk>,
         parts: NodeDependencies,
-        hooks: ServiceHooks,
+        hooks: ServiceHttpHooks,
     ) -> Result<Self, StartError> {
         let (network, clock) = (parts.network.clone(), parts.clock.clone());
         config.validate().map_err(StartError::Config)?;
@@ -268,7 +269,7 @@ impl Node {
         stale_disk::recheck_pending_wipe(&disk, &host_config, &network, &clock).await?;
         let is_renewed = stale_disk::wipe_if_pending(&disk, config.node).await?;
         let (born, known) = load_cluster_state(&config, &host_config, &disk, &network, &clock).await?;
-        let recalled = RecoveredClusterState { shape: born, known, is_renewed, vouched };
+        let recalled = StartupClusterInfo { shape: born, known, is_renewed, vouched };
         let host = Host::start(host_config, disk.clone(), network, clock).await?;
         match Self::assemble(&config, recalled, &host, &disk, parts, hooks).await {
             Ok(node) => Ok(node),
@@ -283,11 +284,11 @@ impl Node {
 
     async fn assemble(
         config: &NodeConfig,
-        recalled: RecoveredClusterState,
+        recalled: StartupClusterInfo,
         host: &Arc<Host>,
         disk: &Arc<dyn Disk>,
         parts: NodeDependencies,
-        hooks: ServiceHooks,
+        hooks: ServiceHttpHooks,
     ) -> Result<Self, StartError> {
         let NodeDependencies {
             clients,
@@ -299,7 +300,7 @@ impl Node {
             tracer,
             ..
         } = parts;
-        let RecoveredClusterState { shape: born, known, is_renewed, vouched } = recalled;
+        let StartupClusterInfo { shape: born, known, is_renewed, vouched } = recalled;
         cluster_shape::check_or_store_shape(disk, born).await?;
         if let Some(known) = &known {
             known.save(disk).await?;
@@ -325,7 +326,7 @@ impl Node {
         controller.suppose(vouched);
         tasks.spawn(level::persist_level(disk.clone(), controller.clone().found_level()));
         let replicas = Arc::new(LocalReplicas::default());
-        let source = Arc::new(MoveSource::new(replicas.clone()));
+        let source = Arc::new(MoveSourceServer::new(replicas.clone()));
         let router = Arc::new(Router {
             host: host.clone(),
             replicas: replicas.clone(),
@@ -333,8 +334,8 @@ impl Node {
             spaces: SpaceDirectory::new(controller.spaces()),
             level: controller.level(),
             shards: born.shards,
-            traffic: ShardTraffic::new(born.shards),
-            slow_log: SlowLog::new(Duration::from_millis(config.http.slow_ms)),
+            traffic: ShardTrafficCounters::new(born.shards),
+            slow_log: SlowLogRateLimiter::new(Duration::from_millis(config.http.slow_ms)),
             tracer: tracer.clone(),
             traceless: NodesWithoutTracing::default(),
             authenticator: authenticator.clone(),
@@ -343,7 +344,7 @@ impl Node {
             touch_max: Duration::from_millis(config.raft.election_timeout_ms_max) * CONTACT_ELECTION_TIMEOUTS,
             stopping: AtomicBool::new(false),
         });
-        let leadership = Leadership::new(host.clone(), controller.clone(), replicas.clone());
+        let leadership = LeaderTransferService::new(host.clone(), controller.clone(), replicas.clone());
         let (served, asked) = (Arc::downgrade(&router), Arc::downgrade(&controller));
         let first_members = config.members.keys().copied().filter(|_| is_first).collect();
         let peers = PeerRpcHandler {
@@ -355,7 +356,7 @@ impl Node {
         };
         host.set_services(Arc::new(peers));
         let is_new = known.as_ref().is_none_or(|known| known.named == Epoch(0));
-        let voter_readiness = VoterReadiness::load(disk, host.node(), host.incarnation(), is_new).await?;
+        let voter_readiness = VoterReadinessGate::load(disk, host.node(), host.incarnation(), is_new).await?;
         let voter_readiness = Arc::new(voter_readiness);
         let frontend = Arc::new(NodeService {
             is_renewed,
@@ -402,9 +403,9 @@ impl Node {
         tasks.spawn(moves.run());
         tasks.spawn(router.clone().poll_space_usage());
         tasks.spawn(frontend.hub.clone().run());
-        tasks.spawn(TransactionRecoveryDriver { shards: ShardClient::new(router.clone()) }.run());
+        tasks.spawn(TransactionRecoveryDriver { shards: InternalShardClient::new(router.clone()) }.run());
         tasks.spawn(SpaceListPropagator { spaces: controller.spaces(), replicas: replicas.clone() }.run());
-        let renewal = StaleDiskMonitor {
+        let renewal = StaleDiskWipeMonitor {
             host: host.clone(),
             controller: controller.clone(),
             replicas: replicas.clone(),
@@ -459,8 +460,8 @@ impl Node {
 
     /// This node's replicas, for tests.
     #[cfg(feature = "watch")]
-    pub fn watch(&self) -> crate::moves::watch::ReplicaInspector {
-        crate::moves::watch::ReplicaInspector::new(
+    pub fn watch(&self) -> crate::moves::watch::TestReplicaInspector {
+        crate::moves::watch::TestReplicaInspector::new(
             self.router.replicas.clone(),
             self.frontend.controller.clone(),
         )
@@ -489,7 +490,7 @@ impl Node {
     }
 
     /// The moves that this node drives.
-    pub fn moves(&self) -> &MoveTracker {
+    pub fn moves(&self) -> &MoveProgressTracker {
         &self.frontend.moves
     }
 
@@ -505,7 +506,7 @@ impl Node {
 
     async fn wait_until_ready(&self, deadline: Duration) -> Result<(), String> {
         let until = Instant::now() + deadline;
-        let mut missing = "the node has not heard of the cluster's map yet".to_owned();
+        let mut missing = "the node has not received the shard map yet".to_owned();
         loop {
             if !self.frontend.controller.is_member_of_cluster() {
                 if let Some(why) = self.frontend.controller.refused() {
@@ -545,7 +546,7 @@ impl Node {
     }
 
     /// The peer addresses of the cluster's other nodes; `None` as long as this node has never known its cluster.
-    pub fn peers(&self) -> Option<BTreeMap<NodeId, String>> {
+    pub fn peer_addresses(&self) -> Option<BTreeMap<NodeId, String>> {
         let Ok(map) = self.router.routes.map() else { return self.remembered_peers.clone() };
         let others = map.nodes.iter().filter(|view| view.node != self.node());
         Some(others.map(|view| (view.node, view.spec.peer.clone())).collect())
@@ -609,11 +610,11 @@ impl Node {
 }
 
 /// What a node knows of its cluster before it starts.
-struct RecoveredClusterState {
+struct StartupClusterInfo {
     /// The shape that the cluster was bootstrapped with.
-    shape: ClusterShape,
+    shape: BootstrapClusterShape,
     /// The known peers; `None` for an initial member that has not seen the bootstrap yet.
-    known: Option<KnownPeers>,
+    known: Option<PersistedPeerList>,
     /// Whether the disk was emptied because it was restored from an older copy.
     is_renewed: bool,
     /// The level recorded on its disk.
@@ -627,8 +628,8 @@ async fn load_cluster_state(
     disk: &Arc<dyn Disk>,
     network: &Arc<dyn Network>,
     clock: &Arc<dyn Clock>,
-) -> Result<(ClusterShape, Option<KnownPeers>), StartError> {
-    let (born, known) = (cluster_shape::load_shape(disk).await?, KnownPeers::load(disk).await?);
+) -> Result<(BootstrapClusterShape, Option<PersistedPeerList>), StartError> {
+    let (born, known) = (cluster_shape::load_shape(disk).await?, PersistedPeerList::load(disk).await?);
     let has_formed = has_formed(disk).await?;
     match (born, known, &config.join) {
         // It has joined before, or was an initial member, so the disk overrides the configuration.
@@ -648,13 +649,15 @@ async fn load_cluster_state(
             let why = "join must name a node to ask: this one had not met its cluster when it stopped";
             Err(StartError::Config(why.to_owned()))
         }
-        (_, known, None) => Ok((ClusterShape { shards: config.shards, groups: config.groups }, known)),
+        (_, known, None) => {
+            Ok((BootstrapClusterShape { shards: config.shards, groups: config.groups }, known))
+        }
     }
 }
 
 /// Registers addresses before any lookup: this node's own, the peers' configured ones (which help if all nodes moved), and
 /// their last known ones, which are tried first.
-fn register_addresses(config: &NodeConfig, host: &Host, known: Option<&KnownPeers>) {
+fn register_addresses(config: &NodeConfig, host: &Host, known: Option<&PersistedPeerList>) {
     host.advertise(&config.address().peer);
     let configured = config.members.iter().map(|(node, address)| (node, &address.peer));
     let known = known.iter().flat_map(|known| &known.peers);
@@ -667,7 +670,7 @@ fn register_addresses(config: &NodeConfig, host: &Host, known: Option<&KnownPeer
 fn controller_settings(
     config: &NodeConfig,
     host: &Host,
-    known: Option<&KnownPeers>,
+    known: Option<&PersistedPeerList>,
 ) -> ControllerHandleConfig {
     let own = config.address();
     let mut seeds = config.members.clone();
@@ -691,8 +694,8 @@ fn controller_settings(
 struct PeerRpcHandler {
     router: Weak<Router>,
     controller: Weak<ControllerHandle>,
-    source: Arc<MoveSource>,
-    leadership: Weak<Leadership>,
+    source: Arc<MoveSourceServer>,
+    leadership: Weak<LeaderTransferService>,
     /// The ids in `members`, on a first member that knew no cluster at its start.
     first_members: Vec<NodeId>,
 }
@@ -709,7 +712,7 @@ async fn confirmed_group_members(
     }
 }
 
-impl PeerServices for PeerRpcHandler {
+impl PeerRequestHandler for PeerRpcHandler {
     fn call(
         &self,
         from: NodeId,
@@ -737,7 +740,7 @@ impl PeerServices for PeerRpcHandler {
                     let members = |group| confirmed_group_members(&router.replicas, &controller, group);
                     controller.serve(&body, deadline, members).await
                 }
-                LEADERSHIP_SERVICE => leadership.serve(from, &body, deadline).await,
+                LEADERSHIP_SERVICE => leadership.handle_request(from, &body, deadline).await,
                 MOVE_SERVICE => source.serve(&body).await,
                 WATCH_SERVICE => watching::dispatcher::serve_watch_poll(&router, &body, deadline).await,
                 FILTERED_WATCH_SERVICE => {

@@ -6,12 +6,12 @@
 
 use crate::service::Service;
 use crate::tokens::LeaseOwnerKeys;
-use access::{AccessTarget, AuditGuard, Authenticator, Caller, SPACE, TokenMode, is_protected_space};
+use access::{AuditGuard, Authenticator, Caller, PermissionTarget, SPACE, TokenMode, is_protected_space};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::request::{
-    KeyAccess, LeaseAccess, LeaseRequest, Operation, QualifiedKey, Reply, Request, RequiredPermission,
-    WriteLeaseOptions, item,
+    KeyAccessTarget, LeaseAccessKind, LeaseRequest, Operation, QualifiedKey, Reply, Request,
+    RequiredPermission, WriteLeaseOptions, item,
 };
 use proto::{BatchReply, BatchRequest, Code, Error, KeyExpiry, LeaseId, Right, WritePrecondition};
 use std::time::Duration;
@@ -25,7 +25,7 @@ const AUDITED_KEYS_MAX: usize = 10;
 
 /// The node's service, restricted to what one caller may do.
 #[derive(Clone, Copy)]
-pub(crate) struct AuthorizedService<'a> {
+pub(crate) struct CallerScopedService<'a> {
     pub(crate) service: &'a dyn Service,
     pub(crate) caller: &'a Caller,
     pub(crate) authenticator: &'a Authenticator,
@@ -37,9 +37,9 @@ type LookupContext = (Instant, u128);
 
 /// The checks that the token alone cannot decide, because they need reads or writes in the cluster.
 #[derive(Default)]
-struct DeferredChecks {
+struct DeferredPermissionChecks {
     /// The existing leases that the request uses.
-    leases: Vec<(LeaseId, LeaseAccess)>,
+    leases: Vec<(LeaseId, LeaseAccessKind)>,
     /// Those that it attaches keys of protected spaces to.
     protected_leases: Vec<LeaseId>,
     /// Its first writes to protected spaces, as the audit log names them.
@@ -54,9 +54,9 @@ struct DeferredChecks {
     lookup: Option<LookupContext>,
 }
 
-impl DeferredChecks {
-    fn add(&mut self, access: &KeyAccess<'_>) {
-        self.leases.extend(access.lease.map(|lease| (lease, LeaseAccess::Use)));
+impl DeferredPermissionChecks {
+    fn add(&mut self, access: &KeyAccessTarget<'_>) {
+        self.leases.extend(access.lease.map(|lease| (lease, LeaseAccessKind::Use)));
         let Some(verb) = access.verb.filter(|_| is_protected_space(access.space)) else { return };
         self.protected_leases.extend(access.lease.filter(|lease| !self.protected_leases.contains(lease)));
         self.changes_tokens |= access.space == SPACE;
@@ -76,7 +76,7 @@ impl DeferredChecks {
 }
 
 /// Rejects requests that no service may send: a service acts for its callers, who must not be able to change permissions.
-pub(crate) fn check_service(request: &Request<'_>) -> Result<(), Error> {
+pub(crate) fn check_allowed_for_services(request: &Request<'_>) -> Result<(), Error> {
     let check_space = |space: &str| match space {
         SPACE => Err(Error::new(Code::Forbidden, "services have nothing to do with this space")),
         _ => Ok(()),
@@ -91,10 +91,10 @@ pub(crate) fn check_service(request: &Request<'_>) -> Result<(), Error> {
     })
 }
 
-impl<'a> AuthorizedService<'a> {
+impl<'a> CallerScopedService<'a> {
     /// Sends `request` to the node. What the token alone forbids is refused at once.
     pub(crate) fn send(self, request: Request<'a>) -> Result<BoxFuture<'a, Result<Reply, Error>>, Error> {
-        let mut deferred = DeferredChecks::default();
+        let mut deferred = DeferredPermissionChecks::default();
         request.for_each_permission(|need| self.check(request.space, need, &mut deferred))?;
         Ok(match deferred.leases.is_empty() && deferred.writes.is_empty() && !deferred.grants_lease {
             true => self.service.send(request),
@@ -106,11 +106,11 @@ impl<'a> AuthorizedService<'a> {
         &self,
         space: &str,
         need: RequiredPermission<'_>,
-        deferred: &mut DeferredChecks,
+        deferred: &mut DeferredPermissionChecks,
     ) -> Result<(), Error> {
         match need {
             RequiredPermission::Keys(access) => {
-                let what = if access.is_prefix { AccessTarget::Keys } else { AccessTarget::Key };
+                let what = if access.is_prefix { PermissionTarget::Keys } else { PermissionTarget::Key };
                 deferred.add(&access);
                 self.caller.may(access.right, what(access.space, access.key))
             }
@@ -133,18 +133,19 @@ impl<'a> AuthorizedService<'a> {
                     deferred.lookup = Some((deadline, batch.request_id));
                 }
                 // Checked after the keys, whose error is more specific.
-                self.caller.may(Right::Read, AccessTarget::SomeKeys(space))
+                self.caller.may(Right::Read, PermissionTarget::SomeKeys(space))
             }
             RequiredPermission::NewLease { near } => {
                 deferred.grants_lease = true;
                 // The lease id reveals how many leases the shard of `near` has granted.
-                self.caller.may(Right::Write, near.map_or(AccessTarget::Anything, AccessTarget::KeyAnywhere))
+                self.caller
+                    .may(Right::Write, near.map_or(PermissionTarget::Anything, PermissionTarget::KeyAnywhere))
             }
             RequiredPermission::Lease(lease, claim) => {
                 deferred.leases.push((lease, claim));
-                self.caller.may(right_for(claim), AccessTarget::Anything)
+                self.caller.may(required_lease_right(claim), PermissionTarget::Anything)
             }
-            RequiredPermission::Backup => self.caller.may_back_up(),
+            RequiredPermission::Backup => self.caller.check_may_back_up(),
             RequiredPermission::Internal => Err(node_only_error()),
         }
     }
@@ -152,15 +153,15 @@ impl<'a> AuthorizedService<'a> {
     /// Runs the deferred checks, sends `request`, and records it in the audit log if it touches a protected space.
     async fn check_deferred_and_send(
         self,
-        deferred: DeferredChecks,
+        deferred: DeferredPermissionChecks,
         request: Request<'a>,
     ) -> Result<Reply, Error> {
         let lookup = deferred.lookup.unwrap_or((request.deadline.into(), request.request_id));
         let mut entry = deferred.audit_entry().filter(|_| self.is_audited());
         for &(lease, claim) in &deferred.leases {
-            self.check_lease(lease, claim, lookup).await?;
-            if claim == LeaseAccess::Revoke && self.is_protected_lease(lease, lookup).await? {
-                self.caller.may(Right::Admin, AccessTarget::Anything)?;
+            self.check_lease_access(lease, claim, lookup).await?;
+            if claim == LeaseAccessKind::Revoke && self.is_protected_lease(lease, lookup).await? {
+                self.caller.may(Right::Admin, PermissionTarget::Anything)?;
                 entry = Some(format!("revoke the lease {lease}, which holds keys of a protected space"));
             }
         }
@@ -206,15 +207,15 @@ impl<'a> AuthorizedService<'a> {
     }
 
     /// A key-restricted token may use the leases that it was granted, and those whose keys it may all change.
-    async fn check_lease(
+    async fn check_lease_access(
         &self,
         lease: LeaseId,
-        claim: LeaseAccess,
+        claim: LeaseAccessKind,
         lookup: LookupContext,
     ) -> Result<(), Error> {
-        let needs = right_for(claim);
+        let needs = required_lease_right(claim);
         let Caller::Holder(holder) = self.caller else { return Ok(()) };
-        if self.caller.may(needs, AccessTarget::AllKeys).is_ok() {
+        if self.caller.may(needs, PermissionTarget::AllKeys).is_ok() {
             return Ok(());
         }
         let owner = self.lease_owner(lease, lookup).await?;
@@ -226,10 +227,10 @@ impl<'a> AuthorizedService<'a> {
         let mut keys: Vec<QualifiedKey<String>> = self.service.call(internal_request(list, lookup)).await?;
         keys.retain(|place| !LeaseOwnerKeys::is_owner_record(place));
         let may = |place: &QualifiedKey<String>| {
-            self.caller.may(needs, AccessTarget::Key(&place.space, &place.key))
+            self.caller.may(needs, PermissionTarget::Key(&place.space, &place.key))
         };
         let mays = keys.len() <= LEASE_KEYS_MAX as usize && keys.iter().all(|place| may(place).is_ok());
-        if is_open_to_others(claim, owner.is_some(), (!keys.is_empty()).then_some(mays)) {
+        if may_use_foreign_lease(claim, owner.is_some(), (!keys.is_empty()).then_some(mays)) {
             return Ok(());
         }
         if keys.is_empty() {
@@ -269,8 +270,8 @@ fn internal_request(operation: Operation, (deadline, request_id): LookupContext)
     Request::new(SPACE, deadline, request_id, operation)
 }
 
-fn right_for(claim: LeaseAccess) -> Right {
-    if claim == LeaseAccess::Read { Right::Read } else { Right::Write }
+fn required_lease_right(claim: LeaseAccessKind) -> Right {
+    if claim == LeaseAccessKind::Read { Right::Read } else { Right::Write }
 }
 
 fn node_only_error() -> Error {
@@ -282,11 +283,11 @@ fn node_only_error() -> Error {
 ///
 /// A lease without an owner was granted to a token for all keys, or by a node of an earlier build. Its grantee must be able
 /// to attach the first key, and no other token may revoke it meanwhile.
-fn is_open_to_others(claim: LeaseAccess, owned: bool, mays: Option<bool>) -> bool {
+fn may_use_foreign_lease(claim: LeaseAccessKind, owned: bool, mays: Option<bool>) -> bool {
     match (claim, mays) {
         (_, Some(false)) => false,
-        (LeaseAccess::Revoke, mays) => !owned && mays.is_some(),
-        (LeaseAccess::Read | LeaseAccess::Use, mays) => !owned || mays.is_some(),
+        (LeaseAccessKind::Revoke, mays) => !owned && mays.is_some(),
+        (LeaseAccessKind::Read | LeaseAccessKind::Use, mays) => !owned || mays.is_some(),
     }
 }
 
@@ -312,19 +313,19 @@ mod tests {
     #[test]
     fn leases_are_their_tokens_own() {
         for (claim, owned, mays, expected) in [
-            (LeaseAccess::Use, true, Some(true), true),
-            (LeaseAccess::Use, true, Some(false), false),
-            (LeaseAccess::Use, true, None, false),
-            (LeaseAccess::Use, false, None, true),
-            (LeaseAccess::Use, false, Some(false), false),
-            (LeaseAccess::Read, true, None, false),
-            (LeaseAccess::Read, true, Some(true), true),
-            (LeaseAccess::Revoke, true, Some(true), false),
-            (LeaseAccess::Revoke, false, Some(true), true),
-            (LeaseAccess::Revoke, false, Some(false), false),
-            (LeaseAccess::Revoke, false, None, false),
+            (LeaseAccessKind::Use, true, Some(true), true),
+            (LeaseAccessKind::Use, true, Some(false), false),
+            (LeaseAccessKind::Use, true, None, false),
+            (LeaseAccessKind::Use, false, None, true),
+            (LeaseAccessKind::Use, false, Some(false), false),
+            (LeaseAccessKind::Read, true, None, false),
+            (LeaseAccessKind::Read, true, Some(true), true),
+            (LeaseAccessKind::Revoke, true, Some(true), false),
+            (LeaseAccessKind::Revoke, false, Some(true), true),
+            (LeaseAccessKind::Revoke, false, Some(false), false),
+            (LeaseAccessKind::Revoke, false, None, false),
         ] {
-            assert_eq!(is_open_to_others(claim, owned, mays), expected, "{claim:?} {owned} {mays:?}");
+            assert_eq!(may_use_foreign_lease(claim, owned, mays), expected, "{claim:?} {owned} {mays:?}");
         }
     }
 
@@ -346,7 +347,7 @@ mod tests {
     #[test]
     fn audit_entries_name_keys() {
         let entry = |space, count| {
-            let mut deferred = DeferredChecks::default();
+            let mut deferred = DeferredPermissionChecks::default();
             let add = |need: RequiredPermission<'_>| {
                 let RequiredPermission::Keys(access) = need else {
                     panic!("a put needs its key, not {need:?}")
@@ -368,7 +369,8 @@ mod tests {
     fn services_do_not_reach_tokens() {
         use proto::request::{KeyAction, Transaction, TransactionDependencies, WatchRequest, WatchTarget};
         let code = |space, operation| {
-            check_service(&Request::new(space, Instant::now(), 0, operation)).map_err(|error| error.code)
+            check_allowed_for_services(&Request::new(space, Instant::now(), 0, operation))
+                .map_err(|error| error.code)
         };
         let key = Bytes::from("k");
         for operation in [

@@ -51,7 +51,7 @@ pub(crate) fn check_size_limits(limits: &Limits, operation: &Operation<'_>) -> R
 }
 
 /// Refuses arguments that are out of range in any cluster. The sizes of what is written are checked by [`check_size_limits`].
-pub(crate) fn check_bounds(operation: &request::Operation) -> Result<(), Error> {
+pub(crate) fn check_argument_ranges(operation: &request::Operation) -> Result<(), Error> {
     let in_range = |name: &str, number: u64, most: u64| match (1..=most).contains(&number) {
         true => Ok(()),
         false => Err(Error::new(Code::BadRequest, format!("{name} must be from 1 to {most}, not {number}"))),
@@ -86,7 +86,7 @@ pub(crate) fn check_key_length(key: &[u8], bytes_max: usize) -> Result<(), Error
 }
 
 /// This node does not lead the group.
-pub(crate) fn not_leader(group: GroupId, leader: Option<NodeId>) -> Error {
+pub(crate) fn not_leader_error(group: GroupId, leader: Option<NodeId>) -> Error {
     match leader {
         Some(_) => Error::new(Code::NotLeader { group, leader }, format!("this node does not lead {group}")),
         None => Error::new(Code::NoLeader, format!("{group} has no leader that is known here")),
@@ -94,7 +94,7 @@ pub(crate) fn not_leader(group: GroupId, leader: Option<NodeId>) -> Error {
 }
 
 /// The replica lags more than the caller allows.
-pub(crate) fn too_stale(group: GroupId, lag: Duration) -> Error {
+pub(crate) fn too_stale_error(group: GroupId, lag: Duration) -> Error {
     Error::new(Code::TooStale, format!("replica of {group} lags too far: {} ms", lag.as_millis()))
 }
 
@@ -120,7 +120,7 @@ pub(crate) fn lost_reply_error(item: &Item<'_>, why: String) -> Error {
 /// A read could not be confirmed.
 pub(crate) fn from_read_error(error: ReadError) -> Error {
     match error {
-        ReadError::NotLeader { group, leader } => not_leader(group, leader),
+        ReadError::NotLeader { group, leader } => not_leader_error(group, leader),
         ReadError::NoQuorum(_) => Error::new(Code::NoLeader, error.to_string()),
         ReadError::Overloaded(_) => Error::new(Code::Overloaded, error.to_string()),
         ReadError::Stopped(_) => Error::new(Code::Unavailable, error.to_string()),
@@ -130,7 +130,7 @@ pub(crate) fn from_read_error(error: ReadError) -> Error {
 /// A write was not answered by the machine.
 pub(crate) fn from_propose_error(error: ProposeError) -> Error {
     match error {
-        ProposeError::NotLeader { group, leader } => not_leader(group, leader),
+        ProposeError::NotLeader { group, leader } => not_leader_error(group, leader),
         ProposeError::Overloaded(_) => Error::new(Code::Overloaded, error.to_string()),
         ProposeError::TooLarge { .. } => Error::new(Code::BatchTooLarge, error.to_string()),
         ProposeError::NoRoom { .. } => Error::new(Code::InsufficientStorage, error.to_string()),

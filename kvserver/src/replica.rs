@@ -14,14 +14,14 @@ mod write_pause;
 pub(crate) use backup::BACKUP_SERVICE;
 pub(crate) use local::LocalReplicas;
 
-use crate::audit::has_author;
+use crate::audit::needs_author;
 use crate::encoded::{ANSWER_OVERHEAD, EncodedReply};
 use crate::machine::{KvMachine, LockKey, decode_transaction_step, encode_authored};
-use crate::rejection::{from_propose_error, from_read_error, too_stale};
-use crate::request::{ReadAfterWrite, RequestOptions, RoutedReplies};
+use crate::rejection::{from_propose_error, from_read_error, too_stale_error};
+use crate::request::{BatchRoutingOptions, ReadAfterWriteTokens, RoutedReplies};
 use crate::stages::{self, RequestStage};
-use appends::ValueSizeLimiter;
-use backup::BackupCopies;
+use appends::InflightValueSizeLimiter;
+use backup::BackupCopyRegistry;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt};
@@ -30,14 +30,14 @@ use proto::{
     ShardId, ShardSet, ShardState, SpaceId, TransactionId, TransactionStep, Write,
 };
 use raftstore::mutation::{Mutation, is_on};
-use raftstore::{AdmissionPermit, Group, Machine, ProposalTimings, RaftRole, ReadError};
-use stall::StallDetector;
+use raftstore::{DiskWritePermit, Group, Machine, ProposalTimings, RaftRole, ReadError};
+use stall::WriteStallDetector;
 use std::collections::BTreeSet;
 use std::mem;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
-use waiting_writers::{WaitingWriters, WriterId};
+use waiting_writers::{LockWaiterTracker, WriterId};
 use write_pause::WritePauseGate;
 
 /// The epoch of a cluster's first map.
@@ -66,26 +66,26 @@ pub(crate) struct Replica {
     /// The group's initial shards.
     initial_shards: ShardSet,
     bounds: ReplicaLimits,
-    appends: ValueSizeLimiter,
+    appends: InflightValueSizeLimiter,
     gate: WritePauseGate,
-    waiting: WaitingWriters,
-    copies: BackupCopies,
-    stalls: StallDetector,
+    waiting: LockWaiterTracker,
+    copies: BackupCopyRegistry,
+    stalls: WriteStallDetector,
 }
 
 impl Replica {
     pub(crate) fn new(group: Group<KvMachine>, born: ShardSet, bounds: ReplicaLimits) -> Self {
         let (appends, gate, copies) =
-            (ValueSizeLimiter::default(), WritePauseGate::default(), BackupCopies::default());
+            (InflightValueSizeLimiter::default(), WritePauseGate::default(), BackupCopyRegistry::default());
         Self {
             group,
             initial_shards: born,
             bounds,
             appends,
             gate,
-            waiting: WaitingWriters::default(),
+            waiting: LockWaiterTracker::default(),
             copies,
-            stalls: StallDetector::default(),
+            stalls: WriteStallDetector::default(),
         }
     }
 
@@ -158,7 +158,7 @@ impl Replica {
     pub(crate) async fn execute_batch(
         &self,
         items: &[&Item<'_>],
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
     ) -> RoutedReplies {
         if items.is_empty() {
             return RoutedReplies { answers: Vec::new(), lag: Duration::ZERO };
@@ -188,7 +188,7 @@ impl Replica {
     async fn read<'a>(
         &self,
         operations: impl ExactSizeIterator<Item = &'a Operation<'a>> + Clone + Send,
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
     ) -> (Vec<EncodedReply>, Duration) {
         let count = operations.len();
         let (bounds, travels) = (self.bounds, !terms.forward);
@@ -212,18 +212,18 @@ impl Replica {
                 holders => Err(holders),
             },
         };
-        let answers = match self.read_confirmed(terms, first).await {
+        let answers = match self.read_linearizable(terms, first).await {
             Ok(Ok(answers)) => Ok(answers),
-            Ok(Err(holders)) => Box::pin(self.read_unlocked(&holders, terms, again)).await,
+            Ok(Err(holders)) => Box::pin(self.read_after_transactions(&holders, terms, again)).await,
             Err(error) => Err(error),
         };
         (answers.unwrap_or_else(|error| vec![EncodedReply::from_error(error); count]), Duration::ZERO)
     }
 
     /// Runs `look` on the machine once it is confirmed to be current.
-    async fn read_confirmed<T: Send>(
+    async fn read_linearizable<T: Send>(
         &self,
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
         look: impl FnOnce(&KvMachine) -> T + Send,
     ) -> Result<T, Error> {
         let read: BoxFuture<'_, Result<T, ReadError>> = match terms.consistency {
@@ -241,10 +241,10 @@ impl Replica {
 
     /// Reads once these transactions have ended. Any that lock the keys by then began after the read, which may be ordered
     /// before them.
-    async fn read_unlocked<T: Send>(
+    async fn read_after_transactions<T: Send>(
         &self,
         holders: &[(ShardId, TransactionId)],
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
         look: impl FnOnce(&KvMachine) -> T + Send,
     ) -> Result<T, Error> {
         let is_unlocked =
@@ -252,7 +252,7 @@ impl Replica {
         if !self.wait_until(terms.deadline, is_unlocked).await {
             return Err(Error::new(Code::Contended, "a pending transaction has locked a key for too long"));
         }
-        self.read_confirmed(terms, look).await
+        self.read_linearizable(terms, look).await
     }
 
     /// Waits until `condition` holds for the local machine; `false` at `deadline`, or if the replica stops.
@@ -277,8 +277,8 @@ impl Replica {
     async fn read_after_writes<'a>(
         &self,
         operations: impl ExactSizeIterator<Item = &'a Operation<'a>> + Clone + Send,
-        after: &ReadAfterWrite,
-        terms: RequestOptions<'_>,
+        after: &ReadAfterWriteTokens,
+        terms: BatchRoutingOptions<'_>,
         answer: impl Fn(&KvMachine) -> Vec<EncodedReply> + Send,
     ) -> (Vec<EncodedReply>, Duration) {
         let Consistency::Stale { lag_ms_max } = terms.consistency else {
@@ -326,9 +326,9 @@ impl Replica {
             ));
         }
         match self.group.lag() {
-            None => unavailable(format!("replica of {group} has not heard of a leader since its start")),
+            None => unavailable(format!("replica of {group} has not known a leader since it started")),
             Some(lag) if lag_ms_max.is_some_and(|most| lag > Duration::from_millis(most)) => {
-                Err((too_stale(group, lag), lag))
+                Err((too_stale_error(group, lag), lag))
             }
             Some(lag) => Ok(lag),
         }
@@ -338,7 +338,7 @@ impl Replica {
     async fn write<'a>(
         &self,
         items: impl ExactSizeIterator<Item = &'a Item<'a>> + Clone,
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
     ) -> Vec<EncodedReply> {
         if items.len() > 0 && terms.time_left().is_zero() {
             let late = Error::new(Code::Timeout, "deadline passed before the write was proposed");
@@ -396,7 +396,7 @@ impl Replica {
                 SpaceId::DEFAULT => Command::Write(write),
                 space => Command::WriteIn { space, write },
             };
-            match terms.author.filter(|_| has_author(&item.operation)) {
+            match terms.author.filter(|_| needs_author(&item.operation)) {
                 Some(author) => encode_authored(author, &command, &mut commands),
                 None => proto::encode_into(&command, &mut commands),
             }
@@ -416,7 +416,7 @@ impl Replica {
                     Err(error) => EncodedReply::from_error(from_propose_error(error)),
                 };
                 let refusal = answer.error();
-                if refusal.is_some() || self.waiting.any() {
+                if refusal.is_some() || self.waiting.has_waiters() {
                     self.update_wait_queue(item, refusal, terms);
                 }
                 answers[*at] = Some(answer);
@@ -434,8 +434,8 @@ impl Replica {
     async fn reserve_capacity<'a>(
         &self,
         items: impl Iterator<Item = &'a Item<'a>>,
-        terms: RequestOptions<'_>,
-    ) -> Result<Option<AdmissionPermit<'_>>, Error> {
+        terms: BatchRoutingOptions<'_>,
+    ) -> Result<Option<DiskWritePermit<'_>>, Error> {
         let adding = items.filter(|item| item.operation.adds_data());
         let bytes: usize = adding.map(|item| item.operation.payload_bytes() + ANSWER_OVERHEAD).sum();
         if bytes == 0 {
@@ -450,7 +450,7 @@ impl Replica {
         &self,
         write: &Write<'_>,
         step: Option<&TransactionStep<'_>>,
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
     ) -> Result<(), Error> {
         let releases = matches!(write.operation, Operation::Lease { word: LeaseCommand::Release(_), .. });
         let (admitted, locked) = self.group.read_stale(|machine| {
@@ -470,7 +470,9 @@ impl Replica {
         };
         let now_ms = self.group.time_ms();
         let refused = |why| Err(Error::new(Code::Contended, why));
-        if self.waiting.any() && self.waiting.must_yield(writer, LockKey::locked_by_part(write.shard, part)) {
+        if self.waiting.has_waiters()
+            && self.waiting.must_yield(writer, LockKey::locked_by_part(write.shard, part))
+        {
             return refused("a writer waits for a key that the transaction needs");
         }
         if self.group.read_stale(|machine| machine.relies_on_expired(write.shard, part, now_ms)) {
@@ -480,7 +482,7 @@ impl Replica {
     }
 
     /// Updates the wait queue with whether a proposed write got the keys that it needs exclusively.
-    fn update_wait_queue(&self, item: &Item<'_>, refusal: Option<Error>, terms: RequestOptions<'_>) {
+    fn update_wait_queue(&self, item: &Item<'_>, refusal: Option<Error>, terms: BatchRoutingOptions<'_>) {
         let (Some(key), Ok(step)) = (item.operation.key(), decode_transaction_step(&item.operation)) else {
             return;
         };
@@ -490,7 +492,7 @@ impl Replica {
         if refusal.as_ref().is_some_and(is_contended) {
             let contested = |machine: &KvMachine| machine.contended_keys(terms.space, &write, step.as_ref());
             self.waiting.enqueue(writer, self.group.read_stale(contested));
-        } else if self.waiting.any() {
+        } else if self.waiting.has_waiters() {
             self.waiting
                 .stop_waiting_for(writer, &LockKey::exclusive_keys(terms.space, &write, step.as_ref()));
         }
@@ -548,7 +550,7 @@ pub(crate) fn unready_reason<M: Machine>(of: &Group<M>, touch_max: Duration) -> 
 
 /// Whether a shard has reached the revision that a read requires. For an unserved shard it is true, and the machine
 /// redirects.
-fn has_reached_revision(machine: &KvMachine, shard: ShardId, after: &ReadAfterWrite) -> bool {
+fn has_reached_revision(machine: &KvMachine, shard: ShardId, after: &ReadAfterWriteTokens) -> bool {
     let wanted = after.revisions.get(&shard).copied().unwrap_or_default();
     let is_served = matches!(machine.lifecycle(shard), ShardState::Serving { .. });
     !is_served || machine.watchable_revision(shard).is_ok_and(|revision| revision >= wanted)

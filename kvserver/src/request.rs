@@ -18,7 +18,7 @@ const READ_AFTER_TIME: Duration = Duration::from_millis(100);
 
 /// A request without its operation. Its space is a name until the node has looked up the id.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RequestScope<S = SpaceId> {
+pub(crate) struct RequestMetadata<S = SpaceId> {
     pub(crate) space: S,
     pub(crate) deadline: Instant,
     pub(crate) request_id: u128,
@@ -34,14 +34,14 @@ pub(crate) fn space_name(spaces: &Spaces, space: SpaceId) -> Option<&str> {
 
 /// The writes that a read must see, whichever replica answers it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ReadAfterWrite {
+pub(crate) struct ReadAfterWriteTokens {
     /// The revision that each shard must have reached.
     pub(crate) revisions: BTreeMap<ShardId, Revision>,
     /// When the read stops waiting for a replica that lags.
     pub(crate) until: Instant,
 }
 
-impl ReadAfterWrite {
+impl ReadAfterWriteTokens {
     /// `None` without tokens.
     pub(crate) fn from_tokens(tokens: &[WriteToken]) -> Option<Self> {
         let mut revisions = BTreeMap::new();
@@ -73,7 +73,7 @@ impl RoutedReplies {
 
 /// A batch's routing options and deadline.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RequestOptions<'a> {
+pub(crate) struct BatchRoutingOptions<'a> {
     pub(crate) deadline: Instant,
     pub(crate) consistency: Consistency,
     pub(crate) request_id: u128,
@@ -82,12 +82,12 @@ pub(crate) struct RequestOptions<'a> {
     /// Whether the batch may be forwarded to another node.
     pub(crate) forward: bool,
     /// The writes that stale reads must see.
-    pub(crate) after: Option<&'a ReadAfterWrite>,
+    pub(crate) after: Option<&'a ReadAfterWriteTokens>,
     /// The author of the writes, if they change an audited space. The router sets it.
     pub(crate) author: Option<&'a WriteAuthor>,
 }
 
-impl RequestOptions<'_> {
+impl BatchRoutingOptions<'_> {
     /// For linearizable items that may go to another node.
     pub(crate) fn new(space: SpaceId, deadline: Instant, request_id: u128) -> Self {
         let consistency = Consistency::Linearizable;

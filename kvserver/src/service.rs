@@ -17,12 +17,12 @@ pub use backup::{BACKUP_PIECE_BYTES_MAX, BackupOperation, BackupReply, HOLD_MS_M
 pub use cluster_health::map::*;
 pub use cluster_health::status::*;
 pub use last_change::LastChangeJson;
-pub use leadership::{LeaderJson, TransferError};
+pub use leadership::{LeaderJson, LeaderTransferError};
 pub use metrics::{ExtraMetricsHook, MetricKind, MetricsText};
 pub use proto::request::item::{Answer, Operation, Record, Reply};
 pub use proto::request::{
     BatchResults, EncodedBatchReply, FreshnessCheck, IdempotencyKey, KeyAction, KeyChange, KeyCondition,
-    KeyReadResult, LeaseRequest, LeaseView, QualifiedKey, SEQUENCE_NUMBER_MAX, SequencedKey,
+    KeyReadResult, LeaseRequest, LeaseTtlStatus, QualifiedKey, SEQUENCE_NUMBER_MAX, SequencedKey,
     TransactionResult, Watch, WatchNotification, WatchTarget, WriteLeaseOptions,
 };
 pub use spaces::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
@@ -46,14 +46,16 @@ use tokio::time::Instant;
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    AuditEntryJson as DeedJson, BackupOperation as BackupAsk, BackupReply as BackupWord, BatchCall as Call,
-    BatchResults as Answers, DiskSpaceStatus as DiskRoomStatus, EncodedBatchReply as BatchAnswer,
-    ExtraMetricsHook as MoreMetrics, IssuedTokenJson as MadeTokenJson, KeyCondition as KeyTest,
-    KeyReadResult as KeyFound, LeaseRequest as LeaseAsk, MapChangeJson as ChangedJson,
-    MoveFailureJson as SetbackJson, MovePlanJson as PlanJson, QualifiedKey as KeyPlace,
-    ReplicaBackupRequest as BackupQuestion, SequencedKey as KeyNumbered, TransactionResult as Transacted,
-    WatchNotification as Told, WatchOptions as Wanted, WatchTarget as Watched,
-    WriteLeaseOptions as LeaseTerms,
+    AuditEntryJson as DeedJson, BackupOperation as BackupAsk, BackupReply as BackupWord,
+    BatchResults as Answers, BatchWithDeadline as Call, ClusterSettingsJson as SettingsJson,
+    ClusterSizeLimits as ClusterLimits, ClusterViewGroup as ClusterGroup, ClusterViewNode as ClusterNode,
+    ControllerMapJson as MapJson, DiskSpaceStatus as DiskRoomStatus, EncodedBatchReply as BatchAnswer,
+    ExtraMetricsHook as MoreMetrics, GroupReplicaStatus as GroupStatus, IssuedTokenJson as MadeTokenJson,
+    KeyCondition as KeyTest, KeyReadResult as KeyFound, LeaseRequest as LeaseAsk,
+    LeaseTtlStatus as LeaseView, MapChangeResponseJson as ChangedJson, MoveFailureJson as SetbackJson,
+    MovePlanJson as PlanJson, QualifiedKey as KeyPlace, ReplicaBackupRequest as BackupQuestion,
+    SequencedKey as KeyNumbered, TransactionResult as Transacted, WatchNotification as Told,
+    WatchOptions as Wanted, WatchTarget as Watched, WriteLeaseOptions as LeaseTerms,
 };
 
 /// The node, as its front end sees it.
@@ -111,14 +113,14 @@ pub trait Service: Send + Sync + 'static {
     /// Makes `node` the leader of `group` and returns its term; fails unless the map is at epoch `expect`.
     ///
     /// # Errors
-    /// [`TransferError`] says whether leadership may have moved.
+    /// [`LeaderTransferError`] says whether leadership may have moved.
     fn transfer_leadership(
         &self,
         expect: Option<Epoch>,
         group: GroupId,
         node: NodeId,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<u64, TransferError>>;
+    ) -> BoxFuture<'_, Result<u64, LeaderTransferError>>;
 
     /// Which builds the nodes run.
     ///
@@ -189,7 +191,7 @@ impl dyn Service {
 
 /// An [`OperationBatch`] with its deadline and request id, as the node stamps and retries it.
 #[derive(Clone, Debug)]
-pub struct BatchCall {
+pub struct BatchWithDeadline {
     /// Independent operations, executed in any order, each with its own reply. Never empty; a scan is always alone.
     pub operations: Vec<Operation>,
     /// The consistency of the reads.
@@ -205,7 +207,7 @@ pub struct BatchCall {
     pub answer_bytes_max: usize,
 }
 
-impl BatchCall {
+impl BatchWithDeadline {
     /// Linearizable operations without an idempotency key or a limit on their answers.
     pub(crate) fn new(operations: Vec<Operation>, deadline: Instant, request_id: u128) -> Self {
         let (consistency, answer_bytes_max) = (Consistency::Linearizable, usize::MAX);

@@ -57,11 +57,11 @@ pub(crate) struct StageTimings {
     took: [Cell<Duration>; STAGES.len()],
     /// The time spent idle, as in a long poll.
     idle: Cell<Duration>,
-    traced: Option<Box<StageTrace>>,
+    traced: Option<Box<RequestSpanStages>>,
 }
 
 /// A request's span, and when each of its stages ended.
-struct StageTrace {
+struct RequestSpanStages {
     span: Span,
     ended: [Cell<Option<Instant>>; STAGES.len()],
 }
@@ -70,7 +70,7 @@ impl StageTimings {
     /// Runs `work` and returns its stage times. With a `span`, they are also exported.
     pub(crate) async fn measure<T>(span: Option<Span>, work: impl Future<Output = T>) -> (T, Self) {
         let traced =
-            span.map(|span| Box::new(StageTrace { span, ended: array::from_fn(|_| Cell::default()) }));
+            span.map(|span| Box::new(RequestSpanStages { span, ended: array::from_fn(|_| Cell::default()) }));
         let none = Self { took: array::from_fn(|_| Cell::default()), idle: Cell::default(), traced };
         let mut timed = pin!(CURRENT_TIMINGS.scope(none, work));
         let done = timed.as_mut().await;
@@ -104,7 +104,7 @@ impl StageTimings {
 /// Exports the stages before the request's span ends.
 impl Drop for StageTimings {
     fn drop(&mut self) {
-        let Some(StageTrace { span, ended }) = self.traced.as_deref() else { return };
+        let Some(RequestSpanStages { span, ended }) = self.traced.as_deref() else { return };
         for (((stage, name), took), ended) in STAGES.iter().zip(&self.took).zip(ended) {
             let (took, began) = (took.get(), ended.get().and_then(|ended| ended.checked_sub(took.get())));
             // Forwarded work has a span of its own.
@@ -194,7 +194,7 @@ pub async fn traced<T>(span: Option<Span>, work: impl Future<Output = T>) -> T {
 
 /// Rate-limits the log of slow requests, because in a stalled cluster every request is slow.
 #[derive(Debug)]
-pub(crate) struct SlowLog {
+pub(crate) struct SlowLogRateLimiter {
     /// The threshold for a slow request; zero disables the log.
     threshold: Duration,
     second: Mutex<SlowLogWindow>,
@@ -208,7 +208,7 @@ struct SlowLogWindow {
     suppressed: u32,
 }
 
-impl SlowLog {
+impl SlowLogRateLimiter {
     pub(crate) fn new(from: Duration) -> Self {
         Self { threshold: from, second: Mutex::default() }
     }
@@ -317,11 +317,11 @@ mod tests {
     /// Lines per second are bounded, and the next line reports how many were suppressed.
     #[tokio::test(start_paused = true)]
     async fn lines_are_bounded() {
-        let log = SlowLog::new(Duration::from_millis(5));
+        let log = SlowLogRateLimiter::new(Duration::from_millis(5));
         assert_eq!(
             (
                 log.should_log(Duration::from_millis(4)),
-                SlowLog::new(Duration::ZERO).should_log(Duration::MAX)
+                SlowLogRateLimiter::new(Duration::ZERO).should_log(Duration::MAX)
             ),
             (None, None)
         );

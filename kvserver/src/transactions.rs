@@ -25,15 +25,15 @@ mod snapshot;
 use crate::http::TIMEOUT_MAX;
 use crate::machine::bounds::SESSION_IDLE_MIN_MS;
 use crate::moves::failpoint::{Failpoint, hit_failpoint};
-use crate::request::{RequestOptions, RoutedReplies};
+use crate::request::{BatchRoutingOptions, RoutedReplies};
 use crate::routing::retry::execute_with_retries;
 use crate::routing::router::{BatchRouter, Router};
-use crate::routing::stamps::StampAllocator;
-use crate::service::{Answer, BatchCall, Operation, Reply};
+use crate::routing::stamps::SessionStampAllocator;
+use crate::service::{Answer, BatchWithDeadline, Operation, Reply};
 use bytes::Bytes;
 use proto::{
-    Code, Error, GroupId, Item, Revision, ShardId, ShardTransactionStatus, SpaceId, TransactionId,
-    TransactionMessage,
+    Code, Error, GroupId, Item, Revision, ShardId, ShardTransactionStatus, SpaceId,
+    TransactionDecisionMessage, TransactionId,
 };
 use raftstore::random;
 use rand::Rng;
@@ -54,20 +54,20 @@ const _: () = assert!(
 
 /// An internal client for sending operations to shards, with its own sessions.
 #[derive(Clone)]
-pub(crate) struct ShardClient {
+pub(crate) struct InternalShardClient {
     router: Arc<Router>,
-    stamps: StampAllocator,
+    stamps: SessionStampAllocator,
     /// One key of each shard, because operations are routed by key.
     keys: Arc<OnceLock<Vec<Bytes>>>,
 }
 
-impl ShardClient {
+impl InternalShardClient {
     pub(crate) fn new(router: Arc<Router>) -> Self {
-        Self { router, stamps: StampAllocator::default(), keys: Arc::default() }
+        Self { router, stamps: SessionStampAllocator::default(), keys: Arc::default() }
     }
 
     /// A key of a shard, whether or not it exists.
-    fn key_of(&self, shard: ShardId) -> Bytes {
+    fn sample_key_of_shard(&self, shard: ShardId) -> Bytes {
         let all = || proto::keys_of_shards(self.router.shards).into_iter().map(Bytes::from).collect();
         self.keys.get_or_init(all)[shard.0 as usize].clone()
     }
@@ -93,10 +93,11 @@ impl ShardClient {
         deadline: Instant,
         request_id: u128,
     ) -> Vec<Answer> {
-        self.execute_in_space(SpaceId::DEFAULT, &BatchCall::new(operations, deadline, request_id)).await
+        self.execute_in_space(SpaceId::DEFAULT, &BatchWithDeadline::new(operations, deadline, request_id))
+            .await
     }
 
-    async fn execute_in_space(&self, space: SpaceId, call: &BatchCall) -> Vec<Answer> {
+    async fn execute_in_space(&self, space: SpaceId, call: &BatchWithDeadline) -> Vec<Answer> {
         execute_with_retries(&*self.router, &self.stamps, self.router.shards, space, call, None).await.0
     }
 
@@ -114,8 +115,8 @@ impl ShardClient {
         deadline: Instant,
         request_id: u128,
     ) -> Answer {
-        let route = AgeLimitedRouter { router: &self.router, began_ms };
-        let call = BatchCall::new(vec![commit], deadline, request_id);
+        let route = TransactionAgeCheckRouter { router: &self.router, began_ms };
+        let call = BatchWithDeadline::new(vec![commit], deadline, request_id);
         let (answers, _) =
             execute_with_retries(&route, &self.stamps, self.router.shards, SpaceId::DEFAULT, &call, None)
                 .await;
@@ -126,13 +127,17 @@ impl ShardClient {
     async fn send_decision_message(
         &self,
         transaction: TransactionId,
-        word: TransactionMessage,
+        word: TransactionDecisionMessage,
         shards: &[ShardId],
     ) -> Vec<Result<ShardTransactionStatus, Error>> {
         if shards.is_empty() {
             return Vec::new();
         }
-        let say = |shard: &ShardId| Operation::Conclude { key: self.key_of(*shard), transaction, word };
+        let say = |shard: &ShardId| Operation::Conclude {
+            key: self.sample_key_of_shard(*shard),
+            transaction,
+            word,
+        };
         let until = Instant::now() + CONCLUDE_TIMEOUT;
         let answers = self.execute_all(shards.iter().map(say).collect(), until, transaction.0).await;
         answers.into_iter().map(|answer| Ok(transaction_status(answer)?.0)).collect()
@@ -149,14 +154,14 @@ impl ShardClient {
         let finished = self
             .send_decision_message(
                 transaction,
-                TransactionMessage::Finish { committed: decider.is_some() },
+                TransactionDecisionMessage::Finish { committed: decider.is_some() },
                 others,
             )
             .await;
         let forgotten = match decider {
             Some(decider) if finished.iter().all(Result::is_ok) => {
                 hit_failpoint(self.router.host.node(), decider, Failpoint::TransactionTold).await;
-                self.send_decision_message(transaction, TransactionMessage::Forget, &[decider]).await
+                self.send_decision_message(transaction, TransactionDecisionMessage::Forget, &[decider]).await
             }
             _ => Vec::new(),
         };
@@ -171,14 +176,14 @@ impl ShardClient {
 ///
 /// The deadline clock stops while a host is suspended. By the time it resumes, the deciding shard may have aborted the
 /// transaction and deleted that record; it would then apply its part after the others have discarded theirs.
-struct AgeLimitedRouter<'a> {
+struct TransactionAgeCheckRouter<'a> {
     router: &'a Router,
     /// When the transaction began, by this node's wall clock. A forward jump costs only another attempt.
     began_ms: u64,
 }
 
-impl BatchRouter for AgeLimitedRouter<'_> {
-    async fn route(&self, items: &[Item<'_>], terms: RequestOptions<'_>) -> RoutedReplies {
+impl BatchRouter for TransactionAgeCheckRouter<'_> {
+    async fn route(&self, items: &[Item<'_>], terms: BatchRoutingOptions<'_>) -> RoutedReplies {
         let age_ms = self.router.host.clock_ms().saturating_sub(self.began_ms);
         if u128::from(age_ms) > AGE_MAX.as_millis() {
             let items: Vec<&Item<'_>> = items.iter().collect();

@@ -13,8 +13,8 @@ use machine_rig::owning;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use proto::{
-    ClientId, Code, Command, Epoch, GroupId, MoveCommand, MoveStep, Operation, OperationResult,
-    PieceContinuation, Record, Revision, Sequence, SessionStamp, ShardCopyId, ShardId, ShardLifecycleError,
+    ChunkContinuation, ClientId, Code, Command, Epoch, GroupId, MoveCommand, MoveStep, Operation,
+    OperationResult, Record, Revision, Sequence, SessionStamp, ShardCopyId, ShardId, ShardLifecycleError,
     ShardLifecycleResult, ShardState, SpaceId, Version, WritePrecondition,
 };
 use raftstore::{ApplyContext, Machine, SnapshotCopyId};
@@ -122,7 +122,7 @@ struct Copying {
     /// The number of `piece`.
     number: u64,
     piece: Vec<u8>,
-    end: PieceContinuation,
+    end: ChunkContinuation,
     remaining: u64,
 }
 
@@ -458,7 +458,7 @@ impl World {
         let moving = &self.moves[&shard];
         let (epoch, from, to) = (moving.epoch, moving.from, moving.to);
         for number in [next, next + 1] {
-            let step = MoveStep::ImportPiece { copy, number, end: PieceContinuation::More, bytes: b"" };
+            let step = MoveStep::ImportPiece { copy, number, end: ChunkContinuation::More, bytes: b"" };
             self.propose(to, shard, epoch, step, true);
         }
         let held = self.machines[to].held(shard);
@@ -483,9 +483,9 @@ impl World {
             return;
         };
         let end = match (step.remaining, step.frozen == Some(moving.epoch)) {
-            (0, true) if bytes_max.is_multiple_of(2) => PieceContinuation::Activate,
-            (0, true) => PieceContinuation::Last,
-            _ => PieceContinuation::More,
+            (0, true) if bytes_max.is_multiple_of(2) => ChunkContinuation::Activate,
+            (0, true) => ChunkContinuation::Last,
+            _ => ChunkContinuation::More,
         };
         moving.copy = Some(Copying { token, number, piece: step.bytes, end, remaining: step.remaining });
     }

@@ -5,11 +5,11 @@ use crate::api::error_responses::{GROUP_ERRORS, MAP_CONFLICT};
 use crate::http::context::RequestContext;
 use crate::http::problem;
 use crate::http::response::Response;
-use crate::http::route::{POST, Route, limited};
+use crate::http::route::{POST, Route, limited_handler};
 use crate::service::Service;
 use bytes::Bytes;
 use http_routes::Permission::Anything;
-use http_routes::{BodyContent, Problem, ResponseDoc, RouteDoc};
+use http_routes::{BodyContentDoc, Problem, ResponseDoc, RouteDoc};
 use hyper::header::CONTENT_TYPE;
 use proto::request::Operation;
 use proto::{Code, ControllerError, FailureOutcome, Level, Right};
@@ -19,16 +19,16 @@ use tokio::time::Instant;
 pub(super) fn routes() -> Vec<Route> {
     // The handler checks more. `Cluster(Right::Admin)` would put every chunk into the audit log.
     vec![
-        Route::new(POST, "/v1/backup", Anything(Right::Read), limited(handle_backup)).doc(
+        Route::new(POST, "/v1/backup", Anything(Right::Read), limited_handler(handle_backup)).doc(
             RouteDoc::new("backUp", "Send a backup request to a replica")
-                .details(
+                .with_details(
                     "For `flotilla backup` of the same build, in messages of its own. It needs the role \
                      `backup` or `admin`. The command sends `application/vnd.flotilla.batch`, and gets the \
                      same type back.",
                 )
-                .body(BodyContent::BYTES)
+                .body(BodyContentDoc::BYTES)
                 .responses(&[
-                    ResponseDoc::new(200, "The replica's reply.").content(BodyContent::BYTES),
+                    ResponseDoc::new(200, "The replica's reply.").content(BodyContentDoc::BYTES),
                     MAP_CONFLICT,
                 ])
                 .responses(GROUP_ERRORS),
@@ -53,11 +53,11 @@ fn check_cluster_level(service: &dyn Service) -> Result<(), Problem> {
 }
 
 async fn handle_backup(context: RequestContext<'_>) -> Result<Response, Problem> {
-    context.caller.may_back_up()?;
+    context.caller.check_may_back_up()?;
     context.query()?;
     check_cluster_level(&*context.server.service)?;
     let content_type = match context.head.headers.get(CONTENT_TYPE) {
-        Some(given) if given == BodyContent::BYTES.media_type() => BodyContent::BYTES.media_type(),
+        Some(given) if given == BodyContentDoc::BYTES.media_type() => BodyContentDoc::BYTES.media_type(),
         _ if is_binary(&context.head.headers)? => BINARY_TYPE,
         _ => return Err(Problem::unsupported_media_type(format!("content-type must be {BINARY_TYPE}"))),
     };

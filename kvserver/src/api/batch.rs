@@ -10,16 +10,16 @@ use crate::api::keys::{check_key, check_new_key, written_status};
 use crate::api::parameters::{self, CONSISTENCY, IDEMPOTENCY_KEY_PARAMETER, MAX_LAG, TIMEOUT, TOKEN, TOKENS};
 use crate::http::config::{Config, binary_bytes_max, json_bytes_max};
 use crate::http::context::RequestContext;
-use crate::http::json::{self, JsonObject};
+use crate::http::json::{self, ObjectOnlyJson};
 use crate::http::response::Response;
-use crate::http::route::{POST, Route, limited};
+use crate::http::route::{POST, Route, limited_handler};
 use crate::http::state::{GRACE, ServerState};
 use crate::http::target::QueryParams;
-use crate::json_integer::whole_or_null;
+use crate::json_integer::deserialize_optional;
 use crate::service::{Answer, EncodedBatchReply, Operation, Reply};
 use bytes::Bytes;
 use http_routes::Permission::Anything;
-use http_routes::{BodyContent, Problem, ResponseDoc, RouteDoc};
+use http_routes::{BodyContentDoc, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use proto::request::{self, OperationBatch};
@@ -41,15 +41,15 @@ pub(super) fn routes() -> Vec<Route> {
                 headers::CONSISTENCY,
             ]);
     vec![
-        Route::new(POST, "/v1/batch", Anything(Right::Read), limited(handle_batch)).doc(
+        Route::new(POST, "/v1/batch", Anything(Right::Read), limited_handler(handle_batch)).doc(
             RouteDoc::new("batch", "Execute many independent operations")
-                .details(
+                .with_details(
                     "The Rust client sends `application/vnd.flotilla.batch` instead of JSON, and gets the \
                      same type back. Such a batch carries its own consistency and deadline, and takes no \
                      query but `token`.",
                 )
                 .parameters(&[CONSISTENCY, MAX_LAG, TIMEOUT, IDEMPOTENCY_KEY_PARAMETER, TOKEN, TOKENS])
-                .body(BodyContent::request::<BatchJson<'static>>())
+                .body(BodyContentDoc::request::<BatchJson<'static>>())
                 .responses(&[answers])
                 .responses(GROUP_ERRORS),
         ),
@@ -121,7 +121,7 @@ async fn handle_binary_batch(context: RequestContext<'_>) -> Result<Response, Pr
 struct BatchJson<'a> {
     #[serde(borrow)]
     #[schemars(with = "Vec<BatchOperationJson<'static>>", length(max = Config::default().batch_operations_max))]
-    operations: Vec<JsonObject<BatchOperationJson<'a>>>,
+    operations: Vec<ObjectOnlyJson<BatchOperationJson<'a>>>,
 }
 
 /// One operation of a batch.
@@ -140,7 +140,7 @@ struct BatchOperationJson<'a> {
     #[serde(default)]
     b64: bool,
     /// The version that the key must be at, 0 if it must not exist. Required for `cas`; `get` takes none.
-    #[serde(default, deserialize_with = "whole_or_null")]
+    #[serde(default, deserialize_with = "deserialize_optional")]
     version: Option<u64>,
 }
 
@@ -167,10 +167,10 @@ async fn handle_json_batch(context: RequestContext<'_>) -> Result<Response, Prob
     let (server, query) = (context.server, context.query()?);
     let consistency = parameters::parse_consistency(&query)?;
     server.deadline(&query)?;
-    let idempotency_key = parameters::idempotency_key(&context.head.headers)?;
+    let idempotency_key = parameters::parse_idempotency_key(&context.head.headers)?;
     let limits = server.body_limits(json_bytes_max(&server.limits), Code::BatchTooLarge);
     let (text, _held) = context.body.read(limits).await?;
-    let operations = parse_operations(server, &json::parse("batch", &text)?)?;
+    let operations = parse_operations(server, &json::parse_json_body("batch", &text)?)?;
     if operations.is_empty() {
         return Ok(json::json_response(&BatchResultsJson { answers: Vec::new() }));
     }
@@ -199,7 +199,7 @@ async fn handle_json_batch(context: RequestContext<'_>) -> Result<Response, Prob
         .iter()
         .zip(&answers.answers)
         .map(|(operation, answer)| operation_result(operation, answer));
-    let text = json::to_vec(&BatchResultsJson { answers: items.collect() });
+    let text = json::to_json_bytes(&BatchResultsJson { answers: items.collect() });
     let mut response = server.counted_body(json::TYPE, text, items_outcome(&operations))?;
     parameters::add_lag_headers(&mut response, consistency, &answers);
     Ok(response)
@@ -213,7 +213,7 @@ fn parse_operations(server: &ServerState, batch: &BatchJson<'_>) -> Result<Vec<O
     }
     let mut bytes = 0;
     let mut operations = Vec::with_capacity(count);
-    for (place, JsonObject(item)) in batch.operations.iter().enumerate() {
+    for (place, ObjectOnlyJson(item)) in batch.operations.iter().enumerate() {
         let operation = parse_operation(server, item).map_err(|mut problem| {
             problem.detail = format!("operation {place}: {}", problem.detail);
             problem

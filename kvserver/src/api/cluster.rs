@@ -3,7 +3,7 @@
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
-use crate::http::route::{GET_AND_HEAD, Route, unlimited};
+use crate::http::route::{GET_AND_HEAD, Route, unlimited_handler};
 use crate::service::ClusterView;
 use http_routes::Permission::Anything;
 use http_routes::{Problem, RouteDoc};
@@ -11,9 +11,9 @@ use proto::Right;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(GET_AND_HEAD, "/v1/cluster", Anything(Right::Read), unlimited(get_cluster)).doc(
+        Route::new(GET_AND_HEAD, "/v1/cluster", Anything(Right::Read), unlimited_handler(get_cluster)).doc(
             RouteDoc::new("cluster", "Nodes, groups and shards")
-                .json::<ClusterView>(200, "As far as this node knows."),
+                .json_response::<ClusterView>(200, "As far as this node knows."),
         ),
     ]
 }

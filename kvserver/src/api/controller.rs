@@ -13,8 +13,8 @@ use crate::http::problem;
 use crate::http::response::Response;
 use crate::http::state::{GRACE, ServerState};
 use crate::http::target::QueryParams;
-use crate::service::{MapChangeJson, MovePlanJson, PlannedMoveJson};
-use http_routes::{Parameter, Problem, ResponseDoc, RouteDoc, etag};
+use crate::service::{MapChangeResponseJson, MovePlanJson, PlannedMoveJson};
+use http_routes::{ParameterDoc, Problem, ResponseDoc, RouteDoc, etag};
 use hyper::header::ETAG;
 use proto::request::{Operation, Request};
 use proto::{
@@ -31,7 +31,7 @@ use tokio::time::{Instant, timeout_at};
 const BODY_BYTES_MAX: usize = 4 << 10;
 
 /// The epoch that the map must be at.
-pub(super) const IF_EPOCH: Parameter = Parameter::header(
+pub(super) const IF_EPOCH: ParameterDoc = ParameterDoc::header(
         "If-Match",
         "The map must be at this epoch: one number in double quotes. Otherwise the answer is 409 `epoch_mismatch`, and \
          nothing has changed.",
@@ -41,9 +41,9 @@ pub(super) const IF_EPOCH: Parameter = Parameter::header(
 .example("epoch", "\"7\"");
 
 /// The documentation that all changes of the map share.
-pub(super) fn change_doc(id: &'static str, summary: &'static str) -> RouteDoc {
-    let changed =
-        ResponseDoc::json::<MapChangeJson>(200, "The change is in effect.").headers(&[headers::EPOCH]);
+pub(super) fn map_change_doc(id: &'static str, summary: &'static str) -> RouteDoc {
+    let changed = ResponseDoc::json::<MapChangeResponseJson>(200, "The change is in effect.")
+        .headers(&[headers::EPOCH]);
     RouteDoc::new(id, summary)
         .parameters(&[IF_EPOCH, TIMEOUT])
         .responses(&[changed, MAP_CONFLICT])
@@ -51,22 +51,22 @@ pub(super) fn change_doc(id: &'static str, summary: &'static str) -> RouteDoc {
 }
 
 /// The id of a node or a group, in the path.
-pub(super) const ID: Parameter = Parameter::path("id", "", || json::integer_schema(1..=u64::MAX));
+pub(super) const ID: ParameterDoc = ParameterDoc::path("id", "", || json::integer_schema(1..=u64::MAX));
 
 /// A shard id in the path.
-pub(super) const fn shard_parameter(name: &'static str) -> Parameter {
-    Parameter::path(name, "", || json::integer_schema(0..=u32::MAX.into()))
+pub(super) const fn shard_parameter(name: &'static str) -> ParameterDoc {
+    ParameterDoc::path(name, "", || json::integer_schema(0..=u32::MAX.into()))
 }
 
 /// The options of a map change: its timeout and expected epoch.
-pub(super) struct MapChangeRequest<'a> {
+pub(super) struct MapChangeOptions<'a> {
     server: &'a ServerState,
     query: QueryParams<'a>,
     /// The epoch that the map must be at.
     expect: Option<Epoch>,
 }
 
-impl<'a> MapChangeRequest<'a> {
+impl<'a> MapChangeOptions<'a> {
     pub(super) fn from_context(context: &RequestContext<'a>) -> Result<Self, Problem> {
         let query = context.query()?;
         context.server.deadline(&query)?;
@@ -99,11 +99,11 @@ impl<'a> MapChangeRequest<'a> {
             }
             ControllerReply::Done { .. } | ControllerReply::SpaceAdded { .. } => None,
         };
-        Ok(json_with_epoch(epoch, &MapChangeJson { epoch: epoch.0, groups }))
+        Ok(json_with_epoch(epoch, &MapChangeResponseJson { epoch: epoch.0, groups }))
     }
 
     /// Asks the controller which moves the change would cause.
-    pub(super) async fn plan(self, change: ControllerChange) -> Result<Response, Problem> {
+    pub(super) async fn plan_moves(self, change: ControllerChange) -> Result<Response, Problem> {
         let deadline = self.server.deadline(&self.query)?;
         let asking = self.server.service.plan(self.expect, change, deadline);
         let plan = await_controller(deadline, asking, FailureOutcome::None).await?;
@@ -116,7 +116,7 @@ impl<'a> MapChangeRequest<'a> {
 pub(super) async fn parse_body<T: DeserializeOwned>(context: &mut RequestContext<'_>) -> Result<T, Problem> {
     let limits = context.server.body_limits(BODY_BYTES_MAX, Code::BatchTooLarge);
     let (text, _held) = context.body.read(limits).await?;
-    Ok(json::parse("body", if text.is_empty() { b"{}" } else { &text })?)
+    Ok(json::parse_json_body("body", if text.is_empty() { b"{}" } else { &text })?)
 }
 
 /// Parses the path parameter `name` as an id.

@@ -2,7 +2,7 @@
 
 use crate::http::context::RequestContext;
 use crate::http::state::GRACE;
-use crate::rejection::check_bounds;
+use crate::rejection::check_argument_ranges;
 use http_routes::Problem;
 use proto::request::{BatchResults, Operation, OperationBatch, Reply, Request, item};
 use proto::{Code, Consistency, DEFAULT_SPACE, Error, FailureOutcome};
@@ -26,7 +26,7 @@ impl<'a> RequestContext<'a> {
         let (until, outcome) =
             (Instant::from(request.deadline) + GRACE, outcome_on_timeout(&request.operation));
         // Outside the future, which would hold a copy of the request.
-        let sent = check_bounds(&request.operation)
+        let sent = check_argument_ranges(&request.operation)
             .and_then(|()| self.server.authorized_service(&self.caller).send(request));
         async move {
             let message = "the service did not answer within the deadline";

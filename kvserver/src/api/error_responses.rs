@@ -1,19 +1,19 @@
 //! Error responses shared by several routes, as documented in `/openapi.json`.
 
 use crate::api::headers::{ACCEPT_ENCODING, AUTHENTICATE, ETAG, RETRY_AFTER, VERSION};
-use http_routes::{Header, Permission, ResponseDoc, Route};
+use http_routes::{Permission, ResponseDoc, ResponseHeaderDoc, Route};
 
-const CACHE_CONTROL: Header = Header::CACHE_CONTROL;
-const CONTENT_TYPE_OPTIONS: Header = Header::CONTENT_TYPE_OPTIONS;
+const CACHE_CONTROL: ResponseHeaderDoc = ResponseHeaderDoc::CACHE_CONTROL;
+const CONTENT_TYPE_OPTIONS: ResponseHeaderDoc = ResponseHeaderDoc::CONTENT_TYPE_OPTIONS;
 
 /// The headers of a problem that a read may get, too.
-const READ_HEADERS: &[Header] = &[CACHE_CONTROL, CONTENT_TYPE_OPTIONS];
+const READ_HEADERS: &[ResponseHeaderDoc] = &[CACHE_CONTROL, CONTENT_TYPE_OPTIONS];
 
 const fn problem_doc(
     status: u16,
     component: &'static str,
     description: &'static str,
-    headers: &'static [Header],
+    headers: &'static [ResponseHeaderDoc],
 ) -> ResponseDoc {
     ResponseDoc::problem(status, description).headers(headers).shared(component)
 }
@@ -131,7 +131,7 @@ pub(super) const UNAVAILABLE: ResponseDoc = problem_doc(
 const TIMEOUT: ResponseDoc = problem_doc(
     504,
     "Timeout",
-    "Not answered within the deadline; `outcome` tells whether it may have happened.",
+    "Not answered within the deadline; `outcome` reports whether it may have taken effect.",
     READ_HEADERS,
 );
 pub(super) const INSUFFICIENT_STORAGE: ResponseDoc = problem_doc(

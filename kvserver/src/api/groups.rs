@@ -1,13 +1,13 @@
 //! `/v1/cluster/groups`: adds, reweights and removes data groups.
 
-use crate::api::controller::{self, ID, MapChangeRequest, change_doc};
+use crate::api::controller::{self, ID, MapChangeOptions, map_change_doc};
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
-use crate::http::route::{DELETE, POST, PUT, Route, limited};
-use crate::json_integer::{JsonInteger, whole, whole_or_null};
+use crate::http::route::{DELETE, POST, PUT, Route, limited_handler};
+use crate::json_integer::{JsonInteger, deserialize_integer, deserialize_optional};
 use http_routes::Permission::Cluster;
-use http_routes::{BodyContent, Problem};
-use proto::{ControllerChange, GroupId, GroupsToAdd, Right};
+use http_routes::{BodyContentDoc, Problem};
+use proto::{AddGroupsSpec, ControllerChange, GroupId, Right};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use shardctrler::bounds::{GROUP_ID_MAX, GROUPS_MAX};
@@ -15,17 +15,21 @@ use std::collections::BTreeSet;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(POST, "/v1/cluster/groups", Cluster(Right::Admin), limited(add_groups)).doc(
-            change_doc("addGroups", "Add groups, and balance the shards")
-                .optional_body(BodyContent::request::<AddGroupsRequest>()),
+        Route::new(POST, "/v1/cluster/groups", Cluster(Right::Admin), limited_handler(add_groups)).doc(
+            map_change_doc("addGroups", "Add groups, and balance the shards")
+                .optional_body(BodyContentDoc::request::<AddGroupsRequest>()),
         ),
-        Route::new(PUT, "/v1/cluster/groups/{id}", Cluster(Right::Admin), limited(set_group_weight)).doc(
-            change_doc("weighGroup", "Set a group's weight, which determines its share of shards")
-                .parameters(&[ID])
-                .body(BodyContent::request::<GroupWeightRequest>()),
-        ),
-        Route::new(DELETE, "/v1/cluster/groups/{id}", Cluster(Right::Admin), limited(remove_group))
-            .doc(change_doc("removeGroup", "Move all shards off a group, then remove it").parameters(&[ID])),
+        Route::new(PUT, "/v1/cluster/groups/{id}", Cluster(Right::Admin), limited_handler(set_group_weight))
+            .doc(
+                map_change_doc("weighGroup", "Set a group's weight, which determines its share of shards")
+                    .parameters(&[ID])
+                    .body(BodyContentDoc::request::<GroupWeightRequest>()),
+            ),
+        Route::new(DELETE, "/v1/cluster/groups/{id}", Cluster(Right::Admin), limited_handler(remove_group))
+            .doc(
+                map_change_doc("removeGroup", "Move all shards off a group, then remove it")
+                    .parameters(&[ID]),
+            ),
     ]
 }
 
@@ -35,14 +39,14 @@ pub(super) fn routes() -> Vec<Route> {
 #[schemars(rename = "AddedGroups")]
 struct AddGroupsRequest {
     /// How many; 1 where neither this nor `ids` is given.
-    #[serde(default, deserialize_with = "whole_or_null")]
+    #[serde(default, deserialize_with = "deserialize_optional")]
     #[schemars(range(min = 1, max = GROUPS_MAX))]
     count: Option<u32>,
     /// Instead of `count`: ids of leaving groups to keep, or new ids higher than any used before.
     #[schemars(with = "Option<Vec<u64>>", length(min = 1, max = GROUPS_MAX))]
     #[schemars(inner(range(min = 1, max = GROUP_ID_MAX)))]
     ids: Option<BTreeSet<JsonInteger<u64>>>,
-    #[serde(default = "one", deserialize_with = "whole")]
+    #[serde(default = "default_one", deserialize_with = "deserialize_integer")]
     #[schemars(range(min = 1))]
     weight: u32,
 }
@@ -52,35 +56,35 @@ struct AddGroupsRequest {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "WeighedGroup")]
 struct GroupWeightRequest {
-    #[serde(deserialize_with = "whole")]
+    #[serde(deserialize_with = "deserialize_integer")]
     #[schemars(range(min = 1))]
     weight: u32,
 }
 
-fn one() -> u32 {
+fn default_one() -> u32 {
     1
 }
 
 async fn add_groups(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeRequest::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let AddGroupsRequest { count, ids, weight } = controller::parse_body(&mut context).await?;
     let groups = match (count, ids) {
         (Some(_), Some(_)) => return Err(Problem::bad_request("body must hold either count or ids")),
-        (None, Some(ids)) => GroupsToAdd::Ids(ids.into_iter().map(|JsonInteger(id)| GroupId(id)).collect()),
-        (count, None) => GroupsToAdd::Count(count.unwrap_or_else(one)),
+        (None, Some(ids)) => AddGroupsSpec::Ids(ids.into_iter().map(|JsonInteger(id)| GroupId(id)).collect()),
+        (count, None) => AddGroupsSpec::Count(count.unwrap_or_else(default_one)),
     };
     changing.execute(ControllerChange::GroupAdd { groups, weight }).await
 }
 
 async fn set_group_weight(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeRequest::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let group = GroupId(controller::parse_path_id(&context, "id")?);
     let GroupWeightRequest { weight } = controller::parse_body(&mut context).await?;
     changing.execute(ControllerChange::GroupWeight { group, weight }).await
 }
 
 async fn remove_group(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeRequest::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let group = GroupId(controller::parse_path_id(&context, "id")?);
     changing.execute(ControllerChange::GroupRemove { group }).await
 }

@@ -5,36 +5,36 @@
 use crate::api::error_responses::UNAVAILABLE;
 use crate::http::context::RequestContext;
 use crate::http::response::{self, Response};
-use crate::http::route::{GET_AND_HEAD, Route, unlimited};
+use crate::http::route::{GET_AND_HEAD, Route, unlimited_handler};
 use http_routes::Permission::Public;
-use http_routes::{BodyContent, Problem, ResponseDoc, RouteDoc};
+use http_routes::{BodyContentDoc, Problem, ResponseDoc, RouteDoc};
 use proto::{Code, Error};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(GET_AND_HEAD, "/healthz", Public, unlimited(check_liveness)).doc(
+        Route::new(GET_AND_HEAD, "/healthz", Public, unlimited_handler(check_liveness)).doc(
             RouteDoc::new("health", "Whether the process serves").responses(&[ResponseDoc::new(
                 200,
                 "The process is alive.",
             )
-            .content(BodyContent::TEXT)]),
+            .content(BodyContentDoc::TEXT)]),
         ),
-        Route::new(GET_AND_HEAD, "/readyz", Public, unlimited(check_readiness)).doc(
+        Route::new(GET_AND_HEAD, "/readyz", Public, unlimited_handler(check_readiness)).doc(
             RouteDoc::new("ready", "Whether this node's replicas, tokens and service endpoints are ready")
-                .responses(&[ResponseDoc::new(200, "Yes.").content(BodyContent::TEXT), UNAVAILABLE]),
+                .responses(&[ResponseDoc::new(200, "Yes.").content(BodyContentDoc::TEXT), UNAVAILABLE]),
         ),
     ]
 }
 
 async fn check_liveness(context: RequestContext<'_>) -> Result<Response, Problem> {
     context.query()?;
-    Ok(response::with_body("text/plain", "ok\n"))
+    Ok(response::response_with_body("text/plain", "ok\n"))
 }
 
 async fn check_readiness(context: RequestContext<'_>) -> Result<Response, Problem> {
     context.query()?;
     match context.server.reader.read(|node| node.readiness()).await {
-        Ok(()) => Ok(response::with_body("text/plain", "ready\n")),
+        Ok(()) => Ok(response::response_with_body("text/plain", "ready\n")),
         Err(missing) => Err(Error::new(Code::Unavailable, missing).into()),
     }
 }

@@ -13,7 +13,7 @@ use crate::api::parameters::{
 use crate::http::condition::{KeyVersionState, PreconditionResult, Preconditions, reject_partial_write};
 use crate::http::context::RequestContext;
 use crate::http::response::{self, Response};
-use crate::http::route::{DELETE, GET, HEAD, POST, PUT, Route, limited};
+use crate::http::route::{DELETE, GET, HEAD, POST, PUT, Route, limited_handler};
 use crate::http::state::ServerState;
 use crate::http::target::{PlusSignMode, percent_decode};
 use crate::machine::bounds::KEY_BYTES_MAX;
@@ -21,7 +21,9 @@ use crate::rejection::check_key_length;
 use crate::service::{Answer, BatchResults, IdempotencyKey, Operation, Reply, WriteLeaseOptions};
 use bytes::Bytes;
 use http_routes::Permission::Keys;
-use http_routes::{BodyContent, Header, Parameter, Problem, ResponseDoc, RouteDoc, VERSION, etag};
+use http_routes::{
+    BodyContentDoc, ParameterDoc, Problem, ResponseDoc, ResponseHeaderDoc, RouteDoc, VERSION, etag,
+};
 use hyper::header::{ETAG, HeaderName, HeaderValue};
 use hyper::{Method, StatusCode};
 use proto::request::{self, OperationBatch};
@@ -50,13 +52,13 @@ pub(super) fn routes() -> Vec<Route> {
                 ATTACH_LEASE,
                 KEY_TTL,
             ])
-            .body(BodyContent::BYTES)
+            .body(BodyContentDoc::BYTES)
             .responses(&[ResponseDoc::new(200, changed).headers(WRITE_HEADERS), CREATED])
             .responses(&[PRECONDITION_FAILED, KEY_REUSED, INSUFFICIENT_STORAGE])
             .responses(GROUP_ERRORS)
     };
     let found = |description| ResponseDoc::new(200, description).headers(READ_HEADERS);
-    let get = read_doc("get", "Read a value", found("The value.").content(BodyContent::BYTES));
+    let get = read_doc("get", "Read a value", found("The value.").content(BodyContentDoc::BYTES));
     let exists = found("The key exists; Content-Length is the value's.");
     let head = read_doc("head", "Read a key's metadata", exists);
     let put = write_doc("put", "Write a value", "The value was replaced.");
@@ -68,30 +70,30 @@ pub(super) fn routes() -> Vec<Route> {
         .responses(GROUP_ERRORS);
     let path = "/v1/kv/{**key}";
     vec![
-        Route::new(GET, path, Keys(Right::Read), limited(read_key)).doc(get),
-        Route::new(HEAD, path, Keys(Right::Read), limited(read_key)).doc(head),
-        Route::new(PUT, path, Keys(Right::Write), limited(write_key)).doc(put),
-        Route::new(POST, path, Keys(Right::Write), limited(write_key)).doc(append),
-        Route::new(DELETE, path, Keys(Right::Write), limited(write_key)).doc(delete),
+        Route::new(GET, path, Keys(Right::Read), limited_handler(read_key)).doc(get),
+        Route::new(HEAD, path, Keys(Right::Read), limited_handler(read_key)).doc(head),
+        Route::new(PUT, path, Keys(Right::Write), limited_handler(write_key)).doc(put),
+        Route::new(POST, path, Keys(Right::Write), limited_handler(write_key)).doc(append),
+        Route::new(DELETE, path, Keys(Right::Write), limited_handler(write_key)).doc(delete),
     ]
 }
 
 /// A key that may have been written under a higher length limit.
-pub(super) const KEY: Parameter = Parameter::path(
+pub(super) const KEY: ParameterDoc = ParameterDoc::path(
     "key",
     "Any bytes, percent-encoded; slashes need no encoding. Nothing is normalised. At most 16,384 bytes.",
     || json!({"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX}),
 );
 
 /// A key that may be new.
-const NEW_KEY: Parameter = Parameter::path(
+const NEW_KEY: ParameterDoc = ParameterDoc::path(
     "key",
     "Any bytes, percent-encoded; slashes need no encoding. Nothing is normalised. At most 4,096 bytes.",
     || json!({"type": "string", "minLength": 1, "maxLength": Limits::default().key_bytes_max}),
 );
 
 /// The response headers of a read.
-const READ_HEADERS: &[Header] = &[
+const READ_HEADERS: &[ResponseHeaderDoc] = &[
     headers::ETAG,
     headers::VERSION,
     headers::REVISION,
@@ -102,10 +104,10 @@ const READ_HEADERS: &[Header] = &[
 ];
 
 /// The response headers of a write.
-const WRITE_HEADERS: &[Header] =
+const WRITE_HEADERS: &[ResponseHeaderDoc] =
     &[headers::ETAG, headers::VERSION, headers::REVISION, headers::SHARD, headers::LENGTH, headers::TOKEN];
 
-const DELETE_HEADERS: &[Header] = &[headers::REVISION, headers::SHARD, headers::TOKEN];
+const DELETE_HEADERS: &[ResponseHeaderDoc] = &[headers::REVISION, headers::SHARD, headers::TOKEN];
 
 const NOT_MODIFIED: ResponseDoc =
     ResponseDoc::new(304, "The caller has this version already.").headers(READ_HEADERS);
@@ -129,7 +131,7 @@ async fn read_key(context: RequestContext<'_>) -> Result<Response, Problem> {
     } else {
         parameters::parse_consistency(&query)?
     };
-    let idempotency_key = parameters::idempotency_key(&context.head.headers)?;
+    let idempotency_key = parameters::parse_idempotency_key(&context.head.headers)?;
     // No limit on the answer: the value may be older than today's limit, or have grown by appends.
     let items = OperationBatch {
         consistency,
@@ -144,7 +146,7 @@ async fn read_key(context: RequestContext<'_>) -> Result<Response, Problem> {
     };
     let mut response = match read_response(server, &key, &condition, &mut answers) {
         Ok(response) => response,
-        Err(problem) => problem.response(context.id),
+        Err(problem) => problem.to_response(context.id),
     };
     if has_token {
         parameters::add_consistency_headers(&mut response, consistency, &answers);
@@ -173,7 +175,7 @@ fn read_response(
     };
     let mut response = match condition.evaluate(KeyVersionState { version, revision }) {
         PreconditionResult::Failed => return Err(Problem::version_mismatch(version)),
-        PreconditionResult::Matched => response::empty(StatusCode::NOT_MODIFIED),
+        PreconditionResult::Matched => response::empty_response(StatusCode::NOT_MODIFIED),
         PreconditionResult::Serve => {
             server.counted_body("application/octet-stream", value, FailureOutcome::None)?
         }
@@ -190,8 +192,8 @@ async fn write_key(context: RequestContext<'_>) -> Result<Response, Problem> {
     server.deadline(&query)?;
     reject_partial_write(&context.head.headers)?;
     let condition = Preconditions::from_headers(&context.head.headers)?;
-    let name = parameters::idempotency_key(&context.head.headers)?;
-    let terms = parameters::lease_terms(&context.head.headers, &query)?;
+    let name = parameters::parse_idempotency_key(&context.head.headers)?;
+    let terms = parameters::parse_lease_terms(&context.head.headers, &query)?;
     if terms.is_some() && name.is_some() {
         let detail = "a write with if-lease, lease or ttl takes no idempotency-key";
         return Err(Problem::with_code(
@@ -283,7 +285,7 @@ fn write_response(
     let shard = shard_of(key, server.shards);
     let mut response = match answer {
         Ok(Reply::Written { version, revision, length }) if !is_delete => {
-            let mut response = response::empty(written_status(version));
+            let mut response = response::empty_response(written_status(version));
             add_version_headers(server, &mut response, version, revision);
             response.headers_mut().insert(LENGTH, HeaderValue::from(length));
             response
@@ -292,7 +294,7 @@ fn write_response(
             response
         }
         Ok(Reply::Deleted { revision }) if is_delete => {
-            let mut response = response::empty(StatusCode::NO_CONTENT);
+            let mut response = response::empty_response(StatusCode::NO_CONTENT);
             response.headers_mut().insert(REVISION, HeaderValue::from(revision.0));
             response
                 .headers_mut()

@@ -6,20 +6,20 @@ use crate::api::parameters::TIMEOUT;
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
-use crate::http::route::{GET, Route, limited};
+use crate::http::route::{GET, Route, limited_handler};
 use crate::service::LastChangeJson;
 use http_routes::Permission::Keys;
 use http_routes::{Problem, RouteDoc};
 use proto::Right;
-use proto::request::{LastChange, Operation};
+use proto::request::{LastChangeRecord, Operation};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(GET, "/v1/last-change/{**key}", Keys(Right::Read), limited(last_change)).doc(
+        Route::new(GET, "/v1/last-change/{**key}", Keys(Right::Read), limited_handler(last_change)).doc(
             RouteDoc::new("lastChange", "Who changed a key last, and when")
-                .details("Only changes to the spaces in the setting `audit.writes` are recorded.")
+                .with_details("Only changes to the spaces in the setting `audit.writes` are recorded.")
                 .parameters(&[KEY, TIMEOUT])
-                .json::<LastChangeJson>(200, "The last change.")
+                .json_response::<LastChangeJson>(200, "The last change.")
                 .responses(&[NO_LAST_CHANGE])
                 .responses(GROUP_ERRORS),
         ),
@@ -29,5 +29,5 @@ pub(super) fn routes() -> Vec<Route> {
 async fn last_change(context: RequestContext<'_>) -> Result<Response, Problem> {
     let key = keys::parse_path_key(&context)?;
     let request = context.request(context.deadline()?, Operation::LastChange { key });
-    Ok(json::json_response(&LastChangeJson::from(context.send::<LastChange>(request).await?)))
+    Ok(json::json_response(&LastChangeJson::from(context.send::<LastChangeRecord>(request).await?)))
 }

@@ -1,17 +1,17 @@
 //! `/v1/cluster/groups/{id}/lead`: transfers a group's leadership.
 
-use crate::api::controller::{self, change_doc};
+use crate::api::controller::{self, map_change_doc};
 use crate::api::error_responses::TRANSFER_REFUSED;
 use crate::http::condition;
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
-use crate::http::route::{POST, Route, limited};
+use crate::http::route::{POST, Route, limited_handler};
 use crate::http::state::GRACE;
 use crate::http::{json, problem};
-use crate::json_integer::whole;
-use crate::service::{LeaderJson, TransferError};
+use crate::json_integer::deserialize_integer;
+use crate::service::{LeaderJson, LeaderTransferError};
 use http_routes::Permission::Cluster;
-use http_routes::{BodyContent, Parameter, Problem};
+use http_routes::{BodyContentDoc, ParameterDoc, Problem};
 use hyper::StatusCode;
 use proto::{Code, Error, GroupId, NodeId, Right};
 use schemars::JsonSchema;
@@ -20,30 +20,35 @@ use tokio::time::timeout_at;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(POST, "/v1/cluster/groups/{id}/lead", Cluster(Right::Admin), limited(transfer_leader))
-            .doc(
-            change_doc("leadGroup", "Transfer a group's leadership to a node")
-                .details(
+        Route::new(
+            POST,
+            "/v1/cluster/groups/{id}/lead",
+            Cluster(Right::Admin),
+            limited_handler(transfer_leader),
+        )
+        .doc(
+            map_change_doc("leadGroup", "Transfer a group's leadership to a node")
+                .with_details(
                     "Answers once the node leads. Balancing leaves the group there until its next election. \
                      Repeating the request is safe.",
                 )
                 .parameters(&[GROUP])
-                .body(BodyContent::request::<LeaderTransferRequest>())
-                .json::<LeaderJson>(200, "The node leads.")
+                .body(BodyContentDoc::request::<LeaderTransferRequest>())
+                .json_response::<LeaderJson>(200, "The node leads.")
                 .responses(&[TRANSFER_REFUSED]),
         ),
     ]
 }
 
-const GROUP: Parameter =
-    Parameter::path("id", "The group; 0 is the controller.", || json::integer_schema(0..=u64::MAX));
+const GROUP: ParameterDoc =
+    ParameterDoc::path("id", "The group; 0 is the controller.", || json::integer_schema(0..=u64::MAX));
 
 /// The transfer's target node.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "LeaderRequest")]
 struct LeaderTransferRequest {
-    #[serde(deserialize_with = "whole")]
+    #[serde(deserialize_with = "deserialize_integer")]
     #[schemars(range(min = 1))]
     node: u64,
 }
@@ -55,14 +60,14 @@ async fn transfer_leader(mut context: RequestContext<'_>) -> Result<Response, Pr
     let LeaderTransferRequest { node } = controller::parse_body(&mut context).await?;
     let deadline = context.server.deadline(&query)?;
     let transfer = context.server.service.transfer_leadership(expect, GroupId(group), NodeId(node), deadline);
-    let late = |_| Err(TransferError::Unknown("the transfer did not end within the deadline".into()));
+    let late = |_| Err(LeaderTransferError::Unknown("the transfer did not end within the deadline".into()));
     match timeout_at(deadline + GRACE, transfer).await.unwrap_or_else(late) {
         Ok(term) => Ok(json::json_response(&LeaderJson { group, leader: node, term })),
-        Err(TransferError::Map(error)) => Err(problem::from_controller_error(&error)),
-        Err(TransferError::Refused(why)) => {
+        Err(LeaderTransferError::Map(error)) => Err(problem::from_controller_error(&error)),
+        Err(LeaderTransferError::Refused(why)) => {
             Err(Problem::with_code(StatusCode::CONFLICT, "transfer_refused", why))
         }
-        Err(TransferError::Unavailable(why)) => Err(Error::new(Code::Unavailable, why).into()),
-        Err(TransferError::Unknown(why)) => Err(Error::unknown(Code::Timeout, why).into()),
+        Err(LeaderTransferError::Unavailable(why)) => Err(Error::new(Code::Unavailable, why).into()),
+        Err(LeaderTransferError::Unknown(why)) => Err(Error::unknown(Code::Timeout, why).into()),
     }
 }

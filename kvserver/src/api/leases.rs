@@ -5,11 +5,11 @@ use crate::api::parameters::{LEASE_MAX, TIMEOUT, parse_lease_id};
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
-use crate::http::route::{DELETE, GET, POST, Route, limited};
-use crate::service::{LeaseRequest, LeaseView};
+use crate::http::route::{DELETE, GET, POST, Route, limited_handler};
+use crate::service::{LeaseRequest, LeaseTtlStatus};
 use bytes::Bytes;
 use http_routes::Permission::Anything;
-use http_routes::{Parameter, Problem, RouteDoc};
+use http_routes::{ParameterDoc, Problem, RouteDoc};
 use proto::request::Operation;
 use proto::{LEASE_TTL_MS_MAX, LeaseId, Right};
 use schemars::JsonSchema;
@@ -20,48 +20,55 @@ pub(super) fn routes() -> Vec<Route> {
     let fencing = "Its number serves as a fencing token: it is never reused. If the caller's token \
          is limited to some keys, it owns the lease: other limited tokens cannot revoke it, and may use it only \
          if they cover all attached keys.";
-    let doc =
-        |id, summary| RouteDoc::new(id, summary).json::<LeaseJson>(200, "The lease.").responses(GROUP_ERRORS);
+    let doc = |id, summary| {
+        RouteDoc::new(id, summary).json_response::<LeaseJson>(200, "The lease.").responses(GROUP_ERRORS)
+    };
     let of_lease = |id, summary| doc(id, summary).parameters(&[LEASE, TIMEOUT]).responses(&[UNKNOWN_LEASE]);
     let revoke_doc = |id| {
-        of_lease(id, "Revoke a lease").details(
+        of_lease(id, "Revoke a lease").with_details(
             "Writes that require it fail from now on. Attached keys are \
              removed immediately or shortly afterwards.",
         )
     };
     vec![
-        Route::new(POST, "/v1/leases", Anything(Right::Write), limited(grant_lease)).doc(
+        Route::new(POST, "/v1/leases", Anything(Right::Write), limited_handler(grant_lease)).doc(
             doc("grantLease", "Grant a lease")
-                .details(fencing)
+                .with_details(fencing)
                 .parameters(&[TTL, NEAR, TIMEOUT])
                 .responses(&[INSUFFICIENT_STORAGE]),
         ),
-        Route::new(GET, "/v1/leases/{lease}", Anything(Right::Read), limited(get_lease))
-            .doc(of_lease("getLease", "Get a lease's remaining time").details(fencing)),
-        Route::new(DELETE, "/v1/leases/{lease}", Anything(Right::Write), limited(revoke_lease))
+        Route::new(GET, "/v1/leases/{lease}", Anything(Right::Read), limited_handler(get_lease))
+            .doc(of_lease("getLease", "Get a lease's remaining time").with_details(fencing)),
+        Route::new(DELETE, "/v1/leases/{lease}", Anything(Right::Write), limited_handler(revoke_lease))
             .doc(revoke_doc("revokeLease")),
-        Route::new(POST, "/v1/leases/{lease}/keepalive", Anything(Right::Write), limited(renew_lease)).doc(
+        Route::new(
+            POST,
+            "/v1/leases/{lease}/keepalive",
+            Anything(Right::Write),
+            limited_handler(renew_lease),
+        )
+        .doc(
             of_lease("keepLeaseAlive", "Keep a lease alive")
-                .details("Resets the remaining time to the full TTL."),
+                .with_details("Resets the remaining time to the full TTL."),
         ),
-        Route::new(POST, "/v1/leases/{lease}/revoke", Anything(Right::Write), limited(revoke_lease))
+        Route::new(POST, "/v1/leases/{lease}/revoke", Anything(Right::Write), limited_handler(revoke_lease))
             .doc(revoke_doc("revokeLeaseByPost")),
     ]
 }
 
-const LEASE: Parameter =
-    Parameter::path("lease", "The number of a lease.", || json::integer_schema(0..=LEASE_MAX));
+const LEASE: ParameterDoc =
+    ParameterDoc::path("lease", "The number of a lease.", || json::integer_schema(0..=LEASE_MAX));
 
 /// The default TTL.
 const TTL_MS_DEFAULT: u64 = 10_000;
 
-const TTL: Parameter = Parameter::query(
+const TTL: ParameterDoc = ParameterDoc::query(
     "ttl",
     "The TTL in milliseconds, restarted each time that it is kept alive.",
     || json!({"type": "integer", "minimum": 1, "maximum": LEASE_TTL_MS_MAX, "default": TTL_MS_DEFAULT}),
 );
 
-const NEAR: Parameter = Parameter::query(
+const NEAR: ParameterDoc = ParameterDoc::query(
     "near",
     "Places the lease with this key: writes of the key under the lease cost nothing extra, and of two leases near one key the later has the \
      higher number. A token limited to some keys must cover this key.",
@@ -104,6 +111,6 @@ fn parse_path_lease(context: &RequestContext<'_>) -> Result<LeaseId, Problem> {
 
 async fn execute_lease_request(context: &RequestContext<'_>, ask: LeaseRequest) -> Result<Response, Problem> {
     let request = context.request(context.deadline()?, Operation::Lease(ask));
-    let LeaseView { lease, ttl_ms, left_ms } = context.send(request).await?;
+    let LeaseTtlStatus { lease, ttl_ms, left_ms } = context.send(request).await?;
     Ok(json::json_response(&LeaseJson { lease: lease.0, ttl_ms, left_ms }))
 }

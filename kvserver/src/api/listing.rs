@@ -8,11 +8,11 @@ use crate::api::parameters::{self, CONSISTENCY, MAX_LAG, TIMEOUT};
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
-use crate::http::route::{GET_AND_HEAD, Route, limited};
+use crate::http::route::{GET_AND_HEAD, Route, limited_handler};
 use crate::service::{Operation, Record, Reply};
 use bytes::Bytes;
 use http_routes::Permission::Keys;
-use http_routes::{Parameter, Problem, ResponseDoc, RouteDoc};
+use http_routes::{ParameterDoc, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use proto::request::OperationBatch;
 use proto::{FailureOutcome, Right};
@@ -28,7 +28,7 @@ pub(super) fn routes() -> Vec<Route> {
         headers::CONSISTENCY,
     ]);
     vec![
-        Route::new(GET_AND_HEAD, "/v1/kv", Keys(Right::Read), limited(list_keys)).doc(
+        Route::new(GET_AND_HEAD, "/v1/kv", Keys(Right::Read), limited_handler(list_keys)).doc(
             RouteDoc::new("list", "List keys in byte order")
                 .parameters(&[PREFIX, START, LIMIT, CURSOR, KEYS_ONLY, CONSISTENCY, MAX_LAG, TIMEOUT])
                 .responses(&[page])
@@ -40,22 +40,22 @@ pub(super) fn routes() -> Vec<Route> {
 const LIMIT_DEFAULT: u64 = 100;
 const LIMIT_MAX: u64 = 1_000;
 
-const PREFIX: Parameter =
-    Parameter::query("prefix", "Only keys with this prefix. At most 16,384 bytes.", string_schema);
-const START: Parameter =
-    Parameter::query("start", "Only keys at or after this one. At most 16,384 bytes.", string_schema);
-const LIMIT: Parameter = Parameter::query(
+const PREFIX: ParameterDoc =
+    ParameterDoc::query("prefix", "Only keys with this prefix. At most 16,384 bytes.", string_schema);
+const START: ParameterDoc =
+    ParameterDoc::query("start", "Only keys at or after this one. At most 16,384 bytes.", string_schema);
+const LIMIT: ParameterDoc = ParameterDoc::query(
     "limit",
     "",
     || json!({"type": "integer", "minimum": 1, "maximum": LIMIT_MAX, "default": LIMIT_DEFAULT}),
 );
-const CURSOR: Parameter = Parameter::query(
+const CURSOR: ParameterDoc = ParameterDoc::query(
     "cursor",
     "The previous page's cursor; use it with the same prefix and start.",
     string_schema,
 );
-const KEYS_ONLY: Parameter =
-    Parameter::query("keys-only", "", || json!({"type": "boolean", "default": false}));
+const KEYS_ONLY: ParameterDoc =
+    ParameterDoc::query("keys-only", "", || json!({"type": "boolean", "default": false}));
 
 pub(super) fn string_schema() -> Value {
     json!({"type": "string"})
@@ -120,7 +120,7 @@ async fn list_keys(context: RequestContext<'_>) -> Result<Response, Problem> {
         bytes_max: server.config.page_bytes_max,
     };
     let (deadline, idempotency_key) =
-        (server.deadline(&query)?, parameters::idempotency_key(&context.head.headers)?);
+        (server.deadline(&query)?, parameters::parse_idempotency_key(&context.head.headers)?);
     let items = OperationBatch {
         consistency,
         idempotency_key,
@@ -135,7 +135,7 @@ async fn list_keys(context: RequestContext<'_>) -> Result<Response, Problem> {
     };
     let cursor = records.last().filter(|_| more).map(|last| listing.encode_cursor(&last.key));
     let keys = records.iter().map(|record| KeyValueJson::from_record(record, keys_only)).collect();
-    let text = json::to_vec(&KeyPageJson { keys, cursor });
+    let text = json::to_json_bytes(&KeyPageJson { keys, cursor });
     let mut response = server.counted_body(json::TYPE, text, FailureOutcome::None)?;
     parameters::add_lag_headers(&mut response, consistency, &answers);
     Ok(response)

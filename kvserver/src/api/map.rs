@@ -7,20 +7,22 @@ use crate::api::parameters::TIMEOUT;
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
-use crate::http::route::{GET_AND_HEAD, Route, limited};
-use crate::service::{MapJson, ShardMapJson};
+use crate::http::route::{GET_AND_HEAD, Route, limited_handler};
+use crate::service::{ControllerMapJson, ShardMapJson};
 use http_routes::Permission::Cluster;
-use http_routes::{Parameter, Problem, ResponseDoc, RouteDoc};
+use http_routes::{ParameterDoc, Problem, ResponseDoc, RouteDoc};
 use proto::{Epoch, FailureOutcome, Right};
 
 pub(super) fn routes() -> Vec<Route> {
-    let epoch = Parameter::query("epoch", "Only which group served which shard at this epoch.", || {
+    let epoch = ParameterDoc::query("epoch", "Only which group served which shard at this epoch.", || {
         json::integer_schema(0..=u64::MAX)
     });
-    let found =
-        ResponseDoc::json::<MapJson>(200, "This node's copy of the map; with `epoch`, the controller's.");
+    let found = ResponseDoc::json::<ControllerMapJson>(
+        200,
+        "This node's copy of the map; with `epoch`, the controller's.",
+    );
     vec![
-        Route::new(GET_AND_HEAD, "/v1/cluster/map", Cluster(Right::Read), limited(get_map)).doc(
+        Route::new(GET_AND_HEAD, "/v1/cluster/map", Cluster(Right::Read), limited_handler(get_map)).doc(
             RouteDoc::new("map", "The controller's map")
                 .parameters(&[epoch, TIMEOUT])
                 .responses(&[found.headers(&[headers::EPOCH])])
@@ -37,7 +39,7 @@ async fn get_map(context: RequestContext<'_>) -> Result<Response, Problem> {
         None => {
             let map = server.reader.read(|node| node.cluster_map()).await?;
             let epoch = map.shard_map.epoch;
-            let text = json::to_vec(&MapJson::from(&map));
+            let text = json::to_json_bytes(&ControllerMapJson::from(&map));
             Ok(with_epoch_etag(server.counted_body(json::TYPE, text, FailureOutcome::None)?, epoch))
         }
         Some(epoch) => {

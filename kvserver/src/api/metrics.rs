@@ -2,21 +2,21 @@
 
 use crate::http::context::RequestContext;
 use crate::http::response::{self, Response};
-use crate::http::route::{GET_AND_HEAD, Route, unlimited};
+use crate::http::route::{GET_AND_HEAD, Route, unlimited_handler};
 use crate::http::traffic::InflightGauges;
 use crate::service::{MetricKind, MetricsText};
 use http_routes::Permission::Cluster;
-use http_routes::{BodyContent, Problem, ResponseDoc, RouteDoc};
+use http_routes::{BodyContentDoc, Problem, ResponseDoc, RouteDoc};
 use proto::Right;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(GET_AND_HEAD, "/metrics", Cluster(Right::Read), unlimited(get_metrics)).doc(
+        Route::new(GET_AND_HEAD, "/metrics", Cluster(Right::Read), unlimited_handler(get_metrics)).doc(
             RouteDoc::new("metrics", "Metrics for Prometheus").responses(&[ResponseDoc::new(
                 200,
                 "Text format 0.0.4.",
             )
-            .content(BodyContent::TEXT)]),
+            .content(BodyContentDoc::TEXT)]),
         ),
     ]
 }
@@ -26,9 +26,9 @@ async fn get_metrics(context: RequestContext<'_>) -> Result<Response, Problem> {
     let server = context.server;
     let mut page = MetricsText::default();
     let held = InflightGauges {
-        requests: server.requests.held(),
-        body_bytes: server.bodies.held(),
-        answer_bytes: server.answers.held(),
+        requests: server.requests.held_units(),
+        body_bytes: server.bodies.held_units(),
+        answer_bytes: server.answers.held_units(),
         streams: server.streams.open_streams(),
     };
     server.traffic.write(&mut page, held);
@@ -41,5 +41,5 @@ async fn get_metrics(context: RequestContext<'_>) -> Result<Response, Problem> {
             page
         })
         .await;
-    Ok(response::with_body(MetricsText::CONTENT_TYPE, page.into_string()))
+    Ok(response::response_with_body(MetricsText::CONTENT_TYPE, page.into_string()))
 }

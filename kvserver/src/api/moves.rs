@@ -1,12 +1,12 @@
 //! `/v1/cluster/moves`: pauses, resumes, throttles and cancels shard moves.
 
-use crate::api::controller::{self, MapChangeRequest, change_doc};
+use crate::api::controller::{self, MapChangeOptions, map_change_doc};
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
-use crate::http::route::{DELETE, PUT, Route, limited};
-use crate::json_integer::{whole_or_null, whole_or_told_null};
+use crate::http::route::{DELETE, PUT, Route, limited_handler};
+use crate::json_integer::{deserialize_nullable, deserialize_optional};
 use http_routes::Permission::Cluster;
-use http_routes::{BodyContent, Problem};
+use http_routes::{BodyContentDoc, Problem};
 use proto::{ControllerChange, Right, ShardId};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -14,17 +14,18 @@ use shardctrler::bounds::MOVES_MAX;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(PUT, "/v1/cluster/moves", Cluster(Right::Admin), limited(set_move_settings)).doc(
-            change_doc("setMoves", "Pause, resume or throttle moves")
-                .details(
+        Route::new(PUT, "/v1/cluster/moves", Cluster(Right::Admin), limited_handler(set_move_settings)).doc(
+            map_change_doc("setMoves", "Pause, resume or throttle moves")
+                .with_details(
                     "Either `paused`, or both `copy_bytes_per_second` (null for no limit) and `moves_max`.",
                 )
-                .body(BodyContent::request::<MoveSettingsRequest>()),
+                .body(BodyContentDoc::request::<MoveSettingsRequest>()),
         ),
-        Route::new(DELETE, "/v1/cluster/moves/{shard}", Cluster(Right::Admin), limited(cancel_move)).doc(
-            change_doc("cancelMove", "Cancel a shard's move")
-                .parameters(&[controller::shard_parameter("shard")]),
-        ),
+        Route::new(DELETE, "/v1/cluster/moves/{shard}", Cluster(Right::Admin), limited_handler(cancel_move))
+            .doc(
+                map_change_doc("cancelMove", "Cancel a shard's move")
+                    .parameters(&[controller::shard_parameter("shard")]),
+            ),
     ]
 }
 
@@ -35,16 +36,16 @@ pub(super) fn routes() -> Vec<Route> {
 struct MoveSettingsRequest {
     paused: Option<bool>,
     /// Null means no limit, which differs from omitting the field.
-    #[serde(default, deserialize_with = "whole_or_told_null")]
+    #[serde(default, deserialize_with = "deserialize_nullable")]
     #[schemars(range(min = 1))]
     copy_bytes_per_second: Option<Option<u64>>,
-    #[serde(default, deserialize_with = "whole_or_null")]
+    #[serde(default, deserialize_with = "deserialize_optional")]
     #[schemars(range(min = 1, max = MOVES_MAX))]
     moves_max: Option<u32>,
 }
 
 async fn set_move_settings(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeRequest::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let pace: MoveSettingsRequest = controller::parse_body(&mut context).await?;
     let change = match (pace.paused, pace.copy_bytes_per_second, pace.moves_max) {
         (Some(true), None, None) => ControllerChange::MovesPause,
@@ -62,7 +63,7 @@ async fn set_move_settings(mut context: RequestContext<'_>) -> Result<Response, 
 }
 
 async fn cancel_move(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeRequest::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let shard = ShardId(controller::parse_path_id(&context, "shard")?);
     changing.execute(ControllerChange::MoveCancel { shard }).await
 }

@@ -1,13 +1,13 @@
 //! `/v1/cluster/nodes`: drains and removes nodes, and sets the dead-node timeout.
 
-use crate::api::controller::{self, ID, MapChangeRequest, change_doc};
+use crate::api::controller::{self, ID, MapChangeOptions, map_change_doc};
 use crate::api::tokens::revoke_node_token;
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
-use crate::http::route::{DELETE, POST, PUT, Route, limited};
-use crate::json_integer::whole;
+use crate::http::route::{DELETE, POST, PUT, Route, limited_handler};
+use crate::json_integer::deserialize_integer;
 use http_routes::Permission::Cluster;
-use http_routes::{BodyContent, Problem};
+use http_routes::{BodyContentDoc, Problem};
 use proto::{ControllerChange, NodeId, Right};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -15,17 +15,24 @@ use shardctrler::bounds::DEAD_AFTER_MIN_MS;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(PUT, "/v1/cluster/nodes", Cluster(Right::Admin), limited(set_dead_timeout)).doc(
-            change_doc("setNodes", "Set when a silent node counts as dead")
-                .details("After this long without a heartbeat, a node's replicas are rebuilt on other nodes.")
-                .body(BodyContent::request::<DeadNodeTimeoutRequest>()),
+        Route::new(PUT, "/v1/cluster/nodes", Cluster(Right::Admin), limited_handler(set_dead_timeout)).doc(
+            map_change_doc("setNodes", "Set when a silent node counts as dead")
+                .with_details(
+                    "After this long without a heartbeat, a node's replicas are rebuilt on other nodes.",
+                )
+                .body(BodyContentDoc::request::<DeadNodeTimeoutRequest>()),
         ),
-        Route::new(DELETE, "/v1/cluster/nodes/{id}", Cluster(Right::Admin), limited(remove_node))
-            .doc(change_doc("removeNode", "Remove a node that holds no replica").parameters(&[ID])),
-        Route::new(POST, "/v1/cluster/nodes/{id}/drain", Cluster(Right::Admin), limited(drain_node))
-            .doc(change_doc("drainNode", "Move all replicas off a node").parameters(&[ID])),
-        Route::new(POST, "/v1/cluster/nodes/{id}/undrain", Cluster(Right::Admin), limited(undrain_node))
-            .doc(change_doc("undrainNode", "Cancel a drain").parameters(&[ID])),
+        Route::new(DELETE, "/v1/cluster/nodes/{id}", Cluster(Right::Admin), limited_handler(remove_node))
+            .doc(map_change_doc("removeNode", "Remove a node that holds no replica").parameters(&[ID])),
+        Route::new(POST, "/v1/cluster/nodes/{id}/drain", Cluster(Right::Admin), limited_handler(drain_node))
+            .doc(map_change_doc("drainNode", "Move all replicas off a node").parameters(&[ID])),
+        Route::new(
+            POST,
+            "/v1/cluster/nodes/{id}/undrain",
+            Cluster(Right::Admin),
+            limited_handler(undrain_node),
+        )
+        .doc(map_change_doc("undrainNode", "Cancel a drain").parameters(&[ID])),
     ]
 }
 
@@ -34,13 +41,13 @@ pub(super) fn routes() -> Vec<Route> {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "JudgementOfNodes")]
 struct DeadNodeTimeoutRequest {
-    #[serde(deserialize_with = "whole")]
+    #[serde(deserialize_with = "deserialize_integer")]
     #[schemars(range(min = DEAD_AFTER_MIN_MS))]
     dead_after_ms: u64,
 }
 
 async fn set_dead_timeout(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeRequest::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let DeadNodeTimeoutRequest { dead_after_ms } = controller::parse_body(&mut context).await?;
     changing.execute(ControllerChange::DeadAfter { ms: dead_after_ms }).await
 }
@@ -63,6 +70,6 @@ async fn undrain_node(context: RequestContext<'_>) -> Result<Response, Problem> 
 }
 
 /// Parses the change's options and the node id in the path.
-fn parse_node_request<'a>(context: &RequestContext<'a>) -> Result<(MapChangeRequest<'a>, NodeId), Problem> {
-    Ok((MapChangeRequest::from_context(context)?, NodeId(controller::parse_path_id(context, "id")?)))
+fn parse_node_request<'a>(context: &RequestContext<'a>) -> Result<(MapChangeOptions<'a>, NodeId), Problem> {
+    Ok((MapChangeOptions::from_context(context)?, NodeId(controller::parse_path_id(context, "id")?)))
 }

@@ -3,24 +3,24 @@
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::{self, Response};
-use crate::http::route::{GET_AND_HEAD, Route, unlimited};
+use crate::http::route::{GET_AND_HEAD, Route, unlimited_handler};
 use http_routes::Permission::Anything;
-use http_routes::{BodyContent, Problem, ResponseDoc, RouteDoc};
+use http_routes::{BodyContentDoc, Problem, ResponseDoc, RouteDoc};
 use proto::Right;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(GET_AND_HEAD, "/openapi.json", Anything(Right::Read), unlimited(openapi)).doc(
+        Route::new(GET_AND_HEAD, "/openapi.json", Anything(Right::Read), unlimited_handler(openapi)).doc(
             RouteDoc::new("openapi", "This document")
-                .responses(&[ResponseDoc::new(200, "OpenAPI 3.1.").content(BodyContent::OBJECT)]),
+                .responses(&[ResponseDoc::new(200, "OpenAPI 3.1.").content(BodyContentDoc::OBJECT)]),
         ),
     ]
 }
 
 async fn openapi(context: RequestContext<'_>) -> Result<Response, Problem> {
     context.query()?;
-    let generate = || json::to_vec(&http_routes::openapi(&context.connection.routes)).into();
-    Ok(response::with_body(json::TYPE, context.server.openapi.get_or_init(generate).clone()))
+    let generate = || json::to_json_bytes(&http_routes::generate_openapi(&context.connection.routes)).into();
+    Ok(response::response_with_body(json::TYPE, context.server.openapi.get_or_init(generate).clone()))
 }
 
 #[cfg(test)]
@@ -32,7 +32,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     fn page() -> Value {
-        http_routes::openapi(&RouteTable::new(api::routes(), Vec::new()))
+        http_routes::generate_openapi(&RouteTable::new(api::routes(), Vec::new()))
     }
 
     /// Every reference leads to a part, every part is referred to, and no two things of a kind share a name.

@@ -6,7 +6,7 @@ use crate::http::response::Response;
 use crate::http::target::QueryParams;
 use crate::service::{BatchResults, IdempotencyKey, WriteLeaseOptions};
 use bytes::Bytes;
-use http_routes::{Parameter, Problem};
+use http_routes::{ParameterDoc, Problem};
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 use proto::{Consistency, KeyExpiry, LEASE_TTL_MS_MAX, LeaseId, Revision, ShardId, WriteToken};
@@ -28,21 +28,21 @@ pub(super) const IF_LEASE_HEADER: HeaderName = HeaderName::from_static("if-lease
 /// The upper bound of lease ids, so that every JSON parser represents them exactly.
 pub(super) const LEASE_MAX: u64 = 1 << 53;
 
-pub(super) const CONSISTENCY: Parameter = Parameter::query(
+pub(super) const CONSISTENCY: ParameterDoc = ParameterDoc::query(
     "consistency",
     "How fresh a read must be. `lease` is currently served as `linearizable`.",
     || json!({"type": "string", "enum": ["linearizable", "lease", "follower", "stale"], "default": "linearizable"}),
 )
 .shared("Consistency");
 
-pub(super) const MAX_LAG: Parameter = Parameter::query(
+pub(super) const MAX_LAG: ParameterDoc = ParameterDoc::query(
     "max-lag",
     "The largest lag to accept, in milliseconds. Only `stale` reads can lag.",
     || json::integer_schema(0..=u64::MAX),
 )
 .shared("MaxLag");
 
-pub(super) const TIMEOUT: Parameter = Parameter::query(
+pub(super) const TIMEOUT: ParameterDoc = ParameterDoc::query(
     "timeout",
     "The timeout in milliseconds, counted from when the whole request has arrived.",
     || {
@@ -52,7 +52,7 @@ pub(super) const TIMEOUT: Parameter = Parameter::query(
 )
 .shared("Timeout");
 
-pub(super) const IF_MATCH: Parameter = Parameter::header(
+pub(super) const IF_MATCH: ParameterDoc = ParameterDoc::header(
         "If-Match",
         "The key must hold one of these values: entity tags, as `ETag` gives them, or `*` for any. A version alone, \
          `\"7\"`, stands for whatever is at that version, `\"0\"` for an absent key. Weak tags match nothing.",
@@ -61,7 +61,7 @@ pub(super) const IF_MATCH: Parameter = Parameter::header(
     .shared("IfMatch")
 .example("tag", "\"7-41\"");
 
-pub(super) const IF_NONE_MATCH: Parameter = Parameter::header(
+pub(super) const IF_NONE_MATCH: ParameterDoc = ParameterDoc::header(
     "If-None-Match",
     "The key must hold none of these values: entity tags, or `*` for any. A read is answered 304 otherwise.",
     etag_list_schema,
@@ -69,7 +69,7 @@ pub(super) const IF_NONE_MATCH: Parameter = Parameter::header(
 .shared("IfNoneMatch")
 .example("absent", "*");
 
-pub(super) const IDEMPOTENCY_KEY_PARAMETER: Parameter = Parameter::header(
+pub(super) const IDEMPOTENCY_KEY_PARAMETER: ParameterDoc = ParameterDoc::header(
     "Idempotency-Key",
     "Retries with the same idempotency key take effect once. A different write to the same key that reuses it is refused with \
      422, for as long as the name is remembered: an hour after it was last sent, at least ten minutes under pressure. \
@@ -81,25 +81,26 @@ pub(super) const IDEMPOTENCY_KEY_PARAMETER: Parameter = Parameter::header(
 const SEES_WRITES: &str =
     "Sees the writes that were answered with these tokens, and is answered by any replica.";
 
-pub(super) const TOKEN: Parameter = Parameter::header("Flotilla-Token", SEES_WRITES, write_tokens_schema);
+pub(super) const TOKEN: ParameterDoc =
+    ParameterDoc::header("Flotilla-Token", SEES_WRITES, write_tokens_schema);
 
 /// The same in the query of a batch: clients that send binary ones set no header.
-pub(super) const TOKENS: Parameter = Parameter::query("token", SEES_WRITES, write_tokens_schema);
+pub(super) const TOKENS: ParameterDoc = ParameterDoc::query("token", SEES_WRITES, write_tokens_schema);
 
-pub(super) const IF_LEASE: Parameter = Parameter::header(
+pub(super) const IF_LEASE: ParameterDoc = ParameterDoc::header(
     "If-Lease",
     "Writes only while this lease is alive; otherwise 412, `lease_ended`.",
     || json::integer_schema(0..=LEASE_MAX),
 );
 
-pub(super) const ATTACH_LEASE: Parameter = Parameter::query(
+pub(super) const ATTACH_LEASE: ParameterDoc = ParameterDoc::query(
     "lease",
     "Attaches the key to this lease: the key is removed when the lease ends. Not together with `ttl`.",
     || json::integer_schema(0..=LEASE_MAX),
 )
 .shared("AttachLease");
 
-pub(super) const KEY_TTL: Parameter = Parameter::query(
+pub(super) const KEY_TTL: ParameterDoc = ParameterDoc::query(
     "ttl",
     "Removes the key after this many milliseconds, unless it is rewritten first. Not together with `lease`.",
     || json::integer_schema(1..=LEASE_TTL_MS_MAX),
@@ -131,7 +132,7 @@ pub(super) fn parse_consistency(query: &QueryParams<'_>) -> Result<Consistency, 
 }
 
 /// Parses the `Idempotency-Key` header.
-pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, Problem> {
+pub(super) fn parse_idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, Problem> {
     let mut values = headers.get_all(IDEMPOTENCY_KEY).iter();
     match (values.next(), values.next()) {
         (None, _) => Ok(None),
@@ -195,7 +196,7 @@ pub(super) fn parse_write_tokens(
 }
 
 /// Parses a write's lease options; `None` if it has none.
-pub(super) fn lease_terms(
+pub(super) fn parse_lease_terms(
     headers: &HeaderMap,
     query: &QueryParams<'_>,
 ) -> Result<Option<WriteLeaseOptions>, Problem> {

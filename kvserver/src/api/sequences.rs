@@ -7,10 +7,10 @@ use crate::http::condition::reject_partial_write;
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::{self, Response};
-use crate::http::route::{DELETE, POST, Route, limited};
-use crate::json_integer::whole;
+use crate::http::route::{DELETE, POST, Route, limited_handler};
+use crate::json_integer::deserialize_integer;
 use http_routes::Permission::{Anything, Keys};
-use http_routes::{BodyContent, Parameter, Problem, ResponseDoc, RouteDoc};
+use http_routes::{BodyContentDoc, ParameterDoc, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use hyper::header::{IF_MATCH, IF_NONE_MATCH};
 use proto::request::{Operation, SEQUENCE_NUMBER_MAX, SequencedKey};
@@ -22,34 +22,34 @@ use std::borrow::Cow;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(POST, "/v1/sequences/{**key}", Keys(Right::Write), limited(put_next)).doc(
+        Route::new(POST, "/v1/sequences/{**key}", Keys(Right::Write), limited_handler(put_next)).doc(
             RouteDoc::new("putNext", "Write a value under the next number")
-                .details(
+                .with_details(
                     "The key is the prefix and ten digits: `jobs/0000000042`. Numbers come in the order of \
                      the writes, without a gap.",
                 )
                 .parameters(&[PREFIX, TIMEOUT, IF_LEASE, ATTACH_LEASE, KEY_TTL])
-                .body(BodyContent::BYTES)
-                .json::<NumberedKeyJson<'static>>(200, "The key that was created.")
+                .body(BodyContentDoc::BYTES)
+                .json_response::<NumberedKeyJson<'static>>(200, "The key that was created.")
                 .responses(&[LEASE_ENDED, INSUFFICIENT_STORAGE])
                 .responses(GROUP_ERRORS),
         ),
-        Route::new(DELETE, "/v1/sequences/{**key}", Keys(Right::Write), limited(reset_sequence)).doc(
+        Route::new(DELETE, "/v1/sequences/{**key}", Keys(Right::Write), limited_handler(reset_sequence)).doc(
             RouteDoc::new("forgetSequence", "Reset a sequence's counter")
-                .details("The next number then follows the highest existing key. No key is removed.")
+                .with_details("The next number then follows the highest existing key. No key is removed.")
                 .parameters(&[OLD_PREFIX, TIMEOUT])
                 .responses(&[ResponseDoc::new(204, "It is forgotten, or never was.")])
                 .responses(GROUP_ERRORS),
         ),
-        Route::new(POST, "/v1/sequences", Anything(Right::Read), limited(raise_sequence)).doc(
+        Route::new(POST, "/v1/sequences", Anything(Right::Read), limited_handler(raise_sequence)).doc(
             RouteDoc::new("raiseSequence", "Raise a sequence's counter")
-                .details(
+                .with_details(
                     "The next number follows `last`, or is higher if that one was already used: no number is \
                      given twice.",
                 )
                 .parameters(&[TIMEOUT])
-                .body(BodyContent::request::<RaiseSequenceRequest<'static>>())
-                .json::<RaiseSequenceResponse>(200, "The last number from now on.")
+                .body(BodyContentDoc::request::<RaiseSequenceRequest<'static>>())
+                .json_response::<RaiseSequenceResponse>(200, "The last number from now on.")
                 .responses(GROUP_ERRORS),
         ),
     ]
@@ -59,7 +59,7 @@ pub(super) fn routes() -> Vec<Route> {
 const RAISE_BYTES_MAX: usize = 32 << 10;
 
 /// A number has ten digits.
-const PREFIX: Parameter = Parameter::path(
+const PREFIX: ParameterDoc = ParameterDoc::path(
     "key",
     "The key prefix, such as `jobs/`. Any bytes, percent-encoded, at most 4,086.",
     || json!({"type": "string", "minLength": 1, "maxLength": prefix_bytes_max()}),
@@ -70,7 +70,7 @@ fn prefix_bytes_max() -> usize {
 }
 
 /// A prefix that may have been written under a higher key length limit.
-const OLD_PREFIX: Parameter = KEY.description("The key prefix.");
+const OLD_PREFIX: ParameterDoc = KEY.description("The key prefix.");
 
 /// Raises a sequence's counter to at least `last`. With `b64`, the prefix is base64.
 #[derive(Deserialize, JsonSchema)]
@@ -82,7 +82,7 @@ struct RaiseSequenceRequest<'a> {
     prefix: Cow<'a, str>,
     #[serde(default)]
     b64: bool,
-    #[serde(deserialize_with = "whole")]
+    #[serde(deserialize_with = "deserialize_integer")]
     #[schemars(range(min = 1, max = SEQUENCE_NUMBER_MAX))]
     last: u64,
 }
@@ -116,7 +116,7 @@ async fn put_next(context: RequestContext<'_>) -> Result<Response, Problem> {
         &context.head.headers,
         &[parameters::IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH],
     )?;
-    let terms = parameters::lease_terms(&context.head.headers, &query)?.unwrap_or_default();
+    let terms = parameters::parse_lease_terms(&context.head.headers, &query)?.unwrap_or_default();
     let limits = server.body_limits(server.limits.value_bytes_max, Code::ValueTooLarge);
     let (value, _held) = context.body.read(limits).await?;
     let request = context.request(server.deadline(&query)?, Operation::PutNext { prefix, value, terms });
@@ -134,14 +134,14 @@ async fn put_next(context: RequestContext<'_>) -> Result<Response, Problem> {
 async fn reset_sequence(context: RequestContext<'_>) -> Result<Response, Problem> {
     let forget = Operation::ForgetSequence { prefix: parse_path_key(&context)? };
     context.send::<()>(context.request(context.deadline()?, forget)).await?;
-    Ok(response::empty(StatusCode::NO_CONTENT))
+    Ok(response::empty_response(StatusCode::NO_CONTENT))
 }
 
 async fn raise_sequence(context: RequestContext<'_>) -> Result<Response, Problem> {
     context.deadline()?;
     let (text, _held) =
         context.body.read(context.server.body_limits(RAISE_BYTES_MAX, Code::BatchTooLarge)).await?;
-    let RaiseSequenceRequest { prefix, b64, last } = json::parse("body", &text)?;
+    let RaiseSequenceRequest { prefix, b64, last } = json::parse_json_body("body", &text)?;
     let prefix = json::decode_key("prefix", &prefix, b64)?;
     check_new_key(context.server, &prefix)?;
     let request = context.request(context.deadline()?, Operation::RaiseSequence { prefix, last });

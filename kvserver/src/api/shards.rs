@@ -1,23 +1,24 @@
 //! `/v1/cluster/shards`: moves shards between groups.
 
-use crate::api::controller::{self, MapChangeRequest, change_doc};
+use crate::api::controller::{self, MapChangeOptions, map_change_doc};
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
-use crate::http::route::{POST, Route, limited};
-use crate::json_integer::whole;
+use crate::http::route::{POST, Route, limited_handler};
+use crate::json_integer::deserialize_integer;
 use http_routes::Permission::Cluster;
-use http_routes::{BodyContent, Problem};
+use http_routes::{BodyContentDoc, Problem};
 use proto::{ControllerChange, GroupId, Right, ShardId};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(POST, "/v1/cluster/shards/{id}/move", Cluster(Right::Admin), limited(move_shard)).doc(
-            change_doc("moveShard", "Move a shard to another group")
-                .parameters(&[controller::shard_parameter("id")])
-                .body(BodyContent::request::<MoveShardRequest>()),
-        ),
+        Route::new(POST, "/v1/cluster/shards/{id}/move", Cluster(Right::Admin), limited_handler(move_shard))
+            .doc(
+                map_change_doc("moveShard", "Move a shard to another group")
+                    .parameters(&[controller::shard_parameter("id")])
+                    .body(BodyContentDoc::request::<MoveShardRequest>()),
+            ),
     ]
 }
 
@@ -26,13 +27,13 @@ pub(super) fn routes() -> Vec<Route> {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "ShardDestination")]
 struct MoveShardRequest {
-    #[serde(deserialize_with = "whole")]
+    #[serde(deserialize_with = "deserialize_integer")]
     #[schemars(range(min = 1))]
     to: u64,
 }
 
 async fn move_shard(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeRequest::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let shard = ShardId(controller::parse_path_id(&context, "id")?);
     let MoveShardRequest { to } = controller::parse_body(&mut context).await?;
     changing.execute(ControllerChange::ShardMove { shard, to: GroupId(to) }).await

@@ -1,6 +1,6 @@
 //! `/v1/spaces`: lists, creates, changes and removes spaces, and adds the per-space variants of key routes.
 
-use crate::api::controller::{self, MapChangeRequest, change_doc, json_with_epoch};
+use crate::api::controller::{self, MapChangeOptions, json_with_epoch, map_change_doc};
 use crate::api::error_responses::{
     KEY_OR_SPACE_NOT_FOUND, NOT_FOUND, TOO_MANY_REQUESTS, UNAVAILABLE, UNKNOWN_SPACE,
 };
@@ -8,10 +8,10 @@ use crate::api::headers;
 use crate::api::parameters::TIMEOUT;
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
-use crate::http::route::{DELETE, GET_AND_HEAD, POST, PUT, Route, limited};
+use crate::http::route::{DELETE, GET_AND_HEAD, POST, PUT, Route, limited_handler};
 use crate::service::{NewSpaceJson, SpaceChangeJson, SpacesJson};
 use http_routes::Permission::Cluster;
-use http_routes::{BodyContent, Parameter, Problem, ResponseDoc, RouteDoc};
+use http_routes::{BodyContentDoc, ParameterDoc, Problem, ResponseDoc, RouteDoc};
 use proto::{ControllerChange, Epoch, Right};
 use serde_json::json;
 
@@ -19,32 +19,33 @@ pub(super) fn routes() -> Vec<Route> {
     let spaces =
         ResponseDoc::json::<SpacesJson>(200, "All of them, `default` first.").headers(&[headers::EPOCH]);
     vec![
-        Route::new(GET_AND_HEAD, "/v1/spaces", Cluster(Right::Read), limited(list_spaces)).doc(
+        Route::new(GET_AND_HEAD, "/v1/spaces", Cluster(Right::Read), limited_handler(list_spaces)).doc(
             RouteDoc::new("listSpaces", "List the spaces, with their usage")
                 .parameters(&[TIMEOUT])
                 .responses(&[spaces, TOO_MANY_REQUESTS, UNAVAILABLE]),
         ),
-        Route::new(POST, "/v1/spaces", Cluster(Right::Admin), limited(create_space))
-            .doc(change_doc("addSpace", "Create a space").body(BodyContent::request::<NewSpaceJson>())),
-        Route::new(PUT, "/v1/spaces/{space}", Cluster(Right::Admin), limited(update_space)).doc(
-            change_doc("setSpace", "Change a space's limits and permissions")
-                .details("Omitted fields are unchanged; `null` removes a limit.")
-                .parameters(&[OTHER])
-                .body(BodyContent::request::<SpaceChangeJson>()),
+        Route::new(POST, "/v1/spaces", Cluster(Right::Admin), limited_handler(create_space)).doc(
+            map_change_doc("addSpace", "Create a space").body(BodyContentDoc::request::<NewSpaceJson>()),
         ),
-        Route::new(DELETE, "/v1/spaces/{space}", Cluster(Right::Admin), limited(remove_space))
-            .doc(change_doc("removeSpace", "Remove a space with all its keys").parameters(&[OTHER])),
+        Route::new(PUT, "/v1/spaces/{space}", Cluster(Right::Admin), limited_handler(update_space)).doc(
+            map_change_doc("setSpace", "Change a space's limits and permissions")
+                .with_details("Omitted fields are unchanged; `null` removes a limit.")
+                .parameters(&[OTHER])
+                .body(BodyContentDoc::request::<SpaceChangeJson>()),
+        ),
+        Route::new(DELETE, "/v1/spaces/{space}", Cluster(Right::Admin), limited_handler(remove_space))
+            .doc(map_change_doc("removeSpace", "Remove a space with all its keys").parameters(&[OTHER])),
     ]
 }
 
-const SPACE: Parameter = Parameter::path(
+const SPACE: ParameterDoc = ParameterDoc::path(
     "space",
     "The name of a space.",
     || json!({"type": "string", "pattern": "^[a-z0-9][a-z0-9._-]{0,63}$"}),
 );
 
 /// A space that may be changed.
-const OTHER: Parameter = SPACE.description("The name of a space other than `default`.");
+const OTHER: ParameterDoc = SPACE.description("The name of a space other than `default`.");
 
 /// Returns `routes` plus a copy of each below `/v1/spaces/{space}`.
 pub(super) fn with_space_routes(mut routes: Vec<Route>) -> Vec<Route> {
@@ -71,20 +72,20 @@ async fn list_spaces(context: RequestContext<'_>) -> Result<Response, Problem> {
 }
 
 async fn create_space(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeRequest::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let new: NewSpaceJson = controller::parse_body(&mut context).await?;
     changing.execute(ControllerChange::SpaceAdd(new.into())).await
 }
 
 async fn update_space(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeRequest::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let change: SpaceChangeJson = controller::parse_body(&mut context).await?;
     let space = changing.resolve_space(context.path_parameter("space")).await?;
     changing.execute(ControllerChange::SpaceSet { space, change: change.into() }).await
 }
 
 async fn remove_space(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeRequest::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let space = changing.resolve_space(context.path_parameter("space")).await?;
     changing.execute(ControllerChange::SpaceDrop { space }).await
 }

@@ -3,16 +3,19 @@
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
-use crate::http::route::{GET_AND_HEAD, Route, unlimited};
+use crate::http::route::{GET_AND_HEAD, Route, unlimited_handler};
 use crate::service::NodeStatus;
 use http_routes::Permission::Cluster;
 use http_routes::{Problem, RouteDoc};
 use proto::Right;
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::new(GET_AND_HEAD, "/v1/status", Cluster(Right::Read), unlimited(get_status)).doc(
-        RouteDoc::new("status", "This node and its replicas").json::<NodeStatus>(200, "The node's status."),
-    )]
+    vec![
+        Route::new(GET_AND_HEAD, "/v1/status", Cluster(Right::Read), unlimited_handler(get_status)).doc(
+            RouteDoc::new("status", "This node and its replicas")
+                .json_response::<NodeStatus>(200, "The node's status."),
+        ),
+    ]
 }
 
 async fn get_status(context: RequestContext<'_>) -> Result<Response, Problem> {

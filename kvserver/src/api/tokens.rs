@@ -6,9 +6,9 @@ use crate::api::parameters::TIMEOUT;
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::{self, Response};
-use crate::http::route::{DELETE, GET, POST, Route, limited};
+use crate::http::route::{DELETE, GET, POST, Route, limited_handler};
 use crate::http::state::ServerState;
-use crate::json_integer::whole_or_null;
+use crate::json_integer::deserialize_optional;
 use crate::service::{AuditEntryJson, AuditJson, IssuedTokenJson, NewTokenJson, TokenJson, TokensJson};
 use crate::tokens::{IssuedToken, NAME_USED, NO_SUCH_TOKEN, StoredAuditEntry, TokenStore};
 use access::{
@@ -16,7 +16,7 @@ use access::{
     redact_audit_entry,
 };
 use http_routes::Permission::Cluster;
-use http_routes::{BodyContent, Parameter, Problem, ResponseDoc, RouteDoc};
+use http_routes::{BodyContentDoc, ParameterDoc, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use proto::{Code, Error, NodeId, Right};
 use serde::Deserialize;
@@ -37,26 +37,26 @@ const AUDIT_ENTRIES_MAX: u64 = 10_000;
 pub(super) fn routes() -> Vec<Route> {
     let created = ResponseDoc::json::<IssuedTokenJson>(200, "The token. All nodes accept it shortly.");
     vec![
-        Route::new(GET, "/v1/tokens", Cluster(Right::Admin), limited(list_tokens)).doc(
+        Route::new(GET, "/v1/tokens", Cluster(Right::Admin), limited_handler(list_tokens)).doc(
             RouteDoc::new("listTokens", "List the tokens, without their secrets")
                 .parameters(&[TIMEOUT])
-                .json::<TokensJson>(200, "All of them.")
+                .json_response::<TokensJson>(200, "All of them.")
                 .responses(GROUP_ERRORS),
         ),
-        Route::new(POST, "/v1/tokens", Cluster(Right::Admin), limited(create_token)).doc(
+        Route::new(POST, "/v1/tokens", Cluster(Right::Admin), limited_handler(create_token)).doc(
             RouteDoc::new("createToken", "Create a token")
-                .details(
+                .with_details(
                     "Only this response contains the secret: the cluster keeps a digest. While tokens are \
                      optional, a caller without a token may create the first admin token, and no further ones.",
                 )
                 .parameters(&[TIMEOUT])
-                .body(BodyContent::request::<NewTokenJson>())
+                .body(BodyContentDoc::request::<NewTokenJson>())
                 .responses(&[created, TOKEN_NAME_USED])
                 .responses(GROUP_ERRORS),
         ),
-        Route::new(DELETE, "/v1/tokens/{name}", Cluster(Right::Admin), limited(revoke_token)).doc(
+        Route::new(DELETE, "/v1/tokens/{name}", Cluster(Right::Admin), limited_handler(revoke_token)).doc(
             RouteDoc::new("revokeToken", "Revoke a token")
-                .details(
+                .with_details(
                     "Revoking a node's token is refused as long as the node is on the map. So is revoking the \
                      last admin token, unless `last-admin` is set.",
                 )
@@ -64,61 +64,61 @@ pub(super) fn routes() -> Vec<Route> {
                 .responses(&[ResponseDoc::new(204, "Revoked. All nodes reject it shortly."), NO_TOKEN])
                 .responses(GROUP_ERRORS),
         ),
-        Route::new(POST, "/v1/tokens/{name}/rotate", Cluster(Right::Admin), limited(rotate_token)).doc(
+        Route::new(POST, "/v1/tokens/{name}/rotate", Cluster(Right::Admin), limited_handler(rotate_token)).doc(
             RouteDoc::new("rotateToken", "Give a token a new secret")
                 .parameters(&[NAME, KEEP, LASTS, TIMEOUT])
                 .responses(&[created, NO_TOKEN])
                 .responses(GROUP_ERRORS),
         ),
-        Route::new(GET, "/v1/audit", Cluster(Right::Admin), limited(list_audit_entries)).doc(
+        Route::new(GET, "/v1/audit", Cluster(Right::Admin), limited_handler(list_audit_entries)).doc(
             RouteDoc::new("audit", "Read the audit log")
                 .parameters(&[LIMIT, TIMEOUT])
-                .json::<AuditJson>(200, "The entries, oldest first.")
+                .json_response::<AuditJson>(200, "The entries, oldest first.")
                 .responses(GROUP_ERRORS),
         ),
     ]
 }
 
-const NAME: Parameter = Parameter::path(
+const NAME: ParameterDoc = ParameterDoc::path(
     "name",
     "The name of a token.",
     || json!({"type": "string", "pattern": "^[a-z0-9-]{1,40}$"}),
 );
 
-const KEEP: Parameter = Parameter::query(
+const KEEP: ParameterDoc = ParameterDoc::query(
     "keep",
     "For how many milliseconds the old secret stays valid alongside the new one; default 0.",
     || json::integer_schema(0..=u64::MAX),
 );
 
-const LASTS: Parameter = Parameter::query(
+const LASTS: ParameterDoc = ParameterDoc::query(
     "lasts",
     "For how many milliseconds the new secret is good, 0 for ever; for as long as the old one was issued for, by default.",
     || json::integer_schema(0..=u64::MAX),
 );
 
-const LAST_ADMIN: Parameter = Parameter::query(
+const LAST_ADMIN: ParameterDoc = ParameterDoc::query(
     "last-admin",
     "Revoke even the last admin token, after which no caller can create tokens.",
     || json!({"type": "boolean", "default": false}),
 );
 
-const LIMIT: Parameter =
-    Parameter::query("limit", "How many of the latest entries to return; default 100.", || {
+const LIMIT: ParameterDoc =
+    ParameterDoc::query("limit", "How many of the latest entries to return; default 100.", || {
         json::integer_schema(1..=AUDIT_ENTRIES_MAX)
     });
 
 /// A [`NewTokenJson`] as the node reads it: that type has no value for the role `backup`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct TokenRequest {
+struct CreateTokenRequest {
     name: String,
     role: TokenRole,
     #[serde(default)]
     keys: Vec<String>,
     #[serde(default)]
     services: Vec<String>,
-    #[serde(default, deserialize_with = "whole_or_null")]
+    #[serde(default, deserialize_with = "deserialize_optional")]
     lasts_ms: Option<u64>,
 }
 
@@ -147,8 +147,9 @@ async fn list_tokens(context: RequestContext<'_>) -> Result<Response, Problem> {
 
 async fn create_token(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     let (store, deadline) = authorized_token_store(&context)?;
-    let TokenRequest { name, role, keys, services, lasts_ms } = controller::parse_body(&mut context).await?;
-    check_name(&name)?;
+    let CreateTokenRequest { name, role, keys, services, lasts_ms } =
+        controller::parse_body(&mut context).await?;
+    check_token_name(&name)?;
     if [Caller::Anybody.name(), Caller::Nobody.name()].contains(&name.as_str()) {
         return Err(Problem::bad_request(format!(
             "audit records use the name {name} for callers without a token"
@@ -172,7 +173,7 @@ async fn create_token(mut context: RequestContext<'_>) -> Result<Response, Probl
 async fn rotate_token(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (store, deadline) = authorized_token_store(&context)?;
     let (name, query) = (context.path_parameter("name"), context.query()?);
-    check_name(name)?;
+    check_token_name(name)?;
     let time = |name| Ok::<_, Problem>(query.number(name, 0, u64::MAX)?.map(Duration::from_millis));
     let (keeps, lasts) = (time("keep")?.unwrap_or_default(), time("lasts")?);
     context.add_audit_detail(&format_lifetime_flag(lasts));
@@ -185,14 +186,14 @@ async fn revoke_token(context: RequestContext<'_>) -> Result<Response, Problem> 
     let name = context.path_parameter("name");
     match name.strip_prefix(NODE_PREFIX).filter(|_| is_token_name(name)) {
         Some(node) => check_node_removed(&context, node).await?,
-        None => check_name(name)?,
+        None => check_token_name(name)?,
     }
     if !context.query()?.flag("last-admin")? {
         store.check_not_last_admin(name, deadline).await.map_err(map_token_not_found)?;
     }
     store.revoke(name, deadline).await.map_err(map_token_not_found)?;
     await_local_propagation(&context, |authenticator| !authenticator.knows(name)).await;
-    Ok(response::empty(StatusCode::NO_CONTENT))
+    Ok(response::empty_response(StatusCode::NO_CONTENT))
 }
 
 async fn list_audit_entries(context: RequestContext<'_>) -> Result<Response, Problem> {
@@ -246,7 +247,7 @@ fn format_lifetime_flag(lasts: Option<Duration>) -> String {
 }
 
 /// Rejects invalid names, and those reserved for the tokens that nodes create for themselves.
-fn check_name(name: &str) -> Result<(), Problem> {
+fn check_token_name(name: &str) -> Result<(), Problem> {
     match is_token_name(name) && !name.starts_with(NODE_PREFIX) {
         true => Ok(()),
         false => Err(Problem::bad_request(format!(
@@ -291,7 +292,7 @@ async fn new_token_response(
 /// Waits until this node sees a token change, so that the caller reads its own write here. The change holds even on timeout.
 async fn await_local_propagation(context: &RequestContext<'_>, holds: impl Fn(&Authenticator) -> bool) {
     if timeout(PROPAGATION_TIMEOUT, context.server.authenticator.until(holds)).await.is_err() {
-        tracing::warn!("a token was changed, and this node has not heard of it yet");
+        tracing::warn!("this node has not applied a token change yet");
     }
 }
 

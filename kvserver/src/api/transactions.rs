@@ -5,20 +5,21 @@ use crate::api::error_responses::{GROUP_ERRORS, INSUFFICIENT_STORAGE, LEASE_ENDE
 use crate::api::parameters::{self, IF_LEASE, TIMEOUT};
 use crate::http::config::{binary_bytes_max, json_bytes_max};
 use crate::http::context::RequestContext;
-use crate::http::json::{self, JsonObject};
+use crate::http::json::{self, ObjectOnlyJson};
 use crate::http::response::Response;
-use crate::http::route::{POST, Route, limited};
+use crate::http::route::{POST, Route, limited_handler};
 use crate::http::target::QueryParams;
-use crate::json_integer::{JsonInteger, whole_or_null};
+use crate::json_integer::{JsonInteger, deserialize_optional};
 use crate::service::TRANSACTION_ACTIONS_MAX;
 use http_routes::Permission::Anything;
-use http_routes::{BodyContent, Problem, RouteDoc};
+use http_routes::{BodyContentDoc, Problem, RouteDoc};
 use hyper::header::{IF_MATCH, IF_NONE_MATCH};
 use proto::request::{
     KeyAction, KeyCondition, KeyReadResult, Operation, QualifiedKey, Request, Transaction, TransactionResult,
 };
 use proto::{
-    Code, ExtendedReply, FailureOutcome, KeyExpiry, LeaseId, Revision, Right, Version, WritePrecondition,
+    Code, ExtendedTransactionReply, FailureOutcome, KeyExpiry, LeaseId, Revision, Right, Version,
+    WritePrecondition,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -27,11 +28,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::new(POST, "/v1/txn", Anything(Right::Read), limited(handle_transaction)).doc(RouteDoc::new("transact", "Execute a transaction").details(
+    vec![Route::new(POST, "/v1/txn", Anything(Right::Read), limited_handler(handle_transaction)).doc(RouteDoc::new("transact", "Execute a transaction").with_details(
                     "Executes `then` if all conditions hold, otherwise `else`. Atomic: everything applies, \
                      or nothing. The Rust client sends `application/vnd.flotilla.batch` instead of JSON, with \
                      the deadline in the message and no query.",
-).parameters(&[TIMEOUT, IF_LEASE]).body(BodyContent::request::<TransactionJson<'static>>()).json::<TransactionResultJson<'static>>(200, "The transaction was executed.").responses(&[UNKNOWN_SPACE, LEASE_ENDED, INSUFFICIENT_STORAGE]).responses(GROUP_ERRORS))]
+).parameters(&[TIMEOUT, IF_LEASE]).body(BodyContentDoc::request::<TransactionJson<'static>>()).json_response::<TransactionResultJson<'static>>(200, "The transaction was executed.").responses(&[UNKNOWN_SPACE, LEASE_ENDED, INSUFFICIENT_STORAGE]).responses(GROUP_ERRORS))]
 }
 
 /// A transaction. `space` defaults to the space in the path. With `b64`, key and value are base64.
@@ -45,21 +46,21 @@ struct TransactionJson<'a> {
     leases: Vec<JsonInteger<u64>>,
     /// The conditions. Without any, `then` is executed.
     #[serde(default, borrow, rename = "if")]
-    #[schemars(with = "Vec<ConditionJson<'static>>", length(max = TRANSACTION_ACTIONS_MAX))]
-    conditions: Vec<JsonObject<ConditionJson<'a>>>,
+    #[schemars(with = "Vec<TransactionConditionJson<'static>>", length(max = TRANSACTION_ACTIONS_MAX))]
+    conditions: Vec<ObjectOnlyJson<TransactionConditionJson<'a>>>,
     #[serde(default, borrow)]
-    #[schemars(with = "Vec<ActionJson<'static>>", length(max = TRANSACTION_ACTIONS_MAX))]
-    then: Vec<JsonObject<ActionJson<'a>>>,
+    #[schemars(with = "Vec<TransactionActionJson<'static>>", length(max = TRANSACTION_ACTIONS_MAX))]
+    then: Vec<ObjectOnlyJson<TransactionActionJson<'a>>>,
     #[serde(default, borrow, rename = "else")]
-    #[schemars(with = "Vec<ActionJson<'static>>", length(max = TRANSACTION_ACTIONS_MAX))]
-    otherwise: Vec<JsonObject<ActionJson<'a>>>,
+    #[schemars(with = "Vec<TransactionActionJson<'static>>", length(max = TRANSACTION_ACTIONS_MAX))]
+    otherwise: Vec<ObjectOnlyJson<TransactionActionJson<'a>>>,
 }
 
 /// What must hold of a key: exactly one of `exists`, `value` and `version`, which is 0 if the key must not exist. With `revision`
 /// beside `version`, both from an earlier response, a key that was deleted and created again does not match.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct ConditionJson<'a> {
+struct TransactionConditionJson<'a> {
     #[serde(borrow)]
     key: Cow<'a, str>,
     #[serde(borrow)]
@@ -67,9 +68,9 @@ struct ConditionJson<'a> {
     exists: Option<bool>,
     #[serde(borrow)]
     value: Option<Cow<'a, str>>,
-    #[serde(default, deserialize_with = "whole_or_null")]
+    #[serde(default, deserialize_with = "deserialize_optional")]
     version: Option<u64>,
-    #[serde(default, deserialize_with = "whole_or_null")]
+    #[serde(default, deserialize_with = "deserialize_optional")]
     revision: Option<u64>,
     #[serde(default)]
     b64: bool,
@@ -79,7 +80,7 @@ struct ConditionJson<'a> {
 /// transaction.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct ActionJson<'a> {
+struct TransactionActionJson<'a> {
     op: TransactionActionKind,
     #[serde(borrow)]
     key: Cow<'a, str>,
@@ -87,9 +88,9 @@ struct ActionJson<'a> {
     space: Option<Cow<'a, str>>,
     #[serde(borrow)]
     value: Option<Cow<'a, str>>,
-    #[serde(default, deserialize_with = "whole_or_null")]
+    #[serde(default, deserialize_with = "deserialize_optional")]
     lease: Option<u64>,
-    #[serde(default, deserialize_with = "whole_or_null")]
+    #[serde(default, deserialize_with = "deserialize_optional")]
     ttl: Option<u64>,
     #[serde(default)]
     b64: bool,
@@ -147,9 +148,9 @@ async fn handle_binary_transaction(context: RequestContext<'_>) -> Result<Respon
     let deadline = Instant::now() + Duration::from_millis(server.config.timeout_ms_max.min(time_ms.into()));
     let is_extended = transaction.reliance.is_some();
     let request =
-        Request { request_id, ..context.request(deadline, transaction_operation(&context, transaction)?) };
+        Request { request_id, ..context.request(deadline, to_guarded_operation(&context, transaction)?) };
     let reply = match is_extended {
-        true => proto::encode(&context.send::<ExtendedReply>(request).await?),
+        true => proto::encode(&context.send::<ExtendedTransactionReply>(request).await?),
         false => context.send::<TransactionResult>(request).await?.encode_reply(),
     };
     server.counted_body(BINARY_TYPE, reply, FailureOutcome::Unknown)
@@ -160,20 +161,21 @@ async fn handle_json_transaction(context: RequestContext<'_>) -> Result<Response
     server.deadline(&query)?;
     let limits = server.body_limits(json_bytes_max(&server.limits), Code::BatchTooLarge);
     let (text, _held) = context.body.read(limits).await?;
-    let asking: TransactionJson<'_> = json::parse("transaction", &text)?;
+    let asking: TransactionJson<'_> = json::parse_json_body("transaction", &text)?;
     let conditions = asking.conditions.iter().enumerate();
-    let conditions = conditions.map(|(at, JsonObject(item))| {
-        parse_condition(item).map_err(|problem| with_position("if", at, problem))
+    let conditions = conditions.map(|(at, ObjectOnlyJson(item))| {
+        parse_condition(item).map_err(|problem| with_element_position("if", at, problem))
     });
-    let actions =
-        |name: &'static str, of: &[JsonObject<ActionJson<'_>>]| -> Result<Vec<KeyAction>, Problem> {
-            let actions = of.iter().enumerate();
-            actions
-                .map(|(at, JsonObject(item))| {
-                    parse_action(item).map_err(|problem| with_position(name, at, problem))
-                })
-                .collect()
-        };
+    let actions = |name: &'static str,
+                   of: &[ObjectOnlyJson<TransactionActionJson<'_>>]|
+     -> Result<Vec<KeyAction>, Problem> {
+        let actions = of.iter().enumerate();
+        actions
+            .map(|(at, ObjectOnlyJson(item))| {
+                parse_action(item).map_err(|problem| with_element_position(name, at, problem))
+            })
+            .collect()
+    };
     let transaction = Transaction {
         leases: asking.leases.iter().map(|JsonInteger(lease)| LeaseId(*lease)).collect(),
         conditions: conditions.collect::<Result<_, _>>()?,
@@ -181,12 +183,12 @@ async fn handle_json_transaction(context: RequestContext<'_>) -> Result<Response
         otherwise: actions("else", &asking.otherwise)?,
         ..Transaction::default()
     };
-    let request = context.request(server.deadline(&query)?, transaction_operation(&context, transaction)?);
+    let request = context.request(server.deadline(&query)?, to_guarded_operation(&context, transaction)?);
     let TransactionResult { held, results } = context.send(request).await?;
     let results = results.iter().map(|found| found.as_ref().map(read_result_json)).collect();
     server.counted_body(
         json::TYPE,
-        json::to_vec(&TransactionResultJson { held, results }),
+        json::to_json_bytes(&TransactionResultJson { held, results }),
         FailureOutcome::Unknown,
     )
 }
@@ -198,13 +200,13 @@ fn read_result_json(found: &KeyReadResult) -> ReadResultJson<'_> {
 }
 
 /// Prefixes the problem's detail with the position of the invalid element.
-fn with_position(list: &str, at: usize, mut problem: Problem) -> Problem {
+fn with_element_position(list: &str, at: usize, mut problem: Problem) -> Problem {
     problem.detail = format!("{list} {at}: {}", problem.detail);
     problem
 }
 
 /// The transaction, with the lease that the header `If-Lease` demands.
-fn transaction_operation(
+fn to_guarded_operation(
     context: &RequestContext<'_>,
     mut transaction: Transaction,
 ) -> Result<Operation, Problem> {
@@ -216,7 +218,7 @@ fn parse_key_location(key: &str, space: Option<&str>, b64: bool) -> Result<Quali
     Ok(QualifiedKey { space: space.map(str::to_owned), key: json::decode_key("key", key, b64)? })
 }
 
-fn parse_condition(item: &ConditionJson<'_>) -> Result<(QualifiedKey, KeyCondition), Problem> {
+fn parse_condition(item: &TransactionConditionJson<'_>) -> Result<(QualifiedKey, KeyCondition), Problem> {
     let test = match (item.exists, &item.value, item.version, item.revision) {
         (Some(true), None, None, None) => KeyCondition::Is(WritePrecondition::Present),
         (Some(false), None, None, None) | (None, None, Some(0), None) => {
@@ -237,7 +239,7 @@ fn parse_condition(item: &ConditionJson<'_>) -> Result<(QualifiedKey, KeyConditi
     Ok((parse_key_location(&item.key, item.space.as_deref(), item.b64)?, test))
 }
 
-fn parse_action(item: &ActionJson<'_>) -> Result<KeyAction, Problem> {
+fn parse_action(item: &TransactionActionJson<'_>) -> Result<KeyAction, Problem> {
     let place = parse_key_location(&item.key, item.space.as_deref(), item.b64)?;
     let stay = parameters::parse_key_lifetime(item.lease, item.ttl)?;
     if stay != KeyExpiry::Forever && !matches!(item.op, TransactionActionKind::Put) {

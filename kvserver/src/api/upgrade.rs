@@ -1,12 +1,12 @@
 //! `/v1/cluster/upgrade`: which builds the nodes run, and the end of an upgrade.
 
-use crate::api::controller::{MapChangeRequest, change_doc};
+use crate::api::controller::{MapChangeOptions, map_change_doc};
 use crate::api::error_responses::{TOO_MANY_REQUESTS, UNAVAILABLE};
 use crate::api::parameters::TIMEOUT;
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
-use crate::http::route::{GET_AND_HEAD, POST, Route, limited};
+use crate::http::route::{GET_AND_HEAD, POST, Route, limited_handler};
 use crate::service::UpgradeJson;
 use http_routes::Permission::Cluster;
 use http_routes::{Problem, RouteDoc};
@@ -14,21 +14,30 @@ use proto::{ControllerChange, Level, Right};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(GET_AND_HEAD, "/v1/cluster/upgrade", Cluster(Right::Read), limited(get_upgrade_status))
-            .doc(
-                RouteDoc::new(
-                    "upgrade",
-                    "Which builds the nodes run, and whether an upgrade can be finished",
-                )
+        Route::new(
+            GET_AND_HEAD,
+            "/v1/cluster/upgrade",
+            Cluster(Right::Read),
+            limited_handler(get_upgrade_status),
+        )
+        .doc(
+            RouteDoc::new("upgrade", "Which builds the nodes run, and whether an upgrade can be finished")
                 .parameters(&[TIMEOUT])
-                .json::<UpgradeJson>(200, "As reported by each node.")
+                .json_response::<UpgradeJson>(200, "As reported by each node.")
                 .responses(&[TOO_MANY_REQUESTS, UNAVAILABLE]),
-            ),
-        Route::new(POST, "/v1/cluster/upgrade/finish", Cluster(Right::Admin), limited(finish_upgrade)).doc(
-            change_doc("finishUpgrade", "Finish an upgrade and enable the new builds' features").details(
-                "Afterwards no node can be downgraded. It is refused with `earlier_build` \
+        ),
+        Route::new(
+            POST,
+            "/v1/cluster/upgrade/finish",
+            Cluster(Right::Admin),
+            limited_handler(finish_upgrade),
+        )
+        .doc(
+            map_change_doc("finishUpgrade", "Finish an upgrade and enable the new builds' features")
+                .with_details(
+                    "Afterwards no node can be downgraded. It is refused with `earlier_build` \
                      as long as a node runs one, or does not answer.",
-            ),
+                ),
         ),
     ]
 }
@@ -39,5 +48,5 @@ async fn get_upgrade_status(context: RequestContext<'_>) -> Result<Response, Pro
 }
 
 async fn finish_upgrade(context: RequestContext<'_>) -> Result<Response, Problem> {
-    MapChangeRequest::from_context(&context)?.execute(ControllerChange::Raise { level: Level::LATEST }).await
+    MapChangeOptions::from_context(&context)?.execute(ControllerChange::Raise { level: Level::LATEST }).await
 }

@@ -4,10 +4,10 @@ use crate::api::error_responses::GROUP_ERRORS;
 use crate::api::listing::string_schema;
 use crate::http::context::RequestContext;
 use crate::http::json;
-use crate::http::keep_alive::{KeepAliveTimer, LongPoll};
+use crate::http::keep_alive::{KeepAliveTimer, PendingLongPoll};
 use crate::http::response::with_content_type;
 use crate::http::response_body::{EVENTS_TYPE, StreamingResponse};
-use crate::http::route::{GET, Route, unlimited};
+use crate::http::route::{GET, Route, unlimited_handler};
 use crate::http::target::QueryParams;
 use crate::service::{
     KeyChange, WATCH_BEGIN_TIME, Watch, WatchNotification, WatchOptions, WatchTarget, wait_for_changes,
@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{iter, unfold};
 use http_routes::Permission::Keys;
-use http_routes::{Parameter, Problem, RouteDoc};
+use http_routes::{ParameterDoc, Problem, RouteDoc};
 use hyper::HeaderMap;
 use hyper::header::HeaderName;
 use proto::{Error, FailureOutcome, Right};
@@ -32,13 +32,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::new(GET, "/v1/watch", Keys(Right::Read), unlimited(handle_watch)).doc(RouteDoc::new("watch", "Wait for changes").details(
+    vec![Route::new(GET, "/v1/watch", Keys(Right::Read), unlimited_handler(handle_watch)).doc(RouteDoc::new("watch", "Wait for changes").with_details(
                     "A long poll: pass each response's `token` as `from` of the next request. For an \
                      `EventSource`, leave `wait` out: the response is then `text/event-stream`, with changes \
                      as messages, whose ids are the tokens behind them; `progress`, with a new token and no \
                      change; `compacted`, if some changes are no longer available: list the keys, what follows comes \
                      after that; `refused`, the last one, with the reason.",
-).parameters(&[KEY, PREFIX, VALUES, FROM, WAIT]).json::<ChangesJson<'static>>(200, "Changes, in order for each key.").responses(GROUP_ERRORS))]
+).parameters(&[KEY, PREFIX, VALUES, FROM, WAIT]).json_response::<WatchPollResponse<'static>>(200, "Changes, in order for each key.").responses(GROUP_ERRORS))]
 }
 
 /// The longest that a caller may wait for a change.
@@ -47,26 +47,29 @@ const WAIT_MS_MAX: u64 = 60_000;
 /// The resume token that a browser sends when it reconnects.
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
-const KEY: Parameter = Parameter::query(
+const KEY: ParameterDoc = ParameterDoc::query(
     "key",
     "Watches this key alone. Not together with `prefix`.",
     || json!({"type": "string", "minLength": 1}),
 );
-const PREFIX: Parameter = Parameter::query(
+const PREFIX: ParameterDoc = ParameterDoc::query(
     "prefix",
     "Watches all keys that start with this prefix. Without `key` and `prefix`, all keys are watched.",
     string_schema,
 );
-const VALUES: Parameter =
-    Parameter::query("values", "Whether to include values.", || json!({"type": "boolean", "default": false}));
-const FROM: Parameter = Parameter::query(
+const VALUES: ParameterDoc = ParameterDoc::query(
+    "values",
+    "Whether to include values.",
+    || json!({"type": "boolean", "default": false}),
+);
+const FROM: ParameterDoc = ParameterDoc::query(
     "from",
     "Resumes after this token from an earlier response or event for the same keys. By default the watch starts now. \
      `Last-Event-ID`, which browsers send, takes precedence.",
     string_schema,
 );
 /// Required of generated clients: they read a response to its end, and a stream of events has none.
-const WAIT: Parameter = Parameter::query(
+const WAIT: ParameterDoc = ParameterDoc::query(
         "wait",
         "Answers as soon as there is a change, or after so many milliseconds. Each second of the wait, a space before the \
          JSON shows that the node is still up to date.",
@@ -77,7 +80,7 @@ const WAIT: Parameter = Parameter::query(
 /// The response to a long poll.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Changes")]
-struct ChangesJson<'a> {
+struct WatchPollResponse<'a> {
     changes: Vec<KeyChangeJson<'a>>,
     /// Whether some changes were compacted away: list the keys, then resume from the token.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -150,14 +153,14 @@ async fn handle_watch(context: RequestContext<'_>) -> Result<StreamingResponse, 
     let watch: Box<dyn Watch> =
         context.send(context.request(began + WATCH_BEGIN_TIME, wanted.into())).await?;
     let Some(wait) = wait else {
-        let events = server.until_revoked(&context.caller, event_stream(watch, values));
+        let events = server.stream_until_revoked(&context.caller, event_stream(watch, values));
         return Ok(StreamingResponse::Stream(with_content_type(EVENTS_TYPE, events), share));
     };
     let (mut timer, start) = (KeepAliveTimer::new(watch.freshness_check(), began), watch.token());
     let changes = wait_for_changes(watch, began, wait, token.is_some());
     let mut answer = Box::pin(async move {
-        let proto::request::WatchPollResult { changes, compacted, token } = changes.await?;
-        Ok::<_, Error>(json::to_vec(&ChangesJson {
+        let proto::request::WatchLongPollResult { changes, compacted, token } = changes.await?;
+        Ok::<_, Error>(json::to_json_bytes(&WatchPollResponse {
             changes: KeyChangeJson::from_changes(&changes, values),
             compacted,
             token,
@@ -167,10 +170,10 @@ async fn handle_watch(context: RequestContext<'_>) -> Result<StreamingResponse, 
         tokio::select! {
             biased;
             answer = &mut answer => Ok(Some(answer?)),
-            () = timer.tick() => Ok(None),
+            () = timer.wait_until_due() => Ok(None),
         }
     };
-    if let Some(answer) = server.unless_revoked(&context.caller, FailureOutcome::None, early).await? {
+    if let Some(answer) = server.await_unless_revoked(&context.caller, FailureOutcome::None, early).await? {
         let response = server.counted_body(json::TYPE, answer, FailureOutcome::None)?;
         return Ok(StreamingResponse::Sized(response.map(Body::new), None));
     }
@@ -187,8 +190,9 @@ async fn handle_watch(context: RequestContext<'_>) -> Result<StreamingResponse, 
         memory.track_bytes(answer.ok()?.into())
     });
     let empty_answer =
-        json::to_vec(&ChangesJson { changes: Vec::new(), compacted: false, token: start }).into();
-    Ok(StreamingResponse::LongPoll(LongPoll { timer, answer, empty_answer }, share))
+        json::to_json_bytes(&WatchPollResponse { changes: Vec::new(), compacted: false, token: start })
+            .into();
+    Ok(StreamingResponse::LongPoll(PendingLongPoll { timer, answer, empty_answer }, share))
 }
 
 fn last_event_id(headers: &HeaderMap) -> Option<&[u8]> {
@@ -223,7 +227,7 @@ fn event_stream(watch: Box<dyn Watch>, values: bool) -> Body {
 
 /// The data of a message.
 #[derive(Serialize)]
-struct ChangeEventData<'a> {
+struct SseChangesJson<'a> {
     changes: Vec<KeyChangeJson<'a>>,
 }
 
@@ -235,7 +239,7 @@ fn encode_watch_event(told: &WatchNotification, token: &str, values: bool) -> Ve
         WatchNotification::Changes(changes) => format_sse_event(
             "message",
             token,
-            &json::to_vec(&ChangeEventData { changes: KeyChangeJson::from_changes(changes, values) }),
+            &json::to_json_bytes(&SseChangesJson { changes: KeyChangeJson::from_changes(changes, values) }),
         ),
     }
 }

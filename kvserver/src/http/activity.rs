@@ -118,11 +118,11 @@ impl ConnectionActivity {
 
     /// Whether the peer may still be sending: a lingering close was requested, or a head is incomplete.
     pub(crate) fn needs_lingering_close(&self) -> bool {
-        self.lingering.load(Ordering::Relaxed) || self.is_in_head()
+        self.lingering.load(Ordering::Relaxed) || self.is_reading_head()
     }
 
     /// Whether a head has begun and not ended.
-    pub(crate) fn is_in_head(&self) -> bool {
+    pub(crate) fn is_reading_head(&self) -> bool {
         self.phase() == HEAD
     }
 
@@ -260,7 +260,7 @@ impl ConnectionActivity {
     }
 
     /// Closes an upgraded socket for its reader and writer.
-    pub(crate) fn cut_off(&self) {
+    pub(crate) fn force_close(&self) {
         self.cut_off.store(true, Ordering::Release);
         self.reader.wake();
         self.writer.wake();
@@ -333,11 +333,11 @@ impl Drop for SocketActivityGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use access::{StreamOwner, StreamQuota};
+    use access::{StreamQuota, StreamQuotaKey};
     use tokio::time::advance;
 
     fn share() -> StreamPermit {
-        StreamQuota::new(1, 1).acquire(StreamOwner::new(&Caller::Anybody, None, false)).unwrap()
+        StreamQuota::new(1, 1).acquire(StreamQuotaKey::new(&Caller::Anybody, None, false)).unwrap()
     }
 
     /// An idle stream has no deadline. One whose client stops reading has an idle timeout, which each byte read extends at

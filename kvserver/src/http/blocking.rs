@@ -10,12 +10,12 @@ const READS_MAX: usize = 8;
 
 /// See the [module](self). Clones share the limit.
 #[derive(Clone)]
-pub(crate) struct BlockingReader {
+pub(crate) struct BlockingStateReader {
     node: Arc<dyn Service>,
     permits: Arc<Semaphore>,
 }
 
-impl BlockingReader {
+impl BlockingStateReader {
     pub(crate) fn new(node: Arc<dyn Service>) -> Self {
         Self { node, permits: Arc::new(Semaphore::new(READS_MAX)) }
     }

@@ -101,7 +101,7 @@ impl RequestBody {
         &mut self,
         limits: BodyLimits<'a>,
     ) -> Result<(Bytes, CapacityPermit<'a>), Problem> {
-        if let Some(encoding) = self.encoding.as_ref().filter(|encoding| !is_identity(encoding)) {
+        if let Some(encoding) = self.encoding.as_ref().filter(|encoding| !is_identity_encoding(encoding)) {
             return Err(Problem::unsupported_encoding(&String::from_utf8_lossy(encoding.as_bytes())));
         }
         let bytes_max = limits.bytes_max;
@@ -126,7 +126,7 @@ impl RequestBody {
     }
 
     /// The body as a stream, which fails after a pause of `timeout`.
-    pub(crate) fn stream(&mut self, timeout: Duration) -> BodyStream {
+    pub(crate) fn into_stream(&mut self, timeout: Duration) -> BodyStream {
         let incoming = self.incoming.take().expect("a body is streamed once");
         let has_ended = Arc::clone(self.stream_ended.insert(Arc::default()));
         BodyStream { incoming, timeout, waits: None, has_ended }
@@ -147,14 +147,14 @@ impl RequestBody {
         matches!(timeout(DRAIN_TIMEOUT, self.drain()).await, Ok(Ok(())))
     }
 
-    /// [`collect_within`](Self::collect_within), or 401 where the sender's token ends first.
+    /// [`collect_with_timeout`](Self::collect_with_timeout), or 401 where the sender's token ends first.
     async fn collect_while_authorized(
         &mut self,
         bytes_max: usize,
         limit: Duration,
     ) -> Result<Option<Bytes>, Problem> {
         let sender = self.sender.take();
-        let collecting = self.collect_within(bytes_max, limit);
+        let collecting = self.collect_with_timeout(bytes_max, limit);
         let Some((authenticator, caller)) = sender else { return collecting.await };
         tokio::select! {
             biased;
@@ -170,7 +170,11 @@ impl RequestBody {
     }
 
     /// [`collect`](Self::collect), or the problem with a body that is torn or takes longer than `limit`.
-    async fn collect_within(&mut self, bytes_max: usize, limit: Duration) -> Result<Option<Bytes>, Problem> {
+    async fn collect_with_timeout(
+        &mut self,
+        bytes_max: usize,
+        limit: Duration,
+    ) -> Result<Option<Bytes>, Problem> {
         match timeout(limit, self.collect(bytes_max)).await {
             Ok(Ok(bytes)) => Ok(bytes),
             Ok(Err(error)) => Err(Problem::bad_request(format!("body did not arrive whole: {error}"))),
@@ -263,6 +267,6 @@ impl Body for BodyStream {
 }
 
 /// Whether `Content-Encoding` says that the body is not encoded.
-fn is_identity(encoding: &HeaderValue) -> bool {
+fn is_identity_encoding(encoding: &HeaderValue) -> bool {
     encoding.is_empty() || encoding.as_bytes().eq_ignore_ascii_case(b"identity")
 }

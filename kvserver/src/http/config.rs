@@ -3,8 +3,8 @@
 //! The node limits the sizes of keys, values and batches ([`proto::Limits`]); these settings protect the HTTP server
 //! itself. Nothing here may be unbounded.
 
-use crate::http::origin::check_allowed;
-use proto::{Limits, OutOfRange, SettingRange};
+use crate::http::origin::validate_allowed_host;
+use proto::{Limits, SettingOutOfRangeError, SettingRange};
 use std::time::Duration;
 
 /// Room in a request's head for everything but the key.
@@ -72,8 +72,8 @@ pub struct ConfigError {
     pub value: u64,
 }
 
-impl From<OutOfRange> for ConfigError {
-    fn from(OutOfRange { field, range, value, .. }: OutOfRange) -> Self {
+impl From<SettingOutOfRangeError> for ConfigError {
+    fn from(SettingOutOfRangeError { field, range, value, .. }: SettingOutOfRangeError) -> Self {
         Self { field, why: format!("must be {range}"), value }
     }
 }
@@ -98,7 +98,7 @@ impl Config {
     /// # Errors
     /// A sentence that names the field.
     pub fn validate_hosts(&self) -> Result<(), String> {
-        let check = |host: &String| check_allowed(host).map_err(|why| format!("allowed_hosts {why}"));
+        let check = |host: &String| validate_allowed_host(host).map_err(|why| format!("allowed_hosts {why}"));
         self.allowed_hosts.iter().try_for_each(check)
     }
 

@@ -1,4 +1,4 @@
-//! One connection: hyper over a [`Socket`], with timeouts for slow and idle clients.
+//! One connection: hyper over a [`ActivityTrackingSocket`], with timeouts for slow and idle clients.
 //!
 //! hyper's timer for a request's head also runs between requests. This module separates the two: a started head must arrive
 //! soon, while an idle connection may wait longer.
@@ -7,14 +7,14 @@
 //! handler drops it.
 
 use crate::http::activity::ConnectionActivity;
-use crate::http::context::{ConnectionState, HyperResult, RequestContext, RoutedRequest};
-use crate::http::pipeline::{self, InflightLimit};
+use crate::http::context::{HyperResult, RequestContext, RoutedRequest, SharedConnectionState};
+use crate::http::pipeline::{self, InflightLimitKind};
 use crate::http::problem::closing_response;
 use crate::http::response;
 use crate::http::response_body::ResponseBody;
-use crate::http::socket::{LINGER_TIMEOUT, Socket, send_and_close};
+use crate::http::socket::{ActivityTrackingSocket, LINGER_TIMEOUT, send_and_close};
 use crate::http::state::ServerState;
-use crate::http::traffic::HttpCounter;
+use crate::http::traffic::HttpCounterKind;
 use futures_util::future::BoxFuture;
 use http_routes::Problem;
 use hyper::body::Incoming;
@@ -35,12 +35,12 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 /// flight finishes first. After a process suspension it closes at once, unless it is a stream.
 pub(crate) async fn serve_connection(
     stream: Box<dyn Stream>,
-    state: ConnectionState,
+    state: SharedConnectionState,
     mut stop: watch::Receiver<bool>,
 ) {
     let (server, activity) = (Arc::clone(&state.server), Arc::clone(&state.activity));
     let _open = server.traffic.track_connection();
-    let socket = Socket::new(stream, Arc::clone(&server), Arc::clone(&activity));
+    let socket = ActivityTrackingSocket::new(stream, Arc::clone(&server), Arc::clone(&activity));
     let mut connection = http1::Builder::new()
         .half_close(true)
         .header_read_timeout(None)
@@ -58,29 +58,29 @@ pub(crate) async fn serve_connection(
     loop {
         let ended = poll_fn(|cx| {
             if !activity.is_stream() && server.suspension.was_suspended_since(activity.opened_at()) {
-                return Poll::Ready(ConnectionEvent::Suspended);
+                return Poll::Ready(ConnectionWakeReason::Suspended);
             }
             if let Poll::Ready(result) = Pin::new(&mut connection).poll(cx) {
-                return Poll::Ready(ConnectionEvent::Closed(result));
+                return Poll::Ready(ConnectionWakeReason::Closed(result));
             }
             if !stopping && activity.is_evicted() {
-                return Poll::Ready(ConnectionEvent::Dismissed);
+                return Poll::Ready(ConnectionWakeReason::Dismissed);
             }
-            poll_overdue(cx, timer.as_mut(), &activity, &server).map(|()| ConnectionEvent::Overdue)
+            poll_phase_timeout(cx, timer.as_mut(), &activity, &server).map(|()| ConnectionWakeReason::Overdue)
         });
         tokio::select! {
             biased;
             ended = ended => match ended {
-                ConnectionEvent::Closed(Ok(())) if activity.is_upgraded() => {
+                ConnectionWakeReason::Closed(Ok(())) if activity.is_upgraded() => {
                     drop(connection);
                     return monitor_upgraded(&activity, &server, timer, stop).await;
                 }
-                ConnectionEvent::Closed(Ok(())) => return,
-                ConnectionEvent::Closed(Err(error)) => return tracing::debug!("connection ended: {error}"),
-                ConnectionEvent::Suspended => return,
-                ConnectionEvent::Overdue => break,
-                ConnectionEvent::Dismissed => {
-                    server.traffic.count(HttpCounter::ConnectionDismissed, 1);
+                ConnectionWakeReason::Closed(Ok(())) => return,
+                ConnectionWakeReason::Closed(Err(error)) => return tracing::debug!("connection ended: {error}"),
+                ConnectionWakeReason::Suspended => return,
+                ConnectionWakeReason::Overdue => break,
+                ConnectionWakeReason::Dismissed => {
+                    server.traffic.increment(HttpCounterKind::ConnectionDismissed, 1);
                     stopping = true;
                     Pin::new(&mut connection).graceful_shutdown();
                 }
@@ -94,9 +94,9 @@ pub(crate) async fn serve_connection(
     }
     let Some(parts) = connection.into_parts() else { return };
     if activity.is_sending() {
-        server.traffic.count(HttpCounter::AnswerTimedOut, 1);
-    } else if activity.is_in_head() {
-        server.traffic.count(HttpCounter::HeadTimedOut, 1);
+        server.traffic.increment(HttpCounterKind::AnswerTimedOut, 1);
+    } else if activity.is_reading_head() {
+        server.traffic.increment(HttpCounterKind::HeadTimedOut, 1);
         let waited = server.config.header_read_timeout_ms;
         let problem = Problem::request_timeout(format!("head did not arrive within {waited} ms"));
         let stream = parts.io.into_inner().stream;
@@ -124,14 +124,14 @@ async fn monitor_upgraded(
             biased;
             () = gone() => return,
             () = &mut revoked => break,
-            () = poll_fn(|cx| poll_overdue(cx, timer.as_mut(), activity, server)) => break,
+            () = poll_fn(|cx| poll_phase_timeout(cx, timer.as_mut(), activity, server)) => break,
             () = wait_for_shutdown(&mut stop), if !activity.is_stopping() => activity.begin_shutdown(),
         }
     }
     if activity.is_sending() {
-        server.traffic.count(HttpCounter::AnswerTimedOut, 1);
+        server.traffic.increment(HttpCounterKind::AnswerTimedOut, 1);
     }
-    activity.cut_off();
+    activity.force_close();
     if timeout(LINGER_TIMEOUT, gone()).await.is_err() {
         tracing::warn!("a handler holds on to a connection that was cut off");
     }
@@ -146,7 +146,7 @@ pub(crate) async fn wait_for_shutdown(stop: &mut watch::Receiver<bool>) {
     }
 }
 
-enum ConnectionEvent {
+enum ConnectionWakeReason {
     Closed(Result<(), hyper::Error>),
     Suspended,
     Overdue,
@@ -155,7 +155,7 @@ enum ConnectionEvent {
 
 /// Ready once the current phase has timed out. Resets the timer only if it would fire too late, so a busy connection
 /// touches it once per idle timeout.
-fn poll_overdue(
+fn poll_phase_timeout(
     cx: &mut Context<'_>,
     mut timer: Pin<&mut Sleep>,
     activity: &ConnectionActivity,
@@ -178,7 +178,7 @@ fn poll_overdue(
 }
 
 /// Looks each request up and starts its pipeline.
-struct RequestDispatcher(Arc<ConnectionState>);
+struct RequestDispatcher(Arc<SharedConnectionState>);
 
 impl HyperService<Request<Incoming>> for RequestDispatcher {
     type Response = Response<ResponseBody>;
@@ -191,12 +191,12 @@ impl HyperService<Request<Incoming>> for RequestDispatcher {
         let routed = RoutedRequest { connection: Arc::clone(&self.0), request, lookup };
         match self.0.routes.route(lookup) {
             Some(route) => (route.handler)(routed),
-            None => Box::pin(pipeline::run(routed, InflightLimit::None, no_route)),
+            None => Box::pin(pipeline::run_pipeline(routed, InflightLimitKind::None, no_route_response)),
         }
     }
 }
 
 /// The 404 or 405.
-async fn no_route(context: RequestContext<'_>) -> Result<response::Response, Problem> {
+async fn no_route_response(context: RequestContext<'_>) -> Result<response::Response, Problem> {
     Err(context.connection.routes.no_route_problem(context.lookup))
 }

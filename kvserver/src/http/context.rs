@@ -6,9 +6,9 @@ use crate::http::request_id::RequestId;
 use crate::http::response_body::ResponseBody;
 use crate::http::state::ServerState;
 use crate::http::target::QueryParams;
-use access::{AuditGuard, Caller, StreamOwner, StreamPermit};
+use access::{AuditGuard, Caller, StreamPermit, StreamQuotaKey};
 use futures_util::future::BoxFuture;
-use http_routes::{PathEntry, Problem, RouteDoc, RouteLookup, RouteTable};
+use http_routes::{PathRoutes, Problem, RouteDoc, RouteLookupResult, RouteTable};
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Request, StatusCode};
@@ -32,7 +32,7 @@ pub(crate) type HyperResult = Result<hyper::Response<ResponseBody>, Infallible>;
 pub(crate) type Handler = Arc<dyn Fn(RoutedRequest) -> BoxFuture<'static, HyperResult> + Send + Sync>;
 
 /// What the requests of one connection share.
-pub(crate) struct ConnectionState {
+pub(crate) struct SharedConnectionState {
     pub(crate) server: Arc<ServerState>,
     pub(crate) routes: Arc<RouteTable<Handler>>,
     pub(crate) activity: Arc<ConnectionActivity>,
@@ -42,9 +42,9 @@ pub(crate) struct ConnectionState {
 
 /// A request that has been looked up in the route table.
 pub(crate) struct RoutedRequest {
-    pub(crate) connection: Arc<ConnectionState>,
+    pub(crate) connection: Arc<SharedConnectionState>,
     pub(crate) request: Request<Incoming>,
-    pub(crate) lookup: RouteLookup,
+    pub(crate) lookup: RouteLookupResult,
 }
 
 /// One request, as a handler sees it.
@@ -54,12 +54,12 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) id: RequestId,
     pub(crate) body: &'a mut RequestBody,
     pub(crate) caller: Caller,
-    pub(crate) connection: &'a ConnectionState,
-    pub(super) lookup: RouteLookup,
+    pub(crate) connection: &'a SharedConnectionState,
+    pub(super) lookup: RouteLookupResult,
     /// The audit entry of an admin's change.
     pub(super) witness: Option<&'a AuditGuard<'a>>,
     /// `None` for an unknown path.
-    entry: Option<&'a PathEntry<Handler>>,
+    entry: Option<&'a PathRoutes<Handler>>,
     /// What the request is validated against. `None` for a 404 or 405, whatever the body, and for a service's route, whose
     /// extractors decide.
     doc: Option<&'a RouteDoc>,
@@ -68,13 +68,14 @@ pub(crate) struct RequestContext<'a> {
 impl<'a> RequestContext<'a> {
     /// The request of a caller who is not identified yet.
     pub(super) fn new(
-        connection: &'a ConnectionState,
-        lookup: RouteLookup,
+        connection: &'a SharedConnectionState,
+        lookup: RouteLookupResult,
         head: &'a Parts,
         id: RequestId,
         body: &'a mut RequestBody,
     ) -> Self {
-        let (server, caller, entry) = (&*connection.server, Caller::Nobody, connection.routes.entry(lookup));
+        let (server, caller, entry) =
+            (&*connection.server, Caller::Nobody, connection.routes.path_entry(lookup));
         let is_own = entry.is_some_and(|entry| !entry.is_service);
         let doc = connection.routes.route(lookup).filter(|_| is_own).and_then(|route| route.doc.as_ref());
         Self { server, head, id, body, caller, connection, lookup, witness: None, entry, doc }
@@ -82,7 +83,7 @@ impl<'a> RequestContext<'a> {
 
     /// The text of the path at the route's placeholder `name`, not decoded.
     pub(crate) fn path_parameter(&self, name: &str) -> &'a str {
-        self.entry.map_or("", |entry| entry.capture(self.head.uri.path(), name))
+        self.entry.map_or("", |entry| entry.capture_placeholder(self.head.uri.path(), name))
     }
 
     /// The space that the path names; none for `default`.
@@ -102,7 +103,7 @@ impl<'a> RequestContext<'a> {
     pub(crate) fn stream_permit(&self, outcome: FailureOutcome) -> Result<StreamPermit, Problem> {
         let claims_to_be_node =
             self.head.headers.get(PROGRAM_HEADER).is_some_and(|value| value == NODE_PROGRAM);
-        let owner = StreamOwner::new(&self.caller, self.connection.peer, claims_to_be_node);
+        let owner = StreamQuotaKey::new(&self.caller, self.connection.peer, claims_to_be_node);
         Ok(self.server.streams.acquire(owner).map_err(|error| Error { outcome, ..error })?)
     }
 
@@ -140,7 +141,7 @@ impl<'a> RequestContext<'a> {
             names if names.is_empty() => "send the request without one".to_owned(),
             names => format!("send its options in the query string, which takes {names}"),
         };
-        let (method, path) = (&self.head.method, self.server.traffic.label(self.lookup.path));
+        let (method, path) = (&self.head.method, self.server.traffic.path_label(self.lookup.path));
         Err(Problem::bad_request(format!("{method} {path} takes no request body: {advice}")))
     }
 }

@@ -1,6 +1,6 @@
 //! The check of host and origin, for the node's own port and for every other port that speaks HTTP.
 
-use crate::http::blocking::BlockingReader;
+use crate::http::blocking::BlockingStateReader;
 use crate::http::config::Config;
 use crate::http::origin::{HostAllowlist, OriginRejection};
 use crate::service::Service;
@@ -12,14 +12,14 @@ use std::sync::Arc;
 /// Rejects requests that a page of another site may have made a browser send.
 pub struct OriginGuard {
     origins: HostAllowlist,
-    pub(super) reader: BlockingReader,
+    pub(super) reader: BlockingStateReader,
 }
 
 impl OriginGuard {
     /// Accepts the hosts that `config` allows, and those of the cluster as `node` knows it.
     pub fn new(config: &Config, node: Arc<dyn Service>) -> Self {
         let origins = HostAllowlist::new(config.allowed_hosts.clone(), &node.cluster());
-        Self { origins, reader: BlockingReader::new(node) }
+        Self { origins, reader: BlockingStateReader::new(node) }
     }
 
     /// Whether a request with this head may be answered.

@@ -20,11 +20,11 @@ pub(crate) const TYPE: &str = "application/json";
 
 /// A JSON response.
 pub(crate) fn json_response(value: &impl Serialize) -> Response {
-    response::with_body(TYPE, to_vec(value))
+    response::response_with_body(TYPE, to_json_bytes(value))
 }
 
 /// Serialises a response body.
-pub(crate) fn to_vec(value: &impl Serialize) -> Vec<u8> {
+pub(crate) fn to_json_bytes(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("plain structs with string keys are always JSON")
 }
 
@@ -39,9 +39,9 @@ pub(crate) fn encode_bytes(bytes: &[u8], base64: bool) -> Cow<'_, str> {
 }
 
 /// The object in a request's body, which errors call `what`.
-pub(crate) fn parse<'a, T: Deserialize<'a>>(what: &str, text: &'a [u8]) -> Result<T, Error> {
+pub(crate) fn parse_json_body<'a, T: Deserialize<'a>>(what: &str, text: &'a [u8]) -> Result<T, Error> {
     let malformed = |error| Error::new(Code::BadRequest, format!("{what} is not as expected: {error}"));
-    serde_json::from_slice(text).map(|JsonObject(body)| body).map_err(malformed)
+    serde_json::from_slice(text).map(|ObjectOnlyJson(body)| body).map_err(malformed)
 }
 
 /// The bytes of the member `what`, which are base64 if `b64` says so.
@@ -66,9 +66,9 @@ pub(crate) fn integer_schema(range: RangeInclusive<u64>) -> Value {
 /// A `T` that must be a JSON object. By default serde also reads a struct's fields from an array,
 /// in the order in which they are declared.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct JsonObject<T>(pub(crate) T);
+pub(crate) struct ObjectOnlyJson<T>(pub(crate) T);
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for JsonObject<T> {
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for ObjectOnlyJson<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_map(ObjectVisitor(PhantomData)).map(Self)
     }

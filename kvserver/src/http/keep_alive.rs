@@ -32,7 +32,7 @@ pub(crate) struct KeepAliveTimer {
 }
 
 /// A long poll whose first keep-alive is due.
-pub(crate) struct LongPoll {
+pub(crate) struct PendingLongPoll {
     pub(crate) timer: KeepAliveTimer,
     /// `None` after a failure.
     pub(crate) answer: BoxFuture<'static, Option<Bytes>>,
@@ -46,7 +46,7 @@ impl KeepAliveTimer {
     }
 
     /// Resolves once an interval has passed since the last time, and the wait was found current after that time.
-    pub(crate) async fn tick(&mut self) {
+    pub(crate) async fn wait_until_due(&mut self) {
         let Some(is_current_since) = &self.check else { return pending().await };
         sleep_until(self.last_at + INTERVAL).await;
         while !is_current_since(self.last_at.into_std()) {
@@ -56,7 +56,7 @@ impl KeepAliveTimer {
     }
 }
 
-impl LongPoll {
+impl PendingLongPoll {
     /// Keep-alives, then the answer.
     pub(crate) fn into_body(self, connection: Arc<ConnectionActivity>) -> Body {
         let rest = stream::unfold(Some((self, connection)), async |state| {
@@ -68,7 +68,7 @@ impl LongPoll {
                 biased;
                 answer = &mut poll.answer => Some((answer.unwrap_or(poll.empty_answer), None)),
                 () = stopping => Some((poll.empty_answer, None)),
-                () = poll.timer.tick() => Some((KEEP_ALIVE, Some((poll, connection)))),
+                () = poll.timer.wait_until_due() => Some((KEEP_ALIVE, Some((poll, connection)))),
             }
         });
         Body::from_stream(stream::iter([KEEP_ALIVE]).chain(rest).map(Ok::<_, Infallible>))
@@ -91,7 +91,7 @@ mod tests {
         let check: FreshnessCheck = Box::new(move |_| is_current.load(Ordering::Relaxed));
         let answer = sleep(20 * INTERVAL).map(move |()| answer.map(Bytes::from)).boxed();
         let timer = KeepAliveTimer::new(Some(check), Instant::now());
-        LongPoll { timer, answer, empty_answer: "{}".into() }.into_body(connection)
+        PendingLongPoll { timer, answer, empty_answer: "{}".into() }.into_body(connection)
     }
 
     /// Keep-alives come each second while the wait is current and stop while it is not; the answer follows them.

@@ -110,14 +110,14 @@ impl HostAllowlist {
     /// Whether a request with this head may be answered.
     pub(crate) fn check_request<'a>(&self, head: &'a Parts) -> Result<(), OriginRejection<'a>> {
         let told = OriginHeaders::from_head(head);
-        if told.hosts == 0 && head.version == Version::HTTP_10 && is_probe(head) {
+        if told.hosts == 0 && head.version == Version::HTTP_10 && is_health_probe(head) {
             return Ok(());
         }
         let authority = told.authority(head)?;
         let host =
             parse_host(authority).ok_or(OriginRejection::NoHost("is not a host, with or without a port"))?;
-        let is_known = is_private(host) || self.is_node(host) || self.is_allowed(host, true);
-        if !(is_known || is_probe(head) || head.headers.contains_key(PROGRAM_HEADER)) {
+        let is_known = is_rebinding_safe(host) || self.is_node_host(host) || self.is_allowed(host, true);
+        if !(is_known || is_health_probe(head) || head.headers.contains_key(PROGRAM_HEADER)) {
             return Err(OriginRejection::OtherHost(host));
         }
         if told.site.is_none() && told.origin.is_none() {
@@ -153,7 +153,7 @@ impl HostAllowlist {
         Err(OriginRejection::OtherSite(origin.unwrap_or("null")))
     }
 
-    fn is_node(&self, host: &str) -> bool {
+    fn is_node_host(&self, host: &str) -> bool {
         let nodes = self.nodes.read().unwrap_or_else(PoisonError::into_inner);
         nodes.iter().any(|node| node.eq_ignore_ascii_case(host))
     }
@@ -195,7 +195,7 @@ impl From<OriginRejection<'_>> for Problem {
 ///
 /// # Errors
 /// The required form of a name.
-pub(crate) fn check_allowed(host: &str) -> Result<(), String> {
+pub(crate) fn validate_allowed_host(host: &str) -> Result<(), String> {
     let name = host.strip_prefix("*.").unwrap_or(host);
     match host == ANY || parse_host(name) == Some(name) {
         true => Ok(()),
@@ -206,7 +206,7 @@ pub(crate) fn check_allowed(host: &str) -> Result<(), String> {
 }
 
 /// Whether this is a health probe. Load balancers send those in HTTP/1.0, which has no `Host` and which no browser uses.
-fn is_probe(head: &Parts) -> bool {
+fn is_health_probe(head: &Parts) -> bool {
     matches!(head.uri.path(), "/healthz" | "/readyz")
 }
 
@@ -221,20 +221,20 @@ fn parse_host(authority: &str) -> Option<&str> {
             let end = authority.find(':').unwrap_or(authority.len());
             let (host, port) = authority.split_at(end);
             let host = host.strip_suffix('.').unwrap_or(host);
-            (host, port, host.split('.').all(is_label))
+            (host, port, host.split('.').all(is_dns_label))
         }
     };
     let is_port = port.is_empty() || port.strip_prefix(':')?.bytes().all(|byte| byte.is_ascii_digit());
     (valid && is_port).then_some(host)
 }
 
-fn is_label(label: &str) -> bool {
+fn is_dns_label(label: &str) -> bool {
     let is_of_name = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     !label.is_empty() && label.bytes().all(is_of_name)
 }
 
 /// Whether an attacker cannot point `host` at a node: it is an address, a name without a dot, or a reserved name.
-fn is_private(host: &str) -> bool {
+fn is_rebinding_safe(host: &str) -> bool {
     let Some((_, last)) = host.rsplit_once('.') else { return true };
     // Only addresses end in a number.
     last.bytes().all(|byte| byte.is_ascii_digit()) || PRIVATE.iter().any(|domain| is_subdomain(host, domain))
@@ -257,11 +257,11 @@ fn is_same_origin(origin: &str, authority: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::ClusterNode;
+    use crate::service::ClusterViewNode;
     use hyper::Request;
 
     fn origins(allowed: &[&str]) -> HostAllowlist {
-        let nodes = vec![ClusterNode { id: 1, http: "db1.example.com:7101".into() }];
+        let nodes = vec![ClusterViewNode { id: 1, http: "db1.example.com:7101".into() }];
         let allowed = allowed.iter().map(|host| (*host).to_owned()).collect();
         HostAllowlist::new(allowed, &ClusterView { nodes, ..ClusterView::default() })
     }
@@ -357,10 +357,10 @@ mod tests {
         assert_eq!(refused(&origins(&["kv.example.org"]), &behind_a_proxy), None);
         assert_eq!(refused(&origins(&["*"]), &behind_a_proxy), Some("other_site"));
         for good in ["*", "*.example.org", "kv.example.org", "kv", "10.0.0.7"] {
-            assert_eq!(check_allowed(good), Ok(()), "{good}");
+            assert_eq!(validate_allowed_host(good), Ok(()), "{good}");
         }
         for bad in ["", "http://kv.example.org", "kv.example.org:443", "*.", "**", "a.*", "a b"] {
-            assert!(check_allowed(bad).is_err(), "{bad}");
+            assert!(validate_allowed_host(bad).is_err(), "{bad}");
         }
     }
 

@@ -35,7 +35,7 @@ impl CapacityLimiter {
     }
 
     /// How many units are held.
-    pub(crate) fn held(&self) -> usize {
+    pub(crate) fn held_units(&self) -> usize {
         self.held.load(Ordering::Acquire)
     }
 
@@ -99,11 +99,11 @@ mod tests {
         assert!(gate.try_acquire(5).is_none());
         assert!(gate.try_acquire(usize::MAX).is_none());
         let second = gate.try_acquire(4).unwrap();
-        assert_eq!(gate.held(), 10);
+        assert_eq!(gate.held_units(), 10);
         drop(first);
         assert!(gate.try_acquire(6).is_some());
         drop(second);
-        assert_eq!(gate.held(), 0);
+        assert_eq!(gate.held_units(), 0);
     }
 
     /// Bytes are counted for as long as any part of them is held.
@@ -114,8 +114,8 @@ mod tests {
         assert!(gate.track_bytes(Bytes::from_static(b"123")).is_none());
         let part = whole.split_to(2);
         drop(whole);
-        assert_eq!((&part[..], gate.held()), (&b"12"[..], 8));
+        assert_eq!((&part[..], gate.held_units()), (&b"12"[..], 8));
         drop(part);
-        assert_eq!(gate.held(), 0);
+        assert_eq!(gate.held_units(), 0);
     }
 }

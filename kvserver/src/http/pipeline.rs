@@ -14,7 +14,7 @@ use crate::http::request_id::{REQUEST_ID, RequestId};
 use crate::http::response_body::{HandlerOutput, ResponseBody};
 use crate::http::{target, traced};
 use crate::stages::StageTimings;
-use access::{AccessTarget, AuditGuard, redact_secrets};
+use access::{AuditGuard, PermissionTarget, redact_secrets};
 use http_routes::{Permission, Problem, sign_in_redirect};
 use hyper::header::{CACHE_CONTROL, CONNECTION, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, StatusCode};
@@ -42,7 +42,7 @@ where
 
 /// The limit on requests in flight that a request counts against.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum InflightLimit {
+pub(crate) enum InflightLimitKind {
     None,
     Node,
     /// Separate, so that the node's and the services' requests cannot crowd each other out.
@@ -50,7 +50,11 @@ pub(crate) enum InflightLimit {
 }
 
 /// Takes a request through all steps. It is generic so that the handler's future needs no box of its own.
-pub(crate) async fn run<F, T>(routed: RoutedRequest, limit: InflightLimit, handler: F) -> HyperResult
+pub(crate) async fn run_pipeline<F, T>(
+    routed: RoutedRequest,
+    limit: InflightLimitKind,
+    handler: F,
+) -> HyperResult
 where
     F: for<'a> HandlerFn<'a, T>,
     T: HandlerOutput,
@@ -59,7 +63,7 @@ where
     let (server, activity, began) = (&*connection.server, &connection.activity, Instant::now());
     let (head, incoming) = request.into_parts();
     let mut body = RequestBody::new(incoming, &head.headers);
-    let (id, route) = (RequestId::from_headers(&head.headers), server.traffic.label(lookup.path));
+    let (id, route) = (RequestId::from_headers(&head.headers), server.traffic.path_label(lookup.path));
     let span = tracing::debug_span!("request", %id, method = %head.method, route);
     let responding = async {
         let context = RequestContext::new(&connection, lookup, &head, id, &mut body);
@@ -93,7 +97,7 @@ where
 
 async fn admit_and_handle<F, T>(
     mut context: RequestContext<'_>,
-    limit: InflightLimit,
+    limit: InflightLimitKind,
     handler: F,
 ) -> Result<hyper::Response<ResponseBody>, Problem>
 where
@@ -102,19 +106,19 @@ where
 {
     let (server, head, connection) = (context.server, context.head, context.connection);
     server.guard.check(head).await?;
-    let permission = connection.routes.permission(context.lookup);
+    let permission = connection.routes.required_permission(context.lookup);
     if permission != Permission::Public {
-        context.caller = server.identify(head)?;
+        context.caller = server.identify_caller(head)?;
     }
     if let Err(denial) = permission.check(&context.caller, || context.space().unwrap_or(DEFAULT_SPACE)) {
-        return deny(&context, permission, denial);
+        return denial_response(&context, permission, denial);
     }
     context.body.require_valid_token(&server.authenticator, &context.caller);
     let full = || Error::new(Code::Overloaded, "requests in flight have reached their limit");
     let _permit = match limit {
-        InflightLimit::None => None,
-        InflightLimit::Node => Some(server.requests.try_acquire(1).ok_or_else(full)?),
-        InflightLimit::Services => Some(server.service_requests.try_acquire(1).ok_or_else(full)?),
+        InflightLimitKind::None => None,
+        InflightLimitKind::Node => Some(server.requests.try_acquire(1).ok_or_else(full)?),
+        InflightLimitKind::Services => Some(server.service_requests.try_acquire(1).ok_or_else(full)?),
     };
     if permission.is_audited(&head.method) {
         // Rare, so it stays out of every request's future.
@@ -163,7 +167,7 @@ where
 }
 
 /// The response to a caller who lacks `permission`.
-fn deny(
+fn denial_response(
     context: &RequestContext<'_>,
     permission: Permission,
     denial: Error,
@@ -182,9 +186,9 @@ fn denial_for_key(context: &RequestContext<'_>, permission: Permission) -> Optio
         target::percent_decode(context.path_parameter("key"), target::PlusSignMode::Literal).ok()?;
     let key = Some(&*in_path).filter(|key| !key.is_empty()).or_else(|| query.bytes("key"));
     let what = key
-        .map(|key| AccessTarget::Key(space, key))
-        .or_else(|| query.bytes("prefix").map(|prefix| AccessTarget::Keys(space, prefix)))
-        .or_else(|| query.bytes("near").map(AccessTarget::KeyAnywhere));
+        .map(|key| PermissionTarget::Key(space, key))
+        .or_else(|| query.bytes("prefix").map(|prefix| PermissionTarget::Keys(space, prefix)))
+        .or_else(|| query.bytes("near").map(PermissionTarget::KeyAnywhere));
     context.caller.may(right, what?).err()
 }
 
@@ -205,7 +209,7 @@ fn log_response(
             } else {
                 tracing::debug!(status, code, outcome, "refused: {}", problem.detail);
             }
-            problem.response(id).map(ResponseBody::Whole)
+            problem.to_response(id).map(ResponseBody::Whole)
         }
     }
 }
@@ -214,7 +218,7 @@ fn add_common_headers(
     response: &mut hyper::Response<ResponseBody>,
     method: &Method,
     id: RequestId,
-    limit: InflightLimit,
+    limit: InflightLimitKind,
 ) {
     response.headers_mut().insert(REQUEST_ID, id.header_value());
     let (headers, is_read) = (response.headers_mut(), matches!(*method, Method::GET | Method::HEAD));
@@ -222,7 +226,7 @@ fn add_common_headers(
         // A cache may keep the response, but must revalidate it.
         headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache"));
     }
-    if is_read || matches!(limit, InflightLimit::Services) {
+    if is_read || matches!(limit, InflightLimitKind::Services) {
         // A browser must not run a stored value as a script.
         headers.entry(X_CONTENT_TYPE_OPTIONS).or_insert(HeaderValue::from_static("nosniff"));
     }

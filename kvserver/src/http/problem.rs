@@ -45,7 +45,7 @@ pub(crate) fn from_controller_error(error: &ControllerError) -> Problem {
 /// The whole response as bytes, for a connection that hyper does not serve or no longer serves. The connection closes after it.
 pub(crate) fn closing_response(problem: &Problem) -> Vec<u8> {
     let id = RequestId::generate();
-    let response = problem.response::<Bytes>(id);
+    let response = problem.to_response::<Bytes>(id);
     let seconds = response.headers().get(RETRY_AFTER).and_then(|seconds| seconds.to_str().ok());
     let head = format!(
         "HTTP/1.1 {}\r\ncontent-type: {}\r\nflotilla-request-id: {id}\r\n{}connection: close\r\ncontent-length: {}\r\n\r\n",

@@ -9,7 +9,7 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 pub(crate) type Response = hyper::Response<Full<Bytes>>;
 
 /// A response with a body of `content_type`.
-pub(crate) fn with_body(content_type: &'static str, bytes: impl Into<Bytes>) -> Response {
+pub(crate) fn response_with_body(content_type: &'static str, bytes: impl Into<Bytes>) -> Response {
     with_content_type(content_type, Full::new(bytes.into()))
 }
 
@@ -21,7 +21,7 @@ pub(crate) fn with_content_type<B>(content_type: &'static str, body: B) -> hyper
 }
 
 /// A response without a body.
-pub(crate) fn empty(status: StatusCode) -> Response {
+pub(crate) fn empty_response(status: StatusCode) -> Response {
     let mut response = Response::new(Full::default());
     *response.status_mut() = status;
     response

@@ -2,7 +2,7 @@
 
 use crate::http::activity::ConnectionActivity;
 use crate::http::json;
-use crate::http::keep_alive::LongPoll;
+use crate::http::keep_alive::PendingLongPoll;
 use crate::http::permit::OwnedCapacityPermit;
 use crate::http::response::{Response, with_content_type};
 use access::{Caller, StreamPermit};
@@ -46,7 +46,7 @@ pub(crate) enum StreamingResponse {
     Sized(axum::response::Response, Option<OwnedCapacityPermit>),
     Stream(axum::response::Response, StreamPermit),
     /// JSON behind keep-alives.
-    LongPoll(LongPoll, StreamPermit),
+    LongPoll(PendingLongPoll, StreamPermit),
     /// A switch to another protocol, which lasts while the caller's token is valid.
     Upgrade(axum::response::Response, StreamPermit, Caller),
 }

@@ -1,7 +1,7 @@
 //! The types and functions with which the `api` modules declare their routes.
 
 use crate::http::context::Handler;
-use crate::http::pipeline::{self, HandlerFn, InflightLimit};
+use crate::http::pipeline::{self, HandlerFn, InflightLimitKind};
 use crate::http::response_body::HandlerOutput;
 use hyper::Method;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ pub(crate) const POST: &[Method] = &[Method::POST];
 pub(crate) const DELETE: &[Method] = &[Method::DELETE];
 
 /// Runs `function` within the limit on requests in flight.
-pub(crate) fn limited<F: for<'a> HandlerFn<'a, T>, T: HandlerOutput>(function: F) -> Handler {
-    Arc::new(move |routed| Box::pin(pipeline::run(routed, InflightLimit::Node, function)))
+pub(crate) fn limited_handler<F: for<'a> HandlerFn<'a, T>, T: HandlerOutput>(function: F) -> Handler {
+    Arc::new(move |routed| Box::pin(pipeline::run_pipeline(routed, InflightLimitKind::Node, function)))
 }
 
 /// Runs `function` however many requests are in flight: an overloaded node must still show its state, and streams have a limit
 /// of their own.
-pub(crate) fn unlimited<F: for<'a> HandlerFn<'a, T>, T: HandlerOutput>(function: F) -> Handler {
-    Arc::new(move |routed| Box::pin(pipeline::run(routed, InflightLimit::None, function)))
+pub(crate) fn unlimited_handler<F: for<'a> HandlerFn<'a, T>, T: HandlerOutput>(function: F) -> Handler {
+    Arc::new(move |routed| Box::pin(pipeline::run_pipeline(routed, InflightLimitKind::None, function)))
 }

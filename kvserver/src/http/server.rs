@@ -3,14 +3,14 @@
 use crate::api;
 use crate::http::config::{Config, ConfigError};
 use crate::http::connection::{self, wait_for_shutdown};
-use crate::http::context::{ConnectionState, Handler};
+use crate::http::context::{Handler, SharedConnectionState};
 use crate::http::problem::closing_response;
 use crate::http::service_handler;
-use crate::http::slots::ConnectionSlots;
+use crate::http::slots::ConnectionLimiter;
 use crate::http::socket::{LINGER_TIMEOUT, send_and_close};
 use crate::http::state::ServerState;
 use crate::http::suspension;
-use crate::http::traffic::{HttpCounter, HttpMetrics};
+use crate::http::traffic::{HttpCounterKind, HttpMetrics};
 use crate::service::Service;
 use access::Authenticator;
 use axum::Router;
@@ -179,8 +179,8 @@ impl Server {
         let unparsed = |error| refused(io::Error::new(io::ErrorKind::InvalidInput, error));
         let local = listener.local_address().parse().map_err(unparsed)?;
         let (stop, stopped) = watch::channel(false);
-        routes.extend(mounted.iter().flat_map(http_routes::from_router));
-        let routes = routes.into_iter().map(|route| route.map_handler(service_handler::from_router));
+        routes.extend(mounted.iter().flat_map(http_routes::routes_from_router));
+        let routes = routes.into_iter().map(|route| route.map_handler(service_handler::handler_from_router));
         let routes = Arc::new(RouteTable::new(api::routes(), routes.collect()));
         let server = Arc::new(ServerState::new(
             config,
@@ -232,7 +232,7 @@ async fn accept_loop(
     mut stop: watch::Receiver<bool>,
 ) -> JoinSet<()> {
     let visit = ConnectionAcceptor {
-        slots: ConnectionSlots::new(server.config.connections_max),
+        slots: ConnectionLimiter::new(server.config.connections_max),
         server,
         routes,
         stop: stop.clone(),
@@ -287,7 +287,7 @@ async fn accept_loop(
 /// The server state that each accepted connection receives.
 #[derive(Clone)]
 struct ConnectionAcceptor {
-    slots: Arc<ConnectionSlots>,
+    slots: Arc<ConnectionLimiter>,
     server: Arc<ServerState>,
     routes: Arc<RouteTable<Handler>>,
     stop: watch::Receiver<bool>,
@@ -303,12 +303,13 @@ impl ConnectionAcceptor {
     ) {
         let Self { slots: places, server, routes, stop } = self;
         let Some(place) = places.acquire().await else {
-            server.traffic.count(HttpCounter::ConnectionRefused, 1);
+            server.traffic.increment(HttpCounterKind::ConnectionRefused, 1);
             return reject_connection(stream, server.config.connections_max).await;
         };
         drop(room);
         let activity = Arc::clone(&place.activity);
-        connection::serve_connection(stream, ConnectionState { server, routes, activity, peer }, stop).await;
+        connection::serve_connection(stream, SharedConnectionState { server, routes, activity, peer }, stop)
+            .await;
     }
 }
 

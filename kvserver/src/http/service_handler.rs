@@ -3,7 +3,7 @@
 
 use crate::audit::WriterIdentity;
 use crate::http::context::{Handler, RequestContext};
-use crate::http::pipeline::{self, InflightLimit};
+use crate::http::pipeline::{self, InflightLimitKind};
 use crate::http::request_id::REQUEST_ID;
 use crate::http::response_body::StreamingResponse;
 use crate::stages::{self, IdleTimeGuard};
@@ -25,10 +25,10 @@ use tower_service::Service;
 const BODY_BYTES_MAX: usize = 2 << 20;
 
 /// The table's handler for a service's route.
-pub(crate) fn from_router(router: Router) -> Handler {
+pub(crate) fn handler_from_router(router: Router) -> Handler {
     Arc::new(move |mut routed| {
         routed.request.extensions_mut().insert(router.clone());
-        Box::pin(pipeline::run(routed, InflightLimit::Services, call_service))
+        Box::pin(pipeline::run_pipeline(routed, InflightLimitKind::Services, call_service))
     })
 }
 
@@ -37,12 +37,13 @@ async fn call_service(mut context: RequestContext<'_>) -> Result<StreamingRespon
     let _idle = IdleTimeGuard::begin();
     let (server, caller) = (context.server, context.caller.clone());
     let outcome = if context.head.method.is_safe() { FailureOutcome::None } else { FailureOutcome::Unknown };
-    let mut response = server.unless_revoked(&caller, outcome, call_router(&mut context, outcome)).await?;
+    let mut response =
+        server.await_unless_revoked(&caller, outcome, call_router(&mut context, outcome)).await?;
     if let Some(problem) = response.extensions_mut().remove::<Problem>()
         && context.head.method != Method::HEAD
     {
         response.headers_mut().remove(CONTENT_LENGTH);
-        *response.body_mut() = problem.document(context.id).into();
+        *response.body_mut() = problem.to_json(context.id).into();
     }
     let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let Some(bytes) = response.body().size_hint().exact().filter(|_| !is_upgrade) {
@@ -54,7 +55,9 @@ async fn call_service(mut context: RequestContext<'_>) -> Result<StreamingRespon
     let permit = context.stream_permit(outcome)?;
     Ok(match is_upgrade {
         true => StreamingResponse::Upgrade(response, permit, caller),
-        false => StreamingResponse::Stream(response.map(|body| server.until_revoked(&caller, body)), permit),
+        false => {
+            StreamingResponse::Stream(response.map(|body| server.stream_until_revoked(&caller, body)), permit)
+        }
     })
 }
 
@@ -62,7 +65,7 @@ async fn call_service(mut context: RequestContext<'_>) -> Result<StreamingRespon
 async fn call_router(context: &mut RequestContext<'_>, outcome: FailureOutcome) -> Result<Response, Problem> {
     let (server, mut head) = (context.server, context.head.clone());
     let mut router: Router = head.extensions.remove().expect("the route's handler added its router");
-    let body = context.body.stream(server.config.body_read_timeout());
+    let body = context.body.into_stream(server.config.body_read_timeout());
     let full = || Error::new(Code::Overloaded, "bytes of bodies in flight have reached their limit");
     let _memory = server
         .bodies

@@ -19,13 +19,13 @@ const WAIT_MAX: Duration = Duration::from_millis(400);
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(crate) struct ConnectionSlots {
+pub(crate) struct ConnectionLimiter {
     free: Arc<Semaphore>,
-    taken: Mutex<OccupiedSlots>,
+    taken: Mutex<SlotTable>,
 }
 
 #[derive(Debug, Default)]
-struct OccupiedSlots {
+struct SlotTable {
     /// The open connections, by slot number.
     connections: BTreeMap<u64, Arc<ConnectionActivity>>,
     next: u64,
@@ -38,11 +38,11 @@ struct OccupiedSlots {
 pub(crate) struct ConnectionSlot {
     pub(crate) activity: Arc<ConnectionActivity>,
     number: u64,
-    slots: Arc<ConnectionSlots>,
+    slots: Arc<ConnectionLimiter>,
     _permit: OwnedSemaphorePermit,
 }
 
-impl ConnectionSlots {
+impl ConnectionLimiter {
     pub(crate) fn new(connections_max: usize) -> Arc<Self> {
         Arc::new(Self { free: Arc::new(Semaphore::new(connections_max)), taken: Mutex::default() })
     }
@@ -87,12 +87,12 @@ impl ConnectionSlots {
         self.lock().connections.values().for_each(|activity| activity.evict());
     }
 
-    fn lock(&self) -> MutexGuard<'_, OccupiedSlots> {
+    fn lock(&self) -> MutexGuard<'_, SlotTable> {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl OccupiedSlots {
+impl SlotTable {
     /// Evicts one more connection if fewer are closing than waiting.
     fn evict_for_waiters(&self) {
         if self.connections.values().filter(|activity| activity.is_evicted()).count() < self.waiting {
@@ -112,7 +112,7 @@ impl OccupiedSlots {
 }
 
 /// Counts a waiter until dropped.
-struct SlotWaiterGuard<'a>(&'a ConnectionSlots);
+struct SlotWaiterGuard<'a>(&'a ConnectionLimiter);
 
 impl Drop for SlotWaiterGuard<'_> {
     fn drop(&mut self) {
@@ -133,7 +133,7 @@ mod tests {
     /// The longest-idle connection is evicted for a new one; busy ones stay, and a waiter without a slot times out.
     #[tokio::test(start_paused = true)]
     async fn the_idlest_leaves() {
-        let places = ConnectionSlots::new(2);
+        let places = ConnectionLimiter::new(2);
         let busy = places.acquire().await.unwrap();
         busy.activity.begin_request();
         let idle = places.acquire().await.unwrap();
@@ -157,7 +157,7 @@ mod tests {
     /// One connection is evicted per waiter, in whatever order the waiters poll, so all get a slot.
     #[tokio::test(start_paused = true)]
     async fn all_who_wait_find_a_place() {
-        let places = ConnectionSlots::new(4);
+        let places = ConnectionLimiter::new(4);
         let mut tasks = tokio::task::JoinSet::new();
         for number in 0..40 {
             sleep(Duration::from_millis(number % 3)).await;

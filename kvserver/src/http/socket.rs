@@ -5,7 +5,7 @@
 
 use crate::http::activity::{ConnectionActivity, SocketActivityGuard};
 use crate::http::state::ServerState;
-use crate::http::traffic::HttpCounter;
+use crate::http::traffic::HttpCounterKind;
 use raftstore::Stream;
 use std::io;
 use std::pin::Pin;
@@ -22,22 +22,22 @@ pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 const LINGER_BYTES_MAX: usize = 16 << 20;
 
 /// See the [module](self).
-pub(crate) struct Socket {
+pub(crate) struct ActivityTrackingSocket {
     pub(crate) stream: Box<dyn Stream>,
     server: Arc<ServerState>,
     activity: SocketActivityGuard,
     /// What the client of a stream sent meanwhile: the beginning of its next request.
     ahead: Vec<u8>,
     /// Set once this side has shut down and only drains incoming bytes.
-    closing: Option<LingeringClose>,
+    closing: Option<LingeringCloseState>,
 }
 
-struct LingeringClose {
+struct LingeringCloseState {
     timer: Pin<Box<Sleep>>,
     read: usize,
 }
 
-impl Socket {
+impl ActivityTrackingSocket {
     pub(crate) fn new(
         stream: Box<dyn Stream>,
         server: Arc<ServerState>,
@@ -47,7 +47,7 @@ impl Socket {
     }
 
     fn record_write(&self, written: usize, offered: usize) {
-        self.server.traffic.count(HttpCounter::ByteSent, written);
+        self.server.traffic.increment(HttpCounterKind::ByteSent, written);
         self.activity.record_write(written, offered);
     }
 
@@ -91,7 +91,7 @@ impl Socket {
     /// Reads and discards until the peer also closes.
     fn poll_linger(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let timer = || Box::pin(sleep_until(Instant::now() + LINGER_TIMEOUT));
-        let closing = self.closing.get_or_insert_with(|| LingeringClose { timer: timer(), read: 0 });
+        let closing = self.closing.get_or_insert_with(|| LingeringCloseState { timer: timer(), read: 0 });
         let mut scratch = [0; 4 << 10];
         while closing.timer.as_mut().poll(cx).is_pending() && closing.read < LINGER_BYTES_MAX {
             let mut into = ReadBuf::new(&mut scratch);
@@ -105,7 +105,7 @@ impl Socket {
     }
 }
 
-impl AsyncRead for Socket {
+impl AsyncRead for ActivityTrackingSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -123,7 +123,7 @@ impl AsyncRead for Socket {
             self.ahead.drain(..fits);
         }
         let read = into.filled().len() - before;
-        self.server.traffic.count(HttpCounter::ByteReceived, read);
+        self.server.traffic.increment(HttpCounterKind::ByteReceived, read);
         if read > 0 {
             self.activity.record_read();
         }
@@ -131,7 +131,7 @@ impl AsyncRead for Socket {
     }
 }
 
-impl AsyncWrite for Socket {
+impl AsyncWrite for ActivityTrackingSocket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, from: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_with(cx, from.len(), |stream, cx| stream.poll_write(cx, from))
     }

@@ -1,17 +1,17 @@
 //! What all connections share: the node, the settings, the limits and the counters.
 
-use crate::http::blocking::BlockingReader;
+use crate::http::blocking::BlockingStateReader;
 use crate::http::body::BodyLimits;
 use crate::http::config::Config;
 use crate::http::guard::OriginGuard;
 use crate::http::permit::{CapacityLimiter, OwnedCapacityPermit};
-use crate::http::response::{Response, with_body};
+use crate::http::response::{Response, response_with_body};
 use crate::http::suspension::SuspensionDetector;
 use crate::http::target::QueryParams;
 use crate::http::traffic::HttpMetrics;
-use crate::permission::AuthorizedService;
+use crate::permission::CallerScopedService;
 use crate::service::Service;
-use crate::stages::SlowLog;
+use crate::stages::SlowLogRateLimiter;
 use crate::tokens::{LeaseOwnerKeys, TokenStore};
 use access::{Authenticator, Caller, StreamQuota};
 use axum::body::Body;
@@ -53,12 +53,12 @@ pub(crate) struct ServerState {
     /// The cluster's name, to which cursors are tied.
     pub(crate) cluster: String,
     pub(super) guard: OriginGuard,
-    pub(crate) reader: BlockingReader,
+    pub(crate) reader: BlockingStateReader,
     pub(crate) traffic: HttpMetrics,
     /// `/openapi.json`, generated on the first request for it.
     pub(crate) openapi: OnceLock<Bytes>,
     pub(crate) suspension: SuspensionDetector,
-    pub(crate) slow_log: SlowLog,
+    pub(crate) slow_log: SlowLogRateLimiter,
     pub(crate) tracer: Tracer,
     pub(crate) requests: CapacityLimiter,
     pub(crate) service_requests: CapacityLimiter,
@@ -87,7 +87,7 @@ impl ServerState {
             traffic,
             openapi: OnceLock::new(),
             suspension: SuspensionDetector::new(Arc::clone(&clock)),
-            slow_log: SlowLog::new(Duration::from_millis(config.slow_ms)),
+            slow_log: SlowLogRateLimiter::new(Duration::from_millis(config.slow_ms)),
             tracer,
             requests: CapacityLimiter::new(config.requests_in_flight_max),
             service_requests: CapacityLimiter::new(config.requests_in_flight_max),
@@ -105,7 +105,7 @@ impl ServerState {
     ///
     /// # Errors
     /// 401 if the token is not valid.
-    pub(crate) fn identify(&self, head: &Parts) -> Result<Caller, Problem> {
+    pub(crate) fn identify_caller(&self, head: &Parts) -> Result<Caller, Problem> {
         let token = match self.authenticator.mode() {
             access::TokenMode::Off => None,
             _ => access::token_from_headers(|name| head.headers.get(name).map(|value| value.as_bytes())),
@@ -120,7 +120,7 @@ impl ServerState {
     }
 
     /// The stream `body`, ended when the caller's token is revoked or expires.
-    pub(crate) fn until_revoked(&self, caller: &Caller, body: Body) -> Body {
+    pub(crate) fn stream_until_revoked(&self, caller: &Caller, body: Body) -> Body {
         match caller {
             Caller::Holder(_) => {
                 let revoked = self.authenticator.revoked(caller.clone());
@@ -131,7 +131,7 @@ impl ServerState {
     }
 
     /// Awaits `answering`, or fails with `outcome` if the caller's token is revoked or expires first.
-    pub(crate) async fn unless_revoked<T>(
+    pub(crate) async fn await_unless_revoked<T>(
         &self,
         caller: &Caller,
         outcome: FailureOutcome,
@@ -154,8 +154,8 @@ impl ServerState {
     }
 
     /// The node's key operations, restricted to what `caller` may do.
-    pub(crate) fn authorized_service<'a>(&'a self, caller: &'a Caller) -> AuthorizedService<'a> {
-        AuthorizedService {
+    pub(crate) fn authorized_service<'a>(&'a self, caller: &'a Caller) -> CallerScopedService<'a> {
+        CallerScopedService {
             service: &*self.service,
             caller,
             authenticator: &self.authenticator,
@@ -182,10 +182,10 @@ impl ServerState {
     ) -> Result<Response, Problem> {
         let bytes = bytes.into();
         if bytes.len() <= ANSWER_BYTES_UNCOUNTED {
-            return Ok(with_body(content_type, bytes));
+            return Ok(response_with_body(content_type, bytes));
         }
-        let held = self.answers.track_bytes(bytes).ok_or_else(|| response_memory_full(outcome))?;
-        Ok(with_body(content_type, held))
+        let held = self.answers.track_bytes(bytes).ok_or_else(|| response_memory_error(outcome))?;
+        Ok(response_with_body(content_type, held))
     }
 
     /// Reserves response memory for a body of `bytes` until it is sent; a small body needs none.
@@ -200,7 +200,7 @@ impl ServerState {
         if bytes <= ANSWER_BYTES_UNCOUNTED {
             return Ok(None);
         }
-        Ok(Some(self.answers.try_acquire_owned(bytes).ok_or_else(|| response_memory_full(outcome))?))
+        Ok(Some(self.answers.try_acquire_owned(bytes).ok_or_else(|| response_memory_error(outcome))?))
     }
 
     /// The request's deadline: now plus the query's `timeout`.
@@ -220,7 +220,7 @@ fn token_expired_problem(caller: &Caller, outcome: FailureOutcome) -> Problem {
     Error { code: Code::Unauthorized, outcome, message }.into()
 }
 
-fn response_memory_full(outcome: FailureOutcome) -> Error {
+fn response_memory_error(outcome: FailureOutcome) -> Error {
     let message = "answers that are not sent yet take up all memory set aside for them";
     Error { code: Code::Overloaded, outcome, message: message.into() }
 }

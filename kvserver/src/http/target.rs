@@ -72,7 +72,10 @@ impl<'a> QueryParams<'a> {
             };
             let (name, value) = (decoded(name)?, decoded(value)?);
             if !known.clone().any(|known| known.as_bytes() == &name[..]) {
-                return Err(Problem::bad_request(unknown_parameter(&name, &known.collect::<Vec<_>>())));
+                return Err(Problem::bad_request(unknown_parameter_message(
+                    &name,
+                    &known.collect::<Vec<_>>(),
+                )));
             }
             if pairs.iter().any(|(given, _)| *given == name) {
                 let name = String::from_utf8_lossy(&name);
@@ -115,7 +118,7 @@ impl<'a> QueryParams<'a> {
     }
 }
 
-fn unknown_parameter(name: &[u8], known: &[&str]) -> String {
+fn unknown_parameter_message(name: &[u8], known: &[&str]) -> String {
     let name = String::from_utf8_lossy(name);
     if known.is_empty() {
         format!("this path takes no query parameters, unknown: {name}")

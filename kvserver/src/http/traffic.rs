@@ -1,7 +1,7 @@
 //! The HTTP server's metrics. Recording touches only a few atomics; sums are computed on scrape.
 
 use crate::service::{MetricKind, MetricsText};
-use http_routes::{PathEntry, RouteTable};
+use http_routes::{PathRoutes, RouteTable};
 use hyper::{Method, StatusCode};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -25,7 +25,7 @@ type StatusCounts = [[AtomicU64; STATUSES.len()]; METHODS.len()];
 
 /// Latencies of one route; the last bucket counts those above all bounds.
 #[derive(Debug, Default)]
-struct Histogram {
+struct RouteLatencyHistogram {
     counts: [AtomicU64; BUCKETS_US.len() + 1],
     sum_us: AtomicU64,
 }
@@ -39,11 +39,11 @@ struct PathCounters {
     /// The documented methods and statuses. The page shows them from zero on, so that a rate includes the first request.
     documented: Vec<(Method, u16)>,
     requests: StatusCounts,
-    latencies: Histogram,
+    latencies: RouteLatencyHistogram,
 }
 
 impl PathCounters {
-    fn for_path<H>(entry: &PathEntry<H>) -> Self {
+    fn for_path<H>(entry: &PathRoutes<H>) -> Self {
         let mut documented = Vec::new();
         for route in entry.routes.iter().filter(|_| !entry.is_service) {
             for status in route.doc.iter().flat_map(|doc| doc.responses.keys()) {
@@ -79,7 +79,7 @@ pub(crate) struct HttpMetrics {
 
 /// The HTTP server's counters for events other than requests.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum HttpCounter {
+pub(crate) enum HttpCounterKind {
     ConnectionRefused,
     ConnectionDismissed,
     HeadTimedOut,
@@ -88,7 +88,7 @@ pub(crate) enum HttpCounter {
     ByteSent,
 }
 
-/// The metric and its help for each [`HttpCounter`], in the same order.
+/// The metric and its help for each [`HttpCounterKind`], in the same order.
 const EVENTS: [(&str, &str); 6] = [
     ("flotilla_http_connections_refused_total", "Connections refused because too many were open."),
     ("flotilla_http_connections_dismissed_total", "Idle connections closed to make room for new ones."),
@@ -120,8 +120,8 @@ impl HttpMetrics {
     }
 
     /// The label of the path with this index in the route table, or of unknown paths.
-    pub(crate) fn label(&self, path: Option<usize>) -> &str {
-        &self.counts(path).label
+    pub(crate) fn path_label(&self, path: Option<usize>) -> &str {
+        &self.path_counters(path).label
     }
 
     /// Counts a request that was answered.
@@ -132,10 +132,10 @@ impl HttpMetrics {
         status: StatusCode,
         took: Duration,
     ) {
-        self.counts(path).record_response(method, status, took);
+        self.path_counters(path).record_response(method, status, took);
     }
 
-    fn counts(&self, path: Option<usize>) -> &PathCounters {
+    fn path_counters(&self, path: Option<usize>) -> &PathCounters {
         &self.paths[path.unwrap_or(self.paths.len() - 1)]
     }
 
@@ -150,7 +150,7 @@ impl HttpMetrics {
         }
     }
 
-    pub(crate) fn count(&self, event: HttpCounter, times: usize) {
+    pub(crate) fn increment(&self, event: HttpCounterKind, times: usize) {
         self.events[event as usize].fetch_add(times as u64, Ordering::Relaxed);
     }
 

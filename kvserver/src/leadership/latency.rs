@@ -24,7 +24,7 @@ const EXCESS_US_MIN: u64 = 40_000;
 
 /// See the [module](self). All times are in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Latency {
+pub(super) struct MeasuredNodeLatency {
     /// The duration of one log sync; `None` while the node writes too little to measure it.
     pub(super) disk_us: Option<u32>,
     /// How late a timer's task runs.
@@ -41,7 +41,7 @@ pub(super) enum Bottleneck {
     Network,
 }
 
-impl Latency {
+impl MeasuredNodeLatency {
     /// Why this node is much slower than `other`, if it is. Disks count only if both nodes have measured theirs.
     pub(super) fn bottleneck_against(self, other: Self) -> Option<Bottleneck> {
         let disks = self.disk_us.zip(other.disk_us).unwrap_or_default();
@@ -63,7 +63,7 @@ impl Latency {
     }
 }
 
-impl fmt::Display for Latency {
+impl fmt::Display for MeasuredNodeLatency {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = |us: u32| Duration::from_micros(us.into());
         if let Some(disk_us) = self.disk_us {
@@ -84,7 +84,7 @@ impl fmt::Display for Bottleneck {
 }
 
 /// The measurements of one round of about a second.
-pub(super) struct RoundSample {
+pub(super) struct LatencySample {
     /// The mean of the syncs that ended in the round.
     pub(super) sync: Option<Duration>,
     pub(super) scheduling_delay: Duration,
@@ -102,7 +102,7 @@ pub(super) struct LatencyWindow {
 
 impl LatencyWindow {
     /// Adds a round, and returns the latency once the window is full.
-    pub(super) fn record(&mut self, now: Instant, sample: RoundSample) -> Option<Latency> {
+    pub(super) fn record(&mut self, now: Instant, sample: LatencySample) -> Option<MeasuredNodeLatency> {
         self.disk.retain(|(at, _)| now - *at < DISK_SAMPLE_AGE_MAX);
         if let Some(sync) = sample.sync {
             // A sync that spans several rounds counts for each of them.
@@ -113,10 +113,10 @@ impl LatencyWindow {
         push_sample(&mut self.cpu, sample.scheduling_delay);
         push_sample(&mut self.network, lower_median(sample.round_trips));
         let disk = self.disk.iter().map(|(_, sync)| *sync);
-        (self.cpu.len() == WINDOW_SAMPLES).then(|| Latency {
-            disk_us: (disk.len() >= DISK_SAMPLES_MIN).then(|| micros(lower_median(disk))),
-            cpu_us: micros(lower_median(self.cpu.iter().copied())),
-            network_us: micros(lower_median(self.network.iter().copied())),
+        (self.cpu.len() == WINDOW_SAMPLES).then(|| MeasuredNodeLatency {
+            disk_us: (disk.len() >= DISK_SAMPLES_MIN).then(|| to_micros(lower_median(disk))),
+            cpu_us: to_micros(lower_median(self.cpu.iter().copied())),
+            network_us: to_micros(lower_median(self.network.iter().copied())),
         })
     }
 }
@@ -135,7 +135,7 @@ fn lower_median(times: impl IntoIterator<Item = Duration>) -> Duration {
     times.get(times.len().saturating_sub(1) / 2).copied().unwrap_or_default()
 }
 
-fn micros(time: Duration) -> u32 {
+fn to_micros(time: Duration) -> u32 {
     u32::try_from(time.as_micros()).unwrap_or(u32::MAX)
 }
 
@@ -146,7 +146,7 @@ mod tests {
     /// A node is slow only if it is far above another, both as a multiple and in milliseconds.
     #[test]
     fn slowness_is_relative() {
-        let ms = |disk: Option<u32>, cpu: u32, network: u32| Latency {
+        let ms = |disk: Option<u32>, cpu: u32, network: u32| MeasuredNodeLatency {
             disk_us: disk.map(|disk| disk * 1_000),
             cpu_us: cpu * 1_000,
             network_us: network * 1_000,
@@ -169,12 +169,12 @@ mod tests {
         let (start, mut window, ms) = (Instant::now(), LatencyWindow::default(), Duration::from_millis);
         let mut round = |second: u64, sync: Option<u64>, delay: u64| {
             let (sync, round_trips) = (sync.map(ms), vec![ms(500), ms(2)]);
-            let sample = RoundSample { sync, scheduling_delay: ms(delay), round_trips };
+            let sample = LatencySample { sync, scheduling_delay: ms(delay), round_trips };
             window.record(start + Duration::from_secs(second), sample)
         };
         assert!((0..4).all(|second| round(second, Some(3), 1).is_none()));
-        let usual = Latency { disk_us: Some(3_000), cpu_us: 1_000, network_us: 2_000 };
+        let usual = MeasuredNodeLatency { disk_us: Some(3_000), cpu_us: 1_000, network_us: 2_000 };
         assert_eq!(round(4, Some(900), 20_000), Some(usual));
-        assert_eq!(round(12, None, 1), Some(Latency { disk_us: None, ..usual }));
+        assert_eq!(round(12, None, 1), Some(MeasuredNodeLatency { disk_us: None, ..usual }));
     }
 }

@@ -1,6 +1,6 @@
 //! The messages of the leadership service, in the encoding of [`proto::encode`]. Variants are only added at the end.
 
-use super::latency::Latency;
+use super::latency::MeasuredNodeLatency;
 use bincode::{Decode, Encode};
 use proto::GroupId;
 
@@ -10,19 +10,19 @@ pub(crate) const LEADERSHIP_SERVICE: u8 = 25;
 /// A request from one node to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) enum Request {
-    /// Answered with a [`HealthReport`]. The sender also measures the round trip.
+    /// Answered with a [`LeaderFitnessReport`]. The sender also measures the round trip.
     Probe,
-    /// Asks the receiver to become the group's leader. Answered with `Result<u64, TransferError>`: its term as leader.
+    /// Asks the receiver to become the group's leader. Answered with `Result<u64, LeaderTransferError>`: its term as leader.
     Acquire { group: GroupId },
-    /// Asks the leader of `term` to transfer leadership to the sender. Answered with `Result<(), TransferError>`.
+    /// Asks the leader of `term` to transfer leadership to the sender. Answered with `Result<(), LeaderTransferError>`.
     Release { group: GroupId, term: u64 },
 }
 
 /// How fit a node is to lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct HealthReport {
+pub(super) struct LeaderFitnessReport {
     /// `None` in the first seconds after a start.
-    pub(super) latency: Option<Latency>,
+    pub(super) latency: Option<MeasuredNodeLatency>,
     /// False while the node is short of disk or memory, and during the cooldown after it stepped down.
     pub(super) accepts_leadership: bool,
     /// Whether the node stepped down in the last few seconds.
@@ -32,7 +32,7 @@ pub(super) struct HealthReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::TransferError;
+    use crate::service::LeaderTransferError;
 
     /// The messages' encoding matches its golden bytes.
     #[test]
@@ -41,10 +41,10 @@ mod tests {
         assert_eq!(proto::encode(&Request::Probe), [1, 0]);
         assert_eq!(proto::encode(&Request::Acquire { group }), [1, 1, 3]);
         assert_eq!(proto::encode(&Request::Release { group, term: 7 }), [1, 2, 3, 7]);
-        let latency = Some(Latency { disk_us: Some(4), cpu_us: 5, network_us: 6 });
-        let report = HealthReport { latency, accepts_leadership: true, just_stepped_down: false };
+        let latency = Some(MeasuredNodeLatency { disk_us: Some(4), cpu_us: 5, network_us: 6 });
+        let report = LeaderFitnessReport { latency, accepts_leadership: true, just_stepped_down: false };
         assert_eq!(proto::encode(&report), [1, 1, 1, 4, 5, 6, 1, 0]);
-        let refused: Result<u64, _> = Err(TransferError::Refused("a".into()));
+        let refused: Result<u64, _> = Err(LeaderTransferError::Refused("a".into()));
         assert_eq!(proto::encode(&refused), [1, 1, 1, 1, b'a']);
     }
 }

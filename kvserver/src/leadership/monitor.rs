@@ -1,9 +1,9 @@
 //! The task that measures this node's latency, compares it with its peers', and steps down where the policy says so.
 
-use super::latency::{LatencyWindow, RoundSample};
+use super::latency::{LatencySample, LatencyWindow};
 use super::message::Request;
 use super::policy::ProbeResult;
-use super::transfer::{Leadership, PROBE_TIMEOUT};
+use super::transfer::{LeaderTransferService, PROBE_TIMEOUT};
 use crate::service::{MetricKind, MetricsText};
 use futures_util::future::{join, join_all};
 use proto::{ClusterMap, GroupView, NodeId, NodeState, NodeView};
@@ -19,7 +19,7 @@ const TIMERS_PER_ROUND: u32 = 4;
 const TIMER_INTERVAL: Duration = Duration::from_millis(230);
 
 /// Runs until it is dropped.
-pub(crate) async fn run(leadership: Arc<Leadership>) {
+pub(crate) async fn run(leadership: Arc<LeaderTransferService>) {
     let mut window = LatencyWindow::default();
     loop {
         let Some(map) = leadership.map() else {
@@ -33,7 +33,7 @@ pub(crate) async fn run(leadership: Arc<Leadership>) {
 }
 
 /// Appends this node's latency, which `flotilla doctor` compares between nodes.
-pub(crate) fn metrics(leadership: &Leadership, into: &mut MetricsText) {
+pub(crate) fn write_metrics(leadership: &LeaderTransferService, into: &mut MetricsText) {
     let name = "flotilla_node_latency_seconds";
     let help = "Median of the last seconds: a sync of the log (disk), a task's scheduling delay (cpu), a round trip to \
                 peers (network); 0 while it is not measured.";
@@ -46,18 +46,18 @@ pub(crate) fn metrics(leadership: &Leadership, into: &mut MetricsText) {
 }
 
 /// Measures for one round, and passes the result to the policy.
-async fn measure_latency(leadership: &Leadership, map: &ClusterMap, window: &mut LatencyWindow) {
+async fn measure_latency(leadership: &LeaderTransferService, map: &ClusterMap, window: &mut LatencyWindow) {
     let before = leadership.host.storage_stats();
     let peers = peer_voters(map, leadership.host.node());
-    let probes = join_all(peers.iter().map(|peer| probe(leadership, peer)));
+    let probes = join_all(peers.iter().map(|peer| probe_peer(leadership, peer)));
     let (scheduling_delay, probes) = join(scheduling_delay(), probes).await;
     let answered = probes.iter().filter(|(result, _)| !matches!(result, ProbeResult::Failed));
     let round_trips = answered.map(|(_, round_trip)| *round_trip).collect();
-    let sync = mean_sync(&before, &leadership.host.storage_stats());
+    let sync = mean_sync_latency(&before, &leadership.host.storage_stats());
     let now = Instant::now();
-    let latency = window.record(now, RoundSample { sync, scheduling_delay, round_trips });
+    let latency = window.record(now, LatencySample { sync, scheduling_delay, round_trips });
     let results = peers.iter().zip(probes).map(|(peer, (result, _))| (peer.node, result));
-    leadership.policy().observe(now, latency, results);
+    leadership.policy().record_round(now, latency, results);
 }
 
 /// The live nodes that vote in a group together with `node`.
@@ -68,9 +68,9 @@ fn peer_voters(map: &ClusterMap, node: NodeId) -> Vec<&NodeView> {
     others.filter(|view| view.state != NodeState::Dead && !view.spec.peer.is_empty()).collect()
 }
 
-async fn probe(leadership: &Leadership, peer: &NodeView) -> (ProbeResult, Duration) {
+async fn probe_peer(leadership: &LeaderTransferService, peer: &NodeView) -> (ProbeResult, Duration) {
     let sent = Instant::now();
-    let result = match leadership.call(peer.node, &peer.spec.peer, Request::Probe, PROBE_TIMEOUT).await {
+    let result = match leadership.call_peer(peer.node, &peer.spec.peer, Request::Probe, PROBE_TIMEOUT).await {
         Ok(report) => ProbeResult::Report(report),
         Err(CallError::Refused(CallRejection::Unsupported(_))) => ProbeResult::Unsupported,
         Err(error) => {
@@ -90,17 +90,18 @@ async fn scheduling_delay() -> Duration {
     (start.elapsed() / TIMERS_PER_ROUND).saturating_sub(TIMER_INTERVAL)
 }
 
-fn mean_sync(before: &StorageStats, after: &StorageStats) -> Option<Duration> {
+fn mean_sync_latency(before: &StorageStats, after: &StorageStats) -> Option<Duration> {
     let total_us = after.sync_micros_sum - before.sync_micros_sum;
     total_us.checked_div(after.syncs - before.syncs).map(Duration::from_micros)
 }
 
-async fn step_down_if_slow(leadership: &Leadership, map: &ClusterMap, view: &GroupView) {
+async fn step_down_if_slow(leadership: &LeaderTransferService, map: &ClusterMap, view: &GroupView) {
     let group = view.group;
     if !leadership.policy().has_faster_peer() {
         return;
     }
-    let Some(status) = leadership.status(group).filter(|status| status.role == RaftRole::Leader) else {
+    let Some(status) = leadership.replica_status(group).filter(|status| status.role == RaftRole::Leader)
+    else {
         return;
     };
     let mut successors = leadership.policy().successors(Instant::now(), group, status.term);
@@ -111,7 +112,7 @@ async fn step_down_if_slow(leadership: &Leadership, map: &ClusterMap, view: &Gro
     successors.rotate_left(first as usize);
     successors.sort_by_key(|successor| Some(successor.node) != view.preferred);
     let candidates: Vec<NodeId> = successors.iter().map(|successor| successor.node).collect();
-    let to = match leadership.caught_up_voter(group, status.term, &candidates).await {
+    let to = match leadership.await_caught_up_voter(group, status.term, &candidates).await {
         Ok(to) => to,
         Err(error) => return tracing::debug!(%group, %error, "a slow leader has no successor"),
     };

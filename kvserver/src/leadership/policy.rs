@@ -4,8 +4,8 @@
 //! node must be slow for [`SLOW_TIME_MIN`]; it takes no leadership for a cooldown after it stepped down; and slowness
 //! that follows leadership to the successor counts as overload, which no transfer cures.
 
-use super::latency::{Bottleneck, Latency};
-use super::message::HealthReport;
+use super::latency::{Bottleneck, MeasuredNodeLatency};
+use super::message::LeaderFitnessReport;
 use proto::{GroupId, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const OVERLOAD_HOLD_TIME: Duration = Duration::from_secs(900);
 /// The result of probing one peer.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ProbeResult {
-    Report(HealthReport),
+    Report(LeaderFitnessReport),
     /// The peer runs a build without the service.
     Unsupported,
     Failed,
@@ -35,16 +35,16 @@ pub(super) enum ProbeResult {
 
 /// A voter that this node may step down for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Successor {
+pub(super) struct SuccessorCandidate {
     pub(super) node: NodeId,
-    pub(super) latency: Latency,
+    pub(super) latency: MeasuredNodeLatency,
     /// What makes this node slower than the successor.
     pub(super) bottleneck: Bottleneck,
 }
 
-struct Peer {
+struct PeerLatencyState {
     /// The latest report; it outlasts failed probes.
-    report: HealthReport,
+    report: LeaderFitnessReport,
     /// Since when every round found this node much slower than the peer.
     faster_since: Option<Instant>,
 }
@@ -58,7 +58,7 @@ struct LeaderPin {
 }
 
 #[derive(Clone, Copy)]
-struct StepDown {
+struct StepDownCooldown {
     at: Instant,
     cooldown: Duration,
 }
@@ -66,17 +66,17 @@ struct StepDown {
 /// See the [module](self).
 #[derive(Default)]
 pub(super) struct StepDownPolicy {
-    latency: Option<Latency>,
+    latency: Option<MeasuredNodeLatency>,
     /// At most the voters of this node's groups.
-    peers: BTreeMap<NodeId, Peer>,
+    peers: BTreeMap<NodeId, PeerLatencyState>,
     /// At most one for each group on the map.
     pins: BTreeMap<GroupId, LeaderPin>,
-    last_step_down: Option<StepDown>,
+    last_step_down: Option<StepDownCooldown>,
     overloaded_until: Option<Instant>,
 }
 
 impl StepDownPolicy {
-    pub(super) fn latency(&self) -> Option<Latency> {
+    pub(super) fn latency(&self) -> Option<MeasuredNodeLatency> {
         self.latency
     }
 
@@ -86,9 +86,9 @@ impl StepDownPolicy {
     }
 
     /// This node's report, as far as latency decides it.
-    pub(super) fn report(&self, now: Instant) -> HealthReport {
+    pub(super) fn health_report(&self, now: Instant) -> LeaderFitnessReport {
         let last = self.last_step_down;
-        HealthReport {
+        LeaderFitnessReport {
             latency: self.latency,
             accepts_leadership: last.is_none_or(|last| now >= last.at + last.cooldown),
             just_stepped_down: last.is_some_and(|last| now < last.at + OVERLOAD_DETECTION_TIME),
@@ -96,10 +96,10 @@ impl StepDownPolicy {
     }
 
     /// Takes in one round: this node's latency, and a result for each of its peers.
-    pub(super) fn observe(
+    pub(super) fn record_round(
         &mut self,
         now: Instant,
-        latency: Option<Latency>,
+        latency: Option<MeasuredNodeLatency>,
         probes: impl IntoIterator<Item = (NodeId, ProbeResult)>,
     ) {
         self.latency = latency;
@@ -108,9 +108,12 @@ impl StepDownPolicy {
             let peer = match (result, previous.remove(&node)) {
                 (ProbeResult::Report(report), known) => {
                     let since = known.and_then(|known| known.faster_since).unwrap_or(now);
-                    Peer { report, faster_since: bottleneck(latency, report.latency).map(|_| since) }
+                    PeerLatencyState {
+                        report,
+                        faster_since: bottleneck(latency, report.latency).map(|_| since),
+                    }
                 }
-                (ProbeResult::Failed, Some(known)) => Peer { faster_since: None, ..known },
+                (ProbeResult::Failed, Some(known)) => PeerLatencyState { faster_since: None, ..known },
                 (ProbeResult::Failed, None) | (ProbeResult::Unsupported, _) => continue,
             };
             self.peers.insert(node, peer);
@@ -121,7 +124,7 @@ impl StepDownPolicy {
     }
 
     fn slowness_followed_leadership(&self, now: Instant) -> bool {
-        let reports = || self.peers.values().map(|peer| peer.report).chain([self.report(now)]);
+        let reports = || self.peers.values().map(|peer| peer.report).chain([self.health_report(now)]);
         reports().filter(|former| former.just_stepped_down).any(|former| {
             let mut causes = reports().filter_map(|other| bottleneck(other.latency, former.latency));
             causes.any(|cause| cause != Bottleneck::Disk)
@@ -129,17 +132,17 @@ impl StepDownPolicy {
     }
 
     /// The peers that this node, which leads `group` in `term`, should step down for; empty if it should stay.
-    pub(super) fn successors(&self, now: Instant, group: GroupId, term: u64) -> Vec<Successor> {
+    pub(super) fn successors(&self, now: Instant, group: GroupId, term: u64) -> Vec<SuccessorCandidate> {
         if self.pin_of(group, term).is_some_and(|pin| pin.tolerates_slowness) {
             return Vec::new();
         }
         let is_overloaded = self.overloaded_until.is_some_and(|until| now < until);
-        let successor = |(node, peer): (&NodeId, &Peer)| {
+        let successor = |(node, peer): (&NodeId, &PeerLatencyState)| {
             let (since, latency) = (peer.faster_since?, peer.report.latency?);
             let bottleneck = self.latency?.bottleneck_against(latency)?;
             let helps = !is_overloaded || bottleneck == Bottleneck::Disk;
             let is_due = helps && peer.report.accepts_leadership && now - since >= SLOW_TIME_MIN;
-            is_due.then_some(Successor { node: *node, latency, bottleneck })
+            is_due.then_some(SuccessorCandidate { node: *node, latency, bottleneck })
         };
         self.peers.iter().filter_map(successor).collect()
     }
@@ -151,7 +154,7 @@ impl StepDownPolicy {
             Some(last) if now < last.at + last.cooldown + COOLDOWN_MAX => COOLDOWN_MAX.min(2 * last.cooldown),
             _ => COOLDOWN_MIN,
         };
-        self.last_step_down = Some(StepDown { at: now, cooldown });
+        self.last_step_down = Some(StepDownCooldown { at: now, cooldown });
     }
 
     /// A failed transfer pauses writes, so `node` must prove faster for the full time again before the next attempt.
@@ -161,7 +164,7 @@ impl StepDownPolicy {
 
     /// Whether this node, which leads `group` in `term`, may hand it to the node that the map prefers.
     pub(super) fn allows_rebalance(&self, group: GroupId, term: u64, preferred: NodeId) -> bool {
-        let is_fit = |peer: &Peer| {
+        let is_fit = |peer: &PeerLatencyState| {
             peer.report.accepts_leadership && bottleneck(peer.report.latency, self.latency).is_none()
         };
         let is_pinned = self.pin_of(group, term).is_some_and(|pin| pin.blocks_rebalance);
@@ -169,7 +172,7 @@ impl StepDownPolicy {
     }
 
     /// Records that an operator chose this node to lead `group` in `term`.
-    pub(super) fn pin(&mut self, group: GroupId, term: u64, blocks_rebalance: bool) {
+    pub(super) fn pin_leader(&mut self, group: GroupId, term: u64, blocks_rebalance: bool) {
         let tolerates_slowness = self.has_faster_peer();
         self.pins.insert(group, LeaderPin { term, blocks_rebalance, tolerates_slowness });
     }
@@ -184,7 +187,10 @@ impl StepDownPolicy {
     }
 }
 
-fn bottleneck(slower: Option<Latency>, faster: Option<Latency>) -> Option<Bottleneck> {
+fn bottleneck(
+    slower: Option<MeasuredNodeLatency>,
+    faster: Option<MeasuredNodeLatency>,
+) -> Option<Bottleneck> {
     slower?.bottleneck_against(faster?)
 }
 
@@ -193,8 +199,9 @@ mod tests {
     use super::*;
 
     const GROUP: GroupId = GroupId(1);
-    const FAST: Latency = Latency { disk_us: Some(1_000), cpu_us: 1_000, network_us: 1_000 };
-    const STARVED: Latency = Latency { cpu_us: 200_000, ..FAST };
+    const FAST: MeasuredNodeLatency =
+        MeasuredNodeLatency { disk_us: Some(1_000), cpu_us: 1_000, network_us: 1_000 };
+    const STARVED: MeasuredNodeLatency = MeasuredNodeLatency { cpu_us: 200_000, ..FAST };
 
     /// Three policies that probe each other once a second, and the node that leads. The map prefers node 0.
     struct Model {
@@ -209,17 +216,18 @@ mod tests {
         }
 
         /// Runs with the latencies that `latency(node, leads)` gives; the seconds at which a leader stepped down.
-        fn run(&mut self, seconds: u64, latency: impl Fn(usize, bool) -> Latency) -> Vec<u64> {
+        fn run(&mut self, seconds: u64, latency: impl Fn(usize, bool) -> MeasuredNodeLatency) -> Vec<u64> {
             (0..seconds).filter(|_| self.step(&latency)).collect()
         }
 
-        fn step(&mut self, latency: impl Fn(usize, bool) -> Latency) -> bool {
+        fn step(&mut self, latency: impl Fn(usize, bool) -> MeasuredNodeLatency) -> bool {
             self.now += Duration::from_secs(1);
-            let reports = self.policies.each_ref().map(|policy| ProbeResult::Report(policy.report(self.now)));
+            let reports =
+                self.policies.each_ref().map(|policy| ProbeResult::Report(policy.health_report(self.now)));
             for (node, policy) in self.policies.iter_mut().enumerate() {
                 let peers = (0..3).filter(|peer| *peer != node);
                 let probes = peers.map(|peer| (NodeId(peer as u64), reports[peer]));
-                policy.observe(self.now, Some(latency(node, node == self.leader)), probes);
+                policy.record_round(self.now, Some(latency(node, node == self.leader)), probes);
             }
             let policy = &mut self.policies[self.leader];
             let successor = policy.successors(self.now, GROUP, 1).first().copied();
@@ -233,7 +241,7 @@ mod tests {
         }
     }
 
-    fn first_is_starved(node: usize, _leads: bool) -> Latency {
+    fn first_is_starved(node: usize, _leads: bool) -> MeasuredNodeLatency {
         if node == 0 { STARVED } else { FAST }
     }
 
@@ -274,11 +282,11 @@ mod tests {
     #[test]
     fn pins_end_with_the_term() {
         let mut model = Model::new();
-        model.policies[0].pin(GROUP, 1, true);
+        model.policies[0].pin_leader(GROUP, 1, true);
         assert!(!model.policies[0].allows_rebalance(GROUP, 1, NodeId(1)));
         assert!(model.policies[0].allows_rebalance(GROUP, 2, NodeId(1)));
         assert_eq!(model.run(20, first_is_starved), [11]);
-        model.policies[0].pin(GROUP, 1, true);
+        model.policies[0].pin_leader(GROUP, 1, true);
         model.leader = 0;
         assert!(model.run(600, first_is_starved).is_empty());
     }

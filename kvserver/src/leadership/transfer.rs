@@ -4,10 +4,10 @@
 //! therefore in place whenever the transfer happened, even if every reply is lost. A leader gives way only to a voter
 //! that has just caught up, because it takes no writes until the election ends.
 
-use super::message::{HealthReport, LEADERSHIP_SERVICE, Request};
+use super::message::{LEADERSHIP_SERVICE, LeaderFitnessReport, Request};
 use super::policy::StepDownPolicy;
 use crate::replica::LocalReplicas;
-use crate::service::TransferError;
+use crate::service::LeaderTransferError;
 use bincode::BorrowDecode;
 use bytes::Bytes;
 use proto::{ClusterMap, ControllerError, Epoch, GroupId, NodeId, NodeState, NodeView};
@@ -33,14 +33,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// This node's part in leadership transfers.
-pub(crate) struct Leadership {
+pub(crate) struct LeaderTransferService {
     pub(super) host: Arc<Host>,
     pub(super) controller: Arc<ControllerHandle>,
     pub(super) replicas: Arc<LocalReplicas>,
     policy: Mutex<StepDownPolicy>,
 }
 
-impl Leadership {
+impl LeaderTransferService {
     pub(crate) fn new(
         host: Arc<Host>,
         controller: Arc<ControllerHandle>,
@@ -55,13 +55,13 @@ impl Leadership {
     }
 
     /// Makes `node` the leader of `group`, if the map is at the epoch `expect`, and returns its term.
-    pub(crate) async fn transfer(
+    pub(crate) async fn transfer_leader(
         &self,
         expect: Option<Epoch>,
         group: GroupId,
         node: NodeId,
         deadline: Instant,
-    ) -> Result<u64, TransferError> {
+    ) -> Result<u64, LeaderTransferError> {
         let map = self.map().ok_or(ControllerError::Unborn)?;
         let current = map.shard_map.epoch;
         if expect.is_some_and(|expect| expect != current) {
@@ -72,21 +72,23 @@ impl Leadership {
             return self.acquire_leadership(group, deadline).await;
         }
         // A frozen node would leave the outcome of the request itself unknown.
-        self.call::<HealthReport>(node, address, Request::Probe, PROBE_TIMEOUT).await.map_err(|error| {
-            TransferError::Refused(match error {
-                CallError::Refused(CallRejection::Unsupported(_)) => upgrade_required_message(node),
-                CallError::MaybeDelivered(why) | CallError::NotDelivered(why) => {
-                    format!("{node} does not answer {}: {why}", self.host.node())
-                }
-                CallError::Refused(why) => format!("{node} is not ready: {why}"),
-            })
-        })?;
-        let reply = self.call(node, address, Request::Acquire { group }, time_remaining(deadline)).await;
+        self.call_peer::<LeaderFitnessReport>(node, address, Request::Probe, PROBE_TIMEOUT).await.map_err(
+            |error| {
+                LeaderTransferError::Refused(match error {
+                    CallError::Refused(CallRejection::Unsupported(_)) => upgrade_required_message(node),
+                    CallError::MaybeDelivered(why) | CallError::NotDelivered(why) => {
+                        format!("{node} does not answer {}: {why}", self.host.node())
+                    }
+                    CallError::Refused(why) => format!("{node} is not ready: {why}"),
+                })
+            },
+        )?;
+        let reply = self.call_peer(node, address, Request::Acquire { group }, time_remaining(deadline)).await;
         reply.map_err(|error| call_failure(node, &error))?
     }
 
     /// Answers a request of the node `from`.
-    pub(crate) async fn serve(
+    pub(crate) async fn handle_request(
         &self,
         from: NodeId,
         body: &[u8],
@@ -105,28 +107,35 @@ impl Leadership {
         }))
     }
 
-    fn health_report(&self) -> HealthReport {
-        let mut report = self.policy().report(Instant::now());
+    fn health_report(&self) -> LeaderFitnessReport {
+        let mut report = self.policy().health_report(Instant::now());
         report.accepts_leadership &= self.host.intake().refusal().is_none();
         report
     }
 
     /// Makes this node the leader of `group`, and returns its term.
-    async fn acquire_leadership(&self, group: GroupId, deadline: Instant) -> Result<u64, TransferError> {
+    async fn acquire_leadership(
+        &self,
+        group: GroupId,
+        deadline: Instant,
+    ) -> Result<u64, LeaderTransferError> {
         let node = self.host.node();
         if let Some(why) = self.host.intake().refusal() {
-            return Err(TransferError::Refused(format!("{node} takes no new data: {why}")));
+            return Err(LeaderTransferError::Refused(format!("{node} takes no new data: {why}")));
         }
         loop {
-            let status = self.status(group);
-            let status = status.ok_or_else(|| TransferError::Refused(no_replica_message(node, group)))?;
+            let status = self.replica_status(group);
+            let status =
+                status.ok_or_else(|| LeaderTransferError::Refused(no_replica_message(node, group)))?;
             let error = match self.request_release(&status, deadline).await {
                 Ok(term) => return Ok(term),
-                Err(error @ TransferError::Unknown(_)) => return Err(error),
+                Err(error @ LeaderTransferError::Unknown(_)) => return Err(error),
                 Err(error) => error,
             };
             self.policy().retain_pins(|pinned| pinned != group);
-            if matches!(error, TransferError::Refused(_)) || time_remaining(deadline) < 2 * RETRY_INTERVAL {
+            if matches!(error, LeaderTransferError::Refused(_))
+                || time_remaining(deadline) < 2 * RETRY_INTERVAL
+            {
                 return Err(error);
             }
             sleep(RETRY_INTERVAL).await;
@@ -134,28 +143,33 @@ impl Leadership {
     }
 
     /// One attempt to succeed the leader that `status` names.
-    async fn request_release(&self, status: &GroupStatus, deadline: Instant) -> Result<u64, TransferError> {
+    async fn request_release(
+        &self,
+        status: &GroupStatus,
+        deadline: Instant,
+    ) -> Result<u64, LeaderTransferError> {
         let GroupStatus { group, node, term, .. } = *status;
         if status.role == RaftRole::Leader {
             self.pin_leader(group, term);
             return Ok(term);
         }
         let leader = status.leader.and_then(|leader| Some((leader, status.members.get(&leader)?)));
-        let no_leader = || TransferError::Unavailable(format!("{node} knows no leader of {group}"));
+        let no_leader = || LeaderTransferError::Unavailable(format!("{node} knows no leader of {group}"));
         let (leader, address) = leader.filter(|(leader, _)| *leader != node).ok_or_else(no_leader)?;
         self.pin_leader(group, term + 1);
         let reply =
-            self.call(leader, &address.peer, Request::Release { group, term }, time_remaining(deadline));
-        let released: Result<(), TransferError> =
+            self.call_peer(leader, &address.peer, Request::Release { group, term }, time_remaining(deadline));
+        let released: Result<(), LeaderTransferError> =
             reply.await.map_err(|error| call_failure(leader, &error))?;
         released?;
         loop {
-            if let Some(elected) = self.status(group).filter(|status| status.role == RaftRole::Leader) {
+            if let Some(elected) = self.replica_status(group).filter(|status| status.role == RaftRole::Leader)
+            {
                 self.pin_leader(group, elected.term);
                 return Ok(elected.term);
             }
             if Instant::now() >= deadline {
-                return Err(TransferError::Unknown(format!(
+                return Err(LeaderTransferError::Unknown(format!(
                     "{leader} stepped down, but {node} does not lead"
                 )));
             }
@@ -167,7 +181,7 @@ impl Leadership {
     fn pin_leader(&self, group: GroupId, term: u64) {
         let preferred =
             self.map().and_then(|map| map.groups.iter().find(|view| view.group == group)?.preferred);
-        self.policy().pin(group, term, preferred != Some(self.host.node()));
+        self.policy().pin_leader(group, term, preferred != Some(self.host.node()));
     }
 
     /// Hands `group` to `successor`, if this node still leads it in `term`.
@@ -176,26 +190,28 @@ impl Leadership {
         group: GroupId,
         term: u64,
         successor: NodeId,
-    ) -> Result<(), TransferError> {
-        self.caught_up_voter(group, term, &[successor]).await?;
+    ) -> Result<(), LeaderTransferError> {
+        self.await_caught_up_voter(group, term, &[successor]).await?;
         self.hand_over(group, successor).await?;
         tracing::info!(%group, to = %successor, "leadership was transferred on an operator's request");
         Ok(())
     }
 
     /// Waits for the first of `candidates` to store this leader's log as it is now.
-    pub(super) async fn caught_up_voter(
+    pub(super) async fn await_caught_up_voter(
         &self,
         group: GroupId,
         term: u64,
         candidates: &[NodeId],
-    ) -> Result<NodeId, TransferError> {
+    ) -> Result<NodeId, LeaderTransferError> {
         let (deadline, mut required_index) = (Instant::now() + CATCH_UP_TIMEOUT, None);
         loop {
-            let status =
-                self.status(group).filter(|status| status.role == RaftRole::Leader && status.term == term);
-            let status = status
-                .ok_or_else(|| TransferError::Unavailable(format!("the leader of {group} has changed")))?;
+            let status = self
+                .replica_status(group)
+                .filter(|status| status.role == RaftRole::Leader && status.term == term);
+            let status = status.ok_or_else(|| {
+                LeaderTransferError::Unavailable(format!("the leader of {group} has changed"))
+            })?;
             let required_index = *required_index.get_or_insert(status.last_index);
             let mut obstacles = Vec::new();
             for &node in candidates {
@@ -205,15 +221,19 @@ impl Leadership {
                 }
             }
             if Instant::now() >= deadline {
-                return Err(TransferError::Refused(obstacles.join("; ")));
+                return Err(LeaderTransferError::Refused(obstacles.join("; ")));
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Hands `group` to `successor` and waits for the election.
-    pub(super) async fn hand_over(&self, group: GroupId, successor: NodeId) -> Result<(), TransferError> {
-        let stopped = || TransferError::Unavailable(no_replica_message(self.host.node(), group));
+    pub(super) async fn hand_over(
+        &self,
+        group: GroupId,
+        successor: NodeId,
+    ) -> Result<(), LeaderTransferError> {
+        let stopped = || LeaderTransferError::Unavailable(no_replica_message(self.host.node(), group));
         match group {
             GroupId::CONTROLLER => hand_over(&self.controller.group().ok_or_else(stopped)?, successor).await,
             _ => hand_over(&self.replicas.get(group).ok_or_else(stopped)?.group, successor).await,
@@ -221,14 +241,14 @@ impl Leadership {
     }
 
     /// The status of this node's replica of `group`.
-    pub(super) fn status(&self, group: GroupId) -> Option<GroupStatus> {
+    pub(super) fn replica_status(&self, group: GroupId) -> Option<GroupStatus> {
         match group {
             GroupId::CONTROLLER => self.controller.group().map(|group| group.status()),
             _ => self.replicas.get(group).map(|replica| replica.group.status()),
         }
     }
 
-    pub(super) async fn call<Reply: for<'a> BorrowDecode<'a, ()>>(
+    pub(super) async fn call_peer<Reply: for<'a> BorrowDecode<'a, ()>>(
         &self,
         node: NodeId,
         address: &str,
@@ -249,18 +269,20 @@ impl Leadership {
     }
 }
 
-async fn hand_over<M: Machine>(group: &Group<M>, successor: NodeId) -> Result<(), TransferError> {
+async fn hand_over<M: Machine>(group: &Group<M>, successor: NodeId) -> Result<(), LeaderTransferError> {
     let result = group.hand_over(Some(successor), ELECTION_TIMEOUT).await;
-    result.map_err(|error| TransferError::Unknown(format!("the transfer to {successor} failed: {error}")))?;
+    result.map_err(|error| {
+        LeaderTransferError::Unknown(format!("the transfer to {successor} failed: {error}"))
+    })?;
     // `hand_over` also succeeds at a replica that lost an election just before.
     match group.leader() == Some(successor) {
         true => Ok(()),
-        false => Err(TransferError::Unavailable(format!("the leader of {} has changed", group.id()))),
+        false => Err(LeaderTransferError::Unavailable(format!("the leader of {} has changed", group.id()))),
     }
 }
 
 /// The map's entry for `node`, if the map allows it to lead `group`.
-fn eligible_node(map: &ClusterMap, group: GroupId, node: NodeId) -> Result<&NodeView, TransferError> {
+fn eligible_node(map: &ClusterMap, group: GroupId, node: NodeId) -> Result<&NodeView, LeaderTransferError> {
     let members = map.groups.iter().find(|view| view.group == group);
     let members = members.ok_or(ControllerError::UnknownGroup { group })?;
     let view =
@@ -271,7 +293,7 @@ fn eligible_node(map: &ClusterMap, group: GroupId, node: NodeId) -> Result<&Node
         NodeState::Up if members.voters.contains_key(&node) => return Ok(view),
         NodeState::Up => not_a_voter_message(node, group, members.voters.keys()),
     };
-    Err(TransferError::Refused(why))
+    Err(LeaderTransferError::Refused(why))
 }
 
 /// Why `node` cannot succeed the leader whose `status` this is, if it cannot.
@@ -294,13 +316,15 @@ fn transfer_blocker(status: &GroupStatus, node: NodeId, required_index: Option<u
     }
 }
 
-fn call_failure(node: NodeId, error: &CallError) -> TransferError {
+fn call_failure(node: NodeId, error: &CallError) -> LeaderTransferError {
     match error {
         CallError::Refused(CallRejection::Unsupported(_)) => {
-            TransferError::Refused(upgrade_required_message(node))
+            LeaderTransferError::Refused(upgrade_required_message(node))
         }
-        CallError::MaybeDelivered(_) => TransferError::Unknown(format!("{node} did not answer: {error}")),
-        _ => TransferError::Unavailable(format!("{node} is not reachable: {error}")),
+        CallError::MaybeDelivered(_) => {
+            LeaderTransferError::Unknown(format!("{node} did not answer: {error}"))
+        }
+        _ => LeaderTransferError::Unavailable(format!("{node} is not reachable: {error}")),
     }
 }
 

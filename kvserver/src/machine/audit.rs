@@ -10,7 +10,7 @@ use super::outcome::WriteOutcome;
 use super::records::{AUTHOR, last_change_key, transaction_record_key};
 use super::shard::Shard;
 use super::system_writes::set_system_record;
-use proto::request::LastChange;
+use proto::request::LastChangeRecord;
 use proto::{ShardId, SpaceId, TransactionId};
 
 /// Updates the record of a key that has just changed with `outcome`.
@@ -31,7 +31,7 @@ pub(super) fn record_change(
         return;
     };
     let version = if let WriteOutcome::Written { version, .. } = outcome { Some(version) } else { None };
-    let change = LastChange {
+    let change = LastChangeRecord {
         token: author.token.clone(),
         at_ms: author.at_ms,
         version,

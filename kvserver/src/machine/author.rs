@@ -39,7 +39,7 @@ pub(super) fn decode_entry(entry: &[u8]) -> Result<(Option<WriteAuthor>, Command
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::request::LastChange;
+    use proto::request::LastChangeRecord;
     use proto::{Operation, Revision, ShardId, Version, Write, WritePrecondition};
 
     /// The encoding in logs and snapshots matches its golden bytes, and a truncated entry fails to decode.
@@ -53,8 +53,12 @@ mod tests {
         assert_eq!(entry, [0xA1, 1, 1, b't', 5, 1, 2, 0, 7, 0, 3, 1, b'k', 0]);
         assert_eq!(decode_entry(&entry), Ok((Some(author), command)));
         assert!((0..entry.len()).all(|length| decode_entry(&entry[..length]).is_err()));
-        let change =
-            LastChange { token: "t".into(), at_ms: 5, version: Some(Version(3)), revision: Revision(9) };
+        let change = LastChangeRecord {
+            token: "t".into(),
+            at_ms: 5,
+            version: Some(Version(3)),
+            revision: Revision(9),
+        };
         assert_eq!(proto::encode(&change), [1, 1, b't', 5, 1, 3, 9]);
     }
 }

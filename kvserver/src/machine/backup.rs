@@ -5,8 +5,8 @@
 
 use super::KvMachine;
 use super::chunk::{self, StateRecord};
-use super::copy::{IncrementalCopy, MachineMetadata};
-use super::records::{ALIVE, EXPIRY, ExpiryRule, LeaseTimer, SEQUENCE, parse_be_u64, parse_space_key};
+use super::copy::{IncrementalCopyState, MachineMetadata};
+use super::records::{ALIVE, EXPIRY, KeyExpiryRule, LeaseTimer, SEQUENCE, parse_be_u64, parse_space_key};
 use super::shard::Shard;
 use super::shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused};
 use proto::{Epoch, KnownSpaces, LeaseId, ShardCopyId, ShardId, ShardState, SpaceId, Version};
@@ -83,7 +83,7 @@ impl KvMachine {
         if copies.len() >= SHARD_COPIES_MAX / 2 {
             return Err(ShardCopyRefused::TooMany);
         }
-        copies.insert(copy, IncrementalCopy::for_backup());
+        copies.insert(copy, IncrementalCopyState::for_backup());
         Ok(())
     }
 
@@ -161,11 +161,11 @@ fn key_to_backup_record<'a>(
         EXPIRY => {
             let (space, key) = parse_space_key(rest).ok_or_else(malformed)?;
             let stay = record
-                .map(|record| proto::decode::<ExpiryRule>(record).map_err(|_| malformed()))
+                .map(|record| proto::decode::<KeyExpiryRule>(record).map_err(|_| malformed()))
                 .transpose()?;
             let stay = stay.map(|bond| match bond {
-                ExpiryRule::Lease(lease) => KeyExpiry::Lease(lease),
-                ExpiryRule::Until(until_ms) => KeyExpiry::Until(until_ms),
+                KeyExpiryRule::Lease(lease) => KeyExpiry::Lease(lease),
+                KeyExpiryRule::Until(until_ms) => KeyExpiry::Until(until_ms),
             });
             Some(BackupRecord::Stay { shard, space, key, stay })
         }

@@ -48,7 +48,7 @@ pub(super) enum StateRecord<'a> {
     },
     /// A key that was emitted earlier and has been deleted.
     KeyGone { shard: ShardId, key: &'a [u8] },
-    /// A session; `answers` as in [`ClientSession::encode_answers`](super::session::ClientSession::encode_answers).
+    /// A session; `answers` as in [`ClientSession::encode_cached_replies`](super::session::ClientSession::encode_cached_replies).
     Session { shard: ShardId, client: ClientId, lowest: Sequence, active_s: u64, answers: &'a [u8] },
     /// A session that was emitted earlier and has been removed.
     SessionGone { shard: ShardId, client: ClientId },
@@ -122,7 +122,7 @@ impl ChunkWriter {
     pub(super) fn push_key(&mut self, space: SpaceId, record: &StateRecord<'_>) {
         if space != self.space {
             self.space = space;
-            self.push_new_kind(format_version_for_space(space), &StateRecord::Space { space });
+            self.push_with_version(format_version_for_space(space), &StateRecord::Space { space });
         }
         if let (SpaceId::SYSTEM, StateRecord::Key { key: [LAST_CHANGE | AUTHOR, ..], .. }) = (space, record) {
             self.require_version(AUDIT_VERSION);
@@ -132,7 +132,7 @@ impl ChunkWriter {
 
     /// Adds the known spaces. Like the time, they do not count as the first record, so any record fits after them.
     pub(super) fn push_spaces(&mut self, known: &KnownSpaces) {
-        self.push_new_kind(SPACES_VERSION, &StateRecord::Spaces { known: &proto::encode(known) });
+        self.push_with_version(SPACES_VERSION, &StateRecord::Spaces { known: &proto::encode(known) });
     }
 
     /// Raises the chunk's format version to at least `version`.
@@ -140,7 +140,7 @@ impl ChunkWriter {
         self.bytes[0] = self.bytes[0].max(version);
     }
 
-    fn push_new_kind(&mut self, version: u8, record: &StateRecord<'_>) {
+    fn push_with_version(&mut self, version: u8, record: &StateRecord<'_>) {
         self.require_version(version);
         record.encode(&mut self.bytes);
     }

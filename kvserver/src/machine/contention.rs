@@ -6,7 +6,7 @@ use super::KvMachine;
 use super::leases;
 use super::locks::{LockCounts, locks_of_part};
 use super::ranges::KeyRange;
-use super::records::{ATTACHED, Expiration, ExpiryRule, lease_key, lease_lock_key, parse_space_key};
+use super::records::{ATTACHED, DueExpiration, KeyExpiryRule, lease_key, lease_lock_key, parse_space_key};
 use proto::{
     LeaseCommand, LeaseId, Operation, ShardId, ShardTransactionPart, SpaceId, TransactionStep, Write,
 };
@@ -104,10 +104,10 @@ impl KvMachine {
     ) -> bool {
         let Ok(shard) = self.served_shard(shard) else { return false };
         let has_ended = |lease| leases::lease_expires_ms(shard, lease).is_some_and(|at_ms| at_ms <= now_ms);
-        let has_gone = |place| matches!(leases::key_expiry(shard, place), Some(ExpiryRule::Until(at_ms)) if at_ms <= now_ms);
+        let has_gone = |place| matches!(leases::key_expiry(shard, place), Some(KeyExpiryRule::Until(at_ms)) if at_ms <= now_ms);
         let has_gone_in = |range: KeyRange<'_>| {
             let mut due = shard.derived.due_expirations(now_ms).take(DUE_KEYS_MAX);
-            due.any(|due| matches!(due, Expiration::Key(space, key) if range.contains(*space, key)))
+            due.any(|due| matches!(due, DueExpiration::Key(space, key) if range.contains(*space, key)))
         };
         part.ties.iter().any(|tie| has_ended(tie.lease))
             || part.guards.iter().filter_map(KeyRange::from_guard).any(has_gone_in)

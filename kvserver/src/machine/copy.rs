@@ -58,20 +58,20 @@ const EXPORT_POSITION_BYTES: usize = 64;
 
 /// A part of a shard's state, in the order of a copy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum ShardSection<'a> {
+pub(super) enum PositionInShard<'a> {
     State,
     Key(SpaceId, Cow<'a, [u8]>),
     Session(ClientId),
     Tail,
 }
 
-impl ShardSection<'_> {
-    fn into_owned(self) -> ShardSection<'static> {
+impl PositionInShard<'_> {
+    fn into_owned(self) -> PositionInShard<'static> {
         match self {
-            ShardSection::State => ShardSection::State,
-            ShardSection::Key(space, key) => ShardSection::Key(space, Cow::Owned(key.into_owned())),
-            ShardSection::Session(client) => ShardSection::Session(client),
-            ShardSection::Tail => ShardSection::Tail,
+            PositionInShard::State => PositionInShard::State,
+            PositionInShard::Key(space, key) => PositionInShard::Key(space, Cow::Owned(key.into_owned())),
+            PositionInShard::Session(client) => PositionInShard::Session(client),
+            PositionInShard::Tail => PositionInShard::Tail,
         }
     }
 }
@@ -80,28 +80,28 @@ impl ShardSection<'_> {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct CopyPosition<'a> {
     shard: ShardId,
-    part: ShardSection<'a>,
+    part: PositionInShard<'a>,
 }
 
 /// The dirty parts of one shard, never empty. `true` if the loader has a record there; `false` only if the record exists.
-pub(super) type DirtyPositions = BTreeMap<ShardSection<'static>, bool>;
+pub(super) type DirtyPositions = BTreeMap<PositionInShard<'static>, bool>;
 
 /// The running copies. The caller that begins them bounds their number.
 #[derive(Debug, Default)]
 pub(super) struct CopyTracker {
     /// The number of whole-machine copies ever begun; ids are never reused.
     begun: u64,
-    running: BTreeMap<SnapshotCopyId, IncrementalCopy>,
+    running: BTreeMap<SnapshotCopyId, IncrementalCopyState>,
     /// Single-shard copies. Their steps change only the copy, so they work through shared references.
-    shard_copies: Mutex<BTreeMap<ShardCopyId, IncrementalCopy>>,
+    shard_copies: Mutex<BTreeMap<ShardCopyId, IncrementalCopyState>>,
     /// The changes in each shard since it was exported. Not replicated: a replica that was restored from a snapshot since
     /// then has none.
-    exports: Mutex<BTreeMap<ShardId, ExportedChanges>>,
+    exports: Mutex<BTreeMap<ShardId, ChangesSinceExport>>,
 }
 
 /// What changed in a shard since it was exported.
 #[derive(Debug)]
-struct ExportedChanges {
+struct ChangesSinceExport {
     epoch: Epoch,
     copy: ShardCopyId,
     /// Like the dirty positions of a copy that has emitted everything, without the tail.
@@ -110,9 +110,9 @@ struct ExportedChanges {
     bytes: usize,
 }
 
-impl ExportedChanges {
+impl ChangesSinceExport {
     /// The changed positions, for lookup with a borrowed key.
-    fn changed_positions(&self) -> &BTreeMap<ShardSection<'_>, bool> {
+    fn changed_positions(&self) -> &BTreeMap<PositionInShard<'_>, bool> {
         &self.positions
     }
 }
@@ -121,7 +121,7 @@ impl CopyTracker {
     pub(super) fn begin_copy(&mut self) -> SnapshotCopyId {
         self.begun += 1;
         let id = SnapshotCopyId(self.begun);
-        self.running.insert(id, IncrementalCopy::default());
+        self.running.insert(id, IncrementalCopyState::default());
         id
     }
 
@@ -147,7 +147,7 @@ impl CopyTracker {
     }
 
     /// The copies of single shards.
-    pub(super) fn shard_copies(&self) -> MutexGuard<'_, BTreeMap<ShardCopyId, IncrementalCopy>> {
+    pub(super) fn shard_copies(&self) -> MutexGuard<'_, BTreeMap<ShardCopyId, IncrementalCopyState>> {
         self.shard_copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -155,7 +155,7 @@ impl CopyTracker {
     pub(super) fn mark_changed(
         &mut self,
         shard: ShardId,
-        part: &ShardSection<'_>,
+        part: &PositionInShard<'_>,
         existed: bool,
         exists: bool,
     ) {
@@ -172,15 +172,15 @@ impl CopyTracker {
     }
 
     /// Tracks a change so that this replica can take over a copy. Too many changes end the tracking.
-    fn track_export_change(&mut self, shard: ShardId, part: &ShardSection<'_>) {
+    fn track_export_change(&mut self, shard: ShardId, part: &PositionInShard<'_>) {
         let exports = self.exports.get_mut().unwrap_or_else(PoisonError::into_inner);
         let Some(export) = exports.get_mut(&shard) else { return };
-        if matches!(part, ShardSection::State | ShardSection::Tail)
+        if matches!(part, PositionInShard::State | PositionInShard::Tail)
             || export.changed_positions().contains_key(part)
         {
             return;
         }
-        let key_bytes = if let ShardSection::Key(_, key) = part { key.len() } else { 0 };
+        let key_bytes = if let PositionInShard::Key(_, key) = part { key.len() } else { 0 };
         export.bytes += key_bytes + EXPORT_POSITION_BYTES;
         export.positions.insert(part.clone().into_owned(), true);
         if export.bytes > EXPORT_BYTES_MAX {
@@ -201,7 +201,7 @@ impl CopyTracker {
         if exports.get(&shard).is_some_and(|export| export.copy == copy) {
             return None;
         }
-        let export = ExportedChanges { epoch, copy, positions: DirtyPositions::new(), bytes: 0 };
+        let export = ChangesSinceExport { epoch, copy, positions: DirtyPositions::new(), bytes: 0 };
         exports.insert(shard, export).map(|export| export.positions)
     }
 
@@ -224,15 +224,15 @@ impl CopyTracker {
         shard: ShardId,
         copy: ShardCopyId,
         held: &CopyResumePoint,
-    ) -> Option<IncrementalCopy> {
+    ) -> Option<IncrementalCopyState> {
         let exports = self.exports.lock().unwrap_or_else(PoisonError::into_inner);
         let export = exports.get(&shard).filter(|export| export.copy == copy)?;
         let last = match (&held.session, &held.key) {
-            (Some(client), _) => Some(ShardSection::Session(*client)),
-            (None, Some(key)) => Some(ShardSection::Key(held.space, Cow::Owned(key.clone()))),
+            (Some(client), _) => Some(PositionInShard::Session(*client)),
+            (None, Some(key)) => Some(PositionInShard::Key(held.space, Cow::Owned(key.clone()))),
             (None, None) => None,
         };
-        let mut resumed = IncrementalCopy::for_shard(shard);
+        let mut resumed = IncrementalCopyState::for_shard(shard);
         if let Some(last) = last {
             let places: DirtyPositions =
                 export.positions.range(..=last.clone()).map(|(part, held)| (part.clone(), *held)).collect();
@@ -278,7 +278,7 @@ pub(super) struct MachineMetadata<'a> {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct IncrementalCopy {
+pub(super) struct IncrementalCopyState {
     /// The one shard that is copied; `None` for the whole machine.
     only: Option<ShardId>,
     /// Whether sessions and events are left out.
@@ -302,7 +302,7 @@ pub(super) struct IncrementalCopy {
     resumed: bool,
 }
 
-impl IncrementalCopy {
+impl IncrementalCopyState {
     /// A copy of one shard.
     pub(super) fn for_shard(shard: ShardId) -> Self {
         Self { only: Some(shard), ..Self::default() }
@@ -319,7 +319,7 @@ impl IncrementalCopy {
     }
 
     /// Whether the first pass is past this position.
-    fn has_passed(&self, shard: ShardId, part: &ShardSection<'_>) -> bool {
+    fn has_passed(&self, shard: ShardId, part: &PositionInShard<'_>) -> bool {
         match &self.reach {
             FirstPassProgress::Nothing => false,
             FirstPassProgress::UpTo(reach) => (shard, part) <= (reach.shard, &reach.part),
@@ -327,14 +327,14 @@ impl IncrementalCopy {
         }
     }
 
-    fn mark_changed(&mut self, shard: ShardId, part: &ShardSection<'_>, existed: bool, exists: bool) {
-        if self.only.is_some_and(|only| only != shard || *part == ShardSection::State)
-            || (self.keys_only && matches!(part, ShardSection::Session(_) | ShardSection::Tail))
+    fn mark_changed(&mut self, shard: ShardId, part: &PositionInShard<'_>, existed: bool, exists: bool) {
+        if self.only.is_some_and(|only| only != shard || *part == PositionInShard::State)
+            || (self.keys_only && matches!(part, PositionInShard::Session(_) | PositionInShard::Tail))
             || !self.has_passed(shard, part)
         {
             return;
         }
-        let dirty: Option<&BTreeMap<ShardSection<'_>, bool>> = self.dirty.get(&shard);
+        let dirty: Option<&BTreeMap<PositionInShard<'_>, bool>> = self.dirty.get(&shard);
         match dirty.and_then(|dirty| dirty.get(part)) {
             // Behind the first pass and clean: the loader has exactly the record from before the change.
             None => {
@@ -352,7 +352,7 @@ impl IncrementalCopy {
     }
 
     /// Marks a position clean.
-    fn mark_clean(&mut self, shard: ShardId, part: &ShardSection<'static>) {
+    fn mark_clean(&mut self, shard: ShardId, part: &PositionInShard<'static>) {
         if let Some(dirty) = self.dirty.get_mut(&shard) {
             dirty.remove(part);
             if dirty.is_empty() {
@@ -363,20 +363,21 @@ impl IncrementalCopy {
 
     /// Schedules a `Cleared` record for a shard; returns its dirty positions.
     fn clear_shard(&mut self, shard: ShardId) -> Option<DirtyPositions> {
-        if !self.has_passed(shard, &ShardSection::State) {
+        if !self.has_passed(shard, &PositionInShard::State) {
             return None;
         }
         if matches!(&self.reach, FirstPassProgress::UpTo(reach) if reach.shard == shard) {
             self.reached_bytes = 0;
         }
         let places = self.dirty.remove(&shard);
-        let is_new = places.as_ref().is_some_and(|places| places.get(&ShardSection::State) == Some(&false));
+        let is_new =
+            places.as_ref().is_some_and(|places| places.get(&PositionInShard::State) == Some(&false));
         if !is_new {
             self.cleared.insert(shard);
         }
         self.events.remove(&shard);
-        self.mark_changed(shard, &ShardSection::State, !is_new, true);
-        self.mark_changed(shard, &ShardSection::Tail, !is_new, true);
+        self.mark_changed(shard, &PositionInShard::State, !is_new, true);
+        self.mark_changed(shard, &PositionInShard::Tail, !is_new, true);
         places
     }
 
@@ -397,7 +398,7 @@ impl IncrementalCopy {
             piece.push_spaces(spaces);
             self.spaces.clone_from(spaces);
         }
-        if self.emit_cleared_shards(&mut piece) && self.first_pass(shards, &mut piece) {
+        if self.emit_cleared_shards(&mut piece) && self.continue_first_pass(shards, &mut piece) {
             self.emit_dirty_records(shards, &mut piece);
         }
         // The time does not belong to any shard.
@@ -423,7 +424,7 @@ impl IncrementalCopy {
     }
 
     /// Continues the first pass until the chunk is full; returns whether the pass is complete.
-    fn first_pass(&mut self, shards: &Shards, piece: &mut ChunkWriter) -> bool {
+    fn continue_first_pass(&mut self, shards: &Shards, piece: &mut ChunkWriter) -> bool {
         let (least, last) = self.shard_range();
         let first = match &self.reach {
             FirstPassProgress::Nothing => least,
@@ -432,7 +433,7 @@ impl IncrementalCopy {
         };
         for (&id, shard) in shards.range(first..=last) {
             let before = piece.len();
-            let done = self.first_pass_shard(id, shard, piece);
+            let done = self.emit_rest_of_shard(id, shard, piece);
             self.reached_bytes += (piece.len() - before) as u64;
             if !done {
                 return false;
@@ -444,50 +445,53 @@ impl IncrementalCopy {
     }
 
     /// Emits the rest of shard `id`; returns whether it is complete.
-    fn first_pass_shard(&mut self, id: ShardId, shard: &Shard, piece: &mut ChunkWriter) -> bool {
+    fn emit_rest_of_shard(&mut self, id: ShardId, shard: &Shard, piece: &mut ChunkWriter) -> bool {
         let reached = match &self.reach {
             FirstPassProgress::UpTo(place) if place.shard == id => Some(&place.part),
             _ => None,
         };
         let (keys, sessions) = match reached {
-            None | Some(ShardSection::State) => {
+            None | Some(PositionInShard::State) => {
                 (Some((SpaceId::DEFAULT, Bound::Unbounded)), Bound::Unbounded)
             }
-            Some(ShardSection::Key(space, key)) => {
+            Some(PositionInShard::Key(space, key)) => {
                 (Some((*space, Bound::Excluded(key.to_vec()))), Bound::Unbounded)
             }
-            Some(ShardSection::Session(client)) => (None, Bound::Excluded(*client)),
-            Some(ShardSection::Tail) => return true,
+            Some(PositionInShard::Session(client)) => (None, Bound::Excluded(*client)),
+            Some(PositionInShard::Tail) => return true,
         };
         if reached.is_none() && self.only.is_none() {
             if !piece.has_capacity(0) {
                 return false;
             }
             piece.push(&StateRecord::State { shard: id, state: shard.state });
-            self.advance_to(id, Some(ShardSection::State));
+            self.advance_to(id, Some(PositionInShard::State));
         }
         if let Some((space, from)) = keys {
             let from = from.as_ref().map(Vec::as_slice);
             let (last, done) = emit_keys(id, shard, (space, from), piece);
-            self.advance_to(id, last.map(|(space, key)| ShardSection::Key(space, Cow::Owned(key.to_vec()))));
+            self.advance_to(
+                id,
+                last.map(|(space, key)| PositionInShard::Key(space, Cow::Owned(key.to_vec()))),
+            );
             if !done {
                 return false;
             }
         }
         if self.keys_only {
-            self.advance_to(id, Some(ShardSection::Tail));
+            self.advance_to(id, Some(PositionInShard::Tail));
             return true;
         }
         let (last, done) = emit_sessions(id, shard, (sessions, Bound::Unbounded), piece);
-        self.advance_to(id, last.map(ShardSection::Session));
+        self.advance_to(id, last.map(PositionInShard::Session));
         if !done || !self.emit_tail(id, shard, piece) {
             return false;
         }
-        self.advance_to(id, Some(ShardSection::Tail));
+        self.advance_to(id, Some(PositionInShard::Tail));
         true
     }
 
-    fn advance_to(&mut self, shard: ShardId, part: Option<ShardSection<'static>>) {
+    fn advance_to(&mut self, shard: ShardId, part: Option<PositionInShard<'static>>) {
         if let Some(part) = part {
             self.reach = FirstPassProgress::UpTo(CopyPosition { shard, part });
         }
@@ -507,7 +511,7 @@ impl IncrementalCopy {
         if !piece.has_capacity(0) {
             return false;
         }
-        let (floor, revision) = (shard.events.floor(), shard.events.revision());
+        let (floor, revision) = (shard.events.window_floor(), shard.events.revision());
         piece.push(&StateRecord::Tail { shard: id, floor, revision });
         true
     }
@@ -532,7 +536,7 @@ impl IncrementalCopy {
             let rest =
                 rest.and_then(|rest| rest.range((Bound::Excluded(&swept.part), Bound::Unbounded)).next());
             let of =
-                |shard: ShardId, part: &ShardSection<'static>| CopyPosition { shard, part: part.clone() };
+                |shard: ShardId, part: &PositionInShard<'static>| CopyPosition { shard, part: part.clone() };
             rest.map(|(part, _)| of(swept.shard, part)).or_else(|| {
                 let mut beyond = self.dirty.range((Bound::Excluded(swept.shard), Bound::Unbounded));
                 beyond.find_map(|(&shard, dirty)| dirty.keys().next().map(|part| of(shard, part)))
@@ -554,9 +558,9 @@ impl IncrementalCopy {
         let id = place.shard;
         let shard = shards.get(&id).expect("only places of present shards are marked");
         let record = match &place.part {
-            ShardSection::State => StateRecord::State { shard: id, state: shard.state },
-            ShardSection::Tail => return self.emit_tail(id, shard, piece),
-            ShardSection::Key(space, key) => {
+            PositionInShard::State => StateRecord::State { shard: id, state: shard.state },
+            PositionInShard::Tail => return self.emit_tail(id, shard, piece),
+            PositionInShard::Key(space, key) => {
                 let entry = shard.keys(*space).and_then(|keys| keys.get(key));
                 let (record, length) = match entry {
                     Some(entry) => (key_record(id, key, entry), key.len() + entry.value.len()),
@@ -569,7 +573,7 @@ impl IncrementalCopy {
                 }
                 return fits;
             }
-            ShardSection::Session(client) => match shard.sessions.get(client) {
+            PositionInShard::Session(client) => match shard.sessions.get(client) {
                 Some(_) => {
                     let only = Bound::Included(*client);
                     return emit_sessions(id, shard, (only, only), piece).1;
@@ -591,7 +595,7 @@ impl IncrementalCopy {
         let again = self.dirty_bytes(shards) + (self.cleared.len() * RECORD_OVERHEAD_BYTES) as u64;
         let ahead = match &self.reach {
             FirstPassProgress::Nothing => Bound::Included(least),
-            FirstPassProgress::UpTo(CopyPosition { shard, part: ShardSection::Tail }) => {
+            FirstPassProgress::UpTo(CopyPosition { shard, part: PositionInShard::Tail }) => {
                 Bound::Excluded(*shard)
             }
             FirstPassProgress::UpTo(CopyPosition { shard, .. }) => Bound::Included(*shard),
@@ -618,19 +622,19 @@ impl IncrementalCopy {
     }
 
     /// The size of a dirty position's records, without the overhead of one record.
-    fn payload_bytes(&self, id: ShardId, part: &ShardSection<'_>, shards: &Shards) -> u64 {
+    fn payload_bytes(&self, id: ShardId, part: &PositionInShard<'_>, shards: &Shards) -> u64 {
         let shard = shards.get(&id).expect("only places of present shards are marked");
         match part {
-            ShardSection::State => 0,
-            ShardSection::Key(space, key) => {
+            PositionInShard::State => 0,
+            PositionInShard::Key(space, key) => {
                 let entry = shard.keys(*space).and_then(|keys| keys.get(key));
                 let value = entry.map_or(0, |entry| entry.value.len());
                 (key.len() + value) as u64
             }
-            ShardSection::Session(client) => {
-                shard.sessions.get(client).map_or(0, ClientSession::answer_bytes)
+            PositionInShard::Session(client) => {
+                shard.sessions.get(client).map_or(0, ClientSession::encoded_replies_bytes_max)
             }
-            ShardSection::Tail => {
+            PositionInShard::Tail => {
                 let handed = self.events.get(&id).copied().unwrap_or_default();
                 let events = shard.events.events_after(handed);
                 events.map(|event| (event.key.len() + RECORD_OVERHEAD_BYTES) as u64).sum()
@@ -669,11 +673,11 @@ fn emit_sessions(
 ) -> (Option<ClientId>, bool) {
     let mut last = None;
     for (&client, session) in shard.sessions.range(bounds) {
-        let answers = session.encode_answers();
+        let answers = session.encode_cached_replies();
         if !piece.has_capacity(answers.len()) {
             return (last, false);
         }
-        let (lowest, active_s) = (session.lowest_open(), session.active_s());
+        let (lowest, active_s) = (session.lowest_open_sequence(), session.last_active_s());
         if !session.has_only_plain_writes() {
             piece.require_version(SYSTEM_RECORDS_VERSION);
         }

@@ -22,7 +22,7 @@ impl FnvHasher {
 }
 
 /// The digest of everything that a copy of `machine` would hold.
-pub(super) fn digest(machine: &KvMachine) -> u64 {
+pub(super) fn machine_digest(machine: &KvMachine) -> u64 {
     let mut fnv = FnvHasher(0xcbf2_9ce4_8422_2325);
     let mut bytes = Vec::new();
     let mut add = |record: &StateRecord<'_>| {
@@ -47,8 +47,8 @@ fn visit_shard_records(id: ShardId, shard: &Shard, add: &mut impl FnMut(&StateRe
         keys.entries().iter().for_each(|(key, entry)| add(&key_record(id, key, entry)));
     }
     for (&client, session) in &shard.sessions {
-        let (lowest, active_s) = (session.lowest_open(), session.active_s());
-        let answers = session.encode_answers();
+        let (lowest, active_s) = (session.lowest_open_sequence(), session.last_active_s());
+        let answers = session.encode_cached_replies();
         add(&StateRecord::Session { shard: id, client, lowest, active_s, answers: &answers });
     }
     for event in shard.events.events_after(Revision(0)) {
@@ -58,6 +58,6 @@ fn visit_shard_records(id: ShardId, shard: &Shard, add: &mut impl FnMut(&StateRe
         }
         add(&StateRecord::Event { shard: id, revision, change, key });
     }
-    let (floor, revision) = (shard.events.floor(), shard.events.revision());
+    let (floor, revision) = (shard.events.window_floor(), shard.events.revision());
     add(&StateRecord::Tail { shard: id, floor, revision });
 }

@@ -36,7 +36,7 @@ pub struct ShardEvent<'a> {
 
 /// The newest events of a shard that fit [`EVENTS_MAX`] and [`EVENT_BYTES_MAX`], and its history.
 #[derive(Debug, Default)]
-pub(super) struct EventWindow {
+pub(super) struct RecentEventBuffer {
     /// The newest revision evicted from the window; 0 before the first eviction.
     floor: u64,
     /// Oldest first; the one at `i` has revision `floor + 1 + i - history`.
@@ -98,14 +98,14 @@ impl EventKeyBuffer {
     }
 }
 
-impl EventWindow {
+impl RecentEventBuffer {
     /// The shard's revision: 0 before its first change.
     pub(super) fn revision(&self) -> Revision {
         Revision(self.floor + (self.kept.len() - self.history) as u64)
     }
 
     /// The newest revision evicted from the window.
-    pub(super) fn floor(&self) -> Revision {
+    pub(super) fn window_floor(&self) -> Revision {
         Revision(self.floor)
     }
 
@@ -134,7 +134,7 @@ impl EventWindow {
 
     /// The events after `revision`, oldest first; the whole window if `revision` is below the floor.
     pub(super) fn events_after(&self, revision: Revision) -> impl Iterator<Item = ShardEvent<'_>> {
-        self.retained_after(revision.max(self.floor()))
+        self.retained_after(revision.max(self.window_floor()))
     }
 
     /// The events after `revision`, including the history, oldest first; `None` if some were evicted.
@@ -169,7 +169,7 @@ impl EventWindow {
 
     /// Loads an event from a copy. Events arrive in revision order; those evicted before they were copied leave a gap, after
     /// which the window restarts.
-    pub(super) fn load(&mut self, event: &ShardEvent<'_>) -> Result<(), String> {
+    pub(super) fn load_event(&mut self, event: &ShardEvent<'_>) -> Result<(), String> {
         let Revision(revision) = event.revision;
         let Revision(known) = self.revision();
         if revision <= known || revision > COUNTER_MAX {
@@ -185,7 +185,7 @@ impl EventWindow {
     /// Checks that all events of a copied shard arrived: a copy evicts by the same rule as its source, so the windows must
     /// now be equal.
     pub(super) fn verify_tail(&self, floor: Revision, revision: Revision) -> Result<(), String> {
-        if (self.floor(), self.revision()) == (floor, revision) {
+        if (self.window_floor(), self.revision()) == (floor, revision) {
             return Ok(());
         }
         Err(format!("events reach from {} to {}, not {floor} to {revision}", self.floor, self.revision()))
@@ -205,7 +205,7 @@ mod tests {
     /// A window keeps the newest events within both bounds, and its revision never goes back.
     #[test]
     fn bounds_hold() {
-        let mut events = EventWindow::default();
+        let mut events = RecentEventBuffer::default();
         for number in 1..=1000_u64 {
             let length = if number % 7 == 0 { EVENT_BYTES_MAX / 10 } else { 8 };
             events.push(KeyEventKind::Written, SpaceId::DEFAULT, &vec![0; length]);
@@ -218,7 +218,7 @@ mod tests {
         }
         let window = events.kept.len() - events.history;
         assert!(window > 40 && events.history > window, "both are used: {window} {}", events.history);
-        let seen: Vec<_> = events.events_after(events.floor()).map(|event| event.revision.0).collect();
+        let seen: Vec<_> = events.events_after(events.window_floor()).map(|event| event.revision.0).collect();
         assert_eq!(seen, (events.floor + 1..=1000).collect::<Vec<_>>());
         assert_eq!(events.events_after(Revision(998)).count(), 2);
         assert_eq!(events.events_after(Revision(u64::MAX)).count(), 0);
@@ -227,7 +227,7 @@ mod tests {
     /// The history extends the window without a gap, and reports where it ends.
     #[test]
     fn history_goes_further_back() {
-        let mut events = EventWindow::default();
+        let mut events = RecentEventBuffer::default();
         let key = |revision: u64| revision.to_le_bytes();
         for revision in 1..=(HISTORY_MAX as u64 + 50) {
             events.push(KeyEventKind::Written, SpaceId::DEFAULT, &key(revision));
@@ -245,7 +245,7 @@ mod tests {
     /// A memory limit shrinks the history but never the replicated window.
     #[test]
     fn the_history_gives_way() {
-        let mut events = EventWindow::default();
+        let mut events = RecentEventBuffer::default();
         (0..1000).for_each(|_| events.push(KeyEventKind::Written, SpaceId::DEFAULT, &[0; 100]));
         assert!(events.history > 0 && events.keys.retained_bytes().len() > EVENT_BYTES_MAX);
         events.trim_history(EVENT_BYTES_MAX);
@@ -257,25 +257,25 @@ mod tests {
     /// A window copied with a gap of evicted events ends up equal to its source.
     #[test]
     fn gaps_heal() {
-        let mut source = EventWindow::default();
-        let mut copy = EventWindow::default();
+        let mut source = RecentEventBuffer::default();
+        let mut copy = RecentEventBuffer::default();
         (0..10).for_each(|_| source.push(KeyEventKind::Written, SpaceId::DEFAULT, b"old"));
-        source.events_after(Revision(0)).for_each(|event| copy.load(&event).unwrap());
+        source.events_after(Revision(0)).for_each(|event| copy.load_event(&event).unwrap());
         (0..2 * EVENTS_MAX).for_each(|_| source.push(KeyEventKind::Deleted, SpaceId(2), b"a longer key"));
-        source.events_after(Revision(10)).for_each(|event| copy.load(&event).unwrap());
-        copy.verify_tail(source.floor(), source.revision()).unwrap();
-        assert_eq!(copy.floor(), source.floor());
+        source.events_after(Revision(10)).for_each(|event| copy.load_event(&event).unwrap());
+        copy.verify_tail(source.window_floor(), source.revision()).unwrap();
+        assert_eq!(copy.window_floor(), source.window_floor());
         assert!(copy.events_after(Revision(0)).eq(source.events_after(Revision(0))));
     }
 
     /// Out-of-order events and mismatched tails are rejected.
     #[test]
     fn disorder_is_refused() {
-        let mut copy = EventWindow::default();
+        let mut copy = RecentEventBuffer::default();
         let space = SpaceId::DEFAULT;
         let event = ShardEvent { revision: Revision(5), change: KeyEventKind::Written, space, key: b"k" };
-        copy.load(&event).unwrap();
-        assert!(copy.load(&event).is_err());
+        copy.load_event(&event).unwrap();
+        assert!(copy.load_event(&event).is_err());
         assert!(copy.verify_tail(Revision(4), Revision(6)).is_err());
         assert!(copy.verify_tail(Revision(3), Revision(5)).is_err());
     }

@@ -26,7 +26,7 @@ use super::bounds::{
     ANSWERS_MAX, EVICTED_PER_COMMAND_MAX, EXPIRED_PER_COMMAND_MAX, SESSION_IDLE_MIN_MS, SESSION_TTL_MS,
     SESSIONS_MAX, SESSIONS_MAX_FOR_NAMED, WINDOW,
 };
-use super::copy::ShardSection;
+use super::copy::PositionInShard;
 use super::idle_sessions::IdleOrder;
 use super::outcome::WriteOutcome;
 use super::session::{ClientSession, is_expired, is_idle};
@@ -58,7 +58,7 @@ enum EvictionScope {
 }
 
 /// The result of one attempt at a stamped write.
-enum StampedWriteStatus {
+enum StampedWriteResult {
     /// The outcome, new or cached.
     Done(WriteOutcome),
     /// Its client has no session.
@@ -83,9 +83,9 @@ impl KvMachine {
         // capacity just freed.
         loop {
             match self.try_execute_stamped(id, stamp, space, operation, refused)? {
-                StampedWriteStatus::Done(outcome) => return outcome.to_reply(),
-                StampedWriteStatus::NoSession => self.open_session(id, stamp)?,
-                StampedWriteStatus::ReplyCacheFull => self.reserve_reply_slot()?,
+                StampedWriteResult::Done(outcome) => return outcome.to_reply(),
+                StampedWriteResult::NoSession => self.open_session(id, stamp)?,
+                StampedWriteResult::ReplyCacheFull => self.reserve_reply_slot()?,
             }
         }
     }
@@ -98,43 +98,43 @@ impl KvMachine {
         space: SpaceId,
         operation: &Operation<'_>,
         refused: Option<WriteOutcome>,
-    ) -> Result<StampedWriteStatus, Error> {
+    ) -> Result<StampedWriteResult, Error> {
         let (client, now_s) = (stamp.client, self.time_ms / 1000);
         let now_ms = self.time_ms;
         let has_room = self.total.answers < self.bounds.answers_max;
         self.update_shard(id, |shard, copies| {
             let Some(session) = shard.sessions.get_mut(&client) else {
-                return Ok(StampedWriteStatus::NoSession);
+                return Ok(StampedWriteResult::NoSession);
             };
             check_idempotency_key(stamp, session)?;
-            let (active_s, answers) = (session.active_s(), session.answers());
+            let (active_s, answers) = (session.last_active_s(), session.cached_reply_count());
             if session.touch(now_s, stamp.lowest_open) {
-                copies.mark_changed(id, &ShardSection::Session(client), true, true);
+                copies.mark_changed(id, &PositionInShard::Session(client), true, true);
             }
-            if session.active_s() != active_s {
+            if session.last_active_s() != active_s {
                 let order = shard.idle.order_for(client);
                 order.remove(&(active_s, client));
-                order.insert((session.active_s(), client));
+                order.insert((session.last_active_s(), client));
             }
-            shard.usage.answers -= answers - session.answers();
-            let lowest = session.lowest_open();
+            shard.usage.answers -= answers - session.cached_reply_count();
+            let lowest = session.lowest_open_sequence();
             if stamp.sequence < lowest {
                 let message = format!("sequence {} is below {lowest}", stamp.sequence);
                 return Err(Error::unknown(Code::SequenceOutOfWindow, message));
             }
             if let Some(outcome) = session.cached_outcome(stamp.sequence) {
-                return Ok(StampedWriteStatus::Done(outcome));
+                return Ok(StampedWriteResult::Done(outcome));
             }
             if !has_room {
-                return Ok(StampedWriteStatus::ReplyCacheFull);
+                return Ok(StampedWriteResult::ReplyCacheFull);
             }
             let outcome =
                 refused.unwrap_or_else(|| execute_operation(id, shard, space, operation, (now_ms, copies)));
             let session = shard.sessions.get_mut(&client).expect("a write forgets no session");
             session.cache_outcome(stamp.sequence, outcome);
             shard.usage.answers += 1;
-            copies.mark_changed(id, &ShardSection::Session(client), true, true);
-            Ok(StampedWriteStatus::Done(outcome))
+            copies.mark_changed(id, &PositionInShard::Session(client), true, true);
+            Ok(StampedWriteResult::Done(outcome))
         })
     }
 
@@ -163,7 +163,7 @@ impl KvMachine {
         let active_s = self.time_ms / 1000;
         self.update_shard(shard, |home, copies| {
             home.put_session(client, ClientSession::new(active_s, stamp.lowest_open));
-            copies.mark_changed(shard, &ShardSection::Session(client), false, true);
+            copies.mark_changed(shard, &PositionInShard::Session(client), false, true);
         });
         Ok(())
     }
@@ -228,7 +228,7 @@ impl KvMachine {
     fn drop_session(&mut self, id: ShardId, client: ClientId) {
         self.update_shard(id, |shard, copies| {
             assert!(shard.remove_session(client), "the order of idleness names present sessions");
-            copies.mark_changed(id, &ShardSection::Session(client), true, false);
+            copies.mark_changed(id, &PositionInShard::Session(client), true, false);
         });
     }
 }
@@ -253,7 +253,7 @@ fn validate_stamp(stamp: &SessionStamp) -> Result<(), Error> {
 
 /// Checks that a named session's stamp is for the request that opened it.
 fn check_idempotency_key(stamp: &SessionStamp, session: &ClientSession) -> Result<(), Error> {
-    if stamp.client.is_named() && stamp.sequence != session.lowest_open() {
+    if stamp.client.is_named() && stamp.sequence != session.lowest_open_sequence() {
         let message = "idempotency key was given to another request for this key before";
         return Err(Error::new(Code::IdempotencyKeyReused, message));
     }

@@ -12,8 +12,9 @@ use super::copy::CopyTracker;
 use super::locks::{LockCounts, LockTable};
 use super::outcome::WriteOutcome;
 use super::records::{
-    ALIVE, ATTACHED, ATTACHED_SHARD, COUNTER, DECIDED, ENDED, EXPIRY, Expiration, ExpiryRule, LeaseTimer,
-    encode_space_key, lease_key, lease_lock_key, parse_be_u64, parse_space_key, transaction_record_key,
+    ALIVE, ATTACHED, ATTACHED_SHARD, COUNTER, DECIDED, DueExpiration, ENDED, EXPIRY, KeyExpiryRule,
+    LeaseTimer, encode_space_key, lease_key, lease_lock_key, parse_be_u64, parse_space_key,
+    transaction_record_key,
 };
 use super::shard::Shard;
 use super::system_writes::set_system_record;
@@ -70,7 +71,7 @@ fn expiry_record_key(place: (SpaceId, &[u8])) -> Vec<u8> {
 }
 
 /// The lease or deadline with which a key of this shard expires.
-pub(super) fn key_expiry(shard: &Shard, place: (SpaceId, &[u8])) -> Option<ExpiryRule> {
+pub(super) fn key_expiry(shard: &Shard, place: (SpaceId, &[u8])) -> Option<KeyExpiryRule> {
     proto::decode(shard.system_record(&expiry_record_key(place))?).ok()
 }
 
@@ -79,10 +80,10 @@ pub(super) fn set_key_expiry(
     id: ShardId,
     shard: &mut Shard,
     place: (SpaceId, &[u8]),
-    bond: ExpiryRule,
+    bond: KeyExpiryRule,
     copies: &mut CopyTracker,
 ) {
-    if let ExpiryRule::Lease(lease) = bond {
+    if let KeyExpiryRule::Lease(lease) = bond {
         set_system_record(
             id,
             shard,
@@ -103,7 +104,7 @@ pub(super) fn clear_key_expiry(
 ) {
     let Some(bond) = key_expiry(shard, place) else { return };
     set_system_record(id, shard, &expiry_record_key(place), None, copies);
-    if let ExpiryRule::Lease(lease) = bond {
+    if let KeyExpiryRule::Lease(lease) = bond {
         set_system_record(
             id,
             shard,
@@ -181,19 +182,19 @@ pub(super) fn expire_due(
     (now_ms, copies): (u64, &mut CopyTracker),
 ) -> WriteOutcome {
     let mut left = FREED_PER_COMMAND_MAX;
-    let due: Vec<Expiration> = shard.derived.due_expirations(now_ms).take(left).cloned().collect();
+    let due: Vec<DueExpiration> = shard.derived.due_expirations(now_ms).take(left).cloned().collect();
     for due in due {
         if left == 0 {
             break;
         }
         left -= 1;
         match due {
-            Expiration::Lease(lease) if is_lease_locked(&shard.derived.locks, lease) => {}
-            Expiration::Lease(lease) => end_lease(id, shard, lease, &mut left, (now_ms, copies)),
-            Expiration::Key(space, key) => {
+            DueExpiration::Lease(lease) if is_lease_locked(&shard.derived.locks, lease) => {}
+            DueExpiration::Lease(lease) => end_lease(id, shard, lease, &mut left, (now_ms, copies)),
+            DueExpiration::Key(space, key) => {
                 remove_expired_key(id, shard, (space, &key), (now_ms, copies));
             }
-            Expiration::AbortedTransaction(transaction) => {
+            DueExpiration::AbortedTransaction(transaction) => {
                 set_system_record(id, shard, &transaction_record_key(DECIDED, transaction), None, copies);
             }
         }

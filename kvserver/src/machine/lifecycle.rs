@@ -13,12 +13,12 @@
 //! never block: dropped data of any size is set aside as [`DroppedData`].
 
 use super::bounds::SHARDS_MAX;
-use super::copy::{DirtyPositions, ShardSection};
+use super::copy::{DirtyPositions, PositionInShard};
 use super::keys::VersionedValue;
 use super::shard::Shard;
 use super::{KvMachine, ShardSummary};
 use proto::{
-    Code, Epoch, Error, MoveCommand, MoveStep, PieceContinuation, ShardCopyId, ShardId, ShardLifecycleError,
+    ChunkContinuation, Code, Epoch, Error, MoveCommand, MoveStep, ShardCopyId, ShardId, ShardLifecycleError,
     ShardLifecycleResult, ShardSet, ShardState,
 };
 use raftstore::mutation::{Mutation, is_on};
@@ -174,11 +174,11 @@ impl KvMachine {
         let is_new = !self.shards.contains_key(&id);
         if is_new {
             self.shards.insert(id, Shard::new(state));
-            self.copies.mark_changed(id, &ShardSection::Tail, false, true);
+            self.copies.mark_changed(id, &PositionInShard::Tail, false, true);
         }
         self.update_shard(id, |shard, copies| {
             shard.state = state;
-            copies.mark_changed(id, &ShardSection::State, !is_new, true);
+            copies.mark_changed(id, &PositionInShard::State, !is_new, true);
         });
     }
 
@@ -305,7 +305,7 @@ fn decide_chunk_transition(
     state: ShardState,
     copy: ShardCopyId,
     number: u64,
-    end: PieceContinuation,
+    end: ChunkContinuation,
 ) -> Result<ShardTransition, ShardLifecycleError> {
     let ShardState::Importing { from, epoch, copy: same, next, complete } = state else {
         unreachable!("pieces are judged only where a shard comes in: {state}")
@@ -315,15 +315,15 @@ fn decide_chunk_transition(
         return Err(ShardLifecycleError::Copy { copy: same, next });
     }
     if number < next {
-        let activates = complete && end == PieceContinuation::Activate;
+        let activates = complete && end == ChunkContinuation::Activate;
         return Ok(if activates { ShardTransition::Enter(served) } else { ShardTransition::Done });
     }
     let next = next + 1;
     Ok(ShardTransition::Import(match end {
-        PieceContinuation::More | PieceContinuation::Last => {
-            ShardState::Importing { from, epoch, copy, next, complete: end == PieceContinuation::Last }
+        ChunkContinuation::More | ChunkContinuation::Last => {
+            ShardState::Importing { from, epoch, copy, next, complete: end == ChunkContinuation::Last }
         }
-        PieceContinuation::Activate => served,
+        ChunkContinuation::Activate => served,
     }))
 }
 

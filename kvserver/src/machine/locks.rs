@@ -55,7 +55,7 @@ pub(super) fn locks_of_part(part: &ShardTransactionPart<'_>) -> Vec<KeyLock> {
 
 impl LockTable {
     /// The number of locked keys.
-    pub(super) fn count(&self) -> u64 {
+    pub(super) fn locked_key_count(&self) -> u64 {
         self.count
     }
 

@@ -21,11 +21,11 @@ impl KvMachine {
 
     /// Whether loading a whole-machine copy skips a record; only under a mutation.
     pub(super) fn skips_record(&self, space: SpaceId, record: &StateRecord<'_>) -> bool {
-        is_on(Mutation::RestoreSnapshotWithoutTail) && self.is_changed(space, record)
+        is_on(Mutation::RestoreSnapshotWithoutTail) && self.is_late_change(space, record)
     }
 
     /// Whether a record is a change made after its copy's first pass.
-    fn is_changed(&self, space: SpaceId, record: &StateRecord<'_>) -> bool {
+    fn is_late_change(&self, space: SpaceId, record: &StateRecord<'_>) -> bool {
         let Some(shard) = record.shard().and_then(|shard| self.shards.get(&shard)) else { return false };
         match record {
             StateRecord::Key { key, .. } => shard.keys(space).is_some_and(|keys| keys.get(key).is_some()),

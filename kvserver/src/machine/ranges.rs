@@ -5,7 +5,7 @@
 //! guard's, which [`locks`](super::locks) treats as a shared lock on the whole range. Only clusters at
 //! [`Level::RANGES`](proto::Level::RANGES) log one: an earlier build would look the key up.
 
-use super::keys::KeyMap;
+use super::keys::VersionedKeyMap;
 use proto::{KeyPrecondition, RangeDigest, Revision, SpaceId, Version, WritePrecondition};
 use std::ops::Bound;
 
@@ -58,7 +58,7 @@ impl<'a> KeyRange<'a> {
     }
 
     /// Whether the range matches `expect` in `keys`, a shard's keys of its space. Reads at most one key more than expected.
-    pub(super) fn is_unchanged(&self, keys: Option<&KeyMap>, expect: WritePrecondition) -> bool {
+    pub(super) fn is_unchanged(&self, keys: Option<&VersionedKeyMap>, expect: WritePrecondition) -> bool {
         let WritePrecondition::Exactly { version: Version(count), .. } = expect else { return false };
         let from = (Bound::Included(self.lower_bound()), Bound::Unbounded);
         let mut digest = RangeDigest::default();

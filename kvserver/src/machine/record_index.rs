@@ -3,9 +3,9 @@
 
 use super::locks::LockTable;
 use super::records::{
-    CrossShardWork, EXPIRY, Expiration, LAST_CHANGE, ScheduledAction, record_space, scheduled_action,
+    CrossShardWork, DueExpiration, EXPIRY, LAST_CHANGE, ScheduledAction, record_space, scheduled_action,
 };
-use proto::request::LastChange;
+use proto::request::LastChangeRecord;
 use proto::{Revision, SpaceId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct SystemRecordIndex {
     pub(super) locks: LockTable,
     /// Expirations that the shard applies itself, by time.
-    due_expirations: BTreeSet<(u64, Expiration)>,
+    due_expirations: BTreeSet<(u64, DueExpiration)>,
     /// Cross-shard work for the leader, by the time it becomes due.
     pending_work: BTreeSet<(u64, CrossShardWork)>,
     /// The number of records per space; no entry is zero.
@@ -95,7 +95,7 @@ impl SystemRecordIndex {
     }
 
     /// The expirations due at `now_ms`, earliest first.
-    pub(super) fn due_expirations(&self, now_ms: u64) -> impl Iterator<Item = &Expiration> {
+    pub(super) fn due_expirations(&self, now_ms: u64) -> impl Iterator<Item = &DueExpiration> {
         self.due_expirations.iter().take_while(move |(at_ms, _)| *at_ms <= now_ms).map(|(_, due)| due)
     }
 
@@ -115,6 +115,6 @@ impl SystemRecordIndex {
 }
 
 /// Decodes a last-change record and its space; `None` for other records.
-fn decode_last_change(key: &[u8], record: &[u8]) -> Option<(SpaceId, LastChange)> {
+fn decode_last_change(key: &[u8], record: &[u8]) -> Option<(SpaceId, LastChangeRecord)> {
     if key.first() == Some(&LAST_CHANGE) { record_space(key).zip(proto::decode(record).ok()) } else { None }
 }

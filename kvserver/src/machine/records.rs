@@ -6,7 +6,7 @@
 use super::author::WriteAuthor;
 use super::bounds::{KEY_BYTES_MAX, SESSION_IDLE_MIN_MS};
 use bincode::{Decode, Encode};
-use proto::request::LastChange;
+use proto::request::LastChangeRecord;
 use proto::{
     KeyMutation, LeaseId, SequenceAdvance, ShardId, ShardTransactionPart, SpaceId, TransactionId,
     TransactionStep,
@@ -14,7 +14,7 @@ use proto::{
 
 /// Followed by the transaction id. The value is the prepare time and the prepare step.
 pub(super) const PREPARED: u8 = b'p';
-/// Followed by the transaction id. The value is a [`TransactionDecision`].
+/// Followed by the transaction id. The value is a [`TransactionDecisionRecord`].
 pub(super) const DECIDED: u8 = b'd';
 /// How many leases were granted.
 pub(super) const COUNTER: u8 = b'n';
@@ -26,11 +26,11 @@ pub(super) const ENDED: u8 = b'e';
 pub(super) const ATTACHED_SHARD: u8 = b'h';
 /// Followed by the lease id, then the attached key's space and bytes.
 pub(super) const ATTACHED: u8 = b'a';
-/// Followed by a key's space and bytes. The value is an [`ExpiryRule`].
+/// Followed by a key's space and bytes. The value is an [`KeyExpiryRule`].
 pub(super) const EXPIRY: u8 = b'k';
 /// Followed by the sequence's space and prefix. The value is the last number.
 pub(super) const SEQUENCE: u8 = b's';
-/// Followed by a key's space and bytes. The value is a [`LastChange`].
+/// Followed by a key's space and bytes. The value is a [`LastChangeRecord`].
 pub(super) const LAST_CHANGE: u8 = b'w';
 /// Followed by a prepared transaction's id. The value is its [`WriteAuthor`].
 pub(super) const AUTHOR: u8 = b'u';
@@ -47,7 +47,7 @@ pub(crate) const BULK_ID_BITS: u128 = u128::MAX << 96;
 
 /// The deciding shard's record of a transaction.
 #[derive(Debug, Encode, Decode)]
-pub(super) struct TransactionDecision {
+pub(super) struct TransactionDecisionRecord {
     pub(super) since_ms: u64,
     pub(super) committed: bool,
     /// The other shards that took part.
@@ -63,14 +63,14 @@ pub(super) struct LeaseTimer {
 
 /// The lease or deadline with which a key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) enum ExpiryRule {
+pub(super) enum KeyExpiryRule {
     Lease(LeaseId),
     Until(u64),
 }
 
 /// An expiration that a shard applies on its own.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Expiration {
+pub(super) enum DueExpiration {
     /// A lease ends.
     Lease(LeaseId),
     /// A key expires.
@@ -93,7 +93,7 @@ pub(super) enum CrossShardWork {
 /// The action that a record schedules.
 #[derive(Debug)]
 pub(super) enum ScheduledAction {
-    Due(Expiration),
+    Due(DueExpiration),
     Open(CrossShardWork),
 }
 
@@ -185,26 +185,29 @@ pub(super) fn scheduled_action(key: &[u8], record: &[u8]) -> Option<(u64, Schedu
             )
         }
         DECIDED => match proto::decode(record).ok()? {
-            TransactionDecision { since_ms, committed: true, .. } => (
+            TransactionDecisionRecord { since_ms, committed: true, .. } => (
                 since_ms.saturating_add(COORDINATOR_GRACE_MS),
                 ScheduledAction::Open(CrossShardWork::Committed(parse_transaction_id(key)?)),
             ),
-            TransactionDecision { since_ms, .. } => {
+            TransactionDecisionRecord { since_ms, .. } => {
                 let until_ms = since_ms.saturating_add(SESSION_IDLE_MIN_MS);
-                (until_ms, ScheduledAction::Due(Expiration::AbortedTransaction(parse_transaction_id(key)?)))
+                (
+                    until_ms,
+                    ScheduledAction::Due(DueExpiration::AbortedTransaction(parse_transaction_id(key)?)),
+                )
             }
         },
         ALIVE => (
             proto::decode::<LeaseTimer>(record).ok()?.expires_ms,
-            ScheduledAction::Due(Expiration::Lease(lease()?)),
+            ScheduledAction::Due(DueExpiration::Lease(lease()?)),
         ),
         ENDED => (parse_be_u64(record)?, ScheduledAction::Open(CrossShardWork::Ended(lease()?))),
         EXPIRY => match proto::decode(record).ok()? {
-            ExpiryRule::Until(until_ms) => {
+            KeyExpiryRule::Until(until_ms) => {
                 let (space, key) = parse_space_key(rest)?;
-                (until_ms, ScheduledAction::Due(Expiration::Key(space, key.into())))
+                (until_ms, ScheduledAction::Due(DueExpiration::Key(space, key.into())))
             }
-            ExpiryRule::Lease(_) => return None,
+            KeyExpiryRule::Lease(_) => return None,
         },
         _ => return None,
     })
@@ -220,16 +223,16 @@ pub(super) fn rebase_record_time(key: &[u8], record: &[u8], there_ms: u64, here_
     Some(match *key.first()? {
         PREPARED | ENDED => encode_prepared_record(here(parse_be_u64(record)?), record.get(8..)?),
         DECIDED => {
-            let decision: TransactionDecision = proto::decode(record).ok()?;
-            proto::encode(&TransactionDecision { since_ms: here(decision.since_ms), ..decision })
+            let decision: TransactionDecisionRecord = proto::decode(record).ok()?;
+            proto::encode(&TransactionDecisionRecord { since_ms: here(decision.since_ms), ..decision })
         }
         ALIVE => {
             let term: LeaseTimer = proto::decode(record).ok()?;
             proto::encode(&LeaseTimer { expires_ms: here(term.expires_ms), ..term })
         }
         EXPIRY => match proto::decode(record).ok()? {
-            ExpiryRule::Until(until_ms) => proto::encode(&ExpiryRule::Until(here(until_ms))),
-            ExpiryRule::Lease(_) => return None,
+            KeyExpiryRule::Until(until_ms) => proto::encode(&KeyExpiryRule::Until(here(until_ms))),
+            KeyExpiryRule::Lease(_) => return None,
         },
         _ => return None,
     })
@@ -249,15 +252,15 @@ fn is_valid_record(key: &[u8], record: &[u8]) -> bool {
             }
             _ => false,
         },
-        DECIDED => rest.len() == 16 && proto::decode::<TransactionDecision>(record).is_ok(),
+        DECIDED => rest.len() == 16 && proto::decode::<TransactionDecisionRecord>(record).is_ok(),
         COUNTER => rest.is_empty() && record.len() == 8,
         ALIVE => rest.len() == 8 && proto::decode::<LeaseTimer>(record).is_ok(),
         ENDED => rest.len() == 8 && record.len() == 8,
         ATTACHED_SHARD => rest.len() == 12 && record.is_empty(),
         ATTACHED => record.is_empty() && rest.get(8..).is_some_and(is_user_space_key),
-        EXPIRY => proto::decode::<ExpiryRule>(record).is_ok() && is_user_space_key(rest),
+        EXPIRY => proto::decode::<KeyExpiryRule>(record).is_ok() && is_user_space_key(rest),
         SEQUENCE => record.len() == 8 && is_user_space_key(rest),
-        LAST_CHANGE => proto::decode::<LastChange>(record).is_ok() && is_user_space_key(rest),
+        LAST_CHANGE => proto::decode::<LastChangeRecord>(record).is_ok() && is_user_space_key(rest),
         AUTHOR => rest.len() == 16 && proto::decode::<WriteAuthor>(record).is_ok(),
         _ => false,
     }

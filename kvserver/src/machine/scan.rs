@@ -5,7 +5,7 @@
 //! number for each record.
 
 use super::bounds::{SCAN_BYTES_MAX, SCAN_RECORDS_MAX};
-use super::keys::{KeyMap, VersionedValue};
+use super::keys::{VersionedKeyMap, VersionedValue};
 use proto::Record;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -40,13 +40,13 @@ impl<'a> ScanRange<'a> {
 }
 
 /// A shard's cursor: its next key, and what follows.
-struct ShardScanCursor<'a> {
+struct ShardScanIterator<'a> {
     key: &'a [u8],
     entry: &'a VersionedValue,
     rest: Range<'a, Box<[u8]>, VersionedValue>,
 }
 
-impl<'a> ShardScanCursor<'a> {
+impl<'a> ShardScanIterator<'a> {
     fn from_range(mut rest: Range<'a, Box<[u8]>, VersionedValue>, prefix: &[u8]) -> Option<Self> {
         let (key, entry) = rest.next().filter(|(key, _)| key.starts_with(prefix))?;
         Some(Self { key, entry, rest })
@@ -64,26 +64,26 @@ impl<'a> ShardScanCursor<'a> {
 }
 
 /// Reverse key order, so that the max-heap yields the smallest key.
-impl Ord for ShardScanCursor<'_> {
+impl Ord for ShardScanIterator<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
         other.key.cmp(self.key)
     }
 }
-impl PartialOrd for ShardScanCursor<'_> {
+impl PartialOrd for ShardScanIterator<'_> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
-impl PartialEq for ShardScanCursor<'_> {
+impl PartialEq for ShardScanIterator<'_> {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
-impl Eq for ShardScanCursor<'_> {}
+impl Eq for ShardScanIterator<'_> {}
 
 /// Lists one shard's keys under `prefix` and before `before` in descending order; also returns whether more remain.
 pub(super) fn scan_page_reverse<'a>(
-    keys: &'a KeyMap,
+    keys: &'a VersionedKeyMap,
     prefix: &[u8],
     before: Option<&[u8]>,
     limit: usize,
@@ -120,14 +120,16 @@ pub(super) fn scan_page_reverse<'a>(
 
 /// Merges one page of the range from each shard's keys of one space; also returns exactly whether more follow.
 pub(super) fn scan_page<'a>(
-    shards: impl Iterator<Item = &'a KeyMap>,
+    shards: impl Iterator<Item = &'a VersionedKeyMap>,
     range: &ScanRange<'_>,
 ) -> (Vec<Record<'a>>, bool) {
     let records_max = range.limit.min(SCAN_RECORDS_MAX);
     let bytes_max = range.bytes_max.min(SCAN_BYTES_MAX);
     let bounds = (range.lower_bound(), Bound::Unbounded);
-    let mut heap: BinaryHeap<ShardScanCursor<'a>> = shards
-        .filter_map(|keys| ShardScanCursor::from_range(keys.entries().range::<[u8], _>(bounds), range.prefix))
+    let mut heap: BinaryHeap<ShardScanIterator<'a>> = shards
+        .filter_map(|keys| {
+            ShardScanIterator::from_range(keys.entries().range::<[u8], _>(bounds), range.prefix)
+        })
         .collect();
     let mut records: Vec<Record<'a>> = Vec::new();
     let mut bytes = 0;

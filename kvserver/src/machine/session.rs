@@ -33,21 +33,21 @@ impl ClientSession {
         Self { lowest_open: lowest, active_s, answers: VecDeque::with_capacity(1) }
     }
 
-    pub(super) fn lowest_open(&self) -> Sequence {
+    pub(super) fn lowest_open_sequence(&self) -> Sequence {
         self.lowest_open
     }
 
-    pub(super) fn active_s(&self) -> u64 {
+    pub(super) fn last_active_s(&self) -> u64 {
         self.active_s
     }
 
-    pub(super) fn answers(&self) -> u64 {
+    pub(super) fn cached_reply_count(&self) -> u64 {
         self.answers.len() as u64
     }
 
-    /// An upper bound on the output of [`encode_answers`](Self::encode_answers), in bytes.
-    pub(super) fn answer_bytes(&self) -> u64 {
-        ANSWER_BYTES_MAX * self.answers()
+    /// An upper bound on the output of [`encode_cached_replies`](Self::encode_cached_replies), in bytes.
+    pub(super) fn encoded_replies_bytes_max(&self) -> u64 {
+        ANSWER_BYTES_MAX * self.cached_reply_count()
     }
 
     /// Records that the client wrote at `active_s` and awaits nothing below `lowest_open`. Returns whether anything changed.
@@ -98,7 +98,7 @@ impl ClientSession {
     }
 
     /// Encodes the cached replies, each as its offset from the lowest open sequence and its outcome.
-    pub(super) fn encode_answers(&self) -> Vec<u8> {
+    pub(super) fn encode_cached_replies(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(16 * self.answers.len());
         for (sequence, outcome) in &self.answers {
             let distance = sequence.0 - self.lowest_open.0;
@@ -108,7 +108,7 @@ impl ClientSession {
         bytes
     }
 
-    /// Rebuilds a session from the output of [`encode_answers`](Self::encode_answers) and the two accessors.
+    /// Rebuilds a session from the output of [`encode_cached_replies`](Self::encode_cached_replies) and the two accessors.
     pub(super) fn decode(lowest: Sequence, active_s: u64, mut answers: &[u8]) -> Result<Self, String> {
         if lowest < Sequence(1) || active_s > u64::MAX / 1000 {
             return Err(format!("session with lowest open sequence {lowest}, active at {active_s} s"));

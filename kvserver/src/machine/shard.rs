@@ -5,9 +5,9 @@
 
 use super::author::WriteAuthor;
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use super::events::{EventWindow, KeyEventKind};
+use super::events::{KeyEventKind, RecentEventBuffer};
 use super::idle_sessions::{IdleSessions, OldestActivity};
-use super::keys::{DeleteFailure, KeyMap};
+use super::keys::{DeleteFailure, VersionedKeyMap};
 use super::outcome::WriteOutcome;
 use super::record_index::SystemRecordIndex;
 use super::session::ClientSession;
@@ -23,13 +23,13 @@ pub(super) struct Shard {
     /// Never [`ShardState::Absent`] in a machine.
     pub(super) state: ShardState,
     /// The keys of `default`.
-    pub(super) data: KeyMap,
+    pub(super) data: VersionedKeyMap,
     /// The keys of the other spaces; no entry is empty.
-    pub(super) spaces: BTreeMap<SpaceId, KeyMap>,
+    pub(super) spaces: BTreeMap<SpaceId, VersionedKeyMap>,
     pub(super) sessions: BTreeMap<ClientId, ClientSession>,
     /// Exactly one element for each of `sessions`.
     pub(super) idle: IdleSessions,
-    pub(super) events: EventWindow,
+    pub(super) events: RecentEventBuffer,
     /// Indexes over the system records in `spaces`.
     pub(super) derived: SystemRecordIndex,
     /// Counts `data`, `spaces`, `sessions` and the locked keys.
@@ -62,8 +62,8 @@ impl Shard {
         let existed = self.remove_session(client);
         self.usage.sessions += 1;
         self.usage.named_sessions += u64::from(client.is_named());
-        self.usage.answers += session.answers();
-        self.idle.order_for(client).insert((session.active_s(), client));
+        self.usage.answers += session.cached_reply_count();
+        self.idle.order_for(client).insert((session.last_active_s(), client));
         self.sessions.insert(client, session);
         existed
     }
@@ -73,30 +73,34 @@ impl Shard {
         let Some(session) = self.sessions.remove(&client) else { return false };
         self.usage.sessions -= 1;
         self.usage.named_sessions -= u64::from(client.is_named());
-        self.usage.answers -= session.answers();
-        self.idle.order_for(client).remove(&(session.active_s(), client));
+        self.usage.answers -= session.cached_reply_count();
+        self.idle.order_for(client).remove(&(session.last_active_s(), client));
         true
     }
 
     /// The keys of a space, if it has any.
-    pub(super) fn keys(&self, space: SpaceId) -> Option<&KeyMap> {
+    pub(super) fn keys(&self, space: SpaceId) -> Option<&VersionedKeyMap> {
         if space == SpaceId::DEFAULT { Some(&self.data) } else { self.spaces.get(&space) }
     }
 
     /// A key's current record.
-    pub(super) fn record<'a>(&'a self, space: SpaceId, key: &[u8]) -> Option<Record<'a>> {
+    pub(super) fn key_record<'a>(&'a self, space: SpaceId, key: &[u8]) -> Option<Record<'a>> {
         let (key, entry) = self.keys(space)?.entries().get_key_value(key)?;
         Some(entry.to_record(key))
     }
 
     /// The keys of `first` and all spaces after it, in order.
-    pub(super) fn keys_from(&self, first: SpaceId) -> impl Iterator<Item = (SpaceId, &KeyMap)> {
+    pub(super) fn keys_from(&self, first: SpaceId) -> impl Iterator<Item = (SpaceId, &VersionedKeyMap)> {
         let default = (first == SpaceId::DEFAULT).then_some((SpaceId::DEFAULT, &self.data));
         default.into_iter().chain(self.spaces.range(first..).map(|(space, keys)| (*space, keys)))
     }
 
     /// Runs `change` on the keys of a space and updates the usage.
-    pub(super) fn change_keys<T>(&mut self, space: SpaceId, change: impl FnOnce(&mut KeyMap) -> T) -> T {
+    pub(super) fn change_keys<T>(
+        &mut self,
+        space: SpaceId,
+        change: impl FnOnce(&mut VersionedKeyMap) -> T,
+    ) -> T {
         let keys = match space {
             SpaceId::DEFAULT => &mut self.data,
             _ => self.spaces.entry(space).or_default(),
@@ -134,7 +138,7 @@ impl Shard {
         &mut self,
         space: SpaceId,
         key: &[u8],
-        change: impl FnOnce(&mut KeyMap) -> T,
+        change: impl FnOnce(&mut VersionedKeyMap) -> T,
     ) -> T {
         match space {
             SpaceId::SYSTEM => self.change_system_record(key, change),
@@ -143,7 +147,11 @@ impl Shard {
     }
 
     /// Runs `change`, which must change only `key`, on the system records and updates the indexes.
-    pub(super) fn change_system_record<T>(&mut self, key: &[u8], change: impl FnOnce(&mut KeyMap) -> T) -> T {
+    pub(super) fn change_system_record<T>(
+        &mut self,
+        key: &[u8],
+        change: impl FnOnce(&mut VersionedKeyMap) -> T,
+    ) -> T {
         let mut derived = std::mem::take(&mut self.derived);
         if let Some(record) = self.system_record(key) {
             derived.remove_record(key, record);
@@ -152,21 +160,21 @@ impl Shard {
         if let Some(record) = self.system_record(key) {
             derived.add_record(key, record);
         }
-        self.usage.held = derived.locks.count();
+        self.usage.held = derived.locks.locked_key_count();
         self.derived = derived;
         changed
     }
 
     /// Executes one write in a space.
-    pub(super) fn write(&mut self, space: SpaceId, operation: &Operation<'_>) -> WriteOutcome {
+    pub(super) fn execute_write(&mut self, space: SpaceId, operation: &Operation<'_>) -> WriteOutcome {
         match *operation {
             Operation::Put { key, value, expect } => {
-                self.store(space, key, expect, value.len(), |before| replace_value(before, value))
+                self.update_value(space, key, expect, value.len(), |before| replace_value(before, value))
             }
             Operation::Append { key, value, expect } => {
                 let present = self.keys(space).and_then(|keys| keys.get(key));
                 let length = present.map_or(0, |entry| entry.value.len()) + value.len();
-                self.store(space, key, expect, length, |before| append_value(before, value))
+                self.update_value(space, key, expect, length, |before| append_value(before, value))
             }
             Operation::Delete { key, expect } => {
                 match self.change_keys(space, |keys| keys.delete(key, expect)) {
@@ -189,7 +197,7 @@ impl Shard {
     }
 
     /// Replaces the value of `key` with the result of `change`, which is `length` bytes long.
-    fn store(
+    fn update_value(
         &mut self,
         space: SpaceId,
         key: &[u8],

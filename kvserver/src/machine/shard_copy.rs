@@ -7,7 +7,7 @@
 //! commands change a machine. They do delay commands, so each should take tens of microseconds.
 
 use super::KvMachine;
-use super::copy::{IncrementalCopy, MachineMetadata};
+use super::copy::{IncrementalCopyState, MachineMetadata};
 use super::resume_point::CopyResumePoint;
 use proto::{Epoch, ShardCopyId, ShardId, ShardState, SpaceId};
 use raftstore::SnapshotChunk;
@@ -74,7 +74,7 @@ impl KvMachine {
         if copies.len() >= SHARD_COPIES_MAX {
             return Err(ShardCopyRefused::TooMany);
         }
-        copies.insert(copy, IncrementalCopy::for_shard(shard));
+        copies.insert(copy, IncrementalCopyState::for_shard(shard));
         Ok(())
     }
 

@@ -7,7 +7,7 @@
 
 use super::KvMachine;
 use super::bounds::FREED_PER_COMMAND_MAX;
-use super::copy::{CopyTracker, ShardSection};
+use super::copy::{CopyTracker, PositionInShard};
 use super::leases::clear_key_expiry;
 use super::records::{EXPIRY, LAST_CHANGE, SEQUENCE, space_record_prefix};
 use super::shard::Shard;
@@ -57,7 +57,10 @@ impl KvMachine {
             SpaceStatus::Live | SpaceStatus::Dropped if space != SpaceId::SYSTEM => {
                 self.check_space_readable(space)
             }
-            _ => Err(Error::new(Code::Unavailable, format!("the group has not heard of {space} yet"))),
+            _ => Err(Error::new(
+                Code::Unavailable,
+                format!("the group has not applied the creation of {space} yet"),
+            )),
         }
     }
 
@@ -89,7 +92,7 @@ impl KvMachine {
                         freed.push(entry);
                         copies.mark_changed(
                             id,
-                            &ShardSection::Key(space, Cow::Owned(key.into_vec())),
+                            &PositionInShard::Key(space, Cow::Owned(key.into_vec())),
                             true,
                             false,
                         );

@@ -1,6 +1,6 @@
 //! Writes a shard's system [records](super::records) and marks them in the running copies.
 
-use super::copy::{CopyTracker, ShardSection};
+use super::copy::{CopyTracker, PositionInShard};
 use super::shard::Shard;
 use proto::{Revision, ShardId, SpaceId, WritePrecondition};
 use std::borrow::Cow;
@@ -26,7 +26,7 @@ pub(super) fn set_system_record(
         .expect("no condition can fail");
     copies.mark_changed(
         id,
-        &ShardSection::Key(SpaceId::SYSTEM, Cow::Borrowed(key)),
+        &PositionInShard::Key(SpaceId::SYSTEM, Cow::Borrowed(key)),
         existed,
         record.is_some(),
     );

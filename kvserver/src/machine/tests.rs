@@ -189,8 +189,8 @@ pub(super) fn check_invariants(machine: &KvMachine) {
             bytes,
             sessions: shard.sessions.len() as u64,
             named_sessions: shard.sessions.keys().filter(|client| client.is_named()).count() as u64,
-            answers: shard.sessions.values().map(|session| session.answers()).sum(),
-            held: shard.derived.locks.count(),
+            answers: shard.sessions.values().map(|session| session.cached_reply_count()).sum(),
+            held: shard.derived.locks.locked_key_count(),
         };
         let mut derived = SystemRecordIndex::default();
         let own = shard.keys(SpaceId::SYSTEM).into_iter().flat_map(|keys| keys.entries());
@@ -201,7 +201,7 @@ pub(super) fn check_invariants(machine: &KvMachine) {
         let mut idle = IdleSessions::default();
         for (&client, session) in &shard.sessions {
             let order = if client.is_named() { &mut idle.named } else { &mut idle.others };
-            order.insert((session.active_s(), client));
+            order.insert((session.last_active_s(), client));
         }
         assert_eq!(shard.idle, idle);
         if !matches!(shard.state, ShardState::Frozen { .. }) {

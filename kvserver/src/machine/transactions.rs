@@ -13,7 +13,7 @@ use super::keys::meets_condition;
 use super::outcome::WriteOutcome;
 use super::ranges::KeyRange;
 use super::records::{
-    CrossShardWork, DECIDED, ExpiryRule, PREPARED, TransactionDecision, decode_prepared_part,
+    CrossShardWork, DECIDED, KeyExpiryRule, PREPARED, TransactionDecisionRecord, decode_prepared_part,
     decode_prepared_step, encode_prepared_record, parse_be_u64, sequence_key, transaction_record_key,
 };
 use super::shard::Shard;
@@ -21,8 +21,8 @@ use super::system_writes::set_system_record;
 use super::{KvMachine, execute_operation, leases};
 use proto::{
     Code, Error, KeyExpiry, KeyMutation, LeaseCommand, LeaseDependency, LeaseId, Operation, Revision,
-    ShardId, ShardTransactionPart, ShardTransactionStatus, SpaceId, TransactionId, TransactionMessage,
-    TransactionStep, Version, Write, WritePrecondition,
+    ShardId, ShardTransactionPart, ShardTransactionStatus, SpaceId, TransactionDecisionMessage,
+    TransactionId, TransactionStep, Version, Write, WritePrecondition,
 };
 
 const READ: &str = "a machine stops at a command whose step it cannot read";
@@ -37,7 +37,7 @@ pub(crate) fn transaction_step<'a>(operation: &Operation<'a>) -> Option<Transact
 
 /// Cross-shard work that a shard's leader performs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RecoveryTask {
+pub enum TransactionRecoveryTask {
     /// A transaction is prepared here: ask the deciding shard for the decision.
     Ask {
         /// The transaction.
@@ -92,7 +92,7 @@ impl KvMachine {
         };
         let is_answered = || write.stamp.is_some_and(|stamp| self.has_answered(write.shard, &stamp));
         if is_held && !is_answered() {
-            return Err(Error::new(Code::Contended, "a transaction under way holds the key"));
+            return Err(Error::new(Code::Contended, "a pending transaction holds the key"));
         }
         Ok(())
     }
@@ -181,7 +181,7 @@ impl KvMachine {
 
     /// The leader's work due at `now_ms`, at most `most` items per served shard. `draw`, from 0 to 1, picks the starting
     /// item, so that none starves.
-    pub fn errands(&self, now_ms: u64, most: usize, draw: f64) -> Vec<(ShardId, RecoveryTask)> {
+    pub fn errands(&self, now_ms: u64, most: usize, draw: f64) -> Vec<(ShardId, TransactionRecoveryTask)> {
         let of_shard = |(id, shard): (ShardId, &Shard)| {
             let open = shard.derived.pending_work(now_ms, draw).take(most);
             open.filter_map(|open| Some((id, to_recovery_task(shard, open)?))).collect::<Vec<_>>()
@@ -190,7 +190,7 @@ impl KvMachine {
     }
 }
 
-fn to_recovery_task(shard: &Shard, open: CrossShardWork) -> Option<RecoveryTask> {
+fn to_recovery_task(shard: &Shard, open: CrossShardWork) -> Option<TransactionRecoveryTask> {
     Some(match open {
         CrossShardWork::Prepared(transaction) => {
             let key = transaction_record_key(PREPARED, transaction);
@@ -199,15 +199,15 @@ fn to_recovery_task(shard: &Shard, open: CrossShardWork) -> Option<RecoveryTask>
             else {
                 return None;
             };
-            RecoveryTask::Ask { transaction, decider }
+            TransactionRecoveryTask::Ask { transaction, decider }
         }
         CrossShardWork::Committed(transaction) => {
-            let decision: TransactionDecision =
+            let decision: TransactionDecisionRecord =
                 proto::decode(shard.system_record(&transaction_record_key(DECIDED, transaction))?).ok()?;
-            RecoveryTask::Tell { transaction, others: decision.others }
+            TransactionRecoveryTask::Tell { transaction, others: decision.others }
         }
         CrossShardWork::Ended(lease) => {
-            RecoveryTask::Release { lease, homes: leases::attached_shards(shard, lease) }
+            TransactionRecoveryTask::Release { lease, homes: leases::attached_shards(shard, lease) }
         }
     })
 }
@@ -246,7 +246,7 @@ pub(super) fn apply_transaction_step(
             }
             apply_part(id, shard, &part, (now_ms, copies));
             if !others.is_empty() {
-                let decision = TransactionDecision { since_ms: now_ms, committed: true, others };
+                let decision = TransactionDecisionRecord { since_ms: now_ms, committed: true, others };
                 set_system_record(id, shard, &key, Some(&proto::encode(&decision)), copies);
             }
             ShardTransactionStatus::Committed
@@ -266,19 +266,20 @@ pub(super) fn apply_transaction_step(
 pub(super) fn resolve_transaction(
     id: ShardId,
     shard: &mut Shard,
-    (transaction, word): (TransactionId, TransactionMessage),
+    (transaction, word): (TransactionId, TransactionDecisionMessage),
     (now_ms, copies): (u64, &mut CopyTracker),
 ) -> WriteOutcome {
     let standing = match word {
-        TransactionMessage::Ask => {
+        TransactionDecisionMessage::Ask => {
             let key = transaction_record_key(DECIDED, transaction);
             recorded_decision(shard, &key).unwrap_or_else(|| {
-                let decision = TransactionDecision { since_ms: now_ms, committed: false, others: Vec::new() };
+                let decision =
+                    TransactionDecisionRecord { since_ms: now_ms, committed: false, others: Vec::new() };
                 set_system_record(id, shard, &key, Some(&proto::encode(&decision)), copies);
                 ShardTransactionStatus::CalledOff
             })
         }
-        TransactionMessage::Finish { committed } => {
+        TransactionDecisionMessage::Finish { committed } => {
             let key = transaction_record_key(PREPARED, transaction);
             if let Some(record) = shard.system_record(&key).map(Box::<[u8]>::from) {
                 set_system_record(id, shard, &key, None, copies);
@@ -290,7 +291,7 @@ pub(super) fn resolve_transaction(
             }
             if committed { ShardTransactionStatus::Committed } else { ShardTransactionStatus::CalledOff }
         }
-        TransactionMessage::Forget => {
+        TransactionDecisionMessage::Forget => {
             set_system_record(id, shard, &transaction_record_key(DECIDED, transaction), None, copies);
             ShardTransactionStatus::Committed
         }
@@ -300,7 +301,7 @@ pub(super) fn resolve_transaction(
 
 /// The decision that the deciding shard has recorded.
 fn recorded_decision(shard: &Shard, key: &[u8]) -> Option<ShardTransactionStatus> {
-    let decision: TransactionDecision = proto::decode(shard.system_record(key)?).ok()?;
+    let decision: TransactionDecisionRecord = proto::decode(shard.system_record(key)?).ok()?;
     Some(if decision.committed {
         ShardTransactionStatus::Committed
     } else {
@@ -377,8 +378,8 @@ fn apply_effect(
     let bond = match effect.stay {
         KeyExpiry::Forever => None,
         KeyExpiry::AsBefore => leases::key_expiry(shard, place),
-        KeyExpiry::WithLease(lease) => Some(ExpiryRule::Lease(lease)),
-        KeyExpiry::For(ms) => Some(ExpiryRule::Until(now_ms.saturating_add(ms))),
+        KeyExpiry::WithLease(lease) => Some(KeyExpiryRule::Lease(lease)),
+        KeyExpiry::For(ms) => Some(KeyExpiryRule::Until(now_ms.saturating_add(ms))),
     };
     let operation = match effect.value {
         Some(value) => Operation::Put { key, value, expect },

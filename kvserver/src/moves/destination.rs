@@ -4,8 +4,8 @@
 //! the shard is served, nor as aborted before the abort is committed.
 
 use super::failpoint::{Failpoint, forward_controller_failpoints, hit_failpoint};
-use super::progress::{FreezeInterval, MovePhase, MoveProgressGuard, MoveTracker};
-use super::source::{MoveSource, end_stale_exports, resolve_frozen_shards};
+use super::progress::{FreezeInterval, MovePhase, MoveProgressGuard, MoveProgressTracker};
+use super::source::{MoveSourceServer, end_stale_exports, resolve_frozen_shards};
 use super::source_client::{MoveSourceClient, REQUEST_TIMEOUT};
 use super::{propose_step, propose_steps};
 use crate::replica::{LocalReplicas, Replica};
@@ -52,9 +52,9 @@ pub(crate) struct MoveSupervisor {
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
     /// Serves the copy directly if this node also leads the source group.
-    pub(crate) source: Arc<MoveSource>,
+    pub(crate) source: Arc<MoveSourceServer>,
     /// The status of the moves that this node drives.
-    pub(crate) progress: Arc<MoveTracker>,
+    pub(crate) progress: Arc<MoveProgressTracker>,
 }
 
 impl MoveSupervisor {
@@ -87,7 +87,7 @@ impl MoveSupervisor {
                         from: moving.from,
                         unreadable: Arc::default(),
                     };
-                    let drive = MoveDriver {
+                    let drive = IncomingMoveDriver {
                         link,
                         replica,
                         moving: moving.clone(),
@@ -133,7 +133,7 @@ impl MoveSupervisor {
 
 /// How a move ends here.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum MoveOutcome {
+pub(super) enum MoveDriverOutcome {
     /// The shard is served here.
     Active,
     /// The abort is committed.
@@ -144,7 +144,7 @@ pub(super) enum MoveOutcome {
 
 /// Why a copy attempt ended.
 pub(super) enum CopyAttemptError {
-    End(MoveOutcome),
+    End(MoveDriverOutcome),
     /// It failed and may be retried.
     Retry(String),
     /// The driver should abort the move.
@@ -152,7 +152,7 @@ pub(super) enum CopyAttemptError {
 }
 
 /// Drives one move at its destination.
-pub(super) struct MoveDriver {
+pub(super) struct IncomingMoveDriver {
     pub(super) link: MoveSourceClient,
     pub(super) replica: Arc<Replica>,
     pub(super) moving: MoveView,
@@ -174,14 +174,14 @@ pub(super) struct MoveDriver {
     pub(super) failures: u32,
 }
 
-impl MoveDriver {
+impl IncomingMoveDriver {
     async fn run(mut self) {
         let MoveView { shard, from, to, id, .. } = self.moving;
         self.hit_failpoint(Failpoint::Started).await;
         self.wait_for_backoff().await;
         let end = self.import_shard().await;
         let (change, aborted, told) = match end {
-            MoveOutcome::Active => {
+            MoveDriverOutcome::Active => {
                 tracing::info!(
                     step = "active", %shard, %from, %to, %id,
                     pause = self.freeze.map(|freeze| tracing::field::debug(freeze.pause())),
@@ -190,13 +190,13 @@ impl MoveDriver {
                 self.hit_failpoint(Failpoint::Activated).await;
                 (ControllerChange::MoveDone { shard, from, to, id }, None, Failpoint::DoneTold)
             }
-            MoveOutcome::Aborted(why) => {
+            MoveDriverOutcome::Aborted(why) => {
                 tracing::info!(step = "aborted", %shard, %from, %to, %id, why, "move aborted");
                 self.hit_failpoint(Failpoint::Aborted).await;
                 let change = ControllerChange::MoveAborted { shard, id, why: why.clone() };
                 (change, Some(why), Failpoint::AbortTold)
             }
-            MoveOutcome::Left => return,
+            MoveDriverOutcome::Left => return,
         };
         if let (Some(copy), Some(holder)) = (self.token, self.holder) {
             self.link.end_copy(holder, copy).await;
@@ -272,22 +272,22 @@ impl MoveDriver {
         unreadable.or_else(|| (self.failures >= FAILURES_MAX).then(|| "no more chunks arrived".to_owned()))
     }
 
-    async fn import_shard(&mut self) -> MoveOutcome {
+    async fn import_shard(&mut self) -> MoveDriverOutcome {
         loop {
             if !self.is_on_map() || !self.is_leader() {
-                return MoveOutcome::Left;
+                return MoveDriverOutcome::Left;
             }
             let state = self.shard_state();
             if state.arrived_with(self.moving.id) {
-                return MoveOutcome::Active;
+                return MoveDriverOutcome::Active;
             }
             if state == (ShardState::Aborted { epoch: self.moving.id }) {
-                return MoveOutcome::Aborted("a previous leader aborted it".to_owned());
+                return MoveDriverOutcome::Aborted("a previous leader aborted it".to_owned());
             }
             let tried = match self.abort_reason() {
                 Some(why) => CopyAttemptError::Abort(why),
                 None => match self.copy_shard().await {
-                    Ok(()) => CopyAttemptError::End(MoveOutcome::Active),
+                    Ok(()) => CopyAttemptError::End(MoveDriverOutcome::Active),
                     Err(tried) => tried,
                 },
             };
@@ -331,9 +331,9 @@ impl MoveDriver {
     }
 
     /// Aborts the move; `None` if that has not succeeded yet.
-    async fn abort_move(&self, why: String) -> Option<MoveOutcome> {
+    async fn abort_move(&self, why: String) -> Option<MoveDriverOutcome> {
         match self.commit_step(MoveStep::Abort).await {
-            Ok(()) => Some(MoveOutcome::Aborted(why)),
+            Ok(()) => Some(MoveDriverOutcome::Aborted(why)),
             Err(CopyAttemptError::End(end)) => Some(end),
             Err(CopyAttemptError::Retry(_) | CopyAttemptError::Abort(_)) => None,
         }
@@ -346,8 +346,8 @@ pub(super) fn check_step_reply(
 ) -> Result<(), CopyAttemptError> {
     match answer {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(ShardLifecycleError::Active)) => Err(CopyAttemptError::End(MoveOutcome::Active)),
-        Ok(Err(ShardLifecycleError::Stale { .. })) => Err(CopyAttemptError::End(MoveOutcome::Left)),
+        Ok(Err(ShardLifecycleError::Active)) => Err(CopyAttemptError::End(MoveDriverOutcome::Active)),
+        Ok(Err(ShardLifecycleError::Stale { .. })) => Err(CopyAttemptError::End(MoveDriverOutcome::Left)),
         Ok(Err(refused)) => Err(CopyAttemptError::Retry(refused.to_string())),
         Err(error) => Err(CopyAttemptError::Retry(error.to_string())),
     }

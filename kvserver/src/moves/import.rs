@@ -5,14 +5,16 @@
 //! fetches one at a time, each holding only the writes since the previous one, so that almost nothing is in flight at the
 //! freeze. The shard is then unavailable for the commit of the freeze at the source and of the last chunk here.
 
-use super::destination::{CopyAttemptError, MAP_POLL_INTERVAL, MoveDriver, MoveOutcome, check_step_reply};
+use super::destination::{
+    CopyAttemptError, IncomingMoveDriver, MAP_POLL_INTERVAL, MoveDriverOutcome, check_step_reply,
+};
 use super::failpoint::Failpoint;
-use super::message::{CHUNK_BYTES, MoveReply, MoveRequest, WINDOW_CHUNKS};
-use super::pipeline::{ChunkPipeline, ChunkProposalResult, PipelineEvent};
+use super::message::{CHUNK_BYTES, MoveSourceReply, MoveSourceRequest, WINDOW_CHUNKS};
+use super::pipeline::{ChunkImportPipeline, ChunkProposalResult, PipelineEvent};
 use super::progress::{FreezeInterval, MovePhase};
 use super::source_client::{FetchedChunk, REQUEST_TIMEOUT};
 use futures_util::future::FutureExt;
-use proto::{MoveStep, MoveView, PieceContinuation, ShardCopyId, ShardLifecycleError, ShardState};
+use proto::{ChunkContinuation, MoveStep, MoveView, ShardCopyId, ShardLifecycleError, ShardState};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -45,7 +47,7 @@ const LAG_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const CHUNK_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The progress of the copy being imported.
-struct ImportState {
+struct ShardImportProgress {
     copy: ShardCopyId,
     /// The number of the next chunk.
     number: u64,
@@ -66,7 +68,7 @@ struct ImportState {
     due: Instant,
 }
 
-impl ImportState {
+impl ShardImportProgress {
     fn new(copy: ShardCopyId, number: u64, frozen: bool, began_with: Option<u64>) -> Self {
         let now = Instant::now();
         let frozen_at = frozen.then_some(now);
@@ -89,21 +91,21 @@ impl ImportState {
     }
 
     /// Whether writes keep pace with the copy.
-    fn is_outrun(&self) -> bool {
+    fn is_outpaced_by_writes(&self) -> bool {
         let began_with = self.began_with.unwrap_or_default().max(CLOSE_BYTES);
         self.received_bytes > began_with.saturating_mul(COPY_ROUNDS_MAX)
     }
 
     /// Whether chunks are fetched one at a time until the freeze.
-    fn is_closing(&self) -> bool {
+    fn is_nearing_freeze(&self) -> bool {
         let little = self.last.is_some_and(|(remaining, _)| remaining <= CLOSE_BYTES);
-        !self.frozen && self.last.is_some() && (little || self.is_outrun())
+        !self.frozen && self.last.is_some() && (little || self.is_outpaced_by_writes())
     }
 
     /// Whether the source should freeze the shard once nothing is in flight.
     fn should_freeze(&self) -> bool {
         let enough = |(remaining, _)| remaining <= FREEZE_BYTES_MAX || self.closing >= CLOSING_CHUNKS_MAX;
-        self.is_closing() && (self.last.is_some_and(enough) || self.is_outrun())
+        self.is_nearing_freeze() && (self.last.is_some_and(enough) || self.is_outpaced_by_writes())
     }
 
     /// Whether the node that serves the copy has not yet applied the freeze.
@@ -112,7 +114,7 @@ impl ImportState {
     }
 }
 
-impl MoveDriver {
+impl IncomingMoveDriver {
     /// Imports a copy until the shard is active: the copy that the machine knows, or a new one if the source has lost it.
     pub(super) async fn copy_shard(&mut self) -> Result<(), CopyAttemptError> {
         let MoveView { shard, id, .. } = self.moving;
@@ -126,7 +128,7 @@ impl MoveDriver {
             }
             ShardState::Importing { epoch, copy, next, .. } if epoch == id && self.lost != Some(copy) => {
                 tracing::info!(step = "resume", %shard, %id, %copy, next, "copy of a shard goes on");
-                ImportState::new(copy, next, false, None)
+                ShardImportProgress::new(copy, next, false, None)
             }
             ShardState::Importing { epoch, copy, next, .. } if epoch == id => {
                 match self.resume_copy(copy, next).await? {
@@ -145,17 +147,17 @@ impl MoveDriver {
     }
 
     /// Begins another copy.
-    async fn begin_copy(&mut self) -> Result<ImportState, CopyAttemptError> {
+    async fn begin_copy(&mut self) -> Result<ShardImportProgress, CopyAttemptError> {
         let MoveView { shard, from, id, .. } = self.moving;
         if self.copies >= COPIES_MAX {
             return Err(CopyAttemptError::Abort("every copy was interrupted".to_owned()));
         }
         self.holder = None;
-        let question = MoveRequest::Begin { group: from, shard, epoch: id };
+        let question = MoveSourceRequest::Begin { group: from, shard, epoch: id };
         let (began_with, frozen, copy) =
             match self.link.call_leader(&question).await.map_err(CopyAttemptError::Retry)?.1 {
-                MoveReply::Begun { bytes, frozen, copy } => (bytes, frozen == Some(id), copy),
-                MoveReply::Taken(Err(ShardLifecycleError::Stale { .. })) => {
+                MoveSourceReply::Begun { bytes, frozen, copy } => (bytes, frozen == Some(id), copy),
+                MoveSourceReply::Taken(Err(ShardLifecycleError::Stale { .. })) => {
                     return Err(CopyAttemptError::Abort("the source has seen a later move".to_owned()));
                 }
                 other => return Err(CopyAttemptError::Retry(other.to_string())),
@@ -174,7 +176,7 @@ impl MoveDriver {
             "shard is copied"
         );
         self.hit_failpoint(Failpoint::ImportBegun).await;
-        Ok(ImportState::new(copy, 0, frozen, Some(began_with)))
+        Ok(ShardImportProgress::new(copy, 0, frozen, Some(began_with)))
     }
 
     /// Resumes a copy whose node is gone; `None` if no source replica can.
@@ -186,9 +188,9 @@ impl MoveDriver {
         &mut self,
         copy: ShardCopyId,
         next: u64,
-    ) -> Result<Option<ImportState>, CopyAttemptError> {
+    ) -> Result<Option<ShardImportProgress>, CopyAttemptError> {
         let MoveView { shard, from, id, .. } = self.moving;
-        let end = PieceContinuation::More;
+        let end = ChunkContinuation::More;
         let void = (next..next + 2 * WINDOW_CHUNKS).map(|number| MoveStep::ImportPiece {
             copy,
             number,
@@ -208,9 +210,9 @@ impl MoveDriver {
             other => return Err(CopyAttemptError::Retry(format!("the shard is {other}"))),
         };
         self.holder = None;
-        let question = MoveRequest::Resume { group: from, shard, copy, number, held };
+        let question = MoveSourceRequest::Resume { group: from, shard, copy, number, held };
         let (node, word) = self.link.call_leader(&question).await.map_err(CopyAttemptError::Retry)?;
-        let MoveReply::Begun { frozen, .. } = word else {
+        let MoveSourceReply::Begun { frozen, .. } = word else {
             tracing::info!(%shard, %id, %copy, why = %word, "cannot resume the shard copy");
             return Ok(None);
         };
@@ -219,14 +221,14 @@ impl MoveDriver {
             "shard copy resumed on another node"
         );
         (self.holder, self.lost) = (Some(node), None);
-        Ok(Some(ImportState::new(copy, number, frozen == Some(id), None)))
+        Ok(Some(ShardImportProgress::new(copy, number, frozen == Some(id), None)))
     }
 
     /// Imports the rest of a copy until the shard is active.
-    async fn import_chunks(&mut self, copying: &mut ImportState) -> Result<(), CopyAttemptError> {
+    async fn import_chunks(&mut self, copying: &mut ShardImportProgress) -> Result<(), CopyAttemptError> {
         let MoveView { shard, id, .. } = self.moving;
         let mut pipeline =
-            ChunkPipeline::new(self.replica.clone(), (shard, id), copying.copy, copying.number);
+            ChunkImportPipeline::new(self.replica.clone(), (shard, id), copying.copy, copying.number);
         let mut whole = false;
         loop {
             // Even for a frozen shard: aborting is no slower than activating, and avoids a move back.
@@ -265,13 +267,13 @@ impl MoveDriver {
     }
 
     /// Handles pauses and the freeze while nothing is in flight, before the next fetch.
-    async fn pause_or_freeze(&mut self, copying: &mut ImportState) -> Result<(), CopyAttemptError> {
+    async fn pause_or_freeze(&mut self, copying: &mut ShardImportProgress) -> Result<(), CopyAttemptError> {
         if self.may_throttle(copying) && self.wait_while_paused().await? {
             copying.frozen = true;
             copying.frozen_at.get_or_insert_with(Instant::now);
         }
         if copying.should_freeze() {
-            self.freeze(copying).await?;
+            self.request_freeze(copying).await?;
         } else if copying.is_sender_lagging() {
             self.await_frozen(copying).await?;
         }
@@ -279,18 +281,18 @@ impl MoveDriver {
     }
 
     /// Whether the next chunk may be requested, ignoring the throttle.
-    fn may_request_chunk(&self, copying: &ImportState, pipeline: &ChunkPipeline) -> bool {
+    fn may_request_chunk(&self, copying: &ShardImportProgress, pipeline: &ChunkImportPipeline) -> bool {
         let alone = pipeline.is_empty();
         let rests = self.may_throttle(copying) && self.is_paused();
-        let waits = rests || copying.is_closing() || copying.is_sender_lagging();
+        let waits = rests || copying.is_nearing_freeze() || copying.is_sender_lagging();
         if waits { alone && !rests } else { pipeline.can_fetch(copying.remaining_bytes()) }
     }
 
-    fn request_chunk(&self, copying: &mut ImportState, pipeline: &mut ChunkPipeline) {
-        if copying.is_closing() {
+    fn request_chunk(&self, copying: &mut ShardImportProgress, pipeline: &mut ChunkImportPipeline) {
+        if copying.is_nearing_freeze() {
             copying.closing += 1;
         }
-        let bytes_max = if self.may_throttle(copying) { self.chunk_bytes() } else { CHUNK_BYTES };
+        let bytes_max = if self.may_throttle(copying) { self.throttled_chunk_bytes() } else { CHUNK_BYTES };
         if self.may_throttle(copying)
             && let Some(time) = self.throttle_delay(u64::from(bytes_max))
         {
@@ -306,8 +308,8 @@ impl MoveDriver {
     /// Proposes a chunk received from the source; returns whether it is the last.
     async fn propose_chunk(
         &mut self,
-        copying: &mut ImportState,
-        pipeline: &mut ChunkPipeline,
+        copying: &mut ShardImportProgress,
+        pipeline: &mut ChunkImportPipeline,
         piece: Option<FetchedChunk>,
     ) -> Result<bool, CopyAttemptError> {
         let MoveView { shard, id, .. } = self.moving;
@@ -329,7 +331,7 @@ impl MoveDriver {
             copying.frozen_at.get_or_insert_with(Instant::now);
         }
         let last = piece.remaining == 0 && is_frozen;
-        let end = if last { PieceContinuation::Activate } else { PieceContinuation::More };
+        let end = if last { ChunkContinuation::Activate } else { ChunkContinuation::More };
         if last {
             pipeline.cancel_fetches();
             tracing::info!(step = "activate", %shard, %id, %copy, pieces = number + 1, "shard copy is complete");
@@ -343,7 +345,7 @@ impl MoveDriver {
     /// Handles a chunk's commit or rejection; returns whether it activated the shard.
     async fn on_chunk_applied(
         &mut self,
-        copying: &ImportState,
+        copying: &ShardImportProgress,
         taken: ChunkProposalResult,
     ) -> Result<bool, CopyAttemptError> {
         check_step_reply(taken.answer)?;
@@ -353,7 +355,7 @@ impl MoveDriver {
             moving.remaining_bytes = taken.remaining;
             moving.pieces = taken.number + 1;
         });
-        if taken.end == PieceContinuation::Activate {
+        if taken.end == ChunkContinuation::Activate {
             self.freeze = self.freezing_since.map(|asked| FreezeInterval { asked, served: Instant::now() });
             return Ok(true);
         }
@@ -362,7 +364,7 @@ impl MoveDriver {
     }
 
     /// Asks the source to freeze the shard.
-    async fn freeze(&mut self, copying: &mut ImportState) -> Result<(), CopyAttemptError> {
+    async fn request_freeze(&mut self, copying: &mut ShardImportProgress) -> Result<(), CopyAttemptError> {
         let MoveView { shard, from, to, id, .. } = self.moving;
         tracing::info!(
             step = "copied", %shard, %id, bytes = copying.received_bytes, remaining = copying.remaining_bytes(),
@@ -375,9 +377,9 @@ impl MoveDriver {
         self.tracked.set_phase(MovePhase::Freezing);
         let asked = *self.freezing_since.get_or_insert_with(Instant::now);
         tracing::info!(step = "freeze", %shard, %from, %to, %id, "asks the source to freeze");
-        let question = MoveRequest::Freeze { group: from, shard, to, epoch: id };
+        let question = MoveSourceRequest::Freeze { group: from, shard, to, epoch: id };
         match self.link.call_leader(&question).await.map_err(CopyAttemptError::Retry)?.1 {
-            MoveReply::Taken(Ok(())) => {
+            MoveSourceReply::Taken(Ok(())) => {
                 tracing::info!(
                     step = "frozen", %shard, %from, %to, %id, took = ?asked.elapsed(),
                     "source is frozen"
@@ -387,7 +389,7 @@ impl MoveDriver {
                 copying.frozen_at = Some(Instant::now());
                 Ok(())
             }
-            MoveReply::Taken(Err(ShardLifecycleError::Stale { .. })) => {
+            MoveSourceReply::Taken(Err(ShardLifecycleError::Stale { .. })) => {
                 Err(CopyAttemptError::Abort("the source has seen a later move".to_owned()))
             }
             other => Err(CopyAttemptError::Retry(other.to_string())),
@@ -395,7 +397,7 @@ impl MoveDriver {
     }
 
     /// Waits while the source's leader has frozen the shard but the copy's node has not applied that.
-    async fn await_frozen(&mut self, copying: &ImportState) -> Result<(), CopyAttemptError> {
+    async fn await_frozen(&mut self, copying: &ShardImportProgress) -> Result<(), CopyAttemptError> {
         if copying.frozen_at.is_some_and(|at| at.elapsed() >= REQUEST_TIMEOUT) {
             self.lost = Some(copying.copy);
             return Err(CopyAttemptError::Retry("the node that serves the copy lags".to_owned()));
@@ -406,7 +408,7 @@ impl MoveDriver {
 
     /// Whether a pause or the throttle may delay this copy. A copy that may be frozen never waits, because no group serves
     /// the shard then; a resumed copy may be frozen until its first chunk says otherwise.
-    fn may_throttle(&self, copying: &ImportState) -> bool {
+    fn may_throttle(&self, copying: &ShardImportProgress) -> bool {
         copying.began_with.is_some() && !copying.frozen && self.freezing_since.is_none()
     }
 
@@ -420,12 +422,12 @@ impl MoveDriver {
             self.tracked.set_phase(MovePhase::Paused);
             sleep(MAP_POLL_INTERVAL).await;
             if !self.is_leader() {
-                return Err(CopyAttemptError::End(MoveOutcome::Left));
+                return Err(CopyAttemptError::End(MoveDriverOutcome::Left));
             }
             // A predecessor's freeze request may have arrived late.
             let MoveView { shard, from, id, .. } = self.moving;
-            let state = self.link.call_leader(&MoveRequest::State { group: from, shard }).await;
-            if matches!(state, Ok((_, MoveReply::State { frozen: Some(frozen) })) if frozen == id) {
+            let state = self.link.call_leader(&MoveSourceRequest::State { group: from, shard }).await;
+            if matches!(state, Ok((_, MoveSourceReply::State { frozen: Some(frozen) })) if frozen == id) {
                 return Ok(true);
             }
         }
@@ -444,7 +446,7 @@ impl MoveDriver {
     }
 
     /// The largest chunk that the throttle lets through in time.
-    fn chunk_bytes(&self) -> u32 {
+    fn throttled_chunk_bytes(&self) -> u32 {
         let slowness =
             self.throttle_delay(u64::from(CHUNK_BYTES)).unwrap_or_default().div_duration_f64(CHUNK_TIME_MAX);
         ((f64::from(CHUNK_BYTES) / slowness.max(1.0)) as u32).max(1)
@@ -452,8 +454,8 @@ impl MoveDriver {
 
     /// Corrects the throttle, which was charged for the requested size, by the chunk's actual size. An operator may also
     /// have raised the rate since.
-    fn correct_throttle(&self, copying: &mut ImportState, bytes: u64) {
-        let (asked_for, now) = (u64::from(self.chunk_bytes()), Instant::now());
+    fn correct_throttle(&self, copying: &mut ShardImportProgress, bytes: u64) {
+        let (asked_for, now) = (u64::from(self.throttled_chunk_bytes()), Instant::now());
         if let Some(time) = self.throttle_delay(bytes.abs_diff(asked_for)) {
             copying.due = match bytes > asked_for {
                 true => copying.due.max(now) + time,
@@ -468,8 +470,8 @@ impl MoveDriver {
 mod tests {
     use super::*;
 
-    fn after(remaining: u64, frozen: bool) -> ImportState {
-        let mut copying = ImportState::new(ShardCopyId(1), 1, false, Some(64 << 20));
+    fn after(remaining: u64, frozen: bool) -> ShardImportProgress {
+        let mut copying = ShardImportProgress::new(ShardCopyId(1), 1, false, Some(64 << 20));
         copying.last = Some((remaining, frozen));
         copying
     }
@@ -477,30 +479,31 @@ mod tests {
     /// Chunks are prefetched while much is left, then fetched singly; the freeze comes when almost nothing is left.
     #[tokio::test]
     async fn the_freeze_waits_until_next_to_nothing_is_left() {
-        let begun = ImportState::new(ShardCopyId(1), 0, false, Some(0));
-        assert!(!begun.is_closing() && !begun.should_freeze(), "not before the first piece");
-        let decided = |copying: ImportState| (copying.is_closing(), copying.should_freeze());
+        let begun = ShardImportProgress::new(ShardCopyId(1), 0, false, Some(0));
+        assert!(!begun.is_nearing_freeze() && !begun.should_freeze(), "not before the first piece");
+        let decided = |copying: ShardImportProgress| (copying.is_nearing_freeze(), copying.should_freeze());
         assert_eq!(decided(after(CLOSE_BYTES + 1, false)), (false, false));
         assert_eq!(decided(after(CLOSE_BYTES, false)), (true, false));
         assert_eq!(decided(after(FREEZE_BYTES_MAX, false)), (true, true));
-        assert_eq!(decided(ImportState { frozen: true, ..after(0, true) }), (false, false));
+        assert_eq!(decided(ShardImportProgress { frozen: true, ..after(0, true) }), (false, false));
     }
 
     /// Writers that keep pace with the copy do not block a move, whether they keep one chunk or much more outstanding.
     #[tokio::test]
     async fn busy_writers_do_not_put_the_freeze_off() {
-        let closing = ImportState { closing: CLOSING_CHUNKS_MAX, ..after(CLOSE_BYTES, false) };
+        let closing = ShardImportProgress { closing: CLOSING_CHUNKS_MAX, ..after(CLOSE_BYTES, false) };
         assert!(closing.should_freeze());
         let handed = (64 << 20) * COPY_ROUNDS_MAX + 1;
-        let outrun = ImportState { received_bytes: handed, ..after(100 << 20, false) };
-        assert!(outrun.is_closing() && outrun.should_freeze());
+        let outrun = ShardImportProgress { received_bytes: handed, ..after(100 << 20, false) };
+        assert!(outrun.is_nearing_freeze() && outrun.should_freeze());
     }
 
     /// A node that has sent everything and does not know of the freeze is lagging.
     #[tokio::test]
     async fn a_holder_may_lag() {
-        let frozen =
-            |remaining, knows| ImportState { frozen: true, ..after(remaining, knows) }.is_sender_lagging();
+        let frozen = |remaining, knows| {
+            ShardImportProgress { frozen: true, ..after(remaining, knows) }.is_sender_lagging()
+        };
         assert!(frozen(0, false));
         assert!(!frozen(1, false) && !frozen(0, true));
         assert!(!after(0, false).is_sender_lagging());

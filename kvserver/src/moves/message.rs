@@ -17,7 +17,7 @@ pub(super) const CHUNK_BYTES: u32 = 128 << 10;
 
 /// A request to the source's leader.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) enum MoveRequest {
+pub(super) enum MoveSourceRequest {
     /// Export a shard, and begin a copy of it.
     Begin {
         /// The source.
@@ -76,7 +76,7 @@ pub(super) enum MoveRequest {
 
 /// The source's reply.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) enum MoveReply {
+pub(super) enum MoveSourceReply {
     /// The copy was begun.
     Begun {
         /// About how much there is to copy, in bytes.
@@ -113,7 +113,7 @@ pub(super) enum MoveReply {
 }
 
 /// For the log, which must not contain a chunk's keys and values.
-impl fmt::Display for MoveReply {
+impl fmt::Display for MoveSourceReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Begun { .. } => f.write_str("the source has begun a copy"),
@@ -146,35 +146,38 @@ mod tests {
         let held = CopyResumePoint { space: SpaceId::DEFAULT, key, session, revision: Revision(7), bytes: 8 };
         let in_space = CopyResumePoint { space: SpaceId(6), ..held.clone() };
         let questions = [
-            (MoveRequest::Begin { group, shard, epoch }, vec![1, 0, 1, 2, 5]),
-            (MoveRequest::Next { copy, number: 6, bytes_max: 7 }, vec![1, 1, 3, 6, 7]),
-            (MoveRequest::Freeze { group, shard, to, epoch }, vec![1, 2, 1, 2, 4, 5]),
-            (MoveRequest::End { copy }, vec![1, 3, 3]),
+            (MoveSourceRequest::Begin { group, shard, epoch }, vec![1, 0, 1, 2, 5]),
+            (MoveSourceRequest::Next { copy, number: 6, bytes_max: 7 }, vec![1, 1, 3, 6, 7]),
+            (MoveSourceRequest::Freeze { group, shard, to, epoch }, vec![1, 2, 1, 2, 4, 5]),
+            (MoveSourceRequest::End { copy }, vec![1, 3, 3]),
             (
-                MoveRequest::Resume { group, shard, copy, number: 6, held },
+                MoveSourceRequest::Resume { group, shard, copy, number: 6, held },
                 vec![1, 4, 1, 2, 3, 6, 1, 2, b'k', b'y', 1, 9, 7, 8],
             ),
             (
-                MoveRequest::Resume { group, shard, copy, number: 6, held: in_space },
+                MoveSourceRequest::Resume { group, shard, copy, number: 6, held: in_space },
                 vec![1, 4, 1, 2, 3, 6, 2, 6, 2, b'k', b'y', 1, 9, 7, 8],
             ),
-            (MoveRequest::State { group, shard }, vec![1, 5, 1, 2]),
+            (MoveSourceRequest::State { group, shard }, vec![1, 5, 1, 2]),
         ];
         for (question, bytes) in questions {
             assert_eq!(proto::encode(&question), bytes, "{question:?}");
-            assert_eq!(proto::decode::<MoveRequest>(&bytes), Ok(question));
+            assert_eq!(proto::decode::<MoveSourceRequest>(&bytes), Ok(question));
         }
         let words = [
-            (MoveReply::Begun { bytes: 9, frozen: Some(epoch), copy }, vec![1, 0, 9, 1, 5, 3]),
-            (MoveReply::Piece { bytes: vec![8, 9], remaining: 1, frozen: None }, vec![1, 1, 2, 8, 9, 1, 0]),
-            (MoveReply::Ended, vec![1, 2]),
-            (MoveReply::Taken(Ok(())), vec![1, 3, 0]),
-            (MoveReply::NotLeader(Some(NodeId(2))), vec![1, 5, 1, 2]),
-            (MoveReply::State { frozen: Some(epoch) }, vec![1, 7, 1, 5]),
+            (MoveSourceReply::Begun { bytes: 9, frozen: Some(epoch), copy }, vec![1, 0, 9, 1, 5, 3]),
+            (
+                MoveSourceReply::Piece { bytes: vec![8, 9], remaining: 1, frozen: None },
+                vec![1, 1, 2, 8, 9, 1, 0],
+            ),
+            (MoveSourceReply::Ended, vec![1, 2]),
+            (MoveSourceReply::Taken(Ok(())), vec![1, 3, 0]),
+            (MoveSourceReply::NotLeader(Some(NodeId(2))), vec![1, 5, 1, 2]),
+            (MoveSourceReply::State { frozen: Some(epoch) }, vec![1, 7, 1, 5]),
         ];
         for (word, bytes) in words {
             assert_eq!(proto::encode(&word), bytes, "{word:?}");
-            assert_eq!(proto::decode::<MoveReply>(&bytes), Ok(word));
+            assert_eq!(proto::decode::<MoveSourceReply>(&bytes), Ok(word));
         }
     }
 }

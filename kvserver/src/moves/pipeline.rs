@@ -16,7 +16,7 @@ use crate::replica::Replica;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesOrdered, StreamExt};
-use proto::{Epoch, MoveCommand, MoveStep, PieceContinuation, ShardCopyId, ShardId, ShardLifecycleResult};
+use proto::{ChunkContinuation, Epoch, MoveCommand, MoveStep, ShardCopyId, ShardId, ShardLifecycleResult};
 use raftstore::ProposeError;
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ type ChunkProposal = BoxFuture<'static, ChunkProposalResult>;
 /// The result of proposing a chunk.
 pub(super) struct ChunkProposalResult {
     pub(super) number: u64,
-    pub(super) end: PieceContinuation,
+    pub(super) end: ChunkContinuation,
     /// How many bytes were left at the source after it.
     pub(super) remaining: u64,
     pub(super) answer: Result<ShardLifecycleResult, ProposeError>,
@@ -50,7 +50,7 @@ pub(super) enum PipelineEvent {
 }
 
 /// See the [module](self).
-pub(super) struct ChunkPipeline {
+pub(super) struct ChunkImportPipeline {
     replica: Arc<Replica>,
     shard: ShardId,
     epoch: Epoch,
@@ -62,7 +62,7 @@ pub(super) struct ChunkPipeline {
     proposed_bytes: u64,
 }
 
-impl ChunkPipeline {
+impl ChunkImportPipeline {
     /// Creates a pipeline that starts at chunk `next`.
     pub(super) fn new(
         replica: Arc<Replica>,
@@ -100,7 +100,7 @@ impl ChunkPipeline {
     }
 
     /// Proposes the latest received chunk, `number`, after all earlier ones.
-    pub(super) fn propose(&mut self, number: u64, piece: FetchedChunk, end: PieceContinuation) {
+    pub(super) fn propose(&mut self, number: u64, piece: FetchedChunk, end: ChunkContinuation) {
         let (replica, shard, epoch, copy) = (self.replica.clone(), self.shard, self.epoch, self.copy);
         let FetchedChunk { bytes, remaining, .. } = piece;
         let length = bytes.len() as u64;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{FreezeInterval as Freeze, MoveTracker as Progress};
+pub use self::{FreezeInterval as Freeze, MoveProgressTracker as Progress};
 
 /// How many finished moves are kept.
 pub const ENDED_MOVES_MAX: usize = 64;
@@ -115,7 +115,7 @@ impl FreezeInterval {
 }
 
 #[derive(Debug, Default)]
-struct MoveTable {
+struct MoveProgressTable {
     in_flight: BTreeMap<(ShardId, Epoch), MoveProgress>,
     /// Oldest first.
     ended: VecDeque<EndedMove>,
@@ -123,9 +123,9 @@ struct MoveTable {
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub struct MoveTracker(Mutex<MoveTable>);
+pub struct MoveProgressTracker(Mutex<MoveProgressTable>);
 
-impl MoveTracker {
+impl MoveProgressTracker {
     /// The moves that this node drives, by shard.
     pub fn under_way(&self) -> Vec<MoveProgress> {
         self.lock().in_flight.values().cloned().collect()
@@ -155,7 +155,7 @@ impl MoveTracker {
         MoveProgressGuard { progress: self.clone(), key: (shard, id) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, MoveTable> {
+    fn lock(&self) -> MutexGuard<'_, MoveProgressTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -163,7 +163,7 @@ impl MoveTracker {
 /// Keeps a move listed until it is dropped with its driver.
 #[derive(Debug)]
 pub(super) struct MoveProgressGuard {
-    progress: Arc<MoveTracker>,
+    progress: Arc<MoveProgressTracker>,
     key: (ShardId, Epoch),
 }
 
@@ -212,7 +212,7 @@ mod tests {
     /// A move is listed while its driver lives, and the history of finished moves is bounded.
     #[test]
     fn moves_are_listed_while_they_are_driven() {
-        let progress = Arc::new(MoveTracker::default());
+        let progress = Arc::new(MoveProgressTracker::default());
         for shard in 0..2 * ENDED_MOVES_MAX as u32 {
             let tracked = progress.track_move(&moving(shard));
             tracked.set_phase(MovePhase::Copying);

@@ -5,7 +5,7 @@
 //! the successor of a leader that did not log one. Must never drop or thaw based on a map that is older than the move.
 
 use super::failpoint::{Failpoint, hit_failpoint};
-use super::message::{CHUNK_BYTES, MoveReply, MoveRequest, WINDOW_CHUNKS};
+use super::message::{CHUNK_BYTES, MoveSourceReply, MoveSourceRequest, WINDOW_CHUNKS};
 use super::propose_step;
 use crate::machine::{CopyResumePoint, KvMachine, ShardCopyRefused};
 use crate::replica::{LocalReplicas, Replica};
@@ -29,7 +29,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A copy that this node serves.
-struct OutgoingCopy {
+struct OutgoingCopyState {
     group: GroupId,
     /// The number of the next chunk.
     next: u64,
@@ -39,14 +39,14 @@ struct OutgoingCopy {
     last_request_at: Instant,
 }
 
-impl OutgoingCopy {
+impl OutgoingCopyState {
     /// The cached reply with chunk `number`, if any.
     fn cached_chunk(&self, number: u64) -> Option<Bytes> {
         let back = usize::try_from(self.next.checked_sub(number)?).ok()?;
         self.cached_chunk.get(self.cached_chunk.len().checked_sub(back)?).cloned()
     }
 
-    fn cache_reply(&mut self, word: &MoveReply) {
+    fn cache_reply(&mut self, word: &MoveSourceReply) {
         self.cached_chunk.push_back(Bytes::from(proto::encode(word)));
         if self.cached_chunk.len() as u64 > WINDOW_CHUNKS {
             self.cached_chunk.pop_front();
@@ -56,17 +56,17 @@ impl OutgoingCopy {
 }
 
 /// See the [module](self).
-pub(crate) struct MoveSource {
+pub(crate) struct MoveSourceServer {
     replicas: Arc<LocalReplicas>,
-    copies: Mutex<BTreeMap<ShardCopyId, OutgoingCopy>>,
+    copies: Mutex<BTreeMap<ShardCopyId, OutgoingCopyState>>,
 }
 
-impl MoveSource {
+impl MoveSourceServer {
     pub(crate) fn new(replicas: Arc<LocalReplicas>) -> Self {
         Self { replicas, copies: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ShardCopyId, OutgoingCopy>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ShardCopyId, OutgoingCopyState>> {
         self.copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -77,47 +77,56 @@ impl MoveSource {
     pub(crate) async fn serve(&self, body: &[u8]) -> Result<Bytes, CallRejection> {
         let question = proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         let word = match question {
-            MoveRequest::Begin { group, shard, epoch } => self.begin_copy(group, shard, epoch).await,
-            MoveRequest::Resume { group, shard, copy, number, held } => {
+            MoveSourceRequest::Begin { group, shard, epoch } => self.begin_copy(group, shard, epoch).await,
+            MoveSourceRequest::Resume { group, shard, copy, number, held } => {
                 self.resume_copy(group, shard, copy, number, &held).await
             }
-            MoveRequest::Next { copy, number, bytes_max } => {
+            MoveSourceRequest::Next { copy, number, bytes_max } => {
                 let handed = self.fetch_chunk(copy, number, bytes_max as usize);
-                return Ok(handed.unwrap_or_else(|| Bytes::from(proto::encode(&MoveReply::Ended))));
+                return Ok(handed.unwrap_or_else(|| Bytes::from(proto::encode(&MoveSourceReply::Ended))));
             }
-            MoveRequest::Freeze { group, shard, to, epoch } => {
-                self.freeze(group, MoveCommand { shard, epoch, step: MoveStep::Freeze { to } }).await
+            MoveSourceRequest::Freeze { group, shard, to, epoch } => {
+                self.freeze_shard(group, MoveCommand { shard, epoch, step: MoveStep::Freeze { to } }).await
             }
-            MoveRequest::End { copy } => {
+            MoveSourceRequest::End { copy } => {
                 self.end_copy(copy);
-                Ok(MoveReply::Done)
+                Ok(MoveSourceReply::Done)
             }
-            MoveRequest::State { group, shard } => self.freeze_state(group, shard),
+            MoveSourceRequest::State { group, shard } => self.freeze_status_reply(group, shard),
         };
         let (Ok(word) | Err(word)) = word;
         Ok(Bytes::from(proto::encode(&word)))
     }
 
     /// The replica, if it is the leader.
-    fn leader_replica(&self, group: GroupId) -> Result<Arc<Replica>, MoveReply> {
-        let replica = self.replicas.get(group).ok_or(MoveReply::NotLeader(None))?;
+    fn leader_replica(&self, group: GroupId) -> Result<Arc<Replica>, MoveSourceReply> {
+        let replica = self.replicas.get(group).ok_or(MoveSourceReply::NotLeader(None))?;
         match replica.group.status() {
             status if status.role == RaftRole::Leader => Ok(replica),
-            status => Err(MoveReply::NotLeader(status.leader)),
+            status => Err(MoveSourceReply::NotLeader(status.leader)),
         }
     }
 
-    fn freeze_state(&self, group: GroupId, shard: ShardId) -> Result<MoveReply, MoveReply> {
+    fn freeze_status_reply(
+        &self,
+        group: GroupId,
+        shard: ShardId,
+    ) -> Result<MoveSourceReply, MoveSourceReply> {
         let frozen = self.leader_replica(group)?.group.read_stale(|machine| frozen_epoch(machine, shard));
-        Ok(MoveReply::State { frozen })
+        Ok(MoveSourceReply::State { frozen })
     }
 
     /// Exports the shard, so that any replica can resume the copy, and begins the copy.
-    async fn begin_copy(&self, group: GroupId, shard: ShardId, epoch: Epoch) -> Result<MoveReply, MoveReply> {
+    async fn begin_copy(
+        &self,
+        group: GroupId,
+        shard: ShardId,
+        epoch: Epoch,
+    ) -> Result<MoveSourceReply, MoveSourceReply> {
         let replica = self.leader_replica(group)?;
         let answer = propose_step(&replica, MoveCommand { shard, epoch, step: MoveStep::Export }).await?;
         if answer.is_err() {
-            return Ok(MoveReply::Taken(answer));
+            return Ok(MoveSourceReply::Taken(answer));
         }
         let begun = replica.group.read_stale(|machine| {
             let exported = machine.exports().into_iter().find(|(of, by, _)| (*of, *by) == (shard, epoch));
@@ -130,8 +139,8 @@ impl MoveSource {
                 self.register_copy(group, copy, 0);
                 word
             }
-            Ok(None) => MoveReply::Busy("too much has changed at once".to_owned()),
-            Err(refused) => MoveReply::Busy(refused.to_string()),
+            Ok(None) => MoveSourceReply::Busy("too much has changed at once".to_owned()),
+            Err(refused) => MoveSourceReply::Busy(refused.to_string()),
         })
     }
 
@@ -143,7 +152,7 @@ impl MoveSource {
         copy: ShardCopyId,
         number: u64,
         held: &CopyResumePoint,
-    ) -> Result<MoveReply, MoveReply> {
+    ) -> Result<MoveSourceReply, MoveSourceReply> {
         let replica = self.leader_replica(group)?;
         // Everything that the other node had applied when it sent its chunks is committed; this replica must have applied it
         // too.
@@ -155,15 +164,15 @@ impl MoveSource {
                 self.register_copy(group, copy, number);
                 word
             }
-            Ok(Err(ShardCopyRefused::NotExported { .. })) => MoveReply::Ended,
-            Ok(Err(refused)) => MoveReply::Busy(refused.to_string()),
-            Err(error) => MoveReply::Busy(error.to_string()),
+            Ok(Err(ShardCopyRefused::NotExported { .. })) => MoveSourceReply::Ended,
+            Ok(Err(refused)) => MoveSourceReply::Busy(refused.to_string()),
+            Err(error) => MoveSourceReply::Busy(error.to_string()),
         })
     }
 
     fn register_copy(&self, group: GroupId, copy: ShardCopyId, next: u64) {
         let begun =
-            OutgoingCopy { group, next, cached_chunk: VecDeque::new(), last_request_at: Instant::now() };
+            OutgoingCopyState { group, next, cached_chunk: VecDeque::new(), last_request_at: Instant::now() };
         self.lock().insert(copy, begun);
     }
 
@@ -182,7 +191,7 @@ impl MoveSource {
         let bytes_max = bytes_max.clamp(1, CHUNK_BYTES_MAX);
         while copy.next <= number {
             let step = replica.group.read_stale(|machine| machine.shard_copy_next(token, bytes_max)).ok()?;
-            copy.cache_reply(&MoveReply::Piece {
+            copy.cache_reply(&MoveSourceReply::Piece {
                 bytes: step.bytes,
                 remaining: step.remaining,
                 frozen: step.frozen,
@@ -191,7 +200,11 @@ impl MoveSource {
         copy.cached_chunk(number)
     }
 
-    async fn freeze(&self, group: GroupId, command: MoveCommand<'_>) -> Result<MoveReply, MoveReply> {
+    async fn freeze_shard(
+        &self,
+        group: GroupId,
+        command: MoveCommand<'_>,
+    ) -> Result<MoveSourceReply, MoveSourceReply> {
         let replica = self.leader_replica(group)?;
         let (node, shard) = (replica.group.status().node, command.shard);
         hit_failpoint(node, shard, Failpoint::BeforeFreeze).await;
@@ -199,7 +212,7 @@ impl MoveSource {
         if taken == Ok(Ok(())) {
             hit_failpoint(node, shard, Failpoint::Frozen).await;
         }
-        Ok(MoveReply::Taken(taken?))
+        Ok(MoveSourceReply::Taken(taken?))
     }
 
     fn end_copy(&self, token: ShardCopyId) {
@@ -222,9 +235,9 @@ impl MoveSource {
 }
 
 /// The reply to a request that began or resumed a copy.
-fn copy_begun_reply(machine: &KvMachine, shard: ShardId, copy: ShardCopyId) -> MoveReply {
+fn copy_begun_reply(machine: &KvMachine, shard: ShardId, copy: ShardCopyId) -> MoveSourceReply {
     let view = machine.shards().find(|view| view.shard == shard);
-    MoveReply::Begun {
+    MoveSourceReply::Begun {
         bytes: view.map_or(0, |view| view.usage.bytes),
         frozen: frozen_epoch(machine, shard),
         copy,
@@ -238,7 +251,7 @@ fn frozen_epoch(machine: &KvMachine, shard: ShardId) -> Option<Epoch> {
     }
 }
 
-impl From<ProposeError> for MoveReply {
+impl From<ProposeError> for MoveSourceReply {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::NotLeader { leader, .. } => Self::NotLeader(leader),

@@ -2,8 +2,8 @@
 //!
 //! Chooses which node to ask, for how long, and which next. Must never treat a timeout as a reply that the copy is unknown.
 
-use super::message::{MOVE_SERVICE, MoveReply, MoveRequest};
-use super::source::MoveSource;
+use super::message::{MOVE_SERVICE, MoveSourceReply, MoveSourceRequest};
+use super::source::MoveSourceServer;
 use crate::machine::check_piece;
 use crate::replica::LocalReplicas;
 use crate::routing::routes::RoutingTable;
@@ -51,15 +51,15 @@ enum ChunkFetchResult {
 /// this build.
 fn classify_chunk_reply(holder: NodeId, answer: Result<Bytes, CallError>) -> ChunkFetchResult {
     let word = match answer {
-        Ok(answer) => proto::decode::<MoveReply>(&answer).map_err(|error| error.to_string()),
+        Ok(answer) => proto::decode::<MoveSourceReply>(&answer).map_err(|error| error.to_string()),
         Err(error) => Err(error.to_string()),
     };
     match word {
-        Ok(MoveReply::Piece { bytes, remaining, frozen }) => match check_piece(&bytes) {
+        Ok(MoveSourceReply::Piece { bytes, remaining, frozen }) => match check_piece(&bytes) {
             Ok(()) => ChunkFetchResult::Chunk(FetchedChunk { holder, bytes, remaining, frozen }),
             Err(why) => ChunkFetchResult::Unreadable(why),
         },
-        Ok(MoveReply::Ended) => ChunkFetchResult::Ended,
+        Ok(MoveSourceReply::Ended) => ChunkFetchResult::Ended,
         Ok(other) => ChunkFetchResult::Inconclusive(other.to_string()),
         Err(why) => ChunkFetchResult::Inconclusive(why),
     }
@@ -72,7 +72,7 @@ pub(super) struct MoveSourceClient {
     pub(super) controller: Arc<ControllerHandle>,
     pub(super) replicas: Arc<LocalReplicas>,
     /// Serves the copy directly if this node also leads the source group.
-    pub(super) source: Arc<MoveSource>,
+    pub(super) source: Arc<MoveSourceServer>,
     /// The source.
     pub(super) from: GroupId,
     /// Why this build could not decode a chunk from the source, once that has happened.
@@ -89,7 +89,10 @@ impl MoveSourceClient {
     ///
     /// # Errors
     /// Why no answer came within [`REQUEST_TIMEOUT`].
-    pub(super) async fn call_leader(&self, question: &MoveRequest) -> Result<(NodeId, MoveReply), String> {
+    pub(super) async fn call_leader(
+        &self,
+        question: &MoveSourceRequest,
+    ) -> Result<(NodeId, MoveSourceReply), String> {
         let until = Instant::now() + REQUEST_TIMEOUT;
         let mut leader = self.leader();
         let mut why = "the source has no leader".to_owned();
@@ -100,8 +103,8 @@ impl MoveSourceClient {
             };
             let left = until.saturating_duration_since(Instant::now());
             let answer = self.call_node(node, &address, question, left).await;
-            match answer.map(|answer| proto::decode::<MoveReply>(&answer)) {
-                Ok(Ok(MoveReply::NotLeader(next))) => {
+            match answer.map(|answer| proto::decode::<MoveSourceReply>(&answer)) {
+                Ok(Ok(MoveSourceReply::NotLeader(next))) => {
                     leader = next.and_then(|next| Some((next, self.address_of(next)?)));
                     sleep(RETRY_DELAY / 4).await;
                 }
@@ -124,7 +127,7 @@ impl MoveSourceClient {
         (copy, number, bytes_max): (ShardCopyId, u64, u32),
         patience: Duration,
     ) -> Option<FetchedChunk> {
-        let question = MoveRequest::Next { copy, number, bytes_max };
+        let question = MoveSourceRequest::Next { copy, number, bytes_max };
         let until = Instant::now() + patience;
         loop {
             let mut unheard = false;
@@ -155,7 +158,7 @@ impl MoveSourceClient {
     pub(super) async fn end_copy(&self, holder: NodeId, copy: ShardCopyId) {
         let Some(address) = self.address_of(holder) else { return };
         if let Err(error) =
-            self.call_node(holder, &address, &MoveRequest::End { copy }, REQUEST_TIMEOUT).await
+            self.call_node(holder, &address, &MoveSourceRequest::End { copy }, REQUEST_TIMEOUT).await
         {
             tracing::debug!(%copy, %error, "cannot notify the source that a copy has ended");
         }
@@ -165,7 +168,7 @@ impl MoveSourceClient {
         &self,
         node: NodeId,
         address: &str,
-        question: &MoveRequest,
+        question: &MoveSourceRequest,
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
         let body = Bytes::from(proto::encode(question));
@@ -212,7 +215,7 @@ mod tests {
     #[test]
     fn only_pieces_that_can_be_read_are_handed_on() {
         let answered = |bytes: &[u8]| {
-            let word = MoveReply::Piece { bytes: bytes.to_vec(), remaining: 1, frozen: None };
+            let word = MoveSourceReply::Piece { bytes: bytes.to_vec(), remaining: 1, frozen: None };
             classify_chunk_reply(NodeId(2), Ok(Bytes::from(proto::encode(&word))))
         };
         for good in [&b""[..], b"\x02", b"\x02\x00\x07", b"\x03\x0a\x05", b"\x04\x0a\x05"] {
@@ -233,7 +236,7 @@ mod tests {
                 "{said:?} of {bad:?}"
             );
         }
-        let ended = Ok(Bytes::from(proto::encode(&MoveReply::Ended)));
+        let ended = Ok(Bytes::from(proto::encode(&MoveSourceReply::Ended)));
         assert!(matches!(classify_chunk_reply(NodeId(2), ended), ChunkFetchResult::Ended));
         for unheard in [Ok(Bytes::from_static(b"\x02")), Err(CallError::MaybeDelivered("late".to_owned()))] {
             assert!(matches!(classify_chunk_reply(NodeId(2), unheard), ChunkFetchResult::Inconclusive(_)));

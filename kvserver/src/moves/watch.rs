@@ -10,11 +10,11 @@ use std::time::Duration;
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{ReplicaInspector as Watch, ReplicaSummary as Seen};
+pub use self::{ReplicaSummary as Seen, TestReplicaInspector as Watch};
 
 /// A test's handle to a node's replicas, which may outlive the node.
 #[derive(Clone)]
-pub struct ReplicaInspector {
+pub struct TestReplicaInspector {
     replicas: Arc<LocalReplicas>,
     controller: Arc<ControllerHandle>,
 }
@@ -34,7 +34,7 @@ pub struct ReplicaSummary {
     pub is_swept: bool,
 }
 
-impl ReplicaInspector {
+impl TestReplicaInspector {
     pub(crate) fn new(replicas: Arc<LocalReplicas>, controller: Arc<ControllerHandle>) -> Self {
         Self { replicas, controller }
     }

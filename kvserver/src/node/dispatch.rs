@@ -2,17 +2,17 @@
 
 use super::frontend::{LEARN_TIME_MAX, NodeService, millis};
 use crate::encoded;
-use crate::request::{ReadAfterWrite, RequestOptions, RequestScope};
+use crate::request::{BatchRoutingOptions, ReadAfterWriteTokens, RequestMetadata};
 use crate::routing::retry::execute_with_retries;
-use crate::service::{BatchCall, ClusterView, Service, Transaction, wait_for_changes};
+use crate::service::{BatchWithDeadline, ClusterView, Service, Transaction, wait_for_changes};
 use crate::transactions::coordinator::TransactionSizeClass;
 use crate::watching::selection::WatchSelection;
-use crate::watching::watcher::Watcher;
+use crate::watching::watcher::ActiveWatchStream;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use proto::request::{
-    self, BatchResults, Cluster, EncodedBatchReply, Group, Node, Operation, OperationBatch, Reply, Request,
-    WatchRequest,
+    self, BatchResults, ClusterTopology, EncodedBatchReply, Operation, OperationBatch, Reply, Request,
+    TopologyGroup, TopologyNode, WatchRequest,
 };
 use proto::{BatchRequest, Code, Error, Level, NodeId, SpaceId, WriteToken};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,10 +28,10 @@ impl NodeService {
     pub(super) fn dispatch<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Reply, Error>> {
         let Request { space, deadline, request_id, operation, .. } = request;
         let (named, coordinator) =
-            (RequestScope { space, deadline: deadline.into(), request_id }, &self.coordinator);
+            (RequestMetadata { space, deadline: deadline.into(), request_id }, &self.coordinator);
         match operation {
             Operation::Batch { message, after } => self.execute_batch(space, message, after).boxed(),
-            Operation::Items(items) => self.execute_items(named, items).boxed(),
+            Operation::Items(items) => self.execute_operation_batch(named, items).boxed(),
             Operation::Transaction(transaction) => self.transact(named, transaction).boxed(),
             Operation::Lease(ask) => Box::pin(async move {
                 self.require_level(Level::SPACES)?;
@@ -51,7 +51,7 @@ impl NodeService {
                     .map(Reply::Numbered)
             }),
             Operation::ForgetSequence { prefix } => Box::pin(async move {
-                coordinator.forget_sequence(self.resolve_scope(named).await?, prefix).await.map(Reply::Done)
+                coordinator.delete_sequence(self.resolve_scope(named).await?, prefix).await.map(Reply::Done)
             }),
             Operation::RaiseSequence { prefix, last } => Box::pin(async move {
                 coordinator
@@ -78,19 +78,28 @@ impl NodeService {
     }
 
     /// Looks up the space of an operation that the first release does not have.
-    async fn resolve_scope(&self, named: RequestScope<&str>) -> Result<RequestScope, Error> {
+    async fn resolve_scope(&self, named: RequestMetadata<&str>) -> Result<RequestMetadata, Error> {
         self.require_level(Level::SPACES)?;
-        let RequestScope { space, deadline, request_id } = named;
-        Ok(RequestScope { space: self.resolve_space(space, deadline).await?, deadline, request_id })
+        let RequestMetadata { space, deadline, request_id } = named;
+        Ok(RequestMetadata { space: self.resolve_space(space, deadline).await?, deadline, request_id })
     }
 
-    fn cluster_for_clients(&self) -> Result<Cluster, Error> {
+    fn cluster_for_clients(&self) -> Result<ClusterTopology, Error> {
         let ClusterView { cluster: name, epoch, shards, nodes, groups, shard_groups: ranges, .. } =
             self.cluster();
-        let nodes = nodes.into_iter().map(|node| Node { id: NodeId(node.id), http: node.http }).collect();
-        let groups = groups.iter().map(|it| Group::new(it.id, it.leader, it.term, &it.replicas)).collect();
-        let cluster =
-            Cluster { name, epoch, shards, limits: self.limits(), nodes, groups, shard_groups: Vec::new() };
+        let nodes =
+            nodes.into_iter().map(|node| TopologyNode { id: NodeId(node.id), http: node.http }).collect();
+        let groups =
+            groups.iter().map(|it| TopologyGroup::new(it.id, it.leader, it.term, &it.replicas)).collect();
+        let cluster = ClusterTopology {
+            name,
+            epoch,
+            shards,
+            limits: self.limits(),
+            nodes,
+            groups,
+            shard_groups: Vec::new(),
+        };
         cluster.with_shard_ranges(&ranges).map_err(|why| Error::new(Code::Unavailable, why))
     }
 
@@ -114,11 +123,13 @@ impl NodeService {
             return Err(Error::new(Code::BadRequest, "only nodes ask shards to take part in transactions"));
         }
         let time = Duration::from_millis(u64::from(batch.deadline_ms)).min(self.batch_time_max);
-        let (deadline, after) = (Instant::now() + time, ReadAfterWrite::from_tokens(&after));
-        let options = RequestOptions::new(space, deadline, batch.request_id);
-        let options = RequestOptions { consistency: batch.consistency, after: after.as_ref(), ..options };
+        let (deadline, after) = (Instant::now() + time, ReadAfterWriteTokens::from_tokens(&after));
+        let options = BatchRoutingOptions::new(space, deadline, batch.request_id);
+        let options =
+            BatchRoutingOptions { consistency: batch.consistency, after: after.as_ref(), ..options };
         let span = tracing::debug_span!("batch", id = %format_args!("{:032x}", batch.request_id));
-        let (mut routed, forwarded) = self.router.route_counted(&batch.items, options).instrument(span).await;
+        let (mut routed, forwarded) =
+            self.router.route_and_count_forwards(&batch.items, options).instrument(span).await;
         if space != SpaceId::DEFAULT {
             Box::pin(self.translate_space_errors((space, name), &mut routed.answers, deadline)).await;
         }
@@ -126,12 +137,23 @@ impl NodeService {
         Ok(Reply::Batch(EncodedBatchReply { reply, epoch: self.router.routes.epoch(), forwarded }))
     }
 
-    async fn execute_items(&self, named: RequestScope<&str>, items: OperationBatch) -> Result<Reply, Error> {
-        let RequestScope { space: name, deadline, request_id } = named;
+    async fn execute_operation_batch(
+        &self,
+        named: RequestMetadata<&str>,
+        items: OperationBatch,
+    ) -> Result<Reply, Error> {
+        let RequestMetadata { space: name, deadline, request_id } = named;
         let OperationBatch { operations, consistency, after, idempotency_key, answer_bytes_max } = items;
-        let call =
-            BatchCall { operations, consistency, deadline, request_id, idempotency_key, answer_bytes_max };
-        let (space, after) = (self.resolve_space(name, deadline).await?, ReadAfterWrite::from_tokens(&after));
+        let call = BatchWithDeadline {
+            operations,
+            consistency,
+            deadline,
+            request_id,
+            idempotency_key,
+            answer_bytes_max,
+        };
+        let (space, after) =
+            (self.resolve_space(name, deadline).await?, ReadAfterWriteTokens::from_tokens(&after));
         let router = &*self.router;
         let (mut answers, lag) =
             execute_with_retries(router, &self.stamps, router.shards, space, &call, after.as_ref()).await;
@@ -145,10 +167,10 @@ impl NodeService {
 
     async fn transact(
         &self,
-        named: RequestScope<&str>,
+        named: RequestMetadata<&str>,
         request: request::Transaction,
     ) -> Result<Reply, Error> {
-        let RequestScope { space, deadline, request_id } = named;
+        let RequestMetadata { space, deadline, request_id } = named;
         if request.reliance.is_none() {
             self.require_level(Level::SPACES)?;
         }
@@ -177,19 +199,22 @@ impl NodeService {
         // Not `self.require_level`: a node without a map must not assume the level, since earlier builds misread range guards.
         self.router.routes.map()?;
         self.router.require_level(Level::RANGES)?;
-        self.coordinator.commit_extended(transaction, *reliance, &id).await.map(Reply::Extended)
+        self.coordinator.commit_with_dependencies(transaction, *reliance, &id).await.map(Reply::Extended)
     }
 
-    async fn open_watch(&self, named: RequestScope<&str>, request: WatchRequest) -> Result<Reply, Error> {
+    async fn open_watch(&self, named: RequestMetadata<&str>, request: WatchRequest) -> Result<Reply, Error> {
         let (WatchRequest { watched, values, token, wait }, began) = (request, Instant::now());
-        let RequestScope { space, deadline, .. } = self.resolve_scope(named).await?;
+        let RequestMetadata { space, deadline, .. } = self.resolve_scope(named).await?;
         let (hub, selection) = (self.hub.clone(), WatchSelection { space, watched, values });
-        let watch = match Watcher::start(hub, self.cluster.clone(), selection, token.as_deref(), deadline)
-            .await
-        {
-            Ok(watcher) => Box::new(watcher),
-            Err(error) => return Err(self.translate_space_error(named.space, space, error, deadline).await),
-        };
+        let watch =
+            match ActiveWatchStream::start(hub, self.cluster.clone(), selection, token.as_deref(), deadline)
+                .await
+            {
+                Ok(watcher) => Box::new(watcher),
+                Err(error) => {
+                    return Err(self.translate_space_error(named.space, space, error, deadline).await);
+                }
+            };
         match wait {
             Some(wait) => wait_for_changes(watch, began, wait, token.is_some()).await.map(Reply::Changes),
             None => Ok(Reply::Watch(watch)),

@@ -3,21 +3,21 @@
 use super::{process, telemetry};
 use crate::config::NodeConfig;
 use crate::leadership::monitor;
-use crate::leadership::transfer::Leadership;
+use crate::leadership::transfer::LeaderTransferService;
 use crate::machine::{KvMachine, StoreUsage};
-use crate::moves::{EndedMove, MoveProgress, MoveTracker};
+use crate::moves::{EndedMove, MoveProgress, MoveProgressTracker};
 use crate::reconcile::replica_reconciler::expected_groups;
 use crate::replica::{self, Replica};
 use crate::routing::router::Router;
-use crate::routing::stamps::StampAllocator;
+use crate::routing::stamps::SessionStampAllocator;
 use crate::service::{
-    ClusterGroup, ClusterLimits, ClusterNode, ClusterView, DiskSpaceStatus, EndedMoveStatus,
-    ExtraMetricsHook, FollowerStatus, GroupStatus, LeaseStatus, MetricKind, MetricsText, MoveStatus,
-    NodeStatus, Role, Service, SnapshotStatus, SpacesJson, TransferError, UpgradeJson, WatchStatus,
+    ClusterSizeLimits, ClusterView, ClusterViewGroup, ClusterViewNode, DiskSpaceStatus, EndedMoveStatus,
+    ExtraMetricsHook, FollowerStatus, GroupReplicaStatus, LeaderTransferError, LeaseStatus, MetricKind,
+    MetricsText, MoveStatus, NodeStatus, Role, Service, SnapshotStatus, SpacesJson, UpgradeJson, WatchStatus,
     WatchTarget,
 };
-use crate::startup::voter_readiness::VoterReadiness;
-use crate::transactions::ShardClient;
+use crate::startup::voter_readiness::VoterReadinessGate;
+use crate::transactions::InternalShardClient;
 use crate::transactions::coordinator::TransactionCoordinator;
 use crate::watching::dispatcher::WatchDispatcher;
 use futures_util::future::{BoxFuture, FutureExt};
@@ -26,7 +26,7 @@ use proto::{
     ClusterMap, ControllerChange, ControllerReply, DEFAULT_SPACE, Epoch, Error, GroupId, GroupView, LeaseId,
     Level, Limits, NodeId, ShardMap, SpaceId, SpaceStatus,
 };
-use raftstore::{Address, DiskHeadroom, Host};
+use raftstore::{Address, DiskSpaceMeasurement, Host};
 use shardctrler::{ControllerHandle, ExecuteError, ShardMovePlan};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -45,10 +45,10 @@ const DISK_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The cached disk usage. May block: concurrent callers wait for a running measurement.
 #[derive(Default)]
-pub(super) struct DiskUsage(Mutex<Option<(Instant, u64)>>);
+pub(super) struct DiskUsageCache(Mutex<Option<(Instant, u64)>>);
 
-impl DiskUsage {
-    fn bytes<E>(&self, measure: impl FnOnce() -> Result<u64, E>) -> Result<u64, E> {
+impl DiskUsageCache {
+    fn get_or_measure<E>(&self, measure: impl FnOnce() -> Result<u64, E>) -> Result<u64, E> {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         match *last {
@@ -71,16 +71,16 @@ pub(crate) struct NodeService {
     pub(super) router: Arc<Router>,
     pub(super) hub: Arc<WatchDispatcher>,
     pub(super) controller: Arc<ControllerHandle>,
-    pub(super) leadership: Arc<Leadership>,
-    pub(super) moves: Arc<MoveTracker>,
-    pub(super) voter_readiness: Arc<VoterReadiness>,
-    pub(super) stamps: StampAllocator,
+    pub(super) leadership: Arc<LeaderTransferService>,
+    pub(super) moves: Arc<MoveProgressTracker>,
+    pub(super) voter_readiness: Arc<VoterReadinessGate>,
+    pub(super) stamps: SessionStampAllocator,
     pub(super) coordinator: TransactionCoordinator,
     pub(super) cluster: String,
     pub(super) members: BTreeMap<NodeId, Address>,
     /// The maximum timeout of a batch, whatever timeout it requests.
     pub(super) batch_time_max: Duration,
-    pub(super) disk: DiskUsage,
+    pub(super) disk: DiskUsageCache,
     pub(super) started: Instant,
     /// Whether the disk was emptied at startup because it was restored from an older copy.
     pub(super) is_renewed: bool,
@@ -93,23 +93,23 @@ impl NodeService {
         config: &NodeConfig,
         router: Arc<Router>,
         controller: Arc<ControllerHandle>,
-        voter_readiness: Arc<VoterReadiness>,
-        leadership: Arc<Leadership>,
+        voter_readiness: Arc<VoterReadinessGate>,
+        leadership: Arc<LeaderTransferService>,
     ) -> Self {
         let http_time_max = Duration::from_millis(config.http.timeout_ms_max);
         Self {
-            coordinator: TransactionCoordinator::new(ShardClient::new(router.clone())),
+            coordinator: TransactionCoordinator::new(InternalShardClient::new(router.clone())),
             hub: Arc::new(WatchDispatcher::new(router.clone())),
             router,
             controller,
             leadership,
             moves: Arc::default(),
             voter_readiness,
-            stamps: StampAllocator::default(),
+            stamps: SessionStampAllocator::default(),
             cluster: config.cluster.clone(),
             members: config.members.clone(),
             batch_time_max: http_time_max.saturating_sub(BATCH_GRACE).max(http_time_max / 2),
-            disk: DiskUsage::default(),
+            disk: DiskUsageCache::default(),
             started: Instant::now(),
             is_renewed: false,
             more_metrics: None,
@@ -169,7 +169,7 @@ impl Service for NodeService {
             // The change holds whether or not this node learns of it in time.
             if !self.controller.learns_of(reply.epoch(), time_left(deadline).min(LEARN_TIME_MAX)).await {
                 let (node, epoch) = (self.router.host.node(), reply.epoch());
-                tracing::warn!(%node, %epoch, "a change was made that this node has not heard of yet");
+                tracing::warn!(%node, %epoch, "this node has not applied a map change yet");
             }
             let added = match reply {
                 ControllerReply::SpaceAdded { space, .. } => Some((space, SpaceStatus::Live)),
@@ -199,8 +199,8 @@ impl Service for NodeService {
         group: GroupId,
         node: NodeId,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<u64, TransferError>> {
-        self.leadership.transfer(expect, group, node, deadline).boxed()
+    ) -> BoxFuture<'_, Result<u64, LeaderTransferError>> {
+        self.leadership.transfer_leader(expect, group, node, deadline).boxed()
     }
 
     fn upgrade(&self, deadline: Instant) -> BoxFuture<'_, Result<UpgradeJson, Error>> {
@@ -221,14 +221,14 @@ impl Service for NodeService {
             cluster: self.cluster.clone(),
             epoch: 0,
             shards: self.router.shards,
-            limits: ClusterLimits { key_bytes_max, value_bytes_max, batch_bytes_max },
+            limits: ClusterSizeLimits { key_bytes_max, value_bytes_max, batch_bytes_max },
             nodes: Vec::new(),
             groups: Vec::new(),
             shard_groups: Vec::new(),
         };
         let Ok(map) = self.router.routes.map() else {
             let node =
-                |(id, address): (&NodeId, &Address)| ClusterNode { id: id.0, http: address.http.clone() };
+                |(id, address): (&NodeId, &Address)| ClusterViewNode { id: id.0, http: address.http.clone() };
             view.nodes = self.members.iter().map(node).collect();
             return view;
         };
@@ -236,7 +236,7 @@ impl Service for NodeService {
         view.nodes = map
             .nodes
             .iter()
-            .map(|node| ClusterNode { id: node.node.0, http: node.spec.http.clone() })
+            .map(|node| ClusterViewNode { id: node.node.0, http: node.spec.http.clone() })
             .collect();
         let data = map.groups.iter().filter(|view| view.group != GroupId::CONTROLLER);
         view.groups = data.map(|group| self.group_view(group)).collect();
@@ -255,7 +255,7 @@ impl Service for NodeService {
             tracing::warn!(node = %self.router.host.node(), %why, "{what} is not known and shown as 0");
             0
         };
-        let disk_bytes = self.disk.bytes(|| self.router.host.disk_bytes());
+        let disk_bytes = self.disk.get_or_measure(|| self.router.host.disk_bytes());
         NodeStatus {
             id: self.router.host.node().0,
             cluster: self.cluster.clone(),
@@ -308,7 +308,7 @@ impl Service for NodeService {
         into.single("flotilla_clock_seconds", MetricKind::Gauge, help, clock);
         process::write_metrics(into);
         telemetry::write_node_metrics(&self.router, self.controller.group(), into);
-        monitor::metrics(&self.leadership, into);
+        monitor::write_metrics(&self.leadership, into);
         let watchers = self.hub.watcher_count();
         into.single("flotilla_watchers", MetricKind::Gauge, "Watches that are open here.", watchers);
         if let Some(more) = &self.more_metrics {
@@ -358,7 +358,7 @@ impl NodeService {
                 watchers: watchers as u64,
             }
         };
-        self.hub.selections(LISTED_MAX).into_iter().map(status).collect()
+        self.hub.watched_key_counts(LISTED_MAX).into_iter().map(status).collect()
     }
 
     /// See [`Service::readiness`].
@@ -395,12 +395,12 @@ impl NodeService {
     }
 
     /// A group as this node knows it: by its own replica, where it has one, or by the map.
-    fn group_view(&self, view: &GroupView) -> ClusterGroup {
+    fn group_view(&self, view: &GroupView) -> ClusterViewGroup {
         let id = view.group;
         match self.router.replica_of(id) {
             Some(replica) => {
                 let status = replica.group.status();
-                ClusterGroup {
+                ClusterViewGroup {
                     id: id.0,
                     leader: status.leader.map(|leader| leader.0),
                     term: status.term,
@@ -408,7 +408,7 @@ impl NodeService {
                     replicas: status.members.keys().map(|node| node.0).collect(),
                 }
             }
-            None => ClusterGroup {
+            None => ClusterViewGroup {
                 id: id.0,
                 leader: view.leader.map(|leader| leader.0),
                 term: 0,
@@ -433,7 +433,7 @@ pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn disk_room_status(room: DiskHeadroom) -> DiskSpaceStatus {
+fn disk_room_status(room: DiskSpaceMeasurement) -> DiskSpaceStatus {
     DiskSpaceStatus {
         room_bytes: room.space.room(),
         needed_bytes: room.needed,
@@ -472,13 +472,13 @@ fn ended_move_status(of: EndedMove) -> EndedMoveStatus {
     }
 }
 
-fn group_status(status: &raftstore::GroupStatus, usage: StoreUsage, serving: bool) -> GroupStatus {
+fn group_status(status: &raftstore::GroupStatus, usage: StoreUsage, serving: bool) -> GroupReplicaStatus {
     let last_index = status.last_index.unwrap_or(0);
     let follower = |(node, matched): (&NodeId, &Option<u64>)| {
         let matched_index = matched.unwrap_or(0);
         FollowerStatus { node: node.0, matched_index, lag_entries: last_index.saturating_sub(matched_index) }
     };
-    GroupStatus {
+    GroupReplicaStatus {
         id: status.group.0,
         role: match status.role {
             raftstore::RaftRole::Leader => Role::Leader,
@@ -525,12 +525,13 @@ mod tests {
         let voter_readiness = voter_readiness(router);
         voter_readiness.observe_map(&ClusterMap { groups: vec![], ..map.clone() });
         controller.learn(map);
-        let leadership = Leadership::new(router.host.clone(), controller.clone(), router.replicas.clone());
+        let leadership =
+            LeaderTransferService::new(router.host.clone(), controller.clone(), router.replicas.clone());
         (NodeService::new(&config, router.clone(), controller, voter_readiness.into(), leadership), tasks)
     }
 
-    fn voter_readiness(router: &Router) -> VoterReadiness {
-        VoterReadiness::new(router.host.node(), router.host.incarnation(), true)
+    fn voter_readiness(router: &Router) -> VoterReadinessGate {
+        VoterReadinessGate::new(router.host.node(), router.host.incarnation(), true)
     }
 
     /// A starting node is not ready while a group lacks its vote.
@@ -584,12 +585,12 @@ mod tests {
     /// The node measures the disk again once the last measurement is too old, and at once if it failed.
     #[tokio::test(start_paused = true)]
     async fn the_disk_is_measured_now_and_then() {
-        let disk = DiskUsage::default();
-        assert_eq!(disk.bytes(|| Err("gone")), Err("gone"));
-        assert_eq!(disk.bytes(|| Ok::<_, ()>(7)), Ok(7));
+        let disk = DiskUsageCache::default();
+        assert_eq!(disk.get_or_measure(|| Err("gone")), Err("gone"));
+        assert_eq!(disk.get_or_measure(|| Ok::<_, ()>(7)), Ok(7));
         tokio::time::advance(DISK_AGE_MAX - Duration::from_millis(1)).await;
-        assert_eq!(disk.bytes(|| Err("measured again")), Ok(7));
+        assert_eq!(disk.get_or_measure(|| Err("measured again")), Ok(7));
         tokio::time::advance(Duration::from_millis(1)).await;
-        assert_eq!(disk.bytes(|| Ok::<_, ()>(9)), Ok(9));
+        assert_eq!(disk.get_or_measure(|| Ok::<_, ()>(9)), Ok(9));
     }
 }

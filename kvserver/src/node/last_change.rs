@@ -2,9 +2,9 @@
 
 use super::frontend::NodeService;
 use crate::machine::last_change_key;
-use crate::request::RequestScope;
+use crate::request::RequestMetadata;
 use crate::routing::retry::execute_with_retries;
-use crate::service::{BatchCall, Operation, Reply};
+use crate::service::{BatchWithDeadline, Operation, Reply};
 use access::display_key;
 use bytes::Bytes;
 use proto::{Code, Error, Level, SpaceId, request};
@@ -12,13 +12,13 @@ use proto::{Code, Error, Level, SpaceId, request};
 impl NodeService {
     pub(super) async fn last_change(
         &self,
-        named: RequestScope<&str>,
+        named: RequestMetadata<&str>,
         key: Bytes,
     ) -> Result<request::Reply, Error> {
-        let RequestScope { space, deadline, request_id } = named;
+        let RequestMetadata { space, deadline, request_id } = named;
         let id = self.resolve_space(space, deadline).await?;
         let read = |space, operation| async move {
-            let call = BatchCall::new(vec![operation], deadline, request_id);
+            let call = BatchWithDeadline::new(vec![operation], deadline, request_id);
             let (mut answers, _) =
                 execute_with_retries(&*self.router, &self.stamps, self.router.shards, space, &call, None)
                     .await;
@@ -47,7 +47,7 @@ impl NodeService {
             let why = format!(
                 "no record of who last changed {space}/{}: {}",
                 display_key(&key),
-                self.why_unrecorded(space, exists)
+                self.unrecorded_change_reason(space, exists)
             );
             return Err(Error::new(Code::NotFound, why));
         };
@@ -56,7 +56,7 @@ impl NodeService {
         proto::decode(&record.value).map(request::Reply::LastChange).map_err(damaged)
     }
 
-    fn why_unrecorded(&self, space: &str, key_exists: bool) -> &'static str {
+    fn unrecorded_change_reason(&self, space: &str, key_exists: bool) -> &'static str {
         let audited = self.router.authenticator.audited_spaces().unwrap_or_default();
         if !audited.iter().any(|name| name == space) {
             "audit.writes does not name the space on this node"

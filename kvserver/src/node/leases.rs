@@ -2,7 +2,7 @@
 
 use super::frontend::NodeService;
 use crate::machine::{attached_keys_prefix, parse_attached_key};
-use crate::request::{RequestOptions, RoutedReplies, space_name};
+use crate::request::{BatchRoutingOptions, RoutedReplies, space_name};
 use crate::routing::router::BatchRouter;
 use crate::service::QualifiedKey;
 use bytes::Bytes;
@@ -30,7 +30,7 @@ impl NodeService {
             limit: most,
             bytes_max: BYTES_MAX,
         };
-        let terms = RequestOptions::new(SpaceId::SYSTEM, deadline, lease.0.into());
+        let terms = BatchRoutingOptions::new(SpaceId::SYSTEM, deadline, lease.0.into());
         let RoutedReplies { answers, .. } =
             self.router.route(&[Item { stamp: None, operation: scan }], terms).await;
         let records = match answers[0].decode()? {

@@ -10,8 +10,8 @@ mod pressure;
 use crate::config::NodeConfig;
 use crate::http;
 use cgroup::Cgroup;
-use pressure::{MemoryHeadroom, MemoryLimit, MemoryPressureTracker};
-use raftstore::{ResourceShortage, WriteAdmission};
+use pressure::{MemoryHeadroom, MemoryLimitUsage, MemoryPressureTracker};
+use raftstore::{ResourceShortage, WriteAdmissionGate};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,15 +53,16 @@ impl MemoryMonitor {
     }
 
     fn with_root(root: &Path, told: u64) -> Self {
-        Self { configured_limit: told, groups: Cgroup::find(root), root: root.to_owned() }
+        Self { configured_limit: told, groups: Cgroup::find_for_process(root), root: root.to_owned() }
     }
 
     /// The limit with the least headroom; `None` if the system reports no limit.
-    fn tightest_limit(&self) -> Option<MemoryLimit> {
-        self.bounds().min_by_key(|bound| i128::from(bound.free_bytes()) - i128::from(bound.reserve()))
+    fn tightest_limit(&self) -> Option<MemoryLimitUsage> {
+        self.read_limits()
+            .min_by_key(|bound| i128::from(bound.free_bytes()) - i128::from(bound.reserved_bytes()))
     }
 
-    fn bounds(&self) -> impl Iterator<Item = MemoryLimit> {
+    fn read_limits(&self) -> impl Iterator<Item = MemoryLimitUsage> {
         self.groups
             .iter()
             .filter_map(Cgroup::read_limit)
@@ -70,12 +71,12 @@ impl MemoryMonitor {
     }
 
     fn smallest_limit(&self) -> Option<(u64, &'static str)> {
-        self.bounds().map(|bound| (bound.limit, bound.what)).min()
+        self.read_limits().map(|bound| (bound.limit, bound.what)).min()
     }
 
     /// Caps each queue and cache in `config` at a share of the limit, leaving the rest for data, but never below the largest
     /// item that must fit.
-    pub(crate) fn fit_config(&self, mut config: NodeConfig) -> NodeConfig {
+    pub(crate) fn cap_config_to_limit(&self, mut config: NodeConfig) -> NodeConfig {
         let Some((limit, _)) = self.smallest_limit() else { return config };
         let share = usize::try_from(limit / SHARES).unwrap_or(usize::MAX);
         let body_bytes_max = http::json_bytes_max(&config.limits);
@@ -99,7 +100,7 @@ impl MemoryMonitor {
     /// block.
     pub(crate) async fn run(
         self,
-        intake: Arc<WriteAdmission>,
+        intake: Arc<WriteAdmissionGate>,
         data_bytes: impl Fn() -> u64 + Send + Sync + 'static,
     ) {
         let looking = Arc::new(move || (self.tightest_limit(), data_bytes()));
@@ -124,18 +125,18 @@ impl MemoryMonitor {
         }
     }
 
-    fn configured_limit(&self) -> Option<MemoryLimit> {
+    fn configured_limit(&self) -> Option<MemoryLimitUsage> {
         let taken =
             (self.configured_limit > 0).then(|| self.read_proc_bytes("proc/self/status", "RssAnon"))??;
-        Some(MemoryLimit { what: "memory_bytes_max", limit: self.configured_limit, taken })
+        Some(MemoryLimitUsage { what: "memory_bytes_max", limit: self.configured_limit, taken })
     }
 
     /// The machine's memory, including swap.
-    fn machine_limit(&self) -> Option<MemoryLimit> {
+    fn machine_limit(&self) -> Option<MemoryLimitUsage> {
         let bytes = |name| self.read_proc_bytes("proc/meminfo", name);
         let limit = bytes("MemTotal")? + bytes("SwapTotal")?;
         let left = bytes("MemAvailable")? + bytes("SwapFree")?;
-        Some(MemoryLimit { what: "machine", limit, taken: limit.saturating_sub(left) })
+        Some(MemoryLimitUsage { what: "machine", limit, taken: limit.saturating_sub(left) })
     }
 
     /// Reads the field `name` of a proc file, such as `MemTotal:  8192 kB`.
@@ -147,8 +148,8 @@ impl MemoryMonitor {
 }
 
 /// The time until the next poll: less than new data needs to fill the headroom.
-fn poll_interval(bound: &MemoryLimit) -> Duration {
-    let free = bound.free_bytes().saturating_sub(bound.reserve());
+fn poll_interval(bound: &MemoryLimitUsage) -> Duration {
+    let free = bound.free_bytes().saturating_sub(bound.reserved_bytes());
     Duration::from_millis(free.saturating_mul(1_000) / GROWTH_BYTES_PER_SECOND)
         .clamp(POLL_INTERVAL_RANGE.0, POLL_INTERVAL_RANGE.1)
 }
@@ -166,7 +167,7 @@ mod tests {
     #[test]
     fn memory_is_looked_at_in_time() {
         let at = |limit: u64, taken: u64| {
-            poll_interval(&MemoryLimit { what: "test", limit: limit * MIB, taken: taken * MIB })
+            poll_interval(&MemoryLimitUsage { what: "test", limit: limit * MIB, taken: taken * MIB })
         };
         assert_eq!(
             [at(64 << 10, 0), at(256, 0), at(256, 250)],
@@ -201,7 +202,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir_all(root.path().join("proc/self")).unwrap();
         fs::write(root.path().join("proc/self/status"), "RssAnon:\t   2048 kB\n").unwrap();
-        let fit = |mib: u64| MemoryMonitor::with_root(root.path(), mib * MIB).fit_config(config.clone());
+        let fit =
+            |mib: u64| MemoryMonitor::with_root(root.path(), mib * MIB).cap_config_to_limit(config.clone());
         for mib in [1, 64, 256, 1 << 10] {
             assert_eq!(fit(mib).validate(), Ok(()), "{mib} MiB");
         }

@@ -37,7 +37,7 @@ impl NodeService {
         let latest =
             self.controller.history(None, left()).await.map_err(|error| unavailable(error.to_string()))?;
         if !self.controller.learns_of(latest.epoch, left()).await {
-            return Err(unavailable("this node has not heard of the latest map yet".into()));
+            return Err(unavailable("this node has not received the latest map yet".into()));
         }
         let space = self.known_space(name);
         // Below this level, the cluster may have nodes that do not support spaces.
@@ -109,7 +109,7 @@ impl NodeService {
         while let Ok(map) = self.router.routes.map() {
             self.router.refresh_space_usage(&map).await;
             let data = map.groups.iter().map(|view| view.group).filter(|group| *group != GroupId::CONTROLLER);
-            if self.router.spaces.all_groups_report(space, standing, data) {
+            if self.router.spaces.all_groups_report_status(space, standing, data) {
                 return;
             }
             if Instant::now() >= deadline {

@@ -4,11 +4,11 @@ use crate::machine::{KvMachine, SpaceUsage, StoreUsage};
 use crate::replica::Replica;
 use crate::request::space_name;
 use crate::routing::router::Router;
-use crate::routing::shard_traffic::ShardTraffic;
+use crate::routing::shard_traffic::ShardTrafficCounters;
 use crate::service::{MetricKind, MetricsText};
 use proto::{GroupId, ShardId, SpaceId};
 use raftstore::{
-    DiskHeadroom, Group, GroupStatus, Host, LATENCY_BUCKETS, LaneStats, RaftRole, RaftRpcCounts,
+    DiskSpaceMeasurement, Group, GroupStatus, Host, LATENCY_BUCKETS, LaneStats, RaftRole, RaftRpcCounts,
     ResourceShortage, StorageStats,
 };
 use shardctrler::ControllerMachine;
@@ -201,7 +201,7 @@ fn write_lag_metrics(groups: &[(String, GroupStatus)], into: &mut MetricsText) {
 }
 
 /// Operations executed per shard; with very many shards, only the busiest.
-fn write_shard_metrics(traffic: &ShardTraffic, into: &mut MetricsText) {
+fn write_shard_metrics(traffic: &ShardTrafficCounters, into: &mut MetricsText) {
     let mut shards: Vec<(ShardId, u64, u64)> = traffic.iter().collect();
     if shards.len() > SHARDS_SHOWN_MAX {
         shards.sort_by_key(|(shard, reads, writes)| (Reverse(reads + writes), *shard));
@@ -261,7 +261,7 @@ fn write_storage_metrics(stats: &StorageStats, into: &mut MetricsText) {
 
 /// Disk space, if monitored, and whether the node accepts new data.
 fn write_disk_space_metrics(host: &Host, into: &mut MetricsText) {
-    if let Some(DiskHeadroom { space, needed, is_low }) = host.disk_room() {
+    if let Some(DiskSpaceMeasurement { space, needed, is_low }) = host.disk_room() {
         let gauges = [
             ("flotilla_disk_total_bytes", "Capacity of the data directory's disk.", space.total),
             (

@@ -6,7 +6,7 @@
 //! a repeated or delayed request changes nothing.
 
 use proto::{
-    ClusterMap, ControllerChange, ControllerError, Epoch, GroupId, GroupState, GroupView, GroupsToAdd,
+    AddGroupsSpec, ClusterMap, ControllerChange, ControllerError, Epoch, GroupId, GroupState, GroupView,
     NodeId, NodeState,
 };
 use shardctrler::{ControllerHandle, ExecuteError};
@@ -112,7 +112,7 @@ impl IdleNodeMonitor {
         // Ids are never reused, so the controller refuses this one if any group was ever removed.
         let group = GroupId(data_groups(map).count() as u64 + 1);
         let change =
-            ControllerChange::GroupAdd { groups: GroupsToAdd::Ids(BTreeSet::from([group])), weight: 1 };
+            ControllerChange::GroupAdd { groups: AddGroupsSpec::Ids(BTreeSet::from([group])), weight: 1 };
         match self.controller.execute(expect, change, CONTROLLER_TIMEOUT).await {
             Ok(_) => {
                 tracing::info!(node = %self.node, %group, "added a group so that this node gets a share of the data");

@@ -5,7 +5,7 @@
 //! raftstore to make them safe: a successor may repeat any step, and a step based on a stale map is rejected or harmless.
 //! Must never run two steps at once in one group.
 
-use crate::leadership::transfer::Leadership;
+use crate::leadership::transfer::LeaderTransferService;
 use crate::replica::{LocalReplicas, Replica};
 use proto::{
     ClusterMap, ControllerChange, Epoch, GroupId, GroupView, Incarnation, MembersReport, NodeId, NodeSpec,
@@ -13,7 +13,7 @@ use proto::{
 };
 use raftstore::{Address, Group, GroupStatus, Machine, Member, MemberError, RaftRole};
 use shardctrler::{
-    ControllerHandle, ControllerMachine, GroupMembership, MembershipStep, NodeDiskStatus,
+    ControllerHandle, ControllerMachine, GroupMembership, MembershipStep, NodeIncarnationStatus,
     next_membership_step,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,13 +47,13 @@ const LAG_ENTRIES_MAX: u64 = 1_000;
 pub(crate) struct MembershipDriver {
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
-    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) leadership: Arc<LeaderTransferService>,
 }
 
 impl MembershipDriver {
-    fn local_groups(&self) -> Vec<LocalGroup> {
-        let data = self.replicas.all().into_iter().map(LocalGroup::Data);
-        data.chain(self.controller.group().map(LocalGroup::Controller)).collect()
+    fn local_groups(&self) -> Vec<LocalGroupHandle> {
+        let data = self.replicas.all().into_iter().map(LocalGroupHandle::Data);
+        data.chain(self.controller.group().map(LocalGroupHandle::Controller)).collect()
     }
 
     /// Whether an action may run now: leadership does not go to a slow node, nor against an operator's choice.
@@ -70,7 +70,7 @@ impl MembershipDriver {
         // The map's leaders are hints that do not raise its epoch: a driver that waited to see them there would report
         // forever.
         let mut heard: BTreeMap<GroupId, MembersReport> = BTreeMap::new();
-        let mut lost: BTreeMap<GroupId, LostMembers> = BTreeMap::new();
+        let mut lost: BTreeMap<GroupId, LostMembersProbeResult> = BTreeMap::new();
         // Why each group's last step failed, so that the same reason is logged once.
         let mut told: BTreeMap<GroupId, String> = BTreeMap::new();
         loop {
@@ -137,7 +137,7 @@ impl MembershipDriver {
 
 /// The members whose nodes no longer have the replica that the group knows.
 #[derive(Debug, PartialEq, Eq)]
-struct LostMembers {
+struct LostMembersProbeResult {
     nodes: BTreeSet<NodeId>,
     /// The log index of the probed membership.
     members_at: Option<u64>,
@@ -155,7 +155,7 @@ fn silent_members(map: &ClusterMap, status: &GroupStatus) -> BTreeSet<NodeId> {
 /// The result of a membership action.
 #[derive(Debug, PartialEq, Eq)]
 enum MembershipActionResult {
-    Probed(LostMembers),
+    Probed(LostMembersProbeResult),
     /// The controller has accepted the report.
     Reported(MembersReport),
     Done,
@@ -205,12 +205,12 @@ impl InflightMembershipSteps {
 }
 
 /// A group of which this node has a replica.
-enum LocalGroup {
+enum LocalGroupHandle {
     Data(Arc<Replica>),
     Controller(Group<ControllerMachine>),
 }
 
-impl LocalGroup {
+impl LocalGroupHandle {
     fn id(&self) -> GroupId {
         match self {
             Self::Data(replica) => replica.group.id(),
@@ -245,7 +245,7 @@ impl LocalGroup {
         if !nodes.is_empty() {
             tracing::info!(group = %self.id(), nodes = %format_node_ids(&nodes), "members have lost their replicas, and are replaced");
         }
-        MembershipActionResult::Probed(LostMembers { nodes, members_at, searched: Instant::now() })
+        MembershipActionResult::Probed(LostMembersProbeResult { nodes, members_at, searched: Instant::now() })
     }
 
     /// Executes an action on this group.
@@ -344,7 +344,7 @@ fn next_action(
     let view: &GroupView = view?;
     let disks = map.nodes.iter().map(|node| {
         let live = node.state != NodeState::Dead;
-        (node.node, NodeDiskStatus { incarnation: node.spec.incarnation, live })
+        (node.node, NodeIncarnationStatus { incarnation: node.spec.incarnation, live })
     });
     // A dropped replica is as lost as one on a lost disk: no disk on the map has it.
     let present = |members: BTreeMap<NodeId, Incarnation>| -> BTreeMap<NodeId, Incarnation> {

@@ -7,9 +7,9 @@
 
 use crate::machine::KvMachine;
 use crate::replica::{LocalReplicas, Replica, ReplicaLimits};
-use crate::startup::cluster_shape::ClusterShape;
-use crate::startup::known_peers::KnownPeers;
-use crate::startup::voter_readiness::VoterReadiness;
+use crate::startup::cluster_shape::BootstrapClusterShape;
+use crate::startup::known_peers::PersistedPeerList;
+use crate::startup::voter_readiness::VoterReadinessGate;
 use proto::{ClusterMap, Epoch, GroupId, GroupView, Incarnation, NodeId, ShardId, ShardSet};
 use raftstore::{Address, Disk, Fatal, Group, Host, Member, RaftRole};
 use shardctrler::{ControllerHandle, ControllerMachine};
@@ -30,12 +30,12 @@ pub(crate) struct ReplicaReconciler {
     pub(crate) host: Arc<Host>,
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
-    pub(crate) voter_readiness: Arc<VoterReadiness>,
+    pub(crate) voter_readiness: Arc<VoterReadinessGate>,
     pub(crate) bounds: ReplicaLimits,
     /// The cluster's initial shape, from this node's settings or its disk.
-    pub(crate) initial_shape: ClusterShape,
+    pub(crate) initial_shape: BootstrapClusterShape,
     /// The peers stored on disk.
-    pub(crate) known_peers: Option<KnownPeers>,
+    pub(crate) known_peers: Option<PersistedPeerList>,
     pub(crate) disk: Arc<dyn Disk>,
 }
 
@@ -256,7 +256,7 @@ impl ReplicaReconciler {
 ///
 /// # Errors
 /// [`Fatal::Config`] that names what differs.
-fn check_cluster_shape(born: ClusterShape, map: &ClusterMap) -> Result<(), Fatal> {
+fn check_cluster_shape(born: BootstrapClusterShape, map: &ClusterMap) -> Result<(), Fatal> {
     let (shards, groups) = (map.shard_map.shards, map.groups_at_birth);
     for (field, here, there) in [("shards", born.shards, shards), ("groups", born.groups, groups)] {
         let joined = field == "groups" && here == 0;

@@ -50,7 +50,7 @@ struct InflightKeyWrites {
 
 /// What one write does to a value's length.
 #[derive(Clone, Copy, Debug)]
-enum LengthChange {
+enum ValueLengthChange {
     /// A put of this length.
     To(usize),
     /// An append of this length.
@@ -59,7 +59,7 @@ enum LengthChange {
 
 /// The writes that one replica has proposed and not yet seen answered.
 #[derive(Debug, Default)]
-pub(crate) struct ValueSizeLimiter {
+pub(crate) struct InflightValueSizeLimiter {
     in_flight: Arc<Mutex<InflightWrites>>,
 }
 
@@ -69,15 +69,15 @@ pub(crate) struct InflightWriteGuard {
     in_flight: Arc<Mutex<InflightWrites>>,
     space: SpaceId,
     key: Arc<[u8]>,
-    change: LengthChange,
+    change: ValueLengthChange,
 }
 
 impl InflightKeyWrites {
     /// Checks that `change` fits beside these writes, for a value of `present` bytes.
-    fn check_fits(&self, present: usize, change: LengthChange, bytes_max: usize) -> Result<(), Error> {
+    fn check_fits(&self, present: usize, change: ValueLengthChange, bytes_max: usize) -> Result<(), Error> {
         let (floor, more) = match change {
-            LengthChange::To(length) => (length, 0),
-            LengthChange::By(more) => (present, more),
+            ValueLengthChange::To(length) => (length, 0),
+            ValueLengthChange::By(more) => (present, more),
         };
         if floor + more > bytes_max {
             let why = format!("value would become {} bytes long, limit is {bytes_max}", floor + more);
@@ -99,20 +99,20 @@ impl InflightKeyWrites {
         self.puts.binary_search_by_key(&length, |(length, _)| *length)
     }
 
-    fn add(&mut self, change: LengthChange) {
+    fn add(&mut self, change: ValueLengthChange) {
         match change {
-            LengthChange::To(length) => match self.search_put_length(length) {
+            ValueLengthChange::To(length) => match self.search_put_length(length) {
                 Ok(at) => self.puts[at].1 += 1,
                 Err(at) => self.puts.insert(at, (length, 1)),
             },
-            LengthChange::By(more) => self.append_bytes += more,
+            ValueLengthChange::By(more) => self.append_bytes += more,
         }
     }
 
-    fn remove(&mut self, change: LengthChange) {
+    fn remove(&mut self, change: ValueLengthChange) {
         match change {
-            LengthChange::By(more) => self.append_bytes -= more,
-            LengthChange::To(length) => {
+            ValueLengthChange::By(more) => self.append_bytes -= more,
+            ValueLengthChange::To(length) => {
                 let at = self.search_put_length(length).expect("an in-flight put is counted");
                 self.puts[at].1 -= 1;
                 if self.puts[at].1 == 0 {
@@ -123,7 +123,7 @@ impl InflightKeyWrites {
     }
 }
 
-impl ValueSizeLimiter {
+impl InflightValueSizeLimiter {
     /// Admits `item`: a delete always, a put or an append if it fits `bytes_max`.
     ///
     /// A retry may be the write that filled the value, so it goes to the machine for its cached reply.
@@ -139,8 +139,8 @@ impl ValueSizeLimiter {
         bytes_max: usize,
     ) -> Result<Option<InflightWriteGuard>, Error> {
         let (key, change) = match item.operation {
-            Operation::Put { key, value, .. } => (key, LengthChange::To(value.len())),
-            Operation::Append { key, value, .. } => (key, LengthChange::By(value.len())),
+            Operation::Put { key, value, .. } => (key, ValueLengthChange::To(value.len())),
+            Operation::Append { key, value, .. } => (key, ValueLengthChange::By(value.len())),
             _ => return Ok(None),
         };
         // The lock comes first: an append that is applied in between is counted twice rather than not at all.
@@ -148,7 +148,7 @@ impl ValueSizeLimiter {
         let nothing = InflightKeyWrites::default();
         let writes = under_way.writes_to(space, key).unwrap_or(&nothing);
         // A put without concurrent appends need not read the machine.
-        if matches!(change, LengthChange::By(_)) || writes.append_bytes > 0 {
+        if matches!(change, ValueLengthChange::By(_)) || writes.append_bytes > 0 {
             let (present, answered) = group.read_stale(|machine| {
                 let present = machine.get_in(shard, space, key).map_or(0, |record| record.value.len());
                 (present, item.stamp.is_some_and(|stamp| machine.has_answered(shard, &stamp)))
@@ -185,13 +185,13 @@ fn lock(under_way: &Mutex<InflightWrites>) -> MutexGuard<'_, InflightWrites> {
 
 #[cfg(test)]
 mod tests {
-    use super::LengthChange::{By, To};
+    use super::ValueLengthChange::{By, To};
     use super::*;
 
     /// Which of `changes` are admitted in turn, with a limit of 10 bytes.
-    fn admit_all(present: usize, changes: &[LengthChange]) -> Vec<Result<(), Code>> {
+    fn admit_all(present: usize, changes: &[ValueLengthChange]) -> Vec<Result<(), Code>> {
         let mut writes = InflightKeyWrites::default();
-        let mut admit = |change: &LengthChange| {
+        let mut admit = |change: &ValueLengthChange| {
             writes.check_fits(present, *change, 10).map_err(|error| error.code)?;
             writes.add(*change);
             Ok(())

@@ -24,7 +24,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The backup copies that a replica serves.
 #[derive(Default)]
-pub(super) struct BackupCopies(Mutex<BTreeMap<ShardCopyId, BackupCopyCursor>>);
+pub(super) struct BackupCopyRegistry(Mutex<BTreeMap<ShardCopyId, BackupCopyCursor>>);
 
 struct BackupCopyCursor {
     /// The number of the next chunk.
@@ -34,7 +34,7 @@ struct BackupCopyCursor {
     last_request_at: Instant,
 }
 
-impl BackupCopies {
+impl BackupCopyRegistry {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ShardCopyId, BackupCopyCursor>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -64,7 +64,7 @@ impl BackupCopies {
         if number.checked_add(1) == Some(copy.next) { copy.last.clone() } else { ended() }
     }
 
-    fn take_idle(&self) -> Vec<ShardCopyId> {
+    fn take_idle_copies(&self) -> Vec<ShardCopyId> {
         let mut copies = self.lock();
         copies
             .extract_if(.., |_, copy| copy.last_request_at.elapsed() >= IDLE_TIMEOUT)
@@ -180,7 +180,7 @@ impl LocalReplicas {
     /// Ends the idle backup copies.
     pub(crate) fn end_idle_backups(&self) {
         for replica in self.all() {
-            replica.copies.take_idle().into_iter().for_each(|copy| replica.end_backup(copy));
+            replica.copies.take_idle_copies().into_iter().for_each(|copy| replica.end_backup(copy));
         }
     }
 }

@@ -4,7 +4,7 @@
 //! on, so no election would replace the leader.
 
 use crate::machine::KvMachine;
-use raftstore::{Group, GroupStatus, PauseStopwatch, RaftRole};
+use raftstore::{Group, GroupStatus, ProcessPauseTimer, RaftRole};
 use std::pin::pin;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -21,11 +21,11 @@ const HANDOVER_INTERVAL_MIN: Duration = Duration::from_secs(30);
 
 /// See the [module](self).
 #[derive(Default)]
-pub(super) struct StallDetector {
+pub(super) struct WriteStallDetector {
     last_handover: Mutex<Option<Instant>>,
 }
 
-impl StallDetector {
+impl WriteStallDetector {
     /// Waits for `proposals` until `deadline`; returns whether they completed.
     pub(super) async fn wait_for_proposals(
         &self,
@@ -35,7 +35,7 @@ impl StallDetector {
     ) -> bool {
         let (mut proposals, mut idle_at) = (pin!(proposals), None);
         loop {
-            let pauses = PauseStopwatch::start();
+            let pauses = ProcessPauseTimer::start();
             let check_at = deadline.min(Instant::now() + CHECK_INTERVAL);
             if timeout_at(check_at, &mut proposals).await.is_ok() {
                 return true;
@@ -43,11 +43,11 @@ impl StallDetector {
             if check_at == deadline {
                 return false;
             }
-            let before = std::mem::replace(&mut idle_at, idle_index(&group.status()));
+            let before = std::mem::replace(&mut idle_at, idle_leader_last_index(&group.status()));
             // A process that was suspended had no chance to append.
             let was_running = pauses.paused_for().is_zero();
             if was_running && before.is_some() && before == idle_at && self.try_start_handover() {
-                tokio::spawn(hand_over(group.clone()));
+                tokio::spawn(hand_over_leadership(group.clone()));
             }
         }
     }
@@ -63,13 +63,13 @@ impl StallDetector {
 }
 
 /// The last index of a fully applied leader in contact with another voter: a write that waits there has not reached the log.
-fn idle_index(status: &GroupStatus) -> Option<u64> {
+fn idle_leader_last_index(status: &GroupStatus) -> Option<u64> {
     let has_successor = status.voters.iter().any(|voter| status.heard.contains(voter));
     let is_idle = status.role == RaftRole::Leader && status.applied_index == status.last_index;
     status.last_index.filter(|_| is_idle && has_successor)
 }
 
-async fn hand_over(group: Group<KvMachine>) {
+async fn hand_over_leadership(group: Group<KvMachine>) {
     let id = group.id();
     tracing::warn!(group = %id, "no write has reached the log for a second: handing leadership over; check the disk");
     if let Err(error) = group.hand_over(None, HANDOVER_TIMEOUT).await {

@@ -47,14 +47,14 @@ impl WriterId {
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub(super) struct WaitingWriters {
+pub(super) struct LockWaiterTracker {
     /// Whether any writer waits. Usually none does, and a write must not take the lock to find out.
     any: AtomicBool,
-    queue: Mutex<WaitQueue>,
+    queue: Mutex<LockWaitQueueState>,
 }
 
 #[derive(Debug, Default)]
-struct WaitQueue {
+struct LockWaitQueueState {
     writers: BTreeMap<WriterId, WaitingWriter>,
     /// The writers that wait for each key; no entry is empty.
     keys: BTreeMap<LockKey, BTreeSet<WriterId>>,
@@ -68,9 +68,9 @@ struct WaitingWriter {
     keys: BTreeSet<LockKey>,
 }
 
-impl WaitingWriters {
+impl LockWaiterTracker {
     /// Whether any writer waits.
-    pub(super) fn any(&self) -> bool {
+    pub(super) fn has_waiters(&self) -> bool {
         self.any.load(Ordering::Relaxed)
     }
 
@@ -84,7 +84,7 @@ impl WaitingWriters {
         if queue.writers.len() >= WRITERS_MAX && !queue.writers.contains_key(&writer) {
             return;
         }
-        let WaitQueue { writers, keys: by_key, .. } = &mut *queue;
+        let LockWaitQueueState { writers, keys: by_key, .. } = &mut *queue;
         let waiting = writers.entry(writer).or_insert_with(|| WaitingWriter {
             since: now,
             last_tried: now,
@@ -103,7 +103,7 @@ impl WaitingWriters {
     /// of other keys.
     pub(super) fn stop_waiting_for(&self, writer: WriterId, keys: &[LockKey]) {
         let mut queue = self.lock();
-        let WaitQueue { writers, keys: by_key, .. } = &mut *queue;
+        let LockWaitQueueState { writers, keys: by_key, .. } = &mut *queue;
         let Some(waiting) = writers.get_mut(&writer) else { return };
         for key in keys.iter().filter(|key| waiting.keys.remove(*key)) {
             remove_waiter(by_key, key, writer);
@@ -134,12 +134,12 @@ impl WaitingWriters {
     }
 
     /// Locks the queue and removes the writers that did not retry in time.
-    fn lock(&self) -> MutexGuard<'_, WaitQueue> {
+    fn lock(&self) -> MutexGuard<'_, LockWaitQueueState> {
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         if queue.sweep_at.is_none_or(|at| at <= now) {
             queue.sweep_at = Some(now + WAITER_TTL / 4);
-            let WaitQueue { writers, keys, .. } = &mut *queue;
+            let LockWaitQueueState { writers, keys, .. } = &mut *queue;
             writers.retain(|writer, waiting| {
                 let is_here = waiting.last_tried + WAITER_TTL > now;
                 if !is_here {

@@ -50,7 +50,7 @@ impl WritePauseState {
     ///
     /// # Errors
     /// If pauses have used up their share of the time.
-    fn charge(&mut self, time: Duration) -> Result<(), String> {
+    fn charge_pause_budget(&mut self, time: Duration) -> Result<(), String> {
         let now = Instant::now();
         let repaid_at = self.repaid_at.map_or(now, |at| at.max(now));
         if repaid_at > now + 2 * PAUSE_BURST {
@@ -101,7 +101,7 @@ impl WritePauseGuard {
 
 /// How a pause treats a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum PausePolicy {
+enum WritePauseTreatment {
     /// It passes, because it finishes something that has begun.
     Always,
     Waits,
@@ -109,15 +109,15 @@ enum PausePolicy {
     Never,
 }
 
-fn pause_policy(operation: &Operation<'_>) -> PausePolicy {
+fn pause_policy(operation: &Operation<'_>) -> WritePauseTreatment {
     match operation {
-        Operation::Conclude { .. } => PausePolicy::Always,
+        Operation::Conclude { .. } => WritePauseTreatment::Always,
         Operation::Transact { step, .. } => match proto::decode(step) {
-            Ok(TransactionStep::Commit { others, .. }) if !others.is_empty() => PausePolicy::Always,
-            Ok(TransactionStep::Prepare { .. }) => PausePolicy::Never,
-            _ => PausePolicy::Waits,
+            Ok(TransactionStep::Commit { others, .. }) if !others.is_empty() => WritePauseTreatment::Always,
+            Ok(TransactionStep::Prepare { .. }) => WritePauseTreatment::Never,
+            _ => WritePauseTreatment::Waits,
         },
-        _ => PausePolicy::Waits,
+        _ => WritePauseTreatment::Waits,
     }
 }
 
@@ -139,11 +139,11 @@ impl WritePauseGate {
             return Ok(Some(way));
         }
         match items.map(|item| pause_policy(&item.operation)).max() {
-            None | Some(PausePolicy::Always) => Ok(None),
-            Some(PausePolicy::Never) => {
+            None | Some(WritePauseTreatment::Always) => Ok(None),
+            Some(WritePauseTreatment::Never) => {
                 Err(Error::new(Code::Contended, "a backup has paused writes briefly"))
             }
-            Some(PausePolicy::Waits) => self.wait_for_resume(deadline).await.map(Some),
+            Some(WritePauseTreatment::Waits) => self.wait_for_resume(deadline).await.map(Some),
         }
     }
 
@@ -179,7 +179,7 @@ impl WritePauseGate {
         let mut holds = self.lock();
         // Another request with the same id may have come first.
         holds.is_active(hold, term)?;
-        holds.charge(time)?;
+        holds.charge_pause_budget(time)?;
         holds.retire_id(hold);
         holds.active = Some(WritePauseGuard {
             hold,
@@ -231,7 +231,9 @@ fn pause_duration(ms: u32) -> Duration {
 mod tests {
     use super::*;
     use futures_util::FutureExt;
-    use proto::{ShardId, ShardTransactionPart, TransactionId, TransactionMessage, WritePrecondition};
+    use proto::{
+        ShardId, ShardTransactionPart, TransactionDecisionMessage, TransactionId, WritePrecondition,
+    };
 
     fn item(operation: Operation<'_>) -> Item<'_> {
         Item { stamp: None, operation }
@@ -350,8 +352,11 @@ mod tests {
         });
         let (of_many, alone) = (commit(vec![ShardId(2)]), commit(vec![]));
         let transact = |step| item(Operation::Transact { key: b"k", adds_data: false, step });
-        let forget =
-            item(Operation::Conclude { key: b"k", transaction: [0; 16], word: TransactionMessage::Forget });
+        let forget = item(Operation::Conclude {
+            key: b"k",
+            transaction: [0; 16],
+            word: TransactionDecisionMessage::Forget,
+        });
         for passing in [transact(&of_many), forget] {
             assert_eq!(code(&gate, &passing).now_or_never(), Some(Ok(())));
         }

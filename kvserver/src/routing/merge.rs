@@ -8,7 +8,7 @@ use proto::{Code, Epoch, Error, Operation, Record, Reply, ShardId, ShardSet};
 /// A group with more records may have keys right after its last one, so the page ends at the smallest such last key. Any
 /// group's error fails the scan, because a page with holes would look complete. So does a shard that is missing or
 /// duplicated because it moved during the scan; the caller then retries.
-pub(crate) fn merge_shares(scan: &Operation<'_>, shares: &[EncodedReply], shards: u32) -> EncodedReply {
+pub(crate) fn merge_group_pages(scan: &Operation<'_>, shares: &[EncodedReply], shards: u32) -> EncodedReply {
     match merge_page(scan, shares, shards) {
         Ok(page) => EncodedReply::encode(&Ok(page)),
         Err(error) => EncodedReply::from_error(error),
@@ -110,7 +110,7 @@ mod tests {
                     share(shard, keys, after.as_deref(), limit.min(*cut))
                 };
                 let of_groups: Vec<EncodedReply> = (0..).zip(groups.iter().zip(&cuts)).map(share_of).collect();
-                let page = merge_shares(&scan(after.as_deref(), limit as u32), &of_groups, of_groups.len() as u32);
+                let page = merge_group_pages(&scan(after.as_deref(), limit as u32), &of_groups, of_groups.len() as u32);
                 let Ok(Reply::Page { records, more }) = page.decode() else { panic!("a page") };
                 prop_assert!(records.len() <= limit);
                 got.extend(records.iter().map(|record| record.key.to_vec()));
@@ -126,7 +126,7 @@ mod tests {
     fn an_error_is_the_answer() {
         let bad = EncodedReply::from_error(Error::new(Code::NoLeader, "g2 has no leader"));
         let good = share(0, &Keys::from([b"a".to_vec()]), None, 5);
-        let page = merge_shares(&scan(None, 5), &[good, bad], 2);
+        let page = merge_group_pages(&scan(None, 5), &[good, bad], 2);
         assert!(matches!(page.decode(), Err(error) if error.code == Code::NoLeader));
     }
 
@@ -137,7 +137,7 @@ mod tests {
         let of = |shards: &[u32]| {
             let all: Vec<EncodedReply> =
                 shards.iter().map(|shard| share(*shard, &Keys::new(), None, 5)).collect();
-            let error = merge_shares(&scan(None, 5), &all, 3).decode().err();
+            let error = merge_group_pages(&scan(None, 5), &all, 3).decode().err();
             error.map(|error| (error.code.clone(), error.retryable()))
         };
         let moving =

@@ -6,10 +6,10 @@
 //! never restamp a write once an attempt may have taken effect, nor report "no effect" in that case.
 
 use crate::encoded::EncodedReply;
-use crate::request::{ReadAfterWrite, RequestOptions};
+use crate::request::{BatchRoutingOptions, ReadAfterWriteTokens};
 use crate::routing::router::BatchRouter;
-use crate::routing::stamps::{OpenStampGuard, StampAllocator, StampPermit};
-use crate::service::{Answer, BatchCall, IdempotencyKey, Operation, Reply};
+use crate::routing::stamps::{OpenSequenceGuard, SessionStampAllocator, SessionWindowPermit};
+use crate::service::{Answer, BatchWithDeadline, IdempotencyKey, Operation, Reply};
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::FuturesUnordered;
@@ -29,18 +29,18 @@ const RETRY_MIN: Duration = Duration::from_millis(5);
 const RETRY_MAX: Duration = Duration::from_millis(100);
 
 /// Where a write's stamp comes from.
-enum StampSource {
+enum SessionStampSource {
     /// Reads have none.
     Unstamped,
     /// It waits for a stamp of the front end's own session with this shard; no attempt so far took effect.
     Waiting(ShardId),
     /// A stamp of the front end's own session; open until dropped.
-    Own(ShardId, OpenStampGuard),
+    Own(ShardId, OpenSequenceGuard),
     /// A stamp of a single-write session derived from the caller's idempotency key.
     Keyed(SessionStamp),
 }
 
-impl StampSource {
+impl SessionStampSource {
     fn stamp(&self) -> Option<SessionStamp> {
         match self {
             Self::Unstamped => None,
@@ -61,7 +61,7 @@ impl StampSource {
 /// An operation of a call that has no final reply yet.
 struct PendingOperation {
     at: usize,
-    stamped: StampSource,
+    stamped: SessionStampSource,
     /// Whether any attempt so far may have taken effect; never cleared.
     unknown: bool,
     /// Whether the last attempt hit a moving shard, for which the router has already waited.
@@ -76,13 +76,13 @@ enum RetryDecision {
     Final(Error),
 }
 
-struct CallRetryState<'a> {
-    stamps: &'a StampAllocator,
-    call: &'a BatchCall,
+struct BatchRetryState<'a> {
+    stamps: &'a SessionStampAllocator,
+    call: &'a BatchWithDeadline,
     /// One future for each shard in `turns` that still waits for its permit.
-    queue: FuturesUnordered<BoxFuture<'a, (ShardId, StampPermit)>>,
+    queue: FuturesUnordered<BoxFuture<'a, (ShardId, SessionWindowPermit)>>,
     /// The shards for which writes await stamps, each with its permit once granted.
-    turns: BTreeMap<ShardId, Option<StampPermit>>,
+    turns: BTreeMap<ShardId, Option<SessionWindowPermit>>,
     answers: Vec<Option<Answer>>,
     /// The remaining budget for values; `None` once one did not fit, which makes further reads pointless.
     bytes_left: Option<usize>,
@@ -92,15 +92,15 @@ struct CallRetryState<'a> {
 /// see the writes of `after`.
 pub(crate) async fn execute_with_retries(
     route: &impl BatchRouter,
-    stamps: &StampAllocator,
+    stamps: &SessionStampAllocator,
     shards: u32,
     space: SpaceId,
-    call: &BatchCall,
-    after: Option<&ReadAfterWrite>,
+    call: &BatchWithDeadline,
+    after: Option<&ReadAfterWriteTokens>,
 ) -> (Vec<Answer>, Duration) {
-    let terms = RequestOptions::new(space, call.deadline, call.request_id);
-    let terms = RequestOptions { consistency: call.consistency, after, ..terms };
-    let (mut settlement, mut pending) = CallRetryState::begin(space, stamps, shards, call);
+    let terms = BatchRoutingOptions::new(space, call.deadline, call.request_id);
+    let terms = BatchRoutingOptions { consistency: call.consistency, after, ..terms };
+    let (mut settlement, mut pending) = BatchRetryState::begin(space, stamps, shards, call);
     let (mut lag, mut pause) = (Duration::ZERO, RETRY_MIN);
     while !pending.is_empty() {
         let (ready, waiting) = settlement.assign_stamps(pending);
@@ -117,7 +117,7 @@ pub(crate) async fn execute_with_retries(
             if pending.iter().all(|open| open.moving) {
                 pause = RETRY_MIN;
             }
-            tokio::time::sleep(jittered(pause)).await;
+            tokio::time::sleep(add_jitter(pause)).await;
             pause = (pause * 2).min(RETRY_MAX);
         }
     }
@@ -125,23 +125,23 @@ pub(crate) async fn execute_with_retries(
     (settlement.answers.into_iter().map(answer).collect(), lag)
 }
 
-impl<'a> CallRetryState<'a> {
+impl<'a> BatchRetryState<'a> {
     /// Starts with no replies; writes under the front end's own sessions await their stamps.
     fn begin(
         space: SpaceId,
-        stamps: &'a StampAllocator,
+        stamps: &'a SessionStampAllocator,
         shards: u32,
-        call: &'a BatchCall,
+        call: &'a BatchWithDeadline,
     ) -> (Self, Vec<PendingOperation>) {
         let stamped =
             |at: usize, operation: &Operation| match (operation.to_wire().key(), &call.idempotency_key) {
                 (Some(_), Some(key)) if !operation.is_read() => {
-                    StampSource::Keyed(idempotency_stamp(key, space, at, operation))
+                    SessionStampSource::Keyed(idempotency_stamp(key, space, at, operation))
                 }
                 (Some(key), None) if !operation.is_read() => {
-                    StampSource::Waiting(proto::shard_of(key, shards))
+                    SessionStampSource::Waiting(proto::shard_of(key, shards))
                 }
-                _ => StampSource::Unstamped,
+                _ => SessionStampSource::Unstamped,
             };
         let pending = call.operations.iter().enumerate();
         let pending = pending.map(|(at, operation)| PendingOperation {
@@ -164,12 +164,12 @@ impl<'a> CallRetryState<'a> {
         self.collect_permits();
         let (mut ready, mut waiting) = (Vec::with_capacity(pending.len()), Vec::new());
         for mut open in pending {
-            if let StampSource::Waiting(shard) = open.stamped {
+            if let SessionStampSource::Waiting(shard) = open.stamped {
                 let Some(ticket) = self.acquire_stamp(shard) else {
                     waiting.push(open);
                     continue;
                 };
-                open.stamped = StampSource::Own(shard, ticket);
+                open.stamped = SessionStampSource::Own(shard, ticket);
             }
             ready.push(open);
         }
@@ -177,7 +177,7 @@ impl<'a> CallRetryState<'a> {
     }
 
     /// Takes a stamp from the session with `shard`, or joins its queue.
-    fn acquire_stamp(&mut self, shard: ShardId) -> Option<OpenStampGuard> {
+    fn acquire_stamp(&mut self, shard: ShardId) -> Option<OpenSequenceGuard> {
         let turn = match self.turns.get_mut(&shard) {
             Some(turn) => Some(turn.take()?),
             None => None,
@@ -219,7 +219,7 @@ impl<'a> CallRetryState<'a> {
         &mut self,
         route: &impl BatchRouter,
         ready: Vec<PendingOperation>,
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
         pause: Duration,
     ) -> (Vec<PendingOperation>, Duration) {
         if ready.is_empty() {
@@ -261,7 +261,7 @@ impl<'a> CallRetryState<'a> {
         let answer = match encoded.decode() {
             Ok(reply) => {
                 open.stamped.confirm();
-                self.charge_reply(Reply::from_wire(encoded.bytes(), &reply))
+                self.charge_reply_budget(Reply::from_wire(encoded.bytes(), &reply))
             }
             Err(error) => match self.classify_error(&mut open, error) {
                 RetryDecision::Retry(_) if !last => return Some(open),
@@ -311,17 +311,17 @@ impl<'a> CallRetryState<'a> {
             let why = format!("{forgotten}, and an earlier attempt was not answered");
             return RetryDecision::Final(Error::unknown(Code::Unavailable, why));
         }
-        let StampSource::Own(shard, ticket) = &open.stamped else {
+        let SessionStampSource::Own(shard, ticket) = &open.stamped else {
             return RetryDecision::Final(Error::new(Code::SessionExpired, forgotten));
         };
         let shard = *shard;
         self.stamps.replace_session(shard, ticket.stamp());
-        open.stamped = StampSource::Waiting(shard);
+        open.stamped = SessionStampSource::Waiting(shard);
         RetryDecision::Retry(Error::new(Code::Unavailable, forgotten))
     }
 
     /// `reply`, unless its value exceeds the remaining budget.
-    fn charge_reply(&mut self, reply: Reply) -> Answer {
+    fn charge_reply_budget(&mut self, reply: Reply) -> Answer {
         let Reply::Value { value, .. } = &reply else { return Ok(reply) };
         let left = self.bytes_left.and_then(|left| left.checked_sub(value.len()));
         self.bytes_left = left;
@@ -377,7 +377,7 @@ fn idempotency_stamp(
     SessionStamp { client: ClientId::named(client), sequence, lowest_open: sequence }
 }
 
-fn jittered(pause: Duration) -> Duration {
+fn add_jitter(pause: Duration) -> Duration {
     pause.mul_f64(random().random_range(0.5..1.0))
 }
 

@@ -21,13 +21,13 @@ pub(crate) use traced::NodesWithoutTracing;
 use crate::audit;
 use crate::encoded::{self, EncodedReply};
 use crate::machine::{KvMachine, WriteAuthor};
-use crate::rejection::{check_size_limits, lost_reply_error, not_leader};
+use crate::rejection::{check_size_limits, lost_reply_error, not_leader_error};
 use crate::replica::{LocalReplicas, Replica};
-use crate::request::{ITEMS_MAX, RequestOptions, RoutedReplies};
+use crate::request::{BatchRoutingOptions, ITEMS_MAX, RoutedReplies};
 use crate::routing::routes::RoutingTable;
-use crate::routing::shard_traffic::ShardTraffic;
-use crate::routing::spaces::{SpaceDirectory, SpaceRules};
-use crate::stages::{SlowLog, StageTimings};
+use crate::routing::shard_traffic::ShardTrafficCounters;
+use crate::routing::spaces::{SpaceAdmissionRules, SpaceDirectory};
+use crate::stages::{SlowLogRateLimiter, StageTimings};
 use access::Authenticator;
 use bytes::Bytes;
 use envelope::ForwardedBatch;
@@ -67,7 +67,7 @@ pub(crate) trait BatchRouter: Sync {
     fn route(
         &self,
         items: &[Item<'_>],
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
     ) -> impl Future<Output = RoutedReplies> + Send;
 }
 
@@ -82,8 +82,8 @@ pub(crate) struct Router {
     pub(crate) level: watch::Receiver<Level>,
     /// The cluster's shard count, fixed at bootstrap.
     pub(crate) shards: u32,
-    pub(crate) traffic: ShardTraffic,
-    pub(crate) slow_log: SlowLog,
+    pub(crate) traffic: ShardTrafficCounters,
+    pub(crate) slow_log: SlowLogRateLimiter,
     pub(crate) tracer: Tracer,
     pub(crate) traceless: NodesWithoutTracing,
     /// Provides the audited spaces, and the wall-clock time for their records.
@@ -99,19 +99,19 @@ pub(crate) struct Router {
 }
 
 impl BatchRouter for Router {
-    async fn route(&self, items: &[Item<'_>], terms: RequestOptions<'_>) -> RoutedReplies {
-        self.route_counted(items, terms).await.0
+    async fn route(&self, items: &[Item<'_>], terms: BatchRoutingOptions<'_>) -> RoutedReplies {
+        self.route_and_count_forwards(items, terms).await.0
     }
 }
 
 /// The result of one routing attempt.
-struct RoutingAttempt {
+struct RoutingAttemptResult {
     routed: RoutedReplies,
     /// For each item, whether it was forwarded to its group's leader on another node. Never for a scan.
     forwarded: Vec<bool>,
 }
 
-impl RoutingAttempt {
+impl RoutingAttemptResult {
     fn not_forwarded(routed: RoutedReplies) -> Self {
         let sent_on = vec![false; routed.answers.len()];
         Self { routed, forwarded: sent_on }
@@ -130,14 +130,14 @@ impl RoutingAttempt {
 
 impl Router {
     /// Executes each item, and counts those for groups led elsewhere, which the sender could have sent there directly.
-    pub(crate) async fn route_counted(
+    pub(crate) async fn route_and_count_forwards(
         &self,
         items: &[Item<'_>],
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
     ) -> (RoutedReplies, usize) {
         let began = Instant::now();
-        let author = self.author_of(items, terms.space);
-        let terms = RequestOptions { author: author.as_deref(), ..terms };
+        let author = self.audit_author(items, terms.space);
+        let terms = BatchRoutingOptions { author: author.as_deref(), ..terms };
         let mut all = self.route_once(items, terms).await;
         let mut pause = Duration::ZERO;
         loop {
@@ -163,7 +163,7 @@ impl Router {
     }
 
     /// The author of `items`, if they change an audited space and the cluster's level supports authors.
-    fn author_of(&self, items: &[Item<'_>], space: SpaceId) -> Option<Box<WriteAuthor>> {
+    fn audit_author(&self, items: &[Item<'_>], space: SpaceId) -> Option<Box<WriteAuthor>> {
         let audited = self.authenticator.audited_spaces().filter(|_| self.level() >= Level::AUDIT)?;
         let spaces = (&*audited, &*self.spaces.list());
         audit::author_of((items, space), spaces, &self.authenticator, || self.host.clock_ms()).map(Box::new)
@@ -202,24 +202,26 @@ impl Router {
     }
 
     /// The rules of a space; `default` has none of its own.
-    pub(crate) fn space_rules(&self, space: SpaceId) -> Result<Option<SpaceRules>, Error> {
+    pub(crate) fn space_rules(&self, space: SpaceId) -> Result<Option<SpaceAdmissionRules>, Error> {
         if space == SpaceId::DEFAULT { Ok(None) } else { self.spaces.rules(space).map(Some) }
     }
 
     /// Routes each item once, by the current routes.
-    async fn route_once(&self, items: &[Item<'_>], terms: RequestOptions<'_>) -> RoutingAttempt {
+    async fn route_once(&self, items: &[Item<'_>], terms: BatchRoutingOptions<'_>) -> RoutingAttemptResult {
         let known = self.routes.map().and_then(|map| Ok((map, self.space_rules(terms.space)?)));
         let (map, rules) = match known {
             Ok(known) => known,
             Err(error) => {
                 let items: Vec<&Item<'_>> = items.iter().collect();
-                return RoutingAttempt::not_forwarded(RoutedReplies::from_errors(&items, |_| error.clone()));
+                return RoutingAttemptResult::not_forwarded(RoutedReplies::from_errors(&items, |_| {
+                    error.clone()
+                }));
             }
         };
         let mut by_group: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
         let mut scans = Vec::new();
         let answers = vec![EncodedReply::default(); items.len()];
-        let mut all = RoutingAttempt::not_forwarded(RoutedReplies { answers, lag: Duration::ZERO });
+        let mut all = RoutingAttemptResult::not_forwarded(RoutedReplies { answers, lag: Duration::ZERO });
         for (at, item) in items.iter().enumerate() {
             let admitted = check_size_limits(&self.limits, &item.operation);
             // Its sender may have learned of a raised level just before this node.
@@ -261,9 +263,9 @@ impl Router {
         items: &[Item<'_>],
         by_group: BTreeMap<GroupId, Vec<usize>>,
         scans: Vec<usize>,
-        terms: RequestOptions<'_>,
-        mut all: RoutingAttempt,
-    ) -> RoutingAttempt {
+        terms: BatchRoutingOptions<'_>,
+        mut all: RoutingAttemptResult,
+    ) -> RoutingAttemptResult {
         let groups = by_group.into_iter().map(|(group, at)| async move {
             let of_group: Vec<&Item<'_>> = at.iter().map(|&at| &items[at]).collect();
             (at, self.route_to_group(map, group, &of_group, terms).await)
@@ -295,12 +297,12 @@ impl Router {
         map: &ClusterMap,
         id: GroupId,
         items: &[&Item<'_>],
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
     ) -> (RoutedReplies, bool) {
         let (routed, sent_on) = match self.replica_of(id) {
             Some(replica) => self.route_with_local_replica(map, &replica, items, terms).await,
             None if terms.forward => (self.forward_to_leader(map, id, None, items, terms).await, true),
-            None => (RoutedReplies::from_errors(items, |_| not_leader(id, None)), false),
+            None => (RoutedReplies::from_errors(items, |_| not_leader_error(id, None)), false),
         };
         for error in routed.answers.iter().filter_map(EncodedReply::error) {
             self.routes.learn_from_error(id, &error.code);
@@ -314,7 +316,7 @@ impl Router {
         map: &ClusterMap,
         replica: &Replica,
         items: &[&Item<'_>],
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
     ) -> (RoutedReplies, bool) {
         let (id, node) = (replica.group.id(), self.host.node());
         // A replica that is catching up cannot serve reads, for as long as a snapshot takes.
@@ -335,7 +337,7 @@ impl Router {
         }
         // A removed replica learns of no leader after its last one.
         if !terms.forward || (leader.is_none() && RoutingTable::is_member(map, id, node)) {
-            return (RoutedReplies::from_errors(items, |_| not_leader(id, leader)), false);
+            return (RoutedReplies::from_errors(items, |_| not_leader_error(id, leader)), false);
         }
         let leader = leader.filter(|leader| *leader != node);
         let address = leader.and_then(|leader| replica.group.address_of(leader));
@@ -366,7 +368,7 @@ impl Router {
         map: &ClusterMap,
         replica: &Replica,
         items: &[&Item<'_>],
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
     ) -> RoutedReplies {
         if terms.space != SpaceId::DEFAULT {
             return Box::pin(self.execute_in_space(map, replica, items, terms)).await;
@@ -381,7 +383,7 @@ impl Router {
         map: &ClusterMap,
         replica: &Replica,
         items: &[&Item<'_>],
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
     ) -> RoutedReplies {
         let group = replica.group.id();
         let shards: Vec<Option<ShardId>> =
@@ -402,7 +404,7 @@ impl Router {
         replica: &Replica,
         items: &[&Item<'_>],
         shards: Vec<Option<ShardId>>,
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
     ) -> RoutedReplies {
         let states = shard_states(replica, &shards);
         let (now, later): (Vec<usize>, Vec<usize>) =
@@ -456,8 +458,8 @@ impl Router {
             return Err(CallRejection::Unsupported(why));
         }
         let deadline = Instant::now() + deadline.min(Duration::from_millis(u64::from(request.deadline_ms)));
-        let terms = RequestOptions::new(space, deadline, request.request_id);
-        let terms = RequestOptions {
+        let terms = BatchRoutingOptions::new(space, deadline, request.request_id);
+        let terms = BatchRoutingOptions {
             consistency: request.consistency,
             forward: false,
             author: author.as_ref(),
@@ -518,7 +520,7 @@ async fn execute_on_served_shards(
     replica: &Replica,
     items: &[&Item<'_>],
     shards: u32,
-    terms: RequestOptions<'_>,
+    terms: BatchRoutingOptions<'_>,
 ) -> RoutedReplies {
     let of_items: Vec<Option<ShardId>> = items.iter().map(|item| shard_of(&item.operation, shards)).collect();
     let refusals: Vec<Option<Error>> =
@@ -567,7 +569,7 @@ async fn read_oversized_locally(
     replica: &Replica,
     items: &[&Item<'_>],
     mut routed: RoutedReplies,
-    terms: RequestOptions<'_>,
+    terms: BatchRoutingOptions<'_>,
 ) -> RoutedReplies {
     let too_large =
         |answer: &EncodedReply| answer.error().is_some_and(|error| error.code == Code::ValueTooLarge);
@@ -576,7 +578,7 @@ async fn read_oversized_locally(
     if !at.is_empty() {
         let reads: Vec<&Item<'_>> = at.iter().map(|&at| items[at]).collect();
         let here = replica
-            .execute_batch(&reads, RequestOptions { consistency: Consistency::Follower, ..terms })
+            .execute_batch(&reads, BatchRoutingOptions { consistency: Consistency::Follower, ..terms })
             .await;
         at.into_iter().zip(here.answers).for_each(|(at, answer)| routed.answers[at] = answer);
     }

@@ -56,7 +56,7 @@ impl RoutingTable {
     /// [`Code::Unavailable`] until this node has a map.
     pub(crate) fn map(&self) -> Result<Arc<ClusterMap>, Error> {
         let unknown = || {
-            let why = "the node has not heard of the cluster's map yet: the cluster has not formed, or the node has not reached it";
+            let why = "the node has not received the shard map yet: the cluster has not formed, or the node has not reached it";
             Error::new(Code::Unavailable, why)
         };
         self.map.borrow().clone().ok_or_else(unknown)

@@ -12,9 +12,9 @@ struct ShardOperationCounts {
 
 /// See the module. Only grows while the process lives.
 #[derive(Debug)]
-pub(crate) struct ShardTraffic(Vec<ShardOperationCounts>);
+pub(crate) struct ShardTrafficCounters(Vec<ShardOperationCounts>);
 
-impl ShardTraffic {
+impl ShardTrafficCounters {
     /// Creates counters for `shards` shards.
     pub(crate) fn new(shards: u32) -> Self {
         Self((0..shards).map(|_| ShardOperationCounts::default()).collect())

@@ -33,7 +33,7 @@ pub(crate) type UsageBySpace = BTreeMap<SpaceId, SpaceUsage>;
 
 /// A group leader's report on spaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct GroupSpaceReport {
+pub(crate) struct GroupSpaceUsageReport {
     /// The spaces that its machine knows.
     known: KnownSpaces,
     held: UsageBySpace,
@@ -41,12 +41,12 @@ pub(crate) struct GroupSpaceReport {
 
 /// What a request may do in a space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SpaceRules {
+pub(crate) struct SpaceAdmissionRules {
     pub(crate) limits: SpaceLimits,
     access: Access,
 }
 
-impl SpaceRules {
+impl SpaceAdmissionRules {
     /// Rejects an operation that the space does not allow, or whose value is too long for it.
     pub(crate) fn admit(&self, operation: &Operation<'_>) -> Result<(), Error> {
         let needs = if operation.is_read() { Right::Read } else { Right::Write };
@@ -100,7 +100,7 @@ impl SpaceRules {
 pub(crate) struct SpaceDirectory {
     list: watch::Receiver<Arc<Spaces>>,
     /// The latest report of each group's leader.
-    groups: Mutex<BTreeMap<GroupId, GroupSpaceReport>>,
+    groups: Mutex<BTreeMap<GroupId, GroupSpaceUsageReport>>,
     /// Locked during a refresh.
     last_refresh: tokio::sync::Mutex<UsageRefreshState>,
 }
@@ -116,7 +116,7 @@ struct UsageRefreshState {
 
 /// Which nodes a refresh waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RefreshScope {
+pub(crate) enum UsageRefreshScope {
     /// All nodes.
     AllNodes,
     /// Those that answered last time; the others are polled about once a second in the background.
@@ -137,20 +137,21 @@ impl SpaceDirectory {
     ///
     /// # Errors
     /// [`Code::UnknownSpace`] if it was dropped, [`Code::Unavailable`] if this node does not know it yet.
-    pub(crate) fn rules(&self, space: SpaceId) -> Result<SpaceRules, Error> {
+    pub(crate) fn rules(&self, space: SpaceId) -> Result<SpaceAdmissionRules, Error> {
         if space == SpaceId::SYSTEM {
-            return Ok(SpaceRules { access: Access::ReadOnly, ..SpaceRules::default() });
+            return Ok(SpaceAdmissionRules { access: Access::ReadOnly, ..SpaceAdmissionRules::default() });
         }
         let list = self.list.borrow();
         if let Some(known) = list.live.get(&space) {
-            return Ok(SpaceRules { limits: known.limits, access: known.access });
+            return Ok(SpaceAdmissionRules { limits: known.limits, access: known.access });
         }
         match list.standing(space) {
-            SpaceStatus::Live => Ok(SpaceRules::default()),
+            SpaceStatus::Live => Ok(SpaceAdmissionRules::default()),
             SpaceStatus::Dropped => Err(Error::new(Code::UnknownSpace, format!("{space} was dropped"))),
-            SpaceStatus::Unheard => {
-                Err(Error::new(Code::Unavailable, format!("this node has not heard of {space} yet")))
-            }
+            SpaceStatus::Unheard => Err(Error::new(
+                Code::Unavailable,
+                format!("this node has not applied the creation of {space} yet"),
+            )),
         }
     }
 
@@ -173,7 +174,7 @@ impl SpaceDirectory {
     }
 
     /// Whether all these groups last reported `standing` for a space.
-    pub(crate) fn all_groups_report(
+    pub(crate) fn all_groups_report_status(
         &self,
         space: SpaceId,
         standing: SpaceStatus,
@@ -190,15 +191,16 @@ impl SpaceDirectory {
         host: &Host,
         replicas: &LocalReplicas,
         map: &ClusterMap,
-        patience: RefreshScope,
+        patience: UsageRefreshScope,
     ) {
         let wanted = Instant::now();
         let mut asked = self.last_refresh.lock().await;
-        if patience == RefreshScope::ResponsiveNodes && asked.at.is_some_and(|at| at > wanted) {
+        if patience == UsageRefreshScope::ResponsiveNodes && asked.at.is_some_and(|at| at > wanted) {
             return;
         }
         let began = Instant::now();
-        let spared = |node: NodeId| patience == RefreshScope::ResponsiveNodes && asked.silent.contains(&node);
+        let spared =
+            |node: NodeId| patience == UsageRefreshScope::ResponsiveNodes && asked.silent.contains(&node);
         let others = map
             .nodes
             .iter()
@@ -231,7 +233,7 @@ impl SpaceDirectory {
         self.list.borrow().live.values().any(|space| is_limited(&space.limits))
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, GroupSpaceReport>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, GroupSpaceUsageReport>> {
         self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -241,7 +243,7 @@ async fn fetch_space_reports(
     host: &Host,
     node: NodeId,
     address: &str,
-) -> Option<BTreeMap<GroupId, GroupSpaceReport>> {
+) -> Option<BTreeMap<GroupId, GroupSpaceUsageReport>> {
     let answer = host.call(node, address, SPACE_USAGE_SERVICE, Bytes::new(), REPORT_TIMEOUT).await;
     let told = answer.map_err(|error| error.to_string());
     match told.and_then(|told| proto::decode(&told).map_err(|error| error.to_string())) {
@@ -254,8 +256,8 @@ async fn fetch_space_reports(
 }
 
 /// The reports for the groups that this node leads.
-pub(crate) fn local_space_reports(replicas: &LocalReplicas) -> BTreeMap<GroupId, GroupSpaceReport> {
-    let of = |machine: &KvMachine| GroupSpaceReport {
+pub(crate) fn local_space_reports(replicas: &LocalReplicas) -> BTreeMap<GroupId, GroupSpaceUsageReport> {
+    let of = |machine: &KvMachine| GroupSpaceUsageReport {
         known: machine.spaces().clone(),
         held: machine.space_usage(),
     };
@@ -302,7 +304,8 @@ mod tests {
         let directory = directory(Access::Full, limits);
         let usage = |keys, bytes| SpaceUsage { keys, bytes };
         let hold = |group, of| {
-            let told = GroupSpaceReport { held: [(SpaceId(2), of)].into(), ..GroupSpaceReport::default() };
+            let told =
+                GroupSpaceUsageReport { held: [(SpaceId(2), of)].into(), ..GroupSpaceUsageReport::default() };
             directory.lock().insert(GroupId(group), told);
         };
         let rules = directory.rules(SpaceId(2)).unwrap();
@@ -320,10 +323,10 @@ mod tests {
     #[test]
     fn little_room_is_noticed() {
         let limits = SpaceLimits { keys_max: Some(10_000), ..SpaceLimits::default() };
-        let rules = SpaceRules { limits, access: Access::Full };
+        let rules = SpaceAdmissionRules { limits, access: Access::Full };
         let held = |keys| SpaceUsage { keys, bytes: u64::MAX / 2 };
         assert!(!rules.is_nearly_full(held(8_000)) && rules.is_nearly_full(held(9_000)));
-        assert!(!SpaceRules::default().is_nearly_full(held(9_000)));
+        assert!(!SpaceAdmissionRules::default().is_nearly_full(held(9_000)));
     }
 
     /// The wire format is stable.
@@ -331,7 +334,7 @@ mod tests {
     fn golden_usages() {
         let held = UsageBySpace::from([(SpaceId(2), SpaceUsage { keys: 3, bytes: 4 })]);
         let known = KnownSpaces { last: SpaceId(5), live: [SpaceId(2)].into() };
-        let told = BTreeMap::from([(GroupId(1), GroupSpaceReport { known, held })]);
+        let told = BTreeMap::from([(GroupId(1), GroupSpaceUsageReport { known, held })]);
         assert_eq!(proto::encode(&told), [1, 1, 1, 5, 1, 2, 1, 2, 3, 4]);
         assert_eq!(proto::decode(&[1, 1, 1, 5, 1, 2, 1, 2, 3, 4]), Ok(told));
     }

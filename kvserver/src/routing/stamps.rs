@@ -38,7 +38,7 @@ const _: () = assert!(
 
 /// The sessions of one front end.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct StampAllocator {
+pub(crate) struct SessionStampAllocator {
     sessions: Arc<Mutex<BTreeMap<ShardId, FrontendSession>>>,
 }
 
@@ -122,33 +122,33 @@ impl FrontendSession {
 
 /// The right to open one sequence of a session; given back when dropped.
 #[derive(Debug)]
-pub(crate) struct StampPermit {
+pub(crate) struct SessionWindowPermit {
     client: ClientId,
     permit: OwnedSemaphorePermit,
 }
 
 /// An open sequence; closed when dropped.
 #[derive(Debug)]
-pub(crate) struct OpenStampGuard {
+pub(crate) struct OpenSequenceGuard {
     sessions: Arc<Mutex<BTreeMap<ShardId, FrontendSession>>>,
     shard: ShardId,
     stamp: SessionStamp,
     opened_at: Instant,
 }
 
-impl StampAllocator {
+impl SessionStampAllocator {
     /// Opens the next sequence with `shard`; `None` while the window is full or others wait.
-    pub(crate) fn try_issue_stamp(&self, shard: ShardId) -> Option<OpenStampGuard> {
+    pub(crate) fn try_issue_stamp(&self, shard: ShardId) -> Option<OpenSequenceGuard> {
         let mut sessions = lock(&self.sessions);
         let session = current_session(&mut sessions, shard);
         let turn = session.window.clone().try_acquire_owned().ok()?;
         let stamp = session.issue_stamp(turn);
         drop(sessions);
-        Some(self.ticket(shard, stamp))
+        Some(self.guard_for_stamp(shard, stamp))
     }
 
     /// Waits for a permit for `shard`, behind all waiters that queued before the first poll.
-    pub(crate) async fn acquire_permit(&self, shard: ShardId) -> StampPermit {
+    pub(crate) async fn acquire_permit(&self, shard: ShardId) -> SessionWindowPermit {
         loop {
             let (client, window) = {
                 let mut sessions = lock(&self.sessions);
@@ -157,23 +157,27 @@ impl StampAllocator {
             };
             // An error says that the session was replaced: the new one has a queue of its own.
             if let Ok(permit) = window.acquire_owned().await {
-                return StampPermit { client, permit };
+                return SessionWindowPermit { client, permit };
             }
         }
     }
 
     /// Opens a sequence with the permit `turn`; `None` if its session has been replaced.
-    pub(crate) fn redeem_permit(&self, shard: ShardId, turn: StampPermit) -> Option<OpenStampGuard> {
+    pub(crate) fn redeem_permit(
+        &self,
+        shard: ShardId,
+        turn: SessionWindowPermit,
+    ) -> Option<OpenSequenceGuard> {
         let mut sessions = lock(&self.sessions);
         let session =
             Some(current_session(&mut sessions, shard)).filter(|session| session.client == turn.client)?;
         let stamp = session.issue_stamp(turn.permit);
         drop(sessions);
-        Some(self.ticket(shard, stamp))
+        Some(self.guard_for_stamp(shard, stamp))
     }
 
-    fn ticket(&self, shard: ShardId, stamp: SessionStamp) -> OpenStampGuard {
-        OpenStampGuard { sessions: self.sessions.clone(), shard, stamp, opened_at: Instant::now() }
+    fn guard_for_stamp(&self, shard: ShardId, stamp: SessionStamp) -> OpenSequenceGuard {
+        OpenSequenceGuard { sessions: self.sessions.clone(), shard, stamp, opened_at: Instant::now() }
     }
 
     /// Replaces the session of `stamp`, which a machine has expired.
@@ -195,7 +199,7 @@ fn current_session(
     session
 }
 
-impl OpenStampGuard {
+impl OpenSequenceGuard {
     /// The stamp to send, the same at every attempt.
     pub(crate) fn stamp(&self) -> SessionStamp {
         self.stamp
@@ -218,7 +222,7 @@ impl OpenStampGuard {
     }
 }
 
-impl Drop for OpenStampGuard {
+impl Drop for OpenSequenceGuard {
     fn drop(&mut self) {
         let mut sessions = lock(&self.sessions);
         if let Some(session) = self.session(&mut sessions) {
@@ -244,7 +248,7 @@ mod tests {
     /// The lowest open sequence follows the oldest live ticket.
     #[test]
     fn lowest_open_follows_the_tickets() {
-        let stamps = StampAllocator::default();
+        let stamps = SessionStampAllocator::default();
         let open = || stamps.try_issue_stamp(ShardId(1)).unwrap();
         let (first, second) = (open(), open());
         assert_eq!((first.stamp().sequence.0, second.stamp().lowest_open.0), (1, 1));
@@ -259,7 +263,7 @@ mod tests {
     /// Each shard has its own sequence numbers, under its own client id.
     #[test]
     fn shards_have_sessions_of_their_own() {
-        let stamps = StampAllocator::default();
+        let stamps = SessionStampAllocator::default();
         let (one, two) =
             (stamps.try_issue_stamp(ShardId(1)).unwrap(), stamps.try_issue_stamp(ShardId(2)).unwrap());
         assert_eq!(two.stamp().sequence.0, 1);
@@ -269,7 +273,7 @@ mod tests {
     /// The window is bounded by the oldest open ticket, and moves with it.
     #[test]
     fn the_window_is_bounded() {
-        let stamps = StampAllocator::default();
+        let stamps = SessionStampAllocator::default();
         let mut tickets: Vec<_> = (0..WINDOW).map(|_| stamps.try_issue_stamp(ShardId(1)).unwrap()).collect();
         tickets[1].confirm();
         assert!(stamps.try_issue_stamp(ShardId(1)).is_none());
@@ -283,7 +287,7 @@ mod tests {
     /// leave, and a dropped permit goes to the next waiter.
     #[tokio::test]
     async fn turns_come_in_order() {
-        let stamps = StampAllocator::default();
+        let stamps = SessionStampAllocator::default();
         let mut open: VecDeque<_> = std::iter::from_fn(|| stamps.try_issue_stamp(ShardId(1))).collect();
         let mut turns: Vec<_> = (0..4).map(|_| Box::pin(stamps.acquire_permit(ShardId(1)))).collect();
         for turn in &mut turns {
@@ -295,7 +299,7 @@ mod tests {
         assert!(stamps.try_issue_stamp(ShardId(1)).is_none(), "a waiter is not overtaken");
         assert!(poll!(&mut fourth).is_pending() && poll!(&mut second).is_pending());
         let turn = first.await;
-        let sequence = |ticket: OpenStampGuard| ticket.stamp().sequence.0;
+        let sequence = |ticket: OpenSequenceGuard| ticket.stamp().sequence.0;
         assert_eq!(stamps.redeem_permit(ShardId(1), turn).map(sequence), Some(WINDOW as u64 + 1));
         assert!(poll!(&mut second).is_pending(), "the window follows the oldest");
         open.pop_front();
@@ -314,7 +318,7 @@ mod tests {
     /// When a session is replaced, its waiters get permits of the new one, and its old permits are void.
     #[tokio::test]
     async fn turns_outlive_a_session() {
-        let stamps = StampAllocator::default();
+        let stamps = SessionStampAllocator::default();
         let mut open: Vec<_> = std::iter::from_fn(|| stamps.try_issue_stamp(ShardId(1))).collect();
         open[0].confirm();
         let old = open[0].stamp();
@@ -333,9 +337,9 @@ mod tests {
     /// Until a machine has answered, every stamp may be the first that it sees of the session.
     #[test]
     fn unconfirmed_stamps_begin_a_session() {
-        let stamps = StampAllocator::default();
+        let stamps = SessionStampAllocator::default();
         let open = || stamps.try_issue_stamp(ShardId(1)).unwrap();
-        let numbers = |ticket: &OpenStampGuard| (ticket.stamp().sequence.0, ticket.stamp().lowest_open.0);
+        let numbers = |ticket: &OpenSequenceGuard| (ticket.stamp().sequence.0, ticket.stamp().lowest_open.0);
         drop(open());
         let (second, third) = (open(), open());
         assert_eq!((numbers(&second), numbers(&third)), ((2, 1), (3, 1)));
@@ -347,7 +351,7 @@ mod tests {
     /// its permits.
     #[tokio::test]
     async fn an_unconfirmed_session_is_replaced() {
-        let stamps = StampAllocator::default();
+        let stamps = SessionStampAllocator::default();
         let mut open: Vec<_> = std::iter::from_fn(|| stamps.try_issue_stamp(ShardId(1))).collect();
         let (old, mut waits) = (open[0].stamp(), Box::pin(stamps.acquire_permit(ShardId(1))));
         open.truncate(1);
@@ -361,7 +365,7 @@ mod tests {
     /// A reply to the last open stamp frees the whole window.
     #[test]
     fn a_late_answer_confirms() {
-        let stamps = StampAllocator::default();
+        let stamps = SessionStampAllocator::default();
         let mut open: Vec<_> = std::iter::from_fn(|| stamps.try_issue_stamp(ShardId(1))).collect();
         let last = open.pop().unwrap();
         drop(open);
@@ -375,7 +379,7 @@ mod tests {
     /// A session that has had no answer for long is replaced before machines forget it.
     #[tokio::test(start_paused = true)]
     async fn an_idle_session_is_replaced() {
-        let stamps = StampAllocator::default();
+        let stamps = SessionStampAllocator::default();
         let answered = || {
             let ticket = stamps.try_issue_stamp(ShardId(1)).unwrap();
             ticket.confirm();
@@ -394,7 +398,7 @@ mod tests {
     /// An expired session is replaced once, however many of its writes learn of it.
     #[test]
     fn a_forgotten_session_is_replaced() {
-        let stamps = StampAllocator::default();
+        let stamps = SessionStampAllocator::default();
         let old = stamps.try_issue_stamp(ShardId(1)).unwrap();
         stamps.replace_session(ShardId(1), old.stamp());
         let new = stamps.try_issue_stamp(ShardId(1)).unwrap();

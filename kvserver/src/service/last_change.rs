@@ -1,6 +1,6 @@
 //! Who changed a key last, as JSON.
 
-use proto::request::LastChange;
+use proto::request::LastChangeRecord;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -21,8 +21,8 @@ pub struct LastChangeJson {
     pub revision: u64,
 }
 
-impl From<LastChange> for LastChangeJson {
-    fn from(LastChange { token: who, at_ms, version, revision }: LastChange) -> Self {
+impl From<LastChangeRecord> for LastChangeJson {
+    fn from(LastChangeRecord { token: who, at_ms, version, revision }: LastChangeRecord) -> Self {
         let (deleted, version) = (version.is_none(), version.unwrap_or_default().0);
         Self { who, at_ms, deleted, version, revision: revision.0 }
     }

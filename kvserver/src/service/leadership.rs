@@ -21,7 +21,7 @@ pub struct LeaderJson {
 /// Why a transfer did not complete. Nodes send it to each other, so variants are only added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
 #[non_exhaustive]
-pub enum TransferError {
+pub enum LeaderTransferError {
     /// The map has no such group or node, or is at another epoch. Nothing changed.
     #[error(transparent)]
     Map(#[from] ControllerError),

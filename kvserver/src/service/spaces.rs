@@ -1,6 +1,6 @@
 //! The JSON of `/v1/spaces`. Field names are part of the HTTP API: add fields, never rename them.
 
-use crate::json_integer::{whole_or_null, whole_or_told_null};
+use crate::json_integer::{deserialize_nullable, deserialize_optional};
 use proto::{Access, Space, SpaceChange, SpaceLimits};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -48,13 +48,13 @@ pub struct NewSpaceJson {
     #[serde(default)]
     pub access: AccessJson,
     /// The most keys; null for no limit.
-    #[serde(default, deserialize_with = "whole_or_null")]
+    #[serde(default, deserialize_with = "deserialize_optional")]
     pub keys_max: Option<u64>,
     /// The most bytes of keys and values; null for no limit.
-    #[serde(default, deserialize_with = "whole_or_null")]
+    #[serde(default, deserialize_with = "deserialize_optional")]
     pub bytes_max: Option<u64>,
     /// The longest value, in bytes; null for the nodes' limit.
-    #[serde(default, deserialize_with = "whole_or_null")]
+    #[serde(default, deserialize_with = "deserialize_optional")]
     pub value_bytes_max: Option<u64>,
 }
 
@@ -67,13 +67,13 @@ pub struct SpaceChangeJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessJson>,
     /// The most keys; null for no limit.
-    #[serde(deserialize_with = "whole_or_told_null", skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "deserialize_nullable", skip_serializing_if = "Option::is_none")]
     pub keys_max: Option<Option<u64>>,
     /// The most bytes of keys and values; null for no limit.
-    #[serde(deserialize_with = "whole_or_told_null", skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "deserialize_nullable", skip_serializing_if = "Option::is_none")]
     pub bytes_max: Option<Option<u64>>,
     /// The longest value, in bytes; null for the nodes' limit.
-    #[serde(deserialize_with = "whole_or_told_null", skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "deserialize_nullable", skip_serializing_if = "Option::is_none")]
     pub value_bytes_max: Option<Option<u64>>,
 }
 

@@ -1,6 +1,6 @@
 //! The JSON of tokens and of the audit log.
 
-use crate::json_integer::whole_or_null;
+use crate::json_integer::deserialize_optional;
 use access::Role;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ pub struct NewTokenJson {
     #[serde(default)]
     pub services: Vec<String>,
     /// Its lifetime in milliseconds; no expiry if null or omitted.
-    #[serde(default, deserialize_with = "whole_or_null")]
+    #[serde(default, deserialize_with = "deserialize_optional")]
     pub lasts_ms: Option<u64>,
 }
 

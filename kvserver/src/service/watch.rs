@@ -1,7 +1,7 @@
 //! Long polls on an open watch.
 
 use bytes::Bytes;
-use proto::request::{Operation, Watch, WatchNotification, WatchPollResult, WatchRequest, WatchTarget};
+use proto::request::{Operation, Watch, WatchLongPollResult, WatchNotification, WatchRequest, WatchTarget};
 use proto::{Code, Error};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 pub(crate) const WATCH_BEGIN_TIME: Duration = Duration::from_secs(5);
 
 /// The error for a watch that exceeds that time.
-const BEHIND: &str = "no replica has told in time what has changed since the token";
+const BEHIND: &str = "no replica reported the changes since the token in time";
 
 /// A watch to open. It converts into the [`Operation`] that opens it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub(crate) async fn wait_for_changes(
     began: Instant,
     wait: Duration,
     mut is_behind: bool,
-) -> Result<WatchPollResult, Error> {
+) -> Result<WatchLongPollResult, Error> {
     let (changes, compacted) = loop {
         // However short the wait, the poll returns what has changed since the token.
         let until = began + if is_behind { wait.max(WATCH_BEGIN_TIME) } else { wait };
@@ -49,5 +49,5 @@ pub(crate) async fn wait_for_changes(
             Err(_) => break (Vec::new(), false),
         }
     };
-    Ok(WatchPollResult { changes, compacted, token: watch.token() })
+    Ok(WatchLongPollResult { changes, compacted, token: watch.token() })
 }

@@ -15,7 +15,7 @@ const VERSION: u8 = 1;
 
 /// A cluster's shard and group counts at bootstrap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ClusterShape {
+pub(crate) struct BootstrapClusterShape {
     /// How many shards there are; from 1.
     pub(crate) shards: u32,
     /// The number of initial data groups, numbered from 1; at most one per shard. 0 on a node that joined, which takes no
@@ -27,7 +27,10 @@ pub(crate) struct ClusterShape {
 ///
 /// # Errors
 /// [`StartError::Config`] naming the field that differs; [`StartError::Host`] if the disk fails.
-pub(crate) async fn check_or_store_shape(disk: &Arc<dyn Disk>, told: ClusterShape) -> Result<(), StartError> {
+pub(crate) async fn check_or_store_shape(
+    disk: &Arc<dyn Disk>,
+    told: BootstrapClusterShape,
+) -> Result<(), StartError> {
     check_shape_unchanged(run_disk_task(disk, move |disk| load_or_store_shape(disk, told)).await?, told)
 }
 
@@ -35,13 +38,16 @@ pub(crate) async fn check_or_store_shape(disk: &Arc<dyn Disk>, told: ClusterShap
 ///
 /// # Errors
 /// [`Fatal::Storage`] if the disk fails or its cell is damaged.
-pub(crate) async fn load_shape(disk: &Arc<dyn Disk>) -> Result<Option<ClusterShape>, Fatal> {
+pub(crate) async fn load_shape(disk: &Arc<dyn Disk>) -> Result<Option<BootstrapClusterShape>, Fatal> {
     run_disk_task(disk, |disk| disk.read_cell(CELL)?.map(|cell| parse_shape_cell(&cell)).transpose()).await
 }
 
 /// Returns the stored shape, or stores and returns `told` on a new disk. A disk also counts as new if its node was to be an
-/// initial member but joins another cluster first: see `node::RecoveredClusterState`.
-fn load_or_store_shape(disk: &dyn Disk, told: ClusterShape) -> Result<ClusterShape, DiskError> {
+/// initial member but joins another cluster first: see `node::StartupClusterInfo`.
+fn load_or_store_shape(
+    disk: &dyn Disk,
+    told: BootstrapClusterShape,
+) -> Result<BootstrapClusterShape, DiskError> {
     let known = disk.read_cell(CELL)?.map(|cell| parse_shape_cell(&cell)).transpose()?;
     match known.filter(|known| known.groups == 0 || told.groups > 0) {
         None => disk.write_cell(CELL, &encode(told)).map(|()| told),
@@ -49,7 +55,7 @@ fn load_or_store_shape(disk: &dyn Disk, told: ClusterShape) -> Result<ClusterSha
     }
 }
 
-fn parse_shape_cell(cell: &[u8]) -> Result<ClusterShape, DiskError> {
+fn parse_shape_cell(cell: &[u8]) -> Result<BootstrapClusterShape, DiskError> {
     let unread = |why: String| DiskError::Damaged { what: format!("cell {CELL}"), why };
     match cell.first() {
         Some(&version) if version > VERSION => {
@@ -59,7 +65,7 @@ fn parse_shape_cell(cell: &[u8]) -> Result<ClusterShape, DiskError> {
     }
 }
 
-fn check_shape_unchanged(born: ClusterShape, told: ClusterShape) -> Result<(), StartError> {
+fn check_shape_unchanged(born: BootstrapClusterShape, told: BootstrapClusterShape) -> Result<(), StartError> {
     for (field, born, told) in [("shards", born.shards, told.shards), ("groups", born.groups, told.groups)] {
         if born != told {
             let why =
@@ -70,15 +76,15 @@ fn check_shape_unchanged(born: ClusterShape, told: ClusterShape) -> Result<(), S
     Ok(())
 }
 
-fn encode(born: ClusterShape) -> Vec<u8> {
+fn encode(born: BootstrapClusterShape) -> Vec<u8> {
     let (shards, groups) = (born.shards.to_le_bytes(), born.groups.to_le_bytes());
     [&[VERSION][..], &shards, &groups].concat()
 }
 
-fn decode(cell: &[u8]) -> Option<ClusterShape> {
+fn decode(cell: &[u8]) -> Option<BootstrapClusterShape> {
     let (&[VERSION, a, b, c, d], groups) = cell.split_first_chunk()? else { return None };
     let groups = u32::from_le_bytes(groups.try_into().ok()?);
-    Some(ClusterShape { shards: u32::from_le_bytes([a, b, c, d]), groups })
+    Some(BootstrapClusterShape { shards: u32::from_le_bytes([a, b, c, d]), groups })
 }
 
 #[cfg(test)]
@@ -89,7 +95,7 @@ mod tests {
     /// The cell's layout is stable, and decoding rejects any other bytes.
     #[test]
     fn golden_cell() {
-        let born = ClusterShape { shards: 256, groups: 3 };
+        let born = BootstrapClusterShape { shards: 256, groups: 3 };
         assert_eq!(encode(born), [1, 0, 1, 0, 0, 3, 0, 0, 0]);
         assert_eq!(parse_shape_cell(&encode(born)).unwrap(), born);
         for bad in [&[][..], &[1, 0, 1, 0, 0, 3, 0, 0], &[0, 0, 1, 0, 0, 3, 0, 0, 0]] {
@@ -108,12 +114,13 @@ mod tests {
     #[tokio::test]
     async fn a_disk_remembers() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-        let born = ClusterShape { shards: 16, groups: 2 };
+        let born = BootstrapClusterShape { shards: 16, groups: 2 };
         check_or_store_shape(&disk, born).await.unwrap();
         check_or_store_shape(&disk, born).await.unwrap();
-        for (told, field) in
-            [(ClusterShape { shards: 32, ..born }, "shards"), (ClusterShape { groups: 3, ..born }, "groups")]
-        {
+        for (told, field) in [
+            (BootstrapClusterShape { shards: 32, ..born }, "shards"),
+            (BootstrapClusterShape { groups: 3, ..born }, "groups"),
+        ] {
             let error = check_or_store_shape(&disk, told).await.unwrap_err().to_string();
             assert!(error.contains(field), "{error}");
         }

@@ -6,8 +6,8 @@
 
 use crate::config::{JoinConfig, NodeConfig};
 use crate::error::{NO_SEED_ANSWERED, StartError};
-use crate::startup::cluster_shape::ClusterShape;
-use crate::startup::known_peers::KnownPeers;
+use crate::startup::cluster_shape::BootstrapClusterShape;
+use crate::startup::known_peers::PersistedPeerList;
 use proto::{ClusterMap, Epoch, NodeId, NodeState};
 use raftstore::{Address, Clock, Fatal, Host, HostConfig, Network, SimulatedDisk};
 use shardctrler::{ControllerHandle, SeedError, fetch_cluster_map, fetch_extended_map, fetch_heartbeat_age};
@@ -41,9 +41,9 @@ const STRAGGLER_TIME: Duration = Duration::from_secs(1);
 const ANONYMOUS_NODE: NodeId = NodeId(u64::MAX);
 
 /// What a node knows of its cluster before it has joined.
-pub(crate) struct JoinClusterInfo {
-    pub(crate) shape: ClusterShape,
-    pub(crate) peers: KnownPeers,
+pub(crate) struct DiscoveredClusterInfo {
+    pub(crate) shape: BootstrapClusterShape,
+    pub(crate) peers: PersistedPeerList,
 }
 
 /// Fetches the cluster's shape and peers from the seeds.
@@ -56,7 +56,7 @@ pub(crate) async fn discover_cluster(
     host_config: HostConfig,
     network: Arc<dyn Network>,
     clock: Arc<dyn Clock>,
-) -> Result<JoinClusterInfo, StartError> {
+) -> Result<DiscoveredClusterInfo, StartError> {
     let seeds = join.other_seeds().collect::<Vec<_>>().join(", ");
     tracing::info!(node = %config.node, %seeds, "node asks for the map of the cluster that it is to join");
     let (stranger, again) =
@@ -77,10 +77,10 @@ pub(crate) async fn discover_cluster(
         }
     };
     // The groups were bootstrapped long ago, without this node.
-    let born = ClusterShape { shards: map.shard_map.shards, groups: 0 };
-    Ok(JoinClusterInfo {
+    let born = BootstrapClusterShape { shards: map.shard_map.shards, groups: 0 };
+    Ok(DiscoveredClusterInfo {
         shape: born,
-        peers: KnownPeers::default().updated_from(&map, config.node, Epoch(0)),
+        peers: PersistedPeerList::default().updated_from(&map, config.node, Epoch(0)),
     })
 }
 

@@ -17,14 +17,14 @@ const CELL: &str = "acquaintance";
 
 /// See the [module](self).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct KnownPeers {
+pub(crate) struct PersistedPeerList {
     /// The epoch of a map that named this node; it need not be the latest, only earlier than its removal.
     pub(crate) named: Epoch,
     /// The other nodes' last known addresses.
     pub(crate) peers: BTreeMap<NodeId, String>,
 }
 
-impl KnownPeers {
+impl PersistedPeerList {
     /// Loads the stored peers; `None` if the node has never seen a formed cluster.
     ///
     /// # Errors
@@ -65,8 +65,8 @@ mod tests {
     use super::*;
     use raftstore::SimulatedDisk;
 
-    fn known() -> KnownPeers {
-        KnownPeers { named: Epoch(7), peers: BTreeMap::from([(NodeId(2), "a:1".into())]) }
+    fn known() -> PersistedPeerList {
+        PersistedPeerList { named: Epoch(7), peers: BTreeMap::from([(NodeId(2), "a:1".into())]) }
     }
 
     /// The cell's layout is stable, and decoding rejects any other bytes.
@@ -74,14 +74,14 @@ mod tests {
     fn golden_cell() {
         let cell = known().encode();
         assert_eq!(cell[4..], [1, 7, 1, 2, 3, b'a', b':', b'1']);
-        assert_eq!(KnownPeers::decode(&cell).unwrap(), known());
+        assert_eq!(PersistedPeerList::decode(&cell).unwrap(), known());
         for bit in 0..cell.len() * 8 {
             let mut flipped = cell.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(KnownPeers::decode(&flipped).is_err());
+            assert!(PersistedPeerList::decode(&flipped).is_err());
         }
         for length in 0..cell.len() {
-            assert!(KnownPeers::decode(&cell[..length]).is_err());
+            assert!(PersistedPeerList::decode(&cell[..length]).is_err());
         }
     }
 
@@ -89,8 +89,8 @@ mod tests {
     #[tokio::test]
     async fn a_disk_remembers() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-        assert_eq!(KnownPeers::load(&disk).await.unwrap(), None);
+        assert_eq!(PersistedPeerList::load(&disk).await.unwrap(), None);
         known().save(&disk).await.unwrap();
-        assert_eq!(KnownPeers::load(&disk).await.unwrap(), Some(known()));
+        assert_eq!(PersistedPeerList::load(&disk).await.unwrap(), Some(known()));
     }
 }

@@ -42,7 +42,7 @@ pub(crate) async fn persist_level(disk: Arc<dyn Disk>, found: impl Future<Output
         Ok::<_, Fatal>(())
     };
     if let Err(fatal) = kept.await {
-        tracing::warn!(%fatal, "the disk does not store the cluster's level yet and is told it again after the next start");
+        tracing::warn!(%fatal, "the disk does not store the cluster's level yet; the write is retried after the next start");
     }
 }
 

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use proto::NodeId;
-use raftstore::Probe;
+use raftstore::PeerAddressProbe;
 use std::time::Duration;
 
 pub(crate) const MEMBER_LIST_SERVICE: u8 = 40;
@@ -17,7 +17,11 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The ids in `members` of `node` at `address`, ascending. `None` if it knows its cluster, does not reply, or runs a release that
 /// lacks this service.
-pub async fn configured_members(probe: &Probe, node: NodeId, address: &str) -> Option<Vec<NodeId>> {
+pub async fn fetch_configured_members(
+    probe: &PeerAddressProbe,
+    node: NodeId,
+    address: &str,
+) -> Option<Vec<NodeId>> {
     let reply = probe.call(node, address, MEMBER_LIST_SERVICE, TIMEOUT).await.ok()?;
     proto::decode::<Vec<NodeId>>(&reply).ok().filter(|members| !members.is_empty())
 }

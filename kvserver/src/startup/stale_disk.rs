@@ -12,7 +12,7 @@
 //! ```
 
 use super::disk_cell::{DurableFlag, decode_checksummed, encode_checksummed, run_disk_task};
-use super::known_peers::KnownPeers;
+use super::known_peers::PersistedPeerList;
 use crate::replica::LocalReplicas;
 use proto::{Epoch, GroupId, NodeId};
 use raftstore::{Clock, Disk, Fatal, Host, HostConfig, Network, SimulatedDisk};
@@ -42,18 +42,18 @@ pub(crate) async fn recheck_pending_wipe(
     network: &Arc<dyn Network>,
     clock: &Arc<dyn Clock>,
 ) -> Result<(), Fatal> {
-    let groups = load_groups(disk).await?;
+    let groups = load_wipe_groups(disk).await?;
     if groups.is_empty() || !DUE.is_set(disk).await? {
         return Ok(());
     }
-    let known = KnownPeers::load(disk).await?.unwrap_or_default();
+    let known = PersistedPeerList::load(disk).await?.unwrap_or_default();
     let (memory, network, clock) = (Arc::new(SimulatedDisk::new()), network.clone(), clock.clone());
     let host = Host::start(config.clone(), memory, network, clock).await?;
     let leaderless = leaderless_groups(&host, &known, groups).await;
     host.shutdown().await?;
     if leaderless.is_empty() {
         // From here on, the remains of an interrupted wipe are useless.
-        return save_groups(disk, leaderless).await;
+        return save_wipe_groups(disk, leaderless).await;
     }
     let (node, groups) = (config.node, format_group_ids(&leaderless));
     tracing::warn!(%node, "the data directory is an older copy, and is kept: {groups} may have no other");
@@ -61,7 +61,7 @@ pub(crate) async fn recheck_pending_wipe(
 }
 
 /// Those of `groups` that have no leader among the known nodes, even after waiting for an election.
-async fn leaderless_groups(host: &Host, known: &KnownPeers, mut groups: Vec<GroupId>) -> Vec<GroupId> {
+async fn leaderless_groups(host: &Host, known: &PersistedPeerList, mut groups: Vec<GroupId>) -> Vec<GroupId> {
     let until = Instant::now() + CONFIRM_TIMEOUT;
     loop {
         for address in known.peers.values() {
@@ -81,13 +81,13 @@ async fn leaderless_groups(host: &Host, known: &KnownPeers, mut groups: Vec<Grou
     }
 }
 
-async fn load_groups(disk: &Arc<dyn Disk>) -> Result<Vec<GroupId>, Fatal> {
+async fn load_wipe_groups(disk: &Arc<dyn Disk>) -> Result<Vec<GroupId>, Fatal> {
     let read =
         |disk: &dyn Disk| disk.read_cell(GROUPS)?.map(|cell| decode_checksummed(GROUPS, &cell)).transpose();
     Ok(run_disk_task(disk, read).await?.unwrap_or_default())
 }
 
-async fn save_groups(disk: &Arc<dyn Disk>, groups: Vec<GroupId>) -> Result<(), Fatal> {
+async fn save_wipe_groups(disk: &Arc<dyn Disk>, groups: Vec<GroupId>) -> Result<(), Fatal> {
     run_disk_task(disk, move |disk| disk.write_cell(GROUPS, &encode_checksummed(&groups))).await
 }
 
@@ -105,22 +105,22 @@ pub(crate) async fn wipe_if_pending(disk: &Arc<dyn Disk>, node: NodeId) -> Resul
         return Ok(false);
     }
     raftstore::reset_disk(disk).await?;
-    let known = KnownPeers::load(disk).await?.unwrap_or_default();
-    KnownPeers { named: Epoch(0), ..known }.save(disk).await?;
+    let known = PersistedPeerList::load(disk).await?.unwrap_or_default();
+    PersistedPeerList { named: Epoch(0), ..known }.save(disk).await?;
     DUE.set(disk, false).await?;
     tracing::warn!(%node, "the data directory was put back from an older copy and is emptied: the node joins anew");
     Ok(true)
 }
 
 /// The task that schedules the wipe once it is necessary and safe.
-pub(crate) struct StaleDiskMonitor {
+pub(crate) struct StaleDiskWipeMonitor {
     pub(crate) host: Arc<Host>,
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) disk: Arc<dyn Disk>,
 }
 
-impl StaleDiskMonitor {
+impl StaleDiskWipeMonitor {
     /// Runs until it is dropped or stops the node.
     pub(crate) async fn run(self) {
         self.host.disproved().await;
@@ -138,7 +138,7 @@ impl StaleDiskMonitor {
             }
             sleep(POLL_INTERVAL).await;
         }
-        let saved = match save_groups(&self.disk, self.host.stored_groups()).await {
+        let saved = match save_wipe_groups(&self.disk, self.host.stored_groups()).await {
             Ok(()) => DUE.set(&self.disk, true).await,
             failed => failed,
         };
@@ -187,13 +187,16 @@ mod tests {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
         disk.create("log-1", SyncFrequency::Often).unwrap();
         let peers = BTreeMap::from([(NodeId(2), "a:1".to_owned())]);
-        KnownPeers { named: Epoch(7), peers: peers.clone() }.save(&disk).await.unwrap();
+        PersistedPeerList { named: Epoch(7), peers: peers.clone() }.save(&disk).await.unwrap();
         assert!(!wipe_if_pending(&disk, NodeId(1)).await.unwrap());
         assert_eq!(disk.tables().unwrap().len(), 1);
         DUE.set(&disk, true).await.unwrap();
         assert!(wipe_if_pending(&disk, NodeId(1)).await.unwrap());
         assert_eq!(disk.tables().unwrap().len(), 0);
-        assert_eq!(KnownPeers::load(&disk).await.unwrap(), Some(KnownPeers { named: Epoch(0), peers }));
+        assert_eq!(
+            PersistedPeerList::load(&disk).await.unwrap(),
+            Some(PersistedPeerList { named: Epoch(0), peers })
+        );
         assert!(!wipe_if_pending(&disk, NodeId(1)).await.unwrap());
     }
 
@@ -203,7 +206,7 @@ mod tests {
     async fn the_last_copy_is_kept() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
         let peers = BTreeMap::from([(NodeId(2), "b:1".to_owned())]);
-        KnownPeers { named: Epoch(7), peers }.save(&disk).await.unwrap();
+        PersistedPeerList { named: Epoch(7), peers }.save(&disk).await.unwrap();
         let config = HostConfig {
             cluster: "test".into(),
             node: NodeId(1),
@@ -214,7 +217,7 @@ mod tests {
         };
         let (network, clock) = (SimulatedNetwork::new().host("a"), Arc::new(SystemClock) as Arc<dyn Clock>);
         for (groups, is_due) in [(vec![GroupId(1)], false), (vec![], true)] {
-            save_groups(&disk, groups).await.unwrap();
+            save_wipe_groups(&disk, groups).await.unwrap();
             DUE.set(&disk, true).await.unwrap();
             recheck_pending_wipe(&disk, &config, &network, &clock).await.unwrap();
             assert_eq!(DUE.is_set(&disk).await.unwrap(), is_due);

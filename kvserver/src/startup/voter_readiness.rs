@@ -15,7 +15,7 @@
 use super::disk_cell::DurableFlag;
 use proto::{ClusterMap, GroupId, Incarnation, NodeId};
 use raftstore::Fatal;
-use shardctrler::{NodeDiskStatus, has_quorum};
+use shardctrler::{NodeIncarnationStatus, has_quorum};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub(super) const WAITS: DurableFlag = DurableFlag { cell: "restoration", word: b
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(crate) struct VoterReadiness {
+pub(crate) struct VoterReadinessGate {
     node: NodeId,
     disk: Incarnation,
     /// Whether the cluster did not know the disk when this process began, or the disk has waited ever since it was new. Lost
@@ -51,7 +51,7 @@ impl fmt::Display for VoterShortfall {
     }
 }
 
-impl VoterReadiness {
+impl VoterReadinessGate {
     pub(crate) fn new(node: NodeId, disk: Incarnation, is_new: bool) -> Self {
         Self { node, disk, is_new, is_done: AtomicBool::new(false), is_persisted: AtomicBool::new(false) }
     }
@@ -138,8 +138,8 @@ impl VoterReadiness {
 }
 
 /// Each node's disk. A temporarily dead node still has its disk.
-fn node_disks(map: &ClusterMap) -> BTreeMap<NodeId, NodeDiskStatus> {
-    let disk = |incarnation| NodeDiskStatus { incarnation, live: true };
+fn node_disks(map: &ClusterMap) -> BTreeMap<NodeId, NodeIncarnationStatus> {
+    let disk = |incarnation| NodeIncarnationStatus { incarnation, live: true };
     map.nodes.iter().map(|view| (view.node, disk(view.spec.incarnation))).collect()
 }
 
@@ -201,8 +201,8 @@ mod tests {
         }
     }
 
-    fn node(node: u64, disk: u128, is_new: bool) -> VoterReadiness {
-        VoterReadiness::new(NodeId(node), Incarnation(disk), is_new)
+    fn node(node: u64, disk: u128, is_new: bool) -> VoterReadinessGate {
+        VoterReadinessGate::new(NodeId(node), Incarnation(disk), is_new)
     }
 
     const BEFORE: Members<'_> = &[(1, 1), (2, 1), (3, 1)];
@@ -253,7 +253,9 @@ mod tests {
         let whole = map(nodes, vec![group(1, elsewhere, elsewhere)]);
         let disk: Arc<dyn raftstore::Disk> = Arc::new(SimulatedDisk::new());
         let start = async |is_new| {
-            VoterReadiness::load(&disk, NodeId(3), Incarnation(2), is_new).await.expect("the disk is read")
+            VoterReadinessGate::load(&disk, NodeId(3), Incarnation(2), is_new)
+                .await
+                .expect("the disk is read")
         };
         for is_new in [true, false, false] {
             let waits = start(is_new).await;
@@ -274,7 +276,7 @@ mod tests {
         let disk = SimulatedDisk::new();
         let of: Arc<dyn raftstore::Disk> = Arc::new(disk.clone());
         let comes =
-            VoterReadiness::load(&of, NodeId(1), Incarnation(1), true).await.expect("the disk is read");
+            VoterReadinessGate::load(&of, NodeId(1), Incarnation(1), true).await.expect("the disk is read");
         comes.observe_map(&map(BEFORE, vec![group(0, BEFORE, BEFORE)]));
         comes.save(&of).await.expect("nothing is written");
         assert_eq!(disk.counters().operations, 0);

@@ -128,7 +128,7 @@ impl TokenStore {
             ));
         }
         let token = fresh_token(name);
-        let record = self.fresh_record(&token, grant, lasts);
+        let record = self.new_token_record(&token, grant, lasts);
         self.mark_imported(&token, &record.grant, deadline).await?;
         self.put(name, &record, WritePrecondition::Absent, deadline).await?;
         Ok(IssuedToken { token, record })
@@ -182,17 +182,22 @@ impl TokenStore {
     }
 
     /// Stores this node's token, replacing that of its previous run.
-    pub(super) async fn register(&self, token: &Token, grant: Grant, deadline: Instant) -> Result<(), Error> {
-        let (name, record) = self.named_record(token, grant);
+    pub(super) async fn register_node_token(
+        &self,
+        token: &Token,
+        grant: Grant,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let (name, record) = self.local_token_record(token, grant);
         self.put(&name, &record, WritePrecondition::Any, deadline).await
     }
 
     /// Builds a token's name and record without storing them.
-    pub(super) fn named_record(&self, token: &Token, grant: Grant) -> (String, TokenRecord) {
-        (token.name().to_owned(), self.fresh_record(token, grant, None))
+    pub(super) fn local_token_record(&self, token: &Token, grant: Grant) -> (String, TokenRecord) {
+        (token.name().to_owned(), self.new_token_record(token, grant, None))
     }
 
-    fn fresh_record(&self, token: &Token, grant: Grant, lasts: Option<Duration>) -> TokenRecord {
+    fn new_token_record(&self, token: &Token, grant: Grant, lasts: Option<Duration>) -> TokenRecord {
         let created_ms = self.now_ms();
         TokenRecord { grant, secrets: vec![secret_record(token, created_ms, lasts.map(millis))], created_ms }
     }
@@ -208,7 +213,7 @@ impl TokenStore {
             Err(error) if error.code == Code::NotFound => {}
             found => return found.map(|_| false),
         }
-        let record = self.fresh_record(token, grant, None);
+        let record = self.new_token_record(token, grant, None);
         let is_new = match self.put(token.name(), &record, WritePrecondition::Absent, deadline).await {
             Ok(()) => {
                 tracing::info!(token = token.name(), "the first token was taken in");
@@ -253,7 +258,7 @@ impl TokenStore {
         let put =
             request::Operation::PutNext { prefix: AUDIT.into(), value, terms: WriteLeaseOptions::default() };
         let written: SequencedKey =
-            self.service.call(Request::new(SPACE, deadline, request_id(), put)).await?;
+            self.service.call(Request::new(SPACE, deadline, random_request_id(), put)).await?;
         let Some(old) = written.number.checked_sub(AUDIT_ENTRIES_MAX).filter(|old| *old > 0) else {
             return Ok(());
         };
@@ -328,7 +333,7 @@ impl TokenStore {
     }
 
     async fn execute(&self, operation: Operation, deadline: Instant) -> Result<Reply, Error> {
-        self.service.execute(SPACE, operation, deadline, request_id()).await
+        self.service.execute(SPACE, operation, deadline, random_request_id()).await
     }
 }
 
@@ -356,7 +361,7 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn request_id() -> u128 {
+fn random_request_id() -> u128 {
     let mut random = raftstore::random();
     u128::from(random.next_u64()) << 64 | u128::from(random.next_u64())
 }

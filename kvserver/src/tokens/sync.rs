@@ -86,7 +86,7 @@ impl TokenSyncTask {
             let remaining = next.map_or(EXPIRY_INTERVAL, |ends_ms| Duration::from_millis(ends_ms - now_ms));
             tokio::select! {
                 () = sleep(remaining.min(EXPIRY_INTERVAL)) => {}
-                () = self.authenticator.clock_corrected() => {}
+                () = self.authenticator.wait_for_correction() => {}
                 // The authenticator owns the sender, which outlives this task.
                 _ = changes.changed() => {}
             }
@@ -153,7 +153,7 @@ impl TokenSyncTask {
     async fn register_tokens(&self) -> Result<bool, Error> {
         let (own, is_member) = (self.authenticator.own(), self.is_member().await);
         if let Some(own) = own.filter(|_| is_member) {
-            self.store.register(own, Grant::everything(Role::Write), request_deadline()).await?;
+            self.store.register_node_token(own, Grant::everything(Role::Write), request_deadline()).await?;
         }
         let Some(first) = &self.first else { return Ok(is_member) };
         if self.store.import_first_token(first, Grant::everything(Role::Admin), request_deadline()).await? {
@@ -198,7 +198,7 @@ impl TokenSyncTask {
                 let own = self.authenticator.own().map(|own| (own, Role::Write));
                 let given = own.into_iter().chain(self.first.iter().map(|first| (first, Role::Admin)));
                 let records =
-                    given.map(|(token, role)| self.store.named_record(token, Grant::everything(role)));
+                    given.map(|(token, role)| self.store.local_token_record(token, Grant::everything(role)));
                 self.authenticator.learn(records, self.store.now_ms());
                 tracing::warn!(
                     "only the first token is known until the upgrade is finished, see `flotilla upgrade`"

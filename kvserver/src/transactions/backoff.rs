@@ -16,7 +16,7 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    pub(super) fn until(deadline: Instant) -> Self {
+    pub(super) fn with_deadline(deadline: Instant) -> Self {
         Self { pause: PAUSE_MIN, deadline }
     }
 

@@ -7,15 +7,15 @@
 use super::backoff::Backoff;
 use super::plan::{PlannedWrite, SpaceKey, TransactionPlan, planned_writes};
 use super::sequence_cache::SequenceCache;
-use super::{ShardClient, random_transaction_id, transaction_status};
+use super::{InternalShardClient, random_transaction_id, transaction_status};
 use crate::audit::WriterIdentity;
 use crate::machine::{BULK_ID_BITS, BULK_PREPARE_MS, SpaceUsage, meets_condition};
 use crate::moves::failpoint::{Failpoint, hit_failpoint};
 use crate::rejection::check_size_limits;
-use crate::routing::spaces::RefreshScope;
+use crate::routing::spaces::UsageRefreshScope;
 use crate::service::{
-    Answer, BULK_ACTIONS_MAX, BULK_BYTES_MAX, BatchCall, KeyAction, KeyCondition, KeyReadResult, Operation,
-    Reply, TRANSACTION_ACTIONS_MAX, Transaction, TransactionResult,
+    Answer, BULK_ACTIONS_MAX, BULK_BYTES_MAX, BatchWithDeadline, KeyAction, KeyCondition, KeyReadResult,
+    Operation, Reply, TRANSACTION_ACTIONS_MAX, Transaction, TransactionResult,
 };
 use futures_util::future::join_all;
 use proto::{
@@ -51,14 +51,14 @@ pub(super) type ReadSet = BTreeMap<SpaceKey, Option<KeyReadResult>>;
 
 /// Runs transactions to completion, whether or not their callers wait.
 pub(crate) struct TransactionCoordinator {
-    shards: ShardClient,
+    shards: InternalShardClient,
     pub(super) numbers: SequenceCache,
     tasks: Mutex<JoinSet<()>>,
 }
 
 /// The execution of one transaction.
 pub(super) struct TransactionExecution {
-    pub(super) shards: ShardClient,
+    pub(super) shards: InternalShardClient,
     pub(super) transaction: Transaction<SpaceId>,
     class: TransactionSizeClass,
 }
@@ -84,11 +84,11 @@ pub(super) enum CommitOutcome {
 pub(super) type PendingNotification = Option<(TransactionId, Vec<ShardId>, ShardId)>;
 
 impl TransactionCoordinator {
-    pub(crate) fn new(shards: ShardClient) -> Self {
+    pub(crate) fn new(shards: InternalShardClient) -> Self {
         Self { shards, numbers: SequenceCache::default(), tasks: Mutex::default() }
     }
 
-    pub(super) fn shards(&self) -> &ShardClient {
+    pub(super) fn shard_client(&self) -> &InternalShardClient {
         &self.shards
     }
 
@@ -181,8 +181,8 @@ pub(super) fn validate_transaction(
 
 impl TransactionExecution {
     async fn execute(self) -> Result<(TransactionResult, PendingNotification), Error> {
-        self.admit()?;
-        self.retry(|attempt| self.attempt(attempt)).await
+        self.check_limits()?;
+        self.retry(|attempt| self.run_attempt(attempt)).await
     }
 
     /// Repeats `attempt`, which gets its number, until it succeeds, fails for good or has no time left.
@@ -190,7 +190,7 @@ impl TransactionExecution {
         &self,
         attempt: impl Fn(u32) -> F,
     ) -> Result<T, Error> {
-        let mut backoff = Backoff::until(self.transaction.deadline);
+        let mut backoff = Backoff::with_deadline(self.transaction.deadline);
         for number in 0.. {
             match attempt(number).await {
                 Ok(done) => return Ok(done),
@@ -201,11 +201,11 @@ impl TransactionExecution {
     }
 
     /// Checks key and value sizes and the rules of their spaces.
-    pub(super) fn admit(&self) -> Result<(), Error> {
+    pub(super) fn check_limits(&self) -> Result<(), Error> {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
         let (router, expect) = (&self.shards.router, WritePrecondition::Any);
         for (place, _) in conditions {
-            self.admit_operation(place, &proto::Operation::Get { key: &place.key })?;
+            self.check_operation_limits(place, &proto::Operation::Get { key: &place.key })?;
         }
         let mut total = 0;
         for action in then.iter().chain(otherwise) {
@@ -215,7 +215,7 @@ impl TransactionExecution {
                 KeyAction::Put(_, value, _) => proto::Operation::Put { key, value, expect },
                 KeyAction::Delete(_) => proto::Operation::Delete { key, expect },
             };
-            self.admit_operation(action.qualified_key(), &operation)?;
+            self.check_operation_limits(action.qualified_key(), &operation)?;
             total += operation.payload_bytes();
         }
         let most = match self.class {
@@ -230,7 +230,7 @@ impl TransactionExecution {
     }
 
     /// Checks one operation's sizes and the rules of its space.
-    pub(super) fn admit_operation(
+    pub(super) fn check_operation_limits(
         &self,
         place: &SpaceKey,
         operation: &proto::Operation<'_>,
@@ -240,7 +240,7 @@ impl TransactionExecution {
         router.space_rules(place.space)?.map_or(Ok(()), |rules| rules.admit(operation))
     }
 
-    async fn attempt(
+    async fn run_attempt(
         &self,
         attempt: u32,
     ) -> Result<(TransactionResult, PendingNotification), AttemptFailure> {
@@ -340,11 +340,11 @@ impl TransactionExecution {
 
     /// Executes linearizable reads, whose answers may take as many bytes as one message between nodes.
     pub(super) async fn read_in_space(&self, space: SpaceId, reads: Vec<Operation>) -> Vec<Answer> {
-        let call = BatchCall::new(reads, self.transaction.deadline, self.transaction.request_id);
+        let call = BatchWithDeadline::new(reads, self.transaction.deadline, self.transaction.request_id);
         self.shards
             .execute_in_space(
                 space,
-                &BatchCall { answer_bytes_max: self.shards.router.payload_bytes_max, ..call },
+                &BatchWithDeadline { answer_bytes_max: self.shards.router.payload_bytes_max, ..call },
             )
             .await
     }
@@ -366,7 +366,7 @@ impl TransactionExecution {
         let read =
             actions.iter().filter(|action| matches!(action, KeyAction::Get(_))).map(KeyAction::qualified_key);
         let rests_on: BTreeSet<&SpaceKey> = conditions.iter().map(|(place, _)| place).chain(read).collect();
-        let guard = |place: &SpaceKey| (place.clone(), expect_unchanged(seen[place].as_ref()));
+        let guard = |place: &SpaceKey| (place.clone(), unchanged_precondition(seen[place].as_ref()));
         let guards = rests_on.into_iter().map(guard).collect();
         let leases = self.transaction.leases.clone();
         (
@@ -400,7 +400,7 @@ impl TransactionExecution {
                 let map = router.routes.map()?;
                 router
                     .spaces
-                    .refresh_usage(&router.host, &router.replicas, &map, RefreshScope::ResponsiveNodes)
+                    .refresh_usage(&router.host, &router.replicas, &map, UsageRefreshScope::ResponsiveNodes)
                     .await;
             }
             rules.check_quota(held(space), adds)?;
@@ -565,7 +565,7 @@ fn parse_get_reply(answer: Answer) -> Result<Option<KeyReadResult>, Error> {
 }
 
 /// The condition that a key is unchanged since it was read.
-pub(super) fn expect_unchanged(found: Option<&KeyReadResult>) -> WritePrecondition {
+pub(super) fn unchanged_precondition(found: Option<&KeyReadResult>) -> WritePrecondition {
     found.map_or(WritePrecondition::Absent, |found| WritePrecondition::Exactly {
         version: found.version,
         revision: found.revision,

@@ -4,11 +4,11 @@
 //! others, and deletes its record once all have answered. Any number of nodes may do this at once, because every message is
 //! idempotent.
 
-use super::ShardClient;
-use crate::machine::{KvMachine, RecoveryTask};
+use super::InternalShardClient;
+use crate::machine::{KvMachine, TransactionRecoveryTask};
 use crate::replica::Replica;
 use futures_util::{StreamExt, stream};
-use proto::{GroupId, ShardId, ShardTransactionStatus, TransactionMessage};
+use proto::{GroupId, ShardId, ShardTransactionStatus, TransactionDecisionMessage};
 use raftstore::random;
 use rand::RngExt;
 use std::collections::BTreeSet;
@@ -30,14 +30,14 @@ const CONCURRENT_TASKS_MAX: usize = 256;
 
 /// The two kinds of round, kept apart so that expiry does not wait for recovery, which waits for other groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum MaintenanceRound {
+enum MaintenanceRoundKind {
     Expiry,
     Recovery,
 }
 
 /// See the [module](self).
 pub(crate) struct TransactionRecoveryDriver {
-    pub(crate) shards: ShardClient,
+    pub(crate) shards: InternalShardClient,
 }
 
 impl TransactionRecoveryDriver {
@@ -53,7 +53,7 @@ impl TransactionRecoveryDriver {
                 }
             }
             for replica in self.shards.router.replicas.leaders() {
-                for round in [MaintenanceRound::Expiry, MaintenanceRound::Recovery] {
+                for round in [MaintenanceRoundKind::Expiry, MaintenanceRoundKind::Recovery] {
                     if at_work.insert((replica.group.id(), round)) {
                         rounds.spawn(run_maintenance_round(self.shards.clone(), replica.clone(), round));
                     }
@@ -65,20 +65,20 @@ impl TransactionRecoveryDriver {
 
 /// One round for a group that this node leads.
 async fn run_maintenance_round(
-    shards: ShardClient,
+    shards: InternalShardClient,
     replica: Arc<Replica>,
-    round: MaintenanceRound,
-) -> (GroupId, MaintenanceRound) {
+    round: MaintenanceRoundKind,
+) -> (GroupId, MaintenanceRoundKind) {
     let now_ms = replica.group.time_ms();
     match round {
-        MaintenanceRound::Expiry => {
+        MaintenanceRoundKind::Expiry => {
             let due = replica.group.read_stale(|machine: &KvMachine| machine.due_shards(now_ms));
             shards.expire_due(&due).await;
             if let Err(error) = replica.group.propose_time(TIME_LAG_MAX).await {
                 tracing::debug!(group = %replica.group.id(), %error, "cannot log the current time");
             }
         }
-        MaintenanceRound::Recovery => {
+        MaintenanceRoundKind::Recovery => {
             let draw = random().random_range(0.0..1.0);
             let errands = |machine: &KvMachine| machine.errands(now_ms, TASKS_PER_SHARD_MAX, draw);
             let errands = replica.group.read_stale(errands);
@@ -93,19 +93,19 @@ async fn run_maintenance_round(
 /// One round of a group's recovery tasks. It waits for an unresponsive group only once, because that would delay all tasks
 /// queued behind.
 struct RecoveryPass {
-    shards: ShardClient,
+    shards: InternalShardClient,
     /// The groups that have not answered.
     silent: Mutex<BTreeSet<GroupId>>,
 }
 
 impl RecoveryPass {
     /// Runs one recovery task, as far as other shards answer.
-    async fn run_task(&self, shard: ShardId, errand: RecoveryTask) {
+    async fn run_task(&self, shard: ShardId, errand: TransactionRecoveryTask) {
         let shards = &self.shards;
         match errand {
-            RecoveryTask::Ask { transaction, decider } if !self.is_unresponsive(decider) => {
+            TransactionRecoveryTask::Ask { transaction, decider } if !self.is_unresponsive(decider) => {
                 let committed = match shards
-                    .send_decision_message(transaction, TransactionMessage::Ask, &[decider])
+                    .send_decision_message(transaction, TransactionDecisionMessage::Ask, &[decider])
                     .await
                     .pop()
                 {
@@ -118,21 +118,25 @@ impl RecoveryPass {
                 };
                 tracing::info!(%transaction, committed, "finishing a transaction that its coordinator has left");
                 shards
-                    .send_decision_message(transaction, TransactionMessage::Finish { committed }, &[shard])
+                    .send_decision_message(
+                        transaction,
+                        TransactionDecisionMessage::Finish { committed },
+                        &[shard],
+                    )
                     .await;
             }
             // If one of them is unresponsive, the other shards' leaders ask for the decision themselves.
-            RecoveryTask::Tell { transaction, others }
+            TransactionRecoveryTask::Tell { transaction, others }
                 if !others.iter().any(|other| self.is_unresponsive(*other)) =>
             {
                 self.mark_unresponsive(&shards.finish_transaction(transaction, &others, Some(shard)).await);
             }
-            RecoveryTask::Release { lease, homes } => {
+            TransactionRecoveryTask::Release { lease, homes } => {
                 let (silent, answering): (Vec<_>, Vec<_>) =
                     homes.into_iter().partition(|home| self.is_unresponsive(*home));
                 self.mark_unresponsive(&shards.end_lease(lease, &answering, silent.is_empty()).await);
             }
-            RecoveryTask::Ask { .. } | RecoveryTask::Tell { .. } => {}
+            TransactionRecoveryTask::Ask { .. } | TransactionRecoveryTask::Tell { .. } => {}
         }
     }
 
@@ -163,17 +167,24 @@ mod tests {
         let (here, other, silent) = (ShardId(0), ShardId(2), ShardId(3));
         let moved = Code::WrongGroup { shard: silent, to: Some(GroupId(9)), epoch: Epoch(9) };
         bench.router.routes.learn_from_error(SOURCE, &moved);
-        let round = RecoveryPass { shards: ShardClient::new(bench.router.clone()), silent: Mutex::default() };
-        let ask = |number, decider| RecoveryTask::Ask { transaction: TransactionId(number), decider };
+        let round =
+            RecoveryPass { shards: InternalShardClient::new(bench.router.clone()), silent: Mutex::default() };
+        let ask =
+            |number, decider| TransactionRecoveryTask::Ask { transaction: TransactionId(number), decider };
         round.run_task(here, ask(0, silent)).await;
         let begun = Instant::now();
         for number in 1..10 {
             round.run_task(here, ask(number, silent)).await;
         }
         round
-            .run_task(here, RecoveryTask::Tell { transaction: TransactionId(10), others: vec![silent] })
+            .run_task(
+                here,
+                TransactionRecoveryTask::Tell { transaction: TransactionId(10), others: vec![silent] },
+            )
             .await;
-        round.run_task(here, RecoveryTask::Release { lease: LeaseId(1), homes: vec![silent] }).await;
+        round
+            .run_task(here, TransactionRecoveryTask::Release { lease: LeaseId(1), homes: vec![silent] })
+            .await;
         round.run_task(here, ask(11, other)).await;
         assert!(begun.elapsed() < CONCLUDE_TIMEOUT, "{:?}", begun.elapsed());
         let asked = bench.replica(SOURCE).group.read_stale(|machine| machine.due_shards(u64::MAX));

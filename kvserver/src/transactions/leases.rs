@@ -3,12 +3,14 @@
 use super::backoff::Backoff;
 use super::coordinator::{
     AttemptFailure, CommitOutcome, PendingNotification, TransactionCoordinator, TransactionExecution,
-    expect_unchanged, meets_expectation,
+    meets_expectation, unchanged_precondition,
 };
 use super::plan::{SpaceKey, TransactionPlan};
-use super::{CONCLUDE_TIMEOUT, ShardClient};
-use crate::request::RequestScope;
-use crate::service::{Answer, KeyReadResult, LeaseRequest, LeaseView, Operation, Reply, WriteLeaseOptions};
+use super::{CONCLUDE_TIMEOUT, InternalShardClient};
+use crate::request::RequestMetadata;
+use crate::service::{
+    Answer, KeyReadResult, LeaseRequest, LeaseTtlStatus, Operation, Reply, WriteLeaseOptions,
+};
 use bytes::Bytes;
 use proto::{Code, Error, KeyExpiry, LeaseCommand, LeaseId, ShardId, SpaceId, Version, WritePrecondition};
 use raftstore::random;
@@ -23,8 +25,8 @@ impl TransactionCoordinator {
         ask: LeaseRequest,
         deadline: Instant,
         request_id: u128,
-    ) -> Result<LeaseView, Error> {
-        let shards = self.shards();
+    ) -> Result<LeaseTtlStatus, Error> {
+        let shards = self.shard_client();
         let (shard, word) = match ask {
             LeaseRequest::Grant { ttl_ms, near } => {
                 let count = shards.router.shards;
@@ -42,7 +44,7 @@ impl TransactionCoordinator {
     /// Executes a single-key write that involves a lease or a TTL.
     pub(crate) async fn write_leased(
         &self,
-        scope: RequestScope,
+        scope: RequestMetadata,
         operation: Operation,
         terms: WriteLeaseOptions,
     ) -> Answer {
@@ -70,7 +72,7 @@ impl TransactionExecution {
             _ => return Err(Error::new(Code::BadRequest, "only writes rest on leases").into()),
         };
         let place = SpaceKey { space, key: key.clone() };
-        self.admit_operation(&place, &operation.to_wire())?;
+        self.check_operation_limits(&place, &operation.to_wire())?;
         let seen = self.read_keys(&BTreeSet::from([place.clone()])).await?;
         let found = seen[&place].as_ref();
         let (value, stay) = match (value, operation) {
@@ -96,7 +98,7 @@ impl TransactionExecution {
             return Err(Error::new(Code::ValueTooLarge, why).into());
         }
         let shard = proto::shard_of(&place.key, self.shards.router.shards);
-        let guard: (SpaceKey, WritePrecondition) = (place.clone(), expect_unchanged(found));
+        let guard: (SpaceKey, WritePrecondition) = (place.clone(), unchanged_precondition(found));
         let changes = vec![(place, value, stay)];
         self.check_quota(&changes, &seen).await?;
         let leases = terms.demands.into_iter().collect();
@@ -119,7 +121,7 @@ impl TransactionExecution {
 }
 
 /// The progress of removing an ended lease's keys.
-struct LeaseReleaseProgress {
+struct LeaseCleanupProgress {
     /// Whether none is left.
     is_done: bool,
     /// The shards that did not answer.
@@ -133,7 +135,7 @@ fn appended_value(found: Option<&KeyReadResult>, more: &Bytes) -> Bytes {
     }
 }
 
-impl ShardClient {
+impl InternalShardClient {
     /// Sends a lease operation to a shard, and retries while a transaction relies on the lease.
     async fn send_lease_operation(
         &self,
@@ -141,14 +143,14 @@ impl ShardClient {
         word: LeaseCommand,
         deadline: Instant,
         request_id: u128,
-    ) -> Result<LeaseView, Error> {
+    ) -> Result<LeaseTtlStatus, Error> {
         let unknown = || Error::new(Code::NotFound, "there is no such lease: it has ended or never was");
         if shard.0 >= self.router.shards {
             return Err(unknown());
         }
-        let mut backoff = Backoff::until(deadline);
+        let mut backoff = Backoff::with_deadline(deadline);
         loop {
-            let ask = Operation::Lease { key: self.key_of(shard), word };
+            let ask = Operation::Lease { key: self.sample_key_of_shard(shard), word };
             match self.execute_one(ask, deadline, request_id).await {
                 Ok(Reply::Lease(view)) => return Ok(view),
                 Ok(other) => unreachable!("a lease is answered with how it stands, not {other:?}"),
@@ -164,7 +166,7 @@ impl ShardClient {
         if due.is_empty() {
             return;
         }
-        let expire = due.iter().map(|shard| Operation::Expire { key: self.key_of(*shard) });
+        let expire = due.iter().map(|shard| Operation::Expire { key: self.sample_key_of_shard(*shard) });
         let answers = self.execute_all(expire.collect(), Instant::now() + CONCLUDE_TIMEOUT, 0).await;
         for (shard, error) in
             due.iter().zip(answers).filter_map(|(shard, answer)| Some((shard, answer.err()?)))
@@ -177,10 +179,12 @@ impl ShardClient {
     /// retried later. Returns the shards that did not answer.
     pub(super) async fn end_lease(&self, lease: LeaseId, homes: &[ShardId], are_all: bool) -> Vec<ShardId> {
         let until = Instant::now() + CONCLUDE_TIMEOUT;
-        let LeaseReleaseProgress { is_done, silent } = self.remove_lease_keys(lease, homes, until).await;
+        let LeaseCleanupProgress { is_done, silent } = self.remove_lease_keys(lease, homes, until).await;
         if is_done && are_all {
-            let forget =
-                Operation::Lease { key: self.key_of(lease.shard()), word: LeaseCommand::Forget(lease) };
+            let forget = Operation::Lease {
+                key: self.sample_key_of_shard(lease.shard()),
+                word: LeaseCommand::Forget(lease),
+            };
             if let Err(error) = self.execute_one(forget, until, u128::from(lease.0)).await {
                 tracing::debug!(%lease, %error, "a lease has ended but cannot be deleted yet");
             }
@@ -194,20 +198,21 @@ impl ShardClient {
         lease: LeaseId,
         homes: &[ShardId],
         until: Instant,
-    ) -> LeaseReleaseProgress {
-        let (mut left, mut backoff) = (homes.to_vec(), Backoff::until(until));
+    ) -> LeaseCleanupProgress {
+        let (mut left, mut backoff) = (homes.to_vec(), Backoff::with_deadline(until));
         loop {
             let word = LeaseCommand::Release(lease);
-            let release = left.iter().map(|home| Operation::Lease { key: self.key_of(*home), word });
+            let release =
+                left.iter().map(|home| Operation::Lease { key: self.sample_key_of_shard(*home), word });
             let answers = self.execute_all(release.collect(), until, u128::from(lease.0)).await;
             let is_done = |answer: &Answer| matches!(answer, Ok(Reply::Released { more: false }));
             let open = left.into_iter().zip(answers).filter(|(_, answer)| !is_done(answer));
             let open: Vec<(ShardId, Answer)> = open.collect();
             left = open.iter().map(|(home, _)| *home).collect();
-            let more = || Error::new(Code::Contended, "a transaction under way holds a key of the lease");
+            let more = || Error::new(Code::Contended, "a pending transaction holds a key of the lease");
             if left.is_empty() || backoff.wait_or_fail(more()).await.is_err() {
                 let silent = open.into_iter().filter(|(_, answer)| answer.is_err()).map(|(home, _)| home);
-                return LeaseReleaseProgress { is_done: left.is_empty(), silent: silent.collect() };
+                return LeaseCleanupProgress { is_done: left.is_empty(), silent: silent.collect() };
             }
         }
     }

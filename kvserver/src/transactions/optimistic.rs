@@ -9,8 +9,10 @@ use super::plan::{SpaceKey, TransactionPlan, planned_writes};
 use crate::machine::KeyRange;
 use crate::service::{KeyAction, KeyCondition, SEQUENCE_NUMBER_MAX, TRANSACTION_ACTIONS_MAX, Transaction};
 use bytes::Bytes;
-use proto::request::{NumberClaim, ScannedRange, TransactionDependencies};
-use proto::{Code, Error, ExtendedReply, RangeDigest, SCANNED_KEYS_MAX, ShardId, SpaceId, WritePrecondition};
+use proto::request::{ScannedRangeCondition, SequenceNumberClaim, TransactionDependencies};
+use proto::{
+    Code, Error, ExtendedTransactionReply, RangeDigest, SCANNED_KEYS_MAX, ShardId, SpaceId, WritePrecondition,
+};
 use std::collections::BTreeMap;
 
 /// A range guard's size in a log entry, including its shard's part but not its key, rounded up.
@@ -18,27 +20,24 @@ const RANGE_GUARD_BYTES: usize = 32;
 
 impl TransactionCoordinator {
     /// Commits a transaction with range and sequence conditions. `id` resolves the space names in `reliance`.
-    pub(crate) async fn commit_extended(
+    pub(crate) async fn commit_with_dependencies(
         &self,
         transaction: Transaction<SpaceId>,
         reliance: TransactionDependencies,
         id: &(impl Fn(Option<String>) -> SpaceId + Sync),
-    ) -> Result<ExtendedReply, Error> {
+    ) -> Result<ExtendedTransactionReply, Error> {
         validate_transaction(&transaction, TransactionSizeClass::Ordinary)?;
         check_extension(&transaction, &reliance)?;
-        let range = |ScannedRange { prefix, start, last, digests }: ScannedRange| ScannedRange {
-            prefix: prefix.map_space(id),
-            start,
-            last,
-            digests,
+        let range = |ScannedRangeCondition { prefix, start, last, digests }: ScannedRangeCondition| {
+            ScannedRangeCondition { prefix: prefix.map_space(id), start, last, digests }
         };
-        let claim = |claim: NumberClaim| (claim.prefix.map_space(id), claim.last, claim.taken);
+        let claim = |claim: SequenceNumberClaim| (claim.prefix.map_space(id), claim.last, claim.taken);
         let ranges: Vec<_> = reliance.ranges.into_iter().map(range).collect();
         let sequences: Vec<SpaceKey> =
             reliance.sequences.into_iter().map(|prefix| prefix.map_space(id)).collect();
         let mut run = self.new_execution(transaction.deadline, transaction.request_id);
         run.transaction = transaction;
-        run.admit()?;
+        run.check_limits()?;
         let plan = run.build_plan(&ranges, reliance.claims.into_iter().map(claim).collect())?;
         self.run_to_completion(async move {
             let mut positions = Vec::new();
@@ -46,7 +45,7 @@ impl TransactionCoordinator {
                 positions.push(run.sequence_position(sequence).await?);
             }
             let (held, rest) = run.retry(|_| run.commit_plan(&plan, &ranges)).await?;
-            Ok((ExtendedReply { held, positions }, rest))
+            Ok((ExtendedTransactionReply { held, positions }, rest))
         })
         .await
     }
@@ -78,7 +77,7 @@ fn check_extension(
     if let Some(claim) =
         claims.iter().find(|claim| claim.taken <= claim.last || claim.taken > SEQUENCE_NUMBER_MAX)
     {
-        let NumberClaim { last, taken, .. } = claim;
+        let SequenceNumberClaim { last, taken, .. } = claim;
         let why =
             format!("a sequence's number must be above {last} and at most {SEQUENCE_NUMBER_MAX}: {taken}");
         return Err(Error::new(Code::BadRequest, why));
@@ -89,7 +88,7 @@ fn check_extension(
 impl TransactionExecution {
     fn build_plan(
         &self,
-        ranges: &[ScannedRange<SpaceId>],
+        ranges: &[ScannedRangeCondition<SpaceId>],
         numbers: Vec<(SpaceKey, u64, u64)>,
     ) -> Result<TransactionPlan, Error> {
         let Transaction { conditions, then, leases, .. } = &self.transaction;
@@ -116,7 +115,7 @@ impl TransactionExecution {
                 limit: 1,
                 bytes_max: 1,
             };
-            self.admit_operation(&range.prefix, &scan)?;
+            self.check_operation_limits(&range.prefix, &scan)?;
             let guards = range_guards(range, self.shards.router.shards);
             bytes += guards.iter().map(|(_, place, _)| place.key.len() + RANGE_GUARD_BYTES).sum::<usize>();
             let bytes_max = self.shards.router.limits.batch_bytes_max;
@@ -130,8 +129,9 @@ impl TransactionExecution {
             plan.ranges.extend(guards);
         }
         let shards = self.shards.router.shards;
-        let is_everywhere =
-            |range: &ScannedRange<SpaceId>| proto::shard_of_prefix(&range.prefix.key, shards).is_none();
+        let is_everywhere = |range: &ScannedRangeCondition<SpaceId>| {
+            proto::shard_of_prefix(&range.prefix.key, shards).is_none()
+        };
         plan.is_gated =
             ranges.iter().any(is_everywhere) && !self.shards.are_in_one_group((0..shards).map(ShardId));
         Ok(plan)
@@ -141,7 +141,7 @@ impl TransactionExecution {
     async fn commit_plan(
         &self,
         plan: &TransactionPlan,
-        ranges: &[ScannedRange<SpaceId>],
+        ranges: &[ScannedRangeCondition<SpaceId>],
     ) -> Result<(bool, PendingNotification), AttemptFailure> {
         if plan.is_empty() {
             return Ok((true, None));
@@ -163,7 +163,7 @@ impl TransactionExecution {
     }
 
     /// Whether a new scan of a range differs from the client's. Only the shards can say that it is unchanged at the commit.
-    async fn has_range_changed(&self, range: &ScannedRange<SpaceId>) -> Result<bool, Error> {
+    async fn has_range_changed(&self, range: &ScannedRangeCondition<SpaceId>) -> Result<bool, Error> {
         let expected: BTreeMap<_, _> = range.digests.iter().copied().collect();
         let (mut found, mut after) = (BTreeMap::<ShardId, RangeDigest>::new(), None);
         // One key more than expected shows an insert.
@@ -184,8 +184,11 @@ impl TransactionExecution {
 }
 
 /// A guard for each shard that may hold a key of the range.
-fn range_guards(range: &ScannedRange<SpaceId>, shards: u32) -> Vec<(ShardId, SpaceKey, WritePrecondition)> {
-    let ScannedRange { prefix, start, last, digests } = range;
+fn range_guards(
+    range: &ScannedRangeCondition<SpaceId>,
+    shards: u32,
+) -> Vec<(ShardId, SpaceKey, WritePrecondition)> {
+    let ScannedRangeCondition { prefix, start, last, digests } = range;
     let key = KeyRange { space: prefix.space, prefix: &prefix.key, start, last: last.as_deref() }.guard_key();
     let place = SpaceKey { space: SpaceId::SYSTEM, key: Bytes::from(key) };
     let digests: BTreeMap<_, _> = digests.iter().copied().collect();

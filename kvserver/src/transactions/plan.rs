@@ -1,6 +1,6 @@
 //! A transaction's commit plan, and each shard's part of it.
 
-use super::ShardClient;
+use super::InternalShardClient;
 use crate::service::{KeyAction, Operation, QualifiedKey};
 use bytes::Bytes;
 use proto::{
@@ -138,7 +138,7 @@ impl ShardTransactionPlan {
 
     pub(super) fn prepare_operation(
         &self,
-        shards: &ShardClient,
+        shards: &InternalShardClient,
         at: ShardId,
         transaction: TransactionId,
         decider: ShardId,
@@ -153,7 +153,7 @@ impl ShardTransactionPlan {
 
     pub(super) fn commit_operation(
         &self,
-        shards: &ShardClient,
+        shards: &InternalShardClient,
         at: ShardId,
         transaction: TransactionId,
         others: &[ShardId],
@@ -169,7 +169,7 @@ impl ShardTransactionPlan {
     /// Commits in several shards of one group.
     pub(super) fn commit_together_operation(
         &self,
-        shards: &ShardClient,
+        shards: &InternalShardClient,
         at: ShardId,
         others: &BTreeMap<ShardId, Self>,
     ) -> Operation {
@@ -189,10 +189,10 @@ impl ShardTransactionPlan {
 }
 
 fn transact_operation(
-    shards: &ShardClient,
+    shards: &InternalShardClient,
     at: ShardId,
     adds_data: bool,
     step: &TransactionStep<'_>,
 ) -> Operation {
-    Operation::Transact { key: shards.key_of(at), adds_data, step: proto::encode(step).into() }
+    Operation::Transact { key: shards.sample_key_of_shard(at), adds_data, step: proto::encode(step).into() }
 }

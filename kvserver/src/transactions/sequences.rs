@@ -7,7 +7,7 @@
 use super::backoff::Backoff;
 use super::coordinator::{CommitOutcome, PendingNotification, TransactionCoordinator, TransactionExecution};
 use super::plan::{SpaceKey, TransactionPlan};
-use crate::request::RequestScope;
+use crate::request::RequestMetadata;
 use crate::service::{Operation, Record, Reply, SEQUENCE_NUMBER_MAX, SequencedKey, WriteLeaseOptions};
 use bytes::Bytes;
 use proto::{Code, Error, SequencePosition, WritePrecondition};
@@ -39,16 +39,16 @@ impl TransactionCoordinator {
     /// Writes a value under a prefix and the next number.
     pub(crate) async fn put_next(
         &self,
-        scope: RequestScope,
+        scope: RequestMetadata,
         prefix: Bytes,
         value: Bytes,
         terms: WriteLeaseOptions,
     ) -> Result<SequencedKey, Error> {
-        let RequestScope { space, deadline, request_id } = scope;
+        let RequestMetadata { space, deadline, request_id } = scope;
         let (run, sequence) = (self.new_execution(deadline, request_id), SpaceKey { space, key: prefix });
         let longest = SpaceKey { space, key: sequence_key_for(&sequence.key, 0) };
         let put = proto::Operation::Put { key: &longest.key, value: &value, expect: WritePrecondition::Any };
-        run.admit_operation(&longest, &put)?;
+        run.check_operation_limits(&longest, &put)?;
         let last = self.numbers.last_number(&sequence);
         let work = async move {
             let late = |_| Error::new(Code::Timeout, "too many others write to the sequence");
@@ -59,12 +59,12 @@ impl TransactionCoordinator {
     }
 
     /// Deletes a sequence; the next number then follows the existing keys.
-    pub(crate) async fn forget_sequence(&self, scope: RequestScope, prefix: Bytes) -> Result<(), Error> {
+    pub(crate) async fn delete_sequence(&self, scope: RequestMetadata, prefix: Bytes) -> Result<(), Error> {
         let (run, sequence) = (
             self.new_execution(scope.deadline, scope.request_id),
             SpaceKey { space: scope.space, key: prefix },
         );
-        run.admit_operation(
+        run.check_operation_limits(
             &sequence,
             &proto::Operation::Delete { key: &sequence.key, expect: WritePrecondition::Any },
         )?;
@@ -83,7 +83,7 @@ impl TransactionCoordinator {
     /// Raises a sequence so that its next number is above `number` and the existing keys. Never lowers it.
     pub(crate) async fn raise_sequence(
         &self,
-        scope: RequestScope,
+        scope: RequestMetadata,
         prefix: Bytes,
         number: u64,
     ) -> Result<u64, Error> {
@@ -122,7 +122,7 @@ impl TransactionExecution {
             return Err(Error::new(Code::BadRequest, "prefix is empty"));
         }
         let key = sequence_key_for(&sequence.key, 0);
-        self.admit_operation(
+        self.check_operation_limits(
             sequence,
             &proto::Operation::Put { key: &key, value: &[], expect: WritePrecondition::Any },
         )
@@ -149,7 +149,7 @@ impl TransactionExecution {
         }
         let (space, length) = (sequence.space, value.len() as u64);
         let mut number = self.next_number_after(sequence, *last).await?;
-        let mut backoff = Backoff::until(self.transaction.deadline);
+        let mut backoff = Backoff::with_deadline(self.transaction.deadline);
         loop {
             if number > SEQUENCE_NUMBER_MAX {
                 let why = format!("the sequence has come to its last number, {SEQUENCE_NUMBER_MAX}");

@@ -46,7 +46,7 @@ impl TransactionExecution {
     /// Locks the keys of a shard's part, retrying until others release them.
     async fn lock_keys(&self, prepare: Operation) -> Result<(), AttemptFailure> {
         let (deadline, request_id) = (self.transaction.deadline, self.transaction.request_id);
-        let mut backoff = Backoff::until(deadline);
+        let mut backoff = Backoff::with_deadline(deadline);
         loop {
             match transaction_status(self.shards.execute_one(prepare.clone(), deadline, request_id).await) {
                 Ok(_) => return Ok(()),

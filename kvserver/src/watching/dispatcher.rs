@@ -93,8 +93,8 @@ impl WatchDispatcher {
     }
 
     /// At most `most` watched keys and prefixes, with their watcher counts.
-    pub(crate) fn selections(&self, most: usize) -> Vec<(SpaceId, WatchTarget, usize)> {
-        self.lock().selections(most)
+    pub(crate) fn watched_key_counts(&self, most: usize) -> Vec<(SpaceId, WatchTarget, usize)> {
+        self.lock().watched_key_counts(most)
     }
 
     /// How many shards the cluster has.
@@ -119,7 +119,7 @@ impl WatchDispatcher {
         homes.into_iter().all(|group| {
             let lag = current_local_replica(&self.router, group).and_then(|replica| replica.group.lag());
             lag.is_some_and(|lag| lag <= lag_max)
-                || self.remote_answers().get(&group).is_some_and(|at| *at > since)
+                || self.lock_remote_reply_times().get(&group).is_some_and(|at| *at > since)
         })
     }
 
@@ -161,7 +161,7 @@ impl WatchDispatcher {
         self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn remote_answers(&self) -> MutexGuard<'_, BTreeMap<GroupId, Instant>> {
+    fn lock_remote_reply_times(&self) -> MutexGuard<'_, BTreeMap<GroupId, Instant>> {
         self.remote_answers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -200,7 +200,7 @@ impl WatchDispatcher {
                 (audience.pending_queries(group), audience.filter())
             };
             if questions.is_empty() {
-                self.remote_answers().remove(&group);
+                self.lock_remote_reply_times().remove(&group);
                 return;
             }
             match current_local_replica(&self.router, group) {
@@ -247,7 +247,7 @@ impl WatchDispatcher {
                     match asked {
                         Some(true) => {
                             answered = Instant::now();
-                            self.remote_answers().insert(group, answered);
+                            self.lock_remote_reply_times().insert(group, answered);
                         }
                         Some(false) if answered.elapsed() >= SILENCE_MAX => {
                             self.lock().fail_group_watchers(group)

@@ -47,7 +47,7 @@ pub(crate) struct FilteredWatchPollRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum WatchPollResult {
     /// All wanted changes from the cursor up to this revision, which is the shard's own unless the result was truncated.
-    Changes { revision: Revision, changes: Vec<ReportedChange> },
+    Changes { revision: Revision, changes: Vec<PolledKeyChange> },
     /// Some changes after the cursor are compacted or cannot be sent; the shard is at this revision.
     Forgotten { revision: Revision },
     /// The group does not serve the shard; its destination, if the replica knows it.
@@ -56,7 +56,7 @@ pub(crate) enum WatchPollResult {
 
 /// A change of a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct ReportedChange {
+pub(crate) struct PolledKeyChange {
     pub(crate) revision: Revision,
     pub(crate) change: KeyEventKind,
     pub(crate) space: SpaceId,
@@ -156,7 +156,7 @@ fn collect_shard_changes(
         }
         *bytes_left = bytes_left.saturating_sub(bytes);
         told = event.revision;
-        changes.push(ReportedChange {
+        changes.push(PolledKeyChange {
             revision: event.revision,
             change: event.change,
             space: event.space,
@@ -180,7 +180,7 @@ pub(crate) mod tests {
     const OTHER: SpaceId = SpaceId(1);
 
     /// A machine that serves some shards and knows another space.
-    pub(crate) fn machine() -> KvMachine {
+    pub(crate) fn test_machine() -> KvMachine {
         let mut machine = KvMachine::new();
         let shards = (0..SHARDS).map(ShardId).collect();
         apply(&mut machine, &Command::Own { shards, epoch: Epoch(1) });
@@ -206,7 +206,7 @@ pub(crate) mod tests {
         ShardWatchCursor { shard: ShardId(shard), after: Some(Revision(after)), values: true }
     }
 
-    fn jobs() -> WatchKeyFilter {
+    fn jobs_filter() -> WatchKeyFilter {
         let watched = WatchTarget::Prefix(Bytes::from_static(b"jobs/"));
         [WatchKeyPattern::from(&WatchSelection { space: SpaceId::DEFAULT, watched, values: true })]
             .into_iter()
@@ -222,7 +222,7 @@ pub(crate) mod tests {
     /// Unwanted changes are skipped, and the next poll starts after them.
     #[test]
     fn only_matching_changes_are_reported() {
-        let mut machine = machine();
+        let mut machine = test_machine();
         let changes = [
             (SpaceId::DEFAULT, "jobs/1"),
             (OTHER, "jobs/2"),
@@ -235,21 +235,21 @@ pub(crate) mod tests {
             reported_revisions(&collect_changes(&machine, &[cursor(0, after)], wanted, usize::MAX)[0])
         };
         assert_eq!(look(0, None), (vec![1, 2, 3, 4, 5], 5));
-        assert_eq!(look(0, Some(&jobs())), (vec![1, 4], 5));
-        assert_eq!(look(4, Some(&jobs())), (vec![], 5));
+        assert_eq!(look(0, Some(&jobs_filter())), (vec![1, 4], 5));
+        assert_eq!(look(4, Some(&jobs_filter())), (vec![], 5));
         assert_eq!(look(0, Some(&WatchKeyFilter::default())), (vec![], 5));
     }
 
     /// A poll is bounded even if nothing matches, and later polls reach the matches.
     #[test]
-    fn long_ways_are_taken_in_steps() {
-        let mut machine = machine();
+    fn polls_are_bounded_without_matches() {
+        let mut machine = test_machine();
         (0..2 * CHANGES_MAX).for_each(|_| put(&mut machine, 0, SpaceId::DEFAULT, "other", b""));
         put(&mut machine, 0, SpaceId::DEFAULT, "jobs/1", b"");
         let (mut after, mut looks) = (0, Vec::new());
         while after <= 2 * CHANGES_MAX as u64 {
             let (changes, reached) = reported_revisions(
-                &collect_changes(&machine, &[cursor(0, after)], Some(&jobs()), usize::MAX)[0],
+                &collect_changes(&machine, &[cursor(0, after)], Some(&jobs_filter()), usize::MAX)[0],
             );
             looks.push(changes);
             after = reached;
@@ -259,7 +259,7 @@ pub(crate) mod tests {
 
     /// Another node gets wanted changes at once, and progress past the rest before any replica compacts it.
     #[test]
-    fn what_is_not_wanted_can_wait() {
+    fn unmatched_changes_delay_the_reply() {
         let passed = |revision| WatchPollResult::Changes { revision: Revision(revision), changes: vec![] };
         assert!(
             !passed(7).should_reply_now(&cursor(0, 7))
@@ -271,10 +271,10 @@ pub(crate) mod tests {
         );
         assert!(passed(7).should_reply_now(&ShardWatchCursor { after: None, ..cursor(0, 0) }));
         assert!(WatchPollResult::Elsewhere { to: None }.should_reply_now(&cursor(0, 7)));
-        let mut machine = machine();
+        let mut machine = test_machine();
         put(&mut machine, 0, SpaceId::DEFAULT, "jobs/1", b"");
         assert!(
-            collect_changes(&machine, &[cursor(0, 0)], Some(&jobs()), usize::MAX)[0]
+            collect_changes(&machine, &[cursor(0, 0)], Some(&jobs_filter()), usize::MAX)[0]
                 .should_reply_now(&cursor(0, 0))
         );
     }
@@ -282,8 +282,8 @@ pub(crate) mod tests {
     /// A value that fits no message is skipped and later changes are reported; locally, or without values, it is reported
     /// too.
     #[test]
-    fn what_cannot_be_sent_is_passed() {
-        let mut machine = machine();
+    fn oversized_values_are_skipped() {
+        let mut machine = test_machine();
         put(&mut machine, 0, SpaceId::DEFAULT, "large", &[0; 100]);
         put(&mut machine, 0, SpaceId::DEFAULT, "small", b"v");
         let look = |cursor, payload_bytes_max| {
@@ -304,10 +304,10 @@ pub(crate) mod tests {
         let question = WatchPollRequest { group: GroupId(4), cursors: vec![cursor(2, 7)], wait_ms: 9 };
         let bytes = vec![1, 4, 1, 2, 1, 7, 1, 9];
         assert_eq!(proto::encode(&question), bytes);
-        let narrow = FilteredWatchPollRequest { question, wanted: jobs().patterns().to_vec() };
+        let narrow = FilteredWatchPollRequest { question, wanted: jobs_filter().patterns().to_vec() };
         let bytes = [&bytes[..], &[1, 0, 5], b"jobs/", &[1]].concat();
         assert_eq!((proto::encode(&narrow), proto::decode(&bytes)), (bytes.clone(), Ok(narrow)));
-        let change = ReportedChange {
+        let change = PolledKeyChange {
             revision: Revision(8),
             change: KeyEventKind::Written,
             space: OTHER,

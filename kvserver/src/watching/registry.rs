@@ -10,7 +10,7 @@
 use crate::machine::KeyEventKind;
 use crate::service::{KeyChange, WatchTarget};
 use crate::watching::filter::{WatchKeyFilter, WatchKeyPattern};
-use crate::watching::poll::{ReportedChange, ShardWatchCursor, WatchPollResult};
+use crate::watching::poll::{PolledKeyChange, ShardWatchCursor, WatchPollResult};
 use crate::watching::selection::WatchSelection;
 use crate::watching::token::WatchPositions;
 use bytes::Bytes;
@@ -67,10 +67,10 @@ struct RegisteredWatcher {
 /// rest keep their positions. New queries join at the back, and the first query always has its turn. No query therefore
 /// waits for more replies than there were queries ahead of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct QueryOrder(u64);
+struct QueryQueuePosition(u64);
 
 #[derive(Debug)]
-struct ShardWatchProgress {
+struct ShardDeliveryState {
     /// The group that is polled.
     group: GroupId,
     /// `None` until a replica has reported the shard's revision.
@@ -78,17 +78,17 @@ struct ShardWatchProgress {
     members: usize,
     /// How many of them want values.
     values: usize,
-    turn: QueryOrder,
+    turn: QueryQueuePosition,
 }
 
 /// A watcher that has not reached a shard's front yet.
 #[derive(Debug)]
-struct CatchUpState {
+struct WatcherCatchUpState {
     delivered: Option<Revision>,
     /// The shard's revision at the watcher's first query. The watcher catches up separately at least to there, because a
     /// reply may be truncated.
     goal: Option<Revision>,
-    turn: QueryOrder,
+    turn: QueryQueuePosition,
 }
 
 /// The watchers of one space.
@@ -105,10 +105,10 @@ struct WatcherKeyIndex {
 pub(crate) struct WatcherRegistry {
     last: u64,
     members: BTreeMap<WatcherId, RegisteredWatcher>,
-    fronts: BTreeMap<ShardId, ShardWatchProgress>,
-    joining: BTreeMap<(ShardId, WatcherId), CatchUpState>,
+    fronts: BTreeMap<ShardId, ShardDeliveryState>,
+    joining: BTreeMap<(ShardId, WatcherId), WatcherCatchUpState>,
     /// The last assigned position.
-    turn: QueryOrder,
+    turn: QueryQueuePosition,
     spaces: HashMap<SpaceId, WatcherKeyIndex>,
     /// Matches everything that any watcher wants.
     filter: Arc<WatchKeyFilter>,
@@ -150,11 +150,11 @@ impl WatcherRegistry {
         let turn = self.next_query_order();
         for (shard, after) in &from {
             let new =
-                || ShardWatchProgress { group: home(*shard), delivered: None, members: 0, values: 0, turn };
+                || ShardDeliveryState { group: home(*shard), delivered: None, members: 0, values: 0, turn };
             let front = self.fronts.entry(*shard).or_insert_with(new);
             front.members += 1;
             front.values += usize::from(selection.values);
-            self.joining.insert((*shard, id), CatchUpState { delivered: *after, goal: None, turn });
+            self.joining.insert((*shard, id), WatcherCatchUpState { delivered: *after, goal: None, turn });
         }
         Arc::make_mut(&mut self.filter).add(WatchKeyPattern::from(&selection));
         let shards = from.into_iter().map(|(shard, _)| shard).collect();
@@ -163,7 +163,7 @@ impl WatcherRegistry {
     }
 
     /// At most `most` watched keys and prefixes, with their watcher counts.
-    pub(crate) fn selections(&self, most: usize) -> Vec<(SpaceId, WatchTarget, usize)> {
+    pub(crate) fn watched_key_counts(&self, most: usize) -> Vec<(SpaceId, WatchTarget, usize)> {
         let of_space = |(space, index): (&SpaceId, &WatcherKeyIndex)| {
             let space = *space;
             let keys = index.keys.iter().map(|(key, of)| (WatchTarget::Key(key.clone()), of.len()));
@@ -275,7 +275,7 @@ impl WatcherRegistry {
     }
 
     /// A new position at the back.
-    fn next_query_order(&mut self) -> QueryOrder {
+    fn next_query_order(&mut self) -> QueryQueuePosition {
         self.turn.0 += 1;
         self.turn
     }
@@ -418,7 +418,7 @@ impl WatcherRegistry {
         id: WatcherId,
         shard: ShardId,
         revision: Revision,
-        changes: Vec<ReportedChange>,
+        changes: Vec<PolledKeyChange>,
         news: &mut BTreeMap<WatcherId, ChangeBatch>,
     ) {
         let Some(member) = self.members.get(&id) else { return };
@@ -433,7 +433,7 @@ impl WatcherRegistry {
         &self,
         shard: ShardId,
         revision: Revision,
-        changes: Vec<ReportedChange>,
+        changes: Vec<PolledKeyChange>,
         news: &mut BTreeMap<WatcherId, ChangeBatch>,
     ) {
         let mut told = BTreeSet::new();
@@ -461,7 +461,7 @@ impl WatcherRegistry {
 }
 
 impl WatchSelection {
-    fn matches(&self, change: &ReportedChange) -> bool {
+    fn matches(&self, change: &PolledKeyChange) -> bool {
         let is_watched = match &self.watched {
             WatchTarget::Key(key) => change.key == key[..],
             WatchTarget::Prefix(prefix) => change.key.starts_with(prefix),
@@ -470,8 +470,8 @@ impl WatchSelection {
     }
 }
 
-fn to_key_change(shard: ShardId, change: ReportedChange) -> KeyChange {
-    let ReportedChange { revision, change, key, now, .. } = change;
+fn to_key_change(shard: ShardId, change: PolledKeyChange) -> KeyChange {
+    let PolledKeyChange { revision, change, key, now, .. } = change;
     let (version, value) = now.map_or((None, None), |(version, value)| (Some(version), value));
     KeyChange {
         shard,

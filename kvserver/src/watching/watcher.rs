@@ -20,18 +20,18 @@ use tokio::time::{Instant, timeout_at};
 const CHANGES_MAX: usize = 1_000;
 
 /// See the [module](self).
-pub(crate) struct Watcher {
+pub(crate) struct ActiveWatchStream {
     hub: Arc<WatchDispatcher>,
     cluster: String,
     selection: WatchSelection,
     positions: WatchPositions,
     /// The shards that have not yet delivered all changes since the watch's token.
     behind: BTreeSet<ShardId>,
-    entry: WatchRegistration,
+    entry: WatchRegistrationGuard,
 }
 
 /// A watcher's registration, removed when it is dropped.
-struct WatchRegistration {
+struct WatchRegistrationGuard {
     hub: Arc<WatchDispatcher>,
     id: WatcherId,
     messages: mpsc::Receiver<WatcherMessage>,
@@ -39,7 +39,7 @@ struct WatchRegistration {
     put_back: Option<WatcherMessage>,
 }
 
-impl WatchRegistration {
+impl WatchRegistrationGuard {
     fn new(
         hub: &Arc<WatchDispatcher>,
         selection: &WatchSelection,
@@ -69,13 +69,13 @@ impl WatchRegistration {
     }
 }
 
-impl Drop for WatchRegistration {
+impl Drop for WatchRegistrationGuard {
     fn drop(&mut self) {
         self.hub.unregister(self.id);
     }
 }
 
-impl Watcher {
+impl ActiveWatchStream {
     /// Starts a watch at `token`, or else from now.
     ///
     /// # Errors
@@ -96,7 +96,7 @@ impl Watcher {
         let mut behind = BTreeSet::new();
         let (positions, entry) = match positions {
             Some(positions) => {
-                let entry = WatchRegistration::new(&hub, &selection, resume_positions(&positions))?;
+                let entry = WatchRegistrationGuard::new(&hub, &selection, resume_positions(&positions))?;
                 behind.extend(shards);
                 (positions, entry)
             }
@@ -162,15 +162,18 @@ impl Watcher {
                 Some(WatcherMessage::GroupUnavailable(group)) => return Err(group_unavailable_error(group)),
                 // It was too slow, and resumes from its position.
                 None => {
-                    self.entry =
-                        WatchRegistration::new(&self.hub, &self.selection, resume_positions(&self.positions))?
+                    self.entry = WatchRegistrationGuard::new(
+                        &self.hub,
+                        &self.selection,
+                        resume_positions(&self.positions),
+                    )?
                 }
             }
         }
     }
 }
 
-impl Watch for Watcher {
+impl Watch for ActiveWatchStream {
     fn next(&mut self) -> BoxFuture<'_, Result<WatchNotification, Error>> {
         Box::pin(self.next_event())
     }
@@ -195,8 +198,9 @@ async fn register_from_now(
     hub: &Arc<WatchDispatcher>,
     selection: &WatchSelection,
     shards: &[ShardId],
-) -> Result<(WatchPositions, WatchRegistration), Error> {
-    let new = || WatchRegistration::new(hub, selection, shards.iter().map(|shard| (*shard, None)).collect());
+) -> Result<(WatchPositions, WatchRegistrationGuard), Error> {
+    let new =
+        || WatchRegistrationGuard::new(hub, selection, shards.iter().map(|shard| (*shard, None)).collect());
     let mut entry = new()?;
     let mut reached = BTreeMap::new();
     while reached.len() < shards.len() {

@@ -4,7 +4,7 @@ use crate::fleet::{SHARDS, Settings, eventually};
 use bytes::Bytes;
 use kvserver::{Node, NodeDependencies, Service, send_from_service};
 use proto::request::{
-    LeaseRequest, Operation, Request, SequencedKey, WatchPollResult, WatchRequest, WatchTarget,
+    LeaseRequest, Operation, Request, SequencedKey, WatchLongPollResult, WatchRequest, WatchTarget,
     WriteLeaseOptions,
 };
 use proto::{Code, DEFAULT_SPACE, Level};
@@ -55,7 +55,8 @@ fn put_next(prefix: &'static str) -> Operation {
 #[tokio::test]
 async fn a_long_poll_gets_keep_alives_and_then_the_change() {
     let (node, service) = start().await;
-    let first: WatchPollResult = service.send(poll(None, Duration::ZERO)).await.unwrap().try_into().unwrap();
+    let first: WatchLongPollResult =
+        service.send(poll(None, Duration::ZERO)).await.unwrap().try_into().unwrap();
     assert!(first.changes.is_empty());
     let kept_alive = Notify::new();
     let on_keep_alive = || kept_alive.notify_one();
@@ -67,7 +68,7 @@ async fn a_long_poll_gets_keep_alives_and_then_the_change() {
     };
     let (polled, written) = tokio::join!(send(poll(Some(first.token), TIME)), write);
     let written: SequencedKey = written.unwrap().try_into().unwrap();
-    let WatchPollResult { changes, .. } = polled.unwrap().try_into().unwrap();
+    let WatchLongPollResult { changes, .. } = polled.unwrap().try_into().unwrap();
     assert_eq!((&changes[0].key, changes[0].value.as_deref()), (&written.key, Some(&b"work"[..])));
     node.shutdown(Duration::ZERO).await.unwrap();
 }

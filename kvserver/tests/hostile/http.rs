@@ -11,8 +11,8 @@ use futures_util::future::BoxFuture;
 use kvserver::HttpConfig;
 use kvserver::http::Server;
 use kvserver::service::{
-    Answer, BatchResults, ClusterView, EncodedBatchReply, MetricsText, NodeStatus, Operation, Record, Reply,
-    Service, SpacesJson, TransferError, UpgradeJson,
+    Answer, BatchResults, ClusterView, EncodedBatchReply, LeaderTransferError, MetricsText, NodeStatus,
+    Operation, Record, Reply, Service, SpacesJson, UpgradeJson,
 };
 use proto::request::{self, Request};
 use proto::{
@@ -114,8 +114,8 @@ impl Service for Node {
         _: GroupId,
         _: NodeId,
         _: Instant,
-    ) -> BoxFuture<'_, Result<u64, TransferError>> {
-        async { Err(TransferError::Unavailable("this node leads no group".into())) }.boxed()
+    ) -> BoxFuture<'_, Result<u64, LeaderTransferError>> {
+        async { Err(LeaderTransferError::Unavailable("this node leads no group".into())) }.boxed()
     }
 
     fn upgrade(&self, _deadline: Instant) -> BoxFuture<'_, Result<UpgradeJson, Error>> {

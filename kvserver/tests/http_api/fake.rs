@@ -5,11 +5,11 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use kvserver::service::{
-    Answer, BatchCall, BatchResults, ClusterView, EncodedBatchReply, LeaseRequest, LeaseView, MetricKind,
-    MetricsText, NodeStatus, Operation, QualifiedKey, Record, Reply, SequencedKey, Service, SpacesJson,
-    TransactionResult, TransferError, UpgradeJson, Watch, WatchNotification,
+    Answer, BatchResults, BatchWithDeadline, ClusterView, EncodedBatchReply, LeaderTransferError,
+    LeaseRequest, LeaseTtlStatus, MetricKind, MetricsText, NodeStatus, Operation, QualifiedKey, Record,
+    Reply, SequencedKey, Service, SpacesJson, TransactionResult, UpgradeJson, Watch, WatchNotification,
 };
-use proto::request::{self, LastChange, OperationBatch, Request};
+use proto::request::{self, LastChangeRecord, OperationBatch, Request};
 use proto::{
     ClusterMap, Code, ControllerChange, ControllerCommand, ControllerReply, Epoch, Error, GroupId, KeyExpiry,
     LeaseId, Level, Limits, NodeId, Revision, ShardMap, Space, Version, WritePrecondition,
@@ -34,7 +34,7 @@ pub(crate) struct State {
     pub(crate) keys: BTreeMap<Bytes, Entry>,
     /// What hangs on the one lease that there is.
     pub(crate) leased: Vec<QualifiedKey<String>>,
-    pub(crate) calls: Vec<BatchCall>,
+    pub(crate) calls: Vec<BatchWithDeadline>,
     pub(crate) batches: Vec<Bytes>,
     /// An error that every call returns instead of executing.
     pub(crate) failure: Option<Error>,
@@ -141,7 +141,7 @@ impl Fake {
         self.state.lock().unwrap().calls.len()
     }
 
-    pub(crate) fn last_call(&self) -> BatchCall {
+    pub(crate) fn last_call(&self) -> BatchWithDeadline {
         self.state.lock().unwrap().calls.last().unwrap().clone()
     }
 
@@ -282,7 +282,7 @@ impl Fake {
         Ok(EncodedBatchReply { reply, epoch: Some(Epoch(7)), forwarded: decoded.items.len() / 2 })
     }
 
-    async fn execute(&self, call: BatchCall) -> Result<BatchResults, Error> {
+    async fn execute(&self, call: BatchWithDeadline) -> Result<BatchResults, Error> {
         self.passage().await;
         assert!(call.operations[0] != Operation::Get { key: Bytes::from_static(b"panic") }, "as asked");
         let mut state = self.state.lock().unwrap();
@@ -318,7 +318,7 @@ impl Fake {
             Op::Transaction(transaction) if transaction.reliance.is_none() => {
                 To::Transaction(TransactionResult { held: true, results: vec![None; transaction.then.len()] })
             }
-            Op::LastChange { .. } => To::LastChange(LastChange {
+            Op::LastChange { .. } => To::LastChange(LastChangeRecord {
                 token: "ci".into(),
                 at_ms: 1,
                 version: Some(Version(1)),
@@ -343,7 +343,7 @@ impl Fake {
                     | LeaseRequest::Look(lease)
                     | LeaseRequest::Revoke(lease) => lease,
                 };
-                To::Lease(LeaseView { lease, ttl_ms: 10, left_ms: 5 })
+                To::Lease(LeaseTtlStatus { lease, ttl_ms: 10, left_ms: 5 })
             }
             other => {
                 return Err(Error::new(Code::Unavailable, format!("the fake does not execute {other:?}")));
@@ -368,7 +368,7 @@ impl Service for Fake {
                 ..
             }) => {
                 let deadline = deadline.into();
-                let call = BatchCall {
+                let call = BatchWithDeadline {
                     operations,
                     consistency,
                     deadline,
@@ -421,7 +421,7 @@ impl Service for Fake {
         _group: GroupId,
         _node: NodeId,
         _deadline: Instant,
-    ) -> BoxFuture<'_, Result<u64, TransferError>> {
+    ) -> BoxFuture<'_, Result<u64, LeaderTransferError>> {
         let term = self.controller(move |controller| match controller.epoch() {
             current if expect.is_some_and(|expect| expect != current) => {
                 Err(proto::ControllerError::EpochMismatch { current })
@@ -429,9 +429,9 @@ impl Service for Fake {
             _ => Ok(2),
         });
         let failure = |error| match error {
-            ExecuteError::Refused(error) => TransferError::Map(error),
-            ExecuteError::Unreached(why) => TransferError::Unavailable(why),
-            ExecuteError::Unknown(why) => TransferError::Unknown(why),
+            ExecuteError::Refused(error) => LeaderTransferError::Map(error),
+            ExecuteError::Unreached(why) => LeaderTransferError::Unavailable(why),
+            ExecuteError::Unknown(why) => LeaderTransferError::Unknown(why),
         };
         term.map(move |term| term.map_err(failure)).boxed()
     }

@@ -28,7 +28,7 @@ async fn room(Path(room): Path<String>, Extension(caller): Extension<Caller>) ->
 async fn stand() -> Stand {
     let permission = Permission::Service { name: "chat", right: Right::Read, reaches_all_keys: false };
     let route = Route::new(&[Method::GET], ROOM, permission, Router::new().route(ROOM, get(room)))
-        .doc(RouteDoc::new("chatRoom", "Enter a room").tag("chat"));
+        .doc(RouteDoc::new("chatRoom", "Enter a room").with_tag("chat"));
     let (fake, network) = (Arc::new(Fake::default()), TcpNetwork::default());
     let served =
         (ServerExtensions { authenticator: authenticator(), ..ServerExtensions::default() }, vec![route]);

@@ -4,7 +4,7 @@
 //! move `e`, no other group's leader may still say, under a quorum's confirmation that began later, that it
 //! serves the shard since an earlier one. A follower that lags may; no client is answered by it alone.
 
-use kvserver::moves::watch::ReplicaInspector;
+use kvserver::moves::watch::TestReplicaInspector;
 use proto::{Epoch, GroupId, ShardId, ShardState};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -19,7 +19,7 @@ const PACE: Duration = Duration::from_millis(3);
 const CONFIRM_TIME: Duration = Duration::from_millis(500);
 
 /// The nodes that are watched.
-pub(crate) type Watches = Arc<Mutex<BTreeMap<u64, ReplicaInspector>>>;
+pub(crate) type Watches = Arc<Mutex<BTreeMap<u64, TestReplicaInspector>>>;
 
 /// The latest move with which each shard is known to have arrived, and where.
 type Served = BTreeMap<ShardId, (Epoch, GroupId)>;
@@ -43,7 +43,7 @@ fn note(served: &mut Served, shard: ShardId, state: ShardState, group: GroupId) 
 }
 
 async fn look(watches: &Watches, served: &mut Served) {
-    let watches: Vec<ReplicaInspector> = watches.lock().unwrap().values().cloned().collect();
+    let watches: Vec<TestReplicaInspector> = watches.lock().unwrap().values().cloned().collect();
     for watch in &watches {
         for seen in watch.replicas() {
             seen.shards.iter().for_each(|view| note(served, view.shard, view.state, seen.group));

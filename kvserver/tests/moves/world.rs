@@ -8,7 +8,7 @@ use futures_util::future::FutureExt;
 use kvserver::machine::ShardSummary;
 use kvserver::moves::failpoint::{Failpoint, FailpointHook, set_hook};
 use kvserver::moves::progress::{EndedMove, MoveProgress};
-use kvserver::moves::watch::ReplicaInspector;
+use kvserver::moves::watch::TestReplicaInspector;
 use proto::{GroupId, NodeId, ShardId};
 use reqwest::Method;
 use serde_json::Value;
@@ -193,7 +193,7 @@ impl World {
         Gate { reached, open }
     }
 
-    pub(crate) fn watch(&self, node: u64) -> Option<ReplicaInspector> {
+    pub(crate) fn watch(&self, node: u64) -> Option<TestReplicaInspector> {
         self.watches.lock().unwrap().get(&node).cloned()
     }
 
@@ -242,7 +242,7 @@ impl World {
     /// What the replicas of a group hold of a shard, by node.
     pub(crate) fn views(&self, group: u64, shard: u32) -> BTreeMap<u64, ShardSummary> {
         let watches = self.watches.lock().unwrap();
-        let view = |watch: &ReplicaInspector| {
+        let view = |watch: &TestReplicaInspector| {
             let seen = watch.replicas().into_iter().find(|seen| seen.group == GroupId(group))?;
             seen.shards.into_iter().find(|view| view.shard == ShardId(shard))
         };
@@ -301,7 +301,7 @@ impl World {
     /// The leader of a group, as it says itself.
     pub(crate) fn leader(&self, group: u64) -> Option<u64> {
         let watches = self.watches.lock().unwrap();
-        let leads = |watch: &ReplicaInspector| {
+        let leads = |watch: &TestReplicaInspector| {
             watch.replicas().iter().any(|seen| seen.group == GroupId(group) && seen.leads)
         };
         watches.iter().find(|(_, watch)| leads(watch)).map(|(node, _)| *node)

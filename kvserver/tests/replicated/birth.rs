@@ -10,8 +10,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::{Epoch, GroupId, NodeId, NodeSpec};
 use raftstore::{
-    Address, CallRejection, Host, HostConfig, PeerServices, RaftConfig, SimulatedDisk, SimulatedNetwork,
-    StorageConfig, SystemClock, TransportConfig,
+    Address, CallRejection, Host, HostConfig, PeerRequestHandler, RaftConfig, SimulatedDisk,
+    SimulatedNetwork, StorageConfig, SystemClock, TransportConfig,
 };
 use shardctrler::{ControllerHandle, ControllerHandleConfig, ControllerMachine, InitialClusterLayout};
 use std::collections::BTreeMap;
@@ -58,7 +58,7 @@ async fn give_birth(disks: &BTreeMap<u64, SimulatedDisk>) {
 /// Answers the other bootstrap replicas' requests for this one's build.
 struct Peers(Arc<ControllerHandle>);
 
-impl PeerServices for Peers {
+impl PeerRequestHandler for Peers {
     fn call(
         &self,
         _from: NodeId,

@@ -9,7 +9,7 @@ use crate::history::History;
 pub(crate) use crate::rack::Shape;
 use crate::rack::{Rack, SNAPSHOT_LOG_BYTES};
 use crate::wait::eventually;
-use kvserver::moves::watch::ReplicaInspector;
+use kvserver::moves::watch::TestReplicaInspector;
 use proto::GroupId;
 use raftstore::{GroupStatus, RaftRole};
 use std::collections::BTreeSet;
@@ -104,7 +104,7 @@ impl Cluster {
         Clerk::new(self.clone(), self.clerks.fetch_add(1, Ordering::Relaxed), self.seed())
     }
 
-    fn watches(&self) -> Vec<(u64, ReplicaInspector)> {
+    fn watches(&self) -> Vec<(u64, TestReplicaInspector)> {
         self.of_each(|node| node.watch().clone())
     }
 

@@ -1,11 +1,11 @@
 //! Leases by replicated time: attached keys expire with them, and nothing that relies on one outlives it.
 
-use super::super::RecoveryTask;
+use super::super::TransactionRecoveryTask;
 use super::super::records::rebase_record_time;
 use super::*;
 use proto::{
     KeyExpiry, KeyMutation, LeaseCommand, LeaseDependency, LeaseId, ShardTransactionPart,
-    ShardTransactionStatus, TransactionMessage, TransactionStep,
+    ShardTransactionStatus, TransactionDecisionMessage, TransactionStep,
 };
 
 const TTL_MS: u64 = 10_000;
@@ -73,7 +73,7 @@ impl MachineHarness {
 
     fn finish(&mut self, transaction: TransactionId) {
         let (transaction, word) =
-            (transaction.0.to_le_bytes(), TransactionMessage::Finish { committed: true });
+            (transaction.0.to_le_bytes(), TransactionDecisionMessage::Finish { committed: true });
         self.write(Operation::Conclude { key: b"own", transaction, word });
     }
 }
@@ -174,7 +174,7 @@ fn many_keys_go_bit_by_bit() {
     let left = rig.machine.errands(u64::MAX, 9, 0.0);
     assert_eq!(
         left,
-        [(S0, RecoveryTask::Release { lease, homes: vec![S0] })],
+        [(S0, TransactionRecoveryTask::Release { lease, homes: vec![S0] })],
         "it had too many for one command"
     );
     while rig.release(lease) {}

@@ -6,7 +6,7 @@ use super::super::copy::EXPORT_BYTES_MAX;
 use super::copies::records_of;
 use super::*;
 use proto::{
-    FailureOutcome as Effect, GroupId, MoveCommand, MoveStep, PieceContinuation, ShardCopyId,
+    ChunkContinuation, FailureOutcome as Effect, GroupId, MoveCommand, MoveStep, ShardCopyId,
     ShardLifecycleError,
 };
 
@@ -52,9 +52,9 @@ impl MachineHarness {
         let pieces = self.rest_of_shard(copy, 300);
         for (number, bytes) in (0..).zip(&pieces) {
             let end = if number + 1 == pieces.len() as u64 {
-                PieceContinuation::Activate
+                ChunkContinuation::Activate
             } else {
-                PieceContinuation::More
+                ChunkContinuation::More
             };
             to.step(epoch, MoveStep::ImportPiece { copy, number, end, bytes }).unwrap();
         }
@@ -63,7 +63,7 @@ impl MachineHarness {
     }
 }
 
-fn piece(copy: ShardCopyId, number: u64, end: PieceContinuation, bytes: &[u8]) -> MoveStep<'_> {
+fn piece(copy: ShardCopyId, number: u64, end: ChunkContinuation, bytes: &[u8]) -> MoveStep<'_> {
     MoveStep::ImportPiece { copy, number, end, bytes }
 }
 
@@ -78,8 +78,8 @@ fn in_state(name: &str) -> MachineHarness {
     let steps = match name {
         "absent" => vec![],
         "importing" => vec![begin],
-        "complete" => vec![begin, piece(ONE, 0, PieceContinuation::Last, b"")],
-        "arrived" => vec![begin, piece(ONE, 0, PieceContinuation::Activate, b"")],
+        "complete" => vec![begin, piece(ONE, 0, ChunkContinuation::Last, b"")],
+        "arrived" => vec![begin, piece(ONE, 0, ChunkContinuation::Activate, b"")],
         "frozen" => vec![freeze],
         "dropped" => vec![freeze, MoveStep::Drop],
         "aborted" => vec![MoveStep::Abort],
@@ -96,8 +96,8 @@ fn in_state(name: &str) -> MachineHarness {
 #[test]
 fn named_sessions_count_in_their_shards_group() {
     let bounds = SessionLimits { sessions_max_for_named: 2, ..SessionLimits::FORMAT };
-    let mut here = MachineHarness::over(owning(KvMachine::with_bounds(bounds), [0, 1]));
-    let mut there = MachineHarness::over(owning(KvMachine::with_bounds(bounds), [2]));
+    let mut here = MachineHarness::over(owning(KvMachine::with_session_limits(bounds), [0, 1]));
+    let mut there = MachineHarness::over(owning(KvMachine::with_session_limits(bounds), [2]));
     let ask = |rig: &mut MachineHarness, shard, number| {
         rig.apply(ShardId(shard), Some(stamp(ClientId::named(number).0, 50, 50)), append(b"k", b"x"))
     };
@@ -126,7 +126,7 @@ fn every_step_in_every_state() {
     let steps = [
         MoveStep::ImportBegin { from: THERE, copy: ONE },
         MoveStep::ImportBegin { from: THERE, copy: TWO },
-        piece(ONE, 0, PieceContinuation::More, b""),
+        piece(ONE, 0, ChunkContinuation::More, b""),
         MoveStep::Activate { copy: ONE },
         MoveStep::Freeze { to: THERE },
         MoveStep::Drop,
@@ -273,26 +273,26 @@ fn pieces_come_in_order() {
     let out_of_order = |next| Err(ShardLifecycleError::Copy { copy: ONE, next });
     for number in 0..=last {
         let bytes = &pieces[number as usize];
-        assert_eq!(rig.step(5, piece(ONE, number + 1, PieceContinuation::More, b"")), out_of_order(number));
-        assert_eq!(rig.step(5, piece(TWO, number, PieceContinuation::More, bytes)), out_of_order(number));
+        assert_eq!(rig.step(5, piece(ONE, number + 1, ChunkContinuation::More, b"")), out_of_order(number));
+        assert_eq!(rig.step(5, piece(TWO, number, ChunkContinuation::More, bytes)), out_of_order(number));
         assert_eq!(rig.step(5, MoveStep::Activate { copy: ONE }), out_of_order(number));
-        let end = if number == last { PieceContinuation::Last } else { PieceContinuation::More };
+        let end = if number == last { ChunkContinuation::Last } else { ChunkContinuation::More };
         rig.step(5, piece(ONE, number, end, bytes)).unwrap();
         let digest = rig.machine.digest();
         (0..=number).for_each(|again| {
-            rig.step(5, piece(ONE, again, PieceContinuation::More, b"\x02nonsense")).unwrap()
+            rig.step(5, piece(ONE, again, ChunkContinuation::More, b"\x02nonsense")).unwrap()
         });
         assert_eq!((next(&rig), rig.machine.digest()), ((number + 1, number == last), digest));
     }
-    assert_eq!(rig.step(5, piece(ONE, last + 1, PieceContinuation::More, b"")), out_of_order(last + 1));
+    assert_eq!(rig.step(5, piece(ONE, last + 1, ChunkContinuation::More, b"")), out_of_order(last + 1));
     assert_eq!(rig.machine.usage().keys, 20);
     // The last piece again, now to be served with it.
     let mut served = MachineHarness::over(loaded(&super::copy_chunks(&mut rig.machine, 500)));
-    served.step(5, piece(ONE, last, PieceContinuation::Activate, b"")).unwrap();
+    served.step(5, piece(ONE, last, ChunkContinuation::Activate, b"")).unwrap();
     rig.step(5, MoveStep::Activate { copy: ONE }).unwrap();
     assert_eq!(served.machine.digest(), rig.machine.digest());
     let mut rig = in_state("importing");
-    rig.step(5, piece(ONE, 0, PieceContinuation::More, &pieces[0])).unwrap();
+    rig.step(5, piece(ONE, 0, ChunkContinuation::More, &pieces[0])).unwrap();
     assert!(rig.machine.usage().keys > 0);
     rig.step(5, MoveStep::ImportBegin { from: THERE, copy: TWO }).unwrap();
     assert_eq!((rig.machine.usage(), next(&rig)), (StoreUsage::default(), (0, false)));
@@ -327,9 +327,9 @@ fn a_malformed_piece_voids_the_copy() {
     let bad = [cut, &of_another, &whole, &with(&[session]), &with(&[gone]), &cleared];
     for bad in bad {
         let mut rig = in_state("importing");
-        rig.step(5, piece(ONE, 0, PieceContinuation::More, &good)).unwrap();
+        rig.step(5, piece(ONE, 0, ChunkContinuation::More, &good)).unwrap();
         assert_eq!(rig.machine.usage().sessions, 1);
-        for end in [PieceContinuation::Activate, PieceContinuation::More] {
+        for end in [ChunkContinuation::Activate, ChunkContinuation::More] {
             let refused = rig.step(5, piece(ONE, 1, end, bad));
             assert!(matches!(
                 refused,
@@ -337,7 +337,7 @@ fn a_malformed_piece_voids_the_copy() {
             ));
             assert_eq!(rig.machine.usage(), StoreUsage::default());
         }
-        rig.step(5, piece(ONE, 0, PieceContinuation::Activate, &good)).unwrap();
+        rig.step(5, piece(ONE, 0, ChunkContinuation::Activate, &good)).unwrap();
         assert_eq!(rig.machine.usage().sessions, 1);
     }
 }
@@ -395,7 +395,7 @@ fn idleness_travels() {
 #[test]
 fn frozen_shards_keep_still() {
     let bounds = SessionLimits { sessions_max: 2, answers_max: 100, ..SessionLimits::FORMAT };
-    let mut rig = MachineHarness::over(owning(KvMachine::with_bounds(bounds), 0..2));
+    let mut rig = MachineHarness::over(owning(KvMachine::with_session_limits(bounds), 0..2));
     (1..=2).for_each(|client| drop(rig.stamped(client, 1, 1)));
     rig.machine.shard_copy_begin(S0, ONE).unwrap();
     rig.step(5, MoveStep::Freeze { to: THERE }).unwrap();
@@ -422,7 +422,7 @@ fn sessions_may_expire_on_their_way() {
     source.machine.shard_copy_begin(S0, ONE).unwrap();
     there.step(5, MoveStep::ImportBegin { from: HERE, copy: ONE }).unwrap();
     let first = source.machine.shard_copy_next(ONE, 10_000).unwrap().bytes;
-    there.step(5, piece(ONE, 0, PieceContinuation::More, &first)).unwrap();
+    there.step(5, piece(ONE, 0, ChunkContinuation::More, &first)).unwrap();
     there.time_ms += SESSION_TTL_MS + 2000;
     there.pass_time();
     assert_eq!(there.machine.usage().sessions, 0);
@@ -431,7 +431,7 @@ fn sessions_may_expire_on_their_way() {
     source.step(5, MoveStep::Freeze { to: THERE }).unwrap();
     let last = source.machine.shard_copy_next(ONE, 10_000).unwrap();
     assert_eq!((last.remaining, last.frozen), (0, Some(Epoch(5))));
-    there.step(5, piece(ONE, 1, PieceContinuation::Activate, &last.bytes)).unwrap();
+    there.step(5, piece(ONE, 1, ChunkContinuation::Activate, &last.bytes)).unwrap();
     assert_eq!(refused(&there.stamped(1, 2, 2)).code, Code::SessionExpired);
 }
 
@@ -527,11 +527,11 @@ fn copies_follow_shards() {
         rig.step(5, MoveStep::Drop).unwrap();
         next(&mut rig, &mut pieces);
         rig.step(6, MoveStep::ImportBegin { from: THERE, copy: ONE }).unwrap();
-        rig.step(6, piece(ONE, 0, PieceContinuation::More, &incoming[0])).unwrap();
+        rig.step(6, piece(ONE, 0, ChunkContinuation::More, &incoming[0])).unwrap();
         next(&mut rig, &mut pieces);
         rig.step(6, MoveStep::ImportBegin { from: THERE, copy: TWO }).unwrap();
         for (number, bytes) in (0..).zip(&incoming) {
-            rig.step(6, piece(TWO, number, PieceContinuation::More, bytes)).unwrap();
+            rig.step(6, piece(TWO, number, ChunkContinuation::More, bytes)).unwrap();
             next(&mut rig, &mut pieces);
         }
         rig.machine = owning(rig.machine, [2]);
@@ -557,7 +557,7 @@ fn the_largest_record_travels() {
     let mut bytes = vec![VERSION];
     StateRecord::Time { time_ms: u64::MAX }.encode(&mut bytes);
     key_record.encode(&mut bytes);
-    let step = piece(ShardCopyId(u64::MAX), u64::MAX, PieceContinuation::Activate, &bytes);
+    let step = piece(ShardCopyId(u64::MAX), u64::MAX, ChunkContinuation::Activate, &bytes);
     let shard = ShardId(SHARDS_MAX - 1);
     let command = proto::encode(&Command::Move(MoveCommand { shard, epoch: Epoch(u64::MAX), step }));
     assert!(command.len() <= key.len() + value.len() + crate::config::COMMAND_OVERHEAD, "{}", command.len());

@@ -155,7 +155,7 @@ fn expiry_is_amortised() {
 #[test]
 fn eviction_spares_clients_that_may_retry() {
     let bounds = SessionLimits { sessions_max: 2, answers_max: 100, ..SessionLimits::FORMAT };
-    let mut rig = MachineHarness::over(owning(KvMachine::with_bounds(bounds), 0..4));
+    let mut rig = MachineHarness::over(owning(KvMachine::with_session_limits(bounds), 0..4));
     rig.stamped(1, 1, 1);
     rig.time_ms += 1000;
     rig.stamped(2, 1, 1);
@@ -202,7 +202,7 @@ fn a_name_is_for_one_request() {
 /// A machine limited to four sessions, two of them named.
 fn with_few_places() -> MachineHarness {
     let bounds = SessionLimits { sessions_max: 4, sessions_max_for_named: 2, answers_max: 100 };
-    MachineHarness::over(owning(KvMachine::with_bounds(bounds), 0..4))
+    MachineHarness::over(owning(KvMachine::with_session_limits(bounds), 0..4))
 }
 
 /// A request named by `number`.
@@ -303,7 +303,7 @@ fn the_session_limit_evicts_the_idlest_of_any_kind() {
 #[test]
 fn answers_are_bounded() {
     let bounds = SessionLimits { sessions_max: 10, answers_max: 3, ..SessionLimits::FORMAT };
-    let mut rig = MachineHarness::over(owning(KvMachine::with_bounds(bounds), 0..4));
+    let mut rig = MachineHarness::over(owning(KvMachine::with_session_limits(bounds), 0..4));
     (1..=3).for_each(|sequence| drop(rig.stamped(1, sequence, 1)));
     for (client, sequence) in [(1, 4), (2, 1)] {
         let full = refused(&rig.stamped(client, sequence, 1));
@@ -324,7 +324,7 @@ fn answers_are_bounded() {
 fn full_answers_evict_the_idle() {
     const SESSIONS: u64 = 2 + 2 * EVICTED_PER_COMMAND_MAX as u64;
     let bounds = SessionLimits { sessions_max: 100, answers_max: SESSIONS, ..SessionLimits::FORMAT };
-    let mut rig = MachineHarness::over(owning(KvMachine::with_bounds(bounds), 0..4));
+    let mut rig = MachineHarness::over(owning(KvMachine::with_session_limits(bounds), 0..4));
     (1..=SESSIONS).for_each(|client| drop(rig.stamped(u128::from(client), 1, 1)));
     rig.time_ms += 1000;
     rig.stamped(3, 1, 1);

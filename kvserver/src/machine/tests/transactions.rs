@@ -1,11 +1,11 @@
 //! Transactions in one shard: a part applies atomically, its keys stay locked until the shard learns the decision, and
 //! copies preserve all of it.
 
-use super::super::{BULK_ID_BITS, BULK_PREPARE_MS, KeyRange, RecoveryTask};
+use super::super::{BULK_ID_BITS, BULK_PREPARE_MS, KeyRange, TransactionRecoveryTask};
 use super::*;
 use proto::{
     KeyExpiry, KeyMutation, KeyPrecondition, RangeDigest, SequenceAdvance, ShardTransactionPart,
-    ShardTransactionStatus, TransactionMessage, TransactionStep,
+    ShardTransactionStatus, TransactionDecisionMessage, TransactionStep,
 };
 use std::collections::BTreeSet;
 
@@ -51,7 +51,7 @@ impl MachineHarness {
         self.take(&TransactionStep::Prepare { transaction, part, decider: ShardId(9) })
     }
 
-    fn say(&mut self, word: TransactionMessage) -> Result<ShardTransactionStatus, Code> {
+    fn say(&mut self, word: TransactionDecisionMessage) -> Result<ShardTransactionStatus, Code> {
         self.stands(Operation::Conclude { key: b"own", transaction: ID.0.to_le_bytes(), word })
     }
 
@@ -64,7 +64,7 @@ impl MachineHarness {
     }
 
     /// The leader's pending work after the coordinator's grace period.
-    fn errands(&self) -> Vec<RecoveryTask> {
+    fn errands(&self) -> Vec<TransactionRecoveryTask> {
         let errands = |now_ms| self.machine.errands(now_ms, 9, 0.0).into_iter().map(|(_, errand)| errand);
         assert_eq!(errands(self.time_ms).count(), 0, "it is the coordinator's for a while");
         errands(self.time_ms + 1_000).collect()
@@ -123,14 +123,14 @@ fn prepared_keys_are_held() {
     };
     assert_eq!((waits(b"read"), waits(b"written"), waits(b"other")), (vec![], vec![ID], vec![]));
     assert_eq!(
-        rig.say(TransactionMessage::Finish { committed: true }),
+        rig.say(TransactionDecisionMessage::Finish { committed: true }),
         Ok(ShardTransactionStatus::Committed)
     );
     assert_eq!(rig.value(b"written"), Some(&b"2"[..]));
     written(&rig.write(put(b"written", b"3")));
     assert_eq!(refused(&rig.write(put(b"read", b"x"))).code, Code::Contended, "another relies on it");
     assert_eq!(
-        rig.say(TransactionMessage::Finish { committed: true }),
+        rig.say(TransactionDecisionMessage::Finish { committed: true }),
         Ok(ShardTransactionStatus::Committed),
         "said again"
     );
@@ -180,7 +180,7 @@ fn a_prepared_range_is_locked() {
         "the lock is shared"
     );
     written(&rig.write(put(b"r/n", b"")));
-    rig.say(TransactionMessage::Finish { committed: true }).unwrap();
+    rig.say(TransactionDecisionMessage::Finish { committed: true }).unwrap();
     assert_eq!(
         rig.prepare(TransactionId(9), part(&[], &[set(b"r/d", b"")])),
         Ok(ShardTransactionStatus::Prepared)
@@ -194,7 +194,7 @@ fn what_is_called_off_leaves_nothing() {
     let mut rig = MachineHarness::new();
     rig.prepare(ID, part(&[], &[set(b"k", b"v")])).unwrap();
     assert_eq!(
-        rig.say(TransactionMessage::Finish { committed: false }),
+        rig.say(TransactionDecisionMessage::Finish { committed: false }),
         Ok(ShardTransactionStatus::CalledOff)
     );
     assert_eq!((rig.value(b"k"), rig.machine.usage()), (None, StoreUsage::default()));
@@ -214,7 +214,7 @@ fn steps_take_effect_once() {
     let operation = || Operation::Transact { key: b"k", adds_data: true, step: &step };
     let first = rig.apply(S0, Some(stamp(1, 1, 1)), operation());
     assert_eq!(rig.apply(S0, Some(stamp(1, 1, 1)), operation()), first);
-    rig.say(TransactionMessage::Finish { committed: true }).unwrap();
+    rig.say(TransactionDecisionMessage::Finish { committed: true }).unwrap();
     assert_eq!(rig.apply(S0, Some(stamp(1, 1, 1)), operation()), first);
     assert!(rig.errands().is_empty(), "it is not prepared again");
 }
@@ -250,7 +250,7 @@ fn shards_commit_together() {
     let both = step(OTHER, &[]);
     assert_eq!(refused(&take(&mut rig, 3, &both)).code, Code::Contended, "another holds the key there");
     assert_eq!(values(&rig), (None, None));
-    let (transaction, word) = (ID.0.to_le_bytes(), TransactionMessage::Finish { committed: false });
+    let (transaction, word) = (ID.0.to_le_bytes(), TransactionDecisionMessage::Finish { committed: false });
     rig.apply(OTHER, None, Operation::Conclude { key: b"own", transaction, word });
     let first = take(&mut rig, 3, &both);
     assert_eq!(standing(&first), ShardTransactionStatus::Committed);
@@ -268,12 +268,12 @@ fn the_decision_is_remembered() {
     let mut rig = MachineHarness::new();
     let others = [ShardId(3)];
     assert_eq!(rig.commit(ID, part(&[], &[set(b"k", b"v")]), &others), Ok(ShardTransactionStatus::Committed));
-    assert_eq!(rig.errands(), [RecoveryTask::Tell { transaction: ID, others: others.to_vec() }]);
-    assert_eq!(rig.say(TransactionMessage::Ask), Ok(ShardTransactionStatus::Committed));
-    rig.say(TransactionMessage::Forget).unwrap();
+    assert_eq!(rig.errands(), [TransactionRecoveryTask::Tell { transaction: ID, others: others.to_vec() }]);
+    assert_eq!(rig.say(TransactionDecisionMessage::Ask), Ok(ShardTransactionStatus::Committed));
+    rig.say(TransactionDecisionMessage::Forget).unwrap();
     assert!(rig.errands().is_empty());
     assert_eq!(
-        rig.say(TransactionMessage::Ask),
+        rig.say(TransactionDecisionMessage::Ask),
         Ok(ShardTransactionStatus::CalledOff),
         "it is as if it had never been"
     );
@@ -302,7 +302,7 @@ fn copies_hold_transactions() {
         assert_eq!(copy.machine.digest(), rig.machine.digest());
         assert_eq!(copy.errands(), rig.errands());
         assert_eq!(refused(&copy.write(put(b"read", b"x"))).code, Code::Contended);
-        copy.say(TransactionMessage::Finish { committed: true }).unwrap();
+        copy.say(TransactionDecisionMessage::Finish { committed: true }).unwrap();
         assert_eq!(copy.value(b"k"), Some(&b"v"[..]));
     }
 }
@@ -328,7 +328,7 @@ fn numbers_are_taken_once() {
     assert_eq!(rig.commit(TransactionId(9), take(1, 5), &[]), Err(Code::Contended));
     assert_eq!(rig.commit(TransactionId(9), take(u64::MAX, 0), &[]), Err(Code::Contended));
     let of = TransactionId(8).0.to_le_bytes();
-    let word = TransactionMessage::Finish { committed: true };
+    let word = TransactionDecisionMessage::Finish { committed: true };
     rig.stands(Operation::Conclude { key: b"own", transaction: of, word }).unwrap();
     assert_eq!(rig.commit(TransactionId(9), take(5, 0), &[]), Ok(ShardTransactionStatus::Committed));
     assert_eq!(
@@ -346,7 +346,7 @@ fn recovery_tasks_take_turns() {
     }
     let reached = [0.0, 0.35, 0.7].map(|draw| at_once.machine.errands(at_once.time_ms + 1_000, 4, draw));
     let reached = reached.into_iter().flatten().map(|(_, errand)| match errand {
-        RecoveryTask::Ask { transaction, .. } => transaction.0,
+        TransactionRecoveryTask::Ask { transaction, .. } => transaction.0,
         other => panic!("nothing else is left: {other:?}"),
     });
     assert_eq!(reached.collect::<BTreeSet<_>>(), (0..10).collect());
@@ -356,7 +356,7 @@ fn recovery_tasks_take_turns() {
         rig.time_ms += 100;
     }
     let first = |draw| match rig.machine.errands(rig.time_ms + 1_000, 3, draw).as_slice() {
-        [(S0, RecoveryTask::Ask { transaction, decider: ShardId(9) }), _, _] => transaction.0,
+        [(S0, TransactionRecoveryTask::Ask { transaction, decider: ShardId(9) }), _, _] => transaction.0,
         other => panic!("three are wanted: {other:?}"),
     };
     assert_eq!([first(0.0), first(0.45), first(0.99)], [0, 5, 0], "from the oldest on, and round");

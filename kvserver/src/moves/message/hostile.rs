@@ -7,7 +7,7 @@ mod memory;
 #[path = "../../../../proto/tests/hostile/read_back.rs"]
 mod read_back;
 
-use super::{MoveReply, MoveRequest};
+use super::{MoveSourceReply, MoveSourceRequest};
 use crate::machine::CopyResumePoint;
 use damage::damaged;
 use memory::Bound;
@@ -18,33 +18,33 @@ use read_back::read_back;
 /// The memory that decoding may use: what a message's lengths may reserve, or an error's text.
 const BOUND: Bound = Bound { own: 1 << 10, each: 64 };
 
-fn samples() -> Vec<Vec<u8>> {
+fn sample_messages() -> Vec<Vec<u8>> {
     let (group, shard, copy, epoch) = (GroupId(1), ShardId(2), ShardCopyId(300), Epoch(5));
     let (key, session) = (Some(b"key".to_vec()), Some(ClientId(9 << 64)));
     let held = CopyResumePoint { space: SpaceId(3), key, session, revision: Revision(7), bytes: 8 };
     let questions = [
-        MoveRequest::Begin { group, shard, epoch },
-        MoveRequest::Next { copy, number: 6, bytes_max: 70_000 },
-        MoveRequest::Freeze { group, shard, to: GroupId(4), epoch },
-        MoveRequest::End { copy },
-        MoveRequest::Resume { group, shard, copy, number: 6, held },
-        MoveRequest::State { group, shard },
+        MoveSourceRequest::Begin { group, shard, epoch },
+        MoveSourceRequest::Next { copy, number: 6, bytes_max: 70_000 },
+        MoveSourceRequest::Freeze { group, shard, to: GroupId(4), epoch },
+        MoveSourceRequest::End { copy },
+        MoveSourceRequest::Resume { group, shard, copy, number: 6, held },
+        MoveSourceRequest::State { group, shard },
     ];
     let words = [
-        MoveReply::Begun { bytes: 9, frozen: Some(epoch), copy },
-        MoveReply::Piece { bytes: b"piece".to_vec(), remaining: 1, frozen: None },
-        MoveReply::Taken(Err(ShardLifecycleError::Piece { why: "why".into() })),
-        MoveReply::NotLeader(Some(NodeId(2))),
-        MoveReply::Busy("why".into()),
-        MoveReply::State { frozen: Some(epoch) },
+        MoveSourceReply::Begun { bytes: 9, frozen: Some(epoch), copy },
+        MoveSourceReply::Piece { bytes: b"piece".to_vec(), remaining: 1, frozen: None },
+        MoveSourceReply::Taken(Err(ShardLifecycleError::Piece { why: "why".into() })),
+        MoveSourceReply::NotLeader(Some(NodeId(2))),
+        MoveSourceReply::Busy("why".into()),
+        MoveSourceReply::State { frozen: Some(epoch) },
     ];
     questions.iter().map(proto::encode).chain(words.iter().map(proto::encode)).collect()
 }
 
 /// Decodes `bytes` both as a request and as a reply.
-fn read(bytes: &[u8]) {
-    read_back::<MoveRequest>(bytes, BOUND);
-    read_back::<MoveReply>(bytes, BOUND);
+fn decode_request_and_reply(bytes: &[u8]) {
+    read_back::<MoveSourceRequest>(bytes, BOUND);
+    read_back::<MoveSourceReply>(bytes, BOUND);
 }
 
 proptest! {
@@ -52,8 +52,8 @@ proptest! {
 
     /// Arbitrary and corrupted bytes either decode or fail, with memory proportional to their length.
     #[test]
-    fn any_bytes(bytes in prop::collection::vec(any::<u8>(), 0..100), damaged in damaged(samples())) {
-        read(&[&[proto::VERSION][..], &bytes].concat());
-        read(&damaged);
+    fn any_bytes(bytes in prop::collection::vec(any::<u8>(), 0..100), damaged in damaged(sample_messages())) {
+        decode_request_and_reply(&[&[proto::VERSION][..], &bytes].concat());
+        decode_request_and_reply(&damaged);
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Cgroups count the page cache as used, but the kernel reclaims it before killing a process, so it is subtracted here.
 
-use super::pressure::MemoryLimit;
+use super::pressure::MemoryLimitUsage;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const UNLIMITED_BYTES: u64 = 1 << 62;
 
 /// The file and field names of one cgroup version.
-struct CgroupVersion {
+struct CgroupFileNames {
     /// The controller's name in `/proc/self/cgroup`; empty in version 2.
     controller: &'static str,
     limits: &'static [&'static str],
@@ -21,14 +21,14 @@ struct CgroupVersion {
 }
 
 /// Above `memory.high` the kernel does not kill a process, but throttles it until it stalls.
-const V2: CgroupVersion = CgroupVersion {
+const V2: CgroupFileNames = CgroupFileNames {
     controller: "",
     limits: &["memory.max", "memory.high"],
     usage: "memory.current",
     reclaimable: &["active_file", "inactive_file", "slab_reclaimable"],
 };
 
-const V1: CgroupVersion = CgroupVersion {
+const V1: CgroupFileNames = CgroupFileNames {
     controller: "memory",
     limits: &["memory.limit_in_bytes"],
     usage: "memory.usage_in_bytes",
@@ -38,17 +38,17 @@ const V1: CgroupVersion = CgroupVersion {
 /// A cgroup that contains this process.
 pub(super) struct Cgroup {
     folder: PathBuf,
-    version: &'static CgroupVersion,
+    version: &'static CgroupFileNames,
 }
 
 impl Cgroup {
     /// The cgroups that contain this process, under `root` (`/` except in tests); empty on a system without cgroups.
-    pub(super) fn find(root: &Path) -> Vec<Self> {
+    pub(super) fn find_for_process(root: &Path) -> Vec<Self> {
         let read = |name: &str| fs::read_to_string(root.join("proc/self").join(name)).unwrap_or_default();
         let (mounts, own) = (read("mountinfo"), read("cgroup"));
         let mut groups = Vec::new();
         for mount in mounts.lines().filter_map(CgroupMount::parse) {
-            let Some(path) = own.lines().find_map(|line| mount.path_in(line)) else { continue };
+            let Some(path) = own.lines().find_map(|line| mount.parse_cgroup_path(line)) else { continue };
             let top = root.join(mount.point.trim_start_matches('/'));
             // A path outside the mount's root belongs to another view of the tree; only the top is known then.
             let below = Path::new(path).strip_prefix(mount.root).unwrap_or(Path::new(""));
@@ -60,7 +60,7 @@ impl Cgroup {
     }
 
     /// This cgroup's limit and usage, if it has a limit.
-    pub(super) fn read_limit(&self) -> Option<MemoryLimit> {
+    pub(super) fn read_limit(&self) -> Option<MemoryLimitUsage> {
         let limits = self.version.limits.iter().filter_map(|name| self.read_number(name));
         let limit = limits.min().filter(|limit| *limit < UNLIMITED_BYTES)?;
         let taken = self.read_number(self.version.usage)?;
@@ -69,7 +69,7 @@ impl Cgroup {
             let (name, bytes) = line.split_once(' ')?;
             self.version.reclaimable.contains(&name).then(|| bytes.trim().parse::<u64>().ok())?
         });
-        Some(MemoryLimit { what: "container", limit, taken: taken.saturating_sub(given_back.sum()) })
+        Some(MemoryLimitUsage { what: "container", limit, taken: taken.saturating_sub(given_back.sum()) })
     }
 
     /// Version 2 says `max` where there is no limit.
@@ -83,7 +83,7 @@ struct CgroupMount<'a> {
     /// The cgroup at the root of this mount.
     root: &'a str,
     point: &'a str,
-    version: &'static CgroupVersion,
+    version: &'static CgroupFileNames,
 }
 
 impl<'a> CgroupMount<'a> {
@@ -103,7 +103,7 @@ impl<'a> CgroupMount<'a> {
 
     /// The cgroup path in a line of `/proc/self/cgroup`, if the line is for this hierarchy: `0::/a` in version 2,
     /// `4:memory:/a` in version 1.
-    fn path_in<'b>(&self, line: &'b str) -> Option<&'b str> {
+    fn parse_cgroup_path<'b>(&self, line: &'b str) -> Option<&'b str> {
         let (_, of) = line.split_once(':')?;
         let (controllers, path) = of.split_once(':')?;
         controllers.split(',').any(|controller| controller == self.version.controller).then_some(path)
@@ -127,7 +127,7 @@ mod tests {
 
     fn bounds(files: &[(&str, &str)]) -> Vec<(u64, u64)> {
         let root = system(files);
-        let groups = Cgroup::find(root.path());
+        let groups = Cgroup::find_for_process(root.path());
         groups.iter().filter_map(Cgroup::read_limit).map(|bound| (bound.limit, bound.taken)).collect()
     }
 

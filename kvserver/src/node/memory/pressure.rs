@@ -11,7 +11,7 @@ const RESERVE_BYTES_MAX: u64 = 512 << 20;
 
 /// One memory limit on this process, with its usage, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct MemoryLimit {
+pub(super) struct MemoryLimitUsage {
     /// The limit's source, for messages.
     pub(super) what: &'static str,
     pub(super) limit: u64,
@@ -19,10 +19,10 @@ pub(super) struct MemoryLimit {
     pub(super) taken: u64,
 }
 
-impl MemoryLimit {
+impl MemoryLimitUsage {
     /// The memory withheld from new data: a quarter. Queues and caches may still grow after data is first rejected, deletes
     /// pass through them too, and the next snapshot needs memory.
-    pub(super) fn reserve(&self) -> u64 {
+    pub(super) fn reserved_bytes(&self) -> u64 {
         let reserve = (self.limit / 4).min(RESERVE_BYTES_MAX);
         // A machine's free memory depends on other processes, so only a small reserve applies there.
         if self.what == "machine" { reserve / 4 } else { reserve }
@@ -33,7 +33,7 @@ impl MemoryLimit {
     }
 }
 
-impl fmt::Display for MemoryLimit {
+impl fmt::Display for MemoryLimitUsage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { what, limit, taken } = self;
         write!(f, "{} MiB of {} MiB of memory are taken ({what})", taken >> 20, limit >> 20)
@@ -63,8 +63,8 @@ pub(super) struct MemoryPressureTracker {
 impl MemoryPressureTracker {
     /// Processes a usage sample, of which `data` bytes are data. Hysteresis keeps the node from switching between accepting
     /// and rejecting with every key.
-    pub(super) fn update(&mut self, bound: &MemoryLimit, data: u64) -> MemoryHeadroom {
-        let (left, reserve) = (bound.free_bytes(), bound.reserve());
+    pub(super) fn update(&mut self, bound: &MemoryLimitUsage, data: u64) -> MemoryHeadroom {
+        let (left, reserve) = (bound.free_bytes(), bound.reserved_bytes());
         let reusable =
             self.overhead_bytes.map_or(0, |beside| bound.taken.saturating_sub(beside.saturating_add(data)));
         let room = classify_headroom(self.room, left.saturating_add(reusable), reserve);
@@ -99,7 +99,7 @@ mod tests {
     fn assert_headroom_steps(steps: &[(u64, u64, MemoryHeadroom)]) {
         let mut stand = MemoryPressureTracker::default();
         for &(taken, data, room) in steps {
-            let bound = MemoryLimit { what: "test", limit: 256 << 20, taken: taken << 20 };
+            let bound = MemoryLimitUsage { what: "test", limit: 256 << 20, taken: taken << 20 };
             assert_eq!(stand.update(&bound, data << 20), room, "{taken} MiB, {data} of them data");
         }
     }
@@ -135,7 +135,7 @@ mod tests {
     /// The reserve of a large node is capped.
     #[test]
     fn large_nodes_waste_none() {
-        let bound = MemoryLimit { what: "test", limit: 64 << 30, taken: 63 << 30 };
+        let bound = MemoryLimitUsage { what: "test", limit: 64 << 30, taken: 63 << 30 };
         assert_eq!(MemoryPressureTracker::default().update(&bound, 60 << 30), MemoryHeadroom::Plenty);
     }
 }

@@ -50,7 +50,7 @@ impl ReconcilerHarness {
         let (controller, tasks) = ControllerHandle::start(host.clone(), Some(own), settings);
         let mut map = controller.map();
         let born = timeout(TIMEOUT, map.wait_for(Option::is_some)).await.unwrap().unwrap().clone();
-        let voter_readiness = VoterReadiness::new(NodeId(1), host.incarnation(), true);
+        let voter_readiness = VoterReadinessGate::new(NodeId(1), host.incarnation(), true);
         let reconciler = ReplicaReconciler {
             host,
             controller,
@@ -62,7 +62,7 @@ impl ReconcilerHarness {
                 answer_bytes_max: 1_000,
                 history_bytes_max: 1_000,
             },
-            initial_shape: ClusterShape { shards: SHARDS, groups: 1 },
+            initial_shape: BootstrapClusterShape { shards: SHARDS, groups: 1 },
             known_peers: None,
             disk,
         };
@@ -143,9 +143,9 @@ async fn a_disk_knows_that_it_waits_before_it_knows_its_name() {
     let group = lacking.groups.last_mut().unwrap();
     group.replicas.extend(group.voters.clone());
     let start = async |disk: &Arc<dyn Disk>| {
-        let known = KnownPeers::load(disk).await.unwrap();
+        let known = PersistedPeerList::load(disk).await.unwrap();
         let is_new = known.is_none_or(|known| known.named == Epoch(0));
-        (is_new, Arc::new(VoterReadiness::load(disk, NodeId(1), own, is_new).await.unwrap()))
+        (is_new, Arc::new(VoterReadinessGate::load(disk, NodeId(1), own, is_new).await.unwrap()))
     };
     for (written, effect) in [
         (0, PowerLossEffect::Lost),
@@ -195,7 +195,7 @@ fn elsewhere(mut map: ClusterMap) -> ClusterMap {
 #[tokio::test]
 async fn cluster_shapes_must_match() {
     let bench = ReconcilerHarness::start().await;
-    let told = |shards, groups| check_cluster_shape(ClusterShape { shards, groups }, &bench.map);
+    let told = |shards, groups| check_cluster_shape(BootstrapClusterShape { shards, groups }, &bench.map);
     let why = |shards, groups| told(shards, groups).unwrap_err().to_string();
     assert!(told(SHARDS, 1).is_ok() && told(SHARDS, 0).is_ok());
     assert!(why(SHARDS, 2).contains("groups is 2 here, the cluster was born with 1"));

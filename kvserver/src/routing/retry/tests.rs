@@ -27,7 +27,7 @@ impl ScriptedRouter {
 }
 
 impl BatchRouter for ScriptedRouter {
-    async fn route(&self, items: &[Item<'_>], _terms: RequestOptions<'_>) -> RoutedReplies {
+    async fn route(&self, items: &[Item<'_>], _terms: BatchRoutingOptions<'_>) -> RoutedReplies {
         self.sent.lock().unwrap().push(items.iter().map(|item| item.stamp).collect());
         let mut answers = self.answers.lock().unwrap();
         let attempt = if answers.len() > 1 { answers.pop_front().unwrap() } else { answers[0].clone() };
@@ -47,15 +47,15 @@ fn get(key: &'static str) -> Operation {
 /// Executes a call in the default space.
 async fn settle(
     script: &ScriptedRouter,
-    stamps: &StampAllocator,
+    stamps: &SessionStampAllocator,
     shards: u32,
-    call: &BatchCall,
+    call: &BatchWithDeadline,
 ) -> (Vec<Answer>, Duration) {
     super::execute_with_retries(script, stamps, shards, SpaceId::DEFAULT, call, None).await
 }
 
-fn call(operations: Vec<Operation>) -> BatchCall {
-    BatchCall {
+fn call(operations: Vec<Operation>) -> BatchWithDeadline {
+    BatchWithDeadline {
         operations,
         consistency: proto::Consistency::Linearizable,
         deadline: Instant::now() + Duration::from_secs(1),
@@ -81,8 +81,8 @@ fn unknown(code: Code) -> Wire<'static> {
     Err(Error::unknown(code, "scripted"))
 }
 
-async fn settled(script: &ScriptedRouter, call: &BatchCall) -> Vec<Answer> {
-    settle(script, &StampAllocator::default(), 256, call).await.0
+async fn settled(script: &ScriptedRouter, call: &BatchWithDeadline) -> Vec<Answer> {
+    settle(script, &SessionStampAllocator::default(), 256, call).await.0
 }
 
 /// The only answer's code and outcome.
@@ -174,9 +174,9 @@ async fn writes_wait_for_their_stamps() {
 /// A write proceeds once the window has capacity; otherwise it fails at its deadline without effect.
 #[tokio::test(start_paused = true)]
 async fn waiting_for_a_stamp_ends() {
-    let stamps = StampAllocator::default();
+    let stamps = SessionStampAllocator::default();
     let shard = proto::shard_of(b"k", 256);
-    let full: Vec<OpenStampGuard> = std::iter::from_fn(|| stamps.try_issue_stamp(shard)).collect();
+    let full: Vec<OpenSequenceGuard> = std::iter::from_fn(|| stamps.try_issue_stamp(shard)).collect();
     let script = ScriptedRouter::new([vec![written()]]);
     let mut answers = settle(&script, &stamps, 256, &call(vec![put("k")])).await.0;
     let refused = answers.remove(0).unwrap_err();
@@ -196,9 +196,10 @@ async fn waiting_for_a_stamp_ends() {
 /// ones nor is overtaken by later ones.
 #[tokio::test(start_paused = true)]
 async fn calls_take_turns() {
-    let stamps = StampAllocator::default();
+    let stamps = SessionStampAllocator::default();
     let shard = proto::shard_of(b"k", 256);
-    let mut full: VecDeque<OpenStampGuard> = std::iter::from_fn(|| stamps.try_issue_stamp(shard)).collect();
+    let mut full: VecDeque<OpenSequenceGuard> =
+        std::iter::from_fn(|| stamps.try_issue_stamp(shard)).collect();
     full[0].confirm();
     let scripts = [(); 3].map(|()| ScriptedRouter::new([vec![written()]]));
     let calls = [3, 1, 1].map(|writes| call(vec![put("k"); writes]));
@@ -224,15 +225,16 @@ async fn calls_take_turns() {
 /// A write uses a permit that has already arrived, instead of waiting for another shard whose window may never open.
 #[tokio::test(start_paused = true)]
 async fn a_turn_that_came_is_taken_first() {
-    let stamps = StampAllocator::default();
+    let stamps = SessionStampAllocator::default();
     let keys = ["{a}/k", "{b}/k"];
     let [a, b] = keys.map(|key| proto::shard_of(key.as_bytes(), 256));
     assert_ne!(a, b);
-    let [mut full, _never_leaves] = [a, b]
-        .map(|shard| std::iter::from_fn(|| stamps.try_issue_stamp(shard)).collect::<Vec<OpenStampGuard>>());
+    let [mut full, _never_leaves] = [a, b].map(|shard| {
+        std::iter::from_fn(|| stamps.try_issue_stamp(shard)).collect::<Vec<OpenSequenceGuard>>()
+    });
     full[0].confirm();
     let call = call(keys.map(put).into());
-    let (mut settlement, pending) = CallRetryState::begin(SpaceId::DEFAULT, &stamps, 256, &call);
+    let (mut settlement, pending) = BatchRetryState::begin(SpaceId::DEFAULT, &stamps, 256, &call);
     let (ready, waiting) = settlement.assign_stamps(pending);
     assert_eq!((ready.len(), waiting.len()), (0, 2));
     // Another call ends between two looks at the queue, as it may on another thread.
@@ -266,7 +268,7 @@ async fn a_forgotten_session_is_renewed() {
 async fn what_was_not_answered_makes_no_session() {
     let mismatch = || none(Code::VersionMismatch { current: Version(3) });
     for answer in [written(), none(Code::NotFound), mismatch()] {
-        let stamps = StampAllocator::default();
+        let stamps = SessionStampAllocator::default();
         let first_sent = async |answer: Wire<'static>| {
             let script = ScriptedRouter::new([vec![answer]]);
             settle(&script, &stamps, 256, &call(vec![put("k")])).await;
@@ -376,7 +378,7 @@ async fn keyed_stamps_name_the_request() {
         let key = key.clone();
         async move {
             let script = ScriptedRouter::new([vec![written(); operations.len()]]);
-            settled(&script, &BatchCall { idempotency_key: Some(key), ..call(operations) }).await;
+            settled(&script, &BatchWithDeadline { idempotency_key: Some(key), ..call(operations) }).await;
             script.sent().remove(0).into_iter().map(Option::unwrap).collect::<Vec<SessionStamp>>()
         }
     };
@@ -402,7 +404,7 @@ async fn keyed_stamps_name_the_request() {
 /// A call holds its sequence number only until it is answered.
 #[tokio::test(start_paused = true)]
 async fn tickets_are_given_back() {
-    let stamps = StampAllocator::default();
+    let stamps = SessionStampAllocator::default();
     for round in 1..4 {
         let script = ScriptedRouter::new([vec![written()]]);
         settle(&script, &stamps, 256, &call(vec![put("k")])).await;
@@ -415,11 +417,18 @@ async fn tickets_are_given_back() {
 #[tokio::test(start_paused = true)]
 async fn idempotency_keys_are_scoped_to_a_space() {
     let key = IdempotencyKey::new(b"order-17");
-    let call = BatchCall { idempotency_key: key, ..call(vec![put("k")]) };
+    let call = BatchWithDeadline { idempotency_key: key, ..call(vec![put("k")]) };
     let sent = async |space| {
         let script = ScriptedRouter::new([vec![written()]]);
-        super::execute_with_retries(&script, &StampAllocator::default(), 256, SpaceId(space), &call, None)
-            .await;
+        super::execute_with_retries(
+            &script,
+            &SessionStampAllocator::default(),
+            256,
+            SpaceId(space),
+            &call,
+            None,
+        )
+        .await;
         script.sent()[0][0].expect("writes have stamps").client
     };
     let clients = [sent(0).await, sent(1).await, sent(2).await];

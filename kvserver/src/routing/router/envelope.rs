@@ -89,7 +89,7 @@ pub(super) fn encode(
 }
 
 /// Wraps a message of `service` in one of [`TRACED_SERVICE`].
-pub(super) fn with_trace(context: &TraceContext, service: u8, message: &[u8]) -> Bytes {
+pub(super) fn wrap_with_trace(context: &TraceContext, service: u8, message: &[u8]) -> Bytes {
     let (parent, state) = (context.to_string(), context.state.as_str());
     assert_eq!(parent.len(), TRACEPARENT_BYTES, "a context has one length");
     let state_bytes = u16::try_from(state.len()).expect("a trace's state is bounded").to_le_bytes();
@@ -121,7 +121,7 @@ mod tests {
             let plain = [head, GROUP_AND_BATCH].concat();
             assert_eq!(encode(author.as_ref(), space, GROUP, b"x"), (service, plain.clone().into()));
             let traced = [&[1, service], parent.as_bytes(), b"\x03\x00a=1", &plain].concat();
-            assert_eq!(with_trace(&context, service, &plain), traced);
+            assert_eq!(wrap_with_trace(&context, service, &plain), traced);
             for (service, message, trace) in [(service, plain, None), (24, traced, Some(context.clone()))] {
                 let expected =
                     ForwardedBatch { trace, author: author.clone(), space, group: GROUP, batch: b"x" };
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn unknown_traces_are_refused() {
         let context = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".parse().unwrap();
-        let message = with_trace(&context, BATCH_SERVICE, GROUP_AND_BATCH);
+        let message = wrap_with_trace(&context, BATCH_SERVICE, GROUP_AND_BATCH);
         for (at, byte) in [(0, 2), (1, TRACED_SERVICE), (1, 21), (5, b'x'), (6, b'A')] {
             let mut damaged = message.to_vec();
             damaged[at] = byte;

@@ -2,9 +2,9 @@
 
 use super::{Router, envelope};
 use crate::encoded::{self, EncodedReply};
-use crate::rejection::{from_call_error, lost_reply_error, not_leader};
+use crate::rejection::{from_call_error, lost_reply_error, not_leader_error};
 use crate::replica::Replica;
-use crate::request::{ITEMS_MAX, RequestOptions, RoutedReplies};
+use crate::request::{BatchRoutingOptions, ITEMS_MAX, RoutedReplies};
 use crate::routing::routes::RoutingTable;
 use crate::stages::{self, RequestStage};
 use futures_util::future::join_all;
@@ -34,11 +34,11 @@ impl Router {
         group: GroupId,
         mut first: Option<(NodeId, String)>,
         items: &[&Item<'_>],
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
     ) -> RoutedReplies {
         let terms = terms.for_leader();
         let mut asked = BTreeSet::from([self.host.node()]);
-        let mut all = RoutedReplies::from_errors(items, |_| not_leader(group, None));
+        let mut all = RoutedReplies::from_errors(items, |_| not_leader_error(group, None));
         let mut open: Vec<usize> = (0..items.len()).collect();
         while asked.len() <= NODES_TRIED_MAX && !terms.time_left().is_zero() {
             let first = first.take().filter(|(leader, _)| !self.routes.is_suspected(group, *leader));
@@ -82,7 +82,7 @@ impl Router {
         leader: NodeId,
         address: &str,
         items: &[&Item<'_>],
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
     ) -> (RoutedReplies, LeadershipEvidence) {
         let messages = split_into_messages(items, self.payload_bytes_max);
         if let [all] = messages[..] {
@@ -107,7 +107,7 @@ impl Router {
         leader: NodeId,
         address: &str,
         items: &[&Item<'_>],
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
     ) -> (RoutedReplies, LeadershipEvidence) {
         let left = terms.time_left();
         let request = BatchRequest {

@@ -2,7 +2,7 @@
 
 use super::{Router, reply_limit_error, unmapped_shard_error};
 use crate::encoded::{ANSWER_OVERHEAD, EncodedReply};
-use crate::request::{RequestOptions, RoutedReplies};
+use crate::request::{BatchRoutingOptions, RoutedReplies};
 use crate::routing::merge;
 use futures_util::future::join_all;
 use proto::{ClusterMap, Code, Error, Item, Operation};
@@ -18,7 +18,7 @@ impl Router {
         map: &ClusterMap,
         items: &[Item<'_>],
         at: &[usize],
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
     ) -> (Vec<EncodedReply>, Duration) {
         let mut bytes_left = self.payload_bytes_max;
         let (mut answers, mut lag) = (Vec::with_capacity(at.len()), Duration::ZERO);
@@ -43,7 +43,7 @@ impl Router {
         &self,
         map: &ClusterMap,
         item: &Item<'_>,
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
     ) -> (EncodedReply, Duration) {
         let item = &self.clamp_scan(item);
         let Operation::Scan { prefix, .. } = item.operation else { unreachable!("only scans have no key") };
@@ -65,7 +65,7 @@ impl Router {
             lag = lag.max(of);
             shares.extend(share);
         }
-        (merge::merge_shares(&item.operation, &shares, self.shards), lag)
+        (merge::merge_group_pages(&item.operation, &shares, self.shards), lag)
     }
 
     /// The same scan, limited to what fits a reply with a margin.
@@ -83,7 +83,7 @@ impl Router {
 }
 
 /// Checks that another scan may run, and yields first: a stale scan never awaits anything.
-async fn admit_next_scan(bytes_left: usize, terms: RequestOptions<'_>) -> Result<(), EncodedReply> {
+async fn admit_next_scan(bytes_left: usize, terms: BatchRoutingOptions<'_>) -> Result<(), EncodedReply> {
     if bytes_left == 0 {
         return Err(reply_limit_error());
     }
@@ -108,7 +108,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn scans_take_turns() {
         let deadline = Instant::now() + Duration::from_millis(10);
-        let terms = RequestOptions::new(SpaceId::DEFAULT, deadline, 7);
+        let terms = BatchRoutingOptions::new(SpaceId::DEFAULT, deadline, 7);
         let mut first = std::pin::pin!(admit_next_scan(1, terms));
         assert!(futures_util::poll!(first.as_mut()).is_pending());
         assert_eq!(first.await, Ok(()));

@@ -6,8 +6,8 @@
 use super::{ARRIVAL_WAIT, Router, admitted_items, merge_rejections};
 use crate::machine::{KvMachine, SpaceUsage};
 use crate::replica::Replica;
-use crate::request::{RequestOptions, RoutedReplies};
-use crate::routing::spaces::{RefreshScope, SpaceRules};
+use crate::request::{BatchRoutingOptions, RoutedReplies};
+use crate::routing::spaces::{SpaceAdmissionRules, UsageRefreshScope};
 use proto::{ClusterMap, Code, Error, Item, Operation, ShardState, SpaceId, SpaceLimits, SpaceStatus};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ const USAGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 impl Router {
     /// Fetches the usage of spaces from all groups' leaders.
     pub(crate) async fn refresh_space_usage(&self, map: &ClusterMap) {
-        self.spaces.refresh_usage(&self.host, &self.replicas, map, RefreshScope::AllNodes).await;
+        self.spaces.refresh_usage(&self.host, &self.replicas, map, UsageRefreshScope::AllNodes).await;
     }
 
     /// Rejects reads of a space that does not allow them.
@@ -43,13 +43,14 @@ impl Router {
         map: &ClusterMap,
         replica: &Replica,
         items: &[&Item<'_>],
-        terms: RequestOptions<'_>,
+        terms: BatchRoutingOptions<'_>,
     ) -> RoutedReplies {
         let is_read = items.iter().all(|item| item.operation.is_read());
         let rules = match self.spaces.rules(terms.space) {
             Ok(rules) if is_read || wait_for_space(replica, terms).await => rules,
             Ok(_) => {
-                let why = format!("{} has not heard of {} yet", replica.group.id(), terms.space);
+                let why =
+                    format!("{} has not applied the creation of {} yet", replica.group.id(), terms.space);
                 return RoutedReplies::from_errors(items, |_| Error::new(Code::Unavailable, why.clone()));
             }
             Err(error) => return RoutedReplies::from_errors(items, |_| error.clone()),
@@ -80,14 +81,16 @@ impl Router {
         &self,
         map: &ClusterMap,
         replica: &Replica,
-        rules: SpaceRules,
+        rules: SpaceAdmissionRules,
         space: SpaceId,
     ) -> SpaceUsage {
         let own = replica.group.id();
         let mut held = replica.group.read_stale(|machine| machine.usage_in(space));
         held += self.spaces.usage_excluding(own, space);
         if rules.is_nearly_full(held) {
-            self.spaces.refresh_usage(&self.host, &self.replicas, map, RefreshScope::ResponsiveNodes).await;
+            self.spaces
+                .refresh_usage(&self.host, &self.replicas, map, UsageRefreshScope::ResponsiveNodes)
+                .await;
         }
         self.spaces.usage_excluding(own, space)
     }
@@ -101,7 +104,7 @@ fn check_space_limits(
     items: &[&Item<'_>],
     shards: u32,
     space: SpaceId,
-    rules: SpaceRules,
+    rules: SpaceAdmissionRules,
     elsewhere: SpaceUsage,
 ) -> Vec<Option<Error>> {
     let mut held = machine.usage_in(space);
@@ -133,7 +136,7 @@ fn check_space_limits(
 
 /// Waits briefly until a replica's group knows a space; returns whether it does. A dropped space is known, and the machine
 /// rejects it.
-async fn wait_for_space(replica: &Replica, terms: RequestOptions<'_>) -> bool {
+async fn wait_for_space(replica: &Replica, terms: BatchRoutingOptions<'_>) -> bool {
     let until = terms.deadline.min(Instant::now() + ARRIVAL_WAIT);
     replica.wait_until(until, |machine| machine.spaces().standing(terms.space) != SpaceStatus::Unheard).await
 }

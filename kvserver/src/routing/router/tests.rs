@@ -6,18 +6,18 @@ mod spaces;
 use super::*;
 use crate::machine::bounds::KEY_BYTES_MAX;
 use crate::replica::ReplicaLimits;
-use crate::routing::shard_traffic::ShardTraffic;
+use crate::routing::shard_traffic::ShardTrafficCounters;
 use crate::watching::dispatcher::{FILTERED_WATCH_SERVICE, serve_filtered_watch_poll};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use proto::{
-    ClientId, ClusterSettings, Command, Epoch, FailureOutcome, GroupState, GroupView, MoveCommand, MoveState,
-    MoveStep, MoveView, NodeId, NodeSpec, NodeState, NodeView, OperationResult, PieceContinuation, Reply,
-    Sequence, SessionStamp, ShardCopyId, ShardLifecycleResult, ShardMap, ShardRange, ShardSet, Spaces,
+    ChunkContinuation, ClientId, ClusterSettings, Command, Epoch, FailureOutcome, GroupState, GroupView,
+    MoveCommand, MoveState, MoveStep, MoveView, NodeId, NodeSpec, NodeState, NodeView, OperationResult,
+    Reply, Sequence, SessionStamp, ShardCopyId, ShardLifecycleResult, ShardMap, ShardRange, ShardSet, Spaces,
     Version, WritePrecondition,
 };
 use raftstore::{
-    Address, HostConfig, PeerServices, RaftConfig, SimulatedDisk, SimulatedNetwork, StorageConfig,
+    Address, HostConfig, PeerRequestHandler, RaftConfig, SimulatedDisk, SimulatedNetwork, StorageConfig,
     SystemClock, TransportConfig,
 };
 use std::io;
@@ -51,7 +51,7 @@ pub(crate) struct RouterHarness {
 /// Answers batches of other nodes, and what they watch.
 struct RouterPeerService(Arc<Router>);
 
-impl PeerServices for RouterPeerService {
+impl PeerRequestHandler for RouterPeerService {
     fn call(
         &self,
         _from: NodeId,
@@ -99,8 +99,8 @@ async fn node(
         spaces: SpaceDirectory::new(spaces),
         level: watch::Sender::new(Level::LATEST).subscribe(),
         shards: SHARDS,
-        traffic: ShardTraffic::new(SHARDS),
-        slow_log: SlowLog::new(Duration::ZERO),
+        traffic: ShardTrafficCounters::new(SHARDS),
+        slow_log: SlowLogRateLimiter::new(Duration::ZERO),
         tracer,
         traceless: NodesWithoutTracing::default(),
         authenticator: Arc::default(),
@@ -237,10 +237,10 @@ impl RouterHarness {
         let source = self.replica(SOURCE);
         for number in 0.. {
             let next = source.group.read_stale(|machine| machine.shard_copy_next(COPY, 1 << 20)).unwrap();
-            let end = if next.remaining == 0 { PieceContinuation::Activate } else { PieceContinuation::More };
+            let end = if next.remaining == 0 { ChunkContinuation::Activate } else { ChunkContinuation::More };
             let piece = MoveStep::ImportPiece { copy: COPY, number, end, bytes: &next.bytes };
             self.step(DESTINATION, piece).await;
-            if end == PieceContinuation::Activate {
+            if end == ChunkContinuation::Activate {
                 return;
             }
         }
@@ -259,9 +259,17 @@ impl RouterHarness {
     }
 }
 
-fn request_options(time: Duration, consistency: Consistency) -> RequestOptions<'static> {
+fn request_options(time: Duration, consistency: Consistency) -> BatchRoutingOptions<'static> {
     let (deadline, space) = (Instant::now() + time, SpaceId::DEFAULT);
-    RequestOptions { deadline, consistency, request_id: 7, space, forward: true, after: None, author: None }
+    BatchRoutingOptions {
+        deadline,
+        consistency,
+        request_id: 7,
+        space,
+        forward: true,
+        after: None,
+        author: None,
+    }
 }
 
 /// A key of `shard`.
@@ -459,7 +467,7 @@ async fn a_replica_that_waits_is_passed_over() {
         assert_eq!(version_or_error(&read[0]), Ok(sequence), "{consistency:?}");
     }
     // What was sent to it as the leader's node is not sent on.
-    let sent = RequestOptions { forward: false, ..request_options(TIMEOUT, Consistency::Linearizable) };
+    let sent = BatchRoutingOptions { forward: false, ..request_options(TIMEOUT, Consistency::Linearizable) };
     let answers = neighbour.route(&[get(SHARD)], sent).await.answers;
     assert_eq!(version_or_error(&answers[0]), Err((Code::NoLeader, FailureOutcome::None)));
 }
@@ -470,7 +478,7 @@ struct PartlyFailingLeader {
     answers_more: bool,
 }
 
-impl PeerServices for PartlyFailingLeader {
+impl PeerRequestHandler for PartlyFailingLeader {
     fn call(
         &self,
         _from: NodeId,
@@ -502,7 +510,7 @@ impl RouterHarness {
 
     /// A neighbour, and a third node that is said to lead the first group and answers as `services` do; the latter is there
     /// until it is dropped.
-    pub(crate) async fn misled(&self, services: Arc<dyn PeerServices>) -> (Arc<Router>, Arc<Host>) {
+    pub(crate) async fn misled(&self, services: Arc<dyn PeerRequestHandler>) -> (Arc<Router>, Arc<Host>) {
         let (neighbour, third) = (self.neighbour().await, host(&self.network, UNEVEN.0).await);
         third.set_services(services);
         let mut map = ClusterMap::clone(&self.router.routes.map().unwrap());
@@ -593,7 +601,7 @@ async fn request_ids_travel() {
     let neighbour = bench.neighbour().await;
     let (log, _ends) = LogCapture::start();
     let id = 0x0123_4567_89ab_cdef_u128;
-    let terms = RequestOptions { request_id: id, ..request_options(TIMEOUT, Consistency::Linearizable) };
+    let terms = BatchRoutingOptions { request_id: id, ..request_options(TIMEOUT, Consistency::Linearizable) };
     assert_eq!(version_or_error(&neighbour.route(&[append(SHARD, 1)], terms).await.answers[0]), Ok(1));
     let text = log.text();
     assert!(text.contains("forwarded{id=00000000000000000123456789abcdef group=g1}"), "{text}");

@@ -3,7 +3,7 @@
 //! A node of an earlier build rejects that without effect. It then gets the plain message, at once and for a while.
 
 use super::Router;
-use super::envelope::{TRACED_SERVICE, with_trace};
+use super::envelope::{TRACED_SERVICE, wrap_with_trace};
 use bytes::Bytes;
 use proto::NodeId;
 use raftstore::{CallError, CallRejection};
@@ -43,7 +43,7 @@ impl Router {
     ) -> Result<Bytes, CallError> {
         let until = Instant::now() + deadline;
         if !self.traceless.contains(node) {
-            let message = with_trace(&span.context(), service, &body);
+            let message = wrap_with_trace(&span.context(), service, &body);
             match self.host.call(node, address, TRACED_SERVICE, message, deadline).await {
                 Err(CallError::Refused(CallRejection::Unsupported(why))) => {
                     tracing::debug!(%node, why, "node takes no traces");

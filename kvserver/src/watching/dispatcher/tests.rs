@@ -3,14 +3,14 @@
 use super::*;
 use crate::routing::router::tests::RouterHarness;
 use futures_util::future::BoxFuture;
-use raftstore::PeerServices;
+use raftstore::PeerRequestHandler;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Counts its requests and never answers.
 #[derive(Default)]
 struct UnresponsivePeer(AtomicUsize);
 
-impl PeerServices for UnresponsivePeer {
+impl PeerRequestHandler for UnresponsivePeer {
     fn call(
         &self,
         _from: NodeId,

@@ -1,7 +1,7 @@
 use super::*;
 use crate::machine::KvMachine;
 use crate::watching::poll::collect_changes;
-use crate::watching::poll::tests::{machine, put};
+use crate::watching::poll::tests::{put, test_machine};
 use proto::{Version, shard_of};
 
 const GROUP: GroupId = GroupId(1);
@@ -14,8 +14,8 @@ fn prefix(text: &'static str) -> WatchSelection {
     selection(WatchTarget::Prefix(Bytes::from_static(text.as_bytes())))
 }
 
-fn change(revision: u64, key: &str) -> ReportedChange {
-    ReportedChange {
+fn change(revision: u64, key: &str) -> PolledKeyChange {
+    PolledKeyChange {
         revision: Revision(revision),
         change: KeyEventKind::Written,
         space: SpaceId::DEFAULT,
@@ -220,7 +220,7 @@ fn poll_machine(audience: &mut WatcherRegistry, machine: &KvMachine, most: usize
 /// later.
 #[test]
 fn large_values_have_their_turn() {
-    let mut machine = machine();
+    let mut machine = test_machine();
     put(&mut machine, 0, SpaceId::DEFAULT, "large", &vec![0; 300 << 10]);
     let (mut audience, shard) = (WatcherRegistry::default(), ShardId(0));
     let (_, mut of_all) = audience.register(prefix("busy"), vec![(shard, None)], |_| GROUP);
@@ -243,7 +243,7 @@ fn large_values_have_their_turn() {
 /// If each request holds only the first queries, all are answered eventually, even behind empty ones.
 #[test]
 fn a_few_at_a_time() {
-    let mut machine = machine();
+    let mut machine = test_machine();
     let (mut audience, shards) = (WatcherRegistry::default(), [ShardId(0), ShardId(1), ShardId(2)]);
     let (_, _idle) = audience.register(prefix(""), shards.map(|shard| (shard, None)).into(), |_| GROUP);
     (0..2).for_each(|_| poll_machine(&mut audience, &machine, 2));
@@ -260,7 +260,7 @@ fn a_few_at_a_time() {
 /// replica that is behind it.
 #[test]
 fn a_watcher_catches_up_before_it_joins() {
-    let (mut machine, shard) = (machine(), ShardId(0));
+    let (mut machine, shard) = (test_machine(), ShardId(0));
     (0..600).for_each(|_| put(&mut machine, 0, SpaceId::DEFAULT, "other", b""));
     let (mut audience, from) = (WatcherRegistry::default(), |at| vec![(shard, Some(Revision(at)))]);
     let (_, mut late) = audience.register(prefix("a"), from(0), |_| GROUP);

@@ -29,7 +29,7 @@ async fn a_new_space_is_waited_for() {
     let neighbour = bench.neighbour().await;
     let shard = ShardId(0);
     let in_space =
-        || RequestOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
+        || BatchRoutingOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
     let told_by = async |router: &Router, item: Item<'_>| {
         version_or_error(&router.route(std::slice::from_ref(&item), in_space()).await.answers[0])
     };
@@ -60,7 +60,7 @@ async fn a_dropped_space_is_refused() {
     announce_spaces(&source, one_space().known()).await;
     let item = Item { stamp: None, operation: put(ShardId(0)) };
     let terms =
-        || RequestOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
+        || BatchRoutingOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
     let write =
         async || version_or_error(&bench.router.route(std::slice::from_ref(&item), terms()).await.answers[0]);
     assert_eq!(write().await, Ok(1));
@@ -89,7 +89,7 @@ async fn a_full_space_takes_no_more() {
         let items = operations.iter().map(|operation| Item { stamp: None, operation: operation.clone() });
         let items: Vec<Item<'_>> = items.collect();
         let terms =
-            RequestOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
+            BatchRoutingOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
         bench.router.route(&items, terms).await.answers.iter().map(version_or_error).collect()
     };
     let [first, second, third] = [0, 2, 3].map(|shard| key_of(ShardId(shard)));
@@ -107,7 +107,8 @@ async fn a_full_space_takes_no_more() {
     assert_eq!(ask(&[put(third)]).await, [full]);
     assert_eq!(ask(&[Operation::Get { key: first }]).await, [Ok(2)]);
     let delete = Item { stamp: None, operation: Operation::Delete { key: first, expect } };
-    let terms = RequestOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
+    let terms =
+        BatchRoutingOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
     assert!(bench.router.route(&[delete], terms).await.answers[0].decode().is_ok());
     assert_eq!(ask(&[put(third)]).await, [Ok(1)]);
 }
