@@ -24,9 +24,8 @@ mod view;
 use bincode::{Decode, Encode};
 use history::ShardMapHistory;
 use proto::{
-    ControllerChange, ControllerCommand, ControllerError, ControllerReply, ControllerResult,
-    ControllerStateExtension, Epoch, GroupId, GroupState, GroupsToAdd, Level, NodeId, NodeSpec, PlannedMove,
-    ShardId,
+    AddGroupsSpec, ControllerChange, ControllerCommand, ControllerError, ControllerReply, ControllerResult,
+    ControllerStateExtension, Epoch, GroupId, GroupState, Level, NodeId, NodeSpec, PlannedMove, ShardId,
 };
 use state::{ClusterState, GroupLeaderHint};
 use std::collections::BTreeMap;
@@ -77,7 +76,7 @@ impl Controller {
         let mut extension = self.extension.clone();
         next.epoch.0 += 1;
         next.apply_change(&command.change, &mut hints, &mut extension)?;
-        next.reconcile();
+        next.reconcile_moves_and_leaders();
         let added = self.state.groups_added_in(&next);
         self.hints = hints;
         self.commit_state(next, extension);
@@ -107,18 +106,18 @@ impl Controller {
     ///
     /// # Errors
     /// [`ControllerError::Invalid`] if another node has the address.
-    pub(crate) fn check_http(&self, node: NodeId, spec: &NodeSpec) -> Result<(), ControllerError> {
-        self.state.check_http(node, spec)
+    pub(crate) fn check_http_address(&self, node: NodeId, spec: &NodeSpec) -> Result<(), ControllerError> {
+        self.state.check_http_address(node, spec)
     }
 
-    /// Checks that the ids of new groups do not exhaust the id space. As with [`check_http`](Self::check_http),
+    /// Checks that the ids of new groups do not exhaust the id space. As with [`check_http`](Self::check_http_address),
     /// [`execute`](Self::execute) does not check this. The highest used id only rises, so one check by the leader suffices.
     ///
     /// # Errors
     /// [`ControllerError::Invalid`] with the allowed range.
     pub(crate) fn check_group_ids(&self, change: &ControllerChange) -> Result<(), ControllerError> {
         match change {
-            ControllerChange::GroupAdd { groups: GroupsToAdd::Ids(ids), .. } => {
+            ControllerChange::GroupAdd { groups: AddGroupsSpec::Ids(ids), .. } => {
                 self.state.check_group_ids(ids)
             }
             _ => Ok(()),
@@ -159,31 +158,31 @@ impl ClusterState {
                 Ok(())
             }
             _ if self.birth.is_none() => Err(ControllerError::Unborn),
-            Change::NodeJoin { node, ref spec } => self.node_join(node, spec),
-            Change::NodeDrain { node } => self.node_drain(node),
-            Change::NodeUndrain { node } => self.node_undrain(node),
-            Change::NodeRemove { node } => self.node_remove(node),
+            Change::NodeJoin { node, ref spec } => self.join_node(node, spec),
+            Change::NodeDrain { node } => self.drain_node(node),
+            Change::NodeUndrain { node } => self.undrain_node(node),
+            Change::NodeRemove { node } => self.remove_node(node),
             Change::NodeDead { node, incarnation, judged } => {
                 self.set_node_liveness(node, incarnation, judged, true)
             }
             Change::NodeAlive { node, incarnation, judged } => {
                 self.set_node_liveness(node, incarnation, judged, false)
             }
-            Change::GroupAdd { ref groups, weight } => self.group_add(groups, weight),
-            Change::GroupRemove { group } => self.group_remove(group),
+            Change::GroupAdd { ref groups, weight } => self.add_groups(groups, weight),
+            Change::GroupRemove { group } => self.remove_group(group),
             Change::GroupGone { group } => self.delete_drained_group(group, hints),
             Change::GroupWeight { group, weight } => self.set_group_weight(group, weight),
-            Change::ShardMove { shard, to } => self.shard_move(shard, to),
+            Change::ShardMove { shard, to } => self.request_shard_move(shard, to),
             Change::ShardRebalance => {
                 self.place_replicas();
                 self.balance_shards();
                 Ok(())
             }
-            Change::MoveCancel { shard } => self.move_cancel(shard),
+            Change::MoveCancel { shard } => self.cancel_move(shard),
             Change::MoveDone { shard, from, to, id } => {
-                self.move_done(shard, state::CompletedMove { from, to, id })
+                self.complete_move(shard, state::CompletedMove { from, to, id })
             }
-            Change::MoveAborted { shard, id, ref why } => self.move_aborted(shard, id, why),
+            Change::MoveAborted { shard, id, ref why } => self.record_move_abort(shard, id, why),
             Change::MovesPause => {
                 self.settings.moves_paused = true;
                 Ok(())

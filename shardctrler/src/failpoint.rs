@@ -19,7 +19,7 @@ pub use enabled::*;
 /// Calls the hook when the leader `node` reaches `point` with a change.
 #[cfg(feature = "failpoints")]
 pub(crate) async fn hit_failpoint(node: proto::NodeId, change: &proto::ControllerChange, point: Failpoint) {
-    enabled::hold(node, change, point).await;
+    enabled::pause_at_failpoint(node, change, point).await;
 }
 
 /// Does nothing without the feature.
@@ -47,7 +47,7 @@ mod enabled {
         *HOOK.write().unwrap_or_else(PoisonError::into_inner) = Some(hook);
     }
 
-    pub(super) async fn hold(node: NodeId, change: &ControllerChange, point: Failpoint) {
+    pub(super) async fn pause_at_failpoint(node: NodeId, change: &ControllerChange, point: Failpoint) {
         let hook = HOOK.read().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(hook) = hook {
             hook(node, change, point).await;

@@ -89,7 +89,7 @@ pub struct ControllerHandle {
     /// This node's replica of group 0, while it has one.
     group: watch::Sender<Option<Group<ControllerMachine>>>,
     settings: ControllerHandleConfig,
-    standing: Mutex<NodeMembershipStatus>,
+    standing: Mutex<OwnMembershipState>,
     map: watch::Sender<Option<Arc<ClusterMap>>>,
     /// The spaces of `map`, or of a later map.
     spaces: watch::Sender<Arc<Spaces>>,
@@ -111,7 +111,7 @@ pub struct ControllerHandle {
 
 /// This node's membership in the cluster.
 #[derive(Debug)]
-struct NodeMembershipStatus {
+struct OwnMembershipState {
     /// The epoch of the latest map that included it.
     named: Epoch,
     /// Whether its membership is persisted on disk.
@@ -129,7 +129,7 @@ impl ControllerHandle {
         group: Option<Group<ControllerMachine>>,
         settings: ControllerHandleConfig,
     ) -> (Arc<Self>, JoinSet<()>) {
-        let standing = Mutex::new(NodeMembershipStatus {
+        let standing = Mutex::new(OwnMembershipState {
             named: settings.named,
             is_remembered: settings.named > Epoch(0),
             join_rejection: None,
@@ -337,7 +337,7 @@ impl ControllerHandle {
         Ok(Bytes::from(proto::encode(&word)))
     }
 
-    fn lock_membership(&self) -> std::sync::MutexGuard<'_, NodeMembershipStatus> {
+    fn lock_membership(&self) -> std::sync::MutexGuard<'_, OwnMembershipState> {
         self.standing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -109,7 +109,9 @@ pub use handle::{
 };
 pub use liveness::drained_groups;
 pub use machine::ControllerMachine;
-pub use membership::{GroupMembership, MembershipStep, NodeDiskStatus, has_quorum, next_membership_step};
+pub use membership::{
+    GroupMembership, MembershipStep, NodeIncarnationStatus, has_quorum, next_membership_step,
+};
 pub use seed::{
     SeedError, fetch_cluster_map, fetch_extended_map, fetch_heartbeat_age, fetch_map_and_spaces, has_leader,
 };
@@ -118,7 +120,7 @@ pub use seed::{
 #[doc(hidden)]
 pub use self::{
     ControllerHandleConfig as Settings, GroupMembership as Members, InitialClusterLayout as Shape,
-    NodeBuildInfo as Build, NodeBuilds as Builds, NodeDiskStatus as Disk, ShardMovePlan as Plan,
+    NodeBuildInfo as Build, NodeBuilds as Builds, NodeIncarnationStatus as Disk, ShardMovePlan as Plan,
     check_all_support_level as all_read, drained_groups as spent, fetch_cluster_map as map_of,
     fetch_extended_map as extended_map_of, fetch_heartbeat_age as silence_of,
     fetch_map_and_spaces as map_and_spaces_of, next_membership_step as next_step,

@@ -131,7 +131,7 @@ pub(crate) fn is_drained_group(
 mod tests {
     use super::*;
     use crate::Controller;
-    use proto::{BootstrapConfig, ControllerCommand, Epoch, GroupsToAdd, Incarnation, NodeSpec};
+    use proto::{AddGroupsSpec, BootstrapConfig, ControllerCommand, Epoch, Incarnation, NodeSpec};
     use std::ops::RangeInclusive;
 
     fn execute_change(controller: &mut Controller, change: ControllerChange) {
@@ -272,7 +272,7 @@ mod tests {
         let mut controller = controller();
         execute_change(
             &mut controller,
-            ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight: 1 },
+            ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(1), weight: 1 },
         );
         execute_change(&mut controller, ControllerChange::GroupRemove { group: GroupId(3) });
         while let Some(moving) = controller.cluster_map().unwrap().moves.first().cloned() {

@@ -74,7 +74,7 @@ impl Machine for ControllerMachine {
         if let Some(picture) = self.loading.add_chunk(piece).map_err(LoadError)? {
             let controller: Controller =
                 proto::decode(&picture).map_err(|error| LoadError(error.to_string()))?;
-            controller.check().map_err(LoadError)?;
+            controller.check_invariants().map_err(LoadError)?;
             self.controller = controller;
         }
         Ok(())

@@ -57,7 +57,7 @@ pub struct GroupMembership<'a> {
 
 /// A node's current incarnation and liveness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NodeDiskStatus {
+pub struct NodeIncarnationStatus {
     /// The incarnation of its disk.
     pub incarnation: Incarnation,
     /// Whether it is not dead.
@@ -65,20 +65,23 @@ pub struct NodeDiskStatus {
 }
 
 /// Whether a quorum of `voters` is live, on the disks on which they voted.
-pub fn has_quorum(voters: &BTreeMap<NodeId, Incarnation>, disks: &BTreeMap<NodeId, NodeDiskStatus>) -> bool {
+pub fn has_quorum(
+    voters: &BTreeMap<NodeId, Incarnation>,
+    disks: &BTreeMap<NodeId, NodeIncarnationStatus>,
+) -> bool {
     let live = voters.iter().filter(|(node, disk)| is_live(**node, **disk, disks));
     live.count() > voters.len() / 2
 }
 
-fn is_live(node: NodeId, incarnation: Incarnation, disks: &BTreeMap<NodeId, NodeDiskStatus>) -> bool {
-    disks.get(&node) == Some(&NodeDiskStatus { incarnation, live: true })
+fn is_live(node: NodeId, incarnation: Incarnation, disks: &BTreeMap<NodeId, NodeIncarnationStatus>) -> bool {
+    disks.get(&node) == Some(&NodeIncarnationStatus { incarnation, live: true })
 }
 
 /// The next step from `members` to `replicas`, given all nodes as they are now.
 pub fn next_membership_step(
     replicas: &BTreeMap<NodeId, Incarnation>,
     members: &GroupMembership<'_>,
-    disks: &BTreeMap<NodeId, NodeDiskStatus>,
+    disks: &BTreeMap<NodeId, NodeIncarnationStatus>,
 ) -> Option<MembershipStep> {
     let GroupMembership { voters, learners, leader } = *members;
     if replicas.is_empty() || !has_quorum(voters, disks) {

@@ -3,8 +3,8 @@
 
 use proptest::prelude::*;
 use proto::{
-    BootstrapConfig, ControllerChange, ControllerCommand, ControllerError, ControllerReply, ControllerResult,
-    Epoch, GroupId, GroupsToAdd, Incarnation, MoveView, NodeId, NodeSpec, ShardId, ShardMap,
+    AddGroupsSpec, BootstrapConfig, ControllerChange, ControllerCommand, ControllerError, ControllerReply,
+    ControllerResult, Epoch, GroupId, Incarnation, MoveView, NodeId, NodeSpec, ShardId, ShardMap,
 };
 use raftstore::{ApplyContext, Machine};
 use shardctrler::ControllerMachine;
@@ -34,7 +34,8 @@ fn apply(
 }
 
 fn join(machine: &mut ControllerMachine, count: u32) -> Vec<GroupId> {
-    match apply(machine, None, ControllerChange::GroupAdd { groups: GroupsToAdd::Count(count), weight: 1 }) {
+    match apply(machine, None, ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(count), weight: 1 })
+    {
         Ok(ControllerReply::GroupsAdded { groups, .. }) => groups,
         other => panic!("groups join: {other:?}"),
     }
@@ -250,7 +251,7 @@ proptest! {
             let current = machine.controller().epoch();
             let group = *which.get(&serving.iter().copied().collect::<Vec<_>>());
             let change = match joins {
-                true => ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight: 1 },
+                true => ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(1), weight: 1 },
                 false => ControllerChange::GroupRemove { group: GroupId(group) },
             };
             match apply(&mut machine, Some(expect), change.clone()) {
@@ -295,7 +296,7 @@ proptest! {
             let change = match (kind, done) {
                 (0, _) => {
                     let weight = 1 + group.0 as u32;
-                    ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight }
+                    ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(1), weight }
                 }
                 (1, _) => ControllerChange::GroupRemove { group },
                 (2, _) => ControllerChange::ShardMove { shard, to: group },

@@ -67,7 +67,7 @@ fn samples() -> Vec<Vec<u8>> {
 }
 
 /// Decodes `bytes` as a request and as a response.
-fn decode_as_both(bytes: &[u8]) {
+fn decode_request_and_response(bytes: &[u8]) {
     read_back::<ControllerRpcRequest>(bytes, BOUND);
     read_back::<ControllerRpcResponse>(bytes, BOUND);
 }
@@ -78,7 +78,7 @@ proptest! {
     /// Random bytes and corrupted messages either decode or fail, using memory in proportion to their length.
     #[test]
     fn any_bytes(bytes in prop::collection::vec(any::<u8>(), 0..100), damaged in damaged(samples())) {
-        decode_as_both(&[&[proto::VERSION][..], &bytes].concat());
-        decode_as_both(&damaged);
+        decode_request_and_response(&[&[proto::VERSION][..], &bytes].concat());
+        decode_request_and_response(&damaged);
     }
 }

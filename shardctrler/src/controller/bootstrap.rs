@@ -18,7 +18,7 @@ impl ClusterState {
         check_in_range("replicas", u64::from(birth.replicas), u64::from(REPLICAS_MAX))?;
         check_in_range("nodes", birth.nodes.len() as u64, NODES_MAX as u64)?;
         for (&node, spec) in &birth.nodes {
-            self.check_spec(node, spec)?;
+            self.check_node_spec(node, spec)?;
             self.nodes.insert(node, NodeRecord::new(spec.clone(), self.epoch));
         }
         self.settings.replicas = birth.replicas;
@@ -31,7 +31,7 @@ impl ClusterState {
 
     /// Checks that `node` could join as `spec`. A registered node may have no address for a while, after restarting at one
     /// that the map still assigns to another node.
-    pub(super) fn check_spec(&self, node: NodeId, spec: &NodeSpec) -> Result<(), ControllerError> {
+    pub(super) fn check_node_spec(&self, node: NodeId, spec: &NodeSpec) -> Result<(), ControllerError> {
         check_in_range("node id", node.0, u64::MAX)?;
         let is_nowhere = spec.peer.is_empty() && self.is_registered(node, spec);
         if !is_nowhere {
@@ -50,7 +50,7 @@ impl ClusterState {
 
     /// Checks that a new node's HTTP address is unused. A registered node may briefly share one, as when nodes restart at
     /// each other's addresses.
-    pub(super) fn check_http(&self, node: NodeId, spec: &NodeSpec) -> Result<(), ControllerError> {
+    pub(super) fn check_http_address(&self, node: NodeId, spec: &NodeSpec) -> Result<(), ControllerError> {
         let is_newcomer = !self.is_registered(node, spec);
         match self.other_live_nodes(node).find(|(_, other)| other.spec.http == spec.http && is_newcomer) {
             Some((other, _)) => Err(invalid_error(format!("http address {} is that of {other}", spec.http))),

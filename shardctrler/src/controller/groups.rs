@@ -4,7 +4,7 @@ use super::bootstrap::{check_in_range, invalid_error};
 use super::state::{CONTROLLER_GROUP_ID, ClusterState, GroupLeaderHint, GroupRecord, ShardRecord};
 use crate::bounds::{GROUP_ID_MAX, GROUP_IDS_AHEAD, GROUPS_MAX};
 use crate::placement;
-use proto::{ControllerError, GroupId, GroupState, GroupsToAdd, ShardId};
+use proto::{AddGroupsSpec, ControllerError, GroupId, GroupState, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl ShardRecord {
@@ -14,17 +14,17 @@ impl ShardRecord {
 }
 
 impl ClusterState {
-    pub(super) fn group_add(&mut self, groups: &GroupsToAdd, weight: u32) -> Result<(), ControllerError> {
+    pub(super) fn add_groups(&mut self, groups: &AddGroupsSpec, weight: u32) -> Result<(), ControllerError> {
         check_in_range("weight", u64::from(weight), u64::from(u32::MAX))?;
         let asked = match groups {
-            GroupsToAdd::Count(count) => u64::from(*count),
-            GroupsToAdd::Ids(ids) => ids.len() as u64,
+            AddGroupsSpec::Count(count) => u64::from(*count),
+            AddGroupsSpec::Ids(ids) => ids.len() as u64,
         };
         check_in_range("new groups", asked, GROUPS_MAX as u64)?;
         let last = self.group_last.0;
         let ids = match groups {
-            GroupsToAdd::Count(_) => (last + 1..=last + asked).map(GroupId).collect(),
-            GroupsToAdd::Ids(ids) => ids.clone(),
+            AddGroupsSpec::Count(_) => (last + 1..=last + asked).map(GroupId).collect(),
+            AddGroupsSpec::Ids(ids) => ids.clone(),
         };
         let (mut new, mut returning) = (BTreeSet::new(), BTreeSet::new());
         for id in ids {
@@ -87,7 +87,7 @@ impl ClusterState {
         Ok(())
     }
 
-    pub(super) fn group_remove(&mut self, id: GroupId) -> Result<(), ControllerError> {
+    pub(super) fn remove_group(&mut self, id: GroupId) -> Result<(), ControllerError> {
         reject_controller_group(id)?;
         let serving = self.data_groups().filter(|(_, group)| group.state == GroupState::Serving).count();
         let group = self.groups.get_mut(&id).ok_or(ControllerError::UnknownGroup { group: id })?;
@@ -147,7 +147,7 @@ impl ClusterState {
             .map(|(shard, id)| shard.placement_info(self.moves.contains_key(&ShardId(id))));
         let targets = placement::assign_shards(&held.collect::<Vec<_>>(), &weights);
         for (shard, target) in (0..).zip(targets) {
-            self.retarget(ShardId(shard), target);
+            self.set_shard_target(ShardId(shard), target);
         }
     }
 
@@ -157,7 +157,7 @@ impl ClusterState {
     }
 
     /// Sets a shard's target and clears its failed moves to the previous one.
-    pub(super) fn retarget(&mut self, id: ShardId, target: GroupId) {
+    pub(super) fn set_shard_target(&mut self, id: ShardId, target: GroupId) {
         if let Some(shard) = self.shards.get_mut(id.0 as usize).filter(|shard| shard.target != target) {
             shard.origin = std::mem::replace(&mut shard.target, target);
             self.setbacks.remove(&id);

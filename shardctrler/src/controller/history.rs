@@ -31,7 +31,7 @@ impl ShardMapHistory {
             self.oldest = epoch;
             return;
         }
-        assert_eq!(epoch.0, self.latest().0 + 1, "every epoch is recorded, in order");
+        assert_eq!(epoch.0, self.latest_epoch().0 + 1, "every epoch is recorded, in order");
         let shards = (0..).map(ShardId).zip(before.iter().zip(after));
         let changed = shards.filter(|(_, (before, after))| assignment(before) != assignment(after));
         self.replaced.push_back(coalesce_ranges(changed.map(|(id, (before, _))| (id, assignment(before)))));
@@ -48,8 +48,8 @@ impl ShardMapHistory {
         epoch: Epoch,
         now: &[ShardRecord],
     ) -> Result<Vec<ShardRange>, ControllerError> {
-        if epoch > self.latest() {
-            return Err(ControllerError::EpochAhead { current: self.latest() });
+        if epoch > self.latest_epoch() {
+            return Err(ControllerError::EpochAhead { current: self.latest_epoch() });
         }
         if epoch < self.oldest {
             return Err(ControllerError::EpochForgotten { oldest: self.oldest });
@@ -63,12 +63,12 @@ impl ShardMapHistory {
     }
 
     /// The oldest retained epoch.
-    pub(super) fn oldest(&self) -> Epoch {
+    pub(super) fn oldest_epoch(&self) -> Epoch {
         self.oldest
     }
 
     /// The epoch that was recorded last.
-    pub(super) fn latest(&self) -> Epoch {
+    pub(super) fn latest_epoch(&self) -> Epoch {
         Epoch(self.oldest.0 + self.replaced.len() as u64)
     }
 

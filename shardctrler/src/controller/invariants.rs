@@ -13,16 +13,16 @@ impl Controller {
     ///
     /// # Errors
     /// A description of the violated invariant.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        let epochs = self.state.epoch.0 <= EPOCH_MAX && self.history.oldest().0 <= EPOCH_MAX;
+    pub(crate) fn check_invariants(&self) -> Result<(), String> {
+        let epochs = self.state.epoch.0 <= EPOCH_MAX && self.history.oldest_epoch().0 <= EPOCH_MAX;
         require(epochs, || "epochs are out of range".into())?;
-        self.state.check()?;
+        self.state.check_invariants()?;
         super::spaces::check_spaces(&self.extension.spaces)?;
         for group in self.hints.keys() {
             require(self.state.groups.contains_key(group), || format!("{group} led, but is unknown"))?;
         }
-        require(self.history.latest() == self.state.epoch, || {
-            format!("history ends at {}, the map is at {}", self.history.latest(), self.state.epoch)
+        require(self.history.latest_epoch() == self.state.epoch, || {
+            format!("history ends at {}, the map is at {}", self.history.latest_epoch(), self.state.epoch)
         })?;
         require(self.history.is_within_bounds(self.state.shards.len()), || {
             "history exceeds its bounds".into()
@@ -31,7 +31,7 @@ impl Controller {
 }
 
 impl ClusterState {
-    fn check(&self) -> Result<(), String> {
+    fn check_invariants(&self) -> Result<(), String> {
         let Some(birth) = &self.birth else {
             return require(*self == Self::default(), || "an unborn cluster has a state".into());
         };
@@ -67,7 +67,7 @@ impl ClusterState {
     fn check_node(&self, id: NodeId, node: &NodeRecord) -> Result<(), String> {
         let former = node.former.len() <= FORMER_MAX && !node.former.contains(&node.spec.incarnation);
         require(former && node.since <= self.epoch, || format!("{id} is older than itself"))?;
-        self.check_spec(id, &node.spec)
+        self.check_node_spec(id, &node.spec)
             .or_else(|refusal| if node.dead { Ok(()) } else { Err(refusal.to_string()) })
     }
 

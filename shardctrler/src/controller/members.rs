@@ -3,7 +3,7 @@
 use super::bootstrap::{check_in_range, invalid_error};
 use super::nodes::stale_error;
 use super::state::{
-    CONTROLLER_GROUP_ID, ClusterState, GroupLeaderHint, GroupRecord, NodeRecord, Replicas, ReportedMembers,
+    CONTROLLER_GROUP_ID, ClusterState, GroupLeaderHint, GroupMembersReport, GroupRecord, NodeRecord, Replicas,
 };
 use crate::bounds::MEMBERS_MAX;
 use crate::placement;
@@ -28,7 +28,7 @@ impl ClusterState {
             return Err(invalid_error(format!("{both} is reported as voter and as learner")));
         }
         let hint = GroupLeaderHint { term, index, leader };
-        let reported = ReportedMembers { voters: voters.clone(), learners: learners.clone() };
+        let reported = GroupMembersReport { voters: voters.clone(), learners: learners.clone() };
         if let Some(known) = hints.get(&id) {
             if *known == hint && group.reported.as_ref() == Some(&reported) {
                 return Ok(());

@@ -18,7 +18,7 @@ use proto::{ControllerError, Epoch, GroupId, GroupState, MoveState, ShardId};
 use std::collections::BTreeMap;
 
 impl ClusterState {
-    pub(super) fn shard_move(&mut self, id: ShardId, to: GroupId) -> Result<(), ControllerError> {
+    pub(super) fn request_shard_move(&mut self, id: ShardId, to: GroupId) -> Result<(), ControllerError> {
         let owner = self.shard(id)?.owner;
         self.serving_group(to)?;
         if self.moves.contains_key(&id) {
@@ -27,22 +27,26 @@ impl ClusterState {
         if owner == to {
             return Err(ControllerError::ShardThere { shard: id });
         }
-        self.retarget(id, to);
+        self.set_shard_target(id, to);
         Ok(())
     }
 
-    pub(super) fn move_cancel(&mut self, id: ShardId) -> Result<(), ControllerError> {
+    pub(super) fn cancel_move(&mut self, id: ShardId) -> Result<(), ControllerError> {
         let shard = self.shard(id)?;
         let (owner, due) = (shard.owner, shard.needs_move());
         if !due && !self.moves.contains_key(&id) {
             return Err(ControllerError::ShardNotMoving { shard: id });
         }
         self.serving_group(owner)?;
-        self.retarget(id, owner);
+        self.set_shard_target(id, owner);
         Ok(())
     }
 
-    pub(super) fn move_done(&mut self, id: ShardId, arrival: CompletedMove) -> Result<(), ControllerError> {
+    pub(super) fn complete_move(
+        &mut self,
+        id: ShardId,
+        arrival: CompletedMove,
+    ) -> Result<(), ControllerError> {
         let moved = self.moves.get(&id).copied();
         let shard = self.shard(id)?;
         if shard.arrived == Some(arrival) {
@@ -60,7 +64,7 @@ impl ClusterState {
         Ok(())
     }
 
-    pub(super) fn move_aborted(
+    pub(super) fn record_move_abort(
         &mut self,
         id: ShardId,
         number: Epoch,
@@ -80,7 +84,7 @@ impl ClusterState {
     }
 
     /// Runs after every change: cancels moves whose target changed, starts due moves and spreads leaders.
-    pub(super) fn reconcile(&mut self) {
+    pub(super) fn reconcile_moves_and_leaders(&mut self) {
         let shards = &self.shards;
         for (id, moved) in &mut self.moves {
             if shards.get(id.0 as usize).is_none_or(|shard| shard.target != moved.to) {

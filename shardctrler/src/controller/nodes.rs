@@ -19,8 +19,8 @@ impl NodeRecord {
 }
 
 impl ClusterState {
-    pub(super) fn node_join(&mut self, id: NodeId, spec: &NodeSpec) -> Result<(), ControllerError> {
-        self.check_spec(id, spec)?;
+    pub(super) fn join_node(&mut self, id: NodeId, spec: &NodeSpec) -> Result<(), ControllerError> {
+        self.check_node_spec(id, spec)?;
         let epoch = self.epoch;
         let Some(node) = self.nodes.get_mut(&id) else {
             check_in_range("nodes", self.nodes.len() as u64 + 1, NODES_MAX as u64)?;
@@ -75,14 +75,14 @@ impl ClusterState {
         }
     }
 
-    pub(super) fn node_drain(&mut self, id: NodeId) -> Result<(), ControllerError> {
+    pub(super) fn drain_node(&mut self, id: NodeId) -> Result<(), ControllerError> {
         let node = self.nodes.get_mut(&id).ok_or(ControllerError::UnknownNode { node: id })?;
         if node.draining {
             return Ok(());
         }
         node.draining = true;
         let live = self.nodes.values().filter(|node| node.accepts_replicas()).count();
-        let disks = self.disks();
+        let disks = self.node_disk_statuses();
         for (&group_id, group) in self.groups.iter().filter(|(_, group)| group.involves_node(id)) {
             let needed = group.replicas.len();
             if group.replicas.contains_key(&id) && live < needed {
@@ -96,7 +96,7 @@ impl ClusterState {
         Ok(())
     }
 
-    pub(super) fn node_undrain(&mut self, id: NodeId) -> Result<(), ControllerError> {
+    pub(super) fn undrain_node(&mut self, id: NodeId) -> Result<(), ControllerError> {
         let node = self.nodes.get_mut(&id).ok_or(ControllerError::UnknownNode { node: id })?;
         if node.draining {
             node.draining = false;
@@ -105,7 +105,7 @@ impl ClusterState {
         Ok(())
     }
 
-    pub(super) fn node_remove(&mut self, id: NodeId) -> Result<(), ControllerError> {
+    pub(super) fn remove_node(&mut self, id: NodeId) -> Result<(), ControllerError> {
         if !self.nodes.contains_key(&id) {
             return Err(ControllerError::UnknownNode { node: id });
         }
@@ -142,7 +142,7 @@ impl ClusterState {
         }
         if !dead {
             // If the address was reassigned meanwhile, the node that answers there is the new one.
-            self.check_spec(id, &node.spec)?;
+            self.check_node_spec(id, &node.spec)?;
         }
         let since = self.epoch;
         self.nodes.entry(id).and_modify(|node| (node.dead, node.since) = (dead, since));

@@ -2,7 +2,7 @@
 
 use crate::bounds::{COPY_BYTES_PER_SECOND_DEFAULT, DEAD_AFTER_DEFAULT_MS, MOVES_DEFAULT};
 use crate::liveness::is_drained_group;
-use crate::membership::NodeDiskStatus;
+use crate::membership::NodeIncarnationStatus;
 use crate::placement::ShardPlacement;
 use bincode::{Decode, Encode};
 use proto::{
@@ -94,13 +94,13 @@ pub(super) struct GroupRecord {
     /// The nodes that should hold its replicas, each under its present incarnation; never empty.
     pub(super) replicas: Replicas,
     /// `None` until its leader has reported.
-    pub(super) reported: Option<ReportedMembers>,
+    pub(super) reported: Option<GroupMembersReport>,
     /// The node that should lead.
     pub(super) preferred: Option<NodeId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct ReportedMembers {
+pub(super) struct GroupMembersReport {
     pub(super) voters: Replicas,
     pub(super) learners: Replicas,
 }
@@ -186,9 +186,11 @@ impl ClusterState {
     }
 
     /// Each node's current incarnation and liveness.
-    pub(super) fn disks(&self) -> BTreeMap<NodeId, NodeDiskStatus> {
-        let disk =
-            |node: &NodeRecord| NodeDiskStatus { incarnation: node.spec.incarnation, live: !node.dead };
+    pub(super) fn node_disk_statuses(&self) -> BTreeMap<NodeId, NodeIncarnationStatus> {
+        let disk = |node: &NodeRecord| NodeIncarnationStatus {
+            incarnation: node.spec.incarnation,
+            live: !node.dead,
+        };
         self.nodes.iter().map(|(&id, node)| (id, disk(node))).collect()
     }
 

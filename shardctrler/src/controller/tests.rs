@@ -12,7 +12,7 @@ mod spaces;
 use super::*;
 use crate::membership::{GroupMembership, MembershipStep, next_membership_step};
 use proto::{
-    BootstrapConfig, GroupsToAdd, Incarnation, MembersReport, MoveState, MoveView, NodeId, NodeSpec,
+    AddGroupsSpec, BootstrapConfig, Incarnation, MembersReport, MoveState, MoveView, NodeId, NodeSpec,
     NodeState, ShardMap,
 };
 use std::collections::BTreeSet;
@@ -27,7 +27,7 @@ impl Controller {
         let group = self.state.groups.get(&group)?;
         let (voters, learners) = group.members();
         let members = GroupMembership { voters: &voters, learners: &learners, leader };
-        next_membership_step(&group.replicas, &members, &self.state.disks())
+        next_membership_step(&group.replicas, &members, &self.state.node_disk_statuses())
     }
 
     /// The groups of which a driver would drop the replicas.
@@ -85,7 +85,7 @@ impl ControllerFixture {
 
     /// What holds between commands.
     fn check(&self) {
-        self.controller.check().unwrap();
+        self.controller.check_invariants().unwrap();
         let state = &self.controller.state;
         assert_eq!(state.startable_moves(), [], "whatever can start has started");
         let judged = |moved: &&state::ActiveMove| moved.state == MoveState::Running;
@@ -130,7 +130,7 @@ impl ControllerFixture {
     }
 
     pub(crate) fn add_groups(&mut self, count: u32) -> Vec<GroupId> {
-        let change = ControllerChange::GroupAdd { groups: GroupsToAdd::Count(count), weight: 1 };
+        let change = ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(count), weight: 1 };
         match self.apply_change(change).unwrap() {
             ControllerReply::GroupsAdded { groups, .. } => groups,
             other => panic!("groups are added: {other:?}"),
@@ -294,7 +294,7 @@ fn impossible_births_are_refused() {
 #[test]
 fn commands_are_fenced_by_epoch() {
     let mut rig = ControllerFixture::bootstrapped(3, 2);
-    let change = ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight: 1 };
+    let change = ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(1), weight: 1 };
     let add = ControllerCommand { expect: Some(Epoch(1)), change };
     assert_eq!(rig.command(&add).map(|reply| reply.epoch()), Ok(Epoch(2)));
     let mismatch = Err(ControllerError::EpochMismatch { current: Epoch(2) });

@@ -26,7 +26,7 @@ impl ControllerHandle {
         loop {
             let next = Instant::now() + HEARTBEAT_INTERVAL;
             if let Some(epoch) = self.pending_join_epoch() {
-                self.join(epoch).await;
+                self.join_cluster(epoch).await;
             }
             // A heartbeat shows the leader that the node will not rejoin once removed.
             let is_member = self.lock_membership().is_remembered;
@@ -51,7 +51,7 @@ impl ControllerHandle {
 
     /// Joins at `epoch`, or at a later epoch whose map still needs the join. The epoch fences the command, so a delayed one
     /// cannot bring back a node that was removed meanwhile.
-    async fn join(&self, mut epoch: Epoch) {
+    async fn join_cluster(&self, mut epoch: Epoch) {
         let node = self.host.node();
         let change = ControllerChange::NodeJoin { node, spec: self.settings.spec.clone() };
         let mut attempts = 1..ADMISSIONS_MAX;

@@ -96,7 +96,7 @@ impl ControllerHandle {
                 }
                 let admit = |controller: &Controller| {
                     controller
-                        .check_http(*newcomer, spec)
+                        .check_http_address(*newcomer, spec)
                         .map_err(|refused| ControllerRpcResponse::Executed(Err(refused)))
                 };
                 propose_fenced(group, command, admit).await
@@ -169,7 +169,7 @@ impl ControllerHandle {
         let mut turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let mut why = "the deadline passed before the first attempt".to_owned();
         while Instant::now() < until {
-            let next = self.next_target(turn);
+            let next = self.next_node_to_call(turn);
             turn = turn.wrapping_add(1);
             let word = match &next {
                 None => self.call_local_replica(question, until).await,
@@ -210,7 +210,7 @@ impl ControllerHandle {
     }
 
     /// The node to ask: the leader, as far as it is known, or each node in turn; `None` for this node itself.
-    pub(super) fn next_target(&self, turn: usize) -> Option<(NodeId, String)> {
+    pub(super) fn next_node_to_call(&self, turn: usize) -> Option<(NodeId, String)> {
         let others = self.peer_addresses();
         let leader = self.leader();
         if leader == Some(self.host.node()) || (others.is_empty() && self.group.borrow().is_some()) {

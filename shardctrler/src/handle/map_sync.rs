@@ -105,7 +105,7 @@ impl ControllerHandle {
         // A disk restored from when this node was alone lists no peers. The node that knew a later state of it belongs to
         // the cluster.
         if others.is_empty() {
-            others.extend(self.host.rollback_witness());
+            others.extend(self.host.disk_rollback_reporter());
         }
         others
     }

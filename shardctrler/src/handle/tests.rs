@@ -4,8 +4,8 @@ use super::*;
 use crate::Controller;
 use proto::{BootstrapConfig, Incarnation, NodeSpec};
 use raftstore::{
-    HostConfig, PeerServices, RaftConfig, SimulatedClock, SimulatedDisk, SimulatedNetwork, StorageConfig,
-    TransportConfig,
+    HostConfig, PeerRequestHandler, RaftConfig, SimulatedClock, SimulatedDisk, SimulatedNetwork,
+    StorageConfig, TransportConfig,
 };
 use std::pin::Pin;
 use tokio::time::{sleep, timeout_at};
@@ -23,7 +23,7 @@ fn spec(node: u64) -> NodeSpec {
 
 struct HandleServices(Arc<ControllerHandle>);
 
-impl PeerServices for HandleServices {
+impl PeerRequestHandler for HandleServices {
     fn call(
         &self,
         _from: NodeId,
@@ -62,9 +62,9 @@ async fn start_node(network: &SimulatedNetwork, node: u64) -> (Arc<ControllerHan
 async fn a_node_is_not_talked_into_leading() {
     let (handle, _tasks) = start_node(&SimulatedNetwork::new(), 1).await;
     handle.set_leader_hint(Some(NodeId(1)));
-    assert_eq!(handle.next_target(0), Some((NodeId(2), address(2).peer)));
+    assert_eq!(handle.next_node_to_call(0), Some((NodeId(2), address(2).peer)));
     handle.set_leader_hint(Some(NodeId(3)));
-    assert_eq!(handle.next_target(0), Some((NodeId(3), address(3).peer)));
+    assert_eq!(handle.next_node_to_call(0), Some((NodeId(3), address(3).peer)));
 }
 
 /// A node whose number another disk has taken was removed, once no group has its own for a member: an earlier

@@ -4,7 +4,7 @@ use super::*;
 use crate::controller::tests::{node, report, spec};
 use proptest::prelude::*;
 use proto::{
-    BootstrapConfig, ControllerChange, ControllerReply, Epoch, GroupId, GroupsToAdd, Incarnation, MoveView,
+    AddGroupsSpec, BootstrapConfig, ControllerChange, ControllerReply, Epoch, GroupId, Incarnation, MoveView,
     NodeSpec, ShardId,
 };
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -30,7 +30,7 @@ fn populated_machine() -> ControllerMachine {
     let changes = [
         bootstrap_change(8),
         ControllerChange::MembersReport(report(1, 2, 3, &[1, 2, 3], &[])),
-        ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight: 2 },
+        ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(1), weight: 2 },
         dead,
         ControllerChange::NodeJoin { node: node(3), spec: wiped },
         ControllerChange::ShardMove { shard: ShardId(7), to: GroupId(1) },
@@ -178,7 +178,7 @@ fn a_usual_state_is_small() {
     let mut machine = ControllerMachine::new();
     let birth = BootstrapConfig { shards: 256, groups: 8, replicas: 3, nodes };
     apply(&mut machine, ControllerChange::Birth(birth)).unwrap();
-    apply(&mut machine, ControllerChange::GroupAdd { groups: GroupsToAdd::Count(8), weight: 1 }).unwrap();
+    apply(&mut machine, ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(8), weight: 1 }).unwrap();
     while let Some(moved) = machine.controller.cluster_map().unwrap().moves.first() {
         let MoveView { shard, from, to, id, .. } = *moved;
         apply(&mut machine, ControllerChange::MoveDone { shard, from, to, id }).unwrap();
@@ -198,7 +198,7 @@ fn golden_copy() {
     let birth = BootstrapConfig { shards: 2, groups: 1, replicas: 3, nodes: nodes.into() };
     apply(&mut machine, ControllerChange::Birth(birth)).unwrap();
     apply(&mut machine, ControllerChange::MembersReport(report(1, 6, 7, &[1], &[2]))).unwrap();
-    apply(&mut machine, ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight: 1 }).unwrap();
+    apply(&mut machine, ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(1), weight: 1 }).unwrap();
     #[rustfmt::skip]
     let golden: &[&[u8]] = &[
         b"\x01\x03", // version, epoch
@@ -242,10 +242,10 @@ proptest! {
         let picture = damaged(proto::encode(&machine.controller), &changes);
         let whole = (picture.len() as u32).to_le_bytes();
         if machine.load(&[&[1, 0, 0, 0, 0][..], &whole, &picture].concat()).is_ok() {
-            let add = ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight: 1 };
+            let add = ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(1), weight: 1 };
             for change in [ControllerChange::ShardRebalance, add] {
                 drop(apply(&mut machine, change));
-                machine.controller.check().unwrap();
+                machine.controller.check_invariants().unwrap();
             }
         }
     }
@@ -257,6 +257,6 @@ proptest! {
         let bytes = [&[1, 0][..], &bytes].concat();
         let is_command = proto::decode::<ControllerCommand>(&bytes).is_ok();
         prop_assert_eq!(panics_on_apply(&mut machine, &bytes), !is_command);
-        machine.controller.check().unwrap();
+        machine.controller.check_invariants().unwrap();
     }
 }

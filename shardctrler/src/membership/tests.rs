@@ -11,7 +11,7 @@ struct GroupModel {
     replicas: Replicas,
     voters: Replicas,
     learners: Replicas,
-    disks: BTreeMap<NodeId, NodeDiskStatus>,
+    disks: BTreeMap<NodeId, NodeIncarnationStatus>,
     leader: Option<NodeId>,
 }
 
@@ -26,7 +26,7 @@ impl GroupModel {
     }
 
     fn from_members(replicas: Replicas, voters: Replicas, learners: Replicas) -> Self {
-        let disk = |(node, incarnation)| (node, NodeDiskStatus { incarnation, live: true });
+        let disk = |(node, incarnation)| (node, NodeIncarnationStatus { incarnation, live: true });
         let disks = (1..10).map(|id| disk(with_first_disk(NodeId(id)))).collect();
         Self { replicas, voters, learners, disks, leader: None }
     }
@@ -57,7 +57,7 @@ impl GroupModel {
             }
             MembershipStep::Promote { node, replacing } => {
                 let disk = self.learners.remove(&node).expect("only learners are promoted");
-                assert_eq!(self.disks[&node], NodeDiskStatus { incarnation: disk, live: true });
+                assert_eq!(self.disks[&node], NodeIncarnationStatus { incarnation: disk, live: true });
                 assert_eq!(self.voters.insert(node, disk), None);
                 assert!(replacing.is_none_or(|old| self.voters.remove(&old).is_some()));
             }

@@ -61,13 +61,13 @@ pub fn place_group_replicas(
     for node in groups.values().flatten() {
         *loads.entry(*node).or_default() += 1;
     }
-    let mut plan = ReplicaPlanner { sites, loads };
+    let mut plan = ReplicaPlacementPlanner { sites, loads };
     for replicas in placed.values_mut() {
         plan.repair_group(replicas, wanted);
     }
     let mut untouched: BTreeSet<GroupId> =
         groups.keys().copied().filter(|id| placed.get(id) == groups.get(id)).collect();
-    while let Some(ReplicaRelocation { group, from, to, .. }) = plan.best_relocation(&placed, &untouched) {
+    while let Some(CandidateReplicaMove { group, from, to, .. }) = plan.best_relocation(&placed, &untouched) {
         untouched.remove(&group);
         placed.entry(group).and_modify(|replicas| plan.relocate_replica(replicas, Some(from), to));
     }
@@ -76,7 +76,7 @@ pub fn place_group_replicas(
 
 /// A candidate replica move. The smallest is best: first by zone spread, then from the most loaded node to the least loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct ReplicaRelocation {
+struct CandidateReplicaMove {
     /// The replicas in the destination's zone, minus those in the source's.
     crowding: i64,
     left: Reverse<WeightedReplicaLoad>,
@@ -86,19 +86,19 @@ struct ReplicaRelocation {
     to: NodeId,
 }
 
-impl ReplicaRelocation {
+impl CandidateReplicaMove {
     fn is_improvement(&self) -> bool {
         self.crowding < 0 || self.crowding == 0 && self.joined < self.left.0
     }
 }
 
 /// The nodes, and how many replicas each has so far.
-struct ReplicaPlanner<'a> {
+struct ReplicaPlacementPlanner<'a> {
     sites: &'a BTreeMap<NodeId, PlacementNode<'a>>,
     loads: BTreeMap<NodeId, u64>,
 }
 
-impl ReplicaPlanner<'_> {
+impl ReplicaPlacementPlanner<'_> {
     /// Adds missing replicas, then replaces those on ineligible nodes: a node that lost its disk may regain its own replica, and
     /// must not count as the replacement for another.
     fn repair_group(&mut self, replicas: &mut BTreeSet<NodeId>, wanted: usize) {
@@ -115,7 +115,7 @@ impl ReplicaPlanner<'_> {
         &self,
         placed: &BTreeMap<GroupId, BTreeSet<NodeId>>,
         groups: &BTreeSet<GroupId>,
-    ) -> Option<ReplicaRelocation> {
+    ) -> Option<CandidateReplicaMove> {
         let zones = self.ranked_zones();
         let exchanges = groups.iter().filter_map(|group| {
             let replicas =
@@ -127,9 +127,16 @@ impl ReplicaPlanner<'_> {
                 let crowd =
                     |node| self.replicas_in_zone(replicas.iter().filter(|other| **other != from), node);
                 let (left, joined) = (Reverse(self.node_load(from, 0)), self.node_load(to, 1));
-                ReplicaRelocation { crowding: crowd(to) - crowd(from), left, joined, group: *group, from, to }
+                CandidateReplicaMove {
+                    crowding: crowd(to) - crowd(from),
+                    left,
+                    joined,
+                    group: *group,
+                    from,
+                    to,
+                }
             };
-            pairs.map(exchange).filter(ReplicaRelocation::is_improvement).min()
+            pairs.map(exchange).filter(CandidateReplicaMove::is_improvement).min()
         });
         exchanges.min()
     }

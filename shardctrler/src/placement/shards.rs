@@ -31,13 +31,13 @@ pub fn shard_quotas(held: &[ShardPlacement], weights: &BTreeMap<GroupId, u32>) -
     let homeless = held.iter().filter(|held| !weights.contains_key(&held.target));
     let origins = count_by_group(homeless.map(|held| held.origin));
     let claims = weights.iter().map(|(group, &weight)| {
-        let held = group_count(&targets, group);
+        let held = count_for_group(&targets, group);
         GroupQuotaPriority {
             group: *group,
             weight,
             dealt: 0,
             held,
-            claimed: held + group_count(&origins, group),
+            claimed: held + count_for_group(&origins, group),
         }
     });
     let mut claims: BinaryHeap<GroupQuotaPriority> = claims.collect();
@@ -86,7 +86,7 @@ pub fn assign_shards(held: &[ShardPlacement], weights: &BTreeMap<GroupId, u32>) 
     }
     let counts = count_by_group(targets.iter().copied());
     let room =
-        quotas.iter().map(|(&group, &quota)| (group, quota.saturating_sub(group_count(&counts, &group))));
+        quotas.iter().map(|(&group, &quota)| (group, quota.saturating_sub(count_for_group(&counts, &group))));
     let mut room = GroupFreeSlots(room.filter(|(_, more)| *more > 0).collect());
 
     let mut movers = Vec::new();
@@ -148,7 +148,7 @@ fn count_by_group(groups: impl Iterator<Item = GroupId>) -> BTreeMap<GroupId, us
     counts
 }
 
-fn group_count(counts: &BTreeMap<GroupId, usize>, group: &GroupId) -> usize {
+fn count_for_group(counts: &BTreeMap<GroupId, usize>, group: &GroupId) -> usize {
     counts.get(group).copied().unwrap_or(0)
 }
 

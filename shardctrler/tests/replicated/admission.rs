@@ -2,7 +2,9 @@
 //! would leave none for others.
 
 use crate::cluster::{Cluster, eventually};
-use proto::{ControllerChange, ControllerError, Epoch, GroupId, GroupsToAdd, Incarnation, NodeId, NodeSpec};
+use proto::{
+    AddGroupsSpec, ControllerChange, ControllerError, Epoch, GroupId, Incarnation, NodeId, NodeSpec,
+};
 use shardctrler::ExecuteError;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -52,7 +54,7 @@ async fn an_http_address_is_given_once() {
 #[tokio::test(start_paused = true)]
 async fn the_last_id_is_not_given() {
     let cluster = Cluster::start(1, 1).await;
-    let groups = GroupsToAdd::Ids([GroupId(1 << 48)].into());
+    let groups = AddGroupsSpec::Ids([GroupId(1 << 48)].into());
     let add = ControllerChange::GroupAdd { groups, weight: 1 };
     let why = "ids of new groups must be from 2 to 1025: 281474976710656".to_owned();
     for node in 1..=3 {

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use proto::{
-    ClusterMap, ControllerChange, ControllerError, ControllerReply, Epoch, GroupId, GroupsToAdd, MoveView,
+    AddGroupsSpec, ClusterMap, ControllerChange, ControllerError, ControllerReply, Epoch, GroupId, MoveView,
     NodeId, NodeSpec, ShardMap,
 };
 use raftstore::{
-    Address, CallRejection, Host, HostConfig, LinkConfig, PeerServices, RaftConfig, RaftRole, SimulatedClock,
-    SimulatedDisk, SimulatedNetwork, StorageConfig, TransportConfig,
+    Address, CallRejection, Host, HostConfig, LinkConfig, PeerRequestHandler, RaftConfig, RaftRole,
+    SimulatedClock, SimulatedDisk, SimulatedNetwork, StorageConfig, TransportConfig,
 };
 use shardctrler::{
     CONTROLLER_SERVICE, ControllerHandle, ControllerHandleConfig, ControllerMachine, ExecuteError,
@@ -58,7 +58,7 @@ struct Peers {
     says: Arc<Mutex<BTreeMap<u64, Says>>>,
 }
 
-impl PeerServices for Peers {
+impl PeerRequestHandler for Peers {
     fn call(
         &self,
         _from: NodeId,
@@ -346,7 +346,7 @@ impl Cluster {
     }
 
     pub async fn join(&self, node: u64, count: u32) -> Vec<u64> {
-        let change = ControllerChange::GroupAdd { groups: GroupsToAdd::Count(count), weight: 1 };
+        let change = ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(count), weight: 1 };
         match self.change(node, change).await {
             Ok(ControllerReply::GroupsAdded { groups, .. }) => groups.iter().map(|group| group.0).collect(),
             other => panic!("groups join: {other:?}"),

@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, NODES, SHARDS, eventually};
 use proto::{
-    ClusterMap, ControllerChange, ControllerError, ControllerReply, Epoch, GroupId, GroupsToAdd, ShardId,
+    AddGroupsSpec, ClusterMap, ControllerChange, ControllerError, ControllerReply, Epoch, GroupId, ShardId,
     ShardMap,
 };
 use shardctrler::ExecuteError;
@@ -122,7 +122,7 @@ struct Told {
 async fn client(handle: Arc<shardctrler::ControllerHandle>) -> Told {
     let mut told = Told::default();
     for turn in 0..5 {
-        let add = ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight: 1 };
+        let add = ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(1), weight: 1 };
         let added = loop {
             match handle.execute(None, add.clone(), Duration::from_secs(2)).await {
                 Ok(ControllerReply::GroupsAdded { groups, .. }) => break Some(groups[0]),

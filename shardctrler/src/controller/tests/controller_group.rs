@@ -86,7 +86,7 @@ fn it_serves_no_shards() {
     }
     let gone = ControllerChange::GroupGone { group: own };
     assert_eq!(rig.apply_change(gone), Err(ControllerError::GroupInUse { group: own }));
-    let again = ControllerChange::GroupAdd { groups: GroupsToAdd::Ids([own].into()), weight: 1 };
+    let again = ControllerChange::GroupAdd { groups: AddGroupsSpec::Ids([own].into()), weight: 1 };
     assert_eq!(rig.apply_change(again), Err(ControllerError::GroupIdUsed { group: own }));
     rig.apply_change(ControllerChange::GroupRemove { group: GroupId(1) }).unwrap();
     rig.finish_all();

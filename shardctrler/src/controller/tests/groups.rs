@@ -4,7 +4,7 @@ use super::*;
 use proto::GroupState;
 
 fn add_ids(ids: &[u64], weight: u32) -> ControllerChange {
-    let groups = GroupsToAdd::Ids(ids.iter().map(|&id| GroupId(id)).collect());
+    let groups = AddGroupsSpec::Ids(ids.iter().map(|&id| GroupId(id)).collect());
     ControllerChange::GroupAdd { groups, weight }
 }
 
@@ -94,7 +94,7 @@ fn refused_groups() {
     rig.apply_change(remove(1)).unwrap();
     assert_eq!(rig.apply_change(remove(2)), Err(ControllerError::LastGroup { group: GroupId(2) }));
     assert_eq!(rig.apply_change(add_ids(&[0], 1)), Err(ControllerError::GroupIdUsed { group: GroupId(0) }));
-    let many = ControllerChange::GroupAdd { groups: GroupsToAdd::Count(u32::MAX), weight: 1 };
+    let many = ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(u32::MAX), weight: 1 };
     let bad = [add_ids(&[], 1), add_ids(&[7], 0), add_ids(&[u64::MAX], 1), many];
     for change in bad {
         assert!(matches!(rig.apply_change(change), Err(ControllerError::Invalid { .. })));
@@ -129,7 +129,7 @@ fn new_groups_have_places() {
     for node in [1, 3, 4] {
         rig.set_liveness(node, true).unwrap();
     }
-    let add = ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight: 1 };
+    let add = ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(1), weight: 1 };
     assert_eq!(rig.apply_change(add), Err(ControllerError::NoPlace { needed: 1, live: 0 }));
 }
 
@@ -137,7 +137,7 @@ fn new_groups_have_places() {
 #[test]
 fn a_plan_is_what_happens() {
     let mut rig = ControllerFixture::bootstrapped(3, 3);
-    let change = ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight: 1 };
+    let change = ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(1), weight: 1 };
     let before = rig.controller.clone();
     let plan = rig.controller.plan(&ControllerCommand { expect: None, change: change.clone() }).unwrap();
     assert_eq!(rig.controller, before);

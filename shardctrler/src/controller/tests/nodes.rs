@@ -56,7 +56,8 @@ fn a_node_joins() {
 fn an_http_address_is_one_nodes() {
     let mut rig = ControllerFixture::bootstrapped(3, 1);
     let at = |id: u64, of: u64| NodeSpec { http: spec(of, "", 1).http, ..spec(id, "", 1) };
-    let check = |rig: &ControllerFixture, id: u64, spec: &NodeSpec| rig.controller.check_http(node(id), spec);
+    let check =
+        |rig: &ControllerFixture, id: u64, spec: &NodeSpec| rig.controller.check_http_address(node(id), spec);
     let taken = Err(ControllerError::Invalid { why: "http address n2:7101 is that of n2".into() });
     assert_eq!(check(&rig, 4, &at(4, 2)), taken);
     assert_eq!(check(&rig, 4, &spec(4, "", 1)), Ok(()));

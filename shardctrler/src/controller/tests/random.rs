@@ -93,10 +93,10 @@ impl ControllerSimulation {
                 }
             }
             RandomCommand::Add { count, weight } => {
-                ControllerChange::GroupAdd { groups: GroupsToAdd::Count(*count), weight: *weight }
+                ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(*count), weight: *weight }
             }
             RandomCommand::AddBack { group } => {
-                let groups = GroupsToAdd::Ids([GroupId(*group)].into());
+                let groups = AddGroupsSpec::Ids([GroupId(*group)].into());
                 ControllerChange::GroupAdd { groups, weight: 1 }
             }
             RandomCommand::Group { group, what: 0 } => {
