@@ -1,12 +1,12 @@
 //! Collects a client's settings in any order, then connects.
 
-use crate::directory::NodeDirectory;
+use crate::directory::NodeRouter;
 use crate::health::FailureDetector;
-use crate::lane::ClientContext;
+use crate::lane::SharedClientContext;
 use crate::random::ClientRng;
 use crate::seeds::IntoSeeds;
 use crate::transport::{LocalTransport, Transport};
-use crate::{Client, Cluster, Config, Credentials, Error, Http};
+use crate::{Client, ClusterTopology, Config, Credentials, Error, Http};
 use proto::Consistency;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -120,7 +120,7 @@ impl Builder {
     /// [`Error::Unavailable`] if no seed replied.
     pub async fn connect(self) -> Result<Client, Error> {
         let shared = self.build_context()?;
-        let directory = NodeDirectory::connect(shared.clone()).await?;
+        let directory = NodeRouter::connect(shared.clone()).await?;
         Ok(Client::new(shared, directory))
     }
 
@@ -129,9 +129,9 @@ impl Builder {
     ///
     /// # Errors
     /// [`Error::Config`] if a setting is invalid or `cluster` is incomplete.
-    pub fn start(self, cluster: Cluster) -> Result<Client, Error> {
+    pub fn start(self, cluster: ClusterTopology) -> Result<Client, Error> {
         let shared = self.build_context()?;
-        let directory = NodeDirectory::start(shared.clone(), cluster)?;
+        let directory = NodeRouter::start(shared.clone(), cluster)?;
         Ok(Client::new(shared, directory))
     }
 
@@ -152,7 +152,7 @@ impl Builder {
         Ok(config)
     }
 
-    fn build_context(self) -> Result<Arc<ClientContext>, Error> {
+    fn build_context(self) -> Result<Arc<SharedClientContext>, Error> {
         let config = self.merged_config()?;
         let transport = match self.transport {
             Some(transport) => transport,
@@ -161,7 +161,15 @@ impl Builder {
         let random = ClientRng::new(config.seed);
         let (limits, epoch) = (Mutex::default(), AtomicU64::default());
         let detector = FailureDetector::new(transport.clone(), &config);
-        Ok(Arc::new(ClientContext { config, limits, epoch, transport, local: self.local, random, detector }))
+        Ok(Arc::new(SharedClientContext {
+            config,
+            limits,
+            epoch,
+            transport,
+            local: self.local,
+            random,
+            detector,
+        }))
     }
 }
 

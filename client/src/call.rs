@@ -8,15 +8,15 @@
 //! later reply from the state machine under the same stamp settles the write. An unsettled write is never sent under another
 //! stamp.
 
-use crate::directory::{NodeDirectory, RoutingTarget, TriedNodes};
+use crate::directory::{NodePreference, NodeRouter, TriedNodes};
 use crate::fault::{AttemptFailure, FailureCause};
-use crate::lane::{AttemptReply, CallAttempt, ClientContext, NodeSendQueue};
-use crate::operation::{Operation, OperationReply};
-use crate::principal::Principal;
-use crate::read_your_writes::{WriteTracker, WriteWatermark};
+use crate::lane::{AttemptReply, CallAttempt, NodeSendQueue, SharedClientContext};
+use crate::operation::{InternalReply, Operation};
+use crate::principal::AuditPrincipal;
+use crate::read_your_writes::{LatestWriteTracker, WriteWatermark};
 use crate::session::{OpenWriteGuard, SessionTable};
-use crate::space::Space;
-use crate::{Error, TimeSource};
+use crate::space::SelectedSpaceName;
+use crate::{ClusterTimeSource, Error};
 use bytes::Bytes;
 use proto::{Code, Consistency, FailureOutcome, ShardId, WriteToken, keys_of_shards, shard_of};
 use std::sync::atomic::AtomicU8;
@@ -31,9 +31,9 @@ const RESTAMPS_MAX: u32 = 3;
 
 /// The state that all calls of a client share.
 #[derive(Debug)]
-pub(crate) struct ClientCore {
-    pub(crate) shared: Arc<ClientContext>,
-    pub(crate) directory: Arc<NodeDirectory>,
+pub(crate) struct SharedCallState {
+    pub(crate) shared: Arc<SharedClientContext>,
+    pub(crate) directory: Arc<NodeRouter>,
     sessions: SessionTable,
     /// One permit per call in flight.
     calls: Semaphore,
@@ -47,17 +47,17 @@ pub(crate) struct ClientCore {
 #[derive(Clone, Debug)]
 pub(crate) struct CallOptions {
     /// The space of the call's keys.
-    pub(crate) space: Space,
+    pub(crate) space: SelectedSpaceName,
     /// For reads.
     pub(crate) consistency: Consistency,
     /// The writes that a single-key read from any replica must observe.
-    pub(crate) following: Option<Arc<WriteTracker>>,
+    pub(crate) following: Option<Arc<LatestWriteTracker>>,
     /// The time limit of the call.
     pub(crate) deadline: Duration,
     /// The trace context that the program set, if any.
     pub(crate) trace: Option<TraceContext>,
     /// Where the cluster time comes from, if not from a request to a node.
-    pub(crate) time_source: Option<Arc<dyn TimeSource>>,
+    pub(crate) time_source: Option<Arc<dyn ClusterTimeSource>>,
 }
 
 impl CallOptions {
@@ -72,8 +72,8 @@ impl CallOptions {
     }
 }
 
-impl ClientCore {
-    pub(crate) fn new(shared: Arc<ClientContext>, directory: NodeDirectory) -> Self {
+impl SharedCallState {
+    pub(crate) fn new(shared: Arc<SharedClientContext>, directory: NodeRouter) -> Self {
         Self {
             sessions: SessionTable::new(directory.cluster().shards),
             calls: Semaphore::new(shared.config.in_flight_max),
@@ -95,7 +95,7 @@ impl ClientCore {
         &self,
         operation: Operation,
         options: &CallOptions,
-    ) -> Result<OperationReply, Error> {
+    ) -> Result<InternalReply, Error> {
         let deadline = options.deadline_from_now();
         options.space.checked_name()?;
         self.check_size_limits(&operation, deadline).await?;
@@ -107,7 +107,7 @@ impl ClientCore {
         let mut call = RetryingCall::new(self, operation, options, deadline);
         let answered = match tokio::time::timeout_at(deadline, call.run()).await {
             Ok(result) => result?,
-            Err(_) => return Err(call.abort_at_deadline()),
+            Err(_) => return Err(call.deadline_error()),
         };
         if let (Some((following, shard, before)), Some(revision)) = (writes, answered.revision()) {
             following.record_write(shard, revision, before);
@@ -149,7 +149,7 @@ impl ClientCore {
 }
 
 struct RetryingCall<'c> {
-    core: &'c ClientCore,
+    core: &'c SharedCallState,
     operation: Operation,
     options: &'c CallOptions,
     deadline: Instant,
@@ -167,7 +167,12 @@ struct RetryingCall<'c> {
 }
 
 impl<'c> RetryingCall<'c> {
-    fn new(core: &'c ClientCore, operation: Operation, options: &'c CallOptions, deadline: Instant) -> Self {
+    fn new(
+        core: &'c SharedCallState,
+        operation: Operation,
+        options: &'c CallOptions,
+        deadline: Instant,
+    ) -> Self {
         Self {
             core,
             read_consistency: core.read_consistency(&operation, options),
@@ -189,7 +194,7 @@ impl<'c> RetryingCall<'c> {
 
     /// Acquires the ticket before the permits and releases both before taking a new stamp. A permit holder thus never waits
     /// for a ticket, so calls cannot deadlock.
-    async fn run(&mut self) -> Result<OperationReply, Error> {
+    async fn run(&mut self) -> Result<InternalReply, Error> {
         let core = self.core;
         for _ in 0..=RESTAMPS_MAX {
             let ticket = self.open_write().await;
@@ -211,7 +216,7 @@ impl<'c> RetryingCall<'c> {
         let wire = self.operation.as_wire();
         let key = wire.key().filter(|_| !wire.is_read())?;
         let shard = self.core.shard_of(key);
-        Some(self.core.sessions.open(shard, &self.core.shared.random).await)
+        Some(self.core.sessions.open_write(shard, &self.core.shared.random).await)
     }
 
     /// Retries under one stamp. `None` if the session is lost and the write certainly had no effect, so that a new stamp is
@@ -219,12 +224,12 @@ impl<'c> RetryingCall<'c> {
     async fn retry_with_stamp(
         &mut self,
         ticket: Option<&OpenWriteGuard>,
-    ) -> Result<Option<OperationReply>, Error> {
+    ) -> Result<Option<InternalReply>, Error> {
         loop {
             if ticket.is_some_and(OpenWriteGuard::is_lost) {
                 return if self.unsettled { Err(self.unanswered_error()) } else { Ok(None) };
             }
-            let aim = self.routing_target();
+            let aim = self.choose_routing_target();
             let lane = self.core.directory.pick_node(aim, &self.tried, self.spin);
             let fault = match self.send_attempt(&lane, ticket).await {
                 Ok(AttemptReply { answered, forwarded }) => {
@@ -255,7 +260,7 @@ impl<'c> RetryingCall<'c> {
                 // A node with a later build may support the operation.
                 self.tried.add(&lane);
                 self.tried.include_silent();
-                if self.core.directory.has_untried(&self.tried) {
+                if self.core.directory.has_untried_node(&self.tried) {
                     self.last = Some(fault);
                     continue;
                 }
@@ -280,7 +285,7 @@ impl<'c> RetryingCall<'c> {
             }
             let named = directory.record_failure(aim, &lane, &fault);
             let unsent = fault.node_failed && fault.outcome == FailureOutcome::None;
-            let at_once = (named || unsent) && directory.has_untried(&self.tried);
+            let at_once = (named || unsent) && directory.has_untried_node(&self.tried);
             let retry_after = fault.retry_after;
             self.last = Some(fault);
             if !at_once {
@@ -290,13 +295,13 @@ impl<'c> RetryingCall<'c> {
     }
 
     /// Writes and linearizable reads want the leader; other reads any replica, unless one was too far behind.
-    fn routing_target(&self) -> RoutingTarget {
+    fn choose_routing_target(&self) -> NodePreference {
         let wire = self.operation.as_wire();
-        let Some(key) = wire.key() else { return RoutingTarget::Any };
+        let Some(key) = wire.key() else { return NodePreference::Any };
         let cluster = self.core.directory.cluster();
         let group = cluster.group_of(cluster.shard_of(key));
         let leader = self.is_write() || self.read_consistency().0 == Consistency::Linearizable;
-        if leader { RoutingTarget::Leader(group) } else { RoutingTarget::Replica(group) }
+        if leader { NodePreference::Leader(group) } else { NodePreference::Replica(group) }
     }
 
     /// The consistency of a read, and the write that it must observe. Falls back to a linearizable read if a replica was too
@@ -321,7 +326,9 @@ impl<'c> RetryingCall<'c> {
             consistency: (!self.is_write()).then_some(consistency),
             seen,
             trace: self.options.trace(),
-            principal: ticket.and_then(|_| Principal::current()).filter(|of| of.is_audited_in(space.name())),
+            principal: ticket
+                .and_then(|_| AuditPrincipal::current())
+                .filter(|of| of.is_audited_in(space.name())),
             deadline: self.deadline,
             state: AtomicU8::default(),
         });
@@ -341,7 +348,7 @@ impl<'c> RetryingCall<'c> {
     }
 
     /// Ends the call because its deadline has passed.
-    fn abort_at_deadline(&mut self) -> Error {
+    fn deadline_error(&mut self) -> Error {
         if let Some(attempt) = self.current.take() {
             let sent = !attempt.withdraw();
             self.unsettled |= sent && self.is_write();

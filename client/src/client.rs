@@ -1,13 +1,13 @@
 //! The handle that applications hold. Clones are cheap, share sessions, connections and the cluster view, and may be used
 //! from any task.
 
-use crate::call::{CallOptions, ClientCore};
-use crate::directory::NodeDirectory;
-use crate::lane::ClientContext;
-use crate::operation::{Deleted, Operation, OperationReply, Reply, Value, Written, unexpected_reply};
-use crate::read_your_writes::WriteTracker;
-use crate::space::Space;
-use crate::{Cluster, Credentials, DEADLINE_MAX, Error, TimeSource};
+use crate::call::{CallOptions, SharedCallState};
+use crate::directory::NodeRouter;
+use crate::lane::SharedClientContext;
+use crate::operation::{Deleted, InternalReply, Operation, Reply, Value, Written, unexpected_reply};
+use crate::read_your_writes::LatestWriteTracker;
+use crate::space::SelectedSpaceName;
+use crate::{ClusterTimeSource, ClusterTopology, Credentials, DEADLINE_MAX, Error};
 use futures_util::future::join_all;
 use proto::{Consistency, Version, WritePrecondition};
 use std::sync::Arc;
@@ -17,18 +17,24 @@ use traces::TraceContext;
 /// A connection to a cluster; see the [crate documentation](crate).
 #[derive(Clone, Debug)]
 pub struct Client {
-    pub(crate) core: Arc<ClientCore>,
+    pub(crate) core: Arc<SharedCallState>,
     pub(crate) options: CallOptions,
 }
 
 /// Dropping a call's future cancels the call. A write that was already sent may still take effect, at most once.
 impl Client {
-    pub(crate) fn new(shared: Arc<ClientContext>, directory: NodeDirectory) -> Self {
+    pub(crate) fn new(shared: Arc<SharedClientContext>, directory: NodeRouter) -> Self {
         let (consistency, deadline) = (shared.config.consistency, shared.config.deadline);
         let (following, trace, time_source) = (None, None, None);
-        let options =
-            CallOptions { space: Space::default(), consistency, following, deadline, trace, time_source };
-        Self { core: Arc::new(ClientCore::new(shared, directory)), options }
+        let options = CallOptions {
+            space: SelectedSpaceName::default(),
+            consistency,
+            following,
+            deadline,
+            trace,
+            time_source,
+        };
+        Self { core: Arc::new(SharedCallState::new(shared, directory)), options }
     }
 
     /// Returns a client for the keys in the named space; a new client uses `default`. This contacts no node: if the space
@@ -44,7 +50,7 @@ impl Client {
     /// ```
     #[must_use]
     pub fn space(&self, name: impl AsRef<str>) -> Self {
-        let options = CallOptions { space: Space::named(name.as_ref()), ..self.options.clone() };
+        let options = CallOptions { space: SelectedSpaceName::named(name.as_ref()), ..self.options.clone() };
         Self { core: self.core.clone(), options }
     }
 
@@ -72,7 +78,7 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`] if `tokens` is malformed.
     pub fn following(&self, tokens: impl AsRef<str>) -> Result<Self, Error> {
-        let following = Some(Arc::new(WriteTracker::new(tokens.as_ref())?));
+        let following = Some(Arc::new(LatestWriteTracker::new(tokens.as_ref())?));
         Ok(Self { core: self.core.clone(), options: CallOptions { following, ..self.options.clone() } })
     }
 
@@ -113,7 +119,7 @@ impl Client {
 
     /// Returns a client that reads [`time`](Self::time) from `source`.
     #[must_use]
-    pub fn with_time_source(&self, source: Arc<dyn TimeSource>) -> Self {
+    pub fn with_time_source(&self, source: Arc<dyn ClusterTimeSource>) -> Self {
         Self {
             core: self.core.clone(),
             options: CallOptions { time_source: Some(source), ..self.options.clone() },
@@ -230,7 +236,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Unavailable`] if no node replied.
-    pub async fn cluster(&self) -> Result<Cluster, Error> {
+    pub async fn cluster(&self) -> Result<ClusterTopology, Error> {
         self.within_deadline(self.core.directory.refresh()).await.map(Arc::unwrap_or_clone)
     }
 
@@ -244,7 +250,7 @@ impl Client {
     }
 
     /// This client with linearizable reads in `space`.
-    pub(crate) fn linearizable_in(&self, space: Space) -> Self {
+    pub(crate) fn linearizable_in(&self, space: SelectedSpaceName) -> Self {
         let mut client = self.with_consistency(Consistency::Linearizable);
         client.options.space = space;
         client
@@ -253,7 +259,7 @@ impl Client {
     async fn execute(&self, operation: Operation) -> Result<Reply, Error> {
         let is_get = matches!(operation.as_wire(), proto::Operation::Get { .. });
         match self.core.call(operation, &self.options).await {
-            Ok(OperationReply::Item(reply)) => Ok(reply),
+            Ok(InternalReply::Item(reply)) => Ok(reply),
             Ok(other) => unexpected_reply(&other),
             Err(Error::NotFound) if is_get => Ok(Reply::Value(None)),
             Err(error) => Err(error),

@@ -46,12 +46,12 @@ impl Client {
 
     async fn request_time(&self) -> Result<ClusterTime, Error> {
         #[derive(Deserialize)]
-        struct Status {
+        struct StatusClockJson {
             clock_ms: u64,
         }
-        let (sent, time) = match self.get_timed(TIME_PATH).await {
+        let (sent, time) = match self.get_json_timed(TIME_PATH).await {
             Err(Error::Rejected { code: Code::NotFound, .. }) => {
-                let (sent, Status { clock_ms }) = self.get_timed(STATUS_PATH).await?;
+                let (sent, StatusClockJson { clock_ms }) = self.get_json_timed(STATUS_PATH).await?;
                 (sent, ClusterTime::exactly(clock_ms))
             }
             answer => answer?,
@@ -62,13 +62,13 @@ impl Client {
     }
 
     /// When the attempt that succeeded was sent, and its JSON answer.
-    async fn get_timed<T: DeserializeOwned>(&self, path: &str) -> Result<(Instant, T), Error> {
+    async fn get_json_timed<T: DeserializeOwned>(&self, path: &str) -> Result<(Instant, T), Error> {
         let deadline = self.options.deadline_from_now();
         let attempt = |lane: Arc<NodeSendQueue>| async move {
             let timing = self.start_attempt(&lane, RetryPolicy::Safe, deadline).await?;
             let (sent, body) = (Instant::now(), lane.send_http(path, None, None, timing).await?);
-            Ok((sent, serde_json::from_slice(&body).map_err(AttemptFailure::malformed)?))
+            Ok((sent, serde_json::from_slice(&body).map_err(AttemptFailure::malformed_response)?))
         };
-        self.failover(RetryPolicy::Safe, deadline, attempt).await
+        self.run_with_failover(RetryPolicy::Safe, deadline, attempt).await
     }
 }

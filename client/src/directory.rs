@@ -7,12 +7,12 @@
 use crate::Error;
 use crate::credentials::NO_TLS;
 use crate::fault::{AttemptFailure, FailureCause};
-use crate::lane::{AttemptTiming, ClientContext, NodeSendQueue};
+use crate::lane::{AttemptTiming, NodeSendQueue, SharedClientContext};
 use crate::sync::lock;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use proto::request::{Cluster, Group, Operation, Request};
-use proto::{Code, DEFAULT_SPACE, GroupId, NodeId, SHARDS_MAX, bare_address};
+use proto::request::{ClusterTopology, Operation, Request, TopologyGroup};
+use proto::{Code, DEFAULT_SPACE, GroupId, NodeId, SHARDS_MAX, strip_url_scheme};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering as Atomic;
@@ -40,7 +40,7 @@ const LATER_MAP_AGE: Duration = Duration::from_secs(1);
 
 /// What kind of node a call wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RoutingTarget {
+pub(crate) enum NodePreference {
     /// The leader of a group.
     Leader(GroupId),
     /// Any replica of a group.
@@ -76,20 +76,20 @@ impl TriedNodes {
 }
 
 #[derive(Debug)]
-pub(crate) struct NodeDirectory {
-    shared: Arc<ClientContext>,
+pub(crate) struct NodeRouter {
+    shared: Arc<SharedClientContext>,
     seeds: Vec<Arc<NodeSendQueue>>,
-    view: Mutex<RoutingView>,
+    view: Mutex<CachedRoutingTable>,
     /// Held while the view is fetched.
     fetching: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Debug)]
-struct RoutingView {
-    cluster: Arc<Cluster>,
+struct CachedRoutingTable {
+    cluster: Arc<ClusterTopology>,
     /// The nodes, then the seeds whose address no node has: where nodes announce addresses that only they can
     /// reach, the seeds still work.
-    peers: Vec<NodeRoute>,
+    peers: Vec<NodeQueueEntry>,
     /// One entry for each group of the cluster.
     leaders: BTreeMap<GroupId, KnownLeader>,
     /// When the last background refresh started; rate-limits background refreshes.
@@ -116,7 +116,7 @@ enum ViewStaleness {
 }
 
 #[derive(Debug)]
-struct NodeRoute {
+struct NodeQueueEntry {
     node: Option<NodeId>,
     lane: Arc<NodeSendQueue>,
 }
@@ -128,10 +128,10 @@ struct KnownLeader {
     term: u64,
 }
 
-impl NodeDirectory {
+impl NodeRouter {
     /// Queries the seeds until one returns the cluster view. Otherwise the error lists each seed's last failure.
-    pub(crate) async fn connect(shared: Arc<ClientContext>) -> Result<Self, Error> {
-        let seeds = create_seed_lanes(&shared)?;
+    pub(crate) async fn connect(shared: Arc<SharedClientContext>) -> Result<Self, Error> {
+        let seeds = create_seed_queues(&shared)?;
         let began = Instant::now();
         let deadline = began + shared.config.deadline;
         let mut faults: SeedFaults<'_> = seeds.iter().map(|seed| (seed.address(), None)).collect();
@@ -139,14 +139,16 @@ impl NodeDirectory {
         let search = async {
             loop {
                 let mut unasked = seeds.iter().cloned().inspect(|_| attempts += 1);
-                let accept = |lane: &NodeSendQueue, fetched: Result<Cluster, AttemptFailure>| {
+                let accept = |lane: &NodeSendQueue, fetched: Result<ClusterTopology, AttemptFailure>| {
                     let slot = faults.iter_mut().find(|(address, _)| *address == lane.address())?;
                     fetched.map_err(|fault| slot.1 = Some(fault)).ok()
                 };
                 if let Some(cluster) = fetch_hedged(&shared, || unasked.next(), accept).await {
                     return Some(cluster);
                 }
-                if auth_error(&faults).is_some() || (!shared.config.awaits_seeds && is_permanent(&faults)) {
+                if auth_error(&faults).is_some()
+                    || (!shared.config.awaits_seeds && is_permanent_failure(&faults))
+                {
                     return None;
                 }
                 if !has_warned && began.elapsed() >= CONNECT_WARNING_DELAY {
@@ -168,8 +170,8 @@ impl NodeDirectory {
     }
 
     /// Creates the directory from a cluster view that the caller already has.
-    pub(crate) fn start(shared: Arc<ClientContext>, cluster: Cluster) -> Result<Self, Error> {
-        let seeds = create_seed_lanes(&shared)?;
+    pub(crate) fn start(shared: Arc<SharedClientContext>, cluster: ClusterTopology) -> Result<Self, Error> {
+        let seeds = create_seed_queues(&shared)?;
         let is_whole = !cluster.nodes.is_empty()
             && (1..=SHARDS_MAX).contains(&cluster.shards)
             && cluster.shard_groups.len() == cluster.shards as usize;
@@ -180,9 +182,13 @@ impl NodeDirectory {
         Ok(Self::new(shared, seeds, cluster))
     }
 
-    fn new(shared: Arc<ClientContext>, seeds: Vec<Arc<NodeSendQueue>>, cluster: Cluster) -> Self {
+    fn new(
+        shared: Arc<SharedClientContext>,
+        seeds: Vec<Arc<NodeSendQueue>>,
+        cluster: ClusterTopology,
+    ) -> Self {
         let now = Instant::now();
-        let mut view = RoutingView {
+        let mut view = CachedRoutingTable {
             cluster: Arc::new(cluster),
             peers: Vec::new(),
             leaders: BTreeMap::new(),
@@ -197,7 +203,7 @@ impl NodeDirectory {
         Self { shared, seeds, view: Mutex::new(view), fetching: Arc::default() }
     }
 
-    pub(crate) fn cluster(&self) -> Arc<Cluster> {
+    pub(crate) fn cluster(&self) -> Arc<ClusterTopology> {
         lock(&self.view).cluster.clone()
     }
 
@@ -205,7 +211,7 @@ impl NodeDirectory {
     /// `aim`. `spin` breaks ties.
     pub(crate) fn pick_node(
         self: &Arc<Self>,
-        aim: RoutingTarget,
+        aim: NodePreference,
         tried: &TriedNodes,
         spin: usize,
     ) -> Arc<NodeSendQueue> {
@@ -224,7 +230,7 @@ impl NodeDirectory {
     }
 
     /// Whether an untried node remains, not counting avoided ones.
-    pub(crate) fn has_untried(&self, tried: &TriedNodes) -> bool {
+    pub(crate) fn has_untried_node(&self, tried: &TriedNodes) -> bool {
         let view = lock(&self.view);
         view.peers
             .iter()
@@ -240,7 +246,7 @@ impl NodeDirectory {
     /// was named.
     pub(crate) fn record_failure(
         &self,
-        aim: RoutingTarget,
+        aim: NodePreference,
         lane: &Arc<NodeSendQueue>,
         fault: &AttemptFailure,
     ) -> bool {
@@ -256,7 +262,7 @@ impl NodeDirectory {
             fault.code,
             Code::NotLeader { .. } | Code::NoLeader | Code::Timeout | Code::Unavailable | Code::Internal
         );
-        if let (true, RoutingTarget::Leader(group)) = (cannot_lead, aim) {
+        if let (true, NodePreference::Leader(group)) = (cannot_lead, aim) {
             view.staleness = ViewStaleness::Misrouted;
             view.forget_leader(group, lane);
         }
@@ -265,10 +271,10 @@ impl NodeDirectory {
 
     /// Learns from an attempt that succeeded after others failed: where no leader is known, the node that
     /// answered is the best guess until the next view.
-    pub(crate) fn record_success(&self, aim: RoutingTarget, lane: &Arc<NodeSendQueue>) {
+    pub(crate) fn record_success(&self, aim: NodePreference, lane: &Arc<NodeSendQueue>) {
         let mut view = lock(&self.view);
         let node = view.peers.iter().find(|peer| Arc::ptr_eq(&peer.lane, lane)).and_then(|peer| peer.node);
-        if let RoutingTarget::Leader(group) = aim
+        if let NodePreference::Leader(group) = aim
             && let Some(known) = view.leaders.get_mut(&group)
         {
             known.node = known.node.or(node);
@@ -276,28 +282,31 @@ impl NodeDirectory {
     }
 
     /// Marks the view stale if the presumed leader forwarded the attempt.
-    pub(crate) fn record_forwarding(&self, aim: RoutingTarget, lane: &Arc<NodeSendQueue>) {
-        let RoutingTarget::Leader(group) = aim else { return };
+    pub(crate) fn record_forwarding(&self, aim: NodePreference, lane: &Arc<NodeSendQueue>) {
+        let NodePreference::Leader(group) = aim else { return };
         let mut view = lock(&self.view);
-        let thought_so = view.leader_lane(group).is_some_and(|leader| Arc::ptr_eq(leader, lane));
+        let thought_so = view.leader_queue(group).is_some_and(|leader| Arc::ptr_eq(leader, lane));
         if thought_so && matches!(view.staleness, ViewStaleness::None) {
             view.staleness = ViewStaleness::Forwarded(lane.clone());
         }
     }
 
     /// Whether `lane` goes to the node that is known to lead.
-    pub(crate) fn is_leader(&self, aim: RoutingTarget, lane: &Arc<NodeSendQueue>) -> bool {
-        let RoutingTarget::Leader(group) = aim else { return false };
-        lock(&self.view).leader_lane(group).is_some_and(|leader| Arc::ptr_eq(leader, lane))
+    pub(crate) fn is_leader(&self, aim: NodePreference, lane: &Arc<NodeSendQueue>) -> bool {
+        let NodePreference::Leader(group) = aim else { return false };
+        lock(&self.view).leader_queue(group).is_some_and(|leader| Arc::ptr_eq(leader, lane))
     }
 
     /// The lane to the node that embeds this client.
-    pub(crate) fn local_lane(&self) -> Option<&Arc<NodeSendQueue>> {
+    pub(crate) fn local_queue(&self) -> Option<&Arc<NodeSendQueue>> {
         self.seeds.iter().find(|seed| seed.is_local())
     }
 
     /// The lane to the node at `address`. The address may be untrusted, so it must belong to the cluster.
-    pub(crate) async fn lane_at(self: &Arc<Self>, address: &str) -> Result<Arc<NodeSendQueue>, Error> {
+    pub(crate) async fn queue_for_address(
+        self: &Arc<Self>,
+        address: &str,
+    ) -> Result<Arc<NodeSendQueue>, Error> {
         let known = || {
             lock(&self.view)
                 .peers
@@ -316,7 +325,7 @@ impl NodeDirectory {
     }
 
     /// Fetches the view once, from the first node that gives one.
-    pub(crate) async fn refresh(&self) -> Result<Arc<Cluster>, Error> {
+    pub(crate) async fn refresh(&self) -> Result<Arc<ClusterTopology>, Error> {
         let guard = self.fetching.lock().await;
         let result = self.fetch_from_any(None).await;
         drop(guard);
@@ -359,7 +368,7 @@ impl NodeDirectory {
         })
     }
 
-    async fn fetch_from_any(&self, first: Option<Arc<NodeSendQueue>>) -> Result<Arc<Cluster>, Error> {
+    async fn fetch_from_any(&self, first: Option<Arc<NodeSendQueue>>) -> Result<Arc<ClusterTopology>, Error> {
         let result = self.fetch_newest_view(first).await;
         lock(&self.view).tried_at = Instant::now();
         result
@@ -367,21 +376,24 @@ impl NodeDirectory {
 
     /// Tries nodes until one returns a map at least as new as the known one. If all replies are older, the cluster was
     /// rolled back, and the newest reply is used.
-    async fn fetch_newest_view(&self, mut first: Option<Arc<NodeSendQueue>>) -> Result<Arc<Cluster>, Error> {
+    async fn fetch_newest_view(
+        &self,
+        mut first: Option<Arc<NodeSendQueue>>,
+    ) -> Result<Arc<ClusterTopology>, Error> {
         let spin = self.shared.random.random_offset();
         let (mut tried, mut attempts, mut last) = (TriedNodes::default(), 0, String::new());
-        let mut older: Option<Cluster> = None;
+        let mut older: Option<ClusterTopology> = None;
         let next = || {
-            self.has_untried(&tried).then(|| {
+            self.has_untried_node(&tried).then(|| {
                 let lane = first
                     .take()
-                    .unwrap_or_else(|| lock(&self.view).pick_node(RoutingTarget::Any, &tried, spin));
+                    .unwrap_or_else(|| lock(&self.view).pick_node(NodePreference::Any, &tried, spin));
                 tried.add(&lane);
                 attempts += 1;
                 lane
             })
         };
-        let accept = |lane: &NodeSendQueue, fetched: Result<Cluster, AttemptFailure>| {
+        let accept = |lane: &NodeSendQueue, fetched: Result<ClusterTopology, AttemptFailure>| {
             match fetched.and_then(|cluster| self.check_same_cluster(cluster)) {
                 Ok(cluster) if cluster.epoch >= self.cluster().epoch => return Some(cluster),
                 Ok(cluster) if older.as_ref().is_some_and(|older| older.epoch >= cluster.epoch) => {}
@@ -395,31 +407,31 @@ impl NodeDirectory {
     }
 
     /// Rejects a fetched view that belongs to another cluster.
-    fn check_same_cluster(&self, cluster: Cluster) -> Result<Cluster, AttemptFailure> {
+    fn check_same_cluster(&self, cluster: ClusterTopology) -> Result<ClusterTopology, AttemptFailure> {
         let ours = self.cluster();
         if (&cluster.name, cluster.shards) != (&ours.name, ours.shards) {
             tracing::warn!(ours = %ours.name, theirs = %cluster.name, "node belongs to another cluster");
             let why = format!("node belongs to another cluster: {} of {}", cluster.name, cluster.shards);
-            return Err(AttemptFailure::malformed(why));
+            return Err(AttemptFailure::malformed_response(why));
         }
         Ok(cluster)
     }
 
     /// Installs a fetched view.
-    fn install_view(&self, cluster: Cluster) -> Arc<Cluster> {
+    fn install_view(&self, cluster: ClusterTopology) -> Arc<ClusterTopology> {
         let cluster = Arc::new(cluster);
         lock(&self.view).install_view(cluster.clone(), &self.seeds, &self.shared);
         cluster
     }
 }
 
-impl RoutingView {
+impl CachedRoutingTable {
     /// Makes `cluster` the view. Nodes that remain keep their lanes and queued attempts.
     fn install_view(
         &mut self,
-        cluster: Arc<Cluster>,
+        cluster: Arc<ClusterTopology>,
         seeds: &[Arc<NodeSendQueue>],
-        shared: &Arc<ClientContext>,
+        shared: &Arc<SharedClientContext>,
     ) {
         let brings_news = self.has_changes(&cluster);
         self.pauses = if brings_news { 1 } else { self.pauses.saturating_mul(2) };
@@ -431,11 +443,11 @@ impl RoutingView {
         for node in &cluster.nodes {
             let lane = lane_to(&node.http)
                 .unwrap_or_else(|| Arc::new(NodeSendQueue::new(node.http.clone(), shared.clone())));
-            self.peers.push(NodeRoute { node: Some(node.id), lane });
+            self.peers.push(NodeQueueEntry { node: Some(node.id), lane });
         }
         let strangers =
             seeds.iter().filter(|seed| !cluster.nodes.iter().any(|node| node.http == seed.address()));
-        self.peers.extend(strangers.map(|seed| NodeRoute { node: None, lane: seed.clone() }));
+        self.peers.extend(strangers.map(|seed| NodeQueueEntry { node: None, lane: seed.clone() }));
         for group in &cluster.groups {
             let known = self.leaders.entry(group.id).or_default();
             match group.term.cmp(&known.term) {
@@ -452,8 +464,8 @@ impl RoutingView {
     }
 
     /// Whether `cluster` has a different map or new leaders.
-    fn has_changes(&self, cluster: &Cluster) -> bool {
-        let is_new = |group: &Group| {
+    fn has_changes(&self, cluster: &ClusterTopology) -> bool {
+        let is_new = |group: &TopologyGroup| {
             let known = self.leaders.get(&group.id).copied().unwrap_or_default();
             group.term >= known.term && group.leader.is_some() && group.leader != known.node
         };
@@ -462,7 +474,7 @@ impl RoutingView {
 
     /// Accepts a hint that `leader` leads `group`, unless it names an unknown node or the node that rejected the request.
     fn apply_leader_hint(&mut self, group: GroupId, leader: NodeId, declined: &Arc<NodeSendQueue>) -> bool {
-        let useful = self.lane_of(leader).is_some_and(|lane| !Arc::ptr_eq(lane, declined));
+        let useful = self.queue_for_node(leader).is_some_and(|lane| !Arc::ptr_eq(lane, declined));
         match self.leaders.get_mut(&group) {
             Some(known) if useful => known.node = Some(leader),
             _ => return false,
@@ -472,19 +484,19 @@ impl RoutingView {
 
     /// Forgets the leader of `group` if that was the node at `lane`.
     fn forget_leader(&mut self, group: GroupId, lane: &Arc<NodeSendQueue>) {
-        if self.leader_lane(group).is_some_and(|leader| Arc::ptr_eq(leader, lane))
+        if self.leader_queue(group).is_some_and(|leader| Arc::ptr_eq(leader, lane))
             && let Some(known) = self.leaders.get_mut(&group)
         {
             known.node = None;
         }
     }
 
-    fn lane_of(&self, node: NodeId) -> Option<&Arc<NodeSendQueue>> {
+    fn queue_for_node(&self, node: NodeId) -> Option<&Arc<NodeSendQueue>> {
         self.peers.iter().find(|peer| peer.node == Some(node)).map(|peer| &peer.lane)
     }
 
-    fn leader_lane(&self, group: GroupId) -> Option<&Arc<NodeSendQueue>> {
-        self.leaders.get(&group).and_then(|leader| leader.node).and_then(|node| self.lane_of(node))
+    fn leader_queue(&self, group: GroupId) -> Option<&Arc<NodeSendQueue>> {
+        self.leaders.get(&group).and_then(|leader| leader.node).and_then(|node| self.queue_for_node(node))
     }
 
     /// A silent node is skipped while another one responds.
@@ -493,11 +505,11 @@ impl RoutingView {
         lane.health.is_silent() && !tried.includes_silent && has_substitute()
     }
 
-    fn pick_node(&self, aim: RoutingTarget, tried: &TriedNodes, spin: usize) -> Arc<NodeSendQueue> {
+    fn pick_node(&self, aim: NodePreference, tried: &TriedNodes, spin: usize) -> Arc<NodeSendQueue> {
         let (leader, group) = match aim {
-            RoutingTarget::Leader(group) => (self.leader_lane(group), self.cluster.group(group)),
-            RoutingTarget::Replica(group) => (None, self.cluster.group(group)),
-            RoutingTarget::Any => (None, None),
+            NodePreference::Leader(group) => (self.leader_queue(group), self.cluster.group(group)),
+            NodePreference::Replica(group) => (None, self.cluster.group(group)),
+            NodePreference::Any => (None, None),
         };
         if let Some(lane) = leader
             && tried.attempt_count(lane) == 0
@@ -507,7 +519,7 @@ impl RoutingView {
             return lane.clone();
         }
         let count = self.peers.len();
-        let rank = |&(index, peer): &(usize, &NodeRoute)| {
+        let rank = |&(index, peer): &(usize, &NodeQueueEntry)| {
             let is_leader = leader.is_some_and(|lane| Arc::ptr_eq(lane, &peer.lane));
             let is_replica =
                 group.is_some_and(|group| peer.node.is_some_and(|id| group.replicas.contains(&id)));
@@ -525,9 +537,9 @@ impl RoutingView {
         best.map(|(_, peer)| peer.lane.clone()).expect("a cluster has at least one node: checked when parsed")
     }
 
-    fn wants_refresh(&self, aim: RoutingTarget, shared: &ClientContext) -> bool {
+    fn wants_refresh(&self, aim: NodePreference, shared: &SharedClientContext) -> bool {
         let (age, age_max) = (self.fetched_at.elapsed(), shared.config.map_age_max);
-        let leaderless = matches!(aim, RoutingTarget::Leader(group) if self.leader_lane(group).is_none());
+        let leaderless = matches!(aim, NodePreference::Leader(group) if self.leader_queue(group).is_none());
         if leaderless || matches!(self.staleness, ViewStaleness::Misrouted) || age >= age_max {
             return self.asked_at.elapsed() >= REFRESH_PAUSE;
         }
@@ -553,12 +565,12 @@ fn auth_error(faults: &SeedFaults<'_>) -> Option<Error> {
 }
 
 /// Whether an immediate retry of the seeds is unlikely to help.
-fn is_permanent(faults: &SeedFaults<'_>) -> bool {
+fn is_permanent_failure(faults: &SeedFaults<'_>) -> bool {
     known_faults(faults).all(|fault| fault.cause == FailureCause::ConnectionRefused)
-        || wrong_setting(faults).is_some()
+        || find_wrong_setting(faults).is_some()
 }
 
-fn wrong_setting(faults: &SeedFaults<'_>) -> Option<&'static str> {
+fn find_wrong_setting(faults: &SeedFaults<'_>) -> Option<&'static str> {
     known_faults(faults).find_map(|fault| match &fault.cause {
         FailureCause::Tls(misfit) => Some(misfit.setting()),
         _ => None,
@@ -568,7 +580,7 @@ fn wrong_setting(faults: &SeedFaults<'_>) -> Option<&'static str> {
 /// The error when no seed has returned the cluster view. It names the wrong setting, if there is one.
 fn connect_error(attempts: u32, faults: &SeedFaults<'_>) -> Error {
     let last = format_seed_faults(faults);
-    match wrong_setting(faults) {
+    match find_wrong_setting(faults) {
         Some(field) if cfg!(feature = "tls") => Error::Config { field, reason: last },
         Some(field) => Error::Config { field, reason: format!("{last}; {NO_TLS}") },
         None => Error::Unavailable { attempts, last },
@@ -590,7 +602,7 @@ fn format_seed_faults(faults: &SeedFaults<'_>) -> String {
 
 /// Describes a fault, with its code only if a node sent one.
 fn describe_fault(fault: &AttemptFailure) -> String {
-    if fault.is_answer() && fault.cause != FailureCause::Malformed {
+    if fault.has_response() && fault.cause != FailureCause::Malformed {
         fault.describe()
     } else {
         fault.message.clone()
@@ -598,7 +610,7 @@ fn describe_fault(fault: &AttemptFailure) -> String {
 }
 
 /// A lane for each address that the configuration names.
-fn create_seed_lanes(shared: &Arc<ClientContext>) -> Result<Vec<Arc<NodeSendQueue>>, Error> {
+fn create_seed_queues(shared: &Arc<SharedClientContext>) -> Result<Vec<Arc<NodeSendQueue>>, Error> {
     let mut seeds: Vec<Arc<NodeSendQueue>> = Vec::new();
     let refused = |reason| Error::Config { field: "seeds", reason };
     for seed in &shared.config.seeds {
@@ -607,7 +619,7 @@ fn create_seed_lanes(shared: &Arc<ClientContext>) -> Result<Vec<Arc<NodeSendQueu
             let advice = if cfg!(feature = "tls") { advice } else { NO_TLS };
             return Err(refused(format!("{seed} needs TLS; {advice}")));
         }
-        let address = bare_address(seed).map_err(refused)?;
+        let address = strip_url_scheme(seed).map_err(refused)?;
         if !seeds.iter().any(|lane| lane.address() == address) {
             seeds.push(Arc::new(NodeSendQueue::new(address, shared.clone())));
         }
@@ -618,10 +630,10 @@ fn create_seed_lanes(shared: &Arc<ClientContext>) -> Result<Vec<Arc<NodeSendQueu
 /// Fetches the view from the lanes that `next` yields, starting each once another has answered or [`HEDGE_DELAY`] has passed.
 /// Returns the first view that `accept` takes.
 async fn fetch_hedged(
-    shared: &ClientContext,
+    shared: &SharedClientContext,
     mut next: impl FnMut() -> Option<Arc<NodeSendQueue>>,
-    mut accept: impl FnMut(&NodeSendQueue, Result<Cluster, AttemptFailure>) -> Option<Cluster>,
-) -> Option<Cluster> {
+    mut accept: impl FnMut(&NodeSendQueue, Result<ClusterTopology, AttemptFailure>) -> Option<ClusterTopology>,
+) -> Option<ClusterTopology> {
     let mut pending = FuturesUnordered::new();
     loop {
         let answer = match next() {
@@ -639,9 +651,12 @@ async fn fetch_hedged(
     }
 }
 
-async fn fetch_cluster_view(lane: &NodeSendQueue, shared: &ClientContext) -> Result<Cluster, AttemptFailure> {
+async fn fetch_cluster_view(
+    lane: &NodeSendQueue,
+    shared: &SharedClientContext,
+) -> Result<ClusterTopology, AttemptFailure> {
     let timing = AttemptTiming::new(shared.answer_timeout(), Duration::ZERO, None);
     let request =
-        Request::new(DEFAULT_SPACE, timing.deadline, shared.random.request_id(), Operation::Cluster);
-    lane.send(request, timing, || {}).await?.try_into().map_err(AttemptFailure::malformed)
+        Request::new(DEFAULT_SPACE, timing.deadline, shared.random.new_request_id(), Operation::Cluster);
+    lane.send(request, timing, || {}).await?.try_into().map_err(AttemptFailure::malformed_response)
 }

@@ -6,8 +6,8 @@ mod scan;
 mod sequence;
 mod state;
 
-pub use scan::{DraftScan, KeyValue};
-pub use sequence::NumberedKey;
+pub use scan::{DraftScanBuilder, KeyValue};
+pub use sequence::PendingSequenceKey;
 
 use crate::fence::Fence;
 use crate::operation::{Value, copy_to_bytes};
@@ -17,7 +17,7 @@ use crate::{Client, Error};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::{KeyExpiry, LeaseId, WritePrecondition};
-use state::{BufferedWrite, DraftState, Precondition};
+use state::{BufferedWrite, DraftPrecondition, DraftState};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -41,13 +41,13 @@ impl Draft {
     /// # Errors
     /// As [`Client::get`](crate::Client::get). Propagate the error from the closure.
     pub fn get(&self, key: impl AsRef<[u8]>) -> BoxFuture<'static, Result<Option<Bytes>, Error>> {
-        let (draft, key) = (self.clone(), self.key(key));
+        let (draft, key) = (self.clone(), self.qualify_key(key));
         Box::pin(async move {
             loop {
                 if let Some(value) = lock(&draft.state).value(&key) {
                     return Ok(value);
                 }
-                draft.load(&key).await?;
+                draft.read_into_read_set(&key).await?;
             }
         })
     }
@@ -71,7 +71,7 @@ impl Draft {
     /// Adds `value` to the end of the value of `key` at the commit; an absent key counts as empty. The key keeps its lease or TTL.
     /// The transaction reads the key and writes its whole value.
     pub fn append(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        lock(&self.state).append(self.key(key), value.as_ref());
+        lock(&self.state).append(self.qualify_key(key), value.as_ref());
     }
 
     /// Removes `key` at the commit, if it exists.
@@ -82,13 +82,13 @@ impl Draft {
     /// Commits only if `expect` holds for the stored `key`. Otherwise the transaction fails with [`Error::VersionMismatch`]
     /// and is not retried.
     pub fn when(&self, key: impl AsRef<[u8]>, expect: WritePrecondition) {
-        lock(&self.state).preconditions.push(Precondition::Key(self.key(key), expect));
+        lock(&self.state).preconditions.push(DraftPrecondition::Key(self.qualify_key(key), expect));
     }
 
     /// Commits only while the holder of `fence` has its lock. Otherwise the transaction fails with
     /// [`Code::LeaseEnded`](crate::Code::LeaseEnded) and does not run again.
     pub fn when_held(&self, fence: &Fence) {
-        lock(&self.state).preconditions.push(Precondition::Held(fence.clone()));
+        lock(&self.state).preconditions.push(DraftPrecondition::Held(fence.clone()));
     }
 
     /// Commits only while `lease` is alive. Otherwise the transaction fails with [`Code::LeaseEnded`](crate::Code::LeaseEnded).
@@ -96,22 +96,22 @@ impl Draft {
         lock(&self.state).leases.insert(lease);
     }
 
-    fn key(&self, key: impl AsRef<[u8]>) -> Key {
+    fn qualify_key(&self, key: impl AsRef<[u8]>) -> Key {
         Key { space: self.client.options.space.clone(), key: copy_to_bytes(key) }
     }
 
     fn write(&self, key: impl AsRef<[u8]>, write: BufferedWrite) {
-        lock(&self.state).writes.insert(self.key(key), write);
+        lock(&self.state).writes.insert(self.qualify_key(key), write);
     }
 
     /// Reads a key from the cluster, without making it part of the transaction.
-    async fn fetch(&self, Key { space, key }: &Key) -> Result<Option<Value>, Error> {
+    async fn fetch_untracked(&self, Key { space, key }: &Key) -> Result<Option<Value>, Error> {
         self.client.linearizable_in(space.clone()).get(key).await
     }
 
     /// Adds a key to the read set. Of two concurrent reads of one key, the first answer counts.
-    async fn load(&self, key: &Key) -> Result<(), Error> {
-        let found = self.fetch(key).await.inspect_err(|_| self.note_failed_read())?;
+    async fn read_into_read_set(&self, key: &Key) -> Result<(), Error> {
+        let found = self.fetch_untracked(key).await.inspect_err(|_| self.note_failed_read())?;
         lock(&self.state).reads.entry(key.clone()).or_insert(found);
         Ok(())
     }

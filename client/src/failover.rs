@@ -2,9 +2,9 @@
 //!
 //! It resends a request that may have taken effect only if its [`RetryPolicy`] allows that.
 
-use crate::directory::{RoutingTarget, TriedNodes};
+use crate::directory::{NodePreference, TriedNodes};
 use crate::fault::{AttemptFailure, FailureCause};
-use crate::health::AwaitedResponse;
+use crate::health::ResponseWaitKind;
 use crate::lane::{ANSWER_GRACE, AttemptTiming, NodeSendQueue};
 use crate::{Client, Error};
 use proto::request::{Operation, Reply, Request};
@@ -62,10 +62,11 @@ impl Client {
         retry: RetryPolicy,
         deadline: Instant,
     ) -> Result<Reply, Error> {
-        let (space, request_id) = (self.options.space.checked_name()?, self.core.shared.random.request_id());
+        let (space, request_id) =
+            (self.options.space.checked_name()?, self.core.shared.random.new_request_id());
         // Only a service's own node grants it the higher limits of a transaction.
         let pinned =
-            self.core.directory.local_lane().filter(|_| matches!(operation, Operation::Transaction(_)));
+            self.core.directory.local_queue().filter(|_| matches!(operation, Operation::Transaction(_)));
         let request =
             &Request { trace: self.options.trace(), ..Request::new(space, deadline, request_id, operation) };
         let attempt = |lane| async move {
@@ -74,11 +75,11 @@ impl Client {
             let request = Request { deadline: timing.deadline.into_std(), ..request.clone() };
             lane.send(request, timing, || {}).await
         };
-        self.failover(retry, deadline, attempt).await
+        self.run_with_failover(retry, deadline, attempt).await
     }
 
     /// Runs `attempt` on one node after another, until it succeeds or `retry` and `deadline` allow no further one.
-    pub(crate) async fn failover<T, F>(
+    pub(crate) async fn run_with_failover<T, F>(
         &self,
         retry: RetryPolicy,
         deadline: Instant,
@@ -98,7 +99,7 @@ impl Client {
         let mut is_unsettled = false;
         let mut next = None;
         while is_long_poll || Instant::now() < deadline {
-            let lane = next.take().unwrap_or_else(|| directory.pick_node(RoutingTarget::Any, &tried, spin));
+            let lane = next.take().unwrap_or_else(|| directory.pick_node(NodePreference::Any, &tried, spin));
             tried.add(&lane);
             attempts += 1;
             let fault = match attempt(lane.clone()).await {
@@ -107,7 +108,7 @@ impl Client {
             };
             // Only a service's own node creates a missing space for it.
             let lacks_space = fault.code == Code::UnknownSpace && fault.outcome == FailureOutcome::None;
-            next = directory.local_lane().filter(|_| lacks_space && !lane.is_local()).cloned();
+            next = directory.local_queue().filter(|_| lacks_space && !lane.is_local()).cloned();
             match fault.cause {
                 _ if next.is_some() => continue,
                 FailureCause::NotFound if !is_read => return Err(Error::NotFound),
@@ -119,7 +120,7 @@ impl Client {
             is_unsettled |= fault.outcome == FailureOutcome::Unknown
                 && matches!(retry, RetryPolicy::Idempotent | RetryPolicy::Never);
             may_recover |= fault.retryable;
-            let has_untried = directory.has_untried(&tried);
+            let has_untried = directory.has_untried_node(&tried);
             // Another node may have a later build or more services.
             let may_retry = if fault.cause == FailureCause::UnknownPath {
                 may_recover || has_untried
@@ -160,10 +161,10 @@ impl Client {
             let timing = AttemptTiming::new(
                 left().min(shared.answer_timeout()),
                 Duration::ZERO,
-                Some(AwaitedResponse::REPLY),
+                Some(ResponseWaitKind::REPLY),
             );
             if let Err(fault) = lane.send_http(LIVENESS_PATH, None, None, timing).await
-                && !fault.is_answer()
+                && !fault.has_response()
             {
                 return Err(AttemptFailure::not_sent(format!("liveness check failed: {}", fault.message)));
             }
@@ -173,10 +174,10 @@ impl Client {
             |most| AttemptTiming::new(left().min(most), ANSWER_GRACE, lane.wait_for_reply(Duration::ZERO));
         Ok(match retry {
             RetryPolicy::EachNodeOnce => {
-                AttemptTiming { wait: Some(AwaitedResponse::REPLY), ..within(attempt_timeout) }
+                AttemptTiming { wait: Some(ResponseWaitKind::REPLY), ..within(attempt_timeout) }
             }
             RetryPolicy::LongPoll(wait) => {
-                let wait_kind = AwaitedResponse::LongPoll { keep_alive_at: Arc::default() };
+                let wait_kind = ResponseWaitKind::LongPoll { keep_alive_at: Arc::default() };
                 AttemptTiming::new(
                     WATCH_START_TIME,
                     wait + LONG_POLL_GRACE - WATCH_START_TIME,

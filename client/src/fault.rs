@@ -55,18 +55,18 @@ pub(crate) enum FailureCause {
 
 /// The body of a refusal, `application/problem+json`.
 #[derive(Deserialize)]
-struct ProblemDetails {
+struct ProblemDetailsJson {
     code: String,
     #[serde(default)]
     detail: String,
     retryable: bool,
-    #[serde(with = "ProblemOutcome")]
+    #[serde(with = "ProblemOutcomeJson")]
     outcome: FailureOutcome,
 }
 
 #[derive(Deserialize)]
 #[serde(remote = "FailureOutcome", rename_all = "lowercase")]
-enum ProblemOutcome {
+enum ProblemOutcomeJson {
     None,
     Unknown,
 }
@@ -74,15 +74,15 @@ enum ProblemOutcome {
 impl AttemptFailure {
     /// The attempt never left this process.
     pub(crate) fn not_sent(message: impl Into<String>) -> Self {
-        Self::transport(FailureOutcome::None, message.into())
+        Self::transport_failure(FailureOutcome::None, message.into())
     }
 
     /// The attempt may have reached a node, and no valid reply came back.
     pub(crate) fn no_answer(message: impl Into<String>) -> Self {
-        Self::transport(FailureOutcome::Unknown, message.into())
+        Self::transport_failure(FailureOutcome::Unknown, message.into())
     }
 
-    fn transport(outcome: FailureOutcome, message: String) -> Self {
+    fn transport_failure(outcome: FailureOutcome, message: String) -> Self {
         Self {
             code: Code::Unavailable,
             outcome,
@@ -96,20 +96,20 @@ impl AttemptFailure {
     }
 
     /// A response with status 200 cannot be decoded.
-    pub(crate) fn malformed(why: impl ToString) -> Self {
+    pub(crate) fn malformed_response(why: impl ToString) -> Self {
         Self { cause: FailureCause::Malformed, ..Self::no_answer(why.to_string()) }
     }
 
     /// The node answered this item of a batch with an error.
     pub(crate) fn from_reply_error(error: proto::Error) -> Self {
-        let (retryable, fault) = (error.retryable(), Self::transport(error.outcome, error.message));
+        let (retryable, fault) = (error.retryable(), Self::transport_failure(error.outcome, error.message));
         Self { retryable, code: error.code, node_failed: false, cause: FailureCause::Rejection, ..fault }
     }
 
     /// The node rejected a whole request. A rejection without details, such as a proxy's, counts as having no effect only if
     /// its status shows that the request was not processed.
     pub(crate) fn from_rejection(response: &Response) -> Self {
-        let fault = match serde_json::from_slice::<ProblemDetails>(&response.body) {
+        let fault = match serde_json::from_slice::<ProblemDetailsJson>(&response.body) {
             Ok(problem) => Self::from_problem(response.status, problem),
             Err(_) => {
                 let message = format!("unexplained status {}", response.status);
@@ -130,15 +130,15 @@ impl AttemptFailure {
     /// The client's own node refused a whole request. The caller sees the same as over HTTP.
     pub(crate) fn from_local_rejection(error: proto::Error) -> Self {
         let (code, retryable) = (error.code.to_string(), error.retryable());
-        let problem = ProblemDetails { code, detail: error.message, retryable, outcome: error.outcome };
+        let problem = ProblemDetailsJson { code, detail: error.message, retryable, outcome: error.outcome };
         Self::from_problem(error.code.http_status(), problem)
     }
 
     fn from_problem(
         status: u16,
-        ProblemDetails { code, detail, retryable, outcome }: ProblemDetails,
+        ProblemDetailsJson { code, detail, retryable, outcome }: ProblemDetailsJson,
     ) -> Self {
-        let fault = Self::transport(outcome, format!("status {status}: {detail}"));
+        let fault = Self::transport_failure(outcome, format!("status {status}: {detail}"));
         let fault = Self { code: parse_error_code(&code, retryable), retryable, ..fault }.with_status(status);
         Self { cause: if code == UNKNOWN_PATH { FailureCause::UnknownPath } else { fault.cause }, ..fault }
     }
@@ -154,7 +154,7 @@ impl AttemptFailure {
     }
 
     /// Whether the node responded at all.
-    pub(crate) fn is_answer(&self) -> bool {
+    pub(crate) fn has_response(&self) -> bool {
         !matches!(
             self.cause,
             FailureCause::NoResponse | FailureCause::ConnectionRefused | FailureCause::Tls(_)

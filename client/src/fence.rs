@@ -2,7 +2,7 @@
 
 use crate::Error;
 use crate::operation::copy_to_bytes;
-use crate::space::Space;
+use crate::space::SelectedSpaceName;
 use proto::request::QualifiedKey;
 use proto::{Code, Revision, Version, WritePrecondition};
 
@@ -11,7 +11,7 @@ use proto::{Code, Revision, Version, WritePrecondition};
 /// ([`Draft::when_held`](crate::Draft::when_held)) commits only while that holder has the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
-    pub(crate) space: Space,
+    pub(crate) space: SelectedSpaceName,
     /// The holder's key.
     pub(crate) key: String,
     /// The revision at which the holder created its key.
@@ -20,12 +20,12 @@ pub struct Fence {
 
 impl Fence {
     /// The holder's key, and the precondition on it.
-    pub(crate) fn condition(&self) -> (QualifiedKey<Space>, WritePrecondition) {
+    pub(crate) fn condition(&self) -> (QualifiedKey<SelectedSpaceName>, WritePrecondition) {
         let key = QualifiedKey { space: self.space.clone(), key: copy_to_bytes(&self.key) };
         (key, WritePrecondition::Exactly { version: Version(1), revision: Revision(self.token) })
     }
 
-    pub(crate) fn lost(&self) -> Error {
+    pub(crate) fn lock_lost_error(&self) -> Error {
         let Self { key, token, .. } = self;
         Error::rejected(
             Code::LeaseEnded,

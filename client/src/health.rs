@@ -71,7 +71,7 @@ struct NodeHealthState {
 
 /// What a request waits for, which decides what counts as a heartbeat.
 #[derive(Clone, Debug)]
-pub(crate) enum AwaitedResponse {
+pub(crate) enum ResponseWaitKind {
     /// A reply that is due at once. Any response of the node counts; the request is not abandoned before `at_least`.
     Reply { at_least: Duration },
     /// The next event of a stream. Any response of the node counts.
@@ -80,7 +80,7 @@ pub(crate) enum AwaitedResponse {
     LongPoll { keep_alive_at: Arc<Mutex<Option<Instant>>> },
 }
 
-impl AwaitedResponse {
+impl ResponseWaitKind {
     /// A reply that may be abandoned as soon as its node is silent.
     pub(crate) const REPLY: Self = Self::Reply { at_least: Duration::ZERO };
 }
@@ -116,9 +116,9 @@ impl NodeHealth {
     }
 
     /// Records a keep-alive of a long poll.
-    pub(crate) fn record_keep_alive(&self, wait: Option<&AwaitedResponse>) {
+    pub(crate) fn record_keep_alive(&self, wait: Option<&ResponseWaitKind>) {
         self.record_answer();
-        if let Some(AwaitedResponse::LongPoll { keep_alive_at }) = wait {
+        if let Some(ResponseWaitKind::LongPoll { keep_alive_at }) = wait {
             *lock(keep_alive_at) = Some(Instant::now());
         }
     }
@@ -134,7 +134,7 @@ impl NodeHealth {
     pub(crate) fn is_silent(self: &Arc<Self>) -> bool {
         let is_silent = self.state().is_silent;
         if is_silent {
-            self.probe();
+            self.start_probe();
         }
         is_silent
     }
@@ -152,11 +152,11 @@ impl NodeHealth {
     }
 
     /// Awaits `answer`, unless the detector finds the node silent first.
-    pub(crate) async fn unless_silent<T, E: From<TransportError>>(
+    pub(crate) async fn await_unless_silent<T, E: From<TransportError>>(
         self: &Arc<Self>,
         answer: impl Future<Output = Result<T, E>>,
         began: Instant,
-        wait: Option<&AwaitedResponse>,
+        wait: Option<&ResponseWaitKind>,
     ) -> Result<T, E> {
         let Some(wait) = wait else { return answer.await };
         tokio::select! {
@@ -170,18 +170,18 @@ impl NodeHealth {
     pub(crate) async fn wait_until_silent(
         self: &Arc<Self>,
         began: Instant,
-        wait: &AwaitedResponse,
+        wait: &ResponseWaitKind,
     ) -> TransportError {
         let (quiet_max, at_least) = match wait {
-            AwaitedResponse::Reply { at_least } => (self.detector.step, *at_least),
-            AwaitedResponse::Event | AwaitedResponse::LongPoll { .. } => {
+            ResponseWaitKind::Reply { at_least } => (self.detector.step, *at_least),
+            ResponseWaitKind::Event | ResponseWaitKind::LongPoll { .. } => {
                 (KEEP_ALIVE_INTERVAL + self.detector.step, Duration::ZERO)
             }
         };
         loop {
             let quiet_since = self.last_heartbeat(wait).map_or(began, |sign| sign.max(began));
             sleep_until(quiet_since + quiet_max).await;
-            if self.stays_quiet(wait, quiet_since, quiet_since + at_least).await {
+            if self.probe_for_silence(wait, quiet_since, quiet_since + at_least).await {
                 lock(&self.state).is_silent = true;
                 tracing::debug!(address = %self.address, "node is silent; avoiding it until it is ready");
                 return TransportError::NoAnswer(format!(
@@ -193,9 +193,9 @@ impl NodeHealth {
     }
 
     /// Probes until the node responds after `since` (false), or has not by `earliest` while another node has (true).
-    async fn stays_quiet(
+    async fn probe_for_silence(
         self: &Arc<Self>,
-        wait: &AwaitedResponse,
+        wait: &ResponseWaitKind,
         since: Instant,
         earliest: Instant,
     ) -> bool {
@@ -212,24 +212,24 @@ impl NodeHealth {
                 None if now >= probed_at + step => self.probe_witnesses(),
                 _ => {}
             }
-            self.probe();
+            self.start_probe();
             sleep(step / 2).await;
         }
         false
     }
 
-    fn last_heartbeat(&self, wait: &AwaitedResponse) -> Option<Instant> {
+    fn last_heartbeat(&self, wait: &ResponseWaitKind) -> Option<Instant> {
         match wait {
-            AwaitedResponse::LongPoll { keep_alive_at } => {
+            ResponseWaitKind::LongPoll { keep_alive_at } => {
                 lock(keep_alive_at).or_else(|| self.state().last_heartbeat(wait))
             }
-            AwaitedResponse::Reply { .. } | AwaitedResponse::Event => self.state().last_heartbeat(wait),
+            ResponseWaitKind::Reply { .. } | ResponseWaitKind::Event => self.state().last_heartbeat(wait),
         }
     }
 
     /// Whether another node could serve the request, by a probe that began no earlier than `since`. A late answer to an older
     /// request would not show that this node is the slower one.
-    fn has_witness(&self, wait: &AwaitedResponse, since: Instant) -> bool {
+    fn has_witness(&self, wait: &ResponseWaitKind, since: Instant) -> bool {
         let mut others = self.other_nodes().into_iter().map(|other| other.state());
         others.any(|other| other.answered_probe_began.min(other.last_heartbeat(wait)) >= Some(since))
     }
@@ -237,7 +237,7 @@ impl NodeHealth {
     fn probe_witnesses(&self) {
         let mut others = self.other_nodes();
         others.sort_by_cached_key(|other| !other.is_responsive());
-        others.iter().take(WITNESSES_MAX).for_each(Self::probe);
+        others.iter().take(WITNESSES_MAX).for_each(Self::start_probe);
     }
 
     fn other_nodes(&self) -> Vec<Arc<Self>> {
@@ -246,7 +246,7 @@ impl NodeHealth {
     }
 
     /// Starts a probe, unless one is in flight or began less than a step ago.
-    fn probe(self: &Arc<Self>) {
+    fn start_probe(self: &Arc<Self>) {
         let (began, time_max) = (Instant::now(), self.detector.abandon_timeout());
         {
             let mut state = lock(&self.state);
@@ -260,7 +260,7 @@ impl NodeHealth {
 
     async fn run_probe(self: Arc<Self>, began: Instant, time_max: Duration) {
         let FailureDetector { transport, random, step, .. } = &*self.detector;
-        let (address, request_id) = (&self.address, random.request_id());
+        let (address, request_id) = (&self.address, random.new_request_id());
         let request = Request { address, path: PROBE_PATH, body: None, request_id, timeout: time_max };
         let response = timeout(time_max, transport.send(request)).await;
         let (mut state, now) = (lock(&self.state), Some(Instant::now()));
@@ -283,10 +283,10 @@ impl NodeHealth {
 }
 
 impl NodeHealthState {
-    fn last_heartbeat(&self, wait: &AwaitedResponse) -> Option<Instant> {
+    fn last_heartbeat(&self, wait: &ResponseWaitKind) -> Option<Instant> {
         match wait {
-            AwaitedResponse::Reply { .. } | AwaitedResponse::Event => self.answered_at,
-            AwaitedResponse::LongPoll { .. } => self.ready_at,
+            ResponseWaitKind::Reply { .. } | ResponseWaitKind::Event => self.answered_at,
+            ResponseWaitKind::LongPoll { .. } => self.ready_at,
         }
     }
 }

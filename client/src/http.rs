@@ -36,7 +36,7 @@ type Chunk = Result<Bytes, TransportError>;
 /// A pool of HTTP connections to nodes. Every pool is a [`Transport`].
 pub trait ConnectionPool: Debug + Send + Sync + 'static {
     /// Sends a `POST` if there is a body, else a `GET`. Returns the head of the response and the chunks of its body.
-    fn open(
+    fn start_request(
         &self,
         address: &str,
         path: &str,
@@ -72,7 +72,7 @@ impl<P: ConnectionPool> Transport for P {
         path: &'a str,
     ) -> BoxFuture<'a, Result<StreamingResponse, TransportError>> {
         Box::pin(async move {
-            let (head, chunks) = self.open(address, path, HeaderMap::new(), None).await?;
+            let (head, chunks) = self.start_request(address, path, HeaderMap::new(), None).await?;
             Ok((head.status, chunks.boxed()))
         })
     }
@@ -86,7 +86,7 @@ async fn send_and_read(
     on_chunk: &(dyn Fn() + Sync),
 ) -> Result<Response, TransportError> {
     let headers = request_headers(&request, trace.as_ref());
-    let (head, chunks) = pool.open(request.address, request.path, headers, request.body).await?;
+    let (head, chunks) = pool.start_request(request.address, request.path, headers, request.body).await?;
     let (mut chunks, mut body) = (pin!(chunks), BytesMut::new());
     while let Some(chunk) = chunks.try_next().await? {
         on_chunk();

@@ -14,11 +14,11 @@ pub(crate) use send::AttemptTiming;
 
 use crate::fault::{AttemptFailure, FailureCause};
 use crate::health::{FailureDetector, NodeHealth};
-use crate::operation::{Operation, OperationReply};
-use crate::principal::Principal;
+use crate::operation::{InternalReply, Operation};
+use crate::principal::AuditPrincipal;
 use crate::random::ClientRng;
-use crate::read_your_writes::latest_of_each_shard;
-use crate::space::Space;
+use crate::read_your_writes::latest_token_per_shard;
+use crate::space::SelectedSpaceName;
 use crate::sync::lock;
 use crate::transport::{LocalTransport, Transport};
 use crate::{Config, Error};
@@ -66,7 +66,7 @@ const SUSPECT_MAX: Duration = Duration::from_secs(5);
 
 /// The state that all lanes share.
 #[derive(Debug)]
-pub(crate) struct ClientContext {
+pub(crate) struct SharedClientContext {
     pub(crate) config: Config,
     /// The cluster's last known limits.
     pub(crate) limits: Mutex<Limits>,
@@ -84,7 +84,7 @@ pub(crate) struct ClientContext {
 pub(crate) struct CallAttempt {
     pub(crate) operation: Operation,
     /// The space of its keys.
-    pub(crate) space: Space,
+    pub(crate) space: SelectedSpaceName,
     /// For writes.
     pub(crate) stamp: Option<SessionStamp>,
     /// For reads.
@@ -94,7 +94,7 @@ pub(crate) struct CallAttempt {
     /// The call's trace context.
     pub(crate) trace: Option<TraceContext>,
     /// For writes to an audited space. A batch has one for all its attempts.
-    pub(crate) principal: Option<Principal>,
+    pub(crate) principal: Option<AuditPrincipal>,
     pub(crate) deadline: Instant,
     /// Starts as `WAITING`, which is the default.
     pub(crate) state: AtomicU8,
@@ -126,7 +126,7 @@ type AttemptResult = Result<AttemptReply, AttemptFailure>;
 /// A reply, and whether it was forwarded.
 #[derive(Debug)]
 pub(crate) struct AttemptReply {
-    pub(crate) answered: OperationReply,
+    pub(crate) answered: InternalReply,
     /// The node forwarded part of the batch.
     pub(crate) forwarded: bool,
 }
@@ -148,7 +148,7 @@ impl QueuedAttempt {
 #[derive(Debug)]
 pub(crate) struct NodeSendQueue {
     address: String,
-    shared: Arc<ClientContext>,
+    shared: Arc<SharedClientContext>,
     pub(crate) health: Arc<NodeHealth>,
     state: Mutex<SendQueueState>,
 }
@@ -172,7 +172,7 @@ struct SendQueueState {
 }
 
 impl NodeSendQueue {
-    pub(crate) fn new(address: String, shared: Arc<ClientContext>) -> Self {
+    pub(crate) fn new(address: String, shared: Arc<SharedClientContext>) -> Self {
         let state = SendQueueState {
             waiting: VecDeque::new(),
             drivers: 0,
@@ -215,7 +215,7 @@ impl NodeSendQueue {
 
     /// Reserves a sender task if another batch may be sent and no sender is about to send one.
     #[must_use = "start it once the lane's lock is released"]
-    fn reserve_sender(self: &Arc<Self>, state: &mut SendQueueState) -> Option<BatchSender> {
+    fn reserve_sender(self: &Arc<Self>, state: &mut SendQueueState) -> Option<BatchSenderTask> {
         if !state.can_send_batch()
             || state.gathering > 0
             || state.drivers >= self.shared.config.batches_per_node
@@ -224,7 +224,7 @@ impl NodeSendQueue {
         }
         state.drivers += 1;
         state.gathering += 1;
-        Some(BatchSender { lane: self.clone(), stage: BatchSenderPhase::Gathering })
+        Some(BatchSenderTask { lane: self.clone(), stage: BatchSenderPhase::Gathering })
     }
 
     /// Records whether the node is serving; if not, other nodes are preferred for a while. Called once per message, so a
@@ -246,11 +246,11 @@ impl NodeSendQueue {
     /// for a limited time, and deadlines keep retries within it.
     fn next_batch(&self, state: &mut SendQueueState) -> Vec<QueuedAttempt> {
         let now = Instant::now();
-        let mut batch = PendingBatch::new(self.shared.limits().batch_bytes_max, state.items_max);
+        let mut batch = BatchBuilder::new(self.shared.limits().batch_bytes_max, state.items_max);
         if !state.can_send_batch() {
             return batch.items;
         }
-        while let Some(waiting) = state.waiting.pop_front_if(|waiting| batch.fits(&waiting.attempt)) {
+        while let Some(waiting) = state.waiting.pop_front_if(|waiting| batch.has_room_for(&waiting.attempt)) {
             if now < waiting.attempt.deadline && waiting.attempt.claim_for_batch() {
                 batch.add(waiting);
             }
@@ -260,21 +260,21 @@ impl NodeSendQueue {
 
     /// Sends a batch and answers its attempts. `when_slow` as in [`send`](Self::send).
     async fn send_batch(&self, batch: Vec<QueuedAttempt>, when_slow: impl FnOnce()) {
-        let (request_id, time) = (self.shared.random.request_id(), self.batch_timeout(&batch));
-        let message = encode(&batch, request_id, time);
-        let after = latest_of_each_shard(batch.iter().filter_map(|waiting| waiting.attempt.seen));
+        let (request_id, time) = (self.shared.random.new_request_id(), self.batch_timeout(&batch));
+        let message = encode_batch(&batch, request_id, time);
+        let after = latest_token_per_shard(batch.iter().filter_map(|waiting| waiting.attempt.seen));
         let timing = AttemptTiming::new(time, ANSWER_GRACE, self.wait_for_reply(Duration::ZERO));
         let CallAttempt { space, principal, .. } = &*batch[0].attempt;
         let operation = request::Operation::Batch { message, after };
         let request = Request {
-            trace: trace_of(&batch),
+            trace: batch_trace(&batch),
             ..Request::new(space.name(), timing.deadline, request_id, operation)
         };
-        let reply = Principal::scope(principal.clone(), self.send(request, timing, when_slow)).await;
-        match reply.and_then(|reply| reply.try_into().map_err(AttemptFailure::malformed)) {
+        let reply = AuditPrincipal::scope(principal.clone(), self.send(request, timing, when_slow)).await;
+        match reply.and_then(|reply| reply.try_into().map_err(AttemptFailure::malformed_response)) {
             Ok(answer) => self.dispatch_replies(batch, &answer, request_id),
             Err(fault) => {
-                if fault.is_answer() {
+                if fault.has_response() {
                     self.record_availability(fault.code != Code::Timeout);
                 }
                 self.fail_batch(batch, fault, request_id);
@@ -315,7 +315,7 @@ impl NodeSendQueue {
         drop(state);
         for (waiting, answer) in batch.into_iter().zip(answers) {
             let verdict = match answer {
-                Ok(reply) => OperationReply::from_wire(&waiting.attempt.operation, reply)
+                Ok(reply) => InternalReply::from_wire(&waiting.attempt.operation, reply)
                     .map(|answered| AttemptReply { answered, forwarded })
                     .ok_or_else(|| AttemptFailure::no_answer("answer is of another kind than its operation")),
                 Err(error) => Err(AttemptFailure::from_reply_error(error)),
@@ -363,7 +363,7 @@ impl SendQueueState {
 }
 
 /// Sends batches until none may be sent.
-struct BatchSender {
+struct BatchSenderTask {
     lane: Arc<NodeSendQueue>,
     stage: BatchSenderPhase,
 }
@@ -378,7 +378,7 @@ enum BatchSenderPhase {
     Ended,
 }
 
-impl BatchSender {
+impl BatchSenderTask {
     async fn run(mut self) {
         loop {
             self.yield_to_fill_batch().await;
@@ -428,7 +428,7 @@ impl BatchSender {
 
     /// Moves to `stage` and returns a new sender if another batch may now be sent.
     #[must_use = "start it once the lane's lock is released"]
-    fn transition(&mut self, state: &mut SendQueueState, stage: BatchSenderPhase) -> Option<BatchSender> {
+    fn transition(&mut self, state: &mut SendQueueState, stage: BatchSenderPhase) -> Option<BatchSenderTask> {
         std::mem::replace(&mut self.stage, stage).release_counts(state);
         match self.stage {
             BatchSenderPhase::Gathering => state.gathering += 1,
@@ -440,7 +440,7 @@ impl BatchSender {
 }
 
 /// Starts a sender task. Do not hold the lane's lock: a runtime that is shutting down drops the task at once, which takes it.
-fn spawn_sender(driver: Option<BatchSender>) {
+fn spawn_sender(driver: Option<BatchSenderTask>) {
     if let Some(driver) = driver {
         tokio::spawn(driver.run());
     }
@@ -457,7 +457,7 @@ impl BatchSenderPhase {
 }
 
 /// Releases the sender's slot even if its runtime shuts down.
-impl Drop for BatchSender {
+impl Drop for BatchSenderTask {
     fn drop(&mut self) {
         let mut state = lock(&self.lane.state);
         match std::mem::replace(&mut self.stage, BatchSenderPhase::Ended) {
@@ -471,7 +471,7 @@ impl Drop for BatchSender {
 }
 
 /// A batch that is being filled.
-struct PendingBatch {
+struct BatchBuilder {
     items: Vec<QueuedAttempt>,
     bytes_left: usize,
     items_left: usize,
@@ -479,13 +479,13 @@ struct PendingBatch {
     consistency: Option<Consistency>,
 }
 
-impl PendingBatch {
+impl BatchBuilder {
     fn new(bytes_max: usize, items_max: usize) -> Self {
         Self { items: Vec::new(), bytes_left: bytes_max, items_left: items_max, consistency: None }
     }
 
     /// Whether `attempt` may join; the first one always may.
-    fn fits(&self, attempt: &CallAttempt) -> bool {
+    fn has_room_for(&self, attempt: &CallAttempt) -> bool {
         let mixed = matches!((self.consistency, attempt.consistency), (Some(ours), Some(its)) if ours != its);
         let crowded = attempt.seen.is_some() && self.items.len() >= SEEN_MAX;
         let full = self.items_left == 0 || attempt.operation.batch_bytes() > self.bytes_left || crowded;
@@ -511,14 +511,14 @@ fn transfer_time(bytes: usize) -> Duration {
 }
 
 /// A batch's trace: the first sampled one, or else the first.
-fn trace_of(batch: &[QueuedAttempt]) -> Option<TraceContext> {
+fn batch_trace(batch: &[QueuedAttempt]) -> Option<TraceContext> {
     let mut traces = batch.iter().filter_map(|waiting| waiting.attempt.trace.as_ref());
     let first = traces.next()?;
     let sampled = if first.is_sampled { None } else { traces.find(|trace| trace.is_sampled) };
     Some(sampled.unwrap_or(first).clone())
 }
 
-fn encode(batch: &[QueuedAttempt], request_id: u128, timeout: Duration) -> Bytes {
+fn encode_batch(batch: &[QueuedAttempt], request_id: u128, timeout: Duration) -> Bytes {
     let items = batch.iter().map(|waiting| {
         let CallAttempt { operation, stamp, .. } = &*waiting.attempt;
         Item { stamp: *stamp, operation: operation.as_wire() }
@@ -536,7 +536,7 @@ fn encode(batch: &[QueuedAttempt], request_id: u128, timeout: Duration) -> Bytes
     Bytes::from(bytes)
 }
 
-impl ClientContext {
+impl SharedClientContext {
     /// The longest wait for one reply from a node.
     pub(crate) fn answer_timeout(&self) -> Duration {
         self.config.attempt_timeout + ANSWER_GRACE

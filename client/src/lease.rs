@@ -3,11 +3,11 @@
 use crate::failover::RetryPolicy;
 use crate::fault::FailureCause;
 use crate::lane::AttemptTiming;
-use crate::operation::{self, OperationKind, OperationReply, copy_to_bytes, unexpected_reply};
-use crate::space::Space;
+use crate::operation::{self, InternalOperation, InternalReply, copy_to_bytes, unexpected_reply};
+use crate::space::SelectedSpaceName;
 use crate::{Client, Error};
 use bytes::Bytes;
-use proto::request::{LeaseRequest, LeaseView, Operation, Request, item};
+use proto::request::{LeaseRequest, LeaseTtlStatus, Operation, Request, item};
 use proto::{DEFAULT_SPACE, LeaseCommand, LeaseId};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -59,7 +59,7 @@ impl Client {
     /// # Errors
     /// [`Error::NotFound`] if the lease has expired or was revoked; [`Error::Unavailable`] or [`Error::Rejected`].
     pub async fn resume_lease(&self, lease: LeaseId) -> Result<Lease, Error> {
-        let client = self.linearizable_in(Space::default());
+        let client = self.linearizable_in(SelectedSpaceName::default());
         let mut lease =
             Lease { client, id: lease, ttl: Duration::ZERO, until: self.options.deadline_from_now() };
         lease.keep_alive().await?;
@@ -72,16 +72,17 @@ impl Client {
     /// # Errors
     /// As [`look`](Self::look).
     pub async fn lease_ttl(&self, address: &str, lease: LeaseId) -> Result<Option<LeaseTtl>, Error> {
-        let lane = self.core.directory.lane_at(address).await?;
+        let lane = self.core.directory.queue_for_address(address).await?;
         let timing = AttemptTiming::new(self.options.deadline, Duration::ZERO, None);
         let (request_id, operation) =
-            (self.core.shared.random.request_id(), Operation::Lease(LeaseRequest::Look(lease)));
+            (self.core.shared.random.new_request_id(), Operation::Lease(LeaseRequest::Look(lease)));
         match lane
             .send(Request::new(DEFAULT_SPACE, timing.deadline, request_id, operation), timing, || {})
             .await
         {
             Ok(reply) => {
-                let LeaseView { ttl_ms, left_ms, .. } = reply.try_into().map_err(Error::malformed_reply)?;
+                let LeaseTtlStatus { ttl_ms, left_ms, .. } =
+                    reply.try_into().map_err(Error::malformed_reply)?;
                 Ok(Some(LeaseTtl { ttl_ms, left_ms }))
             }
             Err(fault) if fault.cause == FailureCause::NotFound => Ok(None),
@@ -90,10 +91,11 @@ impl Client {
     }
 
     async fn grant_lease(&self, near: Option<Bytes>, ttl: Duration) -> Result<Lease, Error> {
-        let (mut client, began) = (self.linearizable_in(Space::default()), Instant::now());
+        let (mut client, began) = (self.linearizable_in(SelectedSpaceName::default()), Instant::now());
         let grant = LeaseRequest::Grant { ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX), near };
         // If the grant's reply is lost, the lease simply expires.
-        let LeaseView { lease, ttl_ms, .. } = client.send(Operation::Lease(grant), RetryPolicy::Safe).await?;
+        let LeaseTtlStatus { lease, ttl_ms, .. } =
+            client.send(Operation::Lease(grant), RetryPolicy::Safe).await?;
         let ttl = Duration::from_millis(ttl_ms);
         client.options.trace = None;
         Ok(Lease { client, id: lease, ttl, until: began + ttl })
@@ -134,7 +136,7 @@ impl Lease {
             Err(_) => {
                 let renew = Operation::Lease(LeaseRequest::KeepAlive(self.id));
                 let reply = client.send_until(renew, RetryPolicy::SafeWithin(timeout), deadline).await?;
-                Duration::from_millis(LeaseView::try_from(reply).map_err(Error::malformed_reply)?.ttl_ms)
+                Duration::from_millis(LeaseTtlStatus::try_from(reply).map_err(Error::malformed_reply)?.ttl_ms)
             }
         };
         self.until = began + self.ttl;
@@ -147,8 +149,8 @@ impl Lease {
         options.deadline = options.deadline.min(timeout);
         let key = core.key_in_shard(self.id.shard()).ok_or(Error::NotFound)?;
         let renew = item::Operation::Lease { key, word: LeaseCommand::KeepAlive(self.id) };
-        match core.call(operation::Operation(OperationKind::Item(renew)), &options).await? {
-            OperationReply::LeaseRenewed(ttl) => Ok(ttl),
+        match core.call(operation::Operation(InternalOperation::Item(renew)), &options).await? {
+            InternalReply::LeaseRenewed(ttl) => Ok(ttl),
             other => unexpected_reply(&other),
         }
     }
@@ -161,7 +163,7 @@ impl Lease {
     pub async fn revoke(self) -> Result<(), Error> {
         match self.client.send(Operation::Lease(LeaseRequest::Revoke(self.id)), RetryPolicy::Idempotent).await
         {
-            Ok(LeaseView { .. }) | Err(Error::NotFound) => Ok(()),
+            Ok(LeaseTtlStatus { .. }) | Err(Error::NotFound) => Ok(()),
             Err(error) => Err(error),
         }
     }

@@ -125,7 +125,7 @@ pub use bytes::Bytes;
 pub use client::Client;
 pub use config::{ATTEMPT_TIMEOUT_MAX, Config, DEADLINE_MAX};
 pub use credentials::Credentials;
-pub use draft::{Draft, DraftScan, KeyValue, NumberedKey};
+pub use draft::{Draft, DraftScanBuilder, KeyValue, PendingSequenceKey};
 pub use error::Error;
 pub use fence::Fence;
 #[cfg(not(feature = "tls"))]
@@ -134,21 +134,21 @@ pub use http::hyper_pool::Http;
 pub use http::reqwest_pool::Http;
 pub use lease::{Lease, LeaseTtl};
 pub use operation::{Deleted, Operation, Reply, Value, Written};
-pub use principal::Principal;
+pub use principal::AuditPrincipal;
 pub use proto::request::item::Record;
-pub use proto::request::{Cluster, Group, LastChange, Node};
+pub use proto::request::{ClusterTopology, LastChangeRecord, TopologyGroup, TopologyNode};
 pub use proto::{
     Code, Consistency, FailureOutcome, GroupId, LeaseId, Limits, NodeId, Revision, SCANNED_KEYS_MAX, ShardId,
     Version, WritePrecondition,
 };
-pub use recipes::{Election, Held, Holder, Lock};
+pub use recipes::{Election, Held, HolderInfo, Lock};
 pub use scan::{PAGE_BYTES, PAGE_RECORDS, Page, Range, Scan};
 pub use seeds::IntoSeeds;
 pub use sequence::Numbered;
 pub use session::{IDLE_MAX, WINDOW};
-pub use time::{ClusterTime, TimeSource};
+pub use time::{ClusterTime, ClusterTimeSource};
 pub use tls_mismatch::TlsMismatch;
-pub use topics::{Delivery, Message, Published, Subscription};
+pub use topics::{Message, MessageOrLoss, Published, Subscription};
 pub use traces::{ParseTraceContextError, TraceContext};
 pub use transaction::{Transacted, Transaction};
 pub use transport::{
@@ -160,6 +160,7 @@ pub use watch::{Change, ChangeKind, Changes, Watch, WatchTarget};
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    FailureOutcome as Outcome, ParseTraceContextError as NoContext, StreamingResponse as Listening,
-    TlsMismatch as Misfit, WatchTarget as Watched, WritePrecondition as Expect,
+    ClusterTopology as Cluster, FailureOutcome as Outcome, ParseTraceContextError as NoContext,
+    StreamingResponse as Listening, TlsMismatch as Misfit, TopologyGroup as Group, TopologyNode as Node,
+    WatchTarget as Watched, WritePrecondition as Expect,
 };

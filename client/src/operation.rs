@@ -10,11 +10,11 @@ const OVERHEAD_BYTES: usize = 64;
 
 /// One operation of a batch. Clones share their bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Operation(pub(crate) OperationKind);
+pub struct Operation(pub(crate) InternalOperation);
 
 /// The batch items that nodes also build, plus the reverse scan that only clients send.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum OperationKind {
+pub(crate) enum InternalOperation {
     Item(Item),
     Last { prefix: Bytes, before: Option<Bytes>, limit: u32, bytes_max: u32 },
 }
@@ -22,17 +22,21 @@ pub(crate) enum OperationKind {
 impl Operation {
     /// Reads a value.
     pub fn get(key: impl AsRef<[u8]>) -> Self {
-        Self(OperationKind::Item(Item::Get { key: copy_to_bytes(key) }))
+        Self(InternalOperation::Item(Item::Get { key: copy_to_bytes(key) }))
     }
 
     /// Creates or replaces a value if `expect` holds.
     pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, expect: WritePrecondition) -> Self {
-        Self(OperationKind::Item(Item::Put { key: copy_to_bytes(key), value: copy_to_bytes(value), expect }))
+        Self(InternalOperation::Item(Item::Put {
+            key: copy_to_bytes(key),
+            value: copy_to_bytes(value),
+            expect,
+        }))
     }
 
     /// Appends to a value if `expect` holds; an absent key counts as empty.
     pub fn append(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, expect: WritePrecondition) -> Self {
-        Self(OperationKind::Item(Item::Append {
+        Self(InternalOperation::Item(Item::Append {
             key: copy_to_bytes(key),
             value: copy_to_bytes(value),
             expect,
@@ -41,13 +45,13 @@ impl Operation {
 
     /// Removes a key if `expect` holds.
     pub fn delete(key: impl AsRef<[u8]>, expect: WritePrecondition) -> Self {
-        Self(OperationKind::Item(Item::Delete { key: copy_to_bytes(key), expect }))
+        Self(InternalOperation::Item(Item::Delete { key: copy_to_bytes(key), expect }))
     }
 
     pub(crate) fn as_wire(&self) -> proto::Operation<'_> {
         match &self.0 {
-            OperationKind::Item(item) => item.to_wire(),
-            OperationKind::Last { prefix, before, limit, bytes_max } => proto::Operation::Last {
+            InternalOperation::Item(item) => item.to_wire(),
+            InternalOperation::Last { prefix, before, limit, bytes_max } => proto::Operation::Last {
                 prefix,
                 before: before.as_deref(),
                 limit: *limit,
@@ -60,9 +64,8 @@ impl Operation {
     /// batch.
     pub(crate) fn batch_bytes(&self) -> usize {
         let page = match self.0 {
-            OperationKind::Item(Item::Scan { bytes_max, .. }) | OperationKind::Last { bytes_max, .. } => {
-                bytes_max as usize
-            }
+            InternalOperation::Item(Item::Scan { bytes_max, .. })
+            | InternalOperation::Last { bytes_max, .. } => bytes_max as usize,
             _ => 0,
         };
         OVERHEAD_BYTES + page + self.as_wire().payload_bytes()
@@ -125,13 +128,13 @@ pub enum Reply {
 
 /// Any reply, including those that public batches cannot request. `LeaseRenewed` holds the lease's TTL.
 #[derive(Debug)]
-pub(crate) enum OperationReply {
+pub(crate) enum InternalReply {
     Item(Reply),
     Page { records: Vec<Record>, more: bool },
     LeaseRenewed(Duration),
 }
 
-impl OperationReply {
+impl InternalReply {
     /// The shard's revision after a write.
     pub(crate) fn revision(&self) -> Option<Revision> {
         match self {
@@ -165,7 +168,7 @@ impl OperationReply {
     }
 }
 
-/// Panics on a reply that [`OperationReply::from_wire`] has already ruled out.
+/// Panics on a reply that [`InternalReply::from_wire`] has already ruled out.
 pub(crate) fn unexpected_reply(answer: &impl std::fmt::Debug) -> ! {
     unreachable!("an answer of another kind is a fault of its attempt: {answer:?}")
 }

@@ -6,17 +6,17 @@
 use std::sync::Arc;
 
 tokio::task_local! {
-    static PRINCIPAL: Option<Principal>;
+    static PRINCIPAL: Option<AuditPrincipal>;
 }
 
 /// A token's name, and the spaces in which writes are recorded under it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Principal {
+pub struct AuditPrincipal {
     name: Arc<str>,
     audited_spaces: Arc<[String]>,
 }
 
-impl Principal {
+impl AuditPrincipal {
     /// The caller `name`, on a node that audits writes to `audited_spaces`.
     pub fn new(name: &str, audited_spaces: Arc<[String]>) -> Self {
         Self { name: name.into(), audited_spaces }

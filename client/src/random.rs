@@ -19,11 +19,11 @@ impl ClientRng {
     }
 
     /// A new session's id: 128 random bits, so that no two clients ever share one.
-    pub(crate) fn client_id(&self) -> ClientId {
+    pub(crate) fn new_client_id(&self) -> ClientId {
         ClientId(lock(&self.0).random())
     }
 
-    pub(crate) fn request_id(&self) -> u128 {
+    pub(crate) fn new_request_id(&self) -> u128 {
         lock(&self.0).random()
     }
 

@@ -5,7 +5,7 @@
 
 use crate::Error;
 use crate::sync::lock;
-use crate::wire::token_list;
+use crate::wire::join_tokens;
 use proto::{Code, Revision, ShardId, WriteToken};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ pub(crate) enum WriteWatermark {
 
 /// The latest write of a client in each shard.
 #[derive(Debug, Default)]
-pub(crate) struct WriteTracker(Mutex<WriteTrackerState>);
+pub(crate) struct LatestWriteTracker(Mutex<WriteTrackerState>);
 
 #[derive(Debug, Default)]
 struct WriteTrackerState {
@@ -30,7 +30,7 @@ struct WriteTrackerState {
     transactions: u64,
 }
 
-impl WriteTracker {
+impl LatestWriteTracker {
     /// A tracker that starts with the writes named by `tokens`.
     pub(crate) fn new(tokens: &str) -> Result<Self, Error> {
         let bad = || Error::rejected(Code::BadRequest, format!("no tokens of writes: {tokens:?}"));
@@ -73,7 +73,7 @@ impl WriteTracker {
             WriteWatermark::Transaction(_) => None,
         };
         let seen = lock(&self.0).marks.iter().map(token).collect::<Option<Vec<_>>>()?;
-        Some(token_list(&seen))
+        Some(join_tokens(&seen))
     }
 }
 
@@ -85,7 +85,7 @@ fn raise_watermark(marks: &mut BTreeMap<ShardId, WriteWatermark>, (shard, revisi
 }
 
 /// The latest of `tokens` for each shard, in the order of the shards.
-pub(crate) fn latest_of_each_shard(tokens: impl Iterator<Item = WriteToken>) -> Vec<WriteToken> {
+pub(crate) fn latest_token_per_shard(tokens: impl Iterator<Item = WriteToken>) -> Vec<WriteToken> {
     let mut tokens: Vec<_> = tokens.collect();
     tokens.sort_unstable_by_key(|token| (token.shard, Reverse(token.revision)));
     tokens.dedup_by_key(|token| token.shard);
@@ -105,20 +105,20 @@ mod tests {
     /// The latest write of each shard counts, in whatever order writes are recorded, and its token is sent once.
     #[test]
     fn the_latest_write_counts() {
-        let following = WriteTracker::new("7-12, 3-5,7-9,").unwrap();
+        let following = LatestWriteTracker::new("7-12, 3-5,7-9,").unwrap();
         assert_eq!((following.watermark(SHARD), following.watermark(ShardId(1))), (revision(12), None));
         following.record_write(SHARD, Revision(20), None);
         following.record_write(SHARD, Revision(15), None);
         assert_eq!(following.tokens().unwrap(), "3-5,7-20");
         let seen = ["7-2", "3-5", "7-1"].map(|token| token.parse().unwrap());
-        assert_eq!(token_list(&latest_of_each_shard(seen.into_iter())), "3-5,7-2");
-        assert_eq!(latest_of_each_shard(std::iter::empty()), []);
+        assert_eq!(join_tokens(&latest_token_per_shard(seen.into_iter())), "3-5,7-2");
+        assert_eq!(latest_token_per_shard(std::iter::empty()), []);
     }
 
     /// After a transaction, only a write that began later gives the revision that a replica must have applied.
     #[test]
     fn transactions_hide_revisions() {
-        let following = WriteTracker::default();
+        let following = LatestWriteTracker::default();
         let before = following.watermark(SHARD);
         following.record_transaction([SHARD]);
         following.record_write(SHARD, Revision(4), before);
@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn other_texts_are_refused() {
         for bad in ["7-", "7:1"] {
-            assert!(WriteTracker::new(bad).unwrap_err().to_string().contains(bad), "{bad}");
+            assert!(LatestWriteTracker::new(bad).unwrap_err().to_string().contains(bad), "{bad}");
         }
     }
 }

@@ -32,10 +32,10 @@ mod wait_queue;
 mod wakeups;
 
 pub use barrier::Barrier;
-pub use claims::{Claim, claims};
-pub use defaults::{TTL_DEFAULT, whoami};
+pub use claims::{ClaimInfo, claims};
+pub use defaults::{TTL_DEFAULT, default_holder_name};
 pub use election::Election;
-pub use held::{Held, Holder};
+pub use held::{Held, HolderInfo};
 pub use lock::Lock;
 pub use queue::{ClaimedItem, Queue};
 pub use rw_lock::RwLock;

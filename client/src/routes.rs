@@ -18,7 +18,7 @@ impl Client {
     pub async fn look(&self, address: &str, path: &str) -> Result<Bytes, Error> {
         check_path(path)?;
         self.within_deadline(async {
-            let lane = self.core.directory.lane_at(address).await?;
+            let lane = self.core.directory.queue_for_address(address).await?;
             let timing = AttemptTiming::new(self.core.shared.answer_timeout(), Duration::ZERO, None);
             lane.send_http(path, None, None, timing).await.map_err(AttemptFailure::into_error)
         })
@@ -29,7 +29,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Rejected`] if a node rejects the request or none serves the path; [`Error::Unavailable`] if none responds.
-    pub async fn look_anywhere(&self, path: &str) -> Result<Bytes, Error> {
+    pub async fn get_from_any_node(&self, path: &str) -> Result<Bytes, Error> {
         check_path(path)?;
         self.within_deadline(self.send_http(path, None, RetryPolicy::EachNodeOnce)).await
     }
@@ -55,7 +55,7 @@ impl Client {
         retry: RetryPolicy,
     ) -> Result<Bytes, Error> {
         let (deadline, body) = (self.options.deadline_from_now(), &body);
-        self.failover(retry, deadline, |lane| async move {
+        self.run_with_failover(retry, deadline, |lane| async move {
             let timing = self.start_attempt(&lane, retry, deadline).await?;
             lane.send_http(path, body.clone(), body.as_ref().and_then(|_| self.options.trace()), timing).await
         })

@@ -1,7 +1,7 @@
 //! Scans keys in order, page by page. Each page is a separate read: a key changed between pages may appear in either state,
 //! but no key appears twice and no key that exists throughout is missed.
 
-use crate::operation::{Operation, OperationKind, OperationReply, copy_to_bytes};
+use crate::operation::{InternalOperation, InternalReply, Operation, copy_to_bytes};
 use crate::{Client, Error};
 use bytes::Bytes;
 use futures_util::Stream;
@@ -77,7 +77,7 @@ impl Client {
         limit: u32,
     ) -> Result<Page, Error> {
         let bytes_max = self.page_bytes_max(PAGE_BYTES);
-        self.read_page(OperationKind::Last {
+        self.read_page(InternalOperation::Last {
             prefix: copy_to_bytes(prefix),
             before: before.map(copy_to_bytes),
             limit,
@@ -91,8 +91,8 @@ impl Client {
         wanted.min(u32::try_from(self.core.shared.limits().batch_bytes_max).unwrap_or(u32::MAX))
     }
 
-    async fn read_page(&self, kind: OperationKind) -> Result<Page, Error> {
-        let OperationReply::Page { records, more } = self.core.call(Operation(kind), &self.options).await?
+    async fn read_page(&self, kind: InternalOperation) -> Result<Page, Error> {
+        let InternalReply::Page { records, more } = self.core.call(Operation(kind), &self.options).await?
         else {
             unreachable!("an answer of another kind is a fault of its attempt")
         };
@@ -124,7 +124,7 @@ impl Scan {
         }
         let bytes_max = self.client.page_bytes_max(page_bytes);
         let scan = item::Operation::Scan { prefix, start, after, limit, bytes_max };
-        let page = self.client.read_page(OperationKind::Item(scan)).await?;
+        let page = self.client.read_page(InternalOperation::Item(scan)).await?;
         if !self.is_in_order(&page.records) {
             return Err(Error::unavailable("page is out of order"));
         }

@@ -22,19 +22,19 @@ pub trait IntoSeeds<Form> {
 
 /// The `Form` of one address.
 #[derive(Debug)]
-pub enum Single {}
+pub enum SingleSeedMarker {}
 
 /// The `Form` of a list that yields `&&str`.
 #[derive(Debug)]
-pub enum BorrowedStrs {}
+pub enum StrRefListMarker {}
 
 /// The `Form` of a list that yields `SocketAddr`.
 #[derive(Debug)]
-pub enum Sockets {}
+pub enum SocketListMarker {}
 
 /// The `Form` of a list that yields `&SocketAddr`.
 #[derive(Debug)]
-pub enum BorrowedSockets {}
+pub enum SocketRefListMarker {}
 
 // `Form` is the item type here, because programs name it: `Client::connect::<String>([])`.
 impl<S: Into<String>, I: IntoIterator<Item = S>> IntoSeeds<S> for I {
@@ -43,43 +43,43 @@ impl<S: Into<String>, I: IntoIterator<Item = S>> IntoSeeds<S> for I {
     }
 }
 
-impl<'a, 'b: 'a, I: IntoIterator<Item = &'a &'b str>> IntoSeeds<BorrowedStrs> for I {
+impl<'a, 'b: 'a, I: IntoIterator<Item = &'a &'b str>> IntoSeeds<StrRefListMarker> for I {
     fn into_seeds(self) -> Vec<String> {
         to_strings(self)
     }
 }
 
-impl<I: IntoIterator<Item = SocketAddr>> IntoSeeds<Sockets> for I {
+impl<I: IntoIterator<Item = SocketAddr>> IntoSeeds<SocketListMarker> for I {
     fn into_seeds(self) -> Vec<String> {
         to_strings(self)
     }
 }
 
-impl<'a, I: IntoIterator<Item = &'a SocketAddr>> IntoSeeds<BorrowedSockets> for I {
+impl<'a, I: IntoIterator<Item = &'a SocketAddr>> IntoSeeds<SocketRefListMarker> for I {
     fn into_seeds(self) -> Vec<String> {
         to_strings(self)
     }
 }
 
-impl IntoSeeds<Single> for &str {
+impl IntoSeeds<SingleSeedMarker> for &str {
     fn into_seeds(self) -> Vec<String> {
         to_strings(self.split(',').map(str::trim).filter(|address| !address.is_empty()))
     }
 }
 
-impl IntoSeeds<Single> for &String {
+impl IntoSeeds<SingleSeedMarker> for &String {
     fn into_seeds(self) -> Vec<String> {
         self.as_str().into_seeds()
     }
 }
 
-impl IntoSeeds<Single> for String {
+impl IntoSeeds<SingleSeedMarker> for String {
     fn into_seeds(self) -> Vec<String> {
         self.as_str().into_seeds()
     }
 }
 
-impl IntoSeeds<Single> for SocketAddr {
+impl IntoSeeds<SingleSeedMarker> for SocketAddr {
     fn into_seeds(self) -> Vec<String> {
         vec![self.to_string()]
     }

@@ -49,9 +49,9 @@ impl SessionTable {
 
     /// Opens a write on `shard`, waiting while the session's window is full. The write is open until the guard
     /// is dropped.
-    pub(crate) async fn open(&self, shard: ShardId, random: &ClientRng) -> OpenWriteGuard {
+    pub(crate) async fn open_write(&self, shard: ShardId, random: &ClientRng) -> OpenWriteGuard {
         loop {
-            let session = self.current(shard, random);
+            let session = self.current_session(shard, random);
             // A closed window means that the session was superseded while we waited.
             let begun = match session.window.acquire().await {
                 Ok(place) => session.next_stamp().inspect(|_| place.forget()),
@@ -64,11 +64,11 @@ impl SessionTable {
     }
 
     /// The shard's session that takes new writes.
-    fn current(&self, shard: ShardId, random: &ClientRng) -> Arc<Session> {
+    fn current_session(&self, shard: ShardId, random: &ClientRng) -> Arc<Session> {
         let mut slot = lock(&self.0[shard.0 as usize]);
         match &*slot {
             Some(session) if session.accepts_writes() => session.clone(),
-            _ => slot.insert(Arc::new(Session::new(random.client_id()))).clone(),
+            _ => slot.insert(Arc::new(Session::new(random.new_client_id()))).clone(),
         }
     }
 }
@@ -80,11 +80,11 @@ struct Session {
     /// One permit for each sequence that may still be handed out: `lowest_open + WINDOW - next` of them. Closed
     /// when the session takes no new writes.
     window: Semaphore,
-    state: Mutex<SessionWindow>,
+    state: Mutex<SessionSequenceWindow>,
 }
 
 #[derive(Debug)]
-struct SessionWindow {
+struct SessionSequenceWindow {
     /// The sequence of the next write; from 1, never goes back.
     next: u64,
     /// `1 <= lowest_open <= next`; every sequence below it is closed.
@@ -99,8 +99,13 @@ struct SessionWindow {
 
 impl Session {
     fn new(client: ClientId) -> Self {
-        let state =
-            SessionWindow { next: 1, lowest_open: 1, closed: BTreeSet::new(), confirmed: None, lost: false };
+        let state = SessionSequenceWindow {
+            next: 1,
+            lowest_open: 1,
+            closed: BTreeSet::new(),
+            confirmed: None,
+            lost: false,
+        };
         Self { client, window: Semaphore::new(WINDOW as usize), state: Mutex::new(state) }
     }
 
@@ -133,13 +138,13 @@ impl Session {
         Some((stamp, Instant::now()))
     }
 
-    fn close(&self, sequence: u64) {
-        let advanced = lock(&self.state).close(sequence);
+    fn close_sequence(&self, sequence: u64) {
+        let advanced = lock(&self.state).close_sequence(sequence);
         self.window.add_permits(advanced);
     }
 }
 
-impl SessionWindow {
+impl SessionSequenceWindow {
     /// Whether the server would accept the next stamp: it creates the session, or was confirmed lately.
     fn server_would_accept(&self) -> bool {
         let confirmed_lately = self.confirmed.is_some_and(|at| at.elapsed() < IDLE_MAX);
@@ -147,7 +152,7 @@ impl SessionWindow {
     }
 
     /// Closes a sequence and returns by how much the lowest open one advanced.
-    fn close(&mut self, sequence: u64) -> usize {
+    fn close_sequence(&mut self, sequence: u64) -> usize {
         assert!(sequence >= self.lowest_open && sequence < self.next, "only an open write is closed");
         self.closed.insert(sequence);
         let before = self.lowest_open;
@@ -194,7 +199,7 @@ impl OpenWriteGuard {
 
 impl Drop for OpenWriteGuard {
     fn drop(&mut self) {
-        self.session.close(self.stamp.sequence.0);
+        self.session.close_sequence(self.stamp.sequence.0);
     }
 }
 
@@ -216,25 +221,25 @@ mod tests {
     #[tokio::test]
     async fn lowest_open_follows_the_oldest_open_write() {
         let (table, random) = table();
-        let first = table.open(SHARD, &random).await;
-        let second = table.open(SHARD, &random).await;
+        let first = table.open_write(SHARD, &random).await;
+        let second = table.open_write(SHARD, &random).await;
         assert_eq!((numbers(&first), numbers(&second)), ((1, 1), (2, 1)));
         second.confirm();
         drop(second);
-        let third = table.open(SHARD, &random).await;
+        let third = table.open_write(SHARD, &random).await;
         assert_eq!(numbers(&third), (3, 1));
         drop(first);
-        assert_eq!(numbers(&table.open(SHARD, &random).await), (4, 3));
+        assert_eq!(numbers(&table.open_write(SHARD, &random).await), (4, 3));
     }
 
     /// At most a window of writes runs ahead of the lowest open one; the next caller waits for it to close.
     #[tokio::test(start_paused = true)]
     async fn a_full_window_makes_callers_wait() {
         let (table, random) = table();
-        let next = || tokio::time::timeout(Duration::from_secs(1), table.open(SHARD, &random));
+        let next = || tokio::time::timeout(Duration::from_secs(1), table.open_write(SHARD, &random));
         let mut open = Vec::new();
         for _ in 0..WINDOW {
-            open.push(table.open(SHARD, &random).await);
+            open.push(table.open_write(SHARD, &random).await);
         }
         open[0].confirm();
         assert!(next().await.is_err());
@@ -249,10 +254,10 @@ mod tests {
     #[tokio::test]
     async fn an_unconfirmed_session_is_superseded() {
         let (table, random) = table();
-        let first = table.open(SHARD, &random).await;
-        let second = table.open(SHARD, &random).await;
+        let first = table.open_write(SHARD, &random).await;
+        let second = table.open_write(SHARD, &random).await;
         drop(first);
-        let third = table.open(SHARD, &random).await;
+        let third = table.open_write(SHARD, &random).await;
         assert_ne!(third.stamp.client, second.stamp.client);
         assert_eq!(numbers(&third), (1, 1));
         assert!(!second.is_lost(), "what is under way in the old session may still be retried");
@@ -266,12 +271,12 @@ mod tests {
             ticket.confirm();
             ticket.stamp
         };
-        let first = stamp(table.open(SHARD, &random).await);
+        let first = stamp(table.open_write(SHARD, &random).await);
         tokio::time::advance(IDLE_MAX - Duration::from_secs(1)).await;
-        let second = stamp(table.open(SHARD, &random).await);
+        let second = stamp(table.open_write(SHARD, &random).await);
         assert_eq!((second.client, second.sequence.0, second.lowest_open.0), (first.client, 2, 2));
         tokio::time::advance(IDLE_MAX).await;
-        let third = stamp(table.open(SHARD, &random).await);
+        let third = stamp(table.open_write(SHARD, &random).await);
         assert_ne!(third.client, first.client);
         assert_eq!((third.sequence.0, third.lowest_open.0), (1, 1));
     }
@@ -282,9 +287,9 @@ mod tests {
         let (table, random) = table();
         let mut open = Vec::new();
         for _ in 0..WINDOW {
-            open.push(table.open(SHARD, &random).await);
+            open.push(table.open_write(SHARD, &random).await);
         }
-        let waiter = table.open(SHARD, &random);
+        let waiter = table.open_write(SHARD, &random);
         tokio::pin!(waiter);
         assert!(tokio::time::timeout(Duration::from_secs(1), waiter.as_mut()).await.is_err());
         open[7].mark_session_lost();

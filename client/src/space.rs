@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 /// A space; without a name it is `default`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Space(Option<Arc<str>>);
+pub(crate) struct SelectedSpaceName(Option<Arc<str>>);
 
-impl Space {
+impl SelectedSpaceName {
     pub(crate) fn named(name: &str) -> Self {
         Self((name != DEFAULT_SPACE).then(|| name.into()))
     }
@@ -37,10 +37,10 @@ mod tests {
     /// `default` is the space without a name, and no name leads to another path.
     #[test]
     fn names_are_checked() {
-        assert_eq!(Space::named("default"), Space::default());
+        assert_eq!(SelectedSpaceName::named("default"), SelectedSpaceName::default());
         for bad in ["", "..", "a/b", "a?b", "%2e", "A"] {
-            assert!(Space::named(bad).checked_name().is_err(), "{bad:?}");
+            assert!(SelectedSpaceName::named(bad).checked_name().is_err(), "{bad:?}");
         }
-        assert!(Space::named("a.b-c_7").checked_name().is_ok());
+        assert!(SelectedSpaceName::named("a.b-c_7").checked_name().is_ok());
     }
 }

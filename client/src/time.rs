@@ -21,7 +21,7 @@ pub struct ClusterTime {
 }
 
 /// Supplies [`Client::time`](crate::Client::time) without a request to a node; the service host uses it for its cache.
-pub trait TimeSource: fmt::Debug + Send + Sync + 'static {
+pub trait ClusterTimeSource: fmt::Debug + Send + Sync + 'static {
     /// The time, if it is known without waiting.
     fn cached(&self) -> Option<ClusterTime>;
 

@@ -15,14 +15,14 @@ impl Credentials {
         error: &reqwest::Error,
     ) -> Option<TlsMismatch> {
         if self.encrypts() {
-            return classify_handshake_error(tls_error(error)?);
+            return classify_handshake_error(find_tls_error(error)?);
         }
         if error.is_connect() || error.is_timeout() || error.is_builder() {
             return None;
         }
         // No request is sent: this client trusts no authority, so the handshake fails at the certificate.
         let refused = http.get(format!("https://{address}/healthz")).send().await.err()?;
-        matches!(tls_error(&refused)?, TlsError::General(_) | TlsError::InvalidCertificate(_))
+        matches!(find_tls_error(&refused)?, TlsError::General(_) | TlsError::InvalidCertificate(_))
             .then_some(TlsMismatch::Encrypted)
     }
 }
@@ -41,7 +41,7 @@ fn classify_handshake_error(error: &TlsError) -> Option<TlsMismatch> {
 }
 
 /// The TLS error within `error`, if any.
-fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a TlsError> {
+fn find_tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a TlsError> {
     let mut at = Some(error);
     while let Some(error) = at {
         // An I/O error's `source` skips the error that it wraps.

@@ -3,12 +3,12 @@
 
 use crate::failover::RetryPolicy;
 use crate::fault::{AttemptFailure, FailureCause};
-use crate::health::{AwaitedResponse, NodeHealth};
+use crate::health::{NodeHealth, ResponseWaitKind};
 use crate::lane::NodeSendQueue;
 use crate::operation::copy_to_bytes;
 use crate::transport::{Response, TransportError};
 use crate::wire::url_escape;
-use crate::{Client, Error, Node};
+use crate::{Client, Error, TopologyNode};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
@@ -57,7 +57,7 @@ pub struct Message {
 /// What a subscription receives: see [`Subscription::receive`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Delivery {
+pub enum MessageOrLoss {
     /// A message.
     Message(Message),
     /// The number of messages that were dropped, or removed by the topic's retention, before they could be delivered.
@@ -102,10 +102,10 @@ impl fmt::Debug for Subscription {
 }
 
 /// Ends the stream `pieces` once its node is silent.
-fn until_silent(pieces: ChunkStream, health: Arc<NodeHealth>) -> ChunkStream {
+fn end_when_silent(pieces: ChunkStream, health: Arc<NodeHealth>) -> ChunkStream {
     let (began, node) = (Instant::now(), health.clone());
     let pieces = pieces.inspect_ok(move |_| node.record_answer());
-    pieces.take_until(async move { health.wait_until_silent(began, &AwaitedResponse::Event).await }).boxed()
+    pieces.take_until(async move { health.wait_until_silent(began, &ResponseWaitKind::Event).await }).boxed()
 }
 
 impl Client {
@@ -194,8 +194,8 @@ impl Subscription {
     pub async fn next(&mut self) -> Result<Message, Error> {
         loop {
             match self.receive().await? {
-                Delivery::Message(message) => return Ok(message),
-                Delivery::Lost(count) => self.lost += count,
+                MessageOrLoss::Message(message) => return Ok(message),
+                MessageOrLoss::Lost(count) => self.lost += count,
             }
         }
     }
@@ -204,11 +204,11 @@ impl Subscription {
     ///
     /// # Errors
     /// As [`begin`](Self::begin).
-    pub async fn receive(&mut self) -> Result<Delivery, Error> {
+    pub async fn receive(&mut self) -> Result<MessageOrLoss, Error> {
         loop {
             self.begin().await?;
             match self.read_event().await {
-                Ok(Some(EventJson { lost: Some(count), .. })) => return Ok(Delivery::Lost(count)),
+                Ok(Some(EventJson { lost: Some(count), .. })) => return Ok(MessageOrLoss::Lost(count)),
                 Ok(Some(EventJson { topic: Some(topic), data, b64, reply, number, .. })) => {
                     let payload = match (data, b64) {
                         (Some(text), _) => text.into(),
@@ -216,7 +216,7 @@ impl Subscription {
                         (None, None) => Bytes::new(),
                     };
                     let lost = std::mem::take(&mut self.lost);
-                    return Ok(Delivery::Message(Message { topic, payload, reply, number, lost }));
+                    return Ok(MessageOrLoss::Message(Message { topic, payload, reply, number, lost }));
                 }
                 Ok(Some(EventJson { ended: None, .. })) => {}
                 Ok(_) | Err(_) => self.stream = None,
@@ -231,11 +231,12 @@ impl Subscription {
     /// [`Error::Indeterminate`] if the acknowledgement may have been recorded; [`Error::Unavailable`] or
     /// [`Error::Rejected`].
     pub async fn done(&self, message: &Message) -> Result<(), Error> {
-        let path = format!("/v1/pubsub/acks{}&number={}", self.query(), message.number.unwrap_or_default());
+        let path =
+            format!("/v1/pubsub/acks{}&number={}", self.query_string(), message.number.unwrap_or_default());
         self.client.send_http(&path, Some(Bytes::new()), RetryPolicy::Idempotent).await.map(drop)
     }
 
-    fn query(&self) -> String {
+    fn query_string(&self) -> String {
         let mut query = format!("?topic={}", url_escape(&self.topic));
         for (name, value) in [("group", &self.group), ("as", &self.name)] {
             if let Some(value) = value {
@@ -246,12 +247,12 @@ impl Subscription {
     }
 
     /// The next node in turn. Skips silent nodes, unless no other may serve topics.
-    async fn next_lane(&mut self, nodes: &[Node]) -> Option<Arc<NodeSendQueue>> {
+    async fn next_node_queue(&mut self, nodes: &[TopologyNode]) -> Option<Arc<NodeSendQueue>> {
         let directory = &self.client.core.directory;
         for node in nodes.iter().cycle().skip(self.turn % nodes.len().max(1)).take(nodes.len()) {
             self.turn += 1;
             // The node may have left the cluster meanwhile.
-            if let Ok(lane) = directory.lane_at(&node.http).await
+            if let Ok(lane) = directory.queue_for_address(&node.http).await
                 && (self.unserved > 0 || !directory.should_avoid(&lane))
             {
                 return Some(lane);
@@ -262,14 +263,16 @@ impl Subscription {
 
     async fn connect(&mut self) -> Result<(), Error> {
         let nodes = self.client.core.directory.cluster().nodes.clone();
-        let lane = self.next_lane(&nodes).await.ok_or_else(|| Error::unavailable("no node responds"))?;
+        let lane =
+            self.next_node_queue(&nodes).await.ok_or_else(|| Error::unavailable("no node responds"))?;
         let from = self.from.map(|from| format!("&from={from}")).unwrap_or_default();
         let prefetch = self.prefetch.map(|count| format!("&prefetch={count}")).unwrap_or_default();
-        let path = format!("/v1/pubsub/events{}{from}{prefetch}", self.query());
+        let path = format!("/v1/pubsub/events{}{from}{prefetch}", self.query_string());
         let listening = self.client.core.shared.transport.listen(lane.address(), &path);
-        let listening = lane.health.unless_silent(listening, Instant::now(), Some(&AwaitedResponse::REPLY));
+        let listening =
+            lane.health.await_unless_silent(listening, Instant::now(), Some(&ResponseWaitKind::REPLY));
         let (status, pieces) = listening.await.map_err(|error| Error::unavailable(error.to_string()))?;
-        let mut pieces = until_silent(pieces, lane.health.clone());
+        let mut pieces = end_when_silent(pieces, lane.health.clone());
         if status != 200 {
             let body = pieces.next().await.and_then(Result::ok).unwrap_or_default();
             let fault = AttemptFailure::from_rejection(&Response { status, body, ..Response::default() });

@@ -4,10 +4,10 @@
 use crate::failover::RetryPolicy;
 use crate::fence::Fence;
 use crate::operation::copy_to_bytes;
-use crate::space::{Space, check_name};
+use crate::space::{SelectedSpaceName, check_name};
 use crate::{Client, Error, Value};
 use proto::request::{self, KeyAction, KeyCondition, KeyReadResult, Operation, QualifiedKey, Reply};
-use proto::{Code, ExtendedReply, KeyExpiry, LEASE_TTL_MS_MAX, LeaseId, WritePrecondition};
+use proto::{Code, ExtendedTransactionReply, KeyExpiry, LEASE_TTL_MS_MAX, LeaseId, WritePrecondition};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -18,14 +18,14 @@ use tokio::time::Instant;
 pub struct Transaction {
     client: Client,
     /// The space of subsequent keys.
-    space: Space,
+    space: SelectedSpaceName,
     request: request::Transaction,
     /// Whether subsequent actions belong to the else branch.
     in_else_branch: bool,
 }
 
 /// A key with its space.
-pub(crate) type Key = QualifiedKey<Space>;
+pub(crate) type Key = QualifiedKey<SelectedSpaceName>;
 
 /// The result of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,11 +74,11 @@ impl Client {
         let retry =
             if then.is_empty() && otherwise.is_empty() { RetryPolicy::Safe } else { RetryPolicy::Never };
         let reply = self.send_until(Operation::Transaction(transaction), retry, deadline).await;
-        let reply = reply.map_err(explain_earlier_build)?;
+        let reply = reply.map_err(explain_unknown_extension)?;
         let held = matches!(
             reply,
             Reply::Transaction(request::TransactionResult { held: true, .. })
-                | Reply::Extended(ExtendedReply { held: true, .. })
+                | Reply::Extended(ExtendedTransactionReply { held: true, .. })
         );
         if let Some(following) = &self.options.following {
             following.record_transaction(if held { then } else { otherwise });
@@ -95,7 +95,7 @@ impl Client {
 impl Transaction {
     /// Sets the space of the keys in subsequent calls.
     pub fn space(self, name: impl AsRef<str>) -> Self {
-        Self { space: Space::named(name.as_ref()), ..self }
+        Self { space: SelectedSpaceName::named(name.as_ref()), ..self }
     }
 
     fn key(&self, key: impl AsRef<[u8]>) -> QualifiedKey {
@@ -188,7 +188,7 @@ pub(crate) fn ttl_to_expiry(ttl: Duration) -> KeyExpiry {
 }
 
 /// Explains the rejection from a node whose build does not know the message's extension.
-fn explain_earlier_build(error: Error) -> Error {
+fn explain_unknown_extension(error: Error) -> Error {
     match error {
         Error::Rejected { code: code @ Code::BadRequest, message } if message.ends_with("stray bytes") => {
             let why = "a node's build has no scans or sequences in transactions: upgrade all nodes, then run `flotilla upgrade finish`";

@@ -89,14 +89,14 @@ pub struct Watch {
     client: Client,
     watched: WatchTarget,
     token: String,
-    in_flight: Option<InflightPoll>,
+    in_flight: Option<InflightWatchPoll>,
 }
 
 /// A long poll for changes after the watch's token. It outlives a dropped call of `next`, so that a caller with a short timeout
 /// neither repeats the request nor restarts the wait for a keep-alive. The mutex only keeps [`Watch`] `Sync`.
-struct InflightPoll(Mutex<BoxFuture<'static, Result<request::WatchPollResult, Error>>>);
+struct InflightWatchPoll(Mutex<BoxFuture<'static, Result<request::WatchLongPollResult, Error>>>);
 
-impl fmt::Debug for InflightPoll {
+impl fmt::Debug for InflightWatchPoll {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("long poll")
     }
@@ -164,17 +164,17 @@ impl Watch {
 
     async fn long_poll(&mut self, wait: Duration) -> Result<Changes, Error> {
         let WatchTarget { keys, values } = &self.watched;
-        let InflightPoll(poll) = self.in_flight.get_or_insert_with(|| {
+        let InflightWatchPoll(poll) = self.in_flight.get_or_insert_with(|| {
             let token = (!self.token.is_empty()).then(|| copy_to_bytes(&self.token));
             let request = WatchRequest { watched: keys.clone(), values: *values, token, wait: Some(wait) };
             let client = self.client.clone();
             let poll =
                 async move { client.send(Operation::Watch(request), RetryPolicy::LongPoll(wait)).await };
-            InflightPoll(Mutex::new(Box::pin(poll)))
+            InflightWatchPoll(Mutex::new(Box::pin(poll)))
         });
         let reply = poll_fn(|context| lock(poll).as_mut().poll(context)).await;
         self.in_flight = None;
-        let request::WatchPollResult { changes, compacted, token } = reply?;
+        let request::WatchLongPollResult { changes, compacted, token } = reply?;
         self.token = token;
         Ok(Changes {
             changes: changes.iter().map(|change| Change::new(change, *values)).collect(),

@@ -8,12 +8,12 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, PercentEncode, percent_encode};
 use proto::request::{
-    Cluster, EncodedBatchReply, Group, KeyAction, KeyChange, KeyCondition, KeyReadResult, LastChange,
-    LeaseRequest, LeaseView, Node, Operation, QualifiedKey, Reply, Request, SequencedKey, Transaction,
-    TransactionResult, WatchPollResult, WatchRequest, WatchTarget,
+    ClusterTopology, EncodedBatchReply, KeyAction, KeyChange, KeyCondition, KeyReadResult, LastChangeRecord,
+    LeaseRequest, LeaseTtlStatus, Operation, QualifiedKey, Reply, Request, SequencedKey, TopologyGroup,
+    TopologyNode, Transaction, TransactionResult, WatchLongPollResult, WatchRequest, WatchTarget,
 };
 use proto::{
-    Condition, ConditionCheck, DEFAULT_SPACE, Epoch, LeaseId, Limits, NodeId, QualifiedKeyRef,
+    Condition, ConditionPredicate, DEFAULT_SPACE, Epoch, LeaseId, Limits, NodeId, QualifiedKeyRef,
     RangeCondition, Revision, SequenceClaim, ShardId, TransactionAction, TransactionExtension,
     TransactionReadValue, TransactionReply, TransactionRequest, Version, WriteToken,
 };
@@ -35,7 +35,7 @@ pub(crate) struct EncodedHttpRequest {
 type Decoded = Result<Reply, Box<dyn std::error::Error>>;
 
 /// Encodes a request. Lease terms are left out: the client's methods set none.
-pub(crate) fn encode(request: &Request<'_>) -> EncodedHttpRequest {
+pub(crate) fn encode_request(request: &Request<'_>) -> EncodedHttpRequest {
     let get = |path: String, decode| EncodedHttpRequest { path: path.into(), body: None, decode };
     let post =
         |path: String, body, decode| EncodedHttpRequest { path: path.into(), body: Some(body), decode };
@@ -54,13 +54,14 @@ pub(crate) fn encode(request: &Request<'_>) -> EncodedHttpRequest {
             let path = match (request.space, &after[..]) {
                 (DEFAULT_SPACE, []) => "/v1/batch".into(),
                 (space, []) => format!("/v1/spaces/{space}/batch").into(),
-                (_, after) => format!("{}/batch?token={}", base(), token_list(after)).into(),
+                (_, after) => format!("{}/batch?token={}", base(), join_tokens(after)).into(),
             };
             EncodedHttpRequest { path, body: Some(message.clone()), decode: decode_batch }
         }
         Operation::Transaction(transaction) => {
             let body = encode_transaction(request, transaction, u32::try_from(timeout()).unwrap_or(u32::MAX));
-            let decode = if transaction.reliance.is_some() { decode_extended } else { decode_transacted };
+            let decode =
+                if transaction.reliance.is_some() { decode_extended_reply } else { decode_transacted };
             post(format!("{}/txn", base()), body.into(), decode)
         }
         Operation::Lease(LeaseRequest::Grant { ttl_ms, near }) => {
@@ -74,11 +75,11 @@ pub(crate) fn encode(request: &Request<'_>) -> EncodedHttpRequest {
         }
         Operation::PutNext { prefix, value, .. } => {
             let path = format!("{}/sequences/{}?timeout={}", base(), url_escape(prefix), timeout());
-            post(path, value.clone(), decode_numbered)
+            post(path, value.clone(), decode_numbered_put)
         }
         Operation::RaiseSequence { prefix, last } => {
             let body = json!({"prefix": STANDARD.encode(prefix), "b64": true, "last": last}).to_string();
-            post(format!("{}/sequences?timeout={}", base(), timeout()), body.into(), decode_raised)
+            post(format!("{}/sequences?timeout={}", base(), timeout()), body.into(), decode_raised_sequence)
         }
         Operation::Watch(WatchRequest { watched, values, token, wait }) => {
             let keys = match watched {
@@ -108,7 +109,7 @@ pub(crate) fn url_escape(bytes: &(impl AsRef<[u8]> + ?Sized)) -> PercentEncode<'
 }
 
 /// Joins tokens with commas.
-pub(crate) fn token_list(tokens: &[WriteToken]) -> String {
+pub(crate) fn join_tokens(tokens: &[WriteToken]) -> String {
     tokens.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
@@ -118,8 +119,8 @@ fn encode_transaction<'a>(request: &Request<'a>, transaction: &'a Transaction, d
         key: &of.key,
     };
     let condition = |(of, test): &'a (QualifiedKey, KeyCondition)| match test {
-        KeyCondition::Is(expect) => Condition { place: place(of), test: ConditionCheck::Is(*expect) },
-        KeyCondition::Holds(value) => Condition { place: place(of), test: ConditionCheck::Holds(value) },
+        KeyCondition::Is(expect) => Condition { place: place(of), test: ConditionPredicate::Is(*expect) },
+        KeyCondition::Holds(value) => Condition { place: place(of), test: ConditionPredicate::Holds(value) },
     };
     let action = |action: &'a KeyAction| match action {
         KeyAction::Get(of) => TransactionAction::Get(place(of)),
@@ -171,7 +172,7 @@ fn decode_transacted(response: Response) -> Decoded {
     }))
 }
 
-fn decode_extended(response: Response) -> Decoded {
+fn decode_extended_reply(response: Response) -> Decoded {
     Ok(Reply::Extended(proto::decode(&response.body)?))
 }
 
@@ -185,12 +186,12 @@ fn decode_lease(response: Response) -> Decoded {
         left_ms: u64,
     }
     let LeaseJson { lease, ttl_ms, left_ms } = from_slice(&response.body)?;
-    Ok(Reply::Lease(LeaseView { lease: LeaseId(lease), ttl_ms, left_ms }))
+    Ok(Reply::Lease(LeaseTtlStatus { lease: LeaseId(lease), ttl_ms, left_ms }))
 }
 
-fn decode_numbered(response: Response) -> Decoded {
+fn decode_numbered_put(response: Response) -> Decoded {
     #[derive(Deserialize)]
-    struct NumberedJson {
+    struct NumberedPutJson {
         key: String,
         #[serde(default)]
         b64: bool,
@@ -199,7 +200,7 @@ fn decode_numbered(response: Response) -> Decoded {
         #[serde(default)]
         length: u64,
     }
-    let NumberedJson { key, b64, number, revision, length } = from_slice(&response.body)?;
+    let NumberedPutJson { key, b64, number, revision, length } = from_slice(&response.body)?;
     Ok(Reply::Numbered(SequencedKey {
         key: decode_json_bytes(key, b64)?,
         number,
@@ -208,12 +209,12 @@ fn decode_numbered(response: Response) -> Decoded {
     }))
 }
 
-fn decode_raised(response: Response) -> Decoded {
+fn decode_raised_sequence(response: Response) -> Decoded {
     #[derive(Deserialize)]
-    struct RaisedJson {
+    struct RaisedSequenceJson {
         last: u64,
     }
-    Ok(Reply::Number(from_slice::<RaisedJson>(&response.body)?.last))
+    Ok(Reply::Number(from_slice::<RaisedSequenceJson>(&response.body)?.last))
 }
 
 fn decode_changes(response: Response) -> Decoded {
@@ -247,7 +248,7 @@ fn decode_changes(response: Response) -> Decoded {
     };
     let ChangesJson { changes, compacted, token } = from_slice(&response.body)?;
     let changes = changes.into_iter().map(change).collect::<Result<_, base64::DecodeError>>()?;
-    Ok(Reply::Changes(WatchPollResult { changes, compacted, token }))
+    Ok(Reply::Changes(WatchLongPollResult { changes, compacted, token }))
 }
 
 fn decode_last_change(response: Response) -> Decoded {
@@ -261,7 +262,7 @@ fn decode_last_change(response: Response) -> Decoded {
     }
     let LastChangeJson { who, at_ms, deleted, version, revision } = from_slice(&response.body)?;
     let version = (!deleted).then_some(Version(version));
-    Ok(Reply::LastChange(LastChange { token: who, at_ms, version, revision: Revision(revision) }))
+    Ok(Reply::LastChange(LastChangeRecord { token: who, at_ms, version, revision: Revision(revision) }))
 }
 
 fn decode_cluster(response: Response) -> Decoded {
@@ -302,10 +303,12 @@ fn decode_cluster(response: Response) -> Decoded {
         value_bytes_max: json.limits.value_bytes_max.unwrap_or(defaults.value_bytes_max),
         batch_bytes_max: json.limits.batch_bytes_max.unwrap_or(defaults.batch_bytes_max),
     };
-    let nodes = json.nodes.into_iter().map(|node| Node { id: NodeId(node.id), http: node.http }).collect();
-    let groups = json.groups.iter().map(|it| Group::new(it.id, it.leader, it.term, &it.replicas)).collect();
+    let nodes =
+        json.nodes.into_iter().map(|node| TopologyNode { id: NodeId(node.id), http: node.http }).collect();
+    let groups =
+        json.groups.iter().map(|it| TopologyGroup::new(it.id, it.leader, it.term, &it.replicas)).collect();
     let ClusterJson { cluster: name, epoch, shards, .. } = json;
-    let cluster = Cluster { name, epoch, shards, limits, nodes, groups, shard_groups: Vec::new() };
+    let cluster = ClusterTopology { name, epoch, shards, limits, nodes, groups, shard_groups: Vec::new() };
     Ok(Reply::Cluster(cluster.with_shard_ranges(&json.shard_groups)?))
 }
 
@@ -319,7 +322,7 @@ mod tests {
     use super::*;
     use proto::GroupId;
 
-    fn parse(json: &[u8]) -> Result<Cluster, String> {
+    fn parse(json: &[u8]) -> Result<ClusterTopology, String> {
         let reply = decode_cluster(Response { body: copy_to_bytes(json), ..Response::default() });
         Ok(reply.map_err(|error| error.to_string())?.try_into().expect("the reply is a cluster"))
     }
@@ -332,7 +335,7 @@ mod tests {
     #[test]
     fn parses_what_nodes_answer() {
         let cluster = parse(GOOD.as_bytes()).expect("a good description");
-        assert_eq!(cluster.nodes[0], Node { id: NodeId(1), http: "h1:7101".into() });
+        assert_eq!(cluster.nodes[0], TopologyNode { id: NodeId(1), http: "h1:7101".into() });
         assert_eq!(cluster.shard_groups, [1, 1, 2, 2].map(GroupId));
         assert_eq!(cluster.group(GroupId(2)).and_then(|group| group.leader), Some(NodeId(2)));
         assert_eq!(cluster.group(GroupId(9)), None);
@@ -372,8 +375,13 @@ mod tests {
     fn spaces_and_tokens_make_paths() {
         let path = |space, tokens: &[&str]| {
             let after = tokens.iter().map(|token| token.parse().unwrap()).collect();
-            encode(&Request::new(space, Instant::now(), 0, Operation::Batch { message: Bytes::new(), after }))
-                .path
+            encode_request(&Request::new(
+                space,
+                Instant::now(),
+                0,
+                Operation::Batch { message: Bytes::new(), after },
+            ))
+            .path
         };
         assert_eq!(path("billing", &[]), "/v1/spaces/billing/batch");
         assert_eq!(path("default", &[]), "/v1/batch");

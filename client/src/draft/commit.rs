@@ -1,13 +1,13 @@
 //! Runs a closure on one draft after another until a commit meets no conflict.
 
 use super::Draft;
-use super::state::{DraftState, Precondition};
+use super::state::{DraftPrecondition, DraftState};
 use crate::sync::lock;
 use crate::transaction::Key;
 use crate::{Client, Error, Value};
 use futures_util::future::try_join_all;
 use proto::request::{
-    KeyAction, KeyCondition, NumberClaim, ScannedRange, Transaction, TransactionDependencies,
+    KeyAction, KeyCondition, ScannedRangeCondition, SequenceNumberClaim, Transaction, TransactionDependencies,
 };
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -106,18 +106,18 @@ impl Draft {
         let (transaction, preconditions) = loop {
             let unread: Vec<Key> = {
                 let state = lock(&self.state);
-                if is_trivial(&state) {
+                if has_nothing_to_commit(&state) {
                     return Ok(true);
                 }
                 // Appends need the stored value.
                 let unread: Vec<_> =
                     state.writes.keys().filter(|key| state.value(key).is_none()).cloned().collect();
                 if unread.is_empty() {
-                    break (self.transaction(&state), state.preconditions.clone());
+                    break (self.build_transaction(&state), state.preconditions.clone());
                 }
                 unread
             };
-            try_join_all(unread.iter().map(|key| self.load(key))).await?;
+            try_join_all(unread.iter().map(|key| self.read_into_read_set(key))).await?;
         };
         let (held, _) = self.client.commit(transaction, deadline).await?;
         if !held {
@@ -128,12 +128,14 @@ impl Draft {
     }
 
     /// The draft's writes, on the condition that the keys that it read are unchanged.
-    fn transaction(&self, state: &DraftState) -> Transaction {
+    fn build_transaction(&self, state: &DraftState) -> Transaction {
         let reads = state.reads.iter().map(|(key, found)| (key.clone(), Value::unchanged(found.as_ref())));
-        let conditions = reads.chain(state.preconditions.iter().map(Precondition::condition));
+        let conditions = reads.chain(state.preconditions.iter().map(DraftPrecondition::condition));
         let writes = state.writes.iter().map(|(key, write)| {
             match state.value(key).expect("appended keys were read") {
-                Some(value) => KeyAction::Put(self.client.qualify_key(key.clone()), value, write.stay()),
+                Some(value) => {
+                    KeyAction::Put(self.client.qualify_key(key.clone()), value, write.key_expiry())
+                }
                 None => KeyAction::Delete(self.client.qualify_key(key.clone())),
             }
         });
@@ -150,10 +152,11 @@ impl Draft {
 
     /// The ranges that the draft scanned and the numbers that it took, if any.
     fn read_dependencies(&self, state: &DraftState) -> Option<Box<TransactionDependencies>> {
-        let ranges = state.ranges.iter().cloned().map(|ScannedRange { prefix, start, last, digests }| {
-            ScannedRange { prefix: self.client.qualify_key(prefix), start, last, digests }
-        });
-        let claims = state.sequences.iter().map(|(prefix, position)| NumberClaim {
+        let ranges =
+            state.ranges.iter().cloned().map(|ScannedRangeCondition { prefix, start, last, digests }| {
+                ScannedRangeCondition { prefix: self.client.qualify_key(prefix), start, last, digests }
+            });
+        let claims = state.sequences.iter().map(|(prefix, position)| SequenceNumberClaim {
             prefix: self.client.qualify_key(prefix.clone()),
             last: position.last,
             taken: position.next.saturating_sub(1),
@@ -164,13 +167,13 @@ impl Draft {
     }
 
     /// A rejected commit does not say which condition failed, so the draft reads the key of the caller's precondition.
-    async fn check_precondition(&self, precondition: &Precondition) -> Result<(), Error> {
-        precondition.check(self.fetch(&precondition.condition().0).await?.as_ref())
+    async fn check_precondition(&self, precondition: &DraftPrecondition) -> Result<(), Error> {
+        precondition.check(self.fetch_untracked(&precondition.condition().0).await?.as_ref())
     }
 }
 
 /// Whether there is nothing to commit: a single read is a snapshot by itself.
-fn is_trivial(state: &DraftState) -> bool {
+fn has_nothing_to_commit(state: &DraftState) -> bool {
     let DraftState { reads, ranges, writes, preconditions, leases, .. } = state;
     reads.len() < 2 && ranges.is_empty() && writes.is_empty() && preconditions.is_empty() && leases.is_empty()
 }

@@ -8,7 +8,7 @@ use crate::scan::Range;
 use crate::sync::lock;
 use crate::transaction::Key;
 use bytes::Bytes;
-use proto::request::ScannedRange;
+use proto::request::ScannedRangeCondition;
 use proto::request::item::Record;
 use proto::{Code, RangeDigest, SCANNED_KEYS_MAX, ShardId};
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 /// A scan that is part of a transaction: made by [`Draft::scan`].
 #[derive(Debug)]
 #[must_use = "a scan reads nothing until it is collected"]
-pub struct DraftScan {
+pub struct DraftScanBuilder {
     draft: Draft,
     range: Range,
 }
@@ -34,12 +34,12 @@ pub struct KeyValue {
 impl Draft {
     /// Lists the keys of `range` in byte order, with the transaction's own writes. The transaction commits only if no other has
     /// created, changed or deleted a key in the part of the range that was listed.
-    pub fn scan(&self, range: Range) -> DraftScan {
-        DraftScan { draft: self.clone(), range }
+    pub fn scan(&self, range: Range) -> DraftScanBuilder {
+        DraftScanBuilder { draft: self.clone(), range }
     }
 }
 
-impl DraftScan {
+impl DraftScanBuilder {
     /// The first `limit` keys with their values. Keys after the last of `limit` are not part of the transaction.
     ///
     /// # Errors
@@ -48,19 +48,19 @@ impl DraftScan {
         if limit == 0 {
             return Ok(Vec::new());
         }
-        self.read(limit).await.inspect_err(|_| self.draft.note_failed_read())
+        self.read_keys(limit).await.inspect_err(|_| self.draft.note_failed_read())
     }
 
-    async fn read(&self, limit: usize) -> Result<Vec<KeyValue>, Error> {
+    async fn read_keys(&self, limit: usize) -> Result<Vec<KeyValue>, Error> {
         let Self { draft, range } = self;
-        let (prefix, start) = (draft.key(&range.prefix), lower_bound(range));
+        let (prefix, start) = (draft.qualify_key(&range.prefix), lower_bound(range));
         let writes = self.own_writes(&start);
         // Each buffered delete may hide one stored key.
         let deletes = writes.iter().filter(|(_, write)| matches!(write, BufferedWrite::Delete)).count();
         let wanted = limit.saturating_add(deletes).min(SCANNED_KEYS_MAX as usize + 1);
         let stored =
             draft.client.linearizable_in(prefix.space.clone()).scan(range.clone()).collect(wanted).await?;
-        let merged = merge(&stored, &writes, limit);
+        let merged = merge_writes(&stored, &writes, limit);
         let last = merged.last().filter(|_| merged.len() == limit).map(|found| found.key.clone());
         let mut digests = BTreeMap::<ShardId, RangeDigest>::new();
         for record in stored.iter().take_while(|record| last.as_ref().is_none_or(|last| record.key <= last)) {
@@ -71,11 +71,16 @@ impl DraftScan {
         }
         let keys: u64 = digests.values().map(|digest| digest.keys).sum();
         let mut state = lock(&draft.state);
-        if state.scanned_keys() + keys > SCANNED_KEYS_MAX {
+        if state.scanned_key_count() + keys > SCANNED_KEYS_MAX {
             let why = format!("the scans of a transaction may cover at most {SCANNED_KEYS_MAX} keys");
             return Err(Error::rejected(Code::BatchTooLarge, why));
         }
-        state.ranges.push(ScannedRange { prefix, start, last, digests: digests.into_iter().collect() });
+        state.ranges.push(ScannedRangeCondition {
+            prefix,
+            start,
+            last,
+            digests: digests.into_iter().collect(),
+        });
         Ok(merged)
     }
 
@@ -96,7 +101,7 @@ fn lower_bound(range: &Range) -> Bytes {
 }
 
 /// The first `limit` keys after `writes` are applied to `stored`.
-fn merge(stored: &[Record], writes: &[(Bytes, BufferedWrite)], limit: usize) -> Vec<KeyValue> {
+fn merge_writes(stored: &[Record], writes: &[(Bytes, BufferedWrite)], limit: usize) -> Vec<KeyValue> {
     let mut merged: BTreeMap<&Bytes, Bytes> =
         stored.iter().map(|record| (&record.key, record.value.clone())).collect();
     for (key, write) in writes {

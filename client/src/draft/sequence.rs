@@ -10,12 +10,12 @@ use crate::transaction::Key;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::request::{Transaction, TransactionDependencies};
-use proto::{ExtendedReply, KeyExpiry, numbered_key};
+use proto::{ExtendedTransactionReply, KeyExpiry, numbered_key};
 
 /// The key that [`Draft::put_next`] writes if the transaction commits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct NumberedKey {
+pub struct PendingSequenceKey {
     /// The prefix and ten digits.
     pub key: Bytes,
     /// The number, from 1.
@@ -32,22 +32,22 @@ impl Draft {
         &self,
         prefix: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
-    ) -> BoxFuture<'static, Result<NumberedKey, Error>> {
-        let (draft, prefix, value) = (self.clone(), self.key(prefix), copy_to_bytes(value));
+    ) -> BoxFuture<'static, Result<PendingSequenceKey, Error>> {
+        let (draft, prefix, value) = (self.clone(), self.qualify_key(prefix), copy_to_bytes(value));
         Box::pin(async move {
-            draft.load_position(&prefix).await.inspect_err(|_| draft.note_failed_read())?;
+            draft.load_sequence_position(&prefix).await.inspect_err(|_| draft.note_failed_read())?;
             loop {
                 let taken = take_number(&mut lock(&draft.state), &prefix, &value);
                 match taken {
                     Ok(numbered) => return Ok(numbered),
-                    Err(unread) => draft.load(&unread).await?,
+                    Err(unread) => draft.read_into_read_set(&unread).await?,
                 }
             }
         })
     }
 
     /// Reads the position of a sequence, unless the draft has already read it.
-    async fn load_position(&self, prefix: &Key) -> Result<(), Error> {
+    async fn load_sequence_position(&self, prefix: &Key) -> Result<(), Error> {
         if lock(&self.state).sequences.contains_key(prefix) {
             return Ok(());
         }
@@ -58,31 +58,33 @@ impl Draft {
         };
         let query = Transaction { reliance: Some(query.into()), ..Transaction::default() };
         let (_, reply) = client.commit(query, client.options.deadline_from_now()).await?;
-        let [position] = ExtendedReply::try_from(reply).map_err(Error::malformed_reply)?.positions[..] else {
+        let [position] =
+            ExtendedTransactionReply::try_from(reply).map_err(Error::malformed_reply)?.positions[..]
+        else {
             return Err(Error::unavailable("the reply lacks the sequence's position"));
         };
         let mut state = lock(&self.state);
         state.sequences.entry(prefix.clone()).or_insert(position);
         // The node has seen that this key is absent.
-        state.reads.entry(key_of(prefix, position.next)).or_insert(None);
+        state.reads.entry(sequence_key(prefix, position.next)).or_insert(None);
         Ok(())
     }
 }
 
 /// Buffers `value` under the next number whose key is absent. The error is a key that has to be read first.
-fn take_number(state: &mut DraftState, prefix: &Key, value: &Bytes) -> Result<NumberedKey, Key> {
+fn take_number(state: &mut DraftState, prefix: &Key, value: &Bytes) -> Result<PendingSequenceKey, Key> {
     loop {
         let number = state.sequences[prefix].next;
-        let key = key_of(prefix, number);
+        let key = sequence_key(prefix, number);
         let Some(existing) = state.value(&key) else { return Err(key) };
         state.sequences.entry(prefix.clone()).and_modify(|position| position.next = number.saturating_add(1));
         if existing.is_none() {
             state.writes.insert(key.clone(), BufferedWrite::Put(value.clone(), KeyExpiry::Forever));
-            return Ok(NumberedKey { key: key.key, number });
+            return Ok(PendingSequenceKey { key: key.key, number });
         }
     }
 }
 
-fn key_of(prefix: &Key, number: u64) -> Key {
+fn sequence_key(prefix: &Key, number: u64) -> Key {
     Key { space: prefix.space.clone(), key: numbered_key(&prefix.key, number).into() }
 }

@@ -3,10 +3,10 @@
 use crate::Error;
 use crate::fence::Fence;
 use crate::operation::{Value, copy_to_bytes};
-use crate::space::Space;
+use crate::space::SelectedSpaceName;
 use crate::transaction::Key;
 use bytes::Bytes;
-use proto::request::ScannedRange;
+use proto::request::ScannedRangeCondition;
 use proto::{KeyExpiry, LeaseId, SequencePosition, Version, WritePrecondition};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,11 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct DraftState {
     /// The state of each key at its first read.
     pub(super) reads: BTreeMap<Key, Option<Value>>,
-    pub(super) ranges: Vec<ScannedRange<Space>>,
+    pub(super) ranges: Vec<ScannedRangeCondition<SelectedSpaceName>>,
     /// By prefix. `next` advances as the draft takes numbers.
     pub(super) sequences: BTreeMap<Key, SequencePosition>,
     pub(super) writes: BTreeMap<Key, BufferedWrite>,
-    pub(super) preconditions: Vec<Precondition>,
+    pub(super) preconditions: Vec<DraftPrecondition>,
     pub(super) leases: BTreeSet<LeaseId>,
     /// Whether a read returned an error to the closure.
     pub(super) has_failed_read: bool,
@@ -34,7 +34,7 @@ pub(super) enum BufferedWrite {
 
 /// A condition that the caller set. Unlike a conflict, its failure ends the transaction.
 #[derive(Clone, Debug)]
-pub(super) enum Precondition {
+pub(super) enum DraftPrecondition {
     Key(Key, WritePrecondition),
     Held(Fence),
 }
@@ -61,7 +61,7 @@ impl DraftState {
     }
 
     /// How many stored keys the scans cover.
-    pub(super) fn scanned_keys(&self) -> u64 {
+    pub(super) fn scanned_key_count(&self) -> u64 {
         self.ranges.iter().flat_map(|range| &range.digests).map(|(_, digest)| digest.keys).sum()
     }
 
@@ -82,7 +82,7 @@ impl BufferedWrite {
         }
     }
 
-    pub(super) fn stay(&self) -> KeyExpiry {
+    pub(super) fn key_expiry(&self) -> KeyExpiry {
         match self {
             Self::Put(_, stay) => *stay,
             Self::Append(_) => KeyExpiry::AsBefore,
@@ -91,7 +91,7 @@ impl BufferedWrite {
     }
 }
 
-impl Precondition {
+impl DraftPrecondition {
     pub(super) fn condition(&self) -> (Key, WritePrecondition) {
         match self {
             Self::Key(key, expect) => (key.clone(), *expect),
@@ -114,7 +114,7 @@ impl Precondition {
         match self {
             _ if holds => Ok(()),
             Self::Key(..) => Err(Error::VersionMismatch { current }),
-            Self::Held(fence) => Err(fence.lost()),
+            Self::Held(fence) => Err(fence.lock_lost_error()),
         }
     }
 }

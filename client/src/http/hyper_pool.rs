@@ -21,15 +21,15 @@ use std::task::{Context, Poll};
 /// The default [`Transport`](crate::Transport).
 #[derive(Clone, Debug)]
 pub struct Http {
-    client: Client<HttpConnector<Resolver>, Full<Bytes>>,
+    client: Client<HttpConnector<HyperDnsResolver>, Full<Bytes>>,
     credentials: Credentials,
 }
 
 /// [`DnsCache`] as hyper's connector calls it.
 #[derive(Clone, Default)]
-struct Resolver(DnsCache);
+struct HyperDnsResolver(DnsCache);
 
-impl tower_service::Service<Name> for Resolver {
+impl tower_service::Service<Name> for HyperDnsResolver {
     type Response = std::vec::IntoIter<SocketAddr>;
     type Error = String;
     type Future = BoxFuture<'static, Result<Self::Response, String>>;
@@ -50,7 +50,7 @@ impl Http {
     /// # Errors
     /// None in this build; with the feature `tls`, [`Error::Config`] if the HTTP client cannot be built.
     pub fn new(config: &Config) -> Result<Self, Error> {
-        let mut connector = HttpConnector::new_with_resolver(Resolver::default());
+        let mut connector = HttpConnector::new_with_resolver(HyperDnsResolver::default());
         connector.set_connect_timeout(Some(config.connect_timeout));
         connector.set_nodelay(true);
         let client = Client::builder(TokioExecutor::new())
@@ -63,7 +63,7 @@ impl Http {
 }
 
 impl ConnectionPool for Http {
-    async fn open(
+    async fn start_request(
         &self,
         address: &str,
         path: &str,

@@ -54,7 +54,7 @@ impl Http {
 }
 
 impl ConnectionPool for Http {
-    async fn open(
+    async fn start_request(
         &self,
         address: &str,
         path: &str,

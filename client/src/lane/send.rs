@@ -2,7 +2,7 @@
 
 use super::{NodeSendQueue, SLOW_BATCH_THRESHOLD, transfer_time};
 use crate::fault::AttemptFailure;
-use crate::health::AwaitedResponse;
+use crate::health::ResponseWaitKind;
 use crate::transport::{self, Response, TransportError};
 use crate::wire;
 use bytes::Bytes;
@@ -21,18 +21,18 @@ pub(crate) struct AttemptTiming {
     /// When the client stops waiting, from the start of the attempt.
     pub(crate) timeout: Duration,
     /// What the failure detector waits for; with `None` the attempt is never abandoned early.
-    pub(crate) wait: Option<AwaitedResponse>,
+    pub(crate) wait: Option<ResponseWaitKind>,
 }
 
 impl AttemptTiming {
     /// Gives the node `time` from now, and waits `grace` longer for it to report the request's outcome.
-    pub(crate) fn new(time: Duration, grace: Duration, wait: Option<AwaitedResponse>) -> Self {
+    pub(crate) fn new(time: Duration, grace: Duration, wait: Option<ResponseWaitKind>) -> Self {
         Self { deadline: Instant::now() + time, timeout: time + grace, wait }
     }
 
     /// Extends the wait, so that a node does not count as silent while a body may still be in transit.
     fn add_transfer_time(&mut self, body: &[u8]) {
-        if let Some(AwaitedResponse::Reply { at_least }) = &mut self.wait {
+        if let Some(ResponseWaitKind::Reply { at_least }) = &mut self.wait {
             *at_least += transfer_time(body.len());
         }
     }
@@ -57,11 +57,11 @@ impl NodeSendQueue {
             let reply = local.send(request, on_keep_alive).map_err(AttemptFailure::from_local_rejection);
             return self.await_response(reply, timing, is_batch, when_slow).await;
         }
-        let wire::EncodedHttpRequest { path, body, decode } = wire::encode(&request);
+        let wire::EncodedHttpRequest { path, body, decode } = wire::encode_request(&request);
         let Request { request_id, trace, .. } = request;
         let response = self.start_http((&path, body), (request_id, trace), &mut timing, on_keep_alive);
         decode(self.await_response(response, timing, is_batch, when_slow).await?)
-            .map_err(AttemptFailure::malformed)
+            .map_err(AttemptFailure::malformed_response)
     }
 
     /// Calls a route that is not a store operation: a `POST` if there is a body, else a `GET`. Returns the response body.
@@ -73,13 +73,13 @@ impl NodeSendQueue {
         mut timing: AttemptTiming,
     ) -> Result<Bytes, AttemptFailure> {
         let response =
-            self.start_http((path, body), (self.shared.random.request_id(), trace), &mut timing, &|| {});
+            self.start_http((path, body), (self.shared.random.new_request_id(), trace), &mut timing, &|| {});
         Ok(self.await_response(response, timing, false, || {}).await?.body)
     }
 
     /// The wait for a reply that is due at once. The client's own node is never abandoned: it cannot be silent while the client runs.
-    pub(crate) fn wait_for_reply(&self, at_least: Duration) -> Option<AwaitedResponse> {
-        (!self.is_local()).then_some(AwaitedResponse::Reply { at_least })
+    pub(crate) fn wait_for_reply(&self, at_least: Duration) -> Option<ResponseWaitKind> {
+        (!self.is_local()).then_some(ResponseWaitKind::Reply { at_least })
     }
 
     /// Hands a request to the HTTP transport. Any status but 200 is a fault.
@@ -94,7 +94,7 @@ impl NodeSendQueue {
         let request =
             transport::Request { address: &self.address, path, body, request_id, timeout: timing.timeout };
         let response = match (trace, &timing.wait) {
-            (_, Some(AwaitedResponse::LongPoll { .. })) => {
+            (_, Some(ResponseWaitKind::LongPoll { .. })) => {
                 self.shared.transport.long_poll(request, on_keep_alive)
             }
             (Some(trace), _) => self.shared.transport.send_traced(request, trace),
@@ -121,12 +121,13 @@ impl NodeSendQueue {
         if result.is_err() && timeout > SLOW_BATCH_THRESHOLD {
             when_slow();
             result =
-                timeout_at(began + timeout, self.health.unless_silent(answer, began, wait.as_ref())).await;
+                timeout_at(began + timeout, self.health.await_unless_silent(answer, began, wait.as_ref()))
+                    .await;
         }
         let timed_out = |_| Err(TransportError::NoAnswer(format!("timed out after {timeout:?}")).into());
         let result = result.unwrap_or_else(timed_out);
         match &result {
-            Err(fault) if !fault.is_answer() => {
+            Err(fault) if !fault.has_response() => {
                 tracing::debug!(address = %self.address, error = fault.message, "node did not answer");
                 self.record_availability(false);
                 if !self.is_local() {

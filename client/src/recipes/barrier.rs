@@ -1,8 +1,8 @@
 //! A distributed barrier: no process continues until all have arrived.
 
-use super::held::{AcquireRequest, acquire};
+use super::held::{KeyClaimRequest, acquire};
 use super::wakeups::retry_on_change;
-use super::{TTL_DEFAULT, linearizable_client, whoami};
+use super::{TTL_DEFAULT, default_holder_name, linearizable_client};
 use crate::{Client, Error, Range, WritePrecondition};
 
 /// A single-use barrier for a fixed number of processes. Use a new name for each round.
@@ -29,8 +29,8 @@ impl Barrier {
         let own = format!("{waiting}{:016x}", rand::random::<u64>());
         loop {
             let mut place = acquire(&self.client, &waiting, TTL_DEFAULT, |lease| {
-                let aim = AcquireRequest::for_key(own.clone());
-                Box::pin(aim.try_claim(self.client.clone(), whoami(), lease))
+                let aim = KeyClaimRequest::for_key(own.clone());
+                Box::pin(aim.try_claim(self.client.clone(), default_holder_name(), lease))
             })
             .await?;
             let open = retry_on_change(&self.client, &self.prefix, TTL_DEFAULT, || {

@@ -1,6 +1,6 @@
 //! Lists the locks, elections and semaphores that are currently held, for diagnosis.
 
-use super::{Holder, linearizable_client};
+use super::{HolderInfo, linearizable_client};
 use crate::{Client, Error, Range, Record};
 
 /// Each kind's key prefix and name.
@@ -13,7 +13,7 @@ const KINDS: [(&str, &str); 4] = [
 
 /// A lock, leadership or semaphore permit that is currently held.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Claim {
+pub struct ClaimInfo {
     /// The kind of claim, such as `lock` or `election`.
     pub kind: &'static str,
     /// Its name.
@@ -21,14 +21,14 @@ pub struct Claim {
     /// The holder's key. Deleting it revokes the claim.
     pub key: String,
     /// The current holder.
-    pub holder: Holder,
+    pub holder: HolderInfo,
 }
 
 /// Lists the claims in the client's space, at most `most` of each kind.
 ///
 /// # Errors
 /// As [`Client::scan`].
-pub async fn claims(client: &Client, most: usize) -> Result<Vec<Claim>, Error> {
+pub async fn claims(client: &Client, most: usize) -> Result<Vec<ClaimInfo>, Error> {
     let mut claims = Vec::new();
     for (prefix, kind) in KINDS {
         let mut pages = linearizable_client(client).scan(Range::prefix(prefix));
@@ -44,9 +44,9 @@ pub async fn claims(client: &Client, most: usize) -> Result<Vec<Claim>, Error> {
     Ok(claims)
 }
 
-fn parse_claim(prefix: &str, kind: &'static str, record: &Record) -> Option<Claim> {
-    let holder = Holder::from_record(record)?;
+fn parse_claim(prefix: &str, kind: &'static str, record: &Record) -> Option<ClaimInfo> {
+    let holder = HolderInfo::from_record(record)?;
     let key = String::from_utf8_lossy(&record.key).into_owned();
     let (name, _) = key[prefix.len()..].strip_prefix('{')?.rsplit_once("}/")?;
-    Some(Claim { kind, name: name.to_owned(), holder, key })
+    Some(ClaimInfo { kind, name: name.to_owned(), holder, key })
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 pub const TTL_DEFAULT: Duration = Duration::from_secs(10);
 
 /// This process's default holder name, `host:pid`.
-pub fn whoami() -> String {
+pub fn default_holder_name() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname");
     let host = host.map_or_else(|_| "unknown".to_owned(), |host| host.trim().to_owned());
     format!("{host}:{}", std::process::id())

@@ -1,6 +1,6 @@
 //! Leader election: one leader at a time, visible to all clients.
 
-use super::{Held, Holder, Lock};
+use super::{Held, HolderInfo, Lock};
 use crate::{Client, Error, Fence};
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ impl Election {
     ///
     /// # Errors
     /// As [`Client::get`].
-    pub async fn leader(&self) -> Result<Option<Holder>, Error> {
+    pub async fn leader(&self) -> Result<Option<HolderInfo>, Error> {
         self.0.holder().await
     }
 

@@ -18,7 +18,7 @@ pub struct Held {
 
 /// The holder of a lock or other claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Holder {
+pub struct HolderInfo {
     /// The holder's name: its host name and process id, or its candidate name in an election.
     pub name: String,
     /// The holder's lease.
@@ -61,7 +61,7 @@ impl Held {
 
     /// The instant from which another process may hold the claim. It keeps advancing until [`lost`](Self::lost) resolves.
     pub fn until(&self) -> Instant {
-        self.keeper.until()
+        self.keeper.valid_until()
     }
 
     /// Releases the claim immediately.
@@ -73,7 +73,7 @@ impl Held {
     }
 }
 
-impl Holder {
+impl HolderInfo {
     /// Parses the holder from a key's value.
     pub(super) fn from_value(found: &Value) -> Option<Self> {
         Self::parse(&found.bytes, found.revision)
@@ -94,14 +94,14 @@ impl Holder {
 
 /// A request to create an absent key, subject to conditions.
 #[derive(Clone, Debug)]
-pub(super) struct AcquireRequest {
+pub(super) struct KeyClaimRequest {
     pub(super) key: String,
     pub(super) conditions: Vec<(String, WritePrecondition)>,
     /// The wait queue that the acquirer leaves in the same transaction.
     pub(super) queue: Option<WaitQueue>,
 }
 
-impl AcquireRequest {
+impl KeyClaimRequest {
     pub(super) fn for_key(key: String) -> Self {
         Self { key, conditions: Vec::new(), queue: None }
     }
@@ -116,7 +116,7 @@ impl AcquireRequest {
         let Some(found) = client.get(&self.key).await? else {
             return self.try_claim(client, name, lease).await;
         };
-        let is_own = Holder::from_value(&found).is_some_and(|holder| holder.lease == lease);
+        let is_own = HolderInfo::from_value(&found).is_some_and(|holder| holder.lease == lease);
         Ok(is_own.then_some((self.key, found.revision)))
     }
 
@@ -137,7 +137,7 @@ impl AcquireRequest {
                 free = free.when(key, *expect);
             }
             if let Some(queue) = &queue {
-                free = free.delete(queue.key(lease));
+                free = free.delete(queue.waiter_key(lease));
             }
             match free.put_leased(&key, &value, lease).otherwise().get(&key).commit().await {
                 Ok(taken) if taken.held => break client.get(&key).await?,
@@ -178,12 +178,14 @@ pub(super) async fn acquire<'a>(
     attempt: impl Fn(LeaseId) -> BoxFuture<'a, Result<Option<(String, Revision)>, Error>>,
 ) -> Result<Held, Error> {
     let attempt = &attempt;
-    acquire_with(client, prefix, ttl, |lease| retry_on_change(client, prefix, ttl, move || attempt(lease)))
-        .await
+    acquire_with_lease(client, prefix, ttl, |lease| {
+        retry_on_change(client, prefix, ttl, move || attempt(lease))
+    })
+    .await
 }
 
 /// Holds the claim that `wait` acquires with a lease in the shard of `near`. Restarts with a new lease if it is lost first.
-pub(super) async fn acquire_with<F>(
+pub(super) async fn acquire_with_lease<F>(
     client: &Client,
     near: &str,
     ttl: Duration,

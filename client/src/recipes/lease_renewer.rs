@@ -89,7 +89,7 @@ impl LeaseRenewer {
         self.outlook.borrow().is_lost()
     }
 
-    pub(super) fn until(&self) -> Instant {
+    pub(super) fn valid_until(&self) -> Instant {
         self.outlook.borrow().until
     }
 

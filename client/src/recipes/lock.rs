@@ -1,8 +1,8 @@
 //! A distributed mutex.
 
-use super::held::{AcquireRequest, acquire_with, try_acquire};
+use super::held::{KeyClaimRequest, acquire_with_lease, try_acquire};
 use super::wait_queue::WaitQueue;
-use super::{Held, Holder, TTL_DEFAULT, linearizable_client, whoami};
+use super::{Held, HolderInfo, TTL_DEFAULT, default_holder_name, linearizable_client};
 use crate::{Client, Error, Fence, LeaseId, Revision};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
@@ -28,7 +28,7 @@ impl Client {
 impl Lock {
     /// The lock of that name.
     pub fn new(client: &Client, name: &str) -> Self {
-        Self::with_prefix(client, format!("locks/{{{name}}}/"), whoami())
+        Self::with_prefix(client, format!("locks/{{{name}}}/"), default_holder_name())
     }
 
     /// A lock with a custom key prefix and holder name.
@@ -50,8 +50,8 @@ impl Lock {
     ///
     /// # Errors
     /// As [`Client::get`].
-    pub async fn holder(&self) -> Result<Option<Holder>, Error> {
-        Ok(self.client.get(self.key()).await?.as_ref().and_then(Holder::from_value))
+    pub async fn holder(&self) -> Result<Option<HolderInfo>, Error> {
+        Ok(self.client.get(self.key()).await?.as_ref().and_then(HolderInfo::from_value))
     }
 
     /// The fence of the holder with this [token](Held::token), for a process that got the number from the holder.
@@ -73,8 +73,8 @@ impl Lock {
     /// Fails if the cluster is unreachable for a whole call deadline.
     pub async fn acquire(&self) -> Result<Held, Error> {
         let queue = WaitQueue::new(&self.prefix, self.key());
-        let aim = &AcquireRequest { queue: Some(queue.clone()), ..AcquireRequest::for_key(self.key()) };
-        acquire_with(&self.client, &aim.key, self.ttl, |lease| {
+        let aim = &KeyClaimRequest { queue: Some(queue.clone()), ..KeyClaimRequest::for_key(self.key()) };
+        acquire_with_lease(&self.client, &aim.key, self.ttl, |lease| {
             queue.wait(&self.client, lease, move || {
                 Box::pin(aim.clone().claim_if_absent(self.client.clone(), self.name.clone(), lease))
             })
@@ -83,6 +83,10 @@ impl Lock {
     }
 
     fn try_claim(&self, lease: LeaseId) -> BoxFuture<'static, Result<Option<(String, Revision)>, Error>> {
-        Box::pin(AcquireRequest::for_key(self.key()).try_claim(self.client.clone(), self.name.clone(), lease))
+        Box::pin(KeyClaimRequest::for_key(self.key()).try_claim(
+            self.client.clone(),
+            self.name.clone(),
+            lease,
+        ))
     }
 }

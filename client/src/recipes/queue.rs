@@ -1,8 +1,8 @@
 //! A distributed FIFO queue.
 
-use super::held::{AcquireRequest, try_acquire};
+use super::held::{KeyClaimRequest, try_acquire};
 use super::wakeups::retry_on_change;
-use super::{Held, TTL_DEFAULT, linearizable_client, whoami};
+use super::{Held, TTL_DEFAULT, default_holder_name, linearizable_client};
 use crate::{Client, Error, Range, Record, Scan, WritePrecondition};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub struct ClaimedItem {
 }
 
 /// An item that was unclaimed when it was read.
-struct UnclaimedItem {
+struct QueueItemCandidate {
     key: String,
     /// The key that a worker creates to claim the item.
     claim: String,
@@ -44,7 +44,7 @@ struct UnclaimedItem {
 }
 
 /// See [`Queue::unclaimed_items`].
-struct UnclaimedItems<'q> {
+struct UnclaimedItemIter<'q> {
     queue: &'q Queue,
     /// The keys of existing claims.
     claimed: BTreeSet<String>,
@@ -52,15 +52,15 @@ struct UnclaimedItems<'q> {
     page: std::vec::IntoIter<Record>,
 }
 
-impl UnclaimedItems<'_> {
-    async fn next(&mut self) -> Result<Option<UnclaimedItem>, Error> {
+impl UnclaimedItemIter<'_> {
+    async fn next(&mut self) -> Result<Option<QueueItemCandidate>, Error> {
         loop {
             for Record { key, value, version, revision } in self.page.by_ref() {
                 let key = String::from_utf8_lossy(&key).into_owned();
                 let claim = key.replacen(&self.queue.items_prefix(), &self.queue.claims_prefix(), 1);
                 if !self.claimed.contains(&claim) {
                     let expect = WritePrecondition::Exactly { version, revision };
-                    return Ok(Some(UnclaimedItem { key, claim, expect, item: value.to_vec() }));
+                    return Ok(Some(QueueItemCandidate { key, claim, expect, item: value.to_vec() }));
                 }
             }
             let Some(page) = self.pages.next_page().await? else { return Ok(None) };
@@ -122,13 +122,13 @@ impl Queue {
     /// Fails if the cluster is unreachable for a whole call deadline.
     pub async fn try_take(&self) -> Result<Option<ClaimedItem>, Error> {
         let mut free = self.unclaimed_items().await?;
-        while let Some(UnclaimedItem { key, claim, expect, item }) = free.next().await? {
-            let aim = AcquireRequest {
+        while let Some(QueueItemCandidate { key, claim, expect, item }) = free.next().await? {
+            let aim = KeyClaimRequest {
                 conditions: vec![(key.clone(), expect)],
-                ..AcquireRequest::for_key(claim.clone())
+                ..KeyClaimRequest::for_key(claim.clone())
             };
             let taken = try_acquire(&self.client, &claim, self.ttl, |lease| {
-                Box::pin(aim.try_claim(self.client.clone(), whoami(), lease))
+                Box::pin(aim.try_claim(self.client.clone(), default_holder_name(), lease))
             });
             if let Some(held) = taken.await? {
                 return Ok(Some(ClaimedItem { item, client: self.client.clone(), key, held }));
@@ -138,12 +138,12 @@ impl Queue {
     }
 
     /// The currently unclaimed items. A race with another worker is detected when claiming.
-    async fn unclaimed_items(&self) -> Result<UnclaimedItems<'_>, Error> {
+    async fn unclaimed_items(&self) -> Result<UnclaimedItemIter<'_>, Error> {
         let claims = self.client.scan(Range::prefix(self.claims_prefix())).collect(usize::MAX).await?;
         let claimed = claims.iter().map(|claim| String::from_utf8_lossy(&claim.key).into_owned()).collect();
         let range = Range { page_records: ITEMS_AT_ONCE, ..Range::prefix(self.items_prefix()) };
         let pages = self.client.scan(range);
-        Ok(UnclaimedItems { queue: self, claimed, pages, page: Vec::new().into_iter() })
+        Ok(UnclaimedItemIter { queue: self, claimed, pages, page: Vec::new().into_iter() })
     }
 
     /// Waits for an unclaimed item and claims the first.
@@ -160,7 +160,7 @@ impl Queue {
     /// [`Error::Indeterminate`] if an item may have been removed.
     pub async fn try_pop(&self) -> Result<Option<Vec<u8>>, Error> {
         let mut free = self.unclaimed_items().await?;
-        while let Some(UnclaimedItem { key, claim, expect, item }) = free.next().await? {
+        while let Some(QueueItemCandidate { key, claim, expect, item }) = free.next().await? {
             let out = self
                 .client
                 .transaction()

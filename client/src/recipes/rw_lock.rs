@@ -1,8 +1,8 @@
 //! One writer, or any number of readers.
 
-use super::held::{AcquireRequest, acquire};
+use super::held::{KeyClaimRequest, acquire};
 use super::wakeups::retry_on_change;
-use super::{Held, Lock, TTL_DEFAULT, linearizable_client, whoami};
+use super::{Held, Lock, TTL_DEFAULT, default_holder_name, linearizable_client};
 use crate::{Client, Error, Range, WritePrecondition};
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ impl RwLock {
 
     /// The lock among writers, which keeps readers out.
     fn writer_lock(&self) -> Lock {
-        Lock::with_prefix(&self.client, self.prefix.clone(), whoami()).ttl(self.ttl)
+        Lock::with_prefix(&self.client, self.prefix.clone(), default_holder_name()).ttl(self.ttl)
     }
 
     fn readers_prefix(&self) -> String {
@@ -43,11 +43,11 @@ impl RwLock {
         let writer = self.writer_lock().key();
         acquire(&self.client, &writer, self.ttl, |lease| {
             let key = format!("{}{lease}", self.readers_prefix());
-            let aim = AcquireRequest {
+            let aim = KeyClaimRequest {
                 conditions: vec![(writer.clone(), WritePrecondition::Absent)],
-                ..AcquireRequest::for_key(key)
+                ..KeyClaimRequest::for_key(key)
             };
-            Box::pin(aim.try_claim(self.client.clone(), whoami(), lease))
+            Box::pin(aim.try_claim(self.client.clone(), default_holder_name(), lease))
         })
         .await
     }

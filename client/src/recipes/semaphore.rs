@@ -1,8 +1,8 @@
 //! A distributed counting semaphore.
 
-use super::held::{AcquireRequest, acquire_with, try_acquire};
+use super::held::{KeyClaimRequest, acquire_with_lease, try_acquire};
 use super::wait_queue::{WAITERS, WaitQueue};
-use super::{Held, Holder, TTL_DEFAULT, linearizable_client, whoami};
+use super::{Held, HolderInfo, TTL_DEFAULT, default_holder_name, linearizable_client};
 use crate::{Client, Error, LeaseId, Range, Record, Revision};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,8 +34,8 @@ impl Semaphore {
     /// # Errors
     /// Fails if the cluster is unreachable for a whole call deadline.
     pub async fn acquire(&self) -> Result<Held, Error> {
-        let queue = self.queue();
-        acquire_with(&self.client, &self.prefix, self.ttl, |lease| {
+        let queue = self.wait_queue();
+        acquire_with_lease(&self.client, &self.prefix, self.ttl, |lease| {
             queue.wait(&self.client, lease, move || Box::pin(self.try_claim(lease)))
         })
         .await
@@ -49,7 +49,7 @@ impl Semaphore {
         try_acquire(&self.client, &self.prefix, self.ttl, |lease| Box::pin(self.try_claim(lease))).await
     }
 
-    fn queue(&self) -> WaitQueue {
+    fn wait_queue(&self) -> WaitQueue {
         WaitQueue::new(&self.prefix, self.prefix.clone())
     }
 
@@ -74,15 +74,15 @@ impl Semaphore {
         let held = self.held_permits().await?;
         // An earlier attempt with an unknown outcome may have acquired a permit for this lease.
         let is_own =
-            |record: &&Record| Holder::from_record(record).is_some_and(|holder| holder.lease == lease);
+            |record: &&Record| HolderInfo::from_record(record).is_some_and(|holder| holder.lease == lease);
         if let Some(own) = held.iter().find(is_own) {
             return Ok(Some((String::from_utf8_lossy(&own.key).into_owned(), own.revision)));
         }
         let held: BTreeSet<&[u8]> = held.iter().map(|record| &*record.key).collect();
         let places = (0..self.places).map(|place| format!("{}{place}", self.prefix));
         for key in places.filter(|key| !held.contains(key.as_bytes())) {
-            let aim = AcquireRequest { queue: Some(self.queue()), ..AcquireRequest::for_key(key) };
-            let taken = aim.try_claim(self.client.clone(), whoami(), lease).await?;
+            let aim = KeyClaimRequest { queue: Some(self.wait_queue()), ..KeyClaimRequest::for_key(key) };
+            let taken = aim.try_claim(self.client.clone(), default_holder_name(), lease).await?;
             if taken.is_some() {
                 return Ok(taken);
             }

@@ -8,7 +8,7 @@
 //! finds the lock free: a dead or paused predecessor does not block the queue until its lease ends.
 
 use super::lease_renewer::RETRY_PAUSE;
-use super::wakeups::{Wakeup, Wakeups, retry_on_change};
+use super::wakeups::{WakeupReason, WakeupStream, retry_on_change};
 use crate::{Client, Code, Error, LeaseId, Page, WatchTarget};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
@@ -42,7 +42,7 @@ impl WaitQueue {
     }
 
     /// The key of the waiter with this lease. The transaction that takes the lock deletes it.
-    pub(super) fn key(&self, lease: LeaseId) -> String {
+    pub(super) fn waiter_key(&self, lease: LeaseId) -> String {
         format!("{}{:020}", self.prefix, lease.0)
     }
 
@@ -56,7 +56,7 @@ impl WaitQueue {
         if let Some(taken) = attempt().await? {
             return Ok(taken);
         }
-        let key = self.key(lease);
+        let key = self.waiter_key(lease);
         enqueue(client, &key, lease).await?;
         while let Some((predecessor, mut wakeups)) = self.predecessor(client, &key).await? {
             loop {
@@ -64,7 +64,7 @@ impl WaitQueue {
                 if client.get(&predecessor).await?.is_none() {
                     break;
                 }
-                if wakeup == Wakeup::Interval
+                if wakeup == WakeupReason::Interval
                     && let Some(taken) = attempt().await?
                 {
                     return Ok(taken);
@@ -75,15 +75,19 @@ impl WaitQueue {
     }
 
     /// The key whose removal moves the waiter of `key` up, and when to check it; `None` for the first waiter.
-    async fn predecessor(&self, client: &Client, key: &str) -> Result<Option<(Vec<u8>, Wakeups)>, Error> {
+    async fn predecessor(
+        &self,
+        client: &Client,
+        key: &str,
+    ) -> Result<Option<(Vec<u8>, WakeupStream)>, Error> {
         match client.last(&self.prefix, Some(key.as_bytes()), WATCHING_WAITERS_MAX).await {
             Ok(Page { cursor: Some(farthest), .. }) => {
-                Ok(Some((farthest.to_vec(), Wakeups::polling(POLL_INTERVAL))))
+                Ok(Some((farthest.to_vec(), WakeupStream::polling(POLL_INTERVAL))))
             }
             Ok(Page { records, .. }) => Ok(records.first().map(|nearest| {
                 (
                     nearest.key.to_vec(),
-                    Wakeups::watching(client, WatchTarget::key(&nearest.key), RETRY_INTERVAL),
+                    WakeupStream::watching(client, WatchTarget::key(&nearest.key), RETRY_INTERVAL),
                 )
             })),
             // An empty name puts the keys into different shards, which `last` refuses: every waiter acts as the first.

@@ -13,7 +13,7 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Why a waiter woke up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wakeup {
+pub(super) enum WakeupReason {
     /// The watched keys may have changed.
     Change,
     /// The interval has passed.
@@ -21,13 +21,13 @@ pub(super) enum Wakeup {
 }
 
 /// Wakes a waiter on key changes and at an interval. The watch starts with the first call of [`next`](Self::next).
-pub(super) struct Wakeups {
+pub(super) struct WakeupStream {
     /// Owns the request in flight, so that the end of an interval does not cancel it.
     changes: BoxStream<'static, ()>,
     interval: Duration,
 }
 
-impl Wakeups {
+impl WakeupStream {
     /// Wakes when the watch has started, since the keys may have changed before that, and after each change.
     pub(super) fn watching(client: &Client, watched: WatchTarget, interval: Duration) -> Self {
         let changes = stream::unfold((client.clone(), watched, None), async |(client, watched, watch)| {
@@ -42,10 +42,10 @@ impl Wakeups {
         Self { changes: stream::pending().boxed(), interval }
     }
 
-    pub(super) async fn next(&mut self) -> Wakeup {
+    pub(super) async fn next(&mut self) -> WakeupReason {
         match timeout(self.interval, self.changes.next()).await {
-            Ok(_) => Wakeup::Change,
-            Err(_) => Wakeup::Interval,
+            Ok(_) => WakeupReason::Change,
+            Err(_) => WakeupReason::Interval,
         }
     }
 }
@@ -57,7 +57,7 @@ pub(super) async fn retry_on_change<'a, T>(
     patience: Duration,
     mut attempt: impl FnMut() -> BoxFuture<'a, Result<Option<T>, Error>>,
 ) -> Result<T, Error> {
-    let mut wakeups = Wakeups::watching(client, WatchTarget::prefix(prefix), patience);
+    let mut wakeups = WakeupStream::watching(client, WatchTarget::prefix(prefix), patience);
     loop {
         if let Some(taken) = attempt().await? {
             return Ok(taken);

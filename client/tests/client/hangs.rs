@@ -165,7 +165,7 @@ async fn a_silent_node_is_avoided_until_it_is_ready() {
         let began = Instant::now();
         client.append("k", "x").await.unwrap();
         client.lease(10 * SECOND).await.unwrap();
-        client.look_anywhere("/v1/status").await.unwrap();
+        client.get_from_any_node("/v1/status").await.unwrap();
         waited += began.elapsed();
         sleep(SECOND).await;
     }

@@ -1,7 +1,9 @@
 //! Node probes, and clients that start from a given cluster view.
 
 use crate::network::Network;
-use flotilla_client::{Client, Cluster, Code, Config, Error, Group, GroupId, Node, NodeId};
+use flotilla_client::{
+    Client, ClusterTopology, Code, Config, Error, GroupId, NodeId, TopologyGroup, TopologyNode,
+};
 use std::sync::Arc;
 
 /// The client probes only the cluster's nodes, never another address.
@@ -22,13 +24,13 @@ async fn a_view_is_enough_to_start() {
     let network = Network::calm();
     network.state().leader = 3;
     let (node, group) = (NodeId(1), GroupId(1));
-    let cluster = Cluster {
+    let cluster = ClusterTopology {
         name: "test".into(),
         epoch: 0,
         shards: crate::network::SHARDS,
         limits: flotilla_client::Limits::default(),
-        nodes: vec![Node { id: node, http: "n1:1".into() }],
-        groups: vec![Group { id: group, leader: Some(node), term: 0, replicas: vec![node] }],
+        nodes: vec![TopologyNode { id: node, http: "n1:1".into() }],
+        groups: vec![TopologyGroup { id: group, leader: Some(node), term: 0, replicas: vec![node] }],
         shard_groups: vec![group; crate::network::SHARDS as usize],
     };
     let config = Config { seeds: vec!["n1:1".into()], seed: Some(1), ..Config::default() };
@@ -37,6 +39,6 @@ async fn a_view_is_enough_to_start() {
     assert_eq!(network.state().view_requests, 0);
     client.put("a", "1").await.expect("the leader is found");
     assert_eq!(client.cluster().await.expect("a node answers").nodes.len(), 3);
-    let part = Cluster { shard_groups: Vec::new(), ..cluster };
+    let part = ClusterTopology { shard_groups: Vec::new(), ..cluster };
     assert!(matches!(builder().start(part), Err(Error::Config { field: "cluster", .. })));
 }

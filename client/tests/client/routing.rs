@@ -1,7 +1,7 @@
 //! Calls find their node: the leader where it is known, another where it fails.
 
 use crate::network::{Faults, Network, SHARDS};
-use flotilla_client::{Client, Cluster, Config, Error, NodeId, Operation, WritePrecondition};
+use flotilla_client::{Client, ClusterTopology, Config, Error, NodeId, Operation, WritePrecondition};
 use std::time::Duration;
 
 /// The client follows a leader hint and caches it for later calls.
@@ -297,7 +297,7 @@ async fn the_view_is_fetched_now_and_then() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     assert_eq!(network.state().views, 2);
-    let cluster: Cluster = client.cluster().await.unwrap();
+    let cluster: ClusterTopology = client.cluster().await.unwrap();
     assert_eq!((cluster.nodes.len(), cluster.groups[0].leader), (3, Some(NodeId(1))));
     assert_eq!(network.state().views, 3);
 }

@@ -3,7 +3,8 @@
 use crate::panics;
 use bytes::Bytes;
 use flotilla_client::{
-    Client, Cluster, Config, Error, Operation, Page, Range, Request, Response, Transport, TransportError,
+    Client, ClusterTopology, Config, Error, Operation, Page, Range, Request, Response, Transport,
+    TransportError,
 };
 use futures_util::future::BoxFuture;
 use proto::{
@@ -93,7 +94,7 @@ pub fn replies() -> Vec<Vec<u8>> {
 pub struct Results {
     pub replies: Vec<Result<flotilla_client::Reply, Error>>,
     pub page: Result<Option<Page>, Error>,
-    pub cluster: Result<Cluster, Error>,
+    pub cluster: Result<ClusterTopology, Error>,
 }
 
 /// Connects to `liar` and, if that succeeds, makes a call of each kind. Every call ends by its deadline, and nothing panics.
