@@ -3,7 +3,7 @@
 use crate::NODE_PREFIX;
 use crate::audited_spaces::AuditedSpaces;
 use crate::caller::{Caller, TokenHolder};
-use crate::clock::TokenClock;
+use crate::clock::TokenExpiryClock;
 use crate::grant::{CLUSTER, Grant, Role};
 use crate::record::TokenRecord;
 use crate::redaction::redact_audit_entry;
@@ -50,10 +50,10 @@ pub struct Authenticator {
     /// This node's own token, which is valid before the other tokens are loaded.
     own: Option<(Token, Arc<TokenHolder>)>,
     /// `None` until the tokens have been loaded.
-    known: RwLock<Option<TokenTable>>,
+    known: RwLock<Option<TokenSecretTable>>,
     /// Counts the updates of the tokens.
     changes: watch::Sender<u64>,
-    clock: TokenClock,
+    clock: TokenExpiryClock,
     /// Separate from `changes`, which wakes every open connection.
     clock_corrected: Notify,
     audit_sender: mpsc::Sender<AuditEvent>,
@@ -63,23 +63,24 @@ pub struct Authenticator {
 
 /// The secrets of all tokens, and the time at which their expiry was last evaluated.
 #[derive(Debug)]
-struct TokenTable {
+struct TokenSecretTable {
     /// By token name. Expired secrets stay: they become valid again if `now_ms` came from a clock that was ahead.
-    secrets: HashMap<Box<str>, Vec<ValidSecret>>,
+    secrets: HashMap<Box<str>, Vec<ExpiringSecret>>,
     now_ms: u64,
 }
 
-impl TokenTable {
+impl TokenSecretTable {
     /// The holders of the valid secrets of the token `name`.
-    fn holders(&self, name: &str) -> impl Iterator<Item = &Arc<TokenHolder>> {
-        let is_valid = |secret: &&ValidSecret| secret.until_ms.is_none_or(|until_ms| self.now_ms < until_ms);
+    fn valid_holders(&self, name: &str) -> impl Iterator<Item = &Arc<TokenHolder>> {
+        let is_valid =
+            |secret: &&ExpiringSecret| secret.until_ms.is_none_or(|until_ms| self.now_ms < until_ms);
         self.secrets.get(name).into_iter().flatten().filter(is_valid).map(|secret| &secret.holder)
     }
 }
 
 /// A secret with its expiry.
 #[derive(Debug)]
-struct ValidSecret {
+struct ExpiringSecret {
     holder: Arc<TokenHolder>,
     /// The expiry, in milliseconds since 1970.
     until_ms: Option<u64>,
@@ -106,7 +107,7 @@ impl Authenticator {
             own: own.map(|own| (own.clone(), holder(&own))),
             known: RwLock::default(),
             changes: watch::Sender::new(0),
-            clock: TokenClock::default(),
+            clock: TokenExpiryClock::default(),
             clock_corrected: Notify::new(),
             audit_sender: deeds,
             audit_receiver: Mutex::new(Some(written)),
@@ -179,7 +180,7 @@ impl Authenticator {
             return Ok(own.clone());
         }
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        let mut holders = known.as_ref().ok_or_else(tokens_not_loaded_error)?.holders(token.name());
+        let mut holders = known.as_ref().ok_or_else(tokens_not_loaded_error)?.valid_holders(token.name());
         holders
             .find(|holder| holder.digest.is(&digest))
             .cloned()
@@ -208,7 +209,7 @@ impl Authenticator {
     pub fn knows_admin(&self) -> Result<bool, Error> {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         let known = known.as_ref().ok_or_else(tokens_not_loaded_error)?;
-        let mut holders = known.secrets.keys().flat_map(|name| known.holders(name));
+        let mut holders = known.secrets.keys().flat_map(|name| known.valid_holders(name));
         Ok(holders.any(|holder| holder.grant.role == Role::Admin))
     }
 
@@ -218,14 +219,14 @@ impl Authenticator {
             let name: Box<str> = name.into();
             let good = record.secrets.iter();
             let holder = |digest| TokenHolder { token: name.clone(), grant: record.grant.clone(), digest };
-            let good = good.map(|secret| ValidSecret {
+            let good = good.map(|secret| ExpiringSecret {
                 holder: Arc::new(holder(secret.sha256)),
                 until_ms: secret.until_ms,
             });
             let good = good.collect();
             (name, good)
         };
-        let known = TokenTable { secrets: records.into_iter().map(entry).collect(), now_ms };
+        let known = TokenSecretTable { secrets: records.into_iter().map(entry).collect(), now_ms };
         *self.known.write().unwrap_or_else(PoisonError::into_inner) = Some(known);
         self.changes.send_modify(|changes| *changes += 1);
     }
@@ -255,7 +256,7 @@ impl Authenticator {
 
     /// Waits for the next [`correct_clock`](Self::correct_clock), or returns at once if there was one since the last call.
     /// Only the task that calls [`expire`](Self::expire) may use it.
-    pub async fn clock_corrected(&self) {
+    pub async fn wait_for_correction(&self) {
         self.clock_corrected.notified().await;
     }
 
@@ -272,7 +273,7 @@ impl Authenticator {
     /// Whether the token of that name has a valid secret.
     pub fn knows(&self, name: &str) -> bool {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        known.as_ref().is_some_and(|known| known.holders(name).next().is_some())
+        known.as_ref().is_some_and(|known| known.valid_holders(name).next().is_some())
     }
 
     /// Waits until `holds` returns true, and calls it again whenever the tokens change.
@@ -293,7 +294,7 @@ impl Authenticator {
             return true;
         }
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        known.as_ref().is_some_and(|known| known.holders(&holder.token).any(|valid| valid == holder))
+        known.as_ref().is_some_and(|known| known.valid_holders(&holder.token).any(|valid| valid == holder))
     }
 
     /// Completes when the token of `caller` is revoked or changed. Long-lived connections and streams wait on it.

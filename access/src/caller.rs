@@ -33,7 +33,7 @@ pub struct TokenHolder {
 
 /// The resource that a permission check concerns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AccessTarget<'a> {
+pub enum PermissionTarget<'a> {
     /// Anything that every valid token may access.
     Anything,
     /// One key of a space.
@@ -57,7 +57,7 @@ impl Caller {
     ///
     /// # Errors
     /// [`Code::Unauthorized`] if the token is missing, [`Code::Forbidden`] if it does not allow this.
-    pub fn may(&self, needs: Right, what: AccessTarget<'_>) -> Result<(), Error> {
+    pub fn may(&self, needs: Right, what: PermissionTarget<'_>) -> Result<(), Error> {
         match self {
             Self::Anybody => Ok(()),
             Self::Nobody => Err(missing_token_error()),
@@ -69,11 +69,11 @@ impl Caller {
     ///
     /// # Errors
     /// As [`may`](Self::may).
-    pub fn may_back_up(&self) -> Result<(), Error> {
-        let Self::Holder(holder) = self else { return self.may(Right::Admin, AccessTarget::Cluster) };
+    pub fn check_may_back_up(&self) -> Result<(), Error> {
+        let Self::Holder(holder) = self else { return self.may(Right::Admin, PermissionTarget::Cluster) };
         match holder.grant.token_role() {
             TokenRole::Backup => Ok(()),
-            TokenRole::Admin => holder.check_permission(Right::Admin, AccessTarget::Cluster),
+            TokenRole::Admin => holder.check_permission(Right::Admin, PermissionTarget::Cluster),
             role @ (TokenRole::Read | TokenRole::Write) => {
                 let token = &holder.token;
                 let why = format!(
@@ -86,7 +86,7 @@ impl Caller {
 
     /// Whether every key may be written, apart from those of [protected spaces](is_protected_space).
     pub fn may_write_all_keys(&self) -> bool {
-        self.may(Right::Write, AccessTarget::AllKeys).is_ok()
+        self.may(Right::Write, PermissionTarget::AllKeys).is_ok()
     }
 
     /// Whether the caller has a node's own token.
@@ -114,9 +114,10 @@ impl TokenHolder {
     }
 
     /// The right that `needs` becomes in a protected space.
-    fn required_right(&self, needs: Right, what: AccessTarget<'_>) -> Right {
-        let (AccessTarget::Key(space, _) | AccessTarget::Keys(space, _) | AccessTarget::SomeKeys(space)) =
-            what
+    fn required_right(&self, needs: Right, what: PermissionTarget<'_>) -> Right {
+        let (PermissionTarget::Key(space, _)
+        | PermissionTarget::Keys(space, _)
+        | PermissionTarget::SomeKeys(space)) = what
         else {
             return needs;
         };
@@ -124,7 +125,7 @@ impl TokenHolder {
         if space == SPACE || changes_configuration { Right::Admin } else { needs }
     }
 
-    fn check_permission(&self, needs: Right, what: AccessTarget<'_>) -> Result<(), Error> {
+    fn check_permission(&self, needs: Right, what: PermissionTarget<'_>) -> Result<(), Error> {
         let Self { token, grant, .. } = self;
         let required = self.required_right(needs, what);
         let reason = if required > Right::from(grant.role) {
@@ -141,41 +142,43 @@ impl TokenHolder {
         ))
     }
 
-    fn covers(&self, what: AccessTarget<'_>) -> bool {
+    fn covers(&self, what: PermissionTarget<'_>) -> bool {
         match what {
-            AccessTarget::Anything => true,
-            AccessTarget::Key(space, key) | AccessTarget::Keys(space, key) => self.grant.covers(space, key),
-            AccessTarget::KeyAnywhere(key) => self.grant.covers_anywhere(key),
-            AccessTarget::SomeKeys(space) => self.grant.covers_some_keys(space),
-            AccessTarget::AllKeys => self.grant.covers_all_keys(),
-            AccessTarget::Service(name) => self.grant.covers_service(name),
-            AccessTarget::Cluster => self.grant.covers_service(CLUSTER),
+            PermissionTarget::Anything => true,
+            PermissionTarget::Key(space, key) | PermissionTarget::Keys(space, key) => {
+                self.grant.covers(space, key)
+            }
+            PermissionTarget::KeyAnywhere(key) => self.grant.covers_anywhere(key),
+            PermissionTarget::SomeKeys(space) => self.grant.covers_some_keys(space),
+            PermissionTarget::AllKeys => self.grant.covers_all_keys(),
+            PermissionTarget::Service(name) => self.grant.covers_service(name),
+            PermissionTarget::Cluster => self.grant.covers_service(CLUSTER),
         }
     }
 }
 
 /// Describes the rejected action. A key is prefixed by its space, as in `--keys`.
-fn describe_action(needs: Right, what: AccessTarget<'_>) -> String {
+fn describe_action(needs: Right, what: PermissionTarget<'_>) -> String {
     let (verb, on_service) = match needs {
         Right::Read => ("read", "read from"),
         Right::Write => ("write", "write to"),
         Right::Admin => ("administer", "administer"),
     };
     match what {
-        AccessTarget::Anything => verb.to_owned(),
-        AccessTarget::Key(space, key) => format!("{verb} the key {space}/{}", display_key(key)),
-        AccessTarget::Keys(space, []) => format!("{verb} all keys of the space {space}"),
-        AccessTarget::Keys(space, prefix) => {
+        PermissionTarget::Anything => verb.to_owned(),
+        PermissionTarget::Key(space, key) => format!("{verb} the key {space}/{}", display_key(key)),
+        PermissionTarget::Keys(space, []) => format!("{verb} all keys of the space {space}"),
+        PermissionTarget::Keys(space, prefix) => {
             format!("{verb} the keys that begin with {space}/{}", display_key(prefix))
         }
-        AccessTarget::KeyAnywhere(key) => format!("{verb} the key {} in any space", display_key(key)),
-        AccessTarget::SomeKeys(space) => format!("{verb} keys of the space {space}"),
-        AccessTarget::AllKeys => format!("{verb} all keys (--keys '*'), which this request can reach"),
-        AccessTarget::Service(name) => format!("{on_service} the service {name}"),
-        AccessTarget::Cluster if needs == Right::Read => {
+        PermissionTarget::KeyAnywhere(key) => format!("{verb} the key {} in any space", display_key(key)),
+        PermissionTarget::SomeKeys(space) => format!("{verb} keys of the space {space}"),
+        PermissionTarget::AllKeys => format!("{verb} all keys (--keys '*'), which this request can reach"),
+        PermissionTarget::Service(name) => format!("{on_service} the service {name}"),
+        PermissionTarget::Cluster if needs == Right::Read => {
             "read the cluster's status (--service cluster)".to_owned()
         }
-        AccessTarget::Cluster => "administer the cluster".to_owned(),
+        PermissionTarget::Cluster => "administer the cluster".to_owned(),
     }
 }
 
@@ -195,7 +198,7 @@ mod tests {
         }))
     }
 
-    fn refused(caller: &Caller, needs: Right, what: AccessTarget<'_>) -> Option<Code> {
+    fn refused(caller: &Caller, needs: Right, what: PermissionTarget<'_>) -> Option<Code> {
         caller.may(needs, what).err().map(|error| error.code)
     }
 
@@ -203,11 +206,11 @@ mod tests {
     #[test]
     fn roles_bound_rights() {
         let every = [
-            AccessTarget::Anything,
-            AccessTarget::Key("s", b"k"),
-            AccessTarget::AllKeys,
-            AccessTarget::Service("x"),
-            AccessTarget::Cluster,
+            PermissionTarget::Anything,
+            PermissionTarget::Key("s", b"k"),
+            PermissionTarget::AllKeys,
+            PermissionTarget::Service("x"),
+            PermissionTarget::Cluster,
         ];
         for what in every {
             assert_eq!(refused(&Caller::default(), Right::Read, what), Some(Code::Unauthorized), "{what:?}");
@@ -226,32 +229,35 @@ mod tests {
     fn limits_hold() {
         let caller = holder(Role::Write, &["app", "default/users/"], &["chat"]);
         for (what, is_allowed) in [
-            (AccessTarget::Key("app", b"k"), true),
-            (AccessTarget::Keys("app", b""), true),
-            (AccessTarget::Key("default", b"users/7"), true),
-            (AccessTarget::Keys("default", b"users/7"), true),
-            (AccessTarget::Keys("default", b"users"), false),
-            (AccessTarget::Keys("default", b""), false),
-            (AccessTarget::Key("default", b"user"), false),
-            (AccessTarget::Key("apps", b"k"), false),
-            (AccessTarget::KeyAnywhere(b"users/7"), true),
-            (AccessTarget::SomeKeys("default"), true),
-            (AccessTarget::SomeKeys("other"), false),
-            (AccessTarget::AllKeys, false),
-            (AccessTarget::Service("chat"), true),
-            (AccessTarget::Service("redis"), false),
-            (AccessTarget::Cluster, false),
-            (AccessTarget::Anything, true),
+            (PermissionTarget::Key("app", b"k"), true),
+            (PermissionTarget::Keys("app", b""), true),
+            (PermissionTarget::Key("default", b"users/7"), true),
+            (PermissionTarget::Keys("default", b"users/7"), true),
+            (PermissionTarget::Keys("default", b"users"), false),
+            (PermissionTarget::Keys("default", b""), false),
+            (PermissionTarget::Key("default", b"user"), false),
+            (PermissionTarget::Key("apps", b"k"), false),
+            (PermissionTarget::KeyAnywhere(b"users/7"), true),
+            (PermissionTarget::SomeKeys("default"), true),
+            (PermissionTarget::SomeKeys("other"), false),
+            (PermissionTarget::AllKeys, false),
+            (PermissionTarget::Service("chat"), true),
+            (PermissionTarget::Service("redis"), false),
+            (PermissionTarget::Cluster, false),
+            (PermissionTarget::Anything, true),
         ] {
             assert_eq!(caller.may(Right::Write, what).is_ok(), is_allowed, "{what:?}");
         }
         let narrow = holder(Role::Write, &["default/users/"], &[]);
-        assert_eq!(refused(&narrow, Right::Write, AccessTarget::KeyAnywhere(b"users/7")), None);
-        assert_eq!(refused(&narrow, Right::Write, AccessTarget::KeyAnywhere(b"user")), Some(Code::Forbidden));
-        let monitoring = holder(Role::Read, &[], &["cluster"]);
-        assert_eq!(refused(&monitoring, Right::Read, AccessTarget::Cluster), None);
+        assert_eq!(refused(&narrow, Right::Write, PermissionTarget::KeyAnywhere(b"users/7")), None);
         assert_eq!(
-            refused(&monitoring, Right::Read, AccessTarget::SomeKeys("default")),
+            refused(&narrow, Right::Write, PermissionTarget::KeyAnywhere(b"user")),
+            Some(Code::Forbidden)
+        );
+        let monitoring = holder(Role::Read, &[], &["cluster"]);
+        assert_eq!(refused(&monitoring, Right::Read, PermissionTarget::Cluster), None);
+        assert_eq!(
+            refused(&monitoring, Right::Read, PermissionTarget::SomeKeys("default")),
             Some(Code::Forbidden)
         );
     }
@@ -263,16 +269,16 @@ mod tests {
         assert_eq!(
             message(
                 holder(Role::Write, &["default/stock/"], &["chat"]),
-                AccessTarget::Key("default", b"locks/a")
+                PermissionTarget::Key("default", b"locks/a")
             ),
             "the token t may not write the key default/locks/a: it is limited to --keys default/stock/ --service chat"
         );
         assert_eq!(
-            message(holder(Role::Read, &[], &[]), AccessTarget::Keys("app", b"jobs/")),
+            message(holder(Role::Read, &[], &[]), PermissionTarget::Keys("app", b"jobs/")),
             "the token t may not write the keys that begin with app/jobs/: that needs the role write, and it has the role read"
         );
         assert_eq!(
-            message(holder(Role::Write, &[], &[]), AccessTarget::Key("balancer", b"k")),
+            message(holder(Role::Write, &[], &[]), PermissionTarget::Key("balancer", b"k")),
             "the token t may not write the key balancer/k: that needs the role admin, and it has the role write"
         );
     }
@@ -285,9 +291,9 @@ mod tests {
         let node = Caller::Holder(Arc::new(TokenHolder { token: "node-1".into(), grant, digest }));
         for space in ["balancer", "flotilla-clock"] {
             for what in [
-                AccessTarget::Key(space, b"k"),
-                AccessTarget::Keys(space, b""),
-                AccessTarget::SomeKeys(space),
+                PermissionTarget::Key(space, b"k"),
+                PermissionTarget::Keys(space, b""),
+                PermissionTarget::SomeKeys(space),
             ] {
                 for keys in [&[][..], &["*"], &[space]] {
                     let writer = holder(Role::Write, keys, &[]);
@@ -298,16 +304,16 @@ mod tests {
                 assert_eq!(refused(&node, Right::Write, what), None);
             }
         }
-        assert_eq!(refused(&node, Right::Read, AccessTarget::SomeKeys(SPACE)), Some(Code::Forbidden));
+        assert_eq!(refused(&node, Right::Read, PermissionTarget::SomeKeys(SPACE)), Some(Code::Forbidden));
     }
 
     /// Only admins can access the space of tokens, whatever keys a token covers.
     #[test]
     fn the_clusters_own_space_is_for_admins() {
         for what in [
-            AccessTarget::Key(SPACE, b"{tokens}/x"),
-            AccessTarget::Keys(SPACE, b""),
-            AccessTarget::SomeKeys(SPACE),
+            PermissionTarget::Key(SPACE, b"{tokens}/x"),
+            PermissionTarget::Keys(SPACE, b""),
+            PermissionTarget::SomeKeys(SPACE),
         ] {
             for caller in [holder(Role::Write, &[], &[]), holder(Role::Write, &["*"], &[])] {
                 assert_eq!(refused(&caller, Right::Read, what), Some(Code::Forbidden));

@@ -13,7 +13,7 @@ const ANCHOR_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The time by which tokens expire. Without a correction it is the wall clock itself.
 #[derive(Debug, Default)]
-pub(crate) struct TokenClock(Mutex<Option<ClockCorrection>>);
+pub(crate) struct TokenExpiryClock(Mutex<Option<ClockCorrection>>);
 
 #[derive(Debug)]
 struct ClockCorrection {
@@ -22,7 +22,7 @@ struct ClockCorrection {
     anchor: Option<(u64, Instant)>,
 }
 
-impl TokenClock {
+impl TokenExpiryClock {
     pub(crate) fn set_offset(&self, offset_ms: i64) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
             Some(ClockCorrection { offset_ms, anchor: None });
@@ -49,7 +49,7 @@ mod tests {
     /// A step of the wall clock between two corrections does not move the corrected time.
     #[tokio::test(start_paused = true)]
     async fn steps_between_corrections_are_ignored() {
-        let clock = TokenClock::default();
+        let clock = TokenExpiryClock::default();
         assert_eq!(clock.now_ms(9_000), 9_000);
         clock.set_offset(-4_000);
         assert_eq!(clock.now_ms(9_000), 5_000);
@@ -62,7 +62,7 @@ mod tests {
     /// A node that receives no more corrections follows its wall clock with the last offset.
     #[tokio::test(start_paused = true)]
     async fn the_last_offset_stays() {
-        let clock = TokenClock::default();
+        let clock = TokenExpiryClock::default();
         clock.set_offset(500);
         assert_eq!(clock.now_ms(1_000), 1_500);
         advance(ANCHOR_AGE_MAX + Duration::from_millis(1)).await;

@@ -16,7 +16,7 @@ const NODE_WEIGHT: usize = 4;
 
 /// The caller that a stream is counted against.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct StreamOwner {
+pub struct StreamQuotaKey {
     identity: OwnerIdentity,
     is_node: bool,
 }
@@ -33,25 +33,25 @@ enum OwnerIdentity {
 pub struct StreamQuota {
     streams_max: usize,
     ratio: usize,
-    lock_usage: Mutex<StreamUsage>,
+    lock_usage: Mutex<OpenStreamCounts>,
 }
 
 #[derive(Debug, Default)]
-struct StreamUsage {
+struct OpenStreamCounts {
     /// The sum of `by_owner`; at most `streams_max`.
     total: usize,
     /// No entry is 0, so there are at most `streams_max` entries.
-    by_owner: HashMap<StreamOwner, usize>,
+    by_owner: HashMap<StreamQuotaKey, usize>,
 }
 
 /// One stream of a [`StreamQuota`]; dropping it frees the stream.
 #[derive(Debug)]
 pub struct StreamPermit {
     quota: Arc<StreamQuota>,
-    owner: StreamOwner,
+    owner: StreamQuotaKey,
 }
 
-impl StreamOwner {
+impl StreamQuotaKey {
     /// The caller's token, or its IP address where it has none. `claims_to_be_node` keeps a node's services apart from users on
     /// the same machine; it counts only for callers who may do everything without a token.
     pub fn new(caller: &Caller, address: Option<IpAddr>, claims_to_be_node: bool) -> Self {
@@ -66,7 +66,7 @@ impl StreamOwner {
     }
 }
 
-impl fmt::Display for StreamOwner {
+impl fmt::Display for StreamQuotaKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.identity {
             OwnerIdentity::Token(name) => write!(f, "the token {name}"),
@@ -87,7 +87,7 @@ impl StreamQuota {
     ///
     /// # Errors
     /// [`Code::Overloaded`] if no stream is free, or `owner` holds its share.
-    pub fn acquire(self: &Arc<Self>, owner: StreamOwner) -> Result<StreamPermit, Error> {
+    pub fn acquire(self: &Arc<Self>, owner: StreamQuotaKey) -> Result<StreamPermit, Error> {
         let mut usage = self.lock_usage();
         let free = self.streams_max - usage.total;
         if free == 0 {
@@ -113,7 +113,7 @@ impl StreamQuota {
         self.lock_usage().total
     }
 
-    fn lock_usage(&self) -> MutexGuard<'_, StreamUsage> {
+    fn lock_usage(&self) -> MutexGuard<'_, OpenStreamCounts> {
         self.lock_usage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -133,11 +133,11 @@ impl Drop for StreamPermit {
 mod tests {
     use super::*;
 
-    fn owner(host: u8, is_node: bool) -> StreamOwner {
-        StreamOwner::new(&Caller::Anybody, Some(IpAddr::from([10, 0, 0, host])), is_node)
+    fn owner(host: u8, is_node: bool) -> StreamQuotaKey {
+        StreamQuotaKey::new(&Caller::Anybody, Some(IpAddr::from([10, 0, 0, host])), is_node)
     }
 
-    fn exhaust(quota: &Arc<StreamQuota>, owner: &StreamOwner) -> Vec<StreamPermit> {
+    fn exhaust(quota: &Arc<StreamQuota>, owner: &StreamQuotaKey) -> Vec<StreamPermit> {
         std::iter::from_fn(|| quota.acquire(owner.clone()).ok()).collect()
     }
 

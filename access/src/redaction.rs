@@ -51,10 +51,10 @@ fn redact(text: &str, digits_min: usize) -> Cow<'_, str> {
     let groups = find_digit_groups(&bytes);
     let is_prefixed = |group: &DigitGroup| ends_with_token_prefix(&bytes[..group.start]);
     let (mut redacted, mut copied) = (String::new(), 0);
-    for run in groups.chunk_by(|left, right| is_one_run(left, right) && !is_prefixed(right)) {
+    for run in groups.chunk_by(|left, right| is_same_digit_run(left, right) && !is_prefixed(right)) {
         let secret = match is_prefixed(&run[0]) && count_digits(run) >= PREFIXED_DIGITS_MIN {
             true => run,
-            false if is_secret(&bytes, run, digits_min) => trim_edge_groups(run, digits_min),
+            false if looks_like_secret(&bytes, run, digits_min) => trim_edge_groups(run, digits_min),
             false => continue,
         };
         redacted.push_str(&text[copied..offsets[secret[0].start]]);
@@ -95,7 +95,7 @@ fn find_digit_groups(bytes: &[u8]) -> Vec<DigitGroup> {
     groups
 }
 
-fn is_one_run(left: &DigitGroup, right: &DigitGroup) -> bool {
+fn is_same_digit_run(left: &DigitGroup, right: &DigitGroup) -> bool {
     let gap = right.start - left.end;
     gap == 1 || (gap <= WIDE_GAP_MAX && left.len().min(right.len()) >= LONG_GROUP_DIGITS)
 }
@@ -113,7 +113,7 @@ fn count_digits(run: &[DigitGroup]) -> usize {
 }
 
 /// Random digits are a mix of numerals and letters. Lists of numbers and addresses are not, and neither is prose.
-fn is_secret(bytes: &[u8], run: &[DigitGroup], digits_min: usize) -> bool {
+fn looks_like_secret(bytes: &[u8], run: &[DigitGroup], digits_min: usize) -> bool {
     let digits = count_digits(run);
     let numerals = run.iter().cloned().flatten().filter(|at| bytes[*at].is_ascii_digit()).count();
     let is_mixed = numerals.min(digits - numerals) >= digits / 8;
