@@ -3,7 +3,7 @@
 use crate::files::{CertificateFiles, Error, load_certificates, load_private_key, load_root_store};
 use crate::mode::TlsMode;
 use crate::peers::{PeerVerifier, check_peer_hostname};
-use crate::self_check::{CertificateProblem, CertificateSelfCheck};
+use crate::self_check::{CertificateProblem, CertificateSelfChecker};
 use crate::validity::{ValidityPeriod, parse_validity};
 use crate::verifier::{self, ServerVerifier};
 use crate::{client_config_builder, crypto_provider};
@@ -17,7 +17,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 /// The kind of peer that connects to a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ListenerAudience {
+pub enum TlsClientKind {
     /// Clients, which authenticate with a token.
     Clients,
     /// Other nodes, which present a certificate signed by the CA.
@@ -51,16 +51,16 @@ struct LoadedTlsState {
     settings: TlsSettings,
     /// The digest of the settings and files, to detect changes.
     digest: Option<[u8; 32]>,
-    identity: Option<TlsIdentity>,
+    identity: Option<LoadedTlsIdentity>,
 }
 
 #[derive(Clone)]
-struct TlsIdentity {
+struct LoadedTlsIdentity {
     for_clients: Arc<ServerConfig>,
     for_nodes: Arc<ServerConfig>,
     to_nodes: Arc<ClientConfig>,
     trusted: Arc<WebPkiServerVerifier>,
-    self_check: CertificateSelfCheck,
+    self_check: CertificateSelfChecker,
     /// Whether the certificate passes this node's own peer hostname check.
     is_peer: bool,
     /// The validity period of the certificate that expires first.
@@ -139,12 +139,12 @@ impl Tls {
     }
 
     /// The configuration for accepting connections; `None` if TLS is off.
-    pub(crate) fn server_config(&self, audience: ListenerAudience) -> Option<Arc<ServerConfig>> {
+    pub(crate) fn server_config(&self, audience: TlsClientKind) -> Option<Arc<ServerConfig>> {
         let state = self.state();
         let identity = state.identity.as_ref()?;
         Some(match audience {
-            ListenerAudience::Clients => identity.for_clients.clone(),
-            ListenerAudience::Nodes => identity.for_nodes.clone(),
+            TlsClientKind::Clients => identity.for_clients.clone(),
+            TlsClientKind::Nodes => identity.for_nodes.clone(),
         })
     }
 
@@ -174,7 +174,7 @@ impl LoadedTlsState {
             _ => {
                 let digest = settings_digest(&settings)?;
                 let identity =
-                    self.cached_identity(digest).map_or_else(|| TlsIdentity::load(&settings), Ok)?;
+                    self.cached_identity(digest).map_or_else(|| LoadedTlsIdentity::load(&settings), Ok)?;
                 (Some(digest), Some(identity))
             }
         };
@@ -200,7 +200,7 @@ impl LoadedTlsState {
     }
 
     /// The current identity, if it was loaded from files with this digest.
-    fn cached_identity(&self, digest: [u8; 32]) -> Option<TlsIdentity> {
+    fn cached_identity(&self, digest: [u8; 32]) -> Option<LoadedTlsIdentity> {
         self.identity.clone().filter(|_| self.digest == Some(digest))
     }
 }
@@ -213,7 +213,7 @@ pub fn client_config_with_ca(authority: &Path) -> Result<ClientConfig, Error> {
     Ok(client_config_builder().with_root_certificates(load_root_store(authority)?).with_no_client_auth())
 }
 
-impl TlsIdentity {
+impl LoadedTlsIdentity {
     fn load(TlsSettings { files, peer_hostnames }: &TlsSettings) -> Result<Self, Error> {
         let (chain, own) = (load_certificates(&files.certificate)?, load_private_key(&files.key)?);
         let roots = Arc::new(load_root_store(&files.authority)?);
@@ -233,7 +233,7 @@ impl TlsIdentity {
         let nodes = nodes.map_err(|error| unusable(&error))?;
         let trusted = WebPkiServerVerifier::builder_with_provider(roots.clone(), crypto_provider()).build();
         let trusted = trusted.map_err(|error| unusable(&error))?;
-        let trial = CertificateSelfCheck { chain: chain.clone(), roots, nodes: nodes.clone() };
+        let trial = CertificateSelfChecker { chain: chain.clone(), roots, nodes: nodes.clone() };
         let nodes = Arc::new(PeerVerifier { hostnames: peer_hostnames.clone(), verifier: nodes });
         let own_authorities = trusted.clone();
         let authorities = move || Some(own_authorities.clone());

@@ -26,7 +26,7 @@ const METHODS: [&str; 10] =
 const OWN_CLIENT_HEADER: &[u8] = b"\nsec-flotilla:";
 
 /// The progress of one rejection.
-pub(crate) struct PlaintextRejection {
+pub(crate) struct PlaintextRejectionState {
     phase: RejectionPhase,
     deadline: Pin<Box<Sleep>>,
 }
@@ -40,7 +40,7 @@ enum RejectionPhase {
     Discarding(usize),
 }
 
-impl PlaintextRejection {
+impl PlaintextRejectionState {
     /// Starts the timeout.
     pub(crate) fn new() -> Self {
         Self { phase: RejectionPhase::ReadingHead(Vec::new()), deadline: Box::pin(sleep(REJECTION_TIMEOUT)) }
@@ -129,7 +129,7 @@ mod tests {
     async fn reply_to(request: &[u8], pipe_bytes: usize) -> String {
         let (mut client, mut server) = duplex(pipe_bytes);
         let rejecting = async move {
-            let mut rejection = PlaintextRejection::new();
+            let mut rejection = PlaintextRejectionState::new();
             poll_fn(|cx| rejection.poll(cx, &mut server)).await
         };
         let requesting = async move {

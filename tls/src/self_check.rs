@@ -27,7 +27,7 @@ pub(crate) struct CertificateProblem {
 
 /// A node's certificate chain and trusted CAs.
 #[derive(Clone, Debug)]
-pub(crate) struct CertificateSelfCheck {
+pub(crate) struct CertificateSelfChecker {
     /// Its certificate, followed by any intermediates.
     pub(crate) chain: Vec<CertificateDer<'static>>,
     pub(crate) roots: Arc<RootCertStore>,
@@ -35,7 +35,7 @@ pub(crate) struct CertificateSelfCheck {
     pub(crate) nodes: Arc<dyn ClientCertVerifier>,
 }
 
-impl CertificateSelfCheck {
+impl CertificateSelfChecker {
     /// The certificate's current problem, if any. `authority` is the path of the CA file.
     pub(crate) fn find_problem(&self, authority: &Path) -> Option<CertificateProblem> {
         let (own, between) = self.chain.split_first()?;

@@ -7,8 +7,8 @@
 //! reconnect. A listener that requires TLS sends nothing before the handshake, except to direct a plain HTTP client to
 //! `https`.
 
-use crate::config::{ListenerAudience, Tls};
-use crate::plain_http::PlaintextRejection;
+use crate::config::{Tls, TlsClientKind};
+use crate::plain_http::PlaintextRejectionState;
 use rustls::ServerConfig;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -29,23 +29,23 @@ const FIRST_BYTE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// An accepted connection that detects whether its client uses TLS.
 pub struct MaybeTlsStream<S> {
-    phase: ConnectionPhase<S>,
+    phase: TlsDetectionState<S>,
 }
 
-enum ConnectionPhase<S> {
+enum TlsDetectionState<S> {
     /// No byte has arrived yet.
     New {
         stream: PeekedStream<S>,
         config: Arc<ServerConfig>,
         /// The timer for the client's first byte; `None` if plain connections are not allowed.
         silence: Option<Pin<Box<Sleep>>>,
-        audience: ListenerAudience,
+        audience: TlsClientKind,
     },
     Handshaking(Box<Accept<PeekedStream<S>>>),
     Secure(Box<TlsStream<PeekedStream<S>>>),
     Plain(PeekedStream<S>),
     /// A client connected without TLS, which is required.
-    Rejecting(PeekedStream<S>, PlaintextRejection),
+    Rejecting(PeekedStream<S>, PlaintextRejectionState),
     /// The connection failed, or is between two phases.
     Broken,
 }
@@ -58,13 +58,13 @@ struct PeekedStream<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
     /// Wraps a connection accepted from `audience`.
-    pub fn new(stream: S, tls: &Tls, audience: ListenerAudience) -> Self {
+    pub fn new(stream: S, tls: &Tls, audience: TlsClientKind) -> Self {
         let stream = PeekedStream { first: None, stream };
         let way = match tls.server_config(audience) {
-            None => ConnectionPhase::Plain(stream),
+            None => TlsDetectionState::Plain(stream),
             Some(config) => {
                 let silence = tls.mode().takes_plain().then(|| Box::pin(sleep(FIRST_BYTE_TIMEOUT)));
-                ConnectionPhase::New { stream, config, silence, audience }
+                TlsDetectionState::New { stream, config, silence, audience }
             }
         };
         Self { phase: way }
@@ -73,26 +73,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
     /// The underlying stream; `None` if the handshake failed.
     pub fn stream(&self) -> Option<&S> {
         match &self.phase {
-            ConnectionPhase::New { stream, .. }
-            | ConnectionPhase::Plain(stream)
-            | ConnectionPhase::Rejecting(stream, _) => Some(&stream.stream),
-            ConnectionPhase::Handshaking(shaking) => shaking.get_ref().map(|begun| &begun.stream),
-            ConnectionPhase::Secure(secure) => Some(&secure.get_ref().0.stream),
-            ConnectionPhase::Broken => None,
+            TlsDetectionState::New { stream, .. }
+            | TlsDetectionState::Plain(stream)
+            | TlsDetectionState::Rejecting(stream, _) => Some(&stream.stream),
+            TlsDetectionState::Handshaking(shaking) => shaking.get_ref().map(|begun| &begun.stream),
+            TlsDetectionState::Secure(secure) => Some(&secure.get_ref().0.stream),
+            TlsDetectionState::Broken => None,
         }
     }
 
     /// Whether the connection is encrypted.
     pub fn is_secure(&self) -> bool {
-        matches!(self.phase, ConnectionPhase::Secure(_))
+        matches!(self.phase, TlsDetectionState::Secure(_))
     }
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             match &mut self.phase {
-                ConnectionPhase::Plain(_) | ConnectionPhase::Secure(_) => return Poll::Ready(Ok(())),
-                ConnectionPhase::Broken => return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
-                ConnectionPhase::New { stream, silence, audience, .. } => {
+                TlsDetectionState::Plain(_) | TlsDetectionState::Secure(_) => return Poll::Ready(Ok(())),
+                TlsDetectionState::Broken => return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
+                TlsDetectionState::New { stream, silence, audience, .. } => {
                     let mut byte = [0];
                     let mut into = ReadBuf::new(&mut byte);
                     ready!(Pin::new(&mut stream.stream).poll_read(cx, &mut into))?;
@@ -101,32 +101,34 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
                     let is_plain = first != Some(HANDSHAKE);
                     let is_refused = is_plain && first.is_some() && silence.is_none();
                     // The port for nodes serves no HTTPS either.
-                    if is_refused && *audience == ListenerAudience::Nodes {
-                        self.phase = ConnectionPhase::Broken;
+                    if is_refused && *audience == TlsClientKind::Nodes {
+                        self.phase = TlsDetectionState::Broken;
                         return Poll::Ready(Err(plaintext_rejected_error()));
                     }
-                    let ConnectionPhase::New { stream, config, .. } =
-                        std::mem::replace(&mut self.phase, ConnectionPhase::Broken)
+                    let TlsDetectionState::New { stream, config, .. } =
+                        std::mem::replace(&mut self.phase, TlsDetectionState::Broken)
                     else {
                         unreachable!("the phase was just matched")
                     };
                     self.phase = match is_plain {
-                        true if is_refused => ConnectionPhase::Rejecting(stream, PlaintextRejection::new()),
-                        true => ConnectionPhase::Plain(stream),
+                        true if is_refused => {
+                            TlsDetectionState::Rejecting(stream, PlaintextRejectionState::new())
+                        }
+                        true => TlsDetectionState::Plain(stream),
                         false => {
-                            ConnectionPhase::Handshaking(Box::new(TlsAcceptor::from(config).accept(stream)))
+                            TlsDetectionState::Handshaking(Box::new(TlsAcceptor::from(config).accept(stream)))
                         }
                     };
                 }
-                ConnectionPhase::Rejecting(stream, rejection) => {
+                TlsDetectionState::Rejecting(stream, rejection) => {
                     let rejected = ready!(rejection.poll(cx, stream));
-                    self.phase = ConnectionPhase::Broken;
+                    self.phase = TlsDetectionState::Broken;
                     return Poll::Ready(rejected.and(Err(plaintext_rejected_error())));
                 }
-                ConnectionPhase::Handshaking(shaking) => {
+                TlsDetectionState::Handshaking(shaking) => {
                     let shaken = ready!(Pin::new(shaking).poll(cx));
-                    self.phase = ConnectionPhase::Broken;
-                    self.phase = ConnectionPhase::Secure(Box::new(shaken?));
+                    self.phase = TlsDetectionState::Broken;
+                    self.phase = TlsDetectionState::Secure(Box::new(shaken?));
                 }
             }
         }
@@ -137,14 +139,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
         if let Poll::Ready(is_ready) = self.poll_ready(cx) {
             return Poll::Ready(is_ready);
         }
-        let ConnectionPhase::New { silence: Some(silence), .. } = &mut self.phase else {
+        let TlsDetectionState::New { silence: Some(silence), .. } = &mut self.phase else {
             return Poll::Pending;
         };
         ready!(silence.as_mut().poll(cx));
-        if let ConnectionPhase::New { stream, .. } =
-            std::mem::replace(&mut self.phase, ConnectionPhase::Broken)
+        if let TlsDetectionState::New { stream, .. } =
+            std::mem::replace(&mut self.phase, TlsDetectionState::Broken)
         {
-            self.phase = ConnectionPhase::Plain(stream);
+            self.phase = TlsDetectionState::Plain(stream);
         }
         Poll::Ready(Ok(()))
     }
@@ -163,12 +165,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for MaybeTlsStream<S> {
     ) -> Poll<io::Result<()>> {
         ready!(self.poll_ready(cx))?;
         match &mut self.phase {
-            ConnectionPhase::Secure(stream) => match ready!(Pin::new(stream).poll_read(cx, into)) {
+            TlsDetectionState::Secure(stream) => match ready!(Pin::new(stream).poll_read(cx, into)) {
                 // Treat a close without `close_notify` as a normal end of stream.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
                 read => Poll::Ready(read),
             },
-            ConnectionPhase::Plain(stream) => Pin::new(stream).poll_read(cx, into),
+            TlsDetectionState::Plain(stream) => Pin::new(stream).poll_read(cx, into),
             _ => unreachable!("a connection that is ready is one or the other"),
         }
     }
@@ -179,11 +181,11 @@ macro_rules! with {
     ($self:ident, $cx:ident, $stream:ident => $write:expr) => {{
         ready!($self.poll_ready_to_write($cx))?;
         match &mut $self.phase {
-            ConnectionPhase::Secure(stream) => {
+            TlsDetectionState::Secure(stream) => {
                 let $stream = Pin::new(stream);
                 $write
             }
-            ConnectionPhase::Plain(stream) => {
+            TlsDetectionState::Plain(stream) => {
                 let $stream = Pin::new(stream);
                 $write
             }
@@ -211,8 +213,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for MaybeTlsStream<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.phase {
-            ConnectionPhase::Secure(stream) => Pin::new(stream).poll_flush(cx),
-            ConnectionPhase::Plain(stream) => Pin::new(stream).poll_flush(cx),
+            TlsDetectionState::Secure(stream) => Pin::new(stream).poll_flush(cx),
+            TlsDetectionState::Plain(stream) => Pin::new(stream).poll_flush(cx),
             // Nothing was written yet.
             _ => Poll::Ready(Ok(())),
         }
@@ -220,13 +222,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for MaybeTlsStream<S> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.phase {
-            ConnectionPhase::Secure(stream) => Pin::new(stream).poll_shutdown(cx),
-            ConnectionPhase::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-            ConnectionPhase::New { stream, .. } => Pin::new(stream).poll_shutdown(cx),
+            TlsDetectionState::Secure(stream) => Pin::new(stream).poll_shutdown(cx),
+            TlsDetectionState::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
+            TlsDetectionState::New { stream, .. } => Pin::new(stream).poll_shutdown(cx),
             // The stream closes when this is dropped.
-            ConnectionPhase::Handshaking(_) | ConnectionPhase::Rejecting(..) | ConnectionPhase::Broken => {
-                Poll::Ready(Ok(()))
-            }
+            TlsDetectionState::Handshaking(_)
+            | TlsDetectionState::Rejecting(..)
+            | TlsDetectionState::Broken => Poll::Ready(Ok(())),
         }
     }
 }
