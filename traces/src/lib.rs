@@ -49,7 +49,7 @@ pub use current::{current_trace_context, with_trace_context};
 pub use proto::trace::{
     ParseTraceContextError, SpanId, TRACEPARENT, TRACESTATE, TraceContext, TraceId, TraceState,
 };
-pub use record::{AttributeValue, ParentSpan, SpanKind, SpanRecord};
+pub use record::{AttributeValue, ParentSpanRef, SpanKind, SpanRecord};
 pub use recorder::{FinishedSpanReceiver, SpanExportCounts};
 pub use span::Span;
 pub use tracer::Tracer;
@@ -57,7 +57,7 @@ pub use tracer::Tracer;
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    AttributeValue as Value, FinishedSpanReceiver as Ended, ParentSpan as Parent,
+    AttributeValue as Value, FinishedSpanReceiver as Ended, ParentSpanRef as Parent,
     ParseTraceContextError as NoContext, SpanExportCounts as Counts, SpanKind as Kind, SpanRecord as Record,
     TraceContext as Context, TraceState as State, current_trace_context as current,
     with_trace_context as within,

@@ -49,7 +49,7 @@ impl From<u64> for AttributeValue {
 
 /// A span's parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ParentSpan {
+pub struct ParentSpanRef {
     /// The parent's span id.
     pub span: SpanId,
     /// Whether the parent is in another program or node.
@@ -66,7 +66,7 @@ pub struct SpanRecord {
     /// The span's id.
     pub span: SpanId,
     /// `None` for a trace's root span.
-    pub parent: Option<ParentSpan>,
+    pub parent: Option<ParentSpanRef>,
     /// The operation's name, without per-request detail.
     pub name: Cow<'static, str>,
     /// The span's role.

@@ -1,6 +1,6 @@
 //! Spans. A span ends when it is dropped, even if its request was cancelled.
 
-use crate::record::{AttributeValue, ParentSpan, SpanKind, SpanRecord};
+use crate::record::{AttributeValue, ParentSpanRef, SpanKind, SpanRecord};
 use crate::recorder::SpanRecorder;
 use proto::trace::{SpanId, TraceContext, TraceId, TraceState};
 use std::borrow::Cow;
@@ -48,7 +48,7 @@ impl Span {
         let anchor = ClockAnchor { moment: Instant::now(), unix_ns: recorder.now_ns() };
         let (trace, state, parent) = match came {
             Some(TraceContext { trace, span, state, .. }) => {
-                (trace, state, Some(ParentSpan { span, is_remote: true }))
+                (trace, state, Some(ParentSpanRef { span, is_remote: true }))
             }
             None => (recorder.new_trace_id(), TraceState::default(), None),
         };
@@ -58,7 +58,7 @@ impl Span {
     fn new(
         recorder: Arc<SpanRecorder>,
         anchor: ClockAnchor,
-        (trace, state, parent): (TraceId, TraceState, Option<ParentSpan>),
+        (trace, state, parent): (TraceId, TraceState, Option<ParentSpanRef>),
         name: Cow<'static, str>,
         kind: SpanKind,
         began: Instant,
@@ -101,21 +101,21 @@ impl Span {
 
     /// Starts a child span.
     pub fn child(&self, name: impl Into<Cow<'static, str>>, kind: SpanKind) -> Self {
-        self.child_since(name.into(), kind, Instant::now())
+        self.child_started_at(name.into(), kind, Instant::now())
     }
 
     /// Records a child span that has already finished.
     pub fn tell(&self, name: &'static str, began: Instant, ended: Instant) {
-        let mut child = self.child_since(name.into(), SpanKind::Internal, began);
+        let mut child = self.child_started_at(name.into(), SpanKind::Internal, began);
         if let Some(mut record) = child.record.take().filter(|_| !self.is_discarded) {
             record.ended_ns = self.anchor.unix_ns(ended);
             self.recorder.enqueue(record);
         }
     }
 
-    fn child_since(&self, name: Cow<'static, str>, kind: SpanKind, began: Instant) -> Self {
+    fn child_started_at(&self, name: Cow<'static, str>, kind: SpanKind, began: Instant) -> Self {
         let SpanRecord { trace, span, state, .. } = self.record();
-        let parent = ParentSpan { span: *span, is_remote: false };
+        let parent = ParentSpanRef { span: *span, is_remote: false };
         let of = (*trace, state.clone(), Some(parent));
         let mut child = Self::new(self.recorder.clone(), self.anchor, of, name, kind, began);
         child.is_discarded = self.is_discarded;

@@ -11,10 +11,10 @@ use tokio::time::Instant;
 
 /// Samples requests and starts their spans. Clones share state. The default traces nothing and costs nothing.
 #[derive(Clone, Default)]
-pub struct Tracer(Option<EnabledTracer>);
+pub struct Tracer(Option<EnabledTracerState>);
 
 #[derive(Clone)]
-struct EnabledTracer {
+struct EnabledTracerState {
     recorder: Arc<SpanRecorder>,
     /// A request without a context is traced if its random number is below this; 2⁶⁴ traces all.
     sample_threshold: u128,
@@ -31,7 +31,10 @@ impl Tracer {
         let (recorder, ended) = SpanRecorder::new(Box::new(clock), Box::new(random));
         // A ratio that is out of range or NaN is clamped.
         let drawn_below = (share.min(1.0) * 2_f64.powi(64)) as u128;
-        (Self(Some(EnabledTracer { recorder: Arc::new(recorder), sample_threshold: drawn_below })), ended)
+        (
+            Self(Some(EnabledTracerState { recorder: Arc::new(recorder), sample_threshold: drawn_below })),
+            ended,
+        )
     }
 
     /// Whether anything is traced.
@@ -63,7 +66,7 @@ impl Tracer {
         kind: SpanKind,
         began: impl FnOnce() -> Instant,
     ) -> Option<Span> {
-        let EnabledTracer { recorder, sample_threshold: drawn_below } = self.0.as_ref()?;
+        let EnabledTracerState { recorder, sample_threshold: drawn_below } = self.0.as_ref()?;
         let came = came();
         let is_sampled = match &came {
             Some(context) => context.is_sampled,
@@ -103,7 +106,8 @@ mod tests {
             let (tracer, _ended) = tracer(share, 1_000);
             let is_taken = |_: &i32| {
                 // Each span draws numbers of its own: only the decision counts here.
-                let EnabledTracer { recorder, sample_threshold: drawn_below } = tracer.0.as_ref().unwrap();
+                let EnabledTracerState { recorder, sample_threshold: drawn_below } =
+                    tracer.0.as_ref().unwrap();
                 u128::from(recorder.random_u64()) < *drawn_below
             };
             let taken = (0..1_000).filter(is_taken).count();
