@@ -16,8 +16,8 @@ use tower_service::Service as _;
 pub type ServiceRoute = Route<Router>;
 
 /// One route for each path of `router`. The router checks methods and permissions itself.
-pub fn from_router(router: &Router) -> Vec<ServiceRoute> {
-    let mut paths = paths_of(router);
+pub fn routes_from_router(router: &Router) -> Vec<ServiceRoute> {
+    let mut paths = router_paths(router);
     if format!("{router:?}").contains("default_fallback: false") {
         paths.push("/{**path}".to_owned());
     }
@@ -26,7 +26,7 @@ pub fn from_router(router: &Router) -> Vec<ServiceRoute> {
 }
 
 /// The path patterns of `router`. axum shows them only in its `Debug` output; the test below notices if that changes.
-pub fn paths_of(router: &Router) -> Vec<String> {
+pub fn router_paths(router: &Router) -> Vec<String> {
     let description = format!("{router:?}");
     let routes = description.split("fallback_router").next().unwrap_or_default();
     routes.split('"').filter(|part| part.starts_with('/')).map(str::to_owned).collect()
@@ -70,11 +70,11 @@ mod tests {
         let inner = Router::new().route("/{id}", get(""));
         let router =
             Router::new().route("/a/{*rest}", get("").put("")).merge(inner.clone()).nest("/b", inner);
-        assert_eq!(from_router(&router).len(), 3);
+        assert_eq!(routes_from_router(&router).len(), 3);
         let router = router.fallback("");
-        let mut paths = paths_of(&router);
+        let mut paths = router_paths(&router);
         paths.sort();
         assert_eq!(paths, ["/a/{*rest}", "/b/{id}", "/{id}"]);
-        assert_eq!(from_router(&router).last().unwrap().path, "/{**path}");
+        assert_eq!(routes_from_router(&router).last().unwrap().path, "/{**path}");
     }
 }

@@ -21,9 +21,9 @@ pub struct RouteDoc {
     /// The service that has the route; empty for the node. It also prefixes the names of the route's schemas.
     pub tag: &'static str,
     /// A path parameter that is missing here is documented as a string.
-    pub parameters: Vec<Parameter>,
+    pub parameters: Vec<ParameterDoc>,
     /// The body, and whether it is required.
-    pub body: Option<(BodyContent, bool)>,
+    pub body: Option<(BodyContentDoc, bool)>,
     /// By status.
     pub responses: BTreeMap<u16, ResponseDoc>,
     /// Members that the route adds to the top level of the document; their names start with `x-`.
@@ -41,50 +41,50 @@ impl RouteDoc {
     }
 
     /// Sets the description that follows the summary.
-    pub fn details(self, details: impl Into<Cow<'static, str>>) -> Self {
+    pub fn with_details(self, details: impl Into<Cow<'static, str>>) -> Self {
         Self { details: details.into(), ..self }
     }
 
     /// Sets the service that has the route.
-    pub fn tag(self, tag: &'static str) -> Self {
+    pub fn with_tag(self, tag: &'static str) -> Self {
         Self { tag, ..self }
     }
 
     /// Adds a member to the top level of the document.
-    pub fn extension(mut self, name: &'static str, value: Value) -> Self {
+    pub fn with_extension(mut self, name: &'static str, value: Value) -> Self {
         self.extensions.push((name, value));
         self
     }
 
     /// Adds parameters.
-    pub fn parameters(mut self, parameters: &[Parameter]) -> Self {
+    pub fn parameters(mut self, parameters: &[ParameterDoc]) -> Self {
         self.parameters.extend(parameters);
         self
     }
 
     /// Takes the types of the path's placeholders from `T`, as in axum's `Path<T>`.
-    pub fn path<T: JsonSchema>(self) -> Self {
-        Self { path: Some(SchemaRegistry::inline::<T>), ..self }
+    pub fn with_path_type<T: JsonSchema>(self) -> Self {
+        Self { path: Some(SchemaRegistry::inline_schema::<T>), ..self }
     }
 
     /// Adds a query parameter for each field of the struct `T`.
-    pub fn query<T: JsonSchema>(mut self) -> Self {
-        self.queries.push(SchemaRegistry::inline::<T>);
+    pub fn with_query_type<T: JsonSchema>(mut self) -> Self {
+        self.queries.push(SchemaRegistry::inline_schema::<T>);
         self
     }
 
     /// Sets a required body.
-    pub fn body(self, content: BodyContent) -> Self {
+    pub fn body(self, content: BodyContentDoc) -> Self {
         Self { body: Some((content, true)), ..self }
     }
 
     /// Sets a body that may be left out.
-    pub fn optional_body(self, content: BodyContent) -> Self {
+    pub fn optional_body(self, content: BodyContentDoc) -> Self {
         Self { body: Some((content, false)), ..self }
     }
 
     /// Adds a response whose body is the JSON of a `T`.
-    pub fn json<T: JsonSchema>(self, status: u16, description: &'static str) -> Self {
+    pub fn json_response<T: JsonSchema>(self, status: u16, description: &'static str) -> Self {
         self.responses(&[ResponseDoc::json::<T>(status, description)])
     }
 
@@ -122,7 +122,7 @@ pub(crate) enum ParameterLocation {
 
 /// A parameter of a request.
 #[derive(Clone, Copy, Debug)]
-pub struct Parameter {
+pub struct ParameterDoc {
     pub(crate) name: &'static str,
     pub(crate) location: ParameterLocation,
     pub(crate) description: &'static str,
@@ -132,7 +132,7 @@ pub struct Parameter {
     pub(crate) is_required: bool,
 }
 
-impl Parameter {
+impl ParameterDoc {
     /// An optional parameter in the query.
     pub const fn query(name: &'static str, description: &'static str, schema: fn() -> Value) -> Self {
         let location = ParameterLocation::Query;
@@ -172,12 +172,12 @@ impl Parameter {
 
 /// A body's media type and schema.
 #[derive(Clone, Copy, Debug)]
-pub struct BodyContent {
+pub struct BodyContentDoc {
     pub(crate) media_type: &'static str,
     pub(crate) schema: fn(&mut SchemaRegistry) -> Value,
 }
 
-impl BodyContent {
+impl BodyContentDoc {
     /// Any bytes. Client generators know no other media type for them.
     pub const BYTES: Self = Self {
         media_type: "application/octet-stream",
@@ -219,8 +219,8 @@ impl BodyContent {
 pub struct ResponseDoc {
     pub(crate) status: u16,
     pub(crate) description: &'static str,
-    pub(crate) headers: &'static [Header],
-    pub(crate) content: Option<BodyContent>,
+    pub(crate) headers: &'static [ResponseHeaderDoc],
+    pub(crate) content: Option<BodyContentDoc>,
     pub(crate) component: Option<&'static str>,
 }
 
@@ -232,22 +232,24 @@ impl ResponseDoc {
 
     /// A response whose body is the JSON of a `T`.
     pub const fn json<T: JsonSchema>(status: u16, description: &'static str) -> Self {
-        Self::new(status, description).content(BodyContent::response::<T>())
+        Self::new(status, description).content(BodyContentDoc::response::<T>())
     }
 
     /// A response whose body is a [`Problem`].
     pub const fn problem(status: u16, description: &'static str) -> Self {
-        Self::new(status, description)
-            .content(BodyContent { media_type: Problem::MEDIA_TYPE, schema: ProblemDocument::refer })
+        Self::new(status, description).content(BodyContentDoc {
+            media_type: Problem::MEDIA_TYPE,
+            schema: ProblemDocument::schema_reference,
+        })
     }
 
     /// Sets the body.
-    pub const fn content(self, content: BodyContent) -> Self {
+    pub const fn content(self, content: BodyContentDoc) -> Self {
         Self { content: Some(content), ..self }
     }
 
     /// Sets the headers, other than those of every response.
-    pub const fn headers(self, headers: &'static [Header]) -> Self {
+    pub const fn headers(self, headers: &'static [ResponseHeaderDoc]) -> Self {
         Self { headers, ..self }
     }
 
@@ -264,14 +266,14 @@ impl ResponseDoc {
 
 /// A header of a response.
 #[derive(Clone, Copy, Debug)]
-pub struct Header {
+pub struct ResponseHeaderDoc {
     pub(crate) name: &'static str,
     pub(crate) component: &'static str,
     pub(crate) description: &'static str,
     pub(crate) schema: fn() -> Value,
 }
 
-impl Header {
+impl ResponseHeaderDoc {
     /// Every response to `GET` and `HEAD` has it.
     pub const CACHE_CONTROL: Self = Self::new(
         "Cache-Control",

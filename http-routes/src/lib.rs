@@ -2,7 +2,7 @@
 //!
 //! A [`Route`] is a path with its methods, the [`Permission`] that callers need, its [`RouteDoc`] and its handler. A node puts its
 //! own routes and its services' into one [`RouteTable`], looks each request up there, and generates `/openapi.json` from the same
-//! table ([`openapi`]). Every error response is a [`Problem`].
+//! table ([`generate_openapi`]). Every error response is a [`Problem`].
 //!
 //! ```text
 //!   kvserver/src/api ──Route──┐                 ┌─▶ kvserver/src/http: lookup, permission, limits, trace, handler
@@ -23,11 +23,11 @@ mod schemas;
 mod signature;
 mod table;
 
-pub use axum_router::{ServiceRoute, from_router, into_router, paths_of};
-pub use doc::{BodyContent, Header, Parameter, ResponseDoc, RouteDoc};
-pub use openapi::openapi;
+pub use axum_router::{ServiceRoute, into_router, router_paths, routes_from_router};
+pub use doc::{BodyContentDoc, ParameterDoc, ResponseDoc, ResponseHeaderDoc, RouteDoc};
+pub use openapi::generate_openapi;
 pub use permission::{Permission, SIGN_IN, sign_in_redirect};
 pub use problem::{Problem, VERSION, etag};
 pub use relative_url::{relative_url, with_relative_urls};
-pub use signature::{DocumentedHandler, DocumentedInput, DocumentedOutput, ResponseBody};
-pub use table::{PathEntry, Route, RouteLookup, RouteTable};
+pub use signature::{DocumentedHandler, DocumentedInput, DocumentedOutput, ResponseBodyDoc};
+pub use table::{PathRoutes, Route, RouteLookupResult, RouteTable};

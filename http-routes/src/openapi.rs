@@ -1,7 +1,7 @@
 //! Generates the OpenAPI document of a route table.
 
-use crate::doc::{BodyContent, Header, Parameter, ParameterLocation, ResponseDoc, RouteDoc};
-use crate::pattern::Pattern;
+use crate::doc::{BodyContentDoc, ParameterDoc, ParameterLocation, ResponseDoc, ResponseHeaderDoc, RouteDoc};
+use crate::pattern::PathPattern;
 use crate::schemas::{SchemaDirection, SchemaRegistry, make_portable, without_null};
 use crate::table::RouteTable;
 use axum::http::Method;
@@ -14,14 +14,14 @@ const DESCRIPTION: &str = "A replicated key/value store. Besides what is listed 
     connection over the limit 503; the connection closes after those. An operation without a request body rejects any but \
     an empty one or `{}` with 400.";
 
-const REQUEST_ID_PARAMETER: Parameter = Parameter::header(
+const REQUEST_ID_PARAMETER: ParameterDoc = ParameterDoc::header(
     "Flotilla-Request-Id",
     "32 hexadecimal digits; any other form is replaced. Appears in responses, logs and traces. X-Request-Id is also accepted.",
     || json!({"type": "string"}),
 )
 .shared("RequestId");
 
-const REQUEST_ID_HEADER: Header = Header::new(
+const REQUEST_ID_HEADER: ResponseHeaderDoc = ResponseHeaderDoc::new(
     "Flotilla-Request-Id",
     "RequestId",
     "The request's id.",
@@ -39,8 +39,8 @@ const HEAD_TOO_LARGE: ResponseDoc = ResponseDoc::new(
 const SERVICE_ERROR: ResponseDoc = ResponseDoc::problem(500, "The request failed.").shared("ServiceError");
 
 /// The OpenAPI 3.1 document of the documented routes of `table`.
-pub fn openapi<H>(table: &RouteTable<H>) -> Value {
-    let mut components = Components::default();
+pub fn generate_openapi<H>(table: &RouteTable<H>) -> Value {
+    let mut components = ComponentRegistry::default();
     let mut document = json!({
         "openapi": "3.1.0",
         "info": {"title": "flotilla", "version": "1", "description": DESCRIPTION},
@@ -53,7 +53,7 @@ pub fn openapi<H>(table: &RouteTable<H>) -> Value {
             let Some(doc) = &route.doc else { continue };
             for (index, method) in route.methods.iter().enumerate() {
                 let name = method.as_str().to_lowercase();
-                let mut operation = components.operation(doc, &entry.pattern, method);
+                let mut operation = components.operation_object(doc, &entry.pattern, method);
                 // The first method has the plain id: `list`, `listHead`.
                 let suffix = if index == 0 { String::new() } else { name[..1].to_uppercase() + &name[1..] };
                 operation["operationId"] = format!("{}{suffix}", doc.id).into();
@@ -74,44 +74,45 @@ pub fn openapi<H>(table: &RouteTable<H>) -> Value {
 
 /// The named components that operations share.
 #[derive(Default)]
-struct Components {
+struct ComponentRegistry {
     parameters: Map<String, Value>,
     headers: Map<String, Value>,
     responses: Map<String, Value>,
     schemas: SchemaRegistry,
 }
 
-impl Components {
-    fn operation(&mut self, doc: &RouteDoc, pattern: &Pattern, method: &Method) -> Value {
+impl ComponentRegistry {
+    fn operation_object(&mut self, doc: &RouteDoc, pattern: &PathPattern, method: &Method) -> Value {
         self.schemas.service = doc.tag;
         let responses: Map<String, Value> = (doc.responses.values().chain([&HEAD_TOO_LARGE]))
-            .map(|response| (response.status.to_string(), self.response(response, method)))
+            .map(|response| (response.status.to_string(), self.response_object(response, method)))
             .collect();
-        let parameters = self.parameters(doc, pattern);
+        let parameters = self.parameter_list(doc, pattern);
         let mut operation = json!({"summary": doc.summary, "parameters": parameters, "responses": responses});
         if !doc.details.is_empty() {
             operation["description"] = json!(doc.details);
         }
         if !doc.tag.is_empty() {
             operation["tags"] = json!([doc.tag]);
-            operation["responses"]["default"] = self.response(&SERVICE_ERROR, method);
+            operation["responses"]["default"] = self.response_object(&SERVICE_ERROR, method);
         }
         if let Some((content, is_required)) = doc.body {
-            operation["requestBody"] = json!({"required": is_required, "content": self.content(content)});
+            operation["requestBody"] =
+                json!({"required": is_required, "content": self.content_object(content)});
         }
         operation
     }
 
     /// Those of the path come first, in the path's order: generated clients take them as positional arguments.
-    fn parameters(&mut self, doc: &RouteDoc, pattern: &Pattern) -> Vec<Value> {
-        let (in_path, others): (Vec<&Parameter>, _) =
+    fn parameter_list(&mut self, doc: &RouteDoc, pattern: &PathPattern) -> Vec<Value> {
+        let (in_path, others): (Vec<&ParameterDoc>, _) =
             doc.parameters.iter().partition(|parameter| parameter.location == ParameterLocation::Path);
         let mut parameters = Vec::new();
         let path = doc.path.map_or(json!({"type": "string"}), |schema| schema());
-        for (index, name) in pattern.names().enumerate() {
+        for (index, name) in pattern.placeholder_names().enumerate() {
             let schema = path["properties"].get(name).or(path["prefixItems"].get(index)).unwrap_or(&path);
             parameters.push(match in_path.iter().find(|parameter| parameter.name == name) {
-                Some(parameter) => self.parameter(parameter),
+                Some(parameter) => self.parameter_json(parameter),
                 None => parameter_object(name, ParameterLocation::Path, schema.clone(), true),
             });
         }
@@ -122,12 +123,13 @@ impl Components {
                 parameters.push(parameter_object(name, ParameterLocation::Query, field.clone(), is_required));
             }
         }
-        parameters
-            .extend(others.into_iter().chain([&REQUEST_ID_PARAMETER]).map(|other| self.parameter(other)));
+        parameters.extend(
+            others.into_iter().chain([&REQUEST_ID_PARAMETER]).map(|other| self.parameter_json(other)),
+        );
         parameters
     }
 
-    fn parameter(&mut self, parameter: &Parameter) -> Value {
+    fn parameter_json(&mut self, parameter: &ParameterDoc) -> Value {
         let mut schema = (parameter.schema)();
         schema["description"] = parameter.description.into();
         let mut object = parameter_object(parameter.name, parameter.location, schema, parameter.is_required);
@@ -140,20 +142,20 @@ impl Components {
         }
     }
 
-    fn response(&mut self, response: &ResponseDoc, method: &Method) -> Value {
+    fn response_object(&mut self, response: &ResponseDoc, method: &Method) -> Value {
         // A shared response serves several methods, and lists the headers of reads itself.
-        let read_headers: &[Header] = match response.component.is_none() && method.is_safe() {
-            true => &[Header::CACHE_CONTROL, Header::CONTENT_TYPE_OPTIONS],
+        let read_headers: &[ResponseHeaderDoc] = match response.component.is_none() && method.is_safe() {
+            true => &[ResponseHeaderDoc::CACHE_CONTROL, ResponseHeaderDoc::CONTENT_TYPE_OPTIONS],
             false => &[],
         };
         let headers = [REQUEST_ID_HEADER].iter().chain(response.headers).chain(read_headers);
         let headers: Map<String, Value> =
-            headers.map(|header| (header.name.into(), self.header(header))).collect();
+            headers.map(|header| (header.name.into(), self.header_object(header))).collect();
         let mut object = json!({"description": response.description, "headers": headers});
         // A generated client would try to parse the body that a response to HEAD does not have.
         let omits_body = method == Method::HEAD && response.content.is_some();
         if let Some(content) = response.content.filter(|_| !omits_body) {
-            object["content"] = self.content(content);
+            object["content"] = self.content_object(content);
         }
         match response.component {
             Some(name) if omits_body => {
@@ -164,13 +166,13 @@ impl Components {
         }
     }
 
-    fn header(&mut self, header: &Header) -> Value {
+    fn header_object(&mut self, header: &ResponseHeaderDoc) -> Value {
         let schema = make_portable((header.schema)(), SchemaDirection::Response);
         let object = json!({"description": header.description, "schema": schema});
         register_component(&mut self.headers, "headers", header.component, object)
     }
 
-    fn content(&mut self, content: BodyContent) -> Value {
+    fn content_object(&mut self, content: BodyContentDoc) -> Value {
         json!({content.media_type: {"schema": (content.schema)(&mut self.schemas)}})
     }
 }
@@ -212,12 +214,12 @@ mod tests {
     #[test]
     fn services_get_their_own_schemas() {
         let doc = RouteDoc::new("dnsFind", "Find")
-            .tag("dns")
-            .query::<Filter>()
-            .body(BodyContent::request::<Filter>());
-        let doc = doc.json::<Filter>(200, "Found.").responses(&[ResponseDoc::problem(409, "Busy.")]);
+            .with_tag("dns")
+            .with_query_type::<Filter>()
+            .body(BodyContentDoc::request::<Filter>());
+        let doc = doc.json_response::<Filter>(200, "Found.").responses(&[ResponseDoc::problem(409, "Busy.")]);
         let route = Route::new(&[Method::POST], "/v1/dns/{*name}", Permission::Public, ()).doc(doc);
-        let document = openapi(&RouteTable::new(vec![], vec![route]));
+        let document = generate_openapi(&RouteTable::new(vec![], vec![route]));
         let operation = &document["paths"]["/v1/dns/{name}"]["post"];
         assert_eq!((&operation["operationId"], &operation["tags"]), (&json!("dnsFind"), &json!(["dns"])));
         assert_eq!(operation["parameters"][0]["name"], "name");

@@ -8,14 +8,14 @@
 
 /// A parsed pattern.
 #[derive(Debug)]
-pub(crate) struct Pattern {
-    placeholders: Vec<Placeholder>,
+pub(crate) struct PathPattern {
+    placeholders: Vec<PathPlaceholder>,
     /// The literal text after the last placeholder.
     suffix: String,
 }
 
 #[derive(Debug)]
-struct Placeholder {
+struct PathPlaceholder {
     /// The literal text before it.
     prefix: String,
     name: String,
@@ -23,14 +23,14 @@ struct Placeholder {
     may_be_empty: bool,
 }
 
-impl Pattern {
+impl PathPattern {
     pub(crate) fn parse(mut text: &str) -> Self {
         let mut placeholders = Vec::new();
         while let Some((prefix, rest)) = text.split_once('{') {
             let (name, rest) = rest.split_once('}').expect("a pattern closes each brace");
             let (takes_rest, may_be_empty) = (name.starts_with('*'), name.starts_with("**"));
             let (prefix, name) = (prefix.to_owned(), name.trim_start_matches('*').to_owned());
-            placeholders.push(Placeholder { prefix, name, takes_rest, may_be_empty });
+            placeholders.push(PathPlaceholder { prefix, name, takes_rest, may_be_empty });
             text = rest;
         }
         Self { placeholders, suffix: text.to_owned() }
@@ -39,7 +39,7 @@ impl Pattern {
     /// Whether `path` matches. Calls `capture` with each placeholder's name and text.
     #[inline]
     pub(crate) fn matches<'p>(&self, mut path: &'p str, mut capture: impl FnMut(&str, &'p str)) -> bool {
-        for Placeholder { prefix, name, takes_rest, may_be_empty } in &self.placeholders {
+        for PathPlaceholder { prefix, name, takes_rest, may_be_empty } in &self.placeholders {
             let Some(rest) = path.strip_prefix(prefix.as_str()) else { return false };
             let end = if *takes_rest { rest.len() } else { rest.find('/').unwrap_or(rest.len()) };
             if end == 0 && !may_be_empty {
@@ -51,14 +51,14 @@ impl Pattern {
         self.suffix == path
     }
 
-    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn placeholder_names(&self) -> impl Iterator<Item = &str> {
         self.placeholders.iter().map(|placeholder| placeholder.name.as_str())
     }
 
     /// A sort key. Where two patterns first differ, literal text precedes a segment, and a segment precedes the rest.
-    pub(crate) fn precedence(&self) -> Vec<u8> {
+    pub(crate) fn precedence_key(&self) -> Vec<u8> {
         let mut key = Vec::new();
-        for Placeholder { prefix, takes_rest, may_be_empty, .. } in &self.placeholders {
+        for PathPlaceholder { prefix, takes_rest, may_be_empty, .. } in &self.placeholders {
             // UTF-8 uses no byte from 0xfd on.
             key.extend(prefix.bytes().chain([0xfd + u8::from(*takes_rest) + u8::from(*may_be_empty)]));
         }
@@ -77,7 +77,7 @@ mod tests {
         let parts = |pattern, path| {
             let mut parts = Vec::new();
             let capture = |name: &str, text| parts.push((name.to_owned(), text));
-            Pattern::parse(pattern).matches(path, capture).then_some(parts)
+            PathPattern::parse(pattern).matches(path, capture).then_some(parts)
         };
         let shard = "/v1/cluster/shards/{id}/move";
         assert_eq!(parts(shard, "/v1/cluster/shards/17/move"), Some(vec![("id".into(), "17")]));

@@ -1,7 +1,7 @@
 //! The permission that a route demands before its handler runs.
 
 use crate::relative_url::relative_url;
-use access::{AccessTarget, Caller};
+use access::{Caller, PermissionTarget};
 use axum::http::Method;
 use axum::http::header::ACCEPT;
 use axum::http::request::Parts;
@@ -48,12 +48,12 @@ impl Permission {
     pub fn check<'s>(self, caller: &Caller, space: impl FnOnce() -> &'s str) -> Result<(), Error> {
         match self {
             Self::Public | Self::Open { .. } => Ok(()),
-            Self::Anything(right) => caller.may(right, AccessTarget::Anything),
-            Self::Keys(right) => caller.may(right, AccessTarget::SomeKeys(space())),
-            Self::Cluster(right) => caller.may(right, AccessTarget::Cluster),
+            Self::Anything(right) => caller.may(right, PermissionTarget::Anything),
+            Self::Keys(right) => caller.may(right, PermissionTarget::SomeKeys(space())),
+            Self::Cluster(right) => caller.may(right, PermissionTarget::Cluster),
             Self::Service { name, right, reaches_all_keys } => {
-                caller.may(right, AccessTarget::Service(name))?;
-                if reaches_all_keys { caller.may(right, AccessTarget::AllKeys) } else { Ok(()) }
+                caller.may(right, PermissionTarget::Service(name))?;
+                if reaches_all_keys { caller.may(right, PermissionTarget::AllKeys) } else { Ok(()) }
             }
         }
     }

@@ -127,7 +127,7 @@ pub(crate) struct ProblemDocument<'a> {
 
 impl ProblemDocument<'_> {
     /// Refers to the document's schema. Services have codes of their own, so their schema lists none.
-    pub(crate) fn refer(schemas: &mut SchemaRegistry) -> Value {
+    pub(crate) fn schema_reference(schemas: &mut SchemaRegistry) -> Value {
         if schemas.service.is_empty() {
             return schemas.register::<Self>(SchemaDirection::Response);
         }
@@ -178,7 +178,7 @@ impl Problem {
     /// The path has only the methods `allow`.
     pub(crate) fn method_not_allowed(allow: String) -> Self {
         Self::new(StatusCode::METHOD_NOT_ALLOWED, format!("this path has the methods {allow}"))
-            .hint(ALLOW, &allow)
+            .with_hint_header(ALLOW, &allow)
     }
 
     /// The head or the body did not arrive in time.
@@ -197,7 +197,7 @@ impl Problem {
             "bodies are stored unchanged and values are returned without a content-encoding, which {given} would be \
              lost: send the body decoded, or leave the header out if readers know what they get"
         );
-        Self::unsupported_media_type(detail).hint(ACCEPT_ENCODING, "identity")
+        Self::unsupported_media_type(detail).with_hint_header(ACCEPT_ENCODING, "identity")
     }
 
     /// A condition on a key did not hold.
@@ -211,7 +211,7 @@ impl Problem {
         Self::from(Error { code: Code::Internal, outcome, message: detail.into() })
     }
 
-    fn hint(self, name: HeaderName, value: &str) -> Self {
+    fn with_hint_header(self, name: HeaderName, value: &str) -> Self {
         let value = HeaderValue::from_str(value).expect("names and commas are a header value");
         Self { hint: Some(Box::new((name, value))), ..self }
     }
@@ -222,7 +222,7 @@ impl Problem {
     }
 
     /// The JSON document; it leaves an empty `request_id` out.
-    pub fn document(&self, request_id: impl fmt::Display) -> Bytes {
+    pub fn to_json(&self, request_id: impl fmt::Display) -> Bytes {
         let document = ProblemDocument {
             r#type: format!("urn:flotilla:error:{}", self.code),
             title: self.status.canonical_reason().unwrap_or("Error"),
@@ -238,16 +238,16 @@ impl Problem {
     }
 
     /// The response of one of the node's own routes. After a failed condition its headers have the key's version.
-    pub fn response<B: From<Bytes>>(&self, request_id: impl fmt::Display) -> Response<B> {
+    pub fn to_response<B: From<Bytes>>(&self, request_id: impl fmt::Display) -> Response<B> {
         debug_assert!(CODES.contains(&&*self.code), "this code is not documented: {}", self.code);
-        let mut response = self.response_with(B::from(self.document(request_id)));
+        let mut response = self.response_with_body(B::from(self.to_json(request_id)));
         if let Some(current) = self.current {
             response.headers_mut().extend([(ETAG, etag(current)), (VERSION, current.0.into())]);
         }
         response
     }
 
-    fn response_with<B>(&self, body: B) -> Response<B> {
+    fn response_with_body<B>(&self, body: B) -> Response<B> {
         let mut response = Response::new(body);
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
@@ -266,7 +266,7 @@ impl Problem {
 /// The response of a service's handler. The problem stays in the extensions, so that the node can add the request id.
 impl IntoResponse for Problem {
     fn into_response(self) -> Response<Body> {
-        let mut response = self.response_with(Body::from(self.document("")));
+        let mut response = self.response_with_body(Body::from(self.to_json("")));
         response.extensions_mut().insert(self);
         response
     }
@@ -313,7 +313,7 @@ mod tests {
     fn golden_document() {
         let problem = Problem::version_mismatch(Version(7));
         let golden = r#"{"type":"urn:flotilla:error:version_mismatch","title":"Precondition Failed","status":412,"detail":"the condition does not hold, key is at version 7","code":"version_mismatch","retryable":false,"outcome":"none","version":7,"request_id":"0000000000000000000000000000002a"}"#;
-        assert_eq!(problem.document(format!("{:032x}", 42)), golden);
+        assert_eq!(problem.to_json(format!("{:032x}", 42)), golden);
     }
 
     /// A status's default code derives from its name.

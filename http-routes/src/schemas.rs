@@ -44,7 +44,8 @@ impl SchemaRegistry {
         };
         let reference = generator.subschema_for::<T>().to_value();
         for (name, schema) in generator.take_definitions(true) {
-            let (name, schema) = (self.name(&name, direction), self.finalize_schema(schema, direction));
+            let (name, schema) =
+                (self.schema_name(&name, direction), self.finalize_schema(schema, direction));
             debug_assert!(
                 self.named.get(&name).is_none_or(|known| *known == schema),
                 "two schemas are named {name}"
@@ -55,13 +56,13 @@ impl SchemaRegistry {
     }
 
     /// The schema of `T` without references.
-    pub(crate) fn inline<T: JsonSchema>() -> Value {
+    pub(crate) fn inline_schema<T: JsonSchema>() -> Value {
         let settings = SchemaSettings::draft2020_12().with(|settings| settings.inline_subschemas = true);
         settings.for_deserialize().into_generator().subschema_for::<T>().to_value()
     }
 
     /// The name of a type's schema. Services choose their names independently, and may use one type in both directions.
-    fn name(&self, type_name: &str, direction: SchemaDirection) -> String {
+    fn schema_name(&self, type_name: &str, direction: SchemaDirection) -> String {
         let name = type_name.strip_suffix(TYPE_SUFFIX).unwrap_or(type_name);
         let Some((initial, rest)) = self.service.split_at_checked(1) else { return name.to_owned() };
         let suffix = if direction == SchemaDirection::Request { "Input" } else { "" };
@@ -81,7 +82,7 @@ impl SchemaRegistry {
             Value::Object(members) => {
                 if let Some(Value::String(target)) = members.get_mut("$ref") {
                     let type_name = target.rsplit('/').next().unwrap_or_default();
-                    *target = format!("#{PATH}/{}", self.name(type_name, direction));
+                    *target = format!("#{PATH}/{}", self.schema_name(type_name, direction));
                 }
                 members.values_mut().for_each(|value| self.rename_references(value, direction));
             }

@@ -1,7 +1,7 @@
 //! Derives a route's documentation from the signature of its axum handler: parameters and body from the extractors, the response
 //! from the return type.
 
-use crate::doc::{BodyContent, RouteDoc};
+use crate::doc::{BodyContentDoc, RouteDoc};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Extension, Path, Query, State};
@@ -31,16 +31,16 @@ pub trait DocumentedOutput {
     /// The response's status.
     const STATUS: u16 = 200;
     /// The response's body.
-    const BODY: ResponseBody;
+    const BODY: ResponseBodyDoc;
 }
 
 /// The response body that a return type declares.
 #[derive(Clone, Copy, Debug)]
-pub enum ResponseBody {
+pub enum ResponseBodyDoc {
     /// There is none.
     Empty,
     /// It has this media type and schema.
-    Known(BodyContent),
+    Known(BodyContentDoc),
     /// The type does not declare its body.
     Unknown,
 }
@@ -77,25 +77,25 @@ impl DocumentedInput for Uri {}
 
 impl<T: JsonSchema> DocumentedInput for Path<T> {
     fn document(doc: RouteDoc) -> RouteDoc {
-        doc.path::<T>()
+        doc.with_path_type::<T>()
     }
 }
 
 impl<T: JsonSchema> DocumentedInput for Query<T> {
     fn document(doc: RouteDoc) -> RouteDoc {
-        doc.query::<T>()
+        doc.with_query_type::<T>()
     }
 }
 
 impl<T: JsonSchema> DocumentedInput for Json<T> {
     fn document(doc: RouteDoc) -> RouteDoc {
-        doc.body(BodyContent::request::<T>())
+        doc.body(BodyContentDoc::request::<T>())
     }
 }
 
 impl DocumentedInput for Bytes {
     fn document(doc: RouteDoc) -> RouteDoc {
-        doc.optional_body(BodyContent::BYTES)
+        doc.optional_body(BodyContentDoc::BYTES)
     }
 }
 
@@ -108,40 +108,40 @@ impl DocumentedInput for String {
 
 impl<T: DocumentedOutput, E> DocumentedOutput for Result<T, E> {
     const STATUS: u16 = T::STATUS;
-    const BODY: ResponseBody = T::BODY;
+    const BODY: ResponseBodyDoc = T::BODY;
 }
 
 /// A response with headers.
 impl<H, T: DocumentedOutput, const N: usize> DocumentedOutput for ([H; N], T) {
     const STATUS: u16 = T::STATUS;
-    const BODY: ResponseBody = T::BODY;
+    const BODY: ResponseBodyDoc = T::BODY;
 }
 
 impl DocumentedOutput for () {
-    const BODY: ResponseBody = ResponseBody::Empty;
+    const BODY: ResponseBodyDoc = ResponseBodyDoc::Empty;
 }
 
 impl DocumentedOutput for NoContent {
     const STATUS: u16 = 204;
-    const BODY: ResponseBody = ResponseBody::Empty;
+    const BODY: ResponseBodyDoc = ResponseBodyDoc::Empty;
 }
 
 impl<T: JsonSchema> DocumentedOutput for Json<T> {
-    const BODY: ResponseBody = ResponseBody::Known(BodyContent::response::<T>());
+    const BODY: ResponseBodyDoc = ResponseBodyDoc::Known(BodyContentDoc::response::<T>());
 }
 
 impl DocumentedOutput for String {
-    const BODY: ResponseBody = ResponseBody::Known(BodyContent::TEXT);
+    const BODY: ResponseBodyDoc = ResponseBodyDoc::Known(BodyContentDoc::TEXT);
 }
 
 impl DocumentedOutput for Bytes {
-    const BODY: ResponseBody = ResponseBody::Known(BodyContent::BYTES);
+    const BODY: ResponseBodyDoc = ResponseBodyDoc::Known(BodyContentDoc::BYTES);
 }
 
 impl<S> DocumentedOutput for Sse<S> {
-    const BODY: ResponseBody = ResponseBody::Known(BodyContent::text("text/event-stream"));
+    const BODY: ResponseBodyDoc = ResponseBodyDoc::Known(BodyContentDoc::text("text/event-stream"));
 }
 
 impl DocumentedOutput for Response {
-    const BODY: ResponseBody = ResponseBody::Unknown;
+    const BODY: ResponseBodyDoc = ResponseBodyDoc::Unknown;
 }

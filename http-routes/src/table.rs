@@ -1,7 +1,7 @@
 //! The route table: which route serves a method and a path, and the 404 or 405 if none does.
 
 use crate::doc::RouteDoc;
-use crate::pattern::Pattern;
+use crate::pattern::PathPattern;
 use crate::permission::Permission;
 use crate::problem::Problem;
 use axum::http::Method;
@@ -49,19 +49,19 @@ impl<H> Route<H> {
 /// The routes of one path.
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct PathEntry<H> {
+pub struct PathRoutes<H> {
     /// The pattern as metrics, traces and logs show it.
     pub label: String,
     /// No two have a method in common.
     pub routes: Vec<Route<H>>,
     /// Whether a service serves the path, rather than the node.
     pub is_service: bool,
-    pub(crate) pattern: Pattern,
+    pub(crate) pattern: PathPattern,
 }
 
-impl<H> PathEntry<H> {
+impl<H> PathRoutes<H> {
     /// The text of `path` at the placeholder `name`, not decoded; empty if the pattern has no such placeholder.
-    pub fn capture<'p>(&self, path: &'p str, name: &str) -> &'p str {
+    pub fn capture_placeholder<'p>(&self, path: &'p str, name: &str) -> &'p str {
         let mut found = "";
         self.pattern.matches(path, |placeholder, text| {
             if placeholder == name {
@@ -76,13 +76,13 @@ impl<H> PathEntry<H> {
 #[derive(Debug)]
 pub struct RouteTable<H> {
     /// The first entry that matches a path serves it.
-    paths: Vec<PathEntry<H>>,
+    paths: Vec<PathRoutes<H>>,
 }
 
 /// The result of looking up a request's path and method in a [`RouteTable`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct RouteLookup {
+pub struct RouteLookupResult {
     /// The index in [`RouteTable::paths`]; `None` for an unknown path.
     pub path: Option<usize>,
     route: Option<usize>,
@@ -97,37 +97,37 @@ impl<H> RouteTable<H> {
     pub fn new(node: Vec<Route<H>>, services: Vec<Route<H>>) -> Self {
         let (mut paths, mut services) = (group_by_path(node, false), group_by_path(services, true));
         services.retain(|service| paths.iter().all(|own| own.label != service.label));
-        services.sort_by_cached_key(|entry| entry.pattern.precedence());
+        services.sort_by_cached_key(|entry| entry.pattern.precedence_key());
         paths.append(&mut services);
         Self { paths }
     }
 
     /// Every path with its routes.
-    pub fn paths(&self) -> &[PathEntry<H>] {
+    pub fn paths(&self) -> &[PathRoutes<H>] {
         &self.paths
     }
 
     /// Looks a request up.
-    pub fn find(&self, method: &Method, path: &str) -> RouteLookup {
+    pub fn find(&self, method: &Method, path: &str) -> RouteLookupResult {
         let path = self.paths.iter().position(|entry| entry.pattern.matches(path, |_, _| {}));
         let route = path
             .and_then(|path| self.paths[path].routes.iter().position(|route| route.accepts_method(method)));
-        RouteLookup { path, route }
+        RouteLookupResult { path, route }
     }
 
     /// The path that was found.
-    pub fn entry(&self, lookup: RouteLookup) -> Option<&PathEntry<H>> {
+    pub fn path_entry(&self, lookup: RouteLookupResult) -> Option<&PathRoutes<H>> {
         Some(&self.paths[lookup.path?])
     }
 
     /// The route that was found; without one, the response is [`no_route_problem`](Self::no_route_problem).
-    pub fn route(&self, lookup: RouteLookup) -> Option<&Route<H>> {
-        Some(&self.entry(lookup)?.routes[lookup.route?])
+    pub fn route(&self, lookup: RouteLookupResult) -> Option<&Route<H>> {
+        Some(&self.path_entry(lookup)?.routes[lookup.route?])
     }
 
     /// The 404 or 405 for a lookup without a route.
-    pub fn no_route_problem(&self, lookup: RouteLookup) -> Problem {
-        let Some(entry) = self.entry(lookup) else { return Problem::unknown_path() };
+    pub fn no_route_problem(&self, lookup: RouteLookupResult) -> Problem {
+        let Some(entry) = self.path_entry(lookup) else { return Problem::unknown_path() };
         let methods: Vec<_> =
             entry.routes.iter().flat_map(|route| &route.methods).map(Method::as_str).collect();
         Problem::method_not_allowed(methods.join(", "))
@@ -135,8 +135,9 @@ impl<H> RouteTable<H> {
 
     /// What the caller needs for the route, or to get the 404 or 405. The node reveals its own paths only to callers with a token;
     /// services also have pages for callers without one.
-    pub fn permission(&self, lookup: RouteLookup) -> Permission {
-        let is_service = || self.entry(lookup).or(self.paths.last()).is_some_and(|entry| entry.is_service);
+    pub fn required_permission(&self, lookup: RouteLookupResult) -> Permission {
+        let is_service =
+            || self.path_entry(lookup).or(self.paths.last()).is_some_and(|entry| entry.is_service);
         match self.route(lookup) {
             Some(route) => route.permission,
             None if is_service() => Permission::Open { is_audited: false },
@@ -145,13 +146,13 @@ impl<H> RouteTable<H> {
     }
 }
 
-fn group_by_path<H>(routes: Vec<Route<H>>, is_service: bool) -> Vec<PathEntry<H>> {
-    let mut paths: Vec<(Vec<u8>, PathEntry<H>)> = Vec::new();
+fn group_by_path<H>(routes: Vec<Route<H>>, is_service: bool) -> Vec<PathRoutes<H>> {
+    let mut paths: Vec<(Vec<u8>, PathRoutes<H>)> = Vec::new();
     for route in routes {
-        let (pattern, label) = (Pattern::parse(&route.path), route.path.replace("{**", "{"));
-        let shape = pattern.precedence();
+        let (pattern, label) = (PathPattern::parse(&route.path), route.path.replace("{**", "{"));
+        let shape = pattern.precedence_key();
         let Some((_, entry)) = paths.iter_mut().find(|(known, _)| *known == shape) else {
-            paths.push((shape, PathEntry { label, routes: vec![route], is_service, pattern }));
+            paths.push((shape, PathRoutes { label, routes: vec![route], is_service, pattern }));
             continue;
         };
         let overlaps = |other: &Route<H>| {
