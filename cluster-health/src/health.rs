@@ -3,7 +3,7 @@
 //! Nodes disagree. A leader that was cut off still calls itself leader, and a candidate that was cut off keeps raising its
 //! term. So a group serves only while a quorum has recently confirmed the leader of its newest term.
 
-use crate::status::{DiskSpaceStatus, GroupStatus, NodeStatus, Role};
+use crate::status::{DiskSpaceStatus, GroupReplicaStatus, NodeStatus, Role};
 use proto::GroupId;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ pub struct GroupHealth {
     /// The group's id.
     pub id: u64,
     /// Whether it serves.
-    pub state: GroupState,
+    pub state: GroupAvailability,
     /// The leader of `term`, confirmed by a quorum or not.
     pub leader: Option<u64>,
     /// The newest term.
@@ -46,7 +46,7 @@ pub struct GroupHealth {
 /// Whether a group answers requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum GroupState {
+pub enum GroupAvailability {
     /// Its leader reports that it serves, or a replica has recent contact with a leader that returned no status.
     Serving,
     /// Its leader lacks a recent quorum, is still recovering, or has no shards yet. Its node's `/readyz` says which.
@@ -98,8 +98,8 @@ impl ClusterHealth {
     }
 
     /// Whether every group serves, the controller's too, and at least one holds data.
-    pub fn all_serve(&self) -> bool {
-        !self.groups.iter().all(GroupHealth::is_controller) && self.groups.iter().all(GroupHealth::serves)
+    pub fn are_all_groups_serving(&self) -> bool {
+        !self.groups.iter().all(GroupHealth::is_controller) && self.groups.iter().all(GroupHealth::is_serving)
     }
 }
 
@@ -114,7 +114,7 @@ impl ResourceShortage {
 }
 
 /// What each node that answered reports of one group, by node.
-type Views<'a> = BTreeMap<u64, &'a GroupStatus>;
+type Views<'a> = BTreeMap<u64, &'a GroupReplicaStatus>;
 
 impl GroupHealth {
     /// The maximum age in ms of a replica's contact with a leader that returned no status: several heartbeats. A leader
@@ -122,8 +122,8 @@ impl GroupHealth {
     pub const INDIRECT_LEADER_AGE_MS_MAX: u64 = 1_000;
 
     /// Whether it answers requests.
-    pub fn serves(&self) -> bool {
-        self.state == GroupState::Serving
+    pub fn is_serving(&self) -> bool {
+        self.state == GroupAvailability::Serving
     }
 
     /// Whether it is the controller's group, which holds no keys.
@@ -133,16 +133,16 @@ impl GroupHealth {
 
     fn from_views(id: u64, views: &Views<'_>, members: &[u64]) -> Self {
         let term = newest_term(views);
-        let leader = leader_of(views, term);
-        let (state, leader_id) = match (leader, indirect_leader(views, term)) {
-            (Some((node, view)), _) if view.serving => (GroupState::Serving, Some(node)),
-            (Some((node, _)), _) => (GroupState::NotServing, Some(node)),
-            (None, Some(node)) => (GroupState::Serving, Some(node)),
-            (None, None) => (GroupState::NoLeader, None),
+        let leader = leader_of_term(views, term);
+        let (state, leader_id) = match (leader, find_unreachable_leader(views, term)) {
+            (Some((node, view)), _) if view.serving => (GroupAvailability::Serving, Some(node)),
+            (Some((node, _)), _) => (GroupAvailability::NotServing, Some(node)),
+            (None, Some(node)) => (GroupAvailability::Serving, Some(node)),
+            (None, None) => (GroupAvailability::NoLeader, None),
         };
         let leader = leader.map(|(_, view)| view);
         let newest = views.values().copied().max_by_key(|view| (view.applied_index, view.committed_index));
-        let GroupStatus { committed_index, keys, bytes, log_bytes, .. } =
+        let GroupReplicaStatus { committed_index, keys, bytes, log_bytes, .. } =
             leader.or(newest).cloned().unwrap_or_default();
         let replicas = replica_healths(views, leader, members);
         Self { id, state, leader: leader_id, term, committed_index, keys, bytes, log_bytes, replicas }
@@ -151,22 +151,22 @@ impl GroupHealth {
 
 /// The highest term, but not that of an isolated candidate while a quorum confirms the leader of the others.
 fn newest_term(views: &Views<'_>) -> u64 {
-    let is_isolated = |view: &GroupStatus| view.role == Role::Candidate && !view.serving;
+    let is_isolated = |view: &GroupReplicaStatus| view.role == Role::Candidate && !view.serving;
     let settled = views.values().filter(|view| !is_isolated(view)).map(|view| view.term).max();
-    let confirmed = settled.filter(|term| leader_of(views, *term).is_some_and(|(_, view)| view.serving));
+    let confirmed = settled.filter(|term| leader_of_term(views, *term).is_some_and(|(_, view)| view.serving));
     confirmed.or_else(|| views.values().map(|view| view.term).max()).unwrap_or(0)
 }
 
 /// The node that reports itself as the leader of `term`.
-fn leader_of<'a>(views: &Views<'a>, term: u64) -> Option<(u64, &'a GroupStatus)> {
+fn leader_of_term<'a>(views: &Views<'a>, term: u64) -> Option<(u64, &'a GroupReplicaStatus)> {
     let mut views = views.iter().map(|(node, view)| (*node, *view));
     views.find(|(node, view)| view.role == Role::Leader && view.term == term && view.leader == Some(*node))
 }
 
 /// A leader that returned no status but recently contacted a replica: behind a tunnel or NAT the nodes reach each
 /// other, and only some are reachable from outside.
-fn indirect_leader(views: &Views<'_>, term: u64) -> Option<u64> {
-    let is_fresh = |view: &&&GroupStatus| {
+fn find_unreachable_leader(views: &Views<'_>, term: u64) -> Option<u64> {
+    let is_fresh = |view: &&&GroupReplicaStatus| {
         view.term == term
             && view.serving
             && view.lag_ms.is_some_and(|lag| lag <= GroupHealth::INDIRECT_LEADER_AGE_MS_MAX)
@@ -176,7 +176,11 @@ fn indirect_leader(views: &Views<'_>, term: u64) -> Option<u64> {
 
 /// Every known replica. A leader knows the lag of the followers that have answered it; any other replica is compared with
 /// the longest log that was reported.
-fn replica_healths(views: &Views<'_>, leader: Option<&GroupStatus>, members: &[u64]) -> Vec<ReplicaHealth> {
+fn replica_healths(
+    views: &Views<'_>,
+    leader: Option<&GroupReplicaStatus>,
+    members: &[u64],
+) -> Vec<ReplicaHealth> {
     let followers = leader.map(|view| view.followers.as_slice()).unwrap_or_default();
     let nodes: BTreeSet<&u64> =
         views.keys().chain(followers.iter().map(|it| &it.node)).chain(members).collect();
@@ -195,10 +199,11 @@ fn replica_healths(views: &Views<'_>, leader: Option<&GroupStatus>, members: &[u
 mod tests {
     use super::*;
 
-    fn judge(replicas: [(Role, u64, bool); 3]) -> (GroupState, Option<u64>, u64) {
+    fn judge(replicas: [(Role, u64, bool); 3]) -> (GroupAvailability, Option<u64>, u64) {
         let status = |(id, (role, term, serving))| {
             let leader = (role == Role::Leader).then_some(id);
-            let group = GroupStatus { id: 1, role, term, serving, leader, ..GroupStatus::default() };
+            let group =
+                GroupReplicaStatus { id: 1, role, term, serving, leader, ..GroupReplicaStatus::default() };
             NodeStatus { id, groups: vec![group], ..NodeStatus::default() }
         };
         let statuses: Vec<NodeStatus> = (1..).zip(replicas).map(status).collect();
@@ -211,10 +216,10 @@ mod tests {
     fn an_isolated_candidate_deposes_no_leader() {
         use Role::{Candidate, Follower, Leader};
         let confirmed = judge([(Leader, 4, true), (Follower, 4, true), (Candidate, 90, false)]);
-        assert_eq!(confirmed, (GroupState::Serving, Some(1), 4));
+        assert_eq!(confirmed, (GroupAvailability::Serving, Some(1), 4));
         let cut_off = judge([(Leader, 4, false), (Follower, 4, false), (Candidate, 5, false)]);
-        assert_eq!(cut_off, (GroupState::NoLeader, None, 5));
+        assert_eq!(cut_off, (GroupAvailability::NoLeader, None, 5));
         let outvoted = judge([(Leader, 4, true), (Follower, 5, false), (Candidate, 5, false)]);
-        assert_eq!(outvoted, (GroupState::NoLeader, None, 5));
+        assert_eq!(outvoted, (GroupAvailability::NoLeader, None, 5));
     }
 }

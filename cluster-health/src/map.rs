@@ -14,12 +14,12 @@ use serde::{Deserialize, Serialize};
 #[schemars(extend("required" = ["epoch", "shards", "shard_runs"]))]
 #[serde(default)]
 #[schemars(!default)]
-pub struct MapJson {
+pub struct ControllerMapJson {
     /// Which group serves which shard.
     #[serde(flatten)]
     pub shard_map: ShardMapJson,
     /// Cluster-wide settings.
-    pub settings: SettingsJson,
+    pub settings: ClusterSettingsJson,
     /// All nodes, by id.
     pub nodes: Vec<NodeJson>,
     /// All data groups, by id.
@@ -46,7 +46,8 @@ pub struct ShardMapJson {
 
 /// Cluster-wide settings that operators control.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct SettingsJson {
+#[schemars(rename = "SettingsJson")]
+pub struct ClusterSettingsJson {
     /// Whether shard moves are paused.
     pub moves_paused: bool,
     /// Bandwidth limit per node for all shard copies together; none for no limit.
@@ -132,7 +133,7 @@ pub struct MoveFailureJson {
 /// The response to a map change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Changed")]
-pub struct MapChangeJson {
+pub struct MapChangeResponseJson {
     /// The epoch of the map after the change.
     pub epoch: u64,
     /// The new groups, if the request added groups.
@@ -162,7 +163,7 @@ pub struct PlannedMoveJson {
     pub to: u64,
 }
 
-impl MapJson {
+impl ControllerMapJson {
     /// The nodes that are up and neither hold nor await a replica of a data group.
     pub fn idle_nodes(&self) -> Vec<u64> {
         let uses = |group: &GroupJson, node| group.replicas.contains(&node) || group.voters.contains(&node);
@@ -179,7 +180,7 @@ impl ShardMapJson {
     }
 }
 
-impl From<&ClusterMap> for MapJson {
+impl From<&ClusterMap> for ControllerMapJson {
     fn from(map: &ClusterMap) -> Self {
         let settings = &map.settings;
         let setbacks = map.setbacks.iter().map(|setback| MoveFailureJson {
@@ -191,7 +192,7 @@ impl From<&ClusterMap> for MapJson {
             map.groups.iter().partition(|view| view.group == GroupId(0));
         Self {
             shard_map: ShardMapJson::from(&map.shard_map),
-            settings: SettingsJson {
+            settings: ClusterSettingsJson {
                 moves_paused: settings.moves_paused,
                 copy_bytes_per_second: settings.copy_bytes_per_second,
                 moves_max: settings.moves_max,
@@ -330,8 +331,8 @@ mod tests {
             groups_at_birth: 1,
         };
         let golden = r#"{"epoch":7,"shards":4,"shard_runs":[[0,2,1,1],[3,3,1,2]],"settings":{"moves_paused":false,"copy_bytes_per_second":null,"moves_max":2,"replicas":3,"dead_after_ms":9},"nodes":[{"id":1,"peer":"n1:1","http":"n1:2","state":"draining","zone":"a","weight":1}],"groups":[{"id":1,"state":"leaving","weight":1,"replicas":[1],"voters":[1],"learners":[],"leader":1,"preferred":null}],"controller":{"id":0,"state":"serving","weight":1,"replicas":[1],"voters":[1],"learners":[],"leader":1,"preferred":null},"moves":[{"shard":3,"from":1,"to":2,"id":6,"state":"cancelling"}],"setbacks":[{"shard":3,"count":1,"why":"full"}]}"#;
-        let view = MapJson::from(&map);
+        let view = ControllerMapJson::from(&map);
         assert_eq!(serde_json::to_string(&view).unwrap(), golden);
-        assert_eq!(serde_json::from_str::<MapJson>(golden).unwrap(), view);
+        assert_eq!(serde_json::from_str::<ControllerMapJson>(golden).unwrap(), view);
     }
 }

@@ -8,18 +8,18 @@ const NO_LOAD: [&str; 6] =
 
 /// All samples of a page.
 #[derive(Clone, Debug, Default)]
-pub struct Metrics(Vec<Sample>);
+pub struct ScrapedMetrics(Vec<MetricSample>);
 
 /// One line of the page.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Sample {
+pub struct MetricSample {
     name: String,
     labels: Vec<(String, String)>,
     /// The number.
     pub value: f64,
 }
 
-impl Sample {
+impl MetricSample {
     /// The text of a label, empty where there is none.
     pub fn label(&self, name: &str) -> &str {
         self.labels.iter().find(|(known, _)| known == name).map_or("", |(_, text)| text)
@@ -61,15 +61,15 @@ fn parse_quoted(text: &str) -> Option<(String, &str)> {
     None
 }
 
-impl Metrics {
+impl ScrapedMetrics {
     /// Reads a page in Prometheus' text format.
     pub fn parse(page: &str) -> Self {
-        let samples = page.lines().filter(|line| !line.starts_with('#')).filter_map(Sample::parse);
+        let samples = page.lines().filter(|line| !line.starts_with('#')).filter_map(MetricSample::parse);
         Self(samples.collect())
     }
 
     /// Every sample of a series.
-    pub fn samples<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Sample> {
+    pub fn samples<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a MetricSample> {
         self.0.iter().filter(move |sample| sample.name == name)
     }
 
@@ -79,7 +79,7 @@ impl Metrics {
     }
 
     /// The latencies of key/value and service requests.
-    pub fn request_latencies(&self) -> Histogram {
+    pub fn request_latencies(&self) -> LatencyHistogram {
         self.histogram("flotilla_http_request_seconds", |sample| {
             let route = sample.label("route");
             route.starts_with("/v1/")
@@ -89,9 +89,9 @@ impl Metrics {
     }
 
     /// Merges the histogram's samples that `keep` accepts.
-    pub fn histogram(&self, name: &str, keep: impl Fn(&Sample) -> bool) -> Histogram {
+    pub fn histogram(&self, name: &str, keep: impl Fn(&MetricSample) -> bool) -> LatencyHistogram {
         let series = format!("{name}_bucket");
-        let mut times = Histogram::default();
+        let mut times = LatencyHistogram::default();
         for sample in self.samples(&series).filter(|sample| keep(sample)) {
             if let Ok(bound) = sample.label("le").parse() {
                 times.add(bound, sample.value);
@@ -103,9 +103,9 @@ impl Metrics {
 
 /// Cumulative latency buckets: each upper bound in seconds, ascending, with its count. The last is unbounded.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Histogram(Vec<(f64, f64)>);
+pub struct LatencyHistogram(Vec<(f64, f64)>);
 
-impl Histogram {
+impl LatencyHistogram {
     fn add(&mut self, bound: f64, count: f64) {
         let at = self.0.partition_point(|(known, _)| *known < bound);
         match self.0.get_mut(at) {
@@ -120,7 +120,7 @@ impl Histogram {
     }
 
     /// The observations since `earlier`; all of them if the node restarted and reset its counters.
-    pub fn since(&self, earlier: &Self) -> Self {
+    pub fn delta_since(&self, earlier: &Self) -> Self {
         if self.count() < earlier.count() {
             return self.clone();
         }
@@ -164,7 +164,7 @@ mod tests {
     #[test]
     fn samples() {
         let page = "# HELP a What {it} is.\na{route=\"/v1/kv/{key}\",x=\"q\\\"\\\\\\n,}\"} 7\na 2 1700000000\nb{le=\"1\"\nc\nd x\n";
-        let metrics = Metrics::parse(page);
+        let metrics = ScrapedMetrics::parse(page);
         assert_eq!(metrics.0.len(), 2);
         let first = metrics.samples("a").next().expect("a sample");
         assert_eq!(
@@ -184,19 +184,19 @@ mod tests {
             };
             let of =
                 |route| line(route, "0.001", fast) + &line(route, "0.1", all) + &line(route, "+Inf", all);
-            Metrics::parse(&(of("a") + &of("b"))).histogram("t", |sample| sample.label("route") == "a")
+            ScrapedMetrics::parse(&(of("a") + &of("b"))).histogram("t", |sample| sample.label("route") == "a")
         };
         assert_eq!(page(0, 0).quantile(0.5), None);
         assert_eq!(page(100, 0).quantile(0.5), Some(Duration::from_micros(500)));
         let later = page(100, 100);
-        assert_eq!(later.since(&page(100, 0)).quantile(0.0), Some(Duration::from_millis(1)));
-        assert_eq!(page(10, 0).since(&later), page(10, 0));
+        assert_eq!(later.delta_since(&page(100, 0)).quantile(0.0), Some(Duration::from_millis(1)));
+        assert_eq!(page(10, 0).delta_since(&later), page(10, 0));
         let mut both = page(50, 0);
         both.merge(&page(50, 0));
         assert_eq!(both.count(), 100.0);
     }
 
-    fn requests([fast, slow, all]: [u64; 3]) -> Histogram {
+    fn requests([fast, slow, all]: [u64; 3]) -> LatencyHistogram {
         let series = |route, le, count| {
             format!("flotilla_http_request_seconds_bucket{{route=\"{route}\",le=\"{le}\"}} {count}\n")
         };
@@ -208,7 +208,7 @@ mod tests {
             series("/v1/status", "+Inf", 1000),
             series("/healthz", "+Inf", 1000),
         ];
-        Metrics::parse(&page.concat()).request_latencies()
+        ScrapedMetrics::parse(&page.concat()).request_latencies()
     }
 
     /// Requests are counted with their latency, except those that inspect the cluster.
@@ -218,6 +218,6 @@ mod tests {
         assert_eq!(load.count(), 100.0);
         assert_eq!((load.quantile_us(0.5), load.quantile_us(0.9)), (Some(625), Some(5_500)));
         assert_eq!(requests([0, 0, 7]).quantile_us(0.5), Some(10_000), "beyond the last bound");
-        assert_eq!(requests([5, 7, 9]).since(&requests([1, 2, 3])).count(), 6.0);
+        assert_eq!(requests([5, 7, 9]).delta_since(&requests([1, 2, 3])).count(), 6.0);
     }
 }

@@ -1,12 +1,12 @@
 //! Reads the nodes' reports. The caller supplies the transport and its timeout.
 
-use crate::map::MapJson;
-use crate::metrics::Metrics;
+use crate::map::ControllerMapJson;
+use crate::metrics::ScrapedMetrics;
 use crate::status::NodeStatus;
 use serde::de::DeserializeOwned;
 
 /// Fetches documents from nodes by their HTTP addresses.
-pub trait NodeReader: Sync {
+pub trait NodeHttpFetcher: Sync {
     /// Why a node gave no usable answer.
     type Error: From<String> + Send;
 
@@ -33,14 +33,19 @@ pub trait NodeReader: Sync {
     }
 
     /// The node's metrics, if it answers.
-    fn metrics(&self, address: &str) -> impl Future<Output = Option<Metrics>> + Send {
+    fn metrics(&self, address: &str) -> impl Future<Output = Option<ScrapedMetrics>> + Send {
         async move {
-            Some(Metrics::parse(&String::from_utf8_lossy(&self.get_bytes(address, "/metrics").await.ok()?)))
+            Some(ScrapedMetrics::parse(&String::from_utf8_lossy(
+                &self.get_bytes(address, "/metrics").await.ok()?,
+            )))
         }
     }
 
     /// The map of the first of `addresses` that has one.
-    fn first_map(&self, addresses: Vec<String>) -> impl Future<Output = Option<MapJson>> + Send {
+    fn fetch_first_map(
+        &self,
+        addresses: Vec<String>,
+    ) -> impl Future<Output = Option<ControllerMapJson>> + Send {
         async move {
             for address in addresses {
                 if let Ok(map) = self.get(&address, "/v1/cluster/map").await {
@@ -65,7 +70,7 @@ mod tests {
         assert_eq!((report.cluster.as_str(), report.groups[0].role), ("dev", Role::Stopped));
         let map =
             r#"{"epoch":7,"shards":4,"shard_runs":[[0,2,1,1],[3,3,1,2]],"nodes":[{"id":1,"http":"a:1"}]}"#;
-        let map: MapJson = serde_json::from_str(map).unwrap();
+        let map: ControllerMapJson = serde_json::from_str(map).unwrap();
         assert_eq!((map.shard_map.group_of(3), map.shard_map.group_of(4)), (Some(1), None));
     }
 
@@ -73,6 +78,6 @@ mod tests {
     #[test]
     fn foreign_json_is_refused() {
         assert!(serde_json::from_str::<NodeStatus>("{}").is_err());
-        assert!(serde_json::from_str::<MapJson>("{}").is_err());
+        assert!(serde_json::from_str::<ControllerMapJson>("{}").is_err());
     }
 }

@@ -15,18 +15,19 @@ pub struct ClusterView {
     /// The number of shards, fixed at bootstrap.
     pub shards: u32,
     /// The size limits of this node.
-    pub limits: ClusterLimits,
+    pub limits: ClusterSizeLimits,
     /// The nodes, by id.
-    pub nodes: Vec<ClusterNode>,
+    pub nodes: Vec<ClusterViewNode>,
     /// The groups, by id.
-    pub groups: Vec<ClusterGroup>,
+    pub groups: Vec<ClusterViewGroup>,
     /// `[first_shard, last_shard, group]` ranges, ascending; together they cover every shard.
     pub shard_groups: Vec<(u32, u32, u64)>,
 }
 
 /// Size limits, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ClusterLimits {
+#[schemars(rename = "ClusterLimits")]
+pub struct ClusterSizeLimits {
     /// The longest key.
     pub key_bytes_max: usize,
     /// The longest value.
@@ -37,7 +38,8 @@ pub struct ClusterLimits {
 
 /// A node's address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ClusterNode {
+#[schemars(rename = "ClusterNode")]
+pub struct ClusterViewNode {
     /// The node's id.
     pub id: u64,
     /// `host:port` of its HTTP front end.
@@ -46,14 +48,15 @@ pub struct ClusterNode {
 
 /// A group's leader and replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ClusterGroup {
+#[schemars(rename = "ClusterGroup")]
+pub struct ClusterViewGroup {
     /// The group's id.
     pub id: u64,
     /// The leader's node, as far as this node knows.
     pub leader: Option<u64>,
     /// The Raft term.
     pub term: u64,
-    /// Whether the group serves, as far as this node knows; see [`GroupStatus::serving`]. Without a replica of the group,
+    /// Whether the group serves, as far as this node knows; see [`GroupReplicaStatus::serving`]. Without a replica of the group,
     /// the node reports only whether it knows of a leader.
     #[schemars(
         description = "Whether the group serves, as far as this node knows: its replica has recovered and holds the group's \
@@ -95,7 +98,7 @@ pub struct NodeStatus {
     #[serde(default)]
     pub memory_rss_bytes: u64,
     /// The replicas on this node, by group.
-    pub groups: Vec<GroupStatus>,
+    pub groups: Vec<GroupReplicaStatus>,
     /// The moves that this node drives as the destination's leader, by shard.
     #[serde(default)]
     pub moves: Vec<MoveStatus>,
@@ -211,7 +214,8 @@ pub struct EndedMoveStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(!default)]
-pub struct GroupStatus {
+#[schemars(rename = "GroupStatus")]
+pub struct GroupReplicaStatus {
     /// The group's id.
     pub id: u64,
     /// The replica's Raft role.
@@ -296,11 +300,11 @@ mod tests {
             cluster: "home".into(),
             epoch: 7,
             shards: 256,
-            limits: ClusterLimits { key_bytes_max: 4, value_bytes_max: 5, batch_bytes_max: 9 },
-            nodes: vec![ClusterNode { id: 1, http: "127.0.0.1:7101".into() }],
+            limits: ClusterSizeLimits { key_bytes_max: 4, value_bytes_max: 5, batch_bytes_max: 9 },
+            nodes: vec![ClusterViewNode { id: 1, http: "127.0.0.1:7101".into() }],
             groups: vec![
-                ClusterGroup { id: 1, leader: Some(1), term: 3, serving: true, replicas: vec![1, 2, 3] },
-                ClusterGroup { id: 2, leader: None, term: 0, serving: false, replicas: vec![1] },
+                ClusterViewGroup { id: 1, leader: Some(1), term: 3, serving: true, replicas: vec![1, 2, 3] },
+                ClusterViewGroup { id: 2, leader: None, term: 0, serving: false, replicas: vec![1] },
             ],
             shard_groups: vec![(0, 255, 1)],
         };
