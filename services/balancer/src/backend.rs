@@ -1,8 +1,8 @@
 //! One upstream server: its load, its health and its idle connections.
 
 use crate::config::Pool;
-use crate::failure_kind::FailureKind;
-use crate::http2_pool::Http2Pool;
+use crate::failure_kind::BackendFailureKind;
+use crate::http2_pool::Http2ConnectionPool;
 use crate::proxy_protocol::encode_proxy_header;
 use rustix::io::Errno;
 use service_host::ConnectionKind;
@@ -40,15 +40,15 @@ pub(crate) struct Backend {
     /// The parsed address, unless it is a host name.
     socket_address: Option<SocketAddr>,
     idle: Mutex<Vec<(Http1Connection, Instant)>>,
-    http2_pool: Mutex<Http2Pool>,
+    http2_pool: Mutex<Http2ConnectionPool>,
     /// Requests and connections in flight.
     in_flight: AtomicU32,
     /// Whether the last health check passed; true without checks.
     is_healthy: AtomicBool,
     /// The symptom and the output of the last check, if that failed.
-    check_failure: Mutex<Option<(FailureKind, String)>>,
+    check_failure: Mutex<Option<(BackendFailureKind, String)>>,
     /// How a request or connection last failed.
-    last_failure: Mutex<Option<FailureKind>>,
+    last_failure: Mutex<Option<BackendFailureKind>>,
     failures_in_a_row: AtomicU32,
     /// Ejections since its last success.
     is_ejected: AtomicU32,
@@ -114,7 +114,7 @@ impl Backend {
     }
 
     /// Records the result of a health check, and logs a change.
-    pub(crate) fn record_check(&self, failure: Option<(FailureKind, String)>) {
+    pub(crate) fn record_check(&self, failure: Option<(BackendFailureKind, String)>) {
         let is_well = failure.is_none();
         match (&failure, self.is_healthy()) {
             (Some((_, output)), true) => tracing::warn!(backend = self.address, output, "health check fails"),
@@ -125,15 +125,15 @@ impl Backend {
         self.is_healthy.store(is_well, Relaxed);
     }
 
-    pub(crate) fn check_symptom(&self) -> Option<FailureKind> {
+    pub(crate) fn last_check_failure(&self) -> Option<BackendFailureKind> {
         lock(&self.check_failure).as_ref().map(|(symptom, _)| *symptom)
     }
 
-    pub(crate) fn check_output(&self) -> Option<String> {
+    pub(crate) fn last_check_output(&self) -> Option<String> {
         lock(&self.check_failure).as_ref().map(|(_, output)| output.clone())
     }
 
-    pub(crate) fn last_failure(&self) -> Option<FailureKind> {
+    pub(crate) fn last_failure(&self) -> Option<BackendFailureKind> {
         *lock(&self.last_failure)
     }
 
@@ -145,11 +145,11 @@ impl Backend {
     pub(crate) fn is_ejected(&self) -> bool {
         match self.ejected_until.load(Relaxed) {
             0 => false,
-            until => until > self.now(),
+            until => until > self.elapsed_ms(),
         }
     }
 
-    fn now(&self) -> u64 {
+    fn elapsed_ms(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
@@ -163,7 +163,7 @@ impl Backend {
 
     /// Counts a failure, and ejects the backend after too many if `may_rest` allows it. After an ejection, one failure
     /// ejects it again.
-    pub(crate) fn record_failure(&self, symptom: FailureKind, may_rest: impl FnOnce() -> bool) {
+    pub(crate) fn record_failure(&self, symptom: BackendFailureKind, may_rest: impl FnOnce() -> bool) {
         *lock(&self.last_failure) = Some(symptom);
         self.failures.fetch_add(1, Relaxed);
         if self.failures_in_a_row.fetch_add(1, Relaxed) + 1 < FAILURES_MAX || self.is_ejected() || !may_rest()
@@ -171,11 +171,12 @@ impl Backend {
             return;
         }
         let rest = (EJECTION_TIME * (self.is_ejected.fetch_add(1, Relaxed) + 1)).min(EJECTION_TIME_MAX);
-        self.ejected_until.store(self.now() + u64::try_from(rest.as_millis()).unwrap_or(u64::MAX), Relaxed);
+        self.ejected_until
+            .store(self.elapsed_ms() + u64::try_from(rest.as_millis()).unwrap_or(u64::MAX), Relaxed);
         tracing::warn!(backend = self.address, "backend keeps failing: ejected for {rest:?}");
     }
 
-    pub(crate) fn http2_pool(&self) -> MutexGuard<'_, Http2Pool> {
+    pub(crate) fn http2_pool(&self) -> MutexGuard<'_, Http2ConnectionPool> {
         lock(&self.http2_pool)
     }
 
@@ -274,8 +275,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn failing_backend_is_ejected() {
         let backend = Backend::new("10.0.0.7:80".into());
-        let fail =
-            |times: u32| (0..times).for_each(|_| backend.record_failure(FailureKind::Refused, || true));
+        let fail = |times: u32| {
+            (0..times).for_each(|_| backend.record_failure(BackendFailureKind::Refused, || true))
+        };
         fail(FAILURES_MAX - 1);
         backend.record_success();
         fail(FAILURES_MAX - 1);
@@ -291,7 +293,7 @@ mod tests {
         assert!(!backend.is_ejected());
         backend.record_success();
         fail(FAILURES_MAX - 1);
-        backend.record_failure(FailureKind::Refused, || false);
+        backend.record_failure(BackendFailureKind::Refused, || false);
         assert!(!backend.is_ejected());
     }
 }

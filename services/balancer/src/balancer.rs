@@ -22,7 +22,7 @@ const DEBOUNCE_TIME: Duration = Duration::from_millis(10);
 
 /// The state that a node's connections share.
 #[derive(Debug)]
-pub(crate) struct Balancer {
+pub(crate) struct BalancerState {
     pub(crate) host: Host,
     table: RwLock<Arc<RoutingTable>>,
     kept: Mirror<ActiveConfig>,
@@ -33,7 +33,7 @@ pub(crate) struct Balancer {
     pub(crate) connections: AtomicU64,
 }
 
-impl Balancer {
+impl BalancerState {
     pub(crate) fn new(host: &Host) -> Arc<Self> {
         Arc::new(Self {
             host: host.clone(),

@@ -1,6 +1,6 @@
 //! The client of a connection, possibly behind a proxy.
 
-use crate::trusts::TrustedRange;
+use crate::trusts::TrustedIpRange;
 use service_recipes::stable_hash;
 use std::net::{IpAddr, SocketAddr};
 
@@ -24,7 +24,7 @@ pub(crate) struct ClientInfo {
 }
 
 impl ClientInfo {
-    pub(crate) fn new(peer: SocketAddr, local: SocketAddr, trusts: &[TrustedRange]) -> Self {
+    pub(crate) fn new(peer: SocketAddr, local: SocketAddr, trusts: &[TrustedIpRange]) -> Self {
         let address = peer.ip().to_canonical();
         let peer_text = address.to_string();
         let key = stable_hash(peer_text.as_bytes(), 0);

@@ -2,7 +2,7 @@
 //! and leaves their audit entry.
 
 use crate::document::ConfigDocument;
-use crate::store::ConfigRevisions;
+use crate::store::ConfigRevisionStore;
 use client::Client;
 use reqwest::Method;
 use service_host::{Failure, send_change};
@@ -36,7 +36,7 @@ pub(crate) async fn run(client: Client, words: Vec<String>) -> Result<String, Fa
 }
 
 async fn show_config(client: &Client) -> Result<String, Failure> {
-    Ok(match ConfigRevisions::new(client.space(crate::SPACE)).current().await? {
+    Ok(match ConfigRevisionStore::new(client.space(crate::SPACE)).current().await? {
         Some((revision, json)) => {
             format!("{}\nrevision {revision}\n", String::from_utf8_lossy(&json).trim_end())
         }

@@ -4,8 +4,8 @@
 //! cannot read a document that uses either.
 
 use crate::config::{AffinityKey, BalancingAlgorithm, Config, Pool, ProxyProtocol, Route};
-use crate::health::{CheckField, HealthCheck};
-use crate::trusts::TrustedRange;
+use crate::health::{HealthCheckConfig, HealthCheckField};
+use crate::trusts::TrustedIpRange;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -18,9 +18,9 @@ pub(crate) const FORMAT: u64 = 2;
 pub(crate) struct ConfigDocument {
     /// Holds the path of each check, and the single addresses of `trusts`.
     pub(crate) config: Config,
-    pub(crate) trusts: Vec<TrustedRange>,
+    pub(crate) trusts: Vec<TrustedIpRange>,
     /// The health checks, by pool name.
-    pub(crate) checks: BTreeMap<String, HealthCheck>,
+    pub(crate) checks: BTreeMap<String, HealthCheckConfig>,
     /// A field that needs format 2, if there is one.
     pub(crate) format_2_field: Option<String>,
 }
@@ -31,14 +31,14 @@ impl ConfigDocument {
         let mut parser = serde_json::Deserializer::from_slice(json);
         let fields = serde_path_to_error::deserialize(&mut parser).map_err(|error| error.to_string())?;
         parser.end().map_err(|error| error.to_string())?;
-        let ConfigFields { routes, pools, ports, trusts } = fields;
+        let RawConfigJson { routes, pools, ports, trusts } = fields;
         let range = trusts.iter().position(|range| range.single.is_none());
         let mut format_2_field = range.map(|index| format!("trusts[{index}]"));
         let singles = trusts.iter().filter_map(|range| range.single).collect();
         let mut config = Config { routes, pools: BTreeMap::new(), ports, trusts: singles };
         let mut checks = BTreeMap::new();
         for (name, fields) in pools {
-            if matches!(fields.check, Some(CheckField::Object(_))) {
+            if matches!(fields.check, Some(HealthCheckField::Object(_))) {
                 format_2_field.get_or_insert_with(|| format!("pools.{name}.check"));
             }
             let (pool, check) = fields.into_parts();
@@ -58,7 +58,7 @@ impl Config {
     ///
     /// # Errors
     /// The field, and what it must be. A range in `trusts` and an object in `check` are errors here, because this struct would lose
-    /// them; [`ConfigRevisions::set`](crate::ConfigRevisions::set) accepts both.
+    /// them; [`ConfigRevisionStore::set`](crate::ConfigRevisionStore::set) accepts both.
     pub fn read(json: &[u8]) -> Result<Self, String> {
         let ConfigDocument { config, format_2_field, .. } = ConfigDocument::read(json)?;
         format_2_field
@@ -69,26 +69,26 @@ impl Config {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default, expecting = "an object")]
 #[schemars(rename = "Config")]
-pub(crate) struct ConfigFields {
+pub(crate) struct RawConfigJson {
     routes: Vec<Route>,
-    pools: BTreeMap<String, PoolFields>,
+    pools: BTreeMap<String, RawPoolJson>,
     ports: BTreeMap<String, String>,
     /// Addresses or CIDR ranges of trusted proxies.
     #[schemars(with = "Vec<String>")]
-    trusts: Vec<TrustedRange>,
+    trusts: Vec<TrustedIpRange>,
 }
 
 /// The fields of [`Pool`], with a wider `check`.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default, expecting = "an object")]
 #[schemars(rename = "Pool")]
-struct PoolFields {
+struct RawPoolJson {
     service: Option<String>,
     tag: Option<String>,
     backends: BTreeMap<String, u16>,
     /// A path, or an object with `path`, `host` and `headers`.
     #[schemars(with = "Option<serde_json::Value>")]
-    check: Option<CheckField>,
+    check: Option<HealthCheckField>,
     choose: BalancingAlgorithm,
     /// `address`, `path`, `header:NAME` or `cookie:NAME`.
     #[schemars(with = "String")]
@@ -101,14 +101,14 @@ struct PoolFields {
     answer_ms: u64,
 }
 
-impl Default for PoolFields {
+impl Default for RawPoolJson {
     fn default() -> Self {
         let pool = Pool::default();
         Self {
             service: pool.service,
             tag: pool.tag,
             backends: pool.backends,
-            check: pool.check.map(CheckField::Path),
+            check: pool.check.map(HealthCheckField::Path),
             choose: pool.choose,
             key: pool.key,
             http2: pool.http2,
@@ -121,9 +121,9 @@ impl Default for PoolFields {
     }
 }
 
-impl PoolFields {
-    fn into_parts(self) -> (Pool, Option<HealthCheck>) {
-        let check = self.check.map(HealthCheck::from);
+impl RawPoolJson {
+    fn into_parts(self) -> (Pool, Option<HealthCheckConfig>) {
+        let check = self.check.map(HealthCheckConfig::from);
         let pool = Pool {
             service: self.service,
             tag: self.tag,

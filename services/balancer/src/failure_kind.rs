@@ -12,7 +12,7 @@ const SYMPTOMS_MAX: usize = 5;
 
 /// The kind of a backend failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum FailureKind {
+pub(crate) enum BackendFailureKind {
     Status(u16),
     Refused,
     TimedOut,
@@ -21,7 +21,7 @@ pub(crate) enum FailureKind {
     Other,
 }
 
-impl FailureKind {
+impl BackendFailureKind {
     pub(crate) fn from_error(error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::ConnectionRefused => Self::Refused,
@@ -51,7 +51,7 @@ impl FailureKind {
     }
 }
 
-impl fmt::Display for FailureKind {
+impl fmt::Display for BackendFailureKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match *self {
             Self::Status(code) => {
@@ -67,8 +67,8 @@ impl fmt::Display for FailureKind {
 }
 
 /// Counts equal symptoms, the most frequent first: `2 answered 404 Not Found, 1 refused the connection`.
-pub(crate) fn summarize_failures(symptoms: impl Iterator<Item = FailureKind>) -> String {
-    let mut counts = BTreeMap::<FailureKind, usize>::new();
+pub(crate) fn summarize_failures(symptoms: impl Iterator<Item = BackendFailureKind>) -> String {
+    let mut counts = BTreeMap::<BackendFailureKind, usize>::new();
     symptoms.for_each(|symptom| *counts.entry(symptom).or_default() += 1);
     let mut counts = Vec::from_iter(counts);
     counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
@@ -84,7 +84,8 @@ mod tests {
     /// A summary stays short however many backends fail in however many ways.
     #[test]
     fn summaries_are_bounded() {
-        let symptoms = (400..1_000).map(FailureKind::Status).chain([FailureKind::Refused; 9_000]);
+        let symptoms =
+            (400..1_000).map(BackendFailureKind::Status).chain([BackendFailureKind::Refused; 9_000]);
         let text = summarize_failures(symptoms);
         assert!(text.starts_with("9000 refused the connection, 1 answered 400 Bad Request, "), "{text}");
         assert!(text.ends_with(", 596 more") && text.len() < 200, "{text}");

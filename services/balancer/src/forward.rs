@@ -1,12 +1,12 @@
 //! Forwards one request, whichever protocol its client speaks: tries backends, and answers for the balancer if none does.
 
 use crate::backend::{Http1Connection, InflightGuard};
-use crate::balancer::Balancer;
-use crate::failure_kind::FailureKind;
+use crate::balancer::BalancerState;
+use crate::failure_kind::BackendFailureKind;
 use crate::routed_request::RoutedRequest;
 use crate::{http1_backend, http2_backend};
 use service_http1::proxy::{
-    BodyPart, BodySource, Exchange, ExchangeError, RequestDelivery, Responder, UploadProgress,
+    BodyPart, BodySource, ExchangeError, ProxyExchange, RequestDeliveryState, Responder, UploadProgress,
 };
 use service_http1::{Framing, Header, Response, reason_phrase};
 use std::io;
@@ -25,7 +25,7 @@ pub(crate) enum ForwardOutcome {
 
 /// Forwards the request of `plan`, whose body comes from `source`. After an error the caller must abort the response.
 pub(crate) async fn forward(
-    balancer: &Balancer,
+    balancer: &BalancerState,
     plan: &RoutedRequest<'_>,
     source: &mut impl BodySource,
     responder: &mut impl Responder,
@@ -36,9 +36,9 @@ pub(crate) async fn forward(
         responder.send_continue().await?;
     }
     balancer.budget.deposit();
-    let outcome = match Exchange::new(&plan.request, source, responder, &progress, timer) {
+    let outcome = match ProxyExchange::new(&plan.request, source, responder, &progress, timer) {
         Ok(ref mut exchange) => try_backends(balancer, plan, exchange).await?,
-        Err(error) => client_failure(error)?,
+        Err(error) => client_error_outcome(error)?,
     };
     if let Some((line, began)) = log {
         let status = match &outcome {
@@ -53,7 +53,7 @@ pub(crate) async fn forward(
 
 /// Sends a response of the balancer's own. `to_head` says that it answers `HEAD`.
 pub(crate) async fn send_rejection(
-    balancer: &Balancer,
+    balancer: &BalancerState,
     responder: &mut impl Responder,
     (status, why): (u16, &str),
     to_head: bool,
@@ -65,16 +65,16 @@ pub(crate) async fn send_rejection(
         headers.push(Header { name: "retry-after", value: b"1" });
     }
     let (reason, framing) = (reason_phrase(status), Framing::Length(text.len() as u64));
-    responder.stage(&Response { status, reason, headers: &headers, framing, keeps_alive: false })?;
+    responder.stage_head(&Response { status, reason, headers: &headers, framing, keeps_alive: false })?;
     let data = if to_head { String::new() } else { text };
     responder.send(BodyPart { data: data.into(), is_last: true, trailers: None }).await
 }
 
 /// Tries backends in turn, as long as none has started the request.
 async fn try_backends(
-    balancer: &Balancer,
+    balancer: &BalancerState,
     plan: &RoutedRequest<'_>,
-    exchange: &mut Exchange<'_, impl BodySource, impl Responder>,
+    exchange: &mut ProxyExchange<'_, impl BodySource, impl Responder>,
 ) -> io::Result<ForwardOutcome> {
     let (pool, mut failed) = (&plan.route.pool, Vec::new());
     loop {
@@ -99,7 +99,7 @@ async fn try_backends(
             {
                 return Err(error);
             }
-            Err(ExchangeError::Client(error)) => return client_failure(error),
+            Err(ExchangeError::Client(error)) => return client_error_outcome(error),
             Err(ExchangeError::Upstream(error, delivery)) => (error, delivery),
         };
         tracing::debug!(pool = pool.name, backend = backend.address, %error, ?delivery, "a request failed");
@@ -107,20 +107,20 @@ async fn try_backends(
         if error.kind() == io::ErrorKind::QuotaExceeded {
             return Ok(ForwardOutcome::Refused(503, "the balancer has too many connections".to_owned()));
         }
-        let symptom = FailureKind::from_error(&error);
+        let symptom = BackendFailureKind::from_error(&error);
         pool.record_failure(member, symptom);
         failed.push(member);
         let has_others = failed.len() <= pool.config.retries as usize && failed.len() < pool.members.len();
         // A request that no backend has started adds no load, so its retry needs no budget.
-        let is_affordable = || delivery == RequestDelivery::NotStarted || balancer.budget.try_withdraw();
+        let is_affordable = || delivery == RequestDeliveryState::NotStarted || balancer.budget.try_withdraw();
         if !(has_others && exchange.may_resend(delivery) && is_affordable()) {
-            let status = if symptom == FailureKind::TimedOut { 504 } else { 502 };
+            let status = if symptom == BackendFailureKind::TimedOut { 504 } else { 502 };
             return Ok(ForwardOutcome::Refused(status, format!("a backend of pool {} {symptom}", pool.name)));
         }
     }
 }
 
-fn client_failure(error: io::Error) -> io::Result<ForwardOutcome> {
+fn client_error_outcome(error: io::Error) -> io::Result<ForwardOutcome> {
     match error.kind() {
         io::ErrorKind::InvalidData => Ok(ForwardOutcome::Refused(400, error.to_string())),
         io::ErrorKind::TimedOut => {

@@ -1,12 +1,12 @@
 //! The health check of a pool with `backends`: how it is configured, and one probe of one backend.
 
 use crate::backend::Backend;
-use crate::failure_kind::FailureKind;
+use crate::failure_kind::BackendFailureKind;
 use axum::http::{HeaderName, HeaderValue};
 use serde::Deserialize;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, Deserializer, MapAccess, Visitor};
-use service_http1::{is_hop_by_hop, is_host};
+use service_http1::{is_hop_by_hop, is_valid_host};
 use service_registry::{Check, HealthProber, HealthStatus};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +20,7 @@ const HEADERS_MAX: usize = 32;
 /// The request that a backend must answer with 2xx.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct HealthCheck {
+pub(crate) struct HealthCheckConfig {
     pub(crate) path: String,
     /// The `Host` header; by default the backend's address.
     host: Option<String>,
@@ -28,10 +28,10 @@ pub(crate) struct HealthCheck {
     headers: BTreeMap<String, String>,
 }
 
-impl HealthCheck {
+impl HealthCheckConfig {
     /// Checks `host` and `headers`. The error begins with the field's name.
     pub(crate) fn validate(&self) -> Result<(), String> {
-        if let Some(host) = self.host.as_ref().filter(|host| host.is_empty() || !is_host(host)) {
+        if let Some(host) = self.host.as_ref().filter(|host| host.is_empty() || !is_valid_host(host)) {
             return Err(format!("host: must be a name or an address, with or without a port: {host:?}"));
         }
         if self.headers.len() > HEADERS_MAX {
@@ -66,29 +66,30 @@ impl HealthCheck {
             ..Check::default()
         };
         let failure = prober.ask(&check).await.filter(|finding| finding.status == HealthStatus::Critical);
-        backend
-            .record_check(failure.map(|finding| (FailureKind::from_check(&check, &finding), finding.output)));
+        backend.record_check(
+            failure.map(|finding| (BackendFailureKind::from_check(&check, &finding), finding.output)),
+        );
     }
 }
 
 /// The field `check` as it was written.
 #[derive(Debug)]
-pub(crate) enum CheckField {
+pub(crate) enum HealthCheckField {
     Path(String),
-    Object(HealthCheck),
+    Object(HealthCheckConfig),
 }
 
-impl From<CheckField> for HealthCheck {
-    fn from(field: CheckField) -> Self {
+impl From<HealthCheckField> for HealthCheckConfig {
+    fn from(field: HealthCheckField) -> Self {
         match field {
-            CheckField::Path(path) => Self { path, ..Self::default() },
-            CheckField::Object(check) => check,
+            HealthCheckField::Path(path) => Self { path, ..Self::default() },
+            HealthCheckField::Object(check) => check,
         }
     }
 }
 
 // An untagged enum would not say which field of the object is wrong.
-impl<'de> Deserialize<'de> for CheckField {
+impl<'de> Deserialize<'de> for HealthCheckField {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(CheckVisitor)
     }
@@ -97,17 +98,17 @@ impl<'de> Deserialize<'de> for CheckField {
 struct CheckVisitor;
 
 impl<'de> Visitor<'de> for CheckVisitor {
-    type Value = CheckField;
+    type Value = HealthCheckField;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a path, or an object with path, host and headers")
     }
 
-    fn visit_str<E: de::Error>(self, path: &str) -> Result<CheckField, E> {
-        Ok(CheckField::Path(path.to_owned()))
+    fn visit_str<E: de::Error>(self, path: &str) -> Result<HealthCheckField, E> {
+        Ok(HealthCheckField::Path(path.to_owned()))
     }
 
-    fn visit_map<M: MapAccess<'de>>(self, map: M) -> Result<CheckField, M::Error> {
-        HealthCheck::deserialize(MapAccessDeserializer::new(map)).map(CheckField::Object)
+    fn visit_map<M: MapAccess<'de>>(self, map: M) -> Result<HealthCheckField, M::Error> {
+        HealthCheckConfig::deserialize(MapAccessDeserializer::new(map)).map(HealthCheckField::Object)
     }
 }

@@ -3,7 +3,8 @@
 use crate::backend::{Backend, Http1Connection};
 use crate::routed_request::RoutedRequest;
 use service_http1::proxy::{
-    BodySource, ConnectionMode, Exchange, ExchangeError, RequestDelivery, Responder, ResponseForwarder,
+    BodySource, ExchangeError, ProxyExchange, RequestDeliveryState, Responder, ResponseForwarder,
+    UpstreamConnectionMode,
 };
 use std::io;
 use std::time::Duration;
@@ -20,10 +21,11 @@ const STOP_TIMEOUT: Duration = Duration::from_millis(100);
 /// Sends the request on an idle connection, or else on a new one. Returns the status, and the connection after a 101.
 pub(crate) async fn send(
     plan: &RoutedRequest<'_>,
-    exchange: &mut Exchange<'_, impl BodySource, impl Responder>,
+    exchange: &mut ProxyExchange<'_, impl BodySource, impl Responder>,
     backend: &Backend,
 ) -> Result<(u16, Option<Http1Connection>), ExchangeError> {
-    let may_reuse = plan.route.pool.config.proxy.is_none() && plan.request.mode != ConnectionMode::Upgrade;
+    let may_reuse =
+        plan.route.pool.config.proxy.is_none() && plan.request.mode != UpstreamConnectionMode::Upgrade;
     let mut idle = if may_reuse { backend.take_idle_connection(plan.is_safe) } else { None };
     loop {
         let is_reused = idle.is_some();
@@ -44,23 +46,23 @@ pub(crate) async fn send(
                 Err(error) => return Err(error),
             };
         let is_unanswered =
-            connection.reader.arrived().is_empty() && exchange.may_resend(RequestDelivery::Discarded);
-        if delivery == RequestDelivery::MayHaveStarted
+            connection.reader.arrived().is_empty() && exchange.may_resend(RequestDeliveryState::Discarded);
+        if delivery == RequestDeliveryState::MayHaveStarted
             && plan.is_safe
             && is_unanswered
             && was_reset(&error, &connection.reader.stream).await
         {
-            delivery = RequestDelivery::Discarded;
+            delivery = RequestDeliveryState::Discarded;
         }
         // A backend that closes an idle connection has not failed.
         if is_reused && exchange.may_resend(delivery) {
             continue;
         }
         // Boxed, or its state would enlarge the task of every connection.
-        if delivery == RequestDelivery::Discarded
+        if delivery == RequestDeliveryState::Discarded
             && !Box::pin(has_stopped(plan, &mut exchange.download, backend)).await?
         {
-            delivery = RequestDelivery::MayHaveStarted;
+            delivery = RequestDeliveryState::MayHaveStarted;
         }
         return Err(ExchangeError::Upstream(error, delivery));
     }

@@ -1,13 +1,13 @@
 //! Serves a client that speaks HTTP/1, request by request.
 
 use crate::backend::Http1Connection;
-use crate::balancer::Balancer;
+use crate::balancer::BalancerState;
 use crate::client_info::ClientInfo;
 use crate::forward::{ForwardOutcome, forward, send_rejection};
 use crate::routed_request::RoutedRequest;
 use service_host::Connection;
-use service_http1::proxy::{ClientCapabilities, Http1Responder, Http1Source};
-use service_http1::{BufferedStream, Request, header_slots};
+use service_http1::proxy::{ClientCapabilities, Http1BodyReader, Http1Responder};
+use service_http1::{BufferedStream, Request, empty_header_slots};
 use std::io;
 use std::pin::pin;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 /// Forwards one request after the other, until the connection ends.
 pub(crate) async fn serve(
-    balancer: &Balancer,
+    balancer: &BalancerState,
     connection: Connection,
     caller: &ClientInfo,
 ) -> io::Result<()> {
@@ -25,7 +25,7 @@ pub(crate) async fn serve(
     let mut responder = Http1Responder::new(writer, ClientCapabilities::default());
     let (mut timer, mut since) = (pin!(sleep(Duration::ZERO)), None);
     let (status, why, is_head) = loop {
-        let mut headers = header_slots();
+        let mut headers = empty_header_slots();
         let (request, end) = match Request::read_as_proxy(reader.arrived(), &mut headers) {
             Ok(Some(read)) => read,
             Ok(None) => match reader.read_head(&mut since).await? {
@@ -40,7 +40,7 @@ pub(crate) async fn serve(
         };
         (responder.client, since) = ((&request).into(), None);
         reader.take(end);
-        let mut source = Http1Source::new(&mut reader, plan.request.framing);
+        let mut source = Http1BodyReader::new(&mut reader, plan.request.framing);
         match forward(balancer, &plan, &mut source, &mut responder, timer.as_mut()).await? {
             ForwardOutcome::Answered(_) => {}
             ForwardOutcome::Upgraded(backend, _work) => {

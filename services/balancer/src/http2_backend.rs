@@ -1,7 +1,7 @@
 //! Sends a request to a backend by HTTP/2.
 
 use crate::backend::Backend;
-use crate::http2_body::{Http2Sink, Http2Source};
+use crate::http2_body::{Http2BodySink, Http2BodySource};
 use crate::http2_head::{self, HEADER_LIST_BYTES_MAX};
 use crate::http2_pool::Http2Connection;
 use crate::routed_request::RoutedRequest;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use h2::Reason;
 use h2::client::{Builder, ResponseFuture, SendRequest};
 use service_http1::proxy::{
-    BodySource, Exchange, ExchangeError, Responder, ResponseForwarder, malformed, run_duplex,
+    BodySource, ExchangeError, ProxyExchange, Responder, ResponseForwarder, protocol_error, run_duplex,
 };
 use std::future::poll_fn;
 use std::io;
@@ -31,12 +31,13 @@ const INITIAL_STREAMS_MAX: usize = 100;
 /// Sends the request on a shared connection, or on a new one if none takes more. Returns the status.
 pub(crate) async fn send(
     plan: &RoutedRequest<'_>,
-    exchange: &mut Exchange<'_, impl BodySource, impl Responder>,
+    exchange: &mut ProxyExchange<'_, impl BodySource, impl Responder>,
     backend: &Backend,
 ) -> Result<u16, ExchangeError> {
     let mut shared = backend.http2_pool().available_connection();
     loop {
-        let request = http2_head::backend_request(plan, &backend.address).map_err(ExchangeError::Client)?;
+        let request =
+            http2_head::to_backend_request(plan, &backend.address).map_err(ExchangeError::Client)?;
         let is_reused = shared.is_some();
         let connection = match shared.take() {
             Some(connection) => connection,
@@ -68,19 +69,19 @@ async fn handshake(stream: TcpStream, backend: &Backend) -> Result<Http2Connecti
         }
     });
     let sender = Http2Connection::new(sender);
-    backend.http2_pool().share(&sender);
+    backend.http2_pool().add_connection(&sender);
     Ok(sender)
 }
 
 async fn try_request(
-    Exchange { upload, download, .. }: &mut Exchange<'_, impl BodySource, impl Responder>,
+    ProxyExchange { upload, download, .. }: &mut ProxyExchange<'_, impl BodySource, impl Responder>,
     sender: SendRequest<Bytes>,
     request: Request<()>,
 ) -> Result<u16, ExchangeError> {
     let (has_ended, to_head) = (upload.is_empty(), request.method() == Method::HEAD);
     let mut sender = sender.ready().await.map_err(not_started_error)?;
     let (response, stream) = sender.send_request(request, has_ended).map_err(not_started_error)?;
-    let mut sink = Http2Sink { stream, has_ended };
+    let mut sink = Http2BodySink { stream, has_ended };
     let ended = run_duplex(upload.run(&mut sink), forward_responses(response, to_head, download));
     Ok(ended.await?.0)
 }
@@ -91,32 +92,32 @@ async fn forward_responses<R: Responder>(
     to_head: bool,
     download: &mut ResponseForwarder<'_, R>,
 ) -> Result<(u16, ()), ExchangeError> {
-    let invalid = |why| ExchangeError::delivered(malformed(why));
+    let invalid = |why| ExchangeError::maybe_delivered(protocol_error(why));
     while let Some(interim) = download
         .read_with_timeout(async { Ok(poll_fn(|context| response.poll_informational(context)).await) })
         .await?
     {
-        let (head, mut headers) = (interim.map_err(stream_failure)?.into_parts().0, Vec::new());
+        let (head, mut headers) = (interim.map_err(classify_stream_error)?.into_parts().0, Vec::new());
         download
             .forward_interim(
-                &http2_head::read_response(&head, &mut headers, to_head, false).map_err(invalid)?,
+                &http2_head::response_to_http1(&head, &mut headers, to_head, false).map_err(invalid)?,
             )
             .await?;
     }
     let response = download.read_with_timeout(async { Ok(response.await) }).await?;
-    let ((head, stream), mut headers) = (response.map_err(stream_failure)?.into_parts(), Vec::new());
-    let response = http2_head::read_response(&head, &mut headers, to_head, stream.is_end_stream());
+    let ((head, stream), mut headers) = (response.map_err(classify_stream_error)?.into_parts(), Vec::new());
+    let response = http2_head::response_to_http1(&head, &mut headers, to_head, stream.is_end_stream());
     download.stage_head(&response.map_err(invalid)?)?;
-    download.forward_body(Http2Source { stream, is_request: false }).await?;
+    download.forward_body(Http2BodySource { stream, is_request: false }).await?;
     Ok((head.status.as_u16(), ()))
 }
 
 /// A backend has not processed a stream that it refuses, or that lies beyond the last one of its GOAWAY (RFC 9113, 8.7). The
 /// library reports a GOAWAY only to such streams.
-fn stream_failure(error: h2::Error) -> ExchangeError {
+fn classify_stream_error(error: h2::Error) -> ExchangeError {
     match error.is_remote() && (error.is_go_away() || error.reason() == Some(Reason::REFUSED_STREAM)) {
         true => not_started_error(error),
-        false => ExchangeError::delivered(io::Error::other(error)),
+        false => ExchangeError::maybe_delivered(io::Error::other(error)),
     }
 }
 

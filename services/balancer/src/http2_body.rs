@@ -15,24 +15,25 @@ use tokio::time::timeout;
 const WINDOW_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Reads one body from a stream. The library checks it against its `content-length`.
-pub(crate) struct Http2Source {
+pub(crate) struct Http2BodySource {
     pub(crate) stream: RecvStream,
     /// Some servers merge a request's trailers into its headers, so they are filtered like an untrusted client's headers.
     pub(crate) is_request: bool,
 }
 
-impl Http2Source {
-    fn filter(&self, received: &HeaderMap) -> HeaderMap {
+impl Http2BodySource {
+    fn filter_trailers(&self, received: &HeaderMap) -> HeaderMap {
         let filter = HeaderFilter::default();
-        let is_copied =
-            |name| if self.is_request { filter.forwards(name, false) } else { filter.is_end_to_end(name) };
+        let is_copied = |name| {
+            if self.is_request { filter.should_forward(name, false) } else { filter.is_end_to_end(name) }
+        };
         let copied = received.iter().filter(|(name, _)| is_copied(name.as_str()));
         copied.map(|(name, value)| (name.clone(), value.clone())).collect()
     }
 }
 
-impl BodySource for Http2Source {
-    fn buffered(&mut self) -> io::Result<BodyPart> {
+impl BodySource for Http2BodySource {
+    fn take_buffered(&mut self) -> io::Result<BodyPart> {
         self.next().now_or_never().unwrap_or_else(|| Ok(BodyPart::default()))
     }
 
@@ -43,21 +44,21 @@ impl BodySource for Http2Source {
         }
         let trailers = self.stream.trailers().await.map_err(io::Error::other)?;
         let trailers =
-            trailers.map(|trailers| self.filter(&trailers)).filter(|trailers| !trailers.is_empty());
+            trailers.map(|trailers| self.filter_trailers(&trailers)).filter(|trailers| !trailers.is_empty());
         Ok(BodyPart { data: Bytes::new(), is_last: true, trailers })
     }
 }
 
 /// Writes one body to a stream whose head has been sent.
-pub(crate) struct Http2Sink {
+pub(crate) struct Http2BodySink {
     pub(crate) stream: SendStream<Bytes>,
     /// Whether the head carried `END_STREAM`, which leaves nothing to send.
     pub(crate) has_ended: bool,
 }
 
-impl Http2Sink {
+impl Http2BodySink {
     /// Waits until the stream takes some of `wanted` bytes, and returns how many.
-    async fn capacity(&mut self, wanted: usize) -> io::Result<usize> {
+    async fn wait_for_capacity(&mut self, wanted: usize) -> io::Result<usize> {
         self.stream.reserve_capacity(wanted);
         while self.stream.capacity() == 0 {
             let granted =
@@ -68,7 +69,7 @@ impl Http2Sink {
     }
 }
 
-impl BodySink for Http2Sink {
+impl BodySink for Http2BodySink {
     async fn send(&mut self, part: BodyPart) -> io::Result<()> {
         if self.has_ended {
             return Ok(());
@@ -76,7 +77,7 @@ impl BodySink for Http2Sink {
         let (mut rest, ends_with_data) = (&part.data[..], part.is_last && part.trailers.is_none());
         while !rest.is_empty() {
             let data;
-            (data, rest) = rest.split_at(self.capacity(rest.len()).await?);
+            (data, rest) = rest.split_at(self.wait_for_capacity(rest.len()).await?);
             // A small queued frame would otherwise keep a whole read buffer alive.
             let data = Bytes::copy_from_slice(data);
             self.stream.send_data(data, ends_with_data && rest.is_empty()).map_err(io::Error::other)?;

@@ -2,10 +2,10 @@
 //!
 //! This uses the `h2` library directly, because hyper's server cannot send interim responses.
 
-use crate::balancer::Balancer;
+use crate::balancer::BalancerState;
 use crate::client_info::ClientInfo;
 use crate::forward::{ForwardOutcome, forward, send_rejection};
-use crate::http2_body::{Http2Sink, Http2Source};
+use crate::http2_body::{Http2BodySink, Http2BodySource};
 use crate::http2_head::{self, HEADER_LIST_BYTES_MAX};
 use crate::routed_request::RoutedRequest;
 use axum::http::{Method, Request, Response, request};
@@ -35,7 +35,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Serves the connection until it ends. When the service stops, the client receives GOAWAY and open streams complete.
 pub(crate) async fn serve(
-    balancer: &Arc<Balancer>,
+    balancer: &Arc<BalancerState>,
     connection: Connection,
     caller: ClientInfo,
 ) -> Result<(), Failure> {
@@ -81,7 +81,7 @@ async fn await_ping_timeout(mut pings: PingPong) {
 }
 
 async fn serve_stream(
-    balancer: Arc<Balancer>,
+    balancer: Arc<BalancerState>,
     caller: Arc<ClientInfo>,
     request: Request<RecvStream>,
     stream: SendResponse<Bytes>,
@@ -94,7 +94,7 @@ async fn serve_stream(
 }
 
 async fn handle_request(
-    balancer: &Balancer,
+    balancer: &BalancerState,
     caller: &ClientInfo,
     request: Request<RecvStream>,
     responder: &mut Http2Responder,
@@ -109,7 +109,7 @@ async fn handle_request(
     };
     // A client that has begun its body waits for no 100.
     plan.request.expects_continue &= stream.flow_control().used_capacity() == 0;
-    let (mut source, timer) = (Http2Source { stream, is_request: true }, pin!(sleep(Duration::ZERO)));
+    let (mut source, timer) = (Http2BodySource { stream, is_request: true }, pin!(sleep(Duration::ZERO)));
     match forward(balancer, &plan, &mut source, responder, timer).await? {
         ForwardOutcome::Answered(_) => Ok(()),
         ForwardOutcome::Upgraded(..) => unreachable!("an HTTP/2 request offers no upgrade"),
@@ -121,7 +121,7 @@ async fn handle_request(
 
 /// Plans the request from its HTTP/1 form, so that both versions pass the same checks and filters.
 fn route_request<'a>(
-    balancer: &Balancer,
+    balancer: &BalancerState,
     caller: &'a ClientInfo,
     head: &request::Parts,
     has_ended: bool,
@@ -137,7 +137,7 @@ struct Http2Responder {
     /// The staged head.
     head: Option<Response<()>>,
     /// Set once the final head has been sent.
-    body: Option<Http2Sink>,
+    body: Option<Http2BodySink>,
 }
 
 impl BodySink for Http2Responder {
@@ -149,15 +149,15 @@ impl BodySink for Http2Responder {
             // gRPC reports an error by a head that ends the stream.
             let has_ended = part.is_last && part.data.is_empty() && part.trailers.is_none();
             let stream = self.stream.send_response(head, has_ended).map_err(io::Error::other)?;
-            self.body = Some(Http2Sink { stream, has_ended });
+            self.body = Some(Http2BodySink { stream, has_ended });
         }
         self.body.as_mut().expect("a head is staged before the first part").send(part).await
     }
 }
 
 impl Responder for Http2Responder {
-    fn stage(&mut self, response: &service_http1::Response<'_, '_>) -> io::Result<()> {
-        self.head = Some(http2_head::client_response(response)?);
+    fn stage_head(&mut self, response: &service_http1::Response<'_, '_>) -> io::Result<()> {
+        self.head = Some(http2_head::to_client_response(response)?);
         Ok(())
     }
 

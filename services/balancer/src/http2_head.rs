@@ -5,7 +5,7 @@
 use crate::routed_request::RoutedRequest;
 use axum::http::header::{CONTENT_LENGTH, COOKIE, HOST, HeaderValue, TE};
 use axum::http::{Method, Request, Response, Version, request, response};
-use service_http1::proxy::{ConnectionMode, malformed};
+use service_http1::proxy::{UpstreamConnectionMode, protocol_error};
 use service_http1::{Framing, HeadWriter, Header, HttpRejection, is_hop_by_hop};
 use std::io;
 
@@ -39,8 +39,8 @@ pub(crate) fn to_http1(head: &request::Parts, has_ended: bool) -> Result<Vec<u8>
 }
 
 /// The request for an HTTP/2 backend at `address`, from the head that the balancer wrote for `plan`.
-pub(crate) fn backend_request(plan: &RoutedRequest<'_>, address: &str) -> io::Result<Request<()>> {
-    let invalid = || malformed("the request has no HTTP/2 form");
+pub(crate) fn to_backend_request(plan: &RoutedRequest<'_>, address: &str) -> io::Result<Request<()>> {
+    let invalid = || protocol_error("the request has no HTTP/2 form");
     let mut lines = plan.request.head.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end);
     let mut words = lines.next().ok_or_else(invalid)?.split(|byte| *byte == b' ');
     let (method, target) = words.next().zip(words.next()).ok_or_else(invalid)?;
@@ -49,7 +49,7 @@ pub(crate) fn backend_request(plan: &RoutedRequest<'_>, address: &str) -> io::Re
     for line in lines.take_while(|line| !line.is_empty()) {
         let (name, value) = line.split_at(line.iter().position(|byte| *byte == b':').ok_or_else(invalid)?);
         let value = value[1..].trim_ascii_start();
-        match str::from_utf8(name).map_err(malformed)? {
+        match str::from_utf8(name).map_err(protocol_error)? {
             "host" if value.is_empty() => {}
             "host" => authority = value,
             name if is_hop_by_hop(name) => {}
@@ -65,7 +65,7 @@ pub(crate) fn backend_request(plan: &RoutedRequest<'_>, address: &str) -> io::Re
 
 /// The HTTP/1 form of a backend's response. `has_ended` says that no data and no trailers follow. The error is the reason for a
 /// 502.
-pub(crate) fn read_response<'h, 'b>(
+pub(crate) fn response_to_http1<'h, 'b>(
     head: &'b response::Parts,
     headers: &'h mut Vec<Header<'b>>,
     to_head: bool,
@@ -77,7 +77,7 @@ pub(crate) fn read_response<'h, 'b>(
     let (status, reason) = (head.status.as_u16(), head.status.canonical_reason().unwrap_or_default());
     let mut response =
         service_http1::Response { status, reason, headers, framing: Framing::Empty, keeps_alive: true };
-    response.check_status(ConnectionMode::KeepAlive)?;
+    response.check_status(UpstreamConnectionMode::KeepAlive)?;
     let mut lengths = head.headers.get_all(CONTENT_LENGTH).iter();
     if lengths
         .next()
@@ -95,7 +95,7 @@ pub(crate) fn read_response<'h, 'b>(
 }
 
 /// The head of `response` as an HTTP/2 client receives it.
-pub(crate) fn client_response(response: &service_http1::Response<'_, '_>) -> io::Result<Response<()>> {
+pub(crate) fn to_client_response(response: &service_http1::Response<'_, '_>) -> io::Result<Response<()>> {
     let mut head = Response::builder().status(response.status);
     // A head that ends the stream needs no length, and gRPC would take one for a trailer.
     let is_implied = response.framing == Framing::Length(0) && response.content_length().is_none();
@@ -105,7 +105,7 @@ pub(crate) fn client_response(response: &service_http1::Response<'_, '_>) -> io:
     for copied in response.end_to_end_headers() {
         head = head.header(copied.name, copied.value);
     }
-    head.body(()).map_err(malformed)
+    head.body(()).map_err(protocol_error)
 }
 
 #[cfg(test)]
@@ -130,7 +130,7 @@ mod tests {
                 lengths.iter().fold(response, |response, length| response.header(CONTENT_LENGTH, *length));
             let (head, mut headers) = (response.body(()).unwrap().into_parts().0, Vec::new());
             let framing =
-                read_response(&head, &mut headers, false, has_ended).map(|response| response.framing);
+                response_to_http1(&head, &mut headers, false, has_ended).map(|response| response.framing);
             assert_eq!(framing.ok(), expected, "{status} {lengths:?}");
         }
     }

@@ -15,9 +15,9 @@ pub(crate) type Http2Connection = Arc<SendRequest<Bytes>>;
 
 /// The shared connections to one backend.
 #[derive(Debug, Default)]
-pub(crate) struct Http2Pool(Vec<Http2Connection>);
+pub(crate) struct Http2ConnectionPool(Vec<Http2Connection>);
 
-impl Http2Pool {
+impl Http2ConnectionPool {
     /// The oldest connection with room for another stream. Closes unused connections, except for one spare.
     pub(crate) fn available_connection(&mut self) -> Option<Http2Connection> {
         self.0.retain(|connection| is_open(connection));
@@ -32,7 +32,7 @@ impl Http2Pool {
     }
 
     /// Offers a new connection to other requests.
-    pub(crate) fn share(&mut self, connection: &Http2Connection) {
+    pub(crate) fn add_connection(&mut self, connection: &Http2Connection) {
         if self.0.len() < CONNECTIONS_MAX {
             self.0.push(connection.clone());
         }

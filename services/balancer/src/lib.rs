@@ -40,11 +40,11 @@ mod tcp;
 mod trusts;
 
 pub use config::{AffinityKey, BalancingAlgorithm, Config, Pool, ProxyProtocol, Route};
-pub use store::ConfigRevisions;
+pub use store::ConfigRevisionStore;
 
-use balancer::Balancer;
+use balancer::BalancerState;
 use client_info::ClientInfo;
-use proxy_protocol::{ProxyHeaderParse, parse_proxy_header};
+use proxy_protocol::{ProxyHeaderParseResult, parse_proxy_header};
 use service_host::{
     Connection, Failure, Host, Listener, Page, Parts, Right, Service, Settings, Task, with_state,
 };
@@ -55,7 +55,7 @@ use std::sync::Arc;
 #[doc(hidden)]
 pub use self::{
     AffinityKey as Key, BalancerService as Balance, BalancingAlgorithm as Choice,
-    ConfigRevisions as Revisions,
+    ConfigRevisionStore as Revisions,
 };
 
 /// Makes the service for the binary's catalog.
@@ -95,11 +95,11 @@ impl Service for BalancerService {
     }
 
     fn command(&self) -> Option<service_host::Command> {
-        Some(service_host::Command::new(command::ABOUT, command::run).printing_data(<[String]>::is_empty))
+        Some(service_host::Command::new(command::ABOUT, command::run).with_data_output(<[String]>::is_empty))
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        let balancer = Balancer::new(host);
+        let balancer = BalancerState::new(host);
         let config = with_state(&balancer, async |balancer, _| Err(balancer.follow_config().await.into()));
         let programs =
             with_state(&balancer, async |balancer, _| Err(balancer.follow_registry().await.into()));
@@ -131,7 +131,7 @@ impl Service for BalancerService {
 }
 
 /// Detects a connection's HTTP version and serves it.
-async fn serve(balancer: Arc<Balancer>, connection: Connection) -> Result<(), Failure> {
+async fn serve(balancer: Arc<BalancerState>, connection: Connection) -> Result<(), Failure> {
     balancer.count_connection();
     let mut caller = ClientInfo::new(connection.peer(), connection.local()?, &balancer.table().trusts);
     let mut client = BufferedStream::new(connection);
@@ -140,9 +140,9 @@ async fn serve(balancer: Arc<Balancer>, connection: Connection) -> Result<(), Fa
         let arrived = client.arrived();
         if !is_announced {
             match parse_proxy_header(arrived) {
-                ProxyHeaderParse::Absent => is_announced = true,
-                ProxyHeaderParse::Incomplete => {}
-                ProxyHeaderParse::Complete(behind, count) => {
+                ProxyHeaderParseResult::Absent => is_announced = true,
+                ProxyHeaderParseResult::Incomplete => {}
+                ProxyHeaderParseResult::Complete(behind, count) => {
                     client.take(count);
                     if let Some(peer) = behind {
                         caller = ClientInfo { is_trusted: true, ..ClientInfo::new(peer, caller.local, &[]) };
@@ -150,7 +150,7 @@ async fn serve(balancer: Arc<Balancer>, connection: Connection) -> Result<(), Fa
                     is_announced = true;
                     continue;
                 }
-                ProxyHeaderParse::Malformed => {
+                ProxyHeaderParseResult::Malformed => {
                     return Err("the connection begins with a broken PROXY header".into());
                 }
             }

@@ -24,7 +24,7 @@ impl RateLimiter {
     }
 
     /// Whether a request from `caller` is allowed now.
-    pub(crate) fn admits(&self, caller: IpAddr) -> bool {
+    pub(crate) fn try_admit(&self, caller: IpAddr) -> bool {
         let now = Instant::now();
         let mut callers = self.callers.lock().unwrap_or_else(PoisonError::into_inner);
         if callers.len() >= CALLERS_MAX && !callers.contains_key(&caller) {
@@ -86,10 +86,10 @@ mod tests {
     async fn each_address_has_its_share() {
         let limit = RateLimiter::new(10);
         let [one, other] = [1, 2].map(|last| IpAddr::from([10, 0, 0, last]));
-        assert_eq!((0..20).filter(|_| limit.admits(one)).count(), 10);
-        assert!(limit.admits(other));
+        assert_eq!((0..20).filter(|_| limit.try_admit(one)).count(), 10);
+        assert!(limit.try_admit(other));
         advance(Duration::from_millis(300)).await;
-        assert_eq!((0..20).filter(|_| limit.admits(one)).count(), 3);
+        assert_eq!((0..20).filter(|_| limit.try_admit(one)).count(), 3);
     }
 
     #[test]

@@ -37,7 +37,7 @@ pub(crate) fn encode_proxy_header(version: ProxyProtocol, peer: SocketAddr, loca
 
 /// The result of parsing a PROXY header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ProxyHeaderParse {
+pub(crate) enum ProxyHeaderParseResult {
     /// There is no header.
     Absent,
     /// More bytes are needed.
@@ -49,47 +49,55 @@ pub(crate) enum ProxyHeaderParse {
 }
 
 /// Parses the PROXY header at the start of `bytes`.
-pub(crate) fn parse_proxy_header(bytes: &[u8]) -> ProxyHeaderParse {
+pub(crate) fn parse_proxy_header(bytes: &[u8]) -> ProxyHeaderParseResult {
     const WORD: &[u8] = b"PROXY ";
     const LINE_MAX: usize = 107;
     if bytes.starts_with(&SIGNATURE) {
-        let Some(head) = bytes.first_chunk::<16>() else { return ProxyHeaderParse::Incomplete };
+        let Some(head) = bytes.first_chunk::<16>() else { return ProxyHeaderParseResult::Incomplete };
         let end = 16 + usize::from(u16::from_be_bytes([head[14], head[15]]));
-        let Some(told) = bytes.get(16..end) else { return ProxyHeaderParse::Incomplete };
+        let Some(told) = bytes.get(16..end) else { return ProxyHeaderParseResult::Incomplete };
         return match (head[12], head[13], told) {
-            (0x20, ..) => ProxyHeaderParse::Complete(None, end),
+            (0x20, ..) => ProxyHeaderParseResult::Complete(None, end),
             (PROXY, TCP4, &[a, b, c, d, _, _, _, _, high, low, _, _, ..]) => {
-                ProxyHeaderParse::Complete(Some(([a, b, c, d], u16::from_be_bytes([high, low])).into()), end)
+                ProxyHeaderParseResult::Complete(
+                    Some(([a, b, c, d], u16::from_be_bytes([high, low])).into()),
+                    end,
+                )
             }
             (PROXY, TCP6, told) => match (told.first_chunk::<16>(), told.get(32..34)) {
-                (Some(from), Some(&[high, low])) => {
-                    ProxyHeaderParse::Complete(Some((*from, u16::from_be_bytes([high, low])).into()), end)
-                }
-                _ => ProxyHeaderParse::Malformed,
+                (Some(from), Some(&[high, low])) => ProxyHeaderParseResult::Complete(
+                    Some((*from, u16::from_be_bytes([high, low])).into()),
+                    end,
+                ),
+                _ => ProxyHeaderParseResult::Malformed,
             },
-            (PROXY, 0, _) => ProxyHeaderParse::Complete(None, end),
-            _ => ProxyHeaderParse::Malformed,
+            (PROXY, 0, _) => ProxyHeaderParseResult::Complete(None, end),
+            _ => ProxyHeaderParseResult::Malformed,
         };
     }
     if !bytes.starts_with(WORD) {
         let may_come = SIGNATURE.starts_with(bytes) || WORD.starts_with(bytes);
-        return if may_come { ProxyHeaderParse::Incomplete } else { ProxyHeaderParse::Absent };
+        return if may_come { ProxyHeaderParseResult::Incomplete } else { ProxyHeaderParseResult::Absent };
     }
     let Some(end) = bytes.windows(2).position(|pair| pair == b"\r\n") else {
         return if bytes.len() > LINE_MAX {
-            ProxyHeaderParse::Malformed
+            ProxyHeaderParseResult::Malformed
         } else {
-            ProxyHeaderParse::Incomplete
+            ProxyHeaderParseResult::Incomplete
         };
     };
-    let Ok(line) = std::str::from_utf8(&bytes[WORD.len()..end]) else { return ProxyHeaderParse::Malformed };
+    let Ok(line) = std::str::from_utf8(&bytes[WORD.len()..end]) else {
+        return ProxyHeaderParseResult::Malformed;
+    };
     match *line.split(' ').collect::<Vec<_>>() {
-        ["UNKNOWN", ..] => ProxyHeaderParse::Complete(None, end + 2),
+        ["UNKNOWN", ..] => ProxyHeaderParseResult::Complete(None, end + 2),
         ["TCP4" | "TCP6", from, _, port, _] => match (from.parse::<IpAddr>(), port.parse()) {
-            (Ok(from), Ok(port)) => ProxyHeaderParse::Complete(Some(SocketAddr::new(from, port)), end + 2),
-            _ => ProxyHeaderParse::Malformed,
+            (Ok(from), Ok(port)) => {
+                ProxyHeaderParseResult::Complete(Some(SocketAddr::new(from, port)), end + 2)
+            }
+            _ => ProxyHeaderParseResult::Malformed,
         },
-        _ => ProxyHeaderParse::Malformed,
+        _ => ProxyHeaderParseResult::Malformed,
     }
 }
 
@@ -129,17 +137,18 @@ mod tests {
                 let mut bytes = encode_proxy_header(version, peer, local);
                 let end = bytes.len();
                 bytes.extend_from_slice(b"GET /");
-                assert_eq!(parse_proxy_header(&bytes), ProxyHeaderParse::Complete(Some(peer), end));
+                assert_eq!(parse_proxy_header(&bytes), ProxyHeaderParseResult::Complete(Some(peer), end));
                 assert!(
-                    (0..end).all(|cut| parse_proxy_header(&bytes[..cut]) == ProxyHeaderParse::Incomplete)
+                    (0..end)
+                        .all(|cut| parse_proxy_header(&bytes[..cut]) == ProxyHeaderParseResult::Incomplete)
                 );
             }
         }
-        assert_eq!(parse_proxy_header(b"GET / HTTP/1.1"), ProxyHeaderParse::Absent);
+        assert_eq!(parse_proxy_header(b"GET / HTTP/1.1"), ProxyHeaderParseResult::Absent);
         for broken in
             [&b"PROXY TCP4 a b c d\r\n"[..], b"PROXY x\r\n", &[b"PROXY ", &[b'a'; 200][..]].concat()]
         {
-            assert_eq!(parse_proxy_header(broken), ProxyHeaderParse::Malformed);
+            assert_eq!(parse_proxy_header(broken), ProxyHeaderParseResult::Malformed);
         }
     }
 

@@ -3,9 +3,9 @@
 use crate::backend::Backend;
 use crate::client_info::ClientInfo;
 use crate::config::AffinityKey;
-use crate::table::{Route, RoutingTable};
+use crate::table::{CompiledRoute, RoutingTable};
 use service_http1::proxy::{ExchangeError, ProxyOptions, ProxyRequest, Responder, ResponseForwarder};
-use service_http1::{FORWARDED_FOR, Framing, HttpRejection, Request, list_items};
+use service_http1::{FORWARDED_FOR, Framing, HttpRejection, Request, split_header_list};
 use service_recipes::stable_hash;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 
 /// A routed request.
 pub(crate) struct RoutedRequest<'a> {
-    pub(crate) route: Arc<Route>,
+    pub(crate) route: Arc<CompiledRoute>,
     pub(crate) request: ProxyRequest,
     caller: &'a ClientInfo,
     /// The client's address, also behind a trusted proxy.
@@ -46,7 +46,7 @@ impl<'a> RoutedRequest<'a> {
             route.ok_or(HttpRejection { status: 404, why: "no route leads from this host and path" })?;
         let behind = caller.forwarded_client(request.headers_of(FORWARDED_FOR));
         let address = behind.unwrap_or(caller.address);
-        if route.limit.as_ref().is_some_and(|limit| !limit.admits(address)) {
+        if route.limit.as_ref().is_some_and(|limit| !limit.try_admit(address)) {
             return Err(HttpRejection { status: 429, why: "too many requests come from this address" });
         }
         let timeout = Duration::from_millis(route.pool.config.answer_ms);
@@ -59,7 +59,7 @@ impl<'a> RoutedRequest<'a> {
             head_timeout: timeout,
             body_timeout: timeout,
         };
-        let mut codings = request.headers_of("te").flat_map(list_items);
+        let mut codings = request.headers_of("te").flat_map(split_header_list);
         Ok(Self {
             request: ProxyRequest::new(request, &options),
             caller,
@@ -80,7 +80,7 @@ impl<'a> RoutedRequest<'a> {
         download: &mut ResponseForwarder<'_, impl Responder>,
     ) -> Result<TcpStream, ExchangeError> {
         let connecting = backend.connect(&self.route.pool.config, (self.caller.peer, self.caller.local));
-        download.unless_cancelled(connecting).await?.map_err(ExchangeError::not_started)
+        download.run_unless_cancelled(connecting).await?.map_err(ExchangeError::not_started)
     }
 }
 

@@ -1,9 +1,9 @@
 //! `/v1/balancer`: the configuration, its revisions and this node's status.
 
-use crate::balancer::Balancer;
-use crate::document::{ConfigFields, FORMAT};
-use crate::store::ConfigRevisions;
-use crate::table::Pool;
+use crate::balancer::BalancerState;
+use crate::document::{FORMAT, RawConfigJson};
+use crate::store::ConfigRevisionStore;
+use crate::table::BackendPool;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName, IF_MATCH};
@@ -13,7 +13,7 @@ use client::{Code, Error};
 use schemars::JsonSchema;
 use serde::Serialize;
 use service_host::Right::{Admin, Read};
-use service_host::{BodyContent, Host, Problem, Routes};
+use service_host::{BodyContentDoc, Host, Problem, Routes};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -25,9 +25,9 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// A configuration is returned as it was written, so a response may omit what a request may.
-const CONFIG: BodyContent = BodyContent::request::<ConfigFields>();
+const CONFIG: BodyContentDoc = BodyContentDoc::request::<RawConfigJson>();
 
-pub(crate) fn routes(balancer: &Arc<Balancer>) -> Routes {
+pub(crate) fn routes(balancer: &Arc<BalancerState>) -> Routes {
     Routes::new()
         .route("GET /", Read, get_config, "getConfig", "Read the configuration; the ETag is its revision")
         .returns(CONFIG)
@@ -38,7 +38,7 @@ pub(crate) fn routes(balancer: &Arc<Balancer>) -> Routes {
             "putConfig",
             "Replace the configuration; If-Match checks the revision",
         )
-        .json_body::<ConfigFields>()
+        .json_body::<RawConfigJson>()
         .body_bytes_max(BODY_BYTES_MAX)
         .route("GET /revisions", Read, list_revisions, "listRevisions", "List the stored revisions")
         .route("GET /revisions/{revision}", Read, get_revision, "getRevision", "Read a stored configuration")
@@ -51,12 +51,12 @@ pub(crate) fn routes(balancer: &Arc<Balancer>) -> Routes {
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Revision")]
-struct RevisionResponse {
+struct ConfigRevisionResponse {
     revision: u64,
 }
 
-fn revision_store(host: &Host) -> ConfigRevisions {
-    ConfigRevisions::new(host.space())
+fn revision_store(host: &Host) -> ConfigRevisionStore {
+    ConfigRevisionStore::new(host.space())
 }
 
 fn config_response(revision: u64, json: Vec<u8>) -> Response {
@@ -72,14 +72,14 @@ async fn put_config(
     State(host): State<Host>,
     headers: HeaderMap,
     body: Bytes,
-) -> Result<Json<RevisionResponse>, Problem> {
+) -> Result<Json<ConfigRevisionResponse>, Problem> {
     let expected = headers.get(IF_MATCH).map(|tag| {
         let number = tag.to_str().ok().and_then(|tag| tag.trim_matches('"').parse().ok());
         number
             .ok_or_else(|| Problem::bad_request("if-match must be the revision that GET returned, as \"7\""))
     });
     let revision = revision_store(&host).set(&body, expected.transpose()?).await?;
-    Ok(Json(RevisionResponse { revision }))
+    Ok(Json(ConfigRevisionResponse { revision }))
 }
 
 async fn list_revisions(State(host): State<Host>) -> Result<Json<Vec<u64>>, Problem> {
@@ -98,13 +98,13 @@ async fn get_revision(State(host): State<Host>, Path(revision): Path<u64>) -> Re
 async fn roll_back(
     State(host): State<Host>,
     Path(revision): Path<u64>,
-) -> Result<Json<RevisionResponse>, Problem> {
+) -> Result<Json<ConfigRevisionResponse>, Problem> {
     let kept = revision_store(&host);
     let json = kept.get(revision).await?.ok_or_else(|| unknown_revision(revision))?;
-    Ok(Json(RevisionResponse { revision: kept.set(&json, None).await? }))
+    Ok(Json(ConfigRevisionResponse { revision: kept.set(&json, None).await? }))
 }
 
-async fn get_status(balancer: Extension<Arc<Balancer>>) -> Json<BalancerStatus> {
+async fn get_status(balancer: Extension<Arc<BalancerState>>) -> Json<BalancerStatus> {
     Json(BalancerStatus::from_balancer(&balancer))
 }
 
@@ -143,7 +143,7 @@ pub(crate) struct BackendStatus {
 }
 
 impl BalancerStatus {
-    pub(crate) fn from_balancer(balancer: &Balancer) -> Self {
+    pub(crate) fn from_balancer(balancer: &BalancerState) -> Self {
         let table = balancer.table();
         Self {
             revision: table.revision,
@@ -155,7 +155,7 @@ impl BalancerStatus {
     }
 }
 
-fn backend_statuses(pool: &Pool) -> Vec<BackendStatus> {
+fn backend_statuses(pool: &BackendPool) -> Vec<BackendStatus> {
     let member = |member: &crate::selection::WeightedBackend| {
         let backend = &member.backend;
         BackendStatus {
@@ -170,14 +170,14 @@ fn backend_statuses(pool: &Pool) -> Vec<BackendStatus> {
             at_work: backend.in_flight(),
             requests: backend.requests.load(Relaxed),
             failures: backend.failures.load(Relaxed),
-            check: backend.check_output(),
+            check: backend.last_check_output(),
             last_failure: backend.last_failure().map(|symptom| symptom.to_string()),
         }
     };
     pool.members.iter().map(member).collect()
 }
 
-async fn metrics(balancer: Extension<Arc<Balancer>>) -> ([(HeaderName, &'static str); 1], String) {
+async fn metrics(balancer: Extension<Arc<BalancerState>>) -> ([(HeaderName, &'static str); 1], String) {
     let status = BalancerStatus::from_balancer(&balancer);
     type Figure = fn(&BackendStatus) -> u64;
     let families: [(&str, &str, &str, Figure); 4] = [

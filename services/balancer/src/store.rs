@@ -3,7 +3,7 @@
 use crate::document::{ConfigDocument, FORMAT};
 use client::{Client, Code, Error, Range, Value};
 use futures_util::future::join_all;
-use service_recipes::or_empty;
+use service_recipes::missing_space_as_empty;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -32,11 +32,11 @@ pub(crate) struct ActiveConfig {
 
 /// Reads and writes configuration revisions.
 #[derive(Clone, Debug)]
-pub struct ConfigRevisions {
+pub struct ConfigRevisionStore {
     client: Client,
 }
 
-impl ConfigRevisions {
+impl ConfigRevisionStore {
     /// `client` must use the space `balancer`.
     pub fn new(client: Client) -> Self {
         Self { client }
@@ -47,7 +47,7 @@ impl ConfigRevisions {
     /// # Errors
     /// As [`Client::get`].
     pub async fn current(&self) -> Result<Option<(u64, Vec<u8>)>, Error> {
-        let found = or_empty(self.client.get(CONFIG).await)?;
+        let found = missing_space_as_empty(self.client.get(CONFIG).await)?;
         Ok(found.map(|Value { bytes, version, .. }| (version.0, bytes.to_vec())))
     }
 
@@ -60,7 +60,7 @@ impl ConfigRevisions {
     pub async fn set(&self, json: &[u8], expected: Option<u64>) -> Result<u64, Error> {
         let rejected = |message| Error::Rejected { code: Code::BadRequest, message };
         if let Some(field) = ConfigDocument::read(json).map_err(rejected)?.format_2_field
-            && let Some(node) = self.outdated_balancer().await?
+            && let Some(node) = self.find_outdated_balancer().await?
         {
             return Err(rejected(format!(
                 "{field}: the balancer at {node} cannot read this setting; upgrade that node first"
@@ -94,7 +94,7 @@ impl ConfigRevisions {
 
     /// The address of a node whose balancer reads only an older format. It would stop following the registry, and have no routes
     /// after a restart. A node that runs no balancer or does not answer is no obstacle: a change must be possible during an outage.
-    async fn outdated_balancer(&self) -> Result<Option<String>, Error> {
+    async fn find_outdated_balancer(&self) -> Result<Option<String>, Error> {
         let nodes = self.client.cluster().await?.nodes;
         let looks = nodes.into_iter().map(|node| async move {
             let status = timeout(FORMAT_TIMEOUT, self.client.look(&node.http, "/v1/balancer/status"))

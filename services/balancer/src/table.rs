@@ -4,11 +4,11 @@
 use crate::backend::{Backend, InflightGuard};
 use crate::config::{Pool as PoolConfig, Route as RouteConfig, parse_weight};
 use crate::document::ConfigDocument;
-use crate::failure_kind::{FailureKind, summarize_failures};
-use crate::health::HealthCheck;
+use crate::failure_kind::{BackendFailureKind, summarize_failures};
+use crate::health::HealthCheckConfig;
 use crate::limit::RateLimiter;
 use crate::selection::{BackendSelector, WeightedBackend};
-use crate::trusts::TrustedRange;
+use crate::trusts::TrustedIpRange;
 use service_http1::strip_port;
 use service_registry::{HealthStatus, InstanceWithHealth};
 use std::collections::{BTreeMap, HashMap};
@@ -20,31 +20,31 @@ pub(crate) struct RoutingTable {
     /// The configuration's revision; 0 before the first.
     pub(crate) revision: u64,
     /// Routes by exact host, longest path first.
-    hosts: HashMap<String, Vec<Arc<Route>>>,
+    hosts: HashMap<String, Vec<Arc<CompiledRoute>>>,
     /// Wildcard routes, longest domain first.
-    domains: Vec<(String, Vec<Arc<Route>>)>,
-    anywhere: Vec<Arc<Route>>,
-    pub(crate) pools: BTreeMap<String, Arc<Pool>>,
-    pub(crate) ports: BTreeMap<String, Arc<Pool>>,
-    pub(crate) trusts: Vec<TrustedRange>,
+    domains: Vec<(String, Vec<Arc<CompiledRoute>>)>,
+    anywhere: Vec<Arc<CompiledRoute>>,
+    pub(crate) pools: BTreeMap<String, Arc<BackendPool>>,
+    pub(crate) ports: BTreeMap<String, Arc<BackendPool>>,
+    pub(crate) trusts: Vec<TrustedIpRange>,
     /// By the name of their pool.
-    pub(crate) checks: BTreeMap<String, HealthCheck>,
+    pub(crate) checks: BTreeMap<String, HealthCheckConfig>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Route {
+pub(crate) struct CompiledRoute {
     pub(crate) config: RouteConfig,
-    pub(crate) pool: Arc<Pool>,
+    pub(crate) pool: Arc<BackendPool>,
     pub(crate) limit: Option<Arc<RateLimiter>>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Pool {
+pub(crate) struct BackendPool {
     pub(crate) name: String,
     pub(crate) config: PoolConfig,
     pub(crate) members: Vec<WeightedBackend>,
     /// One for each instance that is critical in the registry. Those are not members.
-    critical: Vec<FailureKind>,
+    critical: Vec<BackendFailureKind>,
     chooser: BackendSelector,
 }
 
@@ -79,20 +79,20 @@ impl RoutingTable {
             });
             let pool = same.cloned().unwrap_or_else(|| {
                 let chooser = BackendSelector::new(pool.choose, &members);
-                Arc::new(Pool { name: name.clone(), config: pool.clone(), members, critical, chooser })
+                Arc::new(BackendPool { name: name.clone(), config: pool.clone(), members, critical, chooser })
             });
             table.pools.insert(name.clone(), pool);
         }
         let pool = |name: &String| table.pools[name].clone();
         table.ports = config.ports.iter().map(|(port, to)| (port.clone(), pool(to))).collect();
-        let mut domains = BTreeMap::<String, Vec<Arc<Route>>>::new();
+        let mut domains = BTreeMap::<String, Vec<Arc<CompiledRoute>>>::new();
         for route in &config.routes {
             let limit = route.per_second.map(|per_second| {
                 let same = before.routes().find(|known| known.config == *route);
                 same.and_then(|known| known.limit.clone())
                     .unwrap_or_else(|| Arc::new(RateLimiter::new(per_second)))
             });
-            let route = Arc::new(Route { config: route.clone(), pool: pool(&route.pool), limit });
+            let route = Arc::new(CompiledRoute { config: route.clone(), pool: pool(&route.pool), limit });
             match route.config.host.as_deref().map(canonical_name) {
                 None => table.anywhere.push(route),
                 Some(host) => match host.strip_prefix('*') {
@@ -110,17 +110,18 @@ impl RoutingTable {
         table
     }
 
-    fn routes(&self) -> impl Iterator<Item = &Arc<Route>> {
+    fn routes(&self) -> impl Iterator<Item = &Arc<CompiledRoute>> {
         let domains = self.domains.iter().flat_map(|(_, routes)| routes);
         self.hosts.values().flatten().chain(domains).chain(&self.anywhere)
     }
 
     /// The most specific route for a request: by host, then by path.
-    pub(crate) fn find_route(&self, host: &str, target: &str) -> Option<&Arc<Route>> {
+    pub(crate) fn find_route(&self, host: &str, target: &str) -> Option<&Arc<CompiledRoute>> {
         // `OPTIONS *` goes to the route for the root.
         let path = if target == "*" { "/" } else { target.split(['?', '#']).next().unwrap_or_default() };
-        let of =
-            |routes: &'_ Vec<Arc<Route>>| routes.iter().position(|route| is_below(path, &route.config.path));
+        let of = |routes: &'_ Vec<Arc<CompiledRoute>>| {
+            routes.iter().position(|route| is_path_under(path, &route.config.path))
+        };
         if !(self.hosts.is_empty() && self.domains.is_empty()) {
             let name = canonical_name(strip_port(host));
             let domains = self.domains.iter().filter(|(domain, _)| name.ends_with(domain));
@@ -141,7 +142,7 @@ fn canonical_name(name: &str) -> String {
 }
 
 /// Whether `path` equals `above` or lies below it.
-fn is_below(path: &str, above: &str) -> bool {
+fn is_path_under(path: &str, above: &str) -> bool {
     path.strip_prefix(above)
         .is_some_and(|rest| rest.is_empty() || above.ends_with('/') || rest.starts_with('/'))
 }
@@ -150,7 +151,7 @@ fn is_below(path: &str, above: &str) -> bool {
 fn registry_backends(
     programs: Vec<InstanceWithHealth>,
     tag: Option<&String>,
-) -> (BTreeMap<String, u16>, Vec<FailureKind>) {
+) -> (BTreeMap<String, u16>, Vec<BackendFailureKind>) {
     let selected = programs.into_iter().filter(|program| {
         let registration = &program.instance.registration;
         tag.is_none_or(|tag| registration.tags.contains(tag)) && registration.port != 0
@@ -159,7 +160,9 @@ fn registry_backends(
         selected.partition(|program| program.health == HealthStatus::Critical);
     let symptoms = critical.iter().map(|program| {
         let failed = program.checks.values().find(|checked| checked.finding.status == HealthStatus::Critical);
-        failed.map_or(FailureKind::Other, |failed| FailureKind::from_check(&failed.check, &failed.finding))
+        failed.map_or(BackendFailureKind::Other, |failed| {
+            BackendFailureKind::from_check(&failed.check, &failed.finding)
+        })
     });
     let placed = usable.into_iter().map(|program| {
         let registration = program.instance.registration;
@@ -168,7 +171,7 @@ fn registry_backends(
     (placed.collect(), symptoms.collect())
 }
 
-impl Pool {
+impl BackendPool {
     /// Whether the pool has exactly these backends and weights.
     fn has_members(&self, members: &[WeightedBackend]) -> bool {
         let of = |member: &WeightedBackend| (Arc::as_ptr(&member.backend), member.weight);
@@ -191,12 +194,12 @@ impl Pool {
                 && !tried.contains(&member)
         };
         let chosen = self.chooser.choose(&self.members, key, is_free);
-        let member = chosen.ok_or_else(|| self.why_unavailable())?;
+        let member = chosen.ok_or_else(|| self.unavailable_reason())?;
         Ok((member, self.members[member].backend.begin_request()))
     }
 
     /// Explains to a client why no backend takes its request.
-    fn why_unavailable(&self) -> String {
+    fn unavailable_reason(&self) -> String {
         let (name, most, count) =
             (&self.name, self.config.connections_max, self.members.len() + self.critical.len());
         if count == 0 {
@@ -212,7 +215,7 @@ impl Pool {
             resting().count()
         );
         let checks = summarize_failures(
-            backends().filter_map(Backend::check_symptom).chain(self.critical.iter().copied()),
+            backends().filter_map(Backend::last_check_failure).chain(self.critical.iter().copied()),
         );
         let failures = summarize_failures(resting().filter_map(Backend::last_failure));
         for (label, summary) in [("health checks", checks), ("last requests", failures)] {
@@ -226,13 +229,13 @@ impl Pool {
     /// Records a backend's response. 502, 503 and 504 count as failures.
     pub(crate) fn record_response(&self, member: usize, status: u16) {
         match status {
-            502..=504 => self.record_failure(member, FailureKind::Status(status)),
+            502..=504 => self.record_failure(member, BackendFailureKind::Status(status)),
             _ => self.members[member].backend.record_success(),
         }
     }
 
     /// Counts a backend's failure. At most half of a pool is ejected.
-    pub(crate) fn record_failure(&self, member: usize, symptom: FailureKind) {
+    pub(crate) fn record_failure(&self, member: usize, symptom: BackendFailureKind) {
         let others = || {
             let resting = self.members.iter().filter(|member| member.backend.is_ejected()).count();
             2 * (resting + 1) <= self.members.len()
@@ -300,8 +303,8 @@ mod tests {
         assert!(why.contains("of 3") && why.contains("2 have all"), "{why}");
         drop(work);
         assert_eq!(pool.choose(0, &[]).ok().map(|(chosen, _)| chosen), Some(other));
-        (0..20).for_each(|_| pool.record_failure(one, FailureKind::Status(503)));
-        (0..20).for_each(|_| pool.record_failure(other, FailureKind::Refused));
+        (0..20).for_each(|_| pool.record_failure(one, BackendFailureKind::Status(503)));
+        (0..20).for_each(|_| pool.record_failure(other, BackendFailureKind::Refused));
         let rest: Vec<bool> = pool.members.iter().map(|member| member.backend.is_ejected()).collect();
         assert_eq!(rest.iter().filter(|rests| **rests).count(), 1);
         let why = pool.choose(0, &[other]).unwrap_err();

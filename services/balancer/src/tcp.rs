@@ -1,15 +1,15 @@
 //! Forwards TCP connections to backends.
 
-use crate::balancer::Balancer;
+use crate::balancer::BalancerState;
 use crate::client_info::ClientInfo;
-use crate::failure_kind::FailureKind;
+use crate::failure_kind::BackendFailureKind;
 use service_host::{Connection, Failure};
 use std::io;
 use tokio::io::copy_bidirectional;
 
 /// Forwards a connection at `port` to a backend of its pool.
 pub(crate) async fn serve(
-    balancer: &Balancer,
+    balancer: &BalancerState,
     port: &str,
     mut connection: Connection,
 ) -> Result<(), Failure> {
@@ -36,7 +36,7 @@ pub(crate) async fn serve(
             // No bytes were forwarded yet, so a retry is safe.
             Err(error) => {
                 tracing::debug!(backend = backend.address, %error, "a backend accepts no connection");
-                pool.record_failure(member, FailureKind::from_error(&error));
+                pool.record_failure(member, BackendFailureKind::from_error(&error));
                 tried.push(member);
             }
         }

@@ -10,21 +10,21 @@ const MAPPED_PREFIX_BITS: u8 = 96;
 /// An entry of `trusts`: an address, or a range in CIDR notation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub(crate) struct TrustedRange {
+pub(crate) struct TrustedIpRange {
     /// IPv4 if the entry is an IPv4-mapped address or range.
     network: IpNet,
     /// The address as it was written, if the entry has no prefix length.
     pub(crate) single: Option<IpAddr>,
 }
 
-impl TrustedRange {
+impl TrustedIpRange {
     /// An IPv4 client matches only IPv4 and mapped entries, also if it came through an IPv6 socket.
     pub(crate) fn contains(&self, address: IpAddr) -> bool {
         self.network.contains(&address.to_canonical())
     }
 }
 
-impl TryFrom<String> for TrustedRange {
+impl TryFrom<String> for TrustedIpRange {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -33,10 +33,10 @@ impl TryFrom<String> for TrustedRange {
     }
 }
 
-fn parse_trusted_range(text: &str) -> Option<TrustedRange> {
+fn parse_trusted_range(text: &str) -> Option<TrustedIpRange> {
     let Some((address, bits)) = text.split_once('/') else {
         let address: IpAddr = text.parse().ok()?;
-        return Some(TrustedRange { network: address.to_canonical().into(), single: Some(address) });
+        return Some(TrustedIpRange { network: address.to_canonical().into(), single: Some(address) });
     };
     let (address, bits): (IpAddr, u8) = (address.parse().ok()?, bits.parse().ok()?);
     let network = match bits.checked_sub(MAPPED_PREFIX_BITS) {
@@ -45,7 +45,7 @@ fn parse_trusted_range(text: &str) -> Option<TrustedRange> {
         None if address.to_canonical() != address => return None,
         _ => IpNet::new(address, bits),
     };
-    Some(TrustedRange { network: network.ok()?, single: None })
+    Some(TrustedIpRange { network: network.ok()?, single: None })
 }
 
 #[cfg(test)]
