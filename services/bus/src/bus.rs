@@ -1,6 +1,6 @@
 //! Tracks local and remote subscriptions, and routes published messages to them.
 
-use crate::feed::{OutboundFeed, RemoteSubscription};
+use crate::feed::{OutboundPeerFeed, RemoteSubscription};
 use crate::message::{ForwardedMessage, Message, encode_part};
 use crate::queue::SubscriberQueue;
 use crate::topic_filter::TopicFilter;
@@ -23,7 +23,7 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_millis(1_500);
 #[derive(Debug, Default)]
 pub struct Bus {
     last_subscriber_id: AtomicU64,
-    state: Mutex<BusState>,
+    state: Mutex<BusSubscriptionState>,
     /// The version of the local subscriptions; increases with each change.
     pub(crate) subscription_version: watch::Sender<u64>,
     /// Increases whenever another node acknowledges a version or its link closes.
@@ -31,12 +31,12 @@ pub struct Bus {
 }
 
 #[derive(Debug, Default)]
-struct BusState {
+struct BusSubscriptionState {
     subscribers: HashMap<u64, Arc<SubscriberQueue>>,
     /// Subscriptions to exact topics, by topic.
     topics: HashMap<Bytes, Vec<LocalSubscription>>,
     patterns: Vec<LocalSubscription>,
-    pub(crate) feeds: HashMap<u64, Arc<OutboundFeed>>,
+    pub(crate) feeds: HashMap<u64, Arc<OutboundPeerFeed>>,
     /// The linked nodes, each with the last subscription version that it acknowledged.
     links: HashMap<NodeId, u64>,
     /// The feed for which each node last reported its subscriptions. After a partition, its earlier feed can stay open for a while.
@@ -53,7 +53,7 @@ struct LocalSubscription {
 }
 
 /// A candidate to receive a consumer group's message.
-enum GroupMember {
+enum GroupDeliveryTarget {
     Local(Arc<SubscriberQueue>, TopicFilter),
     Feed(u64),
 }
@@ -75,7 +75,7 @@ impl Bus {
     pub fn say(&self, message: Message) -> usize {
         let message = Arc::new(message);
         let state = self.state.lock();
-        let (mut count, mut groups) = (0, BTreeMap::<Bytes, Vec<GroupMember>>::new());
+        let (mut count, mut groups) = (0, BTreeMap::<Bytes, Vec<GroupDeliveryTarget>>::new());
         state.for_each_subscription(&message.topic, |wish, queue| match &wish.group {
             None => {
                 queue.push(&wish.interest, &message);
@@ -85,7 +85,7 @@ impl Bus {
                 groups
                     .entry(group.clone())
                     .or_default()
-                    .push(GroupMember::Local(queue.clone(), wish.interest.clone()));
+                    .push(GroupDeliveryTarget::Local(queue.clone(), wish.interest.clone()));
             }
         });
         let mut sent = HashMap::<u64, ForwardedMessage>::new();
@@ -101,7 +101,7 @@ impl Bus {
                     }
                     Some(group) => {
                         let members = groups.entry(group).or_default();
-                        members.extend((0..ears).map(|_| GroupMember::Feed(*id)));
+                        members.extend((0..ears).map(|_| GroupDeliveryTarget::Feed(*id)));
                     }
                 }
             }
@@ -112,8 +112,8 @@ impl Bus {
                 members.retain(|member| !state.is_silent(member));
             }
             match members.swap_remove(rand::random_range(0..members.len())) {
-                GroupMember::Local(queue, interest) => queue.push(&interest, &message),
-                GroupMember::Feed(id) => sent
+                GroupDeliveryTarget::Local(queue, interest) => queue.push(&interest, &message),
+                GroupDeliveryTarget::Feed(id) => sent
                     .entry(id)
                     .or_insert_with(|| ForwardedMessage::from_message(&message))
                     .groups
@@ -186,11 +186,11 @@ impl Bus {
             known.push(wish);
         }
         self.subscription_version.send_modify(|wishes| *wishes += 1);
-        self.propagated().await;
+        self.wait_for_propagation().await;
     }
 
     /// Waits until the other nodes know this node's subscriptions as they are now. A silent node delays that by 1.5 s at most.
-    pub async fn propagated(&self) {
+    pub async fn wait_for_propagation(&self) {
         let own = *self.subscription_version.borrow();
         let mut told = self.link_changes.subscribe();
         let all_know = async {
@@ -260,11 +260,11 @@ impl Bus {
         }
     }
 
-    pub(crate) fn find_feed(&self, id: u64) -> Option<Arc<OutboundFeed>> {
+    pub(crate) fn find_feed(&self, id: u64) -> Option<Arc<OutboundPeerFeed>> {
         self.state.lock().feeds.get(&id).cloned()
     }
 
-    pub(crate) fn open_feed(&self, id: u64, feed: Arc<OutboundFeed>) {
+    pub(crate) fn open_feed(&self, id: u64, feed: Arc<OutboundPeerFeed>) {
         self.state.lock().feeds.insert(id, feed);
     }
 
@@ -272,7 +272,7 @@ impl Bus {
     pub(crate) fn set_feed_subscriptions(
         &self,
         id: u64,
-        feed: &OutboundFeed,
+        feed: &OutboundPeerFeed,
         subscriptions: Vec<RemoteSubscription>,
     ) {
         let mut state = self.state.lock();
@@ -286,7 +286,7 @@ impl Bus {
 
     /// Returns the subscriber count of each topic and pattern across the cluster, without silent nodes. Sends no request,
     /// because other nodes report their changes.
-    pub fn subscriptions(&self) -> HashMap<TopicFilter, usize> {
+    pub fn subscriber_counts(&self) -> HashMap<TopicFilter, usize> {
         let (state, mut all) = (self.state.lock(), HashMap::new());
         for wish in state.topics.values().flatten().chain(&state.patterns) {
             *all.entry(wish.interest.clone()).or_default() += 1;
@@ -308,15 +308,15 @@ impl Bus {
     }
 }
 
-impl BusState {
+impl BusSubscriptionState {
     /// Whether the subscribers behind a feed count: its node is not silent, and has not replaced it.
-    fn is_counted(&self, id: u64, feed: &OutboundFeed) -> bool {
+    fn is_counted(&self, id: u64, feed: &OutboundPeerFeed) -> bool {
         feed.listener
             .is_none_or(|node| !self.silent.contains(&node) && self.current_feeds.get(&node) == Some(&id))
     }
 
-    fn is_silent(&self, member: &GroupMember) -> bool {
-        let GroupMember::Feed(id) = member else { return false };
+    fn is_silent(&self, member: &GroupDeliveryTarget) -> bool {
+        let GroupDeliveryTarget::Feed(id) = member else { return false };
         self.feeds.get(id).and_then(|feed| feed.listener).is_some_and(|node| self.silent.contains(&node))
     }
 

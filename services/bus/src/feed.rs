@@ -26,7 +26,7 @@ pub(crate) struct RemoteSubscription {
 
 /// Another node's subscriptions and the frames queued for it.
 #[derive(Debug, Default)]
-pub(crate) struct OutboundFeed {
+pub(crate) struct OutboundPeerFeed {
     /// The receiving node; earlier releases do not send its id.
     pub(crate) listener: Option<NodeId>,
     matching_subscriptions: Mutex<Vec<RemoteSubscription>>,
@@ -41,7 +41,7 @@ struct PendingFrames {
     lost: u64,
 }
 
-impl OutboundFeed {
+impl OutboundPeerFeed {
     pub(crate) fn new(listener: Option<NodeId>) -> Self {
         Self { listener, ..Self::default() }
     }
@@ -76,7 +76,7 @@ impl OutboundFeed {
     }
 
     /// Drains the queued frames into one chunk.
-    pub(crate) async fn next_chunk(&self) -> Bytes {
+    pub(crate) async fn drain_chunk(&self) -> Bytes {
         let ready = async {
             while self.waiting.lock().frames.is_empty() {
                 self.ready.notified().await;

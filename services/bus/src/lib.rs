@@ -25,7 +25,7 @@ pub use bus::Bus;
 pub use escape::escape_controls;
 pub use message::Message;
 pub use pattern::matches;
-pub use queue::{ByteBudget, OverflowPolicy, QueueLimits, SubscriberEvent};
+pub use queue::{OverflowPolicy, QueueLimits, SharedQueueByteBudget, SubscriberEvent};
 pub use subscriber::Subscriber;
 pub use topic_filter::{TopicFilter, is_internal_topic, is_private_topic};
 pub use websocket_close::{close_for_shutdown, close_websocket};
@@ -62,6 +62,6 @@ impl Service for BusService {
         // The links decide nothing, and a restart would drop the messages that wait in them.
         Parts::new()
             .routes(routes::routes())
-            .task(Task::on_every_node("links", link::maintain_links).surviving_pauses())
+            .task(Task::on_every_node("links", link::maintain_links).survive_pauses())
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::bus::Bus;
 use crate::feed::HEARTBEAT;
-use crate::message::{ForwardedMessage, PART_BYTES_MAX, PartReader};
+use crate::message::{ForwardedMessage, PART_BYTES_MAX, TaggedPartReader};
 use bytes::{Bytes, BytesMut};
-use client::{Node, NodeId, Request, Transport};
+use client::{NodeId, Request, TopologyNode, Transport};
 use futures_util::StreamExt;
 use service_host::{Failure, Host};
 use std::collections::HashMap;
@@ -29,7 +29,7 @@ pub(crate) async fn maintain_links(host: Host) -> Result<(), Failure> {
     let mut tasks = JoinSet::new();
     loop {
         let nodes = host.nodes().await.unwrap_or_default();
-        let others: Vec<&Node> = nodes.iter().filter(|node| node.id != host.node()).collect();
+        let others: Vec<&TopologyNode> = nodes.iter().filter(|node| node.id != host.node()).collect();
         links.retain(|id, (address, task)| {
             let stays = others.iter().any(|node| node.id == *id && node.http == *address);
             if !stays && !nodes.is_empty() {
@@ -48,7 +48,7 @@ pub(crate) async fn maintain_links(host: Host) -> Result<(), Failure> {
     }
 }
 
-async fn run_link(transport: Arc<dyn Transport>, bus: Arc<Bus>, own: NodeId, node: Node) {
+async fn run_link(transport: Arc<dyn Transport>, bus: Arc<Bus>, own: NodeId, node: TopologyNode) {
     loop {
         if let Err(error) = stream_feed(&*transport, &bus, own, &node).await {
             tracing::debug!(node = %node.id, %error, "the bus link to another node failed; reconnecting");
@@ -62,7 +62,7 @@ async fn stream_feed(
     transport: &dyn Transport,
     bus: &Arc<Bus>,
     own: NodeId,
-    node: &Node,
+    node: &TopologyNode,
 ) -> Result<(), Failure> {
     let path = format!("/v1/bus/feeds/{}", rand::random::<u64>());
     let (status, mut pieces) = transport.listen(&node.http, &format!("{path}?node={}", own.0)).await?;
@@ -133,5 +133,5 @@ fn decode_frame(arrived: &mut BytesMut) -> Result<Option<(u8, Bytes)>, Failure> 
     if arrived.len() < 5 + length {
         return Ok(None);
     }
-    Ok(PartReader(arrived.split_to(5 + length).freeze()).next_part())
+    Ok(TaggedPartReader(arrived.split_to(5 + length).freeze()).next_part())
 }

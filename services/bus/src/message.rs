@@ -25,9 +25,9 @@ pub(crate) fn encode_part(out: &mut Vec<u8>, kind: u8, part: &[u8]) {
 }
 
 /// Reads tagged parts in sequence.
-pub(crate) struct PartReader(pub(crate) Bytes);
+pub(crate) struct TaggedPartReader(pub(crate) Bytes);
 
-impl PartReader {
+impl TaggedPartReader {
     pub(crate) fn next_part(&mut self) -> Option<(u8, Bytes)> {
         let length = u32::from_be_bytes(*self.0.get(1..5)?.first_chunk::<4>()?) as usize;
         if self.0.len() < 5 + length {
@@ -65,7 +65,7 @@ impl ForwardedMessage {
 
     /// Decodes a frame, skipping unknown parts.
     pub(crate) fn decode(frame: Bytes) -> Self {
-        let (mut parts, mut sent) = (PartReader(frame), Self::default());
+        let (mut parts, mut sent) = (TaggedPartReader(frame), Self::default());
         while let Some((kind, part)) = parts.next_part() {
             match kind {
                 b't' => sent.message.topic = part,
@@ -94,7 +94,7 @@ mod tests {
         fn messages_round_trip(topic in ".{0,9}", payload in ".{0,99}", is_for_all: bool, groups in proptest::collection::vec(".{0,9}", 0..3)) {
             let message = Message { topic: topic.into(), payload: payload.into(), reply: "r".into(), number: 7 };
             let sent = ForwardedMessage { message, is_for_all, groups: groups.into_iter().map(Bytes::from).collect() };
-            let mut frames = PartReader(sent.encode());
+            let mut frames = TaggedPartReader(sent.encode());
             let (kind, frame) = frames.next_part().unwrap();
             prop_assert_eq!((kind, ForwardedMessage::decode(frame), frames.next_part()), (b'm', sent, None));
         }

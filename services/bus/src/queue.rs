@@ -37,12 +37,12 @@ impl Default for QueueLimits {
 
 /// A bound on the bytes in several queues together. A queue that would exceed it applies its [`OverflowPolicy`].
 #[derive(Debug)]
-pub struct ByteBudget {
+pub struct SharedQueueByteBudget {
     bytes_max: usize,
     bytes: AtomicUsize,
 }
 
-impl ByteBudget {
+impl SharedQueueByteBudget {
     /// Creates an unused budget.
     pub fn new(bytes_max: usize) -> Self {
         Self { bytes_max, bytes: AtomicUsize::new(0) }
@@ -61,7 +61,7 @@ pub enum SubscriberEvent {
 #[derive(Debug)]
 pub(crate) struct SubscriberQueue {
     bounds: QueueLimits,
-    budget: Arc<ByteBudget>,
+    budget: Arc<SharedQueueByteBudget>,
     waiting: Mutex<QueuedMessages>,
     pub(crate) ready: Notify,
 }
@@ -79,7 +79,7 @@ fn message_size(message: &Message) -> usize {
 }
 
 impl SubscriberQueue {
-    pub(crate) fn new(bounds: QueueLimits, budget: Arc<ByteBudget>) -> Self {
+    pub(crate) fn new(bounds: QueueLimits, budget: Arc<SharedQueueByteBudget>) -> Self {
         Self { bounds, budget, waiting: Mutex::default(), ready: Notify::new() }
     }
 
@@ -164,13 +164,13 @@ mod tests {
     fn queues_are_bounded() {
         let interest = TopicFilter::Topic(Bytes::new());
         let bounds = QueueLimits { messages: 2, ..QueueLimits::default() };
-        let queue = SubscriberQueue::new(bounds, Arc::new(ByteBudget::new(usize::MAX)));
+        let queue = SubscriberQueue::new(bounds, Arc::new(SharedQueueByteBudget::new(usize::MAX)));
         ["a", "b", "c"].iter().for_each(|payload| queue.push(&interest, &message(payload)));
         assert_eq!(queue.pop(), Ok(Some(SubscriberEvent::Lost(1))));
         assert_eq!(queue.pop(), Ok(Some(SubscriberEvent::Message(interest.clone(), message("b")))));
         let queue = SubscriberQueue::new(
             QueueLimits { policy: OverflowPolicy::Disconnect, ..bounds },
-            Arc::new(ByteBudget::new(usize::MAX)),
+            Arc::new(SharedQueueByteBudget::new(usize::MAX)),
         );
         ["a", "b", "c"].iter().for_each(|payload| queue.push(&interest, &message(payload)));
         assert_eq!(queue.pop(), Err(()));
@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn a_budget_bounds_queues_together() {
         let (interest, message) = (TopicFilter::Topic(Bytes::new()), message("a"));
-        let budget = Arc::new(ByteBudget::new(2 * message_size(&message)));
+        let budget = Arc::new(SharedQueueByteBudget::new(2 * message_size(&message)));
         let queues: Vec<SubscriberQueue> =
             (0..3).map(|_| SubscriberQueue::new(QueueLimits::default(), budget.clone())).collect();
         queues.iter().for_each(|queue| queue.push(&interest, &message));

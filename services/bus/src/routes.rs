@@ -1,8 +1,8 @@
 //! `/v1/bus/feeds`: the routes by which other nodes subscribe to this node's messages.
 
 use crate::bus::Bus;
-use crate::feed::{OutboundFeed, RemoteSubscription};
-use crate::message::PartReader;
+use crate::feed::{OutboundPeerFeed, RemoteSubscription};
+use crate::message::TaggedPartReader;
 use crate::topic_filter::TopicFilter;
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
@@ -42,7 +42,7 @@ pub(crate) fn routes() -> Routes {
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct FeedQuery {
+struct FeedQueryParams {
     /// The id of the node that listens.
     node: Option<u64>,
 }
@@ -59,12 +59,12 @@ impl Drop for FeedGuard {
 async fn stream_messages(
     State(host): State<Host>,
     Path(id): Path<u64>,
-    Query(FeedQuery { node }): Query<FeedQuery>,
+    Query(FeedQueryParams { node }): Query<FeedQueryParams>,
 ) -> Result<Response, Problem> {
-    let (bus, feed) = (Bus::of(&host), Arc::new(OutboundFeed::new(node.map(NodeId))));
+    let (bus, feed) = (Bus::of(&host), Arc::new(OutboundPeerFeed::new(node.map(NodeId))));
     bus.open_feed(id, feed.clone());
     let frames = stream::unfold((feed, FeedGuard(bus, id)), async |(feed, open)| {
-        Some((Ok::<_, io::Error>(feed.next_chunk().await), (feed, open)))
+        Some((Ok::<_, io::Error>(feed.drain_chunk().await), (feed, open)))
     });
     // The stream also ends when this node shuts down.
     let frames = futures_util::StreamExt::take_until(frames, host.stopping());
@@ -77,7 +77,7 @@ async fn replace_subscriptions(
     body: Bytes,
 ) -> Result<(), Problem> {
     let feed = Bus::of(&host).find_feed(id).ok_or_else(Problem::unknown_path)?;
-    let (mut bytes, mut all) = (PartReader(body), Vec::new());
+    let (mut bytes, mut all) = (TaggedPartReader(body), Vec::new());
     while let Some(interest) = TopicFilter::decode(&mut bytes) {
         let (Some((has_group, group)), Some((_, ears))) = (bytes.next_part(), bytes.next_part()) else {
             break;

@@ -1,7 +1,7 @@
 //! A subscriber's handle to the bus.
 
 use crate::bus::Bus;
-use crate::queue::{ByteBudget, QueueLimits, SubscriberEvent, SubscriberQueue};
+use crate::queue::{QueueLimits, SharedQueueByteBudget, SubscriberEvent, SubscriberQueue};
 use crate::topic_filter::TopicFilter;
 use bytes::Bytes;
 use std::fmt;
@@ -17,11 +17,15 @@ pub struct Subscriber {
 impl Bus {
     /// Creates a subscriber without subscriptions.
     pub fn listen(self: &Arc<Self>, bounds: QueueLimits) -> Subscriber {
-        self.listen_within(bounds, Arc::new(ByteBudget::new(usize::MAX)))
+        self.listen_with_budget(bounds, Arc::new(SharedQueueByteBudget::new(usize::MAX)))
     }
 
     /// Like [`listen`](Self::listen), with a queue that also counts against `budget`.
-    pub fn listen_within(self: &Arc<Self>, bounds: QueueLimits, budget: Arc<ByteBudget>) -> Subscriber {
+    pub fn listen_with_budget(
+        self: &Arc<Self>,
+        bounds: QueueLimits,
+        budget: Arc<SharedQueueByteBudget>,
+    ) -> Subscriber {
         let queue = Arc::new(SubscriberQueue::new(bounds, budget));
         Subscriber { id: self.add_subscriber(queue.clone()), bus: self.clone(), queue }
     }
@@ -55,7 +59,7 @@ impl Subscriber {
     }
 
     /// Waits until [`next`](Self::next) would return at once, and leaves the message in the queue.
-    pub async fn readable(&self) {
+    pub async fn wait_readable(&self) {
         while self.queue.is_idle() {
             self.queue.ready.notified().await;
         }
@@ -82,7 +86,7 @@ impl fmt::Debug for Subscriber {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::feed::{OutboundFeed, RemoteSubscription};
+    use crate::feed::{OutboundPeerFeed, RemoteSubscription};
     use crate::message::Message;
     use client::NodeId;
 
@@ -94,7 +98,7 @@ mod tests {
     #[tokio::test]
     async fn a_group_passes_over_a_silent_node() {
         let (bus, interest) = (Arc::new(Bus::default()), TopicFilter::Topic("a".into()));
-        let feed = Arc::new(OutboundFeed::new(Some(NodeId(2))));
+        let feed = Arc::new(OutboundPeerFeed::new(Some(NodeId(2))));
         feed.set_subscriptions(vec![RemoteSubscription {
             interest: interest.clone(),
             group: Some("g".into()),
@@ -116,7 +120,7 @@ mod tests {
     fn remote_subscribers_count_once() {
         let (bus, interest) = (Bus::default(), TopicFilter::Topic("a".into()));
         for (id, ears) in [(1, 5), (2, 3)] {
-            let feed = Arc::new(OutboundFeed::new(Some(NodeId(2))));
+            let feed = Arc::new(OutboundPeerFeed::new(Some(NodeId(2))));
             bus.open_feed(id, feed.clone());
             bus.set_feed_subscriptions(
                 id,
@@ -126,7 +130,7 @@ mod tests {
         }
         for (is_silent, count) in [(false, 3), (true, 0)] {
             bus.set_silent(NodeId(2), is_silent);
-            assert_eq!(bus.subscriptions().get(&interest).copied().unwrap_or_default(), count);
+            assert_eq!(bus.subscriber_counts().get(&interest).copied().unwrap_or_default(), count);
             assert_eq!((bus.say(message("a")), bus.receiver_count(&"a".into())), (count, count));
         }
     }

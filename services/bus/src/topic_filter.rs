@@ -1,6 +1,6 @@
 //! Topic filters, and the topics reserved for services.
 
-use crate::message::{PartReader, encode_part};
+use crate::message::{TaggedPartReader, encode_part};
 use crate::pattern::matches;
 use bytes::Bytes;
 
@@ -56,7 +56,7 @@ impl TopicFilter {
         }
     }
 
-    pub(crate) fn decode(bytes: &mut PartReader) -> Option<Self> {
+    pub(crate) fn decode(bytes: &mut TaggedPartReader) -> Option<Self> {
         match bytes.next_part()? {
             (0, topic) => Some(Self::Topic(topic)),
             (1, pattern) => Some(Self::Words(pattern)),
