@@ -6,8 +6,8 @@
 use service_host::Service;
 
 /// Every service, in start order.
-pub fn all() -> Vec<Box<dyn Service>> {
+pub fn all_services() -> Vec<Box<dyn Service>> {
     let mut services: Vec<Box<dyn Service>> = include!(concat!(env!("OUT_DIR"), "/services.rs"));
-    services.iter_mut().for_each(|service| service.link(all));
+    services.iter_mut().for_each(|service| service.link(all_services));
     services
 }
