@@ -11,14 +11,14 @@ const CACHED_EVENTS_MAX: usize = 500;
 
 /// A room's recent events.
 #[derive(Debug)]
-pub(crate) struct RoomFeed {
+pub(crate) struct RoomEventCache {
     pub(crate) room: String,
     events: Mutex<VecDeque<Arc<RoomEvent>>>,
     /// The number of the last event; `None` until it is known.
     watch_last_number: watch::Sender<Option<u64>>,
 }
 
-impl RoomFeed {
+impl RoomEventCache {
     pub(crate) fn new(room: &str) -> Self {
         Self { room: room.to_owned(), events: Mutex::default(), watch_last_number: watch::Sender::new(None) }
     }

@@ -88,7 +88,7 @@ impl Service for ChatService {
             }))
             .task(Task::on_every_node("follow", follow))
             // Its writes are conditional, and a restart would rewrite every key on a new lease.
-            .task(Task::on_every_node("presence", be_there).surviving_pauses())
+            .task(Task::on_every_node("presence", be_there).survive_pauses())
             .task(writes)
             .task(sweep)
             .page(Page::new("Chat", page::render_console_link))

@@ -1,7 +1,7 @@
 //! Tracks online users in keys attached to their node's lease, so that a dead node's users expire.
 
 use crate::names::ChatUser;
-use crate::presence_state::{NameStatus, PresenceState};
+use crate::presence_state::{ConnectionPresence, NicknameClaimStatus};
 use bytes::Bytes;
 use client::{Client, Error, Record};
 use parking_lot::Mutex;
@@ -20,7 +20,7 @@ pub(crate) struct PresenceTracker {
     pub(crate) client: Client,
     mirror: Mirror<Bytes>,
     /// This node's connections.
-    connections: Mutex<Vec<Arc<PresenceState>>>,
+    connections: Mutex<Vec<Arc<ConnectionPresence>>>,
     /// Signals that a connection has come, gone or changed.
     pub(crate) changed: Arc<Notify>,
 }
@@ -82,26 +82,26 @@ impl PresenceTracker {
         self.mirror.get(key)
     }
 
-    /// Adds a connection. [`PresenceState::name_fence`] tells whether it got its name.
-    pub(crate) fn register(&self, speaker: ChatUser) -> Arc<PresenceState> {
-        let attendance = Arc::new(PresenceState::new(speaker, self.changed.clone()));
+    /// Adds a connection. [`ConnectionPresence::name_fence`] tells whether it got its name.
+    pub(crate) fn register(&self, speaker: ChatUser) -> Arc<ConnectionPresence> {
+        let attendance = Arc::new(ConnectionPresence::new(speaker, self.changed.clone()));
         self.connections.lock().push(attendance.clone());
         self.changed.notify_one();
         attendance
     }
 
     /// Removes a connection, which frees its name and leaves its rooms.
-    pub(crate) fn deregister(&self, attendance: &Arc<PresenceState>) {
+    pub(crate) fn deregister(&self, attendance: &Arc<ConnectionPresence>) {
         self.connections.lock().retain(|other| !Arc::ptr_eq(other, attendance));
         self.changed.notify_one();
     }
 
     /// The connections that hold a name or wait for one.
-    pub(crate) fn connections(&self) -> Vec<Arc<PresenceState>> {
+    pub(crate) fn connections(&self) -> Vec<Arc<ConnectionPresence>> {
         self.connections
             .lock()
             .iter()
-            .filter(|connection| connection.status() != NameStatus::Taken)
+            .filter(|connection| connection.status() != NicknameClaimStatus::Taken)
             .cloned()
             .collect()
     }

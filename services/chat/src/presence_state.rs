@@ -16,7 +16,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The status of a connection's name, as the presence task last read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NameStatus {
+pub(crate) enum NicknameClaimStatus {
     Unconfirmed,
     /// The name is the connection's for as long as this condition on the name's key holds.
     Held(WritePrecondition),
@@ -26,20 +26,20 @@ pub(crate) enum NameStatus {
 
 /// The state that a connection shares with the presence task.
 #[derive(Debug)]
-pub(crate) struct PresenceState {
+pub(crate) struct ConnectionPresence {
     pub(crate) speaker: ChatUser,
     rooms: Mutex<BTreeSet<String>>,
-    status: watch::Sender<NameStatus>,
+    status: watch::Sender<NicknameClaimStatus>,
     /// Wakes the presence task.
     changed: Arc<Notify>,
 }
 
-impl PresenceState {
+impl ConnectionPresence {
     pub(crate) fn new(speaker: ChatUser, changed: Arc<Notify>) -> Self {
         Self {
             speaker,
             rooms: Mutex::default(),
-            status: watch::Sender::new(NameStatus::Unconfirmed),
+            status: watch::Sender::new(NicknameClaimStatus::Unconfirmed),
             changed,
         }
     }
@@ -58,37 +58,42 @@ impl PresenceState {
         self.changed.notify_one();
     }
 
-    pub(crate) fn status(&self) -> NameStatus {
+    pub(crate) fn status(&self) -> NicknameClaimStatus {
         *self.status.borrow()
     }
 
-    pub(crate) fn set_status(&self, new: NameStatus) {
-        self.status
-            .send_if_modified(|status| *status != NameStatus::Taken && std::mem::replace(status, new) != new);
+    pub(crate) fn set_status(&self, new: NicknameClaimStatus) {
+        self.status.send_if_modified(|status| {
+            *status != NicknameClaimStatus::Taken && std::mem::replace(status, new) != new
+        });
     }
 
     /// The condition on the name's key under which this connection may write to a room.
     pub(crate) async fn name_fence(&self) -> Result<WritePrecondition, Problem> {
         let mut status = self.status.subscribe();
         let confirmed =
-            timeout(CONFIRM_TIMEOUT, status.wait_for(|status| *status != NameStatus::Unconfirmed)).await;
+            timeout(CONFIRM_TIMEOUT, status.wait_for(|status| *status != NicknameClaimStatus::Unconfirmed))
+                .await;
         match confirmed.map(|status| status.map(|status| *status)) {
-            Ok(Ok(NameStatus::Held(fence))) => Ok(fence),
+            Ok(Ok(NicknameClaimStatus::Held(fence))) => Ok(fence),
             Ok(_) => Err(self.name_taken_error()),
             Err(_) => Err(self.name_unconfirmed_error()),
         }
     }
 
     /// Makes the presence task read the name again, after a write has failed its [`name_fence`](Self::name_fence).
-    pub(crate) fn reconfirm(&self) {
-        self.set_status(NameStatus::Unconfirmed);
+    pub(crate) fn request_name_recheck(&self) {
+        self.set_status(NicknameClaimStatus::Unconfirmed);
         self.changed.notify_one();
     }
 
     /// Returns once another person has the name.
     pub(crate) async fn wait_for_eviction(&self) {
         let mut status = self.status.subscribe();
-        status.wait_for(|status| *status == NameStatus::Taken).await.expect("the sender is a field of self");
+        status
+            .wait_for(|status| *status == NicknameClaimStatus::Taken)
+            .await
+            .expect("the sender is a field of self");
     }
 
     pub(crate) fn name_taken_error(&self) -> Problem {

@@ -6,7 +6,7 @@
 
 use crate::names::ChatUser;
 use crate::presence::{PresenceTracker, membership_key, nickname_key};
-use crate::presence_state::{NameStatus, PresenceState};
+use crate::presence_state::{ConnectionPresence, NicknameClaimStatus};
 use client::{Client, Code, Error, Lease, LeaseId, Value, WritePrecondition};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,7 @@ struct UserPresenceWriter {
     client: Client,
     lease: LeaseId,
     speaker: ChatUser,
-    connections: Vec<Arc<PresenceState>>,
+    connections: Vec<Arc<ConnectionPresence>>,
     /// The keys written on this lease, each with the condition that it is unchanged.
     written: BTreeMap<String, WritePrecondition>,
 }
@@ -105,18 +105,21 @@ impl UserPresenceWriter {
             keys.insert(name_key.clone());
             keys.extend(connection.rooms().iter().map(|room| membership_key(room, &self.speaker.nick)));
         }
-        self.delete_all_but(&keys).await?;
+        self.delete_keys_except(&keys).await?;
         if !keys.remove(&name_key) {
             return Ok(());
         }
         let is_confirmed = self.written.contains_key(&name_key)
             && presence.cached_value(&name_key).is_some_and(|identity| identity == self.speaker.identity)
-            && self.connections.iter().all(|connection| connection.status() != NameStatus::Unconfirmed);
+            && self
+                .connections
+                .iter()
+                .all(|connection| connection.status() != NicknameClaimStatus::Unconfirmed);
         if !is_confirmed {
             let status = self.claim_name(&name_key).await?;
             self.connections.iter().for_each(|connection| connection.set_status(status));
-            if status == NameStatus::Taken {
-                return self.delete_all_but(&BTreeSet::new()).await;
+            if status == NicknameClaimStatus::Taken {
+                return self.delete_keys_except(&BTreeSet::new()).await;
             }
         }
         for key in keys {
@@ -130,18 +133,18 @@ impl UserPresenceWriter {
     }
 
     /// Takes the name if it is free. If the same person has it on another lease, moves it to this one: the other node may be dead.
-    async fn claim_name(&mut self, key: &str) -> Result<NameStatus, Error> {
+    async fn claim_name(&mut self, key: &str) -> Result<NicknameClaimStatus, Error> {
         let (identity, mut has_just_written) = (&self.speaker.identity, false);
         loop {
             let found = self.client.get(key).await?;
             let unchanged = Value::unchanged(found.as_ref());
             match found {
-                Some(found) if found.bytes != *identity => return Ok(NameStatus::Taken),
+                Some(found) if found.bytes != *identity => return Ok(NicknameClaimStatus::Taken),
                 Some(_) if has_just_written => {
                     self.written.insert(key.to_owned(), unchanged);
-                    return Ok(NameStatus::Held(unchanged));
+                    return Ok(NicknameClaimStatus::Held(unchanged));
                 }
-                Some(_) if self.written.contains_key(key) => return Ok(NameStatus::Held(unchanged)),
+                Some(_) if self.written.contains_key(key) => return Ok(NicknameClaimStatus::Held(unchanged)),
                 _ => {}
             }
             let claim = self.client.transaction().when(key, unchanged).put_leased(key, identity, self.lease);
@@ -160,7 +163,7 @@ impl UserPresenceWriter {
         Ok(())
     }
 
-    async fn delete_all_but(&mut self, wanted: &BTreeSet<String>) -> Result<(), Error> {
+    async fn delete_keys_except(&mut self, wanted: &BTreeSet<String>) -> Result<(), Error> {
         let obsolete: Vec<_> = self.written.extract_if(.., |key, _| !wanted.contains(key)).collect();
         for (key, unchanged) in obsolete {
             self.client.transaction().when(&key, unchanged).delete(&key).commit().await?;

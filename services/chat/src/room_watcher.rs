@@ -1,6 +1,6 @@
 //! Watches a room for new events while it has members at this node.
 
-use crate::feed::RoomFeed;
+use crate::feed::RoomEventCache;
 use crate::rooms::RoomStore;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -11,13 +11,13 @@ const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 impl RoomStore {
     /// Returns the feed that a room's local members share, starting it if necessary.
-    pub(crate) fn room_feed(self: &Arc<Self>, room: &str) -> Arc<RoomFeed> {
+    pub(crate) fn room_feed(self: &Arc<Self>, room: &str) -> Arc<RoomEventCache> {
         let mut feeds = self.feeds.lock();
         if let Some(feed) = feeds.get(room).and_then(Weak::upgrade) {
             return feed;
         }
         feeds.retain(|_, feed| feed.strong_count() > 0);
-        let feed = Arc::new(RoomFeed::new(room));
+        let feed = Arc::new(RoomEventCache::new(room));
         feeds.insert(room.to_owned(), Arc::downgrade(&feed));
         tokio::spawn(watch_room(Arc::downgrade(self), Arc::downgrade(&feed)));
         feed
@@ -25,7 +25,7 @@ impl RoomStore {
 }
 
 /// Fills a room's feed until the last local member drops it.
-async fn watch_room(rooms: Weak<RoomStore>, feed: Weak<RoomFeed>) {
+async fn watch_room(rooms: Weak<RoomStore>, feed: Weak<RoomEventCache>) {
     let Some(mut changes) =
         rooms.upgrade().zip(feed.upgrade()).map(|(rooms, feed)| rooms.watch_log(&feed.room))
     else {

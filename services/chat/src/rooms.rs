@@ -1,10 +1,10 @@
 //! Stores rooms: their messages, moderation lists and read marks.
 
 use crate::event::{RoomEvent, parse_events};
-use crate::feed::RoomFeed;
+use crate::feed::RoomEventCache;
 use crate::names::{ChatUser, may_enter, validate_name};
 use crate::presence::{PresenceTracker, nickname_key};
-use crate::presence_state::PresenceState;
+use crate::presence_state::ConnectionPresence;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use service_bus::Bus;
@@ -41,7 +41,7 @@ pub(crate) struct RoomStore {
     pub(crate) bus: Arc<Bus>,
     pub(crate) presence: PresenceTracker,
     /// The feeds of the rooms that this node watches.
-    pub(crate) feeds: Mutex<HashMap<String, Weak<RoomFeed>>>,
+    pub(crate) feeds: Mutex<HashMap<String, Weak<RoomEventCache>>>,
 }
 
 /// A message to post.
@@ -118,7 +118,7 @@ impl RoomStore {
     pub(crate) async fn post_message(
         &self,
         room: &str,
-        author: &PresenceState,
+        author: &ConnectionPresence,
         said: NewChatMessage<'_>,
     ) -> Result<u64, Problem> {
         let (NewChatMessage { kind, text, stamp }, who) = (said, &author.speaker);
@@ -146,14 +146,14 @@ impl RoomStore {
     /// Adds an event while its author holds the name; its number, or 0 if the key `stamp` shows that it was added before.
     async fn append_event(
         &self,
-        author: &PresenceState,
+        author: &ConnectionPresence,
         commands: Vec<Vec<Bytes>>,
         stamp: Option<&str>,
     ) -> Result<u64, Problem> {
         let (name_key, stamp) = (nickname_key(&author.speaker.nick), stamp.map(str::as_bytes));
         for _ in 0..WRITE_ATTEMPTS_MAX {
             let fence = (name_key.as_bytes(), author.name_fence().await?);
-            match self.data.together_fenced(commands.clone(), stamp, fence).await.as_deref() {
+            match self.data.execute_fenced(commands.clone(), stamp, fence).await.as_deref() {
                 Some([Reply::Bulk(id), ..]) => {
                     let number =
                         std::str::from_utf8(id).ok().and_then(|id| id.strip_prefix("0-")?.parse().ok());
@@ -169,7 +169,7 @@ impl RoomStore {
                     refused => return Err(reply_to_problem(&refused)),
                 }
             }
-            author.reconfirm();
+            author.request_name_recheck();
         }
         Err(author.name_unconfirmed_error())
     }
@@ -178,7 +178,7 @@ impl RoomStore {
     pub(crate) async fn edit_message(
         &self,
         room: &str,
-        author: &PresenceState,
+        author: &ConnectionPresence,
         number: u64,
         text: Option<&str>,
     ) -> Result<u64, Problem> {

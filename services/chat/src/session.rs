@@ -1,9 +1,9 @@
 //! A connected user's session: its rooms and its notifications.
 
 use crate::event::RoomEvent;
-use crate::feed::RoomFeed;
+use crate::feed::RoomEventCache;
 use crate::names::{ChatUser, derive_identity, validate_name};
-use crate::presence_state::PresenceState;
+use crate::presence_state::ConnectionPresence;
 use crate::rooms::{NewChatMessage, RoomStore};
 use bytes::Bytes;
 use service_bus::{Message, QueueLimits, Subscriber, SubscriberEvent, TopicFilter};
@@ -32,7 +32,7 @@ const PRESENCE_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) struct ChatSession {
     pub(crate) rooms: Arc<RoomStore>,
     pub(crate) speaker: ChatUser,
-    presence: Arc<PresenceState>,
+    presence: Arc<ConnectionPresence>,
     /// The joined rooms, each with the task that forwards its events.
     joined: BTreeMap<String, AbortHandle>,
     /// Receives private notifications and typing indicators.
@@ -285,7 +285,7 @@ async fn forward_room_updates(
 async fn forward_events(
     rooms: &RoomStore,
     room: &str,
-    feed: &RoomFeed,
+    feed: &RoomEventCache,
     after: Option<u64>,
     tell: &mpsc::Sender<ChatNotification>,
 ) {
