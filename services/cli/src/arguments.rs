@@ -39,7 +39,7 @@ fn parse_id<T: std::str::FromStr>(kind: &str, text: &str) -> Result<T, String> {
 }
 
 /// Parses a duration such as `500ms`, `10s` or `1m30s`; a bare number is seconds.
-pub fn parse_time(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let wrong = || format!("expected a number with ms, s or m, as in 10s or 1m30s: {text}");
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         return text.parse().map(Duration::from_secs).map_err(|_| wrong());
@@ -64,7 +64,7 @@ pub fn parse_time(text: &str) -> Result<Duration, String> {
 }
 
 /// `time` in milliseconds, as requests and records hold it.
-pub fn millis(time: Duration) -> u64 {
+pub fn to_millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -91,16 +91,16 @@ pub fn parent_folder(path: &Path) -> &Path {
 
 /// Parses a request timeout.
 pub fn parse_timeout(text: &str) -> Result<Duration, String> {
-    parse_within(text, TIMEOUT_MAX, "1m")
+    parse_bounded_duration(text, TIMEOUT_MAX, "1m")
 }
 
 /// Parses a wait time.
 pub fn parse_wait(text: &str) -> Result<Duration, String> {
-    parse_within(text, WAIT_MAX, "1440m")
+    parse_bounded_duration(text, WAIT_MAX, "1440m")
 }
 
-fn parse_within(text: &str, max: Duration, written: &str) -> Result<Duration, String> {
-    let time = parse_time(text)?;
+fn parse_bounded_duration(text: &str, max: Duration, written: &str) -> Result<Duration, String> {
+    let time = parse_duration(text)?;
     let fits = !time.is_zero() && time <= max;
     if fits { Ok(time) } else { Err(format!("must be above 0 and at most {written}: {text}")) }
 }
@@ -136,10 +136,10 @@ mod tests {
             ("1m30s", 90_000),
             ("2h0m", 7_200_000),
         ] {
-            assert_eq!(parse_time(text), Ok(Duration::from_millis(ms)));
+            assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)));
         }
         for bad in ["", "ms", "fast", "1w", "1.5s", "-1s", "+1", "1m30"] {
-            parse_time(bad).expect_err(bad);
+            parse_duration(bad).expect_err(bad);
         }
     }
 
@@ -156,16 +156,16 @@ mod tests {
     /// Printed sizes and times parse back.
     #[test]
     fn what_is_printed_is_taken() {
-        use crate::terminal::{human_bytes, human_time};
+        use crate::terminal::{format_bytes, format_duration_ms};
         for bytes in [0, 1_023, 8 << 20, 3 << 39] {
-            assert_eq!(parse_bytes(&human_bytes(bytes)), Ok(bytes));
+            assert_eq!(parse_bytes(&format_bytes(bytes)), Ok(bytes));
         }
         assert_eq!((parse_bytes("8388608"), parse_bytes("8MiB")), (Ok(8 << 20), Ok(8 << 20)));
         for bad in ["", "-1", "MiB", "8 MB", "1.2.3 MiB"] {
             parse_bytes(bad).expect_err(bad);
         }
         for ms in [1_000, 90_000, 7_260_000, 90_000_000] {
-            assert_eq!(parse_time(&human_time(ms)), Ok(Duration::from_millis(ms)));
+            assert_eq!(parse_duration(&format_duration_ms(ms)), Ok(Duration::from_millis(ms)));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! A subcommand of the binary: its arguments, its place in `flotilla --help`, and the function that runs it.
 
 use crate::failure::Failure;
-use crate::invocation::Invocation;
+use crate::invocation::GlobalFlagsAndEnv;
 use clap::{ArgMatches, Args, Command};
 use std::process::{ExitCode, Termination};
 use std::time::Duration;
@@ -12,7 +12,7 @@ const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// A heading of `flotilla --help`. The help lists them in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
-pub enum Group {
+pub enum CommandHelpGroup {
     /// Commands for a first try.
     GettingStarted,
     /// Commands that run, inspect and change a cluster.
@@ -27,7 +27,7 @@ pub enum Group {
     Benchmarks,
 }
 
-impl Group {
+impl CommandHelpGroup {
     /// The group's name in the help.
     pub fn heading(self) -> &'static str {
         match self {
@@ -41,14 +41,14 @@ impl Group {
     }
 }
 
-type CommandRunner = Box<dyn FnOnce(ArgMatches, Invocation) -> Result<ExitCode, Failure>>;
+type CommandRunner = Box<dyn FnOnce(ArgMatches, GlobalFlagsAndEnv) -> Result<ExitCode, Failure>>;
 
 /// A subcommand. Its function returns `()` for success, or an [`ExitCode`].
 pub struct CliCommand {
     /// The name, arguments and help.
     pub definition: Command,
     /// Where `flotilla --help` lists the command.
-    pub group: Group,
+    pub group: CommandHelpGroup,
     /// A few words for that list.
     pub summary: &'static str,
     /// Whether `main` starts the log and loads the credentials before the command runs.
@@ -60,7 +60,7 @@ impl CliCommand {
     /// A command that uses a running cluster. The doc comment of `A` is its help; without one, `summary` is.
     pub fn new<A: Args, T: Termination>(
         name: &'static str,
-        group: Group,
+        group: CommandHelpGroup,
         summary: &'static str,
         run: impl AsyncFnOnce(A) -> Result<T, Failure> + 'static,
     ) -> Self {
@@ -71,9 +71,9 @@ impl CliCommand {
     /// A command that sets up its own log, credentials and runtime, as far as it needs them.
     pub fn standalone<A: Args, T: Termination>(
         name: &'static str,
-        group: Group,
+        group: CommandHelpGroup,
         summary: &'static str,
-        run: impl FnOnce(A, Invocation) -> Result<T, Failure> + 'static,
+        run: impl FnOnce(A, GlobalFlagsAndEnv) -> Result<T, Failure> + 'static,
     ) -> Self {
         let definition = A::augment_args(Command::new(name));
         let definition =
@@ -88,15 +88,15 @@ impl CliCommand {
     /// A command that uses a running cluster, and whose arguments are not known at compile time. `run` calls [`block_on`] itself.
     pub fn with_definition(
         definition: Command,
-        group: Group,
+        group: CommandHelpGroup,
         summary: &'static str,
-        run: impl FnOnce(ArgMatches, Invocation) -> Result<ExitCode, Failure> + 'static,
+        run: impl FnOnce(ArgMatches, GlobalFlagsAndEnv) -> Result<ExitCode, Failure> + 'static,
     ) -> Self {
         Self { definition, group, summary, is_client: true, run: Box::new(run) }
     }
 
     /// Runs the command with what clap has matched against its definition.
-    pub fn run(self, matches: ArgMatches, invocation: Invocation) -> Result<ExitCode, Failure> {
+    pub fn run(self, matches: ArgMatches, invocation: GlobalFlagsAndEnv) -> Result<ExitCode, Failure> {
         (self.run)(matches, invocation)
     }
 }

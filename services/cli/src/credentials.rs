@@ -3,7 +3,7 @@
 //! A token comes from a file or the environment, never from the command line, which every local user can read.
 
 use crate::failure::Failure;
-use crate::invocation::Invocation;
+use crate::invocation::GlobalFlagsAndEnv;
 use client::Credentials;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
@@ -55,9 +55,9 @@ pub(crate) fn environment_nodes() -> Option<&'static str> {
 }
 
 /// Loads the credentials for the rest of this process. A flag overrides its variable, and a token's file overrides the token.
-pub fn load(invocation: &Invocation) -> Result<(), Failure> {
-    let file = |flag: &Option<PathBuf>, name| flag.clone().or(invocation.variable(name).map(PathBuf::from));
-    let inherited = invocation.variable("FLOTILLA_TOKEN").filter(|token| !is_number(token));
+pub fn load_credentials(invocation: &GlobalFlagsAndEnv) -> Result<(), Failure> {
+    let file = |flag: &Option<PathBuf>, name| flag.clone().or(invocation.env_var(name).map(PathBuf::from));
+    let inherited = invocation.env_var("FLOTILLA_TOKEN").filter(|token| !is_fencing_token(token));
     let wrong = |error: client::Error| Failure::Usage(error.to_string());
     let mut credentials = Credentials::default();
     if let Some(file) = file(&invocation.token_file, "FLOTILLA_TOKEN_FILE") {
@@ -71,7 +71,7 @@ pub fn load(invocation: &Invocation) -> Result<(), Failure> {
     if let Some(file) = &ca_file {
         credentials = credentials.with_authority(file).map_err(wrong)?;
     }
-    let nodes = invocation.variable("FLOTILLA_NODES").map(str::to_owned);
+    let nodes = invocation.env_var("FLOTILLA_NODES").map(str::to_owned);
     let loaded =
         ProcessCredentials { credentials, ca_file, is_token_in_environment: inherited.is_some(), nodes };
     assert!(LOADED.set(loaded).is_ok(), "credentials are loaded once");
@@ -79,7 +79,7 @@ pub fn load(invocation: &Invocation) -> Result<(), Failure> {
 }
 
 /// Whether this is the fencing token that `flotilla lock` passes in the same variable, not an access token.
-fn is_number(text: &str) -> bool {
+fn is_fencing_token(text: &str) -> bool {
     text.trim().bytes().all(|byte| byte.is_ascii_digit())
 }
 
@@ -153,7 +153,7 @@ mod tests {
     /// A lock's fencing token is not sent as an access token.
     #[test]
     fn numbers_are_no_tokens() {
-        assert!(is_number("7") && is_number("120\n"));
-        assert!(!is_number("fl_7_0123") && !is_number("7a"));
+        assert!(is_fencing_token("7") && is_fencing_token("120\n"));
+        assert!(!is_fencing_token("fl_7_0123") && !is_fencing_token("7a"));
     }
 }

@@ -4,12 +4,12 @@
 //! Backslashes stay as they are: escaping twice changes nothing, and the result is for reading, not for parsing.
 
 /// Escapes a field or a single line, including its line feeds and tabs.
-pub fn line(text: impl AsRef<[u8]>) -> String {
+pub fn escape_line(text: impl AsRef<[u8]>) -> String {
     escape(text.as_ref(), is_control)
 }
 
 /// Escapes text whose line feeds and tabs are its layout.
-pub fn lines(text: impl AsRef<[u8]>) -> String {
+pub fn escape_multiline(text: impl AsRef<[u8]>) -> String {
     escape(text.as_ref(), |character| is_control(character) && !matches!(character, '\n' | '\t'))
 }
 
@@ -52,27 +52,27 @@ mod tests {
     #[test]
     fn controls_are_escaped() {
         assert_eq!(
-            line("a\x1b[2J\0\x7f\u{9b}\u{202e}\u{2066}\r\n\t"),
+            escape_line("a\x1b[2J\0\x7f\u{9b}\u{202e}\u{2066}\r\n\t"),
             r"a\u001b[2J\u0000\u007f\u009b\u202e\u2066\r\n\t"
         );
-        assert_eq!(lines(b"a\tb\r\n\x9b\xff"), "a\tb\\r\n\\x9b\\xff");
+        assert_eq!(escape_multiline(b"a\tb\r\n\x9b\xff"), "a\tb\\r\n\\x9b\\xff");
         let ordinary = "Müller שלום 👩\u{200d}💻 C:\\dir \"quoted\"";
-        assert_eq!(line(ordinary), ordinary);
+        assert_eq!(escape_line(ordinary), ordinary);
     }
 
     proptest! {
         /// No bytes leave a control character behind, and escaping again changes nothing.
         #[test]
         fn any_bytes_become_plain_text(bytes: Vec<u8>) {
-            let escaped = line(bytes);
+            let escaped = escape_line(bytes);
             prop_assert!(!escaped.contains(is_control));
-            prop_assert_eq!(line(&escaped), escaped);
+            prop_assert_eq!(escape_line(&escaped), escaped);
         }
 
         /// Escaped JSON has the same value.
         #[test]
         fn json_keeps_its_value(text in "[\\x00-\\xa0\u{2028}-\u{202e}]{0,20}") {
-            let escaped = lines(serde_json::to_string(&text).unwrap());
+            let escaped = escape_multiline(serde_json::to_string(&text).unwrap());
             prop_assert_eq!(serde_json::from_str::<String>(&escaped).unwrap(), text);
         }
     }

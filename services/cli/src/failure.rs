@@ -53,7 +53,7 @@ pub enum Failure {
 impl Failure {
     /// [`Failed`](Self::Failed) with the message of any error, on one line.
     pub fn failed(error: impl fmt::Display) -> Self {
-        Self::Failed(escape::line(error.to_string()))
+        Self::Failed(escape::escape_line(error.to_string()))
     }
 
     /// [`Failed`](Self::Failed) for a file operation: "cannot `action` `path`: `error`".
@@ -91,7 +91,7 @@ impl From<client::Error> for Failure {
             (_, client::Error::NotFound) => Self::NotFound,
             (_, client::Error::VersionMismatch { current }) => Self::VersionMismatch(current),
             (_, error @ client::Error::Indeterminate { .. }) => {
-                Self::Unknown(escape::line(error.to_string()))
+                Self::Unknown(escape::escape_line(error.to_string()))
             }
             (_, client::Error::Config { field: "seeds", reason }) => {
                 Self::Usage(format!("--nodes is wrong: {reason}"))

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 /// The global flags and the environment of this process. It has no `Debug`, because a variable may hold a token.
 #[derive(clap::Args)]
 #[non_exhaustive]
-pub struct Invocation {
+pub struct GlobalFlagsAndEnv {
     /// Log filter for stderr: a level (off, error, warn, info, debug, trace), or levels by module such as
     /// warn,raftstore=debug; libraries stay quiet unless named [env: FLOTILLA_LOG] [default: info for nodes, warn for other
     /// commands]
@@ -22,9 +22,9 @@ pub struct Invocation {
     pub environment: Vec<(String, String)>,
 }
 
-impl Invocation {
+impl GlobalFlagsAndEnv {
     /// The value of an environment variable.
-    pub fn variable(&self, name: &str) -> Option<&str> {
+    pub fn env_var(&self, name: &str) -> Option<&str> {
         self.environment.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A command is a clap struct and an async function, joined in a [`CliCommand`]. The binary parses the command line, loads the
 //! [`credentials`], runs the function, and turns its [`Failure`] into a message and an exit code. The function connects through
-//! [`Nodes`] and prints through [`terminal`] or [`output`], which escape other users' control characters.
+//! [`NodesFlag`] and prints through [`terminal`] or [`output`], which escape other users' control characters.
 //!
 //! ```
 //! use service_cli::{CliCommand, Failure, Group, Nodes, terminal};
@@ -37,8 +37,8 @@ mod remedy;
 pub mod signals;
 pub mod terminal;
 
-pub use command::{CliCommand, Group, block_on};
+pub use command::{CliCommand, CommandHelpGroup, block_on};
 pub use failure::{Failure, Signal};
-pub use invocation::Invocation;
-pub use nodes::Nodes;
+pub use invocation::GlobalFlagsAndEnv;
+pub use nodes::NodesFlag;
 pub use remedy::ConnectionAdvice;

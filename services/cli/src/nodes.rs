@@ -2,7 +2,7 @@
 
 use crate::credentials;
 use crate::failure::Failure;
-use crate::readyz::first_unready;
+use crate::readyz::first_unready_reason;
 use client::Client;
 use proto::split_address;
 use std::net::Ipv6Addr;
@@ -19,32 +19,32 @@ const NODES_DEFAULT: &str = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
 
 /// The `--nodes` flag. Flatten it into a command's arguments.
 #[derive(Clone, Debug, Default, clap::Args)]
-pub struct Nodes {
+pub struct NodesFlag {
     #[arg(long, global = true, value_name = "URL,URL", help = format!(
         "Nodes to connect to first, as host:port or http://host:port, separated by commas [env: FLOTILLA_NODES] [default: {NODES_DEFAULT}]"
     ))]
     nodes: Option<String>,
 }
 
-impl From<String> for Nodes {
+impl From<String> for NodesFlag {
     fn from(list: String) -> Self {
         Self { nodes: Some(list) }
     }
 }
 
-impl Nodes {
+impl NodesFlag {
     /// The list that the flag gives, or else `FLOTILLA_NODES`.
-    pub fn given(&self) -> Option<&str> {
+    pub fn explicit_list(&self) -> Option<&str> {
         self.nodes.as_deref().or(credentials::environment_nodes())
     }
 
     /// The given nodes as `host:port`, or those of `flotilla dev`. A malformed list is a [`Failure::Usage`].
     pub fn seeds(&self) -> Result<Vec<String>, Failure> {
-        parse_nodes(self.given().unwrap_or(NODES_DEFAULT))
+        parse_nodes(self.explicit_list().unwrap_or(NODES_DEFAULT))
     }
 
     /// The settings of a client with the deadline `timeout`. If no address listens, the client gives up at once.
-    pub fn config(&self, timeout: Duration) -> Result<client::Config, Failure> {
+    pub fn client_config(&self, timeout: Duration) -> Result<client::Config, Failure> {
         let defaults = client::Config::default();
         Ok(client::Config {
             seeds: self.seeds()?,
@@ -64,10 +64,10 @@ impl Nodes {
 
     /// Connects a client with the deadline `timeout`.
     pub async fn connect_with_timeout(&self, timeout: Duration) -> Result<Client, Failure> {
-        match Client::builder().config(self.config(timeout)?).connect().await {
+        match Client::builder().config(self.client_config(timeout)?).connect().await {
             Err(client::Error::Unavailable { last, .. }) => {
                 let unanswered = format!("no node answered: {last}; {NO_ANSWER_ADVICE}");
-                Err(Failure::Failed(first_unready(self.seeds()?).await?.unwrap_or(unanswered)))
+                Err(Failure::Failed(first_unready_reason(self.seeds()?).await?.unwrap_or(unanswered)))
             }
             connected => Ok(connected?),
         }
@@ -81,7 +81,7 @@ fn parse_nodes(list: &str) -> Result<Vec<String>, Failure> {
         let bare = match part.strip_prefix("https://") {
             Some(_) if !credentials::process_credentials().encrypts() => {
                 let advice = "--ca-file (FLOTILLA_CA_FILE) names the authority that it takes";
-                return Err(Failure::Usage(format!("{part} is to be asked by TLS: {advice}")));
+                return Err(Failure::Usage(format!("{part} requires TLS: {advice}")));
             }
             secure => secure.or_else(|| part.strip_prefix("http://")).unwrap_or(part),
         };

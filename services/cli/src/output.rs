@@ -32,12 +32,16 @@ impl OutputFormat {
 
 /// Writes text for people to stdout. Its line feeds and tabs count as layout: pass fields through [`escape::line`] first.
 pub fn write_text(text: &str) -> io::Result<()> {
-    write_stdout(escape::lines(text).as_bytes())
+    write_stdout(escape::escape_multiline(text).as_bytes())
 }
 
 /// Writes data to stdout: escaped on a terminal, otherwise exact.
 pub fn write_bytes(bytes: &[u8]) -> io::Result<()> {
-    if *STDOUT_IS_TERMINAL { write_stdout(escape::lines(bytes).as_bytes()) } else { write_stdout(bytes) }
+    if *STDOUT_IS_TERMINAL {
+        write_stdout(escape::escape_multiline(bytes).as_bytes())
+    } else {
+        write_stdout(bytes)
+    }
 }
 
 /// Writes one line of data to stdout, as [`write_bytes`] does.
@@ -55,23 +59,27 @@ pub fn write_value(bytes: &[u8]) -> io::Result<()> {
 /// A key, value or message as part of a line of data. On a terminal its line feeds and tabs are escaped too, so that it cannot
 /// pose as another record.
 pub fn escape_field(bytes: &[u8]) -> Cow<'_, [u8]> {
-    if *STDOUT_IS_TERMINAL { Cow::Owned(escape::line(bytes).into_bytes()) } else { Cow::Borrowed(bytes) }
+    if *STDOUT_IS_TERMINAL {
+        Cow::Owned(escape::escape_line(bytes).into_bytes())
+    } else {
+        Cow::Borrowed(bytes)
+    }
 }
 
 /// Writes one of the program's own control sequences to stdout, followed by `text` as [`write_text`] writes it.
-pub fn write_screen(control: &'static str, text: &str) -> io::Result<()> {
-    write_stdout(format!("{control}{}", escape::lines(text)).as_bytes())
+pub fn write_control_sequence(control: &'static str, text: &str) -> io::Result<()> {
+    write_stdout(format!("{control}{}", escape::escape_multiline(text)).as_bytes())
 }
 
 /// Writes text for people to stderr, as [`write_text`] does to stdout.
 pub fn write_stderr(text: &str) -> io::Result<()> {
-    io::stderr().write_all(escape::lines(text).as_bytes())
+    io::stderr().write_all(escape::escape_multiline(text).as_bytes())
 }
 
 /// Writes another program's stderr to ours: escaped on a terminal, otherwise exact.
 pub fn write_stderr_bytes(bytes: &[u8]) -> io::Result<()> {
     if io::stderr().is_terminal() {
-        write_stderr(&escape::lines(bytes))
+        write_stderr(&escape::escape_multiline(bytes))
     } else {
         io::stderr().write_all(bytes)
     }
@@ -79,21 +87,21 @@ pub fn write_stderr_bytes(bytes: &[u8]) -> io::Result<()> {
 
 /// Replaces the current line of the terminal at stderr.
 pub fn write_status_line(line: &str) -> io::Result<()> {
-    io::stderr().write_all(format!("\r\x1b[K{}", escape::line(line)).as_bytes())
+    io::stderr().write_all(format!("\r\x1b[K{}", escape::escape_line(line)).as_bytes())
 }
 
 /// Stdout for a stream of data, which it writes as [`write_bytes`] does. Flush it at the end.
 #[derive(Debug, Default)]
-pub struct DataWriter {
+pub struct EscapingStdoutWriter {
     /// The start of a character whose rest has not been written yet; at most three bytes.
     incomplete: Vec<u8>,
 }
 
-impl Write for DataWriter {
+impl Write for EscapingStdoutWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if *STDOUT_IS_TERMINAL {
             let mut complete = [&self.incomplete, bytes].concat();
-            self.incomplete = complete.split_off(complete_length(&complete));
+            self.incomplete = complete.split_off(complete_utf8_len(&complete));
             write_bytes(&complete)?;
         } else {
             write_bytes(bytes)?;
@@ -107,7 +115,7 @@ impl Write for DataWriter {
 }
 
 /// The length of `bytes` without an unfinished UTF-8 character at their end.
-fn complete_length(bytes: &[u8]) -> usize {
+fn complete_utf8_len(bytes: &[u8]) -> usize {
     let tail = bytes.utf8_chunks().last().map_or(&[][..], |chunk| chunk.invalid());
     let is_unfinished = str::from_utf8(tail).is_err_and(|error| error.error_len().is_none());
     bytes.len() - if is_unfinished { tail.len() } else { 0 }
@@ -132,8 +140,8 @@ mod tests {
     #[test]
     fn a_split_character_waits_for_its_rest() {
         let text = "a€".as_bytes();
-        assert_eq!([0, 1, 2, 3, 4].map(|end| complete_length(&text[..end])), [0, 1, 1, 1, 4]);
-        assert_eq!(complete_length(b"a\xff"), 2);
+        assert_eq!([0, 1, 2, 3, 4].map(|end| complete_utf8_len(&text[..end])), [0, 1, 1, 1, 4]);
+        assert_eq!(complete_utf8_len(b"a\xff"), 2);
     }
 
     /// No command bypasses this module to write to stdout or stderr.

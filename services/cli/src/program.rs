@@ -6,9 +6,9 @@ mod group;
 mod signals;
 mod watchdog;
 
-pub use descendants::AwaitedChild;
-pub use group::{ProcessGroup, signal_group};
-pub use signals::{ForwardedSignals, is_shutdown_request};
+pub use descendants::AwaitedChildGuard;
+pub use group::{ProcessGroupGuard, signal_group};
+pub use signals::{ForwardedSignalReceiver, is_shutdown_request};
 
 use crate::failure::Failure;
 use descendants::{DescendantTracker, ProcessStat, pid_of};
@@ -21,7 +21,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, sleep_until};
-use watchdog::Watchdog;
+use watchdog::WatchdogProcess;
 
 /// The minimum grace period for a program to exit. Its lease may already be gone, and writes that require the lease then
 /// fail.
@@ -53,7 +53,7 @@ pub const EXIT_CLUSTER: u8 = 125;
 
 /// What happens to processes that leave the program's process group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DaemonPolicy {
+pub enum DaemonizedChildPolicy {
     /// They end with the program.
     Terminate,
     /// They keep running.
@@ -63,13 +63,13 @@ pub enum DaemonPolicy {
 /// A supervised child process.
 pub struct SupervisedProcess {
     child: Child,
-    _awaited: AwaitedChild,
+    _awaited: AwaitedChildGuard,
     /// The program's own process group. `None` at a terminal, where it shares the foreground group so that it can read
     /// input.
     group: Option<Pid>,
     /// `None` where daemons are kept.
     descendants: Option<DescendantTracker>,
-    _watchdog: Option<Watchdog>,
+    _watchdog: Option<WatchdogProcess>,
     next_reap: Instant,
     /// Its processes may have received a shutdown signal, so survivors do not indicate a daemon.
     was_interrupted: bool,
@@ -80,7 +80,7 @@ impl SupervisedProcess {
     pub fn start(
         command: &[OsString],
         variables: &[(&str, String)],
-        daemons: DaemonPolicy,
+        daemons: DaemonizedChildPolicy,
     ) -> Result<Self, Failure> {
         let (program, arguments) = command.split_first().expect("the command line has one");
         let has_group = !signals::is_at_terminal();
@@ -90,22 +90,23 @@ impl SupervisedProcess {
             command.process_group(0);
         }
         let mut descendants =
-            (daemons == DaemonPolicy::Terminate).then(|| DescendantTracker::track(has_group));
+            (daemons == DaemonizedChildPolicy::Terminate).then(|| DescendantTracker::track(has_group));
         let child = command.spawn().map_err(|error| {
             let code = if error.kind() == ErrorKind::NotFound { 127 } else { 126 };
             Failure::Exit(code, format!("cannot start {}: {error}", program.to_string_lossy()))
         })?;
         let pid = pid_of(&child).expect("a child has its id until it is waited for");
-        let watchdog = Watchdog::start(pid, has_group).inspect_err(|error| {
+        let watchdog = WatchdogProcess::start(pid, has_group).inspect_err(|error| {
             tracing::warn!(%error, "cannot start /bin/sh as a watchdog: the program will run on if this command is killed");
         });
         let watchdog = watchdog.ok();
-        if let (Some(descendants), Some(pid)) = (&mut descendants, watchdog.as_ref().and_then(Watchdog::pid))
+        if let (Some(descendants), Some(pid)) =
+            (&mut descendants, watchdog.as_ref().and_then(WatchdogProcess::pid))
         {
             descendants.exclude(pid);
         }
         Ok(Self {
-            _awaited: AwaitedChild::new(&child),
+            _awaited: AwaitedChildGuard::new(&child),
             child,
             group: has_group.then_some(pid),
             descendants,
@@ -131,7 +132,7 @@ impl SupervisedProcess {
     }
 
     /// Forwards a signal that this process has received.
-    pub fn forward(&mut self, signal: Signal) {
+    pub fn forward_signal(&mut self, signal: Signal) {
         self.was_interrupted |= is_shutdown_request(signal);
         match signal {
             // The terminal already sent it to the program, and many programs exit at once on a second one.

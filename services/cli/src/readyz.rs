@@ -28,7 +28,9 @@ pub async fn unready_nodes(
 }
 
 /// Why the first of `nodes` that answers is not ready, to replace a command's "no node answered".
-pub async fn first_unready(nodes: impl IntoIterator<Item = String>) -> Result<Option<String>, Failure> {
+pub async fn first_unready_reason(
+    nodes: impl IntoIterator<Item = String>,
+) -> Result<Option<String>, Failure> {
     Ok(unready_nodes(nodes).await?.first().map(|(node, why)| format!("{node} {NOT_READY}{why}")))
 }
 

@@ -5,14 +5,14 @@ use crate::failure::{Failure, Signal};
 use tokio::signal::unix::{self, SignalKind};
 
 /// Catches shutdown signals from its creation on: one that arrives before [`recv`](Self::recv) is not lost.
-pub struct ShutdownSignals {
+pub struct ShutdownSignalReceiver {
     interrupt: unix::Signal,
     terminate: unix::Signal,
     /// `None` if SIGHUP does not request shutdown.
     hangup: Option<unix::Signal>,
 }
 
-impl ShutdownSignals {
+impl ShutdownSignalReceiver {
     /// Catches all three signals, except SIGHUP under `nohup`.
     pub fn catch() -> Result<Self, Failure> {
         let hangup = match is_ignored(SignalKind::hangup()) {

@@ -17,12 +17,12 @@ pub fn print_data(data: &str) -> Result<(), Failure> {
 
 /// Prints one of the program's own control sequences, then `text` as [`print_text`] does.
 pub fn draw_screen(control: &'static str, text: &str) -> Result<(), Failure> {
-    ignore_closed_pipe(output::write_screen(control, text))
+    ignore_closed_pipe(output::write_control_sequence(control, text))
 }
 
 /// Prints one line on stderr.
 pub fn print_note(line: &str) {
-    print_stderr(&format!("{}\n", escape::line(line)));
+    print_stderr(&format!("{}\n", escape::escape_line(line)));
 }
 
 /// Prints `text` on stderr; adds no line break and ignores failure.
@@ -42,7 +42,7 @@ fn ignore_closed_pipe(result: io::Result<()>) -> Result<(), Failure> {
 }
 
 /// `bytes` as people read them: `12.4 MiB`.
-pub fn human_bytes(bytes: u64) -> String {
+pub fn format_bytes(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut value = bytes as f64;
     let mut unit = 0;
@@ -54,7 +54,7 @@ pub fn human_bytes(bytes: u64) -> String {
 }
 
 /// `ms` milliseconds as people read them: `3m12s`.
-pub fn human_time(ms: u64) -> String {
+pub fn format_duration_ms(ms: u64) -> String {
     let seconds = ms / 1_000;
     let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
     match (days, hours, minutes) {
@@ -66,12 +66,12 @@ pub fn human_time(ms: u64) -> String {
 }
 
 /// `lines` with their control characters escaped, and a line feed after each.
-pub fn text_lines(lines: impl IntoIterator<Item = String>) -> String {
-    lines.into_iter().map(|line| escape::line(line) + "\n").collect()
+pub fn format_lines(lines: impl IntoIterator<Item = String>) -> String {
+    lines.into_iter().map(|line| escape::escape_line(line) + "\n").collect()
 }
 
 /// `rows` in [`format_columns`] under a header.
-pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+pub fn format_table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let header = header.iter().map(ToString::to_string).collect();
     format_columns(&[header].into_iter().chain(rows).collect::<Vec<_>>())
 }
@@ -83,7 +83,8 @@ pub fn format_columns(rows: &[Vec<String>]) -> String {
 
 /// As [`format_columns`], but a cell of more than `chars_max` characters moves only the rest of its own row.
 pub fn format_columns_within(rows: &[Vec<String>], chars_max: usize) -> String {
-    let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(escape::line).collect()).collect();
+    let rows: Vec<Vec<String>> =
+        rows.iter().map(|row| row.iter().map(escape::escape_line).collect()).collect();
     let count = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
         let cells = rows.iter().filter(|row| column + 1 < row.len());
@@ -109,11 +110,11 @@ mod tests {
     /// Sizes and times keep one unit that a person can compare.
     #[test]
     fn human_units() {
-        assert_eq!(human_bytes(1023), "1023 B");
-        assert_eq!(human_bytes(13_002_342), "12.4 MiB");
-        assert_eq!(human_bytes(u64::MAX), "16777216.0 TiB");
+        assert_eq!(format_bytes(1023), "1023 B");
+        assert_eq!(format_bytes(13_002_342), "12.4 MiB");
+        assert_eq!(format_bytes(u64::MAX), "16777216.0 TiB");
         for (ms, text) in [(999, "0s"), (61_000, "1m1s"), (7_260_000, "2h1m"), (90_000_000, "1d1h")] {
-            assert_eq!(human_time(ms), text);
+            assert_eq!(format_duration_ms(ms), text);
         }
     }
 

@@ -18,9 +18,9 @@ fn lock_awaited_children() -> MutexGuard<'static, HashSet<Pid>> {
 
 /// Until dropped, keeps the reaper of a [`SupervisedProcess`](super::SupervisedProcess) from taking a child's exit status.
 /// Create it before the next `await` after the spawn.
-pub struct AwaitedChild(Option<Pid>);
+pub struct AwaitedChildGuard(Option<Pid>);
 
-impl AwaitedChild {
+impl AwaitedChildGuard {
     /// Marks `child` as awaited.
     pub fn new(child: &Child) -> Self {
         let pid = pid_of(child);
@@ -29,7 +29,7 @@ impl AwaitedChild {
     }
 }
 
-impl Drop for AwaitedChild {
+impl Drop for AwaitedChildGuard {
     fn drop(&mut self) {
         lock_awaited_children().retain(|pid| Some(*pid) != self.0);
     }

@@ -6,9 +6,9 @@ use tokio::process::Child;
 
 /// The group of a child that was started with `process_group(0)`. Dropping it kills the group's processes.
 #[derive(Debug)]
-pub struct ProcessGroup(Option<Pid>);
+pub struct ProcessGroupGuard(Option<Pid>);
 
-impl ProcessGroup {
+impl ProcessGroupGuard {
     /// The group that `child` leads.
     pub fn led_by(child: &Child) -> Self {
         Self(pid_of(child))
@@ -25,12 +25,12 @@ impl ProcessGroup {
     }
 
     /// Sends no more signals: once the group is empty, the system may reuse its id.
-    pub fn release(&mut self) {
+    pub fn disarm(&mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for ProcessGroup {
+impl Drop for ProcessGroupGuard {
     fn drop(&mut self) {
         self.signal(Signal::KILL);
     }

@@ -32,9 +32,9 @@ const NOTIFYING: [Signal; 3] = [Signal::USR1, Signal::USR2, Signal::IO];
 const JOB_CONTROL: [Signal; 5] = [Signal::TSTP, Signal::TTIN, Signal::TTOU, Signal::CONT, Signal::WINCH];
 
 /// Receives the signals to forward; catches them from its creation on.
-pub struct ForwardedSignals(Vec<(Signal, unix::Signal)>);
+pub struct ForwardedSignalReceiver(Vec<(Signal, unix::Signal)>);
 
-impl ForwardedSignals {
+impl ForwardedSignalReceiver {
     /// Catches them all, except those that the caller has set to be ignored, like SIGHUP under `nohup`: the child inherits that.
     pub fn catch() -> Result<Self, Failure> {
         let job_control = JOB_CONTROL.into_iter().filter(|_| !is_at_terminal());

@@ -3,7 +3,7 @@
 //! The watchdog is a shell that reads from a pipe, which the system closes when this process is gone. It is not another
 //! `flotilla`, so `killall flotilla` spares it.
 
-use super::descendants::AwaitedChild;
+use super::descendants::AwaitedChildGuard;
 use rustix::process::Pid;
 use std::io;
 use std::process::Stdio;
@@ -23,12 +23,12 @@ sleep 1
 kill -s KILL -- $targets"#;
 
 /// The watchdog shell. Dropping it kills the shell before it can act.
-pub(super) struct Watchdog {
+pub(super) struct WatchdogProcess {
     shell: Child,
-    _awaited: AwaitedChild,
+    _awaited: AwaitedChildGuard,
 }
 
-impl Watchdog {
+impl WatchdogProcess {
     /// Watches over the process `child` and its descendants, and over its process group if it leads one.
     pub(super) fn start(child: Pid, leads_group: bool) -> io::Result<Self> {
         let pid = child.as_raw_pid().to_string();
@@ -36,7 +36,7 @@ impl Watchdog {
         command.args(["-c", SCRIPT, "watchdog", &pid]).args(leads_group.then(|| format!("-{pid}")));
         command.process_group(0).kill_on_drop(true);
         let shell = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-        Ok(Self { _awaited: AwaitedChild::new(&shell), shell })
+        Ok(Self { _awaited: AwaitedChildGuard::new(&shell), shell })
     }
 
     pub(super) fn pid(&self) -> Option<Pid> {
@@ -44,7 +44,7 @@ impl Watchdog {
     }
 }
 
-impl Drop for Watchdog {
+impl Drop for WatchdogProcess {
     /// Kills the shell while its pipe is still open.
     fn drop(&mut self) {
         if let Err(error) = self.shell.start_kill() {
