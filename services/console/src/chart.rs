@@ -17,7 +17,7 @@ const LATENCY_MIN_US: f64 = 100.0;
 const LATENCY_STEPS: f64 = 5.0;
 
 /// Chart of requests per second.
-pub(crate) fn request_rate_chart<'a>(
+pub(crate) fn render_rate_chart<'a>(
     points: impl Iterator<Item = &'a TrafficPoint> + Clone,
     now_ms: u64,
 ) -> Markup {
@@ -43,7 +43,7 @@ pub(crate) fn request_rate_chart<'a>(
 }
 
 /// Chart of p50 and p99 request latency.
-pub(crate) fn latency_chart<'a>(
+pub(crate) fn render_latency_chart<'a>(
     points: impl DoubleEndedIterator<Item = &'a TrafficPoint> + Clone,
     now_ms: u64,
 ) -> Markup {

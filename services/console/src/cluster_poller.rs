@@ -7,10 +7,10 @@ use crate::cluster_view::ClusterView;
 use crate::history::TrafficHistory;
 use crate::on_demand::{PollResultSender, Poller};
 use crate::recent_events::RecentClusterEvents;
-use crate::write_probe::{WriteProbe, WriteTimeline};
-use cluster_health::map::MapJson;
+use crate::write_probe::{WriteProbe, WriteProbeTimeline};
+use cluster_health::map::ControllerMapJson;
 use cluster_health::status::NodeStatus;
-use cluster_health::{Histogram, NodeReader};
+use cluster_health::{LatencyHistogram, NodeHttpFetcher};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use proto::NodeId;
@@ -46,7 +46,7 @@ pub(crate) struct ClusterViewSnapshot {
     pub(crate) history: TrafficHistory,
     pub(crate) events: RecentClusterEvents,
     /// The results of the write probe of `flotilla dev`.
-    pub(crate) write_probe: Option<WriteTimeline>,
+    pub(crate) write_probe: Option<WriteProbeTimeline>,
 }
 
 /// See the [module](self).
@@ -54,7 +54,7 @@ pub(crate) struct ClusterPoller {
     host: Host,
     line: Arc<WriteProbe>,
     began: Instant,
-    map: Arc<MapJson>,
+    map: Arc<ControllerMapJson>,
     reports: BTreeMap<NodeId, Arc<NodeStatus>>,
     /// Consecutive failed polls of each node.
     failures: BTreeMap<NodeId, u32>,
@@ -72,9 +72,9 @@ enum PollTarget {
 }
 
 enum PollResponse {
-    Map(MapJson),
+    Map(ControllerMapJson),
     Status(NodeStatus),
-    Traffic(Histogram),
+    Traffic(LatencyHistogram),
 }
 
 type InflightPolls = FuturesUnordered<BoxFuture<'static, (PollTarget, Option<PollResponse>)>>;
@@ -163,7 +163,7 @@ impl ClusterPoller {
         if !self.in_flight.insert(subject) {
             return;
         }
-        let (reader, map) = (HostNodeReader(self.host.clone()), self.map.clone());
+        let (reader, map) = (HostPeerReader(self.host.clone()), self.map.clone());
         looks.push(Box::pin(async move {
             let sight = timeout(POLL_TIMEOUT, poll_target(&reader, &map, subject)).await;
             (subject, sight.ok().flatten())
@@ -214,9 +214,9 @@ impl ClusterPoller {
 }
 
 /// Reads from other nodes with this node's credentials.
-pub(crate) struct HostNodeReader(pub(crate) Host);
+pub(crate) struct HostPeerReader(pub(crate) Host);
 
-impl NodeReader for HostNodeReader {
+impl NodeHttpFetcher for HostPeerReader {
     type Error = String;
 
     async fn get_bytes(&self, address: &str, path: &str) -> Result<Vec<u8>, String> {
@@ -225,10 +225,16 @@ impl NodeReader for HostNodeReader {
 }
 
 /// Reads `subject`; `None` if there is no usable answer.
-async fn poll_target(reader: &HostNodeReader, map: &MapJson, subject: PollTarget) -> Option<PollResponse> {
+async fn poll_target(
+    reader: &HostPeerReader,
+    map: &ControllerMapJson,
+    subject: PollTarget,
+) -> Option<PollResponse> {
     let address = |node: NodeId| map.nodes.iter().find(|place| place.id == node.0).map(|place| &place.http);
     Some(match subject {
-        PollTarget::Map => PollResponse::Map(reader.first_map(node_addresses(&reader.0, map).await?).await?),
+        PollTarget::Map => {
+            PollResponse::Map(reader.fetch_first_map(node_addresses(&reader.0, map).await?).await?)
+        }
         PollTarget::Status(node) => PollResponse::Status(reader.status(address(node)?).await.ok()?),
         PollTarget::Traffic(node) => {
             PollResponse::Traffic(reader.metrics(address(node)?).await?.request_latencies())
@@ -237,7 +243,7 @@ async fn poll_target(reader: &HostNodeReader, map: &MapJson, subject: PollTarget
 }
 
 /// The nodes on the `known` map, or else those that the client knows; this node first.
-async fn node_addresses(host: &Host, known: &MapJson) -> Option<Vec<String>> {
+async fn node_addresses(host: &Host, known: &ControllerMapJson) -> Option<Vec<String>> {
     let mut nodes: Vec<(NodeId, String)> =
         known.nodes.iter().map(|place| (NodeId(place.id), place.http.clone())).collect();
     if nodes.is_empty() {

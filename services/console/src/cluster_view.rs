@@ -1,7 +1,7 @@
 //! The console's view of the cluster: [`ClusterHealth`] combined with the shard map and the faults injected in `flotilla
 //! dev`. Pure.
 
-use cluster_health::map::{GroupJson, MapJson};
+use cluster_health::map::{ControllerMapJson, GroupJson};
 use cluster_health::status::{NodeStatus, Role};
 use cluster_health::{ClusterHealth, GroupHealth, ReplicaHealth, ResourceShortage};
 use proto::{GroupId, NodeId};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub(crate) struct ClusterView {
     /// The cluster's name; empty where no node answers.
     pub(crate) cluster: String,
-    pub(crate) map: Arc<MapJson>,
+    pub(crate) map: Arc<ControllerMapJson>,
     /// By id.
     pub(crate) nodes: Vec<NodeView>,
     /// Data groups by id, then the controller.
@@ -75,7 +75,7 @@ pub(crate) enum ReplicaDisplayRole {
 impl ClusterView {
     /// Combines the map with `reports`, the statuses of the reachable nodes.
     pub(crate) fn new(
-        map: Arc<MapJson>,
+        map: Arc<ControllerMapJson>,
         reports: &BTreeMap<NodeId, Arc<NodeStatus>>,
         played: &[PlaygroundNode],
     ) -> Self {
@@ -152,7 +152,7 @@ impl GroupView {
         let leader = health
             .leader
             .map(NodeId)
-            .filter(|node| health.serves() && !is(*node, NodeView::has_injected_fault));
+            .filter(|node| health.is_serving() && !is(*node, NodeView::has_injected_fault));
         let shown = |replica: &ReplicaHealth| {
             let (node, behind) = (NodeId(replica.node), replica.lag_entries.unwrap_or(0));
             let shown = match replica.role {
@@ -194,11 +194,11 @@ impl GroupView {
 pub(crate) mod tests {
     use super::*;
     use cluster_health::map::NodeJson;
-    use cluster_health::status::{FollowerStatus, GroupStatus};
+    use cluster_health::status::{FollowerStatus, GroupReplicaStatus};
 
     /// A replica of group 1 as its node reports it.
-    pub(crate) fn replica(role: Role, term: u64, leader: u64, serving: bool) -> GroupStatus {
-        GroupStatus {
+    pub(crate) fn replica(role: Role, term: u64, leader: u64, serving: bool) -> GroupReplicaStatus {
+        GroupReplicaStatus {
             id: 1,
             role,
             term,
@@ -206,16 +206,16 @@ pub(crate) mod tests {
             serving,
             lag_ms: serving.then_some(0),
             keys: 7,
-            ..GroupStatus::default()
+            ..GroupReplicaStatus::default()
         }
     }
 
     /// Nodes 1 to 3 with group 1; a node without a replica does not answer.
-    pub(crate) fn fleet(replicas: [Option<GroupStatus>; 3]) -> ClusterView {
-        played(replicas, &[])
+    pub(crate) fn three_node_view(replicas: [Option<GroupReplicaStatus>; 3]) -> ClusterView {
+        playground_view(replicas, &[])
     }
 
-    fn played(replicas: [Option<GroupStatus>; 3], played: &[PlaygroundNode]) -> ClusterView {
+    fn playground_view(replicas: [Option<GroupReplicaStatus>; 3], played: &[PlaygroundNode]) -> ClusterView {
         let place = |id: u64| NodeJson {
             id,
             http: format!("127.0.0.1:710{id}"),
@@ -224,8 +224,11 @@ pub(crate) mod tests {
         };
         let group =
             GroupJson { id: 1, replicas: vec![1, 2, 3], voters: vec![1, 2, 3], ..GroupJson::default() };
-        let mut map =
-            MapJson { nodes: (1..=3).map(place).collect(), groups: vec![group], ..MapJson::default() };
+        let mut map = ControllerMapJson {
+            nodes: (1..=3).map(place).collect(),
+            groups: vec![group],
+            ..ControllerMapJson::default()
+        };
         (map.shard_map.shards, map.shard_map.shard_runs) = (4, vec![(0, 3, 1, 1)]);
         let report = |id, replica| NodeStatus {
             id,
@@ -239,7 +242,7 @@ pub(crate) mod tests {
         ClusterView::new(Arc::new(map), &reports.collect(), played)
     }
 
-    fn shown(fleet: &ClusterView) -> (Option<u64>, u64, Vec<ReplicaDisplayRole>) {
+    fn shown_group_state(fleet: &ClusterView) -> (Option<u64>, u64, Vec<ReplicaDisplayRole>) {
         let group = &fleet.groups[0];
         (group.leader.map(|node| node.0), group.term, group.replicas.values().copied().collect())
     }
@@ -251,23 +254,27 @@ pub(crate) mod tests {
         let follows = Follower { behind: 0 };
         let (leader, follower) =
             (|term| replica(Role::Leader, term, 1, true), |of| replica(Role::Follower, 4, of, true));
-        let calm = fleet([Some(leader(4)), Some(follower(1)), Some(follower(1))]);
-        assert_eq!(shown(&calm), (Some(1), 4, vec![Leader, follows, follows]));
+        let calm = three_node_view([Some(leader(4)), Some(follower(1)), Some(follower(1))]);
+        assert_eq!(shown_group_state(&calm), (Some(1), 4, vec![Leader, follows, follows]));
 
         let cut_off = replica(Role::Leader, 4, 1, false);
         let elected = replica(Role::Leader, 5, 2, true);
-        let split = fleet([Some(cut_off.clone()), Some(elected), Some(replica(Role::Follower, 5, 2, true))]);
-        assert_eq!(shown(&split), (Some(2), 5, vec![UnconfirmedLeader, Leader, follows]));
+        let split = three_node_view([
+            Some(cut_off.clone()),
+            Some(elected),
+            Some(replica(Role::Follower, 5, 2, true)),
+        ]);
+        assert_eq!(shown_group_state(&split), (Some(2), 5, vec![UnconfirmedLeader, Leader, follows]));
 
         let alone = replica(Role::Candidate, 90, 1, false);
-        let calm = fleet([Some(leader(4)), Some(follower(1)), Some(alone.clone())]);
-        assert_eq!(shown(&calm), (Some(1), 4, vec![Leader, follows, Candidate]));
+        let calm = three_node_view([Some(leader(4)), Some(follower(1)), Some(alone.clone())]);
+        assert_eq!(shown_group_state(&calm), (Some(1), 4, vec![Leader, follows, Candidate]));
 
-        let unreachable = fleet([None, Some(follower(1)), Some(follower(1))]);
-        assert_eq!(shown(&unreachable), (Some(1), 4, vec![Unreachable, follows, follows]));
+        let unreachable = three_node_view([None, Some(follower(1)), Some(follower(1))]);
+        assert_eq!(shown_group_state(&unreachable), (Some(1), 4, vec![Unreachable, follows, follows]));
 
-        let none = fleet([None, Some(alone), None]);
-        assert_eq!(shown(&none), (None, 90, vec![Unreachable, Candidate, Unreachable]));
+        let none = three_node_view([None, Some(alone), None]);
+        assert_eq!(shown_group_state(&none), (None, 90, vec![Unreachable, Candidate, Unreachable]));
     }
 
     /// A paused leader stops being shown as the leader at once, despite earlier reports.
@@ -277,8 +284,11 @@ pub(crate) mod tests {
         let [leader, follower] = replicas.map(Some);
         let paused = PlaygroundNode { id: NodeId(1), http: String::new(), state: NodeState::Paused };
         let follows = ReplicaDisplayRole::Follower { behind: 0 };
-        let fleet = played([leader, follower.clone(), follower], &[paused]);
-        assert_eq!(shown(&fleet), (None, 4, vec![ReplicaDisplayRole::Unreachable, follows, follows]));
+        let fleet = playground_view([leader, follower.clone(), follower], &[paused]);
+        assert_eq!(
+            shown_group_state(&fleet),
+            (None, 4, vec![ReplicaDisplayRole::Unreachable, follows, follows])
+        );
         assert_eq!((fleet.groups[0].present, fleet.groups[0].quorum()), (2, 2));
     }
 
@@ -291,9 +301,9 @@ pub(crate) mod tests {
             FollowerStatus { node: 3, matched_index: 588, lag_entries: 312 },
         ];
         let follower = || Some(replica(Role::Follower, 4, 1, true));
-        let fleet = fleet([Some(leader), follower(), follower()]);
+        let fleet = three_node_view([Some(leader), follower(), follower()]);
         assert_eq!(
-            shown(&fleet).2[1..],
+            shown_group_state(&fleet).2[1..],
             [ReplicaDisplayRole::Follower { behind: 0 }, ReplicaDisplayRole::Follower { behind: 312 }]
         );
         assert_eq!((fleet.key_count(), fleet.cluster.as_str()), (7, "dev"));

@@ -1,14 +1,14 @@
 //! State shared by all console pages of a node: the cluster snapshot, the log and the page layout.
 
-use crate::cluster_poller::{ClusterPoller, ClusterViewSnapshot, HostNodeReader};
-use crate::form::{FormFields, link};
+use crate::cluster_poller::{ClusterPoller, ClusterViewSnapshot, HostPeerReader};
+use crate::form::{FormFields, build_url};
 use crate::layout::{self, PageLayout};
 use crate::log_collector::{LogCollector, MergedLogLine};
 use crate::on_demand::OnDemandPoller;
 use crate::pages::{log, overview, shards};
 use crate::write_probe::WriteProbe;
 use client::Client;
-use cluster_health::NodeReader;
+use cluster_health::NodeHttpFetcher;
 use maud::{Markup, html};
 use proto::ShardId;
 use service_host::Host;
@@ -94,7 +94,7 @@ impl ConsoleContext {
     pub(crate) async fn spaces(&self, scene: &ClusterViewSnapshot) -> Vec<String> {
         let own = scene.fleet.nodes.iter().find(|node| node.id == self.host.node());
         let Some(own) = own else { return Vec::new() };
-        match HostNodeReader(self.host.clone()).get::<serde_json::Value>(&own.http, "/v1/spaces").await {
+        match HostPeerReader(self.host.clone()).get::<serde_json::Value>(&own.http, "/v1/spaces").await {
             Ok(list) => {
                 let spaces = list["spaces"].as_array().into_iter().flatten();
                 spaces.filter_map(|space| Some(space["name"].as_str()?.to_owned())).collect()
@@ -120,7 +120,7 @@ impl ConsoleContext {
             title: title.to_owned(),
             path: path.to_owned(),
             nav_section: format!("/{part}"),
-            live: link("/console/live", &[("at", address.as_bytes())]),
+            live: build_url("/console/live", &[("at", address.as_bytes())]),
             node: self.host.node(),
             cluster: scene.fleet.cluster.clone(),
             nodes: layout::failover_nodes(&scene.fleet),
@@ -138,7 +138,7 @@ impl ConsoleContext {
     }
 
     /// Renders the current content of `view`.
-    pub(crate) fn render(
+    pub(crate) fn render_live_view(
         &self,
         view: &LiveView,
         scene: &ClusterViewSnapshot,

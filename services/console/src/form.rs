@@ -60,14 +60,14 @@ fn url_decode(part: &[u8]) -> Vec<u8> {
     percent_encoding::percent_decode(&spaced).collect()
 }
 
-/// [`link`] with a `space` parameter, which is empty for `default`.
-pub(crate) fn link_in_space(space: &str, path: &str, fields: &[(&str, &[u8])]) -> String {
+/// [`build_url`] with a `space` parameter, which is empty for `default`.
+pub(crate) fn build_url_in_space(space: &str, path: &str, fields: &[(&str, &[u8])]) -> String {
     let space = [("space", space.as_bytes())];
-    link(path, &space.iter().chain(fields).copied().collect::<Vec<_>>())
+    build_url(path, &space.iter().chain(fields).copied().collect::<Vec<_>>())
 }
 
 /// Builds `path?name=value&…` with percent-encoded values; omits fields with an empty value.
-pub(crate) fn link(path: &str, fields: &[(&str, &[u8])]) -> String {
+pub(crate) fn build_url(path: &str, fields: &[(&str, &[u8])]) -> String {
     let mut link = path.to_owned();
     for (name, value) in fields.iter().filter(|(_, value)| !value.is_empty()) {
         let before = if link.len() == path.len() { '?' } else { '&' };
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn links_lead_back() {
         let every: Vec<u8> = (0..=255).collect();
-        let link = link("/keys/key", &[("key", &every), ("from", b""), ("as", b"hex")]);
+        let link = build_url("/keys/key", &[("key", &every), ("from", b""), ("as", b"hex")]);
         assert!(link.is_ascii() && !link.contains([' ', '"', '<', '+']), "{link}");
         let fields = FormFields::parse(link.strip_prefix("/keys/key?").unwrap());
         assert_eq!((fields.bytes("key"), fields.text("as")), (Some(&every[..]), "hex"));

@@ -24,7 +24,7 @@ impl HealthSummary {
     pub(crate) fn from_cluster(fleet: &ClusterView) -> Self {
         if fleet.nodes.is_empty() {
             return Self::outage(
-                "No node tells its map.",
+                "No node reports its map.",
                 "This page shows the cluster as soon as one does.",
             );
         }
@@ -59,7 +59,7 @@ fn check_leaderless_groups(fleet: &ClusterView) -> Option<HealthSummary> {
             group.present,
             if group.present == 1 { "does" } else { "do" }
         ),
-        None => format!("An election is under way, and {their} keys wait for it."),
+        None => format!("An election is in progress, and {their} keys wait for it."),
     };
     Some(HealthSummary::outage(trouble, meaning))
 }
@@ -135,7 +135,7 @@ fn format_id_list(what: &str, ids: impl ExactSizeIterator<Item = u64>) -> String
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster_view::tests::{fleet, replica};
+    use crate::cluster_view::tests::{replica, three_node_view};
     use cluster_health::status::Role;
 
     fn told(fleet: &ClusterView) -> (Option<String>, String) {
@@ -151,25 +151,25 @@ mod tests {
         let votes = || Some(replica(Role::Candidate, 5, 1, false));
         let says = |trouble: &str, meaning: &str| (Some(trouble.to_owned()), meaning.to_owned());
         assert_eq!(
-            told(&fleet([leader(), follower(), follower()])),
+            told(&three_node_view([leader(), follower(), follower()])),
             (None, "3 nodes, 1 group, 7 keys.".into())
         );
         assert_eq!(
-            told(&fleet([leader(), follower(), None])),
+            told(&three_node_view([leader(), follower(), None])),
             says("Node 3 does not answer.", "Group 1 stops if it loses another replica.")
         );
         assert_eq!(
-            told(&fleet([None, votes(), votes()])),
-            says("Group 1 has no leader.", "An election is under way, and its keys wait for it.")
+            told(&three_node_view([None, votes(), votes()])),
+            says("Group 1 has no leader.", "An election is in progress, and its keys wait for it.")
         );
         assert_eq!(
-            told(&fleet([None, None, votes()])),
+            told(&three_node_view([None, None, votes()])),
             says(
                 "Group 1 has no leader.",
                 "Group 1 serves again once 2 of its 3 replicas take part; 1 does now."
             )
         );
-        assert_eq!(told(&ClusterView::default()).0.as_deref(), Some("No node tells its map."));
+        assert_eq!(told(&ClusterView::default()).0.as_deref(), Some("No node reports its map."));
     }
 
     /// A few are named, and many are counted.

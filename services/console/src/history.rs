@@ -1,6 +1,6 @@
 //! Request rates and latencies of the last two minutes, sampled each second while a page is open.
 
-use cluster_health::Histogram;
+use cluster_health::LatencyHistogram;
 use std::collections::{BTreeMap, VecDeque};
 
 /// How far the charts reach back.
@@ -25,19 +25,19 @@ pub(crate) struct TrafficPoint {
 pub(crate) struct TrafficHistory {
     points: VecDeque<TrafficPoint>,
     /// The last sample of each node, and its requests per second between the last two.
-    nodes: BTreeMap<u64, (u64, Histogram, Option<f64>)>,
+    nodes: BTreeMap<u64, (u64, LatencyHistogram, Option<f64>)>,
     /// Requests since the last point.
-    since: Histogram,
+    since: LatencyHistogram,
 }
 
 impl TrafficHistory {
     /// Records `node`'s cumulative request histogram.
-    pub(crate) fn record_sample(&mut self, node: u64, at_ms: u64, traffic: Histogram) {
+    pub(crate) fn record_sample(&mut self, node: u64, at_ms: u64, traffic: LatencyHistogram) {
         let mut rate = None;
         if let Some((before_ms, before, _)) = self.nodes.get(&node) {
             let apart_ms = at_ms.saturating_sub(*before_ms);
             if (1..=APART_MAX_MS).contains(&apart_ms) {
-                let new = traffic.since(before);
+                let new = traffic.delta_since(before);
                 rate = Some(new.count() * 1000.0 / apart_ms as f64);
                 self.since.merge(&new);
             }
@@ -48,7 +48,7 @@ impl TrafficHistory {
     /// Closes the current second and appends its point.
     pub(crate) fn append_point(&mut self, at_ms: u64) {
         let since = std::mem::take(&mut self.since);
-        let rates: Vec<f64> = self.nodes.keys().filter_map(|node| self.rate(*node, at_ms)).collect();
+        let rates: Vec<f64> = self.nodes.keys().filter_map(|node| self.request_rate(*node, at_ms)).collect();
         if !rates.is_empty() {
             let (half_us, most_us) = (since.quantile_us(0.5), since.quantile_us(0.99));
             self.points.push_back(TrafficPoint {
@@ -64,7 +64,7 @@ impl TrafficHistory {
     }
 
     /// `node`'s requests per second, unless its last sample is stale.
-    pub(crate) fn rate(&self, node: u64, at_ms: u64) -> Option<f64> {
+    pub(crate) fn request_rate(&self, node: u64, at_ms: u64) -> Option<f64> {
         let (heard_ms, _, rate) = self.nodes.get(&node)?;
         rate.filter(|_| at_ms.saturating_sub(*heard_ms) <= APART_MAX_MS)
     }
@@ -83,9 +83,9 @@ impl TrafficHistory {
 mod tests {
     use super::*;
 
-    fn answered(count: u64) -> Histogram {
+    fn answered(count: u64) -> LatencyHistogram {
         let series = "flotilla_http_request_seconds_bucket{route=\"/v1/kv\",le=\"+Inf\"}";
-        cluster_health::Metrics::parse(&format!("{series} {count}\n")).request_latencies()
+        cluster_health::ScrapedMetrics::parse(&format!("{series} {count}\n")).request_latencies()
     }
 
     /// A point sums the nodes that answer; a gap in sampling adds no point, and old points are evicted.
@@ -99,7 +99,7 @@ mod tests {
         }
         let rates: Vec<f64> = history.points().map(|point| point.per_second).collect();
         assert_eq!(rates, [30.0]);
-        assert_eq!((history.rate(1, 2_000), history.rate(2, 9_000)), (Some(20.0), None));
+        assert_eq!((history.request_rate(1, 2_000), history.request_rate(2, 9_000)), (Some(20.0), None));
         history.record_sample(1, 60_000, answered(90_000));
         history.append_point(60_000);
         assert_eq!(history.points().count(), 1, "an hour's requests are not a second's");

@@ -144,12 +144,12 @@ fn logo_svg() -> PreEscaped<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster_view::tests::fleet;
+    use crate::cluster_view::tests::three_node_view;
 
     /// Cluster names and titles are escaped, and the policy contains only plain addresses.
     #[test]
     fn text_stays_text() {
-        let mut fleet = fleet([None, None, None]);
+        let mut fleet = three_node_view([None, None, None]);
         fleet.nodes[0].http = "[::1]:7101".into();
         fleet.nodes[1].http = "a;script-src *:1".into();
         let frame = PageLayout {

@@ -72,7 +72,8 @@ impl PageEventStream {
             self.nodes = nodes;
         }
         let entries = self.entries.as_ref().and_then(|entries| entries.borrow().clone()).unwrap_or_default();
-        let shown = with_relative_urls(&self.address, &self.desk.render(&self.view, scene, &entries).0);
+        let shown =
+            with_relative_urls(&self.address, &self.desk.render_live_view(&self.view, scene, &entries).0);
         if shown != self.shown {
             // JSON-encoded, because a newline ends an event's data line.
             let told = serde_json::to_string(&shown).expect("a string is always JSON");

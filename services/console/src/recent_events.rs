@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 const KEPT: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ClusterEvent {
+pub(crate) struct ObservedClusterEvent {
     /// Has the same origin as all other console times.
     pub(crate) at_ms: u64,
     pub(crate) text: String,
@@ -19,7 +19,7 @@ pub(crate) struct ClusterEvent {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RecentClusterEvents {
     /// The latest first.
-    latest: VecDeque<ClusterEvent>,
+    latest: VecDeque<ObservedClusterEvent>,
     /// The last leader of each group, also while it has none, with its term.
     leaders: BTreeMap<GroupId, (NodeId, u64)>,
     /// Whether each node responded to the last poll.
@@ -35,13 +35,13 @@ impl RecentClusterEvents {
             [self.detect_node_changes(fleet), self.detect_elections(fleet), self.detect_shard_moves(fleet)]
                 .concat();
         for text in texts {
-            self.latest.push_front(ClusterEvent { at_ms, text });
+            self.latest.push_front(ObservedClusterEvent { at_ms, text });
         }
         self.latest.truncate(KEPT);
     }
 
     /// The latest first.
-    pub(crate) fn latest(&self) -> impl Iterator<Item = &ClusterEvent> {
+    pub(crate) fn latest(&self) -> impl Iterator<Item = &ObservedClusterEvent> {
         self.latest.iter()
     }
 
@@ -94,7 +94,7 @@ impl RecentClusterEvents {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster_view::tests::{fleet, replica};
+    use crate::cluster_view::tests::{replica, three_node_view};
     use cluster_health::status::Role;
 
     /// An election is reported once, with its winner; the initial state produces no events.
@@ -102,10 +102,13 @@ mod tests {
     fn an_election_is_told() {
         let follower = || Some(replica(Role::Follower, 4, 1, true));
         let mut moments = RecentClusterEvents::default();
-        moments.record_changes(1, &fleet([Some(replica(Role::Leader, 4, 1, true)), follower(), follower()]));
+        moments.record_changes(
+            1,
+            &three_node_view([Some(replica(Role::Leader, 4, 1, true)), follower(), follower()]),
+        );
         assert_eq!(moments.latest().count(), 0);
-        moments.record_changes(2, &fleet([None, follower(), follower()]));
-        let elected = || fleet([None, Some(replica(Role::Leader, 5, 2, true)), follower()]);
+        moments.record_changes(2, &three_node_view([None, follower(), follower()]));
+        let elected = || three_node_view([None, Some(replica(Role::Leader, 5, 2, true)), follower()]);
         moments.record_changes(3, &elected());
         moments.record_changes(4, &elected());
         let told: Vec<(u64, &str)> =

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use maud::html;
 use proto::{DEFAULT_SPACE, NodeId};
 use service_host::Right::{Admin, Read, Write};
-use service_host::{Action, BodyContent, Caller, PageRequest, Problem, Routes, SIGN_IN, relative_url};
+use service_host::{Action, BodyContentDoc, Caller, PageRequest, Problem, Routes, SIGN_IN, relative_url};
 
 /// The route for actions on a node of `flotilla dev`.
 const PLAY: &str = "/console/play";
@@ -42,12 +42,12 @@ pub(crate) fn page_routes(desk: &ConsoleContext) -> Routes {
         .route("GET /", Read, view("Overview"), "getOverview", "The cluster's nodes, groups and traffic")
         .route("GET /shards", Read, view("Shards"), "getShards", "The shards and their moves")
         .route("GET /log", Read, view("Log"), "getLog", "The log lines of all nodes")
-        .route("GET /held", Read, show_held, "getHeld", "Locks, leases and watches")
+        .route("GET /held", Read, show_locks, "getHeld", "Locks, leases and watches")
         .route("GET /keys", Read, list_keys, "getKeys", "A list of keys")
         .route("GET /keys/key", Read, show_key, "getKey", "One key and its value")
         .route("POST /keys/key", Write, change_key, "changeKey", "The form that writes or deletes a key")
-        .route("GET /keys/value", Read, download, "downloadValue", "A value as a file")
-        .returns(BodyContent::BYTES)
+        .route("GET /keys/value", Read, download_value, "downloadValue", "A value as a file")
+        .returns(BodyContentDoc::BYTES)
         .route("GET /{page}", Read, show_service_page, "getServicePage", "A service's page")
         .route(
             "GET /{page}/{*rest}",
@@ -71,7 +71,7 @@ pub(crate) fn page_routes(desk: &ConsoleContext) -> Routes {
             "Stop, pause or isolate a node of flotilla dev",
         )
         .route("GET /console/{asset}", Read, serve_asset, "getAsset", "A script, style, font or icon")
-        .returns(BodyContent::BYTES)
+        .returns(BodyContentDoc::BYTES)
         .open()
         .route(&format!("GET {SIGN_IN}"), Read, show_sign_in, "getSignIn", "The form that asks for a token")
         .open()
@@ -85,7 +85,7 @@ pub(crate) fn page_routes(desk: &ConsoleContext) -> Routes {
 /// The query of `GET /v1/console/log`.
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct LogQuery {
+struct ConsoleLogParams {
     /// Skips the lines up to this number.
     #[serde(default)]
     after: u64,
@@ -94,7 +94,7 @@ struct LogQuery {
 /// The routes that other nodes' consoles call, below `/v1/console`.
 pub(crate) fn api_routes(desk: &ConsoleContext) -> Routes {
     let log = desk.host.log();
-    let lines = async move |Query(LogQuery { after }): Query<LogQuery>| {
+    let lines = async move |Query(ConsoleLogParams { after }): Query<ConsoleLogParams>| {
         Json(log_collector::log_lines_after(&log, after))
     };
     Routes::new().route("GET /log", Read, lines, "listLogLines", "Read this node's latest log lines")
@@ -121,11 +121,11 @@ async fn show_live_page(desk: Extension<ConsoleContext>, title: &'static str, ur
         }
         _ => Default::default(),
     };
-    let live = desk.render(&view, &scene, &entries);
+    let live = desk.render_live_view(&view, &scene, &entries);
     desk.page_layout(&scene, title, &address, &fields).render_response(StatusCode::OK, &still, &live)
 }
 
-async fn show_held(desk: Extension<ConsoleContext>, uri: Uri) -> Response {
+async fn show_locks(desk: Extension<ConsoleContext>, uri: Uri) -> Response {
     let (scene, fields) = (desk.snapshot().await, query_fields(&uri));
     let page = locks::render_page(desk.host.client(), &scene.fleet).await;
     desk.page_layout(&scene, "Held", &uri.to_string(), &fields).render_response(
@@ -180,7 +180,7 @@ fn key_page_response(answer: KeyPageResponse, uri: &Uri, frame: &PageLayout) -> 
 }
 
 /// Serves a value as an attachment, so that the browser never renders it.
-async fn download(desk: Extension<ConsoleContext>, uri: Uri) -> Result<Response, Problem> {
+async fn download_value(desk: Extension<ConsoleContext>, uri: Uri) -> Result<Response, Problem> {
     let fields = query_fields(&uri);
     let value = desk.space_client(&fields).get(fields.bytes("key").unwrap_or_default()).await?;
     let value = value.ok_or_else(|| Problem::not_found("key does not exist"))?;

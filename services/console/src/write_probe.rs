@@ -46,7 +46,7 @@ struct WriteProbeSamples {
 
 /// The timeline for display. Times count from its left end.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct WriteTimeline {
+pub(crate) struct WriteProbeTimeline {
     /// Ascending intervals of successful writes; no write succeeded between them.
     pub(crate) written: Vec<(u64, u64)>,
     pub(crate) writes: usize,
@@ -96,7 +96,7 @@ impl WriteProbe {
     }
 
     /// The last minute's timeline. Reading it keeps the probe running.
-    pub(crate) fn read_timeline(&self) -> WriteTimeline {
+    pub(crate) fn read_timeline(&self) -> WriteProbeTimeline {
         let now_ms = self.now_ms();
         let mut marks = self.marks.lock();
         marks.last_read_ms = Some(now_ms);
@@ -133,7 +133,7 @@ impl WriteProbeSamples {
         self.version_anomalies += u64::from(before.is_some_and(|before| before.0 + 1 != after.0));
     }
 
-    fn timeline(&self, now_ms: u64) -> WriteTimeline {
+    fn timeline(&self, now_ms: u64) -> WriteProbeTimeline {
         // The right end is now, even before the timeline is full.
         let shown = self.answered_ms.iter().filter_map(|at_ms| (at_ms + WINDOW_MS).checked_sub(now_ms));
         let mut written: Vec<(u64, u64)> = Vec::new();
@@ -147,11 +147,11 @@ impl WriteProbeSamples {
         if let Some((_, end)) = written.last_mut().filter(|(_, end)| WINDOW_MS - *end <= GAP_MS) {
             *end = WINDOW_MS;
         }
-        WriteTimeline { written, writes: shown.count(), is_exact: self.version_anomalies == 0 }
+        WriteProbeTimeline { written, writes: shown.count(), is_exact: self.version_anomalies == 0 }
     }
 }
 
-impl WriteTimeline {
+impl WriteProbeTimeline {
     /// The start and end of each gap, including one that is still open.
     pub(crate) fn gaps(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         let next = self.written.iter().skip(1).map(|(from, _)| *from).chain([WINDOW_MS]);

@@ -2,7 +2,7 @@
 //! beside the user's input.
 
 use crate::cluster_view::ClusterView;
-use crate::form::{FormFields, link, link_in_space};
+use crate::form::{FormFields, build_url, build_url_in_space};
 use crate::format;
 use crate::notation::{self, ByteNotation};
 use crate::pages::keys::NOTATIONS;
@@ -43,7 +43,7 @@ struct KeyEditorPage<'a> {
     /// The space that the key is in; empty for `default`.
     space: &'a str,
     key: &'a [u8],
-    holds: CurrentValue<'a>,
+    holds: CurrentKeyValue<'a>,
     /// The key's version when the form was rendered; only that version is overwritten or deleted. `None` if the key did not
     /// exist.
     base: Option<(Version, Revision)>,
@@ -59,7 +59,7 @@ struct KeyEditorPage<'a> {
 
 /// What a key holds now.
 #[derive(Clone, Copy)]
-enum CurrentValue<'a> {
+enum CurrentKeyValue<'a> {
     Value(&'a Value),
     /// It does not exist.
     Nothing,
@@ -67,7 +67,7 @@ enum CurrentValue<'a> {
     Unknown,
 }
 
-impl<'a> CurrentValue<'a> {
+impl<'a> CurrentKeyValue<'a> {
     fn from_value(value: Option<&'a Value>) -> Self {
         value.map_or(Self::Nothing, Self::Value)
     }
@@ -97,7 +97,7 @@ pub(crate) async fn show_key(client: &Client, fleet: &ClusterView, fields: &Form
     match client.get(&key).await {
         Ok(value) => {
             let word = fields.number("saved").map(|version| (SAVED, format!("That made version {version}.")));
-            let holds = CurrentValue::from_value(value.as_ref());
+            let holds = CurrentKeyValue::from_value(value.as_ref());
             let (notation, written) =
                 encode_for_form(holds.content(), ByteNotation::from_name(fields.text("show")));
             let base = holds.base_version();
@@ -137,7 +137,7 @@ pub(crate) async fn save_or_delete_key(
     if sent.text("do") == "delete" {
         return match client.delete_if(key, expect).await {
             Ok(_) | Err(Error::NotFound) => {
-                KeyPageResponse::Redirect(link_in_space(space, "/keys", &[("deleted", key)]))
+                KeyPageResponse::Redirect(build_url_in_space(space, "/keys", &[("deleted", key)]))
             }
             Err(Error::VersionMismatch { .. }) => conflict_page(client, fleet, (space, key), None).await,
             Err(error) => error_page(failure_label("Not deleted", &error), &error),
@@ -153,7 +153,7 @@ pub(crate) async fn save_or_delete_key(
             Ok(written) => {
                 let (version, show) = (written.version.0.to_string(), notation.name());
                 let fields = [("key", key), ("saved", version.as_bytes()), ("show", show.as_bytes())];
-                return KeyPageResponse::Redirect(link_in_space(space, "/keys/key", &fields));
+                return KeyPageResponse::Redirect(build_url_in_space(space, "/keys/key", &fields));
             }
             Err(Error::VersionMismatch { .. }) => {
                 return conflict_page(client, fleet, (space, key), Some((notation, written))).await;
@@ -166,7 +166,7 @@ pub(crate) async fn save_or_delete_key(
     let sheet = KeyEditorPage {
         space,
         key,
-        holds: CurrentValue::Unknown,
+        holds: CurrentKeyValue::Unknown,
         base,
         notation,
         written,
@@ -196,11 +196,11 @@ async fn conflict_page(
 ) -> KeyPageResponse {
     let value = match client.get(key).await {
         Ok(value) => value,
-        Err(error) => return error_page("Not changed: somebody else was faster", &error),
+        Err(error) => return error_page("Not changed: another client wrote first", &error),
     };
     let what = if value.is_some() { "changed" } else { "deleted" };
-    let word = Some(("Not done", format!("The key was {what} by somebody else in the meantime.")));
-    let (is_overtaken, holds) = (typed.is_some(), CurrentValue::from_value(value.as_ref()));
+    let word = Some(("Not done", format!("The key was {what} by another client in the meantime.")));
+    let (is_overtaken, holds) = (typed.is_some(), CurrentKeyValue::from_value(value.as_ref()));
     let (notation, written) = typed.unwrap_or_else(|| encode_for_form(holds.content(), None));
     let sheet = KeyEditorPage {
         space,
@@ -239,21 +239,21 @@ impl KeyEditorPage<'_> {
         html! {
             section.opening {
                 p.soft.above {
-                    a href=(link_in_space(self.space, "/keys", &[])) { "Keys" @if !self.space.is_empty() { " in " (self.space) } }
+                    a href=(build_url_in_space(self.space, "/keys", &[])) { "Keys" @if !self.space.is_empty() { " in " (self.space) } }
                 }
                 h1.key-name { (notation::render_preview(self.key, 400)) }
                 (self.render_metadata(fleet))
                 @if let Some((what, why)) = &self.notice { p.next role="status" { span class=(if *what == SAVED { "done" } else { "trouble" }) { (what) } " " (why) } }
             }
             @if is_long && !self.has_conflict { (self.render_large_value()) } @else { (self.render_editor()) }
-            @if let CurrentValue::Value(value) = self.holds { (self.render_delete_form(value)) }
+            @if let CurrentKeyValue::Value(value) = self.holds { (self.render_delete_form(value)) }
         }
     }
 
     /// A link to a route for this key.
     fn link(&self, path: &str, more: &[(&str, &[u8])]) -> String {
         let key = [("key", self.key)];
-        link_in_space(self.space, path, &key.iter().chain(more).copied().collect::<Vec<_>>())
+        build_url_in_space(self.space, path, &key.iter().chain(more).copied().collect::<Vec<_>>())
     }
 
     fn render_metadata(&self, fleet: &ClusterView) -> Markup {
@@ -263,15 +263,15 @@ impl KeyEditorPage<'_> {
         html! {
             dl.facts {
                 @match self.holds {
-                    CurrentValue::Value(value) => {
+                    CurrentKeyValue::Value(value) => {
                         div { dt { "version" } dd { (format::format_count(value.version.0)) } }
                         div { dt { "size" } dd { (format::format_bytes(value.bytes.len() as u64)) } }
                     }
-                    CurrentValue::Nothing => { div { dt { "version" } dd { "none: the key does not exist" } } }
-                    CurrentValue::Unknown => {}
+                    CurrentKeyValue::Nothing => { div { dt { "version" } dd { "none: the key does not exist" } } }
+                    CurrentKeyValue::Unknown => {}
                 }
                 @if let Some(shard) = shard {
-                    div { dt { "shard" } dd { a href=(link("/shards", &[("shard", shard.0.to_string().as_bytes())])) { (shard.0) } } }
+                    div { dt { "shard" } dd { a href=(build_url("/shards", &[("shard", shard.0.to_string().as_bytes())])) { (shard.0) } } }
                 }
                 @if let Some(group) = group { div { dt { "group" } dd { (group) } } }
                 @if let Some(leader) = leader { div { dt { "leader" } dd { "node " (leader.0) } } }
@@ -297,7 +297,7 @@ impl KeyEditorPage<'_> {
                         button.main-act name="do" value="save" {
                             @if self.has_conflict { "Save it all the same" } @else if self.base.is_none() { "Create" } @else { "Save" }
                         }
-                        @if let CurrentValue::Value(_) = self.holds { (self.render_notation_links()) }
+                        @if let CurrentKeyValue::Value(_) = self.holds { (self.render_notation_links()) }
                     }
                 }
             }
@@ -310,7 +310,7 @@ impl KeyEditorPage<'_> {
         let short = &content[..content.len().min(SHOWN_BYTES)];
         html! {
             div.there {
-                @if let CurrentValue::Value(value) = self.holds {
+                @if let CurrentKeyValue::Value(value) = self.holds {
                     h2 { "What is there: version " (value.version.0) }
                     pre.bytes { (ByteNotation::detect(content).encode(short)) @if short.len() < content.len() { " …" } }
                 } @else {
@@ -384,7 +384,7 @@ mod tests {
             version: Version(5),
             revision: Revision(41),
         });
-        let holds = CurrentValue::from_value(value.as_ref());
+        let holds = CurrentKeyValue::from_value(value.as_ref());
         let (notation, written) = encode_for_form(holds.content(), None);
         let (written, is_overtaken) = (typed.map_or(written, str::to_owned), typed.is_some());
         let sheet = KeyEditorPage {

@@ -1,6 +1,6 @@
 //! The list of keys, page by page.
 
-use crate::form::{FormFields, link_in_space};
+use crate::form::{FormFields, build_url_in_space};
 use crate::format;
 use crate::notation::{self, ByteNotation};
 use client::{Client, Page, Range};
@@ -63,7 +63,7 @@ fn render_key_table(listed: &Page, space: &str) -> Markup {
                 tbody {
                     @for record in &listed.records {
                         tr {
-                            td { a href=(link_in_space(space, "/keys/key", &[("key", &record.key)])) { (notation::render_preview(&record.key, KEY_LETTERS)) } }
+                            td { a href=(build_url_in_space(space, "/keys/key", &[("key", &record.key)])) { (notation::render_preview(&record.key, KEY_LETTERS)) } }
                             td.cut { (notation::render_preview(&record.value, VALUE_LETTERS)) }
                             td.number { (format::format_bytes(record.value.len() as u64)) }
                             td.number { (format::format_count(record.version.0)) }
@@ -78,7 +78,7 @@ fn render_key_table(listed: &Page, space: &str) -> Markup {
 fn render_next_page_link(listed: &Page, fields: &FormFields) -> Markup {
     let more = |after: &[u8]| {
         let (prefix, notation) = (fields.text("prefix").as_bytes(), fields.text("as").as_bytes());
-        link_in_space(
+        build_url_in_space(
             fields.text("space"),
             "/keys",
             &[("prefix", prefix), ("as", notation), ("after", after)],

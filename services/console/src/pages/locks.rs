@@ -1,11 +1,11 @@
 //! The page that lists locks, elections, leases and watches.
 
 use crate::cluster_view::ClusterView;
-use crate::form::link;
+use crate::form::build_url;
 use crate::format;
 use client::{Client, Error};
 use maud::{Markup, html};
-use service_recipes::{Claim, claims};
+use service_recipes::{ClaimInfo, claims};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ pub(crate) async fn render_page(client: &Client, fleet: &ClusterView) -> Markup 
     }
 }
 
-fn render_claims(held: &Result<Vec<Claim>, Error>, fleet: &ClusterView) -> Markup {
+fn render_claims(held: &Result<Vec<ClaimInfo>, Error>, fleet: &ClusterView) -> Markup {
     let left = |lease: u64| {
         let reports = fleet.nodes.iter().filter_map(|node| node.report.as_ref());
         let found = reports.flat_map(|report| &report.leases).find(|found| found.lease == lease)?;
@@ -52,7 +52,7 @@ fn render_claims(held: &Result<Vec<Claim>, Error>, fleet: &ClusterView) -> Marku
                             @for claim in held {
                                 tr {
                                     td { (claim.kind) }
-                                    td { a href=(link("/keys/key", &[("key", claim.key.as_bytes())])) { (claim.name) } }
+                                    td { a href=(build_url("/keys/key", &[("key", claim.key.as_bytes())])) { (claim.name) } }
                                     td { (claim.holder.name) }
                                     td.number { (claim.holder.lease) }
                                     td.number { (left(claim.holder.lease.0).unwrap_or_else(|| "–".into())) }
@@ -101,7 +101,7 @@ fn render_watches(fleet: &ClusterView) -> Markup {
     let watches: Vec<_> = watches.collect();
     html! {
         @if watches.is_empty() {
-            p.soft { "Nobody watches. " code { "flotilla kv watch --all" } " does." }
+            p.soft { "No watch is open. " code { "flotilla kv watch --all" } " opens one." }
         } @else {
             div.wide tabindex="0" role="region" aria-label="Watches" {
                 table.rows.watches {

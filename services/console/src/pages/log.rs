@@ -1,6 +1,6 @@
 //! The nodes' last log lines, the newest first.
 
-use crate::form::{FormFields, link};
+use crate::form::{FormFields, build_url};
 use crate::log_collector::MergedLogLine;
 use maud::{Markup, html};
 use tracing::Level;
@@ -85,7 +85,7 @@ fn render_log_line(entry: &MergedLogLine) -> Markup {
             span.soft { (time_of_day(entry.time_ms)) }
             span.level { span.trouble[is_trouble] { (level_name(entry.level)) } }
             span.text {
-                @if let Some(node) = &entry.node { a.soft href=(link("/log", &[("words", node.as_bytes())])) { (node) } " " }
+                @if let Some(node) = &entry.node { a.soft href=(build_url("/log", &[("words", node.as_bytes())])) { (node) } " " }
                 (entry.text)
             }
         }

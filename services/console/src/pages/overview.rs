@@ -3,7 +3,7 @@
 use crate::cluster_poller::ClusterViewSnapshot;
 use crate::cluster_view::{ClusterView, GroupView, NodeView, ReplicaDisplayRole};
 use crate::health::HealthSummary;
-use crate::write_probe::{self, WINDOW_MS, WriteTimeline};
+use crate::write_probe::{self, WINDOW_MS, WriteProbeTimeline};
 use crate::{chart, format};
 use cluster_health::ResourceShortage;
 use maud::{Markup, html};
@@ -63,7 +63,7 @@ pub(crate) fn render_overview(scene: &ClusterViewSnapshot, own: NodeId) -> Marku
 }
 
 /// The write probe's timeline, whose gaps are periods without a successful write.
-fn render_write_timeline(fleet: &ClusterView, strokes: &WriteTimeline) -> Markup {
+fn render_write_timeline(fleet: &ClusterView, strokes: &WriteProbeTimeline) -> Markup {
     let shard = (fleet.map.shard_map.shards > 0)
         .then(|| shard_of(write_probe::KEY.as_bytes(), fleet.map.shard_map.shards));
     let group = shard.and_then(|shard| fleet.group(GroupId(fleet.map.shard_map.group_of(shard.0)?)));
@@ -104,7 +104,7 @@ fn render_write_timeline(fleet: &ClusterView, strokes: &WriteTimeline) -> Markup
 }
 
 /// The gaps whose labels fit, longest first.
-fn labelled_gaps(strokes: &WriteTimeline) -> Vec<(u64, u64)> {
+fn labelled_gaps(strokes: &WriteProbeTimeline) -> Vec<(u64, u64)> {
     let mut gaps: Vec<(u64, u64)> = strokes.gaps().collect();
     gaps.sort_by_key(|(from, to)| Reverse(to - from));
     let mut named = Vec::<(u64, u64)>::new();
@@ -118,7 +118,7 @@ fn labelled_gaps(strokes: &WriteTimeline) -> Vec<(u64, u64)> {
     named
 }
 
-fn format_write_summary(strokes: &WriteTimeline, longest: Option<u64>) -> String {
+fn format_write_summary(strokes: &WriteProbeTimeline, longest: Option<u64>) -> String {
     let once = if strokes.is_exact && strokes.writes > 1 { ", each carried out once" } else { "" };
     let gap =
         longest.map(|ms| format!(", longest gap {}", format::format_latency(ms * 1000))).unwrap_or_default();
@@ -132,7 +132,7 @@ fn render_cluster_table(scene: &ClusterViewSnapshot, own: NodeId) -> Markup {
         fleet.nodes.iter().map(|node| tell(node).unwrap_or_else(|| "–".into())).collect()
     };
     let rate = |node: &NodeView| {
-        let answering = node.report.as_ref().and_then(|_| scene.history.rate(node.id.0, scene.at_ms));
+        let answering = node.report.as_ref().and_then(|_| scene.history.request_rate(node.id.0, scene.at_ms));
         answering.map(|rate| format::format_count(rate.round() as u64))
     };
     let leads = |node: &NodeView| {
@@ -256,5 +256,5 @@ fn render_charts(scene: &ClusterViewSnapshot, own: NodeId) -> Markup {
             }
         };
     }
-    html! { div.charts { (chart::request_rate_chart(points.clone(), scene.at_ms)) (chart::latency_chart(points, scene.at_ms)) } }
+    html! { div.charts { (chart::render_rate_chart(points.clone(), scene.at_ms)) (chart::render_latency_chart(points, scene.at_ms)) } }
 }
