@@ -16,7 +16,7 @@ use axum::extract::Path;
 use axum::http::header::ACCEPT;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use client::Node;
+use client::TopologyNode;
 use serde_json::{Value, json};
 use service_host::{HttpPeer, ListenerRoutes};
 use service_registry::{HealthStatus, InstanceWithHealth, RegistrySnapshot, without_brackets};
@@ -39,12 +39,12 @@ pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
 
 /// The health of a service with that of its machine; a later variant is worse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum AggregatedStatus {
+enum AggregatedHealthStatus {
     Checked(HealthStatus),
     Maintenance,
 }
 
-impl AggregatedStatus {
+impl AggregatedHealthStatus {
     fn status_text(self) -> String {
         match self {
             Self::Checked(status) => status.to_string(),
@@ -54,12 +54,15 @@ impl AggregatedStatus {
 }
 
 /// A service's aggregated status and its row.
-fn aggregate_health(program: &InstanceWithHealth, known: &RegistrySnapshot) -> (AggregatedStatus, Value) {
+fn aggregate_health(
+    program: &InstanceWithHealth,
+    known: &RegistrySnapshot,
+) -> (AggregatedHealthStatus, Value) {
     let of_machine = machine_check_rows(consul_node_name(program), &program.machine(), known);
     let checks: Vec<Value> = instance_check_rows(program).chain(of_machine).collect();
     let status = match checks.iter().any(|check| check["CheckID"].as_str().is_some_and(is_maintenance)) {
-        true => AggregatedStatus::Maintenance,
-        false => AggregatedStatus::Checked(program.health),
+        true => AggregatedHealthStatus::Maintenance,
+        false => AggregatedHealthStatus::Checked(program.health),
     };
     (
         status,
@@ -71,13 +74,13 @@ fn aggregate_health(program: &InstanceWithHealth, known: &RegistrySnapshot) -> (
 fn health_response(
     asked: &ConsulQueryParams,
     headers: &HeaderMap,
-    worst: Option<AggregatedStatus>,
+    worst: Option<AggregatedHealthStatus>,
     body: Value,
 ) -> Response {
     let code = match worst {
         None => StatusCode::NOT_FOUND,
-        Some(AggregatedStatus::Checked(HealthStatus::Passing)) => StatusCode::OK,
-        Some(AggregatedStatus::Checked(HealthStatus::Warning)) => StatusCode::TOO_MANY_REQUESTS,
+        Some(AggregatedHealthStatus::Checked(HealthStatus::Passing)) => StatusCode::OK,
+        Some(AggregatedHealthStatus::Checked(HealthStatus::Warning)) => StatusCode::TOO_MANY_REQUESTS,
         Some(_) => StatusCode::SERVICE_UNAVAILABLE,
     };
     let wants_text = match asked.get("format").filter(|format| !format.is_empty()) {
@@ -85,8 +88,10 @@ fn health_response(
         None => headers.get(ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/plain")),
     };
     match wants_text {
-        true => (code, worst.unwrap_or(AggregatedStatus::Checked(HealthStatus::Critical)).status_text())
-            .into_response(),
+        true => {
+            (code, worst.unwrap_or(AggregatedHealthStatus::Checked(HealthStatus::Critical)).status_text())
+                .into_response()
+        }
         false => (code, Json(body)).into_response(),
     }
 }
@@ -140,7 +145,7 @@ async fn list_members(
     Ok(Json(filter_rows(&asked, nodes.iter().map(|node| member_row(node, &known, &suffix)))?))
 }
 
-fn member_row(node: &Node, known: &RegistrySnapshot, suffix: &str) -> Value {
+fn member_row(node: &TopologyNode, known: &RegistrySnapshot, suffix: &str) -> Value {
     let (host, port) = node.http.rsplit_once(':').unwrap_or((&node.http, "0"));
     let status = if known.checkers.contains(&node.id) { MEMBER_ALIVE } else { MEMBER_FAILED };
     json!({

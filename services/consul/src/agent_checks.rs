@@ -1,6 +1,6 @@
 //! `/v1/agent/check` and maintenance. A check without a service belongs to the caller's machine.
 
-use crate::agent_lookup::{cached_check, find_check, find_service, node_checks_of, visible_instances};
+use crate::agent_lookup::{cached_check, find_check, find_service, visible_instances, visible_machines};
 use crate::caller::{CALLER, CallerMachine, is_agent_entry};
 use crate::check_definition::{parse_agent_check, parse_status};
 use crate::check_owner::CheckOwner;
@@ -17,7 +17,7 @@ use axum::body::Bytes;
 use axum::extract::Path;
 use serde_json::{Value, json};
 use service_host::ListenerRoutes;
-use service_registry::{Check, CheckResult, CheckSpec, CheckSubject, HealthStatus};
+use service_registry::{Check, CheckRegistration, CheckResult, CheckSubject, HealthStatus};
 
 pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
     let set = |status: HealthStatus| {
@@ -90,9 +90,9 @@ pub(crate) async fn remove_duplicate_checks(
     machine: &str,
     id: &str,
 ) -> Result<(), ConsulApiError> {
-    let known = state.catalogue.with_check_named(id);
+    let known = state.catalogue.snapshot_by_check_name(id);
     let of_node =
-        node_checks_of(&known, caller).into_iter().filter(|check| check.1 == id && machine == caller.node);
+        visible_machines(&known, caller).into_iter().filter(|check| check.1 == id && machine == caller.node);
     let of_services = visible_instances(&known.programs, caller).into_iter();
     let of_services = of_services.filter(|program| {
         is_agent_entry(&program.more) && caller.owns(&program.more) && program.machine() == machine
@@ -123,7 +123,7 @@ async fn list_checks(
 ) -> Result<Json<Value>, ConsulApiError> {
     let known = state.read_registry(RegistryQueryScope::All).await?;
     let of_services = visible_instances(&known.programs, &caller).into_iter().flat_map(instance_check_rows);
-    let of_node = node_checks_of(&known, &caller)
+    let of_node = visible_machines(&known, &caller)
         .into_iter()
         .map(|(_, id, checked)| check_row(NODE, id, None, checked));
     // Among checks with the same ID the last one wins, which is the one that the caller means.
@@ -139,8 +139,8 @@ async fn register_check(
     let mut fields = JsonBodyFields::parse(&body)?;
     let service_id = fields.take_string("ServiceID")?;
     // An ACL token. The host has authenticated the request by its header.
-    fields.skip(&["Token"]);
-    let CheckSpec { name, check, finding, mut more, .. } = parse_agent_check(fields)?;
+    fields.skip_fields(&["Token"]);
+    let CheckRegistration { name, check, finding, mut more, .. } = parse_agent_check(fields)?;
     if name == SERF_CHECK_ID {
         return Err(ConsulApiError::bad_request(format!("the check ID {SERF_CHECK_ID} is reserved")));
     }

@@ -85,7 +85,7 @@ pub(crate) fn cached_check(
     caller: &CallerMachine,
     id: &str,
 ) -> Option<CheckLocation> {
-    choose_check(&catalogue.with_check_named(id), caller, id)
+    choose_check(&catalogue.snapshot_by_check_name(id), caller, id)
 }
 
 /// Finds the check with this ID, confirmed by a read from the cluster.
@@ -113,7 +113,7 @@ async fn confirm_cached_check(
         let programs = read_instances(state, caller, service, service_id).await?;
         return Ok(choose_check(&RegistrySnapshot { programs, ..RegistrySnapshot::default() }, caller, id));
     }
-    let found = state.registry.check_state(&CheckId::new(cached.place.subject(), id)).await?;
+    let found = state.registry.read_check_state(&CheckId::new(cached.place.subject(), id)).await?;
     Ok(found
         .check()
         .map(|check| CheckLocation { has_ttl: check.ttl_ms.is_some() && !is_maintenance(id), ..cached }))
@@ -132,7 +132,7 @@ async fn read_instances(
 ) -> Result<Vec<InstanceWithHealth>, Error> {
     let mut programs = Vec::new();
     for name in candidate_instance_names(caller, id) {
-        programs.extend(state.registry.program(service, &name).await?);
+        programs.extend(state.registry.instance_with_health(service, &name).await?);
     }
     Ok(programs)
 }
@@ -151,7 +151,7 @@ fn choose_instance<'a>(
 }
 
 /// The machines whose checks the agent shows to `caller`: its own, and the one that earlier releases used for all.
-pub(crate) fn node_checks_of<'a>(
+pub(crate) fn visible_machines<'a>(
     known: &'a RegistrySnapshot,
     caller: &CallerMachine,
 ) -> Vec<(&'a str, &'a str, &'a CheckWithResult)> {
@@ -167,7 +167,7 @@ pub(crate) fn node_checks_of<'a>(
 fn choose_check(known: &RegistrySnapshot, caller: &CallerMachine, id: &str) -> Option<CheckLocation> {
     let has_ttl = |checked: &CheckWithResult| checked.check.ttl_ms.is_some() && !is_maintenance(id);
     if let Some((machine, _, checked)) =
-        node_checks_of(known, caller).into_iter().rfind(|check| check.1 == id)
+        visible_machines(known, caller).into_iter().rfind(|check| check.1 == id)
     {
         let (place, node) =
             (CheckOwner { service: None, from_instance: machine.to_owned() }, machine.to_owned());

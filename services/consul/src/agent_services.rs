@@ -24,8 +24,8 @@ use client::Error;
 use serde_json::{Map, Value, json};
 use service_host::ListenerRoutes;
 use service_registry::{
-    CheckSpec, CheckSubject, InstanceWithHealth, MACHINE_FIELD, MirrorCursor, Registration,
-    is_owner_conflict, machine_at,
+    CheckRegistration, CheckSubject, InstanceWithHealth, MACHINE_FIELD, MirrorCursor, Registration,
+    is_owner_conflict, machine_name_for_host,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -44,7 +44,7 @@ struct RegisterServiceRequest {
     id: String,
     registration: Registration,
     more: Map<String, Value>,
-    checks: Vec<CheckSpec>,
+    checks: Vec<CheckRegistration>,
 }
 
 impl RegisterServiceRequest {
@@ -55,7 +55,7 @@ impl RegisterServiceRequest {
         let id = fields.take_string("ID")?.unwrap_or_else(|| service.clone());
         let checks = parse_service_checks(take_checks(&mut fields)?, &service, &id)?;
         // An ACL token. The host has authenticated the request by its header.
-        fields.skip(&["Token"]);
+        fields.skip_fields(&["Token"]);
         let (registration, mut more) = parse_registration(fields, &caller.address.to_string())?;
         more.insert(CALLER.to_owned(), json!(caller.node));
         more.insert(MACHINE_FIELD.to_owned(), json!(caller.machine_for(&registration.address)));
@@ -64,8 +64,8 @@ impl RegisterServiceRequest {
 
     /// Whether an entry with the same ID is an earlier registration of this service, not that of another machine.
     fn replaces(&self, caller: &CallerMachine, before: &Registration, fields: &Map<String, Value>) -> bool {
-        let host = machine_at(&self.registration.address);
-        caller.owns(fields) || (host != NODE && host == machine_at(&before.address))
+        let host = machine_name_for_host(&self.registration.address);
+        caller.owns(fields) || (host != NODE && host == machine_name_for_host(&before.address))
     }
 
     /// Registers the instance under its ID; false if that is another machine's. With `is_id_taken` it creates none.
@@ -135,7 +135,7 @@ async fn register_service(
     let qualified_id = qualified_instance_name(&caller.node, id);
     let has_own_node = state
         .registry
-        .program(service, &qualified_id)
+        .instance_with_health(service, &qualified_id)
         .await?
         .is_some_and(|found| has_node_and_id(&found.more, &caller.node, id));
     let instance = if !has_own_node && request.write_under_id(&state, &caller, !foreign.is_empty()).await? {
@@ -158,7 +158,7 @@ async fn register_service(
     for check in checks {
         remove_duplicate_checks(&state, &caller, subject, &machine, &check.name).await?;
     }
-    if replaces_checks && let Some(program) = state.registry.program(service, instance).await? {
+    if replaces_checks && let Some(program) = state.registry.instance_with_health(service, instance).await? {
         for name in program.checks.keys().filter(|name| checks.iter().all(|check| check.name != **name)) {
             state.registry.remove_check(subject, name).await?;
         }

@@ -10,7 +10,7 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use serde_json::{Map, Value};
 use service_host::{Host, HttpPeer};
-use service_registry::{MACHINE_FIELD, machine_at, without_brackets};
+use service_registry::{MACHINE_FIELD, machine_name_for_host, without_brackets};
 use std::net::IpAddr;
 use tokio::net::lookup_host;
 use tokio::sync::OnceCell;
@@ -42,7 +42,7 @@ impl FromRequestParts<ConsulApiState> for CallerMachine {
     async fn from_request_parts(parts: &mut Parts, state: &ConsulApiState) -> Result<Self, ConsulApiError> {
         let visitor = parts.extensions.get::<HttpPeer>().expect("the host names the peer of each request");
         let address = visitor.peer.ip().to_canonical();
-        let mut node = machine_at(&address.to_string());
+        let mut node = machine_name_for_host(&address.to_string());
         if node == NODE {
             let own = state.host.shared::<LocalMachineName>();
             node.clone_from(own.0.get_or_try_init(|| resolve_local_machine(&state.host)).await?);
@@ -55,7 +55,8 @@ impl CallerMachine {
     /// The machine of a service that this caller registers at `address`. An IP address identifies it, so that one tool can
     /// register the services of many machines. `localhost` and host names do not, and stand for the caller's.
     pub(crate) fn machine_for(&self, address: &str) -> String {
-        let (machine, is_name) = (machine_at(address), without_brackets(address).parse::<IpAddr>().is_err());
+        let (machine, is_name) =
+            (machine_name_for_host(address), without_brackets(address).parse::<IpAddr>().is_err());
         if machine == NODE || (is_name && self.node != NODE) { self.node.clone() } else { machine }
     }
 
@@ -77,7 +78,8 @@ async fn resolve_local_machine(host: &Host) -> Result<String, ConsulApiError> {
     let resolved = lookup_host(&listed.http).await.into_iter().flatten().map(|address| address.ip());
     // `IpAddr` sorts IPv4 first.
     let address = resolved.filter(|address| !address.is_loopback()).min();
-    Ok(address.map_or_else(|| machine_at(name), |address| machine_at(&address.to_string())))
+    Ok(address
+        .map_or_else(|| machine_name_for_host(name), |address| machine_name_for_host(&address.to_string())))
 }
 
 #[cfg(test)]
@@ -87,8 +89,10 @@ mod tests {
     /// A service runs at its IP address; at `localhost` or a host name it runs on the machine that registers it, if that is known.
     #[test]
     fn a_service_is_on_the_machine_at_its_address() {
-        let caller =
-            |address: &str| CallerMachine { node: machine_at(address), address: address.parse().unwrap() };
+        let caller = |address: &str| CallerMachine {
+            node: machine_name_for_host(address),
+            address: address.parse().unwrap(),
+        };
         let addresses = ["10.0.0.2", "[fd00::2]", "127.0.0.1", "db"];
         assert_eq!(
             addresses.map(|address| caller("10.0.0.1").machine_for(address)),

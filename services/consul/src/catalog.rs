@@ -6,7 +6,7 @@ use crate::health::{
     query_service_instances,
 };
 use crate::query::ConsulQueryParams;
-use crate::response::{ConsulApiError, IndexedResponse};
+use crate::response::{BlockingQueryResponse, ConsulApiError};
 use crate::rows::{
     DATACENTER, agent_service_row, catalog_service_row, consul_node_name, find_node_name, index_rows_by,
     node_names, node_row,
@@ -40,7 +40,7 @@ async fn list_nodes(
     visitor: HttpPeer,
     caller: CallerMachine,
     asked: ConsulQueryParams,
-) -> Result<IndexedResponse, ConsulApiError> {
+) -> Result<BlockingQueryResponse, ConsulApiError> {
     let tell = |known: &RegistrySnapshot| {
         let mut names: Vec<&str> = node_names(known)
             .filter(|name| matches_node_meta(&asked, name, known) && !is_for_peer(&asked))
@@ -59,7 +59,7 @@ async fn list_services(
     state: ConsulApiState,
     visitor: HttpPeer,
     asked: ConsulQueryParams,
-) -> Result<IndexedResponse, ConsulApiError> {
+) -> Result<BlockingQueryResponse, ConsulApiError> {
     let tell = |known: &RegistrySnapshot| {
         let programs = known.programs.iter().filter(|program| matches_query(&asked, program, known));
         let rows = programs.map(|program| catalog_service_row(program, known, visitor.local.ip()));
@@ -86,7 +86,7 @@ async fn list_service_instances(
     caller: CallerMachine,
     Path(service): Path<String>,
     asked: ConsulQueryParams,
-) -> Result<IndexedResponse, ConsulApiError> {
+) -> Result<BlockingQueryResponse, ConsulApiError> {
     let row = |program: &InstanceWithHealth, known: &RegistrySnapshot| {
         vec![catalog_service_row(program, known, visitor.local.ip())]
     };
@@ -111,7 +111,7 @@ async fn get_node(
     visitor: HttpPeer,
     Path(name): Path<String>,
     asked: ConsulQueryParams,
-) -> Result<IndexedResponse, ConsulApiError> {
+) -> Result<BlockingQueryResponse, ConsulApiError> {
     let tell = |known: &RegistrySnapshot| {
         let shown = node_with_services(&asked, &name, known, visitor.local.ip())?;
         Ok(shown.map_or(
@@ -127,7 +127,7 @@ async fn list_node_services(
     visitor: HttpPeer,
     Path(name): Path<String>,
     asked: ConsulQueryParams,
-) -> Result<IndexedResponse, ConsulApiError> {
+) -> Result<BlockingQueryResponse, ConsulApiError> {
     let tell = |known: &RegistrySnapshot| {
         let shown = node_with_services(&asked, &name, known, visitor.local.ip())?;
         let (node, services) = shown.unzip();

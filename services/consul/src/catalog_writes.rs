@@ -19,7 +19,7 @@ use axum::body::Bytes;
 use serde_json::{Map, Value, json};
 use service_host::ListenerRoutes;
 use service_registry::{
-    CheckSpec, CheckSubject, InstanceWithHealth, Registration, RegistrySnapshot, without_brackets,
+    CheckRegistration, CheckSubject, InstanceWithHealth, Registration, RegistrySnapshot, without_brackets,
 };
 
 pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
@@ -44,7 +44,7 @@ impl CatalogServiceRegistration {
         let id = fields.take_string("ID")?.unwrap_or_else(|| name.clone());
         take_datacenter(&mut fields)?;
         // A client may send back what it has read.
-        fields.skip(&["CreateIndex", "ModifyIndex", "ContentHash"]);
+        fields.skip_fields(&["CreateIndex", "ModifyIndex", "ContentHash"]);
         let (registration, mut more) = parse_registration(fields, node_address)?;
         more.insert(AT_NODE.to_owned(), json!(node));
         more.insert(ID.to_owned(), json!(id));
@@ -56,7 +56,7 @@ impl CatalogServiceRegistration {
         &self,
         state: &ConsulApiState,
         node: &str,
-        checks: &[CheckSpec],
+        checks: &[CheckRegistration],
     ) -> Result<(), ConsulApiError> {
         let Self { name, id, registration, more } = self;
         let instance = qualified_instance_name(node, id);
@@ -121,13 +121,13 @@ async fn catalog_register(state: ConsulApiState, body: Bytes) -> Result<Json<boo
     // A service appears after the checks of its node, and together with its own.
     let (own, others): (Vec<_>, Vec<_>) =
         placed.iter().partition(|(place, _)| Some(place) == own_place.as_ref());
-    for (place, CheckSpec { name, check, finding, more, .. }) in others {
+    for (place, CheckRegistration { name, check, finding, more, .. }) in others {
         if !state.registry.ensure_check(place.subject(), name, check, finding.clone(), more.clone()).await? {
             return Err(missing_service_error(&place.from_instance));
         }
     }
     if let Some(service) = &service {
-        let own: Vec<CheckSpec> = own.into_iter().map(|(_, spec)| spec.clone()).collect();
+        let own: Vec<CheckRegistration> = own.into_iter().map(|(_, spec)| spec.clone()).collect();
         service.write(&state, &node, &own).await?;
     }
     // Registering again is how a catalog check gets a new status.
@@ -183,7 +183,7 @@ async fn catalog_deregister(
     let (node, service, check) =
         (take_node(&mut fields)?, fields.take_string("ServiceID")?, fields.take_string("CheckID")?);
     // Obsolete, but Go's client sends it.
-    fields.skip(&["Address"]);
+    fields.skip_fields(&["Address"]);
     fields.reject_unknown()?;
     let known = state.read_registry(RegistryQueryScope::All).await?;
     let node = find_node_name(&known, &node).unwrap_or(&node);
@@ -221,7 +221,7 @@ fn take_node(fields: &mut JsonBodyFields) -> Result<String, ConsulApiError> {
     take_datacenter(fields)?;
     take_tenancy(fields)?;
     // ACL tokens. The host has authenticated the request by its header.
-    fields.skip(&["Token", "WriteRequest"]);
+    fields.skip_fields(&["Token", "WriteRequest"]);
     fields.take_string("Node")?.ok_or_else(|| ConsulApiError::bad_request("Must provide node"))
 }
 

@@ -45,7 +45,7 @@ fn validate_common_params(asked: &ConsulQueryParams, headers: &HeaderMap) -> Res
     for (parameter, header, _) in TENANCY {
         // The wildcard selects all that exist.
         let is_served = |name: &[u8]| is_default_tenant(name) || name == b"*";
-        if !asked.all(parameter).all(|name| is_served(name.as_bytes())) {
+        if !asked.get_all(parameter).all(|name| is_served(name.as_bytes())) {
             return Err(ConsulApiError::unsupported("parameter", parameter));
         }
         if !headers.get_all(header).iter().all(|name| is_served(name.as_bytes())) {

@@ -2,7 +2,7 @@
 
 use crate::caller::CallerMachine;
 use crate::query::ConsulQueryParams;
-use crate::response::{ConsulApiError, IndexedResponse};
+use crate::response::{BlockingQueryResponse, ConsulApiError};
 use crate::rows::{
     NODE, agent_service_row, consul_node_name, find_node_name, instance_check_rows, machine_check_rows,
     node_check_rows, node_names, node_row,
@@ -27,7 +27,7 @@ pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
 pub(crate) async fn empty_mesh_list(
     state: ConsulApiState,
     asked: ConsulQueryParams,
-) -> Result<IndexedResponse, ConsulApiError> {
+) -> Result<BlockingQueryResponse, ConsulApiError> {
     asked.filter()?;
     state.query_registry(&asked, RegistryQueryScope::Service("connect"), |_| Ok(json!([]))).await
 }
@@ -74,7 +74,7 @@ pub(crate) async fn query_service_instances(
     (asked, caller): (&ConsulQueryParams, &CallerMachine),
     service: &str,
     rows_of: impl Fn(&InstanceWithHealth, &RegistrySnapshot) -> Vec<Value>,
-) -> Result<IndexedResponse, ConsulApiError> {
+) -> Result<BlockingQueryResponse, ConsulApiError> {
     let has_other_spelling = state.catalogue.service_spellings(service).iter().any(|name| name != service);
     let (of, name) = (
         if has_other_spelling { RegistryQueryScope::All } else { RegistryQueryScope::Service(service) },
@@ -101,14 +101,14 @@ pub(crate) fn matches_query(
 ) -> bool {
     let tags = &program.instance.registration.tags;
     let has_tag = |wanted: &str| tags.iter().any(|tag| tag.to_lowercase() == wanted.to_lowercase());
-    asked.all("tag").filter(|tag| !tag.is_empty()).all(has_tag)
+    asked.get_all("tag").filter(|tag| !tag.is_empty()).all(has_tag)
         && matches_node_meta(asked, consul_node_name(program), known)
         && !is_for_peer(asked)
 }
 
 /// Whether a node has the requested metadata.
 pub(crate) fn matches_node_meta(asked: &ConsulQueryParams, node: &str, known: &RegistrySnapshot) -> bool {
-    asked.all("node-meta").all(|wanted| {
+    asked.get_all("node-meta").all(|wanted| {
         let (name, value) = wanted.split_once(':').unwrap_or((wanted, ""));
         let meta = known.machines.get(node).and_then(|machine| machine.more.get("Meta"));
         meta.is_some_and(|meta| meta[name] == value)
@@ -121,7 +121,7 @@ async fn service_health(
     caller: CallerMachine,
     Path(service): Path<String>,
     asked: ConsulQueryParams,
-) -> Result<IndexedResponse, ConsulApiError> {
+) -> Result<BlockingQueryResponse, ConsulApiError> {
     let only_passing = parse_bool_param(&asked, "passing")?;
     let entry = |program: &InstanceWithHealth, known: &RegistrySnapshot| {
         if only_passing && program.health != HealthStatus::Passing {
@@ -140,7 +140,7 @@ async fn list_service_checks(
     caller: CallerMachine,
     Path(service): Path<String>,
     asked: ConsulQueryParams,
-) -> Result<IndexedResponse, ConsulApiError> {
+) -> Result<BlockingQueryResponse, ConsulApiError> {
     query_service_instances(&state, (&asked, &caller), &service, |program, _| {
         instance_check_rows(program).collect()
     })
@@ -167,7 +167,7 @@ async fn list_checks_in_state(
     caller: CallerMachine,
     Path(status): Path<String>,
     asked: ConsulQueryParams,
-) -> Result<IndexedResponse, ConsulApiError> {
+) -> Result<BlockingQueryResponse, ConsulApiError> {
     if !matches!(status.as_str(), "any" | "passing" | "warning" | "critical" | "unknown" | "maintenance") {
         return Err(ConsulApiError::bad_request(format!("no state of a check: {status}")));
     }
@@ -187,7 +187,7 @@ async fn list_node_checks(
     caller: CallerMachine,
     Path(name): Path<String>,
     asked: ConsulQueryParams,
-) -> Result<IndexedResponse, ConsulApiError> {
+) -> Result<BlockingQueryResponse, ConsulApiError> {
     let tell = |known: &RegistrySnapshot| {
         let name = find_node_name(known, &name);
         let mut rows = checks_on_nodes(&asked, known, |node| Some(node) == name);

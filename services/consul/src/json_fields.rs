@@ -99,7 +99,7 @@ impl JsonBodyFields {
     }
 
     /// Takes fields that have no effect in Consul either.
-    pub(crate) fn skip(&mut self, names: &[&str]) {
+    pub(crate) fn skip_fields(&mut self, names: &[&str]) {
         names.iter().for_each(|name| drop(self.take_value(name)));
     }
 

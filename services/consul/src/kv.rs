@@ -2,7 +2,7 @@
 
 use crate::json_fields::duration_to_ms;
 use crate::kv_entry::{ConsulKvEntry, REMOVALS, get_entry, list_entries, storage_key};
-use crate::kv_ops::{KvOperation, KvVerb, OpError, execute};
+use crate::kv_ops::{KvOpError, KvOperation, KvVerb, execute};
 use crate::query::ConsulQueryParams;
 use crate::response::{ConsulApiError, index_headers};
 use crate::state::ConsulApiState;
@@ -38,7 +38,7 @@ pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
             .route(&format!("PUT {root}"), async || missing_key_error(), "Refused: the key is missing")
             .route(&format!("DELETE {root}"), delete_all_keys, "Delete all keys");
     }
-    routes.map(|router| router.layer(DefaultBodyLimit::max(VALUE_BYTES_MAX)))
+    routes.map_router(|router| router.layer(DefaultBodyLimit::max(VALUE_BYTES_MAX)))
 }
 
 /// The revision of the last removal.
@@ -138,7 +138,9 @@ fn kv_response_body(entries: Vec<(String, ConsulKvEntry)>, key: &str, asked: &Co
             ];
             (headers, entry.value.clone()).into_response()
         }
-        Some(_) => Json(Vec::from_iter(entries.iter().map(|(name, entry)| entry.row(name)))).into_response(),
+        Some(_) => {
+            Json(Vec::from_iter(entries.iter().map(|(name, entry)| entry.to_json_row(name)))).into_response()
+        }
     }
 }
 
@@ -187,8 +189,8 @@ async fn execute_single_op(
 ) -> Result<Json<bool>, ConsulApiError> {
     match execute(&state.kv_client(), &state.retries, &[operation]).await?.errors.pop() {
         None => Ok(Json(true)),
-        Some((_, OpError::Conflict(_))) => Ok(Json(false)),
-        Some((_, OpError::Invalid(why))) => Err(ConsulApiError::internal(why)),
+        Some((_, KvOpError::Conflict(_))) => Ok(Json(false)),
+        Some((_, KvOpError::Invalid(why))) => Err(ConsulApiError::internal(why)),
     }
 }
 

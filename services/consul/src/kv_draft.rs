@@ -1,9 +1,9 @@
 //! A Consul transaction's view of the keys: its reads from the cluster, overlaid with its own writes.
 
 use crate::kv_entry::{ConsulKvEntry, KvMetadata, REMOVALS, get_entry, list_entries, storage_key};
-use crate::locks::{delay_key, held_key, is_delay_over};
+use crate::locks::{held_lock_key, is_delay_over, lock_delay_key};
 use crate::response::ConsulApiError;
-use crate::session_record::{ReleasePolicy, get_session, session_key};
+use crate::session_record::{LockReleasePolicy, get_session, session_key};
 use axum::http::StatusCode;
 use bytes::Bytes;
 use client::{Client, Transaction, Value, WritePrecondition};
@@ -16,27 +16,27 @@ const CREATIONS: &str = "{consul}/creations";
 const KEYS_MAX: usize = 500;
 
 /// See the module.
-pub(crate) struct TxnDraft<'a> {
+pub(crate) struct TxnReadWriteSet<'a> {
     keys: &'a Client,
-    slots: BTreeMap<String, DraftEntry>,
+    slots: BTreeMap<String, TxnKeyState>,
     /// The release policies of the live sessions that were read.
-    sessions: BTreeMap<String, ReleasePolicy>,
+    sessions: BTreeMap<String, LockReleasePolicy>,
     /// Conditions on the reads outside `slots`, by storage key.
     conditions: BTreeMap<String, WritePrecondition>,
 }
 
-struct DraftEntry {
+struct TxnKeyState {
     stored: Option<ConsulKvEntry>,
-    /// Equal to `stored` until an operation changes it; then `None` or [unstored](ConsulKvEntry::unstored).
+    /// Equal to `stored` until an operation changes it; then `None` or [unstored](ConsulKvEntry::new_unstored).
     current: Option<ConsulKvEntry>,
 }
 
-impl<'a> TxnDraft<'a> {
+impl<'a> TxnReadWriteSet<'a> {
     pub(crate) fn new(keys: &'a Client) -> Self {
         Self { keys, slots: BTreeMap::new(), sessions: BTreeMap::new(), conditions: BTreeMap::new() }
     }
 
-    pub(crate) fn keys(&self) -> &'a Client {
+    pub(crate) fn kv_client(&self) -> &'a Client {
         self.keys
     }
 
@@ -61,7 +61,7 @@ impl<'a> TxnDraft<'a> {
     }
 
     fn track_read(&mut self, key: String, stored: Option<ConsulKvEntry>) -> Result<(), ConsulApiError> {
-        self.slots.entry(key).or_insert_with(|| DraftEntry { current: stored.clone(), stored });
+        self.slots.entry(key).or_insert_with(|| TxnKeyState { current: stored.clone(), stored });
         if self.slots.len() > KEYS_MAX {
             let why = format!("a transaction reads or writes at most {KEYS_MAX} keys, its trees included");
             return Err(ConsulApiError::new(StatusCode::PAYLOAD_TOO_LARGE, why));
@@ -71,20 +71,20 @@ impl<'a> TxnDraft<'a> {
 
     /// Sets a key that was read. As in Consul, a write that changes nothing keeps the key's index.
     pub(crate) fn put(&mut self, key: &str, about: KvMetadata, value: Bytes) -> ConsulKvEntry {
-        let current = &mut self.slot(key).current;
+        let current = &mut self.key_state_mut(key).current;
         let is_same = |old: &ConsulKvEntry| {
             old.value == value && KvMetadata { created: old.create_index(), ..old.metadata.clone() } == about
         };
         let kept = current.take().filter(is_same);
-        current.insert(kept.unwrap_or_else(|| ConsulKvEntry::unstored(about, value))).clone()
+        current.insert(kept.unwrap_or_else(|| ConsulKvEntry::new_unstored(about, value))).clone()
     }
 
     /// Deletes a key that was read.
     pub(crate) fn delete(&mut self, key: &str) {
-        self.slot(key).current = None;
+        self.key_state_mut(key).current = None;
     }
 
-    fn slot(&mut self, key: &str) -> &mut DraftEntry {
+    fn key_state_mut(&mut self, key: &str) -> &mut TxnKeyState {
         self.slots.get_mut(key).expect("an operation reads a key before it changes it")
     }
 
@@ -100,7 +100,7 @@ impl<'a> TxnDraft<'a> {
 
     /// Whether a key is in its lock delay.
     pub(crate) async fn is_in_lock_delay(&mut self, key: &str) -> Result<bool, ConsulApiError> {
-        let Some(delay) = self.read_guarded(delay_key(key)).await? else { return Ok(false) };
+        let Some(delay) = self.read_guarded(lock_delay_key(key)).await? else { return Ok(false) };
         Ok(!is_delay_over(self.keys, &delay.bytes).await?)
     }
 
@@ -145,15 +145,15 @@ impl<'a> TxnDraft<'a> {
         &self,
         mut write: Transaction,
         key: &str,
-        DraftEntry { stored, current }: &DraftEntry,
+        TxnKeyState { stored, current }: &TxnKeyState,
     ) -> Transaction {
         let [before, after] = [stored, current].map(|entry| entry.as_ref()?.metadata.session.as_deref());
         if let Some(id) = before.filter(|_| before != after) {
-            write = write.delete(held_key(id, key));
+            write = write.delete(held_lock_key(id, key));
         }
         if let Some(id) = after.filter(|_| before != after) {
             let terms = serde_json::to_vec(&self.sessions[id]).expect("numbers are always JSON");
-            write = write.put(held_key(id, key), terms);
+            write = write.put(held_lock_key(id, key), terms);
         }
         match current {
             Some(entry) => write.put(storage_key(key), entry.metadata.encode_with_value(&entry.value)),

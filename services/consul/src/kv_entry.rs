@@ -53,7 +53,7 @@ impl ConsulKvEntry {
     }
 
     /// An entry that a transaction is about to store. It has no revision yet.
-    pub(crate) fn unstored(about: KvMetadata, value: Bytes) -> Self {
+    pub(crate) fn new_unstored(about: KvMetadata, value: Bytes) -> Self {
         Self { metadata: about, value, version: Version(0), revision: Revision(0) }
     }
 
@@ -74,7 +74,7 @@ impl ConsulKvEntry {
         })
     }
 
-    pub(crate) fn row(&self, key: &str) -> Value {
+    pub(crate) fn to_json_row(&self, key: &str) -> Value {
         let KvMetadata { flags, locks, session, .. } = &self.metadata;
         let value = (!self.value.is_empty()).then(|| STANDARD.encode(&self.value));
         let mut row = json!({
@@ -153,7 +153,7 @@ mod tests {
         assert_eq!(&bytes[..], b"{\"flags\":7,\"created\":0,\"locks\":0,\"session\":\"s\"}\na\nb");
         let entry = ConsulKvEntry::decode(&bytes, Version(1), Revision(9)).unwrap();
         assert_eq!((&entry.metadata, &entry.value[..], entry.create_index()), (&about, &b"a\nb"[..], 9));
-        assert_eq!(entry.row("k")["Value"], "YQpi");
+        assert_eq!(entry.to_json_row("k")["Value"], "YQpi");
         assert!(ConsulKvEntry::decode(&Bytes::from_static(b"plain"), Version(1), Revision(9)).is_err());
     }
 

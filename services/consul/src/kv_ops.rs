@@ -1,13 +1,13 @@
 //! Operations on Consul's keys, alone or as one transaction. `/v1/kv` and `/v1/txn` share these rules.
 //!
-//! The operations run in order against a [`TxnDraft`], which reads what they need. Its commit is conditional on all of these reads;
+//! The operations run in order against a [`TxnReadWriteSet`], which reads what they need. Its commit is conditional on all of these reads;
 //! if one has changed, the operations run again.
 
-use crate::kv_draft::TxnDraft;
+use crate::kv_draft::TxnReadWriteSet;
 use crate::kv_entry::{ConsulKvEntry, KvMetadata, is_committed};
-use crate::locks::EndedSession;
+use crate::locks::EndedSessionReleaser;
 use crate::response::ConsulApiError;
-use crate::retry_queues::RetryQueues;
+use crate::retry_queues::WriteRetryQueues;
 use bytes::Bytes;
 use client::Client;
 use serde::Deserialize;
@@ -50,7 +50,7 @@ pub(crate) struct KvOperation {
 
 /// Why an operation failed. The texts are Consul's, which clients such as Vault match.
 #[derive(Debug)]
-pub(crate) enum OpError {
+pub(crate) enum KvOpError {
     /// Its condition does not hold; `/v1/kv` answers `false`.
     Conflict(String),
     /// It cannot succeed; `/v1/kv` answers 500.
@@ -59,28 +59,28 @@ pub(crate) enum OpError {
 
 /// A key as an operation left it.
 #[derive(Debug)]
-pub(crate) struct OpResult {
+pub(crate) struct KvOpResult {
     pub(crate) key: String,
     pub(crate) entry: ConsulKvEntry,
 }
 
 /// The result of a list of operations. If there are errors, nothing was written.
-pub(crate) struct TxnOutcome<'a> {
-    pub(crate) results: Vec<OpResult>,
+pub(crate) struct KvTxnOutcome<'a> {
+    pub(crate) results: Vec<KvOpResult>,
     /// With the position of the operation.
-    pub(crate) errors: Vec<(usize, OpError)>,
-    pub(crate) draft: TxnDraft<'a>,
+    pub(crate) errors: Vec<(usize, KvOpError)>,
+    pub(crate) draft: TxnReadWriteSet<'a>,
 }
 
 /// Why an operation ended early.
-enum OpAbort {
-    Failed(OpError),
+enum KvOpAbortReason {
+    Failed(KvOpError),
     /// The draft is out of date.
     Retry,
     Refused(ConsulApiError),
 }
 
-impl From<ConsulApiError> for OpAbort {
+impl From<ConsulApiError> for KvOpAbortReason {
     fn from(refusal: ConsulApiError) -> Self {
         Self::Refused(refusal)
     }
@@ -89,9 +89,9 @@ impl From<ConsulApiError> for OpAbort {
 /// Applies all operations or none.
 pub(crate) async fn execute<'a>(
     keys: &'a Client,
-    retries: &RetryQueues,
+    retries: &WriteRetryQueues,
     operations: &[KvOperation],
-) -> Result<TxnOutcome<'a>, ConsulApiError> {
+) -> Result<KvTxnOutcome<'a>, ConsulApiError> {
     // After a commit with an unknown outcome, other operations would mistake their own write for a conflict.
     let is_idempotent =
         matches!(operations, [KvOperation { verb: KvVerb::Set | KvVerb::Delete | KvVerb::Lock, .. }]);
@@ -125,54 +125,55 @@ pub(crate) async fn execute<'a>(
 async fn try_operations<'a>(
     keys: &'a Client,
     operations: &[KvOperation],
-) -> Result<Option<TxnOutcome<'a>>, ConsulApiError> {
-    let mut outcome = TxnOutcome { results: Vec::new(), errors: Vec::new(), draft: TxnDraft::new(keys) };
+) -> Result<Option<KvTxnOutcome<'a>>, ConsulApiError> {
+    let mut outcome =
+        KvTxnOutcome { results: Vec::new(), errors: Vec::new(), draft: TxnReadWriteSet::new(keys) };
     for (position, operation) in operations.iter().enumerate() {
         match operation.apply(&mut outcome.draft).await {
             Ok(results) => outcome.results.extend(results),
-            Err(OpAbort::Failed(error)) => outcome.errors.push((position, error)),
-            Err(OpAbort::Retry) => return Ok(None),
-            Err(OpAbort::Refused(refusal)) => return Err(refusal),
+            Err(KvOpAbortReason::Failed(error)) => outcome.errors.push((position, error)),
+            Err(KvOpAbortReason::Retry) => return Ok(None),
+            Err(KvOpAbortReason::Refused(refusal)) => return Err(refusal),
         }
     }
     Ok(Some(outcome))
 }
 
 impl KvOperation {
-    async fn apply(&self, draft: &mut TxnDraft<'_>) -> Result<Vec<OpResult>, OpAbort> {
+    async fn apply(&self, draft: &mut TxnReadWriteSet<'_>) -> Result<Vec<KvOpResult>, KvOpAbortReason> {
         let key = &self.key;
         if matches!(self.verb, KvVerb::GetTree | KvVerb::DeleteTree) {
             let mut tree = draft.read_tree(key).await?;
             if self.verb == KvVerb::DeleteTree {
                 tree.drain(..).for_each(|(key, _)| draft.delete(&key));
             }
-            return Ok(tree.into_iter().map(|(key, entry)| OpResult { key, entry }).collect());
+            return Ok(tree.into_iter().map(|(key, entry)| KvOpResult { key, entry }).collect());
         }
         if key.is_empty() {
-            return Err(OpAbort::Failed(OpError::Invalid("Must provide key".to_owned())));
+            return Err(KvOpAbortReason::Failed(KvOpError::Invalid("Must provide key".to_owned())));
         }
         let found = draft.get(key).await?;
         if let Some(holder) = found.as_ref().and_then(|entry| entry.metadata.session.as_deref())
             && !draft.has_session(holder).await?
         {
             // The sweeper may be late, and an ended session must neither fence a write nor delete a later value.
-            EndedSession::new(draft.keys(), holder).release(key).await?;
-            return Err(OpAbort::Retry);
+            EndedSessionReleaser::new(draft.kv_client(), holder).release_key(key).await?;
+            return Err(KvOpAbortReason::Retry);
         }
         let mut entry = self.apply_to(found, draft).await?;
         if let Some(entry) = entry.as_mut().filter(|_| !matches!(self.verb, KvVerb::Get | KvVerb::GetOrEmpty))
         {
             entry.value = Bytes::new();
         }
-        Ok(Vec::from_iter(entry.map(|entry| OpResult { key: key.clone(), entry })))
+        Ok(Vec::from_iter(entry.map(|entry| KvOpResult { key: key.clone(), entry })))
     }
 
     /// Applies a verb for one key, and returns the entry for the reply.
     async fn apply_to(
         &self,
         found: Option<ConsulKvEntry>,
-        draft: &mut TxnDraft<'_>,
-    ) -> Result<Option<ConsulKvEntry>, OpAbort> {
+        draft: &mut TxnReadWriteSet<'_>,
+    ) -> Result<Option<ConsulKvEntry>, KvOpAbortReason> {
         let Self { key, index, session, .. } = self;
         let has_index = found.as_ref().is_some_and(|entry| *index > 0 && entry.revision.0 == *index);
         match (self.verb, found) {
@@ -182,7 +183,7 @@ impl KvOperation {
             }
             (KvVerb::Cas, _) => conflict_error(format!("failed to set key {key:?}, index is stale")),
             (KvVerb::Lock | KvVerb::Unlock, _) if session.is_empty() => {
-                Err(OpAbort::Failed(OpError::Invalid("missing session".to_owned())))
+                Err(KvOpAbortReason::Failed(KvOpError::Invalid("missing session".to_owned())))
             }
             (KvVerb::Lock, found) => self.lock(inherited_metadata(found.as_ref()), draft).await.map(Some),
             (KvVerb::Unlock, found) => self.unlock(inherited_metadata(found.as_ref()), draft).map(Some),
@@ -195,7 +196,7 @@ impl KvOperation {
             }
             (KvVerb::Get, None) => conflict_error(format!("key {key:?} doesn't exist")),
             (KvVerb::GetOrEmpty, None) => {
-                Ok(Some(ConsulKvEntry::unstored(KvMetadata::default(), Bytes::new())))
+                Ok(Some(ConsulKvEntry::new_unstored(KvMetadata::default(), Bytes::new())))
             }
             (KvVerb::CheckNotExists, Some(_)) => conflict_error(format!("key {key:?} exists")),
             (KvVerb::CheckIndex, None) => {
@@ -223,14 +224,18 @@ impl KvOperation {
         }
     }
 
-    fn store(&self, about: KvMetadata, draft: &mut TxnDraft<'_>) -> ConsulKvEntry {
+    fn store(&self, about: KvMetadata, draft: &mut TxnReadWriteSet<'_>) -> ConsulKvEntry {
         draft.put(&self.key, KvMetadata { flags: self.flags, ..about }, self.value.clone())
     }
 
-    async fn lock(&self, mut about: KvMetadata, draft: &mut TxnDraft<'_>) -> Result<ConsulKvEntry, OpAbort> {
+    async fn lock(
+        &self,
+        mut about: KvMetadata,
+        draft: &mut TxnReadWriteSet<'_>,
+    ) -> Result<ConsulKvEntry, KvOpAbortReason> {
         let Self { key, session, .. } = self;
         if !draft.has_session(session).await? {
-            return Err(OpAbort::Failed(OpError::Invalid(format!("invalid session {session:?}"))));
+            return Err(KvOpAbortReason::Failed(KvOpError::Invalid(format!("invalid session {session:?}"))));
         }
         match &about.session {
             Some(holder) if holder == session => {}
@@ -243,7 +248,11 @@ impl KvOperation {
         Ok(self.store(about, draft))
     }
 
-    fn unlock(&self, about: KvMetadata, draft: &mut TxnDraft<'_>) -> Result<ConsulKvEntry, OpAbort> {
+    fn unlock(
+        &self,
+        about: KvMetadata,
+        draft: &mut TxnReadWriteSet<'_>,
+    ) -> Result<ConsulKvEntry, KvOpAbortReason> {
         let Self { key, session, .. } = self;
         if about.session.as_ref() != Some(session) {
             return conflict_error(format!(
@@ -261,6 +270,6 @@ fn inherited_metadata(found: Option<&ConsulKvEntry>) -> KvMetadata {
         .unwrap_or_default()
 }
 
-fn conflict_error<T>(why: String) -> Result<T, OpAbort> {
-    Err(OpAbort::Failed(OpError::Conflict(why)))
+fn conflict_error<T>(why: String) -> Result<T, KvOpAbortReason> {
+    Err(KvOpAbortReason::Failed(KvOpError::Conflict(why)))
 }

@@ -92,7 +92,7 @@ impl Service for Consul {
         Parts::new()
             .task(Task::on_every_node("follow", follow))
             // The watch resumes from its token and decides nothing; a restart would wake every blocking query.
-            .task(Task::on_every_node("watch", watch).surviving_pauses())
+            .task(Task::on_every_node("watch", watch).survive_pauses())
             .task(Task::on_one_node("sessions", sweep))
             .door(Listener::documented_http("http", Right::Write, routes(state)))
     }
@@ -110,7 +110,7 @@ fn routes(state: ConsulApiState) -> ListenerRoutes<()> {
         .merge(sessions::routes())
         .merge(status::routes())
         .merge(txn::routes())
-        .map(|router| {
+        .map_router(|router| {
             router
                 .layer(from_fn(common_params::apply_common_params))
                 .fallback_service(unknown)

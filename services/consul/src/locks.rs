@@ -5,24 +5,24 @@
 
 use crate::kv_entry::{ConsulKvEntry, KvMetadata, add_delete, get_entry, is_committed, storage_key};
 use crate::response::ConsulApiError;
-use crate::session_record::{ReleasePolicy, get_session};
+use crate::session_record::{LockReleasePolicy, get_session};
 use client::{Client, Range};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// One key per lock that a session holds, under the session's id, with its [`ReleasePolicy`].
+/// One key per lock that a session holds, under the session's id, with its [`LockReleasePolicy`].
 const HELD: &str = "{consul}/held/";
 
 /// One key per Consul key in its lock delay. The value is the delay's end in cluster time, in decimal ms. The key's own TTL
 /// only cleans up, as it can be a second late.
 const DELAYS: &str = "{consul}/delays/";
 
-pub(crate) fn held_key(id: &str, key: &str) -> String {
+pub(crate) fn held_lock_key(id: &str, key: &str) -> String {
     format!("{HELD}{id}/{key}")
 }
 
-pub(crate) fn delay_key(key: &str) -> String {
+pub(crate) fn lock_delay_key(key: &str) -> String {
     format!("{DELAYS}{key}")
 }
 
@@ -45,33 +45,33 @@ pub(crate) async fn is_delay_over(keys: &Client, stored: &[u8]) -> Result<bool, 
 }
 
 /// A session that is known to have ended.
-pub(crate) struct EndedSession<'a> {
+pub(crate) struct EndedSessionReleaser<'a> {
     keys: &'a Client,
     id: &'a str,
     /// A cluster time after the end, from which all of the session's lock delays count; read when the first needs it.
     ended_ms: Option<u64>,
 }
 
-impl<'a> EndedSession<'a> {
+impl<'a> EndedSessionReleaser<'a> {
     pub(crate) fn new(keys: &'a Client, id: &'a str) -> Self {
         Self { keys, id, ended_ms: None }
     }
 
     /// Releases all of its keys.
-    pub(crate) async fn release_all(mut self) -> Result<(), ConsulApiError> {
-        let prefix = held_key(self.id, "");
+    pub(crate) async fn release_all_keys(mut self) -> Result<(), ConsulApiError> {
+        let prefix = held_lock_key(self.id, "");
         for record in self.keys.scan(Range::prefix(&prefix)).collect(usize::MAX).await? {
-            self.release(&String::from_utf8_lossy(&record.key[prefix.len()..])).await?;
+            self.release_key(&String::from_utf8_lossy(&record.key[prefix.len()..])).await?;
         }
         Ok(())
     }
 
     /// Releases or deletes `key` if the session still holds it, and starts the lock delay.
-    pub(crate) async fn release(&mut self, key: &str) -> Result<(), ConsulApiError> {
-        let (keys, at, held) = (self.keys, storage_key(key), held_key(self.id, key));
+    pub(crate) async fn release_key(&mut self, key: &str) -> Result<(), ConsulApiError> {
+        let (keys, at, held) = (self.keys, storage_key(key), held_lock_key(self.id, key));
         loop {
             let Some(record) = keys.get(&held).await? else { return Ok(()) };
-            let ReleasePolicy { deletes, delay_ms } =
+            let LockReleasePolicy { deletes, delay_ms } =
                 serde_json::from_slice(&record.bytes).map_err(|error| {
                     ConsulApiError::internal(format!("cannot decode the release policy of {key}: {error}"))
                 })?;
@@ -88,8 +88,11 @@ impl<'a> EndedSession<'a> {
                 };
                 if delay_ms > 0 {
                     let end_ms = self.ended_ms().await? + delay_ms;
-                    write =
-                        write.put_for(delay_key(key), end_ms.to_string(), Duration::from_millis(delay_ms));
+                    write = write.put_for(
+                        lock_delay_key(key),
+                        end_ms.to_string(),
+                        Duration::from_millis(delay_ms),
+                    );
                 }
             }
             if is_committed(write.commit().await, true)? {
@@ -116,7 +119,7 @@ pub(crate) async fn release_orphaned_locks(
         let Some((id, key)) = name.split_once('/') else { continue };
         // A session created after the listing is missing from it.
         if !alive.contains(id) && get_session(keys, id).await?.is_none() {
-            EndedSession::new(keys, id).release(key).await?;
+            EndedSessionReleaser::new(keys, id).release_key(key).await?;
         }
     }
     Ok(())

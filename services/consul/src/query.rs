@@ -46,7 +46,7 @@ impl ConsulQueryParams {
         self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    pub(crate) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+    pub(crate) fn get_all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
@@ -58,7 +58,7 @@ impl ConsulQueryParams {
     /// Rejects Consul parameters that a route does not support. Empty and default values pass, because clients send them
     /// routinely.
     pub(crate) fn reject_unsupported(&self, names: &[&str]) -> Result<(), ConsulApiError> {
-        let is_set = |name: &&&str| self.all(name).any(|value| !matches!(value, "" | "false" | "0"));
+        let is_set = |name: &&&str| self.get_all(name).any(|value| !matches!(value, "" | "false" | "0"));
         names.iter().find(is_set).map_or(Ok(()), |name| Err(ConsulApiError::unsupported("parameter", name)))
     }
 

@@ -16,12 +16,12 @@ const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact")
 
 /// A response that supports blocking queries.
 #[derive(Debug)]
-pub(crate) struct IndexedResponse {
+pub(crate) struct BlockingQueryResponse {
     pub(crate) index: u64,
     pub(crate) value: Value,
 }
 
-impl IntoResponse for IndexedResponse {
+impl IntoResponse for BlockingQueryResponse {
     fn into_response(self) -> Response {
         (index_headers(self.index, true), Json(self.value)).into_response()
     }
@@ -29,13 +29,13 @@ impl IntoResponse for IndexedResponse {
 
 /// The headers of a response that supports blocking queries.
 pub(crate) fn index_headers(index: u64, has_leader: bool) -> [(HeaderName, String); 3] {
-    let [known_leader, last_contact] = read_headers(has_leader);
+    let [known_leader, last_contact] = read_response_headers(has_leader);
     // Clients treat 0 as an error.
     [(INDEX, index.max(1).to_string()), known_leader, last_contact]
 }
 
 /// The headers of every read; Go's client fails without them.
-pub(crate) fn read_headers(has_leader: bool) -> [(HeaderName, String); 2] {
+pub(crate) fn read_response_headers(has_leader: bool) -> [(HeaderName, String); 2] {
     [(KNOWN_LEADER, has_leader.to_string()), (LAST_CONTACT, "0".into())]
 }
 

@@ -5,25 +5,25 @@ use crate::state::{ConsulApiState, RegistryQueryScope};
 use client::{Error, Transaction};
 use serde_json::Value;
 use service_registry::{
-    CheckId, CheckState, CheckSubject, HealthStatus, RegistryCache, RegistrySnapshot, SPACE,
+    CheckId, CheckSubject, GuardedCheckSnapshot, HealthStatus, RegistryCache, RegistrySnapshot, SPACE,
 };
 use std::collections::BTreeSet;
 
 /// A check as a session names it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct SessionCheck {
+pub(crate) struct SessionCheckRef {
     pub(crate) name: String,
     pub(crate) node: String,
 }
 
-/// The result of linearizable reads of a [`SessionCheck`].
+/// The result of linearizable reads of a [`SessionCheckRef`].
 pub(crate) struct SessionCheckStatus {
     /// `None` if the check exists in none of the places that were read.
     pub(crate) status: Option<HealthStatus>,
-    states: Vec<CheckState>,
+    states: Vec<GuardedCheckSnapshot>,
 }
 
-impl SessionCheck {
+impl SessionCheckRef {
     /// The agent's own check passes for as long as the cluster exists.
     pub(crate) fn always_passes(&self) -> bool {
         self.name == SERF_CHECK_ID && self.node == NODE
@@ -31,7 +31,7 @@ impl SessionCheck {
 
     /// The status in this node's catalogue, which may be stale.
     pub(crate) fn cached_status(&self, catalogue: &RegistryCache) -> Option<HealthStatus> {
-        let known = catalogue.with_check_named(&self.name);
+        let known = catalogue.snapshot_by_check_name(&self.name);
         let own = known.machines.get(&self.node).and_then(|machine| machine.checks.get(&self.name));
         let mut programs = known.programs.iter().filter(|program| consul_node_name(program) == self.node);
         let found = own.or_else(|| programs.find_map(|program| program.checks.get(&self.name)));
@@ -55,7 +55,7 @@ impl SessionCheck {
         last_seen: Option<&CheckId>,
         listing: &mut Option<RegistrySnapshot>,
     ) -> Result<SessionCheckStatus, Error> {
-        let places = self.candidate_check_ids(&state.catalogue.with_check_named(&self.name), last_seen);
+        let places = self.candidate_check_ids(&state.catalogue.snapshot_by_check_name(&self.name), last_seen);
         let reading = self.read_first_existing(state, places).await?;
         if reading.status.is_some() {
             return Ok(reading);
@@ -90,11 +90,11 @@ impl SessionCheck {
     ) -> Result<SessionCheckStatus, Error> {
         let mut states = Vec::new();
         for id in places {
-            let found = state.registry.check_state(&id).await?;
+            let found = state.registry.read_check_state(&id).await?;
             let is_at_node = found.instance_fields().is_none_or(|fields| {
                 fields.get(AT_NODE).and_then(Value::as_str).unwrap_or(NODE) == self.node
             });
-            let status = found.finding().filter(|_| is_at_node).map(|finding| finding.status);
+            let status = found.current_result().filter(|_| is_at_node).map(|finding| finding.status);
             states.push(found);
             if status.is_some() {
                 return Ok(SessionCheckStatus { status, states });
@@ -107,7 +107,9 @@ impl SessionCheck {
 impl SessionCheckStatus {
     /// Makes `transaction` conditional on what was read.
     pub(crate) fn add_conditions(&self, transaction: Transaction) -> Transaction {
-        self.states.iter().fold(transaction.space(SPACE), |transaction, state| state.guard(transaction))
+        self.states
+            .iter()
+            .fold(transaction.space(SPACE), |transaction, state| state.add_preconditions(transaction))
     }
 }
 

@@ -1,7 +1,7 @@
 //! A session as it is stored: one key, on a lease if the session has a TTL.
 
 use crate::response::ConsulApiError;
-use crate::session_checks::SessionCheck;
+use crate::session_checks::SessionCheckRef;
 use client::{Client, Range, Record};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ pub(crate) const SESSIONS: &str = "{consul}/sessions/";
 
 /// What happens to a locked key when its session ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ReleasePolicy {
+pub(crate) struct LockReleasePolicy {
     /// Whether the key is deleted instead of released.
     pub(crate) deletes: bool,
     /// The lock delay, during which no session can lock the key.
@@ -31,7 +31,7 @@ pub(crate) struct SessionRecord {
     /// The node of each check that is not at `node`: the agent keeps some on the machine that registered them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) check_nodes: BTreeMap<String, String>,
-    pub(crate) terms: ReleasePolicy,
+    pub(crate) terms: LockReleasePolicy,
     /// The lock delay as the client set it; `terms` has it rounded up and capped. Older releases do not store it.
     #[serde(default)]
     pub(crate) lock_delay_ns: Option<u64>,
@@ -41,14 +41,14 @@ pub(crate) struct SessionRecord {
 }
 
 impl SessionRecord {
-    pub(crate) fn checks(&self) -> impl Iterator<Item = SessionCheck> {
-        self.checks.iter().map(|name| SessionCheck {
+    pub(crate) fn checks(&self) -> impl Iterator<Item = SessionCheckRef> {
+        self.checks.iter().map(|name| SessionCheckRef {
             name: name.clone(),
             node: self.check_nodes.get(name).unwrap_or(&self.node).clone(),
         })
     }
 
-    pub(crate) fn row(&self, id: &str, revision: u64) -> Value {
+    pub(crate) fn to_json_row(&self, id: &str, revision: u64) -> Value {
         let node_checks: Vec<&String> =
             self.checks.iter().filter(|name| !self.service_checks.contains(name)).collect();
         let service_checks: Vec<Value> =
@@ -105,7 +105,7 @@ mod tests {
     fn older_sessions_are_read() {
         let stored = r#"{"name":"n","node":"flotilla","checks":["serfHealth"],
             "terms":{"deletes":true,"delay_ms":15000},"ttl":"10s","lease":7}"#;
-        let row = serde_json::from_str::<SessionRecord>(stored).unwrap().row("id", 3);
+        let row = serde_json::from_str::<SessionRecord>(stored).unwrap().to_json_row("id", 3);
         assert_eq!(row["LockDelay"], 15_000_000_000_u64);
         assert_eq!((&row["NodeChecks"], &row["ServiceChecks"]), (&json!(["serfHealth"]), &Value::Null));
     }

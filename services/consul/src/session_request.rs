@@ -7,7 +7,7 @@ use crate::common_params::take_tenancy;
 use crate::json_fields::{JsonBodyFields, duration_to_ms, parse_go_duration};
 use crate::response::ConsulApiError;
 use crate::rows::{NODE, SERF_CHECK_ID};
-use crate::session_record::{ReleasePolicy, SessionRecord};
+use crate::session_record::{LockReleasePolicy, SessionRecord};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ impl CreateSessionRequest {
             node: fields.take_string("node")?.unwrap_or_else(|| NODE.to_owned()),
             checks,
             service_checks,
-            terms: ReleasePolicy { deletes, delay_ms },
+            terms: LockReleasePolicy { deletes, delay_ms },
             lock_delay_ns: Some(i64::try_from(delay.as_nanos()).unwrap_or(i64::MAX).unsigned_abs()),
             check_nodes: Default::default(),
             ttl: fields.take_string("ttl")?.unwrap_or_default(),

@@ -2,9 +2,9 @@
 
 use crate::agent_lookup::find_check;
 use crate::caller::CallerMachine;
-use crate::locks::EndedSession;
+use crate::locks::EndedSessionReleaser;
 use crate::query::{ConsulQueryParams, compute_index, next_change_count};
-use crate::response::{ConsulApiError, IndexedResponse};
+use crate::response::{BlockingQueryResponse, ConsulApiError};
 use crate::rows::{NODE, SERF_CHECK_ID, format_uuid};
 use crate::session_record::{SESSIONS, SessionRecord, get_session, list_session_records, session_key};
 use crate::session_request::CreateSessionRequest;
@@ -96,7 +96,7 @@ async fn renew_session(state: ConsulApiState, Path(id): Path<String>) -> Result<
             Err(error) => return Err(error.into()),
         }
     }
-    Ok(Json(json!([session.row(&id, revision)])))
+    Ok(Json(json!([session.to_json_row(&id, revision)])))
 }
 
 /// Runs a possibly blocking query for the matching sessions, among all or only the one with `id`.
@@ -105,7 +105,7 @@ async fn query_sessions(
     asked: &ConsulQueryParams,
     id: Option<&str>,
     is_meant: impl Fn(&SessionRecord) -> bool,
-) -> Result<IndexedResponse, ConsulApiError> {
+) -> Result<BlockingQueryResponse, ConsulApiError> {
     asked.reject_unsupported(&["filter", "peer"])?;
     let (keys, waits) = (state.kv_client(), asked.blocking_query()?);
     let mut subscription = match id {
@@ -120,17 +120,18 @@ async fn query_sessions(
             None => list_session_records(&keys).await?,
         };
         let meant = found.iter().filter(|(_, session, _)| is_meant(session));
-        let value =
-            json!(meant.map(|(id, session, revision)| session.row(id, *revision)).collect::<Vec<_>>());
+        let value = json!(
+            meant.map(|(id, session, revision)| session.to_json_row(id, *revision)).collect::<Vec<_>>()
+        );
         let Some(waiting) = waits.filter(|waiting| waiting.has_seen(&value)) else {
             let count = *state.catalogue.changes().borrow();
-            return Ok(IndexedResponse {
+            return Ok(BlockingQueryResponse {
                 index: compute_index(&value, next_change_count(waits, count)),
                 value,
             });
         };
         if timeout_at(waiting.deadline, subscription.changed()).await.is_err() {
-            return Ok(IndexedResponse { index: waiting.index, value });
+            return Ok(BlockingQueryResponse { index: waiting.index, value });
         }
     }
 }
@@ -139,7 +140,7 @@ async fn session_info(
     state: ConsulApiState,
     Path(id): Path<String>,
     asked: ConsulQueryParams,
-) -> Result<IndexedResponse, ConsulApiError> {
+) -> Result<BlockingQueryResponse, ConsulApiError> {
     query_sessions(&state, &asked, Some(&id), |_| true).await
 }
 
@@ -147,14 +148,14 @@ async fn list_node_sessions(
     state: ConsulApiState,
     Path(node): Path<String>,
     asked: ConsulQueryParams,
-) -> Result<IndexedResponse, ConsulApiError> {
+) -> Result<BlockingQueryResponse, ConsulApiError> {
     query_sessions(&state, &asked, None, |session| session.node.eq_ignore_ascii_case(&node)).await
 }
 
 async fn list_sessions(
     state: ConsulApiState,
     asked: ConsulQueryParams,
-) -> Result<IndexedResponse, ConsulApiError> {
+) -> Result<BlockingQueryResponse, ConsulApiError> {
     query_sessions(&state, &asked, None, |_| true).await
 }
 
@@ -165,5 +166,5 @@ async fn invalidate_session(keys: &Client, id: &str) -> Result<(), ConsulApiErro
         Ok(_) | Err(Error::NotFound) => {}
         Err(error) => return Err(error.into()),
     }
-    EndedSession::new(keys, id).release_all().await
+    EndedSessionReleaser::new(keys, id).release_all_keys().await
 }

@@ -2,8 +2,8 @@
 
 use crate::check_owner::CheckOwner;
 use crate::query::{ConsulQueryParams, compute_index, next_change_count};
-use crate::response::{ConsulApiError, IndexedResponse};
-use crate::retry_queues::RetryQueues;
+use crate::response::{BlockingQueryResponse, ConsulApiError};
+use crate::retry_queues::WriteRetryQueues;
 use crate::waiters::BlockingQueryWaiters;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
@@ -24,7 +24,7 @@ pub(crate) struct ConsulApiState {
     /// This node's cache of the registry.
     pub(crate) catalogue: Arc<RegistryCache>,
     pub(crate) waiters: Arc<BlockingQueryWaiters>,
-    pub(crate) retries: Arc<RetryQueues>,
+    pub(crate) retries: Arc<WriteRetryQueues>,
 }
 
 /// How long a lookup waits for the catalogue to show a new registration before it lists the whole registry.
@@ -122,7 +122,7 @@ impl ConsulApiState {
         asked: &ConsulQueryParams,
         of: RegistryQueryScope<'_>,
         tell: impl Fn(&RegistrySnapshot) -> Result<Value, ConsulApiError>,
-    ) -> Result<IndexedResponse, ConsulApiError> {
+    ) -> Result<BlockingQueryResponse, ConsulApiError> {
         let waits = asked.blocking_query()?;
         // The catalogue does not know its lag, so a query that bounds the lag must read from the cluster.
         let is_stale =
@@ -133,7 +133,7 @@ impl ConsulApiState {
             let known = if is_stale { self.cached_registry(of)? } else { self.read_registry(of).await? };
             let value = tell(&known)?;
             let Some(waiting) = waits.filter(|waiting| waiting.has_seen(&value)) else {
-                return Ok(IndexedResponse {
+                return Ok(BlockingQueryResponse {
                     index: compute_index(&value, next_change_count(waits, count)),
                     value,
                 });
@@ -143,7 +143,7 @@ impl ConsulApiState {
                     Ok(changed) => {
                         changed.map_err(|_| ConsulApiError::internal("this node is about to stop"))?
                     }
-                    Err(_) => return Ok(IndexedResponse { index: waiting.index, value }),
+                    Err(_) => return Ok(BlockingQueryResponse { index: waiting.index, value }),
                 }
                 if matches!(of, RegistryQueryScope::Service(service) if !self.catalogue.has_changed(service, &mut cursor))
                 {

@@ -4,9 +4,9 @@
 //! sessions that it concerns. The catalogue only says where to look. A session ends by a transaction that is conditional on
 //! linearizable reads of its check.
 
-use crate::locks::{EndedSession, release_orphaned_locks};
+use crate::locks::{EndedSessionReleaser, release_orphaned_locks};
 use crate::response::ConsulApiError;
-use crate::session_checks::{SessionCheck, is_healthy};
+use crate::session_checks::{SessionCheckRef, is_healthy};
 use crate::session_record::{self, SESSIONS, SessionRecord};
 use crate::state::ConsulApiState;
 use client::{Change, ChangeKind, Client, WatchTarget};
@@ -22,13 +22,13 @@ const PASS_INTERVAL_PER_SESSION: Duration = Duration::from_millis(20);
 const PASS_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
 /// Checks to examine, each with the place where the catalogue has seen it change.
-type ChecksToVerify = BTreeMap<SessionCheck, Option<CheckId>>;
+type ChecksToVerify = BTreeMap<SessionCheckRef, Option<CheckId>>;
 
 /// Which sessions depend on which checks. The two maps are inverses; neither has empty values.
 #[derive(Debug, Default)]
 struct SessionCheckIndex {
-    by_check: BTreeMap<SessionCheck, BTreeSet<String>>,
-    by_session: BTreeMap<String, Vec<SessionCheck>>,
+    by_check: BTreeMap<SessionCheckRef, BTreeSet<String>>,
+    by_session: BTreeMap<String, Vec<SessionCheckRef>>,
 }
 
 /// Runs until the cluster fails a request.
@@ -49,7 +49,7 @@ async fn sweep_from_listing(state: &ConsulApiState, keys: &Client) -> Result<(),
         // The request outlives changes of the registry, which could otherwise cancel it again and again.
         let mut next_batch = pin!(watch.next());
         let batch = loop {
-            suspects.extend(dependents.affected_by(state.catalogue.changed_checks(&mut cursor)));
+            suspects.extend(dependents.checks_affected_by(state.catalogue.changed_checks(&mut cursor)));
             // The catalogue's first listing queues all checks again.
             if state.catalogue.is_known() {
                 invalidate_unhealthy_sessions(state, keys, &dependents, &suspects).await?;
@@ -68,7 +68,7 @@ async fn sweep_from_listing(state: &ConsulApiState, keys: &Client) -> Result<(),
             let id = String::from_utf8_lossy(&key[SESSIONS.len()..]);
             if kind == ChangeKind::Delete {
                 dependents.remove(&id);
-                EndedSession::new(keys, &id).release_all().await?;
+                EndedSessionReleaser::new(keys, &id).release_all_keys().await?;
             } else if let Some(session) = value.and_then(|value| serde_json::from_slice(&value).ok()) {
                 suspects.extend(dependents.insert(&id, &session).into_iter().map(|check| (check, None)));
             }
@@ -114,7 +114,7 @@ async fn invalidate_unhealthy_sessions(
             {
                 break;
             }
-            EndedSession::new(keys, id).release_all().await?;
+            EndedSessionReleaser::new(keys, id).release_all_keys().await?;
         }
     }
     Ok(())
@@ -122,8 +122,8 @@ async fn invalidate_unhealthy_sessions(
 
 impl SessionCheckIndex {
     /// Adds a session, and returns those of its checks that can fail.
-    fn insert(&mut self, id: &str, session: &SessionRecord) -> Vec<SessionCheck> {
-        let checks: Vec<SessionCheck> = session.checks().filter(|check| !check.always_passes()).collect();
+    fn insert(&mut self, id: &str, session: &SessionRecord) -> Vec<SessionCheckRef> {
+        let checks: Vec<SessionCheckRef> = session.checks().filter(|check| !check.always_passes()).collect();
         for check in &checks {
             self.by_check.entry(check.clone()).or_default().insert(id.to_owned());
         }
@@ -148,11 +148,11 @@ impl SessionCheckIndex {
     }
 
     /// The sessions' checks among the registry's checks that have changed; all of them for `None`.
-    fn affected_by(&self, changed: Option<BTreeSet<CheckId>>) -> ChecksToVerify {
+    fn checks_affected_by(&self, changed: Option<BTreeSet<CheckId>>) -> ChecksToVerify {
         let Some(changed) = changed else { return self.all_checks() };
         let mut suspects = ChecksToVerify::new();
         for id in changed {
-            let first = SessionCheck { name: id.name.clone(), node: String::new() };
+            let first = SessionCheckRef { name: id.name.clone(), node: String::new() };
             let named = self
                 .by_check
                 .range(first..)
@@ -182,8 +182,11 @@ mod tests {
             assert_eq!(dependents.insert(&n.to_string(), &serde_json::from_value(session).unwrap()).len(), 1);
         }
         let changed = || Some([CheckId::new(CheckSubject::Program("web", "7"), "service:7")].into());
-        assert_eq!((dependents.affected_by(changed()).len(), dependents.affected_by(None).len()), (1, 500));
+        assert_eq!(
+            (dependents.checks_affected_by(changed()).len(), dependents.checks_affected_by(None).len()),
+            (1, 500)
+        );
         dependents.remove("7");
-        assert_eq!((dependents.affected_by(changed()).len(), dependents.by_check.len()), (0, 499));
+        assert_eq!((dependents.checks_affected_by(changed()).len(), dependents.by_check.len()), (0, 499));
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::common_params::take_tenancy;
 use crate::json_fields::JsonBodyFields;
-use crate::kv_ops::{KvOperation, KvVerb, OpError, OpResult, TxnOutcome, execute};
-use crate::response::{ConsulApiError, read_headers};
+use crate::kv_ops::{KvOpError, KvOpResult, KvOperation, KvTxnOutcome, KvVerb, execute};
+use crate::response::{ConsulApiError, read_response_headers};
 use crate::state::ConsulApiState;
 use axum::Json;
 use axum::body::Bytes;
@@ -23,27 +23,27 @@ const BODY_BYTES_MAX: usize = 512 << 10;
 pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
     ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/txn")
         .route("PUT /v1/txn", execute_txn, "Apply operations on keys atomically")
-        .map(|router| router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX)))
+        .map_router(|router| router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX)))
 }
 
 async fn execute_txn(state: ConsulApiState, body: Bytes) -> Result<Response, ConsulApiError> {
     let (operations, keys) = (parse_operations(&body)?, state.kv_client());
-    let TxnOutcome { results, errors, draft } = execute(&keys, &state.retries, &operations).await?;
+    let KvTxnOutcome { results, errors, draft } = execute(&keys, &state.retries, &operations).await?;
     if !errors.is_empty() {
-        let errors = errors.into_iter().map(|(position, OpError::Conflict(why) | OpError::Invalid(why))| {
+        let errors = errors.into_iter().map(|(position, KvOpError::Conflict(why) | KvOpError::Invalid(why))| {
             json!({"OpIndex": position, "What": why})
         });
         let reply = json!({"Results": null, "Errors": Vec::from_iter(errors)});
-        return Ok((StatusCode::CONFLICT, read_headers(true), Json(reply)).into_response());
+        return Ok((StatusCode::CONFLICT, read_response_headers(true), Json(reply)).into_response());
     }
     let mut rows = Vec::with_capacity(results.len());
-    for OpResult { key, mut entry } in results {
+    for KvOpResult { key, mut entry } in results {
         if entry.is_unstored() {
             entry.revision = Revision(draft.committed_index(&key).await);
         }
-        rows.push(json!({"KV": entry.row(&key)}));
+        rows.push(json!({"KV": entry.to_json_row(&key)}));
     }
-    Ok((read_headers(true), Json(json!({"Results": rows, "Errors": null}))).into_response())
+    Ok((read_response_headers(true), Json(json!({"Results": rows, "Errors": null}))).into_response())
 }
 
 fn parse_operations(body: &[u8]) -> Result<Vec<KvOperation>, ConsulApiError> {
