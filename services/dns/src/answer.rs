@@ -1,8 +1,8 @@
 //! The records that answer a query.
 
-use crate::endpoint::{AddressOrHostName, DnsEndpoint};
+use crate::endpoint::{AddressOrHostName, RegisteredEndpoint};
 use crate::query_name::{ParsedQueryName, canonical_name, encode_address_name, zone_apex};
-use crate::zone::DnsZone;
+use crate::zone::ZoneRegistryCache;
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use service_registry::{HealthStatus, InstanceWithHealth};
@@ -45,14 +45,14 @@ pub(crate) struct ResponseRecords {
 /// Finds the records for one query.
 #[derive(Clone, Copy)]
 pub(crate) struct RecordResolver<'a> {
-    zone: &'a DnsZone,
+    zone: &'a ZoneRegistryCache,
     /// The round-robin offset of the first instance. It spreads the clients that use only the first record.
     rotation: usize,
     aliases_left: usize,
 }
 
 impl<'a> RecordResolver<'a> {
-    pub(crate) fn new(zone: &'a DnsZone, turn: usize) -> Self {
+    pub(crate) fn new(zone: &'a ZoneRegistryCache, turn: usize) -> Self {
         Self { zone, rotation: turn, aliases_left: ALIASES_MAX }
     }
 
@@ -120,7 +120,7 @@ impl<'a> RecordResolver<'a> {
     }
 
     /// The instances of a service that have the tag and are not critical.
-    fn healthy_endpoints(self, name: &Name, service: &str, tag: Option<&str>) -> Vec<DnsEndpoint> {
+    fn healthy_endpoints(self, name: &Name, service: &str, tag: Option<&str>) -> Vec<RegisteredEndpoint> {
         let mut programs = self.zone.instances(service);
         if programs.is_empty() && service == SERVERS_SERVICE && tag.is_none() {
             return self.zone.servers();
@@ -139,11 +139,18 @@ impl<'a> RecordResolver<'a> {
         healthy.filter_map(|program| instance_endpoint(program, name)).collect()
     }
 
-    fn srv_records(self, name: &Name, endpoints: &[DnsEndpoint], has_datacenter: bool) -> ResponseRecords {
+    fn srv_records(
+        self,
+        name: &Name,
+        endpoints: &[RegisteredEndpoint],
+        has_datacenter: bool,
+    ) -> ResponseRecords {
         let (mut records, mut seen, mut resolved) =
             (ResponseRecords::default(), HashSet::new(), HashSet::new());
         let distinct = endpoints.iter().filter(|endpoint| seen.insert((&endpoint.target, endpoint.port)));
-        for DnsEndpoint { target, port, weight, .. } in self.rotated(distinct.collect(), SRV_RECORDS_MAX) {
+        for RegisteredEndpoint { target, port, weight, .. } in
+            self.take_rotated(distinct.collect(), SRV_RECORDS_MAX)
+        {
             let host = match target {
                 AddressOrHostName::Name(host) => host.clone(),
                 AddressOrHostName::Address(address) => encode_address_name(*address, has_datacenter),
@@ -157,7 +164,7 @@ impl<'a> RecordResolver<'a> {
     }
 
     /// The addresses of that type or, if there are none, an alias for one of the host names: a name can have only one.
-    fn address_records(self, name: &Name, kind: RecordType, endpoints: &[DnsEndpoint]) -> Vec<Record> {
+    fn address_records(self, name: &Name, kind: RecordType, endpoints: &[RegisteredEndpoint]) -> Vec<Record> {
         let (mut seen, mut records, mut hosts) = (HashSet::new(), Vec::new(), Vec::new());
         for target in
             endpoints.iter().map(|endpoint| endpoint.target_for(kind)).filter(|target| seen.insert(*target))
@@ -167,12 +174,12 @@ impl<'a> RecordResolver<'a> {
                 AddressOrHostName::Name(host) => hosts.push(host),
             }
         }
-        match self.rotated(hosts, 1).pop() {
+        match self.take_rotated(hosts, 1).pop() {
             Some(host) if records.is_empty() => {
                 let alias = new_record(name, RData::CNAME(CNAME(host.clone())));
                 [alias].into_iter().chain(self.resolve_target(host, kind)).collect()
             }
-            _ => self.rotated(records, ADDRESS_RECORDS_MAX),
+            _ => self.take_rotated(records, ADDRESS_RECORDS_MAX),
         }
     }
 
@@ -183,7 +190,7 @@ impl<'a> RecordResolver<'a> {
     }
 
     /// At most `count_max` items, rotated by the round-robin offset.
-    fn rotated<T>(self, mut items: Vec<T>, count_max: usize) -> Vec<T> {
+    fn take_rotated<T>(self, mut items: Vec<T>, count_max: usize) -> Vec<T> {
         let first = self.rotation % items.len().max(1);
         items.rotate_left(first);
         items.truncate(count_max);
@@ -201,8 +208,8 @@ pub(crate) fn soa_record() -> Record {
 }
 
 /// An instance whose address is the queried name resolves to its node's address, as in Consul.
-fn instance_endpoint(program: &InstanceWithHealth, name: &Name) -> Option<DnsEndpoint> {
-    let mut endpoint = DnsEndpoint::from_instance(program)?;
+fn instance_endpoint(program: &InstanceWithHealth, name: &Name) -> Option<RegisteredEndpoint> {
+    let mut endpoint = RegisteredEndpoint::from_instance(program)?;
     if matches!(&endpoint.target, AddressOrHostName::Name(host) if host == name) {
         let node = program.more.get("Node").and_then(|node| node.as_str()).unwrap_or(CLUSTER_NODE);
         endpoint.target = AddressOrHostName::Name(canonical_name(node, "node")?);

@@ -17,7 +17,7 @@ pub(crate) enum AddressOrHostName {
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub(crate) struct DnsEndpoint {
+pub(crate) struct RegisteredEndpoint {
     pub(crate) target: AddressOrHostName,
     pub(crate) port: u16,
     pub(crate) weight: u16,
@@ -39,7 +39,7 @@ impl AddressOrHostName {
     }
 }
 
-impl DnsEndpoint {
+impl RegisteredEndpoint {
     /// `fields` are the extra fields of a Consul service or node.
     pub(crate) fn new(address: &str, port: u16, fields: &Map<String, Value>) -> Option<Self> {
         let tagged = |tag: &str| {

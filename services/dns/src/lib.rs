@@ -18,7 +18,7 @@ use service_host::{
 };
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use zone::DnsZone;
+use zone::ZoneRegistryCache;
 
 /// The maximum size of a query, in bytes. The first bytes of an HTTP request decode to a larger length.
 const QUERY_BYTES_MAX: u16 = 4_096;
@@ -50,7 +50,7 @@ impl Service for Dns {
     }
 
     fn parts(&self, _host: &Host) -> Parts {
-        let zone = Arc::new(DnsZone::default());
+        let zone = Arc::new(ZoneRegistryCache::default());
         let (by_datagram, by_connection) = (zone.clone(), zone.clone());
         let servers = with_state(&zone, async |zone, host| zone.follow_servers(&host).await);
         let follow = with_state(&zone, async |zone, host| zone.follow_registry(&host).await);
@@ -68,7 +68,7 @@ impl Service for Dns {
     }
 }
 
-async fn serve_datagram(zone: Arc<DnsZone>, host: Host, datagram: Datagram) -> Result<(), Failure> {
+async fn serve_datagram(zone: Arc<ZoneRegistryCache>, host: Host, datagram: Datagram) -> Result<(), Failure> {
     zone.await_listing_after(host.pause_count()).await;
     if let Some(answer) =
         message::handle_message(&zone, &datagram.bytes, message::ResponseSizeLimit::Datagram).await
@@ -80,7 +80,7 @@ async fn serve_datagram(zone: Arc<DnsZone>, host: Host, datagram: Datagram) -> R
 
 /// Serves length-prefixed queries on a TCP connection, one at a time.
 async fn serve_tcp_connection(
-    zone: Arc<DnsZone>,
+    zone: Arc<ZoneRegistryCache>,
     host: Host,
     mut connection: Connection,
 ) -> Result<(), Failure> {

@@ -2,7 +2,7 @@
 
 use crate::answer::{RecordResolver, ResponseRecords, soa_record};
 use crate::query_name::ParsedQueryName;
-use crate::zone::DnsZone;
+use crate::zone::ZoneRegistryCache;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::opt::{ClientSubnet, EdnsCode, EdnsOption};
 use hickory_proto::rr::{DNSClass, RecordType};
@@ -31,7 +31,7 @@ pub(crate) enum ResponseSizeLimit {
 
 /// The response to `question`; `None` if it is not a query.
 pub(crate) async fn handle_message(
-    zone: &DnsZone,
+    zone: &ZoneRegistryCache,
     question: &[u8],
     limit: ResponseSizeLimit,
 ) -> Option<Vec<u8>> {
@@ -83,7 +83,7 @@ fn response_edns(query: &Edns) -> Edns {
 }
 
 /// Resolves `query` from the registry and adds the records to `answer`.
-async fn resolve_query(zone: &DnsZone, query: &Query, answer: &mut Message) -> ResponseCode {
+async fn resolve_query(zone: &ZoneRegistryCache, query: &Query, answer: &mut Message) -> ResponseCode {
     let (name, kind) = (query.name(), query.query_type());
     let asked = ParsedQueryName::parse(name, kind);
     match asked {
@@ -145,17 +145,20 @@ mod tests {
     async fn an_unknown_registry_is_a_server_failure() {
         let mut query = Message::new(7, MessageType::Query, OpCode::Query);
         query.add_query(Query::query(Name::from_ascii("web.service.consul.").unwrap(), RecordType::A));
-        let answer =
-            handle_message(&DnsZone::default(), &query.to_vec().unwrap(), ResponseSizeLimit::Datagram)
-                .await
-                .unwrap();
+        let answer = handle_message(
+            &ZoneRegistryCache::default(),
+            &query.to_vec().unwrap(),
+            ResponseSizeLimit::Datagram,
+        )
+        .await
+        .unwrap();
         assert_eq!(Message::from_vec(&answer).unwrap().metadata.response_code, ResponseCode::ServFail);
     }
 
     /// A malformed query gets an error and a malformed response gets nothing, so two servers cannot keep each other busy.
     #[tokio::test]
     async fn only_malformed_queries_are_answered() {
-        let (zone, mut bytes) = (DnsZone::default(), [0, 7, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
+        let (zone, mut bytes) = (ZoneRegistryCache::default(), [0, 7, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
         let answer = handle_message(&zone, &bytes, ResponseSizeLimit::Datagram).await.unwrap();
         assert_eq!(Message::from_vec(&answer).unwrap().metadata.response_code, ResponseCode::FormErr);
         bytes[2] = RESPONSE_BIT;

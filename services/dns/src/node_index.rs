@@ -1,6 +1,6 @@
 //! The catalog's nodes by name, and nodes and services by address: what node and PTR queries look up.
 
-use crate::endpoint::{AddressOrHostName, DnsEndpoint};
+use crate::endpoint::{AddressOrHostName, RegisteredEndpoint};
 use crate::query_name::canonical_name;
 use hickory_proto::rr::Name;
 use serde_json::Value;
@@ -11,26 +11,27 @@ use std::net::IpAddr;
 /// A node that was registered through Consul's catalog.
 #[derive(Debug)]
 pub(crate) struct CatalogNode {
-    pub(crate) endpoint: DnsEndpoint,
+    pub(crate) endpoint: RegisteredEndpoint,
     /// Its metadata as the texts of TXT records.
     pub(crate) texts: Vec<String>,
 }
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct NodeIndex {
+pub(crate) struct NodeLookupIndex {
     /// By the name in lower case.
     pub(crate) nodes: HashMap<String, CatalogNode>,
     /// The first node with an address, or else the first service.
     pub(crate) names: HashMap<IpAddr, Name>,
 }
 
-impl NodeIndex {
+impl NodeLookupIndex {
     pub(crate) fn new(snapshot: &RegistrySnapshot) -> Self {
         let mut index = Self::default();
         for (name, machine) in &snapshot.machines {
             let address = machine.more.get("Address").and_then(Value::as_str);
-            let Some(endpoint) = address.and_then(|address| DnsEndpoint::new(address, 0, &machine.more))
+            let Some(endpoint) =
+                address.and_then(|address| RegisteredEndpoint::new(address, 0, &machine.more))
             else {
                 continue;
             };
@@ -41,14 +42,14 @@ impl NodeIndex {
             index.nodes.insert(name.to_ascii_lowercase(), CatalogNode { endpoint, texts });
         }
         for program in &snapshot.programs {
-            if let Some(endpoint) = DnsEndpoint::from_instance(program) {
+            if let Some(endpoint) = RegisteredEndpoint::from_instance(program) {
                 index.add_name(&endpoint, &program.instance.service, "service");
             }
         }
         index
     }
 
-    fn add_name(&mut self, endpoint: &DnsEndpoint, subject: &str, kind: &str) {
+    fn add_name(&mut self, endpoint: &RegisteredEndpoint, subject: &str, kind: &str) {
         if let AddressOrHostName::Address(address) = endpoint.target
             && !self.names.contains_key(&address)
         {

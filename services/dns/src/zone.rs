@@ -1,7 +1,7 @@
 //! The registry that DNS answers come from: this node's catalogue, which it lists again after a pause.
 
-use crate::endpoint::DnsEndpoint;
-use crate::node_index::NodeIndex;
+use crate::endpoint::RegisteredEndpoint;
+use crate::node_index::NodeLookupIndex;
 use parking_lot::Mutex;
 use service_host::{Failure, Host};
 use service_registry::{InstanceWithHealth, RegistryCache, SPACE};
@@ -21,24 +21,24 @@ const INDEX_REUSE_FACTOR: u32 = 10;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct DnsZone {
+pub(crate) struct ZoneRegistryCache {
     catalogue: RegistryCache,
     /// The host's pause count when the last listing began, once that has ended or timed out.
     listed_after_pauses: watch::Sender<u64>,
     /// The cluster's own nodes, with their HTTP ports; empty until they are listed.
-    servers: watch::Sender<Vec<DnsEndpoint>>,
+    servers: watch::Sender<Vec<RegisteredEndpoint>>,
     node_index: Mutex<Option<CachedNodeIndex>>,
 }
 
 #[derive(Debug)]
 struct CachedNodeIndex {
-    index: Arc<NodeIndex>,
+    index: Arc<NodeLookupIndex>,
     /// The catalogue's count of changes before the index was built.
     changes: u64,
     kept_until: Instant,
 }
 
-impl DnsZone {
+impl ZoneRegistryCache {
     /// Keeps the catalogue up to date. The host starts this again after each pause.
     pub(crate) async fn follow_registry(&self, host: &Host) -> Result<(), Failure> {
         let (client, pauses) = (host.client().space(SPACE), host.pause_count());
@@ -63,7 +63,7 @@ impl DnsZone {
             let nodes = host.nodes().await?;
             let servers = nodes.iter().filter_map(|node| {
                 let (address, port) = node.http.rsplit_once(':')?;
-                DnsEndpoint::new(address, port.parse().ok()?, &serde_json::Map::new())
+                RegisteredEndpoint::new(address, port.parse().ok()?, &serde_json::Map::new())
             });
             self.servers.send_replace(servers.collect());
             sleep(SERVERS_INTERVAL).await;
@@ -98,17 +98,17 @@ impl DnsZone {
         names.iter().flat_map(|name| self.catalogue.programs(name).unwrap_or_default()).collect()
     }
 
-    pub(crate) fn servers(&self) -> Vec<DnsEndpoint> {
+    pub(crate) fn servers(&self) -> Vec<RegisteredEndpoint> {
         self.servers.borrow().clone()
     }
 
     /// The index, built again from the whole catalogue if that has changed.
-    pub(crate) fn node_index(&self) -> Arc<NodeIndex> {
+    pub(crate) fn node_index(&self) -> Arc<NodeLookupIndex> {
         let mut cached = self.node_index.lock();
         let (changes, started) = (*self.catalogue.changes().borrow(), Instant::now());
         let usable = cached.take().filter(|cached| cached.changes == changes || started < cached.kept_until);
         let current = usable.unwrap_or_else(|| {
-            let index = Arc::new(NodeIndex::new(&self.catalogue.snapshot()));
+            let index = Arc::new(NodeLookupIndex::new(&self.catalogue.snapshot()));
             CachedNodeIndex {
                 index,
                 changes,
@@ -126,7 +126,7 @@ mod tests {
     /// After a pause an answer waits for the new listing, up to a timeout.
     #[tokio::test(start_paused = true)]
     async fn answers_wait_for_the_listing_after_a_pause() {
-        let (zone, listing_time) = (DnsZone::default(), Duration::from_millis(100));
+        let (zone, listing_time) = (ZoneRegistryCache::default(), Duration::from_millis(100));
         let wait_after = async |pauses| {
             let started = Instant::now();
             zone.await_listing_after(pauses).await;
