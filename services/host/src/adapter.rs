@@ -2,7 +2,7 @@
 
 use crate::host::Host;
 use crate::supervisor::catch_panic;
-use crate::unread_input::AcceptedInput;
+use crate::unread_input::AcceptedRequestParts;
 use access::Caller;
 use axum::body::{Body, Bytes, HttpBody, to_bytes};
 use axum::extract::{DefaultBodyLimit, Extension, FromRequest, Request, State};
@@ -11,9 +11,9 @@ use axum::http::header::CONTENT_TYPE;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::MethodRouter;
-use client::Principal;
+use client::AuditPrincipal;
 use http_body_util::Limited;
-use http_routes::{BodyContent, DocumentedInput, Problem, RouteDoc};
+use http_routes::{BodyContentDoc, DocumentedInput, Problem, RouteDoc};
 use proto::{Code, Error};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
@@ -35,20 +35,20 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
 
 impl<T: JsonSchema> DocumentedInput for JsonBody<T> {
     fn document(doc: RouteDoc) -> RouteDoc {
-        doc.body(BodyContent::request::<T>())
+        doc.body(BodyContentDoc::request::<T>())
     }
 }
 
 /// The settings of one route.
 #[derive(Clone, Copy)]
-pub(crate) struct HandlerAdapter {
-    pub(crate) input: AcceptedInput,
+pub(crate) struct RouteHandlerSettings {
+    pub(crate) input: AcceptedRequestParts,
     pub(crate) body_bytes_max: usize,
     /// Replaces the handler's 200.
     pub(crate) status: StatusCode,
 }
 
-impl HandlerAdapter {
+impl RouteHandlerSettings {
     pub(crate) fn wrap(self, handler: MethodRouter<Host>, host: &Host) -> MethodRouter {
         handler.route_layer(from_fn_with_state((host.clone(), self), run_handler)).with_state(host.clone())
     }
@@ -56,7 +56,7 @@ impl HandlerAdapter {
 
 /// Bounds the body, and runs the handler as the caller's principal. A panic fails only this request.
 async fn run_handler(
-    State((host, adapter)): State<(Host, HandlerAdapter)>,
+    State((host, adapter)): State<(Host, RouteHandlerSettings)>,
     Extension(caller): Extension<Caller>,
     request: Request,
     next: Next,
@@ -71,7 +71,7 @@ async fn run_handler(
     DefaultBodyLimit::disable().apply(&mut request);
     let request = adapter.input.check(request).await?;
     let principal = host.principal_of_request(&caller, request.method());
-    let response = catch_panic(async { Ok(Principal::scope(principal, next.run(request)).await) }).await;
+    let response = catch_panic(async { Ok(AuditPrincipal::scope(principal, next.run(request)).await) }).await;
     let mut response = response.map_err(|panic| {
         tracing::error!(node = %host.node(), service = host.name(), "request failed: {panic}");
         Error::unknown(Code::Internal, "the service failed over this request")

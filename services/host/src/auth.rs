@@ -25,13 +25,13 @@ pub struct Access {
 
 /// A listener's access policy.
 #[derive(Clone, Debug)]
-pub(crate) struct AccessPolicy {
+pub(crate) struct ListenerAccessPolicy {
     pub(crate) access: Access,
     pub(crate) service: &'static str,
     pub(crate) permission: Permission,
 }
 
-impl AccessPolicy {
+impl ListenerAccessPolicy {
     /// Authenticates and authorizes a caller by an optional token.
     pub(crate) fn identify(&self, token: Option<&str>) -> Result<Caller, Error> {
         let caller = self.access.authenticator.identify(token)?;
@@ -54,14 +54,14 @@ impl AccessPolicy {
 /// A connection's authentication state. Clones share it.
 #[derive(Clone)]
 pub struct ConnectionAuth {
-    policy: Arc<AccessPolicy>,
+    policy: Arc<ListenerAccessPolicy>,
     /// `None` until the caller is admitted.
     caller: Arc<watch::Sender<Option<Caller>>>,
 }
 
 impl ConnectionAuth {
     /// The state of a new connection.
-    pub(crate) fn new(entrance: Arc<AccessPolicy>) -> Self {
+    pub(crate) fn new(entrance: Arc<ListenerAccessPolicy>) -> Self {
         let caller = entrance.identify(None).ok();
         Self { policy: entrance, caller: Arc::new(watch::Sender::new(caller)) }
     }
@@ -111,7 +111,7 @@ impl ConnectionAuth {
     }
 
     /// Completes when the connection's current token is revoked.
-    pub(crate) async fn revoked(&self) {
+    pub(crate) async fn wait_until_revoked(&self) {
         let mut shown = self.caller.subscribe();
         loop {
             let caller = shown.borrow_and_update().clone().unwrap_or_default();

@@ -15,16 +15,16 @@ mod monitor;
 
 pub use anchor::{CLOCK_KEY, CLOCK_SPACE};
 pub use majority::CLOCK_SKEW_MS_MAX;
-pub use monitor::{CLOCK_PATH, ClockSkew, NodeClock};
+pub use monitor::{CLOCK_PATH, NodeClockResponse, SharedClockSkew};
 
-use crate::environment::Environment;
+use crate::environment::HostEnvironment;
 use crate::pause::PauseDetector;
-use anchor::{AnchorStore, ClockAnchor, StoredAnchor};
-use client::{Client, ClusterTime, Error, TimeSource};
-use estimate::{ClockReading, TimeEstimate, VALIDITY};
+use anchor::{AnchorReadResult, AnchorStore, ClockAnchorRecord};
+use client::{Client, ClusterTime, ClusterTimeSource, Error};
+use estimate::{ClusterClockSample, ClusterTimeEstimator, VALIDITY};
 use futures_util::future::BoxFuture;
 use majority::WallTimeBounds;
-use monitor::{ClockMonitor, PollWait};
+use monitor::{ClockMonitor, ClockPollWaitMode};
 use parking_lot::Mutex;
 use proto::NodeId;
 use std::convert::Infallible;
@@ -71,9 +71,9 @@ pub(crate) struct ClusterClock {
 
 #[derive(Default)]
 struct ReadingCache {
-    estimate: Option<TimeEstimate>,
+    estimate: Option<ClusterTimeEstimator>,
     /// The newest reading, and its anchor.
-    last: Option<(ClockAnchor, ClockReading)>,
+    last: Option<(ClockAnchorRecord, ClusterClockSample)>,
     /// The pause count when that reading began. A later pause invalidates the reading.
     pause_count: u64,
     /// The number of the refresh that took it.
@@ -86,7 +86,7 @@ impl ClusterClock {
     pub(crate) fn new(
         node: NodeId,
         (client, founder): (&Client, &Client),
-        environment: &Environment,
+        environment: &HostEnvironment,
         pauses: Arc<PauseDetector>,
     ) -> Arc<Self> {
         let (wall_clock, skew) = (environment.wall_clock.clone(), environment.clock_skew.clone());
@@ -101,7 +101,7 @@ impl ClusterClock {
         })
     }
 
-    pub(crate) fn own_clock(&self) -> NodeClock {
+    pub(crate) fn own_clock(&self) -> NodeClockResponse {
         self.monitor.own_clock()
     }
 
@@ -109,7 +109,7 @@ impl ClusterClock {
     pub(crate) async fn run(&self, on_skew: impl Fn(i64)) -> Infallible {
         let (mut fast_polls, mut upkeep) = (FAST_POLLS, Instant::now() + UPKEEP_INTERVAL);
         loop {
-            if let Some(skew_ms) = self.monitor.poll(PollWait::All).await {
+            if let Some(skew_ms) = self.monitor.poll(ClockPollWaitMode::All).await {
                 on_skew(skew_ms);
             }
             if Instant::now() >= upkeep
@@ -124,7 +124,7 @@ impl ClusterClock {
             let is_fast = fast_polls > 0 || self.monitor.has_pending_step();
             tokio::select! {
                 biased;
-                () = self.pauses.clock_stepped() => fast_polls = FAST_POLLS,
+                () = self.pauses.wait_for_clock_step() => fast_polls = FAST_POLLS,
                 () = sleep(if is_fast { FAST_POLL_INTERVAL } else { POLL_INTERVAL }) => {}
             }
         }
@@ -148,9 +148,9 @@ impl ClusterClock {
 
     /// Takes one reading, or anchors the clock so that the next attempt can.
     async fn refresh(&self) -> Result<(), Error> {
-        let pause_count = self.pauses.count();
+        let pause_count = self.pauses.pause_count();
         if !self.monitor.is_current() || self.monitor.addresses().is_empty() {
-            self.monitor.poll(PollWait::Majority).await;
+            self.monitor.poll(ClockPollWaitMode::Majority).await;
         }
         let (stored, reading) = self.load_and_read().await?;
         let usable =
@@ -163,16 +163,16 @@ impl ClusterClock {
         if anchor.is_due_for_renewal(reading.time.earliest_ms()) {
             self.store.create(stored, reading, anchor.follows_wall_time).await?;
         } else if anchor.follows_wall_time && self.monitor.has_old_builds() == Some(false) {
-            self.store.replace(stored, anchor.without_following()).await?;
+            self.store.replace(stored, anchor.without_wall_following()).await?;
         }
         Ok(())
     }
 
     /// The stored anchor, and the time by its lease. Both are read at once as long as the anchor stays the same.
-    async fn load_and_read(&self) -> Result<(StoredAnchor, Option<ClockReading>), Error> {
+    async fn load_and_read(&self) -> Result<(AnchorReadResult, Option<ClusterClockSample>), Error> {
         let addresses = self.monitor.addresses();
-        let read = async |anchor: Option<ClockAnchor>| match anchor {
-            Some(anchor) => self.store.read(anchor, &addresses).await,
+        let read = async |anchor: Option<ClockAnchorRecord>| match anchor {
+            Some(anchor) => self.store.read_cluster_time(anchor, &addresses).await,
             None => Ok(None),
         };
         let expected = self.cache.lock().last.map(|(anchor, _)| anchor);
@@ -182,7 +182,7 @@ impl ClusterClock {
     }
 
     /// Whether a caller has kept the clock's lease alive, which turns the clock back to the lease's start.
-    fn is_rewound(&self, anchor: ClockAnchor, reading: ClockReading) -> bool {
+    fn is_rewound(&self, anchor: ClockAnchorRecord, reading: ClusterClockSample) -> bool {
         self.cache.lock().last.is_some_and(|(before, last)| {
             before.has_lease_of(anchor)
                 && reading.time.latest_ms().saturating_add(REWIND_MS_MAX) < last.time.earliest_ms()
@@ -190,7 +190,7 @@ impl ClusterClock {
     }
 
     /// Starts the clock at the wall time. If only its lease is gone, as after a restore, the clock keeps its offset.
-    async fn reanchor(&self, stored: StoredAnchor) -> Result<(), Error> {
+    async fn reanchor(&self, stored: AnchorReadResult) -> Result<(), Error> {
         // Another node may have corrected the stored offset by a clock that was turned back.
         let last = self
             .cache
@@ -203,14 +203,18 @@ impl ClusterClock {
         let time_ms = ClusterTime::new(0, 0, offset_ms).to_cluster_ms(wall.low_ms);
         let follows_wall_time = offset_ms == 0 && self.monitor.has_old_builds() == Some(true);
         self.store
-            .create(stored, ClockReading::between(wall.at, wall.at, time_ms, offset_ms), follows_wall_time)
+            .create(
+                stored,
+                ClusterClockSample::from_round_trip(wall.at, wall.at, time_ms, offset_ms),
+                follows_wall_time,
+            )
             .await
     }
 
     /// The majority's wall time, or this node's if the others are unreachable by HTTP.
     async fn agreed_wall_time(&self) -> WallTimeBounds {
         for _ in 0..START_POLLS_MAX {
-            self.monitor.poll(PollWait::All).await;
+            self.monitor.poll(ClockPollWaitMode::All).await;
             if let Some(agreed) = self.monitor.agreed_time() {
                 return agreed;
             }
@@ -223,16 +227,16 @@ impl ClusterClock {
     /// `reading`, or `None` if cluster time moved too and must be read again.
     async fn correct_wall_time(
         &self,
-        stored: StoredAnchor,
-        anchor: ClockAnchor,
-        reading: ClockReading,
-    ) -> Option<ClockReading> {
+        stored: AnchorReadResult,
+        anchor: ClockAnchorRecord,
+        reading: ClusterClockSample,
+    ) -> Option<ClusterClockSample> {
         let correction = || corrected_wall_offset(self.monitor.confirmed_time()?, reading);
         if correction().is_none() {
             return Some(reading);
         }
         // The last poll may be from before a pause that no clock of this machine has shown.
-        self.monitor.poll(PollWait::Majority).await;
+        self.monitor.poll(ClockPollWaitMode::Majority).await;
         let Some(wall_offset_ms) = correction() else { return Some(reading) };
         let corrected = anchor.with_wall_time_moved(wall_offset_ms.saturating_sub(anchor.wall_offset_ms));
         match self.store.replace(stored, corrected).await {
@@ -243,18 +247,18 @@ impl ClusterClock {
             }
         }
         let time = ClusterTime::new(reading.time.earliest_ms(), reading.time.latest_ms(), wall_offset_ms);
-        Some(ClockReading { time, ..reading })
+        Some(ClusterClockSample { time, ..reading })
     }
 
-    fn cache_reading(&self, anchor: ClockAnchor, reading: ClockReading, pause_count: u64) {
+    fn cache_reading(&self, anchor: ClockAnchorRecord, reading: ClusterClockSample, pause_count: u64) {
         let mut cache = self.cache.lock();
-        let gap_ms = cache.last.and_then(|(_, last)| reading.gap_since(last));
+        let gap_ms = cache.last.and_then(|(_, last)| reading.clock_stall_ms(last));
         if let Some(gap_ms) = gap_ms.filter(|_| cache.pause_count == pause_count) {
             self.pauses.report_pause(gap_ms);
         }
         match &mut cache.estimate {
-            Some(estimate) => estimate.add(reading),
-            None => cache.estimate = Some(TimeEstimate::new(reading)),
+            Some(estimate) => estimate.add_reading(reading),
+            None => cache.estimate = Some(ClusterTimeEstimator::new(reading)),
         }
         (cache.last, cache.pause_count) = (Some((anchor, reading)), pause_count);
         cache.refresh = cache.refreshes_started;
@@ -262,11 +266,11 @@ impl ClusterClock {
 }
 
 /// The offset that brings the wall time of `reading` within the majority's range; `None` if it is within it.
-fn corrected_wall_offset(majority: WallTimeBounds, reading: ClockReading) -> Option<i64> {
+fn corrected_wall_offset(majority: WallTimeBounds, reading: ClusterClockSample) -> Option<i64> {
     let now = Instant::now();
     let (majority, time) = (majority.extrapolate(now), reading.extrapolate(now));
     let own = WallTimeBounds { low_ms: time.wall_ms(), high_ms: time.to_wall_ms(time.latest_ms()), at: now };
-    let lead_ms = majority.lead_of(own);
+    let lead_ms = majority.lead_ms(own);
     (lead_ms.unsigned_abs() > OFFSET_TOLERANCE_MS).then(|| {
         // Use the lower bounds, so that the wall time errs late rather than early.
         let target_ms = if lead_ms < 0 {
@@ -284,13 +288,13 @@ impl ReadingCache {
     fn valid_time(&self, pause_count: u64) -> Option<(ClusterTime, Duration)> {
         let (estimate, now) = (self.estimate.as_ref()?, Instant::now());
         let age = estimate.age(now);
-        (self.pause_count == pause_count && age <= VALIDITY).then(|| (estimate.time(now), age))
+        (self.pause_count == pause_count && age <= VALIDITY).then(|| (estimate.time_at(now), age))
     }
 }
 
-impl TimeSource for ClusterClock {
+impl ClusterTimeSource for ClusterClock {
     fn cached(&self) -> Option<ClusterTime> {
-        let (pause_count, mut cache) = (self.pauses.count(), self.cache.lock());
+        let (pause_count, mut cache) = (self.pauses.pause_count(), self.cache.lock());
         let (time, age) = cache.valid_time(pause_count)?;
         if age > REFRESH_AGE {
             self.start_refresh(&mut cache);
@@ -304,7 +308,7 @@ impl TimeSource for ClusterClock {
             loop {
                 self.start_refresh(&mut self.cache.lock());
                 refreshed.changed().await.expect("the clock holds the sender");
-                let (pause_count, cache) = (self.pauses.count(), self.cache.lock());
+                let (pause_count, cache) = (self.pauses.pause_count(), self.cache.lock());
                 if let Some((time, _)) = cache.valid_time(pause_count).filter(|_| cache.refresh > started) {
                     return Ok(time);
                 }

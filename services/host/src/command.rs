@@ -7,9 +7,9 @@ use client::{Client, Error};
 use futures_util::future::BoxFuture;
 use reqwest::Method;
 use serde_json::Value;
-use service_cli::arguments::parse_time;
+use service_cli::arguments::parse_duration;
 use service_cli::terminal::{print_data, print_text};
-use service_cli::{CliCommand, Group, Nodes, block_on};
+use service_cli::{CliCommand, CommandHelpGroup, NodesFlag, block_on};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,11 +38,11 @@ pub struct Command {
 #[command(
     after_help = "Exit codes: 0 done, 1 the service or the cluster refused, with the reason, 2 wrong command line."
 )]
-struct WordArgs {
+struct WordCommandArgs {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodesFlag,
     /// Timeout for one request, including retries
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     timeout: Duration,
     /// The action and its arguments; put -- before any that begin with a dash
     #[arg(value_name = "WORD")]
@@ -87,7 +87,7 @@ impl Command {
 
     /// For the words that `is_data` accepts, the command prints a stored document, which a file or pipe receives exactly.
     #[must_use]
-    pub fn printing_data(self, is_data: fn(&[String]) -> bool) -> Self {
+    pub fn with_data_output(self, is_data: fn(&[String]) -> bool) -> Self {
         Self { prints_data: is_data, ..self }
     }
 
@@ -129,27 +129,27 @@ impl Command {
         let options = self.options.iter().map(|CommandOption { name, value, about }| {
             Arg::new(name).long(name).action(ArgAction::Append).value_name(value).help(about)
         });
-        let definition = WordArgs::augment_args(clap::Command::new(name))
+        let definition = WordCommandArgs::augment_args(clap::Command::new(name))
             .about(self.about)
             .args(options)
             .hide(self.is_hidden);
         let summary = self.about.lines().next().unwrap_or_default();
-        CliCommand::with_definition(definition, Group::Services, summary, move |matches, _| {
+        CliCommand::with_definition(definition, CommandHelpGroup::Services, summary, move |matches, _| {
             block_on(0, self.run_and_print(self.parse(&matches)))?.map(|()| ExitCode::SUCCESS)
         })
     }
 
     /// The arguments, with this command's options as the first words.
-    fn parse(&self, matches: &ArgMatches) -> WordArgs {
-        let args = WordArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
+    fn parse(&self, matches: &ArgMatches) -> WordCommandArgs {
+        let args = WordCommandArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
         let options = self.options.iter().flat_map(|option| {
             let values = matches.get_many::<String>(option.name).unwrap_or_default();
             values.map(|value| format!("--{}={value}", option.name))
         });
-        WordArgs { words: options.chain(args.words).collect(), ..args }
+        WordCommandArgs { words: options.chain(args.words).collect(), ..args }
     }
 
-    async fn run_and_print(&self, args: WordArgs) -> Result<(), service_cli::Failure> {
+    async fn run_and_print(&self, args: WordCommandArgs) -> Result<(), service_cli::Failure> {
         let print_line = Arc::new(|line: &str| {
             if let Err(error) = print_text(&format!("{line}\n")) {
                 tracing::debug!(%error, "a line of output is lost");
@@ -212,7 +212,7 @@ async fn serving_node(client: &Client, service: &str) -> Result<String, Failure>
 /// # Errors
 /// If no node runs the service, or none is reachable.
 pub async fn ensure_service_space(client: &Client, service: &str) -> Result<(), Error> {
-    client.look_anywhere(&format!("/v1/{service}")).await.map(drop)
+    client.get_from_any_node(&format!("/v1/{service}")).await.map(drop)
 }
 
 #[cfg(test)]
@@ -225,7 +225,7 @@ mod tests {
         let command = || Command::new("", async |_, _| Ok(String::new())).option("host", "NAME", "");
         let line = ["sample", "a", "--nodes", "x:1", "notice", "--host", "h", "--", "-1"];
         let args = command().parse(&command().into_cli("sample").definition.get_matches_from(line));
-        assert_eq!(args.nodes.given(), Some("x:1"));
+        assert_eq!(args.nodes.explicit_list(), Some("x:1"));
         assert_eq!(args.words, ["--host=h", "a", "notice", "-1"]);
     }
 }

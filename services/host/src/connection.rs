@@ -131,7 +131,7 @@ impl Connection {
                     .map_err(|error| invalid_data(format!("line is no UTF-8: {error}")))?;
                 let is_first = std::mem::replace(&mut self.is_new, false);
                 if is_first && (line.ends_with(" HTTP/1.1") || line.ends_with(" HTTP/1.0")) {
-                    return Err(invalid_data("this door does not speak HTTP".to_owned()));
+                    return Err(invalid_data("this listener does not speak HTTP".to_owned()));
                 }
                 return Ok(Some(line.to_owned()));
             }

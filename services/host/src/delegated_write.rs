@@ -1,21 +1,21 @@
 //! Writes that a service makes for a caller, who has named the key.
 
 use crate::host::Host;
-use access::{AccessTarget, AuditGuard, Caller, is_protected_space};
+use access::{AuditGuard, Caller, PermissionTarget, is_protected_space};
 use axum::http::{Method, StatusCode};
-use client::Principal;
+use client::AuditPrincipal;
 use proto::{Error, Right};
 
 impl Host {
-    /// `caller` for [`Principal::scope`], in which the write audit records this host's writes under the caller's name;
+    /// `caller` for [`AuditPrincipal::scope`], in which the write audit records this host's writes under the caller's name;
     /// `None` if the node audits no space. Routes and HTTP listeners set that scope themselves.
-    pub fn principal(&self, caller: &Caller) -> Option<Principal> {
+    pub fn principal(&self, caller: &Caller) -> Option<AuditPrincipal> {
         let audited_spaces = self.authenticator().audited_spaces()?;
-        Some(Principal::new(caller.name(), audited_spaces))
+        Some(AuditPrincipal::new(caller.name(), audited_spaces))
     }
 
     /// The principal of an HTTP request. Cleanup that a service does during a read is not attributed to the reader.
-    pub(crate) fn principal_of_request(&self, caller: &Caller, method: &Method) -> Option<Principal> {
+    pub(crate) fn principal_of_request(&self, caller: &Caller, method: &Method) -> Option<AuditPrincipal> {
         if method.is_safe() { None } else { self.principal(caller) }
     }
 
@@ -32,7 +32,7 @@ impl Host {
         write: impl Future<Output = T>,
         status: impl FnOnce(&T) -> StatusCode,
     ) -> Result<T, Error> {
-        caller.may(Right::Write, AccessTarget::Key(space, key))?;
+        caller.may(Right::Write, PermissionTarget::Key(space, key))?;
         if !is_protected_space(space) {
             return Ok(write.await);
         }

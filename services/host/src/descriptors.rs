@@ -36,7 +36,7 @@ impl ConnectionKind {
     pub fn admit(self) -> io::Result<()> {
         let Some(limit) = getrlimit(Resource::Nofile).current else { return Ok(()) };
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        if lowest_free_descriptor().is_some_and(|lowest| lowest <= self.ceiling(limit)) {
+        if lowest_free_descriptor().is_some_and(|lowest| lowest <= self.open_descriptors_max(limit)) {
             return Ok(());
         }
         let why = format!(
@@ -47,7 +47,7 @@ impl ConnectionKind {
     }
 
     /// The most open descriptors at which a connection of this kind is admitted.
-    fn ceiling(self, limit: usize) -> usize {
+    fn open_descriptors_max(self, limit: usize) -> usize {
         match self {
             Self::ServiceClient => limit - descriptor_reserve(limit),
             Self::ApiClient | Self::Upstream => limit - descriptor_reserve(limit) / 2,
@@ -69,10 +69,12 @@ mod tests {
     #[test]
     fn the_disk_comes_first() {
         for limit in [20, 256, 1_024, 20_000, 1 << 20, usize::MAX] {
-            let (service, api) =
-                (ConnectionKind::ServiceClient.ceiling(limit), ConnectionKind::ApiClient.ceiling(limit));
+            let (service, api) = (
+                ConnectionKind::ServiceClient.open_descriptors_max(limit),
+                ConnectionKind::ApiClient.open_descriptors_max(limit),
+            );
             assert!(limit / 2 <= service && service < api && api <= limit - limit.min(8_192) / 4, "{limit}");
         }
-        assert_eq!(ConnectionKind::ServiceClient.ceiling(20_000), 15_904);
+        assert_eq!(ConnectionKind::ServiceClient.open_descriptors_max(20_000), 15_904);
     }
 }

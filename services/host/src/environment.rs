@@ -1,6 +1,6 @@
 //! The service host's dependencies on its process, which a simulation replaces.
 
-use crate::clock::ClockSkew;
+use crate::clock::SharedClockSkew;
 use crate::guard::Guard;
 use crate::pause::WallClock;
 use crate::settings::CustomSetting;
@@ -14,19 +14,19 @@ use traces::Tracer;
 /// The host's clock, sockets, request guard and tracer. The default is this machine's clock and sockets, no guard and no
 /// traces.
 #[derive(Clone)]
-pub struct Environment {
+pub struct HostEnvironment {
     pub(crate) guard: Option<Arc<Guard>>,
     /// By the services' names.
     pub(crate) custom_settings: BTreeMap<String, Vec<CustomSetting>>,
     pub(crate) tracer: Tracer,
     pub(crate) wall_clock: WallClock,
-    pub(crate) clock_skew: ClockSkew,
+    pub(crate) clock_skew: SharedClockSkew,
     pub(crate) sockets: Arc<dyn Sockets>,
     /// `None` for the HTTP client of the node's context.
     pub(crate) transport: Option<Arc<dyn Transport>>,
 }
 
-impl Environment {
+impl HostEnvironment {
     /// HTTP listeners check each request with `guard`.
     #[must_use]
     pub fn with_guard(self, guard: Arc<Guard>) -> Self {
@@ -53,7 +53,7 @@ impl Environment {
 
     /// The host publishes in `clock_skew` how far the node's clock is from most nodes'.
     #[must_use]
-    pub fn with_clock_skew(self, clock_skew: ClockSkew) -> Self {
+    pub fn with_clock_skew(self, clock_skew: SharedClockSkew) -> Self {
         Self { clock_skew, ..self }
     }
 
@@ -70,7 +70,7 @@ impl Environment {
     }
 }
 
-impl Default for Environment {
+impl Default for HostEnvironment {
     #[expect(clippy::disallowed_methods, reason = "this is the node's vote on the time of day")]
     fn default() -> Self {
         Self {
@@ -78,14 +78,14 @@ impl Default for Environment {
             custom_settings: BTreeMap::new(),
             tracer: Tracer::default(),
             wall_clock: Arc::new(service_recipes::now_ms),
-            clock_skew: ClockSkew::default(),
+            clock_skew: SharedClockSkew::default(),
             sockets: Arc::new(SystemSockets),
             transport: None,
         }
     }
 }
 
-impl fmt::Debug for Environment {
+impl fmt::Debug for HostEnvironment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Environment").finish_non_exhaustive()
     }

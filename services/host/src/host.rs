@@ -4,12 +4,12 @@ mod page;
 
 pub use page::{Page, PageRequest, ServicePage};
 
-use crate::auth::{Access, AccessPolicy, OWN_NAME};
+use crate::auth::{Access, ListenerAccessPolicy, OWN_NAME};
 use crate::clock::ClusterClock;
-use crate::environment::Environment;
+use crate::environment::HostEnvironment;
 use crate::guard::Guard;
 use crate::log_tail::LogTail;
-use crate::pause::{PauseDetector, Paused};
+use crate::pause::{PauseDetector, PausedError};
 use crate::playground::Playground;
 use crate::settings::{CustomSetting, ListenerSettings, Settings};
 use crate::sockets::Sockets;
@@ -59,7 +59,7 @@ pub struct Host {
 /// What all services of a node share.
 pub(crate) struct SharedNodeState {
     context: NodeContext,
-    environment: Environment,
+    environment: HostEnvironment,
     pauses: Arc<PauseDetector>,
     clock: Arc<ClusterClock>,
     /// Set once all services have declared their parts.
@@ -109,20 +109,20 @@ impl Host {
 
     /// How often this process has been paused for more than a second, a pause that has just ended included.
     pub fn pause_count(&self) -> u64 {
-        self.node.pauses.count()
+        self.node.pauses.pause_count()
     }
 
     /// The output of `work`, unless the process is paused after this call: then `work` is dropped without being polled again.
     /// A write that it has handed to the client may still take effect, so writes also need a condition.
     ///
     /// # Errors
-    /// [`Paused`].
-    pub fn unless_paused<F: Future>(
+    /// [`PausedError`].
+    pub fn run_unless_paused<F: Future>(
         &self,
         work: F,
-    ) -> impl Future<Output = Result<F::Output, Paused>> + use<F> {
+    ) -> impl Future<Output = Result<F::Output, PausedError>> + use<F> {
         let (pauses, count) = (self.node.pauses.clone(), self.pause_count());
-        async move { pauses.unless_paused(count, work).await }
+        async move { pauses.run_unless_paused(count, work).await }
     }
 
     /// The node that this runs on.
@@ -149,7 +149,7 @@ impl Host {
     ///
     /// # Errors
     /// [`client::Error::Unavailable`] if no node responds.
-    pub async fn nodes(&self) -> Result<Vec<client::Node>, client::Error> {
+    pub async fn nodes(&self) -> Result<Vec<client::TopologyNode>, client::Error> {
         Ok(self.client().cluster().await?.nodes)
     }
 
@@ -157,7 +157,7 @@ impl Host {
     ///
     /// # Errors
     /// As [`nodes`](Self::nodes).
-    pub async fn listed(&self) -> Result<Option<client::Node>, client::Error> {
+    pub async fn listed(&self) -> Result<Option<client::TopologyNode>, client::Error> {
         Ok(self.nodes().await?.into_iter().find(|node| node.id == self.node()))
     }
 
@@ -268,9 +268,9 @@ impl Host {
     }
 
     /// The access policy of a listener that requires this right.
-    pub(crate) fn access_policy(&self, needs: Right) -> AccessPolicy {
+    pub(crate) fn access_policy(&self, needs: Right) -> ListenerAccessPolicy {
         let access = self.node.context.access.clone();
-        AccessPolicy { access, service: self.name(), permission: self.permission(needs) }
+        ListenerAccessPolicy { access, service: self.name(), permission: self.permission(needs) }
     }
 
     pub(crate) fn stop(&self) {
@@ -282,7 +282,7 @@ impl Host {
     }
 
     /// The request guard of HTTP listeners.
-    pub(crate) fn guard(&self) -> Option<&Guard> {
+    pub(crate) fn request_guard(&self) -> Option<&Guard> {
         self.node.environment.guard.as_deref()
     }
 
@@ -304,7 +304,7 @@ impl Host {
 }
 
 impl SharedNodeState {
-    pub(crate) fn new(mut context: NodeContext, environment: Environment) -> Arc<Self> {
+    pub(crate) fn new(mut context: NodeContext, environment: HostEnvironment) -> Arc<Self> {
         let pauses = Arc::new(PauseDetector::new(context.node, environment.wall_clock.clone()));
         let clients = (&context.client, &context.founder);
         let clock = ClusterClock::new(context.node, clients, &environment, pauses.clone());

@@ -9,7 +9,7 @@ pub fn url_encode(text: &str) -> String {
 }
 
 /// A table of `rows` that scrolls sideways on a narrow screen. Screen readers announce it as `label`.
-pub fn table(label: &str, columns: &[impl AsRef<str>], rows: Markup) -> Markup {
+pub fn render_table(label: &str, columns: &[impl AsRef<str>], rows: Markup) -> Markup {
     html! {
         div.wide tabindex="0" role="region" aria-label=(label) {
             table.rows {

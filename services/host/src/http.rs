@@ -8,7 +8,7 @@ use crate::listener::{Listener, ListenerRouteDoc};
 use crate::methods::method_filter;
 use crate::routes::BODY_BYTES_MAX;
 use crate::supervisor::catch_panic;
-use access::{Caller, StreamOwner, StreamPermit, StreamQuota};
+use access::{Caller, StreamPermit, StreamQuota, StreamQuotaKey};
 use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::extract::rejection::ExtensionRejection;
@@ -19,9 +19,9 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, on};
-use client::Principal;
+use client::AuditPrincipal;
 use futures_util::StreamExt;
-use http_routes::{Problem, paths_of};
+use http_routes::{Problem, router_paths};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -66,14 +66,14 @@ impl Listener {
     /// bodies over [`BODY_BYTES_MAX`] unless the router sets a `DefaultBodyLimit`.
     pub fn http(name: &'static str, needs: Right, router: Router) -> Self {
         let undocumented = |path: String| ("ANY".to_owned(), path.clone(), json!({"summary": path}));
-        let docs = paths_of(&router).into_iter().map(undocumented).collect();
+        let docs = router_paths(&router).into_iter().map(undocumented).collect();
         Self::documented_http(name, needs, ListenerRoutes { router, docs, reference: "" })
     }
 
     /// As [`http`](Self::http), with a summary and a link for each route in `/openapi.json`.
     pub fn documented_http(name: &'static str, needs: Right, routes: ListenerRoutes<()>) -> Self {
         let router = routes.router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX));
-        let door = Arc::new(HttpListener { router, requests: OnceLock::new() });
+        let door = Arc::new(HttpListenerState { router, requests: OnceLock::new() });
         Self::tcp(name, needs, move |host, connection| serve(host, connection, door.clone()))
             .with_request_auth(routes.docs)
     }
@@ -102,30 +102,30 @@ impl<S: Clone + Send + Sync + 'static> ListenerRoutes<S> {
         let operation = json!({"summary": summary, "externalDocs": {"url": self.reference}});
         self.docs.push((method.to_owned(), path.to_owned(), operation));
         let handler = if method == "ANY" { any(handler) } else { on(method_filter(method), handler) };
-        self.map(|router| router.route(path, handler))
+        self.map_router(|router| router.route(path, handler))
     }
 
     /// Adds the routes of `other`.
     #[must_use]
     pub fn merge(mut self, other: Self) -> Self {
         self.docs.extend(other.docs);
-        self.map(|router| router.merge(other.router))
+        self.map_router(|router| router.merge(other.router))
     }
 
     /// Gives the router layers, a fallback or its state.
-    pub fn map<T>(self, change: impl FnOnce(Router<S>) -> Router<T>) -> ListenerRoutes<T> {
+    pub fn map_router<T>(self, change: impl FnOnce(Router<S>) -> Router<T>) -> ListenerRoutes<T> {
         ListenerRoutes { router: change(self.router), docs: self.docs, reference: self.reference }
     }
 }
 
 /// The state that an HTTP listener's connections share.
-struct HttpListener {
+struct HttpListenerState {
     router: Router,
     /// Created by the first request, whose host has the listener's settings.
     requests: OnceLock<Arc<StreamQuota>>,
 }
 
-impl HttpListener {
+impl HttpListenerState {
     /// Counts a request against its caller's token, so that the long polls of one token leave connections to others. Callers
     /// without a token are not counted.
     fn count_request(&self, host: &Host, caller: &Caller) -> Result<Option<StreamPermit>, Error> {
@@ -133,11 +133,11 @@ impl HttpListener {
         let quota = self
             .requests
             .get_or_init(|| StreamQuota::new(settings.connections_max, REQUESTS_PER_FREE_CONNECTION));
-        quota.acquire(StreamOwner::new(caller, None, false)).map(Some)
+        quota.acquire(StreamQuotaKey::new(caller, None, false)).map(Some)
     }
 }
 
-async fn serve(host: Host, connection: Connection, door: Arc<HttpListener>) -> Result<(), Failure> {
+async fn serve(host: Host, connection: Connection, door: Arc<HttpListenerState>) -> Result<(), Failure> {
     let pass = connection.pass();
     let visitor =
         HttpPeer { peer: connection.peer(), local: connection.local()?, caller: connection.caller() };
@@ -167,7 +167,7 @@ fn plain_text_error(error: Error) -> (StatusCode, String) {
 /// Answers a request, in its caller's trace where it has one.
 async fn handle_traced(
     host: &Host,
-    door: &HttpListener,
+    door: &HttpListenerState,
     who: (HttpPeer, ConnectionAuth),
     request: Request<Incoming>,
 ) -> Response {
@@ -182,12 +182,12 @@ async fn handle_traced(
 
 async fn handle_request(
     host: &Host,
-    door: &HttpListener,
+    door: &HttpListenerState,
     (mut visitor, pass): (HttpPeer, ConnectionAuth),
     request: Request<Incoming>,
 ) -> Response {
     let (mut head, body) = request.into_parts();
-    if let Some(guard) = host.guard()
+    if let Some(guard) = host.request_guard()
         && let Err(why) = guard(&head).await
     {
         return reject_and_close((StatusCode::FORBIDDEN, why));
@@ -205,7 +205,7 @@ async fn handle_request(
     head.extensions.insert(visitor);
     let request = Request::from_parts(head, Body::new(body));
     let answering =
-        catch_panic(async { Ok(Principal::scope(principal, door.router.clone().call(request)).await) });
+        catch_panic(async { Ok(AuditPrincipal::scope(principal, door.router.clone().call(request)).await) });
     let answered = tokio::select! {
         // Revocation first: the rest of a body that arrived with it must not reach the handler.
         biased;

@@ -27,7 +27,7 @@
 //!
 //! # Time and pauses
 //! A service reads the cluster's clock by [`Host::time`], never its machine's. When the process was paused, the host drops
-//! every task before it runs again and starts it anew; [`Host::unless_paused`] does the same for other work.
+//! every task before it runs again and starts it anew; [`Host::run_unless_paused`] does the same for other work.
 //!
 //! # Example
 //! `services/sample` is a whole service, and docs/services.md explains it.
@@ -69,24 +69,24 @@ mod unread_input;
 pub use access::{COOKIE, Caller, is_protected_space};
 pub use adapter::JsonBody;
 pub use auth::{Access, ConnectionAuth};
-pub use clock::{CLOCK_KEY, CLOCK_PATH, CLOCK_SKEW_MS_MAX, CLOCK_SPACE, ClockSkew, NodeClock};
+pub use clock::{CLOCK_KEY, CLOCK_PATH, CLOCK_SKEW_MS_MAX, CLOCK_SPACE, NodeClockResponse, SharedClockSkew};
 pub use command::{Command, CommandOption, LinePrinter, ensure_service_space, send_change};
 pub use connection::Connection;
 pub use descriptors::{ConnectionKind, descriptor_reserve};
-pub use environment::Environment;
+pub use environment::HostEnvironment;
 pub use error::{Failure, root_cause};
 pub use guard::Guard;
 pub use host::{Host, NodeContext, Page, PageRequest, ServicePage};
 pub use http::{HttpPeer, ListenerRoutes};
 pub use http_client::external_http_client;
 pub use http_routes::{
-    BodyContent, DocumentedInput, DocumentedOutput, Header, Parameter, Problem, ResponseBody, ResponseDoc,
-    RouteDoc, SIGN_IN, ServiceRoute, into_router, relative_url, with_relative_urls,
+    BodyContentDoc, DocumentedInput, DocumentedOutput, ParameterDoc, Problem, ResponseBodyDoc, ResponseDoc,
+    ResponseHeaderDoc, RouteDoc, SIGN_IN, ServiceRoute, into_router, relative_url, with_relative_urls,
 };
 pub use listener::{Datagram, Listener};
 pub use log_tail::{LogLine, LogTail};
 pub use maud::Markup;
-pub use pause::{Paused, WallClock};
+pub use pause::{PausedError, WallClock};
 pub use playground::{Action, NodeState, Playground, PlaygroundNode};
 pub use proto::{NodeId, PROGRAM_HEADER, Right};
 pub use routes::{BODY_BYTES_MAX, Routes};

@@ -1,12 +1,12 @@
 //! Listeners: TCP and UDP ports for a service's own protocol, with limits on concurrency and message size.
 
-use crate::auth::{AccessPolicy, ConnectionAuth};
+use crate::auth::{ConnectionAuth, ListenerAccessPolicy};
 use crate::connection::{self, Connection};
 use crate::error::{Failure, PanicError};
 use crate::host::Host;
 use crate::settings::ListenerSettings;
 use crate::sockets::{DatagramSocket, StreamListener, StreamSocket};
-use crate::status::PartTracker;
+use crate::status::PartStatusTracker;
 use crate::supervisor::catch_panic;
 use access::Caller;
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tls::{ListenerAudience, MaybeTlsStream};
+use tls::{MaybeTlsStream, TlsClientKind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
@@ -174,7 +174,7 @@ impl Listener {
         socket: BoundSocket,
         settings: &ListenerSettings,
         host: &Host,
-        part: &Arc<PartTracker>,
+        part: &Arc<PartStatusTracker>,
     ) -> Result<(), Failure> {
         let entrance = Arc::new(host.access_policy(self.needs));
         if self.is_blocked_by_access(host) {
@@ -220,9 +220,9 @@ impl Listener {
 #[derive(Clone)]
 struct ListenerContext {
     host: Host,
-    part: Arc<PartTracker>,
+    part: Arc<PartStatusTracker>,
     settings: Arc<ListenerSettings>,
-    access_policy: Arc<AccessPolicy>,
+    access_policy: Arc<ListenerAccessPolicy>,
     auth_method: AuthMethod,
     slots: Arc<Semaphore>,
 }
@@ -309,7 +309,7 @@ impl ListenerContext {
         let (back, returned) = oneshot::channel();
         let pass = ConnectionAuth::new(self.access_policy.clone());
         let visitor = (peer, pass.clone());
-        let stream = MaybeTlsStream::new(stream, self.host.tls(), ListenerAudience::Clients);
+        let stream = MaybeTlsStream::new(stream, self.host.tls(), TlsClientKind::Clients);
         let connection = Connection::new(stream, visitor, &self.settings, self.host.stopping(), back);
         let serving = catch_panic(async {
             let connection = self.authenticate(connection, &pass).await?;
@@ -318,7 +318,7 @@ impl ListenerContext {
         tokio::select! {
             // Revocation first: input that arrived with it must not be served.
             biased;
-            () = pass.revoked() => tracing::debug!(?pass, "a client's token was revoked"),
+            () = pass.wait_until_revoked() => tracing::debug!(?pass, "a client's token was revoked"),
             served = serving => self.log_outcome(served),
             () = self.authentication_timeout(&pass) => {
                 self.part.count_rejection();

@@ -33,7 +33,7 @@ pub type WallClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 /// The process was paused, and the work was dropped without being polled again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Paused;
+pub struct PausedError;
 
 /// Counts process pauses.
 pub(crate) struct PauseDetector {
@@ -78,7 +78,7 @@ impl PauseDetector {
     }
 
     /// How many pauses there have been, one that has just ended included.
-    pub(crate) fn count(&self) -> u64 {
+    pub(crate) fn pause_count(&self) -> u64 {
         if self.gap_ms(self.now_ms(), (self.wall_clock)()) > GAP_MS_MAX {
             self.tick();
         }
@@ -97,7 +97,7 @@ impl PauseDetector {
     pub(crate) async fn wait_for_pause(&self, count: u64) {
         loop {
             let paused = self.paused.notified();
-            if self.count() != count {
+            if self.pause_count() != count {
                 return;
             }
             paused.await;
@@ -105,20 +105,20 @@ impl PauseDetector {
     }
 
     /// Completes when the wall clock steps either way, or after a pause. For a single caller.
-    pub(crate) async fn clock_stepped(&self) {
+    pub(crate) async fn wait_for_clock_step(&self) {
         self.clock_stepped.notified().await;
     }
 
     /// The output of `work`, unless there is a pause after the first `count`.
-    pub(crate) async fn unless_paused<T>(
+    pub(crate) async fn run_unless_paused<T>(
         &self,
         count: u64,
         work: impl Future<Output = T>,
-    ) -> Result<T, Paused> {
+    ) -> Result<T, PausedError> {
         let (mut work, mut paused) = (pin!(work), pin!(self.wait_for_pause(count)));
         poll_fn(|context| {
-            if self.count() != count || paused.as_mut().poll(context).is_ready() {
-                return Poll::Ready(Err(Paused));
+            if self.pause_count() != count || paused.as_mut().poll(context).is_ready() {
+                return Poll::Ready(Err(PausedError));
             }
             work.as_mut().poll(context).map(Ok)
         })
@@ -156,13 +156,13 @@ impl Drop for TickerGuard<'_> {
     }
 }
 
-impl fmt::Display for Paused {
+impl fmt::Display for PausedError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("this node was paused")
     }
 }
 
-impl std::error::Error for Paused {}
+impl std::error::Error for PausedError {}
 
 #[cfg(test)]
 mod tests {
@@ -182,12 +182,12 @@ mod tests {
         let (detector, _) = detector();
         let mut ticker = pin!(detector.run());
         assert!((&mut ticker).now_or_never().is_none());
-        let mut work = pin!(detector.unless_paused(0, sleep(Duration::from_millis(100))));
+        let mut work = pin!(detector.run_unless_paused(0, sleep(Duration::from_millis(100))));
         assert_eq!((&mut work).now_or_never(), None);
         advance(Duration::from_secs(20)).await;
-        assert_eq!(work.await, Err(Paused));
+        assert_eq!(work.await, Err(PausedError));
         assert!(ticker.now_or_never().is_none());
-        assert_eq!(detector.count(), 1);
+        assert_eq!(detector.pause_count(), 1);
     }
 
     /// The wall clock reveals a suspended machine, whose monotonic clock stood still; a step back is not a pause.
@@ -196,9 +196,9 @@ mod tests {
         let (detector, wall_ms) = detector();
         let work = async {
             wall_ms.fetch_sub(60_000, Ordering::Relaxed);
-            assert_eq!(detector.unless_paused(0, sleep(Duration::from_secs(30))).await, Ok(()));
+            assert_eq!(detector.run_unless_paused(0, sleep(Duration::from_secs(30))).await, Ok(()));
             wall_ms.fetch_add(20_000, Ordering::Relaxed);
-            assert_eq!(detector.unless_paused(0, async {}).await, Err(Paused));
+            assert_eq!(detector.run_unless_paused(0, async {}).await, Err(PausedError));
         };
         tokio::select! {
             biased;
@@ -206,6 +206,6 @@ mod tests {
             () = work => {}
         }
         advance(Duration::from_secs(20)).await;
-        assert_eq!(detector.count(), 1, "nothing is detected without a ticker");
+        assert_eq!(detector.pause_count(), 1, "nothing is detected without a ticker");
     }
 }

@@ -1,15 +1,15 @@
 //! A service's HTTP routes. Each is declared once, with the right that callers need and its entry in `/openapi.json`.
 
-use crate::adapter::HandlerAdapter;
+use crate::adapter::RouteHandlerSettings;
 use crate::host::Host;
 use crate::methods::{accepted_methods, method_filter};
-use crate::unread_input::AcceptedInput;
+use crate::unread_input::AcceptedRequestParts;
 use axum::handler::Handler;
 use axum::http::{Method, StatusCode};
 use axum::routing::{MethodFilter, MethodRouter, any, on};
 use axum::{Extension, Router};
-use http_routes::{BodyContent, DocumentedHandler, DocumentedOutput, Permission, Problem};
-use http_routes::{ResponseBody, ResponseDoc, RouteDoc, ServiceRoute};
+use http_routes::{BodyContentDoc, DocumentedHandler, DocumentedOutput, Permission, Problem};
+use http_routes::{ResponseBodyDoc, ResponseDoc, RouteDoc, ServiceRoute};
 use proto::Right;
 use schemars::JsonSchema;
 
@@ -21,17 +21,17 @@ pub const BODY_BYTES_MAX: usize = 1 << 20;
 ///
 /// The methods that change the last route panic if there is none.
 #[derive(Default)]
-pub struct Routes(Vec<Route>);
+pub struct Routes(Vec<UnmountedRoute>);
 
-struct Route {
+struct UnmountedRoute {
     path: String,
     methods: Vec<Method>,
     needs: Right,
     is_open: bool,
-    adapter: HandlerAdapter,
+    adapter: RouteHandlerSettings,
     doc: RouteDoc,
     /// The body of a successful response.
-    response: ResponseBody,
+    response: ResponseBodyDoc,
     handler: MethodRouter<Host>,
 }
 
@@ -60,9 +60,11 @@ impl Routes {
         T: 'static,
     {
         let (method, path) = line.split_once(' ').expect("a method and a path");
-        self.on(method_filter(method), path, needs, handler).status(H::Output::STATUS).change_last(|route| {
-            (route.doc, route.response) = (H::document(RouteDoc::new(id, summary)), H::Output::BODY);
-        })
+        self.on(method_filter(method), path, needs, handler).status(H::Output::STATUS).update_last_route(
+            |route| {
+                (route.doc, route.response) = (H::document(RouteDoc::new(id, summary)), H::Output::BODY);
+            },
+        )
     }
 
     /// Serves the upgrade to a WebSocket at `path`; otherwise as [`route`](Self::route).
@@ -75,8 +77,8 @@ impl Routes {
         id: &'static str,
         summary: &'static str,
     ) -> Self {
-        self.get(path, needs, handler).status(101).change_last(|route| {
-            (route.doc, route.response) = (RouteDoc::new(id, summary), ResponseBody::Empty);
+        self.get(path, needs, handler).status(101).update_last_route(|route| {
+            (route.doc, route.response) = (RouteDoc::new(id, summary), ResponseBodyDoc::Empty);
         })
     }
 
@@ -111,60 +113,65 @@ impl Routes {
         H: Handler<T, Host>,
         T: 'static,
     {
-        let (methods, input) = (accepted_methods(filter), AcceptedInput::of_handler::<T>());
+        let (methods, input) = (accepted_methods(filter), AcceptedRequestParts::of_handler::<T>());
         let line = format!("{} {path}", methods[0]);
         let mut doc = RouteDoc::new(line.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_"), line);
-        doc.body = input.body.then_some((BodyContent::BYTES, false));
-        let adapter = HandlerAdapter { input, body_bytes_max: BODY_BYTES_MAX, status: StatusCode::OK };
-        let (path, response, handler) = (path.to_owned(), ResponseBody::Unknown, on(filter, handler));
-        self.0.push(Route { path, methods, needs, is_open: false, adapter, doc, response, handler });
+        doc.body = input.body.then_some((BodyContentDoc::BYTES, false));
+        let adapter = RouteHandlerSettings { input, body_bytes_max: BODY_BYTES_MAX, status: StatusCode::OK };
+        let (path, response, handler) = (path.to_owned(), ResponseBodyDoc::Unknown, on(filter, handler));
+        self.0.push(UnmountedRoute { path, methods, needs, is_open: false, adapter, doc, response, handler });
         self
     }
 
     /// Lets the last route take bodies of up to `bytes`, instead of [`BODY_BYTES_MAX`].
     #[must_use]
     pub fn body_bytes_max(self, bytes: usize) -> Self {
-        self.change_last(|route| route.adapter.body_bytes_max = bytes)
+        self.update_last_route(|route| route.adapter.body_bytes_max = bytes)
     }
 
     /// Opens the last route to callers without a token, as a sign-in page must be.
     #[must_use]
     pub fn open(self) -> Self {
-        self.change_last(|route| route.is_open = true)
+        self.update_last_route(|route| route.is_open = true)
     }
 
     /// Makes the last route respond with `status` in place of 200.
     #[must_use]
     pub fn status(self, status: u16) -> Self {
-        self.change_last(|route| route.adapter.status = StatusCode::from_u16(status).expect("an HTTP status"))
+        self.update_last_route(|route| {
+            route.adapter.status = StatusCode::from_u16(status).expect("an HTTP status")
+        })
     }
 
     /// Documents the last route's body as a `T`, where the handler parses the bytes itself.
     #[must_use]
     pub fn json_body<T: JsonSchema>(self) -> Self {
-        self.describe(|doc| doc.body(BodyContent::request::<T>()))
+        self.describe(|doc| doc.body(BodyContentDoc::request::<T>()))
     }
 
     /// Documents the body of the last route's response, where the handler returns a plain `Response`.
     #[must_use]
-    pub fn returns(self, content: BodyContent) -> Self {
-        self.change_last(|route| route.response = ResponseBody::Known(content))
+    pub fn returns(self, content: BodyContentDoc) -> Self {
+        self.update_last_route(|route| route.response = ResponseBodyDoc::Known(content))
     }
 
     /// Adds anything else to the last route's documentation.
     #[must_use]
     pub fn describe(self, add: impl FnOnce(RouteDoc) -> RouteDoc) -> Self {
-        self.change_last(|route| route.doc = add(std::mem::take(&mut route.doc)))
+        self.update_last_route(|route| route.doc = add(std::mem::take(&mut route.doc)))
     }
 
     /// Gives the handlers of all routes so far a clone of `state`, as `Extension<S>`.
     #[must_use]
     pub fn extension<S: Clone + Send + Sync + 'static>(self, state: &S) -> Self {
-        let extend = |route: Route| Route { handler: route.handler.layer(Extension(state.clone())), ..route };
+        let extend = |route: UnmountedRoute| UnmountedRoute {
+            handler: route.handler.layer(Extension(state.clone())),
+            ..route
+        };
         Self(self.0.into_iter().map(extend).collect())
     }
 
-    fn change_last(mut self, change: impl FnOnce(&mut Route)) -> Self {
+    fn update_last_route(mut self, change: impl FnOnce(&mut UnmountedRoute)) -> Self {
         change(self.0.last_mut().expect("a route to change"));
         self
     }
@@ -173,7 +180,7 @@ impl Routes {
     pub(crate) fn mount(self, prefix: &str, host: &Host) -> Vec<ServiceRoute> {
         let with_head = self.0.iter().filter(|route| route.methods.contains(&Method::HEAD));
         let paths_with_head: Vec<String> = with_head.map(|route| route.path.clone()).collect();
-        let mount = |mut route: Route| {
+        let mount = |mut route: UnmountedRoute| {
             if route.methods.contains(&Method::GET) && !paths_with_head.contains(&route.path) {
                 route.methods.push(Method::HEAD);
             }
@@ -183,7 +190,7 @@ impl Routes {
     }
 }
 
-impl Route {
+impl UnmountedRoute {
     fn mount(mut self, prefix: &str, host: &Host) -> ServiceRoute {
         let is_page = prefix.is_empty();
         let path =
@@ -202,20 +209,20 @@ impl Route {
     fn complete_doc(&self, service: &'static str, permission: Permission, is_page: bool) -> RouteDoc {
         let status = self.adapter.status;
         let success = ResponseDoc::new(status.as_u16(), status.canonical_reason().unwrap_or_default());
-        let mut doc = self.doc.clone().tag(service).default_responses(&[match self.response {
-            ResponseBody::Empty => success,
-            ResponseBody::Known(content) => success.content(content),
-            ResponseBody::Unknown if is_page => success.content(BodyContent::text("text/html")),
-            ResponseBody::Unknown => success.content(BodyContent::BYTES),
+        let mut doc = self.doc.clone().with_tag(service).default_responses(&[match self.response {
+            ResponseBodyDoc::Empty => success,
+            ResponseBodyDoc::Known(content) => success.content(content),
+            ResponseBodyDoc::Unknown if is_page => success.content(BodyContentDoc::text("text/html")),
+            ResponseBodyDoc::Unknown => success.content(BodyContentDoc::BYTES),
         }]);
         if is_page {
             doc = doc.default_responses(&[ResponseDoc::new(303, "Redirects to another page.")]);
-            doc.body = doc.body.map(|(_, is_required)| (BodyContent::FORM, is_required));
+            doc.body = doc.body.map(|(_, is_required)| (BodyContentDoc::FORM, is_required));
         }
         let (initial, rest) = doc.id.split_at_checked(1).unwrap_or(("", &doc.id));
         doc.id = format!("{service}{}{rest}", initial.to_uppercase()).into();
         let details = format!("{} {}", doc.details, permission.describe());
-        doc.details(details.trim().to_owned())
+        doc.with_details(details.trim().to_owned())
     }
 }
 

@@ -1,7 +1,7 @@
 //! Assembles, starts and stops the services of one node.
 
 use crate::auth::OWN_NAME;
-use crate::environment::Environment;
+use crate::environment::HostEnvironment;
 use crate::guard::Guard;
 use crate::host::{Host, NodeContext, ServicePage, SharedNodeState};
 use crate::listener::Listener;
@@ -9,10 +9,10 @@ use crate::route_table::RouteList;
 use crate::routes::{Routes, disabled_service_routes, rejecting_route};
 use crate::service::{LoadedCheck, Parts, Service};
 use crate::settings::{ListenerSettings, Settings};
-use crate::status::{PartStatus, PartTracker, format_metrics};
+use crate::status::{PartStatus, PartStatusTracker, format_metrics};
 use crate::supervisor::supervise;
 use crate::task::Task;
-use access::{AccessTarget, Caller};
+use access::{Caller, PermissionTarget};
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::{Extension, Json, Router};
@@ -34,9 +34,9 @@ use traces::Tracer;
 pub struct Services {
     /// In start order; locked during the start.
     services: tokio::sync::Mutex<Vec<MountedService>>,
-    parts: Arc<[Arc<PartTracker>]>,
+    parts: Arc<[Arc<PartStatusTracker>]>,
     /// The listeners that have an address and that the access settings allow.
-    required_listeners: Vec<Arc<PartTracker>>,
+    required_listeners: Vec<Arc<PartStatusTracker>>,
     /// By the services' names.
     loaded_checks: Vec<(&'static str, LoadedCheck)>,
     node: Arc<SharedNodeState>,
@@ -48,8 +48,8 @@ pub struct Services {
 struct MountedService {
     host: Host,
     /// Those that have not started yet.
-    listeners: Vec<(Arc<PartTracker>, Listener)>,
-    tasks: Vec<(Arc<PartTracker>, Task)>,
+    listeners: Vec<(Arc<PartStatusTracker>, Listener)>,
+    tasks: Vec<(Arc<PartStatusTracker>, Task)>,
     running: JoinSet<()>,
 }
 
@@ -95,7 +95,7 @@ impl Services {
         services: impl IntoIterator<Item = (Box<dyn Service>, Settings)>,
     ) -> (Self, Router) {
         let authenticator = context.access.authenticator.clone();
-        let environment = Environment { guard, tracer, ..Environment::default() };
+        let environment = HostEnvironment { guard, tracer, ..HostEnvironment::default() };
         let (services, routes) = Self::assemble_with(environment, context, services);
         (services, into_router(routes, authenticator))
     }
@@ -105,7 +105,7 @@ impl Services {
     /// # Panics
     /// As [`assemble`](Self::assemble).
     pub fn assemble_with(
-        environment: Environment,
+        environment: HostEnvironment,
         context: NodeContext,
         services: impl IntoIterator<Item = (Box<dyn Service>, Settings)>,
     ) -> (Self, Vec<ServiceRoute>) {
@@ -137,7 +137,7 @@ impl Services {
         }
         list.pages = pages.iter().map(ServicePage::service).collect();
         node.publish_pages(pages);
-        let parts: Arc<[Arc<PartTracker>]> = assembled.iter().flat_map(MountedService::parts).collect();
+        let parts: Arc<[Arc<PartStatusTracker>]> = assembled.iter().flat_map(MountedService::parts).collect();
         let own = Host::new(node.clone(), OWN_NAME, Settings::default(), false);
         let views = status_routes(parts.clone(), node.clone(), std::mem::take(&mut list.endpoints));
         table.extend(views.mount(&format!("/v1/{OWN_NAME}"), &own));
@@ -164,12 +164,12 @@ impl Services {
 
     /// The status of each part, in service order.
     pub fn parts(&self) -> Vec<PartStatus> {
-        statuses(&self.parts)
+        collect_statuses(&self.parts)
     }
 
     /// The listeners that should be open and are not, except those that the access settings block.
     pub fn closed_listeners(&self) -> Vec<PartStatus> {
-        let mut doors = statuses(&self.required_listeners);
+        let mut doors = collect_statuses(&self.required_listeners);
         doors.retain(|door| door.state != "running");
         doors
     }
@@ -199,22 +199,22 @@ impl MountedService {
             .filter_map(|(door, _)| door);
         for stranger in named.filter(|name| doors.iter().all(|door| door.name != *name)) {
             let (node, service) = (host.node(), host.name());
-            tracing::warn!(%node, service, door = stranger, "service has no door of this name, see its setting listen");
+            tracing::warn!(%node, service, door = stranger, "service has no listener of this name, see its setting listen");
         }
-        let part = |kind, name, listen| Arc::new(PartTracker::new(host.name(), kind, name, listen));
+        let part = |kind, name, listen| Arc::new(PartStatusTracker::new(host.name(), kind, name, listen));
         let address = |door: &Listener| host.listener_settings()?.address(door.name).map(str::to_owned);
         let doors = doors.into_iter().map(|door| (part("door", door.name, address(&door)), door)).collect();
         let tasks = tasks.into_iter().map(|task| (part("task", task.name, None), task)).collect();
         Self { host, listeners: doors, tasks, running: JoinSet::new() }
     }
 
-    fn parts(&self) -> impl Iterator<Item = Arc<PartTracker>> {
+    fn parts(&self) -> impl Iterator<Item = Arc<PartStatusTracker>> {
         let doors = self.listeners.iter().map(|(part, _)| part);
         doors.chain(self.tasks.iter().map(|(part, _)| part)).cloned()
     }
 
-    fn required_listeners(&self) -> impl Iterator<Item = Arc<PartTracker>> {
-        let is_required = |(part, door): &&(Arc<PartTracker>, Listener)| {
+    fn required_listeners(&self) -> impl Iterator<Item = Arc<PartStatusTracker>> {
+        let is_required = |(part, door): &&(Arc<PartStatusTracker>, Listener)| {
             part.status().listen.is_some() && !door.is_blocked_by_access(&self.host)
         };
         self.listeners.iter().filter(is_required).map(|(part, _)| part.clone())
@@ -261,27 +261,27 @@ fn is_valid_service_name(name: &str) -> bool {
         && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
 }
 
-fn statuses(parts: &[Arc<PartTracker>]) -> Vec<PartStatus> {
+fn collect_statuses(parts: &[Arc<PartStatusTracker>]) -> Vec<PartStatus> {
     parts.iter().map(|part| part.status()).collect()
 }
 
 /// The routes of `/v1/services`. They add the listeners' `endpoints` to `/openapi.json`.
 fn status_routes(
-    parts: Arc<[Arc<PartTracker>]>,
+    parts: Arc<[Arc<PartStatusTracker>]>,
     node: Arc<SharedNodeState>,
     endpoints: Vec<Value>,
 ) -> Routes {
     const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
     let counted = parts.clone();
-    let list = async move || Json(PartList { parts: statuses(&parts) });
-    let metrics = async move || ([(CONTENT_TYPE, METRICS_TYPE)], format_metrics(&statuses(&counted)));
+    let list = async move || Json(PartList { parts: collect_statuses(&parts) });
+    let metrics = async move || ([(CONTENT_TYPE, METRICS_TYPE)], format_metrics(&collect_statuses(&counted)));
     let clock = async move || Json(node.clock().own_clock());
     Routes::new()
         .route("GET /", Read, list, "listParts", "List the ports and tasks of this node's services")
         .route("GET /metrics", Read, metrics, "getMetrics", "The same as Prometheus metrics")
         .route("GET /clock", Read, clock, "getClock", "Read this node's clock and its skew")
         .route("GET /routes", Read, list_routes, "listRoutes", "List the services' routes and pages")
-        .describe(|doc| doc.extension("x-endpoints", endpoints.into()))
+        .describe(|doc| doc.with_extension("x-endpoints", endpoints.into()))
         .route("GET /time", Read, cluster_time, "getTime", "Read the cluster's time")
         .open()
 }
@@ -300,6 +300,6 @@ async fn cluster_time(
     State(host): State<Host>,
     caller: Extension<Caller>,
 ) -> Result<Json<ClusterTimeResponse>, Problem> {
-    caller.may(Read, AccessTarget::Anything)?;
+    caller.may(Read, PermissionTarget::Anything)?;
     Ok(Json(ClusterTimeResponse(host.fresh_time().await?)))
 }

@@ -1,6 +1,6 @@
 //! A service's settings: whether it runs, and its listeners' addresses and limits.
 
-use proto::Setting;
+use proto::SettingDescriptor;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -42,7 +42,7 @@ proto::settings! {
 #[derive(Clone, Debug)]
 pub struct CustomSetting {
     /// Its name and description.
-    pub setting: Setting,
+    pub setting: SettingDescriptor,
     /// The default, until the operator sets it.
     pub value: Cow<'static, str>,
     check: fn(&str) -> Result<(), String>,
@@ -57,7 +57,7 @@ impl CustomSetting {
         description: &'static str,
     ) -> Self {
         let check = |text: &str| text.parse::<T>().map(drop).map_err(|error| error.to_string());
-        Self { setting: Setting::new(name, description), value: Cow::Borrowed(default), check }
+        Self { setting: SettingDescriptor::new(name, description), value: Cow::Borrowed(default), check }
     }
 
     /// Checks that the value parses.
@@ -117,7 +117,7 @@ impl ListenerSettings {
             match proto::split_address(address) {
                 Some((_, 1..)) => {}
                 Some(_) => return Err(format!("listen needs a port that others know, not {address}")),
-                None => return Err(format!("listen must be host:port or door=host:port, not \"{address}\"")),
+                None => return Err(format!("listen must be host:port or name=host:port, not \"{address}\"")),
             }
         }
         Ok(self.check_ranges()?)

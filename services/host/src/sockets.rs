@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-/// Opens the listeners' ports; see [`Environment::with_sockets`](crate::Environment::with_sockets).
+/// Opens the listeners' ports; see [`HostEnvironment::with_sockets`](crate::HostEnvironment::with_sockets).
 pub trait Sockets: Send + Sync + 'static {
     /// Listens for TCP connections at `address`, which is `host:port`.
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn StreamListener>>>;

@@ -31,9 +31,9 @@ pub struct PartStatus {
 
 /// Tracks the status of one listener or task.
 #[derive(Debug)]
-pub(crate) struct PartTracker(Mutex<PartStatus>);
+pub(crate) struct PartStatusTracker(Mutex<PartStatus>);
 
-impl PartTracker {
+impl PartStatusTracker {
     pub(crate) fn new(
         service: &'static str,
         kind: &'static str,
@@ -80,16 +80,16 @@ impl PartTracker {
     }
 
     /// Counts a connection until the result is dropped.
-    pub(crate) fn track_connection(&self) -> ConnectionGuard<'_> {
+    pub(crate) fn track_connection(&self) -> ConnectionCountGuard<'_> {
         self.0.lock().connections += 1;
-        ConnectionGuard(&self.0)
+        ConnectionCountGuard(&self.0)
     }
 }
 
 /// Counts one connection of a part until it is dropped.
-pub(crate) struct ConnectionGuard<'a>(&'a Mutex<PartStatus>);
+pub(crate) struct ConnectionCountGuard<'a>(&'a Mutex<PartStatus>);
 
-impl Drop for ConnectionGuard<'_> {
+impl Drop for ConnectionCountGuard<'_> {
     fn drop(&mut self) {
         self.0.lock().connections -= 1;
     }

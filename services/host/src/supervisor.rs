@@ -2,7 +2,7 @@
 
 use crate::error::{Failure, PanicError};
 use crate::host::Host;
-use crate::status::PartTracker;
+use crate::status::PartStatusTracker;
 use futures_util::FutureExt;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -16,7 +16,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 const STEADY_TIME: Duration = Duration::from_secs(60);
 
 /// Runs `work` until it completes or its service stops, and restarts it after a failure.
-pub(crate) async fn supervise<F>(part: &PartTracker, host: &Host, work: impl Fn() -> F)
+pub(crate) async fn supervise<F>(part: &PartStatusTracker, host: &Host, work: impl Fn() -> F)
 where
     F: Future<Output = Result<(), Failure>>,
 {

@@ -2,7 +2,7 @@
 
 use crate::error::Failure;
 use crate::host::Host;
-use crate::status::PartTracker;
+use crate::status::PartStatusTracker;
 use crate::supervisor::catch_panic;
 use futures_util::future::BoxFuture;
 use service_recipes::SingletonTask;
@@ -63,18 +63,18 @@ impl Task {
     /// Keeps the task running after a process pause. For tasks that serve local clients or own child processes, and decide
     /// nothing from earlier reads.
     #[must_use]
-    pub fn surviving_pauses(self) -> Self {
+    pub fn survive_pauses(self) -> Self {
         Self { survives_pauses: true, ..self }
     }
 
     /// Runs until the service stops, or until it is done or fails.
-    pub(crate) async fn run(&self, host: &Host, part: &PartTracker) -> Result<(), Failure> {
+    pub(crate) async fn run(&self, host: &Host, part: &PartStatusTracker) -> Result<(), Failure> {
         let mut is_done = false;
         if self.survives_pauses {
             return self.run_when_elected(host, part, &mut is_done).await;
         }
         loop {
-            match host.unless_paused(self.run_when_elected(host, part, &mut is_done)).await {
+            match host.run_unless_paused(self.run_when_elected(host, part, &mut is_done)).await {
                 Ok(ended) => return ended,
                 Err(_) if host.is_stopping() => return Ok(()),
                 Err(_) => {}
@@ -86,7 +86,7 @@ impl Task {
     async fn run_when_elected(
         &self,
         host: &Host,
-        part: &PartTracker,
+        part: &PartStatusTracker,
         is_done: &mut bool,
     ) -> Result<(), Failure> {
         if !self.is_singleton {

@@ -34,15 +34,15 @@ const QUERY_BLIND: [&str; 15] = [
 
 /// Which parts of a request a route accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct AcceptedInput {
+pub(crate) struct AcceptedRequestParts {
     pub(crate) body: bool,
     pub(crate) query: bool,
 }
 
-impl AcceptedInput {
+impl AcceptedRequestParts {
     /// What a `Handler<T, _>` can read.
     pub(crate) fn of_handler<T>() -> Self {
-        let names = tuple_members(type_name::<T>());
+        let names = parse_tuple_members(type_name::<T>());
         Self {
             body: names.contains(&BODY_MARKER),
             query: names.iter().any(|name| !QUERY_BLIND.contains(name)),
@@ -79,7 +79,7 @@ impl AcceptedInput {
 }
 
 /// The members of the tuple type `name`, without module paths and type arguments.
-fn tuple_members(name: &str) -> Vec<&str> {
+fn parse_tuple_members(name: &str) -> Vec<&str> {
     let members = name.strip_prefix('(').and_then(|name| name.strip_suffix(')')).unwrap_or(name);
     let mut depth = 0;
     let is_separator = |character| {
@@ -105,7 +105,7 @@ mod tests {
 
     /// Whether `handler` accepts a body, and a query.
     fn accepted<T>(_handler: impl Handler<T, ()>) -> (bool, bool) {
-        let AcceptedInput { body, query } = AcceptedInput::of_handler::<T>();
+        let AcceptedRequestParts { body, query } = AcceptedRequestParts::of_handler::<T>();
         (body, query)
     }
 

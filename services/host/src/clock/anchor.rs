@@ -3,11 +3,11 @@
 //! The lease's remaining time is replicated, survives restarts and moves with its shard, so the cluster time is its end minus
 //! what remains. The key also holds the offset to the time of day. Every write of the key is conditional.
 
-use super::estimate::ClockReading;
+use super::estimate::ClusterClockSample;
 use client::{Client, Consistency, Error, LeaseId, LeaseTtl, Value, WritePrecondition};
 use proto::LEASE_TTL_MS_MAX;
 use serde::{Deserialize, Serialize};
-use service_recipes::or_empty;
+use service_recipes::missing_space_as_empty;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -25,7 +25,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The key's value, as JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ClockAnchor {
+pub(super) struct ClockAnchorRecord {
     lease: u64,
     ttl_ms: u64,
     /// The cluster time at which the lease ends.
@@ -39,9 +39,9 @@ pub(super) struct ClockAnchor {
 
 /// The key as it was read.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct StoredAnchor {
+pub(super) struct AnchorReadResult {
     /// `None` if the key is absent or damaged.
-    pub(super) anchor: Option<ClockAnchor>,
+    pub(super) anchor: Option<ClockAnchorRecord>,
     unchanged: WritePrecondition,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct AnchorStore {
     writer: Client,
 }
 
-impl ClockAnchor {
+impl ClockAnchorRecord {
     pub(super) fn has_lease_of(self, other: Self) -> bool {
         (self.lease, self.ttl_ms) == (other.lease, other.ttl_ms)
     }
@@ -66,7 +66,7 @@ impl ClockAnchor {
         }
     }
 
-    pub(super) fn without_following(self) -> Self {
+    pub(super) fn without_wall_following(self) -> Self {
         Self { follows_wall_time: false, ..self }
     }
 
@@ -82,14 +82,18 @@ impl AnchorStore {
         Self { reader, writer: founder.space(CLOCK_SPACE) }
     }
 
-    pub(super) async fn load(&self) -> Result<StoredAnchor, Error> {
-        let value = or_empty(self.reader.get(CLOCK_KEY).await)?;
+    pub(super) async fn load(&self) -> Result<AnchorReadResult, Error> {
+        let value = missing_space_as_empty(self.reader.get(CLOCK_KEY).await)?;
         let anchor = value.as_ref().and_then(|value| serde_json::from_slice(&value.bytes).ok());
-        Ok(StoredAnchor { anchor, unchanged: Value::unchanged(value.as_ref()) })
+        Ok(AnchorReadResult { anchor, unchanged: Value::unchanged(value.as_ref()) })
     }
 
     /// Writes `anchor` unless another node has changed the key since it was `stored`; returns whether it did.
-    pub(super) async fn replace(&self, stored: StoredAnchor, anchor: ClockAnchor) -> Result<bool, Error> {
+    pub(super) async fn replace(
+        &self,
+        stored: AnchorReadResult,
+        anchor: ClockAnchorRecord,
+    ) -> Result<bool, Error> {
         let json = serde_json::to_vec(&anchor).expect("numbers are JSON");
         match self.writer.put_if(CLOCK_KEY, json, stored.unchanged).await {
             Ok(_) => Ok(true),
@@ -99,11 +103,11 @@ impl AnchorStore {
     }
 
     /// The cluster time from the first of `addresses` that answers; `None` if the lease is gone.
-    pub(super) async fn read(
+    pub(super) async fn read_cluster_time(
         &self,
-        anchor: ClockAnchor,
+        anchor: ClockAnchorRecord,
         addresses: &[String],
-    ) -> Result<Option<ClockReading>, Error> {
+    ) -> Result<Option<ClusterClockSample>, Error> {
         let reader = self.reader.with_deadline(LOOKUP_TIMEOUT)?;
         let mut last = "no node is known".to_owned();
         for address in addresses {
@@ -111,7 +115,7 @@ impl AnchorStore {
             match reader.lease_ttl(address, LeaseId(anchor.lease)).await {
                 Ok(Some(LeaseTtl { ttl_ms, left_ms, .. })) if ttl_ms == anchor.ttl_ms && left_ms > 0 => {
                     let time_ms = anchor.end_ms.saturating_sub(left_ms);
-                    return Ok(Some(ClockReading::between(
+                    return Ok(Some(ClusterClockSample::from_round_trip(
                         sent,
                         Instant::now(),
                         time_ms,
@@ -129,8 +133,8 @@ impl AnchorStore {
     /// Anchors the clock to a new lease, continuing from `reading`. Of several concurrent nodes, one succeeds.
     pub(super) async fn create(
         &self,
-        stored: StoredAnchor,
-        reading: ClockReading,
+        stored: AnchorReadResult,
+        reading: ClusterClockSample,
         follows_wall_time: bool,
     ) -> Result<(), Error> {
         // The lease begins no earlier than it is requested, so the clock never gains by this.
@@ -141,7 +145,7 @@ impl AnchorStore {
         match self
             .replace(
                 stored,
-                ClockAnchor { lease: lease.id().0, ttl_ms, end_ms, wall_offset_ms, follows_wall_time },
+                ClockAnchorRecord { lease: lease.id().0, ttl_ms, end_ms, wall_offset_ms, follows_wall_time },
             )
             .await?
         {

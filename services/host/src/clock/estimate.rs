@@ -31,32 +31,37 @@ const GAP_DIVISOR: u64 = 50;
 
 /// Bounds of the cluster time at an instant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ClockReading {
+pub(super) struct ClusterClockSample {
     pub(super) time: ClusterTime,
     pub(super) at: Instant,
 }
 
 /// Combines recent readings into bounds on the current time.
 #[derive(Clone, Debug)]
-pub(super) struct TimeEstimate {
+pub(super) struct ClusterTimeEstimator {
     /// The readings of the last [`HISTORY`], the newest last.
-    readings: VecDeque<ClockReading>,
+    readings: VecDeque<ClusterClockSample>,
     /// The combined bounds.
-    combined: ClockReading,
+    combined: ClusterClockSample,
     /// Neither bound falls below what callers may have seen.
     floor: ClusterTime,
 }
 
-impl ClockReading {
+impl ClusterClockSample {
     /// The cluster clock showed `time_ms` at some moment between `sent` and `received`.
-    pub(super) fn between(sent: Instant, received: Instant, time_ms: u64, wall_offset_ms: i64) -> Self {
+    pub(super) fn from_round_trip(
+        sent: Instant,
+        received: Instant,
+        time_ms: u64,
+        wall_offset_ms: i64,
+    ) -> Self {
         let latest = ClusterTime::exactly(time_ms).advanced_by(received - sent + Duration::from_millis(1));
         Self { time: ClusterTime::new(time_ms, latest.latest_ms(), wall_offset_ms), at: received }
     }
 
     /// For how many milliseconds this machine's clocks have stood still since an `earlier` reading, if noticeably: cluster
     /// time has run ahead of them.
-    pub(super) fn gap_since(self, earlier: Self) -> Option<u64> {
+    pub(super) fn clock_stall_ms(self, earlier: Self) -> Option<u64> {
         let expected_ms = earlier.extrapolate(self.at).latest_ms();
         let tolerance_ms = GAP_MS_MIN + (expected_ms - earlier.time.latest_ms()) / GAP_DIVISOR;
         let gap_ms = self.time.earliest_ms().saturating_sub(expected_ms);
@@ -72,8 +77,8 @@ impl ClockReading {
     }
 }
 
-impl TimeEstimate {
-    pub(super) fn new(reading: ClockReading) -> Self {
+impl ClusterTimeEstimator {
+    pub(super) fn new(reading: ClusterClockSample) -> Self {
         Self { readings: [reading].into(), combined: reading, floor: ClusterTime::exactly(0) }
     }
 
@@ -83,7 +88,7 @@ impl TimeEstimate {
     }
 
     /// The time at `now`. Neither bound goes back.
-    pub(super) fn time(&self, now: Instant) -> ClusterTime {
+    pub(super) fn time_at(&self, now: Instant) -> ClusterTime {
         let time = self.combined.extrapolate(now);
         let earliest_ms = time.earliest_ms().max(self.floor.earliest_ms());
         // While the floor holds the time up, an offset that compensates for the regression would put the wall time ahead.
@@ -94,9 +99,9 @@ impl TimeEstimate {
     }
 
     /// Adds a newer reading.
-    pub(super) fn add(&mut self, reading: ClockReading) {
+    pub(super) fn add_reading(&mut self, reading: ClusterClockSample) {
         let now = reading.at;
-        let floor = self.time(now.min(self.combined.at + VALIDITY));
+        let floor = self.time_at(now.min(self.combined.at + VALIDITY));
         if floor.earliest_ms() > reading.time.latest_ms().saturating_add(REGRESSION_MS_MAX) {
             *self = Self::new(reading);
             return;
@@ -114,7 +119,7 @@ impl TimeEstimate {
         }
         let time =
             ClusterTime::new(earliest_ms, latest_ms.max(before_setback_ms), reading.time.wall_offset_ms());
-        (self.combined, self.floor) = (ClockReading { time, at: now }, floor);
+        (self.combined, self.floor) = (ClusterClockSample { time, at: now }, floor);
         if self.readings.back().is_none_or(|newest| now >= newest.at + HISTORY_INTERVAL) {
             self.readings.push_back(reading);
         }
@@ -137,7 +142,8 @@ mod tests {
     #[test]
     fn bounds_hold_the_time() {
         let (start, mut random) = (Instant::now(), StdRng::seed_from_u64(1));
-        let mut estimate = TimeEstimate::new(ClockReading::between(start, start, BEGIN_MS, 0));
+        let mut estimate =
+            ClusterTimeEstimator::new(ClusterClockSample::from_round_trip(start, start, BEGIN_MS, 0));
         let (mut now, mut last) = (0, ClusterTime::exactly(0));
         for _ in 0..2_000 {
             let sent = now + random.random_range(0..1_000);
@@ -145,14 +151,14 @@ mod tests {
             now = applied + random.random_range(0..200);
             for is_added in [false, true] {
                 if is_added {
-                    estimate.add(ClockReading::between(
+                    estimate.add_reading(ClusterClockSample::from_round_trip(
                         start + ms(sent),
                         start + ms(now),
                         BEGIN_MS + applied,
                         0,
                     ));
                 }
-                let time = estimate.time(start + ms(now));
+                let time = estimate.time_at(start + ms(now));
                 assert!((time.earliest_ms()..=time.latest_ms()).contains(&(BEGIN_MS + now)), "{time:?}");
                 assert!(time.earliest_ms() >= last.earliest_ms() && time.latest_ms() >= last.latest_ms());
                 last = time;
@@ -164,9 +170,19 @@ mod tests {
     #[test]
     fn a_slow_reading_is_narrowed_by_earlier_ones() {
         let start = Instant::now();
-        let mut estimate = TimeEstimate::new(ClockReading::between(start, start + ms(2), BEGIN_MS + 1, 0));
-        estimate.add(ClockReading::between(start + ms(500), start + ms(2_500), BEGIN_MS + 1_500, 0));
-        let time = estimate.time(start + ms(2_500));
+        let mut estimate = ClusterTimeEstimator::new(ClusterClockSample::from_round_trip(
+            start,
+            start + ms(2),
+            BEGIN_MS + 1,
+            0,
+        ));
+        estimate.add_reading(ClusterClockSample::from_round_trip(
+            start + ms(500),
+            start + ms(2_500),
+            BEGIN_MS + 1_500,
+            0,
+        ));
+        let time = estimate.time_at(start + ms(2_500));
         assert!(time.latest_ms() - time.earliest_ms() < 10, "{time:?}");
     }
 
@@ -175,17 +191,18 @@ mod tests {
     #[test]
     fn a_setback_makes_nothing_expire_early() {
         let start = Instant::now();
-        let exact = |at, time_ms| ClockReading::between(start + ms(at), start + ms(at), time_ms, 0);
-        let unaware = TimeEstimate::new(exact(0, BEGIN_MS));
+        let exact =
+            |at, time_ms| ClusterClockSample::from_round_trip(start + ms(at), start + ms(at), time_ms, 0);
+        let unaware = ClusterTimeEstimator::new(exact(0, BEGIN_MS));
         let mut aware = unaware.clone();
         for at in (3_500..=15_000).step_by(500) {
-            aware.add(exact(at, BEGIN_MS + at - 3_000));
+            aware.add_reading(exact(at, BEGIN_MS + at - 3_000));
             if ms(at) <= VALIDITY {
-                let deadline_ms = aware.time(start + ms(at)).latest_ms() + 1;
-                assert!(!unaware.time(start + ms(at)).has_passed(deadline_ms), "{at}");
+                let deadline_ms = aware.time_at(start + ms(at)).latest_ms() + 1;
+                assert!(!unaware.time_at(start + ms(at)).has_passed(deadline_ms), "{at}");
             }
         }
-        let time = aware.time(start + ms(15_000));
+        let time = aware.time_at(start + ms(15_000));
         assert!(time.latest_ms() - time.earliest_ms() < 10, "{time:?}");
     }
 
@@ -193,10 +210,16 @@ mod tests {
     #[test]
     fn a_setback_does_not_move_the_time_of_day() {
         let start = Instant::now();
-        let mut estimate = TimeEstimate::new(ClockReading::between(start, start, BEGIN_MS, 0));
-        estimate.add(ClockReading::between(start + ms(2_000), start + ms(2_000), BEGIN_MS + 600, 1_400));
+        let mut estimate =
+            ClusterTimeEstimator::new(ClusterClockSample::from_round_trip(start, start, BEGIN_MS, 0));
+        estimate.add_reading(ClusterClockSample::from_round_trip(
+            start + ms(2_000),
+            start + ms(2_000),
+            BEGIN_MS + 600,
+            1_400,
+        ));
         for at in (2_000..5_000).step_by(100) {
-            let wall_ms = estimate.time(start + ms(at)).wall_ms();
+            let wall_ms = estimate.time_at(start + ms(at)).wall_ms();
             assert!((BEGIN_MS + at - 5..=BEGIN_MS + at).contains(&wall_ms), "{wall_ms} at {at}");
         }
     }
@@ -205,8 +228,9 @@ mod tests {
     #[test]
     fn another_clock_is_followed() {
         let start = Instant::now();
-        let mut estimate = TimeEstimate::new(ClockReading::between(start, start, BEGIN_MS, 0));
-        estimate.add(ClockReading::between(start, start, 5_000, 0));
-        assert_eq!(estimate.time(start).earliest_ms(), 5_000);
+        let mut estimate =
+            ClusterTimeEstimator::new(ClusterClockSample::from_round_trip(start, start, BEGIN_MS, 0));
+        estimate.add_reading(ClusterClockSample::from_round_trip(start, start, 5_000, 0));
+        assert_eq!(estimate.time_at(start).earliest_ms(), 5_000);
     }
 }

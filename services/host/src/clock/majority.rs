@@ -26,7 +26,7 @@ pub(super) struct WallTimeBounds {
 
 /// The result of polling all nodes' clocks once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ClockPoll {
+pub(super) struct ClockPollResult {
     /// The true time lies in it while most clocks are right.
     pub(super) range: WallTimeBounds,
     /// How far apart the closest majority of clocks is, in milliseconds.
@@ -35,14 +35,14 @@ pub(super) struct ClockPoll {
 
 /// Tracks the agreed time across one node's polls; accepts a step of most clocks only once it has persisted.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct AgreedWallClock {
+pub(super) struct MajorityClockTracker {
     /// The first poll of this process, narrowed by the later ones.
     accepted: Option<WallTimeBounds>,
     /// Another time that most clocks have shown since then.
     step: Option<WallTimeBounds>,
 }
 
-impl ClockPoll {
+impl ClockPollResult {
     /// The majority's range for `node_count` nodes at `now`; `None` unless more than half responded.
     pub(super) fn from_clocks(clocks: &[WallTimeBounds], node_count: usize, now: Instant) -> Option<Self> {
         let clocks = clocks.iter().map(|clock| clock.extrapolate(now));
@@ -68,7 +68,7 @@ impl WallTimeBounds {
     }
 
     /// By how much `other`, which is no older, is certainly ahead of this range; negative if behind, 0 if they overlap.
-    pub(super) fn lead_of(self, other: Self) -> i64 {
+    pub(super) fn lead_ms(self, other: Self) -> i64 {
         let this = self.extrapolate(other.at);
         let gap = |later: u64, earlier: u64| i64::try_from(later.saturating_sub(earlier)).unwrap_or(i64::MAX);
         gap(other.low_ms, this.high_ms) - gap(this.low_ms, other.high_ms)
@@ -82,19 +82,19 @@ impl WallTimeBounds {
     }
 
     fn agrees_with(self, poll: Self) -> bool {
-        self.lead_of(poll).unsigned_abs() <= CLOCK_SKEW_MS_MAX
+        self.lead_ms(poll).unsigned_abs() <= CLOCK_SKEW_MS_MAX
     }
 }
 
-impl AgreedWallClock {
+impl MajorityClockTracker {
     /// Records a poll. Returns whether it may correct the cluster's wall time.
-    pub(super) fn observe(&mut self, poll: ClockPoll) -> bool {
+    pub(super) fn record_poll(&mut self, poll: ClockPollResult) -> bool {
         let range = poll.range;
         let step = self.step.filter(|step| step.agrees_with(range)).unwrap_or(range);
         let may_step = poll.spread_ms <= STEP_SPREAD_MS_MAX;
         let is_continuous = self.accepted.is_none_or(|accepted| accepted.agrees_with(range));
         if is_continuous || (may_step && range.at >= step.at + STEP_DELAY) {
-            *self = Self { accepted: Some(self.nearest(poll)), step: None };
+            *self = Self { accepted: Some(self.nearest_time(poll)), step: None };
             return true;
         }
         self.step = may_step.then_some(step);
@@ -102,13 +102,13 @@ impl AgreedWallClock {
     }
 
     /// The time by `poll`. If its clocks disagree, the part nearest to the previously agreed time.
-    pub(super) fn nearest(&self, poll: ClockPoll) -> WallTimeBounds {
+    pub(super) fn nearest_time(&self, poll: ClockPollResult) -> WallTimeBounds {
         let accepted = self.accepted.filter(|_| poll.spread_ms > CLOCK_SKEW_MS_MAX);
         accepted.map_or(poll.range, |accepted| accepted.clamped_to(poll.range))
     }
 
     /// The time that was agreed last.
-    pub(super) fn accepted(&self) -> Option<WallTimeBounds> {
+    pub(super) fn agreed_time(&self) -> Option<WallTimeBounds> {
         self.accepted
     }
 
@@ -126,13 +126,13 @@ mod tests {
     const DAY_MS: i64 = 86_400_000;
 
     /// A poll of `node_count` nodes after `seconds`, given how far ahead the clock of each responding node is.
-    fn poll(start: Instant, seconds: u64, node_count: usize, offsets_ms: &[i64]) -> Option<ClockPoll> {
+    fn poll(start: Instant, seconds: u64, node_count: usize, offsets_ms: &[i64]) -> Option<ClockPollResult> {
         let at = start + Duration::from_secs(seconds);
         let clock = |offset_ms: &i64| {
             let ms = (NOON_MS + seconds * 1_000).saturating_add_signed(*offset_ms);
             WallTimeBounds { low_ms: ms, high_ms: ms, at }
         };
-        ClockPoll::from_clocks(&offsets_ms.iter().map(clock).collect::<Vec<_>>(), node_count, at)
+        ClockPollResult::from_clocks(&offsets_ms.iter().map(clock).collect::<Vec<_>>(), node_count, at)
     }
 
     /// A minority of wrong clocks never moves the range off the true time, whichever nodes answer.
@@ -154,19 +154,19 @@ mod tests {
     /// With one node down and one clock wrong, the time that all three gave stays in force.
     #[test]
     fn the_agreed_time_outlasts_its_majority() {
-        let (start, mut agreed) = (Instant::now(), AgreedWallClock::default());
-        assert!(agreed.observe(poll(start, 0, 3, &[0, -DAY_MS, 0]).unwrap()));
+        let (start, mut agreed) = (Instant::now(), MajorityClockTracker::default());
+        assert!(agreed.record_poll(poll(start, 0, 3, &[0, -DAY_MS, 0]).unwrap()));
         let two = poll(start, 3_600, 3, &[0, -DAY_MS]).unwrap();
-        assert!(agreed.observe(two));
-        assert_eq!(agreed.accepted(), poll(start, 3_600, 1, &[0]).map(|right| right.range));
+        assert!(agreed.record_poll(two));
+        assert_eq!(agreed.agreed_time(), poll(start, 3_600, 1, &[0]).map(|right| right.range));
     }
 
     /// A step of most clocks counts once it has lasted; a short one, or clocks that all differ, never do.
     #[test]
     fn steps_must_last_and_agree() {
-        let (start, mut agreed) = (Instant::now(), AgreedWallClock::default());
+        let (start, mut agreed) = (Instant::now(), MajorityClockTracker::default());
         let mut observe =
-            |seconds, offsets: &[i64]| agreed.observe(poll(start, seconds, 3, offsets).unwrap());
+            |seconds, offsets: &[i64]| agreed.record_poll(poll(start, seconds, 3, offsets).unwrap());
         assert!(observe(0, &[0, 0, 0]));
         assert!(!observe(5, &[DAY_MS, DAY_MS, 0]));
         assert!(observe(10, &[0, 0, 0]));

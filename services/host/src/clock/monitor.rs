@@ -1,8 +1,8 @@
 //! Compares this node's wall clock with the other nodes', and reports it when it is wrong.
 
-use super::majority::{AgreedWallClock, CLOCK_SKEW_MS_MAX, ClockPoll, WallTimeBounds};
+use super::majority::{CLOCK_SKEW_MS_MAX, ClockPollResult, MajorityClockTracker, WallTimeBounds};
 use crate::pause::{PauseDetector, WallClock};
-use client::{Client, Code, Error, Node};
+use client::{Client, Code, Error, TopologyNode};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -23,22 +23,22 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How far a node's wall clock is from most nodes'. Clones share the value.
 #[derive(Clone, Debug, Default)]
-pub struct ClockSkew(Arc<AtomicI64>);
+pub struct SharedClockSkew(Arc<AtomicI64>);
 
 /// What a node answers at [`CLOCK_PATH`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
-pub struct NodeClock {
+pub struct NodeClockResponse {
     /// The node's own wall clock, in milliseconds since 1970.
     pub clock_ms: u64,
-    /// See [`ClockSkew::ms`].
+    /// See [`SharedClockSkew::ms`].
     #[serde(default)]
     pub skew_ms: i64,
 }
 
 /// Which responses a poll waits for, each until its timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum PollWait {
+pub(super) enum ClockPollWaitMode {
     /// The responses of a majority that agrees.
     Majority,
     /// All responses, which also reveal the nodes' builds.
@@ -50,16 +50,16 @@ pub(super) struct ClockMonitor {
     node: NodeId,
     client: Client,
     wall_clock: WallClock,
-    skew: ClockSkew,
+    skew: SharedClockSkew,
     pauses: Arc<PauseDetector>,
-    state: Mutex<PollHistory>,
+    state: Mutex<ClockMonitorState>,
 }
 
 #[derive(Default)]
-struct PollHistory {
+struct ClockMonitorState {
     /// The cluster's nodes as they were last listed, this one first.
-    nodes: Vec<Node>,
-    agreed: AgreedWallClock,
+    nodes: Vec<TopologyNode>,
+    agreed: MajorityClockTracker,
     /// The last poll's result, if it may correct the cluster's time of day.
     confirmed: Option<WallTimeBounds>,
     /// The count of pauses when the last poll began; `None` before the first.
@@ -67,7 +67,7 @@ struct PollHistory {
     has_old_builds: Option<bool>,
 }
 
-impl ClockSkew {
+impl SharedClockSkew {
     /// A lower bound on how far the clock is ahead of most nodes', in milliseconds; negative if it is behind.
     pub fn ms(&self) -> i64 {
         self.0.load(Ordering::Relaxed)
@@ -86,14 +86,14 @@ impl ClockMonitor {
         node: NodeId,
         client: Client,
         wall_clock: WallClock,
-        skew: ClockSkew,
+        skew: SharedClockSkew,
         pauses: Arc<PauseDetector>,
     ) -> Self {
         Self { node, client, wall_clock, skew, pauses, state: Mutex::default() }
     }
 
-    pub(super) fn own_clock(&self) -> NodeClock {
-        NodeClock { clock_ms: (self.wall_clock)(), skew_ms: self.skew.ms() }
+    pub(super) fn own_clock(&self) -> NodeClockResponse {
+        NodeClockResponse { clock_ms: (self.wall_clock)(), skew_ms: self.skew.ms() }
     }
 
     /// The nodes' HTTP addresses, this node's first.
@@ -103,7 +103,7 @@ impl ClockMonitor {
 
     /// Whether there was a poll since the start and since the last pause.
     pub(super) fn is_current(&self) -> bool {
-        self.state.lock().pause_count == Some(self.pauses.count())
+        self.state.lock().pause_count == Some(self.pauses.pause_count())
     }
 
     /// The last poll's result, if it may correct the cluster's time of day.
@@ -117,7 +117,7 @@ impl ClockMonitor {
 
     /// The time that most nodes agreed on last; `None` if no majority has answered this process yet.
     pub(super) fn agreed_time(&self) -> Option<WallTimeBounds> {
-        self.state.lock().agreed.accepted()
+        self.state.lock().agreed.agreed_time()
     }
 
     /// This node's own clock.
@@ -133,28 +133,28 @@ impl ClockMonitor {
 
     /// Polls the nodes' clocks, and returns this node's skew if a majority has responded. Discards a poll that a pause
     /// interrupts.
-    pub(super) async fn poll(&self, wait: PollWait) -> Option<i64> {
-        let pause_count = self.pauses.count();
-        let poll = self.pauses.unless_paused(pause_count, self.query_nodes(wait)).await.ok()?;
+    pub(super) async fn poll(&self, wait: ClockPollWaitMode) -> Option<i64> {
+        let pause_count = self.pauses.pause_count();
+        let poll = self.pauses.run_unless_paused(pause_count, self.query_nodes(wait)).await.ok()?;
         let mut state = self.state.lock();
         state.pause_count = Some(pause_count);
-        state.confirmed = poll.filter(|poll| state.agreed.observe(*poll)).map(|poll| poll.range);
-        let skew_ms = state.agreed.nearest(poll?).lead_of(self.read_own_clock());
+        state.confirmed = poll.filter(|poll| state.agreed.record_poll(*poll)).map(|poll| poll.range);
+        let skew_ms = state.agreed.nearest_time(poll?).lead_ms(self.read_own_clock());
         self.publish_skew(skew_ms);
         Some(skew_ms)
     }
 
-    async fn query_nodes(&self, wait: PollWait) -> Option<ClockPoll> {
+    async fn query_nodes(&self, wait: ClockPollWaitMode) -> Option<ClockPollResult> {
         let nodes = self.list_nodes().await;
         let mut answers: FuturesUnordered<_> = nodes.iter().map(|node| self.query_clock(node)).collect();
-        let (mut clocks, mut poll, mut has_old_builds) = (Vec::new(), None::<ClockPoll>, false);
-        while (wait == PollWait::All || poll.is_none_or(|poll| poll.spread_ms > CLOCK_SKEW_MS_MAX))
+        let (mut clocks, mut poll, mut has_old_builds) = (Vec::new(), None::<ClockPollResult>, false);
+        while (wait == ClockPollWaitMode::All || poll.is_none_or(|poll| poll.spread_ms > CLOCK_SKEW_MS_MAX))
             && let Some(answer) = answers.next().await
         {
             let Some((clock, is_old_build)) = answer else { continue };
             clocks.push(clock);
             has_old_builds |= is_old_build;
-            poll = ClockPoll::from_clocks(&clocks, nodes.len(), Instant::now());
+            poll = ClockPollResult::from_clocks(&clocks, nodes.len(), Instant::now());
         }
         if has_old_builds || (poll.is_some() && clocks.len() == nodes.len()) {
             self.state.lock().has_old_builds = Some(has_old_builds);
@@ -162,7 +162,7 @@ impl ClockMonitor {
         poll
     }
 
-    async fn list_nodes(&self) -> Vec<Node> {
+    async fn list_nodes(&self) -> Vec<TopologyNode> {
         if let Ok(Ok(mut cluster)) = timeout(POLL_TIMEOUT, self.client.cluster()).await {
             cluster.nodes.sort_by_key(|node| node.id != self.node);
             self.state.lock().nodes = cluster.nodes;
@@ -171,7 +171,7 @@ impl ClockMonitor {
     }
 
     /// A node's clock, and whether its build is one without cluster time.
-    async fn query_clock(&self, node: &Node) -> Option<(WallTimeBounds, bool)> {
+    async fn query_clock(&self, node: &TopologyNode) -> Option<(WallTimeBounds, bool)> {
         if node.id == self.node {
             return Some((self.read_own_clock(), false));
         }
@@ -185,7 +185,7 @@ impl ClockMonitor {
             }
         };
         let (body, is_old_build) = timeout(POLL_TIMEOUT, request).await.ok()?;
-        let NodeClock { clock_ms, .. } = serde_json::from_slice(&body.ok()?).ok()?;
+        let NodeClockResponse { clock_ms, .. } = serde_json::from_slice(&body.ok()?).ok()?;
         // The node read its clock at some moment since the request was sent.
         let latest = WallTimeBounds { low_ms: clock_ms, high_ms: clock_ms.saturating_add(1), at: sent };
         Some((WallTimeBounds { low_ms: clock_ms, ..latest.extrapolate(Instant::now()) }, is_old_build))
@@ -194,14 +194,14 @@ impl ClockMonitor {
     fn publish_skew(&self, skew_ms: i64) {
         let before_ms = self.skew.0.swap(skew_ms, Ordering::Relaxed);
         let is_news =
-            ClockSkew::describe(before_ms).is_none() || before_ms.abs_diff(skew_ms) > CLOCK_SKEW_MS_MAX;
-        match ClockSkew::describe(skew_ms) {
+            SharedClockSkew::describe(before_ms).is_none() || before_ms.abs_diff(skew_ms) > CLOCK_SKEW_MS_MAX;
+        match SharedClockSkew::describe(skew_ms) {
             Some(skew) if is_news => tracing::warn!(
                 node = %self.node,
                 skew_ms,
                 "this node's clock is {skew}; services go by the cluster's time; set the clock with chrony or systemd-timesyncd"
             ),
-            None if ClockSkew::describe(before_ms).is_some() => {
+            None if SharedClockSkew::describe(before_ms).is_some() => {
                 tracing::info!(node = %self.node, "this node's clock agrees with most nodes' again");
             }
             Some(_) | None => {}

@@ -2,7 +2,7 @@
 
 use super::{Host, ServiceState};
 use crate::error::Failure;
-use access::{AccessTarget, Caller};
+use access::{Caller, PermissionTarget};
 use futures_util::future::BoxFuture;
 use maud::Markup;
 use proto::Right;
@@ -69,7 +69,7 @@ impl ServicePage {
     /// # Errors
     /// [`Code::Forbidden`](proto::Code::Forbidden).
     pub fn admit(&self, reader: &Caller) -> Result<(), proto::Error> {
-        reader.may(Right::Read, AccessTarget::Service(self.service.name))
+        reader.may(Right::Read, PermissionTarget::Service(self.service.name))
     }
 
     /// The page's content. `host` is that of the service that asks for it.

@@ -6,7 +6,7 @@ use client::{Client, Config, Http, Request, Response, Transport, TransportError}
 use futures_util::future::{BoxFuture, join_all};
 use serde_json::json;
 use service_host::{
-    Access, Environment, Host, LogTail, NodeContext, NodeId, Parts, Service, Services, Settings,
+    Access, Host, HostEnvironment, LogTail, NodeContext, NodeId, Parts, Service, Services, Settings,
 };
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -103,7 +103,7 @@ async fn start() -> (Arc<FakeCluster>, Host, Services) {
         seen.get_or_init(|| host.clone());
         Parts::new()
     }));
-    let environment = Environment::default().with_wall_clock(Arc::new(move || wall.node_ms()));
+    let environment = HostEnvironment::default().with_wall_clock(Arc::new(move || wall.node_ms()));
     let (services, _) = Services::assemble_with(environment, context, [(service, Settings::default())]);
     services.start().await;
     (cluster, host.get().expect("the service was asked").clone(), services)
@@ -143,7 +143,7 @@ async fn the_cluster_reveals_a_hidden_pause() {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    assert!(host.unless_paused(work).await.is_err());
+    assert!(host.run_unless_paused(work).await.is_err());
     assert_current(&cluster, &host).await;
     assert_eq!(host.pause_count(), 1);
 }

@@ -101,7 +101,7 @@ async fn a_stop_is_gentle() {
     stream.read_exact(&mut answer).await.expect("done");
     let ((), left) = tokio::join!(node.services.stop(Duration::from_secs(5)), read_to_end(stream));
     assert_eq!((&answer, left.as_str()), (b"<one>", "bye"));
-    TcpStream::connect(&address).await.expect_err("the door is closed");
+    TcpStream::connect(&address).await.expect_err("the listener is closed");
 }
 
 /// A reply goes to the datagram's source, and an oversized datagram is dropped.

@@ -157,7 +157,7 @@ async fn tasks_start_anew_after_a_pause() {
             .task(Task::on_every_node("every", work("every", 3)))
             .task(Task::on_one_node("one", work("one", 3)))
             .task(Task::on_one_node("done", work("done", 0)))
-            .task(Task::on_every_node("survivor", work("survivor", 3)).surviving_pauses())
+            .task(Task::on_every_node("survivor", work("survivor", 3)).survive_pauses())
     };
     let network = Network::calm();
     let node = Node::new(&network, 1, Settings::default(), parts).await;
