@@ -13,15 +13,15 @@ const TRAILERS_MAX: usize = 32;
 
 /// The chunked encoding is malformed or ambiguous.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MalformedChunks;
+pub struct MalformedChunksError;
 
-impl fmt::Display for MalformedChunks {
+impl fmt::Display for MalformedChunksError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the body's chunks are broken")
     }
 }
 
-impl std::error::Error for MalformedChunks {}
+impl std::error::Error for MalformedChunksError {}
 
 /// The next bytes of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,7 +123,7 @@ impl BodyDecoder {
     ///
     /// # Errors
     /// If the chunks are malformed.
-    pub fn take(&mut self, bytes: &[u8]) -> Result<usize, MalformedChunks> {
+    pub fn take(&mut self, bytes: &[u8]) -> Result<usize, MalformedChunksError> {
         self.decode_with(bytes, |_| {})
     }
 
@@ -131,7 +131,7 @@ impl BodyDecoder {
     ///
     /// # Errors
     /// If the chunks are malformed.
-    pub fn take_data(&mut self, bytes: &[u8], data: &mut Vec<u8>) -> Result<usize, MalformedChunks> {
+    pub fn take_data(&mut self, bytes: &[u8], data: &mut Vec<u8>) -> Result<usize, MalformedChunksError> {
         self.decode_with(bytes, |piece| data.extend_from_slice(piece))
     }
 
@@ -139,7 +139,7 @@ impl BodyDecoder {
         &mut self,
         bytes: &[u8],
         mut on_data: impl FnMut(&[u8]),
-    ) -> Result<usize, MalformedChunks> {
+    ) -> Result<usize, MalformedChunksError> {
         let mut taken = 0;
         while taken < bytes.len() && !self.is_done() {
             taken += match self.next(&bytes[taken..])? {
@@ -160,7 +160,7 @@ impl BodyDecoder {
     ///
     /// # Panics
     /// If the body is done.
-    pub fn next(&mut self, bytes: &[u8]) -> Result<BodySegment, MalformedChunks> {
+    pub fn next(&mut self, bytes: &[u8]) -> Result<BodySegment, MalformedChunksError> {
         let passes = |left: u64| left.min(bytes.len() as u64);
         match self.state {
             DecoderState::Length(left) => {
@@ -203,7 +203,7 @@ impl BodyDecoder {
             self.state = self.next_state(byte)?;
             passed += 1;
             if self.framing_bytes + passed > FRAMING_BYTES_MAX {
-                return Err(MalformedChunks);
+                return Err(MalformedChunksError);
             }
         }
         self.framing_bytes += passed;
@@ -211,7 +211,7 @@ impl BodyDecoder {
     }
 
     /// The state after one framing byte.
-    fn next_state(&self, byte: u8) -> Result<DecoderState, MalformedChunks> {
+    fn next_state(&self, byte: u8) -> Result<DecoderState, MalformedChunksError> {
         let is_text = byte == b'\t' || (byte >= b' ' && byte != 0x7f);
         Ok(match (self.state, byte) {
             (DecoderState::SizeStart, _) => DecoderState::Size(append_digit(0, byte)?),
@@ -237,14 +237,14 @@ impl BodyDecoder {
             (DecoderState::DataEnd, b'\n') if self.is_response => DecoderState::SizeStart,
             (DecoderState::InTrailer, b'\n') if self.is_response => DecoderState::Trailer,
             (DecoderState::Trailer, b'\n') if self.is_response => DecoderState::Done,
-            _ => return Err(MalformedChunks),
+            _ => return Err(MalformedChunksError),
         })
     }
 }
 
-fn append_digit(size: u64, byte: u8) -> Result<u64, MalformedChunks> {
-    let digit = char::from(byte).to_digit(16).ok_or(MalformedChunks)?;
-    if size > LENGTH_MAX >> 4 { Err(MalformedChunks) } else { Ok((size << 4) | u64::from(digit)) }
+fn append_digit(size: u64, byte: u8) -> Result<u64, MalformedChunksError> {
+    let digit = char::from(byte).to_digit(16).ok_or(MalformedChunksError)?;
+    if size > LENGTH_MAX >> 4 { Err(MalformedChunksError) } else { Ok((size << 4) | u64::from(digit)) }
 }
 
 #[cfg(test)]
@@ -252,7 +252,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn data(wire: &[u8], step: usize) -> Result<(Vec<u8>, usize), MalformedChunks> {
+    fn data(wire: &[u8], step: usize) -> Result<(Vec<u8>, usize), MalformedChunksError> {
         let (mut body, mut data, mut at) = (BodyDecoder::new(Framing::Chunked), Vec::new(), 0);
         while !body.is_done() && at < wire.len() {
             at += body.take_data(&wire[at..wire.len().min(at + step)], &mut data)?;
@@ -306,7 +306,7 @@ mod tests {
         ] {
             assert_eq!(
                 BodyDecoder::new(Framing::Chunked).take(wire),
-                Err(MalformedChunks),
+                Err(MalformedChunksError),
                 "{}",
                 wire.escape_ascii()
             );

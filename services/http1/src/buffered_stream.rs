@@ -37,7 +37,7 @@ impl<S: AsyncRead + Unpin> BufferedStream<S> {
     }
 
     /// Removes the first `count` bytes that have arrived and returns them, without a copy.
-    pub(crate) fn split(&mut self, count: usize) -> Bytes {
+    pub(crate) fn take_bytes(&mut self, count: usize) -> Bytes {
         // Even an empty share of the buffer would make the next read allocate a new one.
         if count == 0 { Bytes::new() } else { self.arrived.split_to(count).freeze() }
     }

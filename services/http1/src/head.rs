@@ -1,6 +1,6 @@
 //! Parsed request and response heads, and the framing of their bodies.
 
-use crate::headers::list_items;
+use crate::headers::split_header_list;
 use std::borrow::Cow;
 use std::fmt;
 
@@ -93,7 +93,7 @@ pub(crate) enum ParseMode {
 
 /// The headers that determine a message's framing, its host and its connection.
 #[derive(Default)]
-pub(crate) struct ControlHeaders<'b> {
+pub(crate) struct FramingHeaders<'b> {
     pub(crate) host: Option<&'b str>,
     length: Option<u64>,
     is_chunked: bool,
@@ -104,7 +104,7 @@ pub(crate) struct ControlHeaders<'b> {
     expects_continue: bool,
 }
 
-impl<'b> ControlHeaders<'b> {
+impl<'b> FramingHeaders<'b> {
     pub(crate) fn parse(headers: &[Header<'b>], rules: ParseMode) -> Result<Self, HttpRejection> {
         let (mut control, is_strict) = (Self::default(), rules == ParseMode::Strict);
         let is_proxied_response = rules == ParseMode::ProxiedResponse;
@@ -115,7 +115,7 @@ impl<'b> ControlHeaders<'b> {
                     if control.host.replace(host).is_some() {
                         return Err(bad_request("host is given twice"));
                     }
-                    if !(if is_strict { is_host(host) } else { is_authority(host) }) {
+                    if !(if is_strict { is_valid_host(host) } else { is_valid_authority(host) }) {
                         return Err(bad_request("host is malformed"));
                     }
                 }
@@ -128,7 +128,7 @@ impl<'b> ControlHeaders<'b> {
                 }
                 7 if name.eq_ignore_ascii_case("upgrade") => control.has_upgrade = true,
                 10 if name.eq_ignore_ascii_case("connection") => {
-                    for word in list_items(value) {
+                    for word in split_header_list(value) {
                         control.closes |= word.eq_ignore_ascii_case(b"close");
                         control.keeps_alive |= word.eq_ignore_ascii_case(b"keep-alive");
                         control.upgrades |= word.eq_ignore_ascii_case(b"upgrade");
@@ -188,7 +188,7 @@ impl<'h, 'b> Request<'h, 'b> {
         (host, target): (Option<&'b str>, &'b str),
         is_modern: bool,
         headers: &'h [Header<'b>],
-        control: &ControlHeaders<'b>,
+        control: &FramingHeaders<'b>,
     ) -> Result<Self, HttpRejection> {
         if is_modern && control.host.is_none() {
             return Err(bad_request("host is missing"));
@@ -239,7 +239,7 @@ impl<'h, 'b> Response<'h, 'b> {
         (status, reason): (u16, &'b str),
         is_modern: bool,
         headers: &'h [Header<'b>],
-        control: &ControlHeaders<'b>,
+        control: &FramingHeaders<'b>,
         to_head: bool,
     ) -> Self {
         let framing = match control.length {
@@ -271,12 +271,12 @@ fn find_header<'b>(headers: &[Header<'b>], name: &str) -> Option<&'b [u8]> {
 }
 
 /// Whether `host` has only the characters of a name or an address with a port.
-pub fn is_host(host: &str) -> bool {
+pub fn is_valid_host(host: &str) -> bool {
     host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~:[]%".contains(&byte))
 }
 
 /// Whether `host` has only the characters that RFC 3986 allows in a host with a port.
-pub(crate) fn is_authority(host: &str) -> bool {
+pub(crate) fn is_valid_authority(host: &str) -> bool {
     host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~:[]%!$&'()*+,;=".contains(&byte))
 }
 

@@ -27,14 +27,19 @@ impl<'a> HeadWriter<'a> {
     }
 
     /// Writes one header whose value lists `items` and then `last`.
-    pub(crate) fn list<'i>(&mut self, name: &str, items: impl Iterator<Item = &'i [u8]>, last: &str) {
+    pub(crate) fn write_list_header<'i>(
+        &mut self,
+        name: &str,
+        items: impl Iterator<Item = &'i [u8]>,
+        last: &str,
+    ) {
         append(self.0, &[name.as_bytes(), b": "]);
         items.for_each(|item| append(self.0, &[item, b", "]));
         append(self.0, &[last.as_bytes(), b"\r\n"]);
     }
 
     /// Writes a response's `Connection` header, unless the client's version implies it.
-    pub fn connection(&mut self, keeps_alive: bool, is_modern: bool) {
+    pub fn write_connection_header(&mut self, keeps_alive: bool, is_modern: bool) {
         match (keeps_alive, is_modern) {
             (true, true) => {}
             (true, false) => self.header("connection", "keep-alive"),

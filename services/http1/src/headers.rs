@@ -24,12 +24,12 @@ impl<'a> HeaderFilter<'a> {
     /// The filter for a message with these headers.
     pub fn new(headers: &[Header<'a>]) -> Self {
         let connection = headers.iter().filter(|header| header.name.eq_ignore_ascii_case("connection"));
-        Self { connection_options: connection.flat_map(|header| list_items(header.value)).collect() }
+        Self { connection_options: connection.flat_map(|header| split_header_list(header.value)).collect() }
     }
 
     /// Whether a header of a response is copied.
     pub fn is_end_to_end(&self, name: &str) -> bool {
-        let is_same = |dropped: &[u8]| is_same_variable(name.as_bytes(), dropped);
+        let is_same = |dropped: &[u8]| is_same_cgi_variable(name.as_bytes(), dropped);
         !(is_same(b"content-length")
             || HOP_BY_HOP.iter().any(|dropped| is_same(dropped.as_bytes()))
             || self.connection_options.iter().any(|dropped| is_same(dropped)))
@@ -39,7 +39,7 @@ impl<'a> HeaderFilter<'a> {
     ///
     /// `Connection` has no effect on forwarding headers, or a client could have one proxy remove what another has set. Other
     /// spellings are dropped from a trusted proxy too, which may have passed them on from its own client.
-    pub fn forwards(&self, name: &str, is_trusted: bool) -> bool {
+    pub fn should_forward(&self, name: &str, is_trusted: bool) -> bool {
         if is_forwarding_header(name.as_bytes()) {
             let is_standard_spelling = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
             return is_trusted && is_standard_spelling && !name.eq_ignore_ascii_case(FORWARDED_FOR);
@@ -54,18 +54,18 @@ pub fn is_hop_by_hop(name: &str) -> bool {
 }
 
 /// The items of a comma-separated header value.
-pub fn list_items(value: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub fn split_header_list(value: &[u8]) -> impl Iterator<Item = &[u8]> {
     value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
 }
 
 fn is_forwarding_header(name: &[u8]) -> bool {
     const PREFIX: &[u8] = b"x-forwarded-";
     name.eq_ignore_ascii_case(b"forwarded")
-        || name.get(..PREFIX.len()).is_some_and(|start| is_same_variable(start, PREFIX))
+        || name.get(..PREFIX.len()).is_some_and(|start| is_same_cgi_variable(start, PREFIX))
 }
 
 /// Whether a CGI gateway may map both names to one variable. Some replace every character but letters and digits by `_`.
-fn is_same_variable(one: &[u8], other: &[u8]) -> bool {
+fn is_same_cgi_variable(one: &[u8], other: &[u8]) -> bool {
     let mapped = |byte: &u8| if byte.is_ascii_alphanumeric() { byte.to_ascii_uppercase() } else { b'_' };
     one.len() == other.len() && one.iter().map(mapped).eq(other.iter().map(mapped))
 }
@@ -96,7 +96,7 @@ mod tests {
             ("X-Forwarder", true, true),
         ] {
             assert_eq!(
-                (filter.forwards(name, false), filter.forwards(name, true)),
+                (filter.should_forward(name, false), filter.should_forward(name, true)),
                 (from_client, from_proxy),
                 "{name}"
             );

@@ -24,17 +24,18 @@ mod headers;
 mod parser;
 pub mod proxy;
 
-pub use body::{BodyDecoder, BodySegment, MalformedChunks};
+pub use body::{BodyDecoder, BodySegment, MalformedChunksError};
 pub use buffered_stream::{BufferedStream, HEAD_TIME};
 pub use cookies::{cookie_name, retain_cookies};
-pub use head::{Framing, Header, HttpRejection, Request, Response, is_host, strip_port};
+pub use head::{Framing, Header, HttpRejection, Request, Response, is_valid_host, strip_port};
 pub use head_writer::{HeadWriter, reason_phrase};
-pub use headers::{FORWARDED_FOR, HeaderFilter, is_hop_by_hop, list_items};
-pub use parser::{HEAD_BYTES_MAX, HeaderSlots, header_slots};
+pub use headers::{FORWARDED_FOR, HeaderFilter, is_hop_by_hop, split_header_list};
+pub use parser::{HEAD_BYTES_MAX, HeaderSlots, empty_header_slots};
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
     BodyDecoder as Body, BodySegment as Piece, BufferedStream as Wire, HeaderSlots as Slots,
-    HttpRejection as Refusal, MalformedChunks as Broken, header_slots as slots, strip_port as name_of,
+    HttpRejection as Refusal, MalformedChunksError as Broken, empty_header_slots as slots,
+    strip_port as name_of,
 };

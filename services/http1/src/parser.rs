@@ -6,8 +6,8 @@
 //! returned field contains CR, LF or NUL.
 
 use crate::head::{
-    ControlHeaders, Header, HttpRejection, ParseMode, Request, Response, bad_request, is_authority, is_host,
-    strip_port,
+    FramingHeaders, Header, HttpRejection, ParseMode, Request, Response, bad_request, is_valid_authority,
+    is_valid_host, strip_port,
 };
 use memchr::{memchr, memchr3};
 
@@ -28,7 +28,7 @@ const UNKNOWN_VERSION: HttpRejection =
 pub type HeaderSlots<'b> = Vec<Header<'b>>;
 
 /// Creates empty storage for parsed headers.
-pub fn header_slots<'b>() -> HeaderSlots<'b> {
+pub fn empty_header_slots<'b>() -> HeaderSlots<'b> {
     Vec::new()
 }
 
@@ -47,13 +47,13 @@ impl<'h, 'b> Request<'h, 'b> {
     }
 
     fn parse(bytes: &'b [u8], headers: &'h mut HeaderSlots<'b>, rules: ParseMode) -> Parsed<Self> {
-        let mut lines = LineReader { bytes, end: 0, is_strict: rules == ParseMode::Strict };
-        let Some(line) = lines.first()? else { return Ok(None) };
+        let mut lines = HeadLineReader { bytes, end: 0, is_strict: rules == ParseMode::Strict };
+        let Some(line) = lines.read_start_line()? else { return Ok(None) };
         let (method, target, is_modern) = parse_request_line(line, lines.is_strict)?;
         if !lines.read_headers(headers)? {
             return Ok(None);
         }
-        let control = ControlHeaders::parse(headers, rules)?;
+        let control = FramingHeaders::parse(headers, rules)?;
         let destination = match target.starts_with('/') || (target == "*" && method == "OPTIONS") {
             true => (control.host, target),
             false => {
@@ -81,8 +81,8 @@ impl<'h, 'b> Response<'h, 'b> {
         to_head: bool,
         rules: ParseMode,
     ) -> Parsed<Self> {
-        let mut lines = LineReader { bytes, end: 0, is_strict: rules == ParseMode::Strict };
-        let Some(line) = lines.first()? else { return Ok(None) };
+        let mut lines = HeadLineReader { bytes, end: 0, is_strict: rules == ParseMode::Strict };
+        let Some(line) = lines.read_start_line()? else { return Ok(None) };
         let (version, rest) = split_word(line);
         let (status, reason) = split_word(rest);
         let is_modern = parse_version(version, lines.is_strict)? >= (1, 1);
@@ -94,7 +94,7 @@ impl<'h, 'b> Response<'h, 'b> {
         if !lines.read_headers(headers)? {
             return Ok(None);
         }
-        let control = ControlHeaders::parse(headers, rules)?;
+        let control = FramingHeaders::parse(headers, rules)?;
         let response = Self::new((status, reason.unwrap_or_default()), is_modern, headers, &control, to_head);
         Ok(Some((response, lines.end)))
     }
@@ -103,11 +103,14 @@ impl<'h, 'b> Response<'h, 'b> {
 /// The fields of a complete trailer section; `None` if one is malformed.
 pub(crate) fn parse_trailers(section: &[u8]) -> Option<Vec<Header<'_>>> {
     let mut fields = Vec::new();
-    LineReader { bytes: section, end: 0, is_strict: true }.read_headers(&mut fields).ok()?.then_some(fields)
+    HeadLineReader { bytes: section, end: 0, is_strict: true }
+        .read_headers(&mut fields)
+        .ok()?
+        .then_some(fields)
 }
 
 /// The lines of a head.
-struct LineReader<'b> {
+struct HeadLineReader<'b> {
     bytes: &'b [u8],
     /// The offset after the last line that was returned.
     end: usize,
@@ -115,13 +118,13 @@ struct LineReader<'b> {
     is_strict: bool,
 }
 
-impl<'b> LineReader<'b> {
+impl<'b> HeadLineReader<'b> {
     /// The next line without its end; `None` if it is incomplete.
     fn next(&mut self) -> Result<Option<&'b [u8]>, HttpRejection> {
         let rest = &self.bytes[self.end..];
         let length = memchr3(b'\r', b'\n', 0, rest).unwrap_or(rest.len());
         // This does not wait for the line's end, so a TLS handshake on a plain port fails at once.
-        if self.is_strict && has_control(&rest[..length]) {
+        if self.is_strict && has_control_byte(&rest[..length]) {
             return Err(NOT_HTTP);
         }
         self.end += match rest[length..] {
@@ -135,7 +138,7 @@ impl<'b> LineReader<'b> {
     }
 
     /// The first line that is not empty.
-    fn first(&mut self) -> Result<Option<&'b [u8]>, HttpRejection> {
+    fn read_start_line(&mut self) -> Result<Option<&'b [u8]>, HttpRejection> {
         loop {
             match self.next()? {
                 Some([]) => {}
@@ -163,7 +166,7 @@ impl<'b> LineReader<'b> {
 }
 
 /// Has no early exit, so that the compiler vectorizes it.
-fn has_control(line: &[u8]) -> bool {
+fn has_control_byte(line: &[u8]) -> bool {
     line.iter().fold(false, |found, byte| found | (byte.is_ascii_control() & (*byte != b'\t')))
 }
 
@@ -222,8 +225,8 @@ fn split_absolute_target(target: &str, is_strict: bool) -> Result<(&str, &str), 
     let name = strip_port(host);
     let is_ipv6 = name.starts_with('[') && name.ends_with(']');
     let is_valid = match is_strict {
-        true => is_host(host) && !target.starts_with('?'),
-        false => !name.is_empty() && is_authority(host) && (is_ipv6 || !name.contains(':')),
+        true => is_valid_host(host) && !target.starts_with('?'),
+        false => !name.is_empty() && is_valid_authority(host) && (is_ipv6 || !name.contains(':')),
     };
     if !is_valid {
         return Err(bad_request("the host in the target is malformed"));
@@ -279,21 +282,23 @@ mod tests {
     }
 
     fn status(head: &str) -> Option<u16> {
-        let mut room = header_slots();
+        let mut room = empty_header_slots();
         Request::read(head.as_bytes(), &mut room).err().map(|refusal| refusal.status)
     }
 
     #[test]
     fn requests_are_read() {
         let head = "GET http://a:80/b?c HTTP/1.1\r\nHost: x\r\nConnection: Upgrade, keep-alive\r\nUpgrade: websocket\r\n\r\nrest";
-        let mut room = header_slots();
+        let mut room = empty_header_slots();
         let (request, end) = Request::read(head.as_bytes(), &mut room).unwrap().unwrap();
         assert_eq!((request.method, request.host, request.target), ("GET", "a:80", "/b?c"));
         assert!(request.upgrades && request.keeps_alive && request.framing == Framing::Empty);
         assert_eq!((&head[end..], request.header("UPGRADE")), ("rest", Some(&b"websocket"[..])));
         let old = "GET / HTTP/1.0\r\n\r\n";
-        assert!(!Request::read(old.as_bytes(), &mut header_slots()).unwrap().unwrap().0.keeps_alive);
-        assert!(Request::read(b"GET / HTTP/1.1\r\nHost: a\r\n", &mut header_slots()).unwrap().is_none());
+        assert!(!Request::read(old.as_bytes(), &mut empty_header_slots()).unwrap().unwrap().0.keeps_alive);
+        assert!(
+            Request::read(b"GET / HTTP/1.1\r\nHost: a\r\n", &mut empty_header_slots()).unwrap().is_none()
+        );
     }
 
     /// A message that two parsers could interpret differently is rejected.
@@ -339,7 +344,8 @@ mod tests {
     #[test]
     fn responses_end_where_they_say() {
         let framing = |head: &str, to_head| {
-            Response::read(head.as_bytes(), &mut header_slots(), to_head).map(|read| read.unwrap().0.framing)
+            Response::read(head.as_bytes(), &mut empty_header_slots(), to_head)
+                .map(|read| read.unwrap().0.framing)
         };
         assert_eq!(framing("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n", false), Ok(Framing::Length(5)));
         assert_eq!(framing("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n", true), Ok(Framing::Empty));
@@ -367,8 +373,8 @@ mod tests {
             let mut room = [httparse::EMPTY_HEADER; 4];
             let mut reference = httparse::Request::new(&mut room);
             let expected = reference.parse(head.as_bytes()).ok().map(httparse::Status::unwrap);
-            let (mut lines, mut headers) = (LineReader { bytes: head.as_bytes(), end: 0, is_strict: true }, header_slots());
-            let line = lines.first().and_then(|line| parse_request_line(line.unwrap(), true));
+            let (mut lines, mut headers) = (HeadLineReader { bytes: head.as_bytes(), end: 0, is_strict: true }, empty_header_slots());
+            let line = lines.read_start_line().and_then(|line| parse_request_line(line.unwrap(), true));
             let is_complete = line.is_ok() && lines.read_headers(&mut headers) == Ok(true);
             prop_assert_eq!(is_complete.then_some(lines.end), expected);
             prop_assert!(!is_complete || (headers == reference.headers && Some(line?.1) == reference.path));
@@ -380,12 +386,12 @@ mod tests {
             "(GET|POST) /a? HTTP/1.[01]\r\n|Host: a\r\n|Content-Length: [0-9]{1,3}\r\n|Transfer-Encoding: chunked\r\n|\r\n|\n|.{0,9}", 0..8,
         ), cut in any::<prop::sample::Index>()) {
             let text = parts.concat();
-            let mut room = header_slots();
+            let mut room = empty_header_slots();
             if let Ok(Some((_, end))) = Request::read(text.as_bytes(), &mut room) {
                 let cut = cut.index(end);
-                prop_assert!(Request::read(&text.as_bytes()[..cut], &mut header_slots()).is_ok_and(|read| read.is_none()));
+                prop_assert!(Request::read(&text.as_bytes()[..cut], &mut empty_header_slots()).is_ok_and(|read| read.is_none()));
             }
-            drop(Response::read(text.as_bytes(), &mut header_slots(), false));
+            drop(Response::read(text.as_bytes(), &mut empty_header_slots(), false));
         }
     }
 }

@@ -20,11 +20,11 @@ mod tests;
 mod upload;
 
 pub use download::ResponseForwarder;
-pub use error::{ExchangeError, RequestDelivery, malformed};
-pub use exchange::{Exchange, run_duplex};
-pub use http1_stream::{Http1Responder, Http1Source};
+pub use error::{ExchangeError, RequestDeliveryState, protocol_error};
+pub use exchange::{ProxyExchange, run_duplex};
+pub use http1_stream::{Http1BodyReader, Http1Responder};
 pub use progress::UploadProgress;
-pub use request::{ConnectionMode, ProxyOptions, ProxyRequest};
+pub use request::{ProxyOptions, ProxyRequest, UpstreamConnectionMode};
 pub use response::ClientCapabilities;
 pub use stream::{BodyPart, BodySink, BodySource, Responder};
 pub use upload::RequestBodyForwarder;

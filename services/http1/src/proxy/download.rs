@@ -54,7 +54,10 @@ impl<'a, R: Responder> ResponseForwarder<'a, R> {
     }
 
     /// Waits for `work`, which has a timeout of its own, unless the client cancels the request.
-    pub async fn unless_cancelled<T>(&mut self, work: impl Future<Output = T>) -> Result<T, ExchangeError> {
+    pub async fn run_unless_cancelled<T>(
+        &mut self,
+        work: impl Future<Output = T>,
+    ) -> Result<T, ExchangeError> {
         tokio::select! {
             biased;
             error = poll_fn(|context| self.responder.poll_cancelled(context)) => Err(ExchangeError::Client(error)),
@@ -73,11 +76,11 @@ impl<'a, R: Responder> ResponseForwarder<'a, R> {
         };
         tokio::select! {
             biased;
-            output = read => output.map_err(ExchangeError::delivered),
+            output = read => output.map_err(ExchangeError::maybe_delivered),
             error = poll_fn(|context| self.responder.poll_cancelled(context)) => Err(ExchangeError::Client(error)),
             late = self.progress.wait_for_stall(since, limit, self.timer.as_mut()) => Err(match late {
                 AwaitedPeer::Client => ExchangeError::Client(io::ErrorKind::TimedOut.into()),
-                AwaitedPeer::Upstream => ExchangeError::delivered(io::ErrorKind::TimedOut.into()),
+                AwaitedPeer::Upstream => ExchangeError::maybe_delivered(io::ErrorKind::TimedOut.into()),
             }),
         }
     }
@@ -97,13 +100,13 @@ impl<'a, R: Responder> ResponseForwarder<'a, R> {
     /// Sets the head that [`forward_body`](Self::forward_body) sends.
     pub fn stage_head(&mut self, response: &Response<'_, '_>) -> Result<(), ExchangeError> {
         self.has_body = response.framing != Framing::Empty;
-        self.responder.stage(response).map_err(ExchangeError::delivered)
+        self.responder.stage_head(response).map_err(ExchangeError::maybe_delivered)
     }
 
     /// Sends the staged head without waiting for data, and then the body.
     pub async fn forward_body(&mut self, mut source: impl BodySource) -> Result<(), ExchangeError> {
         let mut part = match self.has_body {
-            true => source.buffered().map_err(ExchangeError::delivered)?,
+            true => source.take_buffered().map_err(ExchangeError::maybe_delivered)?,
             false => BodyPart { is_last: true, ..BodyPart::default() },
         };
         self.has_started = true;

@@ -8,24 +8,24 @@ pub enum ExchangeError {
     /// The client is gone, too slow (`TimedOut`), or sent a malformed request (`InvalidData`).
     Client(io::Error),
     /// The upstream failed.
-    Upstream(io::Error, RequestDelivery),
+    Upstream(io::Error, RequestDeliveryState),
 }
 
 impl ExchangeError {
     /// A failure of an upstream that may have started the request.
-    pub fn delivered(cause: io::Error) -> Self {
-        Self::Upstream(cause, RequestDelivery::MayHaveStarted)
+    pub fn maybe_delivered(cause: io::Error) -> Self {
+        Self::Upstream(cause, RequestDeliveryState::MayHaveStarted)
     }
 
     /// A failure of an upstream that certainly has not started the request.
     pub fn not_started(cause: io::Error) -> Self {
-        Self::Upstream(cause, RequestDelivery::NotStarted)
+        Self::Upstream(cause, RequestDeliveryState::NotStarted)
     }
 }
 
 /// What the proxy knows about a request that the upstream did not answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RequestDelivery {
+pub enum RequestDeliveryState {
     /// No byte of it was written, or an HTTP/2 upstream declared that it had not processed it.
     NotStarted,
     /// It is safe, and the upstream reset the connection before any byte of a response. A kernel does that when a socket is
@@ -36,6 +36,6 @@ pub enum RequestDelivery {
 }
 
 /// An error for bytes that break the protocol.
-pub fn malformed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+pub fn protocol_error(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, cause)
 }

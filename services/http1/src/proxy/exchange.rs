@@ -1,8 +1,8 @@
 //! One request and its response, across all attempts to send it.
 
 use super::download::ResponseForwarder;
-use super::error::{ExchangeError, RequestDelivery, malformed};
-use super::http1_stream::{BodyEncoding, Http1Sink, Http1Source};
+use super::error::{ExchangeError, RequestDeliveryState, protocol_error};
+use super::http1_stream::{Http1BodyReader, Http1MessageWriter, OutgoingBodyFraming};
 use super::progress::UploadProgress;
 use super::request::ProxyRequest;
 use super::stream::{BodySource, Responder};
@@ -17,14 +17,14 @@ use tokio::time::Sleep;
 
 /// Both directions of a forwarded request.
 #[non_exhaustive]
-pub struct Exchange<'a, S, R> {
+pub struct ProxyExchange<'a, S, R> {
     /// The request's body.
     pub upload: RequestBodyForwarder<'a, S>,
     /// The response.
     pub download: ResponseForwarder<'a, R>,
 }
 
-impl<'a, S: BodySource, R: Responder> Exchange<'a, S, R> {
+impl<'a, S: BodySource, R: Responder> ProxyExchange<'a, S, R> {
     /// Takes what has arrived of the body. Fails if that is malformed, before any upstream sees the request. `timer` may be
     /// the connection's: resetting it costs less than a new one for each wait.
     pub fn new(
@@ -39,8 +39,8 @@ impl<'a, S: BodySource, R: Responder> Exchange<'a, S, R> {
     }
 
     /// Whether the request may be sent again after a failure with this `delivery`.
-    pub fn may_resend(&self, delivery: RequestDelivery) -> bool {
-        delivery != RequestDelivery::MayHaveStarted
+    pub fn may_resend(&self, delivery: RequestDeliveryState) -> bool {
+        delivery != RequestDeliveryState::MayHaveStarted
             && self.upload.is_replayable()
             && self.download.is_unanswered()
     }
@@ -53,8 +53,8 @@ impl<'a, S: BodySource, R: Responder> Exchange<'a, S, R> {
     ) -> Result<(u16, bool), ExchangeError> {
         let Self { upload, download } = self;
         let is_chunked = download.request.framing == Framing::Chunked;
-        let encoding = if is_chunked { BodyEncoding::Chunks } else { BodyEncoding::Plain };
-        let mut sink = Http1Sink::new(writer, download.request.head.clone(), encoding);
+        let encoding = if is_chunked { OutgoingBodyFraming::Chunks } else { OutgoingBodyFraming::Plain };
+        let mut sink = Http1MessageWriter::new(writer, download.request.head.clone(), encoding);
         match run_duplex(upload.run(&mut sink), receive_http1(reader, download)).await {
             Ok((status, is_reusable)) => {
                 Ok((status, is_reusable && upload.is_sent && reader.arrived().is_empty()))
@@ -93,13 +93,14 @@ async fn receive_http1(
     wire: &mut BufferedStream<impl AsyncRead + Unpin + Send>,
     download: &mut ResponseForwarder<'_, impl Responder>,
 ) -> Result<(u16, bool), ExchangeError> {
-    let (request, invalid) = (download.request, |cause| ExchangeError::delivered(malformed(cause)));
+    let (request, invalid) =
+        (download.request, |cause| ExchangeError::maybe_delivered(protocol_error(cause)));
     loop {
         let mut headers = Vec::new();
         let read = Response::read_as_proxy(wire.arrived(), &mut headers, request.is_head);
         let Some((response, end)) = read.map_err(|refusal| invalid(refusal.why))? else {
             if !download.read_with_timeout(wire.read()).await? {
-                return Err(ExchangeError::delivered(io::ErrorKind::UnexpectedEof.into()));
+                return Err(ExchangeError::maybe_delivered(io::ErrorKind::UnexpectedEof.into()));
             }
             continue;
         };
@@ -113,7 +114,7 @@ async fn receive_http1(
         let outcome = (response.status, response.allows_reuse(request.mode));
         let body = BodyDecoder::for_response(response.framing);
         wire.take(end);
-        download.forward_body(Http1Source { wire, body }).await?;
+        download.forward_body(Http1BodyReader { wire, body }).await?;
         return Ok(outcome);
     }
 }

@@ -1,6 +1,6 @@
 //! Bodies on HTTP/1 connections. Chunks are decoded and encoded anew, so the next hop parses no framing that the sender wrote.
 
-use super::error::malformed;
+use super::error::protocol_error;
 use super::response::ClientCapabilities;
 use super::stream::{BodyPart, BodySink, BodySource, Responder};
 use crate::body::BodyDecoder;
@@ -17,12 +17,12 @@ use tokio::time::timeout;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reads one body from a connection.
-pub struct Http1Source<'a, S> {
+pub struct Http1BodyReader<'a, S> {
     pub(super) wire: &'a mut BufferedStream<S>,
     pub(super) body: BodyDecoder,
 }
 
-impl<'a, S: AsyncRead + Unpin + Send> Http1Source<'a, S> {
+impl<'a, S: AsyncRead + Unpin + Send> Http1BodyReader<'a, S> {
     /// The body of the request whose head was just taken from `wire`.
     pub fn new(wire: &'a mut BufferedStream<S>, framing: Framing) -> Self {
         Self { wire, body: BodyDecoder::new(framing) }
@@ -41,16 +41,16 @@ impl<'a, S: AsyncRead + Unpin + Send> Http1Source<'a, S> {
     }
 }
 
-impl<S: AsyncRead + Unpin + Send> BodySource for Http1Source<'_, S> {
-    fn buffered(&mut self) -> io::Result<BodyPart> {
+impl<S: AsyncRead + Unpin + Send> BodySource for Http1BodyReader<'_, S> {
+    fn take_buffered(&mut self) -> io::Result<BodyPart> {
         let data = if self.body.is_chunked() {
             let mut data = Vec::new();
-            let count = self.body.take_data(self.wire.arrived(), &mut data).map_err(malformed)?;
+            let count = self.body.take_data(self.wire.arrived(), &mut data).map_err(protocol_error)?;
             self.wire.take(count);
             data.into()
         } else {
-            let count = self.body.take(self.wire.arrived()).map_err(malformed)?;
-            self.wire.split(count)
+            let count = self.body.take(self.wire.arrived()).map_err(protocol_error)?;
+            self.wire.take_bytes(count)
         };
         let is_last = self.body.is_done();
         let trailers = if is_last && self.body.has_trailers() { trailers(&self.body)? } else { None };
@@ -59,7 +59,7 @@ impl<S: AsyncRead + Unpin + Send> BodySource for Http1Source<'_, S> {
 
     async fn next(&mut self) -> io::Result<BodyPart> {
         loop {
-            let part = self.buffered()?;
+            let part = self.take_buffered()?;
             if part.is_last || !part.data.is_empty() {
                 return Ok(part);
             }
@@ -76,32 +76,32 @@ impl<S: AsyncRead + Unpin + Send> BodySource for Http1Source<'_, S> {
 fn trailers(body: &BodyDecoder) -> io::Result<Option<HeaderMap>> {
     let mut trailers = HeaderMap::new();
     for field in body.trailers() {
-        let name = HeaderName::try_from(field.name).map_err(malformed)?;
-        trailers.append(name, HeaderValue::from_bytes(field.value).map_err(malformed)?);
+        let name = HeaderName::try_from(field.name).map_err(protocol_error)?;
+        trailers.append(name, HeaderValue::from_bytes(field.value).map_err(protocol_error)?);
     }
     Ok(Some(trailers).filter(|trailers| !trailers.is_empty()))
 }
 
 /// How a body is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BodyEncoding {
+pub(super) enum OutgoingBodyFraming {
     Plain,
     Chunks,
     ChunksWithTrailers,
 }
 
 /// Writes messages to a connection.
-pub(super) struct Http1Sink<W> {
+pub(super) struct Http1MessageWriter<W> {
     pub(super) stream: W,
     /// The unsent head, which leaves in one write with the first part.
     pending: Vec<u8>,
-    encoding: BodyEncoding,
+    encoding: OutgoingBodyFraming,
     /// Whether the connection has accepted a byte.
     pub(super) has_written: bool,
 }
 
-impl<W> Http1Sink<W> {
-    pub(super) fn new(stream: W, head: Vec<u8>, encoding: BodyEncoding) -> Self {
+impl<W> Http1MessageWriter<W> {
+    pub(super) fn new(stream: W, head: Vec<u8>, encoding: OutgoingBodyFraming) -> Self {
         Self { stream, pending: head, encoding, has_written: false }
     }
 
@@ -112,7 +112,8 @@ impl<W> Http1Sink<W> {
         }
         if part.is_last {
             append(out, &[b"0\r\n"]);
-            let trailers = part.trailers.iter().filter(|_| self.encoding == BodyEncoding::ChunksWithTrailers);
+            let trailers =
+                part.trailers.iter().filter(|_| self.encoding == OutgoingBodyFraming::ChunksWithTrailers);
             for (name, value) in trailers.flatten() {
                 append(out, &[name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"]);
             }
@@ -121,9 +122,9 @@ impl<W> Http1Sink<W> {
     }
 }
 
-impl<W: AsyncWrite + Unpin + Send> BodySink for Http1Sink<W> {
+impl<W: AsyncWrite + Unpin + Send> BodySink for Http1MessageWriter<W> {
     async fn send(&mut self, part: BodyPart) -> io::Result<()> {
-        if self.encoding != BodyEncoding::Plain {
+        if self.encoding != OutgoingBodyFraming::Plain {
             self.append_chunk(&part);
         } else if !self.pending.is_empty() {
             self.pending.extend_from_slice(&part.data);
@@ -142,7 +143,7 @@ impl<W: AsyncWrite + Unpin + Send> BodySink for Http1Sink<W> {
 
 /// Writes responses to an HTTP/1 client.
 pub struct Http1Responder<W> {
-    sink: Http1Sink<W>,
+    sink: Http1MessageWriter<W>,
     /// From the current request.
     pub client: ClientCapabilities,
     /// Whether the connection may carry another request after the staged response.
@@ -152,7 +153,11 @@ pub struct Http1Responder<W> {
 impl<W> Http1Responder<W> {
     /// A responder without a staged response.
     pub fn new(stream: W, client: ClientCapabilities) -> Self {
-        Self { sink: Http1Sink::new(stream, Vec::new(), BodyEncoding::Plain), client, keeps_alive: false }
+        Self {
+            sink: Http1MessageWriter::new(stream, Vec::new(), OutgoingBodyFraming::Plain),
+            client,
+            keeps_alive: false,
+        }
     }
 
     /// The connection, for a tunnel after a 101.
@@ -168,11 +173,12 @@ impl<W: AsyncWrite + Unpin + Send> BodySink for Http1Responder<W> {
 }
 
 impl<W: AsyncWrite + Unpin + Send> Responder for Http1Responder<W> {
-    fn stage(&mut self, response: &Response<'_, '_>) -> io::Result<()> {
+    fn stage_head(&mut self, response: &Response<'_, '_>) -> io::Result<()> {
         self.sink.pending.clear();
         self.keeps_alive = response.write_head(self.client, &mut self.sink.pending);
         let is_chunked = response.framing == Framing::Chunked && self.client.is_modern;
-        self.sink.encoding = if is_chunked { BodyEncoding::ChunksWithTrailers } else { BodyEncoding::Plain };
+        self.sink.encoding =
+            if is_chunked { OutgoingBodyFraming::ChunksWithTrailers } else { OutgoingBodyFraming::Plain };
         Ok(())
     }
 }

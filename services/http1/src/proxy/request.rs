@@ -47,7 +47,7 @@ pub struct ProxyRequest {
     /// Whether the method is `HEAD`.
     pub is_head: bool,
     /// How the request uses the upstream connection.
-    pub mode: ConnectionMode,
+    pub mode: UpstreamConnectionMode,
     /// Whether the client waits for a 100 before it sends the body.
     pub expects_continue: bool,
     pub(super) is_modern: bool,
@@ -58,7 +58,7 @@ pub struct ProxyRequest {
 
 /// How a forwarded request uses the upstream connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConnectionMode {
+pub enum UpstreamConnectionMode {
     /// The connection may carry further requests.
     KeepAlive,
     /// It ends after the response.
@@ -85,7 +85,11 @@ impl ProxyRequest {
     }
 }
 
-fn write_head(request: &Request<'_, '_>, options: &ProxyOptions<'_>, out: &mut Vec<u8>) -> ConnectionMode {
+fn write_head(
+    request: &Request<'_, '_>,
+    options: &ProxyOptions<'_>,
+    out: &mut Vec<u8>,
+) -> UpstreamConnectionMode {
     // HTTP/1.1 requires a host, and many servers refuse an empty one.
     let has_host = request.is_modern || !request.host.is_empty();
     let mut head = HeadWriter::request(request.method, &request.origin_form(), has_host, out);
@@ -102,17 +106,19 @@ fn write_head(request: &Request<'_, '_>, options: &ProxyOptions<'_>, out: &mut V
     let mode = if let Some(protocols) = upgrade_offer(request) {
         head.header("connection", "upgrade");
         head.header("upgrade", protocols);
-        ConnectionMode::Upgrade
+        UpstreamConnectionMode::Upgrade
     } else if !has_host || needs_own_connection(request) {
         head.header("connection", "close");
-        ConnectionMode::Close
+        UpstreamConnectionMode::Close
     } else {
-        ConnectionMode::KeepAlive
+        UpstreamConnectionMode::KeepAlive
     };
     write_forwarding_headers(request, options, &mut head);
     let filter = HeaderFilter::new(request.headers);
     let is_public = |cookie: &[u8]| cookie_name(cookie) != options.private_cookie.as_bytes();
-    for copied in request.headers.iter().filter(|header| filter.forwards(header.name, options.is_trusted)) {
+    for copied in
+        request.headers.iter().filter(|header| filter.should_forward(header.name, options.is_trusted))
+    {
         let value = match copied.name.eq_ignore_ascii_case("cookie") {
             true => retain_cookies(copied.value, is_public),
             false => Some(Cow::Borrowed(copied.value)),
@@ -150,7 +156,7 @@ fn write_forwarding_headers(
     head: &mut HeadWriter<'_>,
 ) {
     let earlier = request.headers_of(FORWARDED_FOR).filter(|_| options.is_trusted);
-    head.list(FORWARDED_FOR, earlier, options.client_address);
+    head.write_list_header(FORWARDED_FOR, earlier, options.client_address);
     for (name, value) in [("x-forwarded-proto", options.scheme), ("x-forwarded-host", request.host)] {
         if !(options.is_trusted && request.header(name).is_some()) {
             head.header(name, value);

@@ -1,6 +1,6 @@
 //! The head of a response as the client receives it, and what it means for both connections.
 
-use super::request::ConnectionMode;
+use super::request::UpstreamConnectionMode;
 use crate::head::{Framing, Header, Request, Response};
 use crate::head_writer::HeadWriter;
 use crate::headers::HeaderFilter;
@@ -37,10 +37,10 @@ impl<'h, 'b> Response<'h, 'b> {
     }
 
     /// Refuses a status that cannot answer a request that was sent in `mode`.
-    pub fn check_status(&self, mode: ConnectionMode) -> Result<(), &'static str> {
+    pub fn check_status(&self, mode: UpstreamConnectionMode) -> Result<(), &'static str> {
         match self.status {
             ..=99 => Err("the response has a status below 100"),
-            101 if mode != ConnectionMode::Upgrade => {
+            101 if mode != UpstreamConnectionMode::Upgrade => {
                 Err("the response switches protocols though no upgrade was offered")
             }
             101 if self.header("upgrade").is_none() => Err("the response switches protocols and names none"),
@@ -55,12 +55,12 @@ impl<'h, 'b> Response<'h, 'b> {
 
     /// Whether the upstream connection may carry another request once the body has been read. An upstream that announces a body
     /// where the status allows none may still send it.
-    pub(super) fn allows_reuse(&self, mode: ConnectionMode) -> bool {
+    pub(super) fn allows_reuse(&self, mode: UpstreamConnectionMode) -> bool {
         let announces_body = || {
             self.content_length().is_some_and(|length| length > 0)
                 || self.header("transfer-encoding").is_some()
         };
-        mode == ConnectionMode::KeepAlive
+        mode == UpstreamConnectionMode::KeepAlive
             && self.keeps_alive
             && !(self.framing == Framing::Empty && announces_body())
     }
@@ -80,7 +80,7 @@ impl<'h, 'b> Response<'h, 'b> {
             head.header("connection", "upgrade");
             head.header("upgrade", self.header("upgrade").unwrap_or_default());
         } else if !self.is_interim() {
-            head.connection(keeps_alive, client.is_modern);
+            head.write_connection_header(keeps_alive, client.is_modern);
         }
         self.end_to_end_headers().for_each(|copied| head.header(copied.name, copied.value));
         head.end();

@@ -22,7 +22,7 @@ pub struct BodyPart {
 /// The receiving end of a body. The proxy does not call it again after the last part.
 pub trait BodySource: Send {
     /// The part that has arrived already, which may be empty.
-    fn buffered(&mut self) -> io::Result<BodyPart>;
+    fn take_buffered(&mut self) -> io::Result<BodyPart>;
 
     /// Waits for the next part. Dropping the future loses nothing.
     fn next(&mut self) -> impl Future<Output = io::Result<BodyPart>> + Send;
@@ -38,7 +38,7 @@ pub trait BodySink: Send {
 /// Sends responses to a client.
 pub trait Responder: BodySink {
     /// Sets the head that the next [`BodySink::send`] writes, in place of an unsent one. An interim head takes an empty part.
-    fn stage(&mut self, response: &Response<'_, '_>) -> io::Result<()>;
+    fn stage_head(&mut self, response: &Response<'_, '_>) -> io::Result<()>;
 
     /// Ready once the client has cancelled the request. An HTTP/1 client cannot: after it has shut down its sending side it may
     /// still read, so only a failed write shows that it is gone.
@@ -50,7 +50,13 @@ pub trait Responder: BodySink {
     fn send_continue(&mut self) -> impl Future<Output = io::Result<()>> + Send {
         async {
             let (headers, framing) = (&[][..], Framing::Empty);
-            self.stage(&Response { status: 100, reason: "Continue", headers, framing, keeps_alive: true })?;
+            self.stage_head(&Response {
+                status: 100,
+                reason: "Continue",
+                headers,
+                framing,
+                keeps_alive: true,
+            })?;
             self.send(BodyPart::default()).await
         }
     }

@@ -1,6 +1,6 @@
 //! Forwarded messages, parsed again by a reader that shares no code with the proxy and maps names as CGI does.
 
-use super::http1_stream::{BodyEncoding, Http1Sink};
+use super::http1_stream::{Http1MessageWriter, OutgoingBodyFraming};
 use super::*;
 use crate::{BodyDecoder, BufferedStream, Framing, Request, Response};
 use futures_util::FutureExt;
@@ -142,13 +142,14 @@ fn take_line<'a>(text: &mut &'a str) -> &'a str {
 
 /// Forwards the body at the start of `bytes`, which arrive `step` at a time, and returns what follows it.
 fn forward_body(body: BodyDecoder, mut bytes: &[u8], step: usize, out: &mut Vec<u8>) -> Vec<u8> {
-    let encoding = if body.is_chunked() { BodyEncoding::ChunksWithTrailers } else { BodyEncoding::Plain };
-    let mut sink = Http1Sink::new(out, Vec::new(), encoding);
-    let mut source = Http1Source { wire: &mut BufferedStream::new(&bytes[..0]), body };
+    let encoding =
+        if body.is_chunked() { OutgoingBodyFraming::ChunksWithTrailers } else { OutgoingBodyFraming::Plain };
+    let mut sink = Http1MessageWriter::new(out, Vec::new(), encoding);
+    let mut source = Http1BodyReader { wire: &mut BufferedStream::new(&bytes[..0]), body };
     while !source.body.is_done() {
         (source.wire.stream, bytes) = bytes.split_at(step.min(bytes.len()));
         assert!(source.wire.read().now_or_never().unwrap().unwrap(), "the body has no end");
-        sink.send(source.buffered().unwrap()).now_or_never().unwrap().unwrap();
+        sink.send(source.take_buffered().unwrap()).now_or_never().unwrap().unwrap();
     }
     [source.wire.arrived(), bytes].concat()
 }
@@ -222,7 +223,7 @@ proptest! {
 /// Only an HTTP/1.1 upgrade to another protocol is offered, and a request that a backend may misread gets its own connection.
 #[test]
 fn the_request_decides_the_connection_mode() {
-    use ConnectionMode::{Close, KeepAlive, Upgrade};
+    use UpstreamConnectionMode::{Close, KeepAlive, Upgrade};
     for (line, headers, expected) in [
         ("GET / HTTP/1.1", "content-length: 0", KeepAlive),
         ("POST / HTTP/1.1", "content-length: 5", KeepAlive),
@@ -257,9 +258,10 @@ fn doubtful_responses_end_the_backend_connection() {
         let wire = format!("{head}\r\n\r\n");
         let mut room = Vec::new();
         let (response, _) = Response::read_as_proxy(wire.as_bytes(), &mut room, false).unwrap().unwrap();
-        assert_eq!(response.allows_reuse(ConnectionMode::KeepAlive), expected, "{head}");
+        assert_eq!(response.allows_reuse(UpstreamConnectionMode::KeepAlive), expected, "{head}");
         assert!(
-            !response.allows_reuse(ConnectionMode::Close) && !response.allows_reuse(ConnectionMode::Upgrade)
+            !response.allows_reuse(UpstreamConnectionMode::Close)
+                && !response.allows_reuse(UpstreamConnectionMode::Upgrade)
         );
     }
 }

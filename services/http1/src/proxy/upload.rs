@@ -27,7 +27,7 @@ pub struct RequestBodyForwarder<'a, S> {
 
 impl<'a, S: BodySource> RequestBodyForwarder<'a, S> {
     pub(super) fn new(source: &'a mut S, progress: &'a UploadProgress) -> io::Result<Self> {
-        let BodyPart { data, is_last: is_read, trailers } = source.buffered()?;
+        let BodyPart { data, is_last: is_read, trailers } = source.take_buffered()?;
         Ok(Self { source, progress, replay: Some((data, Vec::new())), is_read, trailers, is_sent: false })
     }
 
@@ -79,7 +79,7 @@ impl<'a, S: BodySource> RequestBodyForwarder<'a, S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proxy::http1_stream::{BodyEncoding, Http1Sink, Http1Source};
+    use crate::proxy::http1_stream::{Http1BodyReader, Http1MessageWriter, OutgoingBodyFraming};
     use crate::{BufferedStream, Framing};
 
     /// The upstream receives the last chunk only of a complete and well-formed body, and the same body in a second attempt.
@@ -89,10 +89,10 @@ mod tests {
             [("2\r\nbc\r\n0\r\n\r\n", true), ("2\r\nbc\r\n", false), ("2\r\nbc\r\n0 x\r\n\r\n", false)]
         {
             let (wire, progress) = (&mut BufferedStream::new(received.as_bytes()), UploadProgress::default());
-            let mut source = Http1Source::new(wire, Framing::Chunked);
+            let mut source = Http1BodyReader::new(wire, Framing::Chunked);
             let mut upload = RequestBodyForwarder::new(&mut source, &progress).unwrap();
             for _attempt in 0..if is_valid { 2 } else { 1 } {
-                let mut sink = Http1Sink::new(Vec::new(), Vec::new(), BodyEncoding::Chunks);
+                let mut sink = Http1MessageWriter::new(Vec::new(), Vec::new(), OutgoingBodyFraming::Chunks);
                 assert_eq!(upload.run(&mut sink).await.is_ok(), is_valid, "{received:?}");
                 assert_eq!(sink.stream == b"2\r\nbc\r\n0\r\n\r\n", is_valid, "{received:?}");
                 assert_eq!(sink.stream.ends_with(b"0\r\n\r\n"), is_valid, "{received:?}");
@@ -106,9 +106,9 @@ mod tests {
         for (length, is_kept) in [(REPLAY_BYTES_MAX, true), (REPLAY_BYTES_MAX + 1, false)] {
             let data = vec![7; length];
             let (wire, progress) = (&mut BufferedStream::new(&data[..]), UploadProgress::default());
-            let mut source = Http1Source::new(wire, Framing::Length(length as u64));
+            let mut source = Http1BodyReader::new(wire, Framing::Length(length as u64));
             let mut upload = RequestBodyForwarder::new(&mut source, &progress).unwrap();
-            let mut sink = Http1Sink::new(Vec::new(), Vec::new(), BodyEncoding::Plain);
+            let mut sink = Http1MessageWriter::new(Vec::new(), Vec::new(), OutgoingBodyFraming::Plain);
             upload.run(&mut sink).await.unwrap();
             assert!(sink.stream == data && upload.is_sent && upload.is_replayable() == is_kept);
         }

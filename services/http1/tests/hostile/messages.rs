@@ -1,14 +1,15 @@
 //! Parses arbitrary input, at once and byte by byte.
 
-use service_http1::{BodyDecoder, BodySegment, Framing, Request, Response, header_slots};
+use service_http1::{BodyDecoder, BodySegment, Framing, Request, Response, empty_header_slots};
 
 /// Reads `input` as a request with its body, and as a response; what is found must not depend on how the bytes arrive.
 pub fn read(input: &[u8]) {
-    let framing = match Request::read(input, &mut header_slots()) {
+    let framing = match Request::read(input, &mut empty_header_slots()) {
         Ok(Some((request, end))) => {
             assert!(end <= input.len() && !request.method.is_empty() && !request.target.is_empty());
             assert!(
-                (0..end).all(|cut| matches!(Request::read(&input[..cut], &mut header_slots()), Ok(None)))
+                (0..end)
+                    .all(|cut| matches!(Request::read(&input[..cut], &mut empty_header_slots()), Ok(None)))
             );
             follow(request.framing, &input[end..]);
             request.framing
@@ -18,7 +19,7 @@ pub fn read(input: &[u8]) {
     follow(framing, input);
     read_as_proxy(input);
     for to_head in [false, true] {
-        if let Ok(Some((response, end))) = Response::read(input, &mut header_slots(), to_head) {
+        if let Ok(Some((response, end))) = Response::read(input, &mut empty_header_slots(), to_head) {
             follow(response.framing, &input[end..]);
         }
     }
