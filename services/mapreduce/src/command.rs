@@ -6,9 +6,9 @@ mod progress;
 mod report;
 mod wait;
 
-pub use job_files::JobFiles;
+pub use job_files::JobUploadFiles;
 
-use crate::extension::WordRules;
+use crate::extension::TokenizerOptions;
 use crate::job::{Job, Map, Reduce};
 use crate::jobs::MapReduceClient;
 use crate::record::JobState;
@@ -17,11 +17,11 @@ use client::Client;
 use hadoop::HadoopArgs;
 use progress::ProgressLine;
 use report::find_job;
-use service_cli::arguments::{millis, parse_bytes, parse_time};
+use service_cli::arguments::{parse_bytes, parse_duration, to_millis};
 use service_cli::output::write_text;
-use service_cli::signals::ShutdownSignals;
+use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_note;
-use service_cli::{Failure, Nodes};
+use service_cli::{Failure, NodesFlag};
 use service_work::WorkClient;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -42,16 +42,16 @@ Exit codes: 0 done, 1 failed, cancelled or skipped input with --strict, 2 wrong 
 #[derive(Debug, Args)]
 pub(crate) struct MapReduceArgs {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodesFlag,
     #[command(subcommand)]
-    command: MapReduceCommand,
+    command: MapReduceSubcommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum MapReduceCommand {
+enum MapReduceSubcommand {
     /// Run a job and wait for it to finish
     #[command(after_help = EXAMPLES)]
-    Run(Box<RunArgs>),
+    Run(Box<RunJobArgs>),
     /// List jobs, the latest first
     List,
     /// Show a job, its tasks and counters
@@ -84,7 +84,7 @@ enum MapReduceCommand {
 }
 
 #[derive(Debug, Args)]
-struct RunArgs {
+struct RunJobArgs {
     /// A built-in function: wordcount, grep PATTERN, sort, or index
     #[arg(value_name = "FUNCTION", num_args = 0..=2)]
     function: Vec<String>,
@@ -125,7 +125,7 @@ struct RunArgs {
     #[arg(long, conflicts_with = "detach")]
     strict: bool,
     /// Timeout for one attempt at a task, such as 10m or 1h
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     timeout: Option<Duration>,
     /// Memory limit for sorting, per task
     #[arg(long, value_name = "BYTES", default_value = "256MiB", value_parser = parse_bytes)]
@@ -142,38 +142,38 @@ struct RunArgs {
 }
 
 pub(crate) async fn run(args: MapReduceArgs) -> Result<(), Failure> {
-    if let MapReduceCommand::Hadoop(hadoop) = args.command {
+    if let MapReduceSubcommand::Hadoop(hadoop) = args.command {
         return hadoop::run(hadoop, &args.nodes).await;
     }
     let client = args.nodes.connect().await?;
     let jobs = MapReduceClient::new(&client);
     match args.command {
-        MapReduceCommand::Run(args) => {
+        MapReduceSubcommand::Run(args) => {
             let (detaches, is_strict) = (args.detach, args.strict);
             let job = args.build_job(&client).await?;
             check_workers(&client).await?;
             if detaches {
                 return Ok(write_text(&format!("{}\n", jobs.hand_in(None, &job).await?))?);
             }
-            let signals = ShutdownSignals::catch()?;
+            let signals = ShutdownSignalReceiver::catch()?;
             follow_job(&jobs, &jobs.hand_in(None, &job).await?, signals, is_strict).await
         }
-        MapReduceCommand::Again { id, strict } => {
+        MapReduceSubcommand::Again { id, strict } => {
             let earlier = find_job(&jobs, &id).await?;
             check_workers(&client).await?;
-            let signals = ShutdownSignals::catch()?;
+            let signals = ShutdownSignalReceiver::catch()?;
             follow_job(&jobs, &jobs.again(&earlier.id).await?, signals, strict).await
         }
-        MapReduceCommand::List => report::print_jobs(&jobs).await,
-        MapReduceCommand::Show { id } => report::print_job(&client, &find_job(&jobs, &id).await?).await,
-        MapReduceCommand::Cancel { id } => {
-            print_note(&wait::cancel(&jobs, &find_job(&jobs, &id).await?.id).await?);
+        MapReduceSubcommand::List => report::print_jobs(&jobs).await,
+        MapReduceSubcommand::Show { id } => report::print_job(&client, &find_job(&jobs, &id).await?).await,
+        MapReduceSubcommand::Cancel { id } => {
+            print_note(&wait::cancel_job(&jobs, &find_job(&jobs, &id).await?.id).await?);
             Ok(())
         }
-        MapReduceCommand::Logs { id, task } => {
+        MapReduceSubcommand::Logs { id, task } => {
             report::print_logs(&jobs, &find_job(&jobs, &id).await?.id, task.as_deref()).await
         }
-        MapReduceCommand::Hadoop(_) => unreachable!("it is answered above"),
+        MapReduceSubcommand::Hadoop(_) => unreachable!("it is answered above"),
     }
 }
 
@@ -181,11 +181,11 @@ pub(crate) async fn run(args: MapReduceArgs) -> Result<(), Failure> {
 async fn follow_job(
     jobs: &MapReduceClient,
     id: &str,
-    signals: ShutdownSignals,
+    signals: ShutdownSignalReceiver,
     is_strict: bool,
 ) -> Result<(), Failure> {
     let mut progress = ProgressLine::new(id);
-    let ended = wait::wait(jobs, id, signals, |seen| progress.show(seen)).await;
+    let ended = wait::wait_for_job(jobs, id, signals, |seen| progress.show(seen)).await;
     progress.clear();
     let ended = ended?;
     // A closed stdout must not hide what was skipped.
@@ -196,14 +196,14 @@ async fn follow_job(
     outcome
 }
 
-impl RunArgs {
+impl RunJobArgs {
     /// Builds the job and uploads its files.
     async fn build_job(self, client: &Client) -> Result<Job, Failure> {
         let folder = job_files::current_folder()?;
-        let mut files = JobFiles::new(&folder);
+        let mut files = JobUploadFiles::new(&folder);
         self.files.iter().try_for_each(|file| files.add_file(file))?;
         let (map, reduce) = self.parse_functions(&mut files)?;
-        let combine = self.combine.as_deref().map(|command| files.command(command)).transpose()?;
+        let combine = self.combine.as_deref().map(|command| files.add_command_files(command)).transpose()?;
         let mut variables = BTreeMap::new();
         for variable in &self.variables {
             let (name, value) = variable
@@ -217,7 +217,7 @@ impl RunArgs {
                 *wanted = format!("job:{}", find_job(&MapReduceClient::new(client), name).await?.id);
             }
         }
-        let files = files.send(&WorkClient::new(client)).await?;
+        let files = files.upload_all(&WorkClient::new(client)).await?;
         Ok(Job {
             name: self.name.unwrap_or_default(),
             combine,
@@ -225,7 +225,7 @@ impl RunArgs {
             files,
             variables,
             skips_max: self.skip_bad,
-            attempt_ms_max: self.timeout.map(millis),
+            attempt_ms_max: self.timeout.map(to_millis),
             memory_bytes: self.memory,
             split_bytes: self.split,
             folder,
@@ -233,12 +233,12 @@ impl RunArgs {
         })
     }
 
-    fn parse_functions(&self, files: &mut JobFiles) -> Result<(Map, Option<Reduce>), Failure> {
+    fn parse_functions(&self, files: &mut JobUploadFiles) -> Result<(Map, Option<Reduce>), Failure> {
         let words: Vec<&str> = self.function.iter().map(String::as_str).collect();
         let sorted = self.reducers.map(|_| Reduce::Lines);
-        let mut rules = WordRules::default();
+        let mut rules = TokenizerOptions::default();
         (rules.lowercase, rules.letters_only) = (self.lowercase, self.letters_only);
-        if rules != WordRules::default() && words != ["wordcount"] {
+        if rules != TokenizerOptions::default() && words != ["wordcount"] {
             return Err(Failure::Usage("--lowercase and --letters-only are options of wordcount".to_owned()));
         }
         match *words {
@@ -248,8 +248,9 @@ impl RunArgs {
             ["grep", pattern] => Ok((Map::Grep(pattern.to_owned()), sorted)),
             ["grep"] => Err(Failure::Usage("grep needs a pattern".to_owned())),
             [] => {
-                let map = self.map.as_deref().map(|command| files.command(command)).transpose()?;
-                let reduce = self.reduce.as_deref().map(|command| files.command(command)).transpose()?;
+                let map = self.map.as_deref().map(|command| files.add_command_files(command)).transpose()?;
+                let reduce =
+                    self.reduce.as_deref().map(|command| files.add_command_files(command)).transpose()?;
                 if map.is_none() && reduce.is_none() {
                     let why =
                         "specify a function: wordcount, grep PATTERN, sort, index, or --map and --reduce";

@@ -8,12 +8,12 @@ use crate::SPACE;
 use crate::record::{
     Counters, JobOutcome, JobPhase, JobRecord, JobState, MapOutputLocation, StagedOutputFile, TaskParams,
 };
-use crate::scheduling::{CoordinatorAction, JobSnapshot, TaskView, find_plan, next_actions};
-use crate::store::{JobStore, TaskOutputKind, WORK_PREFIX, work_name};
+use crate::scheduling::{CoordinatorAction, JobSnapshot, TaskSchedulingView, find_plan, next_actions};
+use crate::store::{JobStore, TaskOutputKind, WORK_PREFIX, work_job_name};
 use client::Error;
 use service_host::{Failure, Host};
 use service_recipes::SingletonTask;
-use service_work::{JobWatch, TaskInfo, TaskSpec, WorkClient, WriteFence};
+use service_work::{JobChangeNotifier, TaskInfo, TaskSpec, WorkClient, WriteFence};
 use std::collections::HashSet;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -46,32 +46,32 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 const JOBS_KEPT_MAX: usize = 200;
 
 #[derive(Clone)]
-struct Coordinator {
+struct JobCoordinator {
     store: JobStore,
     orders: WorkClient,
     /// One watch for the tasks of all jobs.
-    tasks: JobWatch,
+    tasks: JobChangeNotifier,
 }
 
 /// The service's task: runs on every node, and the elected node drives the jobs.
-pub(crate) async fn coordinate(host: Host) -> Result<(), Failure> {
+pub(crate) async fn run_coordinator(host: Host) -> Result<(), Failure> {
     // A cluster without jobs has no space for them, and is not written to.
     let jobs = host.client().space(SPACE);
     while !matches!(jobs.get(COORDINATOR_KEY).await, Ok(_) | Err(Error::NotFound)) {
         sleep(SPACE_POLL_INTERVAL).await;
     }
-    let coordinator = Coordinator {
+    let coordinator = JobCoordinator {
         store: JobStore::for_host(&host),
         orders: WorkClient::new(host.client()),
-        tasks: JobWatch::default(),
+        tasks: JobChangeNotifier::default(),
     };
     let duty = SingletonTask::new(&jobs, COORDINATOR_KEY, host.node().to_string());
     loop {
         let mut turn = duty.begin().await;
         let work = async {
             tokio::select! {
-                ended = drive_all(&host, &coordinator) => ended,
-                error = coordinator.tasks.follow(host.client(), WORK_PREFIX) => Err(error.into()),
+                ended = drive_all_jobs(&host, &coordinator) => ended,
+                error = coordinator.tasks.watch_jobs(host.client(), WORK_PREFIX) => Err(error.into()),
                 () = host.stopping() => Ok(()),
             }
         };
@@ -82,7 +82,7 @@ pub(crate) async fn coordinate(host: Host) -> Result<(), Failure> {
     }
 }
 
-async fn drive_all(host: &Host, coordinator: &Coordinator) -> Result<(), Failure> {
+async fn drive_all_jobs(host: &Host, coordinator: &JobCoordinator) -> Result<(), Failure> {
     let (mut driven, mut driving) = (HashSet::new(), JoinSet::new());
     let mut watch = coordinator.store.watch_jobs().await?;
     loop {
@@ -93,7 +93,7 @@ async fn drive_all(host: &Host, coordinator: &Coordinator) -> Result<(), Failure
                 let (coordinator, host) = (coordinator.clone(), host.clone());
                 driving.spawn(async move {
                     // A spawned task could run once more after a pause, before the host has dropped this one.
-                    if host.unless_paused(coordinator.drive_with_retries(&id)).await.is_err() {
+                    if host.run_unless_paused(coordinator.drive_with_retries(&id)).await.is_err() {
                         tracing::debug!(id, "this node was paused; it reads the job again");
                     }
                     id
@@ -108,10 +108,10 @@ async fn drive_all(host: &Host, coordinator: &Coordinator) -> Result<(), Failure
     }
 }
 
-impl Coordinator {
+impl JobCoordinator {
     /// Drives a job to completion, retrying after errors.
     async fn drive_with_retries(&self, id: &str) {
-        while let Err(error) = self.drive(id).await {
+        while let Err(error) = self.drive_job(id).await {
             // A failed fence only means that the job has changed.
             if !matches!(error, Error::VersionMismatch { .. }) {
                 tracing::warn!(id, %error, "a job's next step failed; retrying");
@@ -120,21 +120,23 @@ impl Coordinator {
         }
     }
 
-    async fn drive(&self, id: &str) -> Result<(), Error> {
-        let work = work_name(id);
+    async fn drive_job(&self, id: &str) -> Result<(), Error> {
+        let work = work_job_name(id);
         loop {
             let Some((record, fence)) = self.store.get_fenced_job(id).await? else { return Ok(()) };
             if record.end.is_some() {
                 return self.clean_up(id, &record, fence).await;
             }
             // Read the time before the tasks: a pause in between must not make them look slow.
-            let now_ms = self.store.time().await?.earliest_ms();
+            let now_ms = self.store.cluster_time().await?.earliest_ms();
             let mut subscription = self.tasks.subscribe(&work);
             let orders = self.orders.look(&work).await?;
-            let runs = self.store.load_committed::<MapOutputLocation>(id, TaskOutputKind::Maps).await?;
-            let outputs = self.store.load_committed::<StagedOutputFile>(id, TaskOutputKind::Outputs).await?;
+            let runs =
+                self.store.load_committed_outputs::<MapOutputLocation>(id, TaskOutputKind::Maps).await?;
+            let outputs =
+                self.store.load_committed_outputs::<StagedOutputFile>(id, TaskOutputKind::Outputs).await?;
             let steps = next_actions(&JobSnapshot {
-                orders: &TaskView::from_tasks(&orders),
+                orders: &TaskSchedulingView::from_tasks(&orders),
                 runs: &runs.iter().map(|(number, runs)| (*number, runs.name.clone())).collect(),
                 outputs: &outputs.keys().copied().collect(),
                 now_ms,
@@ -158,13 +160,13 @@ impl Coordinator {
         steps: Vec<CoordinatorAction>,
         counters: &Counters,
     ) -> Result<(), Error> {
-        let (fenced, mut orders) = (self.orders.fenced(fence), Vec::new());
+        let (fenced, mut orders) = (self.orders.with_fence(fence), Vec::new());
         for step in steps {
             match step {
                 CoordinatorAction::Submit { name, what } => {
                     orders.push(build_task_spec(id, record, name, what))
                 }
-                CoordinatorAction::Cancel(name) => fenced.cancel(&work_name(id), Some(&name)).await?,
+                CoordinatorAction::Cancel(name) => fenced.cancel(&work_job_name(id), Some(&name)).await?,
                 CoordinatorAction::DiscardRuns(number, name) => {
                     tracing::info!(id, number, "a map task's output was lost; running the task again");
                     self.store.discard_runs(id, number, &name).await?;
@@ -193,7 +195,7 @@ impl Coordinator {
     ) -> Result<(), Error> {
         let end = JobOutcome {
             counters: counters.clone(),
-            ..JobOutcome::now(state, why, self.store.time().await?)
+            ..JobOutcome::ended_at(state, why, self.store.cluster_time().await?)
         };
         let finish = |current: &JobRecord| {
             let is_running = current.secret == record.secret && current.end.is_none();
@@ -205,7 +207,7 @@ impl Coordinator {
     /// Cancels a finished job's remaining tasks and removes its temporary data.
     async fn clean_up(&self, id: &str, record: &JobRecord, fence: WriteFence) -> Result<(), Error> {
         let Some(end) = record.end.as_ref().filter(|end| !end.is_tidy) else { return Ok(()) };
-        let (work, fenced) = (work_name(id), self.orders.fenced(fence.clone()));
+        let (work, fenced) = (work_job_name(id), self.orders.with_fence(fence.clone()));
         let orders = self.orders.look(&work).await?;
         // Another node may already have done this step.
         if orders.iter().all(|known| known.order.name != CLEANUP_TASK) {
@@ -217,7 +219,7 @@ impl Coordinator {
             let what = TaskParams {
                 step: JobPhase::Tidy,
                 number: 0,
-                plan: find_plan(&TaskView::from_tasks(&orders)),
+                plan: find_plan(&TaskSchedulingView::from_tasks(&orders)),
             };
             fenced.hand_in(&[build_task_spec(id, record, CLEANUP_TASK.to_owned(), what)]).await?;
             // A client waiting for the job may want to reuse the output folder. Without a worker, the folder is left as it
@@ -254,7 +256,7 @@ impl Coordinator {
             let found = self.store.get_fenced_job(id).await?;
             let Some((_, fence)) = found.filter(|(record, _)| record == listed) else { continue };
             let forgotten = async {
-                self.orders.fenced(fence.clone()).forget(&work_name(id)).await?;
+                self.orders.with_fence(fence.clone()).forget(&work_job_name(id)).await?;
                 self.store.delete_job(id, &fence).await
             };
             match forgotten.await {
@@ -285,7 +287,7 @@ fn build_task_spec(id: &str, record: &JobRecord, name: String, what: TaskParams)
         files: if runs_programs { record.job.files.clone() } else { Vec::new() },
         attempts_max: ATTEMPTS_MAX,
         time_max_ms: record.job.attempt_ms_max,
-        ..TaskSpec::new(work_name(id), name, kind, what)
+        ..TaskSpec::new(work_job_name(id), name, kind, what)
     }
 }
 
@@ -312,7 +314,7 @@ mod tests {
             let job = Job::new(Map::Lines, None, vec!["in".to_owned()], "/out");
             let end = Some(JobOutcome {
                 is_tidy: true,
-                ..JobOutcome::now(JobState::Done, None, ClusterTime::exactly(0))
+                ..JobOutcome::ended_at(JobState::Done, None, ClusterTime::exactly(0))
             });
             // The first job is from an older release.
             let (since_ms, cluster_ms) = (1_000 - number, (number > 0).then_some(number));

@@ -7,11 +7,11 @@ mod reduce;
 
 use crate::engine::cancel::CancelToken;
 use crate::engine::error::Error;
-use crate::engine::keys::KeyFormat;
+use crate::engine::keys::KeyFieldSettings;
 use crate::engine::program::UserProgram;
 use crate::engine::report::TaskReporter;
 use crate::record::{Counters, JobPhase, JobRecord, PhaseTaskResult, TIMED_OUT, TaskParams};
-use crate::run_store::{self, RunStore};
+use crate::run_store::{self, MapOutputStore};
 use crate::store::{JobStore, parse_job_id};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// The executors with which a worker runs MapReduce tasks. Workers on other machines fetch its map output at `listen`, such
 /// as `10.0.0.7:0`; on a single machine, [`LOOPBACK`](service_work::LOOPBACK) is enough.
 pub fn executors(listen: &str) -> Vec<Arc<dyn TaskExecutor>> {
-    let depot = Arc::new(RunStore::new(listen.to_owned()));
+    let depot = Arc::new(MapOutputStore::new(listen.to_owned()));
     vec![
         Arc::new(MapReduceExecutor { kind: "map", run_store: depot.clone() }),
         Arc::new(MapReduceExecutor { kind: "reduce", run_store: depot }),
@@ -37,7 +37,7 @@ pub fn executors(listen: &str) -> Vec<Arc<dyn TaskExecutor>> {
 
 struct MapReduceExecutor {
     kind: &'static str,
-    run_store: Arc<RunStore>,
+    run_store: Arc<MapOutputStore>,
 }
 
 impl TaskExecutor for MapReduceExecutor {
@@ -53,12 +53,12 @@ impl TaskExecutor for MapReduceExecutor {
 /// One attempt at a task of a job.
 struct MapReduceAttempt {
     context: AttemptContext,
-    run_store: Arc<RunStore>,
+    run_store: Arc<MapOutputStore>,
     store: JobStore,
     id: String,
     /// The job's record, with the key-settings marker removed from its commands.
     record: Arc<JobRecord>,
-    keys: Option<Box<KeyFormat>>,
+    keys: Option<Box<KeyFieldSettings>>,
     params: TaskParams,
 }
 
@@ -78,7 +78,7 @@ impl From<std::io::Error> for AttemptFailure {
     }
 }
 
-async fn run_attempt(depot: Arc<RunStore>, turn: AttemptContext) -> Result<Value, AttemptError> {
+async fn run_attempt(depot: Arc<MapOutputStore>, turn: AttemptContext) -> Result<Value, AttemptError> {
     let began = Instant::now();
     let what = serde_json::from_value(turn.order().what.clone());
     let what: TaskParams =
@@ -90,7 +90,7 @@ async fn run_attempt(depot: Arc<RunStore>, turn: AttemptContext) -> Result<Value
         store.get_job(&id).await?.ok_or_else(|| AttemptError::Never("the job was deleted".to_owned()))?;
     let mut keys = None;
     if let Some(job) = record.job.without_key_fields() {
-        keys = Some(Box::new(KeyFormat::new(&job.variables).map_err(AttemptError::Never)?));
+        keys = Some(Box::new(KeyFieldSettings::new(&job.variables).map_err(AttemptError::Never)?));
         record.job = job;
     }
     let attempt = MapReduceAttempt {
@@ -165,7 +165,7 @@ impl MapReduceAttempt {
         work: impl FnOnce(&TaskReporter, &CancelToken) -> Result<T, Error> + Send + 'static,
     ) -> Result<(T, Counters), AttemptFailure> {
         let turn = self.context.clone();
-        let report = Arc::new(TaskReporter::new(move |bytes| turn.write(OutputStream::Stdout, bytes)));
+        let report = Arc::new(TaskReporter::new(move |bytes| turn.write_output(OutputStream::Stdout, bytes)));
         let end = CancelGuard(CancelToken::default());
         let mut working = {
             let (report, stop) = (report.clone(), end.0.clone());

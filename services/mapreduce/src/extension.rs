@@ -16,14 +16,14 @@ const KEY_FIELDS: &str = "flotilla:key-fields || exit; ";
 /// What a word count treats as one word.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct WordRules {
+pub struct TokenizerOptions {
     /// Converts each word to lower case.
     pub lowercase: bool,
     /// A word is a run of letters; every other character separates words.
     pub letters_only: bool,
 }
 
-impl WordRules {
+impl TokenizerOptions {
     /// The map function that emits words by these rules.
     pub fn to_map(self) -> Map {
         if self == Self::default() {
@@ -108,15 +108,15 @@ mod tests {
     /// A worker reads the options back, and one that passes them to its shell fails even if the command is a pipeline.
     #[test]
     fn options_are_read_or_fail() {
-        let rules = WordRules { lowercase: true, letters_only: true };
+        let rules = TokenizerOptions { lowercase: true, letters_only: true };
         let plain = Job::new(Map::Program("cat | true".into()), Some(Reduce::Lines), vec![], "/out");
         let marked = plain.clone().with_key_fields();
         assert_eq!((marked.without_key_fields(), marked.title()), (Some(plain), "cat | true".to_owned()));
         let (Map::Program(words), Map::Program(keys)) = (rules.to_map(), marked.map) else { panic!() };
-        assert_eq!(WordRules::parse(&words), Some(rules));
+        assert_eq!(TokenizerOptions::parse(&words), Some(rules));
         for command in [words, keys] {
             assert_eq!(Command::new("sh").args(["-c", &command]).output().unwrap().status.code(), Some(127));
         }
-        assert_eq!(WordRules::default().to_map(), Map::Words);
+        assert_eq!(TokenizerOptions::default().to_map(), Map::Words);
     }
 }

@@ -7,7 +7,7 @@ pub(crate) use sample::sample_lines;
 
 use crate::engine::cancel::CancelToken;
 use crate::engine::error::Error;
-use crate::engine::format::FileFormat;
+use crate::engine::format::InputFileFormat;
 use crate::engine::split::InputSplit;
 use crate::json_bytes::JsonBytes;
 use crate::skipped::SkippedFiles;
@@ -31,7 +31,7 @@ const TASK_BYTES_MAX: usize = 128 << 10;
 
 /// The input of one map task.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct MapInput {
+pub(crate) struct MapTaskInput {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) parts: Vec<InputSplit>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -54,17 +54,17 @@ pub(crate) struct KeyRangeSplit {
 pub(crate) struct InputFile {
     pub(crate) path: PathBuf,
     pub(crate) bytes: u64,
-    pub(crate) format: FileFormat,
+    pub(crate) format: InputFileFormat,
 }
 
 /// The files of the input, and those that were skipped.
 #[derive(Debug, Default)]
-pub(crate) struct InputFiles {
+pub(crate) struct DiscoveredInputFiles {
     pub(crate) files: Vec<InputFile>,
     pub(crate) skipped: SkippedFiles,
 }
 
-impl InputFiles {
+impl DiscoveredInputFiles {
     fn skip_hidden(&mut self, path: &Path) {
         // Every job's output has this marker.
         if !path.ends_with("_SUCCESS") {
@@ -78,7 +78,7 @@ impl InputFiles {
 pub(crate) fn find_input_files(
     wanted: &Path,
     stop: &CancelToken,
-    found: &mut InputFiles,
+    found: &mut DiscoveredInputFiles,
 ) -> Result<(), Error> {
     let before = found.files.len();
     if wanted.exists() {
@@ -96,7 +96,12 @@ pub(crate) fn find_input_files(
     Ok(())
 }
 
-fn add_path(path: &Path, depth: usize, stop: &CancelToken, found: &mut InputFiles) -> Result<(), Error> {
+fn add_path(
+    path: &Path,
+    depth: usize,
+    stop: &CancelToken,
+    found: &mut DiscoveredInputFiles,
+) -> Result<(), Error> {
     let about = fs::metadata(path).map_err(Error::with_path(path))?;
     if about.is_dir() {
         stop.check_cancelled()?;
@@ -131,13 +136,18 @@ fn add_path(path: &Path, depth: usize, stop: &CancelToken, found: &mut InputFile
     found.files.push(InputFile {
         path: path.to_owned(),
         bytes: about.len(),
-        format: FileFormat::detect(path)?,
+        format: InputFileFormat::detect(path)?,
     });
     Ok(())
 }
 
 /// Adds what a folder contains or a pattern matches. Broken links, sockets and the like are skipped there.
-fn add_entry(path: &Path, depth: usize, stop: &CancelToken, found: &mut InputFiles) -> Result<(), Error> {
+fn add_entry(
+    path: &Path,
+    depth: usize,
+    stop: &CancelToken,
+    found: &mut DiscoveredInputFiles,
+) -> Result<(), Error> {
     match fs::metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => found.skipped.add(path, "broken link"),
         Ok(about) if !about.is_dir() && !about.is_file() => found.skipped.add(path, "not a regular file"),
@@ -151,11 +161,11 @@ fn is_hidden(path: &Path) -> bool {
 }
 
 /// Groups the files into map tasks of about `split_bytes` each.
-pub(crate) fn split_files(files: &[InputFile], split_bytes: u64) -> Vec<MapInput> {
+pub(crate) fn split_files(files: &[InputFile], split_bytes: u64) -> Vec<MapTaskInput> {
     let total: u64 = files.iter().map(|file| file.bytes).sum();
     let split_bytes = split_bytes.max(total / TASKS_MAX);
     let mut splits = Vec::new();
-    let (mut task, mut bytes, mut written) = (MapInput::default(), 0, 0);
+    let (mut task, mut bytes, mut written) = (MapTaskInput::default(), 0, 0);
     for file in files.iter().filter(|file| file.bytes > 0) {
         let count = if file.format.is_splittable() { file.bytes.div_ceil(split_bytes) } else { 1 };
         let at = |part: u64| (u128::from(file.bytes) * u128::from(part) / u128::from(count)) as u64;
@@ -184,7 +194,11 @@ mod tests {
     use super::*;
 
     fn input_file(name: &str, bytes: u64, is_gzip: bool) -> InputFile {
-        InputFile { path: name.into(), bytes, format: FileFormat { is_gzip, ..FileFormat::default() } }
+        InputFile {
+            path: name.into(),
+            bytes,
+            format: InputFileFormat { is_gzip, ..InputFileFormat::default() },
+        }
     }
 
     /// Large files span many tasks, small ones share a task, and compressed ones stay whole.
@@ -196,7 +210,7 @@ mod tests {
             input_file("c", 5, false),
             input_file("d", 500, true),
         ];
-        let shown = |split: &MapInput| {
+        let shown = |split: &MapTaskInput| {
             let part = |part: &InputSplit| format!("{}{}-{}", part.path.display(), part.begin, part.end);
             split.parts.iter().map(part).collect::<Vec<_>>().join(" ")
         };
@@ -216,7 +230,7 @@ mod tests {
             fs::write(path, name).unwrap();
         }
         let names = |wanted: &str| {
-            let mut found = InputFiles::default();
+            let mut found = DiscoveredInputFiles::default();
             find_input_files(&folder.path().join(wanted), &CancelToken::default(), &mut found)?;
             let name =
                 |found: InputFile| found.path.strip_prefix(folder.path()).unwrap().display().to_string();
@@ -238,7 +252,7 @@ mod tests {
         }
         std::os::unix::fs::symlink("gone", folder.path().join("d")).unwrap();
         for wanted in ["", "*"] {
-            let mut found = InputFiles::default();
+            let mut found = DiscoveredInputFiles::default();
             find_input_files(&folder.path().join(wanted), &CancelToken::default(), &mut found).unwrap();
             let report = found.skipped.describe(&Default::default()).join("\n");
             let expected = "skipped 1 file: broken link: /d\nskipped 1 file: empty: /c\n\

@@ -1,11 +1,11 @@
 //! The client API for jobs, used by commands, routes, pages and other services.
 
-use crate::engine::keys::KeyFormat;
+use crate::engine::keys::KeyFieldSettings;
 use crate::job::Job;
 use crate::record::{Counters, JobOutcome, JobPhase, JobRecord, JobState, TIMED_OUT};
-use crate::scheduling::{TaskView, find_plan, parse_task_name, plan_result};
+use crate::scheduling::{TaskSchedulingView, find_plan, parse_task_name, plan_result};
 use crate::skipped::{SKIPPED_FILES, SkippedFiles};
-use crate::store::{JobStore, work_name};
+use crate::store::{JobStore, work_job_name};
 use client::{Client, ClusterTime, Error};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -88,14 +88,14 @@ impl MapReduceClient {
     /// [`Error::Rejected`] if the job is invalid; after any other error it may have been submitted.
     pub async fn hand_in(&self, id: Option<&str>, job: &Job) -> Result<String, Error> {
         job.check()?;
-        id.map_or(Ok(()), check_id)?;
+        id.map_or(Ok(()), validate_job_id)?;
         self.store.ensure_space().await?;
         let id = match id {
             Some(id) => id.to_owned(),
             None => self.store.next_job_number().await?.to_string(),
         };
         let secret = format!("{:032x}", rand::random::<u128>());
-        let time = self.store.time().await?;
+        let time = self.store.cluster_time().await?;
         let (since_ms, cluster_ms) = (time.wall_ms(), Some(time.latest_ms()));
         let record = JobRecord { job: job.clone(), secret, since_ms, cluster_ms, is_whole: false, end: None };
         self.store.create_job(&id, &record).await?;
@@ -107,7 +107,7 @@ impl MapReduceClient {
     /// # Errors
     /// [`Error::NotFound`] if there is no such job; otherwise as any read, and the call can be repeated.
     pub async fn wait(&self, id: &str, mut hear: impl FnMut(&JobStatus)) -> Result<JobStatus, Error> {
-        let work = work_name(id);
+        let work = work_job_name(id);
         loop {
             let orders = self.orders.look(&work).await?;
             let record = self.store.get_job(id).await?.ok_or(Error::NotFound)?;
@@ -132,9 +132,9 @@ impl MapReduceClient {
     /// # Errors
     /// As any read.
     pub async fn look(&self, id: &str) -> Result<Option<JobStatus>, Error> {
-        check_id(id)?;
+        validate_job_id(id)?;
         let Some(record) = self.store.get_job(id).await? else { return Ok(None) };
-        let orders = self.orders.look(&work_name(id)).await?;
+        let orders = self.orders.look(&work_job_name(id)).await?;
         Ok(Some(self.status_with_tasks(id, record, &orders).await?))
     }
 
@@ -144,7 +144,7 @@ impl MapReduceClient {
         record: JobRecord,
         tasks: &[TaskInfo],
     ) -> Result<JobStatus, Error> {
-        let mut seen = build_job_status(id, record, Some((tasks, self.store.time().await?)));
+        let mut seen = build_job_status(id, record, Some((tasks, self.store.cluster_time().await?)));
         if seen.state == JobState::Running {
             seen.why = self.wait_reason(tasks).await?;
         }
@@ -178,7 +178,7 @@ impl MapReduceClient {
         let mut all: Vec<JobStatus> =
             jobs.into_iter().map(|(id, record)| build_job_status(&id, record, None)).collect();
         for job in all.iter_mut().filter(|job| job.state == JobState::Running) {
-            job.why = self.wait_reason(&self.orders.look(&work_name(&job.id)).await?).await?;
+            job.why = self.wait_reason(&self.orders.look(&work_job_name(&job.id)).await?).await?;
         }
         Ok(all)
     }
@@ -188,8 +188,8 @@ impl MapReduceClient {
     /// # Errors
     /// [`Error::NotFound`] if there is no such job; after other errors it may still run, so retry.
     pub async fn cancel(&self, id: &str) -> Result<(), Error> {
-        check_id(id)?;
-        let end = JobOutcome::now(JobState::Cancelled, None, self.store.time().await?);
+        validate_job_id(id)?;
+        let end = JobOutcome::ended_at(JobState::Cancelled, None, self.store.cluster_time().await?);
         let call_off = |record: &JobRecord| {
             let goes_on = record.end.is_none() && !record.is_whole;
             goes_on.then(|| JobRecord { end: Some(end.clone()), ..record.clone() })
@@ -203,7 +203,7 @@ impl MapReduceClient {
     /// # Errors
     /// [`Error::NotFound`] if there is no such job; otherwise as [`hand_in`](Self::hand_in).
     pub async fn again(&self, id: &str) -> Result<String, Error> {
-        check_id(id)?;
+        validate_job_id(id)?;
         let record = self.store.get_job(id).await?.ok_or(Error::NotFound)?;
         let next = self.store.next_job_number().await?.to_string();
         let mut job = record.job.clone();
@@ -218,8 +218,8 @@ impl MapReduceClient {
     /// # Errors
     /// As any read.
     pub async fn tasks(&self, id: &str) -> Result<Vec<TaskInfo>, Error> {
-        check_id(id)?;
-        self.orders.look(&work_name(id)).await
+        validate_job_id(id)?;
+        self.orders.look(&work_job_name(id)).await
     }
 
     /// The log lines of an attempt at a task, after the line with that number.
@@ -227,22 +227,22 @@ impl MapReduceClient {
     /// # Errors
     /// As any read.
     pub async fn log(&self, id: &str, task: &str, attempt: u32, after: u64) -> Result<Vec<LogLine>, Error> {
-        check_id(id)?;
-        self.orders.log(&work_name(id), task, attempt, after).await
+        validate_job_id(id)?;
+        self.orders.log(&work_job_name(id), task, attempt, after).await
     }
 
     /// The exact log of an attempt at a task, with notices of what is missing from it.
     ///
     /// # Errors
     /// As any read.
-    pub async fn output(&self, task: &TaskInfo, attempt: u32) -> Result<AttemptOutput, Error> {
+    pub async fn read_attempt_output(&self, task: &TaskInfo, attempt: u32) -> Result<AttemptOutput, Error> {
         self.orders.output(task, attempt).await
     }
 }
 
 impl JobStatus {
     /// The state for display, including `waiting for a worker` and `failed: timed out`.
-    pub fn status(&self) -> &str {
+    pub fn display_state(&self) -> &str {
         let mut clauses = self.why.as_deref().unwrap_or_default().split([':', '(']).map(str::trim);
         match self.state {
             JobState::Running if self.why.is_some() => clauses.next().unwrap_or_default(),
@@ -254,11 +254,11 @@ impl JobStatus {
 }
 
 pub(crate) fn skipped_files(tasks: &[TaskInfo]) -> SkippedFiles {
-    plan_result(&TaskView::from_tasks(tasks)).unwrap_or_default().skipped
+    plan_result(&TaskSchedulingView::from_tasks(tasks)).unwrap_or_default().skipped
 }
 
 /// Ids are used in paths and folder names.
-fn check_id(id: &str) -> Result<(), Error> {
+fn validate_job_id(id: &str) -> Result<(), Error> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     if id.is_empty() || id.len() > ID_BYTES_MAX || !id.bytes().all(is_plain) {
         let why = format!("a job's id is 1 to {ID_BYTES_MAX} letters, digits and any of ._-: {id:?}");
@@ -294,7 +294,9 @@ impl Job {
             "a combiner needs a reducer".to_owned()
         } else if self.split_bytes == 0 || self.failures_max == 0 || self.attempt_ms_max == Some(0) {
             "split_bytes, failures_max and attempt_ms_max must be above 0".to_owned()
-        } else if let Some(Err(why)) = self.without_key_fields().map(|job| KeyFormat::new(&job.variables)) {
+        } else if let Some(Err(why)) =
+            self.without_key_fields().map(|job| KeyFieldSettings::new(&job.variables))
+        {
             why
         } else {
             return Ok(());
@@ -306,7 +308,7 @@ impl Job {
 /// Builds a job's status from its record and, if given, its tasks at some time.
 fn build_job_status(id: &str, record: JobRecord, tasks: Option<(&[TaskInfo], ClusterTime)>) -> JobStatus {
     let (orders, time) = tasks.unzip();
-    let plan = orders.and_then(|orders| find_plan(&TaskView::from_tasks(orders)));
+    let plan = orders.and_then(|orders| find_plan(&TaskSchedulingView::from_tasks(orders)));
     let share = |step, all| phase_progress(orders.unwrap_or_default(), step, all, record.state());
     let maps = plan.map(|plan| share(JobPhase::Map, plan.maps));
     let reduces = plan.filter(|plan| plan.reducers > 0).map(|plan| share(JobPhase::Reduce, plan.reducers));
@@ -388,9 +390,9 @@ mod tests {
         ] {
             assert!(bad.check().is_err(), "{bad:?}");
         }
-        check_id("tick-2026_07.1").unwrap();
+        validate_job_id("tick-2026_07.1").unwrap();
         for bad in ["", "a/b", "a b", "{a}", &"a".repeat(65)] {
-            check_id(bad).unwrap_err();
+            validate_job_id(bad).unwrap_err();
         }
     }
 }

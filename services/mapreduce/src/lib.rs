@@ -54,9 +54,9 @@ mod service;
 mod skipped;
 mod store;
 
-pub use command::JobFiles;
+pub use command::JobUploadFiles;
 pub use executor::executors;
-pub use extension::WordRules;
+pub use extension::TokenizerOptions;
 pub use job::{Job, Map, Reduce};
 pub use jobs::{JobStatus, MapReduceClient, PhaseProgress};
 pub use record::JobState;

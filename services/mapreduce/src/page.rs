@@ -4,7 +4,7 @@ use crate::SPACE;
 use crate::jobs::{JobStatus, MapReduceClient, PhaseProgress, skipped_files};
 use crate::record::JobState;
 use maud::html;
-use service_host::html::{table, url_encode};
+use service_host::html::{render_table, url_encode};
 use service_host::{Failure, Host, Markup, PageRequest};
 use service_work::html::{attempt_links, job_url, live_view, post_button, progress_bar, task_table};
 use service_work::{TaskInfo, TaskState as Task, render_output};
@@ -23,9 +23,12 @@ pub(crate) async fn render_page(host: Host, request: PageRequest) -> Result<Mark
             let attempt = request.query.get("attempt").and_then(|attempt| attempt.parse().ok());
             let attempt = attempt.or(known.map(|known| known.attempt)).unwrap_or_default();
             match known {
-                Some(known) => {
-                    render_task(id, known, attempt, render_output(&jobs.output(known, attempt).await?))
-                }
+                Some(known) => render_task(
+                    id,
+                    known,
+                    attempt,
+                    render_output(&jobs.read_attempt_output(known, attempt).await?),
+                ),
                 None => html! { p.soft { "There is no such task." } },
             }
         }
@@ -40,11 +43,11 @@ fn render_job_list(jobs: &[JobStatus]) -> Markup {
                 "No jobs have been submitted. " code { "flotilla mapreduce run wordcount --input FOLDER --output FOLDER" } " counts words."
             }
         } @else {
-            (table("Jobs", &["job", "what", "state", "output"], html! { @for seen in jobs.iter().take(JOBS_SHOWN) {
+            (render_table("Jobs", &["job", "what", "state", "output"], html! { @for seen in jobs.iter().take(JOBS_SHOWN) {
                 tr {
                     td { a href=(job_url(SPACE, &seen.id, None)) { (seen.id) } }
                     td { (seen.job.title()) }
-                    td { (seen.status()) }
+                    td { (seen.display_state()) }
                     td { (seen.job.output.display()) }
                 }
             } }))
@@ -70,7 +73,7 @@ fn render_job(id: &str, seen: Option<&JobStatus>, tasks: &[TaskInfo]) -> Markup 
         h2 { (id) " " (seen.job.title()) }
         p { a href=(format!("/{SPACE}")) { "All jobs" } }
         dl.facts {
-            div { dt { "state" } dd { (seen.status()) } }
+            div { dt { "state" } dd { (seen.display_state()) } }
             div { dt { "input" } dd { (seen.job.input.join(" ")) } }
             div { dt { "output" } dd { (seen.job.output.display()) } }
             @if let Some(left_ms) = seen.left_ms { div { dt { "time left" } dd { (left_ms / 1000) " s" } } }

@@ -75,7 +75,7 @@ impl JobState {
 
 impl JobOutcome {
     /// An outcome at `time`, with the cleanup still pending.
-    pub(crate) fn now(state: JobState, why: Option<String>, time: ClusterTime) -> Self {
+    pub(crate) fn ended_at(state: JobState, why: Option<String>, time: ClusterTime) -> Self {
         Self { at_ms: time.wall_ms(), state, why, counters: Counters::new(), is_tidy: false }
     }
 }

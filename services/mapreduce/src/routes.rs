@@ -24,7 +24,7 @@ struct JobId {
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct LogQuery {
+struct TaskLogQuery {
     /// The task's name, such as `map/00007/1`.
     task: String,
     /// The attempt's number; by default the last.
@@ -80,7 +80,7 @@ async fn list_tasks(
 async fn get_log(
     State(host): State<Host>,
     Path(id): Path<String>,
-    Query(LogQuery { task, attempt, after }): Query<LogQuery>,
+    Query(TaskLogQuery { task, attempt, after }): Query<TaskLogQuery>,
 ) -> Result<Json<Vec<LogLine>>, Problem> {
     let jobs = MapReduceClient::new(host.client());
     let attempt = match attempt {

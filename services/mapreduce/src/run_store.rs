@@ -26,14 +26,14 @@ const ROOT: &str = ".flotilla-mapreduce";
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The local store of map output.
-pub(crate) struct RunStore {
+pub(crate) struct MapOutputStore {
     /// The listen address for serving runs to other machines.
     listen: String,
     server: Mutex<Option<ShuffleServer>>,
     swept: Mutex<Option<Instant>>,
 }
 
-impl RunStore {
+impl MapOutputStore {
     pub(crate) fn new(listen: String) -> Self {
         Self { listen, server: Mutex::default(), swept: Mutex::default() }
     }

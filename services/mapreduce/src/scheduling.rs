@@ -22,14 +22,14 @@ const SLOW_MS_MIN: u64 = 10_000;
 
 /// The fields of a submitted task that scheduling needs.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct TaskView<'a> {
+pub(crate) struct TaskSchedulingView<'a> {
     pub(crate) name: &'a str,
     pub(crate) state: &'a Task,
     /// When its running attempt started, in cluster time.
     pub(crate) started_ms: Option<u64>,
 }
 
-impl<'a> TaskView<'a> {
+impl<'a> TaskSchedulingView<'a> {
     pub(crate) fn from_tasks(known: &'a [TaskInfo]) -> Vec<Self> {
         known
             .iter()
@@ -44,7 +44,7 @@ impl<'a> TaskView<'a> {
 
 /// A snapshot of a job's state. The tasks are read first, so all output that they report is already committed.
 pub(crate) struct JobSnapshot<'a> {
-    pub(crate) orders: &'a [TaskView<'a>],
+    pub(crate) orders: &'a [TaskSchedulingView<'a>],
     /// Map tasks with committed runs, and the names of their folders.
     pub(crate) runs: &'a BTreeMap<u32, String>,
     /// Tasks with committed output files: reducers, or map tasks in a map-only job.
@@ -69,9 +69,9 @@ pub(crate) enum CoordinatorAction {
 
 /// The executions of one task.
 #[derive(Default)]
-struct TaskExecutions<'a> {
+struct TaskExecutionSummary<'a> {
     last: u32,
-    in_flight: Vec<TaskView<'a>>,
+    in_flight: Vec<TaskSchedulingView<'a>>,
     failed: Option<&'a str>,
 }
 
@@ -105,12 +105,12 @@ fn parse_task_result(result: &Value) -> PhaseTaskResult {
 }
 
 /// The job's plan, once planning is done.
-pub(crate) fn find_plan(orders: &[TaskView<'_>]) -> Option<JobPlan> {
+pub(crate) fn find_plan(orders: &[TaskSchedulingView<'_>]) -> Option<JobPlan> {
     plan_result(orders)?.plan
 }
 
 /// The result of the planning task, once it is done.
-pub(crate) fn plan_result(orders: &[TaskView<'_>]) -> Option<PhaseTaskResult> {
+pub(crate) fn plan_result(orders: &[TaskSchedulingView<'_>]) -> Option<PhaseTaskResult> {
     let order = orders.iter().find(|told| told.name == "plan")?;
     match order.state {
         Task::Done { result } => Some(parse_task_result(result)),
@@ -180,8 +180,8 @@ impl JobSnapshot<'_> {
         results.flatten().filter(|(number, name)| self.runs.get(number) == Some(name)).collect()
     }
 
-    fn executions(&self, step: JobPhase) -> BTreeMap<u32, TaskExecutions<'_>> {
-        let mut tasks: BTreeMap<u32, TaskExecutions<'_>> = BTreeMap::new();
+    fn executions(&self, step: JobPhase) -> BTreeMap<u32, TaskExecutionSummary<'_>> {
+        let mut tasks: BTreeMap<u32, TaskExecutionSummary<'_>> = BTreeMap::new();
         for told in self.orders {
             let Some((_, number, turn)) = parse_task_name(told.name).filter(|(of, ..)| *of == step) else {
                 continue;
@@ -209,7 +209,7 @@ impl JobSnapshot<'_> {
         let is_anyone_free = self.orders.iter().all(|told| *told.state != Task::Waiting);
         let mut next = Vec::new();
         for number in missing {
-            let TaskExecutions { last, in_flight: under_way, failed } =
+            let TaskExecutionSummary { last, in_flight: under_way, failed } =
                 tasks.remove(number).unwrap_or_default();
             if let Some(why) = failed {
                 let why = format!("{}: {why}", format_task_name(step, *number, last));
@@ -220,7 +220,7 @@ impl JobSnapshot<'_> {
                     format!("{} was lost with its workers each time", format_task_name(step, *number, last));
                 return vec![CoordinatorAction::End(JobState::Failed, Some(why))];
             }
-            let is_slow = |told: &TaskView<'_>| {
+            let is_slow = |told: &TaskSchedulingView<'_>| {
                 told.started_ms.is_some_and(|started_ms| self.now_ms.saturating_sub(started_ms) > slow_ms)
             };
             let wants_turn = match under_way.as_slice() {
@@ -244,9 +244,10 @@ impl JobSnapshot<'_> {
 
     /// The duration after which a task is slow, from the median of finished tasks; unlimited until half of them are done.
     fn slow_threshold_ms(&self, step: JobPhase) -> u64 {
-        let of_step = |told: &&TaskView<'_>| parse_task_name(told.name).is_some_and(|(of, ..)| of == step);
-        let orders: Vec<&TaskView<'_>> = self.orders.iter().filter(of_step).collect();
-        let took = |told: &&TaskView<'_>| match told.state {
+        let of_step =
+            |told: &&TaskSchedulingView<'_>| parse_task_name(told.name).is_some_and(|(of, ..)| of == step);
+        let orders: Vec<&TaskSchedulingView<'_>> = self.orders.iter().filter(of_step).collect();
+        let took = |told: &&TaskSchedulingView<'_>| match told.state {
             Task::Done { result } => Some(parse_task_result(result).took_ms),
             _ => None,
         };
@@ -260,7 +261,7 @@ impl JobSnapshot<'_> {
 
     /// Cancels map and reduce tasks that still run although all output is committed.
     fn cancel_redundant_tasks(&self) -> Vec<CoordinatorAction> {
-        let is_left = |told: &&TaskView<'_>| {
+        let is_left = |told: &&TaskSchedulingView<'_>| {
             !told.state.is_over()
                 && matches!(parse_task_name(told.name), Some((JobPhase::Map | JobPhase::Reduce, ..)))
         };

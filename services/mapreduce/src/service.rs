@@ -1,7 +1,7 @@
 //! The service on every node: routes, the console's page, and the coordinator on one node at a time.
 
 use crate::{SPACE, command, coordinator, executor, page, routes};
-use service_cli::{CliCommand, Group};
+use service_cli::{CliCommand, CommandHelpGroup};
 use service_host::{Host, Page, Parts, Service, Task};
 use service_work::ExecutorFactory;
 use std::any::Any;
@@ -34,7 +34,7 @@ impl Service for MapReduceService {
 
     fn commands(&self) -> Vec<CliCommand> {
         let run = async |args| command::run(args).await.map_err(|failure| failure.or_exit_code(1));
-        vec![CliCommand::new("mapreduce", Group::Jobs, "Count, search and sort large text", run)]
+        vec![CliCommand::new("mapreduce", CommandHelpGroup::Jobs, "Count, search and sort large text", run)]
     }
 
     fn extension(&self) -> Option<Box<dyn Any>> {
@@ -44,7 +44,7 @@ impl Service for MapReduceService {
     fn parts(&self, _host: &Host) -> Parts {
         Parts::new()
             .routes(routes::routes())
-            .task(Task::on_every_node("coordinator", coordinator::coordinate))
+            .task(Task::on_every_node("coordinator", coordinator::run_coordinator))
             .page(Page::new("MapReduce", page::render_page))
     }
 }

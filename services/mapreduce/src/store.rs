@@ -15,7 +15,7 @@ use client::{Client, ClusterTime, Code, Error, Operation, Range, Value, WritePre
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use service_host::{Host, ensure_service_space};
-use service_recipes::{or_empty, scan_prefix, to_json};
+use service_recipes::{missing_space_as_empty, scan_prefix, to_json};
 use service_work::WriteFence;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,11 +54,11 @@ pub(crate) enum OutputCommitResult<T> {
     ClaimLost,
 }
 
-/// The prefix of every job's [`work_name`].
+/// The prefix of every job's [`work_job_name`].
 pub(crate) const WORK_PREFIX: &str = "mapreduce ";
 
 /// The job's name in the work service, which is also the hash tag of its keys.
-pub(crate) fn work_name(id: &str) -> String {
+pub(crate) fn work_job_name(id: &str) -> String {
     format!("{WORK_PREFIX}{id}")
 }
 
@@ -68,11 +68,11 @@ pub(crate) fn parse_job_id(work_name: &str) -> Option<String> {
 }
 
 fn job_key(id: &str) -> String {
-    format!("{JOBS}{{{}}}", work_name(id))
+    format!("{JOBS}{{{}}}", work_job_name(id))
 }
 
 fn job_key_prefix(kind: &str, id: &str) -> String {
-    format!("{kind}/{{{}}}/", work_name(id))
+    format!("{kind}/{{{}}}/", work_job_name(id))
 }
 
 impl TaskOutputKind {
@@ -109,7 +109,7 @@ impl JobStore {
         }
     }
 
-    pub(crate) async fn time(&self) -> Result<ClusterTime, Error> {
+    pub(crate) async fn cluster_time(&self) -> Result<ClusterTime, Error> {
         self.root.time().await
     }
 
@@ -139,7 +139,7 @@ impl JobStore {
 
     /// A job, with a fence that holds until its record changes.
     pub(crate) async fn get_fenced_job(&self, id: &str) -> Result<Option<(JobRecord, WriteFence)>, Error> {
-        let found = or_empty(self.space.get(job_key(id)).await)?;
+        let found = missing_space_as_empty(self.space.get(job_key(id)).await)?;
         found
             .map(|found| Ok((decode_value(&found.bytes)?, WriteFence::new(SPACE, job_key(id), &found))))
             .transpose()
@@ -226,7 +226,7 @@ impl JobStore {
     }
 
     /// Reads the committed output of all tasks.
-    pub(crate) async fn load_committed<T: DeserializeOwned>(
+    pub(crate) async fn load_committed_outputs<T: DeserializeOwned>(
         &self,
         id: &str,
         kept: TaskOutputKind,

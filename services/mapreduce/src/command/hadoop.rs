@@ -5,17 +5,17 @@ mod files;
 mod settings;
 mod streaming;
 
-use super::progress::{delay_reason, percent};
-use super::wait::{check_workers, report_outcome, report_skipped, wait};
+use super::progress::{delay_reason, phase_percent};
+use super::wait::{check_workers, report_outcome, report_skipped, wait_for_job};
 use crate::jobs::{JobStatus, MapReduceClient};
 use crate::record::JobState;
 use clap::Args;
 use files::HdfsRoot;
 use service_cli::output::{write_stderr, write_text};
-use service_cli::signals::ShutdownSignals;
+use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::{print_note, print_stderr};
-use service_cli::{Failure, Nodes};
-use service_work::command::DelayNotice;
+use service_cli::{Failure, NodesFlag};
+use service_work::command::DelayNoticePrinter;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use streaming::StreamingOptions;
@@ -39,7 +39,7 @@ pub(super) struct HadoopArgs {
     words: Vec<String>,
 }
 
-pub(super) async fn run(args: HadoopArgs, nodes: &Nodes) -> Result<(), Failure> {
+pub(super) async fn run(args: HadoopArgs, nodes: &NodesFlag) -> Result<(), Failure> {
     let root = args.root.or_else(|| Some(std::env::home_dir()?.join(ROOT)));
     let root = HdfsRoot(
         root.ok_or_else(|| Failure::Usage("no home directory: --root must name a folder".to_owned()))?,
@@ -55,13 +55,14 @@ pub(super) async fn run(args: HadoopArgs, nodes: &Nodes) -> Result<(), Failure> 
             check_workers(&client).await?;
             let job = streaming.build_job(&root, &client).await?;
             let jobs = MapReduceClient::new(&client);
-            let signals = ShutdownSignals::catch()?;
+            let signals = ShutdownSignalReceiver::catch()?;
             let id = jobs.hand_in(None, &job).await?;
             print_log_line(&format!("Running job: job_0_{id:0>4}"));
-            let (mut last, mut notice) = (String::new(), DelayNotice::default());
-            let ended = wait(&jobs, &id, signals, |seen| {
+            let (mut last, mut notice) = (String::new(), DelayNoticePrinter::default());
+            let ended = wait_for_job(&jobs, &id, signals, |seen| {
                 notice.update(&format!("job {id}"), delay_reason(seen));
-                let now = format!(" map {}% reduce {}%", percent(seen.maps), percent(seen.reduces));
+                let now =
+                    format!(" map {}% reduce {}%", phase_percent(seen.maps), phase_percent(seen.reduces));
                 if now != last {
                     print_log_line(&now);
                     last = now;
@@ -110,8 +111,8 @@ async fn print_failed_task_log(jobs: &MapReduceClient, ended: &JobStatus) -> Res
     let tasks = jobs.tasks(&ended.id).await?;
     let failed = tasks.iter().find(|task| matches!(task.state, service_work::TaskState::Failed { .. }));
     let Some(task) = failed else { return Ok(()) };
-    let output = jobs.output(task, task.attempt).await?;
+    let output = jobs.read_attempt_output(task, task.attempt).await?;
     write_stderr(&String::from_utf8_lossy(&output.bytes(None)))?;
-    output.notices().iter().for_each(|notice| print_note(notice));
+    output.truncation_notices().iter().for_each(|notice| print_note(notice));
     Ok(())
 }

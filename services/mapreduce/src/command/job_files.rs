@@ -18,7 +18,7 @@ const INTERPRETERS: [(&str, &str); 6] =
 
 /// The files to upload with a job: those that its commands name, and those that the user lists.
 #[derive(Debug)]
-pub struct JobFiles {
+pub struct JobUploadFiles {
     folder: PathBuf,
     /// Keyed by their names in the programs' working directory.
     files: BTreeMap<String, PathBuf>,
@@ -30,7 +30,7 @@ pub struct JobFiles {
     sends_data: bool,
 }
 
-impl JobFiles {
+impl JobUploadFiles {
     /// Relative paths are resolved against `folder`.
     pub fn new(folder: &Path) -> Self {
         Self {
@@ -50,7 +50,7 @@ impl JobFiles {
 
     /// Adds the files that a command names by relative paths, and returns the command for the worker's shell. Call it after
     /// `add_file`, so that the command can refer to those files by name or by their original paths.
-    pub fn command(&mut self, command: &str) -> Result<String, Failure> {
+    pub fn add_command_files(&mut self, command: &str) -> Result<String, Failure> {
         // A path with a space in it.
         if command.contains(char::is_whitespace)
             && let Some(name) = self.resolve(command, true)?
@@ -61,14 +61,15 @@ impl JobFiles {
         let (mut resolved, mut previous, mut is_program) = (String::new(), "", true);
         let mut quote = None;
         for piece in command.split_inclusive(is_delimiter) {
-            quote = piece.chars().fold(quote, open_quote);
+            quote = piece.chars().fold(quote, next_quote_state);
             let token = piece.trim_end_matches(is_delimiter);
             let word = token.trim_matches(['\'', '"']);
             // A file that happens to be in this folder does not replace a program of the system.
             let is_system =
                 is_program && !word.contains('/') && !self.files.contains_key(word) && is_on_path(word);
             let is_shell_argument = matches!(previous.rsplit('/').next(), Some("sh" | "bash"));
-            let may_send = self.sends_data || is_program || is_shell_argument || interpreter(word).is_some();
+            let may_send =
+                self.sends_data || is_program || is_shell_argument || interpreter_for_script(word).is_some();
             let name = if is_system { None } else { self.resolve(word, may_send)? };
             match &name {
                 // Shells look for a bare name on the path only.
@@ -103,7 +104,7 @@ impl JobFiles {
             return Ok(Some(name.clone()));
         }
         (may_send && Path::new(word).is_relative() && path.is_file())
-            .then(|| self.add(Path::new(word)))
+            .then(|| self.add_relative_file(Path::new(word)))
             .transpose()
     }
 
@@ -114,7 +115,7 @@ impl JobFiles {
             return Err(problem);
         }
         let is_bare = is_program && !bytes.starts_with(b"#!");
-        if let Some(interpreter) = interpreter(name).filter(|_| is_bare) {
+        if let Some(interpreter) = interpreter_for_script(name).filter(|_| is_bare) {
             return Err(format!(
                 "{name} has no #! line: add one, or write the command as '{interpreter} {name}'"
             ));
@@ -129,7 +130,7 @@ impl JobFiles {
     }
 
     /// Adds a file by relative path and returns its name in the working directory.
-    fn add(&mut self, path: &Path) -> Result<String, Failure> {
+    fn add_relative_file(&mut self, path: &Path) -> Result<String, Failure> {
         let mut name = PathBuf::new();
         for part in path.components() {
             match part {
@@ -181,7 +182,7 @@ impl JobFiles {
     }
 
     /// Uploads the files.
-    pub async fn send(self, orders: &WorkClient) -> Result<Vec<UploadedFile>, Failure> {
+    pub async fn upload_all(self, orders: &WorkClient) -> Result<Vec<UploadedFile>, Failure> {
         let mut sent = Vec::new();
         for (name, path) in &self.files {
             let (bytes, is_executable) = read_file(path).await?;
@@ -207,14 +208,14 @@ fn is_delimiter(character: char) -> bool {
 }
 
 /// The quote that is open after a character.
-fn open_quote(open: Option<char>, character: char) -> Option<char> {
+fn next_quote_state(open: Option<char>, character: char) -> Option<char> {
     match open {
         Some(quote) => (character != quote).then_some(quote),
         None => matches!(character, '\'' | '"').then_some(character),
     }
 }
 
-fn interpreter(script: &str) -> Option<&'static str> {
+fn interpreter_for_script(script: &str) -> Option<&'static str> {
     let extension = Path::new(script).extension()?;
     INTERPRETERS.iter().find(|(known, _)| extension.eq_ignore_ascii_case(known)).map(|(_, program)| *program)
 }
@@ -243,8 +244,8 @@ mod tests {
             fs::write(folder.path().join(name), "#!/bin/sh\n").expect("written");
         }
         let of = |command: &str| {
-            let mut files = JobFiles::new(folder.path());
-            let command = files.command(command).expect("a command");
+            let mut files = JobUploadFiles::new(folder.path());
+            let command = files.add_command_files(command).expect("a command");
             (command, files.files.into_keys().collect::<Vec<_>>().join(" "))
         };
         let pair = |command: &str, files: &str| (command.to_owned(), files.to_owned());
@@ -254,8 +255,8 @@ mod tests {
         assert_eq!(of("my map"), pair("'./my map'", "my map"));
         assert_eq!(of("cat"), pair("cat", ""));
         assert_eq!(of("tr a b"), pair("tr a b", ""));
-        let mut files = JobFiles::new(&folder.path().join("lib"));
-        files.command("../map.py").expect_err("it lies elsewhere");
+        let mut files = JobUploadFiles::new(&folder.path().join("lib"));
+        files.add_command_files("../map.py").expect_err("it lies elsewhere");
         files.add_file("../map.py#m.py").expect("named");
         files.add_file("words.py#m.py").expect_err("the name is taken");
         files.add_file("../lib").expect("a folder");
@@ -265,7 +266,7 @@ mod tests {
     /// A command finds a sent file by its name or by its path, anywhere in a pipeline, and a script that cannot run is rejected.
     #[test]
     fn sent_files_are_found_and_checked() {
-        let mut files = JobFiles::new(Path::new("/nowhere"));
+        let mut files = JobUploadFiles::new(Path::new("/nowhere"));
         ["/home/ada/m.py", "src/r.sh", "src/sort"].iter().try_for_each(|file| files.add_file(file)).unwrap();
         for (command, resolved) in [
             ("python3 m.py", "python3 m.py"),
@@ -274,11 +275,11 @@ mod tests {
             ("cat|sort -r", "cat|./sort -r"),
             ("grep -E 'a|sort' 2>&1 && sort", "grep -E 'a|sort' 2>&1 && ./sort"),
         ] {
-            assert_eq!(files.command(command).unwrap(), resolved);
+            assert_eq!(files.add_command_files(command).unwrap(), resolved);
         }
         files.check_script("m.py", b"#!/usr/bin/python3\r\n").expect("python reads CRLF");
         assert!(files.check_script("r.sh", b"uniq -c\r\n").unwrap_err().contains("CRLF"));
-        assert_eq!(files.command("cat | m.py").unwrap(), "cat | ./m.py");
+        assert_eq!(files.add_command_files("cat | m.py").unwrap(), "cat | ./m.py");
         assert!(files.check_script("m.py", b"#!/usr/bin/python3\r\n").unwrap_err().contains("CRLF"));
         assert!(files.check_script("m.py", b"import sys\n").unwrap_err().contains("python3 m.py"));
     }

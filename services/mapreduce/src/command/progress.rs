@@ -3,8 +3,8 @@
 use crate::jobs::{JobStatus, PhaseProgress};
 use crate::record::JobState;
 use service_cli::output::write_status_line;
-use service_cli::terminal::human_time;
-use service_work::command::DelayNotice;
+use service_cli::terminal::format_duration_ms;
+use service_work::command::DelayNoticePrinter;
 use std::io::{IsTerminal, stderr};
 
 /// The progress line. If stderr is not a terminal, only delays are shown.
@@ -13,7 +13,7 @@ pub(super) struct ProgressLine {
     id: String,
     is_shown: bool,
     last: String,
-    notice: DelayNotice,
+    notice: DelayNoticePrinter,
 }
 
 impl ProgressLine {
@@ -47,20 +47,22 @@ pub(super) fn delay_reason(seen: &JobStatus) -> Option<&str> {
 }
 
 /// A phase's progress in whole percent.
-pub(super) fn percent(share: Option<PhaseProgress>) -> f64 {
+pub(super) fn phase_percent(share: Option<PhaseProgress>) -> f64 {
     share.map_or(0.0, |share| (100.0 * share.part).floor())
 }
 
 fn format_progress(id: &str, seen: &JobStatus) -> String {
     let mut line = match (seen.maps, seen.reduces) {
         (None, _) => format!("job {id}: looking for its input"),
-        (maps, None) => format!("job {id}: {}% mapped", percent(maps)),
-        (maps, reduces) => format!("job {id}: {}% mapped, {}% reduced", percent(maps), percent(reduces)),
+        (maps, None) => format!("job {id}: {}% mapped", phase_percent(maps)),
+        (maps, reduces) => {
+            format!("job {id}: {}% mapped, {}% reduced", phase_percent(maps), phase_percent(reduces))
+        }
     };
     if delay_reason(seen).is_some() {
-        line.push_str(&format!(", {}", seen.status()));
+        line.push_str(&format!(", {}", seen.display_state()));
     } else if let Some(left_ms) = seen.left_ms {
-        line.push_str(&format!(", about {} left", human_time(left_ms.max(1_000))));
+        line.push_str(&format!(", about {} left", format_duration_ms(left_ms.max(1_000))));
     }
     line
 }

@@ -3,7 +3,7 @@
 use crate::jobs::{JobStatus, MapReduceClient};
 use client::{Client, Code, Error};
 use service_cli::output::write_bytes;
-use service_cli::terminal::{format_columns, human_time, print_note, print_text, text_lines};
+use service_cli::terminal::{format_columns, format_duration_ms, format_lines, print_note, print_text};
 use service_cli::{Failure, escape};
 use service_work::{TaskState as Task, WorkClient};
 
@@ -18,7 +18,8 @@ pub(super) async fn find_job(jobs: &MapReduceClient, name: &str) -> Result<JobSt
             Err(error) => return Err(error.into()),
         }
     }
-    let is_named = |seen: &JobStatus| seen.job.title() == name || escape::line(seen.job.title()) == name;
+    let is_named =
+        |seen: &JobStatus| seen.job.title() == name || escape::escape_line(seen.job.title()) == name;
     let ids: Vec<String> = jobs.list().await?.into_iter().filter(is_named).map(|seen| seen.id).collect();
     let found = match ids.as_slice() {
         [] => None,
@@ -36,7 +37,7 @@ pub(super) async fn find_job(jobs: &MapReduceClient, name: &str) -> Result<JobSt
 pub(super) async fn print_jobs(jobs: &MapReduceClient) -> Result<(), Failure> {
     let mut rows = vec![["JOB", "STATE", "WHAT", "OUTPUT", "REASON"].map(str::to_owned).to_vec()];
     rows.extend(jobs.list().await?.into_iter().map(|seen| {
-        let (status, output) = (seen.status().to_owned(), seen.job.output.display().to_string());
+        let (status, output) = (seen.display_state().to_owned(), seen.job.output.display().to_string());
         vec![seen.id, status, seen.job.title(), output, seen.why.unwrap_or_default()]
     }));
     // The last column is shown only if a job has a reason.
@@ -48,7 +49,7 @@ pub(super) async fn print_jobs(jobs: &MapReduceClient) -> Result<(), Failure> {
 
 pub(super) async fn print_job(client: &Client, seen: &JobStatus) -> Result<(), Failure> {
     let (jobs, id) = (MapReduceClient::new(client), &seen.id);
-    let mut lines = vec![format!("job {id}: {}, {}", seen.job.title(), seen.status())];
+    let mut lines = vec![format!("job {id}: {}, {}", seen.job.title(), seen.display_state())];
     lines.extend(seen.why.clone());
     lines.extend(jobs.describe_skipped(seen).await?);
     for (what, share) in [("mapped", seen.maps), ("reduced", seen.reduces)] {
@@ -56,7 +57,7 @@ pub(super) async fn print_job(client: &Client, seen: &JobStatus) -> Result<(), F
             lines.push(format!("{what}: {} of {} tasks, {:.0}%", share.done, share.all, 100.0 * share.part));
         }
     }
-    lines.extend(seen.left_ms.map(|left_ms| format!("time left: about {}", human_time(left_ms))));
+    lines.extend(seen.left_ms.map(|left_ms| format!("time left: about {}", format_duration_ms(left_ms))));
     lines.extend(seen.counters.iter().map(|(name, amount)| format!("{amount:>16}  {name}")));
     let (mut rows, roster) = (Vec::new(), WorkClient::new(client).roster().await?);
     for task in jobs.tasks(id).await? {
@@ -73,7 +74,7 @@ pub(super) async fn print_job(client: &Client, seen: &JobStatus) -> Result<(), F
             about,
         ]);
     }
-    print_text(&(text_lines(lines) + &format_columns(&rows)))
+    print_text(&(format_lines(lines) + &format_columns(&rows)))
 }
 
 /// Prints the logs of all tasks, or of those that `wanted` names: `map/00007/1`, `map/00007` or `map`.
@@ -94,11 +95,11 @@ pub(super) async fn print_logs(
     for task in tasks {
         for attempt in 1..=task.attempt {
             let (prefix, output) =
-                (format!("{} {attempt}: ", task.order.name), jobs.output(&task, attempt).await?);
+                (format!("{} {attempt}: ", task.order.name), jobs.read_attempt_output(&task, attempt).await?);
             for line in output.bytes(None).split_inclusive(|byte| *byte == b'\n') {
                 write_bytes(&[prefix.as_bytes(), line.strip_suffix(b"\n").unwrap_or(line), b"\n"].concat())?;
             }
-            output.notices().iter().for_each(|notice| print_note(&format!("{prefix}{notice}")));
+            output.truncation_notices().iter().for_each(|notice| print_note(&format!("{prefix}{notice}")));
         }
     }
     Ok(())

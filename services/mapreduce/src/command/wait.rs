@@ -4,11 +4,11 @@ use crate::jobs::{JobStatus, MapReduceClient};
 use crate::record::JobState;
 use client::{Client, Error};
 use service_cli::output::write_text;
-use service_cli::signals::ShutdownSignals;
+use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::{Failure, escape};
 use service_host::ensure_service_space;
 use service_work::WorkClient;
-use service_work::command::{self, DelayNotice, wait_or_cancel};
+use service_work::command::{self, DelayNoticePrinter, wait_or_cancel};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -20,7 +20,7 @@ const WORKER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) async fn check_workers(client: &Client) -> Result<(), Failure> {
     let orders = WorkClient::new(client);
     ensure_service_space(client, service_work::SPACE).await?;
-    let (until, mut notice) = (Instant::now() + WORKER_TIMEOUT, DelayNotice::default());
+    let (until, mut notice) = (Instant::now() + WORKER_TIMEOUT, DelayNoticePrinter::default());
     loop {
         let workers = orders.workers().await?;
         let can = |kind: &str| workers.iter().any(|worker| worker.kinds.contains(kind));
@@ -38,10 +38,10 @@ pub(super) async fn check_workers(client: &Client) -> Result<(), Failure> {
 }
 
 /// Waits for a job's end and passes each state to `show`.
-pub(super) async fn wait(
+pub(super) async fn wait_for_job(
     jobs: &MapReduceClient,
     id: &str,
-    signals: ShutdownSignals,
+    signals: ShutdownSignalReceiver,
     show: impl FnMut(&JobStatus),
 ) -> Result<JobStatus, Failure> {
     let end = async {
@@ -51,12 +51,12 @@ pub(super) async fn wait(
         }
     };
     let advice = format!("job {id} may continue, `flotilla mapreduce cancel {id}` stops it");
-    let ended = wait_or_cancel(signals, end, cancel(jobs, id), &advice).await?;
+    let ended = wait_or_cancel(signals, end, cancel_job(jobs, id), &advice).await?;
     ended.ok_or_else(|| Failure::Failed(format!("there is no job {id}")))
 }
 
 /// Cancels a job and returns a message that describes the result.
-pub(super) async fn cancel(jobs: &MapReduceClient, id: &str) -> Result<String, Error> {
+pub(super) async fn cancel_job(jobs: &MapReduceClient, id: &str) -> Result<String, Error> {
     jobs.cancel(id).await?;
     Ok(match jobs.look(id).await?.ok_or(Error::NotFound)?.state {
         JobState::Cancelled => format!("job {id} was called off"),
@@ -89,7 +89,7 @@ pub(super) fn report_outcome(ended: &JobStatus) -> Result<(), Failure> {
         }
         JobState::Cancelled => Err(Failure::Failed(format!("job {id} was called off"))),
         JobState::Failed | JobState::Running => {
-            let why = escape::line(ended.why.as_deref().unwrap_or("no reason was recorded"));
+            let why = escape::escape_line(ended.why.as_deref().unwrap_or("no reason was recorded"));
             Err(Failure::Failed(format!(
                 "job {id} failed: {why}; `flotilla mapreduce logs {id}` shows details"
             )))

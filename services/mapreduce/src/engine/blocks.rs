@@ -5,8 +5,8 @@
 //! single split. A byte order mark is not part of the first line.
 
 use super::error::Error;
-use super::format::FileFormat;
-use super::skips::SkipBudget;
+use super::format::InputFileFormat;
+use super::skips::LineSkipBudget;
 use super::split::InputSplit;
 use super::{RECORD_BYTES_MAX, words};
 use memchr::{memchr, memrchr};
@@ -44,7 +44,7 @@ pub(crate) struct BlockReader<'s> {
     /// Whether the input up to the next separator is discarded.
     is_mid_record: bool,
     is_ended: bool,
-    skips: &'s SkipBudget,
+    skips: &'s LineSkipBudget,
     /// The number of lines skipped for their length.
     skipped: u64,
 }
@@ -67,17 +67,21 @@ impl Read for CountingReader {
 
 impl<'s> BlockReader<'s> {
     /// Skips overlong lines as far as `skips` allows.
-    pub(crate) fn open(part: &InputSplit, cut: BlockBoundary, skips: &'s SkipBudget) -> Result<Self, Error> {
+    pub(crate) fn open(
+        part: &InputSplit,
+        cut: BlockBoundary,
+        skips: &'s LineSkipBudget,
+    ) -> Result<Self, Error> {
         let path = part.path.clone();
         let mut file = File::open(&path).map_err(Error::with_path(&path))?;
-        let format = if part.is_keyed { FileFormat::default() } else { FileFormat::detect(&path)? };
+        let format = if part.is_keyed { InputFileFormat::default() } else { InputFileFormat::detect(&path)? };
         let is_whole = !format.is_splittable();
         // The preceding byte shows whether a line starts here.
         let at = part.begin.saturating_sub(1);
         file.seek(SeekFrom::Start(at)).map_err(Error::with_path(&path))?;
         let source = if is_whole {
             let read = Arc::new(AtomicU64::new(0));
-            BlockSource::Decoded(format.reader(CountingReader(file, read.clone())), read)
+            BlockSource::Decoded(format.decoding_reader(CountingReader(file, read.clone())), read)
         } else {
             BlockSource::Plain(file)
         };
@@ -108,7 +112,7 @@ impl<'s> BlockReader<'s> {
     }
 
     /// How many lines were too long.
-    pub(crate) fn skipped(&self) -> u64 {
+    pub(crate) fn skipped_line_count(&self) -> u64 {
         self.skipped
     }
 
@@ -241,7 +245,7 @@ mod tests {
     fn read(path: &Path, ends: &[u64], cut: BlockBoundary) -> Vec<Vec<u8>> {
         let parts = ends.windows(2).map(|ends| {
             let part = InputSplit { path: path.to_owned(), begin: ends[0], end: ends[1], is_keyed: false };
-            let skips = SkipBudget::new(0);
+            let skips = LineSkipBudget::new(0);
             let mut blocks = BlockReader::open(&part, cut, &skips).unwrap();
             let mut all = Vec::new();
             while let Some(block) = blocks.next().unwrap() {
@@ -297,7 +301,7 @@ mod tests {
         std::fs::write(&path, &bytes[..bytes.len() - 9]).unwrap();
         let part = InputSplit { path: path.clone(), begin: 0, end: length, is_keyed: false };
         let failed = |part: &InputSplit| -> Result<(), Error> {
-            let skips = SkipBudget::new(0);
+            let skips = LineSkipBudget::new(0);
             let mut blocks = BlockReader::open(part, BlockBoundary::Lines, &skips)?;
             while blocks.next()?.is_some() {}
             Ok(())
@@ -327,7 +331,7 @@ mod tests {
             assert!(parts.concat() == text.replace('\r', "").as_bytes());
         }
         std::fs::write(&path, b"\xff\xfea\0b").unwrap();
-        let (part, skips) = (InputSplit { path, begin: 0, end: 5, is_keyed: false }, SkipBudget::new(0));
+        let (part, skips) = (InputSplit { path, begin: 0, end: 5, is_keyed: false }, LineSkipBudget::new(0));
         let error = BlockReader::open(&part, BlockBoundary::Lines, &skips).unwrap().next().unwrap_err();
         assert!(matches!(error, Error::Permanent(why) if why.ends_with("invalid UTF-16LE at byte 4")));
     }
@@ -343,13 +347,13 @@ mod tests {
         std::fs::write(&path, &text).unwrap();
         let part = InputSplit { path, begin: 0, end: text.len() as u64, is_keyed: false };
         let read = |skips_max| -> Result<(Vec<u8>, u64), Error> {
-            let skips = SkipBudget::new(skips_max);
+            let skips = LineSkipBudget::new(skips_max);
             let mut blocks = BlockReader::open(&part, BlockBoundary::Lines, &skips)?;
             let mut all = Vec::new();
             while let Some(block) = blocks.next()? {
                 all.extend_from_slice(block);
             }
-            Ok((all, blocks.skipped()))
+            Ok((all, blocks.skipped_line_count()))
         };
         assert!(matches!(read(0), Err(Error::Permanent(why)) if why.ends_with("text, at byte 6")));
         assert_eq!(read(1).unwrap(), (b"first\nlast\n".to_vec(), 1));

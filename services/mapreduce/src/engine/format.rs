@@ -19,13 +19,13 @@ const CHUNK_BYTES: u64 = 64 << 10;
 
 /// The compression and text encoding of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct FileFormat {
+pub(crate) struct InputFileFormat {
     pub(crate) is_gzip: bool,
     /// The encoding of the text after decompression.
     pub(crate) encoding: TextEncoding,
 }
 
-impl FileFormat {
+impl InputFileFormat {
     /// # Errors
     /// [`Error::Permanent`] for a compression other than gzip.
     pub(crate) fn detect(path: &Path) -> Result<Self, Error> {
@@ -50,12 +50,12 @@ impl FileFormat {
     }
 
     /// Decompresses and decodes a file from its start.
-    pub(crate) fn reader(self, file: impl Read + 'static) -> Box<dyn Read> {
+    pub(crate) fn decoding_reader(self, file: impl Read + 'static) -> Box<dyn Read> {
         let source: Box<dyn Read> =
             if self.is_gzip { Box::new(MultiGzDecoder::new(file)) } else { Box::new(file) };
         match self.encoding {
             TextEncoding::Bytes => source,
-            encoding => Box::new(Utf8Reader {
+            encoding => Box::new(Utf8TranscodingReader {
                 source,
                 encoding,
                 pending: Vec::new(),
@@ -73,7 +73,7 @@ fn read_head(source: impl Read) -> io::Result<Vec<u8>> {
 }
 
 /// Reads UTF-16 or UTF-32 as UTF-8.
-struct Utf8Reader {
+struct Utf8TranscodingReader {
     source: Box<dyn Read>,
     encoding: TextEncoding,
     /// The first bytes of an incomplete character, and its offset in the source.
@@ -82,7 +82,7 @@ struct Utf8Reader {
     text: io::Cursor<Vec<u8>>,
 }
 
-impl Read for Utf8Reader {
+impl Read for Utf8TranscodingReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.text.read(buffer)?;
         if count > 0 || buffer.is_empty() {

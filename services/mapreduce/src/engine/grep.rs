@@ -29,7 +29,7 @@ impl LineMatcher {
     }
 
     /// Calls `each` with every matching line of `text`, without its terminator.
-    pub(crate) fn search(
+    pub(crate) fn for_each_match(
         &self,
         text: &[u8],
         mut each: impl FnMut(&[u8]) -> Result<(), Error>,
@@ -80,7 +80,7 @@ mod tests {
         ] {
             let grep = LineMatcher::new(pattern).unwrap();
             let mut found = Vec::new();
-            grep.search(text, |line| {
+            grep.for_each_match(text, |line| {
                 found.push(line.to_vec());
                 Ok(())
             })

@@ -10,7 +10,7 @@ mod spec;
 
 use super::error::Error;
 use memchr::memmem;
-use spec::{KeySpec, push_text};
+use spec::{KeyFieldSpec, push_sortable_text};
 use std::collections::BTreeMap;
 
 const TAB: &[u8] = b"\t";
@@ -20,32 +20,32 @@ const NO_VALUE: u32 = u32::MAX;
 
 /// The key settings of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct KeyFormat {
-    map_output: KeySplitter,
-    reduce_output: KeySplitter,
+pub(crate) struct KeyFieldSettings {
+    map_output: KeyValueSplitter,
+    reduce_output: KeyValueSplitter,
     reduce_input_separator: Vec<u8>,
     output_separator: Vec<u8>,
     /// Separates the fields within a key.
     field_separator: Vec<u8>,
-    sort: Vec<KeySpec>,
-    partition: Vec<KeySpec>,
+    sort: Vec<KeyFieldSpec>,
+    partition: Vec<KeyFieldSpec>,
 }
 
 /// The key of a line is what precedes its `key_fields`th separator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct KeySplitter {
+struct KeyValueSplitter {
     separator: Vec<u8>,
     key_fields: usize,
 }
 
 /// A line split into key and value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct KeyValue<'a> {
+pub(crate) struct KeyValueLine<'a> {
     key: &'a [u8],
     value: Option<&'a [u8]>,
 }
 
-impl KeyFormat {
+impl KeyFieldSettings {
     /// Reads the settings from a job's variables, whose names have underscores for dots.
     ///
     /// # Errors
@@ -60,10 +60,10 @@ impl KeyFormat {
             let count = get(count_name).unwrap_or("1");
             let key_fields = count.trim().parse().ok().filter(|count| *count > 0);
             let key_fields = key_fields.ok_or_else(|| format!("{count_name} must be above 0: {count}"))?;
-            Ok::<_, String>(KeySplitter { separator: separator(separator_name)?, key_fields })
+            Ok::<_, String>(KeyValueSplitter { separator: separator(separator_name)?, key_fields })
         };
         let specs = |name: &str| {
-            KeySpec::parse_all(get(name).unwrap_or_default()).map_err(|why| format!("{name}: {why}"))
+            KeyFieldSpec::parse_all(get(name).unwrap_or_default()).map_err(|why| format!("{name}: {why}"))
         };
         Ok(Self {
             map_output: splitter("stream.map.output.field.separator", "stream.num.map.output.key.fields")?,
@@ -80,17 +80,17 @@ impl KeyFormat {
     }
 
     /// Splits a line that a mapper wrote.
-    pub(crate) fn split_map_output<'a>(&self, line: &'a [u8]) -> KeyValue<'a> {
+    pub(crate) fn split_map_output<'a>(&self, line: &'a [u8]) -> KeyValueLine<'a> {
         split_key_value(line, &self.map_output.separator, self.map_output.key_fields)
     }
 
     /// Splits a line that a reducer wrote.
-    pub(crate) fn split_reduce_output<'a>(&self, line: &'a [u8]) -> KeyValue<'a> {
+    pub(crate) fn split_reduce_output<'a>(&self, line: &'a [u8]) -> KeyValueLine<'a> {
         split_key_value(line, &self.reduce_output.separator, self.reduce_output.key_fields)
     }
 
     /// Splits a line that a combiner wrote. A combiner is a reducer, but its output must keep all key fields to sort by them.
-    pub(crate) fn split_combine_output<'a>(&self, line: &'a [u8]) -> KeyValue<'a> {
+    pub(crate) fn split_combine_output<'a>(&self, line: &'a [u8]) -> KeyValueLine<'a> {
         if self.reduce_input_separator == self.map_output.separator {
             self.split_map_output(line)
         } else {
@@ -99,17 +99,17 @@ impl KeyFormat {
     }
 
     /// The pieces of the line that a reducer or combiner reads.
-    pub(crate) fn reduce_input<'a>(&'a self, pair: KeyValue<'a>) -> [&'a [u8]; 3] {
+    pub(crate) fn reduce_input_pieces<'a>(&'a self, pair: KeyValueLine<'a>) -> [&'a [u8]; 3] {
         pair.join(&self.reduce_input_separator)
     }
 
     /// The pieces of a line of the job's output.
-    pub(crate) fn output_line<'a>(&'a self, pair: KeyValue<'a>) -> [&'a [u8]; 3] {
+    pub(crate) fn output_line_pieces<'a>(&'a self, pair: KeyValueLine<'a>) -> [&'a [u8]; 3] {
         pair.join(&self.output_separator)
     }
 
     /// The reducer of a key.
-    pub(crate) fn partition(&self, pair: KeyValue<'_>, partitions: u32) -> u32 {
+    pub(crate) fn partition(&self, pair: KeyValueLine<'_>, partitions: u32) -> u32 {
         // Java's hash of bytes, which Hadoop's partitioners use.
         let step = |hash: i32, byte: &u8| hash.wrapping_mul(31).wrapping_add(byte.cast_signed().into());
         let fields =
@@ -123,10 +123,10 @@ impl KeyFormat {
     }
 
     /// Encodes a line as a sortable record; the module documentation has the layout.
-    pub(crate) fn encode(&self, KeyValue { key, value }: KeyValue<'_>) -> Vec<u8> {
+    pub(crate) fn encode(&self, KeyValueLine { key, value }: KeyValueLine<'_>) -> Vec<u8> {
         let mut record = Vec::with_capacity(3 * key.len() + value.map_or(0, <[u8]>::len) + 32);
         self.sort.iter().for_each(|spec| spec.push_sort_key(key, &self.field_separator, &mut record));
-        push_text(key, &mut record);
+        push_sortable_text(key, &mut record);
         if let Some(value) = value {
             record.push(1);
             record.extend_from_slice(value);
@@ -140,8 +140,8 @@ impl KeyFormat {
     }
 }
 
-impl<'a> KeyValue<'a> {
-    /// The inverse of [`KeyFormat::encode`].
+impl<'a> KeyValueLine<'a> {
+    /// The inverse of [`KeyFieldSettings::encode`].
     pub(crate) fn decode(record: &'a [u8]) -> Result<Self, Error> {
         let decode = || {
             let (rest, value_bytes) = record.split_last_chunk()?;
@@ -165,10 +165,10 @@ impl<'a> KeyValue<'a> {
 }
 
 /// A line with too few separators is all key.
-fn split_key_value<'a>(line: &'a [u8], separator: &[u8], key_fields: usize) -> KeyValue<'a> {
+fn split_key_value<'a>(line: &'a [u8], separator: &[u8], key_fields: usize) -> KeyValueLine<'a> {
     match memmem::find_iter(line, separator).nth(key_fields - 1) {
-        Some(at) => KeyValue { key: &line[..at], value: Some(&line[at + separator.len()..]) },
-        None => KeyValue { key: line, value: None },
+        Some(at) => KeyValueLine { key: &line[..at], value: Some(&line[at + separator.len()..]) },
+        None => KeyValueLine { key: line, value: None },
     }
 }
 
@@ -176,8 +176,8 @@ fn split_key_value<'a>(line: &'a [u8], separator: &[u8], key_fields: usize) -> K
 mod tests {
     use super::*;
 
-    fn format(settings: &[(&str, &str)]) -> Result<KeyFormat, String> {
-        KeyFormat::new(
+    fn format(settings: &[(&str, &str)]) -> Result<KeyFieldSettings, String> {
+        KeyFieldSettings::new(
             &settings.iter().map(|(name, value)| (name.replace('.', "_"), (*value).into())).collect(),
         )
     }
@@ -196,7 +196,8 @@ mod tests {
         let lines = ["11.12.1.2", "11.14.2.3.a.b", "11.11.4.1", "11.12.1.1", "11.14.2.2.", "11.9.0.0"];
         let mut records = lines.map(|line| format.encode(format.split_map_output(line.as_bytes())));
         records.sort();
-        let line = |record: &Vec<u8>| format.reduce_input(KeyValue::decode(record).unwrap()).concat();
+        let line =
+            |record: &Vec<u8>| format.reduce_input_pieces(KeyValueLine::decode(record).unwrap()).concat();
         let sorted = ["11.14.2.2\t", "11.14.2.3\ta.b", "11.12.1.1", "11.12.1.2", "11.11.4.1", "11.9.0.0"];
         assert_eq!(records.each_ref().map(line), sorted.map(str::as_bytes));
         let reducers = lines.map(|line| format.partition(format.split_map_output(line.as_bytes()), 12));

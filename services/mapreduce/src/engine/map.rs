@@ -5,17 +5,17 @@ use super::bytes::{hash, partition_for_hash};
 use super::cancel::CancelToken;
 use super::error::Error;
 use super::grep::LineMatcher;
-use super::keys::KeyFormat;
+use super::keys::KeyFieldSettings;
 use super::lines::{LineWriter, for_each_line, lines};
 use super::partitioner::Partitioner;
 use super::program::UserProgram;
 use super::report::TaskReporter;
-use super::skips::SkipBudget;
-use super::sorter::{Combiner, Sorter};
+use super::skips::LineSkipBudget;
+use super::sorter::{CombineStage, ExternalSorter};
 use super::split::InputSplit;
 use super::tokenizer::tokenize;
 use super::words::split_words;
-use crate::extension::WordRules;
+use crate::extension::TokenizerOptions;
 use crate::job::Map;
 use crate::skipped::{INVALID_WORDS, LONG_LINES, SKIPPED_LINES};
 use memchr::{memchr, memchr_iter};
@@ -39,7 +39,7 @@ pub(crate) struct MapTask<'a> {
     pub(crate) partitioner: &'a Partitioner,
     pub(crate) partitions: u32,
     pub(crate) memory: usize,
-    pub(crate) skips: SkipBudget,
+    pub(crate) skips: LineSkipBudget,
     /// File names are shown relative to this folder.
     pub(crate) base: &'a Path,
     pub(crate) controls: (&'a TaskReporter, &'a CancelToken),
@@ -47,8 +47,8 @@ pub(crate) struct MapTask<'a> {
 
 /// Where mapped lines go.
 enum MapOutputSink<'a> {
-    Sorter(&'a Partitioner, Sorter<'a>),
-    Output(Option<&'a KeyFormat>, LineWriter<File>),
+    Sorter(&'a Partitioner, ExternalSorter<'a>),
+    Output(Option<&'a KeyFieldSettings>, LineWriter<File>),
 }
 
 impl MapOutputSink<'_> {
@@ -58,7 +58,7 @@ impl MapOutputSink<'_> {
             Self::Sorter(spread, sorter) => sorter.add_line(spread, line),
             Self::Output(None, output) => output.write(&[line], 1),
             Self::Output(Some(keys), output) => {
-                output.write(&keys.output_line(keys.split_map_output(line)), 1)
+                output.write(&keys.output_line_pieces(keys.split_map_output(line)), 1)
             }
         }
     }
@@ -68,15 +68,15 @@ impl MapTask<'_> {
     /// Writes sorted runs to `folder` and returns their paths.
     pub(crate) fn write_sorted_runs(&self, folder: &Path) -> Result<Vec<PathBuf>, Error> {
         let sorter = match self.combine {
-            None => Sorter::new(folder, self.partitions, self.memory),
+            None => ExternalSorter::new(folder, self.partitions, self.memory),
             Some(command) => {
                 // A useful combiner's output is small.
-                let into = Sorter::new(folder, self.partitions, self.memory / 4);
+                let into = ExternalSorter::new(folder, self.partitions, self.memory / 4);
                 let program = UserProgram { command: command.to_owned(), ..self.program.clone() };
                 let (spread, surroundings) = (self.partitioner, self.controls);
-                Sorter::with_combiner(
+                ExternalSorter::with_combiner(
                     self.memory / 4 * 3,
-                    Combiner { program, partitioner: spread, controls: surroundings, into },
+                    CombineStage { program, partitioner: spread, controls: surroundings, into },
                 )
             }
         };
@@ -91,7 +91,7 @@ impl MapTask<'_> {
         let file = File::create(path).map_err(Error::with_path(path))?;
         let kept = file.try_clone()?;
         if let MapOutputSink::Output(_, output) =
-            self.run(MapOutputSink::Output(self.partitioner.keys(), LineWriter::new(file)))?
+            self.run(MapOutputSink::Output(self.partitioner.key_settings(), LineWriter::new(file)))?
         {
             let (lines, bytes) = output.finish()?;
             self.controls.0.add_to_counter("output lines", lines);
@@ -106,11 +106,11 @@ impl MapTask<'_> {
         let mut done = 0;
         for part in self.parts {
             match self.map {
-                Map::Program(command) => match WordRules::parse(command) {
+                Map::Program(command) => match TokenizerOptions::parse(command) {
                     Some(rules) => self.run_tokenizer(rules, part, done, &mut sink)?,
                     None => self.run_program(command, part, done, &mut sink)?,
                 },
-                function => self.run_function(function, part, done, &mut sink)?,
+                function => self.run_builtin_map(function, part, done, &mut sink)?,
             }
             done += part.end - part.begin;
             report.set_done_bytes(done);
@@ -139,12 +139,12 @@ impl MapTask<'_> {
             report.set_done_bytes(before + blocks.bytes_read());
         }
         report.add_to_counter("input lines", lines);
-        report.add_to_counter(SKIPPED_LINES, blocks.skipped());
-        report.add_to_counter(LONG_LINES, blocks.skipped());
+        report.add_to_counter(SKIPPED_LINES, blocks.skipped_line_count());
+        report.add_to_counter(LONG_LINES, blocks.skipped_line_count());
         Ok(())
     }
 
-    fn run_function(
+    fn run_builtin_map(
         &self,
         function: &Map,
         part: &InputSplit,
@@ -172,20 +172,20 @@ impl MapTask<'_> {
             Map::Grep(pattern) => {
                 let grep = LineMatcher::new(pattern)?;
                 self.for_each_block(part, BlockBoundary::Lines, before, |block| {
-                    grep.search(block, |line| sink.add(line))
+                    grep.for_each_match(block, |line| sink.add(line))
                 })
             }
             Map::Lines => self.for_each_block(part, BlockBoundary::Lines, before, |block| {
                 lines(block).try_for_each(|line| sink.add(line))
             }),
-            Map::Index => self.run_index(part, before, sink),
+            Map::Index => self.emit_index_entries(part, before, sink),
             Map::Program(_) => unreachable!("a program is not a built-in function"),
         }
     }
 
     fn run_tokenizer(
         &self,
-        rules: WordRules,
+        rules: TokenizerOptions,
         part: &InputSplit,
         before: u64,
         sink: &mut MapOutputSink<'_>,
@@ -203,7 +203,12 @@ impl MapTask<'_> {
         }
     }
 
-    fn run_index(&self, part: &InputSplit, before: u64, sink: &mut MapOutputSink<'_>) -> Result<(), Error> {
+    fn emit_index_entries(
+        &self,
+        part: &InputSplit,
+        before: u64,
+        sink: &mut MapOutputSink<'_>,
+    ) -> Result<(), Error> {
         let file = display_name(&part.path, self.base);
         let mut entry = Vec::new();
         self.for_each_block(

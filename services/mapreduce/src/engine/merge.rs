@@ -65,7 +65,7 @@ impl RunMerger {
         let runs: Vec<RunReader> = pieces.iter().map(open).collect::<io::Result<_>>()?;
         let mut merge = Self { tree: vec![EMPTY_NODE; runs.len()], runs, line: Vec::new() };
         for run in (0..merge.runs.len()).rev() {
-            merge.replay_matches(run);
+            merge.replay_loser_tree(run);
         }
         Ok(merge)
     }
@@ -103,7 +103,7 @@ impl RunMerger {
         self.line.clear();
         self.line.extend_from_slice(run.line());
         run.advance()?;
-        self.replay_matches(first);
+        self.replay_loser_tree(first);
         loop {
             let next = self.tree[0];
             let run = &mut self.runs[next];
@@ -112,13 +112,13 @@ impl RunMerger {
             }
             count += run.count();
             run.advance()?;
-            self.replay_matches(next);
+            self.replay_loser_tree(next);
         }
     }
 
     /// Replays the matches from `run` to the root after the run has advanced.
     #[inline]
-    fn replay_matches(&mut self, run: usize) {
+    fn replay_loser_tree(&mut self, run: usize) {
         let mut winner = run;
         let mut node = (run + self.runs.len()) / 2;
         while node > 0 {

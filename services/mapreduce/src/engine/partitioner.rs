@@ -1,7 +1,7 @@
 //! Assigns lines to reducers.
 
 use super::bytes::{hash, line_key, partition_for_hash};
-use super::keys::KeyFormat;
+use super::keys::KeyFieldSettings;
 use crate::json_bytes::JsonBytes;
 
 /// How keys are partitioned among reducers.
@@ -13,7 +13,7 @@ pub(crate) enum Partitioner {
     /// reducer has no split point.
     Ranges(Vec<JsonBytes>),
     /// By fields of the key, which also set the order.
-    KeyFields(Box<KeyFormat>),
+    KeyFields(Box<KeyFieldSettings>),
 }
 
 impl Partitioner {
@@ -33,7 +33,7 @@ impl Partitioner {
 
     /// The job's key settings, if it has any.
     #[inline]
-    pub(crate) fn keys(&self) -> Option<&KeyFormat> {
+    pub(crate) fn key_settings(&self) -> Option<&KeyFieldSettings> {
         if let Self::KeyFields(keys) = self { Some(keys) } else { None }
     }
 }

@@ -3,7 +3,7 @@
 use super::bytes::line_key;
 use super::cancel::CancelToken;
 use super::error::Error;
-use super::keys::{KeyFormat, KeyValue};
+use super::keys::{KeyFieldSettings, KeyValueLine};
 use super::lines::{LineWriter, for_each_line};
 use super::merge::{RunMerger, RunSegment};
 use super::program::UserProgram;
@@ -22,7 +22,7 @@ pub(crate) struct ReduceTask<'a> {
     /// The working directory and environment for programs; its command is unused.
     pub(crate) program: &'a UserProgram,
     /// With key settings, the segments hold records instead of lines.
-    pub(crate) keys: Option<&'a KeyFormat>,
+    pub(crate) keys: Option<&'a KeyFieldSettings>,
     pub(crate) pieces: Vec<RunSegment>,
     pub(crate) memory: usize,
     /// The folder for intermediate merge passes.
@@ -51,7 +51,9 @@ impl ReduceTask<'_> {
             Reduce::Lines => {
                 while let Some((line, count)) = lines.next()? {
                     match self.keys {
-                        Some(keys) => output.write(&keys.output_line(KeyValue::decode(line)?), count)?,
+                        Some(keys) => {
+                            output.write(&keys.output_line_pieces(KeyValueLine::decode(line)?), count)?
+                        }
                         None => output.write(&[line], count)?,
                     }
                 }
@@ -61,7 +63,9 @@ impl ReduceTask<'_> {
                 let program = UserProgram { command: command.clone(), ..self.program.clone() };
                 let take = |from: ChildStdout| {
                     for_each_line(from, |line| match self.keys {
-                        Some(keys) => output.write(&keys.output_line(keys.split_reduce_output(line)), 1),
+                        Some(keys) => {
+                            output.write(&keys.output_line_pieces(keys.split_reduce_output(line)), 1)
+                        }
                         None => output.write(&[line], 1),
                     })
                 };
@@ -69,7 +73,9 @@ impl ReduceTask<'_> {
                     let mut input = LineWriter::new(input);
                     while let Some((line, count)) = lines.next()? {
                         match self.keys {
-                            Some(keys) => input.write(&keys.reduce_input(KeyValue::decode(line)?), count)?,
+                            Some(keys) => {
+                                input.write(&keys.reduce_input_pieces(KeyValueLine::decode(line)?), count)?
+                            }
                             None => input.write(&[line], count)?,
                         }
                     }

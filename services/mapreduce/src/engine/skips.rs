@@ -3,12 +3,12 @@
 use std::cell::Cell;
 
 #[derive(Debug)]
-pub(crate) struct SkipBudget {
+pub(crate) struct LineSkipBudget {
     max: u64,
     left: Cell<u64>,
 }
 
-impl SkipBudget {
+impl LineSkipBudget {
     pub(crate) fn new(max: u64) -> Self {
         Self { max, left: Cell::new(max) }
     }

@@ -16,7 +16,7 @@ use super::{MEMORY_BYTES_MIN, RECORD_BYTES_MAX};
 use std::cmp::Ordering;
 
 /// The worst-case slot memory per line.
-const SLOTS_BYTES: usize = 4 * size_of::<HashSlot>();
+const SLOTS_BYTES: usize = 4 * size_of::<DedupHashSlot>();
 
 /// The hash table's initial size in slots. The size is a power of two, at least twice the number of lines.
 const SLOTS_MIN: usize = 1 << 14;
@@ -34,7 +34,7 @@ const HEAD_BYTES: usize = 8;
 const SHORT_BYTES: usize = 8;
 
 #[derive(Clone, Copy, Default)]
-struct HashSlot {
+struct DedupHashSlot {
     /// See [`line_fingerprint`].
     fingerprint: u64,
     /// 0 if the slot is free.
@@ -55,7 +55,7 @@ struct SortRecord {
 pub(crate) struct SortBuffer {
     bytes: Vec<u8>,
     records: Vec<SortRecord>,
-    slots: Vec<HashSlot>,
+    slots: Vec<DedupHashSlot>,
     /// The number of occupied slots.
     distinct: usize,
     /// Whether equal lines are deduplicated.
@@ -73,7 +73,7 @@ fn line_fingerprint(line: &[u8], hash: u64) -> u64 {
 }
 
 /// An item of a drained table, in sorted order.
-pub(crate) enum DrainEvent<'a> {
+pub(crate) enum DrainedItem<'a> {
     /// A line and its count.
     Line(&'a [u8], u64),
     /// A partition ends.
@@ -88,7 +88,7 @@ impl SortBuffer {
             // Preallocate to avoid copies on growth. Untouched pages use no memory.
             bytes: Vec::with_capacity(memory.max(RECORD_BYTES_MAX + HEAD_BYTES)),
             records: Vec::with_capacity(memory / size_of::<SortRecord>()),
-            slots: vec![HashSlot::default(); SLOTS_MIN],
+            slots: vec![DedupHashSlot::default(); SLOTS_MIN],
             distinct: 0,
             deduplicates: true,
             lines: 0,
@@ -110,7 +110,7 @@ impl SortBuffer {
         let (sign, mask) = (line_fingerprint(line, hash), self.slots.len() - 1);
         let mut place = hash as usize & mask;
         loop {
-            let HashSlot { fingerprint: known, count, at } = self.slots[place];
+            let DedupHashSlot { fingerprint: known, count, at } = self.slots[place];
             if count == 0 {
                 return self.insert(place, partition, sign, line);
             }
@@ -146,7 +146,7 @@ impl SortBuffer {
         self.bytes.extend_from_slice(&partition.to_le_bytes());
         self.bytes.extend_from_slice(&(line.len() as u32).to_le_bytes());
         self.bytes.extend_from_slice(line);
-        self.slots[place] = HashSlot { fingerprint: sign, count: 1, at };
+        self.slots[place] = DedupHashSlot { fingerprint: sign, count: 1, at };
         self.distinct += 1;
         self.lines += 1;
         if self.distinct * 2 > self.slots.len() {
@@ -172,12 +172,12 @@ impl SortBuffer {
     #[cold]
     fn grow(&mut self) {
         if self.distinct >= DEDUP_TRIAL_LINES && self.lines < REPEATS_MIN * self.distinct as u64 {
-            self.flush_slots();
+            self.convert_slots_to_records();
             (self.deduplicates, self.slots) = (false, Vec::new());
             return;
         }
         let old = std::mem::take(&mut self.slots);
-        let mut slots = vec![HashSlot::default(); 2 * old.len()];
+        let mut slots = vec![DedupHashSlot::default(); 2 * old.len()];
         let mask = slots.len() - 1;
         for slot in old.into_iter().filter(|slot| slot.count > 0) {
             let mut place = hash(self.line(slot.at)) as usize & mask;
@@ -190,9 +190,9 @@ impl SortBuffer {
     }
 
     /// Converts the slots to records and frees them.
-    fn flush_slots(&mut self) {
+    fn convert_slots_to_records(&mut self) {
         for slot in self.slots.iter_mut().filter(|slot| slot.count > 0) {
-            let HashSlot { count, at, .. } = std::mem::take(slot);
+            let DedupHashSlot { count, at, .. } = std::mem::take(slot);
             let (partition, length) = read_header(&self.bytes, at);
             let at = at + HEAD_BYTES as u32;
             let beginning = sort_prefix(&self.bytes[at as usize..][..length as usize]);
@@ -206,9 +206,9 @@ impl SortBuffer {
     pub(crate) fn drain(
         &mut self,
         partitions: u32,
-        mut each: impl FnMut(DrainEvent<'_>) -> Result<(), Error>,
+        mut each: impl FnMut(DrainedItem<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        self.flush_slots();
+        self.convert_slots_to_records();
         let Self { bytes, records, .. } = self;
         let line = |record: &SortRecord| &bytes[record.at as usize..][..record.length as usize];
         records.sort_unstable_by(|left, right| {
@@ -227,13 +227,13 @@ impl SortBuffer {
         });
         for same in equal {
             while partition < same[0].partition {
-                each(DrainEvent::PartitionEnd)?;
+                each(DrainedItem::PartitionEnd)?;
                 partition += 1;
             }
-            each(DrainEvent::Line(line(&same[0]), same.iter().map(|record| u64::from(record.count)).sum()))?;
+            each(DrainedItem::Line(line(&same[0]), same.iter().map(|record| u64::from(record.count)).sum()))?;
         }
         while partition < partitions {
-            each(DrainEvent::PartitionEnd)?;
+            each(DrainedItem::PartitionEnd)?;
             partition += 1;
         }
         self.bytes.clear();

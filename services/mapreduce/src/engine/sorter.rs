@@ -2,19 +2,19 @@
 
 mod combine;
 
-pub(crate) use combine::Combiner;
+pub(crate) use combine::CombineStage;
 
 use super::RECORD_BYTES_MAX;
 use super::bytes::hash;
 use super::error::Error;
-use super::keys::{KeyFormat, KeyValue};
+use super::keys::{KeyFieldSettings, KeyValueLine};
 use super::partitioner::Partitioner;
 use super::run::RunWriter;
-use super::sort_buffer::{DrainEvent, SortBuffer};
+use super::sort_buffer::{DrainedItem, SortBuffer};
 use std::path::{Path, PathBuf};
 
 /// An external sorter for map output.
-pub(crate) struct Sorter<'a> {
+pub(crate) struct ExternalSorter<'a> {
     table: SortBuffer,
     partitions: u32,
     target: SpillTarget<'a>,
@@ -24,10 +24,10 @@ pub(crate) struct Sorter<'a> {
 enum SpillTarget<'a> {
     /// Into the next run in this folder.
     Runs(PathBuf, Vec<PathBuf>),
-    Combine(Box<Combiner<'a>>),
+    Combine(Box<CombineStage<'a>>),
 }
 
-impl<'a> Sorter<'a> {
+impl<'a> ExternalSorter<'a> {
     /// Writes runs with `partitions` partitions to `folder`; see [`SortBuffer::new`].
     pub(crate) fn new(folder: &Path, partitions: u32, memory: usize) -> Self {
         let target = SpillTarget::Runs(folder.to_owned(), Vec::new());
@@ -35,7 +35,7 @@ impl<'a> Sorter<'a> {
     }
 
     /// Lines go through a combiner before they go into runs.
-    pub(crate) fn with_combiner(memory: usize, combine: Combiner<'a>) -> Self {
+    pub(crate) fn with_combiner(memory: usize, combine: CombineStage<'a>) -> Self {
         let partitions = combine.into.partitions;
         Self { table: SortBuffer::new(memory), partitions, target: SpillTarget::Combine(Box::new(combine)) }
     }
@@ -64,7 +64,7 @@ impl<'a> Sorter<'a> {
     /// Adds one occurrence of a line to the partition that `spread` chooses.
     #[inline]
     pub(crate) fn add_line(&mut self, spread: &Partitioner, line: &[u8]) -> Result<(), Error> {
-        if let Some(keys) = spread.keys() {
+        if let Some(keys) = spread.key_settings() {
             return self.add_pair(keys, keys.split_map_output(line));
         }
         let whole = hash(line);
@@ -72,7 +72,7 @@ impl<'a> Sorter<'a> {
     }
 
     /// Adds a line of a job with key settings, as its record.
-    fn add_pair(&mut self, keys: &KeyFormat, pair: KeyValue<'_>) -> Result<(), Error> {
+    fn add_pair(&mut self, keys: &KeyFieldSettings, pair: KeyValueLine<'_>) -> Result<(), Error> {
         let record = keys.encode(pair);
         self.add(keys.partition(pair, self.partitions), hash(&record), &record)
     }
@@ -87,8 +87,8 @@ impl<'a> Sorter<'a> {
                 let mut run = RunWriter::create(&path).map_err(Error::with_path(&path))?;
                 self.table.drain(self.partitions, |event| {
                     match event {
-                        DrainEvent::Line(line, count) => run.add(line, count)?,
-                        DrainEvent::PartitionEnd => run.end_partition(),
+                        DrainedItem::Line(line, count) => run.add(line, count)?,
+                        DrainedItem::PartitionEnd => run.end_partition(),
                     }
                     Ok(())
                 })?;

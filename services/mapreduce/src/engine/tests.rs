@@ -2,7 +2,7 @@
 
 use super::cancel::CancelToken;
 use super::error::Error;
-use super::keys::KeyFormat;
+use super::keys::KeyFieldSettings;
 use super::map::MapTask;
 use super::merge::RunSegment;
 use super::partitioner::{Partitioner, range_split_points};
@@ -10,7 +10,7 @@ use super::program::UserProgram;
 use super::reduce::ReduceTask;
 use super::report::TaskReporter;
 use super::run::read_index;
-use super::skips::SkipBudget;
+use super::skips::LineSkipBudget;
 use super::split::InputSplit;
 use crate::job::{Map, Reduce};
 use rand::rngs::StdRng;
@@ -69,7 +69,7 @@ impl LocalJob<'_> {
                 partitioner: &self.spread,
                 partitions: self.partitions,
                 memory: self.memory,
-                skips: SkipBudget::new(self.skips_max),
+                skips: LineSkipBudget::new(self.skips_max),
                 base: folder.path(),
                 controls: (&report, &stop),
             };
@@ -94,7 +94,7 @@ impl LocalJob<'_> {
         surroundings: (&TaskReporter, &CancelToken),
     ) -> Result<Vec<u8>, Error> {
         let path = folder.join("out");
-        let (keys, memory) = (self.spread.keys(), self.memory);
+        let (keys, memory) = (self.spread.key_settings(), self.memory);
         let reducing = ReduceTask {
             reduce: &self.reduce,
             program,
@@ -248,7 +248,7 @@ fn bad_lines_count_for_the_task() {
             partitioner: &Partitioner::Hash,
             partitions: 1,
             memory: 0,
-            skips: SkipBudget::new(skips_max),
+            skips: LineSkipBudget::new(skips_max),
             base: folder.path(),
             controls: (&report, &stop),
         };
@@ -297,7 +297,8 @@ fn key_fields_reach_the_reducer() {
         ("mapreduce_partition_keycomparator_options", "-k1,1 -k2,2nr"),
         ("mapreduce_output_textoutputformat_separator", ";"),
     ];
-    let keys = KeyFormat::new(&settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
+    let keys =
+        KeyFieldSettings::new(&settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
     let spread = Partitioner::KeyFields(Box::new(keys.unwrap()));
     for combine in [None, Some("cat")] {
         let job = LocalJob {

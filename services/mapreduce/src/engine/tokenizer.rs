@@ -1,8 +1,8 @@
-//! Splits text into words by [`WordRules`]: lower case, or letters only. Both rules follow Unicode and ignore the locale.
+//! Splits text into words by [`TokenizerOptions`]: lower case, or letters only. Both rules follow Unicode and ignore the locale.
 
 use super::error::Error;
 use super::words::split_words;
-use crate::extension::WordRules;
+use crate::extension::TokenizerOptions;
 use regex::Regex;
 use std::sync::LazyLock;
 
@@ -13,7 +13,7 @@ static LETTERS: LazyLock<Regex> =
 /// Calls `emit` with each word of `text`. Returns the number of words that it skipped as invalid UTF-8.
 pub(crate) fn tokenize(
     text: &[u8],
-    rules: WordRules,
+    rules: TokenizerOptions,
     mut emit: impl FnMut(&[u8]) -> Result<(), Error>,
 ) -> Result<u64, Error> {
     let mut buffer = Vec::new();
@@ -52,7 +52,7 @@ mod tests {
 
     fn tokens(text: &[u8], lowercase: bool, letters_only: bool) -> (String, u64) {
         let mut all = Vec::new();
-        let skipped = tokenize(text, WordRules { lowercase, letters_only }, |word| {
+        let skipped = tokenize(text, TokenizerOptions { lowercase, letters_only }, |word| {
             all.push(String::from_utf8_lossy(word).into_owned());
             Ok(())
         });

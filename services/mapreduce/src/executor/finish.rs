@@ -21,8 +21,9 @@ const SUCCESS_MARKER: &str = "_SUCCESS";
 impl MapReduceAttempt {
     pub(super) async fn run_finish(&self) -> Result<PhaseTaskResult, AttemptFailure> {
         let outputs =
-            self.store.load_committed::<StagedOutputFile>(&self.id, TaskOutputKind::Outputs).await?;
-        let runs = self.store.load_committed::<MapOutputLocation>(&self.id, TaskOutputKind::Maps).await?;
+            self.store.load_committed_outputs::<StagedOutputFile>(&self.id, TaskOutputKind::Outputs).await?;
+        let runs =
+            self.store.load_committed_outputs::<MapOutputLocation>(&self.id, TaskOutputKind::Maps).await?;
         let record = self.record.clone();
         self.run_blocking(move |_, stop| publish_outputs(&record, &outputs, stop)).await?;
         if !self.store.mark_output_complete(&self.id, || self.context.transaction()).await? {

@@ -5,15 +5,15 @@ use crate::engine::error::Error;
 use crate::engine::lines::LineWriter;
 use crate::engine::map::MapTask;
 use crate::engine::partitioner::Partitioner;
-use crate::engine::skips::SkipBudget;
+use crate::engine::skips::LineSkipBudget;
 use crate::engine::split::InputSplit;
-use crate::input::{KeyRangeSplit, MapInput};
+use crate::input::{KeyRangeSplit, MapTaskInput};
 use crate::json_bytes::JsonBytes;
 use crate::record::{Counters, JobPlan, MapOutputLocation, PhaseTaskResult, StagedOutputFile};
 use crate::run_store::{self, shuffle};
 use crate::store::{OutputCommitResult, TaskOutputKind};
 use client::Range;
-use service_work::{InvalidText, TextEncoding};
+use service_work::{InvalidTextError, TextEncoding};
 use std::fs::File;
 
 impl MapReduceAttempt {
@@ -24,7 +24,7 @@ impl MapReduceAttempt {
 
     pub(super) async fn run_map(&self) -> Result<PhaseTaskResult, AttemptFailure> {
         let plan = self.require_plan()?;
-        let MapInput { mut parts, keys } =
+        let MapTaskInput { mut parts, keys } =
             self.store.load_map_input(&self.id, plan, self.params.number).await?;
         if let Some(keys) = keys {
             parts.push(self.spool_keys(&keys).await?);
@@ -97,7 +97,7 @@ impl MapReduceAttempt {
                 partitioner: &spread,
                 partitions,
                 memory,
-                skips: SkipBudget::new(record.job.skips_max),
+                skips: LineSkipBudget::new(record.job.skips_max),
                 base: &record.job.folder,
                 controls: (report, stop),
             })
@@ -142,7 +142,7 @@ impl MapReduceAttempt {
                 // Replace characters that would end the key early.
                 key.iter_mut().filter(|byte| matches!(byte, b'\t' | b'\n')).for_each(|byte| *byte = b'?');
                 let encoding = TextEncoding::detect(&found.value);
-                let text = encoding.decode(&found.value).map_err(|InvalidText { offset, .. }| {
+                let text = encoding.decode(&found.value).map_err(|InvalidTextError { offset, .. }| {
                     let key = String::from_utf8_lossy(&key);
                     Error::Permanent(format!("the value of {key} is invalid {encoding} at byte {offset}"))
                 })?;

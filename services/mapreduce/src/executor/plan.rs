@@ -4,7 +4,7 @@ use super::{AttemptFailure, MapReduceAttempt};
 use crate::engine::error::Error;
 use crate::engine::partitioner::range_split_points;
 use crate::input::{
-    InputFile, InputFiles, KeyRangeSplit, MapInput, find_input_files, sample_lines, split_files,
+    DiscoveredInputFiles, InputFile, KeyRangeSplit, MapTaskInput, find_input_files, sample_lines, split_files,
 };
 use crate::job::{Job, Map, Reduce};
 use crate::json_bytes::JsonBytes;
@@ -51,12 +51,14 @@ impl MapReduceAttempt {
         let (((mut splits, reducers, borders), skipped), _) = self
             .run_blocking(move |_, stop| {
                 prepare_output_folder(&record)?;
-                let mut found = InputFiles::default();
+                let mut found = DiscoveredInputFiles::default();
                 paths.iter().try_for_each(|path| find_input_files(path, stop, &mut found))?;
                 Ok((plan_tasks(&record.job, &found.files, keys_bytes, sample)?, found.skipped))
             })
             .await?;
-        splits.extend(keys.into_iter().map(|keys| MapInput { keys: Some(keys), ..MapInput::default() }));
+        splits.extend(
+            keys.into_iter().map(|keys| MapTaskInput { keys: Some(keys), ..MapTaskInput::default() }),
+        );
         let attempt = self.context.attempt();
         self.store.save_plan(&self.id, attempt, &splits, &borders).await?;
         let maps = u32::try_from(splits.len()).unwrap_or(u32::MAX);
@@ -148,7 +150,7 @@ fn plan_tasks(
     files: &[InputFile],
     keys_bytes: u64,
     mut lines: Vec<Vec<u8>>,
-) -> Result<(Vec<MapInput>, u32, Vec<JsonBytes>), Error> {
+) -> Result<(Vec<MapTaskInput>, u32, Vec<JsonBytes>), Error> {
     let length = |file: &InputFile| file.bytes * if file.format.is_gzip { GZIP_RATIO } else { 1 };
     let bytes = keys_bytes + files.iter().map(length).sum::<u64>();
     let reducers = match (&job.reduce, job.reducers) {

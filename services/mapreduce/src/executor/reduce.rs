@@ -14,7 +14,8 @@ const FETCH_CONCURRENCY: usize = 8;
 impl MapReduceAttempt {
     pub(super) async fn run_reduce(&self) -> Result<PhaseTaskResult, AttemptFailure> {
         let plan = self.require_plan()?;
-        let all = self.store.load_committed::<MapOutputLocation>(&self.id, TaskOutputKind::Maps).await?;
+        let all =
+            self.store.load_committed_outputs::<MapOutputLocation>(&self.id, TaskOutputKind::Maps).await?;
         let missing = (0..plan.maps).filter(|number| !all.contains_key(number));
         let missing: Vec<(u32, String)> = missing.map(|number| (number, String::new())).collect();
         if !missing.is_empty() {

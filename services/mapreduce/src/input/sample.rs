@@ -35,7 +35,7 @@ fn sample_at(file: &InputFile, at: u64, lines: &mut Vec<Vec<u8>>) -> Result<(), 
     let mut text = Vec::new();
     if !file.format.is_splittable() {
         // The map task that reads the whole file reports any errors.
-        drop(file.format.reader(source).take(SAMPLE_BYTES).read_to_end(&mut text));
+        drop(file.format.decoding_reader(source).take(SAMPLE_BYTES).read_to_end(&mut text));
     } else {
         source.seek(SeekFrom::Start(at)).map_err(Error::with_path(&file.path))?;
         source.take(SAMPLE_BYTES).read_to_end(&mut text).map_err(Error::with_path(&file.path))?;

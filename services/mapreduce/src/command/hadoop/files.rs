@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use service_cli::Failure;
-use service_cli::output::{DataWriter, write_bytes};
+use service_cli::output::{EscapingStdoutWriter, write_bytes};
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -28,7 +28,7 @@ impl HdfsRoot {
 }
 
 pub(super) fn execute(root: &HdfsRoot, words: &[&str]) -> Result<(), Failure> {
-    let Some((what, words)) = words.split_first() else { return Err(unknown_command("")) };
+    let Some((what, words)) = words.split_first() else { return Err(unknown_command_error("")) };
     let (options, names): (Vec<&str>, Vec<&str>) = words.iter().partition(|word| word.starts_with('-'));
     if let Some(option) = options.iter().find(|option| !supported_options(what).contains(option)) {
         return Err(Failure::Usage(format!("this Hadoop option is not supported: fs {what} {option}")));
@@ -47,7 +47,7 @@ pub(super) fn execute(root: &HdfsRoot, words: &[&str]) -> Result<(), Failure> {
             for_each_path(root, names, "get", |from| copy(from, Path::new(to)))
         }
         ("-cat" | "-text", names) => for_each_path(root, names, "cat", |path| {
-            let mut stdout = DataWriter::default();
+            let mut stdout = EscapingStdoutWriter::default();
             io::copy(&mut File::open(path)?, &mut stdout)?;
             stdout.flush()
         }),
@@ -63,7 +63,7 @@ pub(super) fn execute(root: &HdfsRoot, words: &[&str]) -> Result<(), Failure> {
             let is_deep = has("-R") || *what == "-lsr";
             names.iter().try_for_each(|name| {
                 let path = root.resolve_path(name)?;
-                list(&path, name.trim_end_matches('/'), is_deep, true)
+                print_listing(&path, name.trim_end_matches('/'), is_deep, true)
                     .map_err(|error| hadoop_error("ls", name, &error))
             })
         }
@@ -72,7 +72,7 @@ pub(super) fn execute(root: &HdfsRoot, words: &[&str]) -> Result<(), Failure> {
                 disk_usage(&root.resolve_path(name)?).map_err(|error| hadoop_error("du", name, &error))?;
             Ok(write_bytes(format!("{bytes}  {bytes}  {name}\n").as_bytes())?)
         }),
-        _ => Err(unknown_command(what)),
+        _ => Err(unknown_command_error(what)),
     }
 }
 
@@ -88,7 +88,7 @@ fn supported_options(command: &str) -> &'static [&'static str] {
     }
 }
 
-fn unknown_command(what: &str) -> Failure {
+fn unknown_command_error(what: &str) -> Failure {
     let known = "-mkdir, -touchz, -put, -get, -cat, -rm, -ls and -du";
     Failure::Usage(format!("the supported Hadoop fs commands are {known}, not: {what}"))
 }
@@ -134,7 +134,7 @@ fn disk_usage(path: &Path) -> io::Result<u64> {
     fs::read_dir(path)?.map(|entry| disk_usage(&entry?.path())).sum()
 }
 
-fn list(path: &Path, name: &str, is_deep: bool, is_first: bool) -> io::Result<()> {
+fn print_listing(path: &Path, name: &str, is_deep: bool, is_first: bool) -> io::Result<()> {
     let about = fs::metadata(path)?;
     if !is_first || !about.is_dir() {
         write_bytes(format_ls_line(&about, name).as_bytes())?;
@@ -144,7 +144,7 @@ fn list(path: &Path, name: &str, is_deep: bool, is_first: bool) -> io::Result<()
             fs::read_dir(path)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<_>>()?;
         names.sort_unstable();
         for own in names {
-            list(&path.join(&own), &format!("{name}/{}", own.to_string_lossy()), is_deep, false)?;
+            print_listing(&path.join(&own), &format!("{name}/{}", own.to_string_lossy()), is_deep, false)?;
         }
     }
     Ok(())

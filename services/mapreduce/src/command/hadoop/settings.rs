@@ -171,7 +171,7 @@ impl HadoopSettings {
     }
 
     /// All settings under names that a shell accepts.
-    pub(super) fn variables(&self) -> BTreeMap<String, String> {
+    pub(super) fn to_env_variables(&self) -> BTreeMap<String, String> {
         let variable = |name: &str| name.replace(|character: char| !character.is_ascii_alphanumeric(), "_");
         self.values.iter().map(|(name, value)| (variable(name), value.clone())).collect()
     }
@@ -235,7 +235,10 @@ mod tests {
             settings("mapreduce.map.memory.mb=512 mapred.job.queue.name=q mapred.map.tasks=4 my.limit=3")
                 .unwrap();
         assert_eq!((tuned.notes.len(), tuned.has_key_fields()), (3, false));
-        assert_eq!((&*tuned.variables()["my_limit"], &*tuned.variables()["mapred_map_tasks"]), ("3", "4"));
+        assert_eq!(
+            (&*tuned.to_env_variables()["my_limit"], &*tuned.to_env_variables()["mapred_map_tasks"]),
+            ("3", "4")
+        );
         let old = "mapreduce.job.reduces=1 mapred.reduce.tasks=2 map.output.key.field.separator=. \
             num.key.fields.for.partition=2 mapred.partitioner.class=KeyFieldBasedPartitioner";
         let old = settings(old).unwrap();

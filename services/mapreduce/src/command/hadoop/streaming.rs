@@ -4,7 +4,7 @@ use super::files::HdfsRoot;
 use super::settings::{
     HadoopSettings, INPUT_FORMAT, JOB_NAME, OUTPUT_FORMAT, PARTITIONER, REDUCES, class_name,
 };
-use crate::command::job_files::{JobFiles, current_folder};
+use crate::command::job_files::{JobUploadFiles, current_folder};
 use crate::job::{Job, Map, Reduce};
 use client::Client;
 use service_cli::Failure;
@@ -79,11 +79,11 @@ impl StreamingOptions {
             let value = joined.or_else(|| words.next()).ok_or_else(|| format!("{option} lacks its value"))?;
             match SETTING_OPTIONS.iter().find(|(name, _)| *name == option) {
                 Some((_, setting)) => overrides.push((option, *setting, value)),
-                None => job.apply(option, value)?,
+                None => job.apply_option(option, value)?,
             }
             if matches!(option, "-input" | "-file" | "-cacheFile") {
                 while let Some(value) = words.next_if(|word| !word.starts_with('-')) {
-                    job.apply(option, value)?;
+                    job.apply_option(option, value)?;
                 }
             }
         }
@@ -97,19 +97,19 @@ impl StreamingOptions {
         Ok(job)
     }
 
-    fn apply(&mut self, option: &str, value: &str) -> Result<(), String> {
+    fn apply_option(&mut self, option: &str, value: &str) -> Result<(), String> {
         let was_set = match option {
             "-mapper" => std::mem::replace(&mut self.mapper, parse_command(option, value)?).is_some(),
             "-combiner" => std::mem::replace(&mut self.combiner, parse_command(option, value)?).is_some(),
             "-reducer" => std::mem::replace(&mut self.reducer, parse_command(option, value)?).is_some(),
             "-output" => !std::mem::replace(&mut self.output, value.to_owned()).is_empty(),
-            _ => return self.append(option, value),
+            _ => return self.append_option(option, value),
         };
         if was_set { Err(format!("{option} is given twice")) } else { Ok(()) }
     }
 
     /// Applies a repeatable option.
-    fn append(&mut self, option: &str, value: &str) -> Result<(), String> {
+    fn append_option(&mut self, option: &str, value: &str) -> Result<(), String> {
         match option {
             "-input" => self.input.extend(split_paths(value)),
             "-files" => self.files.extend(value.split(',').map(str::to_owned)),
@@ -130,14 +130,14 @@ impl StreamingOptions {
     pub(super) async fn build_job(&self, root: &HdfsRoot, client: &Client) -> Result<Job, Failure> {
         let folder = current_folder()?;
         let text = |name: &str| Ok::<_, Failure>(root.resolve_path(name)?.to_string_lossy().into_owned());
-        let mut files = JobFiles::scripts_only(&folder);
+        let mut files = JobUploadFiles::scripts_only(&folder);
         for file in &self.files {
             let default_name = file.trim_end_matches('/').rsplit('/').next().unwrap_or(file);
             let (path, name) = file.rsplit_once('#').unwrap_or((file, default_name));
             files.add_file(&format!("{}#{name}", text(path)?))?;
         }
         let mut resolve =
-            |command: &Option<String>| command.as_deref().map(|it| files.command(it)).transpose();
+            |command: &Option<String>| command.as_deref().map(|it| files.add_command_files(it)).transpose();
         let reducers =
             self.settings.get_number(REDUCES).map(|count| u32::try_from(count).unwrap_or(u32::MAX));
         let (reduce, combine) = if reducers == Some(0) || self.reducer.as_deref() == Some("NONE") {
@@ -146,7 +146,7 @@ impl StreamingOptions {
             (Some(resolve(&self.reducer)?.map_or(Reduce::Lines, Reduce::Program)), resolve(&self.combiner)?)
         };
         let map = resolve(&self.mapper)?.map_or(Map::Lines, Map::Program);
-        let mut variables = self.settings.variables();
+        let mut variables = self.settings.to_env_variables();
         variables.extend(self.variables.clone());
         let input = self.input.iter().map(|name| text(name)).collect::<Result<_, _>>()?;
         let job = Job::new(map, reduce, input, root.resolve_path(&self.output)?);
@@ -156,7 +156,7 @@ impl StreamingOptions {
             // Hadoop's default is one reducer, which a job that sorts relies on.
             reducers: reducers.or(self.settings.has_comparator().then_some(1)).filter(|count| *count > 0),
             split_bytes: self.settings.split_bytes(job.split_bytes),
-            files: files.send(&WorkClient::new(client)).await?,
+            files: files.upload_all(&WorkClient::new(client)).await?,
             variables,
             folder,
             ..job

@@ -4,31 +4,31 @@ use memchr::memmem;
 
 /// One `-k`: a range of a key, and how it sorts. Fields and characters count from 1; characters are bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct KeySpec {
-    start: KeyPosition,
+pub(super) struct KeyFieldSpec {
+    start: KeyFieldPosition,
     /// `None` is the end of the key.
-    end: Option<KeyPosition>,
-    order: SortOrder,
+    end: Option<KeyFieldPosition>,
+    order: SortFlags,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct KeyPosition {
+struct KeyFieldPosition {
     field: usize,
     /// 0 means the field's first character in a start position, and its last in an end position.
     character: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct SortOrder {
+struct SortFlags {
     is_numeric: bool,
     is_reversed: bool,
 }
 
-impl KeySpec {
+impl KeyFieldSpec {
     /// Parses all options. `-n` and `-r` apply to each `-k` that has no letters, or else to the whole key.
     pub(super) fn parse_all(options: &str) -> Result<Vec<Self>, String> {
         let invalid = || format!("expected -n, -r and -k FIELD[.CHAR][nr][,FIELD[.CHAR][nr]]: {options}");
-        let (mut specs, mut global) = (Vec::new(), SortOrder::default());
+        let (mut specs, mut global) = (Vec::new(), SortFlags::default());
         let mut words = options.split_whitespace();
         while let Some(word) = words.next() {
             match word.strip_prefix("-k") {
@@ -40,23 +40,23 @@ impl KeySpec {
                     .ok_or_else(invalid)?,
             }
         }
-        if specs.is_empty() && global != SortOrder::default() {
-            specs.push(Self { start: KeyPosition { field: 1, character: 0 }, end: None, order: global });
+        if specs.is_empty() && global != SortFlags::default() {
+            specs.push(Self { start: KeyFieldPosition { field: 1, character: 0 }, end: None, order: global });
         }
         specs
             .iter_mut()
-            .filter(|spec| spec.order == SortOrder::default())
+            .filter(|spec| spec.order == SortFlags::default())
             .for_each(|spec| spec.order = global);
         Ok(specs)
     }
 
     fn parse(spec: &str) -> Option<Self> {
-        let mut order = SortOrder::default();
+        let mut order = SortFlags::default();
         let mut position = |text: &str| {
             let numbers = text.trim_end_matches(['n', 'r']);
             order.apply_flags(&text[numbers.len()..])?;
             let (field, character) = numbers.split_once('.').unwrap_or((numbers, "0"));
-            Some(KeyPosition { field: field.parse().ok()?, character: character.parse().ok()? })
+            Some(KeyFieldPosition { field: field.parse().ok()?, character: character.parse().ok()? })
         };
         let (start, end) = match spec.split_once(',') {
             Some((start, end)) => (position(start)?, Some(position(end)?).filter(|end| end.field > 0)),
@@ -77,7 +77,7 @@ impl KeySpec {
             field => Some(separator_after(field - 1)? + separator.len()),
         };
         let start = field_start(self.start.field)?.saturating_add(self.start.character.saturating_sub(1));
-        let end = self.end.and_then(|KeyPosition { field, character }| match character {
+        let end = self.end.and_then(|KeyFieldPosition { field, character }| match character {
             0 => separator_after(field),
             character => Some(field_start(field)?.saturating_add(character)),
         });
@@ -89,10 +89,10 @@ impl KeySpec {
         let start = record.len();
         match self.select_range(key, separator) {
             None => record.push(0),
-            Some(field) if self.order.is_numeric => push_number(field, record),
+            Some(field) if self.order.is_numeric => push_sortable_number(field, record),
             Some(field) => {
                 record.push(1);
-                push_text(field, record);
+                push_sortable_text(field, record);
             }
         }
         if self.order.is_reversed {
@@ -101,7 +101,7 @@ impl KeySpec {
     }
 }
 
-impl SortOrder {
+impl SortFlags {
     fn apply_flags(&mut self, letters: &str) -> Option<()> {
         self.is_numeric |= letters.contains('n');
         self.is_reversed |= letters.contains('r');
@@ -110,7 +110,7 @@ impl SortOrder {
 }
 
 /// Appends `text` so that it sorts as it did, whatever follows: no encoding is a prefix of another.
-pub(super) fn push_text(text: &[u8], record: &mut Vec<u8>) {
+pub(super) fn push_sortable_text(text: &[u8], record: &mut Vec<u8>) {
     for byte in text {
         record.push(*byte);
         if *byte == 0 {
@@ -121,7 +121,7 @@ pub(super) fn push_text(text: &[u8], record: &mut Vec<u8>) {
 }
 
 /// Appends a sortable form of the decimal number that starts `text`, of any length. As in `sort -n`, no number means zero.
-fn push_number(text: &[u8], record: &mut Vec<u8>) {
+fn push_sortable_number(text: &[u8], record: &mut Vec<u8>) {
     let digits = |text: &[u8]| text.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let text = text.trim_ascii_start();
     let unsigned = text.strip_prefix(b"-").unwrap_or(text);
@@ -151,7 +151,7 @@ mod tests {
     use rand::{RngExt, SeedableRng};
     use std::process::Command;
 
-    fn sort_key(specs: &[KeySpec], key: &str) -> Vec<u8> {
+    fn sort_key(specs: &[KeyFieldSpec], key: &str) -> Vec<u8> {
         let mut record = Vec::new();
         specs.iter().for_each(|spec| spec.push_sort_key(key.as_bytes(), b":", &mut record));
         record
@@ -170,7 +170,7 @@ mod tests {
         for options in
             ["-nr", "-r", "-k2,2nr", "-k1,1 -k 3n", "-n -k2,2 -k1,1r", "-k2", "-k1.2,2.1", "-k2r,3"]
         {
-            let specs = KeySpec::parse_all(options).unwrap();
+            let specs = KeyFieldSpec::parse_all(options).unwrap();
             let mut sorted = keys.clone();
             sorted.sort_by_key(|key| sort_key(&specs, key));
             let mut sort = Command::new("sort");
@@ -190,7 +190,7 @@ mod tests {
         for _ in 0..5_000 {
             let count = random.random_range(1..6);
             let options: String = (0..count).map(|_| *pieces.choose(&mut random).unwrap()).collect();
-            let Ok(specs) = KeySpec::parse_all(&options) else { continue };
+            let Ok(specs) = KeyFieldSpec::parse_all(&options) else { continue };
             accepted += 1;
             for key in ["", ":", "a", "1:2:-3"] {
                 assert_eq!(sort_key(&specs, key).is_empty(), specs.is_empty(), "{options}");
@@ -198,7 +198,7 @@ mod tests {
         }
         assert!(accepted > 100);
         for invalid in ["-k", "-k0", "-k2,1", "-f", "k1", "-k1,1,1"] {
-            KeySpec::parse_all(invalid).unwrap_err();
+            KeyFieldSpec::parse_all(invalid).unwrap_err();
         }
     }
 }

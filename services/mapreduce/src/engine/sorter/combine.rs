@@ -1,26 +1,26 @@
 //! A combiner: a program that reads sorted lines and writes fewer, which are sorted again.
 
-use super::Sorter;
+use super::ExternalSorter;
 use crate::engine::cancel::CancelToken;
 use crate::engine::error::Error;
-use crate::engine::keys::KeyValue;
+use crate::engine::keys::KeyValueLine;
 use crate::engine::lines::{LineWriter, for_each_line};
 use crate::engine::partitioner::Partitioner;
 use crate::engine::program::UserProgram;
 use crate::engine::report::TaskReporter;
-use crate::engine::sort_buffer::{DrainEvent, SortBuffer};
+use crate::engine::sort_buffer::{DrainedItem, SortBuffer};
 use std::process::ChildStdout;
 
 /// The combine stage of a sorter.
-pub(crate) struct Combiner<'a> {
+pub(crate) struct CombineStage<'a> {
     pub(crate) program: UserProgram,
     pub(crate) partitioner: &'a Partitioner,
     pub(crate) controls: (&'a TaskReporter, &'a CancelToken),
     /// Receives the program's output.
-    pub(crate) into: Sorter<'a>,
+    pub(crate) into: ExternalSorter<'a>,
 }
 
-impl Combiner<'_> {
+impl CombineStage<'_> {
     /// Drains the table through the program.
     pub(super) fn run(&mut self, table: &mut SortBuffer) -> Result<(), Error> {
         let Self { program, partitioner: spread, controls: surroundings, into } = self;
@@ -29,7 +29,7 @@ impl Combiner<'_> {
         let take = |output: ChildStdout| {
             for_each_line(output, |line| {
                 put_out += 1;
-                match spread.keys() {
+                match spread.key_settings() {
                     Some(keys) => into.add_pair(keys, keys.split_combine_output(line)),
                     None => into.add_line(spread, line),
                 }
@@ -37,12 +37,12 @@ impl Combiner<'_> {
         };
         program.run(*surroundings, take, |input| {
             let mut input = LineWriter::new(input);
-            table.drain(partitions, |event| match (event, spread.keys()) {
-                (DrainEvent::Line(record, count), Some(keys)) => {
-                    input.write(&keys.reduce_input(KeyValue::decode(record)?), count)
+            table.drain(partitions, |event| match (event, spread.key_settings()) {
+                (DrainedItem::Line(record, count), Some(keys)) => {
+                    input.write(&keys.reduce_input_pieces(KeyValueLine::decode(record)?), count)
                 }
-                (DrainEvent::Line(line, count), None) => input.write(&[line], count),
-                (DrainEvent::PartitionEnd, _) => Ok(()),
+                (DrainedItem::Line(line, count), None) => input.write(&[line], count),
+                (DrainedItem::PartitionEnd, _) => Ok(()),
             })?;
             read = input.finish()?.0;
             Ok(())
