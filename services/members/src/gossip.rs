@@ -1,7 +1,7 @@
 //! Gossip between programs (SWIM, using `foca`): each periodically probes another and spreads what it learns. Gossip removes
 //! no member: a suspicion is only a hint.
 
-use crate::swim::{EVENTS_MAX, GossipEvent, GossipPeer, Members, SwimStateMachine};
+use crate::swim::{EVENTS_MAX, GossipEvent, GossipPeerIdentity, Members, SwimStateMachine};
 use bytes::Bytes;
 use rand_for_foca::SeedableRng;
 use rand_for_foca::rngs::StdRng;
@@ -57,7 +57,7 @@ impl GossipHandle {
         let ((inputs, received), (tell, members)) =
             (mpsc::channel(INPUT_QUEUE_MAX), watch::channel(Members::new()));
         let events = broadcast::Sender::new(EVENTS_MAX);
-        let own = GossipPeer { address, name: name.to_owned(), incarnation };
+        let own = GossipPeerIdentity { address, name: name.to_owned(), incarnation };
         let work = run_gossip_loop(own, socket, received, tell, events.clone());
         Ok((Self { inputs, members, events }, work))
     }
@@ -127,7 +127,7 @@ impl GossipHandle {
 
 /// Drives the state machine until every handle is dropped.
 async fn run_gossip_loop(
-    own: GossipPeer,
+    own: GossipPeerIdentity,
     socket: UdpSocket,
     mut inputs: mpsc::Receiver<GossipCommand>,
     tell: watch::Sender<Members>,

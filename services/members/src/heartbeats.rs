@@ -69,7 +69,7 @@ struct HeartbeatSenderState {
 
 /// A pending write of a sender's key.
 #[derive(Debug)]
-pub(crate) struct MemberKeyRenewal {
+pub(crate) struct DueKeyRenewal {
     pub(crate) id: String,
     pub(crate) stats: HeartbeatStats,
     /// Whether this node has not written the key yet.
@@ -160,7 +160,7 @@ impl HeartbeatTracker {
 
     /// Returns the renewals that are due: new senders, and those with a heartbeat since their last renewal a third of a TTL
     /// ago. Drops expired senders.
-    pub(crate) fn take_due_renewals(&mut self, now: Instant) -> Vec<MemberKeyRenewal> {
+    pub(crate) fn take_due_renewals(&mut self, now: Instant) -> Vec<DueKeyRenewal> {
         let ttl = |sender: &HeartbeatSenderState| Duration::from_millis(sender.stats.ttl_ms);
         self.0.retain(|_, sender| now - sender.last.read_at < ttl(sender));
         let due = self.0.iter_mut().filter(|(_, sender)| {
@@ -172,7 +172,7 @@ impl HeartbeatTracker {
             let is_new = sender.last_renewed.replace(now).is_none();
             sender.stats.for_ms = u64::try_from((now - sender.since).as_millis()).unwrap_or(u64::MAX);
             sender.is_urgent = false;
-            MemberKeyRenewal { id: id.clone(), stats: sender.stats.clone(), is_new, arrival: sender.last }
+            DueKeyRenewal { id: id.clone(), stats: sender.stats.clone(), is_new, arrival: sender.last }
         };
         due.map(tell).collect()
     }
@@ -228,7 +228,7 @@ mod tests {
         for (seq, ms) in [(1, 0), (2, 1_000), (4, 2_000), (3, 2_100), (7, 3_000)] {
             assert!(beats.record_heartbeat(beat(seq), fresh(at(ms))));
         }
-        let MemberKeyRenewal { stats: heard, is_new, .. } = beats.take_due_renewals(at(3_000)).remove(0);
+        let DueKeyRenewal { stats: heard, is_new, .. } = beats.take_due_renewals(at(3_000)).remove(0);
         assert_eq!((heard.received, heard.lost, heard.for_ms, is_new), (5, 2, 3_000, true));
         assert!(heard.jitter_ms > 0.0);
         // The sender has restarted. Its next renewal is still due only after the renewal interval.
@@ -237,7 +237,7 @@ mod tests {
                 && beats.record_heartbeat(beat(1), fresh(at(3_200)))
         );
         assert_eq!(beats.take_due_renewals(at(3_900)).len(), 0);
-        let MemberKeyRenewal { stats: heard, is_new, .. } = beats.take_due_renewals(at(4_000)).remove(0);
+        let DueKeyRenewal { stats: heard, is_new, .. } = beats.take_due_renewals(at(4_000)).remove(0);
         assert_eq!((heard.lost, is_new), (2 + 992, false));
         assert_eq!(beats.take_due_renewals(at(5_500)).len(), 0);
         assert_eq!((beats.take_due_renewals(at(6_200)).len(), beats.0.len()), (0, 0));

@@ -38,8 +38,8 @@ use tokio::time::sleep;
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    GossipEvent as Event, GossipHandle as Gossip, GossipPeerState as Standing, HeartbeatStats as Heard,
-    MemberRecord as Noted,
+    GossipEvent as Event, GossipHandle as Gossip, GossipPeerState as Standing,
+    HeartbeatMemberRecord as Noted, HeartbeatStats as Heard,
 };
 
 /// Makes the service for the binary's catalog.
@@ -67,7 +67,7 @@ const ADVERTISE_TTL: Duration = Duration::from_secs(10);
 /// A member that sends heartbeats.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Member")]
-pub struct MemberRecord {
+pub struct HeartbeatMemberRecord {
     /// The node that last received its heartbeat.
     pub node: u64,
     /// That node's statistics.
@@ -77,7 +77,7 @@ pub struct MemberRecord {
 
 /// State shared by the service's tasks and routes on one node.
 #[derive(Debug)]
-pub(crate) struct MembershipState {
+pub(crate) struct MembershipServiceState {
     heartbeats: Mutex<HeartbeatTracker>,
     arrivals: Mutex<ArrivalTimeEstimator>,
     /// Set once the node has joined the gossip, and replaced when its task restarts.
@@ -99,7 +99,7 @@ impl Service for Membership {
 
     fn parts(&self, host: &Host) -> Parts {
         let backlog = Mutex::new(ArrivalTimeEstimator::new(host.pause_count()));
-        let ear = Arc::new(MembershipState {
+        let ear = Arc::new(MembershipServiceState {
             heartbeats: Mutex::default(),
             arrivals: backlog,
             gossip: Mutex::default(),
@@ -112,18 +112,22 @@ impl Service for Membership {
                 handle_datagram(heard.clone(), host, datagram)
             }))
             // Each write checks the age of its heartbeat. A restart would drop renewals that live senders depend on.
-            .task(Task::on_every_node("heartbeats", note).surviving_pauses())
+            .task(Task::on_every_node("heartbeats", note).survive_pauses())
             // The gossip handles pauses itself, as it must in programs without a host.
             .task(
                 Task::on_every_node("gossip", move |host| run_node_gossip(talked.clone(), host))
-                    .surviving_pauses(),
+                    .survive_pauses(),
             )
             .page(Page::new("Members", move |host, _| page::render_members_page(host, ear.clone())))
     }
 }
 
 /// Dispatches a datagram: heartbeats start with `{`, which gossip never does.
-async fn handle_datagram(ear: Arc<MembershipState>, host: Host, datagram: Datagram) -> Result<(), Failure> {
+async fn handle_datagram(
+    ear: Arc<MembershipServiceState>,
+    host: Host,
+    datagram: Datagram,
+) -> Result<(), Failure> {
     if datagram.bytes.trim_ascii_start().first() != Some(&b'{') {
         if let Some(gossip) = &*ear.gossip.lock() {
             gossip.hear(datagram.bytes);
@@ -139,7 +143,7 @@ async fn handle_datagram(ear: Arc<MembershipState>, host: Host, datagram: Datagr
 }
 
 /// Runs this node's gossip participant, and discovers the other nodes through the cluster's keys.
-async fn run_node_gossip(ear: Arc<MembershipState>, host: Host) -> Result<(), Failure> {
+async fn run_node_gossip(ear: Arc<MembershipServiceState>, host: Host) -> Result<(), Failure> {
     let address = advertised_address(&host).await?;
     let name = host.node().to_string();
     // Any number would do, but peers of earlier releases expect one above the Unix time of this node's last start.
@@ -191,7 +195,7 @@ async fn advertise_and_join_peers(
 
 /// The address at which peers reach this node's listener.
 async fn advertised_address(host: &Host) -> Result<SocketAddr, Failure> {
-    let listen = host.door_address("udp").ok_or("the door is closed")?;
+    let listen = host.door_address("udp").ok_or("the listener is closed")?;
     let mut address =
         lookup_host(listen).await?.next().ok_or("cannot resolve the members listener's address")?;
     if address.ip().is_unspecified() {
@@ -203,7 +207,7 @@ async fn advertised_address(host: &Host) -> Result<SocketAddr, Failure> {
 }
 
 /// Lists the members whose heartbeats arrive.
-pub(crate) async fn list_members(client: &Client) -> Result<Vec<(String, MemberRecord)>, Error> {
+pub(crate) async fn list_members(client: &Client) -> Result<Vec<(String, HeartbeatMemberRecord)>, Error> {
     let records = client.scan(Range::prefix(MEMBERS_PREFIX)).collect(usize::MAX).await?;
     let noted = records.iter().filter_map(|record| {
         let id = String::from_utf8_lossy(&record.key[MEMBERS_PREFIX.len()..]).into_owned();

@@ -2,15 +2,18 @@
 
 use crate::routes::gossip_members;
 use crate::swim::GossipPeerState;
-use crate::{MembershipState, list_members};
+use crate::{MembershipServiceState, list_members};
 use maud::html;
-use service_host::html::table;
+use service_host::html::render_table;
 use service_host::{Failure, Host, Markup};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) async fn render_members_page(host: Host, ear: Arc<MembershipState>) -> Result<Markup, Failure> {
+pub(crate) async fn render_members_page(
+    host: Host,
+    ear: Arc<MembershipServiceState>,
+) -> Result<Markup, Failure> {
     let beats: BTreeMap<_, _> = list_members(&host.space()).await?.into_iter().collect();
     let gossip = gossip_members(&ear);
     let names: BTreeSet<&String> = beats.keys().chain(gossip.keys()).collect();
@@ -24,7 +27,7 @@ pub(crate) async fn render_members_page(host: Host, ear: Arc<MembershipState>) -
         @if names.is_empty() {
             p.soft { "No heartbeats have arrived." code { r#"echo '{"id":"me"}' > /dev/udp/127.0.0.1/7400"# } " is enough." }
         } @else {
-            (table("Who is alive", &["name", "alive for", "received", "lost", "jitter", "by gossip"], html! {
+            (render_table("Who is alive", &["name", "alive for", "received", "lost", "jitter", "by gossip"], html! {
                 @for name in names {
                     tr {
                         td { (name) }

@@ -4,8 +4,8 @@
 //! Only a heartbeat that is certainly within its TTL may create one, so that a removed sender does not come back.
 
 use crate::arrival::DatagramArrivalTime;
-use crate::heartbeats::MemberKeyRenewal;
-use crate::{MEMBERS_PREFIX, MemberRecord, MembershipState};
+use crate::heartbeats::DueKeyRenewal;
+use crate::{HeartbeatMemberRecord, MEMBERS_PREFIX, MembershipServiceState};
 use client::{Client, Error, WritePrecondition};
 use futures_util::{StreamExt, stream};
 use service_host::{Failure, Host};
@@ -26,7 +26,7 @@ const WRITE_GRACE: Duration = Duration::from_millis(500);
 const CREATIONS_MAX: usize = 4_096;
 
 /// The value and TTL to write to a sender's key.
-struct MemberKeyWrite {
+struct MemberKeyCreation {
     id: String,
     value: Vec<u8>,
     ttl: Duration,
@@ -34,7 +34,7 @@ struct MemberKeyWrite {
 }
 
 /// Publishes received heartbeats by creating and extending their senders' keys.
-pub(crate) async fn publish_heartbeats(ear: &MembershipState, host: &Host) -> Result<(), Failure> {
+pub(crate) async fn publish_heartbeats(ear: &MembershipServiceState, host: &Host) -> Result<(), Failure> {
     // Slow writes must not look like a pause.
     let tick = async {
         loop {
@@ -46,7 +46,7 @@ pub(crate) async fn publish_heartbeats(ear: &MembershipState, host: &Host) -> Re
     let (creations, mut queued) = mpsc::channel(CREATIONS_MAX);
     let create_all = stream::poll_fn(|context| queued.poll_recv(context)).for_each_concurrent(
         CONCURRENT_WRITES_MAX,
-        async |write: MemberKeyWrite| {
+        async |write: MemberKeyCreation| {
             if let Err(error) = create_member_key(ear, host, &write).await {
                 schedule_retry(ear, &write.id, &error);
             }
@@ -61,13 +61,13 @@ pub(crate) async fn publish_heartbeats(ear: &MembershipState, host: &Host) -> Re
 }
 
 async fn write_renewals(
-    ear: &MembershipState,
+    ear: &MembershipServiceState,
     host: &Host,
-    creations: &mpsc::Sender<MemberKeyWrite>,
+    creations: &mpsc::Sender<MemberKeyCreation>,
 ) -> Result<(), Failure> {
     loop {
         let renewals = ear.heartbeats.lock().take_due_renewals(Instant::now());
-        let renew = async |renewal: MemberKeyRenewal| match renew_member(ear, host, &renewal).await {
+        let renew = async |renewal: DueKeyRenewal| match renew_member(ear, host, &renewal).await {
             Ok(None) => {}
             Ok(Some(write)) => {
                 if creations.try_send(write).is_err() {
@@ -81,37 +81,42 @@ async fn write_renewals(
     }
 }
 
-fn schedule_retry(ear: &MembershipState, id: &str, error: &Error) {
+fn schedule_retry(ear: &MembershipServiceState, id: &str, error: &Error) {
     tracing::warn!(id, %error, "cannot renew a member's key; retrying");
     ear.heartbeats.lock().retry_renewal(id);
 }
 
 /// Extends a sender's key; returns the write if the key does not exist.
 async fn renew_member(
-    ear: &MembershipState,
+    ear: &MembershipServiceState,
     host: &Host,
-    renewal: &MemberKeyRenewal,
-) -> Result<Option<MemberKeyWrite>, Error> {
-    let MemberKeyRenewal { id, stats: heard, is_new, arrival } = renewal;
-    let (client, mut noted) = (host.space(), MemberRecord { node: host.node().0, heard: heard.clone() });
+    renewal: &DueKeyRenewal,
+) -> Result<Option<MemberKeyCreation>, Error> {
+    let DueKeyRenewal { id, stats: heard, is_new, arrival } = renewal;
+    let (client, mut noted) =
+        (host.space(), HeartbeatMemberRecord { node: host.node().0, heard: heard.clone() });
     if *is_new
         && let Some(before) = client.get(format!("{MEMBERS_PREFIX}{id}")).await?
-        && let Ok(before) = serde_json::from_slice::<MemberRecord>(&before.bytes)
+        && let Ok(before) = serde_json::from_slice::<HeartbeatMemberRecord>(&before.bytes)
     {
         // Another node received its heartbeats until now, or this node did before a restart.
         ear.heartbeats.lock().resume_stats(id, &before.heard);
         noted.heard.for_ms += before.heard.for_ms;
     }
     let value = serde_json::to_vec(&noted).expect("strings and numbers are always JSON");
-    let write =
-        MemberKeyWrite { id: id.clone(), value, ttl: Duration::from_millis(heard.ttl_ms), arrival: *arrival };
+    let write = MemberKeyCreation {
+        id: id.clone(),
+        value,
+        ttl: Duration::from_millis(heard.ttl_ms),
+        arrival: *arrival,
+    };
     Ok((!extend_member_key(&client, &write).await?).then_some(write))
 }
 
 /// False if the key does not exist.
 async fn extend_member_key(
     client: &Client,
-    MemberKeyWrite { id, value, ttl, .. }: &MemberKeyWrite,
+    MemberKeyCreation { id, value, ttl, .. }: &MemberKeyCreation,
 ) -> Result<bool, Error> {
     let key = format!("{MEMBERS_PREFIX}{id}");
     let extension =
@@ -120,7 +125,11 @@ async fn extend_member_key(
 }
 
 /// Creates a sender's key for the time that its heartbeat has left.
-async fn create_member_key(ear: &MembershipState, host: &Host, write: &MemberKeyWrite) -> Result<(), Error> {
+async fn create_member_key(
+    ear: &MembershipServiceState,
+    host: &Host,
+    write: &MemberKeyCreation,
+) -> Result<(), Error> {
     let (client, key) = (host.space(), format!("{MEMBERS_PREFIX}{}", write.id));
     let time_left = || ear.arrivals.lock().time_left(write.arrival, write.ttl, || host.pause_count());
     while let Some(left) = time_left() {

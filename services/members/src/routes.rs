@@ -3,7 +3,7 @@
 use crate::events::MemberEventBroadcaster;
 use crate::gossip::GossipHandle;
 use crate::swim::Members;
-use crate::{MemberRecord, MembershipState, list_members};
+use crate::{HeartbeatMemberRecord, MembershipServiceState, list_members};
 use axum::Json;
 use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-pub(crate) fn routes(ear: &Arc<MembershipState>) -> Routes {
+pub(crate) fn routes(ear: &Arc<MembershipServiceState>) -> Routes {
     Routes::new()
         .route("GET /", Read, get_members, "list", "List the members whose heartbeats arrive")
         .route("GET /events", Read, stream_member_events, "watch", "Stream the members that join and leave")
@@ -31,24 +31,26 @@ pub(crate) fn routes(ear: &Arc<MembershipState>) -> Routes {
         .extension(ear)
 }
 
-async fn list_gossip_peers(ear: Extension<Arc<MembershipState>>) -> Result<Json<Members>, Problem> {
+async fn list_gossip_peers(ear: Extension<Arc<MembershipServiceState>>) -> Result<Json<Members>, Problem> {
     Ok(Json(require_gossip(&ear)?.members().borrow().clone()))
 }
 
 async fn broadcast_event(
-    ear: Extension<Arc<MembershipState>>,
+    ear: Extension<Arc<MembershipServiceState>>,
     Path(name): Path<String>,
     text: String,
 ) -> Result<(), Problem> {
     require_gossip(&ear)?.tell(&name, &text).await.map_err(Problem::bad_request)
 }
 
-fn require_gossip(ear: &MembershipState) -> Result<GossipHandle, Problem> {
+fn require_gossip(ear: &MembershipServiceState) -> Result<GossipHandle, Problem> {
     let closed = "this node takes no part in the gossip: set services.members.enabled";
     ear.gossip.lock().clone().ok_or_else(|| Problem::new(StatusCode::SERVICE_UNAVAILABLE, closed))
 }
 
-async fn get_members(State(host): State<Host>) -> Result<Json<BTreeMap<String, MemberRecord>>, Problem> {
+async fn get_members(
+    State(host): State<Host>,
+) -> Result<Json<BTreeMap<String, HeartbeatMemberRecord>>, Problem> {
     Ok(Json(list_members(&host.space()).await?.into_iter().collect()))
 }
 
@@ -62,6 +64,6 @@ async fn stream_member_events(
 }
 
 /// This node's gossip view of its peers, by name.
-pub(crate) fn gossip_members(ear: &MembershipState) -> Members {
+pub(crate) fn gossip_members(ear: &MembershipServiceState) -> Members {
     ear.gossip.lock().as_ref().map(|gossip| gossip.members().borrow().clone()).unwrap_or_default()
 }

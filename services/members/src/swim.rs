@@ -46,20 +46,20 @@ const DOWN_NOTICE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A participant's identity.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct GossipPeer {
+pub(crate) struct GossipPeerIdentity {
     pub(crate) address: SocketAddr,
     pub(crate) name: String,
     /// Increases with each restart.
     pub(crate) incarnation: u64,
 }
 
-impl fmt::Debug for GossipPeer {
+impl fmt::Debug for GossipPeerIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} at {}", self.name, self.address)
     }
 }
 
-impl Identity for GossipPeer {
+impl Identity for GossipPeerIdentity {
     type Addr = SocketAddr;
 
     fn renew(&self) -> Option<Self> {
@@ -115,19 +115,19 @@ impl Invalidates for GossipEventId {
 }
 
 /// Delivers received events and deduplicates them.
-struct EventBroadcaster {
+struct GossipEventHandler {
     known: VecDeque<GossipEventId>,
     events: broadcast::Sender<GossipEvent>,
 }
 
-impl BroadcastHandler<GossipPeer> for EventBroadcaster {
+impl BroadcastHandler<GossipPeerIdentity> for GossipEventHandler {
     type Key = GossipEventId;
     type Error = serde_json::Error;
 
     fn receive_item(
         &mut self,
         data: &[u8],
-        _from: Option<&GossipPeer>,
+        _from: Option<&GossipPeerIdentity>,
     ) -> Result<Option<GossipEventId>, serde_json::Error> {
         let event: GossipEvent = serde_json::from_slice(data)?;
         let told = GossipEventId(event.from.clone(), event.number);
@@ -144,10 +144,10 @@ impl BroadcastHandler<GossipPeer> for EventBroadcaster {
 
 /// The SWIM state machine of one gossip participant.
 pub(crate) struct SwimStateMachine {
-    foca: Foca<GossipPeer, PostcardCodec, StdRng, EventBroadcaster>,
-    runtime: AccumulatingRuntime<GossipPeer>,
+    foca: Foca<GossipPeerIdentity, PostcardCodec, StdRng, GossipEventHandler>,
+    runtime: AccumulatingRuntime<GossipPeerIdentity>,
     /// Timers, ordered by due time and a serial number.
-    timers: BTreeMap<(Instant, u64), Timer<GossipPeer>>,
+    timers: BTreeMap<(Instant, u64), Timer<GossipPeerIdentity>>,
     timer_number: u64,
     event_number: u64,
     /// The time of the last input.
@@ -157,7 +157,7 @@ pub(crate) struct SwimStateMachine {
 
 impl SwimStateMachine {
     pub(crate) fn new(
-        own: GossipPeer,
+        own: GossipPeerIdentity,
         mut random: StdRng,
         events: broadcast::Sender<GossipEvent>,
         now: Instant,
@@ -166,7 +166,7 @@ impl SwimStateMachine {
         config.notify_down_members = true;
         // Peers remember the event numbers of an earlier run. 52 bits are exact in any JSON reader.
         let event_number = random.next_u64() >> 12;
-        let herald = EventBroadcaster { known: VecDeque::new(), events };
+        let herald = GossipEventHandler { known: VecDeque::new(), events };
         Self {
             foca: Foca::with_custom_broadcast(own, config, random, PostcardCodec, herald),
             runtime: AccumulatingRuntime::new(),
@@ -195,7 +195,7 @@ impl SwimStateMachine {
 
     pub(crate) fn receive(&mut self, datagram: &[u8], now: Instant) {
         self.advance_clock(now);
-        if let Ok(header) = Codec::<GossipPeer>::decode_header(&mut PostcardCodec, datagram) {
+        if let Ok(header) = Codec::<GossipPeerIdentity>::decode_header(&mut PostcardCodec, datagram) {
             self.resolve_identities(&header);
             if header.message == Message::TurnUndead && !self.accept_down_notice(&header) {
                 return;
@@ -208,7 +208,7 @@ impl SwimStateMachine {
     /// Announces this participant to the one at `address`.
     pub(crate) fn announce_to(&mut self, address: SocketAddr, now: Instant) {
         self.advance_clock(now);
-        self.announce(GossipPeer { address, name: String::new(), incarnation: 0 });
+        self.announce(GossipPeerIdentity { address, name: String::new(), incarnation: 0 });
     }
 
     pub(crate) fn broadcast(&mut self, name: String, text: String, now: Instant) {
@@ -267,7 +267,7 @@ impl SwimStateMachine {
     }
 
     /// Handles a datagram whose sender or receiver has restarted with a lower incarnation than the other side remembers.
-    fn resolve_identities(&mut self, Header { src, dst, .. }: &Header<GossipPeer>) {
+    fn resolve_identities(&mut self, Header { src, dst, .. }: &Header<GossipPeerIdentity>) {
         let own = self.foca.identity();
         if dst.address == own.address && dst.win_addr_conflict(own) {
             self.renew_identity(dst.incarnation);
@@ -282,7 +282,7 @@ impl SwimStateMachine {
         }
     }
 
-    fn accept_down_notice(&mut self, header: &Header<GossipPeer>) -> bool {
+    fn accept_down_notice(&mut self, header: &Header<GossipPeerIdentity>) -> bool {
         let is_due = self.last_down_notice.is_none_or(|last| self.now - last >= DOWN_NOTICE_INTERVAL);
         let is_accepted = is_due && header.dst == *self.foca.identity();
         if is_accepted {
@@ -293,7 +293,7 @@ impl SwimStateMachine {
 
     /// Continues with an incarnation above `incarnation`. This cancels the probe and the suspicions in flight.
     fn renew_identity(&mut self, incarnation: u64) {
-        let Some(renewed) = GossipPeer { incarnation, ..self.foca.identity().clone() }.renew() else {
+        let Some(renewed) = GossipPeerIdentity { incarnation, ..self.foca.identity().clone() }.renew() else {
             return;
         };
         let changed = self.foca.change_identity(renewed, &mut self.runtime);
@@ -302,11 +302,12 @@ impl SwimStateMachine {
         let resumed = self.foca.apply_many(std::iter::empty(), false, &mut self.runtime);
         self.process_foca_output(resumed);
         // Others may have new identities too, and accept only an announcement under their old ones.
-        let others: Vec<GossipPeer> = self.foca.iter_members().map(|member| member.id().clone()).collect();
+        let others: Vec<GossipPeerIdentity> =
+            self.foca.iter_members().map(|member| member.id().clone()).collect();
         others.into_iter().for_each(|other| self.announce(other));
     }
 
-    fn announce(&mut self, to: GossipPeer) {
+    fn announce(&mut self, to: GossipPeerIdentity) {
         let announced = self.foca.announce(to, &mut self.runtime);
         self.process_foca_output(announced);
     }

@@ -24,7 +24,7 @@ fn address(index: usize) -> SocketAddr {
 }
 
 fn participant(index: usize, incarnation: u64, seed: u64, now: Instant) -> Participant {
-    let own = GossipPeer { address: address(index), name: NAMES[index].to_owned(), incarnation };
+    let own = GossipPeerIdentity { address: address(index), name: NAMES[index].to_owned(), incarnation };
     let mut swim = SwimStateMachine::new(own, StdRng::seed_from_u64(seed), broadcast::Sender::new(1), now);
     if index > 0 {
         swim.announce_to(address(0), now);
@@ -153,7 +153,8 @@ fn a_higher_former_incarnation_locks_no_member_out() {
 fn a_namesake_that_leaves_hides_no_member() {
     for seed in 0..4 {
         let mut network = Network::converged(1, seed);
-        let own = GossipPeer { address: address(NAMES.len()), name: NAMES[1].to_owned(), incarnation: 2 };
+        let own =
+            GossipPeerIdentity { address: address(NAMES.len()), name: NAMES[1].to_owned(), incarnation: 2 };
         let mut swim =
             SwimStateMachine::new(own, StdRng::seed_from_u64(seed), broadcast::Sender::new(1), network.now);
         swim.announce_to(address(0), network.now);
