@@ -3,11 +3,11 @@
 mod messages;
 
 use crate::overview::{TopicSummary, TopicsOverview};
-use crate::setting::{TopicSetting, validate_topic_name};
+use crate::setting::{TopicRetentionSetting, validate_topic_name};
 use axum::http::Method;
 use client::Client;
 use jiff::SignedDuration;
-use service_cli::{CliCommand, Group};
+use service_cli::{CliCommand, CommandHelpGroup};
 use service_host::html::url_encode;
 use service_host::{Command, Failure, send_change};
 
@@ -16,8 +16,8 @@ const ABOUT: &str =
 
 pub(crate) fn cli_commands() -> Vec<CliCommand> {
     vec![
-        CliCommand::new("pub", Group::Services, "Publish messages on a topic", messages::publish),
-        CliCommand::new("sub", Group::Services, "Print a topic's messages", messages::subscribe),
+        CliCommand::new("pub", CommandHelpGroup::Services, "Publish messages on a topic", messages::publish),
+        CliCommand::new("sub", CommandHelpGroup::Services, "Print a topic's messages", messages::subscribe),
         pubsub_command().into_cli("pubsub"),
     ]
 }
@@ -76,7 +76,7 @@ fn format_summary(TopicSummary { topic, messages, bytes }: &TopicSummary) -> Str
     format!("{topic}  {messages} messages{bytes}\n")
 }
 
-fn format_setting(name: &str, setting: &TopicSetting) -> String {
+fn format_setting(name: &str, setting: &TopicRetentionSetting) -> String {
     let fields = [
         ("count_max", setting.count_max),
         ("bytes_max", setting.bytes_max),

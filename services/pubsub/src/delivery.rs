@@ -1,6 +1,6 @@
 //! The events that a subscription sends to its connection.
 
-use crate::log::TopicEntry;
+use crate::log::TopicLogEntry;
 use bytes::Bytes;
 
 /// An event for a subscriber.
@@ -25,7 +25,10 @@ pub(crate) enum SubscriptionEvent {
 }
 
 impl SubscriptionEvent {
-    pub(crate) fn from_entry(topic: &str, TopicEntry { number, payload, reply, .. }: TopicEntry) -> Self {
+    pub(crate) fn from_entry(
+        topic: &str,
+        TopicLogEntry { number, payload, reply, .. }: TopicLogEntry,
+    ) -> Self {
         Self::Message { topic: Bytes::copy_from_slice(topic.as_bytes()), payload, reply, number }
     }
 }

@@ -7,10 +7,10 @@
 
 use crate::delivery::SubscriptionEvent;
 use crate::log::{
-    TopicEntry, execute, execute_array, find_info_field, format_stream_id, log_key, parse_count,
-    parse_entries, read_extent, xrange_after_command,
+    TopicLogEntry, execute_array, execute_atomically, find_info_field, format_stream_id, log_key,
+    parse_count, parse_entries, read_extent, xrange_after_command,
 };
-use crate::outbox::Outbox;
+use crate::outbox::SubscriberOutbox;
 use crate::request::SubscribeRequest;
 use crate::topics::TopicBroker;
 use crate::window::{FetchPlan, PREFETCH_DEFAULT, PendingMessage, PrefetchWindow};
@@ -54,14 +54,14 @@ pub(crate) struct ConsumerGroupMember<'a> {
 /// The result of a fetch.
 #[derive(Debug, Default)]
 struct FetchResult {
-    messages: Vec<TopicEntry>,
+    messages: Vec<TopicLogEntry>,
     /// How many messages retention removed before the group had acknowledged them.
     lost: u64,
     member_records: u64,
 }
 
 /// When a member fetches again after a round.
-enum NextFetch {
+enum NextFetchTrigger {
     Now,
     /// When the log changes, or after this time.
     OnChange(Option<Duration>),
@@ -90,15 +90,15 @@ impl<'a> ConsumerGroupMember<'a> {
     }
 
     /// Delivers messages; returns true when the topic has become live, false when the connection has ended.
-    pub(crate) async fn run(&mut self, outbox: &Outbox) -> Result<bool, Problem> {
+    pub(crate) async fn run(&mut self, outbox: &SubscriberOutbox) -> Result<bool, Problem> {
         let mut changes = self.topics.data.changes(log_key(self.topic).as_bytes());
-        let mut settings = self.topics.settings.changes();
+        let mut settings = self.topics.settings.watch_changes();
         while let Some(setting) = self.topics.settings.get(self.topic).await? {
             self.window.set_ack_timeout(setting.ack_timeout_ms());
             let timeout = match self.run_fetch_round(outbox).await? {
-                NextFetch::Now => continue,
-                NextFetch::OnChange(timeout) => timeout,
-                NextFetch::Never => return Ok(false),
+                NextFetchTrigger::Now => continue,
+                NextFetchTrigger::OnChange(timeout) => timeout,
+                NextFetchTrigger::Never => return Ok(false),
             };
             tokio::select! {
                 () = changes.next() => {}
@@ -109,25 +109,25 @@ impl<'a> ConsumerGroupMember<'a> {
         Ok(true)
     }
 
-    async fn run_fetch_round(&mut self, outbox: &Outbox) -> Result<NextFetch, Problem> {
+    async fn run_fetch_round(&mut self, outbox: &SubscriberOutbox) -> Result<NextFetchTrigger, Problem> {
         let _permit = outbox.acquire_page_permit().await;
         let host = &self.topics.host;
         let pause_count = host.pause_count();
         let (plan, removed) = self.plan_fetch().await?;
         if plan.claims.is_empty() && plan.renewals.is_empty() && plan.new_max == 0 && removed <= self.cursor {
-            return Ok(NextFetch::OnChange(plan.next_timeout_ms.map(Duration::from_millis)));
+            return Ok(NextFetchTrigger::OnChange(plan.next_timeout_ms.map(Duration::from_millis)));
         }
         if host.pause_count() != pause_count {
-            return Ok(NextFetch::Now);
+            return Ok(NextFetchTrigger::Now);
         }
         let FetchResult { messages, lost, member_records } = self.fetch(&plan, removed).await?;
         if lost > 0
             && !outbox.send(SubscriptionEvent::Lost { name: self.topic.to_owned(), count: lost }).await
         {
-            return Ok(NextFetch::Never);
+            return Ok(NextFetchTrigger::Never);
         }
         for entry in messages {
-            let Ok(slot) = outbox.sender.reserve().await else { return Ok(NextFetch::Never) };
+            let Ok(slot) = outbox.sender.reserve().await else { return Ok(NextFetchTrigger::Never) };
             if host.pause_count() != pause_count {
                 // Other members may have claimed the rest during the pause.
                 self.window.resume();
@@ -147,7 +147,7 @@ impl<'a> ConsumerGroupMember<'a> {
             ]);
             execute_array(&self.topics.data, [prune]).await?;
         }
-        Ok(NextFetch::Now)
+        Ok(NextFetchTrigger::Now)
     }
 
     /// Plans without writing, because a write would wake all members. Also returns the number up to which retention has trimmed.
@@ -186,7 +186,7 @@ impl<'a> ConsumerGroupMember<'a> {
         commands.extend(claims.chain(renewals).chain(skip));
         commands.push(self.xpending_command());
         commands.extend((plan.new_max > 0).then(|| self.xreadgroup_command(plan.new_max)));
-        let mut replies = execute(&self.topics.data, commands).await?.into_iter();
+        let mut replies = execute_atomically(&self.topics.data, commands).await?.into_iter();
         let mut next = || replies.next().unwrap_or(Reply::Nothing);
 
         let (cursor, member_records) = self.parse_group(&next())?;

@@ -6,7 +6,7 @@ use service_redis::{RedisCollections, Reply, build_command, reply_to_problem};
 
 /// An entry of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct TopicEntry {
+pub(crate) struct TopicLogEntry {
     pub(crate) number: u64,
     pub(crate) payload: Bytes,
     pub(crate) reply: Bytes,
@@ -18,7 +18,7 @@ pub(crate) struct TopicEntry {
 
 /// Which messages a log holds at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LogExtent {
+pub(crate) struct TopicLogBounds {
     /// Retention has removed the messages up to this number; `removed <= last`.
     pub(crate) removed: u64,
     /// The number of the last message ever published.
@@ -57,7 +57,7 @@ pub(crate) fn xrange_after_command(topic: &str, number: u64, count: usize) -> Ve
 }
 
 /// Parses the entries in a command's reply.
-pub(crate) fn parse_entries(reply: Reply) -> Result<Vec<TopicEntry>, Problem> {
+pub(crate) fn parse_entries(reply: Reply) -> Result<Vec<TopicLogEntry>, Problem> {
     let rows = match reply {
         Reply::Array(rows) => rows,
         Reply::NoArray | Reply::Nothing => Vec::new(),
@@ -66,7 +66,7 @@ pub(crate) fn parse_entries(reply: Reply) -> Result<Vec<TopicEntry>, Problem> {
     let entry = |row: Reply| {
         let Reply::Array(parts) = row else { return None };
         let [Reply::Bulk(id), Reply::Array(fields)] = parts.as_slice() else { return None };
-        let mut entry = TopicEntry { number: parse_message_number(id)?, ..TopicEntry::default() };
+        let mut entry = TopicLogEntry { number: parse_message_number(id)?, ..TopicLogEntry::default() };
         for pair in fields.chunks(2) {
             let [Reply::Bulk(name), Reply::Bulk(value)] = pair else { continue };
             match &name[..] {
@@ -98,7 +98,7 @@ pub(crate) fn find_info_field<'r>(info: &'r Reply, name: &str) -> Option<&'r Rep
 }
 
 /// Executes commands atomically, and fails if one of them does.
-pub(crate) async fn execute(
+pub(crate) async fn execute_atomically(
     data: &RedisCollections,
     commands: Vec<Vec<Bytes>>,
 ) -> Result<Vec<Reply>, Problem> {
@@ -109,19 +109,19 @@ pub(crate) async fn execute(
     }
 }
 
-/// Like [`execute`], for a fixed number of commands.
+/// Like [`execute_atomically`], for a fixed number of commands.
 pub(crate) async fn execute_array<const N: usize>(
     data: &RedisCollections,
     commands: [Vec<Bytes>; N],
 ) -> Result<[Reply; N], Problem> {
-    Ok(execute(data, commands.into()).await?.try_into().expect("each command has one reply"))
+    Ok(execute_atomically(data, commands.into()).await?.try_into().expect("each command has one reply"))
 }
 
 /// Reads the extent of a topic's log, which need not exist.
-pub(crate) async fn read_extent(data: &RedisCollections, topic: &str) -> Result<LogExtent, Problem> {
+pub(crate) async fn read_extent(data: &RedisCollections, topic: &str) -> Result<TopicLogBounds, Problem> {
     let log = log_key(topic);
     match data.call([b"exists", log.as_bytes()]).await {
-        Reply::Integer(0) => return Ok(LogExtent::default()),
+        Reply::Integer(0) => return Ok(TopicLogBounds::default()),
         Reply::Integer(_) => {}
         other => return Err(reply_to_problem(&other)),
     }
@@ -129,7 +129,7 @@ pub(crate) async fn read_extent(data: &RedisCollections, topic: &str) -> Result<
     let count =
         |name| find_info_field(&info, name).and_then(parse_count).ok_or_else(|| reply_to_problem(&info));
     let last = count("last-generated-id")?;
-    Ok(LogExtent { removed: last.saturating_sub(count("length")?), last })
+    Ok(TopicLogBounds { removed: last.saturating_sub(count("length")?), last })
 }
 
 fn parse_integer(text: &[u8]) -> Option<u64> {

@@ -2,7 +2,7 @@
 //! subscriptions it has.
 
 use crate::delivery::SubscriptionEvent;
-use service_bus::ByteBudget;
+use service_bus::SharedQueueByteBudget;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
@@ -17,16 +17,16 @@ const LIVE_BYTES_MAX: usize = 64 << 20;
 
 /// The sending side, which all subscriptions of a connection share.
 #[derive(Debug)]
-pub(crate) struct Outbox {
+pub(crate) struct SubscriberOutbox {
     pub(crate) sender: mpsc::Sender<SubscriptionEvent>,
-    pub(crate) live_budget: Arc<ByteBudget>,
+    pub(crate) live_budget: Arc<SharedQueueByteBudget>,
     pages: Semaphore,
 }
 
-impl Outbox {
+impl SubscriberOutbox {
     pub(crate) fn new() -> (Arc<Self>, mpsc::Receiver<SubscriptionEvent>) {
         let (sender, receiver) = mpsc::channel(QUEUED_MAX);
-        let live_budget = Arc::new(ByteBudget::new(LIVE_BYTES_MAX));
+        let live_budget = Arc::new(SharedQueueByteBudget::new(LIVE_BYTES_MAX));
         (Arc::new(Self { sender, live_budget, pages: Semaphore::new(PAGES_MAX) }), receiver)
     }
 

@@ -1,6 +1,6 @@
 //! The response to `GET /v1/pubsub`, which the console and the command line also read.
 
-use crate::setting::{TopicSetting, find_applicable_setting};
+use crate::setting::{TopicRetentionSetting, find_applicable_setting};
 use client::Client;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 #[schemars(rename = "Overview")]
 pub(crate) struct TopicsOverview {
     pub(crate) kept: Vec<TopicSummary>,
-    pub(crate) settings: BTreeMap<String, TopicSetting>,
+    pub(crate) settings: BTreeMap<String, TopicRetentionSetting>,
 }
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -29,7 +29,7 @@ impl TopicsOverview {
     }
 
     /// The setting that applies to a topic, with its name.
-    pub(crate) fn find_setting(&self, topic: &str) -> Option<(&String, &TopicSetting)> {
+    pub(crate) fn find_setting(&self, topic: &str) -> Option<(&String, &TopicRetentionSetting)> {
         find_applicable_setting(&self.settings, topic)
     }
 }

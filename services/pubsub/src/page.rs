@@ -3,7 +3,7 @@
 use crate::overview::{TopicSummary, TopicsOverview};
 use maud::html;
 use serde_json::json;
-use service_host::html::table;
+use service_host::html::render_table;
 use service_host::{Failure, Host, Markup, PageRequest};
 
 /// `/pubsub` in the console.
@@ -14,7 +14,7 @@ pub(crate) async fn render_topics_page(host: Host, _request: PageRequest) -> Res
             p.soft { "All topics are live. " code { "PUT /v1/pubsub/settings/{topic}" } " makes a topic persistent." }
         }
         @if !kept.is_empty() {
-            (table("Persistent topics", &["topic", "messages", "bytes"], html! {
+            (render_table("Persistent topics", &["topic", "messages", "bytes"], html! {
                 @for TopicSummary { topic, messages, bytes } in &kept {
                     tr { td { (topic) } td { (messages) } td { @if let Some(bytes) = bytes { (bytes) } } }
                 }

@@ -4,10 +4,10 @@
 //! from, so a node that resumes from a pause removes nothing on old information.
 
 use crate::log::{
-    TopicEntry, byte_count_key, execute_array, format_stream_id, log_key, message_size, parse_count,
+    TopicLogEntry, byte_count_key, execute_array, format_stream_id, log_key, message_size, parse_count,
     parse_entries, read_extent, xrange_after_command,
 };
-use crate::setting::TopicSetting;
+use crate::setting::TopicRetentionSetting;
 use crate::topics::TopicBroker;
 use client::ClusterTime;
 use service_host::{Failure, Problem};
@@ -38,18 +38,18 @@ return 1";
 
 /// The oldest entries of a log and its totals, read at one moment.
 #[derive(Debug, Default)]
-struct LogHead {
-    oldest: Vec<TopicEntry>,
+struct OldestEntriesSnapshot {
+    oldest: Vec<TopicLogEntry>,
     count: u64,
     bytes: u64,
-    checkpoint: Option<RetentionCheckpoint>,
+    checkpoint: Option<PublishTimeCheckpoint>,
     settings_epoch: u64,
 }
 
 /// States that all messages up to `number` existed at `cluster_ms`. It bounds the publication time of messages that have only a wall
 /// time: one stamped by a clock that was years ahead would otherwise hold back itself and all later ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct RetentionCheckpoint {
+struct PublishTimeCheckpoint {
     number: u64,
     cluster_ms: u64,
 }
@@ -80,28 +80,29 @@ impl TopicBroker {
     }
 
     /// Keeps removals that are in flight from taking effect. Call it after a setting has changed.
-    pub(crate) async fn cancel_removals(&self) -> Result<(), Problem> {
+    pub(crate) async fn fence_pending_trims(&self) -> Result<(), Problem> {
         execute_array(&self.data, [build_command(&[b"incr", EPOCH_KEY])]).await.map(drop)
     }
 
     /// Rules out most topics by reading at most their length.
-    async fn may_exceed_limits(&self, topic: &str, setting: &TopicSetting) -> Result<bool, Problem> {
-        if matches!(setting, TopicSetting { count_max: None, bytes_max: None, age_ms_max: None, .. }) {
+    async fn may_exceed_limits(&self, topic: &str, setting: &TopicRetentionSetting) -> Result<bool, Problem> {
+        if matches!(setting, TopicRetentionSetting { count_max: None, bytes_max: None, age_ms_max: None, .. })
+        {
             return Ok(false);
         }
         let length = self.data.call([b"xlen", log_key(topic).as_bytes()]).await;
         let length = parse_count(&length).ok_or_else(|| reply_to_problem(&length))?;
         Ok(match setting {
-            TopicSetting { count_max: Some(count_max), bytes_max: None, age_ms_max: None, .. } => {
-                length > *count_max
-            }
+            TopicRetentionSetting {
+                count_max: Some(count_max), bytes_max: None, age_ms_max: None, ..
+            } => length > *count_max,
             _ => length > 0,
         })
     }
 
     /// Returns how many messages it removed.
-    async fn trim_batch(&self, topic: &str, cached: &TopicSetting) -> Result<usize, Problem> {
-        let head = self.read_head(topic).await?;
+    async fn trim_batch(&self, topic: &str, cached: &TopicRetentionSetting) -> Result<usize, Problem> {
+        let head = self.read_oldest_entries(topic).await?;
         let now = match cached.age_ms_max {
             Some(_) => Some(self.host.time().await?),
             None => None,
@@ -136,7 +137,7 @@ impl TopicBroker {
         }
     }
 
-    async fn read_head(&self, topic: &str) -> Result<LogHead, Problem> {
+    async fn read_oldest_entries(&self, topic: &str) -> Result<OldestEntriesSnapshot, Problem> {
         let reads = [
             xrange_after_command(topic, 0, BATCH_MAX),
             build_command(&[b"xlen", log_key(topic).as_bytes()]),
@@ -145,11 +146,11 @@ impl TopicBroker {
             build_command(&[b"get", EPOCH_KEY]),
         ];
         let [oldest, count, bytes, checkpoint, epoch] = execute_array(&self.data, reads).await?;
-        Ok(LogHead {
+        Ok(OldestEntriesSnapshot {
             oldest: parse_entries(oldest)?,
             count: parse_count(&count).unwrap_or_default(),
             bytes: parse_count(&bytes).unwrap_or_default(),
-            checkpoint: RetentionCheckpoint::parse(&checkpoint),
+            checkpoint: PublishTimeCheckpoint::parse(&checkpoint),
             settings_epoch: parse_count(&epoch).unwrap_or_default(),
         })
     }
@@ -163,13 +164,13 @@ impl TopicBroker {
     }
 }
 
-impl LogHead {
+impl OldestEntriesSnapshot {
     /// The oldest entries that exceed `setting`. Without `now`, age does not count.
-    fn entries_to_trim(&self, setting: &TopicSetting, now: Option<ClusterTime>) -> &[TopicEntry] {
+    fn entries_to_trim(&self, setting: &TopicRetentionSetting, now: Option<ClusterTime>) -> &[TopicLogEntry] {
         let (mut count, mut bytes) = (self.count, self.bytes);
         let stays = self.oldest.iter().position(|entry| {
             let is_expired = |(age_ms, now): (u64, ClusterTime)| {
-                now.has_passed(self.published_ms(entry, now).saturating_add(age_ms))
+                now.has_passed(self.latest_publish_ms(entry, now).saturating_add(age_ms))
             };
             let is_over = setting.bytes_max.is_some_and(|most| bytes > most)
                 || setting.count_max.is_some_and(|most| count > most)
@@ -181,7 +182,7 @@ impl LogHead {
     }
 
     /// The latest cluster time at which an entry may have been published.
-    fn published_ms(&self, entry: &TopicEntry, now: ClusterTime) -> u64 {
+    fn latest_publish_ms(&self, entry: &TopicLogEntry, now: ClusterTime) -> u64 {
         entry.cluster_ms.unwrap_or_else(|| {
             // The offset of the wall time may have stepped since: the later reading never removes a message early.
             let estimate = entry.wall_ms.max(now.to_cluster_ms(entry.wall_ms));
@@ -193,16 +194,16 @@ impl LogHead {
     fn needs_checkpoint(&self, now: ClusterTime) -> bool {
         self.oldest.first().is_some_and(|entry| {
             let is_unbounded = entry.cluster_ms.is_none() && self.checkpoint_for(entry).is_none();
-            is_unbounded && self.published_ms(entry, now) > now.latest_ms()
+            is_unbounded && self.latest_publish_ms(entry, now) > now.latest_ms()
         })
     }
 
-    fn checkpoint_for(&self, entry: &TopicEntry) -> Option<RetentionCheckpoint> {
+    fn checkpoint_for(&self, entry: &TopicLogEntry) -> Option<PublishTimeCheckpoint> {
         self.checkpoint.filter(|checkpoint| entry.number <= checkpoint.number)
     }
 }
 
-impl RetentionCheckpoint {
+impl PublishTimeCheckpoint {
     fn parse(reply: &Reply) -> Option<Self> {
         let Reply::Bulk(text) = reply else { return None };
         let (number, cluster_ms) = std::str::from_utf8(text).ok()?.split_once(' ')?;
@@ -221,16 +222,16 @@ mod tests {
     const HOUR_MS: u64 = 3_600_000;
     const START_MS: u64 = 1_700_000_000_000;
 
-    fn one_hour() -> TopicSetting {
-        TopicSetting { age_ms_max: Some(HOUR_MS), ..TopicSetting::default() }
+    fn one_hour() -> TopicRetentionSetting {
+        TopicRetentionSetting { age_ms_max: Some(HOUR_MS), ..TopicRetentionSetting::default() }
     }
 
-    fn log_with(wall_ms: u64, cluster_ms: Option<u64>) -> LogHead {
-        let oldest = vec![TopicEntry { number: 1, wall_ms, cluster_ms, ..TopicEntry::default() }];
-        LogHead { oldest, count: 1, ..LogHead::default() }
+    fn log_with(wall_ms: u64, cluster_ms: Option<u64>) -> OldestEntriesSnapshot {
+        let oldest = vec![TopicLogEntry { number: 1, wall_ms, cluster_ms, ..TopicLogEntry::default() }];
+        OldestEntriesSnapshot { oldest, count: 1, ..OldestEntriesSnapshot::default() }
     }
 
-    fn is_removed(head: &LogHead, cluster_ms: u64, wall_offset_hours: i64) -> bool {
+    fn is_removed(head: &OldestEntriesSnapshot, cluster_ms: u64, wall_offset_hours: i64) -> bool {
         let now = ClusterTime::new(cluster_ms, cluster_ms + 10, wall_offset_hours * 3_600_000);
         !head.entries_to_trim(&one_hour(), Some(now)).is_empty()
     }
@@ -238,28 +239,36 @@ mod tests {
     /// Retention removes exactly the messages that exceed a limit.
     #[test]
     fn no_more_is_removed_than_has_to_be() {
-        let entry = |number| TopicEntry {
+        let entry = |number| TopicLogEntry {
             number,
             payload: vec![b'x'; 100].into(),
             cluster_ms: Some(10 * number),
-            ..TopicEntry::default()
+            ..TopicLogEntry::default()
         };
-        let head = LogHead {
+        let head = OldestEntriesSnapshot {
             oldest: (1..=100).map(entry).collect(),
             count: 100,
             bytes: 20_000,
-            ..LogHead::default()
+            ..OldestEntriesSnapshot::default()
         };
-        let goes =
-            |setting: TopicSetting| head.entries_to_trim(&setting, Some(ClusterTime::exactly(1_005))).len();
-        let (count, bytes) = (TopicSetting { count_max: Some(60), ..TopicSetting::default() }, Some(10_000));
-        assert_eq!(goes(TopicSetting::default()), 0);
+        let goes = |setting: TopicRetentionSetting| {
+            head.entries_to_trim(&setting, Some(ClusterTime::exactly(1_005))).len()
+        };
+        let (count, bytes) =
+            (TopicRetentionSetting { count_max: Some(60), ..TopicRetentionSetting::default() }, Some(10_000));
+        assert_eq!(goes(TopicRetentionSetting::default()), 0);
         assert_eq!(goes(count.clone()), 40);
-        assert_eq!(goes(TopicSetting { bytes_max: bytes, ..TopicSetting::default() }), 50);
-        assert_eq!(goes(TopicSetting { bytes_max: bytes, ..count.clone() }), 50);
-        assert_eq!(goes(TopicSetting { age_ms_max: Some(300), ..count }), 70);
-        assert_eq!(goes(TopicSetting { age_ms_max: Some(0), ..TopicSetting::default() }), 100);
-        assert_eq!(goes(TopicSetting { age_ms_max: Some(u64::MAX), ..TopicSetting::default() }), 0);
+        assert_eq!(goes(TopicRetentionSetting { bytes_max: bytes, ..TopicRetentionSetting::default() }), 50);
+        assert_eq!(goes(TopicRetentionSetting { bytes_max: bytes, ..count.clone() }), 50);
+        assert_eq!(goes(TopicRetentionSetting { age_ms_max: Some(300), ..count }), 70);
+        assert_eq!(
+            goes(TopicRetentionSetting { age_ms_max: Some(0), ..TopicRetentionSetting::default() }),
+            100
+        );
+        assert_eq!(
+            goes(TopicRetentionSetting { age_ms_max: Some(u64::MAX), ..TopicRetentionSetting::default() }),
+            0
+        );
     }
 
     /// A message expires by cluster time, whatever the wall time was at its publication and is now.
@@ -288,7 +297,7 @@ mod tests {
     fn a_checkpoint_bounds_stamps_from_the_future() {
         let mut head = log_with(2 * START_MS, None);
         assert!(head.needs_checkpoint(ClusterTime::exactly(START_MS)));
-        head.checkpoint = RetentionCheckpoint::parse(&Reply::Bulk(format!("1 {START_MS}").into()));
+        head.checkpoint = PublishTimeCheckpoint::parse(&Reply::Bulk(format!("1 {START_MS}").into()));
         assert!(!head.needs_checkpoint(ClusterTime::exactly(START_MS)));
         assert!(!is_removed(&head, START_MS + HOUR_MS - 1, 0));
         assert!(is_removed(&head, START_MS + HOUR_MS + 1, 0));

@@ -5,11 +5,11 @@ use crate::log::read_extent;
 use crate::overview::TopicsOverview;
 use crate::request::SubscribeRequest;
 use crate::session::PubSubSession;
-use crate::setting::{TopicSetting, find_applicable_setting};
+use crate::setting::{TopicRetentionSetting, find_applicable_setting};
 use crate::socket;
 use crate::subscription::initial_position;
 use crate::topics::{PublishRequest, PublishResult, TopicBroker};
-use access::AccessTarget;
+use access::PermissionTarget;
 use axum::extract::{Path, Query, State};
 use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
@@ -21,7 +21,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 use service_host::Right::{Read, Write};
-use service_host::{BodyContent, Caller, Host, Problem, Routes};
+use service_host::{BodyContentDoc, Caller, Host, Problem, Routes};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +69,7 @@ pub(crate) fn routes(topics: &Arc<TopicBroker>) -> Routes {
     Routes::new()
         .route("GET /", Read, get_overview, "getOverview", "List the kept topics and their settings")
         .route("POST /topics/{topic}", Write, publish, "publish", "Publish a message")
-        .returns(BodyContent::response::<PublishResult>())
+        .returns(BodyContentDoc::response::<PublishResult>())
         .route(
             "GET /topics/{topic}",
             Read,
@@ -109,12 +109,15 @@ async fn get_retained_message(topics: SharedTopics, Path(topic): Path<String>) -
 async fn put_setting(
     topics: SharedTopics,
     Path(topic): Path<String>,
-    Json(setting): Json<TopicSetting>,
+    Json(setting): Json<TopicRetentionSetting>,
 ) -> Result<NoContent, Problem> {
     topics.update_setting(&topic, Some(&setting)).await.map(|()| NoContent)
 }
 
-async fn get_setting(topics: SharedTopics, Path(topic): Path<String>) -> Result<Json<TopicSetting>, Problem> {
+async fn get_setting(
+    topics: SharedTopics,
+    Path(topic): Path<String>,
+) -> Result<Json<TopicRetentionSetting>, Problem> {
     let missing = match find_applicable_setting(&topics.settings.all_settings().await?, &topic) {
         Some((name, setting)) if *name == topic => return Ok(Json(setting.clone())),
         Some((pattern, _)) => format!("{topic} has no setting of its own; that of {pattern} applies"),
@@ -175,7 +178,7 @@ async fn subscribe(
     }
     if query.group.is_some() {
         // A member takes messages from the group's other members.
-        caller.may(Write, AccessTarget::Service(host.name()))?;
+        caller.may(Write, PermissionTarget::Service(host.name()))?;
     }
     let mut wanted = query.into_request();
     let position = start_position(&topics, &wanted, last_event_id(&headers)?).await?;

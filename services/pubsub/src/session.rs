@@ -2,7 +2,7 @@
 
 use crate::ack::acknowledge;
 use crate::delivery::SubscriptionEvent;
-use crate::outbox::Outbox;
+use crate::outbox::SubscriberOutbox;
 use crate::request::SubscribeRequest;
 use crate::subscription::run_subscription;
 use crate::topics::TopicBroker;
@@ -19,13 +19,13 @@ const SUBSCRIPTIONS_MAX: usize = 10_000;
 pub(crate) struct PubSubSession {
     pub(crate) topics: Arc<TopicBroker>,
     subscriptions: BTreeMap<String, (SubscribeRequest, AbortHandle)>,
-    outbox: Arc<Outbox>,
+    outbox: Arc<SubscriberOutbox>,
     events: mpsc::Receiver<SubscriptionEvent>,
 }
 
 impl PubSubSession {
     pub(crate) fn new(topics: Arc<TopicBroker>) -> Self {
-        let (outbox, told) = Outbox::new();
+        let (outbox, told) = SubscriberOutbox::new();
         Self { topics, subscriptions: BTreeMap::new(), outbox, events: told }
     }
 

@@ -19,7 +19,7 @@ const ACK_TIMEOUTS_MS: RangeInclusive<u64> = 1_000..=86_400_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Setting")]
-pub(crate) struct TopicSetting {
+pub(crate) struct TopicRetentionSetting {
     /// The maximum number of messages to retain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) count_max: Option<u64>,
@@ -34,7 +34,7 @@ pub(crate) struct TopicSetting {
     pub(crate) ack_timeout_ms: Option<u64>,
 }
 
-impl TopicSetting {
+impl TopicRetentionSetting {
     pub(crate) fn ack_timeout_ms(&self) -> u64 {
         self.ack_timeout_ms.unwrap_or(ACK_TIMEOUT_MS_DEFAULT)
     }
@@ -52,9 +52,9 @@ impl TopicSetting {
 
 /// The topic's own setting, or else that of the longest pattern that matches it; with its name.
 pub(crate) fn find_applicable_setting<'a>(
-    settings: &'a BTreeMap<String, TopicSetting>,
+    settings: &'a BTreeMap<String, TopicRetentionSetting>,
     topic: &str,
-) -> Option<(&'a String, &'a TopicSetting)> {
+) -> Option<(&'a String, &'a TopicRetentionSetting)> {
     let matches = |pattern: &str| TopicFilter::Words(Bytes::from(pattern.to_owned())).wants(topic.as_bytes());
     let patterns = settings.iter().rev().filter(|(pattern, _)| matches(pattern));
     settings.get_key_value(topic).or_else(|| patterns.max_by_key(|(pattern, _)| pattern.len()))

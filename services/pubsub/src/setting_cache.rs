@@ -3,7 +3,7 @@
 //! The cache answers only once it has been filled after the process's last pause. A node that resumes must not treat a topic as live
 //! that became persistent during the pause.
 
-use crate::setting::TopicSetting;
+use crate::setting::TopicRetentionSetting;
 use bytes::Bytes;
 use client::{Client, Error, Range, Record};
 use service_bus::TopicFilter;
@@ -26,15 +26,15 @@ const FILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A mirror of the topics' settings.
 #[derive(Debug)]
-pub(crate) struct SettingCache {
+pub(crate) struct TopicSettingCache {
     host: Host,
     client: Client,
-    mirror: Mirror<TopicSetting>,
+    mirror: Mirror<TopicRetentionSetting>,
     /// The host's pause count when the mirror's current listing began; `None` before the first.
     filled_at: watch::Sender<Option<u64>>,
 }
 
-impl SettingCache {
+impl TopicSettingCache {
     pub(crate) fn new(host: &Host) -> Self {
         let mirror = Mirror::new(|record: &Record| serde_json::from_slice(&record.value).ok());
         Self { host: host.clone(), client: host.space(), mirror, filled_at: watch::Sender::new(None) }
@@ -57,12 +57,12 @@ impl SettingCache {
     }
 
     /// Signals each change of a setting.
-    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+    pub(crate) fn watch_changes(&self) -> watch::Receiver<u64> {
         self.mirror.changes()
     }
 
     /// A topic's retention setting; `None` if it is live.
-    pub(crate) async fn get(&self, topic: &str) -> Result<Option<TopicSetting>, Problem> {
+    pub(crate) async fn get(&self, topic: &str) -> Result<Option<TopicRetentionSetting>, Problem> {
         self.wait_until_filled().await?;
         if let Some(own) = self.mirror.get(&setting_key(topic)) {
             return Ok(Some(self.with_ack_timeout(topic, own)));
@@ -72,15 +72,15 @@ impl SettingCache {
         Ok(best.map(|(pattern, setting)| self.with_ack_timeout(&pattern, setting)))
     }
 
-    fn with_ack_timeout(&self, name: &str, setting: TopicSetting) -> TopicSetting {
-        TopicSetting {
+    fn with_ack_timeout(&self, name: &str, setting: TopicRetentionSetting) -> TopicRetentionSetting {
+        TopicRetentionSetting {
             ack_timeout_ms: self.mirror.get(&ack_timeout_key(name)).and_then(|ack| ack.ack_timeout_ms),
             ..setting
         }
     }
 
     /// All settings, by topic or pattern.
-    pub(crate) async fn all_settings(&self) -> Result<BTreeMap<String, TopicSetting>, Problem> {
+    pub(crate) async fn all_settings(&self) -> Result<BTreeMap<String, TopicRetentionSetting>, Problem> {
         self.wait_until_filled().await?;
         let mut all = BTreeMap::new();
         self.mirror.each(SETTINGS, |key, setting| {
@@ -91,8 +91,8 @@ impl SettingCache {
     }
 
     /// Reads a topic's retention limits from the cluster.
-    pub(crate) async fn read_uncached(&self, topic: &str) -> Result<Option<TopicSetting>, Error> {
-        let parse = |value: &[u8]| serde_json::from_slice::<TopicSetting>(value).ok();
+    pub(crate) async fn read_uncached(&self, topic: &str) -> Result<Option<TopicRetentionSetting>, Error> {
+        let parse = |value: &[u8]| serde_json::from_slice::<TopicRetentionSetting>(value).ok();
         if let Some(own) = self.client.get(setting_key(topic)).await?.and_then(|own| parse(&own.bytes)) {
             return Ok(Some(own));
         }
@@ -106,10 +106,15 @@ impl SettingCache {
     }
 
     /// Stores the setting of a topic or pattern; `None` removes it.
-    pub(crate) async fn write(&self, name: &str, setting: Option<&TopicSetting>) -> Result<(), Error> {
-        let limits = setting.map(|setting| TopicSetting { ack_timeout_ms: None, ..setting.clone() });
+    pub(crate) async fn write(
+        &self,
+        name: &str,
+        setting: Option<&TopicRetentionSetting>,
+    ) -> Result<(), Error> {
+        let limits = setting.map(|setting| TopicRetentionSetting { ack_timeout_ms: None, ..setting.clone() });
         let ack_timeout_ms = setting.and_then(|setting| setting.ack_timeout_ms);
-        let ack = ack_timeout_ms.map(|_| TopicSetting { ack_timeout_ms, ..TopicSetting::default() });
+        let ack = ack_timeout_ms
+            .map(|_| TopicRetentionSetting { ack_timeout_ms, ..TopicRetentionSetting::default() });
         let mut transaction = self.client.transaction();
         for (key, value) in [(setting_key(name), limits), (ack_timeout_key(name), ack)] {
             transaction = match value {
@@ -145,10 +150,10 @@ fn ack_timeout_key(name: &str) -> String {
 
 /// Makes the setting at `key` the best one if its pattern matches `topic` and is the longest so far.
 fn keep_longest_match(
-    best: &mut Option<(String, TopicSetting)>,
+    best: &mut Option<(String, TopicRetentionSetting)>,
     topic: &str,
     key: &[u8],
-    setting: &TopicSetting,
+    setting: &TopicRetentionSetting,
 ) {
     let pattern = &key[SETTINGS.len()..];
     let is_longer = best.as_ref().is_none_or(|(other, _)| other.len() < pattern.len());

@@ -4,7 +4,7 @@ use crate::ack::acked_position;
 use crate::delivery::SubscriptionEvent;
 use crate::group::ConsumerGroupMember;
 use crate::log::{log_key, parse_entries, read_extent, xrange_after_command};
-use crate::outbox::Outbox;
+use crate::outbox::SubscriberOutbox;
 use crate::request::SubscribeRequest;
 use crate::setting::is_pattern;
 use crate::topics::TopicBroker;
@@ -26,7 +26,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 pub(crate) async fn run_subscription(
     topics: Arc<TopicBroker>,
     wanted: SubscribeRequest,
-    outbox: Arc<Outbox>,
+    outbox: Arc<SubscriberOutbox>,
     ready: tokio::sync::oneshot::Sender<()>,
 ) {
     let (mut ready, mut heard) = (Some(ready), None);
@@ -84,14 +84,14 @@ fn signal_ready(ready: &mut ReadySignal) {
 async fn follow_live_topic(
     topics: &Arc<TopicBroker>,
     wanted: &SubscribeRequest,
-    outbox: &Outbox,
+    outbox: &SubscriberOutbox,
     ready: &mut ReadySignal,
     heard_before: &mut LogPosition,
 ) -> Result<bool, Problem> {
     let policy = if wanted.ends_when_slow { OverflowPolicy::Disconnect } else { OverflowPolicy::DropOldest };
     let ear = topics
         .bus
-        .listen_within(QueueLimits { policy, ..QueueLimits::default() }, outbox.live_budget.clone());
+        .listen_with_budget(QueueLimits { policy, ..QueueLimits::default() }, outbox.live_budget.clone());
     match &wanted.group {
         Some(group) => ear.want_with(wanted.topic_filter(), group.clone().into()).await,
         None => ear.want(wanted.topic_filter()).await,
@@ -114,12 +114,12 @@ async fn follow_live_topic(
             return Ok(false);
         }
     }
-    let mut changes = topics.settings.changes();
+    let mut changes = topics.settings.watch_changes();
     changes.mark_changed();
     loop {
         // The message stays in the bounded queue until the connection has room for it.
         let slot = async {
-            ear.readable().await;
+            ear.wait_readable().await;
             outbox.sender.reserve().await
         };
         let slot = tokio::select! {
@@ -167,7 +167,7 @@ async fn follow_live_topic(
 async fn follow_log(
     topics: &Arc<TopicBroker>,
     wanted: &SubscribeRequest,
-    outbox: &Outbox,
+    outbox: &SubscriberOutbox,
     ready: &mut ReadySignal,
     heard: &mut LogPosition,
 ) -> Result<bool, Problem> {
@@ -210,7 +210,7 @@ async fn follow_log(
 async fn follow_as_group_member(
     member: &mut ConsumerGroupMember<'_>,
     wanted: &SubscribeRequest,
-    outbox: &Outbox,
+    outbox: &SubscriberOutbox,
     ready: &mut ReadySignal,
     heard: &LogPosition,
 ) -> Result<bool, Problem> {

@@ -2,8 +2,8 @@
 
 use crate::log::{byte_count_key, log_key, message_size, parse_count, parse_message_number};
 use crate::overview::TopicSummary;
-use crate::setting::{TopicSetting, is_pattern, validate_topic_name};
-use crate::setting_cache::SettingCache;
+use crate::setting::{TopicRetentionSetting, is_pattern, validate_topic_name};
+use crate::setting_cache::TopicSettingCache;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -31,7 +31,7 @@ pub(crate) struct TopicBroker {
     pub(crate) host: Host,
     pub(crate) bus: Arc<Bus>,
     pub(crate) data: RedisCollections,
-    pub(crate) settings: SettingCache,
+    pub(crate) settings: TopicSettingCache,
 }
 
 /// The result of publishing a message.
@@ -67,7 +67,7 @@ impl TopicBroker {
             host: host.clone(),
             bus: Bus::of(host),
             data: RedisCollections::new(host),
-            settings: SettingCache::new(host),
+            settings: TopicSettingCache::new(host),
         }
     }
 
@@ -75,19 +75,20 @@ impl TopicBroker {
     pub(crate) async fn update_setting(
         &self,
         name: &str,
-        setting: Option<&TopicSetting>,
+        setting: Option<&TopicRetentionSetting>,
     ) -> Result<(), Problem> {
         validate_topic_name(name, true)?;
-        setting.map_or(Ok(()), TopicSetting::validate)?;
+        setting.map_or(Ok(()), TopicRetentionSetting::validate)?;
         self.settings.write(name, setting).await?;
-        self.cancel_removals().await?;
+        self.fence_pending_trims().await?;
         // The next publisher may use any node, so wait until all reachable nodes have the setting.
         let nodes = self.host.nodes().await?;
         let path = format!("/v1/pubsub/settings/{}", utf8_percent_encode(name, NON_ALPHANUMERIC));
         let known = join_all(nodes.iter().map(|node| async {
             loop {
                 let told = self.host.look(&node.http, &path).await;
-                let told = told.ok().and_then(|told| serde_json::from_slice::<TopicSetting>(&told).ok());
+                let told =
+                    told.ok().and_then(|told| serde_json::from_slice::<TopicRetentionSetting>(&told).ok());
                 if told.as_ref() == setting {
                     return;
                 }
@@ -130,7 +131,7 @@ impl TopicBroker {
     async fn append_to_log(
         &self,
         topic: &str,
-        setting: &TopicSetting,
+        setting: &TopicRetentionSetting,
         (payload, reply): (&Bytes, &str),
         stamp: Option<String>,
     ) -> Result<(u64, bool), Problem> {
@@ -253,7 +254,7 @@ impl TopicBroker {
 
     /// Returns once a topic is live.
     pub(crate) async fn wait_until_live(&self, topic: &str) -> Result<(), Problem> {
-        let mut changes = self.settings.changes();
+        let mut changes = self.settings.watch_changes();
         while self.has_log(topic).await? && changes.changed().await.is_ok() {}
         Ok(())
     }

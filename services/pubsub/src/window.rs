@@ -45,7 +45,7 @@ pub(crate) struct PendingMessage {
 
 /// A pending message to take, on condition that no other member has taken it since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MessageClaim {
+pub(crate) struct ConditionalMessageClaim {
     pub(crate) number: u64,
     pub(crate) idle_ms_min: u64,
 }
@@ -53,7 +53,7 @@ pub(crate) struct MessageClaim {
 /// The claims, renewals and new messages of a member's next fetch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FetchPlan {
-    pub(crate) claims: Vec<MessageClaim>,
+    pub(crate) claims: Vec<ConditionalMessageClaim>,
     /// Messages whose timeout restarts, because they waited behind one that the member has now acknowledged.
     pub(crate) renewals: Vec<u64>,
     /// The most messages to take that the group has not seen yet.
@@ -130,7 +130,7 @@ impl PrefetchWindow {
         let free = if self.is_stalled { 1 } else { self.prefetch }.saturating_sub(held.len());
         let is_claimable =
             |entry: &&&PendingMessage| entry.idle_ms >= ack_ms || self.inherited.contains(&entry.number);
-        let mut claims: Vec<MessageClaim> =
+        let mut claims: Vec<ConditionalMessageClaim> =
             others.iter().filter(is_claimable).take(free).map(|entry| entry.to_claim(ack_ms)).collect();
         let new_max = free - claims.len();
         // An active member takes this member's expired messages as soon as it has capacity.
@@ -158,8 +158,8 @@ impl PrefetchWindow {
 }
 
 impl PendingMessage {
-    fn to_claim(&self, ack_ms: u64) -> MessageClaim {
-        MessageClaim { number: self.number, idle_ms_min: self.idle_ms.min(ack_ms) }
+    fn to_claim(&self, ack_ms: u64) -> ConditionalMessageClaim {
+        ConditionalMessageClaim { number: self.number, idle_ms_min: self.idle_ms.min(ack_ms) }
     }
 }
 
@@ -206,7 +206,7 @@ mod tests {
         assert_eq!((claimed(&early), early.next_timeout_ms), (vec![], Some(1_000)));
         assert_eq!(
             window.plan_fetch(&[other(1, 31_000)]).claims,
-            [MessageClaim { number: 1, idle_ms_min: 30_000 }]
+            [ConditionalMessageClaim { number: 1, idle_ms_min: 30_000 }]
         );
     }
 
@@ -218,7 +218,7 @@ mod tests {
         assert!(window.plan_fetch(&[own(1, 200_000), other(2, 299_999)]).claims.is_empty());
         assert_eq!(
             window.plan_fetch(&[own(1, 0), other(2, 300_001)]).claims,
-            [MessageClaim { number: 2, idle_ms_min: 300_000 }]
+            [ConditionalMessageClaim { number: 2, idle_ms_min: 300_000 }]
         );
         window.set_ack_timeout(1_000);
         assert!(window.plan_fetch(&[own(1, 1_499)]).claims.is_empty());

@@ -1,9 +1,9 @@
 //! `flotilla pub` and `flotilla sub`: topics on the command line.
 
 use clap::Args;
-use client::Delivery;
+use client::MessageOrLoss;
 use service_cli::output::{escape_field, write_bytes, write_stderr};
-use service_cli::{Failure, Nodes};
+use service_cli::{Failure, NodesFlag};
 use std::io::{BufRead, stdin};
 
 /// Publish a message to a topic, or one message per line of standard input.
@@ -14,7 +14,7 @@ pub(super) struct PubArgs {
     /// The message [default: each line of the standard input]
     message: Option<String>,
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodesFlag,
 }
 
 /// Print the messages of a topic, one per line.
@@ -38,7 +38,7 @@ pub(super) struct SubArgs {
     #[arg(long, value_name = "COUNT")]
     count: Option<u64>,
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodesFlag,
 }
 
 pub(super) async fn publish(args: PubArgs) -> Result<(), Failure> {
@@ -72,8 +72,8 @@ pub(super) async fn subscribe(args: SubArgs) -> Result<(), Failure> {
     let mut left = args.count.unwrap_or(u64::MAX);
     while left > 0 {
         let message = match subscription.receive().await? {
-            Delivery::Message(message) => message,
-            Delivery::Lost(count) => {
+            MessageOrLoss::Message(message) => message,
+            MessageOrLoss::Lost(count) => {
                 write_stderr(&format!("LOST {} {count}\n", args.topic))?;
                 continue;
             }
