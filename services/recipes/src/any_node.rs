@@ -5,7 +5,7 @@ use client::{Client, Error};
 /// Sends `GET` for `path`, such as `/v1/pubsub`, and returns the first node's response.
 ///
 /// # Errors
-/// As [`Client::look_anywhere`].
+/// As [`Client::get_from_any_node`].
 pub async fn get_from_any_node(client: &Client, path: &str) -> Result<Vec<u8>, Error> {
-    Ok(client.look_anywhere(path).await?.into())
+    Ok(client.get_from_any_node(path).await?.into())
 }

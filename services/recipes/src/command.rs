@@ -2,13 +2,13 @@
 //! before another process can take over.
 
 use clap::Args;
-use client::recipes::{Election, Held, Lock, whoami};
-use service_cli::arguments::parse_time;
+use client::recipes::{Election, Held, Lock, default_holder_name};
+use service_cli::arguments::parse_duration;
 use service_cli::program::{
-    DaemonPolicy, END_TIME_MIN, EXIT_CLUSTER, EXIT_LOST, ForwardedSignals, SIGNALS_HELP, SupervisedProcess,
-    exit_code, is_shutdown_request,
+    DaemonizedChildPolicy, END_TIME_MIN, EXIT_CLUSTER, EXIT_LOST, ForwardedSignalReceiver, SIGNALS_HELP,
+    SupervisedProcess, exit_code, is_shutdown_request,
 };
-use service_cli::{CliCommand, Failure, Group, Nodes, credentials, escape};
+use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag, credentials, escape};
 use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -34,12 +34,12 @@ Exit codes, beside those of the program:
 
 /// The arguments that `lock` and `elect` share.
 #[derive(Debug, Args)]
-struct HolderArgs {
+struct LockElectCommonArgs {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodesFlag,
     /// The lock's TTL, such as 500ms, 10s or 2m. If renewals fail, the program gets SIGTERM when a quarter of the TTL is left,
     /// and SIGKILL at expiry, but at least a second later
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     ttl: Duration,
     /// The program and its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
@@ -59,7 +59,7 @@ struct LockArgs {
     #[arg(long)]
     keep_daemons: bool,
     #[command(flatten)]
-    common: HolderArgs,
+    common: LockElectCommonArgs,
 }
 
 /// Run a program while this process is the leader.
@@ -74,26 +74,32 @@ struct ElectArgs {
     #[arg(long, value_name = "TEXT")]
     candidate: Option<String>,
     #[command(flatten)]
-    common: HolderArgs,
+    common: LockElectCommonArgs,
 }
 
 /// The commands `lock` and `elect`.
 pub fn commands() -> Vec<CliCommand> {
     let reported = |failure: Failure| failure.or_exit_code(EXIT_CLUSTER);
     vec![
-        CliCommand::new("lock", Group::Services, "Run a program under a lock", async move |args| {
-            run_lock_command(args).await.map_err(reported)
-        }),
-        CliCommand::new("elect", Group::Services, "Run a program on one leader", async move |args| {
-            run_elect_command(args).await.map_err(reported)
-        }),
+        CliCommand::new(
+            "lock",
+            CommandHelpGroup::Services,
+            "Run a program under a lock",
+            async move |args| run_lock_command(args).await.map_err(reported),
+        ),
+        CliCommand::new(
+            "elect",
+            CommandHelpGroup::Services,
+            "Run a program on one leader",
+            async move |args| run_elect_command(args).await.map_err(reported),
+        ),
     ]
 }
 
 async fn run_lock_command(args: LockArgs) -> Result<ExitCode, Failure> {
     let LockArgs { name, now, keep_daemons, common } = args;
-    let daemons = if keep_daemons { DaemonPolicy::Keep } else { DaemonPolicy::Terminate };
-    let mut signals = ForwardedSignals::catch()?;
+    let daemons = if keep_daemons { DaemonizedChildPolicy::Keep } else { DaemonizedChildPolicy::Terminate };
+    let mut signals = ForwardedSignalReceiver::catch()?;
     let acquired = async {
         let lock = Lock::new(&common.nodes.connect().await?, &name).ttl(common.ttl);
         if !now {
@@ -103,8 +109,8 @@ async fn run_lock_command(args: LockArgs) -> Result<ExitCode, Failure> {
             Some(held) => Ok(held),
             None => {
                 let holder = lock.holder().await?;
-                let holder =
-                    holder.map_or_else(|| "another process".into(), |holder| escape::line(holder.name));
+                let holder = holder
+                    .map_or_else(|| "another process".into(), |holder| escape::escape_line(holder.name));
                 Err(Failure::Exit(75, format!("{name} is held by {holder}")))
             }
         }
@@ -119,8 +125,8 @@ async fn run_lock_command(args: LockArgs) -> Result<ExitCode, Failure> {
 
 async fn run_elect_command(args: ElectArgs) -> Result<ExitCode, Failure> {
     let ElectArgs { name, candidate, common } = args;
-    let mut signals = ForwardedSignals::catch()?;
-    let candidate = candidate.unwrap_or_else(whoami);
+    let mut signals = ForwardedSignalReceiver::catch()?;
+    let candidate = candidate.unwrap_or_else(default_holder_name);
     let client = tokio::select! {
         client = common.nodes.connect() => client?,
         code = signals.wait_for_termination() => return Ok(code),
@@ -132,7 +138,7 @@ async fn run_elect_command(args: ElectArgs) -> Result<ExitCode, Failure> {
             held = campaign(&election) => held?,
             code = signals.wait_for_termination() => return Ok(code),
         };
-        match common.run(held, DaemonPolicy::Terminate, &mut signals, &mut is_stopping).await? {
+        match common.run(held, DaemonizedChildPolicy::Terminate, &mut signals, &mut is_stopping).await? {
             Some(code) => return Ok(code),
             None if is_stopping => {
                 return Err(Failure::Exit(
@@ -158,18 +164,18 @@ async fn campaign(election: &Election) -> Result<Held, client::Error> {
     }
 }
 
-impl HolderArgs {
+impl LockElectCommonArgs {
     /// Runs the program to its end and releases `held`. Returns its exit code, or `None` if `held` was lost first. Sets
     /// `is_stopping` once a signal requests a shutdown.
     async fn run(
         &self,
         mut held: Held,
-        daemons: DaemonPolicy,
-        signals: &mut ForwardedSignals,
+        daemons: DaemonizedChildPolicy,
+        signals: &mut ForwardedSignalReceiver,
         is_stopping: &mut bool,
     ) -> Result<Option<ExitCode>, Failure> {
         let (token, lease) = (held.token().to_string(), held.lease().to_string());
-        let variables = environment(&token, &lease, credentials::is_token_inherited());
+        let variables = program_environment(&token, &lease, credentials::is_token_inherited());
         let mut program = match SupervisedProcess::start(&self.command, &variables, daemons) {
             Ok(program) => program,
             Err(failure) => {
@@ -186,7 +192,7 @@ impl HolderArgs {
                 }
                 signal = signals.recv() => {
                     *is_stopping |= is_shutdown_request(signal);
-                    program.forward(signal);
+                    program.forward_signal(signal);
                 }
                 () = held.lost() => {
                     program.terminate(held.until().max(Instant::now() + END_TIME_MIN)).await;
@@ -198,7 +204,7 @@ impl HolderArgs {
 }
 
 /// The program's variables. An access token in `FLOTILLA_TOKEN` is kept; otherwise that variable repeats the fencing token.
-fn environment(token: &str, lease: &str, has_credential: bool) -> Vec<(&'static str, String)> {
+fn program_environment(token: &str, lease: &str, has_credential: bool) -> Vec<(&'static str, String)> {
     let again = (!has_credential).then_some(("FLOTILLA_TOKEN", token));
     let variables = [("FLOTILLA_FENCING_TOKEN", token), ("FLOTILLA_LEASE", lease)].into_iter().chain(again);
     variables.map(|(name, value)| (name, value.to_owned())).collect()
@@ -210,7 +216,7 @@ async fn release(held: Held) {
         Err(client::Error::Unavailable { attempts: 1, last: format!("no answer in {RELEASE_TIMEOUT:?}") })
     };
     if let Err(error) = timeout(RELEASE_TIMEOUT, held.release()).await.unwrap_or_else(late) {
-        tracing::warn!(%error, "release failed, so the next holder waits for the TTL: no node has heard that this is free");
+        tracing::warn!(%error, "release failed, so the next holder waits for the TTL: no node received the release");
     }
 }
 
@@ -222,7 +228,7 @@ mod tests {
     #[test]
     fn credentials_stay_what_they_are() {
         let value = |has_credential, name| {
-            environment("7", "9", has_credential)
+            program_environment("7", "9", has_credential)
                 .into_iter()
                 .find(|(known, _)| *known == name)
                 .map(|(_, value)| value)

@@ -1,6 +1,6 @@
 //! A distributed counter.
 
-use crate::linearizable;
+use crate::linearizable_client;
 use crate::records::bad_request;
 use client::{Client, Draft, Error};
 
@@ -14,7 +14,7 @@ pub struct Counter {
 impl Counter {
     /// The counter under a key; one that does not exist is 0.
     pub fn new(client: &Client, key: &str) -> Self {
-        Self { client: linearizable(client), key: key.to_owned() }
+        Self { client: linearizable_client(client), key: key.to_owned() }
     }
 
     /// Adds `amount` and returns the new value.

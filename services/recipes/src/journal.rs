@@ -10,13 +10,13 @@ const CHANGES_MAX: usize = 4_096;
 pub struct MirrorCursor(u64);
 
 #[derive(Debug, Default)]
-pub(crate) struct ChangeJournal {
+pub(crate) struct ChangedKeyJournal {
     /// The position after the last change; at least `keys.len()`.
     end: u64,
     keys: VecDeque<Vec<u8>>,
 }
 
-impl ChangeJournal {
+impl ChangedKeyJournal {
     pub(crate) fn record(&mut self, key: &[u8]) {
         if self.keys.len() == CHANGES_MAX {
             self.keys.pop_front();
@@ -47,7 +47,7 @@ mod tests {
     /// A reader gets each change once, and learns when it has missed some.
     #[test]
     fn readers_get_each_change_or_a_gap() {
-        let (mut journal, mut cursor) = (ChangeJournal::default(), MirrorCursor::default());
+        let (mut journal, mut cursor) = (ChangedKeyJournal::default(), MirrorCursor::default());
         journal.record(b"a");
         journal.record(b"b");
         assert_eq!(journal.read(&mut cursor), Some(vec![b"a".to_vec(), b"b".to_vec()]));

@@ -24,8 +24,8 @@ mod singleton;
 
 pub use any_node::get_from_any_node;
 pub use client::recipes::{
-    Barrier, Claim, ClaimedItem, Election, Held, Holder, Lock, Queue, RwLock, Semaphore, TTL_DEFAULT, claims,
-    whoami,
+    Barrier, ClaimInfo, ClaimedItem, Election, Held, HolderInfo, Lock, Queue, RwLock, Semaphore, TTL_DEFAULT,
+    claims, default_holder_name,
 };
 pub use clock::now_ms;
 pub use command::commands;
@@ -33,7 +33,7 @@ pub use counter::Counter;
 pub use hash::stable_hash;
 pub use journal::MirrorCursor;
 pub use mirror::{Mirror, MirrorEntry};
-pub use records::{bad_request, from_json, or_empty, scan_prefix, to_hex, to_json};
+pub use records::{bad_request, from_json, missing_space_as_empty, scan_prefix, to_hex, to_json};
 pub use singleton::{SingletonClaim, SingletonTask};
 
 use client::{Client, Consistency};
@@ -41,11 +41,12 @@ use client::{Client, Consistency};
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    ClaimedItem as Taken, MirrorEntry as Mirrored, SingletonClaim as OnDuty, SingletonTask as Duty,
+    ClaimInfo as Claim, ClaimedItem as Taken, HolderInfo as Holder, MirrorEntry as Mirrored,
+    SingletonClaim as OnDuty, SingletonTask as Duty, default_holder_name as whoami,
     get_from_any_node as look_anywhere, stable_hash as draw,
 };
 
 /// The same client with linearizable reads.
-fn linearizable(client: &Client) -> Client {
+fn linearizable_client(client: &Client) -> Client {
     client.with_consistency(Consistency::Linearizable)
 }

@@ -3,7 +3,7 @@
 //! A mirror follows a watch and lags by the watch's latency. While the cluster is unreachable it serves its last state. A
 //! write based on a mirror must therefore be conditional on the mirrored revision.
 
-use crate::journal::{ChangeJournal, MirrorCursor};
+use crate::journal::{ChangedKeyJournal, MirrorCursor};
 use client::{Change, ChangeKind, Changes, Client, Code, Error, Range, Record, Revision, WatchTarget};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ pub struct Mirror<T> {
     read: fn(&Record) -> Option<T>,
     items: RwLock<BTreeMap<Vec<u8>, MirrorEntry<T>>>,
     /// Written while `items` is locked or later: a reader of the journal finds the change in `items`.
-    journal: Mutex<ChangeJournal>,
+    journal: Mutex<ChangedKeyJournal>,
     /// The change count; 0 until the keys are loaded.
     changes: watch::Sender<u64>,
 }

@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 /// # Errors
 /// As [`Client::scan`].
 pub async fn scan_prefix(client: &Client, prefix: &str) -> Result<Vec<Record>, Error> {
-    or_empty(client.scan(Range::prefix(prefix)).collect(usize::MAX).await)
+    missing_space_as_empty(client.scan(Range::prefix(prefix)).collect(usize::MAX).await)
 }
 
 /// Treats a space that does not exist yet as an empty one: its error becomes `None`, an empty list or `()`.
 ///
 /// # Errors
 /// Any other error of `result`.
-pub fn or_empty<T: Default>(result: Result<T, Error>) -> Result<T, Error> {
+pub fn missing_space_as_empty<T: Default>(result: Result<T, Error>) -> Result<T, Error> {
     match result {
         Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(T::default()),
         result => result,

@@ -8,7 +8,7 @@
 //! A write sent before the task stopped may still take effect. If that matters, make it conditional or include the
 //! [token](SingletonClaim::token). Deleting the key stops the task at the owner's next renewal.
 
-use crate::linearizable;
+use crate::linearizable_client;
 use client::{Client, Error, Revision, Version, WritePrecondition};
 use std::future::poll_fn;
 use std::pin::pin;
@@ -72,7 +72,7 @@ impl SingletonClaim {
 impl SingletonTask {
     /// The singleton task under `key`. `worker` must be unique among the participants.
     pub fn new(client: &Client, key: impl Into<String>, worker: impl Into<String>) -> Self {
-        Self { client: linearizable(client), key: key.into(), worker: worker.into() }
+        Self { client: linearizable_client(client), key: key.into(), worker: worker.into() }
     }
 
     /// Waits until this process owns the task. Ownership expires within seconds unless [`run`](Self::run) renews it.
@@ -94,10 +94,10 @@ impl SingletonTask {
         let expect = match self.read_owner().await? {
             None => WritePrecondition::Absent,
             // This process's own claim, left by a stop or a lost reply; the task is not running.
-            Some((mark, true)) => mark.expected(),
+            Some((mark, true)) => mark.unchanged_condition(),
             Some((mark, false)) => match seen {
                 Some(ObservedRenewal { mark: same, at }) if *same == mark => match at.elapsed() >= LIFETIME {
-                    true => mark.expected(),
+                    true => mark.unchanged_condition(),
                     false => return Ok(None),
                 },
                 _ => {
@@ -115,7 +115,7 @@ impl SingletonTask {
 
     /// Runs `work` while renewing ownership; `None` if ownership was lost and `work` was dropped.
     pub async fn run<T>(&self, turn: &mut SingletonClaim, work: impl Future<Output = T>) -> Option<T> {
-        enum Next<T> {
+        enum RenewalLoopEvent<T> {
             Changed(Option<(KeyVersion, Instant)>),
             Ended(T),
         }
@@ -125,13 +125,13 @@ impl SingletonTask {
             let next = async {
                 tokio::select! {
                     biased;
-                    changed = self.renew(turn) => Next::Changed(changed),
-                    result = &mut work => Next::Ended(result),
+                    changed = self.renew(turn) => RenewalLoopEvent::Changed(changed),
+                    result = &mut work => RenewalLoopEvent::Ended(result),
                 }
             };
             match run_until_deadline(until, next).await? {
-                Next::Ended(result) => return Some(result),
-                Next::Changed(changed) => (turn.mark, turn.since) = changed?,
+                RenewalLoopEvent::Ended(result) => return Some(result),
+                RenewalLoopEvent::Changed(changed) => (turn.mark, turn.since) = changed?,
             }
         }
     }
@@ -141,7 +141,7 @@ impl SingletonTask {
         sleep_until(turn.since + RENEW_INTERVAL).await;
         let mut mark = turn.mark;
         loop {
-            if let Ok(changed) = self.write_claim(mark.expected()).await {
+            if let Ok(changed) = self.write_claim(mark.unchanged_condition()).await {
                 return Some(changed);
             }
             // An earlier try may have taken effect without an answer.
@@ -158,7 +158,8 @@ impl SingletonTask {
 
     /// Releases ownership, so that another process need not wait.
     pub async fn end(&self, turn: SingletonClaim) {
-        let ended = timeout(RELEASE_TIME, self.client.delete_if(&self.key, turn.mark.expected())).await;
+        let ended =
+            timeout(RELEASE_TIME, self.client.delete_if(&self.key, turn.mark.unchanged_condition())).await;
         if !matches!(ended, Ok(Ok(_))) {
             tracing::debug!(
                 key = self.key,
@@ -187,7 +188,7 @@ impl SingletonTask {
 
 impl KeyVersion {
     /// The condition that the key has been neither changed nor recreated.
-    fn expected(self) -> WritePrecondition {
+    fn unchanged_condition(self) -> WritePrecondition {
         WritePrecondition::Exactly { version: self.version, revision: self.revision }
     }
 }
