@@ -4,16 +4,16 @@
 //! such a key and keeps waiting. The exceptions are the destination of a move, and the stream of `XREADGROUP`, whose group
 //! is gone then.
 
-use crate::command_table::{CommandAccess, CommandSpec, find_command};
+use crate::command_table::{CommandEffect, CommandSpec, find_command};
 use crate::consumer_groups::retry_xreadgroup;
 use crate::context::ConnectionContext;
 use crate::error::{CommandError, CommandResult};
-use crate::head::{CollectionType, HeadValue};
+use crate::head::{CollectionType, StringOrCollection};
 use crate::key_layout::encode_head_key;
-use crate::node::RedisServer;
+use crate::node::RedisNodeState;
 use crate::reply::Reply;
 use crate::streams::resolve_last_ids;
-use crate::unit::CommandRequest;
+use crate::unit::ValidatedCommand;
 use crate::view::TxnView;
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep_until};
 static RESOLVE_IDS: CommandSpec = CommandSpec {
     name: "xread",
     arity: -4,
-    effect: CommandAccess::Reads,
+    effect: CommandEffect::Reads,
     keys: (0, 0, 0),
     run: resolve_last_ids,
 };
@@ -37,7 +37,7 @@ static RESOLVE_IDS: CommandSpec = CommandSpec {
 static CHECK: CommandSpec = CommandSpec {
     name: "check",
     arity: -2,
-    effect: CommandAccess::Reads,
+    effect: CommandEffect::Reads,
     keys: (0, 0, 0),
     run: check_for_errors,
 };
@@ -46,7 +46,7 @@ static CHECK: CommandSpec = CommandSpec {
 static RESUME: CommandSpec = CommandSpec {
     name: "resume",
     arity: -2,
-    effect: CommandAccess::Blocks,
+    effect: CommandEffect::Blocks,
     keys: (0, 0, 0),
     run: retry_blocked_command,
 };
@@ -54,7 +54,7 @@ static RESUME: CommandSpec = CommandSpec {
 /// Executes a command once it has data, or times out after `timeout_ms`; 0 waits forever.
 pub(crate) async fn execute_blocking(
     caller: &ConnectionContext,
-    command: CommandRequest,
+    command: ValidatedCommand,
     timeout_ms: u64,
 ) -> Reply {
     let (node, client) = (&caller.node, &caller.registered.client);
@@ -65,7 +65,7 @@ pub(crate) async fn execute_blocking(
             None => std::future::pending().await,
         }
     });
-    let mut attempt = match resolve_ids(node, command).await {
+    let mut attempt = match resolve_stream_ids(node, command).await {
         Ok(command) => command,
         Err(error) => return error,
     };
@@ -75,7 +75,8 @@ pub(crate) async fn execute_blocking(
         keys.iter().map(|key| node.waiting.register_key((attempt.db, encode_head_key(key)))).collect();
     // The clients of one key are served in FIFO order. Readers of streams take nothing from each other.
     let (mut has_expired, mut turn) = (false, None);
-    if let ([key], false) = (keys.as_slice(), source_kind(attempt.spec) == CollectionType::Stream) {
+    if let ([key], false) = (keys.as_slice(), source_collection_type(attempt.spec) == CollectionType::Stream)
+    {
         let mut queued = pin!(key.wait_for_turn());
         turn = unconstrained(&mut queued).now_or_never();
         if turn.is_none() {
@@ -115,24 +116,27 @@ pub(crate) async fn execute_blocking(
     reply
 }
 
-async fn resolve_ids(node: &RedisServer, command: CommandRequest) -> Result<CommandRequest, Reply> {
+async fn resolve_stream_ids(
+    node: &RedisNodeState,
+    command: ValidatedCommand,
+) -> Result<ValidatedCommand, Reply> {
     if command.spec.name != RESOLVE_IDS.name {
         return Ok(command);
     }
-    match node.engine.execute_read(&CommandRequest { spec: &RESOLVE_IDS, ..command.clone() }).await {
+    match node.engine.execute_read(&ValidatedCommand { spec: &RESOLVE_IDS, ..command.clone() }).await {
         Reply::Array(arguments) => {
             let word = |word| if let Reply::Bulk(word) = word { word } else { Bytes::new() };
             let words = command.words[..1].iter().cloned().chain(arguments.into_iter().map(word)).collect();
-            Ok(CommandRequest { words, ..command })
+            Ok(ValidatedCommand { words, ..command })
         }
         error => Err(error),
     }
 }
 
 /// Wraps `command` as the arguments of `entry`.
-fn wrap_command(entry: &'static CommandSpec, command: &CommandRequest) -> CommandRequest {
+fn wrap_command(entry: &'static CommandSpec, command: &ValidatedCommand) -> ValidatedCommand {
     let words = [&[Bytes::from_static(entry.name.as_bytes())], &command.words[..]].concat();
-    CommandRequest { db: command.db, spec: entry, words }
+    ValidatedCommand { db: command.db, spec: entry, words }
 }
 
 /// The keys that a command waits for.
@@ -143,7 +147,7 @@ fn source_keys<'a>(entry: &CommandSpec, arguments: &'a [Bytes]) -> Vec<&'a Bytes
     }
 }
 
-fn source_kind(entry: &CommandSpec) -> CollectionType {
+fn source_collection_type(entry: &CommandSpec) -> CollectionType {
     match entry.name {
         "xread" | "xreadgroup" => CollectionType::Stream,
         "bzmpop" | "bzpopmax" | "bzpopmin" => CollectionType::Sorted,
@@ -152,7 +156,7 @@ fn source_kind(entry: &CommandSpec) -> CollectionType {
 }
 
 /// The indexes of the keys that exist and have the type that the command takes from.
-fn usable_keys(
+fn usable_key_indexes(
     view: &mut TxnView<'_>,
     entry: &CommandSpec,
     keys: &[&Bytes],
@@ -162,7 +166,7 @@ fn usable_keys(
     let mut usable = Vec::new();
     for (index, head) in heads.into_iter().enumerate() {
         if head?.is_some_and(
-            |head| matches!(head.value, HeadValue::Collection(many) if many.kind == source_kind(entry)),
+            |head| matches!(head.value, StringOrCollection::Collection(many) if many.kind == source_collection_type(entry)),
         ) {
             usable.push(index);
         }
@@ -177,7 +181,7 @@ fn unwrap_command(command: &[Bytes]) -> (&'static CommandSpec, &[Bytes]) {
 /// Runs a command only if it has no data to consume, so that it can fail but not write.
 fn check_for_errors(view: &mut TxnView<'_>, command: &[Bytes]) -> CommandResult {
     let (entry, arguments) = unwrap_command(command);
-    match usable_keys(view, entry, &source_keys(entry, arguments))?.is_empty() {
+    match usable_key_indexes(view, entry, &source_keys(entry, arguments))?.is_empty() {
         true => (entry.run)(view, arguments),
         false => Ok(Reply::OK),
     }
@@ -190,7 +194,7 @@ fn retry_blocked_command(view: &mut TxnView<'_>, command: &[Bytes]) -> CommandRe
         return retry_xreadgroup(view, arguments);
     }
     let keys = source_keys(entry, arguments);
-    let usable = usable_keys(view, entry, &keys)?;
+    let usable = usable_key_indexes(view, entry, &keys)?;
     if usable.is_empty() {
         return Ok(Reply::NoArray);
     }

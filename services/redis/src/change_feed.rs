@@ -2,7 +2,7 @@
 //!
 //! The feed streams from the local node instead of using the client's long polls: it costs no request per change, a busy
 //! group cannot starve a slower one, and a paused peer does not delay it. It never resumes from a token, and reports
-//! [`Wakeup::All`] wherever changes may be missing.
+//! [`WakeupScope::All`] wherever changes may be missing.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -37,7 +37,7 @@ pub(crate) enum WatchScope {
 
 /// Which waiters have to read again.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Wakeup {
+pub(crate) enum WakeupScope {
     Keys(Vec<Vec<u8>>),
     All,
 }
@@ -45,11 +45,11 @@ pub(crate) enum Wakeup {
 struct ChangeFeed {
     host: Host,
     path: String,
-    events: Option<EventStream>,
+    events: Option<WatchSseReader>,
     retry_delay: Duration,
 }
 
-struct EventStream {
+struct WatchSseReader {
     chunks: BoxStream<'static, Result<Bytes, TransportError>>,
     buffer: Vec<u8>,
     /// The length of the prefix of `buffer` that contains no end of an event.
@@ -69,8 +69,8 @@ struct ChangedKey {
     b64: bool,
 }
 
-/// Follows `scope` in a space until the service stops. While no node serves a watch, waiters poll by [`Wakeup::All`].
-pub(crate) fn watch_changes(host: &Host, space: &str, scope: &WatchScope) -> BoxStream<'static, Wakeup> {
+/// Follows `scope` in a space until the service stops. While no node serves a watch, waiters poll by [`WakeupScope::All`].
+pub(crate) fn watch_changes(host: &Host, space: &str, scope: &WatchScope) -> BoxStream<'static, WakeupScope> {
     let query = match scope {
         WatchScope::Key(key) => {
             key.iter().fold("key=".to_owned(), |query, byte| query + &format!("%{byte:02X}"))
@@ -84,24 +84,24 @@ pub(crate) fn watch_changes(host: &Host, space: &str, scope: &WatchScope) -> Box
 }
 
 impl ChangeFeed {
-    async fn next_wakeup(&mut self) -> Wakeup {
+    async fn next_wakeup(&mut self) -> WakeupScope {
         match self.try_next_wakeup().await {
-            Ok(wakeup @ Wakeup::Keys(_)) => {
+            Ok(wakeup @ WakeupScope::Keys(_)) => {
                 self.retry_delay = RETRY_DELAY_MIN;
                 wakeup
             }
-            Ok(Wakeup::All) => Wakeup::All,
+            Ok(WakeupScope::All) => WakeupScope::All,
             Err(error) => {
                 tracing::debug!(service = self.host.name(), %error, "the watch for blocked readers failed; retrying");
                 self.events = None;
                 sleep(self.retry_delay).await;
                 self.retry_delay = (2 * self.retry_delay).min(RETRY_DELAY_MAX);
-                Wakeup::All
+                WakeupScope::All
             }
         }
     }
 
-    async fn try_next_wakeup(&mut self) -> Result<Wakeup, Failure> {
+    async fn try_next_wakeup(&mut self) -> Result<WakeupScope, Failure> {
         let events = match &mut self.events {
             Some(events) => events,
             None => self.events.insert(connect(&self.host, &self.path).await?),
@@ -111,14 +111,14 @@ impl ChangeFeed {
 }
 
 /// Opens the stream at this node, or at another if this one refuses it.
-async fn connect(host: &Host, path: &str) -> Result<EventStream, Failure> {
+async fn connect(host: &Host, path: &str) -> Result<WatchSseReader, Failure> {
     let mut nodes = host.nodes().await?;
     nodes.sort_by_key(|node| node.id != host.node());
     let transport = host.transport();
     let mut last = "the cluster lists no node".to_owned();
     for node in nodes {
         last = match timeout(OPEN_TIMEOUT, transport.listen(&node.http, path)).await {
-            Ok(Ok((200, pieces))) => return Ok(EventStream::new(pieces)),
+            Ok(Ok((200, pieces))) => return Ok(WatchSseReader::new(pieces)),
             Ok(Ok((404, _))) => return Err("the space does not exist yet".into()),
             Ok(Ok((status, _))) => format!("{} answered with status {status}", node.id),
             Ok(Err(error)) => format!("{}: {error}", node.id),
@@ -128,19 +128,19 @@ async fn connect(host: &Host, path: &str) -> Result<EventStream, Failure> {
     Err(last.into())
 }
 
-impl EventStream {
+impl WatchSseReader {
     fn new(pieces: BoxStream<'static, Result<Bytes, TransportError>>) -> Self {
         Self { chunks: pieces, buffer: Vec::new(), scanned: 0, has_begun: false }
     }
 
-    async fn next_wakeup(&mut self) -> Result<Wakeup, Failure> {
+    async fn next_wakeup(&mut self) -> Result<WakeupScope, Failure> {
         loop {
             let event = self.next_event().await?;
             let field = |name| event.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
             match field("event: ") {
-                "message" => return changed_keys(field("data: ")).map(Wakeup::Keys),
-                "compacted" => return Ok(Wakeup::All),
-                "progress" if !std::mem::replace(&mut self.has_begun, true) => return Ok(Wakeup::All),
+                "message" => return changed_keys(field("data: ")).map(WakeupScope::Keys),
+                "compacted" => return Ok(WakeupScope::All),
+                "progress" if !std::mem::replace(&mut self.has_begun, true) => return Ok(WakeupScope::All),
                 "refused" => return Err(format!("the watch was refused: {}", field("data: ")).into()),
                 _ => {}
             }
@@ -184,8 +184,10 @@ mod tests {
         );
         for length in [1, 7, text.len()] {
             let pieces = text.as_bytes().chunks(length).map(|piece| Ok(Bytes::from_static(piece)));
-            let mut events = EventStream::new(stream::iter(pieces).chain(stream::pending()).boxed());
-            for expected in [Wakeup::All, Wakeup::Keys(vec![b"a\n".to_vec(), vec![0xff]]), Wakeup::All] {
+            let mut events = WatchSseReader::new(stream::iter(pieces).chain(stream::pending()).boxed());
+            for expected in
+                [WakeupScope::All, WakeupScope::Keys(vec![b"a\n".to_vec(), vec![0xff]]), WakeupScope::All]
+            {
                 assert_eq!(events.next_wakeup().await.unwrap(), expected);
             }
             assert!(events.next_wakeup().await.is_err());

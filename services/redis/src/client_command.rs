@@ -5,7 +5,7 @@
 
 use crate::clients::{ClientRegistry, ConnectedClient};
 use crate::context::ConnectionContext;
-use crate::error::{CommandError, CommandResult, reject, syntax_error, unknown_subcommand};
+use crate::error::{CommandError, CommandResult, reject, syntax_error, unknown_subcommand_error};
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
 use axum::Json;
@@ -26,7 +26,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Selects connections, which must meet all conditions that are set. Nodes send it to each other as JSON.
 #[derive(Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
-struct ClientQuery {
+struct ClientListFilter {
     ids: Option<Vec<u64>>,
     skipped_id: Option<u64>,
     address: Option<String>,
@@ -49,7 +49,7 @@ pub(crate) fn routes() -> Routes {
 
 async fn handle_peer_query(
     State(host): State<Host>,
-    JsonBody(query): JsonBody<ClientQuery>,
+    JsonBody(query): JsonBody<ClientListFilter>,
 ) -> Json<Vec<String>> {
     Json(query.run_locally(&host.shared::<ClientRegistry>()))
 }
@@ -77,24 +77,27 @@ pub(crate) async fn execute(
         }
         (b"info", []) => Ok(Reply::Text(own.client_list_line() + "\n")),
         (b"list", _) => {
-            let lines = ClientQuery::parse_list_arguments(arguments)?.run_on_all_nodes(host).await;
+            let lines = ClientListFilter::parse_list_arguments(arguments)?.run_on_all_nodes(host).await;
             Ok(Reply::Text(lines.into_iter().map(|line| line + "\n").collect()))
         }
         (b"kill", [address]) => {
-            let query =
-                ClientQuery { address: Some(to_lossy_string(address)), kill: true, ..ClientQuery::default() };
+            let query = ClientListFilter {
+                address: Some(to_lossy_string(address)),
+                kill: true,
+                ..ClientListFilter::default()
+            };
             match query.run_on_all_nodes(host).await.is_empty() {
                 true => reject("ERR No such client"),
                 false => Ok(Reply::OK),
             }
         }
         (b"kill", [_, ..]) => Ok(Reply::count(
-            ClientQuery::parse_kill_arguments(arguments, own.id)?.run_on_all_nodes(host).await.len(),
+            ClientListFilter::parse_kill_arguments(arguments, own.id)?.run_on_all_nodes(host).await.len(),
         )),
         (b"no-evict" | b"no-touch", [state]) if is_keyword(state, "ON") || is_keyword(state, "OFF") => {
             Ok(Reply::OK)
         }
-        _ => unknown_subcommand("CLIENT", subcommand),
+        _ => unknown_subcommand_error("CLIENT", subcommand),
     }
 }
 
@@ -104,7 +107,7 @@ pub(crate) fn set_name(caller: &ConnectionContext, name: &[u8]) -> CommandResult
     Ok(Reply::OK)
 }
 
-impl ClientQuery {
+impl ClientListFilter {
     fn parse_list_arguments(arguments: &[Bytes]) -> Result<Self, CommandError> {
         match arguments {
             [] => Ok(Self::default()),

@@ -6,8 +6,8 @@ use crate::key_layout::encode_head_key;
 use crate::reply::Reply;
 use crate::store::RedisStore;
 use crate::sweep;
-use crate::unit::CommandRequest;
-use crate::waiters::{KeyWaiters, WaitedKey};
+use crate::unit::ValidatedCommand;
+use crate::waiters::{KeyWaitQueue, KeyWakeupHub};
 use bytes::Bytes;
 use client::WritePrecondition;
 use service_host::{Host, Problem, Task};
@@ -18,13 +18,13 @@ use tokio::sync::watch;
 #[derive(Clone, Debug)]
 pub struct RedisCollections {
     engine: Arc<CommandEngine>,
-    waiting: Arc<KeyWaiters>,
+    waiting: Arc<KeyWakeupHub>,
 }
 
 /// Signals when a key may have changed.
 #[derive(Debug)]
 pub struct KeyWatcher {
-    _key: Arc<WaitedKey>,
+    _key: Arc<KeyWaitQueue>,
     changes: watch::Receiver<()>,
 }
 
@@ -53,7 +53,10 @@ impl RedisCollections {
     /// Opens the collections of the host's service.
     pub fn new(host: &Host) -> Self {
         let store = RedisStore::new(host, 1);
-        Self { waiting: Arc::new(KeyWaiters::new(host, &store)), engine: Arc::new(CommandEngine::new(store)) }
+        Self {
+            waiting: Arc::new(KeyWakeupHub::new(host, &store)),
+            engine: Arc::new(CommandEngine::new(store)),
+        }
     }
 
     /// The tasks that the service must run: the first on every node, the second on one.
@@ -61,12 +64,12 @@ impl RedisCollections {
         [self.engine.writer_task(), sweep::sweep_task(1)]
     }
 
-    fn parse_command(words: Vec<Bytes>) -> CommandRequest {
+    fn parse_command(words: Vec<Bytes>) -> ValidatedCommand {
         let entry = words
             .first()
             .and_then(|name| find_command(name))
             .filter(|entry| matches_arity(entry.arity, words.len()));
-        CommandRequest { db: 0, spec: entry.expect("services send only valid commands"), words }
+        ValidatedCommand { db: 0, spec: entry.expect("services send only valid commands"), words }
     }
 
     /// Executes a Redis command, given as its name and arguments.
@@ -109,7 +112,7 @@ impl RedisCollections {
     ///
     /// # Panics
     /// As [`call`](Self::call).
-    pub async fn together_fenced(
+    pub async fn execute_fenced(
         &self,
         commands: Vec<Vec<Bytes>>,
         unless: Option<&[u8]>,

@@ -3,7 +3,7 @@
 //! Each group, consumer and pending entry is a separate record in the stream, so an operation costs only the records that it
 //! touches.
 
-use crate::error::{CommandError, CommandResult, invalid_subcommand, reject, syntax_error};
+use crate::error::{CommandError, CommandResult, invalid_subcommand_error, reject, syntax_error};
 use crate::head::CollectionType;
 use crate::lists::parse_count;
 use crate::read_cache::prefix_end;
@@ -24,7 +24,7 @@ const NAME_BYTES_MAX: usize = 900;
 
 /// A consumer group's position in its stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct ConsumerGroup {
+struct ConsumerGroupPosition {
     last: StreamId,
     /// How many entries it has read, if known.
     read: Option<u64>,
@@ -41,7 +41,7 @@ struct PendingEntry {
 
 /// When a consumer last read, and when it last received an entry; 0 for never.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct ConsumerActivity {
+struct ConsumerTimestamps {
     seen_ms: u64,
     active_ms: u64,
 }
@@ -54,7 +54,7 @@ fn decode_u64_at(bytes: &[u8], at: usize) -> u64 {
     bytes.get(8 * at..).and_then(<[u8]>::first_chunk::<8>).map_or(0, |number| u64::from_be_bytes(*number))
 }
 
-impl ConsumerGroup {
+impl ConsumerGroupPosition {
     fn decode(bytes: &[u8]) -> Self {
         let read = decode_u64_at(bytes, 2);
         Self {
@@ -96,11 +96,11 @@ fn load_group(
     view: &mut TxnView<'_>,
     stream: &CollectionHandle,
     name: &[u8],
-) -> Result<Option<ConsumerGroup>, CommandError> {
-    Ok(view.read_item(stream, GROUPS, name)?.map(|bytes| ConsumerGroup::decode(&bytes)))
+) -> Result<Option<ConsumerGroupPosition>, CommandError> {
+    Ok(view.read_item(stream, GROUPS, name)?.map(|bytes| ConsumerGroupPosition::decode(&bytes)))
 }
 
-fn put_group(view: &mut TxnView<'_>, stream: &CollectionHandle, name: &[u8], group: ConsumerGroup) {
+fn put_group(view: &mut TxnView<'_>, stream: &CollectionHandle, name: &[u8], group: ConsumerGroupPosition) {
     view.put_item(stream, GROUPS, name, group.encode());
 }
 
@@ -110,7 +110,7 @@ fn open_stream_group(
     key: &Bytes,
     name: &Bytes,
     behind: &str,
-) -> Result<(CollectionHandle, ConsumerGroup), CommandError> {
+) -> Result<(CollectionHandle, ConsumerGroupPosition), CommandError> {
     let stream = view.open_for_write(key, CollectionType::Stream)?;
     let group = stream
         .as_ref()
@@ -174,13 +174,13 @@ fn load_consumers(
     view: &mut TxnView<'_>,
     stream: &CollectionHandle,
     name: &[u8],
-) -> Result<BTreeMap<Bytes, ConsumerActivity>, CommandError> {
+) -> Result<BTreeMap<Bytes, ConsumerTimestamps>, CommandError> {
     let prefix = group_item_key(name, &[]);
     let end = prefix_end(&prefix);
     let own = view
         .items_in_range(stream, CONSUMERS, (&prefix, Some(&end)), usize::MAX, ScanDirection::Ascending)?
         .into_iter();
-    let read = |bytes: &Bytes| ConsumerActivity {
+    let read = |bytes: &Bytes| ConsumerTimestamps {
         seen_ms: decode_u64_at(bytes, 0),
         active_ms: decode_u64_at(bytes, 1),
     };
@@ -247,7 +247,7 @@ pub(crate) fn xgroup(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
             return reject("BUSYGROUP Consumer Group name already exists");
         }
         (None, [id, ..]) if is_keyword(word, "CREATE") => {
-            put_group(view, &stream, name, ConsumerGroup { last: at(id)?, read });
+            put_group(view, &stream, name, ConsumerGroupPosition { last: at(id)?, read });
             Reply::OK
         }
         (None, []) if is_keyword(word, "DESTROY") => return Ok(Reply::Integer(0)),
@@ -256,7 +256,7 @@ pub(crate) fn xgroup(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
             return reject(format!("NOGROUP No such consumer group '{name}' for key name '{key}'"));
         }
         (Some(_), [id, ..]) if is_keyword(word, "SETID") => {
-            put_group(view, &stream, name, ConsumerGroup { last: at(id)?, read });
+            put_group(view, &stream, name, ConsumerGroupPosition { last: at(id)?, read });
             Reply::OK
         }
         (Some(_), []) if is_keyword(word, "DESTROY") => {
@@ -285,7 +285,7 @@ pub(crate) fn xgroup(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
             view.remove_item(&stream, CONSUMERS, &group_item_key(name, consumer));
             Reply::count(own.len())
         }
-        _ => return invalid_subcommand("XGROUP", word),
+        _ => return invalid_subcommand_error("XGROUP", word),
     };
     view.save_head(&stream);
     Ok(answer)
@@ -358,7 +358,7 @@ fn read_group(view: &mut TxnView<'_>, arguments: &[Bytes], is_retry: bool) -> Co
             }
             let is_own = |pending: &PendingEntry| pending.consumer == *consumer;
             let own = load_pending_matching(view, (&stream, name), (from, StreamId::LAST), most, is_own)?;
-            view.prefetch(&stream, ENTRIES, own.iter().map(|(id, _)| id.to_key()))?;
+            view.prefetch_items(&stream, ENTRIES, own.iter().map(|(id, _)| id.to_key()))?;
             for (id, _) in own {
                 given.push(match view.read_item(&stream, ENTRIES, &id.to_key())? {
                     Some(bytes) => entry_reply(&id.to_key(), bytes),
@@ -377,7 +377,7 @@ pub(crate) fn xack(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
     let Some(stream) = view.open_for_write(&arguments[0], CollectionType::Stream)? else {
         return Ok(Reply::Integer(0));
     };
-    view.prefetch(&stream, PENDING, ids.iter().map(|id| group_item_key(name, &id.to_key())))?;
+    view.prefetch_items(&stream, PENDING, ids.iter().map(|id| group_item_key(name, &id.to_key())))?;
     let mut count = 0;
     for id in ids {
         let place = group_item_key(name, &id.to_key());
@@ -498,8 +498,9 @@ pub(crate) fn xclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
         };
     }
     let ids = ids.iter().map(|id| StreamId::parse(id, 0)).collect::<Result<Vec<_>, _>>()?;
-    let entries = view.prefetch(&stream, ENTRIES, ids.iter().map(|id| id.to_key()));
-    view.prefetch(&stream, PENDING, ids.iter().map(|id| group_item_key(name, &id.to_key()))).and(entries)?;
+    let entries = view.prefetch_items(&stream, ENTRIES, ids.iter().map(|id| id.to_key()));
+    view.prefetch_items(&stream, PENDING, ids.iter().map(|id| group_item_key(name, &id.to_key())))
+        .and(entries)?;
     touch_consumer(view, &stream, name, consumer, true)?;
     let mut told = Vec::new();
     for id in ids {
@@ -557,7 +558,7 @@ pub(crate) fn xautoclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Command
     let now_ms = view.time.earliest_ms();
     let is_idle = |pending: &PendingEntry| now_ms.saturating_sub(pending.delivered_ms) >= idle_ms;
     let claimed = all.iter().filter(|(_, pending)| is_idle(pending)).take(count);
-    view.prefetch(&stream, ENTRIES, claimed.map(|(id, _)| id.to_key()))?;
+    view.prefetch_items(&stream, ENTRIES, claimed.map(|(id, _)| id.to_key()))?;
     let (mut next, mut looked_at) = (StreamId::default(), 0);
     for (id, before) in all {
         if told.len() + gone.len() >= count || looked_at >= count.saturating_mul(10) {
@@ -653,7 +654,7 @@ fn xinfo_stream(view: &mut TxnView<'_>, stream: &CollectionHandle) -> CommandRes
 fn xinfo_groups(view: &mut TxnView<'_>, stream: &CollectionHandle) -> CommandResult {
     let mut rows = Vec::new();
     for (name, bytes) in view.first_items(stream, GROUPS, &[], usize::MAX)? {
-        let group = ConsumerGroup::decode(&bytes);
+        let group = ConsumerGroupPosition::decode(&bytes);
         let consumers = load_consumers(view, stream, &name)?.len();
         let pending = load_pending(view, stream, &name, ALL, usize::MAX)?.len();
         // Without the group's read count, the lag is still known at either end of the stream.

@@ -1,15 +1,15 @@
 //! The state of a connection that its commands run with.
 
 use crate::clients::RegistrationGuard;
-use crate::node::RedisServer;
-use client::Principal;
+use crate::node::RedisNodeState;
+use client::AuditPrincipal;
 use service_host::ConnectionAuth;
 use std::sync::Arc;
 
 /// A connection's credentials, database and protocol version.
 #[derive(Debug)]
 pub(crate) struct ConnectionContext {
-    pub(crate) node: Arc<RedisServer>,
+    pub(crate) node: Arc<RedisNodeState>,
     pub(crate) registered: RegistrationGuard,
     /// The credentials that the client has presented.
     pub(crate) pass: ConnectionAuth,
@@ -24,11 +24,11 @@ impl ConnectionContext {
         &self,
         work: F,
     ) -> impl Future<Output = F::Output> + use<F> {
-        Principal::scope(self.principal(), work)
+        AuditPrincipal::scope(self.principal(), work)
     }
 
     /// The principal for the audit log; `None` if the node audits no space.
-    pub(crate) fn principal(&self) -> Option<Principal> {
+    pub(crate) fn principal(&self) -> Option<AuditPrincipal> {
         self.node.host.principal(&self.pass.caller())
     }
 }

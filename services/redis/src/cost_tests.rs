@@ -3,8 +3,8 @@
 use crate::command_table::find_command;
 use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
 use crate::reply::Reply;
-use crate::size::{CommitPlan, KEYS_MAX, TOO_LARGE, is_head_key};
-use crate::unit::{CommandRequest, execute_command};
+use crate::size::{CommitStrategy, KEYS_MAX, TOO_LARGE, is_head_key};
+use crate::unit::{ValidatedCommand, execute_command};
 use crate::view::{TxnView, ViewEffects};
 use bytes::Bytes;
 use client::{ClusterTime, Record, Revision, Value, Version};
@@ -19,7 +19,7 @@ const SIZE: usize = 12_000;
 struct FakeStore(Arc<BTreeMap<StoreKey, Bytes>>);
 
 #[derive(Clone, Copy, Debug, Default)]
-struct StoreCost {
+struct CommandStoreCost {
     /// How often the unit started.
     runs: usize,
     /// How often it waited for the store, and how many records it read.
@@ -30,11 +30,11 @@ struct StoreCost {
 struct ExecutionResult {
     replies: Vec<Reply>,
     viewed: ViewEffects,
-    cost: StoreCost,
+    cost: CommandStoreCost,
 }
 
 impl FakeStore {
-    fn fetch(&self, needs: BTreeSet<ReadRequest>, cost: &Mutex<StoreCost>) -> Vec<ReadResult> {
+    fn fetch(&self, needs: BTreeSet<ReadRequest>, cost: &Mutex<CommandStoreCost>) -> Vec<ReadResult> {
         let (version, revision) = (Version(1), Revision(1));
         let row = |records: &mut dyn Iterator<Item = (&StoreKey, &Bytes)>, prefix: &[u8], count: usize| {
             let mut records = records.take_while(|((_, key), _)| key.starts_with(prefix));
@@ -72,20 +72,20 @@ impl FakeStore {
 
     /// Executes commands as one unit, as an isolated lane does, without committing it.
     fn execute(&self, commands: &[Vec<Bytes>], renews: &BTreeSet<StoreKey>) -> ExecutionResult {
-        let (mut known, cost) = (ReadCache::default(), Arc::new(Mutex::new(StoreCost::default())));
+        let (mut known, cost) = (ReadCache::default(), Arc::new(Mutex::new(CommandStoreCost::default())));
         let (store, counted) = (self.clone(), cost.clone());
         let read = move |needs| Some(store.fetch(needs, &counted));
         for runs in 1.. {
-            let mut view = TxnView::blocking(&mut known, &read, ClusterTime::exactly(1_000));
+            let mut view = TxnView::new_blocking(&mut known, &read, ClusterTime::exactly(1_000));
             (view.script_time_left, view.rewrites) = (Duration::from_secs(600), renews.clone());
             let execute = |words: &Vec<Bytes>| {
                 let entry = find_command(&words[0]).expect("the command exists");
-                execute_command(&mut view, &CommandRequest { db: 0, spec: entry, words: words.clone() })
+                execute_command(&mut view, &ValidatedCommand { db: 0, spec: entry, words: words.clone() })
             };
             let replies: Vec<_> = commands.iter().map(execute).collect();
             let viewed = view.into_effects();
             if viewed.needs.is_empty() {
-                let cost = StoreCost { runs, ..*cost.lock().expect("no test panics with the lock") };
+                let cost = CommandStoreCost { runs, ..*cost.lock().expect("no test panics with the lock") };
                 return ExecutionResult { replies: replies.into_iter().flatten().collect(), viewed, cost };
             }
             known.insert_results(self.fetch(viewed.needs, &cost));
@@ -290,25 +290,25 @@ fn samples_cover_the_collection() {
 #[test]
 fn commits_are_planned_by_size() {
     let mut store = FakeStore::default();
-    let plan = |execution: &ExecutionResult| CommitPlan::for_effects(&execution.viewed);
-    let whole = CommitPlan::Commit { ahead: BTreeSet::new() };
+    let plan = |execution: &ExecutionResult| CommitStrategy::for_effects(&execution.viewed);
+    let whole = CommitStrategy::Commit { ahead: BTreeSet::new() };
     assert_eq!(
         plan(&store.dry_run(&format!("mset {}", join_generated_words(10_000, |n| format!("k{n} {n:0200}"))))),
         whole
     );
     let tagged =
         store.dry_run(&format!("mset {}", join_generated_words(10_000, |n| format!("{{t}}{n} {n:0200}"))));
-    assert_eq!(plan(&tagged), CommitPlan::TooLarge);
+    assert_eq!(plan(&tagged), CommitStrategy::TooLarge);
     let refused =
         store.dry_run(&format!("msetnx {}", join_generated_words(KEYS_MAX + 1, |_| "k v".to_owned())));
     assert_eq!((refused.replies, refused.cost.round_trips), (vec![TOO_LARGE], 0));
 
     store.call(&format!("zadd z {}", join_generated_words(1_000, |n| format!("{n} {n:01000}"))));
-    let CommitPlan::Rewrite(renews) = plan(&store.dry_run("zpopmin z 900")) else {
+    let CommitStrategy::Rewrite(renews) = plan(&store.dry_run("zpopmin z 900")) else {
         panic!("it fits a log entry")
     };
     let renewing = store.execute(&[split_command("zpopmin z 900")], &renews);
-    assert!(matches!(plan(&renewing), CommitPlan::Commit { .. }) && renewing.viewed.changes.len() == 202);
+    assert!(matches!(plan(&renewing), CommitStrategy::Commit { .. }) && renewing.viewed.changes.len() == 202);
     store.commit(renewing);
     assert_eq!(store.call("zcount z 0 999"), Reply::Integer(100));
 }

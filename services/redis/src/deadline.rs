@@ -31,7 +31,7 @@ pub(crate) fn remaining_ms(time: ClusterTime, until: u64) -> u64 {
 }
 
 /// How long after reading `time` a write with a deadline may be acknowledged. Zero unless the reading is unusually wide.
-pub(crate) fn commit_wait(time: ClusterTime) -> Duration {
+pub(crate) fn commit_wait_duration(time: ClusterTime) -> Duration {
     let excess_ms = (time.latest_ms() - time.earliest_ms()).saturating_sub(UNCERTAINTY_MS);
     Duration::from_millis(excess_ms.min(COMMIT_WAIT_MS_MAX))
 }
@@ -82,7 +82,7 @@ mod tests {
     fn ttl_never_exceeds_what_was_set() {
         for width_ms in 0..=UNCERTAINTY_MS + COMMIT_WAIT_MS_MAX {
             let written = ClusterTime::new(NOW_MS, NOW_MS + width_ms, 0);
-            let read = ClusterTime::exactly(NOW_MS).advanced_by(commit_wait(written));
+            let read = ClusterTime::exactly(NOW_MS).advanced_by(commit_wait_duration(written));
             let reply = execute(&[(written, "set k v ex 10"), (read, "pttl k")]);
             assert!(matches!(reply, Reply::Integer(9_990..=10_000)), "{width_ms}: {reply:?}");
             assert_eq!(execute(&[(written, "set k v ex 10"), (read, "ttl k")]), Reply::Integer(10));

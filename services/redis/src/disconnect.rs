@@ -39,7 +39,7 @@ const REMOVING: [&str; 11] = [
 ];
 
 /// Whether one of the commands removes items for its client.
-pub(crate) fn removes_items(commands: &VecDeque<Vec<Bytes>>) -> bool {
+pub(crate) fn any_removes_items(commands: &VecDeque<Vec<Bytes>>) -> bool {
     commands.iter().any(|command| REMOVING.iter().any(|name| is_keyword(&command[0], name)))
 }
 

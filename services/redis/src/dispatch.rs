@@ -1,13 +1,13 @@
 //! The commands that a script can call: those of the [table](crate::command_table), and those that a session otherwise answers itself.
 
 use crate::channels::{self, sharded_topic};
-use crate::command_table::CommandAccess::{Reads, Writes};
-use crate::command_table::{self, CommandAccess, CommandHandler, CommandSpec, matches_arity};
+use crate::command_table::CommandEffect::{Reads, Writes};
+use crate::command_table::{self, CommandEffect, CommandHandler, CommandSpec, matches_arity};
 use crate::error::{CommandError, CommandResult, reject};
 use crate::keys::parse_db_index;
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
-use crate::script_context::ScriptInputRequest;
+use crate::script_context::MissingScriptInput;
 use crate::view::TxnView;
 use crate::{script, script_keys, streams};
 use bytes::Bytes;
@@ -16,22 +16,23 @@ use bytes::Bytes;
 const KEY_BYTES_MAX: usize = 1_000;
 
 /// Compiles its argument for `SCRIPT LOAD`. As a command of the lane it is scheduled and limited like a script.
-pub(crate) static COMPILE: CommandSpec = keyless_command("script", 2, Writes, script::compile_script);
+pub(crate) static COMPILE: CommandSpec =
+    keyless_command_spec("script", 2, Writes, script::check_script_compiles);
 
 /// The commands that have a separate implementation within a transaction. Publishing counts as a write, as in Redis.
 static TRANSACTIONAL: [CommandSpec; 12] = [
-    keyless_command("dbsize", 1, Reads, script_keys::dbsize),
-    keyless_command("echo", 2, Reads, ping),
-    keyless_command("flushall", -1, Writes, script_keys::flushall),
-    keyless_command("flushdb", -1, Writes, script_keys::flushdb),
-    keyless_command("keys", 2, Reads, script_keys::keys),
-    keyless_command("ping", -1, Reads, ping),
-    keyless_command("publish", 3, Writes, publish),
-    keyless_command("randomkey", 1, Reads, script_keys::randomkey),
-    keyless_command("scan", -2, Reads, script_keys::scan),
-    keyless_command("select", 2, Reads, select),
-    keyless_command("spublish", 3, Writes, spublish),
-    keyless_command("time", 1, Reads, time),
+    keyless_command_spec("dbsize", 1, Reads, script_keys::dbsize),
+    keyless_command_spec("echo", 2, Reads, ping),
+    keyless_command_spec("flushall", -1, Writes, script_keys::flushall),
+    keyless_command_spec("flushdb", -1, Writes, script_keys::flushdb),
+    keyless_command_spec("keys", 2, Reads, script_keys::keys),
+    keyless_command_spec("ping", -1, Reads, ping),
+    keyless_command_spec("publish", 3, Writes, publish),
+    keyless_command_spec("randomkey", 1, Reads, script_keys::randomkey),
+    keyless_command_spec("scan", -2, Reads, script_keys::scan),
+    keyless_command_spec("select", 2, Reads, select),
+    keyless_command_spec("spublish", 3, Writes, spublish),
+    keyless_command_spec("time", 1, Reads, time),
 ];
 
 /// The commands about the node, with their arities. The lane fetches their replies.
@@ -43,10 +44,10 @@ const FORBIDDEN: &str = "acl auth bgrewriteaof bgsave client config debug discar
     fcall fcall_ro function hello latency module monitor multi psubscribe psync punsubscribe quit replconf replicaof reset role \
     save script shutdown slaveof ssubscribe subscribe sunsubscribe sync unsubscribe unwatch wait watch";
 
-const fn keyless_command(
+const fn keyless_command_spec(
     name: &'static str,
     arity: i32,
-    effect: CommandAccess,
+    effect: CommandEffect,
     run: CommandHandler,
 ) -> CommandSpec {
     CommandSpec { name, arity, effect, keys: (0, 0, 0), run }
@@ -57,12 +58,12 @@ pub(crate) fn call_from_script(view: &mut TxnView<'_>, words: &[Bytes]) -> Comma
     let (name, arguments) = (&words[0], &words[1..]);
     if let Some(entry) = find_transactional_command(name) {
         check_arity(entry.arity, words)?;
-        check_write(view, entry)?;
+        check_write_allowed(view, entry)?;
         return (entry.run)(view, arguments);
     }
     if let Some(entry) = command_table::find_command(name).filter(|entry| !entry.name.starts_with("eval")) {
         check_arity(entry.arity, words)?;
-        check_write(view, entry)?;
+        check_write_allowed(view, entry)?;
         check_keys(entry, arguments)?;
         if entry.name.starts_with("xread") && streams::XReadRequest::parse(arguments)?.block_ms.is_some() {
             let name = String::from_utf8_lossy(name);
@@ -71,8 +72,8 @@ pub(crate) fn call_from_script(view: &mut TxnView<'_>, words: &[Bytes]) -> Comma
         (entry.run)(view, arguments)
     } else if let Some(arity) = node_command_arity(name) {
         check_arity(arity, words)?;
-        node_reply(view, words)
-    } else if is_forbidden(name) {
+        request_node_reply(view, words)
+    } else if is_forbidden_in_script(name) {
         reject("ERR This Redis command is not allowed from script")
     } else {
         reject("ERR Unknown Redis command called from script")
@@ -84,7 +85,7 @@ pub(crate) fn check_permission(words: &[Bytes]) -> Option<bool> {
     let (name, arguments) = words.split_first()?;
     let is_known = command_table::find_command(name).or_else(|| find_transactional_command(name)).is_some()
         || node_command_arity(name).is_some()
-        || is_forbidden(name);
+        || is_forbidden_in_script(name);
     let channels = if is_keyword(name, "publish") { &arguments[..arguments.len().min(1)] } else { &[] };
     is_known.then(|| channels::channel_access_error("publish", channels).is_none())
 }
@@ -111,7 +112,7 @@ fn node_command_arity(name: &[u8]) -> Option<i32> {
     NODE_COMMANDS.into_iter().find_map(|(known, arity)| is_keyword(name, known).then_some(arity))
 }
 
-fn is_forbidden(name: &[u8]) -> bool {
+fn is_forbidden_in_script(name: &[u8]) -> bool {
     FORBIDDEN.split(' ').any(|forbidden| is_keyword(name, forbidden))
 }
 
@@ -122,7 +123,7 @@ fn check_arity(arity: i32, words: &[Bytes]) -> Result<(), CommandError> {
     }
 }
 
-fn check_write(view: &TxnView<'_>, entry: &CommandSpec) -> Result<(), CommandError> {
+fn check_write_allowed(view: &TxnView<'_>, entry: &CommandSpec) -> Result<(), CommandError> {
     let is_write = entry.name != "xread" && entry.effect != Reads;
     match is_write && view.script.is_read_only {
         true => reject("ERR Write commands are not allowed from read-only scripts."),
@@ -130,11 +131,11 @@ fn check_write(view: &TxnView<'_>, entry: &CommandSpec) -> Result<(), CommandErr
     }
 }
 
-fn node_reply(view: &mut TxnView<'_>, words: &[Bytes]) -> CommandResult {
+fn request_node_reply(view: &mut TxnView<'_>, words: &[Bytes]) -> CommandResult {
     if let Some(reply) = view.script.inputs.node_replies.get(words) {
         return Ok(Reply::clone(reply));
     }
-    view.script.queries.insert(ScriptInputRequest::Node(words.to_vec()));
+    view.script.queries.insert(MissingScriptInput::Node(words.to_vec()));
     Err(CommandError::MissingData)
 }
 

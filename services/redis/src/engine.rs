@@ -12,17 +12,17 @@
 //! time. It delays only the writers of its own keys, and only after a conflict with them.
 
 use crate::disconnect::NOT_EXECUTED;
-use crate::head::{HeadValue, KeyHead};
+use crate::head::{KeyHeadRecord, StringOrCollection};
 use crate::key_layout::encode_head_key;
-use crate::lane::{DeferralReason, LaneMode, WriteLane};
+use crate::lane::{DeferralReason, LaneExecutionMode, WriteLane};
 use crate::read_cache::{ReadCache, ReadRequest, StoreKey};
 use crate::reply::Reply;
 use crate::reservation::{POLL_INTERVAL, find_reserved_heads};
 use crate::store::{RedisStore, cluster_error_reply};
-use crate::unit::{AtomicCommands, CommandRequest, UnitReplies, WriteUnit, execute_command};
+use crate::unit::{AtomicCommandBatch, AtomicWriteRequest, UnitReplies, ValidatedCommand, execute_command};
 use crate::view::{TxnView, ViewEffects};
 use bytes::Bytes;
-use client::{ClusterTime, Error, Principal, Value, WritePrecondition};
+use client::{AuditPrincipal, ClusterTime, Error, Value, WritePrecondition};
 use service_host::{Failure, Host, Task, with_state};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -55,14 +55,14 @@ const SCRIPT_TIME_MAX: Duration = Duration::from_secs(5);
 const READ_ATTEMPTS_MAX: usize = 2;
 
 /// A unit that has left its batch, with what was read for it.
-type SlowUnit = (WriteUnit, ReadCache);
+type SlowUnit = (AtomicWriteRequest, ReadCache);
 
 /// Executes a node's commands against the store.
 #[derive(Debug)]
 pub(crate) struct CommandEngine {
     pub(crate) store: RedisStore,
-    queue: mpsc::Sender<WriteUnit>,
-    waiting: Mutex<mpsc::Receiver<WriteUnit>>,
+    queue: mpsc::Sender<AtomicWriteRequest>,
+    waiting: Mutex<mpsc::Receiver<AtomicWriteRequest>>,
 }
 
 /// How many items of a collection are read with its head; many commands then need no further read.
@@ -78,7 +78,7 @@ fn read_ahead_count(name: &str) -> usize {
 
 /// Whether a key of the store is the head of a key that expires. Only the keys of items have a zero byte.
 fn has_deadline((key, value): (&[u8], &Value)) -> bool {
-    !key.contains(&0) && KeyHead::decode(&value.bytes).is_some_and(|head| head.expires_at_ms != 0)
+    !key.contains(&0) && KeyHeadRecord::decode(&value.bytes).is_some_and(|head| head.expires_at_ms != 0)
 }
 
 impl CommandEngine {
@@ -91,13 +91,13 @@ impl CommandEngine {
     /// flight; the lane itself discards what it computed before a pause.
     pub(crate) fn writer_task(self: &Arc<Self>) -> Task {
         let run = with_state(self, async |engine, host| engine.run_lanes(host).await);
-        Task::on_every_node("writes", run).surviving_pauses()
+        Task::on_every_node("writes", run).survive_pauses()
     }
 
     /// Executes commands atomically and returns their replies.
     pub(crate) async fn execute_writes(
         &self,
-        asked: Vec<CommandRequest>,
+        asked: Vec<ValidatedCommand>,
         watched: Vec<(StoreKey, WritePrecondition)>,
     ) -> UnitReplies {
         self.execute_writes_unless_disconnected(None, asked, watched).await
@@ -107,7 +107,7 @@ impl CommandEngine {
     pub(crate) async fn execute_writes_unless_disconnected(
         &self,
         has_departed: Option<Arc<AtomicBool>>,
-        asked: Vec<CommandRequest>,
+        asked: Vec<ValidatedCommand>,
         watched: Vec<(StoreKey, WritePrecondition)>,
     ) -> UnitReplies {
         let count = asked.len();
@@ -120,10 +120,15 @@ impl CommandEngine {
             };
             Some(vec![reply; count])
         };
-        let commands = AtomicCommands { requests: asked, watched, script_time_left: BATCHED_SCRIPT_TIME_MAX };
-        let principal = Principal::current()
+        let commands =
+            AtomicCommandBatch { requests: asked, watched, script_time_left: BATCHED_SCRIPT_TIME_MAX };
+        let principal = AuditPrincipal::current()
             .filter(|caller| self.store.spaces().any(|space| caller.is_audited_in(space)));
-        if self.queue.send(WriteUnit { commands, reply_sender: tell, has_departed, principal }).await.is_err()
+        if self
+            .queue
+            .send(AtomicWriteRequest { commands, reply_sender: tell, has_departed, principal })
+            .await
+            .is_err()
         {
             return stopped(count);
         }
@@ -136,7 +141,7 @@ impl CommandEngine {
 
     /// Sets a key to a string, replacing any value.
     pub(crate) async fn set_string(&self, db: u16, key: &[u8], text: &Bytes) -> Reply {
-        let head = KeyHead { expires_at_ms: 0, value: HeadValue::Text(text.clone()) };
+        let head = KeyHeadRecord { expires_at_ms: 0, value: StringOrCollection::Text(text.clone()) };
         match self.store.database(db).put(encode_head_key(key), head.encode()).await {
             Ok(_) => Reply::OK,
             Err(error) => cluster_error_reply(&error),
@@ -144,21 +149,21 @@ impl CommandEngine {
     }
 
     /// Executes a read-only command.
-    pub(crate) async fn execute_read(&self, asked: &CommandRequest) -> Reply {
+    pub(crate) async fn execute_read(&self, asked: &ValidatedCommand) -> Reply {
         match self.try_execute_read(asked).await {
             Ok(reply) => reply,
             Err(error) => cluster_error_reply(&error),
         }
     }
 
-    async fn try_execute_read(&self, asked: &CommandRequest) -> Result<Reply, Error> {
+    async fn try_execute_read(&self, asked: &ValidatedCommand) -> Result<Reply, Error> {
         let keys = self.store.database(asked.db);
         if let ("get", [key]) = (asked.spec.name, asked.arguments()) {
             // `GET` is by far the most frequent command, and needs a single read.
             let at = (asked.db, encode_head_key(key));
             let Some(found) = keys.get(&at.1).await? else { return Ok(Reply::Nothing) };
-            if let Some(KeyHead { expires_at_ms: 0, value: HeadValue::Text(text) }) =
-                KeyHead::decode(&found.bytes)
+            if let Some(KeyHeadRecord { expires_at_ms: 0, value: StringOrCollection::Text(text) }) =
+                KeyHeadRecord::decode(&found.bytes)
             {
                 return Ok(Reply::Bulk(text));
             }
@@ -173,13 +178,13 @@ impl CommandEngine {
             let reply;
             (reply, heads) = self.evaluate(asked, &mut known).await?;
             // A single read is consistent by itself.
-            if known.read_count <= 1 || self.store.changed_heads(&heads, &known).await?.is_empty() {
+            if known.read_count <= 1 || self.store.find_changed_heads(&heads, &known).await?.is_empty() {
                 return Ok(reply);
             }
         }
         // A plain `SET` bypasses the lanes and reservations, so only a snapshot gives a consistent view of strings.
         if read_ahead_count(asked.spec.name) == 0 {
-            match self.store.snapshot(&heads).await {
+            match self.store.read_heads_atomically(&heads).await {
                 Ok(mut known) => return Ok(self.evaluate(asked, &mut known).await?.0),
                 Err(error) => tracing::debug!(%error, "no snapshot of keys that change; the lane reads them"),
             }
@@ -189,7 +194,7 @@ impl CommandEngine {
     }
 
     /// Reads the heads of a command's keys together with their first items.
-    async fn read_ahead(&self, asked: &CommandRequest) -> Result<ReadCache, Error> {
+    async fn read_ahead(&self, asked: &ValidatedCommand) -> Result<ReadCache, Error> {
         let (mut known, count) = (ReadCache::default(), read_ahead_count(asked.spec.name));
         if count > 0 {
             let need = |key: &Bytes| {
@@ -205,7 +210,7 @@ impl CommandEngine {
     /// Executes a read-only command, fetching what it needs. Returns the reply and the heads that it depends on.
     async fn evaluate(
         &self,
-        asked: &CommandRequest,
+        asked: &ValidatedCommand,
         known: &mut ReadCache,
     ) -> Result<(Reply, BTreeSet<StoreKey>), Error> {
         let luck = rand::random();
@@ -238,7 +243,7 @@ impl CommandEngine {
             }
             queue
         });
-        let isolate = |mut unit: WriteUnit, known: ReadCache| {
+        let isolate = |mut unit: AtomicWriteRequest, known: ReadCache| {
             let has_script = unit.commands.requests.iter().any(|asked| is_script(asked.spec.name));
             unit.commands.script_time_left = SCRIPT_TIME_MAX;
             let (queue, what) =
@@ -258,12 +263,12 @@ impl CommandEngine {
     }
 
     /// Executes queued units in batches, and passes slow units to `isolate`.
-    async fn run_batched(&self, host: Host, isolate: impl Fn(WriteUnit, ReadCache)) {
+    async fn run_batched(&self, host: Host, isolate: impl Fn(AtomicWriteRequest, ReadCache)) {
         let mut waiting = self.waiting.lock().await;
-        let mut lane = WriteLane::new(host, self.store.clone(), LaneMode::Batched);
+        let mut lane = WriteLane::new(host, self.store.clone(), LaneExecutionMode::Batched);
         // Each caller has one unit at a time, which bounds those that wait for a reservation.
         let (mut units, mut deferred, mut poll_at) = (VecDeque::new(), Vec::new(), Instant::now());
-        let admit = |unit: WriteUnit, units: &mut VecDeque<WriteUnit>| match unit
+        let admit = |unit: AtomicWriteRequest, units: &mut VecDeque<AtomicWriteRequest>| match unit
             .commands
             .requests
             .iter()
@@ -314,7 +319,7 @@ fn is_script(command: &str) -> bool {
 
 /// Executes slow units, one at a time.
 async fn run_isolated(host: Host, store: RedisStore, waiting: Arc<Mutex<mpsc::Receiver<SlowUnit>>>) {
-    let mut lane = WriteLane::new(host, store.clone(), LaneMode::Isolated);
+    let mut lane = WriteLane::new(host, store.clone(), LaneExecutionMode::Isolated);
     loop {
         let Some((unit, mut known)) = waiting.lock().await.recv().await else { return };
         let mut units = VecDeque::from([unit]);
@@ -334,7 +339,10 @@ async fn run_isolated(host: Host, store: RedisStore, waiting: Arc<Mutex<mpsc::Re
 }
 
 /// Takes out the units whose heads are no longer reserved, and those whose clients have left.
-async fn take_unreserved(store: &RedisStore, deferred: &mut Vec<(WriteUnit, StoreKey)>) -> Vec<WriteUnit> {
+async fn take_unreserved(
+    store: &RedisStore,
+    deferred: &mut Vec<(AtomicWriteRequest, StoreKey)>,
+) -> Vec<AtomicWriteRequest> {
     let heads: Vec<StoreKey> = deferred.iter().map(|(_, head)| head.clone()).collect();
     let reserved = find_reserved_heads(store, &heads).await.unwrap_or_else(|error| {
         tracing::debug!(%error, "reservations were not read; the units that wait for them try again");

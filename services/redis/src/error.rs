@@ -26,11 +26,11 @@ pub(crate) fn reject<T>(why: impl Into<Cow<'static, str>>) -> Result<T, CommandE
     Err(CommandError::Rejected(why.into()))
 }
 
-pub(crate) fn unknown_subcommand(command: &str, subcommand: &[u8]) -> CommandResult {
+pub(crate) fn unknown_subcommand_error(command: &str, subcommand: &[u8]) -> CommandResult {
     reject(format!("ERR unknown subcommand '{}'. Try {command} HELP.", String::from_utf8_lossy(subcommand)))
 }
 
-pub(crate) fn invalid_subcommand(command: &str, subcommand: &[u8]) -> CommandResult {
+pub(crate) fn invalid_subcommand_error(command: &str, subcommand: &[u8]) -> CommandResult {
     let name = String::from_utf8_lossy(subcommand);
     reject(format!("ERR unknown subcommand or wrong number of arguments for '{name}'. Try {command} HELP."))
 }

@@ -33,14 +33,14 @@ impl CollectionType {
 
 /// A key's expiry, and its string or its collection's metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct KeyHead {
+pub(crate) struct KeyHeadRecord {
     /// The expiry in ms of cluster time; 0 for never.
     pub(crate) expires_at_ms: u64,
-    pub(crate) value: HeadValue,
+    pub(crate) value: StringOrCollection,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum HeadValue {
+pub(crate) enum StringOrCollection {
     Text(Bytes),
     Collection(CollectionMeta),
 }
@@ -69,7 +69,7 @@ impl CollectionMeta {
     }
 }
 
-impl KeyHead {
+impl KeyHeadRecord {
     /// Whether the key may not have expired yet.
     pub(crate) fn is_live(&self, time: ClusterTime) -> bool {
         self.expires_at_ms == 0 || !time.has_passed(self.expires_at_ms)
@@ -77,8 +77,8 @@ impl KeyHead {
 
     pub(crate) fn encode(&self) -> Bytes {
         let letter = match &self.value {
-            HeadValue::Text(_) => b's',
-            HeadValue::Collection(many) => {
+            StringOrCollection::Text(_) => b's',
+            StringOrCollection::Collection(many) => {
                 LETTERS.iter().find(|(kind, ..)| *kind == many.kind).map_or(b'?', |(_, letter, _)| *letter)
             }
         };
@@ -87,8 +87,8 @@ impl KeyHead {
             bytes.extend_from_slice(&self.expires_at_ms.to_be_bytes());
         }
         match &self.value {
-            HeadValue::Text(text) => bytes.extend_from_slice(text),
-            HeadValue::Collection(CollectionMeta { id, count, extra: more, .. }) => {
+            StringOrCollection::Text(text) => bytes.extend_from_slice(text),
+            StringOrCollection::Collection(CollectionMeta { id, count, extra: more, .. }) => {
                 let numbers = [id, count].into_iter().chain(more);
                 numbers.for_each(|number| bytes.extend_from_slice(&number.to_be_bytes()));
             }
@@ -105,7 +105,7 @@ impl KeyHead {
         };
         let letter = letter.to_ascii_lowercase();
         if letter == b's' {
-            return Some(Self { expires_at_ms: until, value: HeadValue::Text(bytes.slice(from..)) });
+            return Some(Self { expires_at_ms: until, value: StringOrCollection::Text(bytes.slice(from..)) });
         }
         let (kind, ..) = LETTERS.iter().find(|(_, known, _)| *known == letter)?;
         let (numbers, []) = bytes[from..].as_chunks::<8>() else { return None };
@@ -113,7 +113,12 @@ impl KeyHead {
         let (id, count) = (numbers.next()?, numbers.next()?);
         Some(Self {
             expires_at_ms: until,
-            value: HeadValue::Collection(CollectionMeta { kind: *kind, id, count, extra: numbers.collect() }),
+            value: StringOrCollection::Collection(CollectionMeta {
+                kind: *kind,
+                id,
+                count,
+                extra: numbers.collect(),
+            }),
         })
     }
 }
@@ -125,22 +130,24 @@ mod tests {
     /// Heads round-trip, and their layout is stable.
     #[test]
     fn head_layout_is_stable() {
-        let text =
-            |until| KeyHead { expires_at_ms: until, value: HeadValue::Text(Bytes::from_static(b"abc")) };
+        let text = |until| KeyHeadRecord {
+            expires_at_ms: until,
+            value: StringOrCollection::Text(Bytes::from_static(b"abc")),
+        };
         let list = CollectionMeta { kind: CollectionType::List, id: 1, count: 2, extra: vec![3] };
         for (head, bytes) in [
             (text(0), &b"sabc"[..]),
             (text(258), b"S\0\0\0\0\0\0\x01\x02abc"),
             (
-                KeyHead { expires_at_ms: 0, value: HeadValue::Collection(list) },
+                KeyHeadRecord { expires_at_ms: 0, value: StringOrCollection::Collection(list) },
                 b"l\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03",
             ),
         ] {
             assert_eq!(&head.encode()[..], bytes);
-            assert_eq!(KeyHead::decode(&Bytes::from_static(bytes)), Some(head));
+            assert_eq!(KeyHeadRecord::decode(&Bytes::from_static(bytes)), Some(head));
         }
         for bad in [&b""[..], b"?abc", b"S123", b"h1234567", b"h12345678"] {
-            assert_eq!(KeyHead::decode(&Bytes::from_static(bad)), None);
+            assert_eq!(KeyHeadRecord::decode(&Bytes::from_static(bad)), None);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Commands that apply to keys of any type.
 
 use crate::deadline;
-use crate::error::{CommandError, CommandResult, reject, syntax_error, unknown_subcommand};
-use crate::head::{CollectionType, HeadValue, KeyHead};
+use crate::error::{CommandError, CommandResult, reject, syntax_error, unknown_subcommand_error};
+use crate::head::{CollectionType, KeyHeadRecord, StringOrCollection};
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
 use crate::view::TxnView;
@@ -33,10 +33,10 @@ pub(crate) fn type_command(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Comma
 }
 
 /// The Redis type name of a key's value.
-pub(crate) fn type_name(head: &KeyHead) -> &'static str {
+pub(crate) fn type_name(head: &KeyHeadRecord) -> &'static str {
     match &head.value {
-        HeadValue::Text(_) => "string",
-        HeadValue::Collection(many) => many.kind.name(),
+        StringOrCollection::Text(_) => "string",
+        StringOrCollection::Collection(many) => many.kind.name(),
     }
 }
 
@@ -109,8 +109,8 @@ fn expiry_reply(
 ) -> CommandResult {
     Ok(Reply::Integer(match view.read_head(&arguments[0])? {
         None => -2,
-        Some(KeyHead { expires_at_ms: 0, .. }) => -1,
-        Some(KeyHead { expires_at_ms: until, .. }) => {
+        Some(KeyHeadRecord { expires_at_ms: 0, .. }) => -1,
+        Some(KeyHeadRecord { expires_at_ms: until, .. }) => {
             i64::try_from(tell(until, view.time)).unwrap_or(i64::MAX)
         }
     }))
@@ -239,17 +239,17 @@ pub(crate) fn object(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
             "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when \
              switching between policies at runtime LRU and LFU data will take some time to adjust.",
         ),
-        () => unknown_subcommand("OBJECT", word),
+        () => unknown_subcommand_error("OBJECT", word),
     }
 }
 
 /// The encoding that Redis would use; some clients read it to distinguish small values from large ones.
-fn object_encoding(head: &KeyHead) -> &'static str {
+fn object_encoding(head: &KeyHeadRecord) -> &'static str {
     match &head.value {
-        HeadValue::Text(text) if parse_integer(text).is_ok() => "int",
-        HeadValue::Text(text) if text.len() <= 44 => "embstr",
-        HeadValue::Text(_) => "raw",
-        HeadValue::Collection(many) => match (many.kind, many.count) {
+        StringOrCollection::Text(text) if parse_integer(text).is_ok() => "int",
+        StringOrCollection::Text(text) if text.len() <= 44 => "embstr",
+        StringOrCollection::Text(_) => "raw",
+        StringOrCollection::Collection(many) => match (many.kind, many.count) {
             (CollectionType::List, ..=128)
             | (CollectionType::Hash | CollectionType::Set | CollectionType::Sorted, ..=128) => "listpack",
             (CollectionType::List, _) => "quicklist",

@@ -1,13 +1,13 @@
 //! Commands that iterate over all keys of a database.
 
-use crate::head::{HeadValue, KeyHead};
+use crate::head::{KeyHeadRecord, StringOrCollection};
 use crate::key_layout::{ORDER_BITS, decode_head_key, format_hash_prefix, parse_hash_prefix};
 use crate::keys::type_name;
 use crate::read_cache::prefix_end;
 use crate::reply::Reply;
 use crate::request::is_keyword;
 use crate::scan::ScanRequest;
-use crate::script_context::KeyListing;
+use crate::script_context::FetchedKeyListing;
 use bytes::Bytes;
 use client::{Client, Code, Error, PAGE_RECORDS, Range};
 use tokio::task::coop::consume_budget;
@@ -39,7 +39,7 @@ impl<'a> KeyIterator<'a> {
     }
 
     /// The next page of keys, possibly empty; `None` at the end.
-    async fn next_page(&mut self) -> Result<Option<Vec<(Vec<u8>, KeyHead, Vec<u8>)>>, Error> {
+    async fn next_page(&mut self) -> Result<Option<Vec<(Vec<u8>, KeyHeadRecord, Vec<u8>)>>, Error> {
         if self.is_over {
             return Ok(None);
         }
@@ -63,11 +63,12 @@ impl<'a> KeyIterator<'a> {
                 Some(end) => prefix_end(&[&record.key[..end], &[0]].concat()),
                 None => [&record.key[..], &[0]].concat(),
             };
-            let (Some(key), Some(head)) = (decode_head_key(&record.key), KeyHead::decode(&record.value))
+            let (Some(key), Some(head)) =
+                (decode_head_key(&record.key), KeyHeadRecord::decode(&record.value))
             else {
                 continue;
             };
-            if let HeadValue::Collection(many) = &head.value
+            if let StringOrCollection::Collection(many) = &head.value
                 && many.count > 1_000
             {
                 self.starting_at = prefix_end(&self.starting_at);
@@ -153,9 +154,9 @@ pub(crate) async fn scan(client: &Client, scan: &ScanRequest) -> Result<Reply, E
 }
 
 /// Lists `count` keys from a hash on, plus any others with the last one's hash.
-pub(crate) async fn list_keys(client: &Client, from: u64, count: usize) -> Result<KeyListing, Error> {
+pub(crate) async fn list_keys(client: &Client, from: u64, count: usize) -> Result<FetchedKeyListing, Error> {
     let (mut walk, mut listing, mut last) =
-        (KeyIterator::starting_at(client, format_hash_prefix(from)), KeyListing::default(), None);
+        (KeyIterator::starting_at(client, format_hash_prefix(from)), FetchedKeyListing::default(), None);
     loop {
         let keys = match walk.next_page().await {
             Ok(Some(keys)) => keys,
@@ -166,7 +167,7 @@ pub(crate) async fn list_keys(client: &Client, from: u64, count: usize) -> Resul
         for (_, head, place) in keys {
             let order = parse_hash_prefix(&place);
             if listing.keys.len() >= count && order != last {
-                return Ok(KeyListing { next: order, ..listing });
+                return Ok(FetchedKeyListing { next: order, ..listing });
             }
             last = order;
             listing.keys.insert(place, type_name(&head));
@@ -175,7 +176,7 @@ pub(crate) async fn list_keys(client: &Client, from: u64, count: usize) -> Resul
 }
 
 /// Removes all keys with their items; atomically if they are few.
-pub(crate) async fn remove_all(client: &Client) -> Result<(), Error> {
+pub(crate) async fn remove_all_keys(client: &Client) -> Result<(), Error> {
     loop {
         let Some(page) = client.scan(Range::default()).next_page().await? else { return Ok(()) };
         let is_last = page.cursor.is_none();

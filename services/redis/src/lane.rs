@@ -9,12 +9,12 @@ mod evaluation;
 
 use crate::read_cache::{ReadCache, StoreKey};
 use crate::reply::Reply;
-use crate::reservation::{KeyReservations, find_reserved_heads};
-use crate::script_host::ScriptHost;
-use crate::size::{CommitPlan, TAG_BYTES_MAX, TOO_LARGE, total_bytes};
+use crate::reservation::{HeldKeyReservations, find_reserved_heads};
+use crate::script_host::SharedScriptState;
+use crate::size::{CommitStrategy, TAG_BYTES_MAX, TOO_LARGE, total_bytes};
 use crate::store::{RedisStore, cluster_error_reply};
-use crate::unit::WriteUnit;
-use client::{Error, Principal};
+use crate::unit::AtomicWriteRequest;
+use client::{AuditPrincipal, Error};
 use commit::{BatchCommitter, CommitOutcome};
 use evaluation::{BatchEvaluator, UncommittedBatch};
 use service_host::Host;
@@ -41,7 +41,7 @@ const ISOLATED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How units are evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LaneMode {
+pub(crate) enum LaneExecutionMode {
     /// Together, on the runtime's thread. A unit that would hold up the others is handed back.
     Batched,
     /// One unit on a blocking thread, so that the node keeps running. Scripts that run out of time fail.
@@ -61,10 +61,10 @@ pub(crate) enum DeferralReason {
 pub(crate) struct WriteLane {
     host: Host,
     store: RedisStore,
-    schedule: LaneMode,
+    schedule: LaneExecutionMode,
     evaluator: BatchEvaluator,
     committer: BatchCommitter,
-    reservations: KeyReservations,
+    reservations: HeldKeyReservations,
 }
 
 /// The state carried between attempts at the same units.
@@ -77,7 +77,7 @@ struct RetryState {
 }
 
 /// The result of one attempt.
-enum AttemptOutcome {
+enum BatchAttemptOutcome {
     Committed(UncommittedBatch),
     /// A head has changed since it was read, or is reserved.
     Conflict(UncommittedBatch),
@@ -95,11 +95,11 @@ impl RetryState {
 }
 
 impl WriteLane {
-    pub(crate) fn new(host: Host, store: RedisStore, schedule: LaneMode) -> Self {
+    pub(crate) fn new(host: Host, store: RedisStore, schedule: LaneExecutionMode) -> Self {
         Self {
             evaluator: BatchEvaluator::new(host.clone(), store.clone(), schedule),
             committer: BatchCommitter::new(host.clone(), store.clone()),
-            reservations: KeyReservations::new(store.clone()),
+            reservations: HeldKeyReservations::new(store.clone()),
             host,
             store,
             schedule,
@@ -110,9 +110,9 @@ impl WriteLane {
     /// read after all of them arrived.
     pub(crate) async fn execute_units(
         &mut self,
-        units: &mut VecDeque<WriteUnit>,
+        units: &mut VecDeque<AtomicWriteRequest>,
         mut known: ReadCache,
-    ) -> Vec<(WriteUnit, DeferralReason)> {
+    ) -> Vec<(AtomicWriteRequest, DeferralReason)> {
         let (mut count, mut attempts, mut handed_back) = (units.len(), RetryState::new(), Vec::new());
         loop {
             units.retain(|unit| !unit.is_abandoned());
@@ -126,13 +126,13 @@ impl WriteLane {
             let reservations = self.reservations.clone();
             let outcome = tokio::select! {
                 biased;
-                outcome = Principal::scope(principal, self.attempt_batch(batch, std::mem::take(&mut known), &mut attempts)) => outcome,
+                outcome = AuditPrincipal::scope(principal, self.attempt_batch(batch, std::mem::take(&mut known), &mut attempts)) => outcome,
                 never = reservations.keep_alive() => match never {},
             };
             match outcome {
-                Ok(AttemptOutcome::Committed(tried)) => self.complete_batch(tried, units.drain(..count)),
-                Ok(AttemptOutcome::Again) => continue,
-                Ok(AttemptOutcome::Conflict(tried)) => {
+                Ok(BatchAttemptOutcome::Committed(tried)) => self.complete_batch(tried, units.drain(..count)),
+                Ok(BatchAttemptOutcome::Again) => continue,
+                Ok(BatchAttemptOutcome::Conflict(tried)) => {
                     match self.resolve_conflict(&tried, units, &mut attempts).await {
                         Ok(waiting) => {
                             handed_back.extend(waiting);
@@ -141,7 +141,7 @@ impl WriteLane {
                         Err(refusal) => units.drain(..count).for_each(|unit| unit.fail(refusal.clone())),
                     }
                 }
-                Ok(AttemptOutcome::Slow(index, known)) => {
+                Ok(BatchAttemptOutcome::Slow(index, known)) => {
                     let known = if count == 1 { known } else { ReadCache::default() };
                     handed_back.extend(units.remove(index).map(|unit| (unit, DeferralReason::Slow(known))));
                     if !units.is_empty() {
@@ -149,11 +149,13 @@ impl WriteLane {
                     }
                 }
                 // One unit may be the cause, and must not fail the others.
-                Ok(AttemptOutcome::TooLarge) | Err(Error::Rejected { .. }) if count > 1 => {
+                Ok(BatchAttemptOutcome::TooLarge) | Err(Error::Rejected { .. }) if count > 1 => {
                     count /= 2;
                     continue;
                 }
-                Ok(AttemptOutcome::TooLarge) => units.drain(..count).for_each(|unit| unit.fail(TOO_LARGE)),
+                Ok(BatchAttemptOutcome::TooLarge) => {
+                    units.drain(..count).for_each(|unit| unit.fail(TOO_LARGE))
+                }
                 Err(error) => units.drain(..count).for_each(|unit| unit.fail(cluster_error_reply(&error))),
             }
             self.reservations.release().await;
@@ -163,46 +165,48 @@ impl WriteLane {
 
     async fn attempt_batch(
         &mut self,
-        units: &mut [WriteUnit],
+        units: &mut [AtomicWriteRequest],
         known: ReadCache,
         attempts: &mut RetryState,
-    ) -> Result<AttemptOutcome, Error> {
+    ) -> Result<BatchAttemptOutcome, Error> {
         let tried = match self.evaluator.evaluate_batch(units, known, &attempts.rewrites).await? {
             Ok(tried) => tried,
-            Err((index, known)) => return Ok(AttemptOutcome::Slow(index, known)),
+            Err((index, known)) => return Ok(BatchAttemptOutcome::Slow(index, known)),
         };
         let viewed = &tried.effects;
         if units.len() > 1
             && (viewed.changes.len() > BATCH_CHANGES_MAX || total_bytes(viewed) > TAG_BYTES_MAX)
         {
-            return Ok(AttemptOutcome::TooLarge);
+            return Ok(BatchAttemptOutcome::TooLarge);
         }
-        let ahead = match CommitPlan::for_effects(viewed) {
-            CommitPlan::Commit { ahead } => ahead,
-            CommitPlan::Rewrite(_) if self.schedule == LaneMode::Batched => {
-                return Ok(AttemptOutcome::Slow(0, ReadCache::default()));
+        let ahead = match CommitStrategy::for_effects(viewed) {
+            CommitStrategy::Commit { ahead } => ahead,
+            CommitStrategy::Rewrite(_) if self.schedule == LaneExecutionMode::Batched => {
+                return Ok(BatchAttemptOutcome::Slow(0, ReadCache::default()));
             }
-            CommitPlan::Rewrite(heads) if !heads.is_subset(&attempts.rewrites) => {
+            CommitStrategy::Rewrite(heads) if !heads.is_subset(&attempts.rewrites) => {
                 attempts.rewrites.extend(heads);
-                return Ok(AttemptOutcome::Again);
+                return Ok(BatchAttemptOutcome::Again);
             }
-            CommitPlan::Rewrite(_) | CommitPlan::TooLarge => return Ok(AttemptOutcome::TooLarge),
+            CommitStrategy::Rewrite(_) | CommitStrategy::TooLarge => {
+                return Ok(BatchAttemptOutcome::TooLarge);
+            }
         };
         let yields = self.reservations.is_empty();
         Ok(match self.committer.commit(&tried, &ahead, units, attempts.recomputes, yields).await? {
-            CommitOutcome::Applied => AttemptOutcome::Committed(tried),
-            CommitOutcome::Conflict => AttemptOutcome::Conflict(tried),
-            CommitOutcome::Abandoned => AttemptOutcome::Again,
+            CommitOutcome::Applied => BatchAttemptOutcome::Committed(tried),
+            CommitOutcome::Conflict => BatchAttemptOutcome::Conflict(tried),
+            CommitOutcome::Abandoned => BatchAttemptOutcome::Again,
             CommitOutcome::Outdated => {
                 attempts.recomputes += 1;
-                AttemptOutcome::Again
+                BatchAttemptOutcome::Again
             }
         })
     }
 
-    fn complete_batch(&self, tried: UncommittedBatch, units: impl Iterator<Item = WriteUnit>) {
+    fn complete_batch(&self, tried: UncommittedBatch, units: impl Iterator<Item = AtomicWriteRequest>) {
         let not_before = tried.commit_wait_end();
-        ScriptHost::for_host(&self.host).flush_output(&self.host, tried.effects.script);
+        SharedScriptState::for_host(&self.host).flush_output(&self.host, tried.effects.script);
         units.zip(tried.replies).for_each(|(unit, told)| unit.reply(told, not_before));
     }
 
@@ -210,10 +214,11 @@ impl WriteLane {
     async fn resolve_conflict(
         &mut self,
         tried: &UncommittedBatch,
-        units: &mut VecDeque<WriteUnit>,
+        units: &mut VecDeque<AtomicWriteRequest>,
         attempts: &mut RetryState,
-    ) -> Result<Vec<(WriteUnit, DeferralReason)>, Reply> {
-        let guarded = if self.reservations.is_empty() { tried.guarded_heads() } else { Vec::new() };
+    ) -> Result<Vec<(AtomicWriteRequest, DeferralReason)>, Reply> {
+        let guarded =
+            if self.reservations.is_empty() { tried.reservation_checked_heads() } else { Vec::new() };
         let reserved =
             find_reserved_heads(&self.store, &guarded).await.map_err(|error| cluster_error_reply(&error))?;
         if !reserved.is_empty() {
@@ -223,7 +228,7 @@ impl WriteLane {
             return Ok(waiting.collect::<Vec<_>>().into_iter().rev().collect());
         }
         attempts.conflicts += 1;
-        let is_isolated = self.schedule == LaneMode::Isolated;
+        let is_isolated = self.schedule == LaneExecutionMode::Isolated;
         if is_isolated
             && attempts.conflicts >= ISOLATED_CONFLICTS_MIN
             && attempts.begun.elapsed() > ISOLATED_TIMEOUT
@@ -236,7 +241,7 @@ impl WriteLane {
                 ..=RESERVE_ALL_HEADS_MAX => heads.iter().cloned().collect(),
                 _ => self
                     .store
-                    .changed_heads(heads, &tried.cache)
+                    .find_changed_heads(heads, &tried.cache)
                     .await
                     .map_err(|error| cluster_error_reply(&error))?,
             };

@@ -71,7 +71,7 @@ pub use reply::Reply;
 pub use service_recipes::now_ms;
 
 use maud::html;
-use node::RedisServer;
+use node::RedisNodeState;
 use service_host::{
     Failure, Host, Listener, ListenerSettings, Markup, Page, PageRequest, Parts, Right, Service, Settings,
 };
@@ -120,7 +120,7 @@ impl Service for RedisService {
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        let node = Arc::new(RedisServer::new(host));
+        let node = Arc::new(RedisNodeState::new(host));
         server_commands::register_script_commands(&node);
         let writes = node.engine.writer_task();
         let door = Listener::tcp("redis", Right::Write, move |_, connection| {

@@ -1,7 +1,7 @@
 //! The Redis listener: reads commands and writes their replies in order.
 
 use crate::clients::ConnectedClient;
-use crate::node::RedisServer;
+use crate::node::RedisNodeState;
 use crate::reply::Reply;
 use crate::request::{CommandParser, RespProtocolError};
 use crate::session::{ConnectionAction, FLUSH_BYTES, RedisSession};
@@ -27,7 +27,7 @@ const UNAUTHENTICATED_REPLY_BYTES_MAX: usize = 64 << 10;
 const AHEAD_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) async fn serve_connection(
-    node: Arc<RedisServer>,
+    node: Arc<RedisNodeState>,
     mut connection: Connection,
 ) -> Result<(), Failure> {
     let registered = node.clients.register(node.host.node(), connection.peer(), connection.local().ok());
@@ -53,7 +53,7 @@ pub(crate) async fn serve_connection(
         if commands.is_empty() && broken.is_none() {
             tokio::select! {
                 read = connection.read_buf(reader.read_buffer(is_known)) => if read? == 0 { return Ok(()) },
-                is_whole = session.next_messages(&mut out) => {
+                is_whole = session.write_next_messages(&mut out) => {
                     flush_replies(&mut connection, &client, &mut out).await?;
                     if !is_whole {
                         return Err("a subscriber reads too slowly".into());
@@ -65,7 +65,7 @@ pub(crate) async fn serve_connection(
         }
         loop {
             let (removes, has_departed) =
-                (disconnect::removes_items(&commands), session.has_departed.clone());
+                (disconnect::any_removes_items(&commands), session.has_departed.clone());
             let step = tokio::select! {
                 biased;
                 step = session.process_commands(&mut commands, &mut out) => step,

@@ -1,7 +1,7 @@
 //! `MEMORY`: estimates the bytes that a key takes in each replica.
 
-use crate::error::{CommandError, CommandResult, reject, syntax_error, unknown_subcommand};
-use crate::head::{CollectionType, HeadValue, KeyHead, LIST_ITEMS};
+use crate::error::{CommandError, CommandResult, reject, syntax_error, unknown_subcommand_error};
+use crate::head::{CollectionType, KeyHeadRecord, LIST_ITEMS, StringOrCollection};
 use crate::key_layout::encode_head_key;
 use crate::member_key::NAMES;
 use crate::reply::Reply;
@@ -41,7 +41,7 @@ pub(crate) fn memory(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
         [word] if is_keyword(word, "HELP") => {
             Ok(Reply::Array(HELP.map(|line| Reply::Simple(line.into())).into()))
         }
-        _ => unknown_subcommand("MEMORY", &arguments[0]),
+        _ => unknown_subcommand_error("MEMORY", &arguments[0]),
     }
 }
 
@@ -63,7 +63,7 @@ fn memory_usage(view: &mut TxnView<'_>, key: &[u8], samples: usize) -> CommandRe
     let Some(head) = view.read_head(key)? else { return Ok(Reply::Nothing) };
     let key_bytes = encode_head_key(key).len();
     let head_bytes = RECORD_BYTES + key_bytes + head.encode().len();
-    let KeyHead { value: HeadValue::Collection(many), .. } = head else {
+    let KeyHeadRecord { value: StringOrCollection::Collection(many), .. } = head else {
         return Ok(Reply::count(head_bytes));
     };
     let Some(of) = view.open_collection(key, many.kind)? else { return Ok(Reply::Nothing) };

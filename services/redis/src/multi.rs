@@ -17,7 +17,7 @@ const WATCHED_KEYS_MAX: usize = 1_000;
 
 /// The commands since `MULTI`.
 #[derive(Debug, Default)]
-pub(crate) struct CommandQueue {
+pub(crate) struct MultiCommandQueue {
     commands: Vec<Vec<Bytes>>,
     /// A script is kept and counted once, however many commands run it.
     scripts: HashSet<Bytes>,
@@ -34,7 +34,7 @@ pub(crate) struct WatchedKeys {
     is_incomplete: bool,
 }
 
-impl CommandQueue {
+impl MultiCommandQueue {
     /// Queues a command, or aborts the transaction where it exceeds a limit.
     pub(crate) fn push(&mut self, command: &[Bytes]) -> Reply {
         if !self.is_aborted {
@@ -115,7 +115,7 @@ mod tests {
     fn queued_commands_are_bounded() {
         let large = vec![Bytes::from_static(b"echo"), vec![0; 1 << 20].into()];
         for (command, accepted) in [(vec![Bytes::from_static(b"ping")], QUEUED_COMMANDS_MAX), (large, 31)] {
-            let mut queue = CommandQueue::default();
+            let mut queue = MultiCommandQueue::default();
             assert!((0..accepted).all(|_| matches!(queue.push(&command), Reply::Simple(_))));
             assert!(matches!(queue.push(&command), Reply::Error(_)));
             queue.push(&command);
@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn scripts_count_once() {
         let command = [Bytes::from_static(b"eval"), vec![b' '; 1 << 20].into(), Bytes::from_static(b"0")];
-        let mut queue = CommandQueue::default();
+        let mut queue = MultiCommandQueue::default();
         assert!((0..33).all(|_| matches!(queue.push(&command), Reply::Simple(_))));
     }
 

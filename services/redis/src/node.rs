@@ -5,7 +5,7 @@ use crate::engine::CommandEngine;
 use crate::keys::DATABASES;
 use crate::scripts::ScriptCache;
 use crate::store::RedisStore;
-use crate::waiters::KeyWaiters;
+use crate::waiters::KeyWakeupHub;
 use service_bus::Bus;
 use service_host::Host;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use tokio::time::Instant;
 
 /// A node's engine, scripts, clients and bus.
 #[derive(Debug)]
-pub(crate) struct RedisServer {
+pub(crate) struct RedisNodeState {
     pub(crate) host: Host,
     pub(crate) engine: Arc<CommandEngine>,
-    pub(crate) waiting: KeyWaiters,
+    pub(crate) waiting: KeyWakeupHub,
     pub(crate) scripts: ScriptCache,
     pub(crate) clients: Arc<ClientRegistry>,
     /// Channels are topics on the node's bus.
@@ -24,12 +24,12 @@ pub(crate) struct RedisServer {
     pub(crate) started_at: Instant,
 }
 
-impl RedisServer {
+impl RedisNodeState {
     pub(crate) fn new(host: &Host) -> Self {
         let store = RedisStore::new(host, DATABASES);
         Self {
             host: host.clone(),
-            waiting: KeyWaiters::new(host, &store),
+            waiting: KeyWakeupHub::new(host, &store),
             engine: Arc::new(CommandEngine::new(store)),
             scripts: ScriptCache::default(),
             clients: host.shared(),

@@ -4,7 +4,7 @@
 use crate::engine::CommandEngine;
 use crate::reply::Reply;
 use crate::size::TOO_LARGE;
-use crate::unit::CommandRequest;
+use crate::unit::ValidatedCommand;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -18,14 +18,14 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// The size of a batch of pipelined commands.
 #[derive(Debug, Default)]
-pub(crate) struct BatchSize {
+pub(crate) struct PipelineBatchSize {
     words: usize,
     bytes: usize,
 }
 
-impl BatchSize {
+impl PipelineBatchSize {
     /// Adds a command; whether the batch is still within its limits.
-    pub(crate) fn add(&mut self, command: &[Bytes]) -> bool {
+    pub(crate) fn add_and_check_fit(&mut self, command: &[Bytes]) -> bool {
         self.words += command.len();
         self.bytes += command.iter().map(Bytes::len).sum::<usize>();
         self.words <= BATCH_WORDS_MAX && self.bytes <= BATCH_BYTES_MAX
@@ -33,7 +33,7 @@ impl BatchSize {
 }
 
 /// Executes a read-only command.
-pub(crate) async fn execute_read(engine: &CommandEngine, asked: &CommandRequest) -> Reply {
+pub(crate) async fn execute_read(engine: &CommandEngine, asked: &ValidatedCommand) -> Reply {
     match needs_splitting(asked) {
         true => execute_in_chunks(asked, |part| async move { engine.execute_read(&part).await }).await,
         false => engine.execute_read(asked).await,
@@ -43,7 +43,7 @@ pub(crate) async fn execute_read(engine: &CommandEngine, asked: &CommandRequest)
 /// Executes a batch of writes in their order, unless `has_departed` is set first.
 pub(crate) async fn execute_write_batch(
     engine: &CommandEngine,
-    batch: Vec<CommandRequest>,
+    batch: Vec<ValidatedCommand>,
     has_departed: &Arc<AtomicBool>,
 ) -> Vec<Reply> {
     let write = |batch| async move {
@@ -71,20 +71,20 @@ pub(crate) async fn execute_write_batch(
     }
 }
 
-fn needs_splitting(asked: &CommandRequest) -> bool {
+fn needs_splitting(asked: &ValidatedCommand) -> bool {
     asked.arguments().len() > PART_KEYS_MAX
         && matches!(asked.spec.name, "del" | "unlink" | "exists" | "touch")
 }
 
 /// Executes a command on successive chunks of its keys and sums the replies. It stops at the first error.
 async fn execute_in_chunks<F: Future<Output = Reply>>(
-    asked: &CommandRequest,
-    execute: impl Fn(CommandRequest) -> F,
+    asked: &ValidatedCommand,
+    execute: impl Fn(ValidatedCommand) -> F,
 ) -> Reply {
     let mut sum = 0;
     for keys in asked.arguments().chunks(PART_KEYS_MAX) {
         let words = [&asked.words[..1], keys].concat();
-        match execute(CommandRequest { db: asked.db, spec: asked.spec, words }).await {
+        match execute(ValidatedCommand { db: asked.db, spec: asked.spec, words }).await {
             Reply::Integer(count) => sum += count,
             Reply::Error(why) if sum > 0 && !asked.is_read_only() => {
                 return Reply::Error(format!("{why}; {sum} keys were removed before").into());

@@ -3,7 +3,7 @@
 //! The first read of a key wins: a script that continues after a read has already acted on it, and the commit validates that
 //! read.
 
-use crate::script_context::ScriptInputs;
+use crate::script_context::FixedScriptInputs;
 use bytes::Bytes;
 use client::{Record, Value};
 use std::collections::BTreeMap;
@@ -50,7 +50,7 @@ pub(crate) struct ReadCache {
     ranges: BTreeMap<StoreKey, Vec<u8>>,
     /// The number of reads that filled this cache.
     pub(crate) read_count: usize,
-    pub(crate) script_inputs: ScriptInputs,
+    pub(crate) script_inputs: FixedScriptInputs,
 }
 
 /// The first key that no longer starts with `prefix`, which is not all 0xff.

@@ -24,7 +24,7 @@ pub(crate) const RESERVED_HEADS_MAX: usize = 2_048;
 
 /// The heads that one lane has reserved.
 #[derive(Clone, Debug)]
-pub(crate) struct KeyReservations {
+pub(crate) struct HeldKeyReservations {
     store: RedisStore,
     holder: [u8; 8],
     heads: BTreeSet<StoreKey>,
@@ -55,7 +55,7 @@ pub(crate) async fn find_reserved_heads(
     Ok(found.collect())
 }
 
-impl KeyReservations {
+impl HeldKeyReservations {
     pub(crate) fn new(store: RedisStore) -> Self {
         Self { store, holder: rand::random::<u64>().to_be_bytes(), heads: BTreeSet::new() }
     }
@@ -72,7 +72,7 @@ impl KeyReservations {
         let reserve = |transaction: Transaction, key: &[u8]| {
             transaction.when(key, WritePrecondition::Absent).put_for(key, self.holder, TTL)
         };
-        if self.commit(&new, reserve).await {
+        if self.commit_per_reservation(&new, reserve).await {
             self.heads.extend(new);
         }
     }
@@ -84,18 +84,21 @@ impl KeyReservations {
         };
         while !self.is_empty() {
             sleep(RENEW_INTERVAL).await;
-            self.commit(&self.heads, renew).await;
+            self.commit_per_reservation(&self.heads, renew).await;
         }
         std::future::pending().await
     }
 
     pub(crate) async fn release(&mut self) {
         let heads = std::mem::take(&mut self.heads);
-        self.commit(&heads, |transaction, key| transaction.when_value(key, self.holder).delete(key)).await;
+        self.commit_per_reservation(&heads, |transaction, key| {
+            transaction.when_value(key, self.holder).delete(key)
+        })
+        .await;
     }
 
     /// Applies `add` to each head's reservation in one transaction; returns whether it took effect.
-    async fn commit(
+    async fn commit_per_reservation(
         &self,
         heads: &BTreeSet<StoreKey>,
         add: impl Fn(Transaction, &[u8]) -> Transaction,

@@ -30,7 +30,7 @@ use crate::reply::Reply;
 use crate::request::parse_integer;
 use crate::script_context::MESSAGE_BYTES_MAX;
 use crate::view::TxnView;
-use api::CommandBridge;
+use api::RedisCallBridge;
 use bytes::Bytes;
 use meter::{AbortReason, ScriptMeter};
 use mlua::Function;
@@ -39,7 +39,7 @@ use std::time::Duration;
 use values::{LuaValueReader, RespVersion, replies_to_lua_array};
 
 /// The arguments of `EVAL`.
-struct ScriptInvocation<'a> {
+struct EvalArguments<'a> {
     script: &'a [u8],
     /// The script without its shebang.
     code: &'a [u8],
@@ -56,8 +56,8 @@ pub(crate) fn eval_ro(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRes
 }
 
 /// Fails unless the only argument is a script that compiles.
-pub(crate) fn compile_script(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let source = shebang::parse(&arguments[0])?;
+pub(crate) fn check_script_compiles(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let source = shebang::strip_shebang(&arguments[0])?;
     run_metered(view, |_, meter| {
         sandbox::load_script(&sandbox::new_lua_state()?, meter, source.code).map(|_| Reply::OK)
     })
@@ -70,13 +70,13 @@ fn evaluate_script(view: &mut TxnView<'_>, words: &[Bytes], is_read_only: bool) 
     let Some((keys, arguments)) = words[2..].split_at_checked(key_count) else {
         return reject("ERR Number of keys can't be greater than number of args");
     };
-    let source = shebang::parse(&words[0])?;
+    let source = shebang::strip_shebang(&words[0])?;
     if is_read_only && source.declares_writes == Some(true) {
         return reject("ERR Can not execute a script with write flag using *_ro command.");
     }
     let (db, mark) = (view.db, view.script.savepoint());
     view.script.is_read_only = is_read_only || source.declares_writes == Some(false);
-    let invocation = ScriptInvocation { script: &words[0], code: source.code, keys, arguments };
+    let invocation = EvalArguments { script: &words[0], code: source.code, keys, arguments };
     let done = run_metered(view, |view, meter| run_script(view, meter, &invocation));
     view.db = db;
     if view.script.message_bytes() > MESSAGE_BYTES_MAX {
@@ -107,7 +107,7 @@ fn run_metered(
 fn run_script(
     view: &mut TxnView<'_>,
     meter: &Rc<ScriptMeter>,
-    invocation: &ScriptInvocation<'_>,
+    invocation: &EvalArguments<'_>,
 ) -> mlua::Result<Reply> {
     let lua = sandbox::new_lua_state()?;
     let globals = lua.globals();
@@ -121,7 +121,7 @@ fn run_script(
     view.random_seed = view.random_seed.wrapping_mul(0x9e37_79b1).wrapping_add(1);
     // Lua's original `xpcall`, which calls its handler before the stack unwinds.
     let xpcall: Function = globals.get("xpcall")?;
-    let bridge = CommandBridge::new(view, meter);
+    let bridge = RedisCallBridge::new(view, meter);
     lua.scope(|scope| {
         globals.set("redis", bridge.create_redis_table(&lua, scope)?)?;
         let script = sandbox::load_script(&lua, meter, invocation.code)?;

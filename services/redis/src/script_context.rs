@@ -27,7 +27,7 @@ type PermissionCheck = fn(&[Bytes]) -> Option<bool>;
 
 /// An input that the lane must fetch before a script runs again.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum ScriptInputRequest {
+pub(crate) enum MissingScriptInput {
     /// At least `count` keys of a database, from the [order](crate::key_layout) `from` on.
     Keys { db: u16, from: u64, count: usize },
     /// The reply to a command about the node, such as `INFO`.
@@ -36,7 +36,7 @@ pub(crate) enum ScriptInputRequest {
 
 /// The store's keys from some hash on.
 #[derive(Debug, Default)]
-pub(crate) struct KeyListing {
+pub(crate) struct FetchedKeyListing {
     /// The store key of each head, and its type.
     pub(crate) keys: BTreeMap<Vec<u8>, &'static str>,
     /// The first hash that is not listed; `None` if the listing reaches the end.
@@ -45,21 +45,21 @@ pub(crate) struct KeyListing {
 
 /// The inputs that are the same in all runs of one attempt. Clones are cheap.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ScriptInputs {
+pub(crate) struct FixedScriptInputs {
     /// The result of the first `TIME`, in µs of wall time, and the host's pause count when it was read.
     pub(crate) time: Option<(u64, u64)>,
     /// Counts the receivers of messages.
     pub(crate) bus: Option<Arc<Bus>>,
     /// By database and first order.
-    pub(crate) listings: BTreeMap<(u16, u64), Arc<KeyListing>>,
+    pub(crate) listings: BTreeMap<(u16, u64), Arc<FetchedKeyListing>>,
     pub(crate) node_replies: BTreeMap<Vec<Bytes>, Arc<Reply>>,
 }
 
 /// The inputs and buffered output of scripts, shared by all commands of an evaluation.
 #[derive(Debug, Default)]
 pub(crate) struct ScriptContext {
-    pub(crate) inputs: ScriptInputs,
-    pub(crate) queries: BTreeSet<ScriptInputRequest>,
+    pub(crate) inputs: FixedScriptInputs,
+    pub(crate) queries: BTreeSet<MissingScriptInput>,
     /// Whether the script that is running may neither write nor publish.
     pub(crate) is_read_only: bool,
     /// The running script's deadline; `None` between scripts.
@@ -81,7 +81,7 @@ pub(crate) struct OutputSavepoint {
 }
 
 impl ScriptContext {
-    pub(crate) fn new(inputs: ScriptInputs) -> Self {
+    pub(crate) fn new(inputs: FixedScriptInputs) -> Self {
         Self { inputs, ..Self::default() }
     }
 

@@ -1,8 +1,8 @@
-//! The lane's support for scripts: it supplies their [inputs](ScriptInputs), and sends their messages after the commit.
+//! The lane's support for scripts: it supplies their [inputs](FixedScriptInputs), and sends their messages after the commit.
 
 use crate::keyspace;
 use crate::reply::Reply;
-use crate::script_context::{ScriptContext, ScriptInputRequest, ScriptInputs};
+use crate::script_context::{FixedScriptInputs, MissingScriptInput, ScriptContext};
 use crate::store::RedisStore;
 use bytes::Bytes;
 use client::{ClusterTime, Error};
@@ -28,13 +28,13 @@ type NodeCommandHandler = dyn Fn(Vec<Bytes>) -> BoxFuture<'static, Reply> + Send
 
 /// The state that a node's scripts share.
 #[derive(Default)]
-pub(crate) struct ScriptHost {
+pub(crate) struct SharedScriptState {
     node_commands: Mutex<Option<Arc<NodeCommandHandler>>>,
     /// The last result of `TIME` in a committed run.
     last_time_us: AtomicU64,
 }
 
-impl ScriptHost {
+impl SharedScriptState {
     pub(crate) fn for_host(host: &Host) -> Arc<Self> {
         host.shared()
     }
@@ -48,7 +48,7 @@ impl ScriptHost {
     pub(crate) fn prepare_inputs(
         &self,
         host: &Host,
-        inputs: &mut ScriptInputs,
+        inputs: &mut FixedScriptInputs,
         time: ClusterTime,
         pause_count: u64,
     ) {
@@ -64,12 +64,12 @@ impl ScriptHost {
     pub(crate) async fn fetch_inputs(
         &self,
         (host, store): (&Host, &RedisStore),
-        queries: BTreeSet<ScriptInputRequest>,
-        inputs: &mut ScriptInputs,
+        queries: BTreeSet<MissingScriptInput>,
+        inputs: &mut FixedScriptInputs,
     ) -> Result<(), Error> {
         for query in queries {
             match query {
-                ScriptInputRequest::Keys { db, from, count } => {
+                MissingScriptInput::Keys { db, from, count } => {
                     let keys = &store.maintenance_clients(host)[usize::from(db)];
                     let listing = keyspace::list_keys(keys, from, count.min(LISTED_KEYS_MAX + 1)).await?;
                     inputs.listings.insert((db, from), Arc::new(listing));
@@ -81,12 +81,12 @@ impl ScriptHost {
                         )));
                     }
                 }
-                ScriptInputRequest::Node(_) if inputs.node_replies.len() >= NODE_REPLIES_MAX => {
+                MissingScriptInput::Node(_) if inputs.node_replies.len() >= NODE_REPLIES_MAX => {
                     let why =
                         format!("this script calls too many server commands, limit is {NODE_REPLIES_MAX}");
                     return Err(bad_request(why));
                 }
-                ScriptInputRequest::Node(command) => {
+                MissingScriptInput::Node(command) => {
                     let answer = self.node_commands.lock().clone();
                     let answer =
                         answer.ok_or_else(|| bad_request("the Redis service is not enabled".to_owned()))?;

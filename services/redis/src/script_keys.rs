@@ -9,7 +9,7 @@ use crate::keys::{DATABASES, type_name};
 use crate::reply::Reply;
 use crate::request::is_keyword;
 use crate::scan::{ScanRequest, check_pattern};
-use crate::script_context::{KeyListing, ScriptInputRequest};
+use crate::script_context::{FetchedKeyListing, MissingScriptInput};
 use crate::view::TxnView;
 use bytes::Bytes;
 use service_bus::matches;
@@ -77,12 +77,12 @@ pub(crate) fn flushdb(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRes
         _ => return syntax_error(),
     }
     let all = read_key_page(view, 0, usize::MAX)?.keys;
-    try_all(all, |(key, _)| view.remove_key(&key).map(drop))
+    try_all_without_stopping(all, |(key, _)| view.remove_key(&key).map(drop))
 }
 
 pub(crate) fn flushall(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let selected = view.db;
-    let done = try_all(0..DATABASES, |db| {
+    let done = try_all_without_stopping(0..DATABASES, |db| {
         view.db = db;
         flushdb(view, arguments).map(drop)
     });
@@ -91,7 +91,7 @@ pub(crate) fn flushall(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRe
 }
 
 /// Continues after an error, so that all missing data is requested at once.
-fn try_all<T>(
+fn try_all_without_stopping<T>(
     items: impl IntoIterator<Item = T>,
     apply: impl FnMut(T) -> Result<(), CommandError>,
 ) -> CommandResult {
@@ -139,7 +139,11 @@ fn read_key_page(view: &mut TxnView<'_>, from: u64, count: usize) -> Result<KeyP
 }
 
 /// A listing that has `count` keys from the hash `from` on, or all of them.
-fn require_listing(view: &mut TxnView<'_>, from: u64, count: usize) -> Result<Arc<KeyListing>, CommandError> {
+fn require_listing(
+    view: &mut TxnView<'_>,
+    from: u64,
+    count: usize,
+) -> Result<Arc<FetchedKeyListing>, CommandError> {
     let db = view.db;
     let mut listings = view.script.inputs.listings.range((db, 0)..=(db, from));
     let query = match listings.find(|(_, listing)| listing.next.is_none_or(|next| from <= next)) {
@@ -150,9 +154,9 @@ fn require_listing(view: &mut TxnView<'_>, from: u64, count: usize) -> Result<Ar
             return Ok(listing.clone());
         }
         Some((&(_, from), listing)) => {
-            ScriptInputRequest::Keys { db, from, count: count.saturating_add(2 * listing.keys.len()) }
+            MissingScriptInput::Keys { db, from, count: count.saturating_add(2 * listing.keys.len()) }
         }
-        None => ScriptInputRequest::Keys { db, from, count: count.max(LISTED_KEYS_MIN) },
+        None => MissingScriptInput::Keys { db, from, count: count.max(LISTED_KEYS_MIN) },
     };
     view.script.queries.insert(query);
     Err(CommandError::MissingData)

@@ -8,7 +8,7 @@ use crate::reply::Reply;
 use crate::request::is_keyword;
 use crate::script::sha1_hex;
 use crate::store::{RedisStore, cluster_error_reply};
-use crate::unit::CommandRequest;
+use crate::unit::ValidatedCommand;
 use bytes::Bytes;
 use client::{Error, Range};
 use parking_lot::Mutex;
@@ -37,10 +37,10 @@ const HELP: [&str; 5] = [
 
 /// A node's cache of the cluster's scripts.
 #[derive(Debug, Default)]
-pub(crate) struct ScriptCache(Mutex<CachedScripts>);
+pub(crate) struct ScriptCache(Mutex<ScriptCacheEntries>);
 
 #[derive(Debug, Default)]
-struct CachedScripts {
+struct ScriptCacheEntries {
     /// The cached scripts, each with its lease's expiry.
     by_sha: HashMap<String, (Bytes, Instant)>,
     bytes: usize,
@@ -95,7 +95,7 @@ impl ScriptCache {
     }
 
     async fn load(&self, engine: &CommandEngine, script: &Bytes) -> Result<Reply, Error> {
-        let compile = CommandRequest {
+        let compile = ValidatedCommand {
             db: 0,
             spec: &COMPILE,
             words: vec![Bytes::from_static(b"script"), script.clone()],
@@ -139,7 +139,7 @@ impl ScriptCache {
     }
 }
 
-impl CachedScripts {
+impl ScriptCacheEntries {
     /// Returns the copy. The original may be a slice that would keep a larger buffer alive.
     fn insert(&mut self, sha: String, script: &[u8], lease_end: Instant) -> Bytes {
         if let Some((copy, end)) = self.by_sha.get_mut(&sha) {

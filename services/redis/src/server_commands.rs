@@ -1,18 +1,18 @@
 //! Server and connection commands, such as `HELLO`, `AUTH`, `INFO`, `CONFIG` and `COMMAND`.
 
 use crate::client_command::{self, set_name};
-use crate::command_table::{COMMANDS, CommandAccess, CommandSpec, find_command, matches_arity};
+use crate::command_table::{COMMANDS, CommandEffect, CommandSpec, find_command, matches_arity};
 use crate::context::ConnectionContext;
 use crate::error::{
-    CommandError, CommandResult, invalid_subcommand, reject, syntax_error, unknown_subcommand,
+    CommandError, CommandResult, invalid_subcommand_error, reject, syntax_error, unknown_subcommand_error,
 };
 use crate::keys::DATABASES;
-use crate::node::RedisServer;
+use crate::node::RedisNodeState;
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
 use crate::scan::check_pattern;
 use crate::script::REDIS_VERSION as VERSION;
-use crate::script_host::ScriptHost;
+use crate::script_host::SharedScriptState;
 use crate::store::error_text;
 use crate::subscriptions;
 use bytes::Bytes;
@@ -166,7 +166,7 @@ pub(crate) async fn execute_server_command(
 
 /// Answers a command that needs no connection; `None` for any other, and for a wrong number of arguments.
 pub(crate) async fn execute_node_command(
-    node: &RedisServer,
+    node: &RedisNodeState,
     name: &str,
     command: &[Bytes],
 ) -> Option<CommandResult> {
@@ -192,8 +192,8 @@ pub(crate) async fn execute_node_command(
 }
 
 /// Lets the node's scripts call the commands of [`execute_node_command`].
-pub(crate) fn register_script_commands(node: &Arc<RedisServer>) {
-    let answer = async |node: Option<Arc<RedisServer>>, command: Vec<Bytes>| {
+pub(crate) fn register_script_commands(node: &Arc<RedisNodeState>) {
+    let answer = async |node: Option<Arc<RedisNodeState>>, command: Vec<Bytes>| {
         let Some(node) = node else { return Reply::Error("CLUSTERDOWN this node is about to stop".into()) };
         match execute_node_command(&node, &String::from_utf8_lossy(&command[0]).to_lowercase(), &command)
             .await
@@ -205,12 +205,12 @@ pub(crate) fn register_script_commands(node: &Arc<RedisServer>) {
     };
     // A weak reference avoids a cycle: the node holds the host, which holds this closure.
     let weak = Arc::downgrade(node);
-    ScriptHost::for_host(&node.host)
+    SharedScriptState::for_host(&node.host)
         .set_node_commands(Arc::new(move |command| answer(weak.upgrade(), command).boxed()));
 }
 
 /// The cluster's wall time, in ms.
-async fn wall_ms(node: &RedisServer) -> Result<u64, CommandError> {
+async fn wall_ms(node: &RedisNodeState) -> Result<u64, CommandError> {
     match node.host.time().await {
         Ok(time) => Ok(time.wall_ms()),
         Err(error) => reject(error_text(&error)),
@@ -280,8 +280,8 @@ fn hello(caller: &mut ConnectionContext, arguments: &[Bytes]) -> CommandResult {
 
 fn describe_command(entry: &CommandSpec) -> Reply {
     let flag = match entry.effect {
-        CommandAccess::Reads => "readonly",
-        CommandAccess::Writes | CommandAccess::Blocks => "write",
+        CommandEffect::Reads => "readonly",
+        CommandEffect::Writes | CommandEffect::Blocks => "write",
     };
     let (first, last, step) = entry.keys;
     Reply::Array(vec![
@@ -319,7 +319,7 @@ fn handle_command_subcommand(arguments: &[Bytes]) -> CommandResult {
                 Some(keys) => Ok(Reply::bulk_array(keys.into_iter().cloned())),
             }
         }
-        [what, ..] => unknown_subcommand("COMMAND", what),
+        [what, ..] => unknown_subcommand_error("COMMAND", what),
     }
 }
 
@@ -338,19 +338,20 @@ fn config(caller: &ConnectionContext, arguments: &[Bytes]) -> CommandResult {
             Ok(Reply::OK)
         }
         [what, pairs @ ..] if is_keyword(what, "SET") => match pairs.as_chunks::<2>() {
-            (pairs @ [_, ..], []) => {
-                pairs.iter().try_for_each(|[name, value]| check_unchanged(name, value)).map(|()| Reply::OK)
-            }
+            (pairs @ [_, ..], []) => pairs
+                .iter()
+                .try_for_each(|[name, value]| reject_config_change(name, value))
+                .map(|()| Reply::OK),
             _ => Ok(wrong_arity_error(b"config|set")),
         },
         [what, ..] if is_keyword(what, "REWRITE") => reject(SETTINGS_ARE_FIXED),
-        [what, ..] => invalid_subcommand("CONFIG", what),
+        [what, ..] => invalid_subcommand_error("CONFIG", what),
         [] => syntax_error(),
     }
 }
 
 /// `CONFIG SET` accepts only the value that a setting has already.
-fn check_unchanged(name: &[u8], value: &[u8]) -> Result<(), CommandError> {
+fn reject_config_change(name: &[u8], value: &[u8]) -> Result<(), CommandError> {
     if SETTINGS.iter().any(|(known, current)| is_keyword(name, known) && is_keyword(value, current)) {
         Ok(())
     } else if is_keyword(name, "notify-keyspace-events") {
@@ -362,7 +363,7 @@ fn check_unchanged(name: &[u8], value: &[u8]) -> Result<(), CommandError> {
     }
 }
 
-async fn info(node: &RedisServer, sections: &[Bytes]) -> String {
+async fn info(node: &RedisNodeState, sections: &[Bytes]) -> String {
     let wants = |section: &str| {
         sections.is_empty()
             || sections.iter().any(|wanted| {

@@ -1,16 +1,16 @@
 //! One connection's session: dispatches its commands, and handles pipelines, transactions and subscriptions.
 
 use crate::clients::RegistrationGuard;
-use crate::command_table::{CommandAccess, CommandSpec, find_command, matches_arity};
+use crate::command_table::{CommandEffect, CommandSpec, find_command, matches_arity};
 use crate::context::ConnectionContext;
 use crate::disconnect::NOT_EXECUTED;
 use crate::engine::CommandEngine;
 use crate::error::{CommandError, CommandResult, reject, syntax_error};
 use crate::key_layout::encode_head_key;
 use crate::keys::parse_db_index;
-use crate::multi::{CommandQueue, WatchedKeys};
-use crate::node::RedisServer;
-use crate::pipeline::BatchSize;
+use crate::multi::{MultiCommandQueue, WatchedKeys};
+use crate::node::RedisNodeState;
+use crate::pipeline::PipelineBatchSize;
 use crate::read_cache::StoreKey;
 use crate::reply::{REPLY_BYTES_MAX, Reply};
 use crate::request::is_keyword;
@@ -19,10 +19,10 @@ use crate::scripts::{NO_SCRIPT, is_evalsha};
 use crate::server_commands;
 use crate::store::cluster_error_reply;
 use crate::subscriptions::{ChannelSubscriptions, is_subscription_command, publish};
-use crate::unit::CommandRequest;
+use crate::unit::ValidatedCommand;
 use crate::{channels, dispatch, keyspace, pipeline, strings};
 use bytes::Bytes;
-use client::{Error, Principal, Value, WritePrecondition};
+use client::{AuditPrincipal, Error, Value, WritePrecondition};
 use futures_util::future::join_all;
 use service_host::ConnectionAuth;
 use std::collections::VecDeque;
@@ -49,7 +49,7 @@ const SHOWN_NAME_BYTES_MAX: usize = 64;
 pub(crate) struct RedisSession {
     pub(crate) caller: ConnectionContext,
     /// `Some` between `MULTI` and `EXEC`.
-    queued: Option<CommandQueue>,
+    queued: Option<MultiCommandQueue>,
     watched: WatchedKeys,
     /// The size of the next batch of pipelined commands; smaller while replies are large.
     batch_commands: usize,
@@ -61,9 +61,9 @@ pub(crate) struct RedisSession {
 
 /// Commands of a transaction that apply atomically if the watched keys are unchanged, each with its index in the
 /// transaction.
-struct TransactionBatch {
+struct ExecCommandBatch {
     watched: Vec<(StoreKey, WritePrecondition)>,
-    commands: Vec<(usize, CommandRequest)>,
+    commands: Vec<(usize, ValidatedCommand)>,
     /// `None` if the transaction takes several steps: a disconnect must not leave it partly executed.
     has_departed: Option<Arc<AtomicBool>>,
 }
@@ -75,12 +75,16 @@ pub(crate) enum ConnectionAction {
     /// The replies so far have to be sent before more commands run.
     Flush,
     /// This command blocks until it has data, at most for this many ms; 0 waits forever.
-    Block(CommandRequest, u64),
+    Block(ValidatedCommand, u64),
     Close,
 }
 
 impl RedisSession {
-    pub(crate) fn new(node: Arc<RedisServer>, registered: RegistrationGuard, pass: ConnectionAuth) -> Self {
+    pub(crate) fn new(
+        node: Arc<RedisNodeState>,
+        registered: RegistrationGuard,
+        pass: ConnectionAuth,
+    ) -> Self {
         let caller = ConnectionContext { node, registered, pass, db: 0, is_resp3: false };
         Self {
             caller,
@@ -97,7 +101,7 @@ impl RedisSession {
     }
 
     /// Waits for messages and appends them to `out`. Returns false if some were lost.
-    pub(crate) async fn next_messages(&self, out: &mut Vec<u8>) -> bool {
+    pub(crate) async fn write_next_messages(&self, out: &mut Vec<u8>) -> bool {
         match &self.subscriptions {
             Some(listening) => listening.write_next_messages(self.caller.is_resp3, out).await,
             None => std::future::pending().await,
@@ -162,7 +166,7 @@ impl RedisSession {
                 self.handle_in_transaction(command).await
             } else {
                 match self.parse_data_command(command) {
-                    Ok(asked) if asked.spec.effect == CommandAccess::Blocks => {
+                    Ok(asked) if asked.spec.effect == CommandEffect::Blocks => {
                         match blocking_timeout_ms(&asked) {
                             Ok(Some(ms)) => return ConnectionAction::Block(asked, ms),
                             Ok(None) => self.execute_writes(vec![asked]).await.remove(0),
@@ -186,7 +190,7 @@ impl RedisSession {
     /// Executes `first` in a batch with the following commands that have the same effect.
     async fn execute_batch(
         &mut self,
-        first: CommandRequest,
+        first: ValidatedCommand,
         commands: &mut VecDeque<Vec<Bytes>>,
         out: &mut Vec<u8>,
     ) {
@@ -227,7 +231,7 @@ impl RedisSession {
             Ok(is_known) if is_known || self.queued.is_some() => Ok(command),
             Ok(_) => Err(Reply::Error(NO_SCRIPT.into())),
             Err(error) => {
-                self.queued.iter_mut().for_each(CommandQueue::abort);
+                self.queued.iter_mut().for_each(MultiCommandQueue::abort);
                 Err(cluster_error_reply(&error))
             }
         }
@@ -280,25 +284,27 @@ impl RedisSession {
     }
 
     /// Validates a data command. The error holds any other command unchanged, or the reply to an invalid one.
-    fn parse_data_command(&self, command: Vec<Bytes>) -> Result<CommandRequest, Result<Vec<Bytes>, Reply>> {
+    fn parse_data_command(&self, command: Vec<Bytes>) -> Result<ValidatedCommand, Result<Vec<Bytes>, Reply>> {
         let Some(entry) = find_command(&command[0]) else { return Err(Ok(command)) };
         match validation_error(entry, &command) {
             Some(refusal) => Err(Err(refusal)),
-            None => Ok(CommandRequest { db: self.caller.db, spec: entry, words: command }),
+            None => Ok(ValidatedCommand { db: self.caller.db, spec: entry, words: command }),
         }
     }
 
     /// Batches a command with the directly following ones that have the same effect.
     fn collect_batch(
         &self,
-        first: CommandRequest,
+        first: ValidatedCommand,
         commands: &mut VecDeque<Vec<Bytes>>,
-    ) -> Vec<CommandRequest> {
+    ) -> Vec<ValidatedCommand> {
         let (db, effect) = (self.caller.db, first.spec.effect);
-        let mut size = BatchSize::default();
-        size.add(&first.words);
+        let mut size = PipelineBatchSize::default();
+        size.add_and_check_fit(&first.words);
         let mut row = vec![first];
-        while row.len() < self.batch_commands && commands.front().is_some_and(|next| size.add(next)) {
+        while row.len() < self.batch_commands
+            && commands.front().is_some_and(|next| size.add_and_check_fit(next))
+        {
             // An invalid command or a script ends the batch, and is handled in its turn.
             let next = commands.front().and_then(|next| {
                 let entry = find_command(&next[0])?;
@@ -308,20 +314,20 @@ impl RedisSession {
                 .then_some(entry)
             });
             let Some((entry, words)) = next.zip(commands.pop_front_if(|_| next.is_some())) else { break };
-            row.push(CommandRequest { db, spec: entry, words });
+            row.push(ValidatedCommand { db, spec: entry, words });
         }
         row
     }
 
-    async fn execute_reads(&self, asked: &[CommandRequest]) -> Vec<Reply> {
+    async fn execute_reads(&self, asked: &[ValidatedCommand]) -> Vec<Reply> {
         match asked {
             [one] => vec![pipeline::execute_read(self.engine(), one).await],
             all => join_all(all.iter().map(|asked| self.engine().execute_read(asked))).await,
         }
     }
 
-    async fn execute_writes(&self, asked: Vec<CommandRequest>) -> Vec<Reply> {
-        if let [CommandRequest { db, spec: entry, words }] = asked.as_slice()
+    async fn execute_writes(&self, asked: Vec<ValidatedCommand>) -> Vec<Reply> {
+        if let [ValidatedCommand { db, spec: entry, words }] = asked.as_slice()
             && entry.name == "set"
             && strings::is_blind_write(&words[1..])
             && words[2].len() <= strings::TEXT_BYTES_MAX
@@ -338,7 +344,7 @@ impl RedisSession {
     async fn handle_in_transaction(&mut self, command: Vec<Bytes>) -> Reply {
         let name = command[0].to_ascii_lowercase();
         match &name[..] {
-            b"exec" => return Principal::scope(self.caller.principal(), self.exec()).await,
+            b"exec" => return AuditPrincipal::scope(self.caller.principal(), self.exec()).await,
             b"discard" => {
                 self.discard_transaction();
                 return Reply::OK;
@@ -379,7 +385,7 @@ impl RedisSession {
     }
 
     async fn exec(&mut self) -> Reply {
-        let queued = self.queued.take().and_then(CommandQueue::into_commands);
+        let queued = self.queued.take().and_then(MultiCommandQueue::into_commands);
         let watched = std::mem::take(&mut self.watched).into_conditions();
         self.discard_transaction();
         let Some((queued, watched)) = queued.zip(watched) else {
@@ -388,11 +394,11 @@ impl RedisSession {
         let db = self.caller.db;
         let is_one_step = !queued.iter().any(|command| keyspace::is_keyspace_command(&command[0]));
         let has_departed = is_one_step.then(|| self.has_departed.clone());
-        let mut row = TransactionBatch { watched, commands: Vec::new(), has_departed };
+        let mut row = ExecCommandBatch { watched, commands: Vec::new(), has_departed };
         let (mut told, mut rest) = (Vec::new(), Vec::new());
         for (at, command) in queued.into_iter().enumerate() {
             if let Some(entry) = dispatch::find_publish_command(&command) {
-                row.commands.push((at, CommandRequest { db: self.caller.db, spec: entry, words: command }));
+                row.commands.push((at, ValidatedCommand { db: self.caller.db, spec: entry, words: command }));
                 continue;
             }
             let command =
@@ -430,10 +436,10 @@ impl RedisSession {
     /// Executes a transaction's data commands atomically; false if a watched key has changed.
     async fn execute_transaction_batch(
         &self,
-        row: &mut TransactionBatch,
+        row: &mut ExecCommandBatch,
         told: &mut Vec<(usize, Reply)>,
     ) -> bool {
-        let (places, asked): (Vec<usize>, Vec<CommandRequest>) =
+        let (places, asked): (Vec<usize>, Vec<ValidatedCommand>) =
             std::mem::take(&mut row.commands).into_iter().unzip();
         let watched = std::mem::take(&mut row.watched);
         if asked.is_empty() && watched.is_empty() {
@@ -487,7 +493,7 @@ impl RedisSession {
             |walked: Result<Reply, Error>| Ok(walked.unwrap_or_else(|error| cluster_error_reply(&error)));
         match (name.as_str(), arguments) {
             ("multi", []) => {
-                self.queued = Some(CommandQueue::default());
+                self.queued = Some(MultiCommandQueue::default());
                 self.caller.registered.client.attributes().queued = Some(0);
                 Ok(Reply::OK)
             }
@@ -506,7 +512,7 @@ impl RedisSession {
                 self.discard_transaction();
                 (self.caller.db, self.caller.is_resp3, self.subscriptions) = (0, false, None);
                 self.caller.registered.client.attributes().reset();
-                self.caller.node.bus.propagated().await;
+                self.caller.node.bus.wait_for_propagation().await;
                 Ok(Reply::Simple("RESET".into()))
             }
             // Reached only in a transaction, which has one slot for the replies.
@@ -536,11 +542,11 @@ impl RedisSession {
                 syntax_error()
             }
             ("flushdb", []) | ("flushdb", [_]) => {
-                told(keyspace::remove_all(&all_keys).await.map(|()| Reply::OK))
+                told(keyspace::remove_all_keys(&all_keys).await.map(|()| Reply::OK))
             }
             ("flushall", []) | ("flushall", [_]) => {
                 for db in self.engine().store.maintenance_clients(&self.caller.node.host) {
-                    match keyspace::remove_all(&db).await {
+                    match keyspace::remove_all_keys(&db).await {
                         Ok(()) => {}
                         // The database has not been used yet.
                         Err(Error::Rejected { code: client::Code::UnknownSpace, .. }) => {}
@@ -566,7 +572,7 @@ fn validation_error(entry: &CommandSpec, command: &[Bytes]) -> Option<Reply> {
 }
 
 /// A command's blocking timeout in ms, 0 for none; `None` if it does not block.
-fn blocking_timeout_ms(asked: &CommandRequest) -> Result<Option<u64>, CommandError> {
+fn blocking_timeout_ms(asked: &ValidatedCommand) -> Result<Option<u64>, CommandError> {
     let arguments = asked.arguments();
     let seconds = match asked.spec.name {
         "xread" | "xreadgroup" => return Ok(crate::streams::XReadRequest::parse(arguments)?.block_ms),

@@ -72,7 +72,11 @@ pub(crate) fn smembers(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRe
     Ok(Reply::Set(read_all_members(view, &arguments[0])?.into_iter().map(Reply::Bulk).collect()))
 }
 
-fn check_membership(view: &mut TxnView<'_>, key: &[u8], names: &[Bytes]) -> Result<Vec<Reply>, CommandError> {
+fn membership_replies(
+    view: &mut TxnView<'_>,
+    key: &[u8],
+    names: &[Bytes],
+) -> Result<Vec<Reply>, CommandError> {
     let set = view.open_collection(key, CollectionType::Set)?;
     let found: Vec<Result<bool, CommandError>> = names
         .iter()
@@ -85,11 +89,11 @@ fn check_membership(view: &mut TxnView<'_>, key: &[u8], names: &[Bytes]) -> Resu
 }
 
 pub(crate) fn sismember(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    Ok(check_membership(view, &arguments[0], &arguments[1..])?.remove(0))
+    Ok(membership_replies(view, &arguments[0], &arguments[1..])?.remove(0))
 }
 
 pub(crate) fn smismember(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    Ok(Reply::Array(check_membership(view, &arguments[0], &arguments[1..])?))
+    Ok(Reply::Array(membership_replies(view, &arguments[0], &arguments[1..])?))
 }
 
 pub(crate) fn smove(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {

@@ -41,7 +41,7 @@ pub(crate) fn check_key_count(count: usize) -> Result<(), CommandError> {
 
 /// How the changes of a view reach the store.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum CommitPlan {
+pub(crate) enum CommitStrategy {
     /// By one transaction, after the items of these new collections are written ahead.
     Commit {
         ahead: BTreeSet<StoreKey>,
@@ -51,7 +51,7 @@ pub(crate) enum CommitPlan {
     TooLarge,
 }
 
-impl CommitPlan {
+impl CommitStrategy {
     pub(crate) fn for_effects(viewed: &ViewEffects) -> Self {
         let ViewEffects { changes, created: begun, heads, .. } = viewed;
         let may_go_ahead = !begun.is_empty() && changes.len() > CHUNK_CHANGES_MAX;

@@ -1,7 +1,7 @@
 //! `SORT`: sorts the items of a list or set, optionally by the values of other keys.
 
 use crate::error::{CommandError, CommandResult, WRONG_TYPE, reject, syntax_error};
-use crate::head::{CollectionType, HeadValue, KeyHead};
+use crate::head::{CollectionType, KeyHeadRecord, StringOrCollection};
 use crate::lists;
 use crate::member_key::{NAMES, decode_member_name, encode_member_key};
 use crate::reply::Reply;
@@ -19,7 +19,7 @@ fn read_items(
 ) -> Result<Vec<Bytes>, CommandError> {
     let kind = match view.read_head(key)? {
         None => return Ok(Vec::new()),
-        Some(KeyHead { value: HeadValue::Collection(many), .. }) => many.kind,
+        Some(KeyHeadRecord { value: StringOrCollection::Collection(many), .. }) => many.kind,
         Some(_) => return reject(WRONG_TYPE),
     };
     match kind {
@@ -59,8 +59,8 @@ fn lookup_by_pattern(
     let key = [&pattern[..star], item, &behind[..arrow.unwrap_or(behind.len())]].concat();
     let head = view.read_head(&key)?;
     match (arrow, head.map(|head| head.value)) {
-        (None, Some(HeadValue::Text(text))) => Ok(Some(text)),
-        (Some(arrow), Some(HeadValue::Collection(many))) if many.kind == CollectionType::Hash => {
+        (None, Some(StringOrCollection::Text(text))) => Ok(Some(text)),
+        (Some(arrow), Some(StringOrCollection::Collection(many))) if many.kind == CollectionType::Hash => {
             let hash = view.open_collection(&key, CollectionType::Hash)?;
             hash.map_or(Ok(None), |hash| {
                 view.read_item(&hash, NAMES, &encode_member_key(&behind[arrow + 2..])?)
@@ -71,14 +71,14 @@ fn lookup_by_pattern(
 }
 
 pub(crate) fn sort(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    sort_with(view, arguments, true)
+    execute_sort(view, arguments, true)
 }
 
 pub(crate) fn sort_ro(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    sort_with(view, arguments, false)
+    execute_sort(view, arguments, false)
 }
 
-fn sort_with(view: &mut TxnView<'_>, arguments: &[Bytes], allows_store: bool) -> CommandResult {
+fn execute_sort(view: &mut TxnView<'_>, arguments: &[Bytes], allows_store: bool) -> CommandResult {
     let (mut by, mut get, mut into) = (None, Vec::new(), None);
     let (mut is_backwards, mut is_text, mut part) = (false, false, (0, usize::MAX));
     let mut rest = &arguments[1..];

@@ -178,7 +178,7 @@ fn pop_members(
     Ok(found)
 }
 
-fn pop(view: &mut TxnView<'_>, arguments: &[Bytes], is_last: bool) -> CommandResult {
+fn pop_min_or_max(view: &mut TxnView<'_>, arguments: &[Bytes], is_last: bool) -> CommandResult {
     let count = match &arguments[1..] {
         [] => None,
         [count] => Some(parse_count(count)?),
@@ -194,11 +194,11 @@ fn pop(view: &mut TxnView<'_>, arguments: &[Bytes], is_last: bool) -> CommandRes
 }
 
 pub(crate) fn zpopmin(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    pop(view, arguments, false)
+    pop_min_or_max(view, arguments, false)
 }
 
 pub(crate) fn zpopmax(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    pop(view, arguments, true)
+    pop_min_or_max(view, arguments, true)
 }
 
 fn pop_first_nonempty(view: &mut TxnView<'_>, keys: &[Bytes], is_last: bool) -> CommandResult {

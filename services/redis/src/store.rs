@@ -125,7 +125,7 @@ impl RedisStore {
     ///
     /// # Errors
     /// Those of the client.
-    pub(crate) async fn changed_heads(
+    pub(crate) async fn find_changed_heads(
         &self,
         heads: &BTreeSet<StoreKey>,
         known: &ReadCache,
@@ -146,7 +146,7 @@ impl RedisStore {
     ///
     /// # Errors
     /// Those of the client.
-    pub(crate) async fn snapshot(&self, heads: &BTreeSet<StoreKey>) -> Result<ReadCache, Error> {
+    pub(crate) async fn read_heads_atomically(&self, heads: &BTreeSet<StoreKey>) -> Result<ReadCache, Error> {
         let (mut transaction, mut db) = (self.database(0).transaction(), 0);
         for at in heads {
             transaction = self.switch_database(transaction, &mut db, at.0).get(&at.1);

@@ -287,7 +287,7 @@ pub(crate) fn xdel(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
     let Some(mut stream) = view.open_for_write(&arguments[0], CollectionType::Stream)? else {
         return Ok(Reply::Integer(0));
     };
-    view.prefetch(&stream, ENTRIES, ids.iter().map(|id| id.to_key()))?;
+    view.prefetch_items(&stream, ENTRIES, ids.iter().map(|id| id.to_key()))?;
     let mut count = 0;
     for id in ids {
         if view.read_item(&stream, ENTRIES, &id.to_key())?.is_some() {

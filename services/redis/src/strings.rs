@@ -2,7 +2,7 @@
 
 use crate::deadline;
 use crate::error::{CommandError, CommandResult, reject, syntax_error};
-use crate::head::{HeadValue, KeyHead};
+use crate::head::{KeyHeadRecord, StringOrCollection};
 use crate::reply::{Reply, format_double};
 use crate::request::{is_keyword, parse_float, parse_integer};
 use crate::size::check_key_count;
@@ -158,7 +158,7 @@ pub(crate) fn mget(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
     let heads: Vec<_> = arguments.iter().map(|key| view.read_head(key)).collect();
     let found = heads.into_iter().map(|head| {
         Ok(match head? {
-            Some(KeyHead { value: HeadValue::Text(text), .. }) => Reply::Bulk(text),
+            Some(KeyHeadRecord { value: StringOrCollection::Text(text), .. }) => Reply::Bulk(text),
             _ => Reply::Nothing,
         })
     });

@@ -2,7 +2,7 @@
 
 use crate::channels::{SHARDED, sharded_topic};
 use crate::context::ConnectionContext;
-use crate::error::{CommandResult, invalid_subcommand, reject};
+use crate::error::{CommandResult, invalid_subcommand_error, reject};
 use crate::reply::Reply;
 use crate::request::is_keyword;
 use crate::scan::check_pattern;
@@ -101,7 +101,7 @@ impl ChannelSubscriptions {
             join_all(added.into_iter().map(|interest| self.subscriber.want(interest))).await;
             return told;
         }
-        self.bus.propagated().await;
+        self.bus.wait_for_propagation().await;
         // After the confirmation, a RESP2 client would mistake a message for the reply to its next command.
         let mut replies = self.take_messages();
         replies.extend(told);
@@ -177,7 +177,7 @@ pub(crate) fn publish(
 
 /// `PUBSUB`: the subscriptions at all nodes.
 pub(crate) fn pubsub_command(bus: &Bus, arguments: &[Bytes]) -> CommandResult {
-    let subscriptions = bus.subscriptions();
+    let subscriptions = bus.subscriber_counts();
     let is_about =
         |what: &[u8], word: &str| is_keyword(what, word) || is_keyword(what, &format!("SHARD{word}"));
     let is_sharded = arguments.first().is_some_and(|what| what.len() > 5 && is_keyword(&what[..5], "SHARD"));
@@ -200,7 +200,7 @@ pub(crate) fn pubsub_command(bus: &Bus, arguments: &[Bytes]) -> CommandResult {
         [what] if is_keyword(what, "NUMPAT") => Ok(Reply::count(
             subscriptions.keys().filter(|interest| matches!(interest, TopicFilter::Glob(_))).count(),
         )),
-        [what, ..] => invalid_subcommand("PUBSUB", what),
+        [what, ..] => invalid_subcommand_error("PUBSUB", what),
         [] => reject("ERR wrong number of arguments for 'pubsub' command"),
     }
 }

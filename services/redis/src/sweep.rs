@@ -13,7 +13,7 @@
 //! [written-ahead](crate::lane) collection fail.
 
 use crate::gc_marker::{MARKERS, decode_marker};
-use crate::head::{CollectionType, HeadValue, KeyHead};
+use crate::head::{CollectionType, KeyHeadRecord, StringOrCollection};
 use crate::key_layout::decode_head_key;
 use crate::read_cache::prefix_end;
 use crate::store::RedisStore;
@@ -87,13 +87,13 @@ async fn process_due_markers(keys: &Client) -> Result<bool, Error> {
         let due = markers.iter().take_while(|(_, (due_ms, ..))| time.has_passed(*due_ms)).count();
         for chunk in markers[..due].chunks(CLAIMED_MARKERS_MAX) {
             let claim = chunk.iter().fold(keys.transaction(), |claim, (record, _)| {
-                claim.when(&record.key, expect_unchanged(record)).put(&record.key, &record.value)
+                claim.when(&record.key, unchanged_precondition(record)).put(&record.key, &record.value)
             });
             if !claim.commit().await?.held {
                 return Ok(false);
             }
             for (_, (_, place, id)) in chunk {
-                remove_if_dead(keys, place, *id, time).await?;
+                remove_dead_items(keys, place, *id, time).await?;
             }
             delete_keys(keys, &chunk.iter().map(|(record, _)| record.key.clone()).collect::<Vec<_>>())
                 .await?;
@@ -105,15 +105,16 @@ async fn process_due_markers(keys: &Client) -> Result<bool, Error> {
     Ok(true)
 }
 
-fn expect_unchanged(record: &Record) -> WritePrecondition {
+fn unchanged_precondition(record: &Record) -> WritePrecondition {
     WritePrecondition::Exactly { version: record.version, revision: record.revision }
 }
 
 /// Removes a collection's items, or only the popped ones if it is still live at its key.
-async fn remove_if_dead(keys: &Client, place: &[u8], id: u64, time: ClusterTime) -> Result<(), Error> {
-    let is_own = |head: &KeyHead| matches!(&head.value, HeadValue::Collection(many) if many.id == id);
+async fn remove_dead_items(keys: &Client, place: &[u8], id: u64, time: ClusterTime) -> Result<(), Error> {
+    let is_own =
+        |head: &KeyHeadRecord| matches!(&head.value, StringOrCollection::Collection(many) if many.id == id);
     while let Some(value) = keys.get(place).await?
-        && let Some(head) = KeyHead::decode(&value.bytes).filter(is_own)
+        && let Some(head) = KeyHeadRecord::decode(&value.bytes).filter(is_own)
     {
         if head.is_live(time) {
             return match list_start(&head, id) {
@@ -130,9 +131,9 @@ async fn remove_if_dead(keys: &Client, place: &[u8], id: u64, time: ClusterTime)
 }
 
 /// The key of the list's first item, if this is the head of the list `id`.
-fn list_start(head: &KeyHead, id: u64) -> Option<Vec<u8>> {
+fn list_start(head: &KeyHeadRecord, id: u64) -> Option<Vec<u8>> {
     match &head.value {
-        HeadValue::Collection(many) if many.id == id && many.kind == CollectionType::List => {
+        StringOrCollection::Collection(many) if many.id == id && many.kind == CollectionType::List => {
             Some(many.first_item_key())
         }
         _ => None,
@@ -148,7 +149,7 @@ async fn remove_popped(keys: &Client, place: &[u8], id: u64, mut until: Vec<u8>)
         if records.is_empty() {
             return Ok(());
         }
-        let head = keys.get(place).await?.and_then(|value| KeyHead::decode(&value.bytes));
+        let head = keys.get(place).await?.and_then(|value| KeyHeadRecord::decode(&value.bytes));
         let Some(start) = head.and_then(|head| list_start(&head, id)) else { return Ok(()) };
         until = until.min(start);
         records.retain(|record| record.key[base.len()..] < until[..]);
@@ -156,7 +157,7 @@ async fn remove_popped(keys: &Client, place: &[u8], id: u64, mut until: Vec<u8>)
             continue;
         }
         let removal = records.iter().fold(keys.transaction(), |removal, record| {
-            removal.when(&record.key, expect_unchanged(record)).delete(&record.key)
+            removal.when(&record.key, unchanged_precondition(record)).delete(&record.key)
         });
         // After a conflict with a push, the next page shows what is left.
         removal.commit().await?;
@@ -195,14 +196,16 @@ async fn scan_for_orphans(keys: &Client, time: ClusterTime) -> Result<(), Error>
                 continue;
             }
             let Some(end) = record.key.iter().position(|byte| *byte == 0) else {
-                let head = KeyHead::decode(&record.value).filter(|head| {
+                let head = KeyHeadRecord::decode(&record.value).filter(|head| {
                     head.expires_at_ms != 0
                         && time.has_passed(head.expires_at_ms.saturating_add(GARBAGE_AGE_MS_MIN))
                 });
                 if let (Some(_), Some(_)) = (head, decode_head_key(&record.key)) {
                     // A key whose expiry was beyond the store's longest TTL.
-                    let removal =
-                        keys.transaction().when(&record.key, expect_unchanged(&record)).delete(&record.key);
+                    let removal = keys
+                        .transaction()
+                        .when(&record.key, unchanged_precondition(&record))
+                        .delete(&record.key);
                     removal.commit().await?;
                 }
                 continue;
@@ -212,7 +215,7 @@ async fn scan_for_orphans(keys: &Client, time: ClusterTime) -> Result<(), Error>
             };
             let id = u64::from_be_bytes(*id);
             if time.has_passed(((u64::MAX - id) >> 20) + GARBAGE_AGE_MS_MIN) {
-                remove_if_dead(keys, place, id, time).await?;
+                remove_dead_items(keys, place, id, time).await?;
             }
             // Checking a collection's first item is enough.
             from = prefix_end(&[place, &[0], &id.to_be_bytes()].concat());

@@ -1,13 +1,13 @@
 //! A unit: one caller's commands that the engine executes atomically.
 
-use crate::command_table::{CommandAccess, CommandSpec};
+use crate::command_table::{CommandEffect, CommandSpec};
 use crate::dispatch;
 use crate::error::CommandError;
 use crate::read_cache::StoreKey;
 use crate::reply::Reply;
 use crate::view::TxnView;
 use bytes::Bytes;
-use client::{Principal, WritePrecondition};
+use client::{AuditPrincipal, WritePrecondition};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 /// A validated command and its database.
 #[derive(Clone, Debug)]
-pub(crate) struct CommandRequest {
+pub(crate) struct ValidatedCommand {
     pub(crate) db: u16,
     pub(crate) spec: &'static CommandSpec,
     /// The command as received, name first.
@@ -25,28 +25,28 @@ pub(crate) struct CommandRequest {
 
 /// Commands that take effect together.
 #[derive(Clone)]
-pub(crate) struct AtomicCommands {
-    pub(crate) requests: Vec<CommandRequest>,
+pub(crate) struct AtomicCommandBatch {
+    pub(crate) requests: Vec<ValidatedCommand>,
     /// Heads that must be unchanged; otherwise nothing is executed.
     pub(crate) watched: Vec<(StoreKey, WritePrecondition)>,
     pub(crate) script_time_left: Duration,
 }
 
 /// Commands that execute atomically, with the channel for their replies.
-pub(crate) struct WriteUnit {
-    pub(crate) commands: AtomicCommands,
-    /// The replies, and the end of their [commit wait](crate::deadline::commit_wait) if they have one.
+pub(crate) struct AtomicWriteRequest {
+    pub(crate) commands: AtomicCommandBatch,
+    /// The replies, and the end of their [commit wait](crate::deadline::commit_wait_duration) if they have one.
     pub(crate) reply_sender: oneshot::Sender<(UnitReplies, Option<Instant>)>,
     /// Set when the client closes its connection, see [`crate::disconnect`].
     pub(crate) has_departed: Option<Arc<AtomicBool>>,
     /// Its caller, if a database is audited. Units of different principals never share a transaction.
-    pub(crate) principal: Option<Principal>,
+    pub(crate) principal: Option<AuditPrincipal>,
 }
 
 /// A reply to each command; `None` if a watched key has changed.
 pub(crate) type UnitReplies = Option<Vec<Reply>>;
 
-impl WriteUnit {
+impl AtomicWriteRequest {
     /// Whether the caller no longer waits: its client has disconnected, or its task was dropped after a pause.
     pub(crate) fn is_abandoned(&self) -> bool {
         self.reply_sender.is_closed()
@@ -66,7 +66,7 @@ impl WriteUnit {
 }
 
 /// Executes a command; `None` if data must be read first.
-pub(crate) fn execute_command(view: &mut TxnView<'_>, asked: &CommandRequest) -> Option<Reply> {
+pub(crate) fn execute_command(view: &mut TxnView<'_>, asked: &ValidatedCommand) -> Option<Reply> {
     view.begin_command(asked.db);
     view.commands = dispatch::call_from_script;
     view.script.check_permission = Some(dispatch::check_permission);
@@ -88,7 +88,7 @@ pub(crate) fn execute_command(view: &mut TxnView<'_>, asked: &CommandRequest) ->
     }
 }
 
-impl CommandRequest {
+impl ValidatedCommand {
     /// The words after the command's name.
     pub(crate) fn arguments(&self) -> &[Bytes] {
         &self.words[1..]
@@ -96,6 +96,6 @@ impl CommandRequest {
 
     /// Whether the command is read-only.
     pub(crate) fn is_read_only(&self) -> bool {
-        self.spec.effect == CommandAccess::Reads
+        self.spec.effect == CommandEffect::Reads
     }
 }

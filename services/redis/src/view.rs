@@ -2,7 +2,7 @@
 //!
 //! Commands are plain functions of a view. A command that needs unread data records the read and stops; after the read, it
 //! runs again from the beginning. So a command never sees another's partial effects. Nothing here waits, except in a
-//! [blocking](TxnView::blocking) view, where only the command that a script has called restarts, not the script.
+//! [blocking](TxnView::new_blocking) view, where only the command that a script has called restarts, not the script.
 //!
 //! Every change to a collection rewrites its head. So an unchanged head implies unchanged items.
 
@@ -12,13 +12,13 @@ pub(crate) use item_ranges::{NamedItems, ScanDirection};
 
 use crate::error::{CommandError, CommandResult, WRONG_TYPE, reject};
 use crate::gc_marker::encode_marker;
-use crate::head::{CollectionMeta, CollectionType, HeadValue, KeyHead};
+use crate::head::{CollectionMeta, CollectionType, KeyHeadRecord, StringOrCollection};
 use crate::key_layout::encode_head_key;
 use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
 use crate::script_context::ScriptContext;
 use bytes::Bytes;
 use client::{ClusterTime, Value, WritePrecondition};
-use item_ranges::EmptyRanges;
+use item_ranges::KnownEmptyRanges;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::time::Duration;
@@ -76,12 +76,12 @@ impl CollectionHandle {
 pub(crate) type BlockingRead = dyn Fn(BTreeSet<ReadRequest>) -> Option<Vec<ReadResult>> + Sync;
 
 /// A view's read cache, and for a blocking view the means to extend it.
-enum ViewSource<'a> {
+enum ViewReadSource<'a> {
     Fixed(&'a ReadCache),
     Blocking { known: &'a mut ReadCache, read: &'a BlockingRead, reads: usize },
 }
 
-impl Deref for ViewSource<'_> {
+impl Deref for ViewReadSource<'_> {
     type Target = ReadCache;
 
     fn deref(&self) -> &ReadCache {
@@ -94,7 +94,7 @@ impl Deref for ViewSource<'_> {
 
 /// Cached reads overlaid with the changes of the commands executed so far.
 pub(crate) struct TxnView<'a> {
-    cache: ViewSource<'a>,
+    cache: ViewReadSource<'a>,
     /// The current command's database.
     pub(crate) db: u16,
     pub(crate) time: ClusterTime,
@@ -112,7 +112,7 @@ pub(crate) struct TxnView<'a> {
     /// index in it.
     undo: Vec<(StoreKey, Option<PendingWrite>)>,
     command_start: usize,
-    gaps: EmptyRanges,
+    gaps: KnownEmptyRanges,
     /// The approximate number of records that the pending range reads request.
     needed_rows: usize,
     /// The prefixes of collections created in this view, whose items are all known.
@@ -142,7 +142,7 @@ pub(crate) struct ViewEffects {
 
 /// How much the commands of a view have requested from the store so far.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ViewWorkload {
+pub(crate) struct ViewWorkCounters {
     /// The records that are still to be read.
     pub(crate) reads: usize,
     pub(crate) changes: usize,
@@ -151,15 +151,15 @@ pub(crate) struct ViewWorkload {
 
 impl<'a> TxnView<'a> {
     pub(crate) fn new(known: &'a ReadCache, time: ClusterTime) -> Self {
-        Self::from_source(ViewSource::Fixed(known), time)
+        Self::from_source(ViewReadSource::Fixed(known), time)
     }
 
     /// A view in which [`call_command`](Self::call_command) fetches missing data. Never use it on a runtime thread.
-    pub(crate) fn blocking(known: &'a mut ReadCache, read: &'a BlockingRead, time: ClusterTime) -> Self {
-        Self::from_source(ViewSource::Blocking { known, read, reads: 0 }, time)
+    pub(crate) fn new_blocking(known: &'a mut ReadCache, read: &'a BlockingRead, time: ClusterTime) -> Self {
+        Self::from_source(ViewReadSource::Blocking { known, read, reads: 0 }, time)
     }
 
-    fn from_source(known: ViewSource<'a>, time: ClusterTime) -> Self {
+    fn from_source(known: ViewReadSource<'a>, time: ClusterTime) -> Self {
         let (changes, undo, begun) = (BTreeMap::new(), Vec::new(), BTreeSet::new());
         let (heads, needs) = (BTreeSet::new(), BTreeSet::new());
         Self {
@@ -174,7 +174,7 @@ impl<'a> TxnView<'a> {
             changes,
             undo,
             command_start: 0,
-            gaps: EmptyRanges::default(),
+            gaps: KnownEmptyRanges::default(),
             needed_rows: 0,
             created: begun,
             heads,
@@ -190,9 +190,9 @@ impl<'a> TxnView<'a> {
         ViewEffects { changes, created: begun, heads, needs, starts_duration, script, undo }
     }
 
-    pub(crate) fn workload(&self) -> ViewWorkload {
+    pub(crate) fn workload(&self) -> ViewWorkCounters {
         let reads = self.needs.len().saturating_add(self.needed_rows);
-        ViewWorkload { reads, changes: self.undo.len(), written_bytes: self.written_bytes }
+        ViewWorkCounters { reads, changes: self.undo.len(), written_bytes: self.written_bytes }
     }
 
     /// Starts a command in a database.
@@ -217,7 +217,7 @@ impl<'a> TxnView<'a> {
 
     /// Fetches the missing reads if this view can block; returns whether it did.
     fn fetch_missing(&mut self) -> bool {
-        let ViewSource::Blocking { known, read, reads } = &mut self.cache else { return false };
+        let ViewReadSource::Blocking { known, read, reads } = &mut self.cache else { return false };
         if self.needs.is_empty() {
             return false;
         }
@@ -243,7 +243,7 @@ impl<'a> TxnView<'a> {
             };
             // A restored item may lie in a range recorded as empty.
             if undone.is_none_or(|change| change.value.is_none()) {
-                self.gaps = EmptyRanges::default();
+                self.gaps = KnownEmptyRanges::default();
             }
         }
     }
@@ -255,7 +255,7 @@ impl<'a> TxnView<'a> {
     }
 
     /// Whether a watched head is unchanged. If it has not been read yet, this requests it.
-    pub(crate) fn is_unchanged(&mut self, at: &StoreKey, expect: WritePrecondition) -> bool {
+    pub(crate) fn is_watched_head_unchanged(&mut self, at: &StoreKey, expect: WritePrecondition) -> bool {
         self.heads.insert(at.clone());
         match self.cache.get(at) {
             Some(found) => !self.changes.contains_key(at) && Value::unchanged(found) == expect,
@@ -279,7 +279,7 @@ impl<'a> TxnView<'a> {
         }
     }
 
-    fn read_head_at(&mut self, at: &StoreKey) -> Result<Option<KeyHead>, CommandError> {
+    fn read_head_at(&mut self, at: &StoreKey) -> Result<Option<KeyHeadRecord>, CommandError> {
         if !self.changes.contains_key(at) {
             self.heads.insert(at.clone());
         }
@@ -287,7 +287,7 @@ impl<'a> TxnView<'a> {
             self.prefetch_listed_heads(at);
         }
         let Some(bytes) = self.read_raw(at)? else { return Ok(None) };
-        match KeyHead::decode(&bytes) {
+        match KeyHeadRecord::decode(&bytes) {
             Some(head) => Ok(Some(head).filter(|head| head.is_live(self.time))),
             None => reject("ERR this key holds what was not written by way of Redis' protocol"),
         }
@@ -295,7 +295,7 @@ impl<'a> TxnView<'a> {
 
     /// Whether this is a command's first cache miss, in a script that has missed many keys in sequence.
     fn should_read_ahead(&self, at: &StoreKey) -> bool {
-        matches!(self.cache, ViewSource::Blocking { reads: READS_BEFORE_READ_AHEAD.., .. })
+        matches!(self.cache, ViewReadSource::Blocking { reads: READS_BEFORE_READ_AHEAD.., .. })
             && self.needs.is_empty()
             && !self.changes.contains_key(at)
             && self.cache.get(at).is_none()
@@ -311,7 +311,7 @@ impl<'a> TxnView<'a> {
     }
 
     /// A key's head; `None` if the key does not exist.
-    pub(crate) fn read_head(&mut self, key: &[u8]) -> Result<Option<KeyHead>, CommandError> {
+    pub(crate) fn read_head(&mut self, key: &[u8]) -> Result<Option<KeyHeadRecord>, CommandError> {
         self.read_head_at(&(self.db, encode_head_key(key)))
     }
 
@@ -328,14 +328,16 @@ impl<'a> TxnView<'a> {
     pub(crate) fn read_string(&mut self, key: &[u8]) -> Result<Option<(Bytes, u64)>, CommandError> {
         match self.read_head(key)? {
             None => Ok(None),
-            Some(KeyHead { value: HeadValue::Text(text), expires_at_ms: until }) => Ok(Some((text, until))),
+            Some(KeyHeadRecord { value: StringOrCollection::Text(text), expires_at_ms: until }) => {
+                Ok(Some((text, until)))
+            }
             Some(_) => reject(WRONG_TYPE),
         }
     }
 
     /// Sets a key to a string, replacing any value. The [sweep](crate::run_sweep) finds a replaced collection.
     pub(crate) fn put_string(&mut self, key: &[u8], text: impl Into<Bytes>, until: u64) {
-        let head = KeyHead { expires_at_ms: until, value: HeadValue::Text(text.into()) };
+        let head = KeyHeadRecord { expires_at_ms: until, value: StringOrCollection::Text(text.into()) };
         self.record_write((self.db, encode_head_key(key)), Some(head.encode()), until);
     }
 
@@ -348,7 +350,7 @@ impl<'a> TxnView<'a> {
         let at = (self.db, encode_head_key(key));
         match self.read_head_at(&at)? {
             None => Ok(None),
-            Some(KeyHead { value: HeadValue::Collection(many), expires_at_ms: until })
+            Some(KeyHeadRecord { value: StringOrCollection::Collection(many), expires_at_ms: until })
                 if many.kind == kind =>
             {
                 Ok(Some(new_collection_handle(at, until, many)))
@@ -461,8 +463,10 @@ impl<'a> TxnView<'a> {
     /// Writes a collection's head. An empty collection is deleted, unless it is a stream.
     pub(crate) fn save_head(&mut self, saved: &CollectionHandle) {
         let is_gone = saved.meta.count == 0 && saved.meta.kind != CollectionType::Stream;
-        let head =
-            KeyHead { expires_at_ms: saved.expires_at_ms, value: HeadValue::Collection(saved.meta.clone()) };
+        let head = KeyHeadRecord {
+            expires_at_ms: saved.expires_at_ms,
+            value: StringOrCollection::Collection(saved.meta.clone()),
+        };
         let value = (!is_gone).then(|| head.encode());
         self.record_write(saved.head_key.clone(), value, saved.expires_at_ms);
     }
@@ -471,7 +475,7 @@ impl<'a> TxnView<'a> {
     pub(crate) fn remove_key(&mut self, key: &[u8]) -> Result<bool, CommandError> {
         let at = (self.db, encode_head_key(key));
         let Some(head) = self.read_head_at(&at)? else { return Ok(false) };
-        if let HeadValue::Collection(many) = head.value {
+        if let StringOrCollection::Collection(many) = head.value {
             self.schedule_removal(
                 &new_collection_handle(at.clone(), head.expires_at_ms, many),
                 self.time.earliest_ms(),
@@ -485,17 +489,17 @@ impl<'a> TxnView<'a> {
     pub(crate) fn copy_key(
         &mut self,
         key: &[u8],
-        head: KeyHead,
+        head: KeyHeadRecord,
         (db, to): (u16, &[u8]),
     ) -> Result<(), CommandError> {
-        let KeyHead { expires_at_ms: until, value: what } = head;
+        let KeyHeadRecord { expires_at_ms: until, value: what } = head;
         let own = std::mem::replace(&mut self.db, db);
         let copied = match what {
-            HeadValue::Text(text) => {
+            StringOrCollection::Text(text) => {
                 self.put_string(to, text, until);
                 Ok(())
             }
-            HeadValue::Collection(many) => {
+            StringOrCollection::Collection(many) => {
                 let from = new_collection_handle((own, encode_head_key(key)), until, many);
                 self.all_items(&from).map(|all| {
                     let begun = self.create_collection(to, from.meta.kind);
@@ -519,12 +523,12 @@ impl<'a> TxnView<'a> {
     }
 
     /// Sets a key's expiry; 0 for never.
-    pub(crate) fn set_expiry(&mut self, key: &[u8], head: KeyHead, until: u64) {
+    pub(crate) fn set_expiry(&mut self, key: &[u8], head: KeyHeadRecord, until: u64) {
         let at = (self.db, encode_head_key(key));
-        if let (HeadValue::Collection(many), 1..) = (&head.value, until) {
+        if let (StringOrCollection::Collection(many), 1..) = (&head.value, until) {
             self.schedule_removal(&new_collection_handle(at.clone(), until, many.clone()), until + GRACE_MS);
         }
-        self.record_write(at, Some(KeyHead { expires_at_ms: until, ..head }.encode()), until);
+        self.record_write(at, Some(KeyHeadRecord { expires_at_ms: until, ..head }.encode()), until);
     }
 
     /// Reads one item of a collection.
@@ -547,7 +551,7 @@ impl<'a> TxnView<'a> {
     }
 
     /// Requests all of these items at once, so that a loop over them does not stop at each.
-    pub(crate) fn prefetch(
+    pub(crate) fn prefetch_items(
         &mut self,
         of: &CollectionHandle,
         section: u8,

@@ -7,7 +7,7 @@
 //! No wake-up is lost if a waiter registers, then reads, then waits: a running watch delivers every later change, and a watch
 //! that starts or skips changes wakes all waiters.
 
-use crate::change_feed::{self, Wakeup, WatchScope};
+use crate::change_feed::{self, WakeupScope, WatchScope};
 use crate::read_cache::StoreKey;
 use crate::store::RedisStore;
 use futures_util::StreamExt;
@@ -31,32 +31,32 @@ const UNWANTED_MESSAGES_MIN: usize = 10;
 
 /// The keys that have waiters, in all databases.
 #[derive(Debug)]
-pub(crate) struct KeyWaiters {
-    databases: Vec<Arc<SharedWatch>>,
+pub(crate) struct KeyWakeupHub {
+    databases: Vec<Arc<SharedDatabaseWatch>>,
 }
 
 /// A key that has waiters.
 #[derive(Debug)]
-pub(crate) struct WaitedKey {
+pub(crate) struct KeyWaitQueue {
     place: Vec<u8>,
-    watch: Arc<SharedWatch>,
+    watch: Arc<SharedDatabaseWatch>,
     subscribe_changes: watch::Sender<()>,
     wait_for_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
-type FeedOpener = dyn Fn(WatchScope) -> BoxStream<'static, Wakeup> + Send + Sync;
+type FeedOpener = dyn Fn(WatchScope) -> BoxStream<'static, WakeupScope> + Send + Sync;
 
 /// The watch of one database, and its waiters.
-struct SharedWatch {
+struct SharedDatabaseWatch {
     open_feed: Box<FeedOpener>,
-    registry: Mutex<WaiterRegistry>,
+    registry: Mutex<DatabaseWaiterTable>,
     widened: Notify,
 }
 
 #[derive(Default)]
-struct WaiterRegistry {
+struct DatabaseWaiterTable {
     /// Holds the sender so that a wake-up need not upgrade the weak reference; dropping that `Arc` takes the registry's lock.
-    keys: BTreeMap<Vec<u8>, (Weak<WaitedKey>, watch::Sender<()>)>,
+    keys: BTreeMap<Vec<u8>, (Weak<KeyWaitQueue>, watch::Sender<()>)>,
     /// What the feeds cover: all of `keys` and `recent_keys`. Empty exactly while no task runs the watch.
     scopes: Vec<WatchScope>,
     /// Since the last check: the keys that were registered, at most one more than [`NARROW_KEYS_MAX`], and the messages that woke
@@ -65,22 +65,22 @@ struct WaiterRegistry {
     unwanted_messages: usize,
 }
 
-impl KeyWaiters {
+impl KeyWakeupHub {
     pub(crate) fn new(host: &Host, store: &RedisStore) -> Self {
         let database = |space: &str| {
             let (host, space) = (host.clone(), space.to_owned());
-            SharedWatch::new(Box::new(move |scope| change_feed::watch_changes(&host, &space, &scope)))
+            SharedDatabaseWatch::new(Box::new(move |scope| change_feed::watch_changes(&host, &space, &scope)))
         };
         Self { databases: store.spaces().map(database).collect() }
     }
 
     /// Registers a waiter for a key, and returns the state that all its waiters share.
-    pub(crate) fn register_key(&self, (db, place): StoreKey) -> Arc<WaitedKey> {
+    pub(crate) fn register_key(&self, (db, place): StoreKey) -> Arc<KeyWaitQueue> {
         self.databases[usize::from(db)].register(place)
     }
 }
 
-impl WaitedKey {
+impl KeyWaitQueue {
     pub(crate) fn subscribe_changes(&self) -> watch::Receiver<()> {
         self.subscribe_changes.subscribe()
     }
@@ -91,7 +91,7 @@ impl WaitedKey {
     }
 }
 
-impl Drop for WaitedKey {
+impl Drop for KeyWaitQueue {
     fn drop(&mut self) {
         let mut registry = self.watch.registry.lock();
         // A new waiter may have replaced the entry already.
@@ -101,12 +101,12 @@ impl Drop for WaitedKey {
     }
 }
 
-impl SharedWatch {
+impl SharedDatabaseWatch {
     fn new(open_feed: Box<FeedOpener>) -> Arc<Self> {
         Arc::new(Self { open_feed, registry: Mutex::default(), widened: Notify::new() })
     }
 
-    fn register(self: &Arc<Self>, place: Vec<u8>) -> Arc<WaitedKey> {
+    fn register(self: &Arc<Self>, place: Vec<u8>) -> Arc<KeyWaitQueue> {
         let mut registry = self.registry.lock();
         if let Some(key) = registry.keys.get(&place).and_then(|(key, _)| key.upgrade()) {
             return key;
@@ -123,7 +123,7 @@ impl SharedWatch {
             registry.recent_keys.insert(place.clone());
         }
         let changes = watch::Sender::new(());
-        let key = Arc::new(WaitedKey {
+        let key = Arc::new(KeyWaitQueue {
             place,
             watch: self.clone(),
             subscribe_changes: changes,
@@ -138,7 +138,7 @@ impl SharedWatch {
         while !scopes.is_empty() {
             scopes = tokio::select! {
                 biased;
-                next = self.next_scopes(&scopes) => next,
+                next = self.wait_for_scope_change(&scopes) => next,
                 never = self.deliver_wakeups(&scopes) => match never {},
             };
         }
@@ -155,7 +155,7 @@ impl SharedWatch {
     }
 
     /// Waits until the waiters need other scopes than `current`.
-    async fn next_scopes(&self, current: &[WatchScope]) -> Vec<WatchScope> {
+    async fn wait_for_scope_change(&self, current: &[WatchScope]) -> Vec<WatchScope> {
         loop {
             tokio::select! {
                 biased;
@@ -175,11 +175,11 @@ impl SharedWatch {
     }
 }
 
-impl WaiterRegistry {
-    fn wake(&mut self, wakeup: &Wakeup) {
+impl DatabaseWaiterTable {
+    fn wake(&mut self, wakeup: &WakeupScope) {
         let woken: Vec<_> = match wakeup {
-            Wakeup::All => self.keys.values().collect(),
-            Wakeup::Keys(changed) => changed.iter().filter_map(|place| self.keys.get(place)).collect(),
+            WakeupScope::All => self.keys.values().collect(),
+            WakeupScope::Keys(changed) => changed.iter().filter_map(|place| self.keys.get(place)).collect(),
         };
         self.unwanted_messages += usize::from(woken.is_empty());
         woken.into_iter().for_each(|(_, changes)| changes.send_replace(()));
@@ -197,7 +197,7 @@ impl WaiterRegistry {
     }
 }
 
-impl fmt::Debug for SharedWatch {
+impl fmt::Debug for SharedDatabaseWatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("shared watch")
     }
@@ -209,16 +209,16 @@ mod tests {
     use futures_util::stream;
     use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
-    type OpenedFeeds = UnboundedReceiver<(WatchScope, UnboundedSender<Wakeup>)>;
+    type OpenedFeeds = UnboundedReceiver<(WatchScope, UnboundedSender<WakeupScope>)>;
 
-    fn shared_watch() -> (Arc<SharedWatch>, OpenedFeeds) {
+    fn shared_watch() -> (Arc<SharedDatabaseWatch>, OpenedFeeds) {
         let (opened, feeds) = mpsc::unbounded_channel();
         let open_feed = move |scope| {
             let (feed, mut wakeups) = mpsc::unbounded_channel();
             opened.send((scope, feed)).unwrap();
             stream::poll_fn(move |context| wakeups.poll_recv(context)).boxed()
         };
-        (SharedWatch::new(Box::new(open_feed)), feeds)
+        (SharedDatabaseWatch::new(Box::new(open_feed)), feeds)
     }
 
     /// One watch serves 50,000 keys and wakes only those that change. It narrows to the last key, and ends with it.
@@ -236,10 +236,10 @@ mod tests {
         let woken = |changes: &[watch::Receiver<()>]| {
             changes.iter().filter(|changes| changes.has_changed().unwrap()).count()
         };
-        wide.send(Wakeup::Keys(vec![b"other".to_vec(), b"7".to_vec()])).unwrap();
+        wide.send(WakeupScope::Keys(vec![b"other".to_vec(), b"7".to_vec()])).unwrap();
         changes[7].changed().await.unwrap();
         assert_eq!(woken(&changes), 0);
-        wide.send(Wakeup::All).unwrap();
+        wide.send(WakeupScope::All).unwrap();
         changes[7].changed().await.unwrap();
         assert_eq!(woken(&changes), 49_999);
 
@@ -263,13 +263,14 @@ mod tests {
         let (scope, wide) = std::iter::from_fn(|| feeds.try_recv().ok()).last().unwrap();
         assert_eq!(scope, WatchScope::Database);
 
-        (0..UNWANTED_MESSAGES_MIN).for_each(|_| wide.send(Wakeup::Keys(vec![b"other".to_vec()])).unwrap());
+        (0..UNWANTED_MESSAGES_MIN)
+            .for_each(|_| wide.send(WakeupScope::Keys(vec![b"other".to_vec()])).unwrap());
         let ((first, _first_feed), (second, feed)) =
             (feeds.recv().await.unwrap(), feeds.recv().await.unwrap());
         assert_eq!([first, second], [b"a", b"b"].map(|place| WatchScope::Key(place.to_vec())));
         assert!(wide.is_closed());
         let mut changes = keys[1].subscribe_changes();
-        feed.send(Wakeup::Keys(vec![b"b".to_vec()])).unwrap();
+        feed.send(WakeupScope::Keys(vec![b"b".to_vec()])).unwrap();
         changes.changed().await.unwrap();
 
         let _third = watch.register(b"c".to_vec());

@@ -14,7 +14,7 @@ use crate::read_cache::StoreKey;
 use crate::reservation;
 use crate::size::{CHUNK_CHANGES_MAX, TAG_BYTES_MAX, change_size, is_in_collections};
 use crate::store::RedisStore;
-use crate::unit::WriteUnit;
+use crate::unit::AtomicWriteRequest;
 use crate::view::{PendingWrite, ViewEffects};
 use client::{ClusterTime, Error, Value, Version, WritePrecondition};
 use service_host::Host;
@@ -66,7 +66,7 @@ impl BatchCommitter {
         &mut self,
         tried: &UncommittedBatch,
         ahead: &BTreeSet<StoreKey>,
-        units: &[WriteUnit],
+        units: &[AtomicWriteRequest],
         recomputes: u32,
         yields: bool,
     ) -> Result<CommitOutcome, Error> {
@@ -86,20 +86,21 @@ impl BatchCommitter {
         &mut self,
         tried: &UncommittedBatch,
         ahead: &BTreeSet<StoreKey>,
-        units: &[WriteUnit],
+        units: &[AtomicWriteRequest],
         recomputes: u32,
         yields: bool,
     ) -> Result<CommitOutcome, Error> {
         let UncommittedBatch { effects: ViewEffects { changes, heads, .. }, cache: known, time, .. } = tried;
         if changes.is_empty() {
-            let is_so = known.read_count <= 1 || self.store.changed_heads(heads, known).await?.is_empty();
+            let is_so =
+                known.read_count <= 1 || self.store.find_changed_heads(heads, known).await?.is_empty();
             return Ok(if is_so { CommitOutcome::Applied } else { CommitOutcome::Conflict });
         }
         let mut markers = BTreeMap::new();
         if !ahead.is_empty() {
             let items: Vec<(&StoreKey, &PendingWrite)> =
                 changes.iter().filter(|(at, _)| is_in_collections(ahead, at)).collect();
-            markers = self.write_ahead(&items, ahead, *time).await?;
+            markers = self.prewrite_collection_items(&items, ahead, *time).await?;
         }
         let now = match tried.effects.starts_duration {
             true => self.host.fresh_time().await?,
@@ -108,7 +109,7 @@ impl BatchCommitter {
         if tried.must_be_recomputed(now, self.host.pause_count(), recomputes)? {
             return Ok(CommitOutcome::Outdated);
         }
-        if units.iter().any(WriteUnit::is_abandoned) {
+        if units.iter().any(AtomicWriteRequest::is_abandoned) {
             return Ok(CommitOutcome::Abandoned);
         }
         if self.last.elapsed() > IDLE_TIMEOUT {
@@ -129,7 +130,7 @@ impl BatchCommitter {
             transaction = self.store.switch_database(transaction, &mut db, at.0);
             transaction = transaction.when(&at.1, Value::unchanged(known.get(at).flatten()));
         }
-        for at in if yields { tried.guarded_heads() } else { Vec::new() } {
+        for at in if yields { tried.reservation_checked_heads() } else { Vec::new() } {
             transaction = self
                 .store
                 .switch_database(transaction, &mut db, at.0)
@@ -151,7 +152,7 @@ impl BatchCommitter {
 
     /// Writes the items of collections that are not visible yet. Returns the first marker of each database, on which the
     /// commit must depend: the sweep claims markers in the order of their keys, and before it removes any item.
-    async fn write_ahead(
+    async fn prewrite_collection_items(
         &self,
         ahead: &[(&StoreKey, &PendingWrite)],
         begun: &BTreeSet<StoreKey>,

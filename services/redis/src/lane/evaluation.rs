@@ -1,16 +1,16 @@
 //! Executes units in memory, repeating until all the data that they need has been read.
 
-use super::LaneMode;
-use crate::deadline::commit_wait;
+use super::LaneExecutionMode;
+use crate::deadline::commit_wait_duration;
 use crate::key_layout::encode_head_key;
 use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
 use crate::reply::{REPLY_BYTES_MAX, Reply};
 use crate::reservation::RESERVED_HEADS_MAX;
-use crate::script_host::ScriptHost;
+use crate::script_host::SharedScriptState;
 use crate::size::{KEYS_MAX, TAG_BYTES_MAX, is_head_key};
 use crate::store::RedisStore;
-use crate::unit::{AtomicCommands, UnitReplies, WriteUnit, execute_command};
-use crate::view::{TxnView, ViewEffects, ViewWorkload};
+use crate::unit::{AtomicCommandBatch, AtomicWriteRequest, UnitReplies, execute_command};
+use crate::view::{TxnView, ViewEffects, ViewWorkCounters};
 use client::{ClusterTime, Error};
 use service_host::Host;
 use std::collections::BTreeSet;
@@ -31,8 +31,8 @@ const BATCHED_ROUNDS_MAX: usize = 64;
 pub(super) struct BatchEvaluator {
     host: Host,
     store: RedisStore,
-    scripts: Arc<ScriptHost>,
-    schedule: LaneMode,
+    scripts: Arc<SharedScriptState>,
+    schedule: LaneExecutionMode,
 }
 
 /// The replies and changes of evaluated units, before their commit.
@@ -54,7 +54,7 @@ struct EvaluationContext {
     time: ClusterTime,
     rewrites: BTreeSet<StoreKey>,
     random_seed: u32,
-    schedule: LaneMode,
+    schedule: LaneExecutionMode,
     /// How many evaluations came before in this attempt.
     round: usize,
 }
@@ -70,23 +70,25 @@ struct EvaluationResult {
 struct SlowUnitIndex(usize);
 
 impl BatchEvaluator {
-    pub(super) fn new(host: Host, store: RedisStore, schedule: LaneMode) -> Self {
-        Self { scripts: ScriptHost::for_host(&host), host, store, schedule }
+    pub(super) fn new(host: Host, store: RedisStore, schedule: LaneExecutionMode) -> Self {
+        Self { scripts: SharedScriptState::for_host(&host), host, store, schedule }
     }
 
     /// Executes units in memory, fetching all that they need; or identifies a unit that must leave the batch.
     pub(super) async fn evaluate_batch(
         &self,
-        units: &mut [WriteUnit],
+        units: &mut [AtomicWriteRequest],
         mut known: ReadCache,
         renews: &BTreeSet<StoreKey>,
     ) -> Result<Result<UncommittedBatch, (usize, ReadCache)>, Error> {
         let (luck, schedule, mut round) = (rand::random(), self.schedule, 0);
         // The scripts of an isolated unit get their full time limit in each attempt.
-        let mut isolated =
-            units.first().filter(|_| schedule == LaneMode::Isolated).map(|unit| unit.commands.clone());
+        let mut isolated = units
+            .first()
+            .filter(|_| schedule == LaneExecutionMode::Isolated)
+            .map(|unit| unit.commands.clone());
         if let Some(unit) = &isolated {
-            self.store.fill_cache(declared_keys(unit, &known), &mut known).await?;
+            self.store.fill_cache(unread_script_keys(unit, &known), &mut known).await?;
         }
         loop {
             let pause_count = self.host.pause_count();
@@ -129,7 +131,7 @@ impl BatchEvaluator {
     /// [`evaluate`] for one unit, on a blocking thread. Meanwhile this serves the reads of the unit's scripts.
     async fn evaluate_off_runtime(
         &self,
-        unit: &mut AtomicCommands,
+        unit: &mut AtomicCommandBatch,
         known: &mut ReadCache,
         context: EvaluationContext,
     ) -> Result<Result<EvaluationResult, SlowUnitIndex>, Error> {
@@ -142,7 +144,7 @@ impl BatchEvaluator {
                 requests.blocking_send((needs, reply)).ok()?;
                 readings.blocking_recv().ok()
             };
-            let view = TxnView::blocking(&mut moved_known, &read, context.time);
+            let view = TxnView::new_blocking(&mut moved_known, &read, context.time);
             let evaluation = evaluate([&mut moved_unit].into_iter(), view, context);
             (evaluation, moved_unit, moved_known)
         });
@@ -158,7 +160,7 @@ impl BatchEvaluator {
 }
 
 /// The heads of the `KEYS` of a unit's scripts that were not read yet.
-fn declared_keys(unit: &AtomicCommands, known: &ReadCache) -> BTreeSet<ReadRequest> {
+fn unread_script_keys(unit: &AtomicCommandBatch, known: &ReadCache) -> BTreeSet<ReadRequest> {
     let scripts = unit.requests.iter().filter(|asked| asked.spec.name.starts_with("eval"));
     let heads = scripts.flat_map(|asked| {
         asked.spec.key_arguments(asked.arguments()).into_iter().map(|key| (asked.db, encode_head_key(key)))
@@ -168,7 +170,7 @@ fn declared_keys(unit: &AtomicCommands, known: &ReadCache) -> BTreeSet<ReadReque
 
 /// Executes units once in `view`.
 fn evaluate<'a>(
-    units: impl Iterator<Item = &'a mut AtomicCommands>,
+    units: impl Iterator<Item = &'a mut AtomicCommandBatch>,
     mut view: TxnView<'_>,
     context: EvaluationContext,
 ) -> Result<EvaluationResult, SlowUnitIndex> {
@@ -182,7 +184,7 @@ fn evaluate<'a>(
         let after = view.workload();
         unit_ends.push(after.changes);
         let is_slow = unit.script_time_left.is_zero() || is_too_large_for_batch(before, after, context.round);
-        if context.schedule == LaneMode::Batched && is_slow {
+        if context.schedule == LaneExecutionMode::Batched && is_slow {
             return Err(SlowUnitIndex(index));
         }
     }
@@ -190,7 +192,7 @@ fn evaluate<'a>(
 }
 
 /// Whether a unit that has raised the workload from `before` to `after` is too large for a batch.
-fn is_too_large_for_batch(before: ViewWorkload, after: ViewWorkload, round: usize) -> bool {
+fn is_too_large_for_batch(before: ViewWorkCounters, after: ViewWorkCounters, round: usize) -> bool {
     let reads_max = if round < BATCHED_ROUNDS_MAX { BATCHED_READS_MAX } else { 0 };
     after.reads.saturating_sub(before.reads) > reads_max
         || after.changes - before.changes > BATCHED_CHANGES_MAX
@@ -198,11 +200,11 @@ fn is_too_large_for_batch(before: ViewWorkload, after: ViewWorkload, round: usiz
 }
 
 /// Executes a unit's commands; `None` if a watched key has changed.
-fn execute_unit(view: &mut TxnView<'_>, unit: &AtomicCommands) -> UnitReplies {
+fn execute_unit(view: &mut TxnView<'_>, unit: &AtomicCommandBatch) -> UnitReplies {
     let mut is_same = true;
     for (at, expect) in &unit.watched {
         // Do not short-circuit, so that all missing keys are fetched at once.
-        is_same &= view.is_unchanged(at, *expect);
+        is_same &= view.is_watched_head_unchanged(at, *expect);
     }
     if !is_same {
         return None;
@@ -247,12 +249,12 @@ impl UncommittedBatch {
     }
 
     pub(super) fn commit_wait_end(&self) -> Option<Instant> {
-        let wait = commit_wait(self.time);
+        let wait = commit_wait_duration(self.time);
         (!wait.is_zero() && self.first_deadline().is_some()).then(|| self.time_read_at + wait)
     }
 
     /// The changed heads whose reservations the commit must respect.
-    pub(super) fn guarded_heads(&self) -> Vec<StoreKey> {
+    pub(super) fn reservation_checked_heads(&self) -> Vec<StoreKey> {
         let heads: Vec<&StoreKey> = self.effects.changes.keys().filter(|at| is_head_key(at)).collect();
         if heads.len() <= RESERVED_HEADS_MAX { heads.into_iter().cloned().collect() } else { Vec::new() }
     }
@@ -271,24 +273,24 @@ impl UncommittedBatch {
 mod tests {
     use super::*;
     use crate::command_table::find_command;
-    use crate::head::{CollectionMeta, CollectionType, HeadValue, KeyHead};
-    use crate::unit::CommandRequest;
+    use crate::head::{CollectionMeta, CollectionType, KeyHeadRecord, StringOrCollection};
+    use crate::unit::ValidatedCommand;
     use bytes::Bytes;
     use client::{Revision, Value, Version};
     use std::time::Duration;
 
     const NOW: u64 = 1_000_000;
 
-    fn unit(words: &[&'static str], script_time_left: Duration) -> AtomicCommands {
+    fn unit(words: &[&'static str], script_time_left: Duration) -> AtomicCommandBatch {
         let words: Vec<Bytes> = words.iter().map(|word| Bytes::from_static(word.as_bytes())).collect();
-        let asked = CommandRequest { db: 0, spec: find_command(&words[0]).unwrap(), words };
-        AtomicCommands { requests: vec![asked], watched: Vec::new(), script_time_left }
+        let asked = ValidatedCommand { db: 0, spec: find_command(&words[0]).unwrap(), words };
+        AtomicCommandBatch { requests: vec![asked], watched: Vec::new(), script_time_left }
     }
 
     fn evaluated(
-        units: &mut [AtomicCommands],
+        units: &mut [AtomicCommandBatch],
         known: &ReadCache,
-        schedule: LaneMode,
+        schedule: LaneExecutionMode,
     ) -> Result<EvaluationResult, SlowUnitIndex> {
         let time = ClusterTime::exactly(NOW);
         let context =
@@ -296,10 +298,10 @@ mod tests {
         evaluate(units.iter_mut(), TxnView::new(known, time), context)
     }
 
-    fn tried(units: &mut [AtomicCommands]) -> UncommittedBatch {
+    fn tried(units: &mut [AtomicCommandBatch]) -> UncommittedBatch {
         let known = ReadCache::default();
         let Ok(EvaluationResult { replies: told, effects: viewed, unit_ends }) =
-            evaluated(units, &known, LaneMode::Batched)
+            evaluated(units, &known, LaneExecutionMode::Batched)
         else {
             panic!("no unit is slow")
         };
@@ -328,7 +330,8 @@ mod tests {
     fn large_pops_leave_the_batch() {
         for (count, is_slow) in [(100, false), (100_000, true)] {
             let list = CollectionMeta { kind: CollectionType::List, id: 1, count, extra: vec![1 << 63] };
-            let bytes = KeyHead { expires_at_ms: 0, value: HeadValue::Collection(list) }.encode();
+            let bytes =
+                KeyHeadRecord { expires_at_ms: 0, value: StringOrCollection::Collection(list) }.encode();
             let mut known = ReadCache::default();
             known.insert_key(
                 (0, encode_head_key(b"l")),
@@ -337,7 +340,7 @@ mod tests {
             let mut units =
                 [&["set", "a", "b"], &["rpop", "l", "10000"]].map(|words| unit(words, Duration::MAX));
             assert_eq!(
-                matches!(evaluated(&mut units, &known, LaneMode::Batched), Err(SlowUnitIndex(1))),
+                matches!(evaluated(&mut units, &known, LaneExecutionMode::Batched), Err(SlowUnitIndex(1))),
                 is_slow
             );
         }
@@ -369,9 +372,9 @@ mod tests {
         let script = ["eval", "redis.call('set', 'k', 'v') while true do end", "0"];
         let slow = || unit(&script, Duration::from_millis(5));
         let (known, mut units) = (ReadCache::default(), [unit(&["set", "a", "b"], Duration::MAX), slow()]);
-        assert!(matches!(evaluated(&mut units, &known, LaneMode::Batched), Err(SlowUnitIndex(1))));
+        assert!(matches!(evaluated(&mut units, &known, LaneExecutionMode::Batched), Err(SlowUnitIndex(1))));
         let Ok(EvaluationResult { replies: told, effects: viewed, .. }) =
-            evaluated(&mut [slow()], &known, LaneMode::Isolated)
+            evaluated(&mut [slow()], &known, LaneExecutionMode::Isolated)
         else {
             panic!("an isolated unit is not handed back")
         };

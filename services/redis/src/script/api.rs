@@ -1,8 +1,8 @@
 //! The global `redis`.
 
-use super::failure::{ErrorReply, error_table};
+use super::failure::{RaisedRedisError, error_table};
 use super::meter::{AbortReason, ScriptMeter};
-use super::native::{NativeCall, create_native_function};
+use super::native::{NativeCallContext, create_native_function};
 use super::number::truncate_to_i64;
 use super::values::{LuaValueReader, RespVersion, reply_to_lua};
 use crate::error::CommandError;
@@ -38,7 +38,7 @@ const CONSTANTS: [(&str, u32); 10] = [
 const WRONG_ARGUMENTS: &str = "ERR wrong number or type of arguments";
 
 /// Executes the commands of one run.
-pub(super) struct CommandBridge<'a, 'v> {
+pub(super) struct RedisCallBridge<'a, 'v> {
     view: RefCell<&'a mut TxnView<'v>>,
     meter: &'a Rc<ScriptMeter>,
     protocol: Cell<RespVersion>,
@@ -49,7 +49,7 @@ pub(crate) fn sha1_hex(bytes: &[u8]) -> String {
     to_hex(&Sha1::digest(bytes))
 }
 
-impl<'a, 'v> CommandBridge<'a, 'v> {
+impl<'a, 'v> RedisCallBridge<'a, 'v> {
     pub(super) fn new(view: &'a mut TxnView<'v>, meter: &'a Rc<ScriptMeter>) -> Self {
         let written_bytes_max = view.written_bytes + WRITTEN_BYTES_MAX;
         Self { view: RefCell::new(view), meter, protocol: Cell::new(RespVersion::Resp2), written_bytes_max }
@@ -65,7 +65,8 @@ impl<'a, 'v> CommandBridge<'a, 'v> {
         scope: &'s Scope<'s, '_>,
     ) -> mlua::Result<Table> {
         let meter = self.meter;
-        let call = |lua: &Lua, words| self.execute(lua, words)?.map_err(|why| ErrorReply::raise(&why));
+        let call =
+            |lua: &Lua, words| self.execute(lua, words)?.map_err(|why| RaisedRedisError::to_lua_error(&why));
         let pcall = |lua: &Lua, words| self.execute(lua, words)?.or_else(|why| error_table(lua, &why));
         let redis = lua.create_table_from([
             ("call", scope.create_function(call)?),
@@ -96,7 +97,7 @@ impl<'a, 'v> CommandBridge<'a, 'v> {
         };
         let mut view = self.view.borrow_mut();
         let done = view.call_command(&words);
-        self.meter.credit_wait(std::mem::take(&mut view.read_wait));
+        self.meter.refund_store_wait(std::mem::take(&mut view.read_wait));
         view.script.deadline = Some(self.meter.deadline());
         match done {
             _ if view.written_bytes > self.written_bytes_max => {
@@ -115,21 +116,28 @@ impl<'a, 'v> CommandBridge<'a, 'v> {
     }
 
     fn is_permitted(&self, words: MultiValue) -> mlua::Result<bool> {
-        let words = LuaValueReader::new(self.meter).read_command(words)?.map_err(ErrorReply::raise)?;
+        let words =
+            LuaValueReader::new(self.meter).read_command(words)?.map_err(RaisedRedisError::to_lua_error)?;
         let is_permitted = self.view.borrow().script.check_permission.and_then(|check| check(&words));
-        is_permitted.ok_or_else(|| ErrorReply::raise("ERR Invalid command passed to redis.acl_check_cmd()"))
+        is_permitted.ok_or_else(|| {
+            RaisedRedisError::to_lua_error("ERR Invalid command passed to redis.acl_check_cmd()")
+        })
     }
 
     fn log(&self, lua: &Lua, mut arguments: MultiValue) -> mlua::Result<()> {
         let Some(level) = arguments.pop_front().filter(|_| !arguments.is_empty()) else {
-            return Err(ErrorReply::raise("ERR redis.log() requires two arguments or more."));
+            return Err(RaisedRedisError::to_lua_error("ERR redis.log() requires two arguments or more."));
         };
         let level = match lua.coerce_number(level)?.map(truncate_to_i64) {
             Some(0 | 1) => Level::DEBUG,
             Some(2) => Level::INFO,
             Some(3) => Level::WARN,
-            Some(_) => return Err(ErrorReply::raise("ERR Invalid debug level.")),
-            None => return Err(ErrorReply::raise("ERR First argument must be a number (log level).")),
+            Some(_) => return Err(RaisedRedisError::to_lua_error("ERR Invalid debug level.")),
+            None => {
+                return Err(RaisedRedisError::to_lua_error(
+                    "ERR First argument must be a number (log level).",
+                ));
+            }
         };
         let mut line = Vec::new();
         for argument in arguments {
@@ -143,23 +151,23 @@ impl<'a, 'v> CommandBridge<'a, 'v> {
 
     fn set_protocol(&self, lua: &Lua, mut arguments: MultiValue) -> mlua::Result<()> {
         let Some(version) = arguments.pop_front().filter(|_| arguments.is_empty()) else {
-            return Err(ErrorReply::raise("ERR redis.setresp() requires one argument."));
+            return Err(RaisedRedisError::to_lua_error("ERR redis.setresp() requires one argument."));
         };
         self.protocol.set(match lua.coerce_number(version)?.map(truncate_to_i64) {
             Some(2) => RespVersion::Resp2,
             Some(3) => RespVersion::Resp3,
-            _ => return Err(ErrorReply::raise("ERR RESP version must be 2 or 3.")),
+            _ => return Err(RaisedRedisError::to_lua_error("ERR RESP version must be 2 or 3.")),
         });
         Ok(())
     }
 }
 
-fn single_string_argument<'a>(call: &'a NativeCall<'_>) -> Option<&'a LuaString> {
+fn single_string_argument<'a>(call: &'a NativeCallContext<'_>) -> Option<&'a LuaString> {
     call.argument(1).filter(|_| call.arguments.len() == 1)?.as_string()
 }
 
 /// The first word of the text is the error's code, unless it is the only one.
-fn error_reply(call: &NativeCall<'_>) -> mlua::Result<Value> {
+fn error_reply(call: &NativeCallContext<'_>) -> mlua::Result<Value> {
     let Some(text) = single_string_argument(call) else { return error_table(call.lua, WRONG_ARGUMENTS) };
     let text = text.to_string_lossy();
     let text = text.strip_prefix('-').unwrap_or(&text);
@@ -167,16 +175,16 @@ fn error_reply(call: &NativeCall<'_>) -> mlua::Result<Value> {
     error_table(call.lua, &format!("{code} {}", message.trim_matches(['\r', '\n'])))
 }
 
-fn status_reply(call: &NativeCall<'_>) -> mlua::Result<Value> {
+fn status_reply(call: &NativeCallContext<'_>) -> mlua::Result<Value> {
     match single_string_argument(call) {
         Some(text) => call.lua.create_table_from([("ok", text)]).map(Value::Table),
         None => error_table(call.lua, WRONG_ARGUMENTS),
     }
 }
 
-fn sha1hex(call: &NativeCall<'_>) -> mlua::Result<String> {
+fn sha1hex(call: &NativeCallContext<'_>) -> mlua::Result<String> {
     let Some(value) = call.argument(1).filter(|_| call.arguments.len() == 1) else {
-        return Err(ErrorReply::raise("ERR wrong number of arguments"));
+        return Err(RaisedRedisError::to_lua_error("ERR wrong number of arguments"));
     };
     let Some(text) = call.lua.coerce_string(value.clone())? else { return Ok(sha1_hex(b"")) };
     call.charge_value(text.as_bytes().len())?;
@@ -184,13 +192,13 @@ fn sha1hex(call: &NativeCall<'_>) -> mlua::Result<String> {
 }
 
 /// `redis.set_repl` has no effect: every write is replicated.
-fn check_replication_flags(call: &NativeCall<'_>) -> mlua::Result<()> {
+fn check_replication_flags(call: &NativeCallContext<'_>) -> mlua::Result<()> {
     let Some(flags) = call.argument(1).filter(|_| call.arguments.len() == 1) else {
-        return Err(ErrorReply::raise("ERR redis.set_repl() requires one argument."));
+        return Err(RaisedRedisError::to_lua_error("ERR redis.set_repl() requires one argument."));
     };
     match call.lua.coerce_number(flags.clone())?.map_or(0, truncate_to_i64) {
         0..=3 => Ok(()),
-        _ => Err(ErrorReply::raise(
+        _ => Err(RaisedRedisError::to_lua_error(
             "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
         )),
     }

@@ -1,7 +1,7 @@
 //! The library `bit`: operations on 32 bits, with signed results.
 
 use super::meter::ScriptMeter;
-use super::native::{NativeCall, create_native_function};
+use super::native::{NativeCallContext, create_native_function};
 use mlua::{Lua, Table};
 use std::rc::Rc;
 
@@ -32,7 +32,7 @@ pub(super) fn create_library(lua: &Lua, meter: &Rc<ScriptMeter>) -> mlua::Result
         )?;
     }
     for (name, apply) in FOLDS {
-        let fold = move |call: &NativeCall<'_>| {
+        let fold = move |call: &NativeCallContext<'_>| {
             call.meter.charge(call.arguments.len())?;
             let mut others = (2..=call.arguments.len()).rev();
             others
@@ -42,7 +42,7 @@ pub(super) fn create_library(lua: &Lua, meter: &Rc<ScriptMeter>) -> mlua::Result
         library.set(name, create_native_function(lua, meter, fold)?)?;
     }
     for (name, apply) in SHIFTS {
-        let shift = move |call: &NativeCall<'_>| {
+        let shift = move |call: &NativeCallContext<'_>| {
             Ok(apply(read_operand(call, 1)?, read_operand(call, 2)?).cast_signed())
         };
         library.set(name, create_native_function(lua, meter, shift)?)?;
@@ -52,12 +52,12 @@ pub(super) fn create_library(lua: &Lua, meter: &Rc<ScriptMeter>) -> mlua::Result
 }
 
 /// The argument, rounded to even, modulo 2^32: adding 1.5 * 2^52 moves its integer part to the low bits of the mantissa.
-fn read_operand(call: &NativeCall<'_>, position: usize) -> mlua::Result<u32> {
+fn read_operand(call: &NativeCallContext<'_>, position: usize) -> mlua::Result<u32> {
     Ok((call.number_argument(position)? + (3_u64 << 51) as f64).to_bits() as u32)
 }
 
 /// Formats the last hexadecimal digits, at most eight; in upper case for a negative count.
-fn to_hex(call: &NativeCall<'_>) -> mlua::Result<String> {
+fn to_hex(call: &NativeCallContext<'_>) -> mlua::Result<String> {
     let bits = read_operand(call, 1)?;
     let count = if call.argument(2).is_some() { read_operand(call, 2)?.cast_signed() } else { 8 };
     let mut digits = if count < 0 { format!("{bits:08X}") } else { format!("{bits:08x}") };

@@ -19,30 +19,30 @@ const OUT_OF_MEMORY: &str = "not enough memory";
 
 /// An error that starts with its code, such as `WRONGTYPE`. Redis raises these as tables.
 #[derive(Debug)]
-pub(super) struct ErrorReply(String);
+pub(super) struct RaisedRedisError(String);
 
 /// An error that has ended a script.
-pub(super) struct ScriptFailure {
+pub(super) struct UncaughtScriptError {
     /// The message, including its error code.
     text: String,
     line: Option<usize>,
 }
 
-impl ErrorReply {
-    pub(super) fn raise(text: &str) -> Error {
+impl RaisedRedisError {
+    pub(super) fn to_lua_error(text: &str) -> Error {
         Error::external(Self(truncate_message(text.as_bytes())))
     }
 }
 
-impl fmt::Display for ErrorReply {
+impl fmt::Display for RaisedRedisError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for ErrorReply {}
+impl std::error::Error for RaisedRedisError {}
 
-impl ScriptFailure {
+impl UncaughtScriptError {
     pub(super) fn is_out_of_memory(&self) -> bool {
         self.text.strip_prefix("ERR ") == Some(OUT_OF_MEMORY)
     }
@@ -62,7 +62,7 @@ pub(super) fn call_script(
     lua: &Lua,
     xpcall: &Function,
     script: Function,
-) -> mlua::Result<Result<Value, ScriptFailure>> {
+) -> mlua::Result<Result<Value, UncaughtScriptError>> {
     let line = Rc::new(Cell::new(None));
     let found_line = line.clone();
     let handler = lua.create_function(move |lua, error: Value| {
@@ -72,7 +72,7 @@ pub(super) fn call_script(
     Ok(match xpcall.call((script, handler))? {
         (true, value) => Ok(value),
         (false, error) => {
-            Err(ScriptFailure { text: uncaught_error_text(lua, error, line.get())?, line: line.get() })
+            Err(UncaughtScriptError { text: uncaught_error_text(lua, error, line.get())?, line: line.get() })
         }
     })
 }
@@ -80,8 +80,8 @@ pub(super) fn call_script(
 /// Converts an error to the value that a script catches.
 pub(super) fn convert_caught_error(lua: &Lua, error: Value) -> mlua::Result<Value> {
     let text = match &error {
-        Value::Error(error) => match root_cause(error).downcast_ref::<ErrorReply>() {
-            Some(ErrorReply(text)) => return error_table(lua, text),
+        Value::Error(error) => match root_cause(error).downcast_ref::<RaisedRedisError>() {
+            Some(RaisedRedisError(text)) => return error_table(lua, text),
             None => error_message(error).into_bytes(),
         },
         Value::String(text) => match strip_sandbox_line(&text.as_bytes()) {
@@ -99,8 +99,8 @@ pub(super) fn error_table(lua: &Lua, text: &str) -> mlua::Result<Value> {
 
 /// The error reply for an error from Rust.
 pub(super) fn error_reply_text(error: &Error) -> String {
-    match root_cause(error).downcast_ref::<ErrorReply>() {
-        Some(ErrorReply(text)) => text.clone(),
+    match root_cause(error).downcast_ref::<RaisedRedisError>() {
+        Some(RaisedRedisError(text)) => text.clone(),
         None => format!("ERR {}", truncate_message(error_message(error).as_bytes())),
     }
 }

@@ -4,7 +4,7 @@ mod decode;
 mod encode;
 
 use super::meter::ScriptMeter;
-use super::native::{DEPTH_MAX, NativeCall, create_native_function};
+use super::native::{DEPTH_MAX, NativeCallContext, create_native_function};
 use mlua::{Lua, MultiValue, Table, Value};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -47,7 +47,7 @@ const DEFAULTS: CjsonSettings = CjsonSettings {
 };
 
 #[derive(Clone, Copy)]
-enum AllowedValues {
+enum SettingValueRange {
     /// One of this many leading [`SWITCH_NAMES`], or a boolean.
     Switch(usize),
     /// An inclusive range.
@@ -55,45 +55,46 @@ enum AllowedValues {
 }
 
 /// One argument of a setter.
-type SetterParameter = (fn(&mut CjsonSettings) -> &mut usize, AllowedValues);
+type SetterParameter = (fn(&mut CjsonSettings) -> &mut usize, SettingValueRange);
 
 const SETTERS: [(&str, &[SetterParameter]); 7] = [
     (
         "encode_sparse_array",
         &[
-            (|settings| &mut settings.sparse_convert, AllowedValues::Switch(2)),
-            (|settings| &mut settings.sparse_ratio, AllowedValues::Integer(0, INTEGER_MAX)),
-            (|settings| &mut settings.sparse_safe, AllowedValues::Integer(0, INTEGER_MAX)),
+            (|settings| &mut settings.sparse_convert, SettingValueRange::Switch(2)),
+            (|settings| &mut settings.sparse_ratio, SettingValueRange::Integer(0, INTEGER_MAX)),
+            (|settings| &mut settings.sparse_safe, SettingValueRange::Integer(0, INTEGER_MAX)),
         ],
     ),
     (
         "encode_max_depth",
-        &[(|settings| &mut settings.encode_max_depth, AllowedValues::Integer(1, INTEGER_MAX))],
+        &[(|settings| &mut settings.encode_max_depth, SettingValueRange::Integer(1, INTEGER_MAX))],
     ),
     (
         "decode_max_depth",
-        &[(|settings| &mut settings.decode_max_depth, AllowedValues::Integer(1, INTEGER_MAX))],
+        &[(|settings| &mut settings.decode_max_depth, SettingValueRange::Integer(1, INTEGER_MAX))],
     ),
     (
         "encode_number_precision",
-        &[(|settings| &mut settings.number_precision, AllowedValues::Integer(1, 14))],
+        &[(|settings| &mut settings.number_precision, SettingValueRange::Integer(1, 14))],
     ),
-    ("encode_keep_buffer", &[(|settings| &mut settings.keep_buffer, AllowedValues::Switch(2))]),
+    ("encode_keep_buffer", &[(|settings| &mut settings.keep_buffer, SettingValueRange::Switch(2))]),
     (
         "encode_invalid_numbers",
-        &[(|settings| &mut settings.encode_invalid_numbers, AllowedValues::Switch(3))],
+        &[(|settings| &mut settings.encode_invalid_numbers, SettingValueRange::Switch(3))],
     ),
     (
         "decode_invalid_numbers",
-        &[(|settings| &mut settings.decode_invalid_numbers, AllowedValues::Switch(2))],
+        &[(|settings| &mut settings.decode_invalid_numbers, SettingValueRange::Switch(2))],
     ),
 ];
 
 pub(super) fn create_library(lua: &Lua, meter: &Rc<ScriptMeter>) -> mlua::Result<Table> {
     let (library, settings) = (lua.create_table()?, Rc::new(Cell::new(DEFAULTS)));
     let (for_encode, for_decode, for_new) = (settings.clone(), settings.clone(), meter.clone());
-    let encode = move |call: &NativeCall<'_>| encode::encode(call, only_argument(call)?, for_encode.get());
-    let decode = move |call: &NativeCall<'_>| {
+    let encode =
+        move |call: &NativeCallContext<'_>| encode::encode(call, only_argument(call)?, for_encode.get());
+    let decode = move |call: &NativeCallContext<'_>| {
         only_argument(call)?;
         decode::decode(call, &call.string_argument(1)?.as_bytes(), for_decode.get())
     };
@@ -114,20 +115,20 @@ pub(super) fn create_library(lua: &Lua, meter: &Rc<ScriptMeter>) -> mlua::Result
     Ok(library)
 }
 
-fn only_argument<'a>(call: &'a NativeCall<'_>) -> mlua::Result<&'a Value> {
+fn only_argument<'a>(call: &'a NativeCallContext<'_>) -> mlua::Result<&'a Value> {
     call.argument(1)
         .filter(|_| call.arguments.len() == 1)
-        .ok_or_else(|| call.bad_argument(1, "expected 1 argument"))
+        .ok_or_else(|| call.bad_argument_error(1, "expected 1 argument"))
 }
 
 /// Sets the parameters whose arguments are not `nil`, and returns the values of all.
 fn apply_setter(
-    call: &NativeCall<'_>,
+    call: &NativeCallContext<'_>,
     shared: &Cell<CjsonSettings>,
     parameters: &[SetterParameter],
 ) -> mlua::Result<MultiValue> {
     if call.arguments.len() > parameters.len() {
-        return Err(call.bad_argument(parameters.len() + 1, "found too many arguments"));
+        return Err(call.bad_argument_error(parameters.len() + 1, "found too many arguments"));
     }
     let (mut settings, mut values) = (shared.get(), MultiValue::new());
     for (position, (field, domain)) in (1..).zip(parameters) {
@@ -136,28 +137,32 @@ fn apply_setter(
             *field = domain.parse(call, position)?;
         }
         values.push_back(match (domain, *field) {
-            (AllowedValues::Integer(..), number) => Value::Number(number as f64),
-            (AllowedValues::Switch(_), state @ (OFF | ON)) => Value::Boolean(state == ON),
-            (AllowedValues::Switch(_), state) => Value::String(call.lua.create_string(SWITCH_NAMES[state])?),
+            (SettingValueRange::Integer(..), number) => Value::Number(number as f64),
+            (SettingValueRange::Switch(_), state @ (OFF | ON)) => Value::Boolean(state == ON),
+            (SettingValueRange::Switch(_), state) => {
+                Value::String(call.lua.create_string(SWITCH_NAMES[state])?)
+            }
         });
     }
     shared.set(settings);
     Ok(values)
 }
 
-impl AllowedValues {
-    fn parse(self, call: &NativeCall<'_>, position: usize) -> mlua::Result<usize> {
+impl SettingValueRange {
+    fn parse(self, call: &NativeCallContext<'_>, position: usize) -> mlua::Result<usize> {
         match (self, call.argument(position)) {
             (Self::Switch(_), Some(Value::Boolean(is_on))) => Ok(usize::from(*is_on)),
             (Self::Switch(count), _) => {
                 let name = call.string_argument(position)?.to_string_lossy();
                 let state = SWITCH_NAMES[..count].iter().position(|known| *known == name);
-                state.ok_or_else(|| call.bad_argument(position, format!("invalid option '{name}'")))
+                state.ok_or_else(|| call.bad_argument_error(position, format!("invalid option '{name}'")))
             }
             (Self::Integer(low, high), _) => usize::try_from(call.integer_argument(position)?)
                 .ok()
                 .filter(|number| (low..=high).contains(number))
-                .ok_or_else(|| call.bad_argument(1, format!("expected integer between {low} and {high}"))),
+                .ok_or_else(|| {
+                    call.bad_argument_error(1, format!("expected integer between {low} and {high}"))
+                }),
         }
     }
 }

@@ -83,7 +83,7 @@ impl ScriptMeter {
     }
 
     /// Refunds most of the time that the run has waited for the store.
-    pub(super) fn credit_wait(&self, wait: Duration) {
+    pub(super) fn refund_store_wait(&self, wait: Duration) {
         self.deadline.set(self.deadline() + (wait - wait / WAIT_DISCOUNT));
     }
 

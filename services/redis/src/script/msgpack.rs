@@ -2,7 +2,9 @@
 //! types, which Redis does not read either.
 
 use super::meter::ScriptMeter;
-use super::native::{DEPTH_MAX, NativeCall, OutputBuffer, RESULTS_MAX, as_number, create_native_function};
+use super::native::{
+    DEPTH_MAX, NativeCallContext, OutputBuffer, RESULTS_MAX, as_number, create_native_function,
+};
 use super::number::truncate_to_i64;
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 use std::rc::Rc;
@@ -13,12 +15,12 @@ const PACKED_DEPTH_MAX: usize = 16;
 const NIL: u8 = 0xc0;
 
 struct Packer<'a> {
-    call: &'a NativeCall<'a>,
+    call: &'a NativeCallContext<'a>,
     output: OutputBuffer<'a>,
 }
 
 struct Unpacker<'a> {
-    call: &'a NativeCall<'a>,
+    call: &'a NativeCallContext<'a>,
     rest: &'a [u8],
 }
 
@@ -30,7 +32,7 @@ enum MsgpackToken {
 }
 
 /// An array or map that is being filled.
-struct PartialTable {
+struct MsgpackDecodeFrame {
     table: Table,
     is_map: bool,
     /// A map counts keys and values.
@@ -59,9 +61,9 @@ pub(super) fn create_library(lua: &Lua, meter: &Rc<ScriptMeter>) -> mlua::Result
     Ok(library)
 }
 
-fn pack(call: &NativeCall<'_>) -> mlua::Result<LuaString> {
+fn pack(call: &NativeCallContext<'_>) -> mlua::Result<LuaString> {
     if call.arguments.is_empty() {
-        return Err(call.bad_argument(0, "MessagePack pack needs input."));
+        return Err(call.bad_argument_error(0, "MessagePack pack needs input."));
     }
     let mut packer = Packer { call, output: OutputBuffer::new(call) };
     call.arguments.iter().try_for_each(|value| packer.write_value(value, 0))?;
@@ -69,7 +71,7 @@ fn pack(call: &NativeCall<'_>) -> mlua::Result<LuaString> {
 }
 
 /// All values where `limit` and `offset` are 0. Otherwise the offset of the next value or -1, then `limit` values at most.
-fn unpack(call: &NativeCall<'_>, limit: i64, offset: i64) -> mlua::Result<MultiValue> {
+fn unpack(call: &NativeCallContext<'_>, limit: i64, offset: i64) -> mlua::Result<MultiValue> {
     let input = call.string_argument(1)?.as_bytes();
     let length = input.len();
     let (Ok(limit), Ok(offset)) = (usize::try_from(limit), usize::try_from(offset)) else {
@@ -177,7 +179,7 @@ impl Packer<'_> {
 
 impl<'a> Unpacker<'a> {
     fn read_value(&mut self) -> mlua::Result<Value> {
-        let mut open = Vec::<PartialTable>::new();
+        let mut open = Vec::<MsgpackDecodeFrame>::new();
         loop {
             let value = match open.pop_if(|table| table.items_read == table.items) {
                 Some(full) => Value::Table(full.table),
@@ -201,11 +203,17 @@ impl<'a> Unpacker<'a> {
     }
 
     /// The count comes from the input, so no capacity is reserved for it.
-    fn open_table(&self, is_map: bool, items: u64, depth: usize) -> mlua::Result<PartialTable> {
+    fn open_table(&self, is_map: bool, items: u64, depth: usize) -> mlua::Result<MsgpackDecodeFrame> {
         if depth >= DEPTH_MAX {
             return Err(self.call.error(format!("Input is nested deeper than {DEPTH_MAX} levels.")));
         }
-        Ok(PartialTable { table: self.call.lua.create_table()?, is_map, items, items_read: 0, key: None })
+        Ok(MsgpackDecodeFrame {
+            table: self.call.lua.create_table()?,
+            is_map,
+            items,
+            items_read: 0,
+            key: None,
+        })
     }
 
     fn next_token(&mut self) -> mlua::Result<MsgpackToken> {
@@ -252,7 +260,7 @@ impl<'a> Unpacker<'a> {
     }
 }
 
-impl PartialTable {
+impl MsgpackDecodeFrame {
     fn push_value(&mut self, value: Value) -> mlua::Result<()> {
         self.items_read += 1;
         if !self.is_map {

@@ -20,7 +20,7 @@ const VALUE_STEPS: usize = 4;
 const BYTES_PER_STEP: usize = 32;
 
 /// One call of a library function. Arguments count from 1.
-pub(super) struct NativeCall<'a> {
+pub(super) struct NativeCallContext<'a> {
     pub(super) lua: &'a Lua,
     pub(super) meter: &'a ScriptMeter,
     pub(super) arguments: MultiValue,
@@ -28,7 +28,7 @@ pub(super) struct NativeCall<'a> {
 
 /// The string that an encoder builds.
 pub(super) struct OutputBuffer<'a> {
-    call: &'a NativeCall<'a>,
+    call: &'a NativeCallContext<'a>,
     bytes: Vec<u8>,
 }
 
@@ -36,10 +36,10 @@ pub(super) struct OutputBuffer<'a> {
 pub(super) fn create_native_function<R: IntoLuaMulti>(
     lua: &Lua,
     meter: &Rc<ScriptMeter>,
-    body: impl Fn(&NativeCall<'_>) -> mlua::Result<R> + 'static,
+    body: impl Fn(&NativeCallContext<'_>) -> mlua::Result<R> + 'static,
 ) -> mlua::Result<Function> {
     let meter = meter.clone();
-    lua.create_function(move |lua, arguments| body(&NativeCall { lua, meter: &meter, arguments }))
+    lua.create_function(move |lua, arguments| body(&NativeCallContext { lua, meter: &meter, arguments }))
 }
 
 /// The value of a number; strings are not coerced.
@@ -67,7 +67,7 @@ pub(super) fn script_line(lua: &Lua, level: usize) -> Option<usize> {
     })?
 }
 
-impl NativeCall<'_> {
+impl NativeCallContext<'_> {
     pub(super) fn argument(&self, position: usize) -> Option<&Value> {
         self.arguments.get(position - 1)
     }
@@ -80,13 +80,13 @@ impl NativeCall<'_> {
     /// A string, or a number as one.
     pub(super) fn string_argument(&self, position: usize) -> mlua::Result<LuaString> {
         let text = self.lua.coerce_string(self.argument(position).cloned().unwrap_or_default())?;
-        text.ok_or_else(|| self.wrong_type(position, "string"))
+        text.ok_or_else(|| self.wrong_type_error(position, "string"))
     }
 
     /// A number, or a string that spells one.
     pub(super) fn number_argument(&self, position: usize) -> mlua::Result<f64> {
         let number = self.lua.coerce_number(self.argument(position).cloned().unwrap_or_default())?;
-        number.ok_or_else(|| self.wrong_type(position, "number"))
+        number.ok_or_else(|| self.wrong_type_error(position, "number"))
     }
 
     /// A number without its fraction.
@@ -111,19 +111,19 @@ impl NativeCall<'_> {
         }
     }
 
-    pub(super) fn bad_argument(&self, position: usize, why: impl Display) -> mlua::Error {
+    pub(super) fn bad_argument_error(&self, position: usize, why: impl Display) -> mlua::Error {
         let name = self.lua.inspect_stack(0, |frame| frame.names().name.map(String::from)).flatten();
         self.error(format_args!("bad argument #{position} to '{}' ({why})", name.as_deref().unwrap_or("?")))
     }
 
-    fn wrong_type(&self, position: usize, expected: &str) -> mlua::Error {
+    fn wrong_type_error(&self, position: usize, expected: &str) -> mlua::Error {
         let found = self.argument(position).map_or("no value", type_name);
-        self.bad_argument(position, format_args!("{expected} expected, got {found}"))
+        self.bad_argument_error(position, format_args!("{expected} expected, got {found}"))
     }
 }
 
 impl<'a> OutputBuffer<'a> {
-    pub(super) fn new(call: &'a NativeCall<'a>) -> Self {
+    pub(super) fn new(call: &'a NativeCallContext<'a>) -> Self {
         Self { call, bytes: Vec::new() }
     }
 

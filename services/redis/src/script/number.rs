@@ -33,15 +33,15 @@ pub(super) fn number_length(text: &[u8]) -> usize {
         return sign + word.len();
     }
     if starts_with("0x")
-        && let Some(length) = unsigned_length(&rest[2..], u8::is_ascii_hexdigit, b'p')
+        && let Some(length) = unsigned_number_length(&rest[2..], u8::is_ascii_hexdigit, b'p')
     {
         return sign + 2 + length;
     }
-    unsigned_length(rest, u8::is_ascii_digit, b'e').map_or(0, |length| sign + length)
+    unsigned_number_length(rest, u8::is_ascii_digit, b'e').map_or(0, |length| sign + length)
 }
 
 /// The length of digits with an optional point and exponent.
-fn unsigned_length(text: &[u8], is_digit: fn(&u8) -> bool, exponent_letter: u8) -> Option<usize> {
+fn unsigned_number_length(text: &[u8], is_digit: fn(&u8) -> bool, exponent_letter: u8) -> Option<usize> {
     let run =
         |from: usize, is_digit: fn(&u8) -> bool| text.iter().skip(from).take_while(|it| is_digit(it)).count();
     let whole = run(0, is_digit);

@@ -21,7 +21,7 @@ const BYTES_PER_STEP: usize = 32;
 
 /// Why a dry run ends without a result.
 #[derive(Debug)]
-enum MatchError {
+enum PatternDryRunError {
     /// C raises an error of its own at this point.
     Malformed,
     /// The C function must not run.
@@ -29,10 +29,10 @@ enum MatchError {
 }
 
 /// Where a match ends, if there is one.
-type MatchResult = Result<Option<usize>, MatchError>;
+type MatchResult = Result<Option<usize>, PatternDryRunError>;
 
 #[derive(Clone, Copy)]
-enum Capture {
+enum CaptureState {
     Open(usize),
     Closed(usize, usize),
     Position,
@@ -42,7 +42,7 @@ struct PatternMatcher<'a> {
     text: &'a [u8],
     /// Up to the first zero byte, where a pattern ends in Lua 5.1.
     pattern: &'a [u8],
-    captures: Vec<Capture>,
+    captures: Vec<CaptureState>,
     meter: &'a ScriptMeter,
     uncharged_steps: usize,
 }
@@ -55,7 +55,7 @@ pub(super) fn create_pattern_checks(
     let [for_find, for_match, for_gmatch, for_gsub] = std::array::from_fn(|_| meter.clone());
     Ok((
         lua.create_function(move |lua, (text, pattern, start, is_plain): (Value, Value, i64, bool)| {
-            dry_run(lua, &for_find, (text, pattern), |matcher, whole_pattern| {
+            dry_run_pattern(lua, &for_find, (text, pattern), |matcher, whole_pattern| {
                 let start = matcher.position_to_offset(start);
                 match is_plain || !matcher.pattern.iter().any(|byte| b"^$*+?.([%-".contains(byte)) {
                     true => matcher.find_plain(start, whole_pattern),
@@ -64,28 +64,30 @@ pub(super) fn create_pattern_checks(
             })
         })?,
         lua.create_function(move |lua, (text, pattern, start): (Value, Value, i64)| {
-            dry_run(lua, &for_match, (text, pattern), |matcher, _| {
+            dry_run_pattern(lua, &for_match, (text, pattern), |matcher, _| {
                 matcher.find(matcher.position_to_offset(start)).map(drop)
             })
         })?,
         lua.create_function(move |lua, arguments| {
-            dry_run(lua, &for_gmatch, arguments, |matcher, _| matcher.find_all(false, i64::MAX, 0).map(drop))
+            dry_run_pattern(lua, &for_gmatch, arguments, |matcher, _| {
+                matcher.count_matches(false, i64::MAX, 0).map(drop)
+            })
         })?,
         lua.create_function(
             move |lua, (text, pattern, replacement_bytes, count): (Value, Value, usize, i64)| {
-                dry_run(lua, &for_gsub, (text, pattern), |matcher, _| {
-                    matcher.find_all(matcher.is_anchored(), count, replacement_bytes).map(drop)
+                dry_run_pattern(lua, &for_gsub, (text, pattern), |matcher, _| {
+                    matcher.count_matches(matcher.is_anchored(), count, replacement_bytes).map(drop)
                 })
             },
         )?,
     ))
 }
 
-fn dry_run(
+fn dry_run_pattern(
     lua: &Lua,
     meter: &ScriptMeter,
     (text, pattern): (Value, Value),
-    run: impl FnOnce(&mut PatternMatcher<'_>, &[u8]) -> Result<(), MatchError>,
+    run: impl FnOnce(&mut PatternMatcher<'_>, &[u8]) -> Result<(), PatternDryRunError>,
 ) -> mlua::Result<()> {
     // C rejects arguments of other types.
     let (Some(text), Some(pattern)) = (lua.coerce_string(text)?, lua.coerce_string(pattern)?) else {
@@ -94,8 +96,8 @@ fn dry_run(
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
     let mut matcher = PatternMatcher::new(&text, &pattern, meter);
     match run(&mut matcher, &pattern) {
-        Ok(()) | Err(MatchError::Malformed) => meter.charge(matcher.uncharged_steps),
-        Err(MatchError::Limit(error)) => Err(error),
+        Ok(()) | Err(PatternDryRunError::Malformed) => meter.charge(matcher.uncharged_steps),
+        Err(PatternDryRunError::Limit(error)) => Err(error),
     }
 }
 
@@ -119,15 +121,17 @@ impl<'a> PatternMatcher<'a> {
         self.pattern.first() == Some(&b'^')
     }
 
-    fn charge(&mut self, steps: usize) -> Result<(), MatchError> {
+    fn charge(&mut self, steps: usize) -> Result<(), PatternDryRunError> {
         self.uncharged_steps += steps;
         if self.uncharged_steps >= CHARGE_STEPS {
-            self.meter.charge(std::mem::take(&mut self.uncharged_steps)).map_err(MatchError::Limit)?;
+            self.meter
+                .charge(std::mem::take(&mut self.uncharged_steps))
+                .map_err(PatternDryRunError::Limit)?;
         }
         Ok(())
     }
 
-    fn find_plain(&mut self, mut at: usize, needle: &[u8]) -> Result<(), MatchError> {
+    fn find_plain(&mut self, mut at: usize, needle: &[u8]) -> Result<(), PatternDryRunError> {
         let Some(first) = needle.first() else { return Ok(()) };
         loop {
             let skipped = self.text[at..].iter().position(|byte| byte == first);
@@ -152,7 +156,12 @@ impl<'a> PatternMatcher<'a> {
     }
 
     /// The number of matches, `count_max` at most. Each costs `match_steps` more.
-    fn find_all(&mut self, is_anchored: bool, count_max: i64, match_steps: usize) -> Result<i64, MatchError> {
+    fn count_matches(
+        &mut self,
+        is_anchored: bool,
+        count_max: i64,
+        match_steps: usize,
+    ) -> Result<i64, PatternDryRunError> {
         let (mut at, mut count) = (0, 0);
         while count < count_max && at <= self.text.len() {
             self.captures.clear();
@@ -172,19 +181,21 @@ impl<'a> PatternMatcher<'a> {
     /// Matches the pattern from `item` on against the text from `at` on.
     fn match_at(&mut self, mut at: usize, mut item: usize, depth: usize) -> MatchResult {
         if depth > DEPTH_MAX {
-            return Err(MatchError::Limit(self.meter.abort(AbortReason::Limit("ERR pattern too complex"))));
+            return Err(PatternDryRunError::Limit(
+                self.meter.abort(AbortReason::Limit("ERR pattern too complex")),
+            ));
         }
         loop {
             self.charge(1)?;
             let (next_at, next_item) = match self.pattern[item..] {
                 [] => return Ok(Some(at)),
                 [b'$'] => return Ok((at == self.text.len()).then_some(at)),
-                [b'(', b')', ..] => return self.open_capture(Capture::Position, (at, item + 2), depth),
-                [b'(', ..] => return self.open_capture(Capture::Open(at), (at, item + 1), depth),
+                [b'(', b')', ..] => return self.open_capture(CaptureState::Position, (at, item + 2), depth),
+                [b'(', ..] => return self.open_capture(CaptureState::Open(at), (at, item + 1), depth),
                 [b')', ..] => return self.close_capture(at, item + 1, depth),
                 [b'%', b'b', open, close, ..] => (self.match_balanced(at, open, close)?, item + 4),
                 [b'%', b'f', b'[', ..] => self.match_frontier(at, item + 2)?,
-                [b'%', b'b' | b'f', ..] => return Err(MatchError::Malformed),
+                [b'%', b'b' | b'f', ..] => return Err(PatternDryRunError::Malformed),
                 [b'%', digit @ b'0'..=b'9', ..] => (self.match_back_reference(at, digit)?, item + 2),
                 _ => {
                     let class = self.parse_class(item)?;
@@ -234,9 +245,14 @@ impl<'a> PatternMatcher<'a> {
         }
     }
 
-    fn open_capture(&mut self, capture: Capture, (at, item): (usize, usize), depth: usize) -> MatchResult {
+    fn open_capture(
+        &mut self,
+        capture: CaptureState,
+        (at, item): (usize, usize),
+        depth: usize,
+    ) -> MatchResult {
         if self.captures.len() >= CAPTURES_MAX {
-            return Err(MatchError::Malformed);
+            return Err(PatternDryRunError::Malformed);
         }
         self.captures.push(capture);
         let end = self.match_at(at, item, depth + 1)?;
@@ -246,21 +262,21 @@ impl<'a> PatternMatcher<'a> {
 
     fn close_capture(&mut self, at: usize, item: usize, depth: usize) -> MatchResult {
         let last_open = self.captures.iter().enumerate().rev().find_map(|(index, capture)| match capture {
-            Capture::Open(start) => Some((index, *start)),
+            CaptureState::Open(start) => Some((index, *start)),
             _ => None,
         });
-        let (index, start) = last_open.ok_or(MatchError::Malformed)?;
-        self.captures[index] = Capture::Closed(start, at);
+        let (index, start) = last_open.ok_or(PatternDryRunError::Malformed)?;
+        self.captures[index] = CaptureState::Closed(start, at);
         let end = self.match_at(at, item, depth + 1)?;
-        self.captures[index] = Capture::Open(start);
+        self.captures[index] = CaptureState::Open(start);
         Ok(end)
     }
 
     fn match_back_reference(&mut self, at: usize, digit: u8) -> MatchResult {
         match digit.checked_sub(b'1').and_then(|index| self.captures.get(usize::from(index))).copied() {
-            None | Some(Capture::Open(_)) => Err(MatchError::Malformed),
-            Some(Capture::Position) => Ok(None),
-            Some(Capture::Closed(start, end)) => {
+            None | Some(CaptureState::Open(_)) => Err(PatternDryRunError::Malformed),
+            Some(CaptureState::Position) => Ok(None),
+            Some(CaptureState::Closed(start, end)) => {
                 self.charge((end - start) / BYTES_PER_STEP)?;
                 Ok(self.text[at..].starts_with(&self.text[start..end]).then_some(at + end - start))
             }
@@ -285,7 +301,11 @@ impl<'a> PatternMatcher<'a> {
     }
 
     /// `at` if the set at `item` begins to match there, and the next item.
-    fn match_frontier(&mut self, at: usize, item: usize) -> Result<(Option<usize>, usize), MatchError> {
+    fn match_frontier(
+        &mut self,
+        at: usize,
+        item: usize,
+    ) -> Result<(Option<usize>, usize), PatternDryRunError> {
         let set = self.parse_class(item)?;
         self.charge(set.len())?;
         let byte = |at: Option<usize>| at.and_then(|at| self.text.get(at)).copied().unwrap_or(0);
@@ -294,14 +314,14 @@ impl<'a> PatternMatcher<'a> {
     }
 
     /// The part of the pattern at `item` that stands for one byte.
-    fn parse_class(&self, item: usize) -> Result<&'a [u8], MatchError> {
+    fn parse_class(&self, item: usize) -> Result<&'a [u8], PatternDryRunError> {
         let rest = &self.pattern[item..];
         let length = match rest[0] {
             b'%' => 2,
             b'[' => {
                 let mut end = if rest.get(1) == Some(&b'^') { 2 } else { 1 };
                 loop {
-                    end += if *rest.get(end).ok_or(MatchError::Malformed)? == b'%' { 2 } else { 1 };
+                    end += if *rest.get(end).ok_or(PatternDryRunError::Malformed)? == b'%' { 2 } else { 1 };
                     if rest.get(end) == Some(&b']') {
                         break end + 1;
                     }
@@ -309,10 +329,10 @@ impl<'a> PatternMatcher<'a> {
             }
             _ => 1,
         };
-        rest.get(..length).ok_or(MatchError::Malformed)
+        rest.get(..length).ok_or(PatternDryRunError::Malformed)
     }
 
-    fn is_match(&mut self, class: &[u8], at: usize) -> Result<bool, MatchError> {
+    fn is_match(&mut self, class: &[u8], at: usize) -> Result<bool, PatternDryRunError> {
         self.charge(class.len())?;
         Ok(self.text.get(at).is_some_and(|byte| match class {
             [b'.'] => true,
@@ -389,7 +409,7 @@ mod tests {
                 let source = format!("local text, pattern, start = ... return (select(2, {call}))");
                 lua.load(source).call::<Option<i64>>(arguments).map_err(|error| error.to_string())
             };
-            let count = matcher.find_all(matcher.is_anchored(), i64::MAX, 0);
+            let count = matcher.count_matches(matcher.is_anchored(), i64::MAX, 0);
             prop_assert_eq!(count.ok(), native("text:gsub(pattern, '')").ok().flatten());
             let end = native("text:find(pattern, start)");
             let is_plain = !matcher.pattern.iter().any(|byte| b"^$*+?.([%-".contains(byte));

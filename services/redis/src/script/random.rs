@@ -4,7 +4,7 @@
 //! POSIX's `lrand48` with a state for each run, and gives Redis' numbers for a seed.
 
 use super::meter::ScriptMeter;
-use super::native::{NativeCall, create_native_function};
+use super::native::{NativeCallContext, create_native_function};
 use mlua::{Lua, Table};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -19,7 +19,7 @@ pub(super) fn install_random(lua: &Lua, meter: &Rc<ScriptMeter>, seed: u32) -> m
     let state = Rc::new(Cell::new(state_from_seed(seed)));
     let drawn = state.clone();
     math.set("random", create_native_function(lua, meter, move |call| random(call, &drawn))?)?;
-    let reseed = move |call: &NativeCall<'_>| {
+    let reseed = move |call: &NativeCallContext<'_>| {
         call.integer_argument(1).map(|seed| state.set(state_from_seed(seed as u32)))
     };
     math.set("randomseed", create_native_function(lua, meter, reseed)?)
@@ -29,7 +29,7 @@ fn state_from_seed(seed: u32) -> u64 {
     u64::from(seed) << 16 | 0x330E
 }
 
-fn random(call: &NativeCall<'_>, state: &Cell<u64>) -> mlua::Result<f64> {
+fn random(call: &NativeCallContext<'_>, state: &Cell<u64>) -> mlua::Result<f64> {
     state.set(state.get().wrapping_mul(MULTIPLIER).wrapping_add(INCREMENT) & STATE_MASK);
     let fraction = f64::from((state.get() >> 17) as i32 % i32::MAX) / f64::from(i32::MAX);
     let bound = |position| call.integer_argument(position).map(|bound| f64::from(bound as i32));
@@ -40,7 +40,7 @@ fn random(call: &NativeCall<'_>, state: &Cell<u64>) -> mlua::Result<f64> {
         _ => return Err(call.error("wrong number of arguments")),
     };
     if low > high {
-        return Err(call.bad_argument(call.arguments.len(), "interval is empty"));
+        return Err(call.bad_argument_error(call.arguments.len(), "interval is empty"));
     }
     Ok((fraction * (high - low + 1.0)).floor() + low)
 }

@@ -1,8 +1,8 @@
 //! The Lua state of one run: its limits, its libraries, and `sandbox.lua`, which guards its globals.
 
-use super::failure::{self, ErrorReply};
+use super::failure::{self, RaisedRedisError};
 use super::meter::{AbortReason, ScriptMeter};
-use super::native::{NativeCall, create_native_function};
+use super::native::{NativeCallContext, create_native_function};
 use super::{bit, json, msgpack, pattern, structs};
 use mlua::{Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
 use std::rc::Rc;
@@ -41,13 +41,13 @@ pub(super) fn load_script(lua: &Lua, meter: &Rc<ScriptMeter>, code: &[u8]) -> ml
         (None, why) => {
             let why: Value = why;
             let why = why.as_string().map(LuaString::to_string_lossy).unwrap_or_default();
-            Err(ErrorReply::raise(&format!("ERR Error compiling script (new function): {why}")))
+            Err(RaisedRedisError::to_lua_error(&format!("ERR Error compiling script (new function): {why}")))
         }
     }
 }
 
 /// The library that the first argument names. Most scripts use none, so each is built on first use.
-fn build_named_library(call: &NativeCall<'_>, meter: &Rc<ScriptMeter>) -> mlua::Result<Option<Table>> {
+fn build_named_library(call: &NativeCallContext<'_>, meter: &Rc<ScriptMeter>) -> mlua::Result<Option<Table>> {
     let build = match call.argument(1).and_then(Value::as_string).map(LuaString::as_bytes).as_deref() {
         Some(b"bit") => bit::create_library,
         Some(b"cjson") => json::create_library,

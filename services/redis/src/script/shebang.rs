@@ -6,16 +6,16 @@ use crate::error::{CommandError, reject};
 const OTHER_FLAGS: [&str; 4] = ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 /// A script without its shebang.
-pub(super) struct ScriptSource<'a> {
+pub(super) struct ShebangStrippedScript<'a> {
     /// Starts with the shebang's line feed, so that line numbers stay right.
     pub(super) code: &'a [u8],
     /// Whether the shebang allows writes; `None` without one.
     pub(super) declares_writes: Option<bool>,
 }
 
-pub(super) fn parse(script: &[u8]) -> Result<ScriptSource<'_>, CommandError> {
+pub(super) fn strip_shebang(script: &[u8]) -> Result<ShebangStrippedScript<'_>, CommandError> {
     if !script.starts_with(b"#!") {
-        return Ok(ScriptSource { code: script, declares_writes: None });
+        return Ok(ShebangStrippedScript { code: script, declares_writes: None });
     }
     let Some(end) = script.iter().position(|byte| *byte == b'\n') else {
         return reject("ERR Invalid script shebang");
@@ -38,5 +38,5 @@ pub(super) fn parse(script: &[u8]) -> Result<ScriptSource<'_>, CommandError> {
             }
         }
     }
-    Ok(ScriptSource { code: &script[end..], declares_writes: Some(declares_writes) })
+    Ok(ShebangStrippedScript { code: &script[end..], declares_writes: Some(declares_writes) })
 }

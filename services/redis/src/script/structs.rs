@@ -1,7 +1,7 @@
 //! The library `struct`: packs numbers and strings into bytes by a format, with the sizes of a 64-bit little-endian machine.
 
 use super::meter::ScriptMeter;
-use super::native::{NativeCall, OutputBuffer, RESULTS_MAX, create_native_function};
+use super::native::{NativeCallContext, OutputBuffer, RESULTS_MAX, create_native_function};
 use super::number::truncate_to_i64;
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 use std::rc::Rc;
@@ -35,7 +35,7 @@ struct FormatField {
 
 /// The rest of a format, and the options that it has set so far.
 struct FormatParser<'a> {
-    call: &'a NativeCall<'a>,
+    call: &'a NativeCallContext<'a>,
     rest: &'a [u8],
     is_big_endian: bool,
     alignment: usize,
@@ -51,7 +51,7 @@ pub(super) fn create_library(lua: &Lua, meter: &Rc<ScriptMeter>) -> mlua::Result
     ])
 }
 
-fn pack(call: &NativeCall<'_>) -> mlua::Result<LuaString> {
+fn pack(call: &NativeCallContext<'_>) -> mlua::Result<LuaString> {
     let format = call.string_argument(1)?.as_bytes();
     let (mut format, mut output, mut position) =
         (FormatParser::new(call, &format), OutputBuffer::new(call), 1);
@@ -70,7 +70,7 @@ fn pack(call: &NativeCall<'_>) -> mlua::Result<LuaString> {
                 let text = call.string_argument(position)?.as_bytes();
                 let text = text.get(..if size == 0 { text.len() } else { size });
                 // Redis names the next argument.
-                let text = text.ok_or_else(|| call.bad_argument(position + 1, "string too short"))?;
+                let text = text.ok_or_else(|| call.bad_argument_error(position + 1, "string too short"))?;
                 call.charge_value(text.len())?;
                 output.push(text)?;
                 output.push_zeros(usize::from(kind == FieldKind::Terminated))?;
@@ -88,11 +88,11 @@ fn pack(call: &NativeCall<'_>) -> mlua::Result<LuaString> {
 }
 
 /// The values, and the position of the first byte that was not read.
-fn unpack(call: &NativeCall<'_>) -> mlua::Result<MultiValue> {
+fn unpack(call: &NativeCallContext<'_>) -> mlua::Result<MultiValue> {
     let (format, data) = (call.string_argument(1)?.as_bytes(), call.string_argument(2)?.as_bytes());
-    let too_short = || call.bad_argument(2, "data string too short");
+    let too_short = || call.bad_argument_error(2, "data string too short");
     let mut offset = match call.integer_argument_or(3, 1)? {
-        0 => return Err(call.bad_argument(3, "offset must be 1 or greater")),
+        0 => return Err(call.bad_argument_error(3, "offset must be 1 or greater")),
         start => usize::try_from(start).map_err(|_| too_short())? - 1,
     };
     let (mut format, mut values) = (FormatParser::new(call, &format), MultiValue::new());
@@ -131,14 +131,18 @@ fn unpack(call: &NativeCall<'_>) -> mlua::Result<MultiValue> {
     Ok(values)
 }
 
-fn size(call: &NativeCall<'_>) -> mlua::Result<usize> {
+fn size(call: &NativeCallContext<'_>) -> mlua::Result<usize> {
     let format = call.string_argument(1)?.as_bytes();
     let (mut format, mut total) =
         (FormatParser { skips_unknown: true, ..FormatParser::new(call, &format) }, 0);
     while let Some(field) = format.next_field(total)? {
         total += match (field.kind, field.size) {
-            (FieldKind::Terminated, _) => return Err(call.bad_argument(1, "option 's' has no fixed size")),
-            (FieldKind::Characters, 0) => return Err(call.bad_argument(1, "option 'c0' has no fixed size")),
+            (FieldKind::Terminated, _) => {
+                return Err(call.bad_argument_error(1, "option 's' has no fixed size"));
+            }
+            (FieldKind::Characters, 0) => {
+                return Err(call.bad_argument_error(1, "option 'c0' has no fixed size"));
+            }
             (_, size) => field.gap + size,
         };
     }
@@ -146,7 +150,7 @@ fn size(call: &NativeCall<'_>) -> mlua::Result<usize> {
 }
 
 impl<'a> FormatParser<'a> {
-    fn new(call: &'a NativeCall<'a>, rest: &'a [u8]) -> Self {
+    fn new(call: &'a NativeCallContext<'a>, rest: &'a [u8]) -> Self {
         Self { call, rest, is_big_endian: false, alignment: 1, skips_unknown: false }
     }
 
@@ -160,7 +164,7 @@ impl<'a> FormatParser<'a> {
                 b'b' | b'B' => break (integer, 1),
                 b'h' | b'H' => break (integer, 2),
                 b'l' | b'L' | b'T' => break (integer, 8),
-                b'i' | b'I' => break (integer, self.integer_size()?),
+                b'i' | b'I' => break (integer, self.parse_integer_size()?),
                 b'f' => break (FieldKind::Float, 4),
                 b'd' => break (FieldKind::Double, 8),
                 b'x' => break (FieldKind::Padding, 1),
@@ -184,13 +188,13 @@ impl<'a> FormatParser<'a> {
             _ if self.skips_unknown && option.is_ascii_alphanumeric() => {}
             _ => {
                 let why = format!("invalid format option '{}'", char::from(option));
-                return Err(self.call.bad_argument(1, why));
+                return Err(self.call.bad_argument_error(1, why));
             }
         }
         Ok(())
     }
 
-    fn integer_size(&mut self) -> mlua::Result<usize> {
+    fn parse_integer_size(&mut self) -> mlua::Result<usize> {
         match self.parse_count(4)? {
             size @ ..=INTEGER_BYTES_MAX => Ok(size),
             size => Err(self

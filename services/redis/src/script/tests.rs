@@ -4,8 +4,8 @@ use super::*;
 use crate::command_table::find_command;
 use crate::key_layout::{encode_head_key, parse_hash_prefix};
 use crate::read_cache::{ReadCache, ReadRequest};
-use crate::script_context::{KeyListing, ScriptContext, ScriptInputRequest};
-use crate::unit::{CommandRequest, execute_command};
+use crate::script_context::{FetchedKeyListing, MissingScriptInput, ScriptContext};
+use crate::unit::{ValidatedCommand, execute_command};
 use client::ClusterTime;
 use mlua::Lua;
 use proptest::prelude::*;
@@ -26,7 +26,7 @@ struct FinalRun {
 
 /// Runs a command until it lacks nothing. `listed` are the keys that a listing finds; a read finds none.
 fn execute(mut time_left: Duration, words: &[&[u8]], listed: &[String]) -> FinalRun {
-    let command = CommandRequest {
+    let command = ValidatedCommand {
         db: 0,
         spec: find_command(words[0]).expect("a command"),
         words: crate::build_command(words),
@@ -50,19 +50,19 @@ fn execute(mut time_left: Duration, words: &[&[u8]], listed: &[String]) -> Final
             }
         }
         for query in viewed.script.queries {
-            let ScriptInputRequest::Keys { db, from, count } = query else { panic!("there is no node") };
+            let MissingScriptInput::Keys { db, from, count } = query else { panic!("there is no node") };
             known.script_inputs.listings.insert((db, from), Arc::new(list_keys(listed, from, count)));
         }
     }
     unreachable!("the loop has no end")
 }
 
-fn list_keys(keys: &[String], from: u64, count: usize) -> KeyListing {
+fn list_keys(keys: &[String], from: u64, count: usize) -> FetchedKeyListing {
     let mut places: Vec<_> = keys.iter().map(|key| encode_head_key(key.as_bytes())).collect();
     places.retain(|place| parse_hash_prefix(place) >= Some(from));
     places.sort();
     let next = places.get(count).and_then(|place| parse_hash_prefix(place));
-    KeyListing { keys: places.into_iter().take(count).map(|place| (place, "string")).collect(), next }
+    FetchedKeyListing { keys: places.into_iter().take(count).map(|place| (place, "string")).collect(), next }
 }
 
 fn run_within(time: Duration, script: &str) -> FinalRun {

@@ -34,9 +34,9 @@ pub(crate) enum ScanDirection {
 /// For each section and direction, a half-open range of keys in which the view has no item. Without it, each of many pops
 /// would skip the deletions of all earlier pops.
 #[derive(Debug, Default)]
-pub(super) struct EmptyRanges(BTreeMap<(StoreKey, ScanDirection), (Vec<u8>, Vec<u8>)>);
+pub(super) struct KnownEmptyRanges(BTreeMap<(StoreKey, ScanDirection), (Vec<u8>, Vec<u8>)>);
 
-impl EmptyRanges {
+impl KnownEmptyRanges {
     /// Shrinks the empty ranges around a new item, whose section is the first `prefix_bytes` of its key.
     pub(super) fn record_put(&mut self, (db, key): &StoreKey, prefix_bytes: usize) {
         if self.0.is_empty() {

@@ -2,7 +2,7 @@
 //! reads. A zero byte ends the input.
 
 use super::{CjsonSettings, ON};
-use crate::script::native::{DEPTH_MAX, NativeCall};
+use crate::script::native::{DEPTH_MAX, NativeCallContext};
 use crate::script::number::number_length;
 use mlua::{Table, Value};
 
@@ -16,7 +16,7 @@ enum JsonToken {
 }
 
 struct JsonDecoder<'a> {
-    call: &'a NativeCall<'a>,
+    call: &'a NativeCallContext<'a>,
     settings: CjsonSettings,
     input: &'a [u8],
     offset: usize,
@@ -25,13 +25,17 @@ struct JsonDecoder<'a> {
 }
 
 /// An array or object that is being filled.
-struct PartialTable {
+struct JsonDecodeFrame {
     table: Table,
     /// Where the next value goes: an integer in an array, a string in an object.
     key: Value,
 }
 
-pub(super) fn decode(call: &NativeCall<'_>, input: &[u8], settings: CjsonSettings) -> mlua::Result<Value> {
+pub(super) fn decode(
+    call: &NativeCallContext<'_>,
+    input: &[u8],
+    settings: CjsonSettings,
+) -> mlua::Result<Value> {
     if matches!(input, [0, _, ..] | [_, 0, ..]) {
         return Err(call.error("JSON parser does not support UTF-16 or UTF-32"));
     }
@@ -46,7 +50,7 @@ pub(super) fn decode(call: &NativeCall<'_>, input: &[u8], settings: CjsonSetting
 
 impl JsonDecoder<'_> {
     fn parse_value(&mut self) -> mlua::Result<Value> {
-        let (mut open, mut token) = (Vec::<PartialTable>::new(), self.next_token()?);
+        let (mut open, mut token) = (Vec::<JsonDecodeFrame>::new(), self.next_token()?);
         loop {
             let mut value = match token {
                 JsonToken::Scalar(value) => value,
@@ -61,7 +65,7 @@ impl JsonDecoder<'_> {
                         (b'[', first) => (Value::Integer(1), first),
                         (_, first) => (self.parse_object_key(first)?, self.next_token()?),
                     };
-                    open.push(PartialTable { table, key });
+                    open.push(JsonDecodeFrame { table, key });
                     continue;
                 }
                 other => return Err(self.unexpected_token_error("value", &other)),

@@ -1,19 +1,19 @@
 //! `cjson.encode`. It keeps open tables on an explicit stack, because a thousand levels might overflow the thread's.
 
 use super::{CjsonSettings, OFF, ON};
-use crate::script::native::{DEPTH_MAX, NativeCall, OutputBuffer, as_number, type_name};
+use crate::script::native::{DEPTH_MAX, NativeCallContext, OutputBuffer, as_number, type_name};
 use crate::script::number::format_general;
 use mlua::{LuaString, Table, Value};
 
 struct JsonEncoder<'a> {
-    call: &'a NativeCall<'a>,
+    call: &'a NativeCallContext<'a>,
     settings: CjsonSettings,
     output: OutputBuffer<'a>,
-    open: Vec<TableCursor>,
+    open: Vec<TableEncodeFrame>,
 }
 
 /// An array or object that is being written.
-struct TableCursor {
+struct TableEncodeFrame {
     /// The array itself, or a sequence of the object's alternating keys and values.
     items: Table,
     is_object: bool,
@@ -22,7 +22,7 @@ struct TableCursor {
 }
 
 pub(super) fn encode(
-    call: &NativeCall<'_>,
+    call: &NativeCallContext<'_>,
     value: &Value,
     settings: CjsonSettings,
 ) -> mlua::Result<LuaString> {
@@ -47,7 +47,7 @@ pub(super) fn encode(
     encoder.output.finish()
 }
 
-impl TableCursor {
+impl TableEncodeFrame {
     fn next_item(&mut self) -> mlua::Result<Value> {
         self.written += 1;
         self.items.raw_get(self.written)
@@ -122,7 +122,7 @@ impl JsonEncoder<'_> {
             return Err(self.call.error(format!("Cannot serialise, excessive nesting ({depth})")));
         }
         if let Some(length) = self.array_length(table)? {
-            self.open.push(TableCursor { items: table.clone(), is_object: false, length, written: 0 });
+            self.open.push(TableEncodeFrame { items: table.clone(), is_object: false, length, written: 0 });
             return self.output.push(b"[");
         }
         let (items, mut length) = (self.call.lua.create_table()?, 0);
@@ -131,7 +131,7 @@ impl JsonEncoder<'_> {
             items.raw_set(length - 1, key)?;
             items.raw_set(length, value)
         })?;
-        self.open.push(TableCursor { items, is_object: true, length, written: 0 });
+        self.open.push(TableEncodeFrame { items, is_object: true, length, written: 0 });
         self.output.push(b"{")
     }
 
