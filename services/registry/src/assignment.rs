@@ -8,14 +8,14 @@ use service_recipes::{MirrorCursor, stable_hash};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The checks of one node, each with the handle `H` of its runner. Dropping a handle stops the runner.
-pub(crate) struct CheckAssignment<H> {
+pub(crate) struct AssignedCheckRunners<H> {
     node: NodeId,
     cursor: MirrorCursor,
     checkers: BTreeSet<NodeId>,
     running: BTreeMap<CheckId, (CheckDefinition, H)>,
 }
 
-impl<H> CheckAssignment<H> {
+impl<H> AssignedCheckRunners<H> {
     pub(crate) fn new(node: NodeId) -> Self {
         Self { node, cursor: MirrorCursor::default(), checkers: BTreeSet::new(), running: BTreeMap::new() }
     }
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn a_registration_costs_the_same_with_ten_times_as_many() {
         for count in [50, 500] {
-            let (mut fixture, mut assignment) = (Fixture::default(), CheckAssignment::new(NodeId(1)));
+            let (mut fixture, mut assignment) = (Fixture::default(), AssignedCheckRunners::new(NodeId(1)));
             fixture.put("checkers/1", "");
             (0..count).for_each(|n| fixture.register("web", &n.to_string()));
             assignment.reconcile(&fixture.catalogue, |_, _| ());
@@ -102,7 +102,7 @@ mod tests {
     /// Runners stop with their instance and move with the checkers; a new result restarts none.
     #[test]
     fn runners_follow_the_catalogue() {
-        let (mut fixture, mut assignment) = (Fixture::default(), CheckAssignment::new(NodeId(1)));
+        let (mut fixture, mut assignment) = (Fixture::default(), AssignedCheckRunners::new(NodeId(1)));
         let mut update = |fixture: &Fixture| {
             let mut started = 0;
             assignment.reconcile(&fixture.catalogue, |_, _| started += 1);

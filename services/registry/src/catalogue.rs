@@ -9,7 +9,7 @@ use crate::keys::{
 };
 use crate::name_index::{IndexedNameKind, InstanceOrMachineName, NameIndex};
 use crate::snapshot::{
-    InstanceWithHealth, RegisteredMachine, RegistrySnapshot, RegistrySnapshotBuilder, RegistryValue,
+    DecodedRegistryValue, InstanceWithHealth, RegisteredMachine, RegistrySnapshot, RegistrySnapshotBuilder,
 };
 use client::{Client, Error, NodeId, Revision};
 use parking_lot::Mutex;
@@ -20,13 +20,13 @@ use tokio::sync::watch;
 /// An in-memory copy of the registry, which a watch keeps up to date.
 #[derive(Debug)]
 pub struct RegistryCache {
-    mirror: Mirror<RegistryValue>,
+    mirror: Mirror<DecodedRegistryValue>,
     index: Mutex<NameIndex>,
 }
 
 impl Default for RegistryCache {
     fn default() -> Self {
-        Self { mirror: Mirror::new(RegistryValue::decode), index: Mutex::default() }
+        Self { mirror: Mirror::new(DecodedRegistryValue::decode), index: Mutex::default() }
     }
 }
 
@@ -52,8 +52,8 @@ impl RegistryCache {
     /// [`Error::Rejected`] if the name is invalid.
     pub fn programs(&self, service: &str) -> Result<Vec<InstanceWithHealth>, Error> {
         let mut gathering = RegistrySnapshotBuilder::default();
-        service_prefixes(service)?.iter().for_each(|prefix| self.add_prefix(prefix, &mut gathering));
-        Ok(self.with_machine_checks(gathering).programs)
+        service_prefixes(service)?.iter().for_each(|prefix| self.add_keys_under(prefix, &mut gathering));
+        Ok(self.finish_with_machine_checks(gathering).programs)
     }
 
     /// The registered service names that equal `name`, ignoring case.
@@ -65,7 +65,7 @@ impl RegistryCache {
     pub fn machines(&self) -> BTreeMap<String, RegisteredMachine> {
         let mut gathering = RegistrySnapshotBuilder::default();
         for section in [MACHINES, CHECKS, REPORTS] {
-            self.add_prefix(&section_prefix(section, None), &mut gathering);
+            self.add_keys_under(&section_prefix(section, None), &mut gathering);
         }
         gathering.finish().machines
     }
@@ -91,7 +91,7 @@ impl RegistryCache {
     }
 
     /// The instances and machines that have a check of that name. The cost does not depend on how many others there are.
-    pub fn with_check_named(&self, name: &str) -> RegistrySnapshot {
+    pub fn snapshot_by_check_name(&self, name: &str) -> RegistrySnapshot {
         self.snapshot_by_name(IndexedNameKind::Check, name)
     }
 
@@ -110,30 +110,30 @@ impl RegistryCache {
             if let Some(item) = self.mirror.get_with_revision(&key) {
                 gathering.add(key.as_bytes(), &item.value, item.revision);
             }
-            subject.check_prefixes().iter().for_each(|prefix| self.add_prefix(prefix, &mut gathering));
+            subject.check_prefixes().iter().for_each(|prefix| self.add_keys_under(prefix, &mut gathering));
         }
-        self.with_machine_checks(gathering)
+        self.finish_with_machine_checks(gathering)
     }
 
     /// Finishes `gathering` with the checks of the machines that its instances run on.
-    fn with_machine_checks(&self, mut gathering: RegistrySnapshotBuilder) -> RegistrySnapshot {
+    fn finish_with_machine_checks(&self, mut gathering: RegistrySnapshotBuilder) -> RegistrySnapshot {
         for machine in gathering.machines_in_use() {
             CheckSubject::Machine(&machine)
                 .check_prefixes()
                 .iter()
-                .for_each(|prefix| self.add_prefix(prefix, &mut gathering));
+                .for_each(|prefix| self.add_keys_under(prefix, &mut gathering));
         }
         gathering.finish()
     }
 
-    fn add_prefix(&self, prefix: &str, gathering: &mut RegistrySnapshotBuilder) {
+    fn add_keys_under(&self, prefix: &str, gathering: &mut RegistrySnapshotBuilder) {
         self.mirror.each(prefix, |key, item| gathering.add(key, &item.value, item.revision));
     }
 
     /// The whole cached registry.
     pub fn snapshot(&self) -> RegistrySnapshot {
         let mut gathering = RegistrySnapshotBuilder::default();
-        self.add_prefix("", &mut gathering);
+        self.add_keys_under("", &mut gathering);
         gathering.finish()
     }
 
@@ -167,7 +167,7 @@ impl RegistryCache {
     /// The nodes that run checks.
     pub(crate) fn checkers(&self) -> BTreeSet<NodeId> {
         let mut gathering = RegistrySnapshotBuilder::default();
-        self.add_prefix(CHECKERS, &mut gathering);
+        self.add_keys_under(CHECKERS, &mut gathering);
         gathering.finish().checkers
     }
 
@@ -183,7 +183,7 @@ impl RegistryCache {
 
     /// `None` if the check or its instance does not exist.
     pub(crate) fn definition(&self, id: &CheckId) -> Option<CheckDefinition> {
-        let RegistryValue::Check(stored) = self.mirror.get(&id.key())? else { return None };
+        let DecodedRegistryValue::Check(stored) = self.mirror.get(&id.key())? else { return None };
         id.instance_key()
             .is_none_or(|key| self.mirror.get(&key).is_some())
             .then(|| CheckDefinition::from_stored(&stored))
@@ -191,7 +191,7 @@ impl RegistryCache {
 
     /// The result of a check, and the revision of its key.
     pub(crate) fn check_result(&self, id: &CheckId) -> Option<(CheckResult, Revision)> {
-        let MirrorEntry { value: RegistryValue::Check(stored), revision } =
+        let MirrorEntry { value: DecodedRegistryValue::Check(stored), revision } =
             self.mirror.get_with_revision(&id.key())?
         else {
             return None;
@@ -250,7 +250,7 @@ pub(crate) mod tests {
         let agree = |Fixture { catalogue, .. }: &Fixture, count: usize| {
             assert_eq!(catalogue.instances_named("1"), catalogue.some(|of, _| of == "1"));
             assert_eq!(
-                catalogue.with_check_named("service:1"),
+                catalogue.snapshot_by_check_name("service:1"),
                 catalogue.some(|_, check| check == Some("service:1"))
             );
             assert_eq!(catalogue.instances_named("1").programs.len(), count);
@@ -278,7 +278,7 @@ pub(crate) mod tests {
         fixture.delete("services/{web}/1");
         assert_eq!(fixture.catalogue.service_spellings("web"), ["Web".to_owned()].into());
         fixture.register(&escape("/"), &escape("a/b"));
-        let found = fixture.catalogue.with_check_named("service:a/b");
+        let found = fixture.catalogue.snapshot_by_check_name("service:a/b");
         assert_eq!((found.programs, found.machines.len()), (fixture.catalogue.programs("/").unwrap(), 0));
         assert_eq!(fixture.catalogue.instances_named("a/b").programs.len(), 1);
     }

@@ -144,12 +144,12 @@ pub(crate) struct StoredCheck {
     /// Set by the check's owner if the check has `gone_after_ms`. Every result that is not critical clears it. A release that
     /// does not know the field drops it, which only delays a removal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) critical_since: Option<CriticalSince>,
+    pub(crate) critical_since: Option<CriticalPeriodStart>,
 }
 
 /// The start of the period for which a check has been critical without a break.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CriticalSince {
+pub(crate) struct CriticalPeriodStart {
     pub(crate) cluster_ms: u64,
     /// The revision of the instance's key: a new registration starts a new period.
     pub(crate) instance_revision: u64,

@@ -1,13 +1,13 @@
 //! Runs one check on its owner: probes, stores changed results, and removes an instance that stays critical.
 //!
-//! The catalogue only triggers reads from the cluster. Every write is conditional on a [`CheckState`] and on the lease that
+//! The catalogue only triggers reads from the cluster. Every write is conditional on a [`GuardedCheckSnapshot`] and on the lease that
 //! this node held before the probe, so that neither a stale catalogue nor a pause leads to a wrong write.
 
 use crate::catalogue::RegistryCache;
 use crate::check::{CheckResult, HealthStatus};
 use crate::check_id::CheckId;
 use crate::check_options::{CheckDefinition, ProbeStreak};
-use crate::check_state::CheckState;
+use crate::check_state::GuardedCheckSnapshot;
 use crate::probe::HealthProber;
 use crate::registry::Registry;
 use client::{Error, LeaseId, Revision};
@@ -136,9 +136,9 @@ impl CheckRunner {
     }
 
     /// Reads the check from the cluster into `known`; `None` if it is gone or has another definition.
-    async fn refresh_state(&mut self) -> Result<Option<CheckState>, Error> {
-        let state = self.context.registry.check_state(&self.id).await?;
-        let (Some((stored, revision)), Some(finding)) = (&state.stored, state.finding()) else {
+    async fn refresh_state(&mut self) -> Result<Option<GuardedCheckSnapshot>, Error> {
+        let state = self.context.registry.read_check_state(&self.id).await?;
+        let (Some((stored, revision)), Some(finding)) = (&state.stored, state.current_result()) else {
             return Ok(None);
         };
         if CheckDefinition::from_stored(stored) != self.definition {

@@ -1,10 +1,10 @@
 //! A check as read from the cluster, and writes that take effect only while it is unchanged.
 //!
 //! A [`RegistryCache`](crate::RegistryCache) may be arbitrarily far behind, and a node may pause between a read and a write. Code
-//! that removes something because of a check therefore reads a [`CheckState`] and [guards](CheckState::guard) its write with
+//! that removes something because of a check therefore reads a [`GuardedCheckSnapshot`] and [guards](GuardedCheckSnapshot::add_preconditions) its write with
 //! it.
 
-use crate::check::{Check, CheckResult, CriticalSince, HealthStatus, StoredCheck};
+use crate::check::{Check, CheckResult, CriticalPeriodStart, HealthStatus, StoredCheck};
 use crate::check_id::CheckId;
 use crate::instance::StoredInstance;
 use crate::registry::Registry;
@@ -13,7 +13,7 @@ use serde_json::Map;
 
 /// One check with its instance and its last report, from linearizable reads.
 #[derive(Clone, Debug)]
-pub struct CheckState {
+pub struct GuardedCheckSnapshot {
     id: CheckId,
     /// The checked instance; `None` for a machine, and if it is not registered.
     pub(crate) instance: Option<(StoredInstance, Revision)>,
@@ -24,9 +24,9 @@ pub struct CheckState {
     conditions: Vec<(String, WritePrecondition)>,
 }
 
-impl CheckState {
+impl GuardedCheckSnapshot {
     /// The current result; `None` if the check or its instance does not exist.
-    pub fn finding(&self) -> Option<CheckResult> {
+    pub fn current_result(&self) -> Option<CheckResult> {
         let (stored, _) = self.stored.as_ref().filter(|_| self.has_subject())?;
         Some(stored.current_result(self.is_reported))
     }
@@ -42,7 +42,7 @@ impl CheckState {
     }
 
     /// Makes `transaction` conditional on this state. Its current space must be the registry's.
-    pub fn guard(&self, transaction: Transaction) -> Transaction {
+    pub fn add_preconditions(&self, transaction: Transaction) -> Transaction {
         self.conditions.iter().fold(transaction, |transaction, (key, expect)| transaction.when(key, *expect))
     }
 
@@ -63,21 +63,22 @@ impl Registry {
     ///
     /// # Errors
     /// As [`Client::get`](client::Client::get).
-    pub async fn check_state(&self, id: &CheckId) -> Result<CheckState, Error> {
+    pub async fn read_check_state(&self, id: &CheckId) -> Result<GuardedCheckSnapshot, Error> {
         let mut conditions = Vec::new();
         let instance = match id.instance_key() {
-            Some(key) => parse_with_revision(self.read_guarded(key, &mut conditions).await?),
+            Some(key) => parse_with_revision(self.read_with_precondition(key, &mut conditions).await?),
             None => None,
         };
         let stored: Option<(StoredCheck, _)> =
-            parse_with_revision(self.read_guarded(id.key(), &mut conditions).await?);
+            parse_with_revision(self.read_with_precondition(id.key(), &mut conditions).await?);
         // The report is read last, so that one which arrives meanwhile counts.
         let has_ttl = stored.as_ref().is_some_and(|(stored, _)| stored.check.ttl_ms.is_some());
-        let is_reported = has_ttl && self.read_guarded(id.report_key(), &mut conditions).await?.is_some();
-        Ok(CheckState { id: id.clone(), instance, stored, is_reported, conditions })
+        let is_reported =
+            has_ttl && self.read_with_precondition(id.report_key(), &mut conditions).await?.is_some();
+        Ok(GuardedCheckSnapshot { id: id.clone(), instance, stored, is_reported, conditions })
     }
 
-    async fn read_guarded(
+    async fn read_with_precondition(
         &self,
         key: String,
         conditions: &mut Vec<(String, WritePrecondition)>,
@@ -95,7 +96,7 @@ impl Registry {
     /// probe, and false means that the state has changed or that lease has ended.
     pub(crate) async fn store_check_result(
         &self,
-        state: &CheckState,
+        state: &GuardedCheckSnapshot,
         finding: CheckResult,
         fence: LeaseId,
     ) -> Result<bool, Error> {
@@ -105,23 +106,24 @@ impl Registry {
     /// Records that a check has been critical since `cluster_ms` or earlier.
     pub(crate) async fn mark_critical(
         &self,
-        state: &CheckState,
+        state: &GuardedCheckSnapshot,
         cluster_ms: u64,
         fence: LeaseId,
     ) -> Result<bool, Error> {
         let Some((_, Revision(instance_revision))) = state.instance else { return Ok(false) };
-        let since = CriticalSince { cluster_ms, instance_revision };
+        let since = CriticalPeriodStart { cluster_ms, instance_revision };
         self.update_stored_check(state, fence, |stored| stored.critical_since = Some(since)).await
     }
 
     /// Removes the instance of a check that is critical.
     pub(crate) async fn remove_critical_instance(
         &self,
-        state: &CheckState,
+        state: &GuardedCheckSnapshot,
         fence: LeaseId,
     ) -> Result<bool, Error> {
         let CheckId { service: Some(service), target, .. } = &state.id else { return Ok(false) };
-        let is_critical = state.finding().is_some_and(|finding| finding.status == HealthStatus::Critical);
+        let is_critical =
+            state.current_result().is_some_and(|finding| finding.status == HealthStatus::Critical);
         assert!(is_critical, "only a critical check removes its instance");
         let removal = self.client.transaction().delete(crate::keys::instance_key(service, target)?);
         let is_removed = commit_fenced(state, removal.delete(state.id.key()), fence).await?;
@@ -133,7 +135,7 @@ impl Registry {
 
     async fn update_stored_check(
         &self,
-        state: &CheckState,
+        state: &GuardedCheckSnapshot,
         fence: LeaseId,
         change: impl FnOnce(&mut StoredCheck),
     ) -> Result<bool, Error> {
@@ -148,8 +150,12 @@ impl Registry {
     }
 }
 
-async fn commit_fenced(state: &CheckState, write: Transaction, fence: LeaseId) -> Result<bool, Error> {
-    match state.guard(write).while_alive(fence).commit().await {
+async fn commit_fenced(
+    state: &GuardedCheckSnapshot,
+    write: Transaction,
+    fence: LeaseId,
+) -> Result<bool, Error> {
+    match state.add_preconditions(write).while_alive(fence).commit().await {
         Ok(committed) => Ok(committed.held),
         Err(Error::Rejected { code: Code::LeaseEnded, .. }) => Ok(false),
         Err(error) => Err(error),
@@ -180,7 +186,7 @@ mod tests {
         let since_after = |statuses: &[HealthStatus], registered: u64| {
             let mut stored: StoredCheck = serde_json::from_value(stored.clone()).unwrap();
             statuses.iter().for_each(|status| stored.set_result(CheckResult::new(*status, "output")));
-            let state = CheckState {
+            let state = GuardedCheckSnapshot {
                 id: CheckId::new(CheckSubject::Program("web", "1"), "alive"),
                 instance: Some((serde_json::from_value(entry.clone()).unwrap(), Revision(registered))),
                 stored: Some((stored, Revision(9))),

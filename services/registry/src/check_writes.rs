@@ -5,14 +5,14 @@ use crate::check::{Check, CheckResult, HealthStatus, StoredCheck};
 use crate::check_id::{CheckId, CheckSubject};
 use crate::check_options::CheckOptions;
 use crate::instance::StoredInstance;
-use crate::registry::{RETRY_PAUSE, Registry, is_committed};
+use crate::registry::{RETRY_PAUSE, Registry, did_commit};
 #[cfg(doc)]
 use client::Client;
 use client::{Code, Error, LeaseId, Transaction, Value, WritePrecondition};
 use serde::Serialize;
 use serde_json::Map;
 use service_host::ensure_service_space;
-use service_recipes::{bad_request, or_empty, to_json};
+use service_recipes::{bad_request, missing_space_as_empty, to_json};
 use tokio::time::sleep;
 
 /// The maximum number of checks per instance.
@@ -24,7 +24,7 @@ const REMOVAL_KEYS_MAX: usize = 512;
 /// A check to register together with its instance.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
-pub struct CheckSpec {
+pub struct CheckRegistration {
     /// Its name among the instance's checks.
     pub name: String,
     /// Its definition.
@@ -35,7 +35,7 @@ pub struct CheckSpec {
     pub more: Map<String, serde_json::Value>,
 }
 
-impl CheckSpec {
+impl CheckRegistration {
     /// A check with these fields.
     pub fn new(
         name: String,
@@ -57,9 +57,9 @@ impl CheckSpec {
     }
 }
 
-pub(crate) fn validate_checks(subject: CheckSubject<'_>, checks: &[CheckSpec]) -> Result<(), Error> {
+pub(crate) fn validate_checks(subject: CheckSubject<'_>, checks: &[CheckRegistration]) -> Result<(), Error> {
     if checks.len() > CHECKS_MAX {
-        return Err(too_many_checks());
+        return Err(too_many_checks_error());
     }
     for (at, spec) in checks.iter().enumerate() {
         spec.validate(subject)?;
@@ -70,7 +70,7 @@ pub(crate) fn validate_checks(subject: CheckSubject<'_>, checks: &[CheckSpec]) -
     Ok(())
 }
 
-fn too_many_checks() -> Error {
+fn too_many_checks_error() -> Error {
     bad_request(format!("a program has at most {CHECKS_MAX} checks"))
 }
 
@@ -88,7 +88,7 @@ impl Registry {
         finding: CheckResult,
         more: Map<String, serde_json::Value>,
     ) -> Result<bool, Error> {
-        let spec = CheckSpec::new(name.to_owned(), check.clone(), finding, more);
+        let spec = CheckRegistration::new(name.to_owned(), check.clone(), finding, more);
         self.put_check(subject, &spec, |stored| stored.check == *check).await
     }
 
@@ -105,14 +105,18 @@ impl Registry {
         finding: CheckResult,
         more: Map<String, serde_json::Value>,
     ) -> Result<bool, Error> {
-        self.put_check(subject, &CheckSpec::new(name.to_owned(), check.clone(), finding, more), |_| true)
-            .await
+        self.put_check(
+            subject,
+            &CheckRegistration::new(name.to_owned(), check.clone(), finding, more),
+            |_| true,
+        )
+        .await
     }
 
     async fn put_check(
         &self,
         subject: CheckSubject<'_>,
-        spec: &CheckSpec,
+        spec: &CheckRegistration,
         keeps_result: impl Fn(&StoredCheck) -> bool,
     ) -> Result<bool, Error> {
         spec.validate(subject)?;
@@ -121,8 +125,8 @@ impl Registry {
             self.ensure_space(&key).await?;
         }
         loop {
-            let write = self.owner_guard(subject).await?;
-            let state = self.check_state(&CheckId::new(subject, &spec.name)).await?;
+            let write = self.owner_guarded_transaction(subject).await?;
+            let state = self.read_check_state(&CheckId::new(subject, &spec.name)).await?;
             if !state.has_subject() {
                 return Ok(false);
             }
@@ -130,16 +134,16 @@ impl Registry {
                 (state.stored.as_ref().map(|found| &found.0), subject.check_prefixes());
             let is_added = before.is_none() && state.instance.is_some();
             if is_added && self.scan_records(&checks).await?.len() >= CHECKS_MAX {
-                return Err(too_many_checks());
+                return Err(too_many_checks_error());
             }
-            let kept = state.finding().filter(|_| before.is_some_and(&keeps_result));
+            let kept = state.current_result().filter(|_| before.is_some_and(&keeps_result));
             let tie = state.instance.as_ref().map_or(0, |(entry, _)| entry.lease);
             let report_before = before.filter(|before| before.check.ttl_ms == spec.check.ttl_ms);
             let stored = self
                 .build_stored_check(&key, spec, kept, tie, report_before.map_or(0, |it| it.report))
                 .await?;
             if before == Some(&stored)
-                || is_committed(stored.put_with_report(state.guard(write), &key, &report)).await?
+                || did_commit(stored.put_with_report(state.add_preconditions(write), &key, &report)).await?
             {
                 return Ok(true);
             }
@@ -147,11 +151,11 @@ impl Registry {
     }
 
     /// Adds the checks of a new instance, whose lease is `tie`, to the write that creates it.
-    pub(crate) async fn put_first_checks(
+    pub(crate) async fn put_initial_checks(
         &self,
         mut write: Transaction,
         subject: CheckSubject<'_>,
-        checks: &[CheckSpec],
+        checks: &[CheckRegistration],
         tie: u64,
     ) -> Result<Transaction, Error> {
         for spec in checks {
@@ -168,14 +172,17 @@ impl Registry {
     async fn build_stored_check(
         &self,
         key: &str,
-        CheckSpec { check, finding, more, .. }: &CheckSpec,
+        CheckRegistration { check, finding, more, .. }: &CheckRegistration,
         kept: Option<CheckResult>,
         tie: u64,
         report_before: u64,
     ) -> Result<StoredCheck, Error> {
         let finding =
             CheckOptions::from_fields(more).truncate_output(kept.unwrap_or_else(|| finding.clone()));
-        let report = self.report_lease(key, check, &finding, report_before).await?.map_or(0, |lease| lease.0);
+        let report = self
+            .renew_or_grant_report_lease(key, check, &finding, report_before)
+            .await?
+            .map_or(0, |lease| lease.0);
         Ok(StoredCheck {
             check: check.clone(),
             finding,
@@ -188,7 +195,7 @@ impl Registry {
 
     /// A transaction that commits only while `subject` belongs to this handle's owner. A handle without an owner may write the
     /// checks of any instance, as operators and monitors do.
-    async fn owner_guard(&self, subject: CheckSubject<'_>) -> Result<Transaction, Error> {
+    async fn owner_guarded_transaction(&self, subject: CheckSubject<'_>) -> Result<Transaction, Error> {
         let write = self.client.transaction();
         if self.owner.is_none() || matches!(subject, CheckSubject::Machine(_)) {
             return Ok(write);
@@ -220,13 +227,14 @@ impl Registry {
     ) -> Result<bool, Error> {
         let (key, report) = subject.check_and_report_keys(name)?;
         loop {
-            let write = self.owner_guard(subject).await?;
+            let write = self.owner_guarded_transaction(subject).await?;
             let Some(found) = self.client.get(&key).await? else { return Ok(false) };
             let Ok(mut stored) = serde_json::from_slice::<StoredCheck>(&found.bytes) else {
                 return Ok(false);
             };
             let finding = CheckOptions::from_fields(&stored.more).truncate_output(finding.clone());
-            let lease = self.report_lease(&key, &stored.check, &finding, stored.report).await?;
+            let lease =
+                self.renew_or_grant_report_lease(&key, &stored.check, &finding, stored.report).await?;
             let lease = lease.map_or(0, |lease| lease.0);
             if stored.finding == finding && stored.report == lease {
                 return Ok(true);
@@ -234,14 +242,14 @@ impl Registry {
             stored.set_result(finding);
             stored.report = lease;
             let write = write.when(&key, Value::unchanged(Some(&found)));
-            if is_committed(stored.put_with_report(write, &key, &report)).await? {
+            if did_commit(stored.put_with_report(write, &key, &report)).await? {
                 return Ok(true);
             }
         }
     }
 
     /// The lease that keeps a report valid: `before`, renewed, if it is still alive. `None` if the report does not expire.
-    async fn report_lease(
+    async fn renew_or_grant_report_lease(
         &self,
         key: &str,
         check: &Check,
@@ -268,12 +276,12 @@ impl Registry {
     pub async fn remove_check(&self, subject: CheckSubject<'_>, name: &str) -> Result<bool, Error> {
         let (key, report) = subject.check_and_report_keys(name)?;
         let removal = self
-            .owner_guard(subject)
+            .owner_guarded_transaction(subject)
             .await?
             .when(&key, WritePrecondition::Present)
             .delete(&key)
             .delete(&report);
-        or_empty(removal.commit().await.map(|removed| removed.held))
+        missing_space_as_empty(removal.commit().await.map(|removed| removed.held))
     }
 
     /// Removes the checks of an instance or machine that was removed, unless it has been registered again.
@@ -297,7 +305,7 @@ impl Registry {
         let records = self.scan_records(&checks).await?;
         for id in records.iter().filter_map(|record| CheckId::parse(&record.key)) {
             loop {
-                let state = self.check_state(&id).await?;
+                let state = self.read_check_state(&id).await?;
                 let (Some((StoredInstance { lease, .. }, _)), Some((stored, _))) =
                     (&state.instance, &state.stored)
                 else {
@@ -309,7 +317,7 @@ impl Registry {
                 let (stored, write) =
                     (StoredCheck { tie: *lease, ..stored.clone() }, self.client.transaction());
                 if stored
-                    .put_with_instance_lease(state.guard(write), id.key().as_bytes())
+                    .put_with_instance_lease(state.add_preconditions(write), id.key().as_bytes())
                     .commit()
                     .await?
                     .held
@@ -346,7 +354,7 @@ impl Registry {
     /// # Errors
     /// As [`Client::delete`].
     pub async fn remove_machine(&self, name: &str) -> Result<(), Error> {
-        match or_empty(self.client.delete(machine_key(name)?).await.map(drop)) {
+        match missing_space_as_empty(self.client.delete(machine_key(name)?).await.map(drop)) {
             Ok(()) | Err(Error::NotFound) => self.remove_checks(CheckSubject::Machine(name)).await,
             Err(error) => Err(error),
         }

@@ -8,7 +8,7 @@
 //! nodes, with the same result, or on none.
 
 use crate::SPACE;
-use crate::assignment::CheckAssignment;
+use crate::assignment::AssignedCheckRunners;
 use crate::catalogue::RegistryCache;
 use crate::check_runner::{CheckRunner, CheckRunnerContext};
 use crate::keys::CHECKERS;
@@ -59,13 +59,13 @@ pub(crate) async fn run_checker(host: Host, catalogue: Arc<RegistryCache>) -> Re
 }
 
 async fn run_assigned_checks(host: &Host, context: &CheckRunnerContext) -> Result<(), Failure> {
-    let (mut assignment, mut tasks) = (CheckAssignment::new(host.node()), JoinSet::new());
+    let (mut assignment, mut tasks) = (AssignedCheckRunners::new(host.node()), JoinSet::new());
     let mut changes = context.catalogue.changes();
     loop {
         assignment.reconcile(&context.catalogue, |id, check| {
             let runner = CheckRunner::new(context.clone(), id.clone(), check.clone());
             // After a pause the host starts this task again, but a runner could be polled before that.
-            CheckRunnerGuard(tasks.spawn(host.unless_paused(runner.run())))
+            CheckRunnerGuard(tasks.spawn(host.run_unless_paused(runner.run())))
         });
         while tasks.try_join_next().is_some() {}
         changes.changed().await?;

@@ -10,14 +10,14 @@ use crate::registry::Registry;
 use crate::snapshot::InstanceWithHealth;
 use client::Client;
 use service_cli::program::EXIT_CLUSTER;
-use service_cli::{CliCommand, Group};
+use service_cli::{CliCommand, CommandHelpGroup};
 use service_host::{Command, Failure};
 use std::fmt::Write as _;
 
 pub(crate) fn cli_commands() -> Vec<CliCommand> {
     let run = async |args| run::run(args).await.map_err(|failure| failure.or_exit_code(EXIT_CLUSTER));
     vec![
-        CliCommand::new("run", Group::Services, "Run a server and register it", run),
+        CliCommand::new("run", CommandHelpGroup::Services, "Run a server and register it", run),
         list_command().into_cli(SPACE),
     ]
 }

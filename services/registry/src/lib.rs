@@ -28,10 +28,10 @@ pub use catalogue::RegistryCache;
 pub use check::{Check, CheckResult, CheckWithResult, HealthStatus};
 pub use check_id::{CheckId, CheckSubject};
 pub use check_options::CheckOptions;
-pub use check_state::CheckState;
-pub use check_writes::CheckSpec;
+pub use check_state::GuardedCheckSnapshot;
+pub use check_writes::CheckRegistration;
 pub use instance::{Instance, Registration};
-pub use machine::{MACHINE_FIELD, machine_at, machine_host, without_brackets};
+pub use machine::{MACHINE_FIELD, machine_host, machine_name_for_host, without_brackets};
 pub use probe::HealthProber;
 pub use registry::{Registry, is_owner_conflict};
 pub use service_recipes::MirrorCursor;
@@ -39,7 +39,7 @@ pub use snapshot::{InstanceWithHealth, RegisteredMachine, RegistrySnapshot};
 
 use maud::html;
 use service_cli::CliCommand;
-use service_host::html::table;
+use service_host::html::render_table;
 use service_host::{Command, Failure, Host, Markup, Page, PageRequest, Parts, Service, Task, with_state};
 use std::sync::Arc;
 
@@ -101,7 +101,7 @@ async fn render_registry_page(host: Host, _request: PageRequest) -> Result<Marku
         @if found.is_empty() {
             p.soft { "No program is registered. " code { "PUT /v1/registry/{service}/{instance}" } " registers one." }
         } @else {
-            (table("Registered instances", &["service", "instance", "address", "tags", "health"], html! {
+            (render_table("Registered instances", &["service", "instance", "address", "tags", "health"], html! {
                 @for InstanceWithHealth { instance: Instance { service, instance, registration, .. }, health, checks, .. } in &found {
                     tr {
                         td { (service) }

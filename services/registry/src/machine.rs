@@ -13,7 +13,7 @@ pub(crate) const NODE_FIELD: &str = "Node";
 const LOCAL_MACHINE: &str = "flotilla";
 
 /// The name of the machine at `host`, an IP address in any spelling or a host name.
-pub fn machine_at(host: &str) -> String {
+pub fn machine_name_for_host(host: &str) -> String {
     let host = without_brackets(host);
     match host.parse::<IpAddr>().map(|address| address.to_canonical()) {
         Ok(IpAddr::V4(Ipv4Addr::LOCALHOST) | IpAddr::V6(Ipv6Addr::LOCALHOST)) => LOCAL_MACHINE.to_owned(),
@@ -23,7 +23,7 @@ pub fn machine_at(host: &str) -> String {
     }
 }
 
-/// The host in a name from [`machine_at`]; `None` for `localhost` and for other names.
+/// The host in a name from [`machine_name_for_host`]; `None` for `localhost` and for other names.
 pub fn machine_host(machine: &str) -> Option<&str> {
     machine.strip_prefix(LOCAL_MACHINE)?.strip_prefix('@')
 }
@@ -37,7 +37,7 @@ pub fn without_brackets(host: &str) -> &str {
 /// The machine of the instance with this address and these fields.
 pub(crate) fn instance_machine_name(address: &str, more: &Map<String, Value>) -> String {
     let named = [MACHINE_FIELD, NODE_FIELD].into_iter().find_map(|field| more.get(field)?.as_str());
-    named.map_or_else(|| machine_at(address), str::to_owned)
+    named.map_or_else(|| machine_name_for_host(address), str::to_owned)
 }
 
 #[cfg(test)]
@@ -52,7 +52,7 @@ mod tests {
             (["10.0.0.7", "::ffff:10.0.0.7", "[::ffff:a00:7]"], "flotilla@10.0.0.7"),
             (["fd00::7", "[fd00::7]", "FD00:0::7"], "flotilla@fd00::7"),
         ] {
-            assert_eq!(hosts.map(machine_at), [machine; 3]);
+            assert_eq!(hosts.map(machine_name_for_host), [machine; 3]);
         }
         assert_eq!(["flotilla@db", "flotilla", "db"].map(machine_host), [Some("db"), None, None]);
     }

@@ -2,7 +2,7 @@
 
 use crate::check_id::CheckId;
 use crate::keys::{CHECKS, parse_instance_key};
-use crate::snapshot::RegistryValue;
+use crate::snapshot::DecodedRegistryValue;
 use service_recipes::{Mirror, MirrorCursor};
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ impl NameIndex {
     /// The instances of that name, or the instances and machines that have a check of that name.
     pub(crate) fn find(
         &mut self,
-        mirror: &Mirror<RegistryValue>,
+        mirror: &Mirror<DecodedRegistryValue>,
         kind: IndexedNameKind,
         name: &str,
     ) -> Vec<InstanceOrMachineName> {
@@ -41,7 +41,7 @@ impl NameIndex {
     /// The services whose name is `name` in any letter case. The cost does not depend on their number of instances.
     pub(crate) fn service_spellings(
         &mut self,
-        mirror: &Mirror<RegistryValue>,
+        mirror: &Mirror<DecodedRegistryValue>,
         name: &str,
     ) -> BTreeSet<String> {
         self.catch_up(mirror);
@@ -57,7 +57,7 @@ impl NameIndex {
         spellings
     }
 
-    fn catch_up(&mut self, mirror: &Mirror<RegistryValue>) {
+    fn catch_up(&mut self, mirror: &Mirror<DecodedRegistryValue>) {
         let Some(keys) = mirror.changed_keys(&mut self.cursor) else {
             self.entries.clear();
             return mirror.each("", |key, _| self.entries.extend(index_entries(key)));

@@ -5,10 +5,10 @@
 
 use crate::SPACE;
 use crate::check_id::CheckSubject;
-use crate::check_writes::{CheckSpec, put_record, validate_checks};
+use crate::check_writes::{CheckRegistration, put_record, validate_checks};
 use crate::instance::{Instance, Registration, StoredInstance, validate_printable};
 use crate::keys::instance_key;
-use crate::registry::{Registry, is_committed};
+use crate::registry::{Registry, did_commit};
 use client::{Code, Error, LeaseId, Transaction, Value};
 use serde_json::Map;
 use service_host::ensure_service_space;
@@ -62,7 +62,7 @@ impl Registry {
         service: &str,
         instance: &str,
         registration: &Registration,
-        checks: &[CheckSpec],
+        checks: &[CheckRegistration],
         fields: impl Fn(Option<(&Registration, &ExtraInstanceFields)>) -> Option<ExtraInstanceFields>,
     ) -> Result<Option<Instance>, Error> {
         let (key, subject) = (instance_key(service, instance)?, CheckSubject::Program(service, instance));
@@ -92,9 +92,9 @@ impl Registry {
             if before.as_ref() != Some(&entry) {
                 let mut write = self.put_entry(&key, found.as_ref(), &entry);
                 if before.is_none() {
-                    write = self.put_first_checks(write, subject, checks, lease).await?;
+                    write = self.put_initial_checks(write, subject, checks, lease).await?;
                 }
-                if !is_committed(write).await? {
+                if !did_commit(write).await? {
                     continue;
                 }
             }
@@ -102,7 +102,7 @@ impl Registry {
                 if before.lease != lease {
                     self.attach_checks_to_lease(subject).await?;
                 }
-                for CheckSpec { name, check, finding, more } in checks {
+                for CheckRegistration { name, check, finding, more } in checks {
                     self.ensure_check(subject, name, check, finding.clone(), more.clone()).await?;
                 }
             }
@@ -126,7 +126,7 @@ impl Registry {
             let found = self.get(&key).await?;
             let Some(mut entry) = found.as_ref().and_then(StoredInstance::parse) else { return Ok(()) };
             if entry.more.insert(name.to_owned(), value.clone()).as_ref() == Some(&value)
-                || is_committed(self.put_entry(&key, found.as_ref(), &entry)).await?
+                || did_commit(self.put_entry(&key, found.as_ref(), &entry)).await?
             {
                 return Ok(());
             }

@@ -3,10 +3,10 @@
 use crate::check_id::CheckSubject;
 use crate::instance::{Instance, StoredInstance};
 use crate::keys::{CHECKS, MACHINES, PREFIX, REPORTS, instance_key, section_prefix, service_prefixes};
-use crate::snapshot::{InstanceWithHealth, RegistrySnapshot, RegistrySnapshotBuilder, RegistryValue};
+use crate::snapshot::{DecodedRegistryValue, InstanceWithHealth, RegistrySnapshot, RegistrySnapshotBuilder};
 use client::{Client, Code, Error, LeaseId, Record, Transaction, Value, Watch, WatchTarget};
 use futures_util::future::select_all;
-use service_recipes::{bad_request, or_empty, scan_prefix};
+use service_recipes::{bad_request, missing_space_as_empty, scan_prefix};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -73,7 +73,7 @@ impl Registry {
 
     /// A key's value; `None` also before the first registration has created the space.
     pub(crate) async fn get(&self, key: &str) -> Result<Option<Value>, Error> {
-        or_empty(self.client.get(key).await)
+        missing_space_as_empty(self.client.get(key).await)
     }
 
     /// Grants a lease near `key`. The request is hedged, because it may go to a paused node while the instance's TTL runs
@@ -172,11 +172,15 @@ impl Registry {
     ///
     /// # Errors
     /// As [`Client::scan`].
-    pub async fn program(&self, service: &str, instance: &str) -> Result<Option<InstanceWithHealth>, Error> {
+    pub async fn instance_with_health(
+        &self,
+        service: &str,
+        instance: &str,
+    ) -> Result<Option<InstanceWithHealth>, Error> {
         let (key, mut gathering) = (instance_key(service, instance)?, RegistrySnapshotBuilder::default());
         let Some(found) = self.get(&key).await? else { return Ok(None) };
         let Some(entry) = StoredInstance::parse(&found) else { return Ok(None) };
-        gathering.add(key.as_bytes(), &RegistryValue::Instance(entry), found.revision);
+        gathering.add(key.as_bytes(), &DecodedRegistryValue::Instance(entry), found.revision);
         for prefix in CheckSubject::Program(service, instance).check_prefixes() {
             self.scan_into(&prefix, &mut gathering).await?;
         }
@@ -198,7 +202,7 @@ impl Registry {
     async fn scan_into(&self, prefix: &str, into: &mut RegistrySnapshotBuilder) -> Result<usize, Error> {
         let records = self.scan_records(prefix).await?;
         for record in &records {
-            if let Some(item) = RegistryValue::decode(record) {
+            if let Some(item) = DecodedRegistryValue::decode(record) {
                 into.add(&record.key, &item, record.revision);
             }
         }
@@ -233,7 +237,7 @@ fn decode_instance(record: &Record) -> Option<Instance> {
 }
 
 /// False if the caller must read again: a condition failed, a lease ended, or the outcome is unknown.
-pub(crate) async fn is_committed(write: Transaction) -> Result<bool, Error> {
+pub(crate) async fn did_commit(write: Transaction) -> Result<bool, Error> {
     match write.commit().await {
         Ok(written) => Ok(written.held),
         Err(Error::Rejected { code: Code::LeaseEnded, .. }) => Ok(false),

@@ -16,7 +16,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use service_host::Right::{Read, Write};
-use service_host::{BodyContent, Host, JsonBody, Problem, Routes};
+use service_host::{BodyContentDoc, Host, JsonBody, Problem, Routes};
 use service_recipes::MirrorCursor;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +39,7 @@ struct ServiceSummary {
 
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct InstanceQuery {
+struct ListInstancesQuery {
     /// Only instances with this tag.
     tag: Option<String>,
     /// Only instances whose checks pass.
@@ -52,7 +52,7 @@ struct InstanceQuery {
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct WriteParams {
+struct OwnerQueryParams {
     /// Identifies the writing process. An instance with an owner refuses the writes of others.
     owner: Option<String>,
 }
@@ -67,7 +67,7 @@ struct DeregisterParams {
     force: bool,
 }
 
-impl WriteParams {
+impl OwnerQueryParams {
     fn registry(&self, host: &Host) -> Result<Registry, Error> {
         match &self.owner {
             Some(owner) => registry_client(host).with_owner(owner),
@@ -80,14 +80,14 @@ pub(crate) fn routes(catalogue: &Arc<RegistryCache>) -> Routes {
     Routes::new()
         .route("GET /", Read, list_services, "listServices", "List the services with their tags")
         .route("GET /{service}", Read, list_instances, "listInstances", "List or watch a service's instances")
-        .returns(BodyContent::response::<Vec<InstanceWithHealth>>())
+        .returns(BodyContentDoc::response::<Vec<InstanceWithHealth>>())
         .route("GET /{service}/{instance}", Read, get_instance, "getInstance", "Show an instance")
         .route("PUT /{service}/{instance}", Write, register, "register", "Register an instance")
         .body_bytes_max(BODY_BYTES_MAX)
         .route("DELETE /{service}/{instance}", Write, deregister, "deregister", "Deregister an instance")
         .route("POST /{service}/{instance}/heartbeat", Write, heartbeat, "heartbeat", "Renew the TTL")
         .route(&format!("PUT {CHECK}"), Write, put_check, "putCheck", "Add or replace a health check")
-        .json_body::<CheckDefinition>()
+        .json_body::<PutCheckBody>()
         .body_bytes_max(BODY_BYTES_MAX)
         .route(&format!("DELETE {CHECK}"), Write, remove_check, "deleteCheck", "Remove a health check")
         .route(
@@ -119,7 +119,7 @@ async fn list_instances(
     Extension(catalogue): Extension<Arc<RegistryCache>>,
     State(host): State<Host>,
     Path(service): Path<String>,
-    Query(query): Query<InstanceQuery>,
+    Query(query): Query<ListInstancesQuery>,
 ) -> Result<Response, Problem> {
     let registry = registry_client(&host);
     if !query.watch {
@@ -135,7 +135,7 @@ fn watch_instances(
     registry: Registry,
     catalogue: Arc<RegistryCache>,
     service: String,
-    query: InstanceQuery,
+    query: ListInstancesQuery,
 ) -> impl Stream<Item = Result<Event, Error>> {
     let changes = catalogue.changes();
     stream::try_unfold((changes, None), move |(mut changes, mut told)| {
@@ -168,7 +168,7 @@ fn watch_instances(
     })
 }
 
-impl InstanceQuery {
+impl ListInstancesQuery {
     fn filter_instances(&self, mut list: Vec<InstanceWithHealth>) -> Vec<InstanceWithHealth> {
         list.retain(|program| {
             let tags = &program.instance.registration.tags;
@@ -183,14 +183,14 @@ async fn get_instance(
     State(host): State<Host>,
     Path((service, instance)): Path<(String, String)>,
 ) -> Result<Json<InstanceWithHealth>, Problem> {
-    let found = registry_client(&host).program(&service, &instance).await?;
+    let found = registry_client(&host).instance_with_health(&service, &instance).await?;
     found.map(Json).ok_or_else(|| unknown_instance_error(&service, &instance))
 }
 
 async fn register(
     State(host): State<Host>,
     Path((service, instance)): Path<(String, String)>,
-    Query(params): Query<WriteParams>,
+    Query(params): Query<OwnerQueryParams>,
     JsonBody(registration): JsonBody<Registration>,
 ) -> Result<NoContent, Problem> {
     params.registry(&host)?.register(&service, &instance, &registration).await?;
@@ -200,7 +200,7 @@ async fn register(
 async fn heartbeat(
     State(host): State<Host>,
     Path((service, instance)): Path<(String, String)>,
-    Query(params): Query<WriteParams>,
+    Query(params): Query<OwnerQueryParams>,
 ) -> Result<NoContent, Problem> {
     let renewed = params.registry(&host)?.heartbeat(&service, &instance).await?;
     renewed.map(|_| NoContent).ok_or_else(|| unknown_instance_error(&service, &instance))
@@ -211,7 +211,7 @@ async fn deregister(
     Path((service, instance)): Path<(String, String)>,
     Query(DeregisterParams { owner, force }): Query<DeregisterParams>,
 ) -> Result<NoContent, Problem> {
-    let registry = WriteParams { owner }.registry(&host)?;
+    let registry = OwnerQueryParams { owner }.registry(&host)?;
     let is_removed = match force {
         true => registry.evict(&service, &instance).await?,
         false => registry.deregister(&service, &instance).await?,
@@ -222,11 +222,11 @@ async fn deregister(
 async fn put_check(
     State(host): State<Host>,
     Path((service, instance, name)): Path<(String, String, String)>,
-    Query(params): Query<WriteParams>,
+    Query(params): Query<OwnerQueryParams>,
     body: Bytes,
 ) -> Result<NoContent, Problem> {
     validate_printable("check", &name)?;
-    let CheckDefinition { check, options } =
+    let PutCheckBody { check, options } =
         parse_check(&body).map_err(|error| Problem::bad_request(format!("no check: {error}")))?;
     let nothing_yet = CheckResult::new(HealthStatus::Critical, "not checked yet");
     let subject = CheckSubject::Program(&service, &instance);
@@ -237,7 +237,7 @@ async fn put_check(
 
 /// A health check and its options, side by side.
 #[derive(JsonSchema)]
-struct CheckDefinition {
+struct PutCheckBody {
     #[serde(flatten)]
     check: Check,
     #[serde(flatten)]
@@ -245,18 +245,18 @@ struct CheckDefinition {
 }
 
 /// Splits the fields itself: `flatten` would accept unknown ones.
-fn parse_check(body: &[u8]) -> Result<CheckDefinition, serde_json::Error> {
+fn parse_check(body: &[u8]) -> Result<PutCheckBody, serde_json::Error> {
     let fields: Map<String, Value> = serde_json::from_slice(body)?;
     let (options, check): (Map<_, _>, Map<_, _>) =
         fields.into_iter().partition(|(name, _)| CheckOptions::NAMES.contains(&name.as_str()));
     let (check, options) = (serde_json::from_value(check.into())?, serde_json::from_value(options.into())?);
-    Ok(CheckDefinition { check, options })
+    Ok(PutCheckBody { check, options })
 }
 
 async fn remove_check(
     State(host): State<Host>,
     Path((service, instance, name)): Path<(String, String, String)>,
-    Query(params): Query<WriteParams>,
+    Query(params): Query<OwnerQueryParams>,
 ) -> Result<NoContent, Problem> {
     let exists =
         params.registry(&host)?.remove_check(CheckSubject::Program(&service, &instance), &name).await?;
@@ -266,7 +266,7 @@ async fn remove_check(
 async fn report_check(
     State(host): State<Host>,
     Path((service, instance, name, status)): Path<(String, String, String, HealthStatus)>,
-    Query(params): Query<WriteParams>,
+    Query(params): Query<OwnerQueryParams>,
     output: String,
 ) -> Result<NoContent, Problem> {
     let (subject, finding) = (CheckSubject::Program(&service, &instance), CheckResult::new(status, output));

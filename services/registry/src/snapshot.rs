@@ -33,7 +33,7 @@ pub struct InstanceWithHealth {
 
 impl InstanceWithHealth {
     /// The name of the machine that it runs on: the one in its extra fields, or else the [one at its
-    /// address](crate::machine_at).
+    /// address](crate::machine_name_for_host).
     pub fn machine(&self) -> String {
         instance_machine_name(&self.instance.registration.address, &self.more)
     }
@@ -61,7 +61,7 @@ pub struct RegistrySnapshot {
 
 /// The decoded value of a registry key.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum RegistryValue {
+pub(crate) enum DecodedRegistryValue {
     Instance(StoredInstance),
     Check(StoredCheck),
     /// The last report is still valid.
@@ -70,7 +70,7 @@ pub(crate) enum RegistryValue {
     Checker(NodeId),
 }
 
-impl RegistryValue {
+impl DecodedRegistryValue {
     /// `None` for foreign keys and malformed values.
     pub(crate) fn decode(record: &Record) -> Option<Self> {
         let key = std::str::from_utf8(&record.key).ok()?;
@@ -102,23 +102,23 @@ pub(crate) struct RegistrySnapshotBuilder {
 }
 
 impl RegistrySnapshotBuilder {
-    pub(crate) fn add(&mut self, key: &[u8], item: &RegistryValue, revision: Revision) {
+    pub(crate) fn add(&mut self, key: &[u8], item: &DecodedRegistryValue, revision: Revision) {
         match item {
-            RegistryValue::Instance(entry) => {
+            DecodedRegistryValue::Instance(entry) => {
                 let Some((instance, more)) = Instance::from_key_and_entry(key, entry.clone()) else { return };
                 let name = (instance.service.clone(), instance.instance.clone());
                 let (health, checks) = (HealthStatus::Passing, BTreeMap::new());
                 self.programs.insert(name, InstanceWithHealth { instance, health, checks, more, revision });
             }
-            RegistryValue::Check(stored) => {
+            DecodedRegistryValue::Check(stored) => {
                 self.checks.extend(CheckId::parse(key).map(|id| (id, stored.clone())))
             }
-            RegistryValue::Reported => self.reported.extend(CheckId::parse(key)),
-            RegistryValue::Machine(more) => {
+            DecodedRegistryValue::Reported => self.reported.extend(CheckId::parse(key)),
+            DecodedRegistryValue::Machine(more) => {
                 let Some((_, name)) = split_key(MACHINES, key) else { return };
                 self.machines.entry(unescape(name)).or_default().more = more.clone();
             }
-            RegistryValue::Checker(node) => {
+            DecodedRegistryValue::Checker(node) => {
                 self.checkers.insert(*node);
             }
         }
@@ -170,7 +170,7 @@ mod tests {
             let (version, revision) = (client::Version(1), Revision(1));
             let record =
                 Record { key: key.as_bytes().to_vec().into(), value: value.into(), version, revision };
-            if let Some(item) = RegistryValue::decode(&record) {
+            if let Some(item) = DecodedRegistryValue::decode(&record) {
                 gathering.add(&record.key, &item, record.revision);
             }
         }

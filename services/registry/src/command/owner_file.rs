@@ -14,13 +14,13 @@ use std::path::{Path, PathBuf};
 const OWNER_BYTES_MAX: u64 = 64;
 
 /// The locked file that holds a run's owner id. Dropping it removes the file.
-pub(super) struct OwnerFile {
+pub(super) struct OwnerLockFile {
     pub(super) owner: String,
     path: PathBuf,
     _lock: File,
 }
 
-impl OwnerFile {
+impl OwnerLockFile {
     /// Locks the file for `identity` in `folder`; `None` if another process holds the lock.
     ///
     /// # Errors
@@ -45,7 +45,7 @@ impl OwnerFile {
     }
 }
 
-impl Drop for OwnerFile {
+impl Drop for OwnerLockFile {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_file(&self.path) {
             tracing::debug!(%error, path = %self.path.display(), "cannot remove the owner file");

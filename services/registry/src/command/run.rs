@@ -1,6 +1,6 @@
 //! `flotilla run`: runs a server program and keeps it registered while it runs.
 
-use super::owner_file::{OwnerFile, random_owner};
+use super::owner_file::{OwnerLockFile, random_owner};
 use super::script_check::HealthCheckScript;
 use crate::check::{Check, CheckResult, HealthStatus};
 use crate::check_id::CheckSubject;
@@ -10,12 +10,12 @@ use crate::registry::{Registry, is_owner_conflict};
 use clap::Args;
 use client::{Client, Error};
 use rustix::process::Signal;
-use service_cli::arguments::{millis, parse_time};
+use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::program::{
-    DaemonPolicy, END_TIME_MIN, ForwardedSignals, SIGNALS_HELP, SupervisedProcess, exit_code,
+    DaemonizedChildPolicy, END_TIME_MIN, ForwardedSignalReceiver, SIGNALS_HELP, SupervisedProcess, exit_code,
     is_shutdown_request,
 };
-use service_cli::{Failure, Nodes};
+use service_cli::{Failure, NodesFlag};
 use std::ffi::OsString;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -73,13 +73,13 @@ pub(super) struct RunArgs {
     #[arg(long, value_name = "SCRIPT")]
     check: Option<String>,
     /// How long the registration lasts without a renewal: 10s, 1m
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     ttl: Duration,
     /// The delay between deregistering the program and signalling it, so that clients can drain
-    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
     drain: Duration,
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodesFlag,
     /// The program and its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -93,15 +93,16 @@ struct InstanceRegistrar {
     registration: Registration,
     script: Option<HealthCheckScript>,
     drain: Duration,
-    _owner_file: Option<OwnerFile>,
+    _owner_file: Option<OwnerLockFile>,
 }
 
 impl RunArgs {
     /// The owner to register under, and the file that passes it on to a restart.
-    fn acquire_owner(&self, instance: &str) -> (Option<String>, Option<OwnerFile>) {
+    fn acquire_owner(&self, instance: &str) -> (Option<String>, Option<OwnerLockFile>) {
         // A restart inherits the script's check, which is valid only if the restart has a script and the same TTL.
-        let identity = (self.nodes.given(), &self.service, instance, self.check.as_ref().map(|_| self.ttl));
-        let file = match OwnerFile::lock(&std::env::temp_dir(), identity) {
+        let identity =
+            (self.nodes.explicit_list(), &self.service, instance, self.check.as_ref().map(|_| self.ttl));
+        let file = match OwnerLockFile::lock(&std::env::temp_dir(), identity) {
             Ok(None) => return (Some(random_owner()), None),
             Ok(file) => file,
             Err(error) => {
@@ -125,7 +126,7 @@ impl RunArgs {
             port: self.port,
             tags: self.tags.iter().cloned().collect(),
             meta: Default::default(),
-            ttl_ms: millis(self.ttl),
+            ttl_ms: to_millis(self.ttl),
         };
         let instance = self.instance.clone().unwrap_or_else(|| registration.endpoint());
         let (owner, owner_file) = self.acquire_owner(&instance);
@@ -146,14 +147,14 @@ impl RunArgs {
 }
 
 pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
-    let mut signals = ForwardedSignals::catch()?;
+    let mut signals = ForwardedSignalReceiver::catch()?;
     let registrar = tokio::select! {
         registrar = args.build_registrar() => registrar?,
         code = signals.wait_for_termination() => return Ok(code),
     };
     let variables =
         [("FLOTILLA_SERVICE", registrar.service.clone()), ("FLOTILLA_INSTANCE", registrar.instance.clone())];
-    let mut program = SupervisedProcess::start(&args.command, &variables, DaemonPolicy::Terminate)?;
+    let mut program = SupervisedProcess::start(&args.command, &variables, DaemonizedChildPolicy::Terminate)?;
     let ended = supervise_program(&registrar, &mut program, &mut signals).await;
     program.terminate(Instant::now() + END_TIME_MIN).await;
     ended
@@ -163,47 +164,50 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
 async fn supervise_program(
     registrar: &InstanceRegistrar,
     program: &mut SupervisedProcess,
-    signals: &mut ForwardedSignals,
+    signals: &mut ForwardedSignalReceiver,
 ) -> Result<ExitCode, Failure> {
     let signal = tokio::select! {
         event = next_event(program, signals) => match event {
-            ProgramEvent::Exited(code) => {
+            ProgramStopEvent::Exited(code) => {
                 registrar.deregister().await;
                 return code;
             }
-            ProgramEvent::Shutdown(signal) => signal,
+            ProgramStopEvent::Shutdown(signal) => signal,
         },
         refused = registrar.keep_registered() => return Err(refused.into()),
     };
     registrar.deregister().await;
     // A second request ends the wait early.
-    if let Ok(ProgramEvent::Exited(code)) = timeout(registrar.drain, next_event(program, signals)).await {
+    if let Ok(ProgramStopEvent::Exited(code)) = timeout(registrar.drain, next_event(program, signals)).await {
         return code;
     }
-    program.forward(signal);
+    program.forward_signal(signal);
     loop {
         match next_event(program, signals).await {
-            ProgramEvent::Exited(code) => return code,
-            ProgramEvent::Shutdown(signal) => program.forward(signal),
+            ProgramStopEvent::Exited(code) => return code,
+            ProgramStopEvent::Shutdown(signal) => program.forward_signal(signal),
         }
     }
 }
 
 /// The program's exit, or a signal to stop it.
-enum ProgramEvent {
+enum ProgramStopEvent {
     Exited(Result<ExitCode, Failure>),
     /// A signal that asks the program to exit, and was not forwarded yet.
     Shutdown(Signal),
 }
 
 /// Waits for the next event, and forwards all other signals meanwhile.
-async fn next_event(program: &mut SupervisedProcess, signals: &mut ForwardedSignals) -> ProgramEvent {
+async fn next_event(
+    program: &mut SupervisedProcess,
+    signals: &mut ForwardedSignalReceiver,
+) -> ProgramStopEvent {
     loop {
         tokio::select! {
-            status = program.wait() => return ProgramEvent::Exited(status.map(|status| exit_code(status).into())),
+            status = program.wait() => return ProgramStopEvent::Exited(status.map(|status| exit_code(status).into())),
             signal = signals.recv() => match is_shutdown_request(signal) {
-                true => return ProgramEvent::Shutdown(signal),
-                false => program.forward(signal),
+                true => return ProgramStopEvent::Shutdown(signal),
+                false => program.forward_signal(signal),
             },
         }
     }

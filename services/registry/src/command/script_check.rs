@@ -1,7 +1,7 @@
 //! The health check of `flotilla run --check`: a shell command that runs beside the program.
 
 use crate::check::{CheckResult, HealthStatus};
-use service_cli::program::{AwaitedChild, ProcessGroup};
+use service_cli::program::{AwaitedChildGuard, ProcessGroupGuard};
 use std::io;
 use std::process::{Output, Stdio};
 use std::time::Duration;
@@ -39,9 +39,9 @@ impl HealthCheckScript {
         command.args(["-c", &self.0]).process_group(0).kill_on_drop(true);
         let shell = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         // A script that times out is killed with its group, or one process would be left behind for each check.
-        let (_awaited, mut group) = (AwaitedChild::new(&shell), ProcessGroup::led_by(&shell));
+        let (_awaited, mut group) = (AwaitedChildGuard::new(&shell), ProcessGroupGuard::led_by(&shell));
         let output = shell.wait_with_output().await?;
-        group.release();
+        group.disarm();
         Ok(output)
     }
 }
