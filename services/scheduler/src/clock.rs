@@ -16,13 +16,13 @@ pub(crate) const STEP_MS_MIN: u64 = 1_000;
 
 /// Cluster time, with the last wall-clock step that the reader observed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ClockReading {
+pub(crate) struct ClusterTimeReading {
     pub(crate) time: ClusterTime,
     /// The cluster time at which the reader last saw wall time step forward.
     pub(crate) stepped_at_ms: Option<u64>,
 }
 
-impl From<ClusterTime> for ClockReading {
+impl From<ClusterTime> for ClusterTimeReading {
     fn from(time: ClusterTime) -> Self {
         Self { time, stepped_at_ms: None }
     }
@@ -30,19 +30,19 @@ impl From<ClusterTime> for ClockReading {
 
 /// Reads cluster time and notices forward steps of wall time. It stays valid across pauses of the process.
 #[derive(Debug, Default)]
-pub(crate) struct ClockStepDetector(Mutex<Option<(ClockReading, Instant)>>);
+pub(crate) struct ClockStepDetector(Mutex<Option<(ClusterTimeReading, Instant)>>);
 
 impl ClockStepDetector {
-    pub(crate) async fn read(&self, client: &Client) -> Result<ClockReading, Error> {
+    pub(crate) async fn read(&self, client: &Client) -> Result<ClusterTimeReading, Error> {
         Ok(self.observe(client.time().await?))
     }
 
     /// Like `read`, but bypasses the node's cache, which lags after a pause that no local clock shows.
-    pub(crate) async fn read_fresh(&self, client: &Client) -> Result<ClockReading, Error> {
+    pub(crate) async fn read_fresh(&self, client: &Client) -> Result<ClusterTimeReading, Error> {
         Ok(self.observe(client.fresh_time().await?))
     }
 
-    fn observe(&self, time: ClusterTime) -> ClockReading {
+    fn observe(&self, time: ClusterTime) -> ClusterTimeReading {
         let mut last = self.0.lock();
         let stepped_at_ms = last.and_then(|(before, read_at)| {
             // Use the upper bound: it does not fall behind when a failover briefly stalls cluster time, which the offset
@@ -53,7 +53,7 @@ impl ClockStepDetector {
                 && time.wall_offset_ms() >= before.time.wall_offset_ms().saturating_add_unsigned(STEP_MS_MIN);
             if has_stepped { Some(time.earliest_ms()) } else { before.stepped_at_ms }
         });
-        let reading = ClockReading { time, stepped_at_ms };
+        let reading = ClusterTimeReading { time, stepped_at_ms };
         *last = Some((reading, Instant::now()));
         reading
     }

@@ -11,20 +11,20 @@ mod target;
 use crate::page::format_outcome;
 use crate::status::RunStatus;
 use crate::store::SchedulerClient;
-use add::AddArgs;
+use add::ScheduleAddArgs;
 use clap::{Args, Subcommand};
 use client::Client;
-use import::ImportArgs;
+use import::CrontabImportArgs;
 use service_cli::output::OutputFormat;
 use service_cli::program::EXIT_CLUSTER;
 use service_cli::terminal::{print_note, print_text};
-use service_cli::{Failure, Nodes};
+use service_cli::{Failure, NodesFlag};
 
 /// Run programs, HTTP requests and jobs at set times, like cron.
 #[derive(Debug, Args)]
 pub(crate) struct ScheduleArgs {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodesFlag,
     /// The format of list and history [default: text]
     #[arg(long, global = true, value_enum)]
     output: Option<OutputFormat>,
@@ -35,9 +35,9 @@ pub(crate) struct ScheduleArgs {
 #[derive(Debug, Subcommand)]
 enum ScheduleCommand {
     /// Create or change a schedule
-    Add(Box<AddArgs>),
+    Add(Box<ScheduleAddArgs>),
     /// Create a schedule for each job of a crontab
-    Import(Box<ImportArgs>),
+    Import(Box<CrontabImportArgs>),
     /// List the schedules' definitions; `flotilla schedule` alone adds their next time and last result
     List,
     /// `flotilla schedule` alone.
@@ -105,8 +105,8 @@ pub(crate) async fn run(args: ScheduleArgs) -> Result<(), Failure> {
 async fn execute(client: &Client, command: ScheduleCommand, output: OutputFormat) -> Result<(), Failure> {
     let schedules = SchedulerClient::new(client);
     match command {
-        ScheduleCommand::Add(args) => args.add(client).await,
-        ScheduleCommand::Import(args) => args.import(client).await,
+        ScheduleCommand::Add(args) => args.add_schedule(client).await,
+        ScheduleCommand::Import(args) => args.import_crontab(client).await,
         ScheduleCommand::List if output == OutputFormat::Text => report::print_definitions(&schedules).await,
         ScheduleCommand::List | ScheduleCommand::Overview => report::print_overview(&schedules, output).await,
         ScheduleCommand::Next { of: ScheduleNameArgs { name }, count } => {

@@ -5,9 +5,9 @@
 
 use crate::model::ScheduleState;
 use crate::schedule::{RunTarget, Schedule, check_name};
-use crate::status::{ActiveRun, RunPhase};
+use crate::status::{ActiveRunStatus, RunPhase};
 use crate::store::{
-    SCHEDULES, SPACE, SchedulerClient, StoredSchedule, did_commit, file_holder_name, parse_key_name,
+    SCHEDULES, SPACE, SchedulerClient, VersionedSchedule, did_commit, file_holder_name, parse_key_name,
     replace_state_if_unchanged, run_job_name, schedule_key, state_key, timeline_key,
 };
 use crate::timeline::WallClockHistory;
@@ -176,13 +176,13 @@ impl SchedulerClient {
     ///
     /// # Errors
     /// [`Error::NotFound`] if there is no such schedule; without `force`, [`Error::Rejected`] if others follow it.
-    pub async fn delete(&self, name: &str, force: bool) -> Result<Vec<ActiveRun>, Error> {
+    pub async fn delete(&self, name: &str, force: bool) -> Result<Vec<ActiveRunStatus>, Error> {
         check_name(name)?;
         // Set once a transaction was sent: if its reply is lost, the schedule may be gone while its runs still need cleanup.
         let mut active = None;
         while let Some(found) = self.load_schedule(name).await? {
             if !force {
-                self.check_followers(name).await?;
+                self.reject_if_followed(name).await?;
             }
             active = Some(self.active_runs(name, &found.state, &self.orders.roster().await?).await?);
             let unchanged = (self.space.transaction())
@@ -202,7 +202,7 @@ impl SchedulerClient {
         Ok(active)
     }
 
-    async fn check_followers(&self, name: &str) -> Result<(), Error> {
+    async fn reject_if_followed(&self, name: &str) -> Result<(), Error> {
         let follows = |record: &&client::Record| matches!(from_json(&record.value), Some(Schedule { when: ScheduleTrigger::After { after }, .. }) if after == name);
         let all = self.scan_records(SCHEDULES).await?;
         let followers: Vec<_> =
@@ -219,12 +219,12 @@ impl SchedulerClient {
 
 /// The state and the timeline of a schedule once it is created or changed.
 fn next_state(
-    found: Option<&StoredSchedule>,
+    found: Option<&VersionedSchedule>,
     has_same_times: bool,
     time: ClusterTime,
 ) -> (ScheduleState, WallClockHistory) {
     let now_ms = time.wall_ms();
-    match found.map(|found| found.adjusted(time.into())) {
+    match found.map(|found| found.clock_adjusted_state(time.into())) {
         Some(adjusted) if has_same_times => adjusted,
         Some((state, timeline)) => {
             (ScheduleState { since_ms: now_ms, decided_ms: now_ms, ..state }, timeline.reset_periods(now_ms))

@@ -7,13 +7,13 @@
 //!   schedules ────────────────┴─▶ ownership ──▶ decide, commit, execute ──▶ wait for its time, its runs, or a change
 //! ```
 
-use crate::clock::{ClockReading, ClockStepDetector};
+use crate::clock::{ClockStepDetector, ClusterTimeReading};
 use crate::executors::{HttpRequestExecutor, MapReduceJobExecutor, PublishExecutor, WAITERS_MAX};
-use crate::model::{EndedRun, PendingRun, RunOutcome, RunResult, ScheduleDecision};
+use crate::model::{EndedRun, RunOutcome, RunTaskResult, ScheduleDecision, UnfinishedRun};
 use crate::peers;
 use crate::schedule::{ProgramTarget, RunTarget, Schedule};
 use crate::store::{
-    MIRRORED_PREFIX, NODES, SCHEDULES, STATES, SchedulerClient, StoredSchedule, TASK, parse_key_name,
+    MIRRORED_PREFIX, NODES, SCHEDULES, STATES, SchedulerClient, TASK, VersionedSchedule, parse_key_name,
     run_job_name, schedule_key, state_key,
 };
 use crate::timeline::{AdjustedDueTimes, WallClockHistory};
@@ -23,7 +23,7 @@ use futures_util::future::{select_all, try_join_all};
 use service_host::{Failure, Host};
 use service_recipes::{Mirror, from_json, stable_hash, to_json};
 use service_work::{
-    JobWatch, TaskExecutor, TaskInfo, TaskSpec, TaskState, Worker, WorkerConfig, is_permanent,
+    JobChangeNotifier, TaskExecutor, TaskInfo, TaskSpec, TaskState, Worker, WorkerConfig, is_permanent,
 };
 use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
@@ -58,25 +58,25 @@ const NOTICE_ATTEMPTS_MAX: u32 = 12;
 
 /// The part of a key's value that a node mirrors.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum MirroredKey {
+enum MirroredSchedulerValue {
     /// Also holds the name of the schedule that it follows.
     Schedule(Revision, Option<String>),
     State(Revision),
     Node,
 }
 
-fn parse_mirrored_key(record: &Record) -> Option<MirroredKey> {
+fn parse_mirrored_key(record: &Record) -> Option<MirroredSchedulerValue> {
     if record.key.starts_with(SCHEDULES.as_bytes()) {
         let after = match from_json::<Schedule>(&record.value)?.when {
             ScheduleTrigger::After { after } => Some(after),
             _ => None,
         };
-        return Some(MirroredKey::Schedule(record.revision, after));
+        return Some(MirroredSchedulerValue::Schedule(record.revision, after));
     }
     if record.key.starts_with(STATES.as_bytes()) {
-        return Some(MirroredKey::State(record.revision));
+        return Some(MirroredSchedulerValue::State(record.revision));
     }
-    Some(MirroredKey::Node)
+    Some(MirroredSchedulerValue::Node)
 }
 
 /// The state that a node's tasks share. It outlives their restarts after a pause.
@@ -91,9 +91,9 @@ struct ScheduleDriver {
     host: Host,
     shared: Arc<SchedulerNodeState>,
     schedules: SchedulerClient,
-    mirror: Mirror<MirroredKey>,
+    mirror: Mirror<MirroredSchedulerValue>,
     /// One watch for the jobs of all runs.
-    jobs: JobWatch,
+    jobs: JobChangeNotifier,
     /// The nodes that have a membership key but do not answer probes.
     unresponsive: watch::Sender<BTreeSet<u64>>,
 }
@@ -103,7 +103,7 @@ pub(crate) async fn drive_schedules(host: Host, shared: Arc<SchedulerNodeState>)
     // A cluster without schedules needs no space for them.
     let schedules = SchedulerClient::new(host.client());
     let (known, jobs, unresponsive) =
-        (Mirror::new(parse_mirrored_key), JobWatch::default(), watch::Sender::default());
+        (Mirror::new(parse_mirrored_key), JobChangeNotifier::default(), watch::Sender::default());
     let desk = Arc::new(ScheduleDriver { host, shared, schedules, mirror: known, jobs, unresponsive });
     let space = desk.schedules.space.clone();
     tokio::select! {
@@ -177,10 +177,10 @@ impl ScheduleDriver {
 
     async fn watch_jobs(&self) -> Error {
         self.wait_for_schedules().await;
-        self.jobs.follow(self.host.client(), &format!("{}/", crate::SPACE)).await
+        self.jobs.watch_jobs(self.host.client(), &format!("{}/", crate::SPACE)).await
     }
 
-    async fn read_clock(&self) -> Result<ClockReading, Error> {
+    async fn read_clock(&self) -> Result<ClusterTimeReading, Error> {
         self.shared.clock.read(self.host.client()).await
     }
 
@@ -203,7 +203,7 @@ impl ScheduleDriver {
                 let desk = self.clone();
                 // A spawned task could run once more after a pause, before the host has dropped this one.
                 running.entry(name.clone()).or_insert_with(|| {
-                    tasks.spawn(async move { desk.host.unless_paused(desk.drive_schedule(&name)).await })
+                    tasks.spawn(async move { desk.host.run_unless_paused(desk.drive_schedule(&name)).await })
                 });
             }
             while tasks.try_join_next().is_some() {}
@@ -258,16 +258,17 @@ impl ScheduleDriver {
     /// exist. `ended` counts the runs recorded since the history was last pruned.
     async fn advance_schedule(&self, name: &str, ended: &mut usize) -> Result<bool, Error> {
         let Some(found) = self.schedules.load_schedule(name).await? else { return Ok(false) };
-        let StoredSchedule { schedule, state, .. } = &found;
+        let VersionedSchedule { schedule, state, .. } = &found;
         // Read after the state, so that it is no earlier than the time at which that was decided.
         let reading = self.read_clock().await?;
         let now_ms = reading.time.wall_ms();
-        let (adjusted, timeline) = found.repaired(reading);
+        let (adjusted, timeline) = found.repaired_state(reading);
         if adjusted != *state || found.timeline.as_ref() != Some(&timeline) {
             // With a lagging cache, another node's recent decision would appear to be in the future and be repeated.
-            let (state, timeline) = found.repaired(self.shared.clock.read_fresh(self.host.client()).await?);
+            let (state, timeline) =
+                found.repaired_state(self.shared.clock.read_fresh(self.host.client()).await?);
             let decided = ScheduleDecision { state, ended: Vec::new() };
-            self.schedules.commit(name, &found, (&decided, &timeline), None).await?;
+            self.schedules.commit_decision(name, &found, (&decided, &timeline), None).await?;
             return Ok(true);
         }
         let times = match ParsedTrigger::new(&schedule.when, state.since_ms) {
@@ -283,18 +284,18 @@ impl ScheduleDriver {
         let Some(rejected) = self.submit_runs(name, &found, &mut tasks, now_ms).await? else {
             return Ok(true);
         };
-        let fate = |run: &PendingRun| match tasks.get(&run.id)? {
+        let fate = |run: &UnfinishedRun| match tasks.get(&run.id)? {
             Some(task) => task_result(task),
             None if let Some(why) = rejected.get(&run.id) => {
-                Some(RunResult { why: why.clone(), ..RunResult::default() })
+                Some(RunTaskResult { why: why.clone(), ..RunTaskResult::default() })
             }
             // The run was cancelled before it was submitted, and now never will be.
-            None => run.ending.map(|_| RunResult::default()),
+            None => run.ending.map(|_| RunTaskResult::default()),
         };
         let is_unstarted =
-            |run: &PendingRun| matches!(tasks.get(&run.id), Some(Some(task)) if task.attempt == 0);
+            |run: &UnfinishedRun| matches!(tasks.get(&run.id), Some(Some(task)) if task.attempt == 0);
         let decided = state.decide(schedule, &times, now_ms, fate);
-        let decided = decided.with_unstarted(schedule, state, is_unstarted, now_ms);
+        let decided = decided.account_for_unstarted(schedule, state, is_unstarted, now_ms);
         if decided.state != *state || !decided.ended.is_empty() {
             self.commit_decision(name, &found, (&decided, &timeline), ended).await?;
             return Ok(true);
@@ -304,7 +305,7 @@ impl ScheduleDriver {
             let (job, task) = (run_job_name(name, &run.id), tasks.remove(&run.id).flatten());
             let is_over = task.as_ref().is_some_and(|task| task.state.is_over());
             if run.ending.is_some() && !is_over {
-                self.schedules.orders.fenced(found.fence(name)).cancel(&job, None).await?;
+                self.schedules.orders.with_fence(found.fence(name)).cancel(&job, None).await?;
                 return Ok(true);
             }
             going.push(job);
@@ -317,7 +318,7 @@ impl ScheduleDriver {
     async fn load_tasks(
         &self,
         name: &str,
-        runs: &[PendingRun],
+        runs: &[UnfinishedRun],
     ) -> Result<HashMap<String, Option<TaskInfo>>, Error> {
         let runs = runs.iter().filter(|run| !run.is_waiting);
         let tasks = runs.map(async |run| {
@@ -332,12 +333,12 @@ impl ScheduleDriver {
     async fn submit_runs(
         &self,
         name: &str,
-        found: &StoredSchedule,
+        found: &VersionedSchedule,
         tasks: &mut HashMap<String, Option<TaskInfo>>,
         now_ms: u64,
     ) -> Result<Option<HashMap<String, String>>, Error> {
         let mut rejected = HashMap::new();
-        let goes_on = |run: &&PendingRun| run.ending.is_none() && !run.is_late(&found.schedule, now_ms);
+        let goes_on = |run: &&UnfinishedRun| run.ending.is_none() && !run.is_late(&found.schedule, now_ms);
         for run in found.state.runs.iter().filter(goes_on) {
             if matches!(tasks.get(&run.id), Some(None)) {
                 match self
@@ -364,16 +365,16 @@ impl ScheduleDriver {
     async fn commit_decision(
         &self,
         name: &str,
-        found: &StoredSchedule,
+        found: &VersionedSchedule,
         (decided, timeline): (&ScheduleDecision, &WallClockHistory),
         ended: &mut usize,
     ) -> Result<(), Error> {
         for run in &decided.ended {
-            if !self.notify_run_ended(name, found, run).await? {
+            if !self.run_completion_triggers(name, found, run).await? {
                 return Ok(());
             }
         }
-        if self.schedules.commit(name, found, (decided, timeline), None).await? {
+        if self.schedules.commit_decision(name, found, (decided, timeline), None).await? {
             *ended += decided.ended.len();
         }
         if *ended >= PRUNE_BATCH {
@@ -389,7 +390,7 @@ impl ScheduleDriver {
     async fn submit_if_unchanged(
         &self,
         name: &str,
-        found: &StoredSchedule,
+        found: &VersionedSchedule,
         order: &TaskSpec,
     ) -> Result<bool, Error> {
         let (key, expect) = (state_key(name), Value::unchanged(Some(&found.state_value)));
@@ -398,17 +399,17 @@ impl ScheduleDriver {
 
     /// Starts the followers of an ended run or submits its failure notice, before the run leaves the state. Returns false if
     /// the schedule has changed.
-    async fn notify_run_ended(
+    async fn run_completion_triggers(
         &self,
         name: &str,
-        found: &StoredSchedule,
+        found: &VersionedSchedule,
         ended: &EndedRun,
     ) -> Result<bool, Error> {
         match ended.outcome {
             RunOutcome::Done => {
                 let mut followers = Vec::new();
                 self.mirror.each(SCHEDULES, |key, item| match &item.value {
-                    MirroredKey::Schedule(_, Some(after)) if after == name => {
+                    MirroredSchedulerValue::Schedule(_, Some(after)) if after == name => {
                         followers.extend(parse_key_name(key, SCHEDULES))
                     }
                     _ => {}
@@ -448,7 +449,7 @@ impl ScheduleDriver {
     async fn wait_for_event(
         &self,
         name: &str,
-        found: &StoredSchedule,
+        found: &VersionedSchedule,
         (times, timeline): (&AdjustedDueTimes, &WallClockHistory),
         jobs: Vec<String>,
     ) -> Result<(), Error> {
@@ -456,7 +457,7 @@ impl ScheduleDriver {
             // Wake up even without a next due time: a backward clock step may create one.
             let next_ms = found.state.next_decision_ms(&found.schedule, times).unwrap_or(u64::MAX);
             loop {
-                let ClockReading { time, .. } = self.read_clock().await?;
+                let ClusterTimeReading { time, .. } = self.read_clock().await?;
                 if next_ms <= time.wall_ms() || timeline.is_outdated(time) {
                     return Ok(());
                 }
@@ -498,20 +499,22 @@ impl ScheduleDriver {
     }
 
     /// Whether the mirror shows a change since the schedule was read.
-    fn has_changed(&self, name: &str, found: &StoredSchedule) -> bool {
+    fn has_changed(&self, name: &str, found: &VersionedSchedule) -> bool {
         let revisions = [
             (self.mirror.get(&schedule_key(name)), found.schedule_value.revision),
             (self.mirror.get(&state_key(name)), found.state_value.revision),
         ];
         revisions.into_iter().any(|(known, read)| match known {
-            Some(MirroredKey::Schedule(revision, _) | MirroredKey::State(revision)) => revision > read,
+            Some(MirroredSchedulerValue::Schedule(revision, _) | MirroredSchedulerValue::State(revision)) => {
+                revision > read
+            }
             _ => false,
         })
     }
 }
 
 /// A task's result; `None` until it has ended and its worker has stopped it.
-fn task_result(task: &TaskInfo) -> Option<RunResult> {
+fn task_result(task: &TaskInfo) -> Option<RunTaskResult> {
     let code = |value: &serde_json::Value| value.get("code").and_then(serde_json::Value::as_i64);
     let (is_done, code, why) = match &task.state {
         TaskState::Waiting | TaskState::Running { .. } => return None,
@@ -522,7 +525,7 @@ fn task_result(task: &TaskInfo) -> Option<RunResult> {
         TaskState::Failed { why } => (false, code(&task.progress), why.clone()),
         TaskState::Cancelled => (false, None, String::new()),
     };
-    Some(RunResult { is_done, code, attempts: task.attempt, why })
+    Some(RunTaskResult { is_done, code, attempts: task.attempt, why })
 }
 
 fn build_task_spec(schedule: &Schedule, job: String) -> TaskSpec {

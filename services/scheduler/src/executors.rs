@@ -10,7 +10,7 @@ use service_host::{Failure, root_cause};
 use service_mapreduce::{Job, JobStatus, MapReduceClient, PhaseProgress};
 use service_recipes::stable_hash;
 use service_work::{
-    AttemptContext, AttemptError, OutputStream, StopCause, TaskExecutor, WorkClient, time_limit,
+    AttemptContext, AttemptError, OutputStream, StopCause, TaskExecutor, WorkClient, wait_for_time_limit,
 };
 use std::time::Duration;
 
@@ -63,7 +63,7 @@ impl TaskExecutor for HttpRequestExecutor {
             tokio::select! {
                 biased;
                 answered = send_request(&http, &request, &turn) => answered,
-                () = time_limit(patience) => Err(AttemptError::Again(format!("timed out: no answer in {patience:?}"))),
+                () = wait_for_time_limit(patience) => Err(AttemptError::Again(format!("timed out: no answer in {patience:?}"))),
                 () = turn.over() => Err(AttemptError::Again("the attempt was stopped".to_owned())),
             }
         })
@@ -98,11 +98,11 @@ async fn send_request(
         told.extend_from_slice(&piece);
     }
     turn.say(&format!("{method} {url}: {status}"));
-    turn.write(OutputStream::Stdout, &told[..told.len().min(RESPONSE_BYTES_MAX)]);
+    turn.write_output(OutputStream::Stdout, &told[..told.len().min(RESPONSE_BYTES_MAX)]);
     if told.len() > RESPONSE_BYTES_MAX {
         let notice =
             format!("\noutput truncated: only the first {RESPONSE_BYTES_MAX} bytes of the answer are kept\n");
-        turn.write(OutputStream::Stderr, notice.as_bytes());
+        turn.write_output(OutputStream::Stderr, notice.as_bytes());
     }
     turn.progress(json!({ "code": status.as_u16() }));
     match status.is_success() {

@@ -41,17 +41,17 @@ mod times;
 
 pub use crontab::{CronJob, Crontab, CrontabDiagnostic, CrontabFormat};
 pub use definition::ApplyOutcome;
-pub use model::{EndedRun, PendingRun, RunOutcome, ScheduleState, StopReason};
-pub use page::{format_next_time, format_outcome, format_target, format_when};
+pub use model::{EndedRun, RunOutcome, ScheduleState, StopReason, UnfinishedRun};
+pub use page::{format_next_time, format_outcome, format_target, format_trigger};
 pub use preview::{ClockChangePreview, SchedulePreview};
 pub use schedule::{
     HttpTarget, MessageTarget, MissedRunPolicy, OverlapPolicy, ProgramTarget, RunTarget, Schedule,
 };
-pub use status::{ActiveRun, RunPhase, RunStatus, ScheduleStatus};
-pub use store::{SPACE, ScheduleInfo, SchedulerClient};
+pub use status::{ActiveRunStatus, RunPhase, RunStatus, ScheduleStatus};
+pub use store::{SPACE, ScheduleWithState, SchedulerClient};
 pub use times::ScheduleTrigger;
 
-use service_cli::{CliCommand, Group};
+use service_cli::{CliCommand, CommandHelpGroup};
 use service_host::{Host, Page, Parts, Service, Task};
 use std::sync::Arc;
 
@@ -59,11 +59,11 @@ use std::sync::Arc;
 #[doc(hidden)]
 pub use self::{
     ClockChangePreview as Change, EndedRun as Ended, HttpTarget as Request, MessageTarget as Message,
-    MissedRunPolicy as Missed, OverlapPolicy as Overlap, PendingRun as Run, ProgramTarget as Program,
-    RunOutcome as Outcome, RunTarget as Target, ScheduleInfo as Known, SchedulePreview as Preview,
-    ScheduleState as State, ScheduleTrigger as When, SchedulerClient as Schedules,
-    SchedulerService as Scheduling, StopReason as Ending, format_outcome as outcome, format_target as what,
-    format_when as when,
+    MissedRunPolicy as Missed, OverlapPolicy as Overlap, ProgramTarget as Program, RunOutcome as Outcome,
+    RunTarget as Target, SchedulePreview as Preview, ScheduleState as State, ScheduleTrigger as When,
+    ScheduleWithState as Known, SchedulerClient as Schedules, SchedulerService as Scheduling,
+    StopReason as Ending, UnfinishedRun as Run, format_outcome as outcome, format_target as what,
+    format_trigger as when,
 };
 
 /// Creates the service for the binary's catalog.
@@ -93,7 +93,12 @@ impl Service for SchedulerService {
     }
 
     fn commands(&self) -> Vec<CliCommand> {
-        vec![CliCommand::new("schedule", Group::Jobs, "Run jobs at set times, like cron", command::run)]
+        vec![CliCommand::new(
+            "schedule",
+            CommandHelpGroup::Jobs,
+            "Run jobs at set times, like cron",
+            command::run,
+        )]
     }
 
     fn parts(&self, _host: &Host) -> Parts {
@@ -105,7 +110,7 @@ impl Service for SchedulerService {
             .routes(routes::routes())
             .task(Task::on_every_node("runs", runs))
             // A restart would fail the requests in flight. The worker's leases decide whether it keeps them after a pause.
-            .task(Task::on_every_node("requests", requests).surviving_pauses())
+            .task(Task::on_every_node("requests", requests).survive_pauses())
             .page(Page::new("Schedule", page::render_page))
     }
 }

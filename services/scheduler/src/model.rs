@@ -43,14 +43,14 @@ pub struct ScheduleState {
     pub is_paused: bool,
     /// Runs that have not ended, the oldest first.
     #[serde(default)]
-    pub runs: Vec<PendingRun>,
+    pub runs: Vec<UnfinishedRun>,
 }
 
 /// A run that has not ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Run")]
-pub struct PendingRun {
+pub struct UnfinishedRun {
     /// The run's id: its due time, with a suffix if something other than the schedule's times started it.
     pub id: String,
     /// That time, in ms since 1970. It moves with steps of wall time, and so does the deadline.
@@ -81,9 +81,9 @@ pub enum StopReason {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "EndedRun")]
 pub struct EndedRun {
-    /// See [`PendingRun::id`].
+    /// See [`UnfinishedRun::id`].
     pub id: String,
-    /// See [`PendingRun::at_ms`].
+    /// See [`UnfinishedRun::at_ms`].
     pub at_ms: u64,
     /// When its end was recorded, in ms since 1970.
     pub ended_ms: u64,
@@ -128,7 +128,7 @@ pub enum RunOutcome {
 
 /// The result of a submitted run's task.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RunResult {
+pub(crate) struct RunTaskResult {
     pub(crate) is_done: bool,
     pub(crate) code: Option<i64>,
     pub(crate) attempts: u32,
@@ -143,7 +143,7 @@ pub(crate) struct ScheduleDecision {
     pub(crate) ended: Vec<EndedRun>,
 }
 
-impl PendingRun {
+impl UnfinishedRun {
     pub(crate) fn new(id: String, at_ms: u64) -> Self {
         Self { id, at_ms, is_waiting: false, ending: None }
     }
@@ -162,8 +162,8 @@ impl PendingRun {
     }
 
     /// Converts the run to its history record.
-    fn into_ended(self, fate: RunResult, now_ms: u64) -> EndedRun {
-        let RunResult { is_done, code, attempts, mut why } = fate;
+    fn into_ended(self, fate: RunTaskResult, now_ms: u64) -> EndedRun {
+        let RunTaskResult { is_done, code, attempts, mut why } = fate;
         let outcome = match self.ending {
             // The run finished before it could be stopped.
             _ if is_done => RunOutcome::Done,
@@ -211,7 +211,7 @@ impl ScheduleState {
         schedule: &Schedule,
         times: &impl DueTimes,
         now_ms: u64,
-        fate: impl Fn(&PendingRun) -> Option<RunResult>,
+        fate: impl Fn(&UnfinishedRun) -> Option<RunTaskResult>,
     ) -> ScheduleDecision {
         let mut next =
             ScheduleDecision { state: Self { runs: Vec::new(), ..self.clone() }, ended: Vec::new() };
@@ -219,7 +219,7 @@ impl ScheduleState {
             match (fate(&run).filter(|_| !run.is_waiting), run.ending) {
                 (Some(fate), _) => next.ended.push(run.into_ended(fate, now_ms)),
                 (None, Some(_)) if run.is_waiting => {
-                    next.ended.push(run.into_ended(RunResult::default(), now_ms))
+                    next.ended.push(run.into_ended(RunTaskResult::default(), now_ms))
                 }
                 (None, _) => next.state.runs.push(run),
             }
@@ -235,10 +235,15 @@ impl ScheduleState {
     }
 
     /// Adds an unscheduled run, unless one with that id exists.
-    pub(crate) fn with_run(&self, schedule: &Schedule, id: &str, now_ms: u64) -> ScheduleDecision {
+    pub(crate) fn with_unscheduled_run(
+        &self,
+        schedule: &Schedule,
+        id: &str,
+        now_ms: u64,
+    ) -> ScheduleDecision {
         let mut next = ScheduleDecision { state: self.clone(), ended: Vec::new() };
         if self.runs.iter().all(|run| run.id != id) {
-            next.add_run(schedule, PendingRun::new(id.to_owned(), now_ms), true, now_ms);
+            next.add_run(schedule, UnfinishedRun::new(id.to_owned(), now_ms), true, now_ms);
             next.start_next_queued();
         }
         next
@@ -249,11 +254,11 @@ impl ScheduleDecision {
     /// Accounts for runs of the state `before` that no worker has started. A run skipped behind one of them gives that
     /// reason. With [`QUEUE_MAX`] of them, later times are skipped under any overlap policy, unless the schedule catches up
     /// on every time.
-    pub(crate) fn with_unstarted(
+    pub(crate) fn account_for_unstarted(
         mut self,
         schedule: &Schedule,
         before: &ScheduleState,
-        is_unstarted: impl Fn(&PendingRun) -> bool,
+        is_unstarted: impl Fn(&UnfinishedRun) -> bool,
         now_ms: u64,
     ) -> Self {
         if let Some(first) = self.state.runs.first().filter(|run| is_unstarted(run)) {
@@ -305,19 +310,19 @@ impl ScheduleDecision {
                 1 => "nothing could be begun then".to_owned(),
                 count => format!("{count} times from {} to {}", format_run_id(*first), format_run_id(*last)),
             };
-            self.ended.push(PendingRun::new(times.run_id(*last), *last).into_skipped(
+            self.ended.push(UnfinishedRun::new(times.run_id(*last), *last).into_skipped(
                 RunOutcome::Missed,
                 why,
                 now_ms,
             ));
         }
         for at_ms in made_up {
-            self.add_run(schedule, PendingRun::new(times.run_id(*at_ms), *at_ms), true, now_ms);
+            self.add_run(schedule, UnfinishedRun::new(times.run_id(*at_ms), *at_ms), true, now_ms);
         }
         // Several times are due together only because no run could start at the first of them.
         let waits = due.len() > 1 && schedule.missed == MissedRunPolicy::All;
         for at_ms in timely {
-            self.add_run(schedule, PendingRun::new(times.run_id(*at_ms), *at_ms), waits, now_ms);
+            self.add_run(schedule, UnfinishedRun::new(times.run_id(*at_ms), *at_ms), waits, now_ms);
         }
     }
 
@@ -344,7 +349,7 @@ impl ScheduleDecision {
             format_run_id(first_ms),
             format_run_id(high_ms)
         );
-        self.ended.push(PendingRun::new(times.run_id(counted_ms), counted_ms).into_skipped(
+        self.ended.push(UnfinishedRun::new(times.run_id(counted_ms), counted_ms).into_skipped(
             RunOutcome::Missed,
             why,
             now_ms,
@@ -353,7 +358,7 @@ impl ScheduleDecision {
 
     /// Adds a run according to the overlap policy. With `waits`, the run is queued instead of skipped, because it is a
     /// catch-up or unscheduled run.
-    fn add_run(&mut self, schedule: &Schedule, run: PendingRun, waits: bool, now_ms: u64) {
+    fn add_run(&mut self, schedule: &Schedule, run: UnfinishedRun, waits: bool, now_ms: u64) {
         let runs = &mut self.state.runs;
         if runs.is_empty() || schedule.overlap == OverlapPolicy::Allow {
             runs.push(run);
@@ -376,7 +381,7 @@ impl ScheduleDecision {
                 if overlap == OverlapPolicy::Replace {
                     runs.iter_mut().for_each(|run| run.ending = run.ending.or(Some(StopReason::Replaced)));
                 }
-                runs.push(PendingRun { is_waiting: true, ..run });
+                runs.push(UnfinishedRun { is_waiting: true, ..run });
             }
         }
     }
@@ -418,7 +423,7 @@ mod tests {
         schedule: &Schedule,
         state: &ScheduleState,
         now_ms: u64,
-        fates: &BTreeMap<String, RunResult>,
+        fates: &BTreeMap<String, RunTaskResult>,
     ) -> ScheduleDecision {
         let times = timetable(schedule, state);
         let mut all = ScheduleDecision { state: state.clone(), ended: Vec::new() };
@@ -432,8 +437,8 @@ mod tests {
         }
     }
 
-    fn done() -> RunResult {
-        RunResult { is_done: true, code: Some(0), attempts: 1, why: String::new() }
+    fn done() -> RunTaskResult {
+        RunTaskResult { is_done: true, code: Some(0), attempts: 1, why: String::new() }
     }
 
     fn outcomes(decided: &ScheduleDecision) -> Vec<RunOutcome> {
@@ -476,7 +481,12 @@ mod tests {
             for now_ms in (1..=QUEUE_MAX as u64 + 5).map(|minute| minute * MINUTE) {
                 let before = decided.state;
                 decided = settle(&schedule, &before, now_ms, &BTreeMap::new());
-                decided = decided.with_unstarted(&schedule, &before, |run| before.runs.contains(run), now_ms);
+                decided = decided.account_for_unstarted(
+                    &schedule,
+                    &before,
+                    |run| before.runs.contains(run),
+                    now_ms,
+                );
             }
             assert_eq!((decided.state.runs.len(), &*decided.ended[0].why), (active, why));
         }
@@ -558,7 +568,7 @@ mod tests {
         assert_eq!(begun.next_decision_ms(&schedule, &times), Some(MINUTE + 30_000));
         let mut late = settle(&schedule, &begun, MINUTE + 30_000, &BTreeMap::new()).state;
         assert_eq!(late.runs[0].ending, Some(StopReason::Late));
-        let fate = RunResult { is_done: false, ..done() };
+        let fate = RunTaskResult { is_done: false, ..done() };
         let fates = BTreeMap::from([(late.runs[0].id.clone(), fate)]);
         let ended = settle(&schedule, &late, MINUTE + 31_000, &fates);
         assert_eq!(
@@ -576,8 +586,8 @@ mod tests {
         let paused = ScheduleState::new(0).with_paused(true, 5);
         let later = settle(&schedule, &paused, 100 * MINUTE, &BTreeMap::new());
         assert_eq!(later, ScheduleDecision { state: paused.clone(), ended: Vec::new() });
-        let asked = paused.with_run(&schedule, "now", 100 * MINUTE).state;
-        assert_eq!(asked.with_run(&schedule, "now", 101 * MINUTE).state, asked);
+        let asked = paused.with_unscheduled_run(&schedule, "now", 100 * MINUTE).state;
+        assert_eq!(asked.with_unscheduled_run(&schedule, "now", 101 * MINUTE).state, asked);
         let going_on =
             settle(&schedule, &asked.with_paused(false, 100 * MINUTE), 101 * MINUTE, &BTreeMap::new());
         let ids: Vec<&str> = going_on.state.runs.iter().map(|run| &*run.id).collect();

@@ -3,12 +3,12 @@
 use crate::model::{EndedRun, RunOutcome};
 use crate::preview::format_local_time;
 use crate::schedule::{ProgramTarget, RunTarget};
-use crate::status::{ActiveRun, RunPhase, ScheduleStatus};
-use crate::store::{SPACE, ScheduleInfo, SchedulerClient, run_job_name};
+use crate::status::{ActiveRunStatus, RunPhase, ScheduleStatus};
+use crate::store::{SPACE, ScheduleWithState, SchedulerClient, run_job_name};
 use crate::times::{ParsedTrigger, ScheduleTrigger};
 use maud::html;
 use service_cli::escape::shell_quote;
-use service_host::html::{table, url_encode};
+use service_host::html::{render_table, url_encode};
 use service_host::{Failure, Host, Markup, PageRequest};
 use service_work::WORKDIR_VARIABLE;
 use service_work::html::{live_view, post_button};
@@ -17,7 +17,7 @@ use service_work::html::{live_view, post_button};
 const TIMES: usize = 5;
 
 /// Formats a schedule's times as the user wrote them.
-pub fn format_when(when: &ScheduleTrigger) -> String {
+pub fn format_trigger(when: &ScheduleTrigger) -> String {
     match when {
         ScheduleTrigger::Cron { cron, zone } => {
             // The `+` of the stored form is left out where cron's rule implies it.
@@ -84,7 +84,7 @@ pub(crate) async fn render_page(host: Host, request: PageRequest) -> Result<Mark
 }
 
 /// When a schedule is due next, in its own zone, or why no time is known.
-pub fn format_next_time(known: &ScheduleInfo) -> String {
+pub fn format_next_time(known: &ScheduleWithState) -> String {
     let times =
         ParsedTrigger::new(&known.schedule.when, known.state.since_ms).unwrap_or(ParsedTrigger::Never);
     match (known.next_ms, &known.schedule.when) {
@@ -100,11 +100,11 @@ fn render_schedule_list(all: &[ScheduleStatus]) -> Markup {
         @if all.is_empty() {
             p.soft { "Nothing is scheduled. " code { "flotilla schedule add backup --cron '0 3 * * *' -- ./backup.sh" } " has a worker run a program each night." }
         } @else {
-            (table("Schedules", &["schedule", "when", "what", "next", "last result", "in progress"], html! {
+            (render_table("Schedules", &["schedule", "when", "what", "next", "last result", "in progress"], html! {
                 @for ScheduleStatus { known, active, last, warning } in all {
                     tr {
                         td { a href=(format!("/schedule?name={}", url_encode(&known.name))) { (known.name) } }
-                        td { (format_when(&known.schedule.when)) @if let Some(warning) = warning { p.soft { (warning) } } }
+                        td { (format_trigger(&known.schedule.when)) @if let Some(warning) = warning { p.soft { (warning) } } }
                         td { (format_target(&known.schedule.target)) }
                         td { (format_next_time(known)) }
                         td { (last.as_ref().map(format_outcome).unwrap_or_default()) }
@@ -121,7 +121,7 @@ fn render_schedule(
     now_ms: u64,
     ended: &[EndedRun],
 ) -> Markup {
-    let ScheduleInfo { name, schedule, state, .. } = known;
+    let ScheduleWithState { name, schedule, state, .. } = known;
     let directory = match &schedule.target {
         RunTarget::Program(program) => program.env.get(WORKDIR_VARIABLE),
         _ => None,
@@ -130,7 +130,7 @@ fn render_schedule(
         h2 { (name) }
         p { a href="/schedule" { "All schedules" } }
         dl.facts {
-            div { dt { "when" } dd { (format_when(&schedule.when)) } }
+            div { dt { "when" } dd { (format_trigger(&schedule.when)) } }
             div { dt { "what" } dd { (format_target(&schedule.target)) } }
             @if let Some(directory) = directory { div { dt { "directory" } dd { (directory) } } }
             div { dt { "next" } dd { (format_next_time(known)) } }
@@ -156,7 +156,7 @@ fn log_url(name: &str, id: &str) -> String {
     format!("/work?job={}&task=run", url_encode(&run_job_name(name, id)))
 }
 
-fn render_active_runs(name: &str, runs: &[ActiveRun]) -> Markup {
+fn render_active_runs(name: &str, runs: &[ActiveRunStatus]) -> Markup {
     html! {
         ul { @for run in runs {
             li {
@@ -168,7 +168,7 @@ fn render_active_runs(name: &str, runs: &[ActiveRun]) -> Markup {
     }
 }
 
-fn render_preview(known: &ScheduleInfo, now_ms: u64) -> Markup {
+fn render_preview(known: &ScheduleWithState, now_ms: u64) -> Markup {
     let preview = known.preview(now_ms, TIMES);
     html! {
         ul { @for time in &preview.times { li { (time) } } }

@@ -22,7 +22,7 @@ const BODY_BYTES_MAX: usize = 128 << 10;
 const TIMES_MAX: usize = 1_000;
 
 #[derive(Debug, Deserialize, JsonSchema)]
-struct RunPath {
+struct RunPathParams {
     /// The schedule's name.
     name: String,
     /// The run's id.
@@ -52,7 +52,7 @@ struct OutputQuery {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct RunId {
+struct StartRunResponse {
     run: String,
 }
 
@@ -159,13 +159,16 @@ async fn list_runs(
     Ok(Json(ended))
 }
 
-async fn start_run(State(host): State<Host>, Path(name): Path<String>) -> Result<Json<RunId>, Problem> {
-    Ok(Json(RunId { run: map_not_found(scheduler_client(&host).run(&name).await, &name)? }))
+async fn start_run(
+    State(host): State<Host>,
+    Path(name): Path<String>,
+) -> Result<Json<StartRunResponse>, Problem> {
+    Ok(Json(StartRunResponse { run: map_not_found(scheduler_client(&host).run(&name).await, &name)? }))
 }
 
-impl RunPath {
+impl RunPathParams {
     /// Returns a client, after checking that this run exists.
-    async fn checked_client(&self, host: &Host) -> Result<SchedulerClient, Problem> {
+    async fn client_if_run_exists(&self, host: &Host) -> Result<SchedulerClient, Problem> {
         let schedules = scheduler_client(host);
         map_not_found(schedules.run_status(&self.name, Some(&self.run)).await, &self.name)?;
         Ok(schedules)
@@ -174,22 +177,25 @@ impl RunPath {
 
 async fn get_run_log(
     State(host): State<Host>,
-    Path(path): Path<RunPath>,
+    Path(path): Path<RunPathParams>,
 ) -> Result<Json<Vec<LogLine>>, Problem> {
-    Ok(Json(path.checked_client(&host).await?.log(&path.name, &path.run).await?))
+    Ok(Json(path.client_if_run_exists(&host).await?.log(&path.name, &path.run).await?))
 }
 
 async fn get_run_output(
     State(host): State<Host>,
-    Path(path): Path<RunPath>,
+    Path(path): Path<RunPathParams>,
     Query(OutputQuery { stream }): Query<OutputQuery>,
 ) -> Result<Response, Problem> {
-    let output = path.checked_client(&host).await?.output(&path.name, &path.run).await?;
+    let output = path.client_if_run_exists(&host).await?.run_output(&path.name, &path.run).await?;
     Ok(output.map_or_else(|| NoContent.into_response(), |output| output_response(&output, stream)))
 }
 
-async fn cancel_run(State(host): State<Host>, Path(path): Path<RunPath>) -> Result<NoContent, Problem> {
-    into_no_content(path.checked_client(&host).await?.cancel(&path.name, Some(&path.run)).await, &path.name)
+async fn cancel_run(State(host): State<Host>, Path(path): Path<RunPathParams>) -> Result<NoContent, Problem> {
+    into_no_content(
+        path.client_if_run_exists(&host).await?.cancel(&path.name, Some(&path.run)).await,
+        &path.name,
+    )
 }
 
 async fn pause_schedule(State(host): State<Host>, Path(name): Path<String>) -> Result<NoContent, Problem> {

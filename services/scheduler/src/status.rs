@@ -3,16 +3,16 @@
 //! All of it is computed on request from the schedule's state and the tasks of its runs. None of it is stored.
 
 use crate::executors::mapreduce_job_id;
-use crate::model::{EndedRun, PendingRun, ScheduleState, StopReason};
+use crate::model::{EndedRun, ScheduleState, StopReason, UnfinishedRun};
 use crate::schedule::check_name;
-use crate::store::{RUNS, ScheduleInfo, SchedulerClient, TASK, run_job_name, runs_key};
+use crate::store::{RUNS, ScheduleWithState, SchedulerClient, TASK, run_job_name, runs_key_prefix};
 use crate::times::ScheduleTrigger;
 use client::{Code, Error, Range};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use schemars::JsonSchema;
 use serde::Serialize;
 use service_mapreduce::MapReduceClient;
-use service_recipes::{from_json, or_empty};
+use service_recipes::{from_json, missing_space_as_empty};
 use service_work::{AttemptOutput, TaskInfo as Task, TaskState, WorkerRoster};
 use std::collections::{HashMap, HashSet};
 
@@ -26,9 +26,9 @@ const CONCURRENT_READS_MAX: usize = 8;
 pub struct ScheduleStatus {
     /// The schedule.
     #[serde(flatten)]
-    pub known: ScheduleInfo,
+    pub known: ScheduleWithState,
     /// The runs that have not ended, the oldest first.
-    pub active: Vec<ActiveRun>,
+    pub active: Vec<ActiveRunStatus>,
     /// The run that ended last.
     pub last: Option<EndedRun>,
     /// Why the schedule does not behave as its definition suggests.
@@ -39,8 +39,8 @@ pub struct ScheduleStatus {
 /// A run that has not ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[non_exhaustive]
-pub struct ActiveRun {
-    /// See [`PendingRun::id`].
+pub struct ActiveRunStatus {
+    /// See [`UnfinishedRun::id`].
     pub id: String,
     /// The run's phase.
     pub phase: RunPhase,
@@ -68,16 +68,16 @@ pub enum RunPhase {
 #[non_exhaustive]
 pub enum RunStatus {
     /// It has not ended.
-    Active(ActiveRun),
+    Active(ActiveRunStatus),
     /// It is in the history.
     Ended(EndedRun),
 }
 
 impl RunStatus {
-    /// See [`PendingRun::id`].
+    /// See [`UnfinishedRun::id`].
     pub fn id(&self) -> &str {
         match self {
-            Self::Active(ActiveRun { id, .. }) | Self::Ended(EndedRun { id, .. }) => id,
+            Self::Active(ActiveRunStatus { id, .. }) | Self::Ended(EndedRun { id, .. }) => id,
         }
     }
 }
@@ -108,7 +108,7 @@ impl SchedulerClient {
     /// [`Error::NotFound`] if there is no such schedule.
     pub async fn status(&self, name: &str) -> Result<ScheduleStatus, Error> {
         let known = self.get(name).await?.ok_or(Error::NotFound)?;
-        let last = self.last_results(&runs_key(name)).await?.remove(name);
+        let last = self.last_results(&runs_key_prefix(name)).await?.remove(name);
         let is_orphan = match &known.schedule.when {
             ScheduleTrigger::After { after } => self.load_schedule(after).await?.is_none(),
             _ => false,
@@ -151,14 +151,14 @@ impl SchedulerClient {
     }
 
     /// The output of a run's last attempt.
-    pub(crate) async fn output(&self, name: &str, id: &str) -> Result<Option<AttemptOutput>, Error> {
+    pub(crate) async fn run_output(&self, name: &str, id: &str) -> Result<Option<AttemptOutput>, Error> {
         let Some(task) = self.task(name, id).await? else { return Ok(None) };
         self.orders.output(&task, task.attempt).await.map(Some)
     }
 
     async fn build_status(
         &self,
-        known: ScheduleInfo,
+        known: ScheduleWithState,
         last: Option<EndedRun>,
         is_orphan: bool,
         roster: &WorkerRoster,
@@ -178,7 +178,7 @@ impl SchedulerClient {
     /// The run that ended last, for each schedule with a run under `prefix`.
     async fn last_results(&self, prefix: &str) -> Result<HashMap<String, EndedRun>, Error> {
         let (mut latest, mut pages) = (HashMap::new(), self.space.scan(Range::prefix(prefix)));
-        while let Some(page) = or_empty(pages.next_page().await)? {
+        while let Some(page) = missing_space_as_empty(pages.next_page().await)? {
             for record in &page.records {
                 let Some((name, ended)) =
                     parse_schedule_name(&record.key).zip(from_json::<EndedRun>(&record.value))
@@ -200,7 +200,7 @@ impl SchedulerClient {
         name: &str,
         state: &ScheduleState,
         roster: &WorkerRoster,
-    ) -> Result<Vec<ActiveRun>, Error> {
+    ) -> Result<Vec<ActiveRunStatus>, Error> {
         let runs: Vec<_> = state.runs.iter().map(|run| self.active_run(name, run, roster)).collect();
         stream::iter(runs).buffered(CONCURRENT_READS_MAX).try_collect().await
     }
@@ -208,9 +208,9 @@ impl SchedulerClient {
     async fn active_run(
         &self,
         name: &str,
-        run: &PendingRun,
+        run: &UnfinishedRun,
         roster: &WorkerRoster,
-    ) -> Result<ActiveRun, Error> {
+    ) -> Result<ActiveRunStatus, Error> {
         let (phase, status) = match run.ending {
             _ if run.is_waiting => (RunPhase::Queued, "waits for an earlier run to end".to_owned()),
             Some(StopReason::Cancelled) => (RunPhase::Ending, "stopping: cancelled".to_owned()),
@@ -221,7 +221,7 @@ impl SchedulerClient {
                 None => (RunPhase::Waiting, "waiting for a node to hand it to a worker".to_owned()),
             },
         };
-        Ok(ActiveRun { id: run.id.clone(), phase, status })
+        Ok(ActiveRunStatus { id: run.id.clone(), phase, status })
     }
 
     async fn task_status(&self, task: &Task, roster: &WorkerRoster) -> Result<(RunPhase, String), Error> {

@@ -10,7 +10,7 @@
 //!
 //! A run is a job of `service_work`, named after its schedule and id. That job holds its program, attempts and output.
 
-use crate::clock::ClockReading;
+use crate::clock::ClusterTimeReading;
 use crate::model::{DueTimes, EndedRun, ScheduleDecision, ScheduleState, StopReason};
 use crate::preview::SchedulePreview;
 use crate::schedule::{Schedule, check_name};
@@ -60,7 +60,7 @@ pub(crate) fn timeline_key(name: &str) -> String {
     format!("{TIMELINES}{{{name}}}")
 }
 
-pub(crate) fn runs_key(name: &str) -> String {
+pub(crate) fn runs_key_prefix(name: &str) -> String {
     format!("{RUNS}{{{name}}}/")
 }
 
@@ -91,7 +91,7 @@ pub struct SchedulerClient {
 /// A schedule with its current state.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[schemars(rename = "Known")]
-pub struct ScheduleInfo {
+pub struct ScheduleWithState {
     /// Its name.
     pub name: String,
     /// Its definition.
@@ -102,7 +102,7 @@ pub struct ScheduleInfo {
     pub next_ms: Option<u64>,
 }
 
-impl ScheduleInfo {
+impl ScheduleWithState {
     /// The next due times, and those around clock changes.
     pub fn preview(&self, now_ms: u64, count: usize) -> SchedulePreview {
         let times =
@@ -115,7 +115,7 @@ impl ScheduleInfo {
 
 /// A schedule as it was read, with the key versions for a conditional update.
 #[derive(Clone, Debug)]
-pub(crate) struct StoredSchedule {
+pub(crate) struct VersionedSchedule {
     pub(crate) schedule: Schedule,
     pub(crate) schedule_value: Value,
     pub(crate) state: ScheduleState,
@@ -125,20 +125,23 @@ pub(crate) struct StoredSchedule {
     timeline_value: Option<Value>,
 }
 
-impl StoredSchedule {
+impl VersionedSchedule {
     /// The state and the timeline, in line with the current wall time. Every change starts from these.
-    pub(crate) fn adjusted(&self, reading: ClockReading) -> (ScheduleState, WallClockHistory) {
+    pub(crate) fn clock_adjusted_state(
+        &self,
+        reading: ClusterTimeReading,
+    ) -> (ScheduleState, WallClockHistory) {
         let mut state = self.state.clone();
         let mut timeline =
             self.timeline.clone().unwrap_or_else(|| WallClockHistory::new(&state, reading.time));
-        timeline.adjust(&mut state, &self.schedule.when, reading);
+        timeline.adjust_to_wall_time(&mut state, &self.schedule.when, reading);
         (state, timeline)
     }
 
-    /// Like `adjusted`, and also [repaired](WallClockHistory::repair).
-    pub(crate) fn repaired(&self, reading: ClockReading) -> (ScheduleState, WallClockHistory) {
-        let (mut state, mut timeline) = self.adjusted(reading);
-        timeline.repair(&mut state, &self.schedule.when, reading.time.wall_ms());
+    /// Like `adjusted`, and also [repaired](WallClockHistory::rewind_if_far_ahead).
+    pub(crate) fn repaired_state(&self, reading: ClusterTimeReading) -> (ScheduleState, WallClockHistory) {
+        let (mut state, mut timeline) = self.clock_adjusted_state(reading);
+        timeline.rewind_if_far_ahead(&mut state, &self.schedule.when, reading.time.wall_ms());
         (state, timeline)
     }
 
@@ -152,7 +155,7 @@ impl StoredSchedule {
 pub(crate) fn replace_state_if_unchanged(
     transaction: Transaction,
     name: &str,
-    found: Option<&StoredSchedule>,
+    found: Option<&VersionedSchedule>,
     (state, timeline): (&ScheduleState, &WallClockHistory),
 ) -> Transaction {
     let changed = transaction
@@ -181,7 +184,7 @@ impl SchedulerClient {
         Ok(self.root.time().await?.wall_ms())
     }
 
-    pub(crate) async fn load_schedule(&self, name: &str) -> Result<Option<StoredSchedule>, Error> {
+    pub(crate) async fn load_schedule(&self, name: &str) -> Result<Option<VersionedSchedule>, Error> {
         let keys = [schedule_key(name), state_key(name), timeline_key(name)];
         let mut found = Vec::new();
         for value in self.space.batch(keys.iter().map(Operation::get)).await {
@@ -199,14 +202,14 @@ impl SchedulerClient {
             return Err(bad_request(format!("this schedule was written by another build: {name}")));
         };
         let timeline = timeline_value.as_ref().and_then(|value| from_json(&value.bytes));
-        Ok(Some(StoredSchedule { schedule, schedule_value, state, state_value, timeline, timeline_value }))
+        Ok(Some(VersionedSchedule { schedule, schedule_value, state, state_value, timeline, timeline_value }))
     }
 
     /// One schedule.
     ///
     /// # Errors
     /// As any read.
-    pub async fn get(&self, name: &str) -> Result<Option<ScheduleInfo>, Error> {
+    pub async fn get(&self, name: &str) -> Result<Option<ScheduleWithState>, Error> {
         check_name(name)?;
         Ok(self
             .load_schedule(name)
@@ -218,7 +221,7 @@ impl SchedulerClient {
     ///
     /// # Errors
     /// As any read.
-    pub async fn all(&self) -> Result<Vec<ScheduleInfo>, Error> {
+    pub async fn all(&self) -> Result<Vec<ScheduleWithState>, Error> {
         let mut all = Vec::new();
         let schedules = self.scan_records(SCHEDULES).await?;
         let by_key = |records: Vec<client::Record>| -> HashMap<Vec<u8>, _> {
@@ -253,7 +256,7 @@ impl SchedulerClient {
 
     /// The records of runs that have ended, the latest first.
     async fn history(&self, name: &str) -> Result<Vec<client::Record>, Error> {
-        let mut records = self.scan_records(&runs_key(name)).await?;
+        let mut records = self.scan_records(&runs_key_prefix(name)).await?;
         if records.len() > 1 {
             let timeline = self.space.get(timeline_key(name)).await?;
             // Ids from a clock that was ahead would always sort last, and retention would remove newer runs instead.
@@ -312,13 +315,15 @@ impl SchedulerClient {
                 return Ok(());
             }
             // If the run ends after this check, the state has changed and the commit fails.
-            if self.space.get(format!("{}{id}", runs_key(name))).await?.is_some() {
+            if self.space.get(format!("{}{id}", runs_key_prefix(name))).await?.is_some() {
                 return Ok(());
             }
             let time = self.root.fresh_time().await?;
-            let (state, timeline) = found.adjusted(time.into());
-            let decided = state.with_run(&found.schedule, id, time.wall_ms());
-            if decided.state == state || self.commit(name, &found, (&decided, &timeline), cause).await? {
+            let (state, timeline) = found.clock_adjusted_state(time.into());
+            let decided = state.with_unscheduled_run(&found.schedule, id, time.wall_ms());
+            if decided.state == state
+                || self.commit_decision(name, &found, (&decided, &timeline), cause).await?
+            {
                 return Ok(());
             }
             if let Some(cause) = cause {
@@ -351,19 +356,19 @@ impl SchedulerClient {
         loop {
             let found = self.load_schedule(name).await?.ok_or(Error::NotFound)?;
             let time = self.root.fresh_time().await?;
-            let (state, timeline) = found.adjusted(time.into());
+            let (state, timeline) = found.clock_adjusted_state(time.into());
             let decided = ScheduleDecision { state: change(state, time.wall_ms()), ended: Vec::new() };
-            if self.commit(name, &found, (&decided, &timeline), None).await? {
+            if self.commit_decision(name, &found, (&decided, &timeline), None).await? {
                 return Ok(());
             }
         }
     }
 
     /// Commits a decision if the schedule is unchanged and `fence` holds; returns whether it did.
-    pub(crate) async fn commit(
+    pub(crate) async fn commit_decision(
         &self,
         name: &str,
-        found: &StoredSchedule,
+        found: &VersionedSchedule,
         (decided, timeline): (&ScheduleDecision, &WallClockHistory),
         fence: Option<&WriteFence>,
     ) -> Result<bool, Error> {
@@ -372,7 +377,7 @@ impl SchedulerClient {
         let mut transaction =
             replace_state_if_unchanged(fenced, name, Some(found), (&decided.state, timeline));
         for ended in &decided.ended {
-            transaction = transaction.put(format!("{}{}", runs_key(name), ended.id), to_json(ended));
+            transaction = transaction.put(format!("{}{}", runs_key_prefix(name), ended.id), to_json(ended));
         }
         did_commit(transaction.commit().await).await
     }
@@ -416,13 +421,13 @@ fn build_schedule_info(
     schedule: Schedule,
     state: ScheduleState,
     timeline: Option<WallClockHistory>,
-) -> ScheduleInfo {
+) -> ScheduleWithState {
     let times = ParsedTrigger::new(&schedule.when, state.since_ms).ok().filter(|_| !state.is_paused);
     let next_ms = times.and_then(|times| match timeline {
         Some(timeline) => AdjustedDueTimes::new(times, timeline).next_due_ms(state.decided_ms),
         None => times.next_due_ms(state.decided_ms),
     });
-    ScheduleInfo { name, schedule, state, next_ms }
+    ScheduleWithState { name, schedule, state, next_ms }
 }
 
 /// Whether a transaction's conditions held. An unknown outcome counts as false, so the caller reads again.

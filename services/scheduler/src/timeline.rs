@@ -12,7 +12,7 @@
 //! covered until the new clock has lasted for [`PROBATION_MS`]. Times that a forward step jumped over are not skipped: they
 //! were never reached.
 
-use crate::clock::{ClockReading, STEP_MS_MIN};
+use crate::clock::{ClusterTimeReading, STEP_MS_MIN};
 use crate::model::{DueTimes, LATE_MS, ScheduleState};
 use crate::times::{ParsedTrigger, ScheduleTrigger, format_run_id};
 use client::ClusterTime;
@@ -91,11 +91,11 @@ impl WallClockHistory {
     }
 
     /// Brings this timeline and `state` in line with the current wall time. Without a step it changes nothing.
-    pub(crate) fn adjust(
+    pub(crate) fn adjust_to_wall_time(
         &mut self,
         state: &mut ScheduleState,
         when: &ScheduleTrigger,
-        reading: ClockReading,
+        reading: ClusterTimeReading,
     ) {
         if self.is_outdated(reading.time) {
             self.apply_offset_change(state, matches!(when, ScheduleTrigger::Every { .. }), reading);
@@ -104,7 +104,12 @@ impl WallClockHistory {
 
     /// Rewinds an adjusted `state` that is still decided far ahead: after several small steps back, or because a node of an older
     /// release used its own clock. Only nodes call this; a client may get its time from a single node of an older release.
-    pub(crate) fn repair(&mut self, state: &mut ScheduleState, when: &ScheduleTrigger, now_ms: u64) {
+    pub(crate) fn rewind_if_far_ahead(
+        &mut self,
+        state: &mut ScheduleState,
+        when: &ScheduleTrigger,
+        now_ms: u64,
+    ) {
         if state.decided_ms > now_ms.saturating_add(LATE_MS) {
             // Without a recent step, the times ahead cannot really have been reached.
             let until_ms = if now_ms <= self.probation_until_ms { state.decided_ms } else { now_ms };
@@ -118,7 +123,7 @@ impl WallClockHistory {
         &mut self,
         state: &mut ScheduleState,
         is_interval: bool,
-        ClockReading { time, stepped_at_ms }: ClockReading,
+        ClusterTimeReading { time, stepped_at_ms }: ClusterTimeReading,
     ) {
         let (now_ms, new_offset_ms) = (time.wall_ms(), time.wall_offset_ms());
         let shift_ms = new_offset_ms.saturating_sub(self.offset_ms);
@@ -170,20 +175,20 @@ impl WallClockHistory {
         if is_interval {
             self.shift_interval(state, now_ms.checked_signed_diff(state.decided_ms).unwrap_or(i64::MIN));
         } else {
-            self.retire_names(state);
+            self.retire_run_ids(state);
             state.decided_ms = now_ms;
         }
     }
 
     fn shift_interval(&mut self, state: &mut ScheduleState, shift_ms: i64) {
         if shift_ms < 0 {
-            self.retire_names(state);
+            self.retire_run_ids(state);
         }
         state.since_ms = state.since_ms.saturating_add_signed(shift_ms);
         state.decided_ms = state.decided_ms.saturating_add_signed(shift_ms);
     }
 
-    fn retire_names(&mut self, state: &ScheduleState) {
+    fn retire_run_ids(&mut self, state: &ScheduleState) {
         self.rewinds = self.rewinds.saturating_add(1);
         self.named_until_ms = self.named_until_ms.max(state.decided_ms);
     }

@@ -1,6 +1,6 @@
 //! `flotilla schedule add`: builds a schedule from the command line.
 
-use super::options::{RunOptions, parse_variant};
+use super::options::{RunPolicyArgs, parse_variant};
 use super::{files, report, target};
 use crate::definition::ApplyOutcome;
 use crate::schedule::{
@@ -11,7 +11,7 @@ use crate::times::ScheduleTrigger;
 use clap::{ArgGroup, Args};
 use client::Client;
 use service_cli::Failure;
-use service_cli::arguments::{millis, parse_time};
+use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::terminal::print_note;
 use service_work::WorkClient;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ An expression with a * or a step in its seconds, minutes or hours follows elapse
 #[command(after_help = ADD_HELP)]
 #[command(group(ArgGroup::new("when").required(true).args(["cron", "every", "at", "after"])))]
 #[command(group(ArgGroup::new("what").required(true).args(["url", "topic", "mapreduce", "command"])))]
-pub(super) struct AddArgs {
+pub(super) struct ScheduleAddArgs {
     /// The schedule's name: letters, digits, -, _ and .
     name: String,
     /// A cron expression: minute, hour, day, month and weekday, optionally after seconds; or @daily and the like
@@ -37,7 +37,7 @@ pub(super) struct AddArgs {
     #[arg(long, value_name = "ZONE", default_value = "UTC", requires = "cron")]
     zone: String,
     /// Run at this interval: 30s, 5m
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     every: Option<Duration>,
     /// Run once, at a time like 2026-12-24T18:00:00+01:00
     #[arg(long, value_name = "MOMENT")]
@@ -73,14 +73,14 @@ pub(super) struct AddArgs {
     #[arg(long, value_name = "once|all|skip", default_value = "once", value_parser = parse_variant::<MissedRunPolicy>)]
     missed: MissedRunPolicy,
     #[command(flatten)]
-    options: RunOptions,
+    options: RunPolicyArgs,
     /// The program and its arguments, or one quoted command line for /bin/sh; a worker runs it
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
 }
 
-impl AddArgs {
-    pub(super) async fn add(&self, client: &Client) -> Result<(), Failure> {
+impl ScheduleAddArgs {
+    pub(super) async fn add_schedule(&self, client: &Client) -> Result<(), Failure> {
         let (schedules, name) = (SchedulerClient::new(client), &self.name);
         let schedule = self.options.apply_to(Schedule {
             overlap: self.overlap,
@@ -99,7 +99,7 @@ impl AddArgs {
     fn build_trigger(&self) -> ScheduleTrigger {
         match (&self.cron, self.every, &self.at, &self.after) {
             (Some(cron), ..) => ScheduleTrigger::Cron { cron: cron.clone(), zone: self.zone.clone() },
-            (_, Some(every), ..) => ScheduleTrigger::Every { every_ms: millis(every) },
+            (_, Some(every), ..) => ScheduleTrigger::Every { every_ms: to_millis(every) },
             (_, _, Some(at), _) => ScheduleTrigger::At { at: at.clone() },
             (_, _, _, after) => ScheduleTrigger::After { after: after.clone().unwrap_or_default() },
         }

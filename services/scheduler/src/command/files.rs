@@ -46,7 +46,7 @@ fn decode_text(bytes: &[u8]) -> Result<String, String> {
 pub(super) fn resolve_directory(given: Option<&Path>) -> Result<PathBuf, Failure> {
     let absolute = given.map_or_else(std::env::current_dir, std::path::absolute);
     absolute.map_err(|error| {
-        Failure::Failed(format!("cannot tell the working directory; use --directory: {error}"))
+        Failure::Failed(format!("cannot determine the working directory; use --directory: {error}"))
     })
 }
 

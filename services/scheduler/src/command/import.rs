@@ -5,18 +5,18 @@
 
 use super::files::{directory_text, read_text, resolve_directory};
 use super::format::{HomeDirectories, detect_format, possible_user};
-use super::options::{RunOptions, parse_variant};
+use super::options::{RunPolicyArgs, parse_variant};
 use super::report;
 use crate::crontab::{CronJob, Crontab, CrontabFormat};
 use crate::definition::ApplyOutcome;
-use crate::page::format_when;
+use crate::page::format_trigger;
 use crate::schedule::{MissedRunPolicy, OverlapPolicy, RunTarget, Schedule};
 use crate::store::SchedulerClient;
 use clap::Args;
 use client::{Client, Code, Error};
 use jiff::tz::TimeZone;
 use service_cli::Failure;
-use service_cli::terminal::{print_note, print_text, text_lines};
+use service_cli::terminal::{format_lines, print_note, print_text};
 use service_work::WORKDIR_VARIABLE;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +38,7 @@ Exit codes: 0 all jobs imported, 1 a line was rejected (the others are imported)
 
 #[derive(Debug, Args)]
 #[command(after_help = IMPORT_HELP)]
-pub(super) struct ImportArgs {
+pub(super) struct CrontabImportArgs {
     /// The crontab file; standard input if omitted or -
     file: Option<PathBuf>,
     /// Print what would happen, and change nothing
@@ -69,11 +69,11 @@ pub(super) struct ImportArgs {
     #[arg(long, value_name = "once|all|skip", value_parser = parse_variant::<MissedRunPolicy>)]
     missed: Option<MissedRunPolicy>,
     #[command(flatten)]
-    options: RunOptions,
+    options: RunPolicyArgs,
 }
 
-impl ImportArgs {
-    pub(super) async fn import(&self, client: &Client) -> Result<(), Failure> {
+impl CrontabImportArgs {
+    pub(super) async fn import_crontab(&self, client: &Client) -> Result<(), Failure> {
         let (schedules, accounts, prefix) =
             (SchedulerClient::new(client), HomeDirectories::load(), self.prefix());
         let crontab = self.read_crontab(&accounts)?;
@@ -84,10 +84,10 @@ impl ImportArgs {
         for job in &crontab.jobs {
             let schedule = self.build_schedule(job, &accounts)?;
             let name = self.choose_name(job, &schedule, &existing, &names);
-            match self.apply(&schedules, &name, &schedule, existing.get(&name)).await {
+            match self.store_schedule(&schedules, &name, &schedule, existing.get(&name)).await {
                 Ok(verb) => {
-                    let when = format_when(&schedule.when);
-                    print_text(&text_lines([format!(
+                    let when = format_trigger(&schedule.when);
+                    print_text(&format_lines([format!(
                         "line {}: {verb} {name}  {when}  {}",
                         job.line, job.command
                     )]))?;
@@ -104,8 +104,8 @@ impl ImportArgs {
         // Do not prune after a rejected line, whose job is still needed, or on empty input: it is more likely that
         // `crontab -l` failed than that the user removed all jobs.
         let prunes = self.prune && rejected == 0 && !names.is_empty();
-        for name in existing.keys().filter(|name| !names.contains(*name) && is_imported(name, &prefix)) {
-            self.handle_stale(&schedules, name, prunes).await?;
+        for name in existing.keys().filter(|name| !names.contains(*name) && is_imported_name(name, &prefix)) {
+            self.remove_or_report_stale(&schedules, name, prunes).await?;
         }
         if let Some(target) = target {
             report::warn_if_no_worker(client, &target).await?;
@@ -152,7 +152,7 @@ impl ImportArgs {
         }
         let zone = TimeZone::try_system().ok().and_then(|zone| zone.iana_name().map(str::to_owned));
         zone.ok_or_else(|| {
-            Failure::Failed("cannot tell this machine's time zone; name one with --zone".to_owned())
+            Failure::Failed("cannot determine this machine's time zone; name one with --zone".to_owned())
         })
     }
 
@@ -218,7 +218,7 @@ impl ImportArgs {
     }
 
     /// Stores a schedule, unless this is a dry run, and returns the verb to report.
-    async fn apply(
+    async fn store_schedule(
         &self,
         schedules: &SchedulerClient,
         name: &str,
@@ -240,7 +240,7 @@ impl ImportArgs {
     }
 
     /// Removes or reports a schedule of an earlier import whose job is not in the crontab.
-    async fn handle_stale(
+    async fn remove_or_report_stale(
         &self,
         schedules: &SchedulerClient,
         name: &str,
@@ -282,7 +282,7 @@ fn sanitize_name_part(text: &str, fallback: &str) -> String {
 }
 
 /// Whether an import with this prefix makes names like `name`.
-fn is_imported(name: &str, prefix: &str) -> bool {
+fn is_imported_name(name: &str, prefix: &str) -> bool {
     let mut parts = name.split('.');
     let has_prefix = parts.next() == Some(prefix);
     let hash = parts.next().and_then(|stem| stem.rsplit_once('-')).map_or("", |(_, hash)| hash);
@@ -303,7 +303,10 @@ mod tests {
             .map(|job| name_stem(job, None))
             .collect();
         assert_eq!(stems, ["backup-sh-36091a01", "backup-sh-36091a01", "job-014f8821"]);
-        assert!(is_imported(&format!("web.{}.2", stems[0]), "web"));
-        assert!(!is_imported("web.by-hand", "web") && !is_imported(&format!("web2.{}", stems[0]), "web"));
+        assert!(is_imported_name(&format!("web.{}.2", stems[0]), "web"));
+        assert!(
+            !is_imported_name("web.by-hand", "web")
+                && !is_imported_name(&format!("web2.{}", stems[0]), "web")
+        );
     }
 }

@@ -3,19 +3,19 @@
 use crate::schedule::{HttpTarget, MessageTarget, RunTarget, Schedule};
 use clap::Args;
 use serde::de::DeserializeOwned;
-use service_cli::arguments::{millis, parse_time};
+use service_cli::arguments::{parse_duration, to_millis};
 use std::time::Duration;
 
 #[derive(Debug, Args)]
-pub(super) struct RunOptions {
+pub(super) struct RunPolicyArgs {
     /// How many times to retry a failed run
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     retries: u32,
     /// The timeout of one attempt
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     time_limit: Option<Duration>,
     /// The deadline of a run, counted from its due time and including all attempts
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     deadline: Option<Duration>,
     /// Report failed runs to this URL
     #[arg(long, value_name = "URL")]
@@ -28,7 +28,7 @@ pub(super) struct RunOptions {
     keep: u32,
 }
 
-impl RunOptions {
+impl RunPolicyArgs {
     /// `schedule` with these options.
     pub(super) fn apply_to(&self, schedule: Schedule) -> Schedule {
         let on_failure = match (&self.failure_url, &self.failure_topic) {
@@ -42,8 +42,8 @@ impl RunOptions {
         };
         Schedule {
             retries: self.retries,
-            time_max_ms: self.time_limit.map(millis),
-            deadline_ms: self.deadline.map(millis),
+            time_max_ms: self.time_limit.map(to_millis),
+            deadline_ms: self.deadline.map(to_millis),
             on_failure,
             keep: self.keep,
             ..schedule

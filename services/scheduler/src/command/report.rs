@@ -1,16 +1,16 @@
 //! Prints schedules and their runs for the `schedule` commands.
 
 use crate::model::RunOutcome;
-use crate::page::{format_next_time, format_outcome, format_target, format_when};
+use crate::page::{format_next_time, format_outcome, format_target, format_trigger};
 use crate::schedule::RunTarget;
-use crate::status::{ActiveRun, RunPhase, RunStatus, ScheduleStatus};
+use crate::status::{ActiveRunStatus, RunPhase, RunStatus, ScheduleStatus};
 use crate::store::SchedulerClient;
 use crate::times::ScheduleTrigger;
 use client::{Client, Error};
 use serde::Serialize;
 use service_cli::Failure;
 use service_cli::output::OutputFormat;
-use service_cli::terminal::{format_columns_within, print_note, print_text, text_lines};
+use service_cli::terminal::{format_columns_within, format_lines, print_note, print_text};
 use service_work::command::print_log;
 use service_work::{WaitReason, WorkClient};
 
@@ -20,12 +20,12 @@ const COLUMN_CHARS_MAX: usize = 40;
 /// One line for each definition. Scripts read this format, which is that of the last release.
 pub(super) async fn print_definitions(schedules: &SchedulerClient) -> Result<(), Failure> {
     let all = schedules.statuses().await?;
-    print_text(&text_lines(all.iter().map(|ScheduleStatus { known, .. }| {
+    print_text(&format_lines(all.iter().map(|ScheduleStatus { known, .. }| {
         let paused = if known.state.is_paused { "  paused" } else { "" };
         format!(
             "{}  {}  {}{paused}",
             known.name,
-            format_when(&known.schedule.when),
+            format_trigger(&known.schedule.when),
             format_target(&known.schedule.target)
         )
     })))?;
@@ -62,7 +62,7 @@ fn overview_row(ScheduleStatus { known, active, last, .. }: &ScheduleStatus) -> 
     let (next, results) = (format!("next: {}", format_next_time(known)), format!("last: {last}{now}"));
     vec![
         known.name.clone(),
-        format_when(&known.schedule.when),
+        format_trigger(&known.schedule.when),
         next,
         results,
         format_target(&known.schedule.target),
@@ -92,7 +92,7 @@ pub(super) async fn print_next_times(
             if change.times.is_empty() { "no run around it".to_owned() } else { change.times.join(", ") };
         lines.push(format!("clocks change on {}: {times}", change.when));
     }
-    print_text(&text_lines(lines))
+    print_text(&format_lines(lines))
 }
 
 pub(super) async fn print_history(
@@ -108,7 +108,7 @@ pub(super) async fn print_history(
         return print_text(&(json_lines(&active) + &json_lines(&ended)));
     }
     let active = active.iter().map(|run| format!("{}  {}", run.id, run.status));
-    print_text(&text_lines(
+    print_text(&format_lines(
         active.chain(ended.iter().map(|run| format!("{}  {}", run.id, format_outcome(run)))),
     ))
 }
@@ -131,8 +131,8 @@ pub(super) async fn print_run_log(client: &Client, name: &str, id: Option<&str>)
 }
 
 /// Prints what the removal of a schedule did to its runs.
-pub(super) fn print_removal(name: &str, runs: &[ActiveRun]) -> Result<(), Failure> {
-    let fate = |run: &ActiveRun| match run.phase {
+pub(super) fn print_removal(name: &str, runs: &[ActiveRunStatus]) -> Result<(), Failure> {
+    let fate = |run: &ActiveRunStatus| match run.phase {
         RunPhase::Running => format!(
             "run {} was {} and is cancelled: a program gets SIGTERM, and SIGKILL a second later",
             run.id, run.status
@@ -142,7 +142,7 @@ pub(super) fn print_removal(name: &str, runs: &[ActiveRun]) -> Result<(), Failur
     };
     let idle = if runs.is_empty() { "; no run was in progress" } else { "" };
     let first = format!("removed {name} with its history and logs{idle}");
-    print_text(&text_lines([first].into_iter().chain(runs.iter().map(fate))))
+    print_text(&format_lines([first].into_iter().chain(runs.iter().map(fate))))
 }
 
 /// Warns if no worker that could run `target` is present.
@@ -160,7 +160,7 @@ pub(super) async fn warn_if_no_worker(client: &Client, target: &RunTarget) -> Re
 }
 
 fn json_lines(values: &[impl Serialize]) -> String {
-    text_lines(
+    format_lines(
         values.iter().map(|value| serde_json::to_string(value).expect("plain data with text keys is JSON")),
     )
 }

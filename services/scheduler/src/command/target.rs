@@ -6,7 +6,7 @@ use service_cli::Failure;
 use service_cli::escape::shell_quote;
 use service_cli::program::is_on_path;
 use service_cli::terminal::print_note;
-use service_mapreduce::{Job, JobFiles, Map, Reduce};
+use service_mapreduce::{Job, JobUploadFiles, Map, Reduce};
 use service_work::command::read_file;
 use service_work::{UploadedFile, WORKDIR_VARIABLE, WorkClient, shebang_problem};
 use std::collections::BTreeMap;
@@ -123,13 +123,13 @@ pub(super) async fn load_mapreduce_job(
     }
     // A job that lists its files has already uploaded them.
     if job.files.is_empty() {
-        let mut files = JobFiles::new(&job.folder);
+        let mut files = JobUploadFiles::new(&job.folder);
         let map = if let Map::Program(command) = &mut job.map { Some(command) } else { None };
         let reduce = if let Some(Reduce::Program(command)) = &mut job.reduce { Some(command) } else { None };
         for command in [map, job.combine.as_mut(), reduce].into_iter().flatten() {
-            *command = files.command(command)?;
+            *command = files.add_command_files(command)?;
         }
-        job.files = files.send(orders).await?;
+        job.files = files.upload_all(orders).await?;
     }
     Ok(job)
 }

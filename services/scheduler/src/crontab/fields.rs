@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 const NICKNAMES: [&str; 7] =
     ["@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly"];
 
-struct CronField {
+struct CronFieldSpec {
     name: &'static str,
     min: u32,
     max: u32,
@@ -14,17 +14,17 @@ struct CronField {
     names: &'static [&'static str],
 }
 
-const FIELDS: [CronField; 5] = [
-    CronField { name: "minute", min: 0, max: 59, names: &[] },
-    CronField { name: "hour", min: 0, max: 23, names: &[] },
-    CronField { name: "day of the month", min: 1, max: 31, names: &[] },
-    CronField {
+const FIELDS: [CronFieldSpec; 5] = [
+    CronFieldSpec { name: "minute", min: 0, max: 59, names: &[] },
+    CronFieldSpec { name: "hour", min: 0, max: 23, names: &[] },
+    CronFieldSpec { name: "day of the month", min: 1, max: 31, names: &[] },
+    CronFieldSpec {
         name: "month",
         min: 1,
         max: 12,
         names: &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"],
     },
-    CronField {
+    CronFieldSpec {
         name: "day of the week",
         min: 0,
         max: 7,
@@ -65,7 +65,7 @@ pub(super) fn split_time_fields(line: &str) -> Result<(String, &str), String> {
     Ok((fields.into_iter().map(|(text, _)| text).collect::<Vec<_>>().join(" "), rest))
 }
 
-impl CronField {
+impl CronFieldSpec {
     fn parse_values(&self, text: &str) -> Result<BTreeSet<u32>, String> {
         let mut values = BTreeSet::new();
         for item in text.split(',') {

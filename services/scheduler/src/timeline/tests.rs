@@ -1,7 +1,7 @@
 //! Schedules under a wall clock that steps, with true time as cluster time.
 
 use super::*;
-use crate::model::{RunResult, StopReason};
+use crate::model::{RunTaskResult, StopReason};
 use crate::schedule::{MessageTarget, MissedRunPolicy, OverlapPolicy, RunTarget, Schedule};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
@@ -68,13 +68,17 @@ impl ScheduleSimulation {
     fn decide(&mut self) -> bool {
         let time = ClusterTime::new(self.cluster_ms, self.cluster_ms, self.offset_ms);
         let (before, when) = (self.state.clone(), &self.schedule.when);
-        self.timeline.adjust(&mut self.state, when, ClockReading { time, stepped_at_ms: self.stepped_at_ms });
-        self.timeline.repair(&mut self.state, when, time.wall_ms());
+        self.timeline.adjust_to_wall_time(
+            &mut self.state,
+            when,
+            ClusterTimeReading { time, stepped_at_ms: self.stepped_at_ms },
+        );
+        self.timeline.rewind_if_far_ahead(&mut self.state, when, time.wall_ms());
         let times = AdjustedDueTimes::new(
             ParsedTrigger::new(when, self.state.since_ms).unwrap(),
             self.timeline.clone(),
         );
-        let done = RunResult { is_done: true, code: None, attempts: 1, why: String::new() };
+        let done = RunTaskResult { is_done: true, code: None, attempts: 1, why: String::new() };
         let fate = |_: &_| self.runs_end.then(|| done.clone());
         self.state = self.state.decide(&self.schedule, &times, time.wall_ms(), fate).state;
         let begun = self
@@ -196,7 +200,7 @@ fn deadlines_ignore_steps() {
     for offset_ms in [signed(DAY), -signed(DAY)] {
         let mut simulation = ScheduleSimulation::new(cron("@yearly"), MissedRunPolicy::Skip, 0);
         (simulation.schedule.deadline_ms, simulation.runs_end) = (Some(10 * MINUTE), false);
-        simulation.state = simulation.state.with_run(&simulation.schedule, "manual", START).state;
+        simulation.state = simulation.state.with_unscheduled_run(&simulation.schedule, "manual", START).state;
         simulation.set_clock(offset_ms);
         simulation.run_for(9 * MINUTE);
         assert_eq!(simulation.state.runs[0].ending, None);
