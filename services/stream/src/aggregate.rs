@@ -209,7 +209,7 @@ fn distinct_key(value: &Value) -> String {
 }
 
 /// Replaces `mine` with `other` if it is unset, or if `other` compares to it as `wanted`.
-fn keep_extreme<T: Clone + Ord>(mine: &mut Option<T>, other: Option<&T>, wanted: Ordering) {
+fn keep_min_or_max<T: Clone + Ord>(mine: &mut Option<T>, other: Option<&T>, wanted: Ordering) {
     if other.is_some_and(|other| mine.as_ref().is_none_or(|mine| other.cmp(mine) == wanted)) {
         *mine = other.cloned();
     }
@@ -224,8 +224,8 @@ impl PartialAggregate {
         match (self, other) {
             (Self::Count(mine), Self::Count(other)) => *mine += other,
             (Self::Sum(mine), Self::Sum(other)) => *mine = mine.saturating_add(*other),
-            (Self::Min(mine), Self::Min(other)) => keep_extreme(mine, other.as_ref(), Ordering::Less),
-            (Self::Max(mine), Self::Max(other)) => keep_extreme(mine, other.as_ref(), Ordering::Greater),
+            (Self::Min(mine), Self::Min(other)) => keep_min_or_max(mine, other.as_ref(), Ordering::Less),
+            (Self::Max(mine), Self::Max(other)) => keep_min_or_max(mine, other.as_ref(), Ordering::Greater),
             (Self::Mean(sum, count), Self::Mean(more, times)) => {
                 (*sum, *count) = (sum.saturating_add(*more), *count + times);
             }
@@ -237,8 +237,8 @@ impl PartialAggregate {
                 }
             }
             // Ties in time are broken by value, so the order of arrival does not matter.
-            (Self::First(mine), Self::First(other)) => keep_extreme(mine, other.as_ref(), Ordering::Less),
-            (Self::Last(mine), Self::Last(other)) => keep_extreme(mine, other.as_ref(), Ordering::Greater),
+            (Self::First(mine), Self::First(other)) => keep_min_or_max(mine, other.as_ref(), Ordering::Less),
+            (Self::Last(mine), Self::Last(other)) => keep_min_or_max(mine, other.as_ref(), Ordering::Greater),
             (Self::Top(count, mine), Self::Top(_, other)) => {
                 for value in other {
                     let place = mine.partition_point(|mine| mine >= value);

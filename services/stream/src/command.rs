@@ -11,11 +11,11 @@ use crate::jobs::{
 use clap::{Args, Subcommand};
 use client::Client;
 use serde_json::{Map, Value, json};
-use service_cli::arguments::{parent_folder, parse_time};
+use service_cli::arguments::{parent_folder, parse_duration};
 use service_cli::output::{OutputFormat, write_line};
-use service_cli::signals::ShutdownSignals;
+use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_note;
-use service_cli::{Failure, Nodes, escape};
+use service_cli::{Failure, NodesFlag, escape};
 use service_work::command::report_skipped;
 use service_work::{TextEncoding, UploadedFile, WorkClient};
 use std::path::{Path, PathBuf};
@@ -34,7 +34,7 @@ const RESULTS_SHOWN: usize = 100;
 #[derive(Debug, Args)]
 pub(crate) struct StreamArgs {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodesFlag,
     /// The output format
     #[arg(long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
@@ -55,7 +55,7 @@ enum StreamSubcommand {
         #[arg(long, requires = "batch")]
         strict: bool,
         /// Process new input at this interval, such as 5s, instead of record by record
-        #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "batch")]
+        #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with = "batch")]
         every: Option<Duration>,
     },
     /// Validate a description without starting the job
@@ -111,7 +111,7 @@ pub(crate) async fn run(args: StreamArgs) -> Result<(), Failure> {
         StreamSubcommand::List => {
             let text = |job: &StreamJobSummary| match output {
                 OutputFormat::Json => json!(job).to_string(),
-                OutputFormat::Text => escape::line(format_job_status(job)),
+                OutputFormat::Text => escape::escape_line(format_job_status(job)),
             };
             Ok(jobs.list().await?.iter().try_for_each(|job| write_line(&text(job)))?)
         }
@@ -145,7 +145,7 @@ fn read_description(file: &Path) -> Result<StreamJobDescription, Failure> {
     Ok(description)
 }
 
-async fn send_files(
+async fn upload_job_files(
     jobs: &StreamJobClient,
     description: &StreamJobDescription,
     file: &Path,
@@ -156,7 +156,8 @@ async fn send_files(
 /// Starts a stream. It stays queued in the cluster if no worker is available.
 async fn start_stream(client: &Client, file: &Path, pace: ProcessingMode) -> Result<(), Failure> {
     let (jobs, description) = (StreamJobClient::new(client), read_description(file)?);
-    let name = jobs.begin(&description, pace, &send_files(&jobs, &description, file).await?).await?.name;
+    let name =
+        jobs.begin(&description, pace, &upload_job_files(&jobs, &description, file).await?).await?.name;
     write_line(&format!(
         "{name} begins: `flotilla stream list` says how far it is, `flotilla stream show {name}` what it came to"
     ))?;
@@ -186,8 +187,8 @@ async fn run_batch(
             ));
         }
     }
-    let files = send_files(jobs, &description, file).await?;
-    let signals = ShutdownSignals::catch()?;
+    let files = upload_job_files(jobs, &description, file).await?;
+    let signals = ShutdownSignalReceiver::catch()?;
     batch::wait_for_batch(jobs, &jobs.begin(&description, ProcessingMode::Batch, &files).await?, signals)
         .await?;
     let skipped = jobs.describe_skipped(name).await?;
@@ -256,7 +257,7 @@ fn print_results(shown: &StreamJobResults, output: OutputFormat) -> Result<(), F
         let fields = known.map(|(name, value)| format!("{name}={}", value_text(value)));
         fields.chain(open).collect::<Vec<_>>().join("  ")
     };
-    shown.results.iter().try_for_each(|result| write_line(&escape::line(row(result))))?;
+    shown.results.iter().try_for_each(|result| write_line(&escape::escape_line(row(result))))?;
     if shown.has_more {
         write_line("…")?;
         print_note(&format!(

@@ -39,7 +39,7 @@ impl RecordCounts {
     }
 
     /// One sentence for each reason why the results are incomplete.
-    pub(crate) fn describe(&self) -> Vec<String> {
+    pub(crate) fn describe_omissions(&self) -> Vec<String> {
         let uncategorized = self.unread.saturating_sub(self.unread_by_reason.total());
         let others = [
             (uncategorized, self.why.as_deref().unwrap_or_default()),

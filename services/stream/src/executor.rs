@@ -2,7 +2,7 @@
 
 use crate::description::StreamJobDescription;
 use crate::idle::IdleTimer;
-use crate::keys::{LayerKeys, ResultLayer};
+use crate::keys::{LayerKeyBuilder, ResultLayer};
 use crate::map::{MapProgramContext, map_source_batch};
 use crate::plan::StreamJobPlan;
 use crate::run::{StreamCheckpoint, StreamProcessor};
@@ -98,7 +98,7 @@ async fn run_with_retries(
 }
 
 /// The state of a running attempt.
-struct StreamAttempt<'r> {
+struct StreamAttemptState<'r> {
     turn: &'r AttemptContext,
     plan: &'r StreamJobPlan,
     store: CheckpointStore<'r>,
@@ -120,12 +120,12 @@ async fn process_from_checkpoint(
     let (mut store, head) = CheckpointStore::open(turn, plan, job).await?;
     let head = match head {
         Some(head) => head,
-        None => initial_checkpoint(client, plan, what, store.base_batch()).await?,
+        None => initial_checkpoint(client, plan, what, store.base_batch_number()).await?,
     };
     let cells = store.fence_and_load(&head).await?;
     let mut source = SourceReader::open(client, &plan.source, &head.position, is_batch);
-    let run = StreamProcessor::new(plan.rules(is_batch), plan.keeps_late, head, cells);
-    let mut reading = StreamAttempt {
+    let run = StreamProcessor::new(plan.windowing_rules(is_batch), plan.keeps_late, head, cells);
+    let mut reading = StreamAttemptState {
         turn,
         plan,
         store,
@@ -138,7 +138,7 @@ async fn process_from_checkpoint(
     if reading.run.checkpoint.has_ended {
         return reading.finish_batch().await;
     }
-    let say = |bytes: &[u8]| turn.write(OutputStream::Stdout, bytes);
+    let say = |bytes: &[u8]| turn.write_output(OutputStream::Stdout, bytes);
     let workshop =
         MapProgramContext { folder: turn.folder(), environment: turn.environment(), log_stderr: &say };
     let every = what.every_ms.map(Duration::from_millis);
@@ -202,7 +202,7 @@ async fn initial_checkpoint(
     let position = if is_batch || base == 0 {
         initial_position(client, &plan.source, is_batch).await?
     } else {
-        let place = LayerKeys {
+        let place = LayerKeyBuilder {
             job: what.description.name.clone(),
             part: what.part,
             layer: ResultLayer::Batch(base),
@@ -215,11 +215,11 @@ async fn initial_checkpoint(
     Ok(StreamCheckpoint { file_bytes, life: rand::random(), ..StreamCheckpoint::new(position) })
 }
 
-impl StreamAttempt<'_> {
+impl StreamAttemptState<'_> {
     /// Processes entries, with as many commits as they need.
     async fn process_entries(
         &mut self,
-        entries: &mut VecDeque<crate::run::PipelineEntry>,
+        entries: &mut VecDeque<crate::run::MapStageOutput>,
     ) -> Result<(), AttemptError> {
         let too_many = |_| {
             let most = crate::machine::CELLS_MAX;
@@ -241,7 +241,7 @@ impl StreamAttempt<'_> {
     ) -> Result<(), AttemptError> {
         let silence_ms = i64::try_from(silence.as_millis()).unwrap_or(i64::MAX);
         // The check costs requests, and without an open window no result waits for it.
-        let is_due = self.run.open_cells() > 0
+        let is_due = self.run.open_cell_count() > 0
             || self.idle_checked.is_none_or(|at| at.elapsed() >= LAG_CHECK_INTERVAL);
         if !is_due || self.plan.idle_ms.is_none_or(|idle_ms| silence_ms < idle_ms) {
             return Ok(());
@@ -283,7 +283,7 @@ impl StreamAttempt<'_> {
             "records": counts.records,
             "late": counts.late,
             "unread": counts.unread,
-            "groups": self.run.open_cells(),
+            "groups": self.run.open_cell_count(),
             "watermark": clock.watermark(),
             "lag": lag,
         }));

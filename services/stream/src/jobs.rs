@@ -3,8 +3,8 @@
 use crate::counts::RecordCounts;
 use crate::description::StreamJobDescription;
 use crate::executor::StreamTaskSpec;
-use crate::keys::{self, JOBS, LayerKeys, ResultLayer};
-use crate::machine::{GroupWindowKey, WindowAggregateCell, WindowStage};
+use crate::keys::{self, JOBS, LayerKeyBuilder, ResultLayer};
+use crate::machine::{GroupWindowKey, WindowAggregateCell, WindowLifecycleStage};
 use crate::plan::{SinkPlan, SourcePlan, StreamJobPlan, validate_job_name};
 use crate::run::{LateRecord, StreamCheckpoint};
 use crate::source::is_durable_topic;
@@ -15,7 +15,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json, json};
 use service_host::{Failure, ensure_service_space};
-use service_recipes::{or_empty, scan_prefix, to_json};
+use service_recipes::{missing_space_as_empty, scan_prefix, to_json};
 use service_work::{AttemptError, TaskInfo, TaskSpec, TaskState, UploadedFile, WorkClient, shebang_problem};
 use std::collections::BTreeMap;
 use std::path::{Component, Path};
@@ -136,7 +136,7 @@ pub struct StreamJobResults {
 /// A job that was started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "StartedJob")]
-pub struct StartedStreamJob {
+pub struct StartJobResponse {
     /// Its name.
     pub name: String,
     /// The names of its tasks, among those that [`tasks`](StreamJobClient::tasks) returns.
@@ -231,7 +231,7 @@ impl StreamJobClient {
         description: &StreamJobDescription,
         pace: ProcessingMode,
         files: &[UploadedFile],
-    ) -> Result<StartedStreamJob, StreamJobError> {
+    ) -> Result<StartJobResponse, StreamJobError> {
         let plan = StreamJobPlan::compile(description).map_err(StreamJobError::Wrong)?;
         let name = &description.name;
         self.check_source(&plan).await?;
@@ -268,7 +268,7 @@ impl StreamJobClient {
         });
         let orders: Vec<TaskSpec> = orders.collect();
         self.orders.hand_in(&orders).await?;
-        Ok(StartedStreamJob {
+        Ok(StartJobResponse {
             name: name.clone(),
             tasks: orders.into_iter().map(|order| order.name).collect(),
         })
@@ -396,7 +396,7 @@ impl StreamJobClient {
 
     async fn get_job_record(&self, name: &str) -> Result<StreamJobRecord, StreamJobError> {
         validate_job_name(name).map_err(StreamJobError::Wrong)?;
-        let found = or_empty(self.space.get(keys::job_key(name)).await)?;
+        let found = missing_space_as_empty(self.space.get(keys::job_key(name)).await)?;
         let found = found.ok_or_else(|| StreamJobError::Unknown(name.to_owned()))?;
         serde_json::from_slice(&found.bytes)
             .map_err(|error| invalid_request(format!("{name} is no job: {error}")))
@@ -419,7 +419,8 @@ impl StreamJobClient {
                 _ => ResultLayer::Since(base),
             };
             let head =
-                view::read_checkpoint(&self.space, &LayerKeys { job: name.clone(), part, layer }).await?;
+                view::read_checkpoint(&self.space, &LayerKeyBuilder { job: name.clone(), part, layer })
+                    .await?;
             let task = of_last.iter().find(|task| task.order.name.ends_with(&format!(".{part}")));
             let part = JobPartProgress::from_checkpoint_and_task(head, task.copied());
             // Without a time field the watermark is only a sequence number.
@@ -450,7 +451,7 @@ impl StreamJobClient {
         let mut counts = RecordCounts::default();
         for part in 0..self.get_job_record(name).await?.description.parts {
             for layer in view::view_layers(view::read_base_batch(&self.space, name, part).await?) {
-                let place = LayerKeys { job: name.to_owned(), part, layer };
+                let place = LayerKeyBuilder { job: name.to_owned(), part, layer };
                 if let Some(head) = view::read_checkpoint(&self.space, &place).await? {
                     // Every part reads the whole topic, and misses the same messages.
                     let missing = if part == 0 { head.counts.missing } else { 0 };
@@ -458,7 +459,7 @@ impl StreamJobClient {
                 }
             }
         }
-        Ok(counts.describe())
+        Ok(counts.describe_omissions())
     }
 
     /// A job with its results, the latest `limit` of them, of all groups or of the one with these values.
@@ -488,7 +489,7 @@ impl StreamJobClient {
             let base = view::read_base_batch(&self.space, name, part).await?;
             let mut layers = Vec::new();
             for layer in view::view_layers(base) {
-                let place = LayerKeys { job: name.to_owned(), part, layer };
+                let place = LayerKeyBuilder { job: name.to_owned(), part, layer };
                 layers.extend(view::read_layer_cells(&self.space, &place, &groups).await?);
             }
             cells.extend(view::merge_layers(plan.window, layers));
@@ -497,7 +498,7 @@ impl StreamJobClient {
         cells.sort_by(|((left, begin), _), ((right, other), _)| (other, left).cmp(&(begin, right)));
         let results = cells.into_iter().take(limit).map(|((group, from), cell)| {
             let mut result = result::result_to_json(&plan, &group, (from, cell.until), &cell.partials);
-            if cell.stage == WindowStage::Open && cell.until < i64::MAX {
+            if cell.stage == WindowLifecycleStage::Open && cell.until < i64::MAX {
                 result.insert("complete".to_owned(), false.into());
             }
             result
@@ -516,7 +517,7 @@ impl StreamJobClient {
         let mut all = Vec::new();
         for part in 0..job.description.parts {
             let layer = ResultLayer::Since(view::read_base_batch(&self.space, name, part).await?);
-            let place = LayerKeys { job: name.to_owned(), part, layer };
+            let place = LayerKeyBuilder { job: name.to_owned(), part, layer };
             for record in
                 self.space.scan(Range::prefix(place.late_records_prefix())).collect(usize::MAX).await?
             {
@@ -546,7 +547,7 @@ impl StreamJobClient {
     ///
     /// # Errors
     /// If some tasks may still be running.
-    pub async fn stop_tasks(&self, begun: &StartedStreamJob) -> Result<(), Error> {
+    pub async fn stop_tasks(&self, begun: &StartJobResponse) -> Result<(), Error> {
         for task in &begun.tasks {
             self.orders.cancel(&keys::task_job_name(&begun.name), Some(task)).await?;
         }

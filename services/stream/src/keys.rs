@@ -73,13 +73,13 @@ pub(crate) fn job_prefixes(job: &str) -> [String; 5] {
 
 /// Builds the keys of one layer of one part.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LayerKeys {
+pub(crate) struct LayerKeyBuilder {
     pub(crate) job: String,
     pub(crate) part: u32,
     pub(crate) layer: ResultLayer,
 }
 
-impl LayerKeys {
+impl LayerKeyBuilder {
     fn prefix(&self, kind: &str) -> String {
         let Self { job, part, layer } = self;
         format!("{kind}/{{stream/{job}}}/{part}/{layer}/")
@@ -128,7 +128,7 @@ mod tests {
     /// Keys round-trip, whatever a group contains.
     #[test]
     fn keys_lead_back() {
-        let place = LayerKeys { job: "sales".into(), part: 3, layer: ResultLayer::Since(7) };
+        let place = LayerKeyBuilder { job: "sales".into(), part: 3, layer: ResultLayer::Since(7) };
         for (group, start) in [("[]", 0), (r#"["a/1]","{b}"]"#, -5), (r#"["größe"]"#, i64::MAX)] {
             let key = (Arc::from(group), start);
             let whole = place.cell_key(&key, true);

@@ -74,12 +74,12 @@ pub use description::{
 };
 pub use executor::StreamExecutor;
 pub use jobs::{
-    JobPartProgress, ProcessingMode, StartedStreamJob, StreamJobClient, StreamJobError, StreamJobResults,
+    JobPartProgress, ProcessingMode, StartJobResponse, StreamJobClient, StreamJobError, StreamJobResults,
     StreamJobSummary,
 };
 pub use routes::parse_interval_mode;
 
-use service_cli::{CliCommand, Group};
+use service_cli::{CliCommand, CommandHelpGroup};
 use service_host::{Host, Page, Parts, Service, Task};
 use service_work::ExecutorFactory;
 use std::any::Any;
@@ -89,7 +89,7 @@ use std::sync::Arc;
 #[doc(hidden)]
 pub use self::{
     JobPartProgress as Part, OneOrManyNames as Names, ProcessingMode as Pace, SinkConfig as Sink,
-    SourceConfig as Source, StartedStreamJob as Begun, StreamExecutor as Streaming, StreamJobClient as Jobs,
+    SourceConfig as Source, StartJobResponse as Begun, StreamExecutor as Streaming, StreamJobClient as Jobs,
     StreamJobDescription as Description, StreamJobError as Refusal, StreamJobResults as Shown,
     StreamJobSummary as Glance, StreamService as Streams, WindowConfig as WindowWanted,
     parse_interval_mode as pace,
@@ -129,7 +129,12 @@ impl Service for StreamService {
 
     fn commands(&self) -> Vec<CliCommand> {
         let run = async |args| command::run(args).await.map_err(|failure| failure.or_exit_code(1));
-        vec![CliCommand::new("stream", Group::Jobs, "Process records in batches or as they arrive", run)]
+        vec![CliCommand::new(
+            "stream",
+            CommandHelpGroup::Jobs,
+            "Process records in batches or as they arrive",
+            run,
+        )]
     }
 
     fn extension(&self) -> Option<Box<dyn Any>> {

@@ -45,7 +45,7 @@ pub(crate) struct CommitLimits {
 
 /// A record reduced to its time, group and partial aggregates.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct KeyedRecordEvent {
+pub(crate) struct ReducedRecord {
     pub(crate) split: u32,
     pub(crate) time: i64,
     pub(crate) group: Arc<str>,
@@ -56,7 +56,7 @@ pub(crate) struct KeyedRecordEvent {
 pub(crate) type GroupWindowKey = (Arc<str>, i64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum WindowStage {
+pub(crate) enum WindowLifecycleStage {
     Open,
     Complete,
     /// Final, and no longer held in memory.
@@ -67,7 +67,7 @@ pub(crate) enum WindowStage {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct WindowAggregateCell {
     pub(crate) until: i64,
-    pub(crate) stage: WindowStage,
+    pub(crate) stage: WindowLifecycleStage,
     /// How many times its result was emitted.
     pub(crate) told: u32,
     /// Which of its two storage slots holds it. A write staged before its commit uses the other slot, and leaves the
@@ -105,7 +105,7 @@ pub(crate) struct TooManyGroupsError;
 
 /// How far a record was applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ApplyEventProgress {
+pub(crate) struct ApplyEventOutcome {
     /// The window to continue with after the next commit; `None` if the record is in all of its windows.
     pub(crate) next: Option<usize>,
     /// The starts of the windows that were already over.
@@ -124,7 +124,7 @@ pub(crate) struct WindowAggregator {
     /// The cells that are over, by their end.
     kept: BTreeSet<(i64, Arc<str>, i64)>,
     /// Changed since the last commit.
-    dirty: BTreeMap<GroupWindowKey, DirtyCellInfo>,
+    dirty: BTreeMap<GroupWindowKey, DirtyCellCommitCost>,
     gone: BTreeSet<GroupWindowKey>,
     withdrawn: Vec<EmittedWindowResult>,
     /// The approximate size of the changed cells, in bytes.
@@ -134,7 +134,7 @@ pub(crate) struct WindowAggregator {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct DirtyCellInfo {
+struct DirtyCellCommitCost {
     /// Whether its result is due.
     emits: bool,
     bytes: usize,
@@ -163,7 +163,7 @@ impl WindowAggregator {
             due_results: (0, 0),
         };
         for (key, cell) in cells {
-            if cell.stage == WindowStage::Over {
+            if cell.stage == WindowLifecycleStage::Over {
                 machine.kept.insert((cell.until, key.0, key.1));
             } else {
                 machine.due.insert(machine.next_stage_deadline(&key, &cell));
@@ -179,10 +179,10 @@ impl WindowAggregator {
     /// If there are too many groups.
     pub(crate) fn apply_event(
         &mut self,
-        event: &KeyedRecordEvent,
+        event: &ReducedRecord,
         from: usize,
-    ) -> Result<ApplyEventProgress, TooManyGroupsError> {
-        let mut taken = ApplyEventProgress::default();
+    ) -> Result<ApplyEventOutcome, TooManyGroupsError> {
+        let mut taken = ApplyEventOutcome::default();
         let spans = self.rules.window.windows_containing(event.time);
         for (place, span) in spans.into_iter().enumerate().skip(from) {
             if self.is_commit_full() {
@@ -205,15 +205,15 @@ impl WindowAggregator {
     }
 
     /// Adds a record to a window; false if the window is over.
-    fn add_to_window(&mut self, event: &KeyedRecordEvent, (start, until): WindowBounds) -> bool {
-        if self.is_over(until) {
+    fn add_to_window(&mut self, event: &ReducedRecord, (start, until): WindowBounds) -> bool {
+        if self.is_window_over(until) {
             return false;
         }
         let key = (event.group.clone(), start);
         match self.cells.get_mut(&key) {
             Some(cell) => {
                 cell.merge(&event.partials);
-                let tells = self.rules.emits_changes || cell.stage == WindowStage::Complete;
+                let tells = self.rules.emits_changes || cell.stage == WindowLifecycleStage::Complete;
                 self.mark_dirty(&key, tells, partials_bytes(&event.partials));
             }
             None => self.open_cell(key, WindowAggregateCell::new(until, event.partials.clone())),
@@ -222,12 +222,14 @@ impl WindowAggregator {
     }
 
     /// Adds a record to the sessions that it touches, merging them, or starts a session; false if it is too late.
-    fn add_to_session(&mut self, event: &KeyedRecordEvent, (start, until): WindowBounds) -> bool {
+    fn add_to_session(&mut self, event: &ReducedRecord, (start, until): WindowBounds) -> bool {
         let of_group = (event.group.clone(), i64::MIN)..=(event.group.clone(), until);
         let touching = self.cells.range(of_group).rev().take_while(|(_, cell)| cell.until >= start);
-        let mut touching: Vec<GroupWindowKey> =
-            touching.filter(|(_, cell)| !self.is_over(cell.until)).map(|(key, _)| key.clone()).collect();
-        if touching.is_empty() && self.is_over(until) {
+        let mut touching: Vec<GroupWindowKey> = touching
+            .filter(|(_, cell)| !self.is_window_over(cell.until))
+            .map(|(key, _)| key.clone())
+            .collect();
+        if touching.is_empty() && self.is_window_over(until) {
             return false;
         }
         // The earliest comes last. A session that started before the record keeps its key and grows.
@@ -249,9 +251,9 @@ impl WindowAggregator {
             self.withdraw_merged_cell(key, cell);
         }
         if end > joined.until {
-            (joined.until, joined.stage) = (end, WindowStage::Open);
+            (joined.until, joined.stage) = (end, WindowLifecycleStage::Open);
         }
-        let tells = self.rules.emits_changes || joined.stage == WindowStage::Complete;
+        let tells = self.rules.emits_changes || joined.stage == WindowLifecycleStage::Complete;
         self.due.insert(self.next_stage_deadline(&key, &joined));
         self.cells.insert(key.clone(), joined);
         self.mark_dirty(&key, tells, partials_bytes(&event.partials));
@@ -279,7 +281,11 @@ impl WindowAggregator {
         }
     }
 
-    fn adjust_commit_size(&mut self, DirtyCellInfo { emits: tells, bytes }: DirtyCellInfo, is_more: bool) {
+    fn adjust_commit_size(
+        &mut self,
+        DirtyCellCommitCost { emits: tells, bytes }: DirtyCellCommitCost,
+        is_more: bool,
+    ) {
         let (results, result_bytes) = if tells { (1, bytes) } else { (0, 0) };
         let counted = |sum: &mut usize, some| if is_more { *sum += some } else { *sum -= some };
         counted(&mut self.weight, bytes);
@@ -299,13 +305,13 @@ impl WindowAggregator {
         let next = if let Some(dirty) = self.dirty.get_mut(key) {
             // Cap the estimate: it grows with each record, but a cell's size is bounded.
             let bytes = (dirty.bytes + more).min(around + self.rules.cell_bytes_max).max(dirty.bytes);
-            let next = DirtyCellInfo { emits: dirty.emits | tells, bytes };
+            let next = DirtyCellCommitCost { emits: dirty.emits | tells, bytes };
             let last = std::mem::replace(dirty, next);
             self.adjust_commit_size(last, false);
             next
         } else {
             let bytes = self.cells.get(key).map_or(0, |cell| partials_bytes(&cell.partials));
-            let next = DirtyCellInfo { emits: tells, bytes: around + bytes };
+            let next = DirtyCellCommitCost { emits: tells, bytes: around + bytes };
             self.dirty.insert(key.clone(), next);
             next
         };
@@ -326,14 +332,18 @@ impl WindowAggregator {
             let key = (group, start);
             let Some(cell) = self.cells.get_mut(&key) else { continue };
             let (was, until) = (cell.stage, cell.until);
-            cell.stage = if was == WindowStage::Open { WindowStage::Complete } else { WindowStage::Over };
-            if was == WindowStage::Open {
+            cell.stage = if was == WindowLifecycleStage::Open {
+                WindowLifecycleStage::Complete
+            } else {
+                WindowLifecycleStage::Over
+            };
+            if was == WindowLifecycleStage::Open {
                 let due = self.next_stage_deadline(&key, &self.cells[&key]);
                 self.due.insert(due);
             } else {
                 self.kept.insert((until, key.0.clone(), key.1));
             }
-            self.mark_dirty(&key, was == WindowStage::Open, 0);
+            self.mark_dirty(&key, was == WindowLifecycleStage::Open, 0);
         }
     }
 
@@ -353,7 +363,7 @@ impl WindowAggregator {
         {
             too_old.insert((group, start));
         }
-        for (key, DirtyCellInfo { emits: tells, .. }) in std::mem::take(&mut self.dirty) {
+        for (key, DirtyCellCommitCost { emits: tells, .. }) in std::mem::take(&mut self.dirty) {
             let Some(cell) = self.cells.get_mut(&key) else { continue };
             cell.place ^= is_staged;
             if tells {
@@ -362,12 +372,15 @@ impl WindowAggregator {
                     group: key.0.clone(),
                     span: (key.1, cell.until),
                     revision: cell.told,
-                    is_complete: cell.stage != WindowStage::Open,
+                    is_complete: cell.stage != WindowLifecycleStage::Open,
                     partials: Some(cell.partials.clone()),
                 });
             }
-            let cell =
-                if cell.stage == WindowStage::Over { self.cells.remove(&key) } else { Some(cell.clone()) };
+            let cell = if cell.stage == WindowLifecycleStage::Over {
+                self.cells.remove(&key)
+            } else {
+                Some(cell.clone())
+            };
             if !too_old.contains(&key) {
                 changes.cells.extend(cell.map(|cell| (key, cell)));
             }
@@ -395,17 +408,17 @@ impl WindowAggregator {
     }
 
     /// How many cells are not over.
-    pub(crate) fn open_cells(&self) -> usize {
+    pub(crate) fn open_cell_count(&self) -> usize {
         self.cells.len()
     }
 
-    fn is_over(&self, until: i64) -> bool {
+    fn is_window_over(&self, until: i64) -> bool {
         self.clock.watermark().is_some_and(|mark| until.saturating_add(self.rules.lateness_ms) <= mark)
     }
 
     fn next_stage_deadline(&self, key: &GroupWindowKey, cell: &WindowAggregateCell) -> (i64, Arc<str>, i64) {
         let at = match cell.stage {
-            WindowStage::Open => cell.until,
+            WindowLifecycleStage::Open => cell.until,
             _ => cell.until.saturating_add(self.rules.lateness_ms),
         };
         (at, key.0.clone(), key.1)
@@ -414,7 +427,7 @@ impl WindowAggregator {
 
 impl WindowAggregateCell {
     pub(crate) fn new(until: i64, partials: Vec<PartialAggregate>) -> Self {
-        Self { until, stage: WindowStage::Open, told: 0, place: false, partials }
+        Self { until, stage: WindowLifecycleStage::Open, told: 0, place: false, partials }
     }
 
     /// Merges other partial aggregates into this cell.

@@ -1,9 +1,9 @@
 //! The map stage: parses source records and runs them through a job's steps, some of which may be external programs.
 
 use crate::fields::{RecordFields, RecordFormat, TEXT};
-use crate::plan::{MapStage, SourcePlan, StreamJobPlan};
-use crate::run::PipelineEntry;
-use crate::source::{SourceBatch, SourceItem, SourceRecord};
+use crate::plan::{CompiledMapStep, SourcePlan, StreamJobPlan};
+use crate::run::MapStageOutput;
+use crate::source::{SourceItem, SourceReadResult, SourceRecord};
 use crate::steps::BuiltinMapStep;
 use futures_util::future::try_join3;
 use serde_json::Value;
@@ -36,9 +36,9 @@ pub(crate) struct MapProgramContext<'w> {
 pub(crate) async fn map_source_batch(
     plan: &StreamJobPlan,
     part: u32,
-    mut portion: SourceBatch,
+    mut portion: SourceReadResult,
     workshop: MapProgramContext<'_>,
-) -> Result<VecDeque<PipelineEntry>, AttemptError> {
+) -> Result<VecDeque<MapStageOutput>, AttemptError> {
     // A line's order is its offset, and a source batch comes from one file.
     let first_line = portion.items.iter().enumerate().find_map(|(place, item)| match item {
         SourceItem::Record(record) if record.order == 0 => Some((place, &record.bytes)),
@@ -49,7 +49,7 @@ pub(crate) async fn map_source_batch(
     {
         portion.items.remove(place);
     }
-    if plan.steps.iter().any(|step| matches!(step, MapStage::Program { .. })) {
+    if plan.steps.iter().any(|step| matches!(step, CompiledMapStep::Program { .. })) {
         return map_with_programs(plan, part, portion, workshop).await;
     }
     let mut entries = VecDeque::with_capacity(portion.items.len());
@@ -58,8 +58,8 @@ pub(crate) async fn map_source_batch(
             SourceItem::Record(record) => {
                 let (split, order) = (record.split, record.order);
                 let steps = plan.steps.iter().filter_map(|step| match step {
-                    MapStage::Step(step) => Some(step),
-                    MapStage::Program { .. } => None,
+                    CompiledMapStep::Step(step) => Some(step),
+                    CompiledMapStep::Program { .. } => None,
                 });
                 match parse_source_record(&plan.format, record)
                     .and_then(|fields| apply_steps(steps, vec![fields]))
@@ -99,15 +99,15 @@ fn apply_steps<'s>(
 }
 
 /// Only the first part counts unreadable records.
-fn unreadable_entry(part: u32, why: String) -> Option<PipelineEntry> {
-    (part == 0).then_some(PipelineEntry::Unreadable(why))
+fn unreadable_entry(part: u32, why: String) -> Option<MapStageOutput> {
+    (part == 0).then_some(MapStageOutput::Unreadable(why))
 }
 
-fn control_entry(part: u32, item: SourceItem) -> Option<PipelineEntry> {
+fn control_entry(part: u32, item: SourceItem) -> Option<MapStageOutput> {
     match item {
         SourceItem::Unreadable(why) => unreadable_entry(part, why),
-        SourceItem::Position(mark) => Some(PipelineEntry::Position(mark)),
-        SourceItem::HasMore(split, has_more) => Some(PipelineEntry::HasMore(split, has_more)),
+        SourceItem::Position(mark) => Some(MapStageOutput::Position(mark)),
+        SourceItem::HasMore(split, has_more) => Some(MapStageOutput::HasMore(split, has_more)),
         SourceItem::Record(_) => None,
     }
 }
@@ -116,9 +116,9 @@ fn control_entry(part: u32, item: SourceItem) -> Option<PipelineEntry> {
 async fn map_with_programs(
     plan: &StreamJobPlan,
     part: u32,
-    portion: SourceBatch,
+    portion: SourceReadResult,
     workshop: MapProgramContext<'_>,
-) -> Result<VecDeque<PipelineEntry>, AttemptError> {
+) -> Result<VecDeque<MapStageOutput>, AttemptError> {
     let (mut records, mut entries, mut behind) = (Vec::new(), VecDeque::new(), Vec::new());
     let (mut split, mut order) = (0, 0);
     for item in portion.items {
@@ -131,7 +131,7 @@ async fn map_with_programs(
                 }
             }
             // The split holds the watermark back from now on.
-            SourceItem::HasMore(split, true) => entries.push_back(PipelineEntry::HasMore(split, true)),
+            SourceItem::HasMore(split, true) => entries.push_back(MapStageOutput::HasMore(split, true)),
             SourceItem::Unreadable(why) => entries.extend(unreadable_entry(part, why)),
             other => behind.extend(control_entry(part, other)),
         }
@@ -139,7 +139,7 @@ async fn map_with_programs(
     for step in &plan.steps {
         let mut next = Vec::with_capacity(records.len());
         match step {
-            MapStage::Step(step) => {
+            CompiledMapStep::Step(step) => {
                 for record in records {
                     match step.apply(record) {
                         Ok(all) => next.extend(all),
@@ -147,8 +147,8 @@ async fn map_with_programs(
                     }
                 }
             }
-            MapStage::Program { .. } if records.is_empty() => {}
-            MapStage::Program { command, format } => {
+            CompiledMapStep::Program { .. } if records.is_empty() => {}
+            CompiledMapStep::Program { command, format } => {
                 for line in run_map_program(command, format, &records, workshop).await? {
                     match format.parse_record(&line) {
                         Ok(fields) => next.push(fields),

@@ -4,7 +4,7 @@ use crate::fields::value_text;
 use crate::jobs::{JobPartProgress, StreamJobClient, StreamJobResults, StreamJobSummary};
 use maud::html;
 use serde_json::Value;
-use service_host::html::{table, url_encode};
+use service_host::html::{render_table, url_encode};
 use service_host::{Failure, Host, Markup, PageRequest};
 use service_work::html::{live_view, post_button};
 
@@ -41,7 +41,7 @@ fn render_job_list(jobs: &[StreamJobSummary]) -> Markup {
         @if jobs.is_empty() {
             p.soft { "There is no job. " code { "flotilla stream run JOB.toml" } " begins one." }
         } @else {
-            (table("Jobs", &["job", "state", "records", "late", "lag", "watermark"], html! { @for job in jobs {
+            (render_table("Jobs", &["job", "state", "records", "late", "lag", "watermark"], html! { @for job in jobs {
                 @let parts = &job.parts;
                 tr {
                     td { a href=(format!("/stream?job={}", url_encode(&job.name))) { (job.name) } }
@@ -70,12 +70,12 @@ fn render_job(StreamJobResults { glance, columns, results, has_more, .. }: &Stre
             @if state == "running" || state == "waiting" { (action_button(name, "stop", "Stop")) }
             @else { (action_button(name, "go-on", "Go on")) (action_button(name, "remove", "Remove")) }
         }
-        (table("Parts", &["part", "worker", "records", "late", "unread", "lag", "watermark", "position"], html! {
+        (render_table("Parts", &["part", "worker", "records", "late", "unread", "lag", "watermark", "position"], html! {
             @for (number, part) in parts.iter().enumerate() { (render_part_row(number, part)) }
         }))
         h2 { "Results" }
         @if results.is_empty() { p.soft { "There is none yet." } } @else {
-            (table("Results", columns, html! { @for result in results {
+            (render_table("Results", columns, html! { @for result in results {
                 tr {
                     @for column in columns { td { (display_value(result.get(column).unwrap_or(&Value::Null))) } }
                 }
@@ -89,7 +89,7 @@ fn render_late_records(records: &[Value]) -> Markup {
     html! {
         @if !records.is_empty() {
             h2 { "Late records" }
-            (table("Late records", &["time", "record"], html! { @for record in records.iter().rev().take(LATE_SHOWN) {
+            (render_table("Late records", &["time", "record"], html! { @for record in records.iter().rev().take(LATE_SHOWN) {
                 tr { td { (display_value(&record["time"])) } td { (display_value(&record["record"])) } }
             } }))
         }

@@ -4,8 +4,8 @@ use crate::aggregate::AggregateFunction;
 use crate::description::{MapStep, SinkConfig, SourceConfig, StreamJobDescription, WindowConfig};
 use crate::event_time;
 use crate::fields::{RecordFields, RecordFormat, csv_reader};
-use crate::machine::{CommitLimits, KeyedRecordEvent, WindowingRules};
-use crate::run::{ParsedRecord, PipelineEntry};
+use crate::machine::{CommitLimits, ReducedRecord, WindowingRules};
+use crate::run::{MapStageOutput, ParsedRecord};
 use crate::steps::{BuiltinMapStep, RecordFilter};
 use crate::window::WindowKind;
 use regex_lite::Regex;
@@ -33,7 +33,7 @@ const COMMIT_LIMITS: CommitLimits =
 pub(crate) struct StreamJobPlan {
     pub(crate) source: SourcePlan,
     pub(crate) format: RecordFormat,
-    pub(crate) steps: Vec<MapStage>,
+    pub(crate) steps: Vec<CompiledMapStep>,
     key_fields: Vec<String>,
     time: Option<(String, Option<String>)>,
     pub(crate) window: WindowKind,
@@ -67,7 +67,7 @@ pub(crate) enum SinkPlan {
 
 /// A step of the map.
 #[derive(Clone, Debug)]
-pub(crate) enum MapStage {
+pub(crate) enum CompiledMapStep {
     Step(BuiltinMapStep),
     Program { command: Vec<String>, format: RecordFormat },
 }
@@ -158,7 +158,7 @@ impl StreamJobPlan {
     }
 
     /// The rules for a stream or a batch. A batch emits nothing before its end and retains all results.
-    pub(crate) fn rules(&self, is_batch: bool) -> WindowingRules {
+    pub(crate) fn windowing_rules(&self, is_batch: bool) -> WindowingRules {
         let Self { window, lateness_ms, emits_changes: tells_changes, .. } = *self;
         // The watermark of a batch stands still until its end.
         let disorder_ms = if is_batch { i64::MAX / 4 } else { self.disorder_ms };
@@ -184,15 +184,15 @@ impl StreamJobPlan {
         split: u32,
         order: i64,
         part: u32,
-    ) -> Option<PipelineEntry> {
+    ) -> Option<MapStageOutput> {
         match self.evaluate_record(fields, split, order) {
             Ok(read) if self.parts == 1 || partition_for_group(&read.event.group, self.parts) == part => {
-                Some(PipelineEntry::Event(Box::new(read)))
+                Some(MapStageOutput::Event(Box::new(read)))
             }
             // Timestamps of all parts count, so that every part has the same watermark.
-            Ok(read) => self.has_time().then_some(PipelineEntry::OtherPart(split, read.event.time)),
+            Ok(read) => self.has_time().then_some(MapStageOutput::OtherPart(split, read.event.time)),
             // Only the first part counts the error.
-            Err(why) => (part == 0).then_some(PipelineEntry::Unreadable(why)),
+            Err(why) => (part == 0).then_some(MapStageOutput::Unreadable(why)),
         }
     }
 
@@ -213,7 +213,7 @@ impl StreamJobPlan {
         absent.sort_unstable();
         absent.dedup();
         Ok(ParsedRecord {
-            event: KeyedRecordEvent { split, time, group: Arc::from(group), partials },
+            event: ReducedRecord { split, time, group: Arc::from(group), partials },
             fields,
             absent,
         })
@@ -317,7 +317,7 @@ impl SourceConfig {
 }
 
 impl MapStep {
-    fn compile(&self) -> Result<MapStage, String> {
+    fn compile(&self) -> Result<CompiledMapStep, String> {
         let Self { filter, fields, split, by, to, program, files, format } = self;
         if split.is_none() && (by.is_some() || to.is_some()) {
             return Err("by and to go with split".to_owned());
@@ -326,24 +326,23 @@ impl MapStep {
             return Err("files and format go with program".to_owned());
         }
         match (filter, fields.is_empty(), split, program.as_slice()) {
-            (Some(filter), true, None, []) => Ok(MapStage::Step(BuiltinMapStep::Filter(with_field_context(
-                "filter",
-                RecordFilter::parse(filter),
-            )?))),
+            (Some(filter), true, None, []) => Ok(CompiledMapStep::Step(BuiltinMapStep::Filter(
+                with_field_context("filter", RecordFilter::parse(filter))?,
+            ))),
             (None, false, None, []) => {
                 let fields = fields.iter().map(|(name, from)| (name.clone(), from.clone())).collect();
-                Ok(MapStage::Step(BuiltinMapStep::Fields(fields)))
+                Ok(CompiledMapStep::Step(BuiltinMapStep::Fields(fields)))
             }
             (None, true, Some(field), []) => {
                 if by.as_ref().is_some_and(String::is_empty) {
                     return Err("by: must be a text that stands between the parts".to_owned());
                 }
                 let to = to.as_ref().unwrap_or(field).clone();
-                Ok(MapStage::Step(BuiltinMapStep::Split { field: field.clone(), by: by.clone(), to }))
+                Ok(CompiledMapStep::Step(BuiltinMapStep::Split { field: field.clone(), by: by.clone(), to }))
             }
             (None, true, None, command @ [_, ..]) => {
                 let format = with_field_context("format", parse_plain_format(format.as_deref()))?;
-                Ok(MapStage::Program { command: command.to_vec(), format })
+                Ok(CompiledMapStep::Program { command: command.to_vec(), format })
             }
             _ => Err("must have one of filter, fields, split and program".to_owned()),
         }
@@ -519,13 +518,13 @@ keys = "sales/"
         let record = serde_json::json!({"shop": 1, "customer": "ada", "at": 5, "amount": 7});
         let entries =
             [0, 1].map(|part| plan.record_to_entry(RecordFields::from_json(record.clone()), 0, 0, part));
-        let events = entries.iter().filter(|entry| matches!(entry, Some(PipelineEntry::Event(_)))).count();
+        let events = entries.iter().filter(|entry| matches!(entry, Some(MapStageOutput::Event(_)))).count();
         let elsewhere =
-            entries.iter().filter(|entry| matches!(entry, Some(PipelineEntry::OtherPart(0, 5_000)))).count();
+            entries.iter().filter(|entry| matches!(entry, Some(MapStageOutput::OtherPart(0, 5_000)))).count();
         assert_eq!((events, elsewhere), (1, 1));
         let unread = [0, 1].map(|part| plan.record_to_entry(RecordFields::default(), 0, 0, part));
         assert!(
-            matches!(&unread, [Some(PipelineEntry::Unreadable(why)), None] if why.contains("shop")),
+            matches!(&unread, [Some(MapStageOutput::Unreadable(why)), None] if why.contains("shop")),
             "{unread:?}"
         );
     }

@@ -3,7 +3,7 @@
 use crate::description::StreamJobDescription;
 use crate::event_time;
 use crate::jobs::{
-    ProcessingMode, RESULTS_LIMIT_DEFAULT, StartedStreamJob, StreamJobClient, StreamJobError,
+    ProcessingMode, RESULTS_LIMIT_DEFAULT, StartJobResponse, StreamJobClient, StreamJobError,
     StreamJobResults, StreamJobSummary,
 };
 use axum::Json;
@@ -23,7 +23,7 @@ const SHOWN_MAX: usize = 10_000;
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "PaceQuery")]
-struct ProcessingModeQuery {
+struct ProcessingModeParams {
     /// If present, the job runs once over the existing input.
     batch: Option<String>,
     /// The job runs over new input at this interval, such as `5s`.
@@ -32,7 +32,7 @@ struct ProcessingModeQuery {
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct ResultQuery {
+struct ResultQueryParams {
     /// The most results to return, 1 to 10000.
     limit: Option<usize>,
     /// Only the results of this group: its value, or a JSON list of its values.
@@ -83,7 +83,7 @@ pub fn parse_interval_mode(text: &str) -> Result<ProcessingMode, String> {
     }
 }
 
-impl ProcessingModeQuery {
+impl ProcessingModeParams {
     fn processing_mode(&self) -> Result<ProcessingMode, Problem> {
         match (&self.batch, &self.every) {
             (None, None) => Ok(ProcessingMode::Stream),
@@ -98,9 +98,9 @@ impl ProcessingModeQuery {
 
 async fn start_job(
     State(host): State<Host>,
-    Query(query): Query<ProcessingModeQuery>,
+    Query(query): Query<ProcessingModeParams>,
     body: String,
-) -> Result<Json<StartedStreamJob>, Problem> {
+) -> Result<Json<StartJobResponse>, Problem> {
     let description = StreamJobDescription::parse(&body).map_err(Problem::bad_request)?;
     Ok(Json(StreamJobClient::new(host.client()).begin(&description, query.processing_mode()?, &[]).await?))
 }
@@ -108,7 +108,7 @@ async fn start_job(
 async fn get_job(
     State(host): State<Host>,
     Path(job): Path<String>,
-    Query(query): Query<ResultQuery>,
+    Query(query): Query<ResultQueryParams>,
 ) -> Result<Json<StreamJobResults>, Problem> {
     let limit = query.limit.unwrap_or(RESULTS_LIMIT_DEFAULT);
     if !(1..=SHOWN_MAX).contains(&limit) {

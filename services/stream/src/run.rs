@@ -4,7 +4,7 @@
 use crate::counts::RecordCounts;
 use crate::fields::RecordFields;
 use crate::machine::{
-    GroupWindowKey, KeyedRecordEvent, TooManyGroupsError, WindowAggregateCell, WindowAggregator,
+    GroupWindowKey, ReducedRecord, TooManyGroupsError, WindowAggregateCell, WindowAggregator,
     WindowStateChanges, WindowingRules,
 };
 use crate::position::{PositionUpdate, SourcePosition};
@@ -17,7 +17,7 @@ const LATE_RECORD_BYTES_MAX: usize = 4 << 10;
 
 /// An output of the source and the map stage.
 #[derive(Clone, Debug)]
-pub(crate) enum PipelineEntry {
+pub(crate) enum MapStageOutput {
     Event(Box<ParsedRecord>),
     /// The split and time of a record that belongs to another part.
     OtherPart(u32, i64),
@@ -32,7 +32,7 @@ pub(crate) enum PipelineEntry {
 /// A parsed record, ready for aggregation.
 #[derive(Clone, Debug)]
 pub(crate) struct ParsedRecord {
-    pub(crate) event: KeyedRecordEvent,
+    pub(crate) event: ReducedRecord,
     /// Its fields, in case it is stored as late.
     pub(crate) fields: RecordFields,
     /// The fields of aggregates that it lacks.
@@ -67,11 +67,11 @@ pub(crate) struct StreamCheckpoint {
 pub(crate) struct PartlyAppliedRecord {
     /// The position update after its entries, which identifies it.
     before: PositionUpdate,
-    taken: RecordProgress,
+    taken: PartialRecordCursor,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct RecordProgress {
+struct PartialRecordCursor {
     entries: u64,
     /// How many windows of the next entry were applied.
     windows: usize,
@@ -95,7 +95,7 @@ pub(crate) struct StreamProcessor {
     disorder_ms: i64,
     /// The progress within the current record, and how many of its entries to skip as already applied; `None` between
     /// records.
-    at: Option<(RecordProgress, u64)>,
+    at: Option<(PartialRecordCursor, u64)>,
     keeps_late: bool,
     asides: Vec<LateRecord>,
     /// Whether entries were applied since the last commit.
@@ -153,21 +153,21 @@ impl StreamProcessor {
     /// If there are more groups than a worker can hold.
     pub(crate) fn apply_entries(
         &mut self,
-        entries: &mut VecDeque<PipelineEntry>,
+        entries: &mut VecDeque<MapStageOutput>,
     ) -> Result<bool, TooManyGroupsError> {
         while let Some(entry) = entries.front() {
             match entry {
-                PipelineEntry::Position(mark) => {
+                MapStageOutput::Position(mark) => {
                     self.advance_position(&mark.clone());
                     entries.pop_front();
                     continue;
                 }
-                PipelineEntry::HasMore(split, has_more) => {
+                MapStageOutput::HasMore(split, has_more) => {
                     self.machine.clock.set_has_more(*split, *has_more, self.disorder_ms);
                     entries.pop_front();
                     continue;
                 }
-                PipelineEntry::Event(_) | PipelineEntry::OtherPart(..) | PipelineEntry::Unreadable(_) => {}
+                MapStageOutput::Event(_) | MapStageOutput::OtherPart(..) | MapStageOutput::Unreadable(_) => {}
             }
             let (mut taken, passed_over) = match self.at {
                 Some(at) => at,
@@ -183,7 +183,7 @@ impl StreamProcessor {
                 return Ok(true);
             }
             match entry {
-                PipelineEntry::Event(read) => {
+                MapStageOutput::Event(read) => {
                     let told = self.machine.apply_event(&read.event, taken.windows)?;
                     if !told.late.is_empty() {
                         self.checkpoint.counts.late += 1;
@@ -199,26 +199,26 @@ impl StreamProcessor {
                     self.checkpoint.counts.records += 1;
                     read.absent.iter().for_each(|field| self.checkpoint.counts.incomplete.add(field));
                 }
-                PipelineEntry::Unreadable(why) => {
+                MapStageOutput::Unreadable(why) => {
                     self.checkpoint.counts.unread += 1;
                     self.checkpoint.counts.unread_by_reason.add(why);
                     self.checkpoint.counts.why = Some(why.clone());
                 }
-                PipelineEntry::OtherPart(split, time) => {
+                MapStageOutput::OtherPart(split, time) => {
                     self.machine.clock.observe_record(*split, *time, self.disorder_ms)
                 }
-                PipelineEntry::Position(_) | PipelineEntry::HasMore(..) => {}
+                MapStageOutput::Position(_) | MapStageOutput::HasMore(..) => {}
             }
-            self.at = Some((RecordProgress { entries: taken.entries + 1, windows: 0 }, 0));
+            self.at = Some((PartialRecordCursor { entries: taken.entries + 1, windows: 0 }, 0));
             entries.pop_front();
         }
         Ok(!self.machine.apply_watermark() || self.is_commit_full())
     }
 
     /// The saved progress of the current record, and how many of its entries to skip.
-    fn saved_progress(&self, entries: &VecDeque<PipelineEntry>) -> (RecordProgress, u64) {
+    fn saved_progress(&self, entries: &VecDeque<MapStageOutput>) -> (PartialRecordCursor, u64) {
         if self.checkpoint.begun.is_empty() {
-            return (RecordProgress::default(), 0);
+            return (PartialRecordCursor::default(), 0);
         }
         let before = next_position_update(entries);
         let begun = self.checkpoint.begun.iter().find(|begun| Some(&begun.before) == before);
@@ -226,9 +226,9 @@ impl StreamProcessor {
     }
 
     /// Saves the progress within the current record, for a restart from the next commit.
-    fn save_progress(&mut self, entries: &VecDeque<PipelineEntry>, taken: RecordProgress) {
+    fn save_progress(&mut self, entries: &VecDeque<MapStageOutput>, taken: PartialRecordCursor) {
         self.at = Some((taken, 0));
-        if taken == RecordProgress::default() {
+        if taken == PartialRecordCursor::default() {
             return;
         }
         if let Some(before) = next_position_update(entries) {
@@ -260,7 +260,7 @@ impl StreamProcessor {
 
     /// Advances the watermark after `elapsed_ms` without a record.
     pub(crate) fn advance_idle_time(&mut self, elapsed_ms: i64) {
-        if let Some(latest) = self.machine.clock.latest() {
+        if let Some(latest) = self.machine.clock.latest_timestamp() {
             self.machine.clock.advance_to(latest.saturating_add(elapsed_ms).saturating_sub(self.disorder_ms));
         }
     }
@@ -279,8 +279,8 @@ impl StreamProcessor {
     }
 
     /// The number of cells in memory.
-    pub(crate) fn open_cells(&self) -> usize {
-        self.machine.open_cells()
+    pub(crate) fn open_cell_count(&self) -> usize {
+        self.machine.open_cell_count()
     }
 
     fn is_commit_full(&self) -> bool {
@@ -290,8 +290,10 @@ impl StreamProcessor {
 }
 
 /// The position update that follows the current record's entries.
-fn next_position_update(entries: &VecDeque<PipelineEntry>) -> Option<&PositionUpdate> {
-    entries.iter().find_map(|entry| if let PipelineEntry::Position(mark) = entry { Some(mark) } else { None })
+fn next_position_update(entries: &VecDeque<MapStageOutput>) -> Option<&PositionUpdate> {
+    entries
+        .iter()
+        .find_map(|entry| if let MapStageOutput::Position(mark) = entry { Some(mark) } else { None })
 }
 
 impl LateRecord {

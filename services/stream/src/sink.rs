@@ -6,7 +6,7 @@
 //! newer output. So a writer locks the file and then verifies its claim. The next attempt waits for that lock, and finds the
 //! results in the outbox.
 
-use crate::keys::LayerKeys;
+use crate::keys::LayerKeyBuilder;
 use crate::plan::{SinkPlan, StreamJobPlan};
 use crate::run::StreamCheckpoint;
 use crate::store::{CheckpointStore, commit_conflict_error};
@@ -114,7 +114,7 @@ pub(crate) async fn flush_outbox(
 async fn publish_result(
     turn: &AttemptContext,
     topic: &str,
-    (place, life): (&LayerKeys, u64),
+    (place, life): (&LayerKeyBuilder, u64),
     number: u64,
     result: &[u8],
 ) -> Result<(), AttemptError> {

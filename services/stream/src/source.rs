@@ -31,7 +31,7 @@ pub(crate) enum SourceReader {
 
 /// The result of one read, all from one split.
 #[derive(Debug, Default)]
-pub(crate) struct SourceBatch {
+pub(crate) struct SourceReadResult {
     pub(crate) items: Vec<SourceItem>,
     /// Whether a batch job's input ends here.
     pub(crate) is_last: bool,
@@ -57,7 +57,7 @@ pub(crate) struct SourceRecord {
     pub(crate) order: i64,
 }
 
-impl SourceBatch {
+impl SourceReadResult {
     /// Whether the read returned nothing new.
     pub(crate) fn is_idle(&self) -> bool {
         self.items.iter().all(|item| matches!(item, SourceItem::HasMore(..)))
@@ -125,7 +125,7 @@ impl SourceReader {
     }
 
     /// Reads the next records; empty after the timeout. Cancel-safe: no unreturned record is lost.
-    pub(crate) async fn next(&mut self, patience: Duration) -> Result<SourceBatch, AttemptError> {
+    pub(crate) async fn next(&mut self, patience: Duration) -> Result<SourceReadResult, AttemptError> {
         match self {
             Self::Topic(topic) => topic.next(patience).await,
             Self::Keys(keys) => keys.next(patience).await,

@@ -1,7 +1,7 @@
 //! Commits an attempt's position, cells and results in one transaction, which takes effect only while the attempt holds its
 //! task and no other attempt has committed since.
 
-use crate::keys::{self, LayerKeys, ResultLayer};
+use crate::keys::{self, LayerKeyBuilder, ResultLayer};
 use crate::machine::{EmittedWindowResult, GroupWindowKey, WindowAggregateCell, WindowStateChanges};
 use crate::plan::{SinkPlan, StreamJobPlan};
 use crate::result;
@@ -36,7 +36,7 @@ pub(crate) struct CheckpointStore<'t> {
     attempt: &'t AttemptContext,
     pub(crate) space: Client,
     plan: &'t StreamJobPlan,
-    pub(crate) keys: LayerKeys,
+    pub(crate) keys: LayerKeyBuilder,
     /// The checkpoint key's version, which every commit increases.
     version: Version,
     /// The layer's base batch, and the condition that its key is unchanged.
@@ -62,7 +62,7 @@ impl<'t> CheckpointStore<'t> {
         let base = found.as_ref().and_then(|found| std::str::from_utf8(&found.bytes).ok()?.parse().ok());
         let base = (base.unwrap_or_default(), Value::unchanged(found.as_ref()));
         let layer = batch.map_or(ResultLayer::Since(base.0), ResultLayer::Batch);
-        let place = LayerKeys { job: job.to_owned(), part, layer };
+        let place = LayerKeyBuilder { job: job.to_owned(), part, layer };
         let found = space.get(place.checkpoint_key()).await?;
         let head = found.as_ref().map(|found| serde_json::from_slice(&found.bytes)).transpose();
         let head = head.map_err(|error| {
@@ -83,7 +83,7 @@ impl<'t> CheckpointStore<'t> {
     }
 
     /// The number of this layer's base batch.
-    pub(crate) fn base_batch(&self) -> u64 {
+    pub(crate) fn base_batch_number(&self) -> u64 {
         self.base_batch.0
     }
 
@@ -222,7 +222,7 @@ impl<'t> CheckpointStore<'t> {
         if !is_based || changes.results.is_empty() || self.plan.sink == SinkPlan::Nowhere {
             return Ok(changes.results.clone());
         }
-        let below = LayerKeys { layer: ResultLayer::Batch(self.base_batch.0), ..self.keys.clone() };
+        let below = LayerKeyBuilder { layer: ResultLayer::Batch(self.base_batch.0), ..self.keys.clone() };
         if !matches!(self.plan.window, WindowKind::Session { .. }) {
             return self.merge_base_windows(&below, changes.results.clone()).await;
         }
@@ -236,7 +236,7 @@ impl<'t> CheckpointStore<'t> {
 
     async fn merge_base_windows(
         &self,
-        below: &LayerKeys,
+        below: &LayerKeyBuilder,
         mut due: Vec<EmittedWindowResult>,
     ) -> Result<Vec<EmittedWindowResult>, AttemptError> {
         let places = |told: &EmittedWindowResult| {
@@ -264,7 +264,7 @@ impl<'t> CheckpointStore<'t> {
     /// One session of the batch may span several later ones, and the reverse.
     async fn merge_base_sessions(
         &self,
-        below: &LayerKeys,
+        below: &LayerKeyBuilder,
         group: &str,
         changes: &WindowStateChanges,
     ) -> Result<Vec<EmittedWindowResult>, AttemptError> {
@@ -376,7 +376,7 @@ impl<'t> CheckpointStore<'t> {
     /// Makes this batch the base, replacing the previous batch and the layer on top of it.
     pub(crate) async fn promote_to_base(&self) -> Result<(), AttemptError> {
         let ResultLayer::Batch(number) = self.keys.layer else { return Ok(()) };
-        let LayerKeys { job, part, .. } = &self.keys;
+        let LayerKeyBuilder { job, part, .. } = &self.keys;
         if self.base_batch.0 < number {
             let base = keys::base_batch_key(job, *part);
             commit_or_conflict(
@@ -391,9 +391,9 @@ impl<'t> CheckpointStore<'t> {
             if let Some(layer @ (ResultLayer::Batch(old) | ResultLayer::Since(old))) = layer
                 && old < number
             {
-                let place = LayerKeys { layer, ..self.keys.clone() };
+                let place = LayerKeyBuilder { layer, ..self.keys.clone() };
                 for prefix in [place.cells_prefix(), place.late_records_prefix(), place.outbox_prefix()] {
-                    self.remove_while_claimed(&prefix).await?;
+                    self.delete_prefix_fenced(&prefix).await?;
                 }
                 // Delete this last, so that a retry finds any leftovers.
                 commit_or_conflict(self.claim_guarded_txn().delete(place.checkpoint_key())).await?;
@@ -403,7 +403,7 @@ impl<'t> CheckpointStore<'t> {
     }
 
     /// Removes all keys with a prefix while the attempt holds its task: a job that is removed and restarted reuses the keys.
-    async fn remove_while_claimed(&self, prefix: &str) -> Result<(), AttemptError> {
+    async fn delete_prefix_fenced(&self, prefix: &str) -> Result<(), AttemptError> {
         let mut pages =
             self.space.scan(Range { page_records: DELETE_BATCH_KEYS as u32, ..Range::prefix(prefix) });
         while let Some(page) = pages.next_page().await? {

@@ -1,7 +1,7 @@
 //! The merged view of a batch's results and those of later records, computed on read.
 
-use crate::keys::{LayerKeys, ResultLayer, base_batch_key, parse_cell_key};
-use crate::machine::{GroupWindowKey, WindowAggregateCell, WindowStage};
+use crate::keys::{LayerKeyBuilder, ResultLayer, base_batch_key, parse_cell_key};
+use crate::machine::{GroupWindowKey, WindowAggregateCell, WindowLifecycleStage};
 use crate::run::StreamCheckpoint;
 use crate::window::WindowKind;
 use client::{Client, Error, Range, Record};
@@ -37,7 +37,7 @@ pub(crate) fn committed_cells(
 /// Reads a layer's checkpoint and its cells, for the groups that start with `groups`.
 pub(crate) async fn read_layer_cells(
     space: &Client,
-    place: &LayerKeys,
+    place: &LayerKeyBuilder,
     groups: &str,
 ) -> Result<BTreeMap<GroupWindowKey, WindowAggregateCell>, Error> {
     let prefix = place.cells_prefix();
@@ -50,7 +50,7 @@ pub(crate) async fn read_layer_cells(
 /// Reads a layer's checkpoint; `None` if it is missing or malformed.
 pub(crate) async fn read_checkpoint(
     space: &Client,
-    place: &LayerKeys,
+    place: &LayerKeyBuilder,
 ) -> Result<Option<StreamCheckpoint>, Error> {
     Ok(space.get(place.checkpoint_key()).await?.and_then(|head| serde_json::from_slice(&head.bytes).ok()))
 }
@@ -77,8 +77,8 @@ pub(crate) fn merge_layers(
             {
                 before.merge(&cell.partials);
                 before.until = before.until.max(cell.until);
-                if cell.stage == WindowStage::Open {
-                    before.stage = WindowStage::Open;
+                if cell.stage == WindowLifecycleStage::Open {
+                    before.stage = WindowLifecycleStage::Open;
                 }
             }
             _ => joined.push((key, cell)),

@@ -10,13 +10,13 @@ pub(crate) struct WatermarkTracker {
     /// The watermark, which never decreases.
     mark: Option<i64>,
     /// The source's splits, such as files. Each is roughly ordered by itself, with no order between splits.
-    splits: BTreeMap<u32, SplitProgress>,
+    splits: BTreeMap<u32, SplitWatermarkState>,
     /// The latest timestamp of any split.
     latest: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct SplitProgress {
+struct SplitWatermarkState {
     latest: Option<i64>,
     /// Whether the split has unread records; if so it holds the watermark back.
     has_more: bool,
@@ -29,7 +29,7 @@ impl WatermarkTracker {
     }
 
     /// The latest timestamp of any record.
-    pub(crate) fn latest(&self) -> Option<i64> {
+    pub(crate) fn latest_timestamp(&self) -> Option<i64> {
         self.latest
     }
 
@@ -41,14 +41,14 @@ impl WatermarkTracker {
         self.latest = self.latest.max(Some(time));
         // The watermark can advance only if this split's time did.
         if of.latest != was {
-            self.advance(disorder_ms);
+            self.recompute_watermark(disorder_ms);
         }
     }
 
     /// Records whether a split has more to read or is drained for now.
     pub(crate) fn set_has_more(&mut self, split: u32, has_more: bool, disorder_ms: i64) {
         self.splits.entry(split).or_default().has_more = has_more;
-        self.advance(disorder_ms);
+        self.recompute_watermark(disorder_ms);
     }
 
     /// Advances the watermark without records.
@@ -56,7 +56,7 @@ impl WatermarkTracker {
         self.mark = self.mark.max(Some(time));
     }
 
-    fn advance(&mut self, disorder_ms: i64) {
+    fn recompute_watermark(&mut self, disorder_ms: i64) {
         let mut reading = self.splits.values().filter(|split| split.has_more).peekable();
         let reached = match reading.peek() {
             Some(_) => reading.map(|split| split.latest).min().flatten(),
@@ -86,7 +86,7 @@ mod tests {
         assert_eq!(clock.watermark(), Some(95));
         clock.set_has_more(2, true, 5);
         clock.observe_record(2, 60, 5);
-        assert_eq!((clock.watermark(), clock.latest()), (Some(95), Some(100)));
+        assert_eq!((clock.watermark(), clock.latest_timestamp()), (Some(95), Some(100)));
         clock.advance_to(200);
         assert_eq!(clock.watermark(), Some(200));
     }

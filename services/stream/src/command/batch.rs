@@ -1,9 +1,9 @@
 //! Waits for the end of a batch, and stops it on a signal.
 
-use crate::jobs::{StartedStreamJob, StreamJobClient};
-use service_cli::signals::ShutdownSignals;
+use crate::jobs::{StartJobResponse, StreamJobClient};
+use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::{Failure, escape};
-use service_work::command::{DelayNotice, wait_or_cancel};
+use service_work::command::{DelayNoticePrinter, wait_or_cancel};
 use service_work::{TaskInfo, TaskState};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -13,8 +13,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn wait_for_batch(
     jobs: &StreamJobClient,
-    begun: &StartedStreamJob,
-    signals: ShutdownSignals,
+    begun: &StartJobResponse,
+    signals: ShutdownSignalReceiver,
 ) -> Result<(), Failure> {
     let name = &begun.name;
     let stop = async { jobs.stop_tasks(begun).await.map(|()| format!("the batch of {name} was stopped")) };
@@ -26,9 +26,9 @@ pub(super) async fn wait_for_batch(
 /// Returns once the batch has ended, with the reason if it did not succeed.
 async fn follow_batch_tasks(
     jobs: &StreamJobClient,
-    begun: &StartedStreamJob,
+    begun: &StartJobResponse,
 ) -> Result<Option<String>, client::Error> {
-    let mut notice = DelayNotice::default();
+    let mut notice = DelayNoticePrinter::default();
     loop {
         let tasks = jobs.tasks(&begun.name).await?;
         let own: Vec<&TaskInfo> =
@@ -56,7 +56,7 @@ async fn follow_batch_tasks(
 
 fn failure_reason(state: &TaskState) -> Option<String> {
     match state {
-        TaskState::Failed { why } => Some(format!("failed: {}", escape::line(why))),
+        TaskState::Failed { why } => Some(format!("failed: {}", escape::escape_line(why))),
         TaskState::Cancelled => Some("was stopped".to_owned()),
         TaskState::Waiting | TaskState::Running { .. } | TaskState::Done { .. } => None,
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::aggregate::{AggregateFunction, PartialAggregate};
-use crate::machine::{CommitLimits, EmittedWindowResult, WindowStage};
+use crate::machine::{CommitLimits, EmittedWindowResult, WindowLifecycleStage};
 use crate::position::{KeySourcePosition, TopicPosition};
 use crate::window::{WindowBounds, WindowKind};
 use rand::rngs::StdRng;
@@ -90,7 +90,7 @@ fn event(id: usize, time: i64, group: i64, n: i64) -> ParsedRecord {
         .map(|text| AggregateFunction::parse(text).unwrap().partial_from_record(&fields, time).unwrap());
     let group = format!("[{group}]").into();
     ParsedRecord {
-        event: KeyedRecordEvent { split: 0, time, group, partials: partials.into() },
+        event: ReducedRecord { split: 0, time, group, partials: partials.into() },
         fields,
         absent: Vec::new(),
     }
@@ -102,11 +102,11 @@ fn entries(
     position: &SourcePosition,
     messages: &[usize],
     random: Option<&mut StdRng>,
-) -> VecDeque<PipelineEntry> {
+) -> VecDeque<MapStageOutput> {
     let (mut left, mut begin) = (Vec::new(), 0);
     for (number, count) in (0..).zip(messages) {
         let of_message =
-            records[begin..begin + count].iter().map(|read| PipelineEntry::Event(Box::new(read.clone())));
+            records[begin..begin + count].iter().map(|read| MapStageOutput::Event(Box::new(read.clone())));
         begin += count;
         let (is_left, mark) = match position {
             SourcePosition::Topic(at) => (at.next <= number, PositionUpdate::Number(number)),
@@ -117,7 +117,7 @@ fn entries(
             SourcePosition::Files(_) => panic!("files are not tried here"),
         };
         if is_left {
-            left.push(of_message.chain([PipelineEntry::Position(mark)]).collect::<Vec<_>>());
+            left.push(of_message.chain([MapStageOutput::Position(mark)]).collect::<Vec<_>>());
         }
     }
     if let (SourcePosition::Keys(_), Some(random)) = (position, random) {
@@ -174,7 +174,7 @@ fn run_from(
             while passed < most
                 && let Some(entry) = left.pop_front()
             {
-                passed += usize::from(matches!(entry, PipelineEntry::Position(_)));
+                passed += usize::from(matches!(entry, MapStageOutput::Position(_)));
                 some.push_back(entry);
             }
             let mut happens = |chance: f64| random.as_mut().is_some_and(|random| random.random_bool(chance));
@@ -201,7 +201,7 @@ fn batch(window: WindowKind, records: &[ParsedRecord]) -> Results {
     // Nothing is late where the watermark stands still.
     let kept = run(&rules(window, i64::MAX / 4, 0), records, &vec![1; records.len()], None);
     assert_eq!(kept.asides, []);
-    assert!(kept.cells.values().all(|(_, cell)| cell.stage == WindowStage::Over));
+    assert!(kept.cells.values().all(|(_, cell)| cell.stage == WindowLifecycleStage::Over));
     kept.results
 }
 

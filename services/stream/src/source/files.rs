@@ -5,7 +5,7 @@
 
 mod listing;
 
-use super::{READ_BYTES_MAX, SourceBatch, SourceItem, SourceRecord};
+use super::{READ_BYTES_MAX, SourceItem, SourceReadResult, SourceRecord};
 use crate::position::{FileReadPosition, FileSourcePosition, PositionUpdate};
 use crate::skipped::{SkipReasonCounts, pluralize};
 use bytes::Bytes;
@@ -70,7 +70,7 @@ struct TailedFile {
 }
 
 /// A checksum of a file's first bytes.
-async fn fingerprint(path: &str, bytes: u64) -> Result<u32, AttemptError> {
+async fn head_checksum(path: &str, bytes: u64) -> Result<u32, AttemptError> {
     let mut first = Vec::new();
     let file = File::open(path).await.map_err(file_error(path))?;
     file.take(bytes).read_to_end(&mut first).await.map_err(file_error(path))?;
@@ -79,7 +79,7 @@ async fn fingerprint(path: &str, bytes: u64) -> Result<u32, AttemptError> {
 
 async fn initial_file_position(found: &MatchedFile) -> Result<FileReadPosition, AttemptError> {
     let first = found.bytes.min(FIRST_BYTES);
-    let first = (first, fingerprint(&found.path, first).await?);
+    let first = (first, head_checksum(&found.path, first).await?);
     Ok(FileReadPosition { path: found.path.clone(), inode: found.inode, first, next: 0, until: None })
 }
 
@@ -108,10 +108,10 @@ impl FileSourceReader {
         Self { patterns, files: files.collect(), is_closed, last: 0, last_scan: None }
     }
 
-    pub(super) async fn next(&mut self, patience: Duration) -> Result<SourceBatch, AttemptError> {
+    pub(super) async fn next(&mut self, patience: Duration) -> Result<SourceReadResult, AttemptError> {
         let until = Instant::now() + patience;
         loop {
-            let mut portion = SourceBatch::default();
+            let mut portion = SourceReadResult::default();
             if self.last_scan.is_none_or(|looked| looked.elapsed() >= SCAN_INTERVAL) {
                 self.rescan(&mut portion).await?;
                 self.last_scan = Some(Instant::now());
@@ -138,7 +138,7 @@ impl FileSourceReader {
     }
 
     /// Rescans for files that have grown, appeared or disappeared.
-    async fn rescan(&mut self, portion: &mut SourceBatch) -> Result<(), AttemptError> {
+    async fn rescan(&mut self, portion: &mut SourceReadResult) -> Result<(), AttemptError> {
         let mut found = list_matching_files(&self.patterns, &mut SkipReasonCounts::default()).await?;
         let mut gone = Vec::new();
         for (number, file) in &mut self.files {
@@ -166,7 +166,7 @@ impl FileSourceReader {
                         portion.items.push(SourceItem::HasMore(*number, false));
                     }
                 }
-                None if file.keep_after_rotation(&found).await? => {}
+                None if file.should_keep_rotated(&found).await? => {}
                 None if self.is_closed => {
                     let why = format!("file has changed or gone since the batch began: {}", file.at.path);
                     return Err(AttemptError::Never(why));
@@ -229,7 +229,7 @@ impl FileSourceReader {
 async fn cached_fingerprint(file: &TailedFile, found: &MatchedFile, bytes: u64) -> Result<u32, AttemptError> {
     match file.bytes > 0 && found.bytes >= file.bytes && found.path == file.at.path && file.open.is_some() {
         true => Ok(file.at.first.1),
-        false => fingerprint(&found.path, bytes).await,
+        false => head_checksum(&found.path, bytes).await,
     }
 }
 
@@ -266,7 +266,7 @@ impl TailedFile {
 
     /// Whether to keep reading a file that is not in `found`: it may have been rotated, and its writer continues until it
     /// opens the next file.
-    async fn keep_after_rotation(&mut self, found: &[MatchedFile]) -> Result<bool, AttemptError> {
+    async fn should_keep_rotated(&mut self, found: &[MatchedFile]) -> Result<bool, AttemptError> {
         let Some(open) = &self.open else { return Ok(false) };
         // It was truncated.
         if found.iter().any(|found| found.inode == self.at.inode) {
@@ -282,7 +282,7 @@ impl TailedFile {
     }
 
     /// Reads up to one source batch.
-    async fn read_chunk(&mut self, number: u32, portion: &mut SourceBatch) -> Result<(), AttemptError> {
+    async fn read_chunk(&mut self, number: u32, portion: &mut SourceReadResult) -> Result<(), AttemptError> {
         let from = self.read_offset();
         let wanted = self.end_offset().saturating_sub(from).min(READ_BYTES_MAX as u64);
         // Until a line has ended, the file may have been too short to show its format.
@@ -302,7 +302,7 @@ impl TailedFile {
                 COMPRESSIONS.iter().find(|(magic, _)| head.starts_with(magic)).map(|(_, name)| *name);
         }
         if let Some(compression) = self.compression {
-            return self.skip_compressed(number, compression, portion);
+            return self.skip_compressed_file(number, compression, portion);
         }
         let mut piece = Vec::new();
         file.take(wanted).read_to_end(&mut piece).await.map_err(&failed)?;
@@ -318,11 +318,11 @@ impl TailedFile {
     }
 
     /// A compressed file fails a batch. A stream skips it, because log rotation puts compressed copies beside live files.
-    fn skip_compressed(
+    fn skip_compressed_file(
         &mut self,
         number: u32,
         compression: &str,
-        portion: &mut SourceBatch,
+        portion: &mut SourceReadResult,
     ) -> Result<(), AttemptError> {
         let why = format!("file is compressed by {compression}, decompress it first: {}", self.at.path);
         if self.at.until.is_some() {
@@ -339,11 +339,11 @@ impl TailedFile {
     }
 
     /// Splits the bytes read into line records.
-    fn split_lines(&mut self, number: u32, piece: &[u8], portion: &mut SourceBatch) {
+    fn split_lines(&mut self, number: u32, piece: &[u8], portion: &mut SourceReadResult) {
         let mut buffer = std::mem::take(&mut self.partial_line);
         buffer.extend_from_slice(piece);
         let (line_feed, mut rest) = (self.encoding.line_feed(), buffer.as_slice());
-        while let Some(units) = find_unit(rest, line_feed) {
+        while let Some(units) = find_code_unit(rest, line_feed) {
             let (line, after) = rest.split_at(units * line_feed.len());
             portion.items.extend(self.decode_line(number, line));
             self.at.next += std::mem::take(&mut self.discarded_bytes) + (line.len() + line_feed.len()) as u64;
@@ -387,7 +387,7 @@ impl TailedFile {
 }
 
 /// How many code units precede the first that equals `unit`.
-fn find_unit(bytes: &[u8], unit: &[u8]) -> Option<usize> {
+fn find_code_unit(bytes: &[u8], unit: &[u8]) -> Option<usize> {
     match unit {
         [unit] => bytes.iter().position(|byte| byte == unit),
         unit => bytes.chunks_exact(unit.len()).position(|other| other == unit),

@@ -9,7 +9,7 @@
 //! is processed. A listing visits the shards one by one while they change; it is complete only once the watch has delivered
 //! what it missed.
 
-use super::{READ_BYTES_MAX, READ_RECORDS_MAX, SourceBatch, SourceItem, SourceRecord};
+use super::{READ_BYTES_MAX, READ_RECORDS_MAX, SourceItem, SourceReadResult, SourceRecord};
 use crate::position::{KeyListingProgress, KeySourcePosition, PositionUpdate};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -59,7 +59,7 @@ impl KeySourceReader {
         Self { client, prefix: prefix.to_owned(), seen: at.seen.clone(), stage, is_batch }
     }
 
-    pub(super) async fn next(&mut self, patience: Duration) -> Result<SourceBatch, AttemptError> {
+    pub(super) async fn next(&mut self, patience: Duration) -> Result<SourceReadResult, AttemptError> {
         match &mut self.stage {
             KeySourcePhase::Begin => {
                 let listing = self.start_listing().await?;
@@ -68,19 +68,19 @@ impl KeySourceReader {
                     SourceItem::Position(PositionUpdate::Listing(listing)),
                     SourceItem::HasMore(HOLD_SPLIT, true),
                 ];
-                Ok(SourceBatch { items, is_last: false })
+                Ok(SourceReadResult { items, is_last: false })
             }
             KeySourcePhase::Listing(listing) => {
                 let listing = listing.clone();
                 self.read_listing_page(listing).await
             }
             KeySourcePhase::Following(_) if self.is_batch => {
-                Ok(SourceBatch { items: Vec::new(), is_last: true })
+                Ok(SourceReadResult { items: Vec::new(), is_last: true })
             }
             KeySourcePhase::Following(watch) => {
                 let Ok(told) = timeout(patience, watch.next()).await else {
                     // The source is drained.
-                    return Ok(SourceBatch {
+                    return Ok(SourceReadResult {
                         items: vec![SourceItem::HasMore(HOLD_SPLIT, false)],
                         is_last: false,
                     });
@@ -88,7 +88,7 @@ impl KeySourceReader {
                 let told = told?;
                 if told.compacted {
                     self.stage = KeySourcePhase::Begin;
-                    return Ok(SourceBatch::default());
+                    return Ok(SourceReadResult::default());
                 }
                 let token = watch.token().to_owned();
                 Ok(self.convert_changes(told.changes, token))
@@ -119,7 +119,7 @@ impl KeySourceReader {
     async fn read_listing_page(
         &mut self,
         mut listing: KeyListingProgress,
-    ) -> Result<SourceBatch, AttemptError> {
+    ) -> Result<SourceReadResult, AttemptError> {
         let after = listing.after.as_ref().map(|key| STANDARD.decode(key));
         let after = after
             .transpose()
@@ -133,7 +133,7 @@ impl KeySourceReader {
         let cluster = self.client.cluster().await?;
         let page = self.client.scan(range).next_page().await?;
         let (records, cursor) = page.map_or((Vec::new(), None), |page| (page.records, page.cursor));
-        let mut portion = SourceBatch::default();
+        let mut portion = SourceReadResult::default();
         for record in records {
             let (shard, revision) = (cluster.shard_of(&record.key).0, record.revision.0);
             let of = |revisions: &BTreeMap<u32, u64>| revisions.get(&shard).copied().unwrap_or_default();
@@ -163,9 +163,10 @@ impl KeySourceReader {
         Ok(portion)
     }
 
-    fn convert_changes(&mut self, changes: Vec<Change>, token: String) -> SourceBatch {
+    fn convert_changes(&mut self, changes: Vec<Change>, token: String) -> SourceReadResult {
         let has_more = changes.len() >= BACKLOG_CHANGES_MIN;
-        let mut portion = SourceBatch { items: vec![SourceItem::HasMore(HOLD_SPLIT, true)], is_last: false };
+        let mut portion =
+            SourceReadResult { items: vec![SourceItem::HasMore(HOLD_SPLIT, true)], is_last: false };
         for Change { kind, key, shard, revision, value: told, .. } in changes {
             let seen = self.seen.entry(shard.0).or_default();
             if revision.0 <= *seen {

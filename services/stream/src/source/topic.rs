@@ -1,6 +1,6 @@
 //! A source that reads a durable topic, whose messages have consecutive numbers.
 
-use super::{READ_BYTES_MAX, READ_RECORDS_MAX, SourceBatch, SourceItem, SourceRecord};
+use super::{READ_BYTES_MAX, READ_RECORDS_MAX, SourceItem, SourceReadResult, SourceRecord};
 use crate::position::{PositionUpdate, TopicPosition};
 use client::{Client, Message, Subscription};
 use serde::Deserialize;
@@ -28,12 +28,12 @@ pub(crate) struct TopicSourceReader {
 /// The response of `GET /v1/pubsub`.
 #[derive(Deserialize)]
 struct TopicListResponse {
-    kept: Vec<DurableTopicInfo>,
+    kept: Vec<TopicMessageCount>,
     settings: Map<String, Value>,
 }
 
 #[derive(Deserialize)]
-struct DurableTopicInfo {
+struct TopicMessageCount {
     topic: String,
     messages: u64,
 }
@@ -100,8 +100,8 @@ impl TopicSourceReader {
         Self { subscription: client.subscribe(&name).from(next), name, next, until }
     }
 
-    pub(super) async fn next(&mut self, patience: Duration) -> Result<SourceBatch, AttemptError> {
-        let mut portion = SourceBatch::default();
+    pub(super) async fn next(&mut self, patience: Duration) -> Result<SourceReadResult, AttemptError> {
+        let mut portion = SourceReadResult::default();
         let (mut bytes, mut patience) = (0, patience);
         while portion.items.len() < 2 * READ_RECORDS_MAX && bytes < READ_BYTES_MAX {
             if self.until.is_some_and(|until| self.next > until) {
