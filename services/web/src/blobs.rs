@@ -91,12 +91,12 @@ impl ChunkCache {
 
 /// Reads chunks through the cache.
 #[derive(Debug)]
-pub(crate) struct BlobStore {
+pub(crate) struct CachedBlobReader {
     client: Client,
     cache: Mutex<ChunkCache>,
 }
 
-impl BlobStore {
+impl CachedBlobReader {
     pub(crate) fn new(client: Client) -> Self {
         Self { client, cache: Mutex::default() }
     }

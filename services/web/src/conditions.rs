@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// The result of evaluating a request's conditions and range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ConditionOutcome {
+pub(crate) enum PreconditionOutcome {
     Whole,
     /// A byte range.
     Part {
@@ -41,7 +41,7 @@ pub(crate) fn to_gzip_etag(etag: &str) -> String {
     format!("{}-gzip\"", etag.trim_end_matches('"'))
 }
 
-impl ConditionOutcome {
+impl PreconditionOutcome {
     /// Evaluates the request's conditions and range against the file.
     pub(crate) fn evaluate(request: &Request<'_, '_>, file: &SiteFile) -> Self {
         let is_same = |tag: &str| {
@@ -120,52 +120,52 @@ mod tests {
     use super::*;
     use crate::site::ContentLocation;
     use proptest::prelude::*;
-    use service_http1::header_slots;
+    use service_http1::empty_header_slots;
 
     fn ask<T>(headers: &str, look: impl Fn(&Request<'_, '_>, &SiteFile) -> T) -> T {
         let stored = || ContentLocation::Stored("x".into());
         let file = SiteFile::new("/a.txt", (stored(), 100), Some((stored(), 10)), ("abc", 1_000_000_000));
         let head = format!("GET / HTTP/1.1\r\nHost: a\r\n{headers}\r\n\r\n");
-        let mut room = header_slots();
+        let mut room = empty_header_slots();
         let (request, _) = Request::read(head.as_bytes(), &mut room).unwrap().unwrap();
         look(&request, &file)
     }
 
     #[test]
     fn parts_and_conditions() {
-        let part = |from, bytes| ConditionOutcome::Part { from, bytes };
+        let part = |from, bytes| PreconditionOutcome::Part { from, bytes };
         for (headers, wanted) in [
-            ("X: y", ConditionOutcome::Whole),
+            ("X: y", PreconditionOutcome::Whole),
             ("Range: bytes=0-9", part(0, 10)),
             ("Range: bytes=90-", part(90, 10)),
             ("Range: bytes=90-1000", part(90, 10)),
             ("Range: bytes=-10", part(90, 10)),
             ("Range: bytes=-1000", part(0, 100)),
-            ("Range: bytes=100-", ConditionOutcome::OutOfRange),
-            ("Range: bytes=-0", ConditionOutcome::OutOfRange),
-            ("Range: bytes=9-1", ConditionOutcome::Whole),
-            ("Range: bytes=0-1,5-6", ConditionOutcome::Whole),
-            ("Range: lines=0-1", ConditionOutcome::Whole),
-            ("Range: bytes=+1-2", ConditionOutcome::Whole),
-            ("If-None-Match: \"x\", W/\"abc\"", ConditionOutcome::Unchanged),
-            ("If-None-Match: \"abc-gzip\"", ConditionOutcome::Unchanged),
-            ("If-None-Match: *", ConditionOutcome::Unchanged),
+            ("Range: bytes=100-", PreconditionOutcome::OutOfRange),
+            ("Range: bytes=-0", PreconditionOutcome::OutOfRange),
+            ("Range: bytes=9-1", PreconditionOutcome::Whole),
+            ("Range: bytes=0-1,5-6", PreconditionOutcome::Whole),
+            ("Range: lines=0-1", PreconditionOutcome::Whole),
+            ("Range: bytes=+1-2", PreconditionOutcome::Whole),
+            ("If-None-Match: \"x\", W/\"abc\"", PreconditionOutcome::Unchanged),
+            ("If-None-Match: \"abc-gzip\"", PreconditionOutcome::Unchanged),
+            ("If-None-Match: *", PreconditionOutcome::Unchanged),
             (
                 "If-None-Match: \"x\"\r\nIf-Modified-Since: Sun, 09 Sep 2001 01:46:40 GMT",
-                ConditionOutcome::Whole,
+                PreconditionOutcome::Whole,
             ),
-            ("If-Modified-Since: Sun, 09 Sep 2001 01:46:40 GMT", ConditionOutcome::Unchanged),
-            ("If-Modified-Since: Sun, 09 Sep 2001 01:46:39 GMT", ConditionOutcome::Whole),
-            ("If-Match: \"x\", \"abc\"", ConditionOutcome::Whole),
-            ("If-Match: W/\"abc\"", ConditionOutcome::PreconditionFailed),
-            ("If-Unmodified-Since: Sun, 09 Sep 2001 01:46:40 GMT", ConditionOutcome::Whole),
-            ("If-Unmodified-Since: Sun, 09 Sep 2001 01:46:39 GMT", ConditionOutcome::PreconditionFailed),
-            ("If-Modified-Since: nonsense", ConditionOutcome::Whole),
+            ("If-Modified-Since: Sun, 09 Sep 2001 01:46:40 GMT", PreconditionOutcome::Unchanged),
+            ("If-Modified-Since: Sun, 09 Sep 2001 01:46:39 GMT", PreconditionOutcome::Whole),
+            ("If-Match: \"x\", \"abc\"", PreconditionOutcome::Whole),
+            ("If-Match: W/\"abc\"", PreconditionOutcome::PreconditionFailed),
+            ("If-Unmodified-Since: Sun, 09 Sep 2001 01:46:40 GMT", PreconditionOutcome::Whole),
+            ("If-Unmodified-Since: Sun, 09 Sep 2001 01:46:39 GMT", PreconditionOutcome::PreconditionFailed),
+            ("If-Modified-Since: nonsense", PreconditionOutcome::Whole),
             ("Range: bytes=0-9\r\nIf-Range: \"abc\"", part(0, 10)),
-            ("Range: bytes=0-9\r\nIf-Range: \"x\"", ConditionOutcome::Whole),
+            ("Range: bytes=0-9\r\nIf-Range: \"x\"", PreconditionOutcome::Whole),
             ("Range: bytes=0-9\r\nIf-Range: Sun, 09 Sep 2001 01:46:40 GMT", part(0, 10)),
         ] {
-            assert_eq!(ask(headers, ConditionOutcome::evaluate), wanted, "{headers}");
+            assert_eq!(ask(headers, PreconditionOutcome::evaluate), wanted, "{headers}");
         }
         for (headers, takes) in [
             ("Accept-Encoding: br, GZIP", true),
@@ -182,7 +182,7 @@ mod tests {
         /// A resolved range is always within the file, and never empty.
         #[test]
         fn any_range(range in "bytes=[0-9]{0,20}-[0-9]{0,20}", bytes in 0..1000_u64) {
-            if let ConditionOutcome::Part { from, bytes: count } = ConditionOutcome::from_range(&range, bytes) {
+            if let PreconditionOutcome::Part { from, bytes: count } = PreconditionOutcome::from_range(&range, bytes) {
                 prop_assert!(count > 0 && from + count <= bytes);
             }
         }

@@ -93,16 +93,16 @@ impl EgressPolicy {
         let resolved =
             lookup_host((host, port)).await.map_err(|error| resolution_error(format!("{host}: {error}")));
         let resolved: Vec<SocketAddr> = resolved?.collect();
-        let needs_members = resolved.iter().any(|address| is_public(destination(*address)));
-        let members = if needs_members { self.members().await? } else { BTreeSet::new() };
-        let is_own = |ip| members.contains(&ip) || is_of_this_machine(ip);
+        let needs_members = resolved.iter().any(|address| is_public(unmap_ipv4(*address)));
+        let members = if needs_members { self.member_ips().await? } else { BTreeSet::new() };
+        let is_own = |ip| members.contains(&ip) || is_local_address(ip);
         let permitted: Vec<_> =
             resolved.into_iter().filter(|to| is_permitted(*to, &self.allow, is_own)).collect();
         if permitted.is_empty() { Err(FORBIDDEN) } else { Ok(permitted) }
     }
 
     /// While the cluster does not answer, the last list stays in use.
-    async fn members(&self) -> Result<BTreeSet<IpAddr>, HttpRejection> {
+    async fn member_ips(&self) -> Result<BTreeSet<IpAddr>, HttpRejection> {
         let Some(client) = &self.client else { return Ok(BTreeSet::new()) };
         let mut cached = self.members.lock().await;
         let members = match cached.as_ref() {
@@ -122,7 +122,7 @@ async fn member_addresses(client: &Client) -> Result<BTreeSet<IpAddr>, HttpRejec
     let mut members = BTreeSet::new();
     for node in client.cluster().await.map_err(resolution_error)?.nodes {
         match lookup_host(&node.http).await {
-            Ok(addresses) => members.extend(addresses.map(destination)),
+            Ok(addresses) => members.extend(addresses.map(unmap_ipv4)),
             // A down node's name may no longer resolve; a rule then cannot reach it by that name either.
             Err(error) => tracing::debug!(%error, address = node.http, "cannot resolve a node's address"),
         }
@@ -137,7 +137,7 @@ fn resolution_error(error: impl fmt::Display) -> HttpRejection {
 
 /// `is_own` says whether a public address belongs to this machine or another node.
 fn is_permitted(address: SocketAddr, allow: &ProxyAllowlist, is_own: impl Fn(IpAddr) -> bool) -> bool {
-    let ip = destination(address);
+    let ip = unmap_ipv4(address);
     allow.contains(address) || (is_public(ip) && !is_own(ip))
 }
 
@@ -146,7 +146,7 @@ fn is_public(ip: IpAddr) -> bool {
 }
 
 /// The effective destination: IPv4-mapped and NAT64 addresses map to their IPv4 address.
-fn destination(address: SocketAddr) -> IpAddr {
+fn unmap_ipv4(address: SocketAddr) -> IpAddr {
     match address.ip().to_canonical() {
         IpAddr::V6(ip) if ip.segments()[..6] == [0x64, 0xff9b, 0, 0, 0, 0] => {
             let [.., a, b, c, d] = ip.octets();
@@ -157,7 +157,7 @@ fn destination(address: SocketAddr) -> IpAddr {
 }
 
 /// Tests by binding a socket, which works only for local addresses and sends nothing. Other errors count as local.
-fn is_of_this_machine(ip: IpAddr) -> bool {
+fn is_local_address(ip: IpAddr) -> bool {
     !UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
 }
 
@@ -182,7 +182,7 @@ mod tests {
         for address in ["172.32.0.1:80", "[2a00::1]:443", "[64:ff9b::ac20:1]:80", "[::ffff:172.32.0.1]:80"] {
             assert!(permits("", address, false) && !permits("", address, true), "{address}");
         }
-        assert!(is_of_this_machine(Ipv4Addr::LOCALHOST.into()));
+        assert!(is_local_address(Ipv4Addr::LOCALHOST.into()));
     }
 
     /// The setting allows ranges, addresses and single ports, and nothing else.

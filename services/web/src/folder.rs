@@ -1,12 +1,12 @@
 //! Serves a site directly from a local folder.
 
-use crate::routing::{ResolvedRequest, resolve};
+use crate::routing::{RoutingDecision, resolve};
 use crate::rule_file::is_rule_file;
 use crate::rules::SiteRules;
 use crate::site::{ContentLocation, SiteFile};
 use crate::site_request::SiteRequest;
-use crate::walk::{is_backup, is_public};
-use crate::warnings::Warnings;
+use crate::walk::{is_backup, is_publishable};
+use crate::warnings::BoundedWarnings;
 use std::fs::{self, Metadata};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ impl FolderSite {
     ///
     /// # Errors
     /// If the folder does not exist, or a rule file cannot be read.
-    pub(crate) fn open(root: &Path, warnings: &mut Warnings) -> Result<Self, String> {
+    pub(crate) fn open(root: &Path, warnings: &mut BoundedWarnings) -> Result<Self, String> {
         let root = root.canonicalize().map_err(|error| format!("cannot open {}: {error}", root.display()))?;
         if !root.is_dir() {
             return Err(format!("{} is not a folder", root.display()));
@@ -40,14 +40,14 @@ impl FolderSite {
     }
 
     /// Resolves a request. Reads the disk.
-    pub(crate) fn find(&self, visitor: &SiteRequest<'_>) -> ResolvedRequest {
-        resolve(&self.rules, visitor, &|path| self.file(path).map(Arc::new))
+    pub(crate) fn resolve_request(&self, visitor: &SiteRequest<'_>) -> RoutingDecision {
+        resolve(&self.rules, visitor, &|path| self.lookup_file(path).map(Arc::new))
     }
 
-    fn file(&self, path: &str) -> Option<SiteFile> {
+    fn lookup_file(&self, path: &str) -> Option<SiteFile> {
         let parts = || path.split('/').filter(|part| !part.is_empty());
         let is_left_out = is_backup(parts().next_back()?) || is_rule_file(&path[1..]);
-        if path.ends_with('/') || is_left_out || !parts().all(is_public) {
+        if path.ends_with('/') || is_left_out || !parts().all(is_publishable) {
             return None;
         }
         // A symlink may point anywhere, so its target must be within the folder.
@@ -67,7 +67,7 @@ impl FolderSite {
 mod tests {
     use super::*;
     use crate::routing::ResponseSource;
-    use service_http1::{Request, header_slots};
+    use service_http1::{Request, empty_header_slots};
     use std::os::unix::fs::symlink;
 
     /// Hidden files and files outside the folder are never served, even through symlinks.
@@ -88,15 +88,15 @@ mod tests {
         symlink(place.path().join("secret"), root.join("out")).unwrap();
         symlink(root.join("index.html"), root.join("in")).unwrap();
         symlink(place.path(), root.join("up")).unwrap();
-        let folder = FolderSite::open(&root, &mut Warnings::default()).unwrap();
+        let folder = FolderSite::open(&root, &mut BoundedWarnings::default()).unwrap();
         let find = |path: &str| {
-            let (head, mut room) = (format!("GET {path} HTTP/1.0\r\n\r\n"), header_slots());
+            let (head, mut room) = (format!("GET {path} HTTP/1.0\r\n\r\n"), empty_header_slots());
             let (request, _) = Request::read(head.as_bytes(), &mut room).unwrap().unwrap();
-            folder.find(&SiteRequest::new(&request, false).unwrap()).found
+            folder.resolve_request(&SiteRequest::new(&request, false).unwrap()).found
         };
         for there in ["/", "/in"] {
             assert!(
-                matches!(find(there), ResponseSource::File(_, 200, headers) if headers.overrides("a")),
+                matches!(find(there), ResponseSource::File(_, 200, headers) if headers.is_overridden("a")),
                 "{there}"
             );
         }
@@ -105,6 +105,6 @@ mod tests {
         {
             assert_eq!(find(hidden), ResponseSource::StatusOnly(404), "{hidden}");
         }
-        assert!(FolderSite::open(&root.join("index.html"), &mut Warnings::default()).is_err());
+        assert!(FolderSite::open(&root.join("index.html"), &mut BoundedWarnings::default()).is_err());
     }
 }

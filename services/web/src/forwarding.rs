@@ -49,7 +49,7 @@ pub(crate) fn origin_request(
     if hops.sum::<usize>() >= HOPS_MAX {
         return Err(HttpRejection { status: 508, why: "proxy rules send this request round in a loop" });
     }
-    let mut headers = OwnedHeaders::filter(request.headers, |name, value| match name {
+    let mut headers = OwnedHeaders::copy_end_to_end(request.headers, |name, value| match name {
         "cookie" => retain_cookies(value, |cookie| !has_token(cookie)).map(Vec::from),
         "forwarded" | "x-real-ip" | PROGRAM_HEADER => None,
         _ if name.starts_with("x-forwarded-") && name != FORWARDED_FOR => None,
@@ -75,25 +75,25 @@ pub(crate) fn origin_request(
         body_timeout: BODY_TIMEOUT,
     };
     let host = url.authority().rsplit('@').next().unwrap_or_default();
-    let (target, headers) = (&target_without_tokens(url), &headers.borrowed());
+    let (target, headers) = (&target_without_tokens(url), &headers.as_borrowed());
     Ok(ProxyRequest::new(&Request { host, target, headers, upgrades: false, ..*request }, &options))
 }
 
 /// Writes an origin's response to the browser, without trailers. An origin may not sign the browser in to the console.
-pub(crate) struct OriginResponder<'a, W> {
+pub(crate) struct OriginResponseWriter<'a, W> {
     pub(crate) browser: Http1Responder<W>,
     pub(crate) vary: &'a VaryHeaders,
 }
 
-impl<W: AsyncWrite + Unpin + Send> BodySink for OriginResponder<'_, W> {
+impl<W: AsyncWrite + Unpin + Send> BodySink for OriginResponseWriter<'_, W> {
     async fn send(&mut self, part: BodyPart) -> io::Result<()> {
         self.browser.send(BodyPart { trailers: None, ..part }).await
     }
 }
 
-impl<W: AsyncWrite + Unpin + Send> Responder for OriginResponder<'_, W> {
-    fn stage(&mut self, response: &Response<'_, '_>) -> io::Result<()> {
-        let mut headers = OwnedHeaders::filter(response.headers, |name, value| {
+impl<W: AsyncWrite + Unpin + Send> Responder for OriginResponseWriter<'_, W> {
+    fn stage_head(&mut self, response: &Response<'_, '_>) -> io::Result<()> {
+        let mut headers = OwnedHeaders::copy_end_to_end(response.headers, |name, value| {
             (name != "set-cookie" || cookie_name(value) != COOKIE.as_bytes()).then(|| value.to_vec())
         });
         if !self.vary.0.is_empty() && response.status >= 200 {
@@ -102,7 +102,7 @@ impl<W: AsyncWrite + Unpin + Send> Responder for OriginResponder<'_, W> {
         // Chunked framing lets the browser keep its connection.
         let framing =
             if response.framing == Framing::UntilClose { Framing::Chunked } else { response.framing };
-        self.browser.stage(&Response { headers: &headers.borrowed(), framing, ..*response })
+        self.browser.stage_head(&Response { headers: &headers.as_borrowed(), framing, ..*response })
     }
 }
 
@@ -112,7 +112,7 @@ struct OwnedHeaders(Vec<(String, Vec<u8>)>);
 impl OwnedHeaders {
     /// The length and the end-to-end headers, with the values that `rewrite` returns. `Connection` is applied here, so that it
     /// cannot remove a header that is added later.
-    fn filter(headers: &[Header<'_>], rewrite: impl Fn(&str, &[u8]) -> Option<Vec<u8>>) -> Self {
+    fn copy_end_to_end(headers: &[Header<'_>], rewrite: impl Fn(&str, &[u8]) -> Option<Vec<u8>>) -> Self {
         let filter = HeaderFilter::new(headers);
         let named = headers.iter().map(|header| (header.name.to_ascii_lowercase(), header.value));
         let kept = named.filter(|(name, _)| {
@@ -131,7 +131,7 @@ impl OwnedHeaders {
         }
     }
 
-    fn borrowed(&self) -> Vec<Header<'_>> {
+    fn as_borrowed(&self) -> Vec<Header<'_>> {
         self.0.iter().map(|(name, value)| Header { name, value }).collect()
     }
 }

@@ -1,6 +1,6 @@
 //! Deletes unreferenced chunks, on one node at a time. A lock makes collection and publishing mutually exclusive.
 
-use crate::blobs::{BLOBS, BlobStore};
+use crate::blobs::{BLOBS, CachedBlobReader};
 use crate::publish::{PUBLISHING, site_hashes};
 use crate::sites::{SITES, decode_site_record};
 use crate::versions::VERSIONS;
@@ -37,7 +37,7 @@ struct ListedKey {
 }
 
 /// Collects garbage periodically.
-pub(crate) async fn collect(host: Host) -> Result<(), Failure> {
+pub(crate) async fn run_gc_loop(host: Host) -> Result<(), Failure> {
     loop {
         sleep(CHECK_INTERVAL).await;
         if host.space().get(COLLECTED).await?.is_some() {
@@ -88,7 +88,7 @@ async fn collect_once(host: &Host) -> Result<usize, Failure> {
 
 /// The hashes that current sites and retained versions reference.
 async fn referenced_hashes(client: &Client) -> Result<HashSet<String>, Failure> {
-    let (blobs, mut needed) = (BlobStore::new(client.clone()), HashSet::new());
+    let (blobs, mut needed) = (CachedBlobReader::new(client.clone()), HashSet::new());
     for prefix in [SITES, VERSIONS] {
         for record in client.scan(Range::prefix(prefix)).collect(usize::MAX).await? {
             let Some((_, published)) = decode_site_record(&record) else { continue };

@@ -4,10 +4,10 @@ use crate::legacy::{LegacyHeaders, is_legacy_source};
 use crate::pattern::{UrlPattern, split_http_url};
 use crate::pattern_index::PatternIndex;
 use crate::request_path::encode_path;
-use crate::rule_file::{HEADERS, RULES_MAX, check_line, lines, words};
+use crate::rule_file::{HEADERS, RULES_MAX, check_line, content_lines, split_words};
 use crate::site_request::SiteRequest;
-use crate::target::Template;
-use crate::warnings::Warnings;
+use crate::target::CaptureTemplate;
+use crate::warnings::BoundedWarnings;
 use axum::http::HeaderName;
 use service_http1::{HEAD_BYTES_MAX, is_hop_by_hop};
 
@@ -30,20 +30,20 @@ struct HeaderRule {
     /// Names are in lowercase.
     detached: Vec<String>,
     /// Each name with its value as written and as parsed.
-    attached: Vec<(String, String, Template)>,
+    attached: Vec<(String, String, CaptureTemplate)>,
 }
 
 /// The rules' effect on one response's headers: lowercase names, without a value if the header is removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct CustomHeaders(Vec<(String, Option<String>)>);
+pub(crate) struct HeaderOverrides(Vec<(String, Option<String>)>);
 
 impl HeaderRules {
     /// Reads the file's text, and skips the lines that it cannot apply.
-    pub(crate) fn parse(text: &str, warnings: &mut Warnings) -> Self {
-        let lines: Vec<(usize, &str)> = lines(text).collect();
+    pub(crate) fn parse(text: &str, warnings: &mut BoundedWarnings) -> Self {
+        let lines: Vec<(usize, &str)> = content_lines(text).collect();
         let mut blocks = Vec::new();
-        for group in lines.chunk_by(|_, (_, line)| !is_source(line)) {
-            let ((number, first), has_source) = (group[0], is_source(group[0].1));
+        for group in lines.chunk_by(|_, (_, line)| !is_url_pattern_line(line)) {
+            let ((number, first), has_source) = (group[0], is_url_pattern_line(group[0].1));
             let fields = if has_source { &group[1..] } else { group };
             let mut block = match blocks.len() < RULES_MAX {
                 true if has_source => HeaderRule::parse(first, fields),
@@ -56,16 +56,16 @@ impl HeaderRules {
             for (number, line) in fields {
                 if line.trim_start().to_ascii_lowercase().starts_with(BASIC_AUTH) {
                     let source = if has_source { first.trim() } else { "The site" };
-                    warnings.skip_restriction(
+                    warnings.add_skipped_restriction(
                         HEADERS,
                         *number,
                         "flotilla does not ask for passwords",
                         source,
                     );
                 } else if let Ok(block) = &mut block
-                    && let Err(cause) = block.add(line.trim())
+                    && let Err(cause) = block.add_header_line(line.trim())
                 {
-                    warnings.skip(HEADERS, *number, &cause);
+                    warnings.add_skipped_line(HEADERS, *number, &cause);
                 }
             }
             blocks
@@ -75,7 +75,7 @@ impl HeaderRules {
     }
 
     /// Reads the rules of a site that an older release published.
-    pub(crate) fn from_legacy(stored: &[LegacyHeaders], warnings: &mut Warnings) -> Self {
+    pub(crate) fn from_legacy(stored: &[LegacyHeaders], warnings: &mut BoundedWarnings) -> Self {
         let mut blocks = Vec::new();
         for rule in stored.iter().take(RULES_MAX) {
             match HeaderRule::from_legacy(rule) {
@@ -120,8 +120,8 @@ impl HeaderRules {
         visitor: &SiteRequest<'_>,
         file: &str,
         status: u16,
-    ) -> Option<CustomHeaders> {
-        let (mut headers, mut bytes) = (CustomHeaders::default(), 0);
+    ) -> Option<HeaderOverrides> {
+        let (mut headers, mut bytes) = (HeaderOverrides::default(), 0);
         if self.blocks.is_empty() {
             return Some(headers);
         }
@@ -129,7 +129,8 @@ impl HeaderRules {
         let by_request = !self.is_legacy && status < 400;
         for position in self.index.candidates(&[&requested.decoded, file, pretty_path(file)]) {
             let HeaderRule { source, detached, attached, .. } = &self.blocks[position];
-            let of_request = || source.captures(host, &requested.decoded, |range| requested.encoded(range));
+            let of_request =
+                || source.captures(host, &requested.decoded, |range| requested.encoded_range(range));
             let of_file = |path: &str| source.captures(host, path, |range| encode_path(&path[range]));
             let captures = by_request.then(of_request).flatten();
             let Some(captures) = captures.or_else(|| of_file(file)).or_else(|| of_file(pretty_path(file)))
@@ -153,7 +154,7 @@ impl HeaderRules {
 impl HeaderRule {
     fn parse(line: &str, fields: &[(usize, &str)]) -> Result<Self, String> {
         check_line(line)?;
-        let [source_text] = words(line)[..] else {
+        let [source_text] = split_words(line)[..] else {
             return Err("a path stands alone on its line, and a comment starts with #".to_owned());
         };
         if source_text.contains(['?', '#']) {
@@ -168,34 +169,38 @@ impl HeaderRule {
         let mut attached = Vec::new();
         for (name, value) in stored.headers.iter().filter(|(name, _)| name != BASIC_AUTH) {
             check_line(value)?;
-            attached.push((header_name(name)?, value.clone(), Template::parse(value, &[])?));
+            attached.push((parse_header_name(name)?, value.clone(), CaptureTemplate::parse(value, &[])?));
         }
         let source = UrlPattern::parse_legacy(&stored.on)?;
         Ok(Self { source_text: stored.on.clone(), source, detached: Vec::new(), attached })
     }
 
-    fn add(&mut self, line: &str) -> Result<(), String> {
+    fn add_header_line(&mut self, line: &str) -> Result<(), String> {
         check_line(line)?;
         if let Some(name) = line.strip_prefix('!') {
-            let name = header_name(name)?;
+            let name = parse_header_name(name)?;
             check_is_custom(&name)?;
             self.detached.push(name);
             return Ok(());
         }
         let (name, value) = line.split_once(':').ok_or("the line must be `Name: value` or `! Name`")?;
-        let (name, value) = (header_name(name)?, value.trim());
+        let (name, value) = (parse_header_name(name)?, value.trim());
         check_is_custom(&name)?;
         if matches!(name.as_str(), "accept-ranges" | "etag" | "last-modified") {
             return Err(format!("the server sets {name}; a rule can only remove it"));
         }
-        self.attached.push((name, value.to_owned(), Template::parse(value, &self.source.names())?));
+        self.attached.push((
+            name,
+            value.to_owned(),
+            CaptureTemplate::parse(value, &self.source.capture_names())?,
+        ));
         Ok(())
     }
 }
 
-impl CustomHeaders {
+impl HeaderOverrides {
     /// Whether the server's own header of this name is replaced or removed.
-    pub(crate) fn overrides(&self, name: &str) -> bool {
+    pub(crate) fn is_overridden(&self, name: &str) -> bool {
         self.0.iter().any(|(custom, _)| custom == name)
     }
 
@@ -222,14 +227,14 @@ impl CustomHeaders {
 
 /// Whether a line starts a block. Indentation is optional on both platforms. It decides only for a line that is neither a path
 /// nor a header, so that the headers below a mistyped path do not join the block above.
-fn is_source(line: &str) -> bool {
+fn is_url_pattern_line(line: &str) -> bool {
     let text = line.trim_start();
-    let is_field =
-        text.starts_with('!') || text.split_once(':').is_some_and(|(name, _)| header_name(name).is_ok());
+    let is_field = text.starts_with('!')
+        || text.split_once(':').is_some_and(|(name, _)| parse_header_name(name).is_ok());
     text.starts_with(['/', '*']) || split_http_url(text).is_some() || (text.len() == line.len() && !is_field)
 }
 
-fn header_name(text: &str) -> Result<String, String> {
+fn parse_header_name(text: &str) -> Result<String, String> {
     let name = HeaderName::try_from(text.trim()).map_err(|_| "the header's name is invalid")?;
     Ok(name.as_str().to_owned())
 }

@@ -43,8 +43,8 @@ use axum::Json;
 use axum::extract::State;
 use egress::{EgressPolicy, ProxyAllowlist};
 use proxy::Proxy;
-use publish::Publisher;
-use serve::{Peer, SiteSource, WebConnection};
+use publish::SitePublisher;
+use serve::{ConnectionPeer, SiteSource, WebConnection};
 use service_host::{
     Command, Connection, CustomSetting, Failure, Host, Listener, Page, Parts, Problem, Right, Routes,
     Service, Settings, Task, with_state,
@@ -111,7 +111,8 @@ impl Service for WebService {
         let sites = Arc::new(SiteCache::new(host.space()));
         let answered = Arc::new(AtomicU64::new(0));
         let loading = sites.clone();
-        let follow = with_state(&sites, async |sites, host| Err(sites.follow(&host.space()).await.into()));
+        let follow =
+            with_state(&sites, async |sites, host| Err(sites.watch_sites(&host.space()).await.into()));
         let keep = with_state(&sites, async |sites, _| sites.reload_on_change().await);
         let (source, counted) = (SiteSource::Cluster(sites.clone()), answered.clone());
         let door = Listener::tcp("http", Right::Read, move |_, connection| {
@@ -127,7 +128,7 @@ impl Service for WebService {
             ))
             .task(Task::on_every_node("follow", follow))
             .task(Task::on_every_node("sites", keep))
-            .task(Task::on_one_node("garbage", garbage::collect))
+            .task(Task::on_one_node("garbage", garbage::run_gc_loop))
             .door(door.for_the_public())
             .ready_when(move || loading.is_loaded())
             .page(Page::new("Web", move |_, _| page::render_page(sites.clone(), answered.clone())))
@@ -135,7 +136,7 @@ impl Service for WebService {
 }
 
 async fn list_sites(State(host): State<Host>) -> Result<Json<Vec<publish::SiteSummary>>, Problem> {
-    Ok(Json(Publisher::new(host.space()).sites().await?))
+    Ok(Json(SitePublisher::new(host.space()).list_sites().await?))
 }
 
 async fn serve_connection(
@@ -149,7 +150,7 @@ async fn serve_connection(
         let mut first = [0; 1 << 10];
         let count = connection.read(&mut first).await?;
         connection.put_back(&first[..count]);
-        let peer = Peer { address: connection.peer().ip(), is_encrypted: connection.is_secure() };
+        let peer = ConnectionPeer { address: connection.peer().ip(), is_encrypted: connection.is_secure() };
         WebConnection::new(&source, &proxy, &answered, connection, peer).run().await
     };
     match served.await {

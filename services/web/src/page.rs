@@ -3,14 +3,14 @@
 use crate::egress::{EgressPolicy, ProxyAllowlist};
 use crate::folder::FolderSite;
 use crate::proxy::Proxy;
-use crate::publish::{Publisher, SiteSummary};
-use crate::serve::{Peer, SiteSource, WebConnection};
+use crate::publish::{SitePublisher, SiteSummary};
+use crate::serve::{ConnectionPeer, SiteSource, WebConnection};
 use crate::sites::{ANY, SiteCache, SiteRecord};
-use crate::warnings::Warnings;
+use crate::warnings::BoundedWarnings;
 use client::Client;
 use futures_util::future::BoxFuture;
 use maud::html;
-use service_host::html::table;
+use service_host::html::render_table;
 use service_host::{Failure, LinePrinter, Markup, ensure_service_space};
 use std::path::Path;
 use std::sync::Arc;
@@ -38,13 +38,13 @@ pub(crate) async fn run_command(client: Client, words: Vec<String>) -> Result<St
     if hosts.is_empty() {
         hosts.push(ANY.to_owned());
     }
-    let publisher = Publisher::new(client.space(crate::SPACE));
+    let publisher = SitePublisher::new(client.space(crate::SPACE));
     match *words {
         [] => {
             let line = |SiteSummary { host, version, files, bytes }| {
                 format!("{host}  version {version}  {files} files  {bytes} bytes\n")
             };
-            Ok(publisher.sites().await?.into_iter().map(line).collect())
+            Ok(publisher.list_sites().await?.into_iter().map(line).collect())
         }
         ["publish", folder] => {
             ensure_service_space(&client, crate::SPACE).await?;
@@ -75,7 +75,7 @@ pub(crate) fn serve_folder(
         _ => return None,
     };
     Some(Box::pin(async move {
-        let mut warnings = Warnings::default();
+        let mut warnings = BoundedWarnings::default();
         let source = SiteSource::Folder(Arc::new(FolderSite::open(Path::new(&folder), &mut warnings)?));
         warnings.to_string().lines().for_each(|warning| tell(warning));
         let listener = TcpListener::bind(&listen)
@@ -95,7 +95,7 @@ pub(crate) fn serve_folder(
                 continue;
             };
             let (source, proxy) = (source.clone(), proxy.clone());
-            let peer = Peer { address: address.ip(), is_encrypted: false };
+            let peer = ConnectionPeer { address: address.ip(), is_encrypted: false };
             tokio::spawn(async move {
                 let answered = AtomicU64::new(0);
                 // Limit the lifetime, because browsers keep idle connections open.
@@ -122,7 +122,7 @@ pub(crate) async fn render_page(sites: Arc<SiteCache>, answered: Arc<AtomicU64>)
         @if hosts.is_empty() {
             p.soft { "No site is published. " code { "flotilla web publish ./site" } " publishes one." }
         } @else {
-            (table("Published sites", &["host", "version", "files", "bytes"], html! {
+            (render_table("Published sites", &["host", "version", "files", "bytes"], html! {
                 @for (host, (version, SiteRecord { files, bytes, .. })) in &hosts {
                     tr { td { (host) } td { (version) } td { (files) } td { (bytes) } }
                 }

@@ -101,7 +101,7 @@ impl UrlPattern {
 
     /// The names by which a target refers to captures, each with its capture's position. The last `*` is `splat`; of several,
     /// each is also `splat1`, `splat2` and so on.
-    pub(crate) fn names(&self) -> Vec<(String, usize)> {
+    pub(crate) fn capture_names(&self) -> Vec<(String, usize)> {
         let (splats, mut names): (Vec<_>, Vec<_>) =
             self.wildcards.iter().cloned().zip(0..).partition(|(name, _)| name == "*");
         names.extend(splats.last().map(|(_, position)| ("splat".to_owned(), *position)));
@@ -124,15 +124,17 @@ impl UrlPattern {
         encode: impl Fn(Range<usize>) -> String,
     ) -> Option<Vec<String>> {
         let path = if self.keeps_slash { path } else { path.trim_end_matches('/') };
-        let in_path = WildcardMatcher::run(&self.path, path, b'/')?;
-        let in_host =
-            self.host.as_ref().map_or(Some(Vec::new()), |tokens| WildcardMatcher::run(tokens, host, b'.'))?;
+        let in_path = WildcardMatcher::find_wildcard_ranges(&self.path, path, b'/')?;
+        let in_host = self
+            .host
+            .as_ref()
+            .map_or(Some(Vec::new()), |tokens| WildcardMatcher::find_wildcard_ranges(tokens, host, b'.'))?;
         let in_host = in_host.into_iter().map(|range| host[range].to_owned());
         Some(in_host.chain(in_path.into_iter().map(encode)).collect())
     }
 
     /// The texts that every matching path contains. None is empty.
-    pub(crate) fn literals(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn required_literals(&self) -> impl Iterator<Item = &str> {
         self.path.iter().filter_map(|token| match token {
             PatternToken::Literal(text) => Some(text.as_str()),
             _ => None,
@@ -219,7 +221,11 @@ struct WildcardMatcher<'a> {
 }
 
 impl<'a> WildcardMatcher<'a> {
-    fn run(tokens: &[PatternToken], text: &'a str, separator: u8) -> Option<Vec<Range<usize>>> {
+    fn find_wildcard_ranges(
+        tokens: &[PatternToken],
+        text: &'a str,
+        separator: u8,
+    ) -> Option<Vec<Range<usize>>> {
         let is_possible = tokens.iter().enumerate().all(|(position, token)| match token {
             PatternToken::Literal(literal) if position == 0 => text.starts_with(literal),
             PatternToken::Literal(literal) => text.contains(literal),

@@ -24,12 +24,12 @@ pub(crate) struct PatternIndex {
 impl PatternIndex {
     pub(crate) fn new<'a>(patterns: impl Iterator<Item = &'a UrlPattern> + Clone) -> Self {
         let mut counts = BTreeMap::<&[u8], usize>::new();
-        for key in patterns.clone().flat_map(keys) {
+        for key in patterns.clone().flat_map(index_keys) {
             *counts.entry(key).or_default() += 1;
         }
         let (mut keyed, mut unkeyed) = (BTreeMap::<&[u8], Vec<usize>>::new(), Vec::new());
         for (position, pattern) in patterns.enumerate() {
-            match keys(pattern).min_by_key(|key| (counts[key], KEY_BYTES_MAX - key.len())) {
+            match index_keys(pattern).min_by_key(|key| (counts[key], KEY_BYTES_MAX - key.len())) {
                 Some(key) => keyed.entry(key).or_default().push(position),
                 None => unkeyed.push(position),
             }
@@ -57,8 +57,10 @@ impl PatternIndex {
     }
 }
 
-fn keys(pattern: &UrlPattern) -> impl Iterator<Item = &[u8]> {
-    pattern.literals().map(|literal| &literal.as_bytes()[literal.len().saturating_sub(KEY_BYTES_MAX)..])
+fn index_keys(pattern: &UrlPattern) -> impl Iterator<Item = &[u8]> {
+    pattern
+        .required_literals()
+        .map(|literal| &literal.as_bytes()[literal.len().saturating_sub(KEY_BYTES_MAX)..])
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! just checked. A request is never sent twice, and the origin's redirects go to the browser.
 
 use crate::egress::EgressPolicy;
-use crate::forwarding::{OriginResponder, origin_request};
+use crate::forwarding::{OriginResponseWriter, origin_request};
 use crate::response::write_rejection;
 use crate::site_request::{SiteRequest, VaryHeaders};
 use futures_util::StreamExt;
@@ -12,8 +12,8 @@ use futures_util::stream::FuturesUnordered;
 use reqwest::Url;
 use service_host::ConnectionKind;
 use service_http1::proxy::{
-    BodySource, ClientCapabilities, Exchange, ExchangeError, Http1Responder, Http1Source, ProxyRequest,
-    Responder, UploadProgress,
+    BodySource, ClientCapabilities, ExchangeError, Http1BodyReader, Http1Responder, ProxyExchange,
+    ProxyRequest, Responder, UploadProgress,
 };
 use service_http1::{BufferedStream, HttpRejection};
 use std::io;
@@ -50,7 +50,7 @@ pub(crate) struct Proxy {
 }
 
 /// A request's head on its way to an origin.
-pub(crate) struct OriginRequest {
+pub(crate) struct OriginRequestHead {
     url: Url,
     forwarded: ProxyRequest,
     browser: ClientCapabilities,
@@ -62,7 +62,7 @@ trait OriginStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> OriginStream for S {}
 
-impl OriginRequest {
+impl OriginRequestHead {
     /// # Errors
     /// If the request cannot be passed on.
     pub(crate) fn new(
@@ -97,13 +97,13 @@ impl Proxy {
     /// If a response cannot be completed. The caller closes the connection, so that the browser notices.
     pub(crate) async fn forward(
         &self,
-        request: &OriginRequest,
+        request: &OriginRequestHead,
         reader: &mut BufferedStream<impl AsyncRead + Unpin + Send>,
         writer: &mut (impl AsyncWrite + Unpin + Send),
     ) -> io::Result<bool> {
-        let mut source = Http1Source::new(reader, request.forwarded.framing);
+        let mut source = Http1BodyReader::new(reader, request.forwarded.framing);
         let browser = Http1Responder::new(&mut *writer, request.browser);
-        let mut responder = OriginResponder { browser, vary: &request.vary };
+        let mut responder = OriginResponseWriter { browser, vary: &request.vary };
         let Err(refusal) = self.exchange(request, &mut source, &mut responder).await? else {
             return Ok(responder.browser.keeps_alive && source.discard_rest().await);
         };
@@ -117,7 +117,7 @@ impl Proxy {
     /// The inner error is the answer for a browser that has received no final response.
     async fn exchange(
         &self,
-        OriginRequest { url, forwarded, .. }: &OriginRequest,
+        OriginRequestHead { url, forwarded, .. }: &OriginRequestHead,
         source: &mut impl BodySource,
         responder: &mut impl Responder,
     ) -> io::Result<Result<(), HttpRejection>> {
@@ -132,7 +132,7 @@ impl Proxy {
             responder.send_continue().await?;
         }
         let (progress, timer) = (UploadProgress::default(), pin!(sleep(Duration::ZERO)));
-        let Ok(mut exchange) = Exchange::new(forwarded, source, responder, &progress, timer) else {
+        let Ok(mut exchange) = ProxyExchange::new(forwarded, source, responder, &progress, timer) else {
             return Ok(Err(BROKEN_BODY));
         };
         match exchange.send_http1(&mut BufferedStream::new(reader), writer).await {
@@ -147,7 +147,7 @@ impl Proxy {
             }
             Err(ExchangeError::Client(_)) => Ok(Err(BROKEN_BODY)),
             Err(ExchangeError::Upstream(error, _)) => {
-                Ok(Err(origin_failed(url, &error, "the origin sent no valid response")))
+                Ok(Err(origin_failure_response(url, &error, "the origin sent no valid response")))
             }
         }
     }
@@ -168,7 +168,7 @@ impl Proxy {
         };
         let connected = timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| TIMED_OUT)?;
         let why = "the origin refused the connection, or its certificate is not trusted";
-        connected.map_err(|error| origin_failed(url, &error, why))
+        connected.map_err(|error| origin_failure_response(url, &error, why))
     }
 }
 
@@ -185,7 +185,7 @@ async fn connect_to_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     }
 }
 
-fn origin_failed(url: &Url, error: &io::Error, why: &'static str) -> HttpRejection {
+fn origin_failure_response(url: &Url, error: &io::Error, why: &'static str) -> HttpRejection {
     tracing::debug!(host = url.host_str(), %error, "the origin of a proxy rule failed");
     if error.kind() == io::ErrorKind::TimedOut { TIMED_OUT } else { HttpRejection { status: 502, why } }
 }

@@ -1,14 +1,14 @@
 //! Publishes, rolls back and removes sites. File chunks are uploaded first; one transaction then switches all hosts.
 
-use crate::blobs::{BlobStore, CHUNK_BYTES, chunk_key, hex_digest, store_blob};
+use crate::blobs::{CHUNK_BYTES, CachedBlobReader, chunk_key, hex_digest, store_blob};
 use crate::content_type::{content_type_of, is_compressible};
 use crate::folder::mtime_seconds;
 use crate::rules::SiteRules;
-use crate::site::{CompressedBlob, Manifest, ManifestEntry};
+use crate::site::{CompressedBlob, ManifestEntry, SiteManifest};
 use crate::sites::{ANY, SITES, SiteRecord, decode_site_record};
-use crate::versions::SiteVersions;
+use crate::versions::SiteVersionStore;
 use crate::walk::list_site_files;
-use crate::warnings::Warnings;
+use crate::warnings::BoundedWarnings;
 use client::{Client, Error, Range};
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -125,11 +125,11 @@ fn gzip_compress(bytes: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 /// Manages published sites through a client of their space.
-pub(crate) struct Publisher {
+pub(crate) struct SitePublisher {
     client: Client,
 }
 
-impl Publisher {
+impl SitePublisher {
     pub(crate) fn new(client: Client) -> Self {
         Self { client }
     }
@@ -138,7 +138,7 @@ impl Publisher {
     pub(crate) async fn publish(&self, root: &Path, hosts: &[String]) -> Result<String, Failure> {
         let hosts =
             hosts.iter().map(|name| normalize_host(name)).collect::<Result<BTreeSet<String>, Failure>>()?;
-        let mut warnings = Warnings::default();
+        let mut warnings = BoundedWarnings::default();
         let rules = SiteRules::read(root, &mut warnings)?;
         let files = list_site_files(root, &mut warnings)?;
         if files.is_empty() && rules.redirects.to_text().is_empty() {
@@ -148,7 +148,7 @@ impl Publisher {
         let held = RwLock::new(&self.client, PUBLISHING).ttl(LOCK_TTL).read().await?;
         let mut carrier =
             BlobUploader { client: &self.client, known: self.stored_hashes().await?, uploaded_bytes: 0 };
-        let mut manifest = Manifest { files: BTreeMap::new(), rules: rules.to_stored() };
+        let mut manifest = SiteManifest { files: BTreeMap::new(), rules: rules.to_stored() };
         for (path, place) in files {
             let entry = carrier
                 .upload_file(&path, &place)
@@ -156,7 +156,7 @@ impl Publisher {
                 .map_err(|why| format!("cannot publish {path}: {why}"))?;
             manifest.files.insert(path, entry);
         }
-        let versions = SiteVersions::new(&self.client).publish(&hosts, &manifest, held.lease()).await?;
+        let versions = SiteVersionStore::new(&self.client).publish(&hosts, &manifest, held.lease()).await?;
         held.release().await?;
         let mut said = format!(
             "{warnings}{} files, {} bytes of them new\n",
@@ -172,7 +172,7 @@ impl Publisher {
 
     /// The hashes of the published sites, which need no upload.
     async fn stored_hashes(&self) -> Result<HashSet<String>, Failure> {
-        let (mut known, blobs) = (HashSet::new(), BlobStore::new(self.client.clone()));
+        let (mut known, blobs) = (HashSet::new(), CachedBlobReader::new(self.client.clone()));
         for record in self.client.scan(Range::prefix(SITES)).collect(usize::MAX).await? {
             let Some((_, published)) = decode_site_record(&record) else { continue };
             if !known.contains(&published.manifest) {
@@ -184,7 +184,7 @@ impl Publisher {
 
     /// Rolls a host back to `version`, or to the latest version with different content.
     pub(crate) async fn roll_back(&self, name: &str, version: Option<u64>) -> Result<String, Failure> {
-        let (host, versions) = (normalize_host(name)?, SiteVersions::new(&self.client));
+        let (host, versions) = (normalize_host(name)?, SiteVersionStore::new(&self.client));
         // Without the lock, the version could be dropped and its files collected while this process is paused.
         let held = RwLock::new(&self.client, PUBLISHING).ttl(LOCK_TTL).read().await?;
         let restored = async {
@@ -208,7 +208,7 @@ impl Publisher {
     }
 
     /// Lists each host's site.
-    pub(crate) async fn sites(&self) -> Result<Vec<SiteSummary>, Error> {
+    pub(crate) async fn list_sites(&self) -> Result<Vec<SiteSummary>, Error> {
         let sites = scan_prefix(&self.client, SITES).await?;
         let shown = sites.iter().filter_map(|record| {
             let (version, SiteRecord { files, bytes, .. }) = decode_site_record(record)?;
@@ -231,11 +231,11 @@ pub(crate) struct SiteSummary {
 
 /// All hashes of a site, including its manifest's; `None` if the manifest is missing.
 pub(crate) async fn site_hashes(
-    blobs: &BlobStore,
+    blobs: &CachedBlobReader,
     published: &SiteRecord,
 ) -> Result<Option<Vec<String>>, Failure> {
     let Some(manifest) = blobs.read_blob(&published.manifest).await? else { return Ok(None) };
-    let Manifest { files, .. } = serde_json::from_slice(&manifest)?;
+    let SiteManifest { files, .. } = serde_json::from_slice(&manifest)?;
     let of_files = files.into_values().flat_map(|entry| [Some(entry.hash), entry.gzip.map(|gzip| gzip.hash)]);
     Ok(Some(of_files.flatten().chain([published.manifest.clone()]).collect()))
 }

@@ -6,15 +6,15 @@ use crate::legacy::{LegacyRedirect, is_legacy_source, legacy_status};
 use crate::pattern::{UrlPattern, WILDCARDS_MAX, split_http_url};
 use crate::pattern_index::PatternIndex;
 use crate::request_path::{RequestPath, decode_parameter, encode_component, escape_url};
-use crate::rule_file::{REDIRECTS, RULES_MAX, check_line, lines, words};
+use crate::rule_file::{REDIRECTS, RULES_MAX, check_line, content_lines, split_words};
 use crate::site_request::{RedirectCondition, SiteRequest, VaryHeaders};
 use crate::target::{ExpandedTarget, RedirectTarget};
-use crate::warnings::Warnings;
+use crate::warnings::BoundedWarnings;
 
 /// A site's redirects, in the order of their lines.
 #[derive(Debug, Default)]
-pub(crate) struct Redirects {
-    rules: Vec<Redirect>,
+pub(crate) struct RedirectRules {
+    rules: Vec<RedirectRule>,
     index: PatternIndex,
     /// Whether any rule comes before files.
     pub(crate) has_forced: bool,
@@ -22,7 +22,7 @@ pub(crate) struct Redirects {
 
 /// One rule.
 #[derive(Debug)]
-pub(crate) struct Redirect {
+pub(crate) struct RedirectRule {
     /// The line, with single spaces and without its comment.
     line: String,
     /// `None` if older releases cannot apply the rule.
@@ -39,9 +39,9 @@ pub(crate) struct Redirect {
 
 /// The result of matching a request against the rules.
 #[derive(Debug, Default)]
-pub(crate) struct RedirectLookup<'a> {
+pub(crate) struct RedirectLookupResult<'a> {
     /// The first rule that applies. It has no destination if the request's text does not fit into its target.
-    pub(crate) rule: Option<(&'a Redirect, Option<ExpandedTarget>)>,
+    pub(crate) rule: Option<(&'a RedirectRule, Option<ExpandedTarget>)>,
     /// The request headers that the evaluated conditions read.
     pub(crate) vary: VaryHeaders,
     /// Whether a forced rule applies to this URL for some visitors.
@@ -50,32 +50,32 @@ pub(crate) struct RedirectLookup<'a> {
     pub(crate) is_canonical: bool,
 }
 
-impl Redirects {
+impl RedirectRules {
     /// Reads the file's text, and skips the lines that it cannot apply.
-    pub(crate) fn parse(text: &str, warnings: &mut Warnings) -> Self {
+    pub(crate) fn parse(text: &str, warnings: &mut BoundedWarnings) -> Self {
         let mut rules = Vec::new();
-        for (number, line) in lines(text) {
-            let words = words(line);
+        for (number, line) in content_lines(text) {
+            let words = split_words(line);
             let parsed = match rules.len() < RULES_MAX {
-                true => check_line(line).and_then(|()| Redirect::parse(&words)),
+                true => check_line(line).and_then(|()| RedirectRule::parse(&words)),
                 false => Err(format!("a site has at most {RULES_MAX} redirects")),
             };
             match parsed {
                 Ok(rule) => rules.push(rule),
                 Err(cause) if words.iter().any(|word| is_restriction(word)) => {
-                    warnings.skip_restriction(REDIRECTS, number, &cause, words[0]);
+                    warnings.add_skipped_restriction(REDIRECTS, number, &cause, words[0]);
                 }
-                Err(cause) => warnings.skip(REDIRECTS, number, &cause),
+                Err(cause) => warnings.add_skipped_line(REDIRECTS, number, &cause),
             }
         }
         Self::new(rules)
     }
 
     /// Reads the rules of a site that an older release published.
-    pub(crate) fn from_legacy(stored: &[LegacyRedirect], warnings: &mut Warnings) -> Self {
+    pub(crate) fn from_legacy(stored: &[LegacyRedirect], warnings: &mut BoundedWarnings) -> Self {
         let mut rules = Vec::new();
         for rule in stored.iter().take(RULES_MAX) {
-            match Redirect::from_legacy(rule) {
+            match RedirectRule::from_legacy(rule) {
                 Ok(rule) => rules.push(rule),
                 Err(cause) => warnings.add(format!("{REDIRECTS}, rule for {}: skipped: {cause}", rule.from)),
             }
@@ -83,7 +83,7 @@ impl Redirects {
         Self::new(rules)
     }
 
-    fn new(rules: Vec<Redirect>) -> Self {
+    fn new(rules: Vec<RedirectRule>) -> Self {
         let index = PatternIndex::new(rules.iter().map(|rule| &rule.source));
         Self { has_forced: rules.iter().any(|rule| rule.is_forced), rules, index }
     }
@@ -99,11 +99,16 @@ impl Redirects {
     }
 
     /// Finds the first rule that applies to `path`.
-    pub(crate) fn lookup(&self, visitor: &SiteRequest<'_>, path: &RequestPath<'_>) -> RedirectLookup<'_> {
-        let (mut lookup, mut parameters) = (RedirectLookup::default(), None);
+    pub(crate) fn lookup(
+        &self,
+        visitor: &SiteRequest<'_>,
+        path: &RequestPath<'_>,
+    ) -> RedirectLookupResult<'_> {
+        let (mut lookup, mut parameters) = (RedirectLookupResult::default(), None);
         for position in self.index.candidates(&[&path.decoded]) {
             let rule = &self.rules[position];
-            let captures = rule.source.captures(&visitor.host, &path.decoded, |range| path.encoded(range));
+            let captures =
+                rule.source.captures(&visitor.host, &path.decoded, |range| path.encoded_range(range));
             let Some(mut captures) = captures else { continue };
             if !rule.parameters.is_empty() {
                 let parameters = parameters.get_or_insert_with(|| path.parameters().collect::<Vec<_>>());
@@ -112,7 +117,7 @@ impl Redirects {
             }
             lookup.may_be_forced |= rule.is_forced;
             rule.conditions.iter().for_each(|condition| lookup.vary.add(condition));
-            if !rule.conditions.iter().all(|condition| condition.holds(visitor)) {
+            if !rule.conditions.iter().all(|condition| condition.is_satisfied(visitor)) {
                 continue;
             }
             // A rule that matches on parameters consumes them.
@@ -129,7 +134,7 @@ impl Redirects {
     }
 }
 
-impl Redirect {
+impl RedirectRule {
     /// Whether the response has a `Location` header instead of the target's content.
     pub(crate) fn is_redirect(&self) -> bool {
         self.status / 100 == 3
@@ -137,8 +142,10 @@ impl Redirect {
 
     fn parse(words: &[&str]) -> Result<Self, String> {
         let (source, rest) = words.split_first().ok_or("the line has no rule")?;
-        let count =
-            rest.iter().take_while(|word| word.contains('=') && !RedirectTarget::is_target(word)).count();
+        let count = rest
+            .iter()
+            .take_while(|word| word.contains('=') && !RedirectTarget::is_path_or_url(word))
+            .count();
         let (parameters, rest) = rest.split_at(count);
         let (target, rest) = split_target(source, rest)?;
         let (status, is_forced, conditions) = split_status(rest)?;
@@ -166,7 +173,7 @@ impl Redirect {
     }
 
     fn from_legacy(stored: &LegacyRedirect) -> Result<Self, String> {
-        if legacy_status(stored.status) != stored.status || !RedirectTarget::is_target(&stored.to) {
+        if legacy_status(stored.status) != stored.status || !RedirectTarget::is_path_or_url(&stored.to) {
             return Err("its status or target is invalid".to_owned());
         }
         Self::new(
@@ -185,7 +192,8 @@ impl Redirect {
         status: u16,
         is_forced: bool,
     ) -> Result<Self, String> {
-        let (mut names, mut position, mut parameters) = (source.names(), source.capture_count(), Vec::new());
+        let (mut names, mut position, mut parameters) =
+            (source.capture_names(), source.capture_count(), Vec::new());
         for (name, value) in pairs.map(|pair| pair.split_once('=').unwrap_or((pair, ""))) {
             let placeholder = value.strip_prefix(':').filter(|placeholder| !placeholder.is_empty());
             if let Some(placeholder) = placeholder {
@@ -228,7 +236,9 @@ fn split_target<'a>(source: &str, words: &'a [&'a str]) -> Result<(String, &'a [
     // Netlify's short form `/folder/* 200` shows each file under its own path.
     let folder = source.strip_suffix("/*").filter(|folder| !folder.contains("://"));
     match (words, folder) {
-        ([target, rest @ ..], _) if RedirectTarget::is_target(target) => Ok(((*target).to_owned(), rest)),
+        ([target, rest @ ..], _) if RedirectTarget::is_path_or_url(target) => {
+            Ok(((*target).to_owned(), rest))
+        }
         (["200" | "200!", ..], Some(folder)) => Ok((format!("{folder}/:splat"), words)),
         _ => {
             Err("the source must be followed by a target that starts with /, http:// or https://".to_owned())

@@ -32,7 +32,9 @@ impl<'a> RequestPath<'a> {
         let target = target.split_once('#').map_or(target, |(target, _)| target);
         let (raw, query) = target.split_once('?').unwrap_or((target, ""));
         let decoded = match raw.contains('%') || raw.contains("//") {
-            true => Cow::Owned(String::from_utf8(decode(raw).map(|(_, byte)| byte).collect()).ok()?),
+            true => {
+                Cow::Owned(String::from_utf8(decode_with_offsets(raw).map(|(_, byte)| byte).collect()).ok()?)
+            }
             false => Cow::Borrowed(raw),
         };
         let is_valid = raw.starts_with('/') && !decoded.contains(['\0', '\\']) && !has_dot_segment(&decoded);
@@ -40,9 +42,10 @@ impl<'a> RequestPath<'a> {
     }
 
     /// A range of the decoded path in the client's spelling, fit for the path of a URL.
-    pub(crate) fn encoded(&self, range: Range<usize>) -> String {
-        let offset = |index| decode(self.raw).nth(index).map_or(self.raw.len(), |(offset, _)| offset);
-        escape(&self.raw[offset(range.start)..offset(range.end)], NOT_IN_PATH)
+    pub(crate) fn encoded_range(&self, range: Range<usize>) -> String {
+        let offset =
+            |index| decode_with_offsets(self.raw).nth(index).map_or(self.raw.len(), |(offset, _)| offset);
+        percent_escape(&self.raw[offset(range.start)..offset(range.end)], NOT_IN_PATH)
     }
 
     /// The query's decoded names and values.
@@ -77,10 +80,10 @@ pub(crate) fn encode_component(bytes: &[u8]) -> String {
 
 /// Encodes what is illegal in a URL or a part of one, and keeps its delimiters and escapes.
 pub(crate) fn escape_url(url: &str) -> String {
-    escape(url, ILLEGAL)
+    percent_escape(url, ILLEGAL)
 }
 
-fn escape(text: &str, set: &'static AsciiSet) -> String {
+fn percent_escape(text: &str, set: &'static AsciiSet) -> String {
     let mut escaped = String::with_capacity(text.len());
     for (offset, byte) in text.bytes().enumerate() {
         match escaped_byte(&text.as_bytes()[offset..]) {
@@ -98,7 +101,7 @@ fn escaped_byte(bytes: &[u8]) -> Option<u8> {
 }
 
 /// The decoded bytes of a path, each with its offset in `raw`. Of repeated slashes only the first is returned.
-fn decode(raw: &str) -> impl Iterator<Item = (usize, u8)> {
+fn decode_with_offsets(raw: &str) -> impl Iterator<Item = (usize, u8)> {
     let (mut next, mut previous) = (0, 0);
     std::iter::from_fn(move || {
         loop {

@@ -1,8 +1,8 @@
 //! Writes the heads of responses.
 
-use crate::conditions::{ConditionOutcome, accepts_gzip, to_gzip_etag};
-use crate::headers::CustomHeaders;
-use crate::routing::{ResolvedRequest, ResponseSource};
+use crate::conditions::{PreconditionOutcome, accepts_gzip, to_gzip_etag};
+use crate::headers::HeaderOverrides;
+use crate::routing::{ResponseSource, RoutingDecision};
 use crate::site::{ContentLocation, SiteFile};
 use crate::site_request::VaryHeaders;
 use service_http1::{HeadWriter, HttpRejection, Request, reason_phrase};
@@ -12,7 +12,7 @@ const CACHE_CONTROL: &str = "public, max-age=0, must-revalidate";
 
 /// The byte range of a file that follows a response head.
 #[derive(Clone, Debug)]
-pub(crate) struct FileRange {
+pub(crate) struct ResponseBodyRange {
     pub(crate) content: ContentLocation,
     pub(crate) from: u64,
     pub(crate) bytes: u64,
@@ -24,7 +24,7 @@ pub(crate) fn write_rejection(refusal: HttpRejection, has_body: bool, out: &mut 
     if refusal.status == 405 {
         head.header("allow", "GET, HEAD");
     }
-    head.connection(false, true);
+    head.write_connection_header(false, true);
     end_with_text(head, refusal.why, has_body);
 }
 
@@ -47,18 +47,18 @@ fn write_vary(head: &mut HeadWriter<'_>, vary: &VaryHeaders) {
 /// Writes the head for anything but a proxied request, and returns the part of a file that follows it.
 pub(crate) fn write_head(
     request: &Request<'_, '_>,
-    resolved: &ResolvedRequest,
+    resolved: &RoutingDecision,
     date: &str,
     keeps_alive: bool,
     out: &mut Vec<u8>,
-) -> Option<FileRange> {
+) -> Option<ResponseBodyRange> {
     let has_body = request.method != "HEAD";
     let start = move |status| {
         // Moves the borrow into the head.
         let out = out;
         let mut head = HeadWriter::response(status, reason_phrase(status), out);
         head.header("date", date);
-        head.connection(keeps_alive, request.is_modern);
+        head.write_connection_header(keeps_alive, request.is_modern);
         head
     };
     let (status, location, text) = match &resolved.found {
@@ -85,24 +85,25 @@ pub(crate) fn write_head(
 
 fn write_file<'a>(
     request: &Request<'_, '_>,
-    (file, status, custom): (&SiteFile, u16, &CustomHeaders),
+    (file, status, custom): (&SiteFile, u16, &HeaderOverrides),
     vary: &VaryHeaders,
     start: impl FnOnce(u16) -> HeadWriter<'a>,
-) -> Option<FileRange> {
+) -> Option<ResponseBodyRange> {
     let answer =
-        if status == 200 { ConditionOutcome::evaluate(request, file) } else { ConditionOutcome::Whole };
+        if status == 200 { PreconditionOutcome::evaluate(request, file) } else { PreconditionOutcome::Whole };
     let gzip = file.gzip.as_ref().filter(|_| {
-        matches!(answer, ConditionOutcome::Whole | ConditionOutcome::Unchanged) && accepts_gzip(request)
+        matches!(answer, PreconditionOutcome::Whole | PreconditionOutcome::Unchanged) && accepts_gzip(request)
     });
-    let part =
-        |content: &ContentLocation, from, bytes| Some(FileRange { content: content.clone(), from, bytes });
+    let part = |content: &ContentLocation, from, bytes| {
+        Some(ResponseBodyRange { content: content.clone(), from, bytes })
+    };
     let (status, part) = match (answer, gzip) {
-        (ConditionOutcome::Whole, Some((gzip, bytes))) => (status, part(gzip, 0, *bytes)),
-        (ConditionOutcome::Whole, None) => (status, part(&file.content, 0, file.bytes)),
-        (ConditionOutcome::Part { from, bytes }, _) => (206, part(&file.content, from, bytes)),
-        (ConditionOutcome::Unchanged, _) => (304, None),
-        (ConditionOutcome::PreconditionFailed, _) => (412, None),
-        (ConditionOutcome::OutOfRange, _) => (416, None),
+        (PreconditionOutcome::Whole, Some((gzip, bytes))) => (status, part(gzip, 0, *bytes)),
+        (PreconditionOutcome::Whole, None) => (status, part(&file.content, 0, file.bytes)),
+        (PreconditionOutcome::Part { from, bytes }, _) => (206, part(&file.content, from, bytes)),
+        (PreconditionOutcome::Unchanged, _) => (304, None),
+        (PreconditionOutcome::PreconditionFailed, _) => (412, None),
+        (PreconditionOutcome::OutOfRange, _) => (416, None),
     };
     let (mut head, gzip_etag) = (start(status), gzip.map(|_| to_gzip_etag(&file.etag)));
     let defaults = [
@@ -113,7 +114,8 @@ fn write_file<'a>(
         ("cache-control", CACHE_CONTROL),
         ("accept-ranges", "bytes"),
     ];
-    for (name, value) in defaults.into_iter().filter(|(name, _)| !custom.overrides(name)).chain(custom.iter())
+    for (name, value) in
+        defaults.into_iter().filter(|(name, _)| !custom.is_overridden(name)).chain(custom.iter())
     {
         head.header(name, value);
     }
@@ -127,13 +129,13 @@ fn write_file<'a>(
         head.header("content-encoding", "gzip");
     }
     match answer {
-        ConditionOutcome::Part { from, bytes } => {
+        PreconditionOutcome::Part { from, bytes } => {
             head.header("content-range", format!("bytes {from}-{}/{}", from + bytes - 1, file.bytes));
         }
-        ConditionOutcome::OutOfRange => head.header("content-range", format!("bytes */{}", file.bytes)),
+        PreconditionOutcome::OutOfRange => head.header("content-range", format!("bytes */{}", file.bytes)),
         _ => {}
     }
-    if answer != ConditionOutcome::Unchanged {
+    if answer != PreconditionOutcome::Unchanged {
         head.header("content-length", part.as_ref().map_or(0, |part| part.bytes).to_string());
     }
     head.end();

@@ -1,7 +1,7 @@
 //! Decides what answers a request: a file, a redirect, another origin or an error page.
 
-use crate::headers::CustomHeaders;
-use crate::redirects::Redirect;
+use crate::headers::HeaderOverrides;
+use crate::redirects::RedirectRule;
 use crate::request_path::{RequestPath, escape_url};
 use crate::rules::SiteRules;
 use crate::site::SiteFile;
@@ -16,7 +16,7 @@ const LEGACY_CHAIN_MAX: usize = 2;
 
 /// The source of a response, and the request headers that it depends on.
 #[derive(Debug)]
-pub(crate) struct ResolvedRequest {
+pub(crate) struct RoutingDecision {
     pub(crate) found: ResponseSource,
     pub(crate) vary: VaryHeaders,
 }
@@ -25,7 +25,7 @@ pub(crate) struct ResolvedRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ResponseSource {
     /// A file, with the status and the site's headers.
-    File(Arc<SiteFile>, u16, CustomHeaders),
+    File(Arc<SiteFile>, u16, HeaderOverrides),
     /// An encoded `Location` header, with the status.
     Redirect(String, u16),
     /// The encoded URL at another origin.
@@ -35,7 +35,7 @@ pub(crate) enum ResponseSource {
     Refused(HttpRejection),
 }
 
-impl From<ResponseSource> for ResolvedRequest {
+impl From<ResponseSource> for RoutingDecision {
     fn from(found: ResponseSource) -> Self {
         Self { found, vary: VaryHeaders::default() }
     }
@@ -46,8 +46,8 @@ pub(crate) fn resolve(
     rules: &SiteRules,
     visitor: &SiteRequest<'_>,
     file: &dyn Fn(&str) -> Option<Arc<SiteFile>>,
-) -> ResolvedRequest {
-    let (router, path) = (Router { rules, visitor, file }, &visitor.path);
+) -> RoutingDecision {
+    let (router, path) = (SiteRouter { rules, visitor, file }, &visitor.path);
     let page = router.find_page(&path.decoded);
     if !rules.redirects.has_forced
         && let Some(page) = page
@@ -61,22 +61,22 @@ pub(crate) fn resolve(
             .map(|page| router.file_response(page, 200))
             .or_else(|| router.redirect_to_folder(lookup.is_canonical))
     {
-        return ResolvedRequest {
+        return RoutingDecision {
             found,
             vary: if lookup.may_be_forced { lookup.vary } else { VaryHeaders::default() },
         };
     }
     let chain_max = if rules.is_legacy { LEGACY_CHAIN_MAX } else { 0 };
-    ResolvedRequest { found: router.apply_rule(lookup.rule, 200, chain_max), vary: lookup.vary }
+    RoutingDecision { found: router.apply_rule(lookup.rule, 200, chain_max), vary: lookup.vary }
 }
 
-struct Router<'a> {
+struct SiteRouter<'a> {
     rules: &'a SiteRules,
     visitor: &'a SiteRequest<'a>,
     file: &'a dyn Fn(&str) -> Option<Arc<SiteFile>>,
 }
 
-impl Router<'_> {
+impl SiteRouter<'_> {
     /// Finds the file itself, the folder's index, or the page whose extension the path omits.
     fn find_page(&self, path: &str) -> Option<Arc<SiteFile>> {
         match path.ends_with('/') {
@@ -98,14 +98,14 @@ impl Router<'_> {
             return Some(self.file_response(index, 200));
         }
         let (folder, mark) =
-            (path.encoded(1..path.decoded.len()), if path.query.is_empty() { "" } else { "?" });
+            (path.encoded_range(1..path.decoded.len()), if path.query.is_empty() { "" } else { "?" });
         Some(ResponseSource::Redirect(format!("/{folder}/{mark}{}", escape_url(path.query)), 301))
     }
 
     /// `status` is that of the rules before this one in a chain.
     fn apply_rule(
         &self,
-        rule: Option<(&Redirect, Option<ExpandedTarget>)>,
+        rule: Option<(&RedirectRule, Option<ExpandedTarget>)>,
         status: u16,
         chain_max: usize,
     ) -> ResponseSource {

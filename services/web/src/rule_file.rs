@@ -1,6 +1,6 @@
 //! Finds `_redirects` and `_headers` in a folder and turns them into lines, however an editor saved them.
 
-use crate::warnings::Warnings;
+use crate::warnings::BoundedWarnings;
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -27,7 +27,7 @@ pub(crate) fn is_rule_file(name: &str) -> bool {
 ///
 /// # Errors
 /// If the file cannot be read.
-pub(crate) fn read(root: &Path, name: &str, warnings: &mut Warnings) -> io::Result<String> {
+pub(crate) fn read(root: &Path, name: &str, warnings: &mut BoundedWarnings) -> io::Result<String> {
     let mut spellings = Vec::new();
     for entry in fs::read_dir(root)? {
         let found = entry?.file_name().to_string_lossy().into_owned();
@@ -56,7 +56,7 @@ pub(crate) fn read(root: &Path, name: &str, warnings: &mut Warnings) -> io::Resu
     let encoding = encoding_of(&bytes);
     let text = encoding.decode(&bytes).0.replace("\r\n", "\n").replace('\r', "\n");
     if encoding == WINDOWS_1252
-        && let Some((number, _)) = lines(&text).find(|(_, line)| !line.is_ascii())
+        && let Some((number, _)) = content_lines(&text).find(|(_, line)| !line.is_ascii())
     {
         warnings.add(format!("{name}, line {number}: not UTF-8, so it is read as Windows-1252"));
     }
@@ -74,14 +74,14 @@ fn encoding_of(bytes: &[u8]) -> &'static Encoding {
 }
 
 /// The lines that are neither empty nor comments, with their numbers and their indentation.
-pub(crate) fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+pub(crate) fn content_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     // Concatenated files have a byte order mark or an end-of-file mark in the middle.
     let lines = text.lines().map(|line| line.trim_matches(['\u{feff}', '\u{1a}', '\0']).trim_end());
     (1..).zip(lines).filter(|(_, line)| !line.is_empty() && !line.trim_start().starts_with('#'))
 }
 
 /// The words of a line up to its comment.
-pub(crate) fn words(line: &str) -> Vec<&str> {
+pub(crate) fn split_words(line: &str) -> Vec<&str> {
     line.split_whitespace().take_while(|word| !word.starts_with('#')).collect()
 }
 

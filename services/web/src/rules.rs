@@ -2,16 +2,16 @@
 
 use crate::headers::HeaderRules;
 use crate::legacy::{LegacyHeaders, LegacyRedirect};
-use crate::redirects::Redirects;
+use crate::redirects::RedirectRules;
 use crate::rule_file::{self, HEADERS, REDIRECTS};
-use crate::warnings::Warnings;
+use crate::warnings::BoundedWarnings;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
 /// A site's redirect and header rules.
 #[derive(Debug, Default)]
 pub(crate) struct SiteRules {
-    pub(crate) redirects: Redirects,
+    pub(crate) redirects: RedirectRules,
     pub(crate) headers: HeaderRules,
     /// Whether an older release published the site.
     pub(crate) is_legacy: bool,
@@ -24,13 +24,13 @@ pub(crate) struct StoredRules {
     pub(crate) headers: Vec<LegacyHeaders>,
     /// Replaces the two lists. Older releases neither write nor read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) rule_files: Option<RuleFiles>,
+    pub(crate) rule_files: Option<RuleFileTexts>,
 }
 
 /// The lines that were accepted, in UTF-8 and without comments. A node parses them again, since any token that may publish can
 /// store any text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RuleFiles {
+pub(crate) struct RuleFileTexts {
     redirects: String,
     headers: String,
 }
@@ -40,20 +40,20 @@ impl SiteRules {
     ///
     /// # Errors
     /// If a rule file cannot be read.
-    pub(crate) fn read(root: &Path, warnings: &mut Warnings) -> Result<Self, String> {
+    pub(crate) fn read(root: &Path, warnings: &mut BoundedWarnings) -> Result<Self, String> {
         let mut read = |name| {
             let text = rule_file::read(root, name, warnings);
             text.map_err(|error| format!("cannot read {}: {error}", root.join(name).display()))
         };
-        let files = RuleFiles { redirects: read(REDIRECTS)?, headers: read(HEADERS)? };
+        let files = RuleFileTexts { redirects: read(REDIRECTS)?, headers: read(HEADERS)? };
         Ok(Self::parse(&files, warnings))
     }
 
-    pub(crate) fn from_stored(stored: &StoredRules, warnings: &mut Warnings) -> Self {
+    pub(crate) fn from_stored(stored: &StoredRules, warnings: &mut BoundedWarnings) -> Self {
         match &stored.rule_files {
             Some(files) => Self::parse(files, warnings),
             None => Self {
-                redirects: Redirects::from_legacy(&stored.redirects, warnings),
+                redirects: RedirectRules::from_legacy(&stored.redirects, warnings),
                 headers: HeaderRules::from_legacy(&stored.headers, warnings),
                 is_legacy: true,
             },
@@ -61,16 +61,16 @@ impl SiteRules {
     }
 
     pub(crate) fn to_stored(&self) -> StoredRules {
-        let files = RuleFiles { redirects: self.redirects.to_text(), headers: self.headers.to_text() };
+        let files = RuleFileTexts { redirects: self.redirects.to_text(), headers: self.headers.to_text() };
         StoredRules {
             redirects: self.redirects.to_legacy(),
             headers: self.headers.to_legacy(),
-            rule_files: (files != RuleFiles::default()).then_some(files),
+            rule_files: (files != RuleFileTexts::default()).then_some(files),
         }
     }
 
-    fn parse(files: &RuleFiles, warnings: &mut Warnings) -> Self {
-        let redirects = Redirects::parse(&files.redirects, warnings);
+    fn parse(files: &RuleFileTexts, warnings: &mut BoundedWarnings) -> Self {
+        let redirects = RedirectRules::parse(&files.redirects, warnings);
         Self { redirects, headers: HeaderRules::parse(&files.headers, warnings), is_legacy: false }
     }
 }

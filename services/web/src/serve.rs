@@ -2,14 +2,14 @@
 
 use crate::blobs::CHUNK_BYTES;
 use crate::folder::FolderSite;
-use crate::proxy::{OriginRequest, Proxy};
-use crate::response::{FileRange, write_head, write_rejection};
-use crate::routing::{ResolvedRequest, ResponseSource};
+use crate::proxy::{OriginRequestHead, Proxy};
+use crate::response::{ResponseBodyRange, write_head, write_rejection};
+use crate::routing::{ResponseSource, RoutingDecision};
 use crate::site::ContentLocation;
 use crate::site_request::SiteRequest;
 use crate::sites::SiteCache;
 use bytes::{Buf, Bytes};
-use service_http1::{BufferedStream, Framing, HttpRejection, Request, header_slots};
+use service_http1::{BufferedStream, Framing, HttpRejection, Request, empty_header_slots};
 use std::io::{self, SeekFrom};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub(crate) enum SiteSource {
 
 /// The other end of a connection.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Peer {
+pub(crate) struct ConnectionPeer {
     pub(crate) address: IpAddr,
     pub(crate) is_encrypted: bool,
 }
@@ -44,11 +44,11 @@ pub(crate) struct Peer {
 /// What the connection does next.
 enum ConnectionAction {
     /// The head is in the buffer; a part of a file may follow, and then another request.
-    Respond(Option<FileRange>, bool),
+    Respond(Option<ResponseBodyRange>, bool),
     /// The request with this head must be resolved in the folder first.
     ResolveInFolder(Arc<FolderSite>, Vec<u8>),
     /// Another origin answers. The request's body is still to be read.
-    Proxy(Box<OriginRequest>),
+    Proxy(Box<OriginRequestHead>),
     ReadMore,
 }
 
@@ -78,7 +78,7 @@ pub(crate) struct WebConnection<'a, S> {
     source: &'a SiteSource,
     proxy: &'a Proxy,
     answered: &'a AtomicU64,
-    peer: Peer,
+    peer: ConnectionPeer,
     reader: BufferedStream<ReadHalf<S>>,
     writer: WriteHalf<S>,
     out: Vec<u8>,
@@ -91,7 +91,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
         proxy: &'a Proxy,
         answered: &'a AtomicU64,
         stream: S,
-        peer: Peer,
+        peer: ConnectionPeer,
     ) -> Self {
         let clock = DateHeaderCache { text: String::new(), at: None };
         let (reader, writer) = split(stream);
@@ -120,7 +120,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
                 }
                 ConnectionAction::Respond(part, goes_on) => {
                     self.answered.fetch_add(1, Relaxed);
-                    self.send(part).await?;
+                    self.send_response(part).await?;
                     goes_on
                 }
                 ConnectionAction::Proxy(request) => {
@@ -138,9 +138,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
 
     /// Parses buffered input and, for a complete request, writes the response head. `resolved` is the folder's result for
     /// it.
-    fn next_action(&mut self, resolved: Option<ResolvedRequest>) -> ConnectionAction {
+    fn next_action(&mut self, resolved: Option<RoutingDecision>) -> ConnectionAction {
         self.out.clear();
-        let mut room = header_slots();
+        let mut room = empty_header_slots();
         let (request, end) = match Request::read(self.reader.arrived(), &mut room) {
             Ok(Some(read)) => read,
             Ok(None) => return ConnectionAction::ReadMore,
@@ -149,12 +149,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
         let visitor = match SiteRequest::new(&request, self.peer.is_encrypted) {
             Ok(visitor) => visitor,
             Err(refusal) => {
-                return reject_request(&mut self.out, check_is_read(&request).err().unwrap_or(refusal));
+                return reject_request(&mut self.out, require_get_or_head(&request).err().unwrap_or(refusal));
             }
         };
         let resolved = match (resolved, self.source) {
             (Some(resolved), _) => resolved,
-            (None, SiteSource::Cluster(sites)) => sites.find(&visitor),
+            (None, SiteSource::Cluster(sites)) => sites.resolve_request(&visitor),
             (None, SiteSource::Folder(folder)) => {
                 return ConnectionAction::ResolveInFolder(
                     folder.clone(),
@@ -162,9 +162,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
                 );
             }
         };
-        let step = match (&resolved.found, check_is_read(&request)) {
+        let step = match (&resolved.found, require_get_or_head(&request)) {
             (ResponseSource::Proxy(url), _) => {
-                match OriginRequest::new(&visitor, self.peer.address, url, resolved.vary) {
+                match OriginRequestHead::new(&visitor, self.peer.address, url, resolved.vary) {
                     Ok(request) => ConnectionAction::Proxy(Box::new(request)),
                     Err(refusal) => reject_request(&mut self.out, refusal),
                 }
@@ -185,8 +185,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
         step
     }
 
-    async fn send(&mut self, part: Option<FileRange>) -> io::Result<()> {
-        let Some(FileRange { content, mut from, mut bytes }) = part.filter(|part| part.bytes > 0) else {
+    async fn send_response(&mut self, part: Option<ResponseBodyRange>) -> io::Result<()> {
+        let Some(ResponseBodyRange { content, mut from, mut bytes }) = part.filter(|part| part.bytes > 0)
+        else {
             return self.writer.write_all(&self.out).await;
         };
         let (hash, sites) = match (&content, self.source) {
@@ -224,13 +225,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
             }
             from += found.len() as u64;
             bytes -= found.len() as u64;
-            self.write(found).await?;
+            self.write_chunk(found).await?;
         }
         Ok(())
     }
 
     /// Writes a chunk, preceded by the head if that is unsent.
-    async fn write(&mut self, piece: Bytes) -> io::Result<()> {
+    async fn write_chunk(&mut self, piece: Bytes) -> io::Result<()> {
         if self.out.len() as u64 + piece.len() as u64 <= COPIED_MAX {
             self.out.extend_from_slice(&piece);
             self.writer.write_all(&self.out).await?;
@@ -247,20 +248,20 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
 async fn resolve_in_folder(
     folder: Arc<FolderSite>,
     head: Vec<u8>,
-    peer: Peer,
-) -> io::Result<ResolvedRequest> {
+    peer: ConnectionPeer,
+) -> io::Result<RoutingDecision> {
     let find = move || {
-        let mut room = header_slots();
+        let mut room = empty_header_slots();
         let read = Request::read(&head, &mut room).map_err(io::Error::other)?;
         let (request, _) = read.ok_or(io::ErrorKind::UnexpectedEof)?;
         let visitor = SiteRequest::new(&request, peer.is_encrypted).map_err(io::Error::other)?;
-        Ok(folder.find(&visitor))
+        Ok(folder.resolve_request(&visitor))
     };
     spawn_blocking(find).await?
 }
 
 /// Refuses a request that a file cannot answer.
-fn check_is_read(request: &Request<'_, '_>) -> Result<(), HttpRejection> {
+fn require_get_or_head(request: &Request<'_, '_>) -> Result<(), HttpRejection> {
     match (request.framing, request.method) {
         (Framing::Empty, "GET" | "HEAD") => Ok(()),
         (Framing::Empty, _) => Err(HttpRejection { status: 405, why: "files can only be read" }),

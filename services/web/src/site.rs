@@ -12,14 +12,14 @@ const DATE_MAX: u64 = 253_402_300_799;
 
 /// The stored list of a site's files and rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Manifest {
+pub(crate) struct SiteManifest {
     /// By their paths from the site's root, which begin with a slash.
     pub(crate) files: BTreeMap<String, ManifestEntry>,
     #[serde(flatten)]
     pub(crate) rules: StoredRules,
 }
 
-impl Manifest {
+impl SiteManifest {
     /// Whether both have the same paths with the same bytes, whatever their dates.
     pub(crate) fn has_same_files(&self, other: &Self) -> bool {
         let contents = self.files.iter().map(|(path, entry)| (path, &entry.hash));

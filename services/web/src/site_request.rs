@@ -57,12 +57,12 @@ impl<'a> SiteRequest<'a> {
 
     /// The scheme that the browser used, which may have ended at a proxy in front.
     pub(crate) fn scheme(&self) -> &'static str {
-        let forwarded = self.first_item("x-forwarded-proto").unwrap_or_default();
+        let forwarded = self.first_header_item("x-forwarded-proto").unwrap_or_default();
         if self.is_encrypted || forwarded.eq_ignore_ascii_case("https") { "https" } else { "http" }
     }
 
     /// The first item of a header's list, without its parameters.
-    fn first_item(&self, name: &str) -> Option<&'a str> {
+    fn first_header_item(&self, name: &str) -> Option<&'a str> {
         let value = std::str::from_utf8(self.request.header(name)?).ok()?;
         value.split([',', ';']).next().map(str::trim).filter(|item| !item.is_empty())
     }
@@ -76,12 +76,12 @@ impl<'a> SiteRequest<'a> {
 
     fn country(&self) -> Option<&'a str> {
         let chosen = self.cookie("nf_country").filter(|country| !country.is_empty());
-        chosen.or_else(|| COUNTRY_HEADERS.iter().find_map(|name| self.first_item(name)))
+        chosen.or_else(|| COUNTRY_HEADERS.iter().find_map(|name| self.first_header_item(name)))
     }
 
     fn language(&self) -> Option<&'a str> {
         let chosen = self.cookie("nf_lang").filter(|language| !language.is_empty());
-        chosen.or_else(|| self.first_item("accept-language"))
+        chosen.or_else(|| self.first_header_item("accept-language"))
     }
 }
 
@@ -108,14 +108,14 @@ impl RedirectCondition {
         }
     }
 
-    pub(crate) fn holds(&self, visitor: &SiteRequest<'_>) -> bool {
+    pub(crate) fn is_satisfied(&self, visitor: &SiteRequest<'_>) -> bool {
         match self {
             Self::Country(codes) => {
                 visitor.country().is_some_and(|own| codes.iter().any(|code| code.eq_ignore_ascii_case(own)))
             }
-            Self::Language(ranges) => {
-                visitor.language().is_some_and(|own| ranges.iter().any(|range| is_in_range(own, range)))
-            }
+            Self::Language(ranges) => visitor
+                .language()
+                .is_some_and(|own| ranges.iter().any(|range| matches_language_range(own, range))),
             Self::Cookie(names) => names.iter().any(|name| visitor.cookie(name).is_some()),
             Self::PlainHttp => visitor.scheme() == "http",
         }
@@ -123,7 +123,7 @@ impl RedirectCondition {
 }
 
 /// Basic filtering of RFC 4647: `en` covers `en-GB`, but not the other way round.
-fn is_in_range(language: &str, range: &str) -> bool {
+fn matches_language_range(language: &str, range: &str) -> bool {
     language.split_at_checked(range.len()).is_some_and(|(start, rest)| {
         start.eq_ignore_ascii_case(range) && (rest.is_empty() || rest.starts_with('-'))
     })

@@ -1,11 +1,11 @@
 //! The sites that are published, as a node serves them.
 
-use crate::blobs::BlobStore;
-use crate::routing::{ResolvedRequest, ResponseSource, resolve};
+use crate::blobs::CachedBlobReader;
+use crate::routing::{ResponseSource, RoutingDecision, resolve};
 use crate::rules::SiteRules;
-use crate::site::{ContentLocation, Manifest, SiteFile};
+use crate::site::{ContentLocation, SiteFile, SiteManifest};
 use crate::site_request::SiteRequest;
-use crate::warnings::Warnings;
+use crate::warnings::BoundedWarnings;
 use client::{Client, Error, Record};
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ pub(crate) struct SiteRecord {
 
 /// A site that is ready to be served.
 #[derive(Debug)]
-struct Site {
+struct LoadedSite {
     published: SiteRecord,
     files: HashMap<String, Arc<SiteFile>>,
     rules: SiteRules,
@@ -53,9 +53,9 @@ struct Site {
 /// A node's cache of published sites.
 #[derive(Debug)]
 pub(crate) struct SiteCache {
-    pub(crate) blobs: BlobStore,
+    pub(crate) blobs: CachedBlobReader,
     published: Mirror<(u64, SiteRecord)>,
-    sites: RwLock<Arc<HashMap<String, Arc<Site>>>>,
+    sites: RwLock<Arc<HashMap<String, Arc<LoadedSite>>>>,
 }
 
 /// Decodes a host's record and its version.
@@ -66,13 +66,13 @@ pub(crate) fn decode_site_record(record: &Record) -> Option<(u64, SiteRecord)> {
 impl SiteCache {
     pub(crate) fn new(client: Client) -> Self {
         Self {
-            blobs: BlobStore::new(client),
+            blobs: CachedBlobReader::new(client),
             published: Mirror::new(decode_site_record),
             sites: RwLock::default(),
         }
     }
 
-    pub(crate) async fn follow(&self, client: &Client) -> Error {
+    pub(crate) async fn watch_sites(&self, client: &Client) -> Error {
         self.published.follow(client, SITES).await
     }
 
@@ -121,10 +121,10 @@ impl SiteCache {
         }
     }
 
-    async fn load_site(&self, published: &SiteRecord) -> Result<Option<Site>, Failure> {
+    async fn load_site(&self, published: &SiteRecord) -> Result<Option<LoadedSite>, Failure> {
         let Some(manifest) = self.blobs.read_blob(&published.manifest).await? else { return Ok(None) };
-        let Manifest { files, rules } = serde_json::from_slice(&manifest)?;
-        let mut warnings = Warnings::default();
+        let SiteManifest { files, rules } = serde_json::from_slice(&manifest)?;
+        let mut warnings = BoundedWarnings::default();
         let rules = SiteRules::from_stored(&rules, &mut warnings);
         if !warnings.is_empty() {
             tracing::warn!(warnings = ?warnings.to_string(), "this node cannot apply some rules of a site");
@@ -140,11 +140,11 @@ impl SiteCache {
             (path, Arc::new(file))
         };
         let files = files.into_iter().map(file).collect();
-        Ok(Some(Site { published: published.clone(), files, rules }))
+        Ok(Some(LoadedSite { published: published.clone(), files, rules }))
     }
 
     /// Resolves a request.
-    pub(crate) fn find(&self, visitor: &SiteRequest<'_>) -> ResolvedRequest {
+    pub(crate) fn resolve_request(&self, visitor: &SiteRequest<'_>) -> RoutingDecision {
         let sites = self.sites.read().clone();
         let named = sites.get(strip_port(visitor.request.host)).or_else(|| sites.get(&*visitor.host));
         match named.or_else(|| sites.get(ANY)) {

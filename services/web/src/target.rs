@@ -9,7 +9,7 @@ use std::fmt;
 
 /// Text in which `:name` stands for a capture.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Template(Vec<TemplatePart>);
+pub(crate) struct CaptureTemplate(Vec<TemplatePart>);
 
 #[derive(Clone, Debug)]
 enum TemplatePart {
@@ -22,10 +22,10 @@ enum TemplatePart {
 #[derive(Clone, Debug)]
 pub(crate) struct RedirectTarget {
     /// Scheme and authority; empty for a path of this site.
-    origin: Template,
-    path: Template,
-    query: Option<Template>,
-    fragment: Option<Template>,
+    origin: CaptureTemplate,
+    path: CaptureTemplate,
+    query: Option<CaptureTemplate>,
+    fragment: Option<CaptureTemplate>,
 }
 
 /// A target with its captures filled in. All parts are percent-encoded.
@@ -37,7 +37,7 @@ pub(crate) struct ExpandedTarget {
     fragment: Option<String>,
 }
 
-impl Template {
+impl CaptureTemplate {
     /// Reads `text`; a colon is text unless one of `names` follows it.
     ///
     /// # Errors
@@ -66,7 +66,7 @@ impl Template {
     }
 
     pub(crate) fn render(&self, captures: &[String]) -> String {
-        self.pieces(captures).collect()
+        self.rendered_pieces(captures).collect()
     }
 
     fn push_text(&mut self, text: &str) {
@@ -75,7 +75,7 @@ impl Template {
         }
     }
 
-    fn pieces<'a>(&'a self, captures: &'a [String]) -> impl Iterator<Item = &'a str> {
+    fn rendered_pieces<'a>(&'a self, captures: &'a [String]) -> impl Iterator<Item = &'a str> {
         self.0.iter().map(|part| match part {
             TemplatePart::Text(text) => text.as_str(),
             TemplatePart::Capture(position) => &captures[*position],
@@ -84,7 +84,7 @@ impl Template {
 
     /// Never puts two slashes side by side, which at the start of a path would name a host.
     fn render_path(&self, captures: &[String]) -> String {
-        self.pieces(captures).fold(String::new(), |path, piece| match path.ends_with('/') {
+        self.rendered_pieces(captures).fold(String::new(), |path, piece| match path.ends_with('/') {
             true => path + piece.trim_start_matches('/'),
             false => path + piece,
         })
@@ -108,7 +108,7 @@ impl Template {
 
 impl RedirectTarget {
     /// Whether a word of a rule is a path or a URL.
-    pub(crate) fn is_target(word: &str) -> bool {
+    pub(crate) fn is_path_or_url(word: &str) -> bool {
         word.starts_with('/') || scheme_length(word).is_some()
     }
 
@@ -124,9 +124,9 @@ impl RedirectTarget {
         let (origin, rest) = text.split_at(authority.or(scheme_length(text)).unwrap_or(0));
         let (rest, fragment) = rest.split_once('#').map_or((rest, None), |(rest, end)| (rest, Some(end)));
         let (path, query) = rest.split_once('?').map_or((rest, None), |(path, end)| (path, Some(end)));
-        let template = |text: &str| Template::parse(&escape_url(text), names);
+        let template = |text: &str| CaptureTemplate::parse(&escape_url(text), names);
         let mut target = Self {
-            origin: Template::parse(origin, names)?,
+            origin: CaptureTemplate::parse(origin, names)?,
             path: template(path)?,
             query: query.map(template).transpose()?,
             fragment: fragment.map(template).transpose()?,
@@ -176,7 +176,7 @@ impl RedirectTarget {
         match url {
             Ok(_) if escape_url(&sample) == sample => Ok(()),
             Ok(url) if !has_captures && !sample.is_ascii() => {
-                self.origin = Template(vec![TemplatePart::Text(url.origin().ascii_serialization())]);
+                self.origin = CaptureTemplate(vec![TemplatePart::Text(url.origin().ascii_serialization())]);
                 Ok(())
             }
             _ => Err("has no valid host"),

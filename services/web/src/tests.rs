@@ -10,8 +10,8 @@ use crate::routing::{ResponseSource, resolve};
 use crate::rules::{SiteRules, StoredRules};
 use crate::site::{ContentLocation, SiteFile};
 use crate::site_request::SiteRequest;
-use crate::warnings::Warnings;
-use service_http1::{Request, header_slots};
+use crate::warnings::BoundedWarnings;
+use service_http1::{Request, empty_header_slots};
 use std::fs;
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ struct TestSite {
 impl TestSite {
     /// Takes the rule files the way from a folder through a manifest to a node.
     fn publish(files: &[(&str, &[u8])]) -> Self {
-        let (folder, mut warnings) = (tempfile::tempdir().expect("a folder"), Warnings::default());
+        let (folder, mut warnings) = (tempfile::tempdir().expect("a folder"), BoundedWarnings::default());
         for (name, bytes) in files {
             fs::write(folder.path().join(name), bytes).expect("written");
         }
@@ -48,7 +48,8 @@ impl TestSite {
     }
 
     fn stored(json: &str) -> Self {
-        let (stored, mut warnings) = (serde_json::from_str(json).expect("stored rules"), Warnings::default());
+        let (stored, mut warnings) =
+            (serde_json::from_str(json).expect("stored rules"), BoundedWarnings::default());
         Self { rules: SiteRules::from_stored(&stored, &mut warnings), stored, warnings: warnings.to_string() }
     }
 
@@ -61,7 +62,7 @@ impl TestSite {
     /// The outcome in short, and the response's head. `request` is a target, and perhaps header lines below it.
     fn request(&self, request: &str) -> (String, String) {
         let (target, headers) = request.split_once('\n').unwrap_or((request, "Host: site.test"));
-        let (head, mut room) = (format!("GET {target} HTTP/1.0\n{headers}\n\n"), header_slots());
+        let (head, mut room) = (format!("GET {target} HTTP/1.0\n{headers}\n\n"), empty_header_slots());
         let (request, _) = Request::read(head.as_bytes(), &mut room).expect("HTTP").expect("a whole head");
         let Ok(visitor) = SiteRequest::new(&request, false) else { return ("400".to_owned(), String::new()) };
         let file = |path: &str| {

@@ -4,8 +4,8 @@
 //! host's first version keeps the files' own dates, and after that a file is dated by the version in which it changed. Going back
 //! is a change like any other.
 
-use crate::blobs::{BlobStore, hex_digest, store_blob};
-use crate::site::Manifest;
+use crate::blobs::{CachedBlobReader, hex_digest, store_blob};
+use crate::site::SiteManifest;
 use crate::sites::{ANY, SITES, SiteRecord, decode_site_record};
 use client::{Client, Error, LeaseId, Range, Record, Value};
 use service_host::Failure;
@@ -24,12 +24,12 @@ const VERSIONS_KEPT: u64 = 5;
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The hosts' version histories. The caller holds the lock that blocks garbage collection.
-pub(crate) struct SiteVersions<'a> {
+pub(crate) struct SiteVersionStore<'a> {
     client: &'a Client,
-    blobs: BlobStore,
+    blobs: CachedBlobReader,
 }
 
-/// The version that a host shows after [`SiteVersions::publish`].
+/// The version that a host shows after [`SiteVersionStore::publish`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PublishedVersion {
     pub(crate) number: u64,
@@ -37,22 +37,22 @@ pub(crate) struct PublishedVersion {
     pub(crate) is_new: bool,
 }
 
-impl<'a> SiteVersions<'a> {
+impl<'a> SiteVersionStore<'a> {
     pub(crate) fn new(client: &'a Client) -> Self {
-        Self { client, blobs: BlobStore::new(client.clone()) }
+        Self { client, blobs: CachedBlobReader::new(client.clone()) }
     }
 
     /// Atomically publishes `manifest` for `hosts`. Returns their versions in the same order.
     pub(crate) async fn publish(
         &self,
         hosts: &BTreeSet<String>,
-        manifest: &Manifest,
+        manifest: &SiteManifest,
         lease: LeaseId,
     ) -> Result<Vec<PublishedVersion>, Failure> {
         let mut stored = HashSet::new();
         loop {
             let (mut write, mut versions) = (self.client.transaction().while_alive(lease), Vec::new());
-            let mut now = self.now().await?;
+            let mut now = self.wall_time_seconds().await?;
             for host in hosts {
                 let key = format!("{SITES}{host}");
                 let found = self.client.get(&key).await?;
@@ -88,7 +88,7 @@ impl<'a> SiteVersions<'a> {
         &self,
         host: &str,
         version: Option<u64>,
-    ) -> Result<(u64, Manifest), Failure> {
+    ) -> Result<(u64, SiteManifest), Failure> {
         let (current, shown) =
             self.current_version(host).await?.ok_or_else(|| format!("{host} has no site"))?;
         let shown = self.manifest(&shown).await?;
@@ -113,7 +113,7 @@ impl<'a> SiteVersions<'a> {
         &self,
         host: &str,
         current: Option<&Value>,
-        manifest: &Manifest,
+        manifest: &SiteManifest,
         now: &mut u64,
         stored: &mut HashSet<String>,
     ) -> Result<Option<SiteRecord>, Failure> {
@@ -140,7 +140,7 @@ impl<'a> SiteVersions<'a> {
         // Dates count whole seconds, and one in the future is invalid.
         while latest == Some(*now) {
             sleep(PAUSE).await;
-            *now = self.now().await?;
+            *now = self.wall_time_seconds().await?;
         }
         let since = latest.map_or(*now, |latest| latest.saturating_add(1).max(*now));
         let mut manifest = manifest.clone();
@@ -165,7 +165,7 @@ impl<'a> SiteVersions<'a> {
     }
 
     /// The agreed wall time, in seconds since 1970.
-    async fn now(&self) -> Result<u64, Error> {
+    async fn wall_time_seconds(&self) -> Result<u64, Error> {
         Ok(self.client.time().await?.wall_ms() / 1_000)
     }
 
@@ -186,7 +186,7 @@ impl<'a> SiteVersions<'a> {
     }
 
     /// `None` if it is missing, which must not keep a host from getting a new site.
-    async fn manifest(&self, published: &SiteRecord) -> Result<Option<Manifest>, Failure> {
+    async fn manifest(&self, published: &SiteRecord) -> Result<Option<SiteManifest>, Failure> {
         let bytes = self.blobs.read_blob(&published.manifest).await?;
         Ok(bytes.map(|bytes| serde_json::from_slice(&bytes)).transpose()?)
     }
@@ -197,7 +197,7 @@ fn version_key(host: &str, version: u64) -> String {
 }
 
 /// Whether two versions differ only in their dates, even if an older release published one of them.
-fn has_same_content(one: &Manifest, other: &Manifest) -> bool {
+fn has_same_content(one: &SiteManifest, other: &SiteManifest) -> bool {
     let (ours, theirs) = (&one.rules, &other.rules);
     let has_same_rules = match (&ours.rule_files, &theirs.rule_files) {
         (Some(ours), Some(theirs)) => ours == theirs,
@@ -210,7 +210,7 @@ fn has_same_content(one: &Manifest, other: &Manifest) -> bool {
 /// Dates every file `since`, except those that are the same in `replaced`.
 ///
 /// A changed rule or a removed file can make a URL show another file that is unchanged and old, so then all files are new.
-fn update_file_dates(manifest: &mut Manifest, replaced: Option<&Manifest>, since: u64) {
+fn update_file_dates(manifest: &mut SiteManifest, replaced: Option<&SiteManifest>, since: u64) {
     let replaced = replaced.filter(|replaced| {
         replaced.rules == manifest.rules
             && replaced.files.keys().all(|path| manifest.files.contains_key(path))
@@ -227,7 +227,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn manifest(files: &[(&str, &str, u64)], to: &str) -> Manifest {
+    fn manifest(files: &[(&str, &str, u64)], to: &str) -> SiteManifest {
         let entry = |(path, hash, date): &(&str, &str, u64)| {
             ((*path).to_owned(), json!({"hash": hash, "bytes": 1, "modified": date}))
         };

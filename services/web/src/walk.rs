@@ -1,7 +1,7 @@
 //! Which files of a folder belong to its site.
 
 use crate::rule_file::is_rule_file;
-use crate::warnings::Warnings;
+use crate::warnings::BoundedWarnings;
 use service_host::Failure;
 use std::collections::BTreeMap;
 use std::fs::{self, DirEntry};
@@ -15,7 +15,7 @@ const BACKUP_ENDINGS: [&str; 10] =
     ["~", ".bak", ".kate-swp", ".orig", ".rej", ".save", ".swo", ".swp", "___jb_old___", "___jb_tmp___"];
 
 /// Whether a file or folder is part of a site. Hidden ones are not, except `.well-known`.
-pub(crate) fn is_public(name: &str) -> bool {
+pub(crate) fn is_publishable(name: &str) -> bool {
     !name.starts_with('.') || name == ".well-known"
 }
 
@@ -32,7 +32,7 @@ pub(crate) fn is_backup(name: &str) -> bool {
 /// If the folder cannot be read, is too large, or has a link that leads out of it.
 pub(crate) fn list_site_files(
     root: &Path,
-    warnings: &mut Warnings,
+    warnings: &mut BoundedWarnings,
 ) -> Result<BTreeMap<String, PathBuf>, Failure> {
     let root = root.canonicalize().map_err(|error| format!("cannot open {}: {error}", root.display()))?;
     // Each folder carries its ancestors, itself last, because links can form cycles.
@@ -44,11 +44,11 @@ pub(crate) fn list_site_files(
             let name = entry.file_name().into_string();
             let name =
                 name.map_err(|name| format!("a name is not UTF-8: {}", folder.join(name).display()))?;
-            if !is_public(&name) || (path.is_empty() && is_rule_file(&name)) {
+            if !is_publishable(&name) || (path.is_empty() && is_rule_file(&name)) {
                 continue;
             }
             let (path, place) = (format!("{path}/{name}"), entry.path());
-            if let Some(cause) = cause_to_skip(&name, &place) {
+            if let Some(cause) = skip_reason(&name, &place) {
                 warnings.add(format!("{path}: skipped: {cause}"));
                 continue;
             }
@@ -78,7 +78,7 @@ fn sorted_entries(folder: &Path) -> Result<Vec<DirEntry>, Failure> {
     Ok(entries)
 }
 
-fn cause_to_skip(name: &str, place: &Path) -> Option<&'static str> {
+fn skip_reason(name: &str, place: &Path) -> Option<&'static str> {
     if place.is_dir() {
         None
     } else if is_backup(name) {
@@ -114,7 +114,7 @@ mod tests {
         symlink(root.join("a/b"), root.join("latest")).unwrap();
         assert!(Command::new("mkfifo").arg(root.join("pipe")).status().unwrap().success());
         let _socket = UnixListener::bind(root.join("socket")).unwrap();
-        let mut warnings = Warnings::default();
+        let mut warnings = BoundedWarnings::default();
         let found: Vec<String> = list_site_files(root, &mut warnings).unwrap().into_keys().collect();
         assert_eq!(found, ["/.well-known/y", "/a/_headers", "/a/b/c~d.js", "/latest/c~d.js"]);
         for name in backups.iter().chain(&["pipe", "socket"]) {

@@ -7,12 +7,12 @@ const LISTED_MAX: usize = 200;
 
 /// A bounded list of warnings.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Warnings {
+pub(crate) struct BoundedWarnings {
     listed: Vec<String>,
     omitted: usize,
 }
 
-impl Warnings {
+impl BoundedWarnings {
     pub(crate) fn add(&mut self, warning: String) {
         match self.listed.len() < LISTED_MAX {
             true => self.listed.push(warning),
@@ -21,12 +21,12 @@ impl Warnings {
     }
 
     /// Reports a skipped line of a rule file.
-    pub(crate) fn skip(&mut self, file: &str, line: usize, cause: &str) {
+    pub(crate) fn add_skipped_line(&mut self, file: &str, line: usize, cause: &str) {
         self.add(format!("{file}, line {line}: skipped: {cause}"));
     }
 
     /// Reports a skipped line that kept visitors from the files at `source`. Such a warning is always listed.
-    pub(crate) fn skip_restriction(&mut self, file: &str, line: usize, cause: &str, source: &str) {
+    pub(crate) fn add_skipped_restriction(&mut self, file: &str, line: usize, cause: &str, source: &str) {
         self.listed.push(format!(
             "{file}, line {line}: skipped: {cause}. {source} is NOT PROTECTED: its files are public unless another \
              rule blocks them"
@@ -38,7 +38,7 @@ impl Warnings {
     }
 }
 
-impl fmt::Display for Warnings {
+impl fmt::Display for BoundedWarnings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.listed.iter().try_for_each(|warning| writeln!(f, "warning: {warning}"))?;
         match self.omitted {

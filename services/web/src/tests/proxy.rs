@@ -3,8 +3,8 @@
 use crate::egress::EgressPolicy;
 use crate::folder::FolderSite;
 use crate::proxy::Proxy;
-use crate::serve::{Peer, SiteSource, WebConnection};
-use crate::warnings::Warnings;
+use crate::serve::{ConnectionPeer, SiteSource, WebConnection};
+use crate::warnings::BoundedWarnings;
 use futures_util::FutureExt;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -20,14 +20,14 @@ async fn connect(host: &str, is_allowed: bool) -> (DuplexStream, TcpListener) {
     let rules = format!("/api/* http://{host}:{}/v1/:splat 200\n/moved /api 307", address.port());
     std::fs::write(folder.path().join("_redirects"), rules).expect("written");
     let source = SiteSource::Folder(Arc::new(
-        FolderSite::open(folder.path(), &mut Warnings::default()).expect("a site"),
+        FolderSite::open(folder.path(), &mut BoundedWarnings::default()).expect("a site"),
     ));
     let allow = if is_allowed { address.to_string() } else { String::new() };
     let proxy = Proxy::new(EgressPolicy::new(allow.parse().expect("a setting"), None));
     let (browser, server) = duplex(64 << 10);
     tokio::spawn(async move {
         let (peer, _folder) =
-            (Peer { address: Ipv4Addr::new(192, 0, 2, 7).into(), is_encrypted: false }, folder);
+            (ConnectionPeer { address: Ipv4Addr::new(192, 0, 2, 7).into(), is_encrypted: false }, folder);
         WebConnection::new(&source, &proxy, &AtomicU64::new(0), server, peer).run().await
     });
     (browser, origin)

@@ -2,8 +2,8 @@
 
 use super::TestSite;
 use crate::headers::HeaderRules;
-use crate::redirects::Redirects;
-use crate::warnings::Warnings;
+use crate::redirects::RedirectRules;
+use crate::warnings::BoundedWarnings;
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -120,8 +120,8 @@ proptest! {
         text in "((/|/| /| |:a|\\*|b|ü|%|!| 200|#|\\?|=|https://|\\.|:|:splat){0,9}\n){0,8}",
         path in "(/|b|ü|:|\\?|=){0,8}",
     ) {
-        let warnings = &mut Warnings::default();
-        let redirects = Redirects::parse(&text, warnings).to_text();
+        let warnings = &mut BoundedWarnings::default();
+        let redirects = RedirectRules::parse(&text, warnings).to_text();
         let headers = HeaderRules::parse(&text, warnings).to_text();
         let files = json!({"redirects": redirects, "headers": headers});
         let site = TestSite::stored(&json!({"redirects": [], "headers": [], "rule_files": files}).to_string());
