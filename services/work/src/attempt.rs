@@ -2,15 +2,15 @@
 
 use crate::attempt_context::{AttemptContext, StopCause};
 use crate::claim::{self, AttemptOutcome, TaskClaim};
-use crate::clock::WorkerClock;
+use crate::clock::ClusterTimeCache;
 use crate::environment::ProgramEnvironment;
 use crate::executor::{AttemptError, TaskExecutor};
-use crate::full_disk::name_full_directory;
-use crate::job_lease::{JobLease, JobLeases};
-use crate::log_buffer::{AttemptLogBuffer, LogWrite};
-use crate::queue::{ClaimCandidate, TaskQueue};
+use crate::full_disk::add_full_disk_path;
+use crate::job_lease::{JobLease, JobLeaseCache};
+use crate::log_buffer::{AttemptLogBuffer, LogWriteBatch};
+use crate::queue::{ClaimCandidate, TaskQueueMirror};
 use crate::task::{TIMED_OUT, TaskState};
-use crate::time_limit::time_limit;
+use crate::time_limit::wait_for_time_limit;
 use crate::work_dir::WorkerDir;
 use client::{Client, Error};
 use serde_json::Value;
@@ -43,14 +43,14 @@ pub(crate) struct WorkerContext {
     pub(crate) space: Client,
     pub(crate) name: String,
     pub(crate) executors: BTreeMap<&'static str, Arc<dyn TaskExecutor>>,
-    pub(crate) queue: TaskQueue,
-    pub(crate) leases: JobLeases,
+    pub(crate) queue: TaskQueueMirror,
+    pub(crate) leases: JobLeaseCache,
     /// How many slots are in use.
     pub(crate) running: AtomicUsize,
     /// The cluster's maximum value size, once known.
     pub(crate) value_bytes_max: OnceCell<usize>,
     /// Cluster time, from the first attempt on.
-    pub(crate) clock: OnceCell<Arc<WorkerClock>>,
+    pub(crate) clock: OnceCell<Arc<ClusterTimeCache>>,
     /// `None` if no executor needs a folder.
     pub(crate) work_dir: Option<WorkerDir>,
     /// The environment of users' programs.
@@ -67,8 +67,8 @@ impl WorkerContext {
     }
 
     /// The worker's clock, with a recent reading.
-    async fn clock(&self) -> Result<Arc<WorkerClock>, Error> {
-        let start = || async { Ok::<_, Error>(Arc::new(WorkerClock::new(self.client.time().await?))) };
+    async fn clock(&self) -> Result<Arc<ClusterTimeCache>, Error> {
+        let start = || async { Ok::<_, Error>(Arc::new(ClusterTimeCache::new(self.client.time().await?))) };
         let clock = self.clock.get_or_try_init(start).await?;
         clock.refresh(&self.client).await?;
         Ok(clock.clone())
@@ -117,7 +117,7 @@ pub(crate) async fn run_attempt(bench: &WorkerContext, free: &ClaimCandidate) ->
         tokio::select! {
             () = tenure.wait_until_lost() => StopCause::Lost,
             () = wait_for_claim_loss(bench, turn.claim()) => StopCause::Lost,
-            () = time_limit(time_max), if turn.order().time_max_ms.is_some() => StopCause::Late,
+            () = wait_for_time_limit(time_max), if turn.order().time_max_ms.is_some() => StopCause::Late,
             () = wait_for_shutdown(bench) => StopCause::Stopped,
         }
     };
@@ -176,7 +176,7 @@ async fn finish_attempt(
 ) -> Result<(), Error> {
     let (claim, space) = (turn.claim(), &bench.space);
     turn.close_output();
-    let stored = retry_while_leased(tenure, || store_backlog(bench, turn)).await;
+    let stored = retry_while_leased(tenure, || flush_output_backlog(bench, turn)).await;
     let Some(ending) = ending else {
         let stored = async {
             let last = stored?;
@@ -200,7 +200,10 @@ async fn finish_attempt(
 }
 
 /// Sends all prepared writes of output but the last, which it returns for the caller's own transaction.
-async fn store_backlog(bench: &WorkerContext, turn: &AttemptContext) -> Result<Option<LogWrite>, Error> {
+async fn flush_output_backlog(
+    bench: &WorkerContext,
+    turn: &AttemptContext,
+) -> Result<Option<LogWriteBatch>, Error> {
     loop {
         let (write, has_successor) = turn.next_write();
         if !has_successor {
@@ -257,7 +260,7 @@ fn spawn_executor(
     };
     tokio::spawn(async move {
         work.await.map_err(|trouble| match trouble {
-            AttemptError::Again(why) => AttemptError::Again(name_full_directory(why, &folder)),
+            AttemptError::Again(why) => AttemptError::Again(add_full_disk_path(why, &folder)),
             never => never,
         })
     })
@@ -285,9 +288,9 @@ async fn wait_for_shutdown(bench: &WorkerContext) {
 
 /// Resolves when the task has been cancelled or another worker has claimed it.
 async fn wait_for_claim_loss(bench: &WorkerContext, claim: &TaskClaim) {
-    let mut changes = bench.queue.changes();
+    let mut changes = bench.queue.subscribe_changes();
     loop {
-        if bench.queue.seems_lost(&claim.task_id, claim.attempt, claim.attempts_left) {
+        if bench.queue.is_claim_likely_lost(&claim.task_id, claim.attempt, claim.attempts_left) {
             match claim.is_held(&bench.space).await {
                 Ok(true) => {}
                 Ok(false) => return,
@@ -312,8 +315,8 @@ async fn publish_periodically(bench: &WorkerContext, turn: &AttemptContext) -> s
 
 /// Stores new output and progress, if there is any.
 async fn publish_progress(bench: &WorkerContext, turn: &AttemptContext) -> Result<(), Error> {
-    let progress = turn.checkpoint();
-    let last = store_backlog(bench, turn).await?;
+    let progress = turn.checkpoint_output();
+    let last = flush_output_backlog(bench, turn).await?;
     if progress.is_none() && last.is_none() {
         return Ok(());
     }

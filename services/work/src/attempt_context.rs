@@ -3,7 +3,7 @@
 use crate::SPACE;
 use crate::claim::TaskClaim;
 use crate::environment::ProgramEnvironment;
-use crate::log_buffer::{AttemptLogBuffer, LogWrite};
+use crate::log_buffer::{AttemptLogBuffer, LogWriteBatch};
 use crate::log_chunk::OutputStream;
 use crate::task::TaskSpec;
 use client::{Client, Transaction, WritePrecondition};
@@ -25,7 +25,7 @@ struct AttemptContextInner {
     environment: Arc<ProgramEnvironment>,
     client: Client,
     folder: PathBuf,
-    report: Mutex<AttemptReport>,
+    report: Mutex<AttemptOutputBuffer>,
     over: watch::Receiver<Option<StopCause>>,
 }
 
@@ -42,7 +42,7 @@ pub enum StopCause {
 
 /// The attempt's buffered output and progress.
 #[derive(Debug)]
-struct AttemptReport {
+struct AttemptOutputBuffer {
     journal: AttemptLogBuffer,
     progress: Value,
     /// The last progress that the cluster has stored.
@@ -58,7 +58,8 @@ impl AttemptContext {
         over: watch::Receiver<Option<StopCause>>,
         journal: AttemptLogBuffer,
     ) -> Self {
-        let told = Mutex::new(AttemptReport { journal, progress: Value::Null, stored_progress: Value::Null });
+        let told =
+            Mutex::new(AttemptOutputBuffer { journal, progress: Value::Null, stored_progress: Value::Null });
         Self(Arc::new(AttemptContextInner { claim, worker, environment, client, folder, report: told, over }))
     }
 
@@ -92,13 +93,13 @@ impl AttemptContext {
         &self.0.folder
     }
 
-    /// Adds a line to the attempt's output, as [`write`](Self::write) to stdout does.
+    /// Adds a line to the attempt's output, as [`write`](Self::write_output) to stdout does.
     pub fn say(&self, line: &str) {
-        self.write(OutputStream::Stdout, format!("{line}\n").as_bytes());
+        self.write_output(OutputStream::Stdout, format!("{line}\n").as_bytes());
     }
 
     /// Adds bytes to the attempt's output. The cluster keeps the last 2 MiB exactly, and readers learn how much precedes them.
-    pub fn write(&self, stream: OutputStream, bytes: &[u8]) {
+    pub fn write_output(&self, stream: OutputStream, bytes: &[u8]) {
         self.0.report.lock().journal.write(self.0.claim.clock.now().wall_ms(), stream, bytes);
     }
 
@@ -138,7 +139,7 @@ impl AttemptContext {
 
     /// Prepares the output since the last checkpoint for storing. Returns the progress if it has changed since it was
     /// [confirmed](Self::confirm_progress).
-    pub(crate) fn checkpoint(&self) -> Option<Value> {
+    pub(crate) fn checkpoint_output(&self) -> Option<Value> {
         let mut told = self.0.report.lock();
         told.journal.checkpoint();
         (told.progress != told.stored_progress).then(|| told.progress.clone())
@@ -150,7 +151,7 @@ impl AttemptContext {
     }
 
     /// The next write of output that the cluster has not confirmed, and whether others follow it.
-    pub(crate) fn next_write(&self) -> (Option<LogWrite>, bool) {
+    pub(crate) fn next_write(&self) -> (Option<LogWriteBatch>, bool) {
         let told = self.0.report.lock();
         (told.journal.outbox().front().cloned(), told.journal.outbox().len() > 1)
     }

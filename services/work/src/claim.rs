@@ -1,11 +1,11 @@
 //! A worker's writes for a task: claiming it, reporting progress, and recording its end. Each is one conditional
 //! transaction, so it can be resent if no reply arrives.
 
-use crate::clock::WorkerClock;
+use crate::clock::ClusterTimeCache;
 use crate::key_layout::{TaskId, TaskKeyKind};
-use crate::log_buffer::LogWrite;
+use crate::log_buffer::LogWriteBatch;
 use crate::queue::ClaimCandidate;
-use crate::record::{AttemptStart, ClaimHolder, QueuedTask, TaskOutcome, TaskRecord};
+use crate::record::{AttemptStartRecord, ClaimRecord, TaskOutcome, TaskQueueEntry, TaskRecord};
 use crate::task::{TaskState, WORKER_LOST};
 use client::{Client, Error, LeaseId, Operation, Reply, Transaction, Value, WritePrecondition};
 use serde_json::Value as Json;
@@ -27,7 +27,7 @@ pub(crate) struct TaskClaim {
     pub(crate) record: TaskRecord,
     pub(crate) key: String,
     pub(crate) expect: WritePrecondition,
-    pub(crate) clock: Arc<WorkerClock>,
+    pub(crate) clock: Arc<ClusterTimeCache>,
     /// The value of the claim's key.
     value: String,
 }
@@ -58,7 +58,7 @@ pub(crate) async fn claim_task(
     free: &ClaimCandidate,
     worker: &str,
     lease: LeaseId,
-    clock: Arc<WorkerClock>,
+    clock: Arc<ClusterTimeCache>,
 ) -> Result<Option<TaskClaim>, Error> {
     let ClaimCandidate { task_id: place, open, expect } = free;
     let time = clock.now();
@@ -67,10 +67,11 @@ pub(crate) async fn claim_task(
     }
     let (attempt, left) = (open.attempt + 1, open.left - 1);
     let (since_ms, cluster_ms) = (time.wall_ms(), Some(time.latest_ms()));
-    let begun = AttemptStart { attempt, worker: worker.to_owned(), since_ms, cluster_ms };
-    let (next, key) = (QueuedTask { attempt, left, ..open.clone() }, place.state_key(TaskKeyKind::Running));
+    let begun = AttemptStartRecord { attempt, worker: worker.to_owned(), since_ms, cluster_ms };
+    let (next, key) =
+        (TaskQueueEntry { attempt, left, ..open.clone() }, place.state_key(TaskKeyKind::Running));
     // The random value distinguishes this claim from a concurrent one by another worker.
-    let own = to_json(&ClaimHolder { worker: worker.to_owned(), lease: lease.0, draw: rand::random() });
+    let own = to_json(&ClaimRecord { worker: worker.to_owned(), lease: lease.0, draw: rand::random() });
     commit_until_known(|| {
         let free = client
             .transaction()
@@ -160,7 +161,7 @@ pub(crate) fn write_cancellation(
     running: Option<&Value>,
 ) -> Transaction {
     let Some((running, holder)) =
-        running.and_then(|running| Some((running, from_json::<ClaimHolder>(&running.bytes)?)))
+        running.and_then(|running| Some((running, from_json::<ClaimRecord>(&running.bytes)?)))
     else {
         return write_final_record(transaction, place, record);
     };
@@ -197,7 +198,7 @@ impl TaskClaim {
         &self,
         client: &Client,
         progress: Option<&Json>,
-        piece: Option<&LogWrite>,
+        piece: Option<&LogWriteBatch>,
     ) -> Result<(), Error> {
         let write = |mut transaction: Transaction| {
             if let Some(piece) = piece {
@@ -226,7 +227,7 @@ impl TaskClaim {
         client: &Client,
         ending: &AttemptOutcome,
         progress: &Json,
-        piece: Option<&LogWrite>,
+        piece: Option<&LogWriteBatch>,
     ) -> Result<(), Error> {
         match self.write_outcome(client, ending, progress, piece).await {
             Err(Error::Rejected { message, .. }) => {
@@ -249,7 +250,7 @@ impl TaskClaim {
         client: &Client,
         ending: &AttemptOutcome,
         progress: &Json,
-        piece: Option<&LogWrite>,
+        piece: Option<&LogWriteBatch>,
     ) -> Result<(), Error> {
         let Self { task_id: place, attempt, .. } = self;
         let mut record = TaskRecord { attempt: *attempt, progress: progress.clone(), ..self.record.clone() };

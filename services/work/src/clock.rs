@@ -11,9 +11,9 @@ const READING_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The last reading of cluster time, and when it arrived.
 #[derive(Debug)]
-pub(crate) struct WorkerClock(Mutex<(ClusterTime, Instant)>);
+pub(crate) struct ClusterTimeCache(Mutex<(ClusterTime, Instant)>);
 
-impl WorkerClock {
+impl ClusterTimeCache {
     pub(crate) fn new(time: ClusterTime) -> Self {
         Self(Mutex::new((time, Instant::now())))
     }

@@ -8,11 +8,11 @@ mod work;
 mod worker;
 
 pub use printer::print_log;
-pub use wait::{DelayNotice, report_skipped, wait_or_cancel};
+pub use wait::{DelayNoticePrinter, report_skipped, wait_or_cancel};
 
 use crate::executor::TaskExecutor;
 use bytes::Bytes;
-use service_cli::{CliCommand, Failure, Group};
+use service_cli::{CliCommand, CommandHelpGroup, Failure};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -23,8 +23,13 @@ pub(crate) fn cli_commands(
 ) -> Vec<CliCommand> {
     let worker = async |args| worker::run(args, hands).await;
     vec![
-        CliCommand::new("worker", Group::Jobs, "Run the cluster's tasks on this machine", worker),
-        CliCommand::new("work", Group::Jobs, "Run programs on workers, and inspect jobs", work::run),
+        CliCommand::new("worker", CommandHelpGroup::Jobs, "Run the cluster's tasks on this machine", worker),
+        CliCommand::new(
+            "work",
+            CommandHelpGroup::Jobs,
+            "Run programs on workers, and inspect jobs",
+            work::run,
+        ),
     ]
 }
 

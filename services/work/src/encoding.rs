@@ -24,7 +24,7 @@ pub enum TextEncoding {
 /// Bytes that are not valid in their encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct InvalidText {
+pub struct InvalidTextError {
     /// The offset of the first invalid byte.
     pub offset: usize,
 }
@@ -50,7 +50,8 @@ impl TextEncoding {
         if !head.contains(&0) || is_utf8_with_few_zeros(head) {
             return Self::Bytes;
         }
-        let scored = Self::WIDE.into_iter().filter_map(|encoding| Some((encoding.score(head)?, encoding)));
+        let scored =
+            Self::WIDE.into_iter().filter_map(|encoding| Some((encoding.ascii_score(head)?, encoding)));
         scored.max_by_key(|(score, _)| *score).map_or(Self::Bytes, |(_, encoding)| encoding)
     }
 
@@ -69,14 +70,14 @@ impl TextEncoding {
     ///
     /// # Errors
     /// If it is invalid, or ends within a character.
-    pub fn decode(self, bytes: &[u8]) -> Result<Cow<'_, [u8]>, InvalidText> {
+    pub fn decode(self, bytes: &[u8]) -> Result<Cow<'_, [u8]>, InvalidTextError> {
         if self == Self::Bytes {
             return Ok(bytes.strip_prefix(Self::UTF8_BOM).unwrap_or(bytes).into());
         }
         let mut text = Vec::with_capacity(bytes.len());
         let offset = self.decode_into(bytes, &mut text)?;
         if offset < bytes.len() {
-            return Err(InvalidText { offset });
+            return Err(InvalidTextError { offset });
         }
         if text.starts_with(Self::UTF8_BOM) {
             text.drain(..Self::UTF8_BOM.len());
@@ -88,14 +89,14 @@ impl TextEncoding {
     ///
     /// # Errors
     /// At the first invalid character.
-    pub fn decode_into(self, bytes: &[u8], text: &mut Vec<u8>) -> Result<usize, InvalidText> {
+    pub fn decode_into(self, bytes: &[u8], text: &mut Vec<u8>) -> Result<usize, InvalidTextError> {
         if self == Self::Bytes {
             text.extend_from_slice(bytes);
             return Ok(bytes.len());
         }
         let mut offset = 0;
         while let Some(decoded) = self.first_char(&bytes[offset..]) {
-            let (character, length) = decoded.map_err(|_| InvalidText { offset })?;
+            let (character, length) = decoded.map_err(|_| InvalidTextError { offset })?;
             text.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
             offset += length;
         }
@@ -113,7 +114,7 @@ impl TextEncoding {
     }
 
     /// The first character and its length; `None` if it is incomplete.
-    fn first_char(self, bytes: &[u8]) -> Option<Result<(char, usize), InvalidText>> {
+    fn first_char(self, bytes: &[u8]) -> Option<Result<(char, usize), InvalidTextError>> {
         let (mut code, mut length) = (self.first_unit(bytes)?, self.line_feed().len());
         if length == 2 && (0xd800..0xdc00).contains(&code) {
             let low = self.first_unit(&bytes[2..])?;
@@ -121,18 +122,18 @@ impl TextEncoding {
                 (code, length) = (0x1_0000 + ((code - 0xd800) << 10) + (low - 0xdc00), 4);
             }
         }
-        Some(char::from_u32(code).map(|character| (character, length)).ok_or(InvalidText { offset: 0 }))
+        Some(char::from_u32(code).map(|character| (character, length)).ok_or(InvalidTextError { offset: 0 }))
     }
 
     /// How many bytes of `head` are ASCII characters in this encoding; `None` if it does not look like text in it.
-    fn score(self, head: &[u8]) -> Option<usize> {
+    fn ascii_score(self, head: &[u8]) -> Option<usize> {
         let unit_bytes = self.line_feed().len();
         let (mut offset, mut total, mut ascii, mut spaces, mut invalid) = (0, 0, 0, 0, 0);
         while let Some(decoded) = self.first_char(&head[offset..]) {
             let (character, length) = decoded.unwrap_or(('\0', unit_bytes));
             spaces += usize::from(character.is_ascii_whitespace());
             ascii += usize::from(character.is_ascii_graphic() || character.is_ascii_whitespace());
-            invalid += usize::from(is_binary(character));
+            invalid += usize::from(is_binary_control_char(character));
             (offset, total) = (offset + length, total + 1);
         }
         let is_mostly_ascii = total >= 2 && 2 * ascii > total && 16 * invalid <= total;
@@ -153,7 +154,7 @@ impl fmt::Display for TextEncoding {
 }
 
 /// Whether this is a control character that text does not contain. Logs contain ESC.
-fn is_binary(character: char) -> bool {
+fn is_binary_control_char(character: char) -> bool {
     character.is_ascii_control() && !character.is_ascii_whitespace() && character != '\x1b'
 }
 
@@ -163,7 +164,7 @@ fn is_utf8_with_few_zeros(head: &[u8]) -> bool {
     let is_utf8 = str::from_utf8(head).err().is_none_or(|error| error.error_len().is_none());
     // In the UTF-16 of Indic scripts, every second byte is a tab or another control character.
     let controls = head.iter().filter(|byte| byte.is_ascii_control()).count();
-    let has_binary = head.iter().any(|byte| *byte != 0 && is_binary((*byte).into()));
+    let has_binary = head.iter().any(|byte| *byte != 0 && is_binary_control_char((*byte).into()));
     4 * zeros < head.len() && 5 * controls < 2 * head.len() && is_utf8 && !has_binary
 }
 
@@ -218,8 +219,8 @@ mod tests {
     /// An unpaired surrogate, a code beyond Unicode and a cut character are errors with their offset.
     #[test]
     fn invalid_text_is_an_error() {
-        assert_eq!(Utf16Le.decode(b"a\0\0\xd8b\0"), Err(InvalidText { offset: 2 }));
-        assert_eq!(Utf16Be.decode(b"\0a\0"), Err(InvalidText { offset: 2 }));
-        assert_eq!(Utf32Be.decode(b"\0\x11\0\0"), Err(InvalidText { offset: 0 }));
+        assert_eq!(Utf16Le.decode(b"a\0\0\xd8b\0"), Err(InvalidTextError { offset: 2 }));
+        assert_eq!(Utf16Be.decode(b"\0a\0"), Err(InvalidTextError { offset: 2 }));
+        assert_eq!(Utf32Be.decode(b"\0\x11\0\0"), Err(InvalidTextError { offset: 0 }));
     }
 }

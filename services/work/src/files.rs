@@ -210,7 +210,7 @@ pub(crate) async fn remove_unused_files(client: &Client) -> Result<(), Error> {
         let (Some(digest), Some(head)) = (digest, from_json::<UploadMetadata>(&found.value)) else {
             continue;
         };
-        if !head.is_past_grace_period(time) || is_needed(client, digest).await? {
+        if !head.is_past_grace_period(time) || is_file_referenced(client, digest).await? {
             continue;
         }
         let unchanged = WritePrecondition::Exactly { version: found.version, revision: found.revision };
@@ -233,7 +233,7 @@ pub(crate) async fn remove_unused_files(client: &Client) -> Result<(), Error> {
 }
 
 /// Whether an existing job or holder references the file. Deletes stale references.
-async fn is_needed(client: &Client, digest: &str) -> Result<bool, Error> {
+async fn is_file_referenced(client: &Client, digest: &str) -> Result<bool, Error> {
     let uses = references_prefix(digest);
     let mut is_needed = false;
     for used in client.scan(Range::prefix(&uses)).collect(usize::MAX).await? {

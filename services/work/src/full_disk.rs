@@ -6,7 +6,7 @@ use std::path::Path;
 const FULL_DISK_ERRORS: [&str; 2] = ["No space left on device", "quota exceeded"];
 
 /// `why`, with `directory` added if it reports a full disk and names no path.
-pub fn name_full_directory(why: String, directory: &Path) -> String {
+pub fn add_full_disk_path(why: String, directory: &Path) -> String {
     let is_unnamed = FULL_DISK_ERRORS.iter().any(|error| why.contains(error)) && !why.contains('/');
     if is_unnamed { format!("disk is full at {}: {why}", directory.display()) } else { why }
 }
@@ -19,12 +19,9 @@ mod tests {
     #[test]
     fn a_full_disk_is_named_once() {
         let full = std::fs::write("/dev/full", "x").expect_err("it is always full").to_string();
-        let named = name_full_directory(full, Path::new("/output"));
+        let named = add_full_disk_path(full, Path::new("/output"));
         assert!(named.starts_with("disk is full at /output: "), "{named}");
-        assert_eq!(name_full_directory(named.clone(), Path::new("/worker")), named);
-        assert_eq!(
-            name_full_directory("ended with code 3".into(), Path::new("/worker")),
-            "ended with code 3"
-        );
+        assert_eq!(add_full_disk_path(named.clone(), Path::new("/worker")), named);
+        assert_eq!(add_full_disk_path("ended with code 3".into(), Path::new("/worker")), "ended with code 3");
     }
 }

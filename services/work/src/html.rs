@@ -2,7 +2,7 @@
 
 use crate::task::{TaskInfo, TaskState};
 use maud::{Markup, html};
-use service_host::html::{table, url_encode};
+use service_host::html::{render_table, url_encode};
 
 /// A job's page lists at most this many tasks.
 const TASKS_SHOWN: usize = 200;
@@ -51,7 +51,7 @@ pub fn task_table(
         TaskState::Cancelled | TaskState::Done { .. } => 3,
     });
     html! {
-        (table("Tasks", &["task", "state", "attempt", ""], html! { @for task in sorted.iter().take(TASKS_SHOWN) {
+        (render_table("Tasks", &["task", "state", "attempt", ""], html! { @for task in sorted.iter().take(TASKS_SHOWN) {
             tr {
                 td { a href=(job_url(service, job, Some(&task.order.name))) { (task.order.name) } }
                 td { (task.state.word()) }

@@ -103,21 +103,21 @@ async fn renew_until_lost(lease: &mut Lease, deadline: &watch::Sender<Option<Ins
     }
 }
 
-fn is_needed(tenure: &Arc<JobLease>, used: Instant, now: Instant) -> bool {
+fn is_lease_needed(tenure: &Arc<JobLease>, used: Instant, now: Instant) -> bool {
     !tenure.is_lost() && (Arc::strong_count(tenure) > 1 || used + LINGER > now)
 }
 
 /// The worker's leases by job, each with the time of its last use.
 #[derive(Debug, Default)]
-pub(crate) struct JobLeases(Mutex<HashMap<String, (Arc<JobLease>, Instant)>>);
+pub(crate) struct JobLeaseCache(Mutex<HashMap<String, (Arc<JobLease>, Instant)>>);
 
-impl JobLeases {
+impl JobLeaseCache {
     /// Periodically releases idle leases, even if no further task arrives.
     pub(crate) async fn release_idle(&self) -> Infallible {
         loop {
             sleep(LINGER).await;
             let now = Instant::now();
-            self.0.lock().await.retain(|_, (tenure, used)| is_needed(tenure, *used, now));
+            self.0.lock().await.retain(|_, (tenure, used)| is_lease_needed(tenure, *used, now));
         }
     }
 
@@ -130,7 +130,7 @@ impl JobLeases {
     ) -> Result<Arc<JobLease>, Error> {
         let mut jobs = self.0.lock().await;
         let now = Instant::now();
-        jobs.retain(|_, (tenure, used)| is_needed(tenure, *used, now));
+        jobs.retain(|_, (tenure, used)| is_lease_needed(tenure, *used, now));
         if let Some((tenure, used)) = jobs.get_mut(job) {
             *used = now;
             return Ok(tenure.clone());

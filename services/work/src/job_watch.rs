@@ -18,17 +18,17 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Notifies subscribers when a task of their job is submitted, claimed, released or finished; progress reports do not count. Clones
 /// share the subscribers.
 #[derive(Clone, Debug, Default)]
-pub struct JobWatch(Arc<Mutex<HashMap<String, watch::Sender<()>>>>);
+pub struct JobChangeNotifier(Arc<Mutex<HashMap<String, watch::Sender<()>>>>);
 
 /// A subscription to one job. It holds at most one pending notification.
 #[derive(Debug)]
 pub struct JobSubscription {
-    watch: JobWatch,
+    watch: JobChangeNotifier,
     job: String,
     changes: watch::Receiver<()>,
 }
 
-impl JobWatch {
+impl JobChangeNotifier {
     /// Subscribes to a job. Read the job after this call: every later change causes a notification.
     pub fn subscribe(&self, job: &str) -> JobSubscription {
         let changes = self.0.lock().entry(job.to_owned()).or_default().subscribe();
@@ -36,7 +36,7 @@ impl JobWatch {
     }
 
     /// Watches the jobs whose names begin with `prefix`, until a permanent error occurs.
-    pub async fn follow(&self, client: &Client, prefix: &str) -> Error {
+    pub async fn watch_jobs(&self, client: &Client, prefix: &str) -> Error {
         let space = client.space(SPACE);
         loop {
             let Err(error) = self.watch_until_error(&space, prefix).await;
@@ -106,7 +106,7 @@ mod tests {
     /// A change wakes only its job's subscribers, a gap in the watch wakes all, and ended subscriptions leave nothing behind.
     #[test]
     fn changes_reach_their_subscribers() {
-        let watch = JobWatch::default();
+        let watch = JobChangeNotifier::default();
         let mut subscriptions = ["s/a", "s/a", "s/b"].map(|job| watch.subscribe(job));
         let mut woken_by = |changes: Changes| {
             watch.notify(&changes);

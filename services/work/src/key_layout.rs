@@ -54,7 +54,7 @@ impl TaskKeyKind {
 }
 
 /// The key of a holder, which retains files without a job.
-pub(crate) fn holder_key(name: &str) -> String {
+pub(crate) fn file_holder_key(name: &str) -> String {
     format!("holders/{{{name}}}")
 }
 

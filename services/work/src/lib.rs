@@ -74,12 +74,12 @@ mod work_dir;
 mod worker;
 
 pub use attempt_context::{AttemptContext, StopCause};
-pub use encoding::{InvalidText, TextEncoding};
+pub use encoding::{InvalidTextError, TextEncoding};
 pub use environment::ProgramEnvironment;
 pub use executor::{AttemptError, ExecutorFactory, LOOPBACK, TaskExecutor, is_permanent};
 pub use fence::WriteFence;
-pub use full_disk::name_full_directory;
-pub use job_watch::{JobSubscription, JobWatch};
+pub use full_disk::add_full_disk_path;
+pub use job_watch::{JobChangeNotifier, JobSubscription};
 pub use log_chunk::OutputStream;
 pub use output::{AttemptOutput, LogLine, OutputPosition, OutputTruncation};
 pub use page::render_output;
@@ -90,7 +90,7 @@ pub use routes::output_response;
 pub use service::{WorkService, service};
 pub use shebang::shebang_problem;
 pub use task::{TaskInfo, TaskSpec, TaskState, UploadedFile};
-pub use time_limit::time_limit;
+pub use time_limit::wait_for_time_limit;
 pub use work_client::{JobSummary, RegisteredWorker, WorkClient};
 pub use worker::{Worker, WorkerConfig};
 

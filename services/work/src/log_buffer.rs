@@ -48,7 +48,7 @@ pub(crate) struct AttemptLogBuffer {
     /// Chunks that went into the outbox and are no longer kept.
     obsolete: Vec<u64>,
     /// Writes that the cluster has not confirmed, in order.
-    outbox: VecDeque<LogWrite>,
+    outbox: VecDeque<LogWriteBatch>,
 }
 
 #[derive(Debug, Default)]
@@ -71,7 +71,7 @@ struct SealedChunk {
 
 /// Changes to a log that fit one transaction. Chunks are named by their first entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LogWrite {
+pub(crate) struct LogWriteBatch {
     pub(crate) puts: Vec<(u64, Bytes)>,
     pub(crate) deletes: Vec<u64>,
 }
@@ -125,7 +125,7 @@ impl AttemptLogBuffer {
         self.fill_outbox((self.entries > 0).then(|| (self.entries + 1, Bytes::new())));
     }
 
-    pub(crate) fn outbox(&self) -> &VecDeque<LogWrite> {
+    pub(crate) fn outbox(&self) -> &VecDeque<LogWriteBatch> {
         &self.outbox
     }
 
@@ -184,7 +184,7 @@ impl AttemptLogBuffer {
         let mut puts: Vec<_> =
             newest_first.map_while(|piece| Some((piece.first_entry, piece.value.take()?))).collect();
         puts.reverse();
-        let (mut write, mut bytes) = (LogWrite::default(), 0);
+        let (mut write, mut bytes) = (LogWriteBatch::default(), 0);
         for (first_entry, value) in puts.into_iter().chain(end_marker) {
             if write.puts.len() == WRITE_KEYS_MAX || bytes + value.len() > self.chunk_bytes_max {
                 self.outbox.push_back(take(&mut write));
@@ -199,13 +199,13 @@ impl AttemptLogBuffer {
             }
             write.deletes.push(first_entry);
         }
-        if write != LogWrite::default() {
+        if write != LogWriteBatch::default() {
             self.outbox.push_back(write);
         }
     }
 }
 
-impl LogWrite {
+impl LogWriteBatch {
     /// Adds these changes to `transaction`.
     pub(crate) fn add_to(&self, transaction: Transaction, place: &TaskId, attempt: u32) -> Transaction {
         let key = |first_entry: &u64| {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use client::{Client, Error, Range};
 use schemars::JsonSchema;
 use serde::Serialize;
-use service_recipes::or_empty;
+use service_recipes::missing_space_as_empty;
 use std::fmt;
 use std::mem::take;
 
@@ -48,11 +48,11 @@ pub struct OutputPosition {
     /// The entries and bytes that were read or reported as truncated.
     entries: u64,
     bytes: u64,
-    end: EndMarker,
+    end: EndMarkerState,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum EndMarker {
+enum EndMarkerState {
     /// No output so far, or version 1.
     #[default]
     NotExpected,
@@ -102,22 +102,22 @@ impl AttemptOutput {
     }
 
     /// One sentence for each part that is missing. Show them wherever the output is shown.
-    pub fn notices(&self) -> Vec<String> {
+    pub fn truncation_notices(&self) -> Vec<String> {
         let end = "the end of the output may be missing: the worker was lost, or could not store it";
         let end = self.is_end_missing.then(|| end.to_owned());
         self.truncations.iter().map(ToString::to_string).chain(end).collect()
     }
 
     /// The output in `pieces` from `from` on. `attempt` must have been read before the pieces.
-    pub(crate) fn decode(pieces: &[(u64, Bytes)], from: OutputPosition, attempt: AttemptState) -> Self {
+    pub(crate) fn decode(pieces: &[(u64, Bytes)], from: OutputPosition, attempt: AttemptOutputState) -> Self {
         let mut output = Self { next: from, ..Self::default() };
         for (first_entry, value) in pieces {
             output.append(*first_entry, value);
         }
         output.is_end_missing = match output.next.end {
-            EndMarker::NotExpected => attempt == AttemptState::Lost,
-            EndMarker::Expected => attempt != AttemptState::Active,
-            EndMarker::Seen => false,
+            EndMarkerState::NotExpected => attempt == AttemptOutputState::Lost,
+            EndMarkerState::Expected => attempt != AttemptOutputState::Active,
+            EndMarkerState::Seen => false,
         };
         output
     }
@@ -125,7 +125,7 @@ impl AttemptOutput {
     fn append(&mut self, first_entry: u64, value: &[u8]) {
         let next = &mut self.next;
         if value.is_empty() {
-            next.end = EndMarker::Seen;
+            next.end = EndMarkerState::Seen;
             return;
         }
         let (preceding, entries_before) =
@@ -156,14 +156,14 @@ impl AttemptOutput {
         next.piece = first_entry;
         if preceding.is_some() {
             (next.piece, next.bytes, next.end) =
-                (next.entries.saturating_add(1), totals.bytes, EndMarker::Expected);
+                (next.entries.saturating_add(1), totals.bytes, EndMarkerState::Expected);
         }
     }
 }
 
 /// Whether an attempt may still write output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AttemptState {
+pub(crate) enum AttemptOutputState {
     Active,
     Ended,
     /// Known to have ended with the loss of its worker.
@@ -185,13 +185,13 @@ pub(crate) async fn fetch_chunks(
     let numbered = |piece: client::Record| {
         Some((str::from_utf8(piece.key.get(log.len()..)?).ok()?.parse().ok()?, piece.value))
     };
-    let found = or_empty(client.scan(range).collect(usize::MAX).await)?;
+    let found = missing_space_as_empty(client.scan(range).collect(usize::MAX).await)?;
     Ok(found.into_iter().filter_map(numbered).collect())
 }
 
 /// The lines in `pieces` whose number is above `after`, in the order in which they ended. A line without a line feed counts once the
 /// attempt is over.
-pub(crate) fn decode_lines(pieces: &[(u64, Bytes)], after: u64, attempt: AttemptState) -> Vec<LogLine> {
+pub(crate) fn decode_lines(pieces: &[(u64, Bytes)], after: u64, attempt: AttemptOutputState) -> Vec<LogLine> {
     let mut lines = Vec::new();
     let mut emit = |number: u64, at_ms, bytes: &[u8]| {
         if number > after {
@@ -221,7 +221,7 @@ pub(crate) fn decode_lines(pieces: &[(u64, Bytes)], after: u64, attempt: Attempt
             }
         }
     }
-    if attempt != AttemptState::Active {
+    if attempt != AttemptOutputState::Active {
         for line in unfinished.iter().filter(|line| !line.is_empty()) {
             number = number.saturating_add(1);
             emit(number, at_ms, line);

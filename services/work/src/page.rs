@@ -7,7 +7,7 @@ use crate::task::TaskInfo;
 use crate::work_client::{JobSummary, WorkClient};
 use crate::{SPACE, summary};
 use maud::html;
-use service_host::html::{table, url_encode};
+use service_host::html::{render_table, url_encode};
 use service_host::{Failure, Host, Markup, PageRequest};
 
 /// A page shows only the latest jobs and lines.
@@ -20,7 +20,7 @@ pub fn render_output(output: &AttemptOutput) -> Markup {
     let text = String::from_utf8_lossy(&bytes);
     let hidden = text.lines().count().saturating_sub(LINES_SHOWN);
     html! {
-        @for notice in output.notices() { p.soft { (notice) } }
+        @for notice in output.truncation_notices() { p.soft { (notice) } }
         @if hidden > 0 { p.soft { "This page shows the last " (LINES_SHOWN) " lines and leaves out " (hidden) "." } }
         @if text.is_empty() { p.soft { "No output." } } @else {
             pre.bytes { @for line in text.lines().skip(hidden) { (line) "\n" } }
@@ -67,7 +67,7 @@ async fn render_overview(orders: &WorkClient, roster: &WorkerRoster) -> Result<M
         @if jobs.is_empty() {
             p.soft { "No jobs have been submitted. " code { "flotilla work run greetings -- echo hello" } " has a worker run a program." }
         } @else {
-            (table("Jobs", &["job", "tasks", "over"], html! { @for (name, tasks) in &rows {
+            (render_table("Jobs", &["job", "tasks", "over"], html! { @for (name, tasks) in &rows {
                 tr { td { a href=(job_url(SPACE, name, None)) { (name) } } td { (summary::summarize_job(tasks, roster)) } td { (render_job_progress(tasks)) } }
             } }))
             @if jobs.len() > JOBS_SHOWN { p.soft { "And " (jobs.len() - JOBS_SHOWN) " older ones." } }

@@ -4,14 +4,14 @@ use crate::attempt_context::AttemptContext;
 use crate::executor::{AttemptError, TaskExecutor};
 use crate::log_chunk::OutputStream;
 use crate::preferred_dir::{self, WORKDIR_VARIABLE};
-use crate::time_limit::time_limit;
+use crate::time_limit::wait_for_time_limit;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either, join, select};
 use rustix::io::Errno;
 use rustix::process::Signal;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use service_cli::program::{ProcessGroup, exit_code};
+use service_cli::program::{ProcessGroupGuard, exit_code};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::os::unix::process::ExitStatusExt;
@@ -94,7 +94,7 @@ impl TaskExecutor for ProgramExecutor {
             tokio::select! {
                 biased;
                 _ = copied => {}
-                () = time_limit(TERM_GRACE_PERIOD) => {}
+                () = wait_for_time_limit(TERM_GRACE_PERIOD) => {}
             }
             match (exit_result(status, &turn), note) {
                 (Ok(_), Some(note)) => Ok(json!({ "code": 0, "note": note })),
@@ -121,7 +121,7 @@ fn exit_result(status: ExitStatus, turn: &AttemptContext) -> Result<Value, Attem
 
 /// A program and its children, which are all killed on drop.
 struct RunningProgram {
-    group: ProcessGroup,
+    group: ProcessGroupGuard,
     child: Child,
 }
 
@@ -136,7 +136,7 @@ async fn spawn_program(what: &ProgramParams, turn: &AttemptContext) -> Result<Ru
     let mut starts = 1;
     loop {
         match command.spawn() {
-            Ok(child) => return Ok(RunningProgram { group: ProcessGroup::led_by(&child), child }),
+            Ok(child) => return Ok(RunningProgram { group: ProcessGroupGuard::led_by(&child), child }),
             Err(error) if error.kind() == ErrorKind::ExecutableFileBusy && starts < STARTS_MAX => {
                 starts += 1;
                 sleep(POLL_INTERVAL).await;
@@ -249,7 +249,7 @@ impl RunningProgram {
             // The next attempt must not overlap with this process.
             drop(timeout(KILL_TIMEOUT, self.child.wait()).await);
         }
-        self.group.release();
+        self.group.disarm();
         Ok(status)
     }
 }
@@ -260,12 +260,12 @@ async fn await_output(turn: &AttemptContext, copied: impl Future) {
         biased;
         _ = copied => {}
         () = turn.over() => {}
-        () = time_limit(OUTPUT_TIMEOUT) => {
+        () = wait_for_time_limit(OUTPUT_TIMEOUT) => {
             let notice = format!(
                 "flotilla: the output may be incomplete: a background process still ran {} s after the program had exited\n",
                 OUTPUT_TIMEOUT.as_secs()
             );
-            turn.write(OutputStream::Stderr, notice.as_bytes());
+            turn.write_output(OutputStream::Stderr, notice.as_bytes());
         }
     }
 }
@@ -276,7 +276,7 @@ async fn copy_output(from: Option<impl AsyncRead + Unpin>, stream: OutputStream,
     let mut read = vec![0; READ_BYTES];
     // A pipe that cannot be read is at its end.
     while let Ok(length @ 1..) = from.read(&mut read).await {
-        turn.write(stream, &read[..length]);
+        turn.write_output(stream, &read[..length]);
         // A program that prints without a pause must not delay its time limit or the renewal of the lease.
         tokio::task::yield_now().await;
     }

@@ -4,7 +4,7 @@
 //! workers seldom contend for one.
 
 use crate::key_layout::{QUEUE, TaskId, parse_queue_key};
-use crate::record::QueuedTask;
+use crate::record::TaskQueueEntry;
 use client::{Client, Error, Record, Revision, Version, WritePrecondition};
 use service_recipes::{Mirror, from_json, stable_hash};
 use std::collections::{BTreeSet, VecDeque};
@@ -19,7 +19,7 @@ const AGE_MS: u64 = 5_000;
 /// The value of a queue key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum QueueKeyValue {
-    Open(Version, QueuedTask),
+    Open(Version, TaskQueueEntry),
     Taken,
 }
 
@@ -27,14 +27,14 @@ enum QueueKeyValue {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClaimCandidate {
     pub(crate) task_id: TaskId,
-    pub(crate) open: QueuedTask,
+    pub(crate) open: TaskQueueEntry,
     /// The condition that its queue key is unchanged.
     pub(crate) expect: WritePrecondition,
 }
 
 /// A worker's mirror of the queue.
 #[derive(Debug)]
-pub(crate) struct TaskQueue(Mirror<QueueKeyValue>);
+pub(crate) struct TaskQueueMirror(Mirror<QueueKeyValue>);
 
 fn parse_queue_record(record: &Record) -> Option<QueueKeyValue> {
     let (_, is_taken) = parse_queue_key(&record.key)?;
@@ -45,23 +45,23 @@ fn parse_queue_record(record: &Record) -> Option<QueueKeyValue> {
     }
 }
 
-impl TaskQueue {
+impl TaskQueueMirror {
     pub(crate) fn new() -> Self {
         Self(Mirror::new(parse_queue_record))
     }
 
     /// Keeps the mirror current until a permanent error occurs.
-    pub(crate) async fn follow(&self, client: &Client) -> Error {
+    pub(crate) async fn run_sync_loop(&self, client: &Client) -> Error {
         self.0.follow(client, QUEUE).await
     }
 
-    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+    pub(crate) fn subscribe_changes(&self) -> watch::Receiver<u64> {
         self.0.changes()
     }
 
     /// Whether an attempt with `left` attempts after it seems to have lost its claim. The caller must confirm that with a
     /// read.
-    pub(crate) fn seems_lost(&self, place: &TaskId, attempt: u32, left: u32) -> bool {
+    pub(crate) fn is_claim_likely_lost(&self, place: &TaskId, attempt: u32, left: u32) -> bool {
         match self.0.get(&place.open_key()) {
             Some(QueueKeyValue::Open(_, open)) if open.attempt < attempt => false,
             // A task that was cancelled and reopened has all its attempts again.
@@ -143,7 +143,8 @@ mod tests {
         on: Option<&str>,
         left: u32,
     ) -> (TaskId, QueueKeyValue, Revision) {
-        let open = QueuedTask { kind: kind.into(), on: on.map(Into::into), attempt: 0, left, since_ms: 0 };
+        let open =
+            TaskQueueEntry { kind: kind.into(), on: on.map(Into::into), attempt: 0, left, since_ms: 0 };
         (TaskId::new(job, name), QueueKeyValue::Open(Version(1), open), Revision(1))
     }
 
@@ -168,7 +169,7 @@ mod tests {
         assert!(has("mine") && has("used up") && !has("map") && !has("7"), "{one:?}");
         let (place, item, revision) = open("a", "new", "program", None, 3);
         let QueueKeyValue::Open(version, new) = item else { unreachable!("it is open") };
-        let new = QueuedTask { since_ms: 2 * AGE_MS, ..new };
+        let new = TaskQueueEntry { since_ms: 2 * AGE_MS, ..new };
         let found = rank_candidates(
             [items.clone(), vec![(place, QueueKeyValue::Open(version, new), revision)]].concat(),
             "one",

@@ -36,7 +36,7 @@ pub(crate) struct TaskOutcome {
 
 /// A started attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct AttemptStart {
+pub(crate) struct AttemptStartRecord {
     pub(crate) attempt: u32,
     pub(crate) worker: String,
     /// When the attempt started, in agreed wall time.
@@ -48,7 +48,7 @@ pub(crate) struct AttemptStart {
 
 /// The value of a claim: the worker that holds the task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClaimHolder {
+pub(crate) struct ClaimRecord {
     pub(crate) worker: String,
     /// The id of the lease that the claim is attached to.
     pub(crate) lease: u64,
@@ -58,7 +58,7 @@ pub(crate) struct ClaimHolder {
 
 /// The queue entry that workers read before they claim a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct QueuedTask {
+pub(crate) struct TaskQueueEntry {
     pub(crate) kind: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) on: Option<String>,
@@ -78,9 +78,9 @@ impl TaskRecord {
     }
 
     /// The task's queue entry, with `attempt` as its last attempt and its full budget of attempts left.
-    pub(crate) fn queue_entry(&self) -> QueuedTask {
+    pub(crate) fn queue_entry(&self) -> TaskQueueEntry {
         let TaskSpec { kind, on, attempts_max, .. } = &self.order;
-        QueuedTask {
+        TaskQueueEntry {
             kind: kind.clone(),
             on: on.clone(),
             attempt: self.attempt,
@@ -92,14 +92,14 @@ impl TaskRecord {
     /// Combines the task's keys into its status.
     pub(crate) fn into_info(
         self,
-        begun: Option<AttemptStart>,
+        begun: Option<AttemptStartRecord>,
         progress: Option<Value>,
         is_running: bool,
     ) -> TaskInfo {
         let attempt = begun.as_ref().map_or(0, |begun| begun.attempt).max(self.attempt);
         let (state, until_ms, attempt_started_ms) = match (self.end, begun) {
             (Some(TaskOutcome { at_ms, state }), _) => (state, Some(at_ms), None),
-            (None, Some(AttemptStart { worker, since_ms, cluster_ms, .. })) if is_running => {
+            (None, Some(AttemptStartRecord { worker, since_ms, cluster_ms, .. })) if is_running => {
                 (TaskState::Running { worker, since_ms }, None, cluster_ms.or(Some(since_ms)))
             }
             (None, _) => (TaskState::Waiting, None, None),
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn status_follows_from_keys() {
         let record = TaskRecord::new(TaskSpec::new("a", "b", "program", json!(1)), ClusterTime::exactly(5));
-        let begun = AttemptStart { attempt: 2, worker: "w".into(), since_ms: 7, cluster_ms: None };
+        let begun = AttemptStartRecord { attempt: 2, worker: "w".into(), since_ms: 7, cluster_ms: None };
         let running = TaskState::Running { worker: "w".into(), since_ms: 7 };
         assert_eq!(record.clone().into_info(None, None, false).state, TaskState::Waiting);
         let known = record.clone().into_info(Some(begun.clone()), Some(json!(0.5)), true);
@@ -162,7 +162,8 @@ mod tests {
     fn order_and_durations_use_cluster_time() {
         let record =
             TaskRecord::new(TaskSpec::new("a", "b", "program", json!(1)), ClusterTime::new(5, 5, 1_000));
-        let begun = AttemptStart { attempt: 1, worker: "w".into(), since_ms: 1_007, cluster_ms: Some(7) };
+        let begun =
+            AttemptStartRecord { attempt: 1, worker: "w".into(), since_ms: 1_007, cluster_ms: Some(7) };
         assert_eq!(record.queue_entry().since_ms, 5);
         let known = record.clone().into_info(Some(begun), None, true);
         assert_eq!((known.since_ms, known.attempt_started_ms()), (1_005, Some(7)));

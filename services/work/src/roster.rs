@@ -159,7 +159,7 @@ impl Serialize for WaitReason {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::{AttemptStart, TaskRecord};
+    use crate::record::{AttemptStartRecord, TaskRecord};
     use crate::task::TaskSpec;
     use client::{ClusterTime, Revision, Version};
     use serde_json::json;
@@ -200,7 +200,7 @@ mod tests {
         let record = TaskRecord::new(TaskSpec::new("a", "b", "program", json!(1)), ClusterTime::exactly(5));
         let record = TaskRecord { attempt: 1, why: Some("took longer than 5 ms".into()), ..record };
         let task = |attempt| {
-            let begun = AttemptStart { attempt, worker: "w".into(), since_ms: 7, cluster_ms: None };
+            let begun = AttemptStartRecord { attempt, worker: "w".into(), since_ms: 7, cluster_ms: None };
             record.clone().into_info(Some(begun), None, false)
         };
         assert_eq!(

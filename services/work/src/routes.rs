@@ -14,7 +14,7 @@ use axum::response::{AppendHeaders, IntoResponse, NoContent, Response};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
-use service_host::{BodyContent, Host, JsonBody, Problem, Routes};
+use service_host::{BodyContentDoc, Host, JsonBody, Problem, Routes};
 use std::collections::BTreeMap;
 
 /// The maximum size of a list of tasks, in bytes.
@@ -24,14 +24,14 @@ const SCRIPT: &str = include_str!("../assets/live.js");
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Overview")]
-struct WorkOverview {
+struct WorkOverviewResponse {
     jobs: Vec<JobSummary>,
     workers: Vec<WorkerStatus>,
 }
 
 /// A task with a description of its status.
 #[derive(Serialize, JsonSchema)]
-struct TaskStatus {
+struct TaskStatusResponse {
     #[serde(flatten)]
     task: TaskInfo,
     status: String,
@@ -41,7 +41,7 @@ struct TaskStatus {
     is_timed_out: bool,
 }
 
-impl TaskStatus {
+impl TaskStatusResponse {
     fn new(task: TaskInfo, roster: &WorkerRoster) -> Self {
         Self {
             status: roster.describe_task(&task),
@@ -54,7 +54,7 @@ impl TaskStatus {
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct OutputQuery {
+struct OutputQueryParams {
     /// The attempt's number; by default the last.
     attempt: Option<u32>,
     /// Only this stream; by default both.
@@ -63,7 +63,7 @@ struct OutputQuery {
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct LogQuery {
+struct LogQueryParams {
     /// The attempt's number; by default the last.
     attempt: Option<u32>,
     /// Skips the lines up to this number.
@@ -73,7 +73,7 @@ struct LogQuery {
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct FileQuery {
+struct UploadQueryParams {
     /// Whether workers make the file executable.
     #[serde(default)]
     executable: bool,
@@ -81,7 +81,7 @@ struct FileQuery {
 
 /// The path of a job, or of one of its tasks.
 #[derive(Debug, Deserialize, JsonSchema)]
-struct TaskSelector {
+struct TaskPathParams {
     job: String,
     task: Option<String>,
 }
@@ -96,7 +96,7 @@ pub(crate) fn routes() -> Routes {
             "getScript",
             "The script that refreshes the console's job pages",
         )
-        .returns(BodyContent::text("text/javascript"))
+        .returns(BodyContentDoc::text("text/javascript"))
         .route("GET /workers/{worker}", Read, get_worker, "getWorker", "Show a worker")
         .route("POST /files/{*name}", Write, upload_file, "uploadFile", "Upload a file for tasks")
         .body_bytes_max(FILE_BYTES_MAX)
@@ -143,10 +143,13 @@ async fn get_script() -> Response {
 }
 
 /// Also creates the service's space, if it is missing.
-async fn get_overview(State(host): State<Host>) -> Result<Json<WorkOverview>, Problem> {
+async fn get_overview(State(host): State<Host>) -> Result<Json<WorkOverviewResponse>, Problem> {
     host.space().get("jobs/").await?;
     let orders = WorkClient::new(host.client());
-    Ok(Json(WorkOverview { jobs: orders.jobs().await?, workers: orders.roster().await?.workers().to_vec() }))
+    Ok(Json(WorkOverviewResponse {
+        jobs: orders.jobs().await?,
+        workers: orders.roster().await?.workers().to_vec(),
+    }))
 }
 
 async fn get_worker(
@@ -161,13 +164,13 @@ async fn get_worker(
 async fn list_tasks(
     State(host): State<Host>,
     Path(job): Path<String>,
-) -> Result<Json<Vec<TaskStatus>>, Problem> {
+) -> Result<Json<Vec<TaskStatusResponse>>, Problem> {
     let orders = WorkClient::new(host.client());
     let (tasks, roster) = (orders.look(&job).await?, orders.roster().await?);
     if tasks.is_empty() && !orders.has_job(&job).await? {
         return Err(Problem::not_found(format!("there is no job {job}")));
     }
-    Ok(Json(tasks.into_iter().map(|task| TaskStatus::new(task, &roster)).collect()))
+    Ok(Json(tasks.into_iter().map(|task| TaskStatusResponse::new(task, &roster)).collect()))
 }
 
 async fn submit_tasks(
@@ -189,13 +192,16 @@ async fn delete_job(State(host): State<Host>, Path(job): Path<String>) -> Result
 
 async fn cancel_tasks(
     State(host): State<Host>,
-    Path(path): Path<TaskSelector>,
+    Path(path): Path<TaskPathParams>,
 ) -> Result<NoContent, Problem> {
     WorkClient::new(host.client()).cancel(&path.job, path.task.as_deref()).await?;
     Ok(NoContent)
 }
 
-async fn retry_tasks(State(host): State<Host>, Path(path): Path<TaskSelector>) -> Result<NoContent, Problem> {
+async fn retry_tasks(
+    State(host): State<Host>,
+    Path(path): Path<TaskPathParams>,
+) -> Result<NoContent, Problem> {
     WorkClient::new(host.client()).again(&path.job, path.task.as_deref()).await?;
     Ok(NoContent)
 }
@@ -203,9 +209,9 @@ async fn retry_tasks(State(host): State<Host>, Path(path): Path<TaskSelector>) -
 async fn get_task(
     State(host): State<Host>,
     Path((job, task)): Path<(String, String)>,
-) -> Result<Json<TaskStatus>, Problem> {
+) -> Result<Json<TaskStatusResponse>, Problem> {
     let orders = WorkClient::new(host.client());
-    Ok(Json(TaskStatus::new(require_task(&orders, &job, &task).await?, &orders.roster().await?)))
+    Ok(Json(TaskStatusResponse::new(require_task(&orders, &job, &task).await?, &orders.roster().await?)))
 }
 
 async fn require_task(orders: &WorkClient, job: &str, task: &str) -> Result<TaskInfo, Problem> {
@@ -218,7 +224,7 @@ async fn require_task(orders: &WorkClient, job: &str, task: &str) -> Result<Task
 async fn get_output(
     State(host): State<Host>,
     Path((job, task)): Path<(String, String)>,
-    Query(OutputQuery { attempt, stream }): Query<OutputQuery>,
+    Query(OutputQueryParams { attempt, stream }): Query<OutputQueryParams>,
 ) -> Result<Response, Problem> {
     let orders = WorkClient::new(host.client());
     let task = require_task(&orders, &job, &task).await?;
@@ -228,7 +234,7 @@ async fn get_output(
 async fn get_log(
     State(host): State<Host>,
     Path((job, task)): Path<(String, String)>,
-    Query(LogQuery { attempt, after }): Query<LogQuery>,
+    Query(LogQueryParams { attempt, after }): Query<LogQueryParams>,
 ) -> Result<Json<Vec<LogLine>>, Problem> {
     let orders = WorkClient::new(host.client());
     let attempt = match attempt {
@@ -241,7 +247,7 @@ async fn get_log(
 async fn upload_file(
     State(host): State<Host>,
     Path(name): Path<String>,
-    Query(FileQuery { executable }): Query<FileQuery>,
+    Query(UploadQueryParams { executable }): Query<UploadQueryParams>,
     body: Bytes,
 ) -> Result<Json<UploadedFile>, Problem> {
     Ok(Json(WorkClient::new(host.client()).send(&name, body, executable).await?))

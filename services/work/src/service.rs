@@ -30,7 +30,7 @@ impl WorkService {
         Self { hands, services: Vec::new }
     }
 
-    fn hands(self, listen: &str) -> Vec<Arc<dyn TaskExecutor>> {
+    fn build_executors(self, listen: &str) -> Vec<Arc<dyn TaskExecutor>> {
         let extensions = (self.services)().into_iter().filter_map(|service| service.extension());
         let factories = extensions.filter_map(|extension| extension.downcast::<ExecutorFactory>().ok());
         (self.hands)().into_iter().chain(factories.flat_map(|factory| factory(listen))).collect()
@@ -52,7 +52,7 @@ impl Service for WorkService {
 
     fn commands(&self) -> Vec<CliCommand> {
         let this = *self;
-        command::cli_commands(move |listen| this.hands(listen))
+        command::cli_commands(move |listen| this.build_executors(listen))
     }
 
     fn link(&mut self, services: fn() -> Vec<Box<dyn Service>>) {
@@ -68,8 +68,8 @@ impl Service for WorkService {
         let this = *self;
         // A restart would kill the worker's programs. Its leases decide whether it keeps its tasks after a pause.
         parts.task(
-            Task::on_every_node("worker", move |host| run_dev_worker(host, this.hands(LOOPBACK)))
-                .surviving_pauses(),
+            Task::on_every_node("worker", move |host| run_dev_worker(host, this.build_executors(LOOPBACK)))
+                .survive_pauses(),
         )
     }
 }

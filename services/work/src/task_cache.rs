@@ -4,7 +4,7 @@
 //! change. The cache lags by the watch's latency, so it is used only once it has caught up with what the waiter has seen.
 
 use crate::key_layout::{self, TaskKeyKind};
-use crate::record::{AttemptStart, TaskRecord};
+use crate::record::{AttemptStartRecord, TaskRecord};
 use crate::task::TaskInfo;
 use client::{Change, ChangeKind, Client, Code, Error, Record as Found, WatchTarget};
 use parking_lot::Mutex;
@@ -32,7 +32,7 @@ const LAG_MAX: Duration = Duration::from_secs(1);
 
 /// The tasks of one job.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct JobTaskSet {
+pub(crate) struct CachedJobTasks {
     tasks: BTreeMap<String, CachedTaskKeys>,
     /// The view includes all changes up to this revision of the job's shard.
     revision: u64,
@@ -42,7 +42,7 @@ pub(crate) struct JobTaskSet {
 #[derive(Clone, Debug, Default, PartialEq)]
 struct CachedTaskKeys {
     record: Option<(u64, TaskRecord)>,
-    begun: Option<(u64, AttemptStart)>,
+    begun: Option<(u64, AttemptStartRecord)>,
     progress: Option<(u64, Value)>,
     running: Option<u64>,
 }
@@ -75,7 +75,7 @@ impl CachedTaskKeys {
         }
     }
 
-    fn to_status(&self) -> Option<TaskInfo> {
+    fn to_task_info(&self) -> Option<TaskInfo> {
         let (_, record) = self.record.clone()?;
         let begun = self.begun.clone().map(|(_, begun)| begun);
         let progress = self.progress.clone().map(|(_, progress)| progress);
@@ -85,7 +85,7 @@ impl CachedTaskKeys {
     }
 }
 
-impl JobTaskSet {
+impl CachedJobTasks {
     /// Builds the view from a scan of [`key_layout::states_prefix`].
     pub(crate) fn from_scan(job: &str, found: &[Found]) -> Self {
         let mut tasks = Self::default();
@@ -128,8 +128,8 @@ impl JobTaskSet {
     }
 
     /// All tasks, sorted by name.
-    pub(crate) fn statuses(&self) -> Vec<TaskInfo> {
-        self.tasks.values().filter_map(CachedTaskKeys::to_status).collect()
+    pub(crate) fn task_infos(&self) -> Vec<TaskInfo> {
+        self.tasks.values().filter_map(CachedTaskKeys::to_task_info).collect()
     }
 }
 
@@ -138,16 +138,16 @@ fn parse_task_key(job: &str, key: &[u8]) -> Option<(TaskKeyKind, String)> {
 }
 
 /// Reads a job's tasks.
-pub(crate) async fn scan_tasks(client: &Client, job: &str) -> Result<JobTaskSet, Error> {
-    Ok(JobTaskSet::from_scan(job, &scan_prefix(client, &key_layout::states_prefix(job)).await?))
+pub(crate) async fn scan_tasks(client: &Client, job: &str) -> Result<CachedJobTasks, Error> {
+    Ok(CachedJobTasks::from_scan(job, &scan_prefix(client, &key_layout::states_prefix(job)).await?))
 }
 
 /// A job's cached tasks: `None` at first, and an error once the watch has failed permanently.
-type CacheState = Result<Option<JobTaskSet>, Error>;
+type CacheState = Result<Option<CachedJobTasks>, Error>;
 
 /// The caches of the jobs that have waiters. Clones share them; dropping the last clone stops all watches.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct JobCaches(Arc<Mutex<BTreeMap<String, JobCacheHandle>>>);
+pub(crate) struct JobTaskCaches(Arc<Mutex<BTreeMap<String, JobCacheHandle>>>);
 
 #[derive(Debug)]
 struct JobCacheHandle {
@@ -161,7 +161,7 @@ impl Drop for JobCacheHandle {
     }
 }
 
-impl JobCaches {
+impl JobTaskCaches {
     /// Returns a job's tasks once they differ from `seen`.
     pub(crate) async fn wait_for_change(
         &self,
@@ -174,7 +174,7 @@ impl JobCaches {
         loop {
             let known = match &*heard.borrow_and_update() {
                 Err(error) => return Err(error.clone()),
-                Ok(Some(tasks)) if tasks.revision >= floor => Some(tasks.statuses()),
+                Ok(Some(tasks)) if tasks.revision >= floor => Some(tasks.task_infos()),
                 Ok(_) => None,
             };
             let (patience, count) = known.as_ref().map_or((LAG_MAX, 0), |known| (Duration::MAX, known.len()));
@@ -187,7 +187,7 @@ impl JobCaches {
                 Ok(Err(_)) => heard = self.subscribe(client, job),
                 // The tasks may have been deleted, in which case the cache never reaches their revision.
                 Err(_) => {
-                    let known = scan_tasks(client, job).await?.statuses();
+                    let known = scan_tasks(client, job).await?.task_infos();
                     if known != seen {
                         return Ok(known);
                     }
@@ -232,8 +232,8 @@ async fn maintain_cache(client: &Client, job: &str, tell: &watch::Sender<CacheSt
         match error {
             Error::Rejected { code: Code::UnknownSpace, .. } => {
                 tell.send_if_modified(|heard| {
-                    let is_news = *heard != Ok(Some(JobTaskSet::default()));
-                    *heard = Ok(Some(JobTaskSet::default()));
+                    let is_news = *heard != Ok(Some(CachedJobTasks::default()));
+                    *heard = Ok(Some(CachedJobTasks::default()));
                     is_news
                 });
             }
@@ -302,9 +302,10 @@ mod tests {
             version: Version(1),
             revision: Revision(3),
         };
-        let mut tasks = JobTaskSet::from_scan("a", &[found]);
-        assert_eq!((tasks.statuses()[0].state.word(), tasks.revision), ("waiting", 3));
-        let begun = to_json(&AttemptStart { attempt: 1, worker: "w".into(), since_ms: 7, cluster_ms: None });
+        let mut tasks = CachedJobTasks::from_scan("a", &[found]);
+        assert_eq!((tasks.task_infos()[0].state.word(), tasks.revision), ("waiting", 3));
+        let begun =
+            to_json(&AttemptStartRecord { attempt: 1, worker: "w".into(), since_ms: 7, cluster_ms: None });
         let end = TaskOutcome { at_ms: 9, state: TaskState::Done { result: json!(2) } };
         let over = to_json(&TaskRecord { end: Some(end), attempt: 1, ..record });
         let mut words = Vec::new();
@@ -317,11 +318,11 @@ mod tests {
             change(place.state_key(TaskKeyKind::Begun), 8, None),
         ] {
             tasks.apply_changes("a", &[change]);
-            words.push(tasks.statuses()[0].state.word());
+            words.push(tasks.task_infos()[0].state.word());
         }
         assert_eq!(words, ["waiting", "waiting", "running", "done", "done", "done"]);
-        assert_eq!((tasks.statuses()[0].revision, tasks.revision), (6, 8));
+        assert_eq!((tasks.task_infos()[0].revision, tasks.revision), (6, 8));
         tasks.apply_changes("a", &[change(place.state_key(TaskKeyKind::Record), 9, None)]);
-        assert_eq!((tasks.statuses().len(), tasks.tasks.len()), (0, 0));
+        assert_eq!((tasks.task_infos().len(), tasks.tasks.len()), (0, 0));
     }
 }

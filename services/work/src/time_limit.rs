@@ -11,7 +11,7 @@ const STEP: Duration = Duration::from_millis(250);
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 
 /// Resolves once this process has run for `limit`. Pauses of more than a second do not count.
-pub async fn time_limit(limit: Duration) {
+pub async fn wait_for_time_limit(limit: Duration) {
     let mut remaining = limit;
     while !remaining.is_zero() {
         let (step, started) = (remaining.min(STEP), Instant::now());
@@ -37,10 +37,10 @@ mod tests {
     async fn pauses_do_not_count() {
         let (limit, pause) = (Duration::from_millis(2_100), Duration::from_secs(4));
         let started = Instant::now();
-        time_limit(limit).await;
+        wait_for_time_limit(limit).await;
         assert_eq!(started.elapsed(), limit);
 
-        let (started, mut timer) = (Instant::now(), pin!(time_limit(limit)));
+        let (started, mut timer) = (Instant::now(), pin!(wait_for_time_limit(limit)));
         assert_eq!(timer.as_mut().now_or_never(), None);
         advance(pause).await;
         timer.await;

@@ -5,12 +5,12 @@ use crate::claim::{fail_lost_task, write_cancellation};
 use crate::fence::WriteFence;
 use crate::files;
 use crate::key_layout::{self, JOBS, TaskId, TaskKeyKind, WORKERS};
-use crate::output::{self, AttemptOutput, AttemptState, LogLine, OutputPosition};
+use crate::output::{self, AttemptOutput, AttemptOutputState, LogLine, OutputPosition};
 use crate::queue::ClaimCandidate;
-use crate::record::{AttemptStart, QueuedTask, TaskOutcome, TaskRecord};
+use crate::record::{AttemptStartRecord, TaskOutcome, TaskQueueEntry, TaskRecord};
 use crate::roster::{WorkerRoster, WorkerStatus};
 use crate::task::{TaskInfo, TaskSpec, TaskState, UploadedFile, WORKER_LOST, check_name};
-use crate::task_cache::{JobCaches, JobTaskSet, scan_tasks};
+use crate::task_cache::{CachedJobTasks, JobTaskCaches, scan_tasks};
 use bytes::Bytes;
 use client::{
     Client, Code, Error, Operation, Range, Reply, Transacted, Transaction, Value, WritePrecondition,
@@ -19,7 +19,7 @@ use futures_util::{TryStreamExt, stream};
 use schemars::JsonSchema;
 use serde::Serialize;
 use service_host::ensure_service_space;
-use service_recipes::{from_json, or_empty, scan_prefix, to_json};
+use service_recipes::{from_json, missing_space_as_empty, scan_prefix, to_json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -42,7 +42,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub struct WorkClient {
     root: Client,
     space: Client,
-    caches: JobCaches,
+    caches: JobTaskCaches,
     fence: Option<WriteFence>,
 }
 
@@ -70,13 +70,18 @@ pub struct RegisteredWorker {
 impl WorkClient {
     /// A client for the cluster's tasks, regardless of the space of `client`.
     pub fn new(client: &Client) -> Self {
-        Self { root: client.clone(), space: client.space(SPACE), caches: JobCaches::default(), fence: None }
+        Self {
+            root: client.clone(),
+            space: client.space(SPACE),
+            caches: JobTaskCaches::default(),
+            fence: None,
+        }
     }
 
     /// A handle that submits, cancels, reopens and forgets tasks only while `fence` holds. Once it does not, these calls fail with
     /// [`Error::VersionMismatch`]: read again, and decide again.
     #[must_use]
-    pub fn fenced(&self, fence: WriteFence) -> Self {
+    pub fn with_fence(&self, fence: WriteFence) -> Self {
         Self { fence: Some(fence), ..self.clone() }
     }
 
@@ -223,7 +228,7 @@ impl WorkClient {
     /// As any read.
     pub async fn look(&self, job: &str) -> Result<Vec<TaskInfo>, Error> {
         check_name("job", job)?;
-        Ok(scan_tasks(&self.space, job).await?.statuses())
+        Ok(scan_tasks(&self.space, job).await?.task_infos())
     }
 
     /// One task of a job.
@@ -239,7 +244,7 @@ impl WorkClient {
             let Value { bytes: value, version, revision } = value?;
             Some(client::Record { key: Bytes::copy_from_slice(key.as_bytes()), value, version, revision })
         });
-        Ok(JobTaskSet::from_scan(job, &found.collect::<Vec<_>>()).statuses().pop())
+        Ok(CachedJobTasks::from_scan(job, &found.collect::<Vec<_>>()).task_infos().pop())
     }
 
     /// Waits, without a timeout, until the tasks differ from `seen`, and returns all of them.
@@ -300,7 +305,7 @@ impl WorkClient {
         }
         let place = TaskId::new(&task.order.job, &task.order.name);
         let found = self.space.get(place.open_key()).await?;
-        let open = found.as_ref().and_then(|found| from_json::<QueuedTask>(&found.bytes));
+        let open = found.as_ref().and_then(|found| from_json::<TaskQueueEntry>(&found.bytes));
         let Some(open) = open.filter(|open| open.left == 0) else { return Ok(()) };
         let free = ClaimCandidate { task_id: place, open, expect: Value::unchanged(found.as_ref()) };
         fail_lost_task(&self.space, &free, self.root.time().await?.wall_ms()).await
@@ -364,7 +369,7 @@ impl WorkClient {
                 .and_then(|found| from_json::<TaskRecord>(&found.bytes))
                 .ok_or(Error::NotFound)?;
             // Until the task ends, only the `begun` key has the last attempt's number.
-            let attempt = begun.and_then(|begun| from_json::<AttemptStart>(&begun.bytes));
+            let attempt = begun.and_then(|begun| from_json::<AttemptStartRecord>(&begun.bytes));
             let attempt = attempt.map_or(0, |begun| begun.attempt).max(record.attempt);
             let Some(next) = change(&TaskRecord { attempt, ..record }) else { return Ok(()) };
             let unchanged = self
@@ -399,7 +404,9 @@ impl WorkClient {
             self.delete_prefix(&prefix).await?;
         }
         // Delete the job's key last, so that an interrupted deletion can be repeated.
-        or_empty(self.commit(self.transaction().delete(key_layout::job_key(job))).await.map(drop))
+        missing_space_as_empty(
+            self.commit(self.transaction().delete(key_layout::job_key(job))).await.map(drop),
+        )
     }
 
     /// Deletes one task of a job with its logs, if the task has ended.
@@ -426,7 +433,7 @@ impl WorkClient {
             page_records: u32::try_from(DELETE_KEYS_MAX).unwrap_or(u32::MAX),
             ..Range::prefix(prefix)
         });
-        while let Some(page) = or_empty(pages.next_page().await)? {
+        while let Some(page) = missing_space_as_empty(pages.next_page().await)? {
             if !page.records.is_empty() {
                 let all = page.records.iter().fold(self.transaction(), |all, found| all.delete(&found.key));
                 self.commit(all).await?;
@@ -490,7 +497,7 @@ impl WorkClient {
     /// [`Error::Rejected`] if a file was not uploaded, or has been removed.
     pub async fn hold(&self, name: &str, files: &[UploadedFile]) -> Result<(), Error> {
         check_name("holder", name)?;
-        let holder = key_layout::holder_key(name);
+        let holder = key_layout::file_holder_key(name);
         self.space.put(&holder, "").await?;
         for file in files {
             files::retain_file(&self.space, &file.digest, &holder).await?;
@@ -501,7 +508,7 @@ impl WorkClient {
     /// Adds the release of some files held under that name to `transaction`. A concurrent holder must detect this through
     /// the transaction's other writes. Keys added afterwards are in the space of tasks.
     pub fn let_go_of(transaction: Transaction, name: &str, files: &[&UploadedFile]) -> Transaction {
-        let holder = key_layout::holder_key(name);
+        let holder = key_layout::file_holder_key(name);
         // A duplicate would change one key twice.
         let digests: BTreeSet<&str> = files.iter().map(|file| &*file.digest).collect();
         let uses = digests.into_iter().map(|digest| files::reference_key(digest, &holder));
@@ -513,7 +520,7 @@ impl WorkClient {
     /// # Errors
     /// If they may still be held.
     pub async fn let_go(&self, name: &str) -> Result<(), Error> {
-        match self.space.delete(key_layout::holder_key(name)).await {
+        match self.space.delete(key_layout::file_holder_key(name)).await {
             Ok(_) | Err(Error::NotFound | Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(()),
             Err(error) => Err(error),
         }
@@ -558,13 +565,13 @@ impl WorkClient {
     }
 }
 
-fn attempt_state(task: &TaskInfo, attempt: u32) -> AttemptState {
+fn attempt_state(task: &TaskInfo, attempt: u32) -> AttemptOutputState {
     let is_running = matches!(task.state, TaskState::Running { .. }) || task.is_ending;
     if attempt > task.attempt || (attempt == task.attempt && is_running) {
-        AttemptState::Active
+        AttemptOutputState::Active
     } else if attempt == task.attempt && task.last_failure() == Some(WORKER_LOST) {
-        AttemptState::Lost
+        AttemptOutputState::Lost
     } else {
-        AttemptState::Ended
+        AttemptOutputState::Ended
     }
 }

@@ -5,9 +5,9 @@ use crate::attempt::{WorkerContext, run_attempt};
 use crate::environment::ProgramEnvironment;
 use crate::executor::TaskExecutor;
 use crate::files;
-use crate::job_lease::{JobLeases, LEASE_TTL};
+use crate::job_lease::{JobLeaseCache, LEASE_TTL};
 use crate::key_layout::{TaskId, WORKERS};
-use crate::queue::{ClaimCandidate, TaskQueue};
+use crate::queue::{ClaimCandidate, TaskQueueMirror};
 use crate::roster::WorkerRecord;
 use crate::work_dir::WorkerDir;
 use client::{Client, Code, Error, Value, WritePrecondition};
@@ -104,8 +104,8 @@ impl Worker {
             client,
             name,
             executors: hands.into_iter().map(|hand| (hand.kind(), hand)).collect(),
-            queue: TaskQueue::new(),
-            leases: JobLeases::default(),
+            queue: TaskQueueMirror::new(),
+            leases: JobLeaseCache::default(),
             running: AtomicUsize::new(0),
             value_bytes_max: OnceCell::new(),
             clock: OnceCell::new(),
@@ -117,7 +117,7 @@ impl Worker {
             AttemptPool { context: bench.clone(), running: JoinSet::new(), tried: HashMap::new() };
         let mut stopping = pin!(stopping);
         let refused = tokio::select! {
-            error = bench.queue.follow(&bench.space) => Some(error),
+            error = bench.queue.run_sync_loop(&bench.space) => Some(error),
             error = stay_registered(&bench, slots) => Some(error),
             never = attempts.fill_slots(slots) => match never {},
             never = sweep_files_periodically(&bench.space) => match never {},
@@ -128,7 +128,7 @@ impl Worker {
             tracing::info!(attempts = attempts.running.len(), "worker waits for its attempts");
             tokio::select! {
                 () = attempts.join_all() => {}
-                _ = bench.queue.follow(&bench.space) => {}
+                _ = bench.queue.run_sync_loop(&bench.space) => {}
                 () = sleep(drain) => {}
             }
         }
@@ -196,11 +196,11 @@ async fn register_worker(bench: &WorkerContext, key: &str, slots: usize) -> Resu
 struct AttemptPool {
     context: Arc<WorkerContext>,
     running: JoinSet<TaskId>,
-    tried: HashMap<TaskId, RecentClaim>,
+    tried: HashMap<TaskId, RecentClaimAttempt>,
 }
 
 /// A task that this worker has tried to claim, with its key's version at that time.
-struct RecentClaim {
+struct RecentClaimAttempt {
     expect: WritePrecondition,
     /// The task is not tried again before this, unless its key changes; `None` while the attempt is in flight.
     until: Option<Instant>,
@@ -209,7 +209,7 @@ struct RecentClaim {
 impl AttemptPool {
     /// Starts attempts whenever slots are free.
     async fn fill_slots(&mut self, slots: usize) -> Infallible {
-        let mut changes = self.context.queue.changes();
+        let mut changes = self.context.queue.subscribe_changes();
         let mut free = VecDeque::new();
         loop {
             if free.is_empty() && self.running.len() < slots {
@@ -253,7 +253,7 @@ impl AttemptPool {
         if !self.context.queue.is_unclaimed(&free) {
             return;
         }
-        self.tried.insert(free.task_id.clone(), RecentClaim { expect: free.expect, until: None });
+        self.tried.insert(free.task_id.clone(), RecentClaimAttempt { expect: free.expect, until: None });
         let bench = self.context.clone();
         self.running.spawn(async move {
             let TaskId { job, name: task } = &free.task_id;

@@ -95,7 +95,7 @@ impl<'a> OutputFollower<'a> {
                     if error.retryable() || error.outcome() == FailureOutcome::Unknown =>
                 {
                     if std::mem::take(&mut is_connected) {
-                        self.printer.notify(&format!("waiting for the cluster: {error}"));
+                        self.printer.print_notice_line(&format!("waiting for the cluster: {error}"));
                     }
                 }
                 Err(PollError::Cluster(Error::NotFound)) => {
@@ -129,7 +129,7 @@ impl<'a> OutputFollower<'a> {
                 break;
             }
             (self.attempt, self.position) = (self.attempt + 1, OutputPosition::default());
-            self.printer.notify(&format!("the output of attempt {} follows", self.attempt));
+            self.printer.print_notice_line(&format!("the output of attempt {} follows", self.attempt));
         }
         if task.state == TaskState::Waiting {
             self.explain_wait(&task).await?;
@@ -156,14 +156,14 @@ impl<'a> OutputFollower<'a> {
     /// Ends an announced wait.
     fn announce_start(&mut self, task: &TaskInfo) {
         if let (Some(_), TaskState::Running { worker, .. }) = (self.announced.take(), &task.state) {
-            self.printer.notify(&format!("running on {worker}"));
+            self.printer.print_notice_line(&format!("running on {worker}"));
         }
     }
 
     /// Prints a notice unless it repeats the last one.
     fn announce(&mut self, notice: String) {
         if self.announced.as_ref() != Some(&notice) {
-            self.printer.notify(&notice);
+            self.printer.print_notice_line(&notice);
             self.announced = Some(notice);
         }
     }

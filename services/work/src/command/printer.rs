@@ -21,7 +21,7 @@ pub(super) struct OutputPrinter {
 impl OutputPrinter {
     /// Prints the bytes, then what is missing from them. A slow reader blocks another thread, so that signals are still handled.
     pub(super) async fn print(&mut self, output: AttemptOutput) -> Result<(), Failure> {
-        let (mut printer, notices) = (*self, output.notices());
+        let (mut printer, notices) = (*self, output.truncation_notices());
         if !output.chunks.is_empty() {
             let write = move || {
                 output
@@ -33,11 +33,11 @@ impl OutputPrinter {
             let written = spawn_blocking(write).await.map_err(io::Error::other).flatten();
             *self = written.map_err(|error| Failure::Failed(format!("cannot write the output: {error}")))?;
         }
-        notices.iter().for_each(|notice| self.notify(notice));
+        notices.iter().for_each(|notice| self.print_notice_line(notice));
         Ok(())
     }
 
-    pub(super) fn notify(&mut self, notice: &str) {
+    pub(super) fn print_notice_line(&mut self, notice: &str) {
         self.end_line();
         print_notice(notice);
     }

@@ -85,7 +85,7 @@ async fn require_exists(orders: &WorkClient, job: &str, task: Option<&str>) -> R
 
 /// Escapes text so that a result or reason cannot forge another line.
 fn escape_line(text: &str) -> String {
-    escape::line(text.trim_end()) + "\n"
+    escape::escape_line(text.trim_end()) + "\n"
 }
 
 async fn list_jobs(orders: &WorkClient, with_services: bool) -> Result<String, Failure> {

@@ -1,6 +1,6 @@
 //! Waits for a job on behalf of a command: explains delays, cancels the job on a signal, and reports skipped input.
 
-use service_cli::signals::ShutdownSignals;
+use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_note;
 use service_cli::{Failure, Signal};
 use std::time::Duration;
@@ -11,14 +11,14 @@ const DELAY_MIN: Duration = Duration::from_secs(2);
 
 /// Tells the user on stderr why a job makes no progress.
 #[derive(Debug, Default)]
-pub struct DelayNotice {
+pub struct DelayNoticePrinter {
     /// When the current delay began.
     since: Option<Instant>,
     /// The last reason that was printed.
     reported: String,
 }
 
-impl DelayNotice {
+impl DelayNoticePrinter {
     /// Takes the job's current reason for a delay. Prints it unless it is brief or the same as the last.
     pub fn update(&mut self, job: &str, reason: Option<&str>) {
         let Some(reason) = reason else {
@@ -35,7 +35,7 @@ impl DelayNotice {
 /// Waits for `end`, or runs `cancel` after a signal and fails with its message and exit code 130. `advice` tells the user how to stop
 /// the job if the cluster fails or a second signal arrives. Catch the `signals` before the job starts, or one could leave it running.
 pub async fn wait_or_cancel<T>(
-    mut signals: ShutdownSignals,
+    mut signals: ShutdownSignalReceiver,
     end: impl Future<Output = Result<T, client::Error>>,
     cancel: impl Future<Output = Result<String, client::Error>>,
     advice: &str,

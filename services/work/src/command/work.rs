@@ -10,10 +10,10 @@ use crate::work_client::WorkClient;
 use clap::Args;
 use client::{Client, Error};
 use serde_json::json;
-use service_cli::arguments::{millis, parse_time};
-use service_cli::signals::ShutdownSignals;
+use service_cli::arguments::{parse_duration, to_millis};
+use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::{print_data, print_text};
-use service_cli::{Failure, Nodes, Signal, escape};
+use service_cli::{Failure, NodesFlag, Signal, escape};
 use service_host::ensure_service_space;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -43,9 +43,9 @@ the signal that interrupted `run`.";
 #[command(after_help = HELP)]
 pub(super) struct WorkArgs {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodesFlag,
     /// Timeout of one request to the cluster, retries included; use --time-limit to limit the program
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     timeout: Duration,
     /// List the jobs of services too
     #[arg(long, conflicts_with = "words")]
@@ -57,7 +57,7 @@ pub(super) struct WorkArgs {
     #[arg(long, value_name = "WORKER")]
     on: Option<String>,
     /// run: stop the program once it has run this long
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     time_limit: Option<Duration>,
     /// run: print the task's name and exit without waiting
     #[arg(short, long)]
@@ -131,7 +131,7 @@ impl WorkArgs {
             files,
             attempts_max: 1,
             on: self.on.clone(),
-            time_max_ms: self.time_limit.map(millis),
+            time_max_ms: self.time_limit.map(to_millis),
             ..order
         })
     }
@@ -185,7 +185,7 @@ impl WorkArgs {
 
 /// Submits the task and follows it. A signal cancels the task; a second one ends the wait for that.
 async fn run_attached(orders: &WorkClient, order: &TaskSpec) -> Result<(), Failure> {
-    let mut signals = ShutdownSignals::catch()?;
+    let mut signals = ShutdownSignalReceiver::catch()?;
     let mut submitted = pin!(orders.hand_in(std::slice::from_ref(order)));
     let mut followed = pin!(OutputFollower::for_owner(orders, order).follow());
     let (signal, is_submitted) = tokio::select! {
@@ -238,5 +238,5 @@ fn interruption_failure(
         Ok(None) => "cancelled the program; its worker stops it".to_owned(),
         Err(why) => format!("{why}; {}", follow::detach_advice(order)),
     };
-    Failure::Interrupted(signal, escape::line(format!("{signal}: {message}")))
+    Failure::Interrupted(signal, escape::escape_line(format!("{signal}: {message}")))
 }

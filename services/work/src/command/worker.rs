@@ -6,11 +6,11 @@ use crate::executor::{LOOPBACK, TaskExecutor};
 use crate::worker::{Worker, WorkerConfig};
 use clap::Args;
 use client::{Client, Code, Error};
-use service_cli::arguments::parse_time;
+use service_cli::arguments::parse_duration;
 use service_cli::nodes::{NO_ANSWER_ADVICE, REQUEST_TIMEOUT};
 use service_cli::program::EXIT_CLUSTER;
-use service_cli::signals::ShutdownSignals;
-use service_cli::{Failure, Nodes, credentials};
+use service_cli::signals::ShutdownSignalReceiver;
+use service_cli::{Failure, NodesFlag, credentials};
 use service_host::ensure_service_space;
 use std::path::{self, Path, PathBuf};
 use std::pin::pin;
@@ -51,13 +51,13 @@ pub(super) struct WorkerArgs {
     #[arg(long, value_name = "HOST:PORT", default_value = LOOPBACK)]
     lend: String,
     /// How long running tasks may continue after a signal
-    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
     drain: Duration,
     /// An environment variable for programs; NAME alone passes on the worker's value. May be given several times
     #[arg(long = "env", value_name = "NAME=VALUE", value_parser = parse_variable)]
     environment: Vec<(String, Option<String>)>,
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodesFlag,
 }
 
 impl WorkerArgs {
@@ -67,10 +67,11 @@ impl WorkerArgs {
         stopping: impl Future<Output = ()>,
     ) -> Result<(), Failure> {
         let mut stopping = pin!(stopping);
-        let cluster = self.nodes.config(REQUEST_TIMEOUT)?;
-        let environment = program_environment(self.nodes.given(), credentials::ca_file(), &self.environment)
-            .map_err(|error| Failure::Failed(format!("cannot make a file's path absolute: {error}")))?;
-        let name = self.name.unwrap_or_else(service_recipes::whoami);
+        let cluster = self.nodes.client_config(REQUEST_TIMEOUT)?;
+        let environment =
+            program_environment(self.nodes.explicit_list(), credentials::ca_file(), &self.environment)
+                .map_err(|error| Failure::Failed(format!("cannot make a file's path absolute: {error}")))?;
+        let name = self.name.unwrap_or_else(service_recipes::default_holder_name);
         let processors = || std::thread::available_parallelism().map_or(1, usize::from);
         let slots = self.slots.map_or_else(processors, usize::from);
         let config = WorkerConfig { name, slots, folder: self.folder };
@@ -156,7 +157,8 @@ pub(super) async fn run(
     args: WorkerArgs,
     hands: impl FnOnce(&str) -> Vec<Arc<dyn TaskExecutor>>,
 ) -> Result<ExitCode, Failure> {
-    let mut signals = ShutdownSignals::catch().map_err(|failure| failure.or_exit_code(EXIT_CLUSTER))?;
+    let mut signals =
+        ShutdownSignalReceiver::catch().map_err(|failure| failure.or_exit_code(EXIT_CLUSTER))?;
     // Dropping the sender stops the worker.
     let (stop, stopping) = tokio::sync::oneshot::channel::<()>();
     let hands = hands(&args.lend);

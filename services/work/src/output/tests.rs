@@ -42,11 +42,11 @@ impl StoredLog {
         self.pieces.range(from.piece..).map(|(first_entry, value)| (*first_entry, value.clone())).collect()
     }
 
-    fn read(&self, from: OutputPosition, attempt: AttemptState) -> AttemptOutput {
+    fn read(&self, from: OutputPosition, attempt: AttemptOutputState) -> AttemptOutput {
         AttemptOutput::decode(&self.fetch(from), from, attempt)
     }
 
-    fn lines(&self, after: u64, attempt: AttemptState) -> Vec<(u64, String)> {
+    fn lines(&self, after: u64, attempt: AttemptOutputState) -> Vec<(u64, String)> {
         let lines = decode_lines(&self.fetch(OutputPosition::default()), after, attempt);
         lines.into_iter().map(|line| (line.number, line.text)).collect()
     }
@@ -61,8 +61,8 @@ fn any_bytes_come_back() {
         let mut log = StoredLog::new([400, 4_000, 1 << 20][random.random_range(0..3)]);
         let (mut written, mut followed) = ([Vec::new(), Vec::new()], AttemptOutput::default());
         let follow = |log: &StoredLog, followed: &mut AttemptOutput| {
-            let output = log.read(followed.next, AttemptState::Active);
-            assert_eq!(output.notices(), [""; 0], "seed {seed}");
+            let output = log.read(followed.next, AttemptOutputState::Active);
+            assert_eq!(output.truncation_notices(), [""; 0], "seed {seed}");
             followed.chunks.extend(output.chunks);
             followed.next = output.next;
         };
@@ -82,14 +82,14 @@ fn any_bytes_come_back() {
                 _ => {}
             }
             let garbage = [(random.random(), Bytes::from(bytes))];
-            AttemptOutput::decode(&garbage, followed.next, AttemptState::Ended);
-            decode_lines(&garbage, 0, AttemptState::Ended);
+            AttemptOutput::decode(&garbage, followed.next, AttemptOutputState::Ended);
+            decode_lines(&garbage, 0, AttemptOutputState::Ended);
         }
         log.close();
         follow(&log, &mut followed);
-        for output in [followed, log.read(OutputPosition::default(), AttemptState::Ended)] {
+        for output in [followed, log.read(OutputPosition::default(), AttemptOutputState::Ended)] {
             let read = [OutputStream::Stdout, OutputStream::Stderr].map(|stream| output.bytes(Some(stream)));
-            assert!(read == written && output.notices().is_empty(), "seed {seed}");
+            assert!(read == written && output.truncation_notices().is_empty(), "seed {seed}");
         }
     }
 }
@@ -103,19 +103,19 @@ fn truncation_is_counted() {
     let mut log = StoredLog::new(1 << 20);
     log.journal.write(1, OutputStream::Stdout, &limit);
     log.checkpoint();
-    let first = log.read(OutputPosition::default(), AttemptState::Active);
-    assert!(first.bytes(None) == limit && first.notices().is_empty());
+    let first = log.read(OutputPosition::default(), AttemptOutputState::Active);
+    assert!(first.bytes(None) == limit && first.truncation_notices().is_empty());
 
     log.journal.write(2, OutputStream::Stdout, &[&limit[..], &limit, b"end"].concat());
     log.close();
     let total = 3 * OUTPUT_BYTES_MAX + 3;
     for (from, offset) in [(OutputPosition::default(), 0), (first.next, OUTPUT_BYTES_MAX)] {
-        let output = log.read(from, AttemptState::Ended);
+        let output = log.read(from, AttemptOutputState::Ended);
         let kept = output.bytes(None).len() as u64;
         assert!((OUTPUT_BYTES_MAX..OUTPUT_BYTES_MAX * 5 / 4).contains(&kept), "{kept}");
         assert_eq!(output.truncations, [OutputTruncation::Bytes { offset, count: total - kept - offset }]);
     }
-    assert_eq!(log.lines(0, AttemptState::Ended).pop(), Some((total / 128 + 1, "end".to_owned())));
+    assert_eq!(log.lines(0, AttemptOutputState::Ended).pop(), Some((total / 128 + 1, "end".to_owned())));
 }
 
 /// A line is one line however long it is and whatever the other stream prints meanwhile. An unfinished line reaches readers of bytes
@@ -128,13 +128,13 @@ fn unfinished_lines() {
     log.journal.write(2, OutputStream::Stdout, b"\nworking...");
     log.checkpoint();
     log.checkpoint();
-    let running = log.read(OutputPosition::default(), AttemptState::Active);
+    let running = log.read(OutputPosition::default(), AttemptOutputState::Active);
     assert!(running.bytes(None).ends_with(b"working...") && !running.is_end_missing);
-    assert_eq!(log.lines(0, AttemptState::Active), [(1, "warning".to_owned()), (2, long)]);
-    assert_eq!(log.lines(2, AttemptState::Ended), [(3, "working...".to_owned())]);
-    assert!(log.read(running.next, AttemptState::Ended).is_end_missing);
+    assert_eq!(log.lines(0, AttemptOutputState::Active), [(1, "warning".to_owned()), (2, long)]);
+    assert_eq!(log.lines(2, AttemptOutputState::Ended), [(3, "working...".to_owned())]);
+    assert!(log.read(running.next, AttemptOutputState::Ended).is_end_missing);
     log.close();
-    assert!(!log.read(running.next, AttemptState::Lost).is_end_missing);
+    assert!(!log.read(running.next, AttemptOutputState::Lost).is_end_missing);
 }
 
 /// Logs of version 1 stay readable, also while their writer extends its last piece, and their gaps are reported in lines.
@@ -142,13 +142,13 @@ fn unfinished_lines() {
 fn version_1_is_readable() {
     let mut log = StoredLog::new(1 << 20);
     log.pieces.insert(4, Bytes::from_static(b"7 four\n"));
-    let first = log.read(OutputPosition::default(), AttemptState::Ended);
+    let first = log.read(OutputPosition::default(), AttemptOutputState::Ended);
     assert_eq!(first.bytes(Some(OutputStream::Stdout)), b"four\n");
     assert_eq!(first.truncations, [OutputTruncation::Lines { offset: 0, count: 3 }]);
     assert!(!first.is_end_missing);
     log.pieces.insert(4, Bytes::from_static(b"7 four\n8 five e\n"));
     log.pieces.insert(5, Bytes::from_static(b"8 five e\n9 \n"));
-    let second = log.read(first.next, AttemptState::Ended);
-    assert!(second.bytes(None) == b"five e\n\n" && second.notices().is_empty());
-    assert_eq!(log.lines(4, AttemptState::Ended), [(5, "five e".to_owned()), (6, String::new())]);
+    let second = log.read(first.next, AttemptOutputState::Ended);
+    assert!(second.bytes(None) == b"five e\n\n" && second.truncation_notices().is_empty());
+    assert_eq!(log.lines(4, AttemptOutputState::Ended), [(5, "five e".to_owned()), (6, String::new())]);
 }
