@@ -3,7 +3,7 @@
 //! A change is sent to one node and never retried. The next node is tried only after a failed connect, when nothing can have
 //! been sent.
 
-use kvserver::service::{MapChangeJson, MapJson};
+use kvserver::service::{ControllerMapJson, MapChangeResponseJson};
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -12,7 +12,7 @@ use service_cli::cause::{self, RequestFailureCause};
 use service_cli::nodes::NO_ANSWER_ADVICE;
 use service_cli::output::OutputFormat;
 use service_cli::terminal::{print_data, print_text};
-use service_cli::{ConnectionAdvice, Failure, Nodes, credentials, escape};
+use service_cli::{ConnectionAdvice, Failure, NodesFlag, credentials, escape};
 use std::fmt::Display;
 use std::pin::pin;
 use std::time::Duration;
@@ -42,9 +42,9 @@ const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
 /// Connection and output options.
 #[derive(Debug, clap::Args)]
-pub(crate) struct AdminArgs {
+pub(crate) struct AdminConnectionArgs {
     #[command(flatten)]
-    pub(crate) nodes: Nodes,
+    pub(crate) nodes: NodesFlag,
     /// Output format
     #[arg(long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
@@ -56,9 +56,9 @@ pub(crate) struct AdminArgs {
     expect: Option<u64>,
 }
 
-impl AdminArgs {
+impl AdminConnectionArgs {
     /// Arguments for another command's requests to `nodes`.
-    pub(crate) fn for_nodes(nodes: Nodes, timeout: Duration) -> Self {
+    pub(crate) fn for_nodes(nodes: NodesFlag, timeout: Duration) -> Self {
         Self { nodes, output: OutputFormat::Text, timeout, expect: None }
     }
 
@@ -71,9 +71,9 @@ impl AdminArgs {
 /// An operator command: connection options and a subcommand.
 #[derive(Debug, clap::Args)]
 #[command(about = None, long_about = None, after_help = EXIT_CODES)]
-pub(crate) struct AdminCommand<C: clap::Subcommand> {
+pub(crate) struct AdminCommandArgs<C: clap::Subcommand> {
     #[command(flatten)]
-    pub(crate) admin: AdminArgs,
+    pub(crate) admin: AdminConnectionArgs,
     #[command(subcommand)]
     pub(crate) command: C,
 }
@@ -110,7 +110,7 @@ impl AdminRequest {
 
 /// Sends the request to the first reachable node and prints the response as `text` or JSON.
 pub(crate) async fn request_and_print<T: DeserializeOwned>(
-    args: &AdminArgs,
+    args: &AdminConnectionArgs,
     asking: AdminRequest,
     text: impl FnOnce(&T) -> String,
 ) -> Result<(), Failure> {
@@ -119,13 +119,16 @@ pub(crate) async fn request_and_print<T: DeserializeOwned>(
 }
 
 /// Returns the response of the first reachable node.
-pub(crate) async fn fetch<T: DeserializeOwned>(args: &AdminArgs, asking: AdminRequest) -> Result<T, Failure> {
+pub(crate) async fn fetch<T: DeserializeOwned>(
+    args: &AdminConnectionArgs,
+    asking: AdminRequest,
+) -> Result<T, Failure> {
     parse_response(&asking, &send(args, &asking).await?)
 }
 
 /// Sends a request whose response is empty, and prints `done`.
 pub(crate) async fn request_and_confirm(
-    args: &AdminArgs,
+    args: &AdminConnectionArgs,
     asking: AdminRequest,
     done: &str,
 ) -> Result<(), Failure> {
@@ -135,17 +138,19 @@ pub(crate) async fn request_and_confirm(
 
 /// Requests a map change, and prints `done` with the new epoch.
 pub(crate) async fn request_map_change(
-    args: &AdminArgs,
+    args: &AdminConnectionArgs,
     asking: AdminRequest,
     done: &str,
 ) -> Result<(), Failure> {
-    request_and_print(args, asking, |changed: &MapChangeJson| format!("{done} (epoch {})\n", changed.epoch))
-        .await
+    request_and_print(args, asking, |changed: &MapChangeResponseJson| {
+        format!("{done} (epoch {})\n", changed.epoch)
+    })
+    .await
 }
 
 /// Prints `json` or its text form.
 pub(crate) fn print_response(
-    args: &AdminArgs,
+    args: &AdminConnectionArgs,
     json: &str,
     text: impl FnOnce() -> Result<String, Failure>,
 ) -> Result<(), Failure> {
@@ -158,25 +163,25 @@ pub(crate) fn print_response(
 /// Polls until `missing` reports no unmet condition and the controller has no later map: a node may lag behind the awaited
 /// change. Reads are retried after any failure until the deadline.
 pub(crate) async fn wait_for_map(
-    args: &AdminArgs,
+    args: &AdminConnectionArgs,
     time_max: Duration,
-    missing: impl Fn(&MapJson) -> Option<String>,
-) -> Result<MapJson, Failure> {
+    missing: impl Fn(&ControllerMapJson) -> Option<String>,
+) -> Result<ControllerMapJson, Failure> {
     let timed_out = |why| format!("it has not come to that in {} s: {why}", time_max.as_secs());
     wait_for_map_or(args, time_max, missing, timed_out).await
 }
 
 /// Like [`wait_for_map`]; `timed_out` builds the error from the last unmet condition.
 pub(crate) async fn wait_for_map_or(
-    args: &AdminArgs,
+    args: &AdminConnectionArgs,
     time_max: Duration,
-    missing: impl Fn(&MapJson) -> Option<String>,
+    missing: impl Fn(&ControllerMapJson) -> Option<String>,
     timed_out: impl FnOnce(String) -> String,
-) -> Result<MapJson, Failure> {
+) -> Result<ControllerMapJson, Failure> {
     let until = Instant::now() + time_max;
     loop {
         let check = async {
-            let map: MapJson = fetch(args, AdminRequest::get("/v1/cluster/map")).await?;
+            let map: ControllerMapJson = fetch(args, AdminRequest::get("/v1/cluster/map")).await?;
             let why = match missing(&map) {
                 None if !has_later_map(args, map.shard_map.epoch).await? => return Ok(map),
                 None => "the node is behind the controller's map".to_owned(),
@@ -196,7 +201,7 @@ pub(crate) async fn wait_for_map_or(
 }
 
 /// Whether the controller's map is past `epoch`. The controller rejects requests for future epochs.
-async fn has_later_map(args: &AdminArgs, epoch: u64) -> Result<bool, Failure> {
+async fn has_later_map(args: &AdminConnectionArgs, epoch: u64) -> Result<bool, Failure> {
     let asking = AdminRequest::get("/v1/cluster/map").with_param("epoch", epoch.saturating_add(1));
     match send_to_first_reachable(args, &asking).await? {
         AdminResponse::Success(_) => Ok(true),
@@ -207,10 +212,10 @@ async fn has_later_map(args: &AdminArgs, epoch: u64) -> Result<bool, Failure> {
 
 fn parse_response<T: DeserializeOwned>(asking: &AdminRequest, answer: &str) -> Result<T, Failure> {
     serde_json::from_str(answer)
-        .map_err(|error| unknown_outcome(asking, format!("invalid response: {error}")))
+        .map_err(|error| unknown_outcome_failure(asking, format!("invalid response: {error}")))
 }
 
-async fn send(args: &AdminArgs, asking: &AdminRequest) -> Result<String, Failure> {
+async fn send(args: &AdminConnectionArgs, asking: &AdminRequest) -> Result<String, Failure> {
     match send_to_first_reachable(args, asking).await? {
         AdminResponse::Success(body) => Ok(body),
         AdminResponse::Rejection { failure, .. } => Err(failure),
@@ -222,7 +227,10 @@ enum AdminResponse {
     Rejection { code: String, failure: Failure },
 }
 
-async fn send_to_first_reachable(args: &AdminArgs, asking: &AdminRequest) -> Result<AdminResponse, Failure> {
+async fn send_to_first_reachable(
+    args: &AdminConnectionArgs,
+    asking: &AdminRequest,
+) -> Result<AdminResponse, Failure> {
     if args.expect.is_some() && asking.method == Method::GET {
         return Err(Failure::Usage("--expect applies only to commands that change the map".into()));
     }
@@ -252,7 +260,7 @@ async fn send_to_first_reachable(args: &AdminArgs, asking: &AdminRequest) -> Res
                     unreached.push(format!("{node}: {}", cause::format_error_chain(error)))
                 }
                 None => {
-                    return Err(unknown_outcome(
+                    return Err(unknown_outcome_failure(
                         asking,
                         format!("{node}: {}", cause::format_error_chain(error)),
                     ));
@@ -283,10 +291,12 @@ async fn read_response(
     let status = response.status();
     let is_empty = status == StatusCode::NO_CONTENT;
     if !is_empty && response.content_length().is_none_or(|length| length > RESPONSE_BYTES_MAX) {
-        return Err(unknown_outcome(asking, format!("answered {status} with too long a body")));
+        return Err(unknown_outcome_failure(asking, format!("answered {status} with too long a body")));
     }
-    let body =
-        response.text().await.map_err(|error| unknown_outcome(asking, cause::format_error_chain(error)))?;
+    let body = response
+        .text()
+        .await
+        .map_err(|error| unknown_outcome_failure(asking, cause::format_error_chain(error)))?;
     if status.is_success() {
         return Ok(AdminResponse::Success(body));
     }
@@ -294,20 +304,20 @@ async fn read_response(
         return Err(Failure::Failed(format!("{node}: {}", cause.with_advice())));
     }
     let problem: Value = serde_json::from_str(&body).unwrap_or_default();
-    let detail = escape::line(problem["detail"].as_str().unwrap_or(body.trim_end()));
+    let detail = escape::escape_line(problem["detail"].as_str().unwrap_or(body.trim_end()));
     let detail =
         RequestFailureCause { why: detail, remedy: ConnectionAdvice::for_status(status) }.with_advice();
     let failure = match problem["outcome"].as_str() {
         Some("none") if status == StatusCode::BAD_REQUEST => Failure::Usage(detail),
         Some("none") => Failure::Failed(detail),
-        _ => unknown_outcome(asking, format!("answered {status}: {detail}")),
+        _ => unknown_outcome_failure(asking, format!("answered {status}: {detail}")),
     };
     let code = problem["code"].as_str().unwrap_or_default().to_owned();
     Ok(AdminResponse::Rejection { code, failure })
 }
 
 /// Only a change can have an unknown outcome; a read just fails.
-fn unknown_outcome(asking: &AdminRequest, why: String) -> Failure {
+fn unknown_outcome_failure(asking: &AdminRequest, why: String) -> Failure {
     let changes = asking.method != Method::GET && !asking.path.ends_with("/plan");
     match changes {
         true => Failure::Unknown(format!("the change may or may not have happened: {why}")),
@@ -334,7 +344,8 @@ mod tests {
             read
         });
         let timeout = Duration::from_secs(60);
-        let args = AdminArgs { nodes: node.into(), output: OutputFormat::Text, timeout, expect: None };
+        let args =
+            AdminConnectionArgs { nodes: node.into(), output: OutputFormat::Text, timeout, expect: None };
         let failure =
             send(&args, &AdminRequest::delete("/v1/cluster/groups/1")).await.expect_err("it is refused");
         assert!(answering.await.expect("it answers") > 0);
@@ -352,8 +363,9 @@ mod tests {
     /// Only a change can be of unknown outcome.
     #[test]
     fn outcomes() {
-        let of =
-            |asking: AdminRequest| matches!(unknown_outcome(&asking, "lost".into()), Failure::Unknown(_));
+        let of = |asking: AdminRequest| {
+            matches!(unknown_outcome_failure(&asking, "lost".into()), Failure::Unknown(_))
+        };
         assert!(of(AdminRequest::delete("/v1/cluster/groups/1")));
         assert!(!of(AdminRequest::get("/v1/cluster/map")));
         assert!(!of(AdminRequest::post("/v1/cluster/plan", None)));

@@ -44,7 +44,7 @@ impl AtomicFile {
     }
 
     /// A new file for `place`, or for what `place` links to, with the owner of the old one.
-    pub(crate) fn replacing(place: &Path, mode: u32) -> io::Result<Self> {
+    pub(crate) fn create_replacement(place: &Path, mode: u32) -> io::Result<Self> {
         let place = match fs::metadata(place) {
             Ok(found) if found.is_file() => place.canonicalize()?,
             Ok(_) => return Err(Error::new(ErrorKind::InvalidInput, "it is no file")),
@@ -107,13 +107,13 @@ mod tests {
         let (place, link) = (folder.path().join("token"), folder.path().join("link"));
         fs::write(&place, "old").expect("written");
         std::os::unix::fs::symlink(&place, &link).expect("linked");
-        drop(AtomicFile::replacing(&place, SECRET).expect("a file beside it"));
-        let fresh = AtomicFile::replacing(&link, SECRET).expect("a file beside it");
+        drop(AtomicFile::create_replacement(&place, SECRET).expect("a file beside it"));
+        let fresh = AtomicFile::create_replacement(&link, SECRET).expect("a file beside it");
         assert_eq!(fs::read_to_string(&place).expect("read"), "old");
         fresh.commit("new").expect("put");
         assert_eq!(fs::read_to_string(&link).expect("read"), "new");
         assert_eq!(fs::metadata(&place).expect("it is there").permissions().mode() & 0o777, SECRET);
         assert_eq!(fs::read_dir(&folder).expect("listed").count(), 2);
-        assert!(AtomicFile::replacing(folder.path(), SECRET).is_err());
+        assert!(AtomicFile::create_replacement(folder.path(), SECRET).is_err());
     }
 }

@@ -26,25 +26,25 @@ use crate::kv::progress::progress_bar;
 use assembly::BackupTotals;
 use base::BaseBackup;
 use clap::{Args, Subcommand};
-use client::{Client, Cluster};
+use client::{Client, ClusterTopology};
 use cluster_copy::{ClusterCopier, ClusterSnapshot, SnapshotMetadata};
 pub(crate) use entry::{BackupEntry, BackupKeyExpiry, BackupValue, EntrySortKey};
 pub(crate) use group::random_u64;
 use kvserver::service::SpaceJson;
-pub(crate) use manifest::Backup;
-use manifest::{BackupPosition, Manifest, PartialBackup};
+pub(crate) use manifest::StoredBackup;
+use manifest::{BackupOrderPosition, Manifest, PartialBackupGuard};
 use merge::EntryMerger;
 pub(crate) use merge::SortedEntrySource;
-use parts::{PartChecksum, PartReader};
+use parts::{BackupPartReader, PartChecksum};
 use raftstore::{Clock, SystemClock};
-use retention::BackupFolder;
+use retention::DatedBackupsFolder;
 use rustix::process::{getpriority_process, setpriority_process};
 use serde_json::json;
 use service_cli::arguments::parse_bytes;
 use service_cli::output::OutputFormat;
-use service_cli::signals::ShutdownSignals;
-use service_cli::terminal::human_bytes;
-use service_cli::{Failure, Nodes};
+use service_cli::signals::ShutdownSignalReceiver;
+use service_cli::terminal::format_bytes;
+use service_cli::{Failure, NodesFlag};
 pub(crate) use space_list::RESTORE_SPACE;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -98,7 +98,7 @@ pub(crate) struct BackupArgs {
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     rate: Option<u64>,
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodesFlag,
     /// Output format
     #[arg(long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
@@ -137,7 +137,7 @@ pub(crate) fn lower_priority() {
 
 /// Runs the command.
 pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
-    let mut signals = ShutdownSignals::catch()?;
+    let mut signals = ShutdownSignalReceiver::catch()?;
     let work = async {
         match (&args.command, &args.folder) {
             (Some(BackupCommand::Check { folder }), _) => check_backup(folder, args.output).await,
@@ -155,16 +155,16 @@ pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
 /// The cluster that a backup copies.
 struct SourceCluster {
     client: Client,
-    cluster: Cluster,
+    cluster: ClusterTopology,
     /// What to add to this machine's clock to get the nodes' time of day.
     clock_offset_ms: i64,
 }
 
 impl SourceCluster {
-    async fn connect(nodes: &Nodes) -> Result<Self, Failure> {
+    async fn connect(nodes: &NodesFlag) -> Result<Self, Failure> {
         let client = nodes.connect().await?;
         let cluster = client.cluster().await?;
-        let clock_offset_ms = clock::offset_ms(&client, &cluster.nodes).await?;
+        let clock_offset_ms = clock::cluster_clock_offset_ms(&client, &cluster.nodes).await?;
         Ok(Self { client, cluster, clock_offset_ms })
     }
 }
@@ -176,14 +176,15 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
     }
     let named = args.since.as_deref().filter(|_| !is_since_last).map(BaseBackup::open_named).transpose()?;
     // Before contacting the cluster, so that an existing folder is reported at once.
-    let undated = (!args.dated).then(|| PartialBackup::new(folder)).transpose()?;
-    let (source, shelf) = (SourceCluster::connect(&args.nodes).await?, BackupFolder::new(folder, args.keep));
+    let undated = (!args.dated).then(|| PartialBackupGuard::new(folder)).transpose()?;
+    let (source, shelf) =
+        (SourceCluster::connect(&args.nodes).await?, DatedBackupsFolder::new(folder, args.keep));
     let (draft, position, base) = match undated {
         Some(draft) => (draft, None, named),
         None => {
             let now_ms = SystemClock.now_ms().saturating_add_signed(source.clock_offset_ms);
-            let draft = PartialBackup::new(&shelf.new_backup_path(now_ms)?)?;
-            let timeline = shelf.timeline(now_ms)?;
+            let draft = PartialBackupGuard::new(&shelf.new_backup_path(now_ms)?)?;
+            let timeline = shelf.list_in_order(now_ms)?;
             let base = if is_since_last { shelf.choose_base(&timeline) } else { named };
             (draft, Some(timeline.next_position()), base)
         }
@@ -194,7 +195,7 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
         shelf.prune(&place)?;
     }
     let Manifest { keys, bytes, .. } = manifest;
-    let text = format!("{keys} keys, {}: {}", human_bytes(bytes), place.display());
+    let text = format!("{keys} keys, {}: {}", format_bytes(bytes), place.display());
     Ok(args.output.write(text, json!({"folder": place.to_string_lossy(), "keys": keys, "bytes": bytes}))?)
 }
 
@@ -202,8 +203,8 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
 async fn create_backup(
     args: &BackupArgs,
     source: SourceCluster,
-    mut draft: PartialBackup,
-    position: Option<BackupPosition>,
+    mut draft: PartialBackupGuard,
+    position: Option<BackupOrderPosition>,
     base: Option<BaseBackup>,
 ) -> Result<Manifest, Failure> {
     let SourceCluster { client, cluster, clock_offset_ms } = source;
@@ -255,7 +256,7 @@ async fn create_backup(
 async fn write_backup(
     copied: &mut ClusterSnapshot,
     base: &mut Option<BaseBackup>,
-    draft: &mut PartialBackup,
+    draft: &mut PartialBackupGuard,
     mut step: impl AsyncFnMut(u64),
 ) -> Result<(BackupTotals, Vec<PartChecksum>), Failure> {
     loop {
@@ -273,23 +274,23 @@ async fn write_backup(
 }
 
 /// Merges a chain of backups, given latest first.
-pub(crate) fn merge_chain(chain: &[Backup]) -> Result<EntryMerger<PartReader>, Failure> {
-    EntryMerger::new(chain.iter().map(Backup::read).collect())
+pub(crate) fn merge_chain(chain: &[StoredBackup]) -> Result<EntryMerger<BackupPartReader>, Failure> {
+    EntryMerger::new(chain.iter().map(StoredBackup::read_entries).collect())
 }
 
 /// The current spaces. The nodes `named` on the command line are queried first.
 ///
 /// # Errors
 /// If no node has a confirmed list.
-pub(crate) async fn fetch_spaces(client: &Client, named: &Nodes) -> Result<Vec<SpaceJson>, Failure> {
-    Ok(space_list::fetch_latest(client, named).await?)
+pub(crate) async fn fetch_spaces(client: &Client, named: &NodesFlag) -> Result<Vec<SpaceJson>, Failure> {
+    Ok(space_list::fetch_latest_spaces(client, named).await?)
 }
 
 /// Reads `backups` to their last byte.
 ///
 /// # Errors
 /// Lists every damaged file.
-pub(crate) async fn verify(backups: &[Backup]) -> Result<(), Failure> {
+pub(crate) async fn verify_backups(backups: &[StoredBackup]) -> Result<(), Failure> {
     let progress = progress_bar(None, "files");
     let mut damaged = Vec::new();
     for backup in backups {
@@ -304,8 +305,8 @@ pub(crate) async fn verify(backups: &[Backup]) -> Result<(), Failure> {
 }
 
 async fn check_backup(folder: &Path, output: OutputFormat) -> Result<(), Failure> {
-    let chain = Backup::open(folder)?.locked_chain()?;
-    verify(&chain).await?;
+    let chain = StoredBackup::open(folder)?.locked_chain()?;
+    verify_backups(&chain).await?;
     let (mut entries, mut keys, mut count) = (merge_chain(&chain)?, 0_u64, 0_u64);
     while let Some(entry) = entries.next()? {
         keys += u64::from(matches!(entry.held, Some(BackupValue::Key { .. })));

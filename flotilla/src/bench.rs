@@ -1,8 +1,8 @@
 //! `flotilla bench …`: measures a running cluster, or clusters that it starts itself.
 
 use clap::{Args, Subcommand};
-use service_cli::signals::ShutdownSignals;
-use service_cli::{Failure, Nodes, Signal, credentials};
+use service_cli::signals::ShutdownSignalReceiver;
+use service_cli::{Failure, NodesFlag, Signal, credentials};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ const CONNECT_TIME: Duration = Duration::from_secs(10);
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct BenchArgs {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodesFlag,
     #[command(subcommand)]
     command: BenchCommand,
 }
@@ -84,7 +84,7 @@ pub(crate) async fn run(args: BenchArgs) -> Result<(), Failure> {
     let starts_servers =
         matches!(args.command, BenchCommand::Peers(_) | BenchCommand::Growth(_) | BenchCommand::Rolling(_));
     let nodes = if starts_servers { Vec::new() } else { connect_to_cluster(&args).await? };
-    let mut signals = ShutdownSignals::catch()?;
+    let mut signals = ShutdownSignalReceiver::catch()?;
     let mut signal = async || signals.recv().await;
     let run = match &args.command {
         BenchCommand::Load(load) => bench::load(&nodes, load, signal).await,

@@ -3,7 +3,7 @@
 mod host;
 
 use crate::atomic_file::{AtomicFile, OPEN, SECRET};
-use crate::ownership::note_required_owner;
+use crate::ownership::print_required_owner;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use raftstore::{Clock, SystemClock};
@@ -14,7 +14,7 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use service_cli::Failure;
-use service_cli::arguments::parse_time;
+use service_cli::arguments::parse_duration;
 use service_cli::terminal::print_text;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -45,7 +45,7 @@ pub(crate) struct CertArgs {
     #[arg(value_name = "NAME=HOST,HOST", required = true, value_parser = parse_node)]
     nodes: Vec<NodeCertSpec>,
     /// Validity period of the certificates: 90d, 2160h
-    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = parse_duration)]
     lasts: Duration,
 }
 
@@ -62,7 +62,7 @@ fn parse_node(text: &str) -> Result<NodeCertSpec, String> {
     if name.is_empty() || !name.bytes().all(is_plain) || name == "authority" || hosts.is_empty() {
         return Err(wrong());
     }
-    let hosts = hosts.split(',').map(host::parse).collect::<Result<_, _>>()?;
+    let hosts = hosts.split(',').map(host::parse_host).collect::<Result<_, _>>()?;
     Ok(NodeCertSpec { name: name.to_owned(), hosts })
 }
 
@@ -91,7 +91,7 @@ pub(crate) fn run(args: &CertArgs) -> Result<ExitCode, Failure> {
         print_text(&format!("{} and {}\n", path.display(), key_path.display()))?;
     }
     if let Some(node) = args.nodes.first() {
-        note_required_owner("a node's key", Path::new(&format!("{}-key.pem", node.name)))?;
+        print_required_owner("a node's key", Path::new(&format!("{}-key.pem", node.name)))?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -174,7 +174,7 @@ fn set_validity(params: &mut CertificateParams, lasts: Duration) {
 }
 
 fn write_pem(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
-    let written = AtomicFile::replacing(path, mode).and_then(|file| file.commit(text));
+    let written = AtomicFile::create_replacement(path, mode).and_then(|file| file.commit(text));
     written.map_err(|error| Failure::on_path("write", path, error))
 }
 

@@ -22,13 +22,13 @@ mod traces;
 pub(crate) use self::access::AccessConfig;
 pub(crate) use self::tls::TlsConfig;
 pub(crate) use self::traces::TracesConfig;
-pub(crate) use layers::{ConfigOverrides, load};
+pub(crate) use layers::{ConfigOverrides, load_config};
 pub(crate) use members::FoundingMembers;
 pub(crate) use otel_variables::VARIABLES as STANDARD_VARIABLES;
 pub(crate) use sample::sample_config;
-pub(crate) use schema::fields;
+pub(crate) use schema::list_fields;
 pub(crate) use services::ServicesConfig;
-pub(crate) use systemd_unit::{LoadedConfig, SystemdUnit};
+pub(crate) use systemd_unit::{LoadedConfig, SystemdUnitPaths};
 
 use crate::logging;
 use audit::AuditConfig;
@@ -143,7 +143,7 @@ impl Config {
         self.traces.validate().map_err(|what| format!("traces.{what}"))?;
         self.check_addresses()?;
         self.check_join()?;
-        sections::check(self)
+        sections::check_sections(self)
     }
 
     fn check_addresses(&self) -> Result<(), String> {
@@ -191,7 +191,7 @@ impl Config {
 
     /// The paths of the settings that differ in `other` and that SIGHUP does not apply, sorted.
     pub(crate) fn changes_needing_restart(&self, other: &Self) -> Vec<String> {
-        let pairs = fields(self.clone()).into_iter().zip(fields(other.clone()));
+        let pairs = list_fields(self.clone()).into_iter().zip(list_fields(other.clone()));
         let changed = pairs.filter(|(old, new)| old.value != new.value && !old.setting.is_reloadable);
         let mut paths: Vec<String> = changed.map(|(old, _)| old.path).collect();
         paths.sort();

@@ -49,9 +49,9 @@ pub(crate) fn cap_connections(limit: usize, node: &mut NodeConfig) {
 /// The network of a node's HTTP API. It rejects a client that would take a reserved descriptor, which [`cap_connections`] cannot rule
 /// out: services and the process's other nodes use the same pool.
 #[derive(Debug)]
-pub(crate) struct ApiNetwork(pub(crate) Arc<dyn Network>);
+pub(crate) struct FdLimitedNetwork(pub(crate) Arc<dyn Network>);
 
-impl Network for ApiNetwork {
+impl Network for FdLimitedNetwork {
     fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<String>>> {
         self.0.resolve(address)
     }
@@ -61,13 +61,15 @@ impl Network for ApiNetwork {
     }
 
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        Box::pin(async move { Ok(Box::new(ApiListener(self.0.listen(address).await?)) as Box<dyn Listener>) })
+        Box::pin(async move {
+            Ok(Box::new(FdLimitedListener(self.0.listen(address).await?)) as Box<dyn Listener>)
+        })
     }
 }
 
-struct ApiListener(Box<dyn Listener>);
+struct FdLimitedListener(Box<dyn Listener>);
 
-impl Listener for ApiListener {
+impl Listener for FdLimitedListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, String)>> {
         Box::pin(async move {
             let accepted = self.0.accept().await?;

@@ -27,7 +27,7 @@ use kvserver::NodeConfig;
 use proto::NodeId;
 use raftstore::Address;
 use service_cli::Failure;
-use service_cli::signals::ShutdownSignals;
+use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_text;
 use service_host::{Access, LogTail, Playground};
 use services::PEER_PORTS_ABOVE;
@@ -84,12 +84,12 @@ impl DevArgs {
     }
 
     /// The services of node `node`.
-    fn services(&self, node: u16) -> ServicesConfig {
+    fn node_services(&self, node: u16) -> ServicesConfig {
         services::service_settings(self.port + node, &self.only)
     }
 
     /// A dev cluster has few requests, so all are sampled.
-    fn traces(&self) -> TracesConfig {
+    fn traces_config(&self) -> TracesConfig {
         TracesConfig {
             endpoint: self.traces.clone().unwrap_or_default(),
             share: 1.0,
@@ -100,7 +100,7 @@ impl DevArgs {
     /// Fails if a port is in use, before anything is created.
     pub(crate) fn check_ports(&self) -> Result<(), Failure> {
         let of_node = |node| {
-            let services = self.services(node);
+            let services = self.node_services(node);
             let services = services.addresses().map(|(_, address)| (node, address.to_owned()));
             [(node, self.http_address(node)), (node, self.peer_address(node))]
                 .into_iter()
@@ -114,7 +114,7 @@ impl DevArgs {
     }
 
     /// Node `node`'s configuration, with its data below `data`.
-    fn config(&self, node: u16, data: &Path) -> Config {
+    fn node_config(&self, node: u16, data: &Path) -> Config {
         let address = |node| Address { peer: self.peer_address(node), http: self.http_address(node) };
         Config {
             cluster: "dev".into(),
@@ -126,8 +126,8 @@ impl DevArgs {
             members: FoundingMembers(
                 (1..=self.nodes).map(|node| (NodeId(node.into()), address(node))).collect(),
             ),
-            services: self.services(node),
-            traces: self.traces(),
+            services: self.node_services(node),
+            traces: self.traces_config(),
             ..Config::default()
         }
     }
@@ -142,7 +142,7 @@ pub(crate) async fn run(
     log: Arc<LogTail>,
 ) -> Result<ExitCode, Failure> {
     // Runs before anything exists that would need cleanup.
-    let mut signals = ShutdownSignals::catch()?;
+    let mut signals = ShutdownSignalReceiver::catch()?;
     let place = place.insert(DevDirectory::prepare(&args)?);
     let (_, drivers) = create_drivers(&args, place.path(), files, &log)?;
     let greeting = ready_message(&args, place.path());
@@ -153,7 +153,7 @@ pub(crate) async fn run(
     let (end, ending) = watch::channel(false);
     let mut running = JoinSet::new();
     for (driver, node) in nodes {
-        running.spawn(driver.drive(node, ending.clone()));
+        running.spawn(driver.supervise_node(node, ending.clone()));
     }
     tokio::select! {
         // A node that exits on its own has failed; shut the others down gracefully.
@@ -196,7 +196,7 @@ fn create_drivers(
         DevClusterControl::new((1..=args.nodes).map(|node| (NodeId(node.into()), args.http_address(node))));
     let playground: Arc<dyn Playground> = Arc::new(fleet);
     let driver = |(node, seat)| {
-        let config = args.config(node, data);
+        let config = args.node_config(node, data);
         config.validate()?;
         let traces = config.traces.destination().map_err(Failure::Usage)?;
         let mut node_config: NodeConfig = (&config).into();
@@ -255,7 +255,7 @@ fn ready_message(args: &DevArgs, data: &Path) -> String {
     let urls: Vec<String> = nodes.clone().map(|node| format!("http://{}", args.http_address(node))).collect();
     let kept = if args.data.is_some() { "kept" } else { "removed at the end" };
     let mut text = format!("ready: {}  (data in {}, {kept}; Ctrl-C stops)\n", urls.join(" "), data.display());
-    let services: Vec<ServicesConfig> = nodes.map(|node| args.services(node)).collect();
+    let services: Vec<ServicesConfig> = nodes.map(|node| args.node_services(node)).collect();
     for (index, (name, _)) in services[0].addresses().enumerate() {
         let addresses = services.iter().filter_map(|services| Some(services.addresses().nth(index)?.1));
         text.push_str(&format!("{name}: {}\n", addresses.collect::<Vec<_>>().join(" ")));

@@ -11,8 +11,8 @@ mod service_user;
 
 use crate::config::LoadedConfig;
 use crate::status::survey::{ClusterStatusCollector, HttpNodeReader};
-use cluster::{MeasuredClockOffset, NodeDiagnostics};
-use cluster_health::NodeReader;
+use cluster::{MeasuredClockOffset, NodeProbeResult};
+use cluster_health::NodeHttpFetcher;
 use finding::{DoctorFinding, FindingSeverity};
 use formation::OwnAddressValidity;
 use kvserver::service::{ClusterView, NodeStatus};
@@ -21,7 +21,7 @@ use service_cli::arguments::parse_timeout;
 use service_cli::output::OutputFormat;
 use service_cli::readyz::unready_nodes;
 use service_cli::terminal::print_text;
-use service_cli::{Failure, Nodes};
+use service_cli::{Failure, NodesFlag};
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -48,7 +48,7 @@ Exit codes: 0 no bad finding (warnings are possible), 1 a bad finding, or no nod
 configuration.")]
 pub(crate) struct DoctorArgs {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodesFlag,
     /// Check this machine's fitness to run a node.
     #[arg(long, conflicts_with = "nodes")]
     pub(crate) machine: bool,
@@ -78,8 +78,9 @@ pub(crate) async fn check_cluster(args: DoctorArgs) -> Result<ExitCode, Failure>
         Err(_) if !findings.is_empty() => return print_findings(&findings, args.output),
         survey => survey?,
     };
-    let answers = survey.read_each(|address| async move { Some(probe_node(reader, address).await) }).await;
-    let map = reader.first_map(survey.addresses()).await;
+    let answers =
+        survey.query_each_node(|address| async move { Some(probe_node(reader, address).await) }).await;
+    let map = reader.fetch_first_map(survey.addresses()).await;
     // A cluster that has not formed has no groups that could be served.
     let has_groups = survey.cluster.epoch > 0 || findings.is_empty();
     let examined = cluster::evaluate_cluster(&survey, map.as_ref(), &answers);
@@ -133,7 +134,7 @@ fn print_findings(findings: &[DoctorFinding], output: OutputFormat) -> Result<Ex
 }
 
 /// Reads a node's metrics, limits and clock offset.
-async fn probe_node(reader: &HttpNodeReader, address: &str) -> NodeDiagnostics {
+async fn probe_node(reader: &HttpNodeReader, address: &str) -> NodeProbeResult {
     let metrics = reader.metrics(address).await.unwrap_or_default();
     let limits = reader.get::<ClusterView>(address, "/v1/cluster").await.ok().map(|view| view.limits);
     let mut clock: Option<MeasuredClockOffset> = None;
@@ -143,7 +144,7 @@ async fn probe_node(reader: &HttpNodeReader, address: &str) -> NodeDiagnostics {
         let looked = estimate_clock_offset(before, status.clock_ms, SystemClock.now_ms());
         clock = clock.into_iter().chain(looked).min_by_key(|ahead| ahead.within_ms);
     }
-    NodeDiagnostics { clock, metrics, limits }
+    NodeProbeResult { clock, metrics, limits }
 }
 
 /// The offset of a clock that read `told` between the local times `before` and `after`; `None` if the node reported no time.

@@ -1,11 +1,11 @@
 //! `flotilla node drain --wait`: polls the map until a node holds no replica, and reports what blocks the drain.
 
-use crate::admin::{self, AdminArgs};
-use kvserver::service::{GroupJson, MapJson};
+use crate::admin::{self, AdminConnectionArgs};
+use kvserver::service::{ControllerMapJson, GroupJson};
 use serde_json::json;
 use service_cli::Failure;
-use service_cli::arguments::millis;
-use service_cli::terminal::{human_time, print_note};
+use service_cli::arguments::to_millis;
+use service_cli::terminal::{format_duration_ms, print_note};
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -14,15 +14,15 @@ const GROUPS_SHOWN_MAX: usize = 5;
 
 /// Waits until `node`, which drains since `epoch`, is a member of no group. Progress goes to stderr.
 pub(crate) async fn wait_until_drained(
-    admin: &AdminArgs,
+    admin: &AdminConnectionArgs,
     node: u64,
     epoch: u64,
     timeout: Duration,
 ) -> Result<(), Failure> {
     let shown = Cell::new(0);
-    let pending = |map: &MapJson| {
+    let pending = |map: &ControllerMapJson| {
         if map.shard_map.epoch < epoch {
-            return Some("the node that answers has not heard of the drain yet".to_owned());
+            return Some("the node that replied has not applied the drain yet".to_owned());
         }
         let left = remaining_groups(map, node).len();
         if left == 0 || node_state(map, node) == Some("up") {
@@ -35,7 +35,7 @@ pub(crate) async fn wait_until_drained(
         Some(progress)
     };
     let map = admin::wait_for_map_or(&admin.without_expect(), timeout, pending, |why| {
-        let waited = human_time(millis(timeout));
+        let waited = format_duration_ms(to_millis(timeout));
         format!("n{node} is not drained after {waited}: {why}. The drain continues; `flotilla node undrain n{node}` cancels it")
     })
     .await?;
@@ -49,19 +49,19 @@ pub(crate) async fn wait_until_drained(
     admin::print_response(admin, &json!({ "epoch": epoch }).to_string(), || Ok(text))
 }
 
-fn node_state(map: &MapJson, node: u64) -> Option<&str> {
+fn node_state(map: &ControllerMapJson, node: u64) -> Option<&str> {
     map.nodes.iter().find(|view| view.id == node).map(|view| view.state.as_str())
 }
 
 /// The groups that keep `flotilla node remove` from succeeding, the controller's among them.
-fn remaining_groups(map: &MapJson, node: u64) -> Vec<&GroupJson> {
+fn remaining_groups(map: &ControllerMapJson, node: u64) -> Vec<&GroupJson> {
     let involves = |group: &&GroupJson| {
         [&group.replicas, &group.voters, &group.learners].iter().any(|nodes| nodes.contains(&node))
     };
     map.controller.iter().chain(&map.groups).filter(involves).collect()
 }
 
-fn format_progress(map: &MapJson, node: u64) -> String {
+fn format_progress(map: &ControllerMapJson, node: u64) -> String {
     let groups = remaining_groups(map, node);
     let shown = groups.iter().take(GROUPS_SHOWN_MAX);
     let states: Vec<String> =
@@ -72,7 +72,7 @@ fn format_progress(map: &MapJson, node: u64) -> String {
 }
 
 /// Describes what blocks the removal of `node` from `group`.
-fn describe_next_step(map: &MapJson, group: &GroupJson, node: u64) -> String {
+fn describe_next_step(map: &ControllerMapJson, group: &GroupJson, node: u64) -> String {
     let dead: Vec<&u64> =
         group.voters.iter().filter(|voter| node_state(map, **voter) == Some("dead")).collect();
     let newcomer = group.replicas.iter().find(|replica| !group.voters.contains(replica));

@@ -1,8 +1,8 @@
 //! `flotilla group …`: manages the groups that serve the shards.
 
-use crate::admin::{self, AdminCommand, AdminRequest};
+use crate::admin::{self, AdminCommandArgs, AdminRequest};
 use clap::Subcommand;
-use kvserver::service::{LeaderJson, MapChangeJson};
+use kvserver::service::{LeaderJson, MapChangeResponseJson};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::{parse_group, parse_node};
@@ -59,8 +59,8 @@ pub(crate) enum GroupCommand {
 }
 
 /// Runs the command.
-pub(crate) async fn run(asked: AdminCommand<GroupCommand>) -> Result<(), Failure> {
-    let AdminCommand { admin, command } = asked;
+pub(crate) async fn run(asked: AdminCommandArgs<GroupCommand>) -> Result<(), Failure> {
+    let AdminCommandArgs { admin, command } = asked;
     match command {
         GroupCommand::Add { count, ids, weight } => {
             let body = match ids {
@@ -104,7 +104,7 @@ fn explain_unknown_route(failure: Failure) -> Failure {
     }
 }
 
-fn format_added_groups(changed: &MapChangeJson) -> String {
+fn format_added_groups(changed: &MapChangeResponseJson) -> String {
     let groups: Vec<String> = changed.groups.iter().flatten().map(|group| format!("g{group}")).collect();
     format!("added {} (epoch {})\n", groups.join(", "), changed.epoch)
 }

@@ -1,7 +1,7 @@
 //! The top-level command line, and `flotilla --help`, which lists the commands by group.
 
 use clap::{Args, Command};
-use service_cli::{CliCommand, Invocation};
+use service_cli::{CliCommand, GlobalFlagsAndEnv};
 
 const ABOUT: &str = "A fault-tolerant, sharded key/value store that runs as one binary";
 
@@ -25,7 +25,7 @@ pub(crate) fn root_command(commands: &[CliCommand]) -> Command {
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n{}\nOptions:\n{{options}}{{after-help}}",
         format_command_list(commands)
     );
-    Invocation::augment_args(Command::new("flotilla"))
+    GlobalFlagsAndEnv::augment_args(Command::new("flotilla"))
         .version(env!("CARGO_PKG_VERSION"))
         .about(ABOUT)
         .long_about(format!("{ABOUT}.\n\n{DETAILS}"))
@@ -33,15 +33,15 @@ pub(crate) fn root_command(commands: &[CliCommand]) -> Command {
         .help_template(template)
         .subcommand_required(true)
         .arg_required_else_help(true)
-        .subcommands(commands.iter().map(|command| share_exit_codes(command.definition.clone())))
+        .subcommands(commands.iter().map(|command| copy_exit_codes_help(command.definition.clone())))
 }
 
 /// Repeats a command's list of exit codes in the help of its subcommands, unless they have their own.
-fn share_exit_codes(command: Command) -> Command {
+fn copy_exit_codes_help(command: Command) -> Command {
     let codes = command.get_after_help().filter(|help| help.to_string().starts_with("Exit codes:")).cloned();
     command.mut_subcommands(|subcommand| match &codes {
         Some(codes) if subcommand.get_after_help().is_none() => {
-            share_exit_codes(subcommand.after_help(codes.clone()))
+            copy_exit_codes_help(subcommand.after_help(codes.clone()))
         }
         _ => subcommand,
     })

@@ -5,7 +5,7 @@ pub(crate) mod damage;
 #[path = "../../proto/tests/hostile/memory.rs"]
 pub(crate) mod memory;
 
-use crate::config::{Config, ConfigOverrides, fields, load, sample_config};
+use crate::config::{Config, ConfigOverrides, list_fields, load_config, sample_config};
 use damage::damaged;
 use kvserver::NodeConfig;
 use memory::Bound;
@@ -22,7 +22,7 @@ fn load_file(bytes: &[u8]) -> Result<Config, String> {
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
     file.write_all(bytes).expect("written");
     let path = file.path().display().to_string();
-    match BOUND.hold(bytes, || load(Some(file.path()), &ConfigOverrides::default())) {
+    match BOUND.hold(bytes, || load_config(Some(file.path()), &ConfigOverrides::default())) {
         Ok((config, _)) => Ok(assert_valid(config)),
         Err(Failure::Usage(why)) => {
             assert!(why.contains(&path), "{why}");
@@ -39,7 +39,7 @@ fn assert_valid(config: Config) -> Config {
     config
 }
 
-fn samples() -> Vec<Vec<u8>> {
+fn sample_configs() -> Vec<Vec<u8>> {
     let members =
         "node = 2\n[members]\n1 = { peer = 'a:1', http = 'a:2' }\n2 = { peer = 'b:1', http = 'b:2' }";
     let joins =
@@ -51,7 +51,7 @@ fn samples() -> Vec<Vec<u8>> {
 /// The samples and an empty file are accepted.
 #[test]
 fn samples_are_taken() {
-    for sample in [vec![], sample_config().into_bytes()].into_iter().chain(samples()) {
+    for sample in [vec![], sample_config().into_bytes()].into_iter().chain(sample_configs()) {
         if let Err(why) = load_file(&sample) {
             panic!("{why}: {}", sample.escape_ascii());
         }
@@ -82,7 +82,7 @@ fn depth_and_length_are_refused() {
 }
 
 /// Boundary values.
-fn number() -> impl Strategy<Value = i64> {
+fn boundary_number() -> impl Strategy<Value = i64> {
     let bounds =
         [0, 1, 2, 7, 100, 1 << 16, 1 << 20, i64::from(i32::MAX), i64::from(u32::MAX), 1 << 40, i64::MAX];
     select(bounds.iter().flat_map(|bound| [*bound, bound - 1, -bound]).collect::<Vec<_>>())
@@ -90,7 +90,7 @@ fn number() -> impl Strategy<Value = i64> {
 
 /// The names of all fields that hold a number.
 fn number_fields() -> Vec<String> {
-    fields(Config::default())
+    list_fields(Config::default())
         .into_iter()
         .filter(|field| field.value.is_integer())
         .map(|field| field.path)
@@ -104,7 +104,7 @@ proptest! {
     #[test]
     fn any_file(
         any in prop::collection::vec(any::<u8>(), 0..200),
-        damaged in damaged(samples()),
+        damaged in damaged(sample_configs()),
         words in prop::collection::vec(
             select(vec![
                 "[", "]", "{", "}", "=", ".", ",", "\n", "#", "\"", "'", "'''", "\\u", "raft", "members",
@@ -121,9 +121,9 @@ proptest! {
 
     /// Any numbers in any fields are accepted or rejected without overflow.
     #[test]
-    fn any_numbers(numbers in prop::collection::vec((select(number_fields()), number()), 1..6)) {
+    fn any_numbers(numbers in prop::collection::vec((select(number_fields()), boundary_number()), 1..6)) {
         let lines: Vec<String> = numbers.iter().map(|(field, number)| format!("{field}={number}")).collect();
-        match load(None, &ConfigOverrides { flags: &lines, ..ConfigOverrides::default() }) {
+        match load_config(None, &ConfigOverrides { flags: &lines, ..ConfigOverrides::default() }) {
             Ok((config, _)) => drop(assert_valid(config)),
             Err(error) => prop_assert!(matches!(error, Failure::Usage(_)), "{error}"),
         }
@@ -145,7 +145,7 @@ proptest! {
         let flag = [format!("{field}{split}{text}")];
         let both = ConfigOverrides { environment: vec![variable.clone()], flags: &flag };
         for layers in [ConfigOverrides { environment: vec![variable], flags: &[] }, both] {
-            match BOUND.hold(text.as_bytes(), || load(None, &layers)) {
+            match BOUND.hold(text.as_bytes(), || load_config(None, &layers)) {
                 Ok((config, _)) => drop(assert_valid(config)),
                 Err(error) => prop_assert!(matches!(error, Failure::Usage(_)), "{error}"),
             }

@@ -16,9 +16,9 @@ mod who;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 pub(crate) use delete::{check_terminal, confirm};
-use service_cli::arguments::parse_time;
+use service_cli::arguments::parse_duration;
 use service_cli::output::OutputFormat;
-use service_cli::{Failure, Nodes};
+use service_cli::{Failure, NodesFlag};
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -36,13 +36,13 @@ const EXIT_CODES: &str = "Exit codes:
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct KvArgs {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodesFlag,
     /// Output format
     #[arg(long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
     /// Timeout per call, including retries: 500ms, 10s (or 10), 2m; at most 5m. Raise it on slow links: each node gets a
     /// fifth of it, at least two seconds, plus a second per 256 KiB sent
-    #[arg(long, global = true, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
+    #[arg(long, global = true, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     timeout: Duration,
     /// The space to use, as listed by `flotilla space list`
     #[arg(long, global = true, value_name = "NAME", default_value = "default")]
@@ -69,7 +69,7 @@ enum KvCommand {
         #[arg(value_parser = key_parser())]
         key: OsString,
         #[command(flatten)]
-        value: single::ValueArgs,
+        value: single::ValueSourceArgs,
         #[command(flatten)]
         stay: single::ExpiryArgs,
     },
@@ -79,7 +79,7 @@ enum KvCommand {
         #[arg(value_parser = key_parser())]
         prefix: OsString,
         #[command(flatten)]
-        value: single::ValueArgs,
+        value: single::ValueSourceArgs,
     },
     /// Append to a value; a missing key counts as empty
     Append {
@@ -87,7 +87,7 @@ enum KvCommand {
         #[arg(value_parser = key_parser())]
         key: OsString,
         #[command(flatten)]
-        value: single::ValueArgs,
+        value: single::ValueSourceArgs,
     },
     /// Set a key only if it has a given version (compare and set)
     Cas {
@@ -98,7 +98,7 @@ enum KvCommand {
         #[arg(long)]
         version: u64,
         #[command(flatten)]
-        value: single::ValueArgs,
+        value: single::ValueSourceArgs,
     },
     /// Delete a key, or all keys with a prefix
     #[command(after_help = delete::HELP)]
@@ -120,7 +120,7 @@ enum KvCommand {
     },
     /// Run a transaction
     #[command(long_about = transaction::ABOUT)]
-    Txn(single::ValueArgs),
+    Txn(single::ValueSourceArgs),
     /// Grant leases, and keep them alive
     #[command(subcommand)]
     Lease(lease::LeaseCommand),
@@ -154,7 +154,7 @@ fn key_parser() -> impl TypedValueParser<Value = OsString> {
 pub(crate) async fn run(args: KvArgs) -> Result<(), Failure> {
     let KvArgs { nodes, output, timeout, space, command } = args;
     if let KvCommand::Del(args) = &command {
-        args.check()?;
+        args.check_can_confirm()?;
     }
     let client = nodes.connect_with_timeout(timeout).await?.space(&space);
     match command {
@@ -257,7 +257,7 @@ mod tests {
         for (timeout, attempt) in [("500ms", 2_000), ("10s", 2_000), ("60s", 12_000), ("5m", 60_000)] {
             let args = parse(&format!("kv get k --timeout {timeout}")).unwrap();
             assert_eq!(
-                args.nodes.config(args.timeout).unwrap().attempt_timeout,
+                args.nodes.client_config(args.timeout).unwrap().attempt_timeout,
                 Duration::from_millis(attempt)
             );
         }

@@ -7,11 +7,11 @@ mod tail;
 
 pub(crate) use filter::normalize_filter;
 
-use fields::EscapedFields;
+use fields::EscapingFieldFormatter;
 use service_cli::Failure;
 use service_host::LogTail;
 use std::sync::Arc;
-use tail::TailLayer;
+use tail::LogTailLayer;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -44,7 +44,7 @@ pub(crate) struct LogHandle {
 /// Starts logging with `filter`, or `default` if it is empty.
 pub(crate) fn init_logging(filter: &str, default: &str, in_colours: bool) -> Result<LogHandle, Failure> {
     let builder = tracing_subscriber::fmt()
-        .fmt_fields(EscapedFields)
+        .fmt_fields(EscapingFieldFormatter)
         .with_env_filter(parse_filter(filter, default)?)
         .with_writer(std::io::stderr)
         // Internal errors use `eprintln!`, which panics if stderr is closed.
@@ -53,7 +53,7 @@ pub(crate) fn init_logging(filter: &str, default: &str, in_colours: bool) -> Res
         .with_filter_reloading();
     let handle = builder.reload_handle();
     let tail = Arc::new(LogTail::new(TAIL_LINES_MAX));
-    let log = builder.finish().with(TailLayer(tail.clone()));
+    let log = builder.finish().with(LogTailLayer(tail.clone()));
     log.try_init().map_err(|error| Failure::Failed(format!("cannot start the log: {error}")))?;
     Ok(LogHandle { set_filter: Box::new(move |filter| handle.reload(filter)), tail })
 }

@@ -43,7 +43,9 @@ mod upgrade;
 
 use crate::supervisor::SystemdNotifier;
 use clap::FromArgMatches;
-use service_cli::{CliCommand, Failure, Group, Invocation, block_on, credentials, terminal};
+use service_cli::{
+    CliCommand, CommandHelpGroup, Failure, GlobalFlagsAndEnv, block_on, credentials, terminal,
+};
 use std::io::IsTerminal;
 use std::os::unix::process::CommandExt;
 use std::process::{self, ExitCode};
@@ -59,7 +61,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Every command: the binary's own, then those of the recipes and the services.
 fn all_commands() -> Vec<CliCommand> {
-    use Group::{Benchmarks, Cluster, GettingStarted, Keys};
+    use CommandHelpGroup::{Benchmarks, Cluster, GettingStarted, Keys};
     let mut commands = vec![
         CliCommand::standalone("dev", GettingStarted, "Run a cluster on this machine", run_dev),
         CliCommand::new("status", GettingStarted, "Show nodes, groups and leaders", status::run),
@@ -94,7 +96,7 @@ fn all_commands() -> Vec<CliCommand> {
         CliCommand::new("bench", Benchmarks, "Measure throughput and latency", bench::run),
     ];
     commands.extend(service_recipes::commands());
-    commands.extend(services::all().iter().flat_map(|service| service.commands()));
+    commands.extend(services::all_services().iter().flat_map(|service| service.commands()));
     commands
 }
 
@@ -130,7 +132,7 @@ fn dispatch() -> Result<ExitCode, Failure> {
     let commands = all_commands();
     let mut matches =
         synonyms::parse_command_line(help::root_command(&commands), std::env::args_os().collect());
-    let mut invocation = Invocation::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let mut invocation = GlobalFlagsAndEnv::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     invocation.environment = read_environment()?;
     let (name, matches) = matches.remove_subcommand().expect("clap requires a command");
     let command = commands.into_iter().find(|command| command.definition.get_name() == name);
@@ -142,25 +144,25 @@ fn dispatch() -> Result<ExitCode, Failure> {
 }
 
 /// Prepares this process to use a cluster.
-fn start_client(invocation: &Invocation) -> Result<(), Failure> {
+fn start_client(invocation: &GlobalFlagsAndEnv) -> Result<(), Failure> {
     start_log(invocation, logging::COMMAND_FILTER)?;
     descriptors::raise_open_file_limit();
-    credentials::load(invocation)
+    credentials::load_credentials(invocation)
 }
 
-fn start_log(invocation: &Invocation, default: &'static str) -> Result<logging::LogHandle, Failure> {
-    let filter = invocation.log.as_deref().or(invocation.variable("FLOTILLA_LOG"));
-    logging::init_logging(filter.unwrap_or_default(), default, use_colours())
+fn start_log(invocation: &GlobalFlagsAndEnv, default: &'static str) -> Result<logging::LogHandle, Failure> {
+    let filter = invocation.log.as_deref().or(invocation.env_var("FLOTILLA_LOG"));
+    logging::init_logging(filter.unwrap_or_default(), default, should_use_colours())
 }
 
 /// Whether to colour the log: stderr is a colour terminal and `NO_COLOR` is unset.
-fn use_colours() -> bool {
+fn should_use_colours() -> bool {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
     let has_colours = variable("TERM").is_some_and(|terminal| terminal != "dumb");
     std::io::stderr().is_terminal() && has_colours && variable("NO_COLOR").is_none()
 }
 
-fn run_dev(args: dev::DevArgs, invocation: Invocation) -> Result<ExitCode, Failure> {
+fn run_dev(args: dev::DevArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode, Failure> {
     let log = start_log(&invocation, logging::DEV_FILTER)?;
     node_lifecycle::restrict_umask();
     args.check_ports()?;
@@ -174,26 +176,26 @@ fn run_dev(args: dev::DevArgs, invocation: Invocation) -> Result<ExitCode, Failu
 }
 
 /// Examines the cluster, or this machine as a node with the same settings would.
-fn run_doctor(args: doctor::DoctorArgs, invocation: Invocation) -> Result<ExitCode, Failure> {
+fn run_doctor(args: doctor::DoctorArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode, Failure> {
     start_log(&invocation, logging::COMMAND_FILTER)?;
-    credentials::load(&invocation)?;
+    credentials::load_credentials(&invocation)?;
     let files = descriptors::raise_open_file_limit();
     if !args.machine {
         return block_on(0, doctor::check_cluster(args))?;
     }
     let layers = config::ConfigOverrides { environment: invocation.environment, flags: &args.set };
-    let loaded = config::SystemdUnit::packaged().load(args.config.as_deref(), layers)?;
+    let loaded = config::SystemdUnitPaths::packaged().load_config(args.config.as_deref(), layers)?;
     block_on(0, doctor::check_machine(loaded, files, args.output))?
 }
 
 /// Runs a node. Its log filter is a reloadable setting.
-fn run_server(args: server::ServerArgs, invocation: Invocation) -> Result<ExitCode, Failure> {
-    let Invocation { log, token_file, ca_file, environment, .. } = invocation;
+fn run_server(args: server::ServerArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode, Failure> {
+    let GlobalFlagsAndEnv { log, token_file, ca_file, environment, .. } = invocation;
     let Some(origin) = server::config_sources(&args, log, environment)? else { return Ok(ExitCode::SUCCESS) };
     // Standard input has been consumed, so a re-executed process would find no settings.
     let can_begin_anew = origin.file.as_deref().is_none_or(|file| file.as_os_str() != "-");
     let (config, warnings) = origin.load()?;
-    let log = logging::init_logging(&config.log, logging::NODE_FILTER, use_colours())?;
+    let log = logging::init_logging(&config.log, logging::NODE_FILTER, should_use_colours())?;
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     for (file, flag, field) in
         [(token_file, "--token-file", "access.first_token_file"), (ca_file, "--ca-file", "tls.authority")]

@@ -1,13 +1,13 @@
 //! `flotilla node …`: lists, drains and removes nodes.
 
-use crate::admin::{self, AdminCommand, AdminRequest};
+use crate::admin::{self, AdminCommandArgs, AdminRequest};
 use crate::drain;
 use clap::Subcommand;
-use kvserver::service::{MapChangeJson, MapJson};
+use kvserver::service::{ControllerMapJson, MapChangeResponseJson};
 use serde_json::json;
 use service_cli::Failure;
-use service_cli::arguments::{millis, parse_node, parse_time, parse_wait};
-use service_cli::terminal::{human_time, table};
+use service_cli::arguments::{parse_duration, parse_node, parse_wait, to_millis};
+use service_cli::terminal::{format_duration_ms, format_table};
 use shardctrler::bounds::DEAD_AFTER_MIN_MS;
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ pub(crate) enum NodeCommand {
 }
 
 fn parse_dead_after(text: &str) -> Result<Duration, String> {
-    let time = parse_time(text)?;
+    let time = parse_duration(text)?;
     let least = Duration::from_millis(DEAD_AFTER_MIN_MS);
     match time < least {
         true => Err(format!("must be at least {} s: {text}", least.as_secs())),
@@ -58,8 +58,8 @@ fn parse_dead_after(text: &str) -> Result<Duration, String> {
 }
 
 /// Runs the command.
-pub(crate) async fn run(asked: AdminCommand<NodeCommand>) -> Result<(), Failure> {
-    let AdminCommand { admin, command } = asked;
+pub(crate) async fn run(asked: AdminCommandArgs<NodeCommand>) -> Result<(), Failure> {
+    let AdminCommandArgs { admin, command } = asked;
     let (asking, done) = match command {
         NodeCommand::List => {
             return admin::request_and_print(&admin, AdminRequest::get("/v1/cluster/map"), format_nodes)
@@ -68,7 +68,7 @@ pub(crate) async fn run(asked: AdminCommand<NodeCommand>) -> Result<(), Failure>
         NodeCommand::Drain { node, wait, time_max } => {
             let asking = AdminRequest::post(format!("/v1/cluster/nodes/{node}/drain"), None);
             if wait {
-                let changed: MapChangeJson = admin::fetch(&admin, asking).await?;
+                let changed: MapChangeResponseJson = admin::fetch(&admin, asking).await?;
                 return drain::wait_until_drained(&admin, node, changed.epoch, time_max).await;
             }
             (asking, format!("n{node} gives its replicas away"))
@@ -82,7 +82,7 @@ pub(crate) async fn run(asked: AdminCommand<NodeCommand>) -> Result<(), Failure>
             (asking, format!("n{node} is forgotten"))
         }
         NodeCommand::DeadAfter { time } => {
-            let ms = millis(time);
+            let ms = to_millis(time);
             let asking = AdminRequest::put("/v1/cluster/nodes", json!({ "dead_after_ms": ms }));
             (asking, format!("a node counts as dead after {} of silence", format_dead_after(ms)))
         }
@@ -92,16 +92,16 @@ pub(crate) async fn run(asked: AdminCommand<NodeCommand>) -> Result<(), Failure>
 
 /// Formats in milliseconds unless the time is whole seconds.
 fn format_dead_after(ms: u64) -> String {
-    if ms.is_multiple_of(1_000) { human_time(ms) } else { format!("{ms}ms") }
+    if ms.is_multiple_of(1_000) { format_duration_ms(ms) } else { format!("{ms}ms") }
 }
 
-fn format_nodes(map: &MapJson) -> String {
+fn format_nodes(map: &ControllerMapJson) -> String {
     let said = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
     let rows = map.nodes.iter().map(|of| {
         let (id, weight) = (format!("n{}", of.id), of.weight.to_string());
         vec![id, of.state.clone(), said(&of.http), said(&of.peer), said(&of.zone), weight]
     });
-    let nodes = table(&["NODE", "STATE", "ADDRESS", "PEER ADDRESS", "ZONE", "WEIGHT"], rows);
+    let nodes = format_table(&["NODE", "STATE", "ADDRESS", "PEER ADDRESS", "ZONE", "WEIGHT"], rows);
     let (epoch, dead_after) = (map.shard_map.epoch, format_dead_after(map.settings.dead_after_ms));
     format!("epoch {epoch}, a node counts as dead after {dead_after} of silence\n\n{nodes}")
 }

@@ -1,8 +1,8 @@
 //! A node's lifecycle under `server` and `dev`: startup errors and shutdown order. The callers decide which signals stop it.
 
-use crate::descriptors::ApiNetwork;
-use crate::peer_check::PeerCheck;
-use crate::readiness::{NodeReadiness, StartupWaits};
+use crate::descriptors::FdLimitedNetwork;
+use crate::peer_check::PeerProber;
+use crate::readiness::{NodeReadiness, StartupWaitTimers};
 use crate::services::{self, ServiceDependencies};
 use crate::tls_network;
 use crate::trace_export::TraceExportHandle;
@@ -15,7 +15,7 @@ use proto::{Level, NodeId};
 use raftstore::{Fatal, SledDisk};
 use rustix::fs::Mode;
 use service_cli::Failure;
-use service_host::{ClockSkew, Services};
+use service_host::{Services, SharedClockSkew};
 use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::TcpListener;
@@ -73,7 +73,7 @@ pub(crate) struct RunningNode {
     exporting: TraceExportHandle,
     authenticator: Arc<Authenticator>,
     readiness: Arc<NodeReadiness>,
-    peer_check: PeerCheck,
+    peer_check: PeerProber,
     tls: Arc<Tls>,
 }
 
@@ -96,12 +96,12 @@ impl RunningNode {
     /// Starts the services, waits for them and the tokens, and updates `/readyz`. Services stay off while nodes of the first
     /// release may be in the cluster, since their writes would stop those nodes.
     async fn open_endpoints(&self) {
-        let mut waits = StartupWaits::default();
+        let mut waits = StartupWaitTimers::default();
         loop {
-            let mut missing = waits.missing_tokens(&self.authenticator);
+            let mut missing = waits.token_wait_reason(&self.authenticator);
             if self.node.reaches(Level::SPACES).now_or_never().is_some() {
                 self.services.start().await;
-                missing = missing.or_else(|| waits.missing_endpoints(&self.services));
+                missing = missing.or_else(|| waits.endpoint_wait_reason(&self.services));
             }
             if self.readiness.update(missing) {
                 return;
@@ -131,21 +131,21 @@ pub(crate) async fn start(
         .map_err(|error| Failure::Failed(format!("{node} cannot start a thread: {error}")))?;
     let (authenticator, tls) = (surroundings.access.authenticator.clone(), surroundings.tls.clone());
     let (tracer, exporting) = TraceExportHandle::start(surroundings.traces.clone(), &config)?;
-    let clock_skew = ClockSkew::default();
+    let clock_skew = SharedClockSkew::default();
     let (hooks, services) =
         services::mount_services(&config, surroundings, tracer.clone(), clock_skew.clone())?;
     // An operator may not know the working directory later.
     let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
     let NodeConfig { cluster, http_listen, peer_listen, .. } = &config;
     tracing::info!(%node, cluster, data = %data.display(), clients = http_listen, nodes = peer_listen, "node starts");
-    let peer_check = PeerCheck { config: config.clone(), network: parts.network.clone() };
+    let peer_check = PeerProber { config: config.clone(), network: parts.network.clone() };
     let measured_tls = tls.clone();
     let metrics: ExtraMetricsHook = Box::new(move |into| {
         tls_network::write_certificate_metrics(&measured_tls, into);
         let help = "By how much the node's clock is at least ahead of most nodes', in seconds; negative if it is behind.";
         into.single("flotilla_clock_skew_seconds", MetricKind::Gauge, help, clock_skew.ms() as f64 / 1e3);
     });
-    let clients = Arc::new(ApiNetwork(parts.clients));
+    let clients = Arc::new(FdLimitedNetwork(parts.clients));
     let parts = NodeDependencies {
         authenticator: authenticator.clone(),
         metrics: Some(metrics),

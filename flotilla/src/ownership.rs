@@ -28,7 +28,7 @@ pub(crate) fn check_data_writable(node: NodeId, data: &Path) -> Result<(), Failu
 }
 
 /// Tells the operator, on stderr, who must own the secret file that a command has just written for a node.
-pub(crate) fn note_required_owner(what: &str, example: &Path) -> Result<(), Failure> {
+pub(crate) fn print_required_owner(what: &str, example: &Path) -> Result<(), Failure> {
     let note = format!(
         "Only its owner can read {what}. On the node's machine, the user that runs the node must own it: \
          chown flotilla {}\n",

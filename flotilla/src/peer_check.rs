@@ -3,9 +3,9 @@
 
 use crate::ownership::NEW_ID_ADVICE;
 use futures_util::future::join_all;
-use kvserver::{NodeConfig, configured_members};
+use kvserver::{NodeConfig, fetch_configured_members};
 use proto::NodeId;
-use raftstore::{HandshakeError, Network, Probe};
+use raftstore::{HandshakeError, Network, PeerAddressProbe};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -19,14 +19,14 @@ pub(crate) const NOT_FORMED: &str = "the cluster has not formed";
 pub(crate) const LIKELY_MISTAKE: &str = "likely mistake";
 
 /// The node on whose behalf the peers are probed.
-pub(crate) struct PeerCheck {
+pub(crate) struct PeerProber {
     pub(crate) config: NodeConfig,
     pub(crate) network: Arc<dyn Network>,
 }
 
 /// The circumstances of one check.
 #[derive(Clone, Copy)]
-pub(crate) struct PeerCheckContext {
+pub(crate) struct PeerProbeConditions {
     /// Whether the node listens, and so should answer at its own address.
     pub(crate) is_running: bool,
     /// Whether it connects to other nodes with TLS.
@@ -35,7 +35,7 @@ pub(crate) struct PeerCheckContext {
 
 /// The result of probing one peer address.
 #[derive(Debug)]
-pub(crate) struct PeerProbe {
+pub(crate) struct PeerProbeResult {
     /// The node that should be there; `None` for a seed of `join`.
     pub(crate) expected: Option<NodeId>,
     pub(crate) address: String,
@@ -53,9 +53,9 @@ pub(crate) struct PeerDiagnosis {
     pub(crate) mistakes: Vec<String>,
 }
 
-impl PeerCheck {
+impl PeerProber {
     /// Probes the node's own address and the others': `peers` if it knows its cluster, otherwise those of `members` or `join`.
-    pub(crate) async fn probe_peers(&self, peers: Option<BTreeMap<NodeId, String>>) -> Vec<PeerProbe> {
+    pub(crate) async fn probe_peers(&self, peers: Option<BTreeMap<NodeId, String>>) -> Vec<PeerProbeResult> {
         let NodeConfig { cluster, node, members, join, transport, .. } = &self.config;
         let own = join.as_ref().map(|join| &join.address).or(members.get(node)).map(|own| own.peer.clone());
         let others: Vec<(Option<NodeId>, String)> = match (peers, join) {
@@ -71,7 +71,7 @@ impl PeerCheck {
                 others.map(|(id, address)| (Some(*id), address.peer.clone())).collect()
             }
         };
-        let probe = Probe::new(cluster, self.network.clone(), transport.clone());
+        let probe = PeerAddressProbe::new(cluster, self.network.clone(), transport.clone());
         let targets = own.map(|own| (Some(*node), own)).into_iter().chain(others.into_iter().take(PEERS_MAX));
         let observations =
             join_all(targets.map(|(expected, address)| probe_peer(&probe, expected, address))).await;
@@ -80,24 +80,28 @@ impl PeerCheck {
     }
 
     /// Derives absent peers and likely mistakes from `observations`.
-    pub(crate) fn diagnose(&self, observations: &[PeerProbe], situation: PeerCheckContext) -> PeerDiagnosis {
+    pub(crate) fn diagnose(
+        &self,
+        observations: &[PeerProbeResult],
+        situation: PeerProbeConditions,
+    ) -> PeerDiagnosis {
         let mut diagnosis = PeerDiagnosis::default();
         for observation in observations {
             if observation.expected == Some(self.config.node) {
-                diagnosis.mistakes.extend(self.own_mistake(observation, situation));
+                diagnosis.mistakes.extend(self.find_own_mistake(observation, situation));
             } else {
                 diagnosis.absent.extend(describe_absent_peer(observation));
-                diagnosis.mistakes.extend(self.peer_mistake(observation, situation));
+                diagnosis.mistakes.extend(self.find_peer_mistake(observation, situation));
             }
         }
         diagnosis
     }
 
     /// Describes the mistake, if any, in the address at which peers dial this node.
-    fn own_mistake(
+    fn find_own_mistake(
         &self,
-        PeerProbe { address, answer, .. }: &PeerProbe,
-        situation: PeerCheckContext,
+        PeerProbeResult { address, answer, .. }: &PeerProbeResult,
+        situation: PeerProbeConditions,
     ) -> Option<String> {
         let NodeConfig { node, peer_listen, .. } = &self.config;
         let setting = if self.config.join.is_some() { "peer_advertise" } else { "members" };
@@ -110,9 +114,9 @@ impl PeerCheck {
                 "the same node id twice: another {node} already runs at {address}; give each node its own id in node \
                  ({NEW_ID_ADVICE})"
             )),
-            Err(HandshakeError::ForClients) => Some(http_port_mistake(address)),
+            Err(HandshakeError::ForClients) => Some(describe_http_port_mistake(address)),
             Err(error) if situation.is_running => {
-                Some(tls_mistake(address, error, situation).unwrap_or_else(|| {
+                Some(describe_tls_mistake(address, error, situation).unwrap_or_else(|| {
                     format!(
                         "{lacks}, but the node listens on {peer_listen} and is not reached there ({error})"
                     )
@@ -122,7 +126,11 @@ impl PeerCheck {
         }
     }
 
-    fn peer_mistake(&self, observation: &PeerProbe, situation: PeerCheckContext) -> Option<String> {
+    fn find_peer_mistake(
+        &self,
+        observation: &PeerProbeResult,
+        situation: PeerProbeConditions,
+    ) -> Option<String> {
         let (NodeConfig { node, members, peer_listen, .. }, address) = (&self.config, &observation.address);
         match (&observation.answer, observation.expected) {
             (Ok(found), Some(expected)) if *found != expected => {
@@ -150,11 +158,11 @@ impl PeerCheck {
                  node = {} ({NEW_ID_ADVICE})",
                 expected.0
             )),
-            (Err(HandshakeError::ForClients), _) => Some(http_port_mistake(address)),
+            (Err(HandshakeError::ForClients), _) => Some(describe_http_port_mistake(address)),
             (Err(HandshakeError::Refused(why)), _) => {
                 Some(format!("the node at {address} refuses this one: {why}"))
             }
-            (Err(error), _) => tls_mistake(address, error, situation),
+            (Err(error), _) => describe_tls_mistake(address, error, situation),
         }
     }
 }
@@ -170,18 +178,20 @@ impl PeerDiagnosis {
     }
 }
 
-async fn probe_peer(probe: &Probe, expected: Option<NodeId>, address: String) -> PeerProbe {
+async fn probe_peer(probe: &PeerAddressProbe, expected: Option<NodeId>, address: String) -> PeerProbeResult {
     let answer = probe.identify_peer(&address).await;
     let members = match answer {
         // A probe has one connection for each id, which must lead to this address.
-        Ok(found) if Some(found) == expected => configured_members(probe, found, &address).await,
+        Ok(found) if Some(found) == expected => fetch_configured_members(probe, found, &address).await,
         Ok(_) | Err(_) => None,
     };
-    PeerProbe { expected, address, answer, members }
+    PeerProbeResult { expected, address, answer, members }
 }
 
 /// Names the node and why the probe failed; `None` if it succeeded.
-fn describe_absent_peer(PeerProbe { expected, address, answer, .. }: &PeerProbe) -> Option<String> {
+fn describe_absent_peer(
+    PeerProbeResult { expected, address, answer, .. }: &PeerProbeResult,
+) -> Option<String> {
     let why = match answer {
         Ok(found) if expected.is_none_or(|expected| expected == *found) => return None,
         Ok(found) => format!("{found} answers there"),
@@ -191,12 +201,16 @@ fn describe_absent_peer(PeerProbe { expected, address, answer, .. }: &PeerProbe)
     Some(format!("{name} at {address} ({why})"))
 }
 
-fn http_port_mistake(address: &str) -> String {
+fn describe_http_port_mistake(address: &str) -> String {
     format!("{address} is an HTTP port: nodes reach each other at peer_listen, which is port 7201 by default")
 }
 
 /// Derives a TLS mistake from a failed handshake. The transport keeps only the text of such errors.
-fn tls_mistake(address: &str, error: &HandshakeError, situation: PeerCheckContext) -> Option<String> {
+fn describe_tls_mistake(
+    address: &str,
+    error: &HandshakeError,
+    situation: PeerProbeConditions,
+) -> Option<String> {
     let why = error.to_string();
     let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| why.contains(phrase));
     if !situation.uses_tls {
@@ -236,14 +250,14 @@ mod tests {
         let address = |id| Address { peer: format!("h{id}:1"), http: format!("h{id}:2") };
         let config =
             NodeConfig::founder("c", NodeId(1), (1..=3).map(|id| (NodeId(id), address(id))).collect());
-        let check = PeerCheck { config, network: SimulatedNetwork::new().host("h1") };
-        let observation = PeerProbe {
+        let check = PeerProber { config, network: SimulatedNetwork::new().host("h1") };
+        let observation = PeerProbeResult {
             expected: Some(NodeId(expected)),
             address: address(expected).peer,
             answer: answer.map(NodeId),
             members: (!members.is_empty()).then(|| members.iter().copied().map(NodeId).collect()),
         };
-        check.diagnose(&[observation], PeerCheckContext { is_running, uses_tls: false }).describe("")
+        check.diagnose(&[observation], PeerProbeConditions { is_running, uses_tls: false }).describe("")
     }
 
     /// A node that is merely down counts as absent, not as a mistake; each mistake includes its address.

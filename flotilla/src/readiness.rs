@@ -55,14 +55,14 @@ impl NodeReadiness {
 
 /// The bounded waits of one start.
 #[derive(Default)]
-pub(crate) struct StartupWaits {
+pub(crate) struct StartupWaitTimers {
     tokens_read_at: Option<Instant>,
     listeners_open_at: Option<Instant>,
 }
 
-impl StartupWaits {
+impl StartupWaitTimers {
     /// Why a request with a valid token would fail.
-    pub(crate) fn missing_tokens(&mut self, authenticator: &Authenticator) -> Option<String> {
+    pub(crate) fn token_wait_reason(&mut self, authenticator: &Authenticator) -> Option<String> {
         if authenticator.mode() == TokenMode::Off {
             return None;
         }
@@ -76,7 +76,7 @@ impl StartupWaits {
     }
 
     /// Why a request to an endpoint of `services`, which have been started, would fail.
-    pub(crate) fn missing_endpoints(&mut self, services: &Services) -> Option<String> {
+    pub(crate) fn endpoint_wait_reason(&mut self, services: &Services) -> Option<String> {
         let closed: Vec<String> = services.closed_listeners().iter().map(describe_closed_listener).collect();
         if !closed.is_empty() {
             return Some(closed.join(", "));
@@ -117,13 +117,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_cluster_without_an_admin_becomes_ready() {
         let (mut waits, authenticator) =
-            (StartupWaits::default(), Authenticator::new(TokenMode::Required, None));
-        assert_eq!(waits.missing_tokens(&Authenticator::default()), None);
+            (StartupWaitTimers::default(), Authenticator::new(TokenMode::Required, None));
+        assert_eq!(waits.token_wait_reason(&Authenticator::default()), None);
         tokio::time::advance(FIRST_TOKEN_WAIT_MAX).await;
-        assert!(waits.missing_tokens(&authenticator).is_some_and(|why| why.contains("has not read")));
+        assert!(waits.token_wait_reason(&authenticator).is_some_and(|why| why.contains("has not read")));
         authenticator.learn([], 0);
-        assert!(waits.missing_tokens(&authenticator).is_some_and(|why| why.contains("no admin token")));
+        assert!(waits.token_wait_reason(&authenticator).is_some_and(|why| why.contains("no admin token")));
         tokio::time::advance(FIRST_TOKEN_WAIT_MAX).await;
-        assert_eq!(waits.missing_tokens(&authenticator), None);
+        assert_eq!(waits.token_wait_reason(&authenticator), None);
     }
 }

@@ -4,7 +4,7 @@
 use service_cli::arguments::parse_wait;
 use service_cli::readyz::{http_client, probe};
 use service_cli::terminal::print_text;
-use service_cli::{Failure, Nodes};
+use service_cli::{Failure, NodesFlag};
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 Exit codes: 0 all are ready, 1 one is not, with the reason, 2 wrong command line.")]
 pub(crate) struct ReadyArgs {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodesFlag,
     /// How long to wait: 500ms, 2s (or 2), 10m
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_wait)]
     timeout: Duration,
@@ -103,7 +103,7 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_starts_is_waited_for() {
         let node = node(vec![LEADERLESS, LEADERLESS, READY]).await;
-        let args = ReadyArgs { nodes: Nodes::from(node), timeout: Duration::from_secs(60) };
+        let args = ReadyArgs { nodes: NodesFlag::from(node), timeout: Duration::from_secs(60) };
         assert_eq!(run(args).await.expect("it is ready"), ExitCode::SUCCESS);
     }
 
@@ -111,7 +111,7 @@ mod tests {
     #[tokio::test]
     async fn every_node_counts() {
         let (well, ill) = (node(vec![READY]).await, node(vec![LEADERLESS]).await);
-        let args = ReadyArgs { nodes: Nodes::from(format!("{well},{ill}")), timeout: POLL_INTERVAL };
+        let args = ReadyArgs { nodes: NodesFlag::from(format!("{well},{ill}")), timeout: POLL_INTERVAL };
         let why = run(args).await.expect_err("one is not ready").to_string();
         assert_eq!(why, format!("{ill} is not ready: g1 has no leader"));
     }

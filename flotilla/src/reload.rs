@@ -9,7 +9,7 @@ use raftstore::{Clock, SystemClock};
 use service_cli::Failure;
 use service_cli::credentials::permission_hint;
 use service_cli::signals::catch;
-use service_cli::terminal::human_time;
+use service_cli::terminal::format_duration_ms;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,7 @@ impl ConfigSources {
     /// Loads the current configuration, with warnings.
     pub(crate) fn load(&self) -> Result<(Config, Vec<String>), Failure> {
         let layers = ConfigOverrides { environment: self.environment.clone(), flags: &self.flags };
-        config::load(self.file.as_deref(), &layers)
+        config::load_config(self.file.as_deref(), &layers)
     }
 
     /// The flag or variable that overrides the file's `log`, if any.
@@ -89,7 +89,7 @@ impl ConfigReloader {
 
     /// Reloads on each SIGHUP. SIGUSR1 and SIGUSR2, which other programs use for this, are caught so that they do not kill
     /// the node.
-    pub(crate) fn on_hangup(mut self) -> Result<impl Future<Output = ()>, Failure> {
+    pub(crate) fn reload_on_sighup(mut self) -> Result<impl Future<Output = ()>, Failure> {
         let mut hangup = catch(SignalKind::hangup())?;
         let (mut first, mut second) =
             (catch(SignalKind::user_defined1())?, catch(SignalKind::user_defined2())?);
@@ -123,7 +123,7 @@ impl ConfigReloader {
             let (expires, now) =
                 (self.tls.expires(), i64::try_from(SystemClock.now_ms()).unwrap_or(i64::MAX));
             let left = expires.map_or(0, |expires| expires.saturating_mul(1_000).saturating_sub(now));
-            let good_for = human_time(u64::try_from(left).unwrap_or(0));
+            let good_for = format_duration_ms(u64::try_from(left).unwrap_or(0));
             tracing::info!(good_for, "certificates were read again, and hold for new connections");
             if expires < before {
                 tracing::warn!(good_for, "the new certificate ends before the one whose place it has taken");

@@ -11,10 +11,10 @@ mod selection;
 mod sequences;
 mod spaces;
 
-use crate::admin::AdminArgs;
-use crate::backup::{self, Backup, BackupEntry, BackupValue, SortedEntrySource};
+use crate::admin::AdminConnectionArgs;
+use crate::backup::{self, BackupEntry, BackupValue, SortedEntrySource, StoredBackup};
 use crate::kv::progress::progress_bar;
-use checkpoint::{PreRestoreState, RestoreCheckpoint, RestoreRun};
+use checkpoint::{PreRestoreState, RestoreCheckpoint, RestoreRunClaim};
 use clap::Args;
 use client::{Client, WritePrecondition};
 use kvserver::service::SpaceJson;
@@ -24,9 +24,9 @@ use selection::SpaceSelection;
 use serde_json::json;
 use service_cli::nodes::REQUEST_TIMEOUT;
 use service_cli::output::{OutputFormat, write_line};
-use service_cli::signals::ShutdownSignals;
-use service_cli::{Failure, Nodes};
-use spaces::RestoreSpaceRules;
+use service_cli::signals::ShutdownSignalReceiver;
+use service_cli::{Failure, NodesFlag};
+use spaces::SpaceRuleLifter;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -73,7 +73,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     into_existing: bool,
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodesFlag,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: OutputFormat,
@@ -81,7 +81,7 @@ pub(crate) struct RestoreArgs {
 
 /// Runs the command.
 pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
-    let mut signals = ShutdownSignals::catch()?;
+    let mut signals = ShutdownSignalReceiver::catch()?;
     let mut opened = None;
     let restored = tokio::select! {
         restored = restore(&args, &mut opened) => restored,
@@ -104,7 +104,10 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
 }
 
 /// Finishes the restore. The first signal does not abort this, since a rerun would be rejected: the cluster holds keys.
-async fn finish_restore(spaces: &RestoreSpaceRules, signals: &mut ShutdownSignals) -> Result<(), Failure> {
+async fn finish_restore(
+    spaces: &SpaceRuleLifter,
+    signals: &mut ShutdownSignalReceiver,
+) -> Result<(), Failure> {
     let unended = |why: &dyn Display| {
         format!(
             "everything is restored, but the space {} may still be there: where `flotilla space list` shows it, the \
@@ -127,7 +130,7 @@ async fn finish_restore(spaces: &RestoreSpaceRules, signals: &mut ShutdownSignal
 }
 
 /// Reinstates the rules of spaces that the restore lifted, or logs how to do so.
-async fn reinstate_space_rules(spaces: &mut RestoreSpaceRules, signals: &mut ShutdownSignals) {
+async fn reinstate_space_rules(spaces: &mut SpaceRuleLifter, signals: &mut ShutdownSignalReceiver) {
     tokio::select! {
         () = spaces.reinstate_rules() => {}
         () = sleep(CLEANUP_TIMEOUT) => {}
@@ -142,14 +145,14 @@ async fn reinstate_space_rules(spaces: &mut RestoreSpaceRules, signals: &mut Shu
 }
 
 /// Runs the restore except for its last step, and returns the summary.
-async fn restore(args: &RestoreArgs, opened: &mut Option<RestoreSpaceRules>) -> Result<String, Failure> {
-    let chain = Backup::open(&args.folder)?.locked_chain()?;
+async fn restore(args: &RestoreArgs, opened: &mut Option<SpaceRuleLifter>) -> Result<String, Failure> {
+    let chain = StoredBackup::open(&args.folder)?.locked_chain()?;
     let manifest = &chain[0].manifest;
     let selection = SpaceSelection::new(&manifest.spaces, &args.space, args.new_name.as_deref())?;
     let selection = selection.as_ref();
     let id = selection
         .map_or_else(|| manifest.id.clone(), |selection| format!("{} {}", manifest.id, selection.options));
-    backup::verify(&chain).await?;
+    backup::verify_backups(&chain).await?;
     let client = args.nodes.connect().await?;
     let own = NodeKeyFilter::new();
     let mut there = backup::fetch_spaces(&client, &args.nodes).await?;
@@ -179,8 +182,7 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<RestoreSpaceRules>) -> 
     };
     let selected = selection.map_or(&manifest.spaces, |selection| &selection.spaces);
     let wanted: Vec<&SpaceJson> = selected.iter().filter(is_wanted).collect();
-    let spaces =
-        opened.insert(RestoreSpaceRules::new(args.nodes.clone(), client.clone(), there, before, run));
+    let spaces = opened.insert(SpaceRuleLifter::new(args.nodes.clone(), client.clone(), there, before, run));
     note.check_same_backup(&id)?;
     let run = spaces.take_over().await?;
     if let Some(full) = full {
@@ -206,7 +208,7 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<RestoreSpaceRules>) -> 
 /// Records the start of a restore; returns false if another command did so first.
 async fn begin_restore(
     args: &RestoreArgs,
-    (chain, id): (&[Backup], &str),
+    (chain, id): (&[StoredBackup], &str),
     client: &Client,
     there: &[SpaceJson],
 ) -> Result<bool, Failure> {
@@ -217,8 +219,11 @@ async fn begin_restore(
         before.is_new && args.space.is_empty() && there.iter().any(|space| space.name == access::SPACE);
     let audited = manifest.spaces.iter().filter(|space| has_audit && space.name == access::SPACE);
     sequences::raise_sequences(chain, client, &audited.collect::<Vec<_>>()).await?;
-    spaces::create_space(&AdminArgs::for_nodes(args.nodes.clone(), REQUEST_TIMEOUT), checkpoint::SPACE)
-        .await?;
+    spaces::create_space(
+        &AdminConnectionArgs::for_nodes(args.nodes.clone(), REQUEST_TIMEOUT),
+        checkpoint::SPACE,
+    )
+    .await?;
     checkpoint::create_checkpoint(client, id, &before).await
 }
 
@@ -253,18 +258,18 @@ async fn require_empty(
 /// Writes the backup's keys from the checkpoint on, subject to `expect`. Updates `note` periodically and at the end, which
 /// fails if another run has taken over. Returns the backup's key count in the `wanted` spaces.
 async fn put_keys(
-    chain: &[Backup],
+    chain: &[StoredBackup],
     client: &Client,
     (wanted, own): (&[&SpaceJson], &NodeKeyFilter),
     expect: WritePrecondition,
-    (note, run): (&mut RestoreCheckpoint, &RestoreRun),
+    (note, run): (&mut RestoreCheckpoint, &RestoreRunClaim),
 ) -> Result<u64, Failure> {
     let manifest = &chain[0].manifest;
     let home = |space: &&SpaceJson| (space.id, (space.name.clone(), client.space(&space.name)));
     let homes: BTreeMap<u32, (String, Client)> = wanted.iter().map(home).collect();
     let (progress, mut puts) =
         (progress_bar(Some(manifest.keys), "keys"), RestoreWriter::new(manifest.taken_ms));
-    let (after, mut entries) = (note.place().cloned(), backup::merge_chain(chain)?);
+    let (after, mut entries) = (note.resume_position().cloned(), backup::merge_chain(chain)?);
     let mut keys = 0;
     while let Some(BackupEntry { place, held }) = entries.next()? {
         consume_budget().await;

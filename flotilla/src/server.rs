@@ -5,18 +5,18 @@ use crate::descriptors;
 use crate::dev::is_dev_directory;
 use crate::node_lifecycle;
 use crate::ownership;
-use crate::peer_check::{PeerCheck, PeerCheckContext, PeerDiagnosis};
+use crate::peer_check::{PeerDiagnosis, PeerProbeConditions, PeerProber};
 use crate::reload::{ConfigReloader, ConfigSources};
 use crate::services::ServiceDependencies;
 use crate::status::survey::HttpNodeReader;
 use crate::supervisor::SystemdNotifier;
 use crate::tls_network::TlsNetwork;
 use access::{AuditedSpaces, Authenticator, NODE_PREFIX, Token, TokenMode};
-use cluster_health::NodeReader;
+use cluster_health::NodeHttpFetcher;
 use kvserver::{NodeConfig, NodeDependencies, fresh_token};
 use proto::NodeId;
 use raftstore::{SledDisk, TcpNetwork};
-use service_cli::signals::ShutdownSignals;
+use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_text;
 use service_cli::{Failure, credentials};
 use service_host::{Access, LogTail};
@@ -24,7 +24,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
-use tls::ListenerAudience;
+use tls::TlsClientKind;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -137,7 +137,7 @@ pub(crate) async fn serve(
         Err(Failure::Full(why)) => why,
         ended => return ended,
     };
-    let mut signals = ShutdownSignals::catch_except_hangup()?;
+    let mut signals = ShutdownSignalReceiver::catch_except_hangup()?;
     tokio::select! {
         () = node_lifecycle::wait_for_disk_space(&data, &why) => Err(Failure::Full(why)),
         _ = signals.recv() => Ok(ExitCode::SUCCESS),
@@ -151,9 +151,9 @@ async fn serve_once(
     log: Arc<LogTail>,
     supervisor: SystemdNotifier,
 ) -> Result<ExitCode, Failure> {
-    let mut signals = ShutdownSignals::catch_except_hangup()?;
+    let mut signals = ShutdownSignalReceiver::catch_except_hangup()?;
     let (tls, audited_spaces) = (reload.tls(), reload.audited_spaces());
-    tokio::spawn(reload.on_hangup()?);
+    tokio::spawn(reload.reload_on_sighup()?);
     if is_dev_directory(&config.data) {
         let path = config.data.display();
         return Err(Failure::Usage(format!(
@@ -173,8 +173,8 @@ async fn serve_once(
     let access = build_access(&config, id, audited_spaces);
     let first_token = read_first_token(&config)?;
     let secured = |audience| Arc::new(TlsNetwork { tcp: TcpNetwork::default(), tls: tls.clone(), audience });
-    let (network, clients) = (secured(ListenerAudience::Nodes), secured(ListenerAudience::Clients));
-    let peer_check = PeerCheck { config: node_config.clone(), network: network.clone() };
+    let (network, clients) = (secured(TlsClientKind::Nodes), secured(TlsClientKind::Clients));
+    let peer_check = PeerProber { config: node_config.clone(), network: network.clone() };
     let parts = NodeDependencies { first_token, network, clients, ..NodeDependencies::default() };
     let traces = config.traces.destination().map_err(|what| Failure::Usage(format!("traces.{what}")))?;
     let surroundings =
@@ -183,7 +183,7 @@ async fn serve_once(
         node = node_lifecycle::start(node_config, parts, surroundings, TAKEN_ADDRESS_ADVICE) => match node {
             Ok(node) => node,
             Err(Failure::Failed(why)) if !config.join.is_empty() => {
-                let situation = PeerCheckContext { is_running: false, uses_tls: config.tls.mode.connects_securely() };
+                let situation = PeerProbeConditions { is_running: false, uses_tls: config.tls.mode.connects_securely() };
                 let found = peer_check.diagnose(&peer_check.probe_peers(None).await, situation);
                 let why = PeerDiagnosis { absent: Vec::new(), ..found }.describe(&why);
                 return Err(add_join_hint(Failure::Failed(why), &config.join).await);
@@ -262,7 +262,7 @@ async fn add_join_hint(error: Failure, seeds: &[String]) -> Failure {
     };
     let asking = async {
         let map = HttpNodeReader(credentials::process_credentials().http().build().ok()?)
-            .first_map(seeds.to_vec())
+            .fetch_first_map(seeds.to_vec())
             .await?;
         let seed = seeds.iter().find_map(|seed| map.nodes.iter().find(|node| node.http == *seed));
         seed.or(map.nodes.first()).map(|node| node.peer.clone())

@@ -2,15 +2,16 @@
 
 mod in_process;
 
-pub(crate) use service_catalog::all;
+pub(crate) use service_catalog::all_services;
 
-use crate::trace_export::TraceDestination;
+use crate::trace_export::TraceExportConfig;
 use client::Credentials;
 use in_process::InProcessTransport;
-use kvserver::{NodeConfig, ServiceHooks};
+use kvserver::{NodeConfig, ServiceHttpHooks};
 use service_cli::Failure;
 use service_host::{
-    Access, ClockSkew, CustomSetting, Environment, LogTail, NodeContext, Playground, Services, Settings,
+    Access, CustomSetting, HostEnvironment, LogTail, NodeContext, Playground, Services, Settings,
+    SharedClockSkew,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +35,7 @@ pub(crate) struct ServiceDependencies {
     /// The node's TLS state.
     pub(crate) tls: Arc<Tls>,
     /// Where traces go, if anywhere.
-    pub(crate) traces: Option<TraceDestination>,
+    pub(crate) traces: Option<TraceExportConfig>,
 }
 
 /// Creates the hooks that serve the services' routes in the node. The receiver yields the services, not yet started, once
@@ -46,8 +47,8 @@ pub(crate) fn mount_services(
     config: &NodeConfig,
     surroundings: ServiceDependencies,
     tracer: Tracer,
-    clock_skew: ClockSkew,
-) -> Result<(ServiceHooks, oneshot::Receiver<Services>), Failure> {
+    clock_skew: SharedClockSkew,
+) -> Result<(ServiceHttpHooks, oneshot::Receiver<Services>), Failure> {
     let ServiceDependencies { mut settings, custom_settings, log, playground, access, tls, .. } =
         surroundings;
     let node = config.node;
@@ -65,9 +66,10 @@ pub(crate) fn mount_services(
     let mount = move |service: Arc<dyn kvserver::Service>| {
         let guard = Arc::new(kvserver::OriginGuard::new(&http_config, service.clone()));
         let (local, remote) = ((service.clone(), tracer.clone()), (Arc::new(http.clone()) as _, client));
-        let [client, founder] = InProcessTransport::clients(node, local, remote, http_config.connections_max);
+        let [client, founder] =
+            InProcessTransport::create_clients(node, local, remote, http_config.connections_max);
         let context = NodeContext { node, client, founder, log, playground, http: http.clone(), access, tls };
-        let wanted = all().into_iter().map(|service| {
+        let wanted = all_services().into_iter().map(|service| {
             let settings = settings.remove(service.name()).unwrap_or_else(|| service.settings());
             (service, settings)
         });
@@ -75,7 +77,7 @@ pub(crate) fn mount_services(
             let guard = guard.clone();
             Box::pin(async move { guard.admit(head).await })
         });
-        let environment = Environment::default()
+        let environment = HostEnvironment::default()
             .with_tracer(tracer)
             .with_guard(guard)
             .with_clock_skew(clock_skew)
@@ -85,7 +87,7 @@ pub(crate) fn mount_services(
         drop(tell.send(services));
         routes
     };
-    Ok((ServiceHooks::new(mount), told))
+    Ok((ServiceHttpHooks::new(mount), told))
 }
 
 /// The addresses at which services reach their own node: first the advertised one, which its certificate names, then the

@@ -1,12 +1,12 @@
 //! `flotilla shard …`: shows the shard map, and plans and controls moves.
 
-use crate::admin::{self, AdminArgs, AdminCommand, AdminRequest};
+use crate::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest};
 use clap::{Args, Subcommand};
-use kvserver::service::{MapJson, MoveFailureJson, MovePlanJson, ShardMapJson};
+use kvserver::service::{ControllerMapJson, MoveFailureJson, MovePlanJson, ShardMapJson};
 use serde_json::{Value, json};
 use service_cli::Failure;
 use service_cli::arguments::{parse_bytes, parse_group, parse_shard, parse_wait};
-use service_cli::terminal::table;
+use service_cli::terminal::format_table;
 use std::time::Duration;
 
 /// The subcommand.
@@ -74,8 +74,8 @@ pub(crate) struct ShardPlanArgs {
 }
 
 /// Runs the command.
-pub(crate) async fn run(asked: AdminCommand<ShardCommand>) -> Result<(), Failure> {
-    let AdminCommand { admin, command } = asked;
+pub(crate) async fn run(asked: AdminCommandArgs<ShardCommand>) -> Result<(), Failure> {
+    let AdminCommandArgs { admin, command } = asked;
     match command {
         ShardCommand::Map { epoch: None } => {
             admin::request_and_print(&admin, AdminRequest::get("/v1/cluster/map"), format_map).await
@@ -121,12 +121,12 @@ pub(crate) async fn run(asked: AdminCommand<ShardCommand>) -> Result<(), Failure
     }
 }
 
-async fn update_move_settings(admin: &AdminArgs, body: Value, done: &str) -> Result<(), Failure> {
+async fn update_move_settings(admin: &AdminConnectionArgs, body: Value, done: &str) -> Result<(), Failure> {
     admin::request_map_change(admin, AdminRequest::put("/v1/cluster/moves", body), done).await
 }
 
 /// Describes pending moves, leaving groups and failures; `None` if there are none.
-fn describe_pending_moves(map: &MapJson) -> Option<String> {
+fn describe_pending_moves(map: &ControllerMapJson) -> Option<String> {
     let due = map.shard_map.shard_runs.iter().filter(|(_, _, owner, target)| owner != target);
     let due: u32 = due.map(|(first, last, ..)| last - first + 1).sum();
     let leaving = map.groups.iter().filter(|group| group.state == "leaving");
@@ -158,19 +158,19 @@ fn format_shard_table(map: &ShardMapJson, paused: &str) -> String {
         "epoch {}, {} shards{paused}\n\n{}",
         map.epoch,
         map.shards,
-        table(&["SHARDS", "GROUP", "TO"], rows)
+        format_table(&["SHARDS", "GROUP", "TO"], rows)
     )
 }
 
 /// Formats the shard assignment and the moves in progress.
-fn format_map(map: &MapJson) -> String {
+fn format_map(map: &ControllerMapJson) -> String {
     let paused = if map.settings.moves_paused { ", moves are paused" } else { "" };
     let mut text = format_shard_table(&map.shard_map, paused);
     if !map.moves.is_empty() {
         let rows = map.moves.iter().map(|of| {
             vec![of.shard.to_string(), format!("g{}", of.from), format!("g{}", of.to), of.state.clone()]
         });
-        text += &format!("\n{}", table(&["MOVE", "FROM", "TO", "STATE"], rows));
+        text += &format!("\n{}", format_table(&["MOVE", "FROM", "TO", "STATE"], rows));
     }
     for of in &map.setbacks {
         text += &format!("\n{}\n", format_move_failure(of));
@@ -185,7 +185,7 @@ fn format_plan(plan: &MovePlanJson) -> String {
             .moves
             .iter()
             .map(|of| vec![of.shard.to_string(), format!("g{}", of.from), format!("g{}", of.to)]);
-        text += &format!("\n{}", table(&["SHARD", "FROM", "TO"], rows));
+        text += &format!("\n{}", format_table(&["SHARD", "FROM", "TO"], rows));
     }
     text
 }

@@ -1,13 +1,13 @@
 //! `flotilla space …`: manages named keyspaces with their own limits and permissions.
 
-use crate::admin::{self, AdminCommand, AdminRequest};
+use crate::admin::{self, AdminCommandArgs, AdminRequest};
 use crate::kv::{check_terminal, confirm};
 use clap::{Subcommand, ValueEnum};
 use kvserver::service::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::parse_bytes;
-use service_cli::terminal::{self, human_bytes};
+use service_cli::terminal::{self, format_bytes};
 
 /// The subcommand.
 #[derive(Debug, Subcommand)]
@@ -46,29 +46,33 @@ pub(crate) struct SpaceRuleArgs {
     access: Option<SpaceAccessArg>,
     /// Approximate limit on the number of keys, or none for no limit
     #[arg(long, value_name = "COUNT", value_parser = parse_count)]
-    keys_max: Option<SpaceLimitArg>,
+    keys_max: Option<OptionalLimitArg>,
     /// Approximate limit on the bytes of keys and values, as 8388608 or 8MiB, or none for no limit
     #[arg(long, value_name = "BYTES", value_parser = parse_size)]
-    bytes_max: Option<SpaceLimitArg>,
+    bytes_max: Option<OptionalLimitArg>,
     /// Maximum value size, below the nodes' limit, or none for the nodes' limit
     #[arg(long, value_name = "BYTES", value_parser = parse_size)]
-    value_bytes_max: Option<SpaceLimitArg>,
+    value_bytes_max: Option<OptionalLimitArg>,
 }
 
 /// A limit; `None` is unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct SpaceLimitArg(Option<u64>);
+struct OptionalLimitArg(Option<u64>);
 
-fn parse_count(text: &str) -> Result<SpaceLimitArg, String> {
+fn parse_count(text: &str) -> Result<OptionalLimitArg, String> {
     parse_limit(text, |text| text.parse().map_err(|_| format!("expected a number, or none: {text}")))
 }
 
-fn parse_size(text: &str) -> Result<SpaceLimitArg, String> {
+fn parse_size(text: &str) -> Result<OptionalLimitArg, String> {
     parse_limit(text, parse_bytes)
 }
 
-fn parse_limit(text: &str, parse: impl Fn(&str) -> Result<u64, String>) -> Result<SpaceLimitArg, String> {
-    if text == "none" { Ok(SpaceLimitArg(None)) } else { parse(text).map(|most| SpaceLimitArg(Some(most))) }
+fn parse_limit(text: &str, parse: impl Fn(&str) -> Result<u64, String>) -> Result<OptionalLimitArg, String> {
+    if text == "none" {
+        Ok(OptionalLimitArg(None))
+    } else {
+        parse(text).map(|most| OptionalLimitArg(Some(most)))
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -107,8 +111,8 @@ impl SpaceRuleArgs {
 }
 
 /// Runs the command.
-pub(crate) async fn run(asked: AdminCommand<SpaceCommand>) -> Result<(), Failure> {
-    let AdminCommand { admin, command } = asked;
+pub(crate) async fn run(asked: AdminCommandArgs<SpaceCommand>) -> Result<(), Failure> {
+    let AdminCommandArgs { admin, command } = asked;
     match command {
         SpaceCommand::List => {
             admin::request_and_print(&admin, AdminRequest::get("/v1/spaces"), |told: &SpacesJson| {
@@ -152,10 +156,10 @@ fn space_path(name: &str) -> Result<String, Failure> {
 /// A table of spaces.
 pub(crate) fn format_spaces(spaces: &[SpaceJson]) -> String {
     let rows = spaces.iter().map(|space| {
-        let (keys, bytes) = (space.keys.to_string(), human_bytes(space.bytes));
+        let (keys, bytes) = (space.keys.to_string(), format_bytes(space.bytes));
         vec![space.name.clone(), keys, bytes, access_name(space.access).to_owned(), format_limits(space)]
     });
-    terminal::table(&["SPACE", "KEYS", "BYTES", "ACCESS", "LIMITS"], rows)
+    terminal::format_table(&["SPACE", "KEYS", "BYTES", "ACCESS", "LIMITS"], rows)
 }
 
 fn access_name(access: AccessJson) -> &'static str {
@@ -185,8 +189,8 @@ pub(crate) fn set_rules_command(space: &SpaceJson) -> String {
 fn format_limits(space: &SpaceJson) -> String {
     let limits = [
         space.keys_max.map(|most| format!("{most} keys")),
-        space.bytes_max.map(human_bytes),
-        space.value_bytes_max.map(|most| format!("{} a value", human_bytes(most))),
+        space.bytes_max.map(format_bytes),
+        space.value_bytes_max.map(|most| format!("{} a value", format_bytes(most))),
     ];
     let limits: Vec<String> = limits.into_iter().flatten().collect();
     if limits.is_empty() { "-".to_owned() } else { limits.join(", ") }
@@ -217,7 +221,7 @@ mod tests {
     /// A limit is a number, optionally with a byte unit, or none.
     #[test]
     fn limits_are_numbers_or_none() {
-        let of = |most| Ok(SpaceLimitArg(most));
+        let of = |most| Ok(OptionalLimitArg(most));
         assert_eq!((parse_count("7"), parse_count("none")), (of(Some(7)), of(None)));
         assert_eq!((parse_size("8KiB"), parse_size("none")), (of(Some(8_192)), of(None)));
         assert!(parse_count("8KiB").is_err() && parse_count("-1").is_err() && parse_size("").is_err());

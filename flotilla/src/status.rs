@@ -3,13 +3,13 @@
 pub(crate) mod summary;
 pub(crate) mod survey;
 
-use cluster_health::NodeReader;
+use cluster_health::NodeHttpFetcher;
 use kvserver::service::SpacesJson;
 use service_cli::arguments::parse_timeout;
 use service_cli::output::OutputFormat;
 use service_cli::terminal::print_text;
-use service_cli::{Failure, Nodes};
-use service_host::{CLOCK_PATH, NodeClock};
+use service_cli::{Failure, NodesFlag};
+use service_host::{CLOCK_PATH, NodeClockResponse};
 use std::process::ExitCode;
 use std::time::Duration;
 use summary::ClusterStatusSummary;
@@ -30,7 +30,7 @@ use survey::ClusterStatusCollector;
 Exit codes: 0 every group is serving, 1 a group is not or no node answered, 2 wrong command line.")]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodesFlag,
     /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: OutputFormat,
@@ -47,10 +47,11 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
     let first = survey.addresses().swap_remove(0);
     let (spaces, map, clock_skew_ms) = tokio::join!(
         reader.get::<SpacesJson>(&first, "/v1/spaces"),
-        reader.first_map(vec![first.clone()]),
+        reader.fetch_first_map(vec![first.clone()]),
         // Earlier builds do not report their skew.
-        survey
-            .read_each(|at| async move { Some(reader.get::<NodeClock>(at, CLOCK_PATH).await.ok()?.skew_ms) })
+        survey.query_each_node(|at| async move {
+            Some(reader.get::<NodeClockResponse>(at, CLOCK_PATH).await.ok()?.skew_ms)
+        })
     );
     let summary = ClusterStatusSummary {
         spaces: spaces.unwrap_or_default().spaces,
@@ -65,5 +66,5 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
             json + "\n"
         }
     })?;
-    Ok(if summary.health.all_serve() { ExitCode::SUCCESS } else { ExitCode::from(1) })
+    Ok(if summary.health.are_all_groups_serving() { ExitCode::SUCCESS } else { ExitCode::from(1) })
 }

@@ -1,15 +1,15 @@
 //! `flotilla token …` and `flotilla audit`: access tokens and the admin audit log.
 
-use crate::admin::{self, AdminArgs, AdminCommand, AdminRequest, EXIT_CODES};
+use crate::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest, EXIT_CODES};
 use crate::atomic_file::{AtomicFile, SECRET};
-use crate::ownership::note_required_owner;
+use crate::ownership::print_required_owner;
 use access::{Grant, KeyScope, NODE_PREFIX, TokenRole, is_token_name};
 use clap::Subcommand;
 use kvserver::fresh_token;
 use kvserver::service::{AuditEntryJson, AuditJson, IssuedTokenJson, TokenJson, TokensJson};
 use serde_json::json;
 use service_cli::Failure;
-use service_cli::arguments::{millis, parse_time};
+use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::terminal::{self, print_text};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -42,7 +42,7 @@ pub(crate) enum TokenCommand {
         #[arg(long, value_name = "NAME")]
         service: Vec<String>,
         /// How long it is valid: 12h, 90d; by default it never expires
-        #[arg(long, value_name = "TIME", value_parser = parse_time)]
+        #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         lasts: Option<Duration>,
         #[command(flatten)]
         goal: TokenOutputArgs,
@@ -64,10 +64,10 @@ pub(crate) enum TokenCommand {
         #[arg(value_parser = parse_name)]
         name: String,
         /// How long the old secret stays valid: 10m, 1h
-        #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "0")]
+        #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "0")]
         keep: Duration,
         /// How long the new secret is valid, 0 for ever; by default the old one's lifetime, counted from now
-        #[arg(long, value_name = "TIME", value_parser = parse_time)]
+        #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         lasts: Option<Duration>,
         #[command(flatten)]
         goal: TokenOutputArgs,
@@ -87,7 +87,7 @@ pub(crate) enum TokenCommand {
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct AuditArgs {
     #[command(flatten)]
-    pub(crate) admin: AdminArgs,
+    pub(crate) admin: AdminConnectionArgs,
     /// Number of latest entries to show
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     limit: u64,
@@ -110,11 +110,11 @@ fn parse_any_name(name: &str) -> Result<String, String> {
 }
 
 /// Runs the command.
-pub(crate) async fn run(asked: AdminCommand<TokenCommand>) -> Result<(), Failure> {
-    let AdminCommand { admin, command } = asked;
+pub(crate) async fn run(asked: AdminCommandArgs<TokenCommand>) -> Result<(), Failure> {
+    let AdminCommandArgs { admin, command } = asked;
     match command {
         TokenCommand::Create { name, role, keys, service: services, lasts, goal } => {
-            let new = json!({"name": name, "role": role, "keys": keys, "services": services, "lasts_ms": lasts.map(millis)});
+            let new = json!({"name": name, "role": role, "keys": keys, "services": services, "lasts_ms": lasts.map(to_millis)});
             issue_token(&admin, AdminRequest::post("/v1/tokens", new), goal).await
         }
         TokenCommand::List => {
@@ -131,9 +131,9 @@ pub(crate) async fn run(asked: AdminCommand<TokenCommand>) -> Result<(), Failure
         }
         TokenCommand::Rotate { name, keep, lasts, goal } => {
             let asking = AdminRequest::post(format!("/v1/tokens/{name}/rotate"), None)
-                .with_param("keep", millis(keep));
+                .with_param("keep", to_millis(keep));
             let asking = match lasts {
-                Some(lasts) => asking.with_param("lasts", millis(lasts)),
+                Some(lasts) => asking.with_param("lasts", to_millis(lasts)),
                 None => asking,
             };
             issue_token(&admin, asking, goal).await
@@ -143,10 +143,11 @@ pub(crate) async fn run(asked: AdminCommand<TokenCommand>) -> Result<(), Failure
             match goal.to {
                 None => print_text(&token),
                 Some(file) => {
-                    let written = AtomicFile::replacing(&file, SECRET).and_then(|place| place.commit(&token));
+                    let written =
+                        AtomicFile::create_replacement(&file, SECRET).and_then(|place| place.commit(&token));
                     written.map_err(|error| write_failure(&file, &error))?;
                     print_text(&format!("{name} is in {}\n", file.display()))?;
-                    note_required_owner("this file", &file)
+                    print_required_owner("this file", &file)
                 }
             }
         }
@@ -155,12 +156,17 @@ pub(crate) async fn run(asked: AdminCommand<TokenCommand>) -> Result<(), Failure
 
 /// Requests a new secret and prints or stores it. The file is opened first, so that no secret is created that cannot be
 /// stored.
-async fn issue_token(admin: &AdminArgs, asking: AdminRequest, goal: TokenOutputArgs) -> Result<(), Failure> {
+async fn issue_token(
+    admin: &AdminConnectionArgs,
+    asking: AdminRequest,
+    goal: TokenOutputArgs,
+) -> Result<(), Failure> {
     let Some(file) = goal.to else {
         return admin::request_and_print(admin, asking, |made: &IssuedTokenJson| format!("{}\n", made.token))
             .await;
     };
-    let place = AtomicFile::replacing(&file, SECRET).map_err(|error| write_failure(&file, &error))?;
+    let place =
+        AtomicFile::create_replacement(&file, SECRET).map_err(|error| write_failure(&file, &error))?;
     let IssuedTokenJson { token, about } = admin::fetch(admin, asking).await?;
     let token = format!("{token}\n");
     if let Err(error) = place.commit(&token) {
@@ -198,7 +204,7 @@ fn format_tokens(tokens: &[TokenJson]) -> String {
         };
         vec![token.name.clone(), role.to_string(), keys, services, until.join(", ")]
     });
-    terminal::table(&["TOKEN", "ROLE", "KEYS", "SERVICES", "GOOD UNTIL"], rows)
+    terminal::format_table(&["TOKEN", "ROLE", "KEYS", "SERVICES", "GOOD UNTIL"], rows)
 }
 
 /// The role that a listed token was created with.
@@ -211,7 +217,7 @@ fn format_audit_log(deeds: &[AuditEntryJson]) -> String {
     let row = |deed: &AuditEntryJson| {
         vec![format_timestamp(deed.at_ms), deed.who.clone(), deed.status.to_string(), deed.what.clone()]
     };
-    terminal::table(&["WHEN", "WHO", "STATUS", "WHAT"], deeds.iter().map(row))
+    terminal::format_table(&["WHEN", "WHO", "STATUS", "WHAT"], deeds.iter().map(row))
 }
 
 fn format_timestamp(ms: u64) -> String {

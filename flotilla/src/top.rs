@@ -4,13 +4,13 @@
 mod load_report;
 
 use crate::status::survey::ClusterStatusCollector;
-use cluster_health::NodeReader;
+use cluster_health::NodeHttpFetcher;
 use load_report::{ClusterLoadReport, ClusterMetricsSample};
 use service_cli::arguments::parse_timeout;
 use service_cli::output::OutputFormat;
-use service_cli::signals::ShutdownSignals;
+use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::{draw_screen, print_text};
-use service_cli::{Failure, Nodes};
+use service_cli::{Failure, NodesFlag};
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -36,7 +36,7 @@ const LEAVE_ALTERNATE_SCREEN: &str = "\x1b[?25h\x1b[?1049l";
 Exit codes: 0 shown, 1 no node answered, 2 wrong command line.")]
 pub(crate) struct TopArgs {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodesFlag,
     /// Print one report and exit.
     #[arg(long)]
     once: bool,
@@ -58,14 +58,14 @@ pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Failure> {
     let is_live = !args.once && args.output == OutputFormat::Text && std::io::stdout().is_terminal();
     if !is_live {
         sleep_until(before.at + args.interval).await;
-        let scene = ClusterLoadReport::between(&before, &sample_cluster(&surveyor).await?);
+        let scene = ClusterLoadReport::from_samples(&before, &sample_cluster(&surveyor).await?);
         print_text(&match args.output {
             OutputFormat::Text => scene.to_text(),
             OutputFormat::Json => scene.to_json(),
         })?;
         return Ok(ExitCode::SUCCESS);
     }
-    let mut signals = ShutdownSignals::catch()?;
+    let mut signals = ShutdownSignalReceiver::catch()?;
     draw_screen(ENTER_ALTERNATE_SCREEN, "")?;
     let shown = async {
         draw_screen(
@@ -77,7 +77,7 @@ pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Failure> {
             // If all nodes are briefly unreachable, show the error and continue.
             match sample_cluster(&surveyor).await {
                 Ok(after) => {
-                    draw_screen(CLEAR_SCREEN, &ClusterLoadReport::between(&before, &after).to_text())?;
+                    draw_screen(CLEAR_SCREEN, &ClusterLoadReport::from_samples(&before, &after).to_text())?;
                     before = after;
                 }
                 Err(error) => {
@@ -98,6 +98,6 @@ pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Failure> {
 /// Samples all nodes.
 async fn sample_cluster(surveyor: &ClusterStatusCollector) -> Result<ClusterMetricsSample, Failure> {
     let (survey, at) = (surveyor.collect_reports().await?, Instant::now());
-    let metrics = survey.read_each(|address| surveyor.reader.metrics(address)).await;
+    let metrics = survey.query_each_node(|address| surveyor.reader.metrics(address)).await;
     Ok(ClusterMetricsSample { at, survey, metrics })
 }

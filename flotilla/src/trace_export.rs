@@ -17,7 +17,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The trace collector and sampling settings.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct TraceDestination {
+pub(crate) struct TraceExportConfig {
     /// The collector's URL.
     pub(crate) url: Url,
     /// The cluster's service name in traces.
@@ -35,10 +35,10 @@ impl TraceExportHandle {
     /// # Errors
     /// If the HTTP client cannot be created.
     pub(crate) fn start(
-        destination: Option<TraceDestination>,
+        destination: Option<TraceExportConfig>,
         config: &NodeConfig,
     ) -> Result<(Tracer, Self), Failure> {
-        let Some(TraceDestination { url, service, share }) = destination else {
+        let Some(TraceExportConfig { url, service, share }) = destination else {
             return Ok((Tracer::default(), Self(None)));
         };
         tracing::info!(node = %config.node, collector = url.host_str(), "requests are traced");

@@ -1,6 +1,6 @@
 //! Reports why a node is not ready: continuously at `/readyz`, and in the log once a minute.
 
-use crate::peer_check::{NOT_FORMED, PeerCheck, PeerCheckContext, PeerDiagnosis};
+use crate::peer_check::{NOT_FORMED, PeerDiagnosis, PeerProbeConditions, PeerProber};
 use crate::readiness::NodeReadiness;
 use kvserver::Node;
 use std::convert::Infallible;
@@ -24,10 +24,10 @@ const EARLY_MISTAKES_MAX: usize = 16;
 pub(crate) async fn report_unreadiness(
     node: &Node,
     readiness: &NodeReadiness,
-    check: &PeerCheck,
+    check: &PeerProber,
     tls: &Tls,
 ) -> Infallible {
-    if node.peers().is_none() {
+    if node.peer_addresses().is_none() {
         readiness.set_explanation(Some(format!("{NOT_FORMED} yet")));
     }
     let mut schedule = UnreadyLogSchedule::default();
@@ -35,11 +35,12 @@ pub(crate) async fn report_unreadiness(
         sleep(CHECK_INTERVAL).await;
         let mut diagnosis = PeerDiagnosis::default();
         if node.replica_readiness().is_err() {
-            let situation = PeerCheckContext { is_running: true, uses_tls: tls.mode().connects_securely() };
-            diagnosis = check.diagnose(&check.probe_peers(node.peers()).await, situation);
+            let situation =
+                PeerProbeConditions { is_running: true, uses_tls: tls.mode().connects_securely() };
+            diagnosis = check.diagnose(&check.probe_peers(node.peer_addresses()).await, situation);
         }
         // Read again: the state may have changed during the probes.
-        let explanation = node.replica_readiness().err().map(|missing| match node.peers() {
+        let explanation = node.replica_readiness().err().map(|missing| match node.peer_addresses() {
             Some(_) => diagnosis.describe(&missing),
             None if diagnosis.absent.is_empty() => diagnosis.describe(&format!(
                 "{NOT_FORMED}: all members answer here, and the one with the lowest id must reach all of its own; see its log"

@@ -1,10 +1,10 @@
 //! `flotilla upgrade`: shows the nodes' builds during a rolling upgrade, and finishes it.
 
-use crate::admin::{self, AdminArgs, AdminRequest, EXIT_CODES};
+use crate::admin::{self, AdminConnectionArgs, AdminRequest, EXIT_CODES};
 use clap::{Args, Subcommand};
 use kvserver::service::{NodeBuildJson, UpgradeJson};
 use service_cli::Failure;
-use service_cli::terminal::table;
+use service_cli::terminal::format_table;
 
 const PATH: &str = "/v1/cluster/upgrade";
 
@@ -13,7 +13,7 @@ const PATH: &str = "/v1/cluster/upgrade";
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct UpgradeArgs {
     #[command(flatten)]
-    pub(crate) admin: AdminArgs,
+    pub(crate) admin: AdminConnectionArgs,
     #[command(subcommand)]
     command: Option<UpgradeCommand>,
 }
@@ -40,7 +40,7 @@ fn format_upgrade_status(upgrade: &UpgradeJson) -> String {
         let latest = node.latest.map_or("no answer".to_owned(), |latest| format!("level {latest}"));
         vec![format!("n{}", node.id), node.version.clone().unwrap_or_else(|| "-".into()), latest]
     });
-    let nodes = table(&["NODE", "RELEASE", "READS UP TO"], rows);
+    let nodes = format_table(&["NODE", "RELEASE", "READS UP TO"], rows);
     format!("the cluster is at level {}\n\n{nodes}\n{}\n", upgrade.level, next_upgrade_step(upgrade))
 }
 

@@ -3,10 +3,10 @@
 use super::cluster_copy::{ClusterSnapshot, SnapshotMetadata};
 use super::entry::{BackupEntry, BackupEntryKind, BackupKeyExpiry, BackupValue, Encodable, EntrySortKey};
 use super::group::KeyExpiryCause;
-use super::manifest::Backup;
+use super::manifest::StoredBackup;
 use super::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
 use super::merge_chain;
-use super::parts::{PartChecksum, PartReader, PartWriter};
+use super::parts::{BackupPartReader, BackupPartWriter, PartChecksum};
 use super::spool::SpoolRunReader;
 use proto::{KnownSpaces, LeaseId, SpaceId, SpaceStatus};
 use service_cli::Failure;
@@ -21,7 +21,7 @@ const STRIDE_BYTES: u64 = 1 << 20;
 type Sorted<T> = PeekableEntries<EntryMerger<SpoolRunReader<T>>>;
 
 /// The entries of earlier backups.
-type Earlier = PeekableEntries<EntryMerger<PartReader>>;
+type Earlier = PeekableEntries<EntryMerger<BackupPartReader>>;
 
 /// The cluster's key and byte counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -88,7 +88,7 @@ impl<'a> SnapshotEntryIter<'a> {
     }
 
     /// The next key of a shard, at the group that served it.
-    fn next_key(&mut self, shard: u32) -> Result<Option<BackupEntry<BackupValue>>, Failure> {
+    fn next_key_entry(&mut self, shard: u32) -> Result<Option<BackupEntry<BackupValue>>, Failure> {
         let owner = self.owners[shard as usize];
         while let Some((place, (version, value))) = next_in_shard(&mut self.groups[owner].keys, shard)? {
             let group = &mut self.groups[owner];
@@ -113,7 +113,7 @@ impl<'a> SnapshotEntryIter<'a> {
         Ok(None)
     }
 
-    fn next_sequence(&mut self, shard: u32) -> Result<Option<BackupEntry<BackupValue>>, Failure> {
+    fn next_sequence_entry(&mut self, shard: u32) -> Result<Option<BackupEntry<BackupValue>>, Failure> {
         let owner = self.owners[shard as usize];
         while let Some((place, last)) = next_in_shard(&mut self.groups[owner].sequences, shard)? {
             if self.space_exists(place.space)? {
@@ -153,8 +153,8 @@ impl SortedEntrySource for SnapshotEntryIter<'_> {
                 continue;
             }
             let next = match kind {
-                BackupEntryKind::Key => self.next_key(shard)?,
-                BackupEntryKind::Sequence => self.next_sequence(shard)?,
+                BackupEntryKind::Key => self.next_key_entry(shard)?,
+                BackupEntryKind::Sequence => self.next_sequence_entry(shard)?,
             };
             if next.is_some() {
                 return Ok(next);
@@ -171,11 +171,11 @@ impl SortedEntrySource for SnapshotEntryIter<'_> {
 /// If a read or write fails.
 pub(crate) async fn write_entries(
     copied: &mut ClusterSnapshot,
-    earlier: &[Backup],
+    earlier: &[StoredBackup],
     folder: &Path,
     mut progress: impl AsyncFnMut(u64),
 ) -> Result<(BackupTotals, Vec<PartChecksum>), Failure> {
-    let (mut now, mut parts) = (SnapshotEntryIter::new(copied)?, PartWriter::new(folder));
+    let (mut now, mut parts) = (SnapshotEntryIter::new(copied)?, BackupPartWriter::new(folder));
     let mut earlier = PeekableEntries::new(merge_chain(earlier)?)?;
     let (mut count, mut told_bytes, mut written) = (0_u64, 0, 0);
     loop {
@@ -202,7 +202,7 @@ pub(crate) async fn write_entries(
 async fn write_tombstones_before(
     earlier: &mut Earlier,
     place: Option<&EntrySortKey>,
-    parts: &mut PartWriter,
+    parts: &mut BackupPartWriter,
 ) -> Result<Option<BackupValue>, Failure> {
     let mut count = 0_u64;
     while let Some((gone, _)) = earlier.next_if(|next| place.is_none_or(|place| next < place))? {

@@ -1,7 +1,7 @@
 //! The earlier backup on which an incremental backup builds.
 
-use super::manifest::{Backup, BaseBackupRef, CHAIN_MAX};
-use super::verify;
+use super::manifest::{BaseBackupRef, CHAIN_MAX, StoredBackup};
+use super::verify_backups;
 use service_cli::Failure;
 use service_cli::arguments::parent_folder;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 /// The base of an incremental backup.
 pub(super) struct BaseBackup {
     /// The base and its ancestors, latest first.
-    chain: Vec<Backup>,
+    chain: Vec<StoredBackup>,
     /// Whether it was chosen automatically. If so, a full backup is an acceptable fallback.
     is_latest: bool,
 }
@@ -20,14 +20,14 @@ impl BaseBackup {
     /// # Errors
     /// If it or an ancestor is missing.
     pub(super) fn open_named(folder: &Path) -> Result<Self, Failure> {
-        Ok(Self { chain: Backup::open(folder)?.locked_chain()?, is_latest: false })
+        Ok(Self { chain: StoredBackup::open(folder)?.locked_chain()?, is_latest: false })
     }
 
-    pub(super) fn from_latest(chain: Vec<Backup>) -> Self {
+    pub(super) fn from_latest_chain(chain: Vec<StoredBackup>) -> Self {
         Self { chain, is_latest: true }
     }
 
-    pub(super) fn chain(&self) -> &[Backup] {
+    pub(super) fn chain(&self) -> &[StoredBackup] {
         &self.chain
     }
 
@@ -56,7 +56,7 @@ impl BaseBackup {
     /// # Errors
     /// Returns `failure` if a full backup would not help or the user named the base.
     pub(super) async fn fall_back_to_full(self, failure: Failure) -> Result<(), Failure> {
-        match verify(&self.chain).await {
+        match verify_backups(&self.chain).await {
             Err(damage) if self.is_latest => {
                 warn_full_backup(&damage);
                 Ok(())

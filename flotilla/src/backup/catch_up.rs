@@ -44,26 +44,26 @@ fn needs_keepalive<C: ChunkedCopy>(copy: &C) -> bool {
     copy.last_request_at().elapsed() >= IDLE_MAX
 }
 
-pub(super) struct CopyProgress {
+pub(super) struct CatchUpProgress {
     bytes: u64,
     /// Limit on the bytes copied.
     bytes_max: u64,
     pace: ByteThrottle,
     /// Whether the rate may be raised, because the user set none.
     may_raise_rate: bool,
-    pass: CopyPass,
+    pass: CatchUpPass,
     progress: ProgressBar,
 }
 
 /// One pass copies as many bytes as remained at its start.
 #[derive(Default)]
-struct CopyPass {
+struct CatchUpPass {
     initial_bytes: u64,
     /// The total byte count at which the pass ends.
     end: u64,
 }
 
-impl CopyProgress {
+impl CatchUpProgress {
     pub(super) fn new(rate: Option<u64>, progress: ProgressBar) -> Self {
         let pace = ByteThrottle::new(rate.unwrap_or(throttle::PER_SECOND));
         Self {
@@ -71,7 +71,7 @@ impl CopyProgress {
             bytes_max: 0,
             pace,
             may_raise_rate: rate.is_none(),
-            pass: CopyPass::default(),
+            pass: CatchUpPass::default(),
             progress,
         }
     }
@@ -79,7 +79,7 @@ impl CopyProgress {
     /// Starts with `total` bytes to copy.
     fn begin(&mut self, total: u64) {
         self.bytes_max = self.bytes_max.max(TIMES_MAX * total + MORE_BYTES);
-        self.pass = CopyPass { initial_bytes: total, end: self.bytes + total };
+        self.pass = CatchUpPass { initial_bytes: total, end: self.bytes + total };
         self.progress.set_length(self.progress.position() + total);
     }
 
@@ -92,7 +92,7 @@ impl CopyProgress {
         if self.may_raise_rate && left > self.pass.initial_bytes / 4 * 3 {
             self.pace.double_rate();
         }
-        self.pass = CopyPass { initial_bytes: left, end: self.bytes + left };
+        self.pass = CatchUpPass { initial_bytes: left, end: self.bytes + left };
     }
 
     /// Fetches a chunk of about `bytes_max` bytes for each of `copies`.
@@ -181,7 +181,7 @@ mod tests {
         async fn fetch_chunk(&mut self, bytes_max: u32) -> Result<usize, BackupCopyError> {
             let silence = std::mem::replace(&mut self.asked, Instant::now()).elapsed();
             if silence >= Duration::from_secs(60) {
-                return Err(BackupCopyError::Transient(format!("nobody has asked for {silence:?}")));
+                return Err(BackupCopyError::Transient(format!("no request has arrived for {silence:?}")));
             }
             let written = (silence.as_secs_f64() * self.written_per_second as f64) as u64;
             let piece = (self.remaining + written).min(bytes_max.into());
@@ -191,7 +191,7 @@ mod tests {
     }
 
     async fn copy(rate: Option<u64>, mut replicas: Vec<Replica>) -> Result<(), BackupCopyError> {
-        CopyProgress::new(rate, ProgressBar::hidden()).catch_up(&mut replicas).await
+        CatchUpProgress::new(rate, ProgressBar::hidden()).catch_up(&mut replicas).await
     }
 
     /// A copy speeds up to overtake writes, unless the user set a rate.

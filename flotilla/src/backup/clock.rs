@@ -2,34 +2,34 @@
 //!
 //! It only reads the nodes' status, so it works with the role `backup` and on a cluster that takes no writes.
 
-use client::{Client, Node};
+use client::{Client, TopologyNode};
 use futures_util::future::join_all;
 use kvserver::service::NodeStatus;
 use raftstore::{Clock, SystemClock};
 use service_cli::Failure;
-use service_cli::terminal::human_time;
+use service_cli::terminal::format_duration_ms;
 use std::time::Duration;
 
 /// How long a node may take to report its clock. Smaller offsets than this may be the request's latency, and are ignored.
 const TIMEOUT_MS: u64 = 2_000;
 
 /// What to add to this machine's clock, in milliseconds.
-pub(super) async fn offset_ms(client: &Client, nodes: &[Node]) -> Result<i64, Failure> {
+pub(super) async fn cluster_clock_offset_ms(client: &Client, nodes: &[TopologyNode]) -> Result<i64, Failure> {
     let client = client.with_deadline(Duration::from_millis(TIMEOUT_MS))?;
     let offsets = join_all(nodes.iter().map(|node| node_offset_ms(&client, node))).await;
-    let offset_ms = median(offsets.into_iter().flatten().collect());
+    let offset_ms = median_offset(offsets.into_iter().flatten().collect());
     if offset_ms.unsigned_abs() <= TIMEOUT_MS {
         return Ok(0);
     }
     let (amount, direction) =
-        (human_time(offset_ms.unsigned_abs()), if offset_ms < 0 { "ahead of" } else { "behind" });
+        (format_duration_ms(offset_ms.unsigned_abs()), if offset_ms < 0 { "ahead of" } else { "behind" });
     tracing::warn!(
         "this machine's clock is {amount} {direction} the nodes' clocks; the backup is dated by theirs"
     );
     Ok(offset_ms)
 }
 
-async fn node_offset_ms(client: &Client, node: &Node) -> Option<i64> {
+async fn node_offset_ms(client: &Client, node: &TopologyNode) -> Option<i64> {
     let body = client.look(&node.http, "/v1/status").await.map_err(|error| error.to_string());
     match body.and_then(|body| serde_json::from_slice::<NodeStatus>(&body).map_err(|error| error.to_string()))
     {
@@ -44,7 +44,7 @@ async fn node_offset_ms(client: &Client, node: &Node) -> Option<i64> {
 }
 
 /// The middle offset. This machine's own clock breaks a tie.
-fn median(mut offsets: Vec<i64>) -> i64 {
+fn median_offset(mut offsets: Vec<i64>) -> i64 {
     if offsets.len().is_multiple_of(2) {
         offsets.push(0);
     }
@@ -59,9 +59,9 @@ mod tests {
     /// One wrong clock, a node's or this machine's, does not decide the date.
     #[test]
     fn most_clocks_decide() {
-        assert_eq!(median(vec![3, 900_000, 5]), 5);
-        assert_eq!(median(vec![3, 900_000]), 3);
-        assert_eq!(median(vec![-900_000, -900_002]), -900_000);
-        assert_eq!(median(vec![]), 0);
+        assert_eq!(median_offset(vec![3, 900_000, 5]), 5);
+        assert_eq!(median_offset(vec![3, 900_000]), 3);
+        assert_eq!(median_offset(vec![-900_000, -900_002]), -900_000);
+        assert_eq!(median_offset(vec![]), 0);
     }
 }

@@ -7,9 +7,11 @@
 //!
 //! A pause takes as long as a few commits, whatever the cluster's size.
 
-use super::catch_up::CopyProgress;
+use super::catch_up::CatchUpProgress;
 use super::error::BackupCopyError;
-use super::group::{GroupCopy, GroupSnapshot, random_u64, rejection_error, send_backup_request};
+use super::group::{
+    GroupCopySession, PartialGroupSnapshot, random_u64, rejection_error, send_backup_request,
+};
 use super::space_list::{self, RESTORE_SPACE};
 use client::Client;
 use futures_util::StreamExt;
@@ -35,7 +37,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// All groups as they were at one moment.
 pub(crate) struct ClusterSnapshot {
-    pub(crate) groups: Vec<GroupSnapshot>,
+    pub(crate) groups: Vec<PartialGroupSnapshot>,
     /// Cluster-wide metadata.
     pub(crate) moment: SnapshotMetadata,
 }
@@ -59,7 +61,7 @@ pub(crate) struct ClusterCopier<'a> {
     /// Needs a short deadline, since other copies wait meanwhile.
     pub(crate) client: &'a Client,
     /// The nodes named on the command line.
-    pub(crate) nodes: &'a service_cli::Nodes,
+    pub(crate) nodes: &'a service_cli::NodesFlag,
     /// How many shards the cluster has.
     pub(crate) shards: u32,
     /// The folder for temporary files.
@@ -77,15 +79,15 @@ impl ClusterCopier<'_> {
     pub(crate) async fn run(&self) -> Result<ClusterSnapshot, Failure> {
         let mut groups = Vec::new();
         let moment = self.copy(&mut groups).await;
-        join_all(groups.iter().map(GroupCopy::release)).await;
+        join_all(groups.iter().map(GroupCopySession::release)).await;
         Ok(ClusterSnapshot {
             moment: moment?,
             groups: groups.into_iter().map(|copy| copy.snapshot).collect(),
         })
     }
 
-    async fn copy(&self, groups: &mut Vec<GroupCopy>) -> Result<SnapshotMetadata, Failure> {
-        let mut way = CopyProgress::new(self.rate, self.progress.clone());
+    async fn copy(&self, groups: &mut Vec<GroupCopySession>) -> Result<SnapshotMetadata, Failure> {
+        let mut way = CatchUpProgress::new(self.rate, self.progress.clone());
         let mut tries = 0;
         loop {
             let why = match self.try_copy(groups, &mut way).await {
@@ -104,8 +106,8 @@ impl ClusterCopier<'_> {
 
     async fn try_copy(
         &self,
-        groups: &mut Vec<GroupCopy>,
-        way: &mut CopyProgress,
+        groups: &mut Vec<GroupCopySession>,
+        way: &mut CatchUpProgress,
     ) -> Result<SnapshotMetadata, BackupCopyError> {
         self.catch_up_groups(groups, way).await?;
         self.pause_and_finish(groups).await
@@ -114,8 +116,8 @@ impl ClusterCopier<'_> {
     /// Copies until little remains of each group. A group whose copy is lost begins again.
     async fn catch_up_groups(
         &self,
-        groups: &mut Vec<GroupCopy>,
-        way: &mut CopyProgress,
+        groups: &mut Vec<GroupCopySession>,
+        way: &mut CatchUpProgress,
     ) -> Result<(), BackupCopyError> {
         groups.retain(|copy| !copy.is_lost());
         // This may repeat while a group has no leader or a node is down.
@@ -130,7 +132,7 @@ impl ClusterCopier<'_> {
             }
         }
         // Fail early, before copying much.
-        self.spaces().await?;
+        self.fetch_spaces().await?;
         way.catch_up(groups).await
     }
 
@@ -138,7 +140,7 @@ impl ClusterCopier<'_> {
     /// are candidates.
     async fn possible_leaders(&self) -> Result<Vec<PossibleLeaders>, BackupCopyError> {
         let cluster = self.client.cluster().await?;
-        let possible = |group: client::Group| match group.leader {
+        let possible = |group: client::TopologyGroup| match group.leader {
             leader if group.term == 0 => {
                 let mut nodes = group.replicas;
                 nodes.sort_by_key(|node| Some(*node) != leader);
@@ -151,10 +153,13 @@ impl ClusterCopier<'_> {
     }
 
     /// Starts a group's copy at the first node that accepts.
-    async fn begin_group_copy(&self, (group, nodes): &PossibleLeaders) -> Result<GroupCopy, BackupCopyError> {
+    async fn begin_group_copy(
+        &self,
+        (group, nodes): &PossibleLeaders,
+    ) -> Result<GroupCopySession, BackupCopyError> {
         let mut why = no_leader_error(*group);
         for node in nodes {
-            match GroupCopy::begin(self.client, (*node, *group), self.folder).await {
+            match GroupCopySession::begin(self.client, (*node, *group), self.folder).await {
                 Err(setback @ BackupCopyError::Transient(_)) => why = setback,
                 begun => return begun,
             }
@@ -187,8 +192,8 @@ impl ClusterCopier<'_> {
     ///
     /// # Errors
     /// Also during a restore, when the data is incomplete and spaces have no rules.
-    async fn spaces(&self) -> Result<Vec<SpaceJson>, BackupCopyError> {
-        let listed = space_list::fetch_latest(self.client, self.nodes).await?;
+    async fn fetch_spaces(&self) -> Result<Vec<SpaceJson>, BackupCopyError> {
+        let listed = space_list::fetch_latest_spaces(self.client, self.nodes).await?;
         match listed.iter().any(|space| space.name == RESTORE_SPACE) {
             false => Ok(listed),
             true => Err(Failure::Failed(format!(
@@ -200,7 +205,10 @@ impl ClusterCopier<'_> {
     }
 
     /// Pauses writes in all groups and copies the remainder.
-    async fn pause_and_finish(&self, groups: &mut [GroupCopy]) -> Result<SnapshotMetadata, BackupCopyError> {
+    async fn pause_and_finish(
+        &self,
+        groups: &mut [GroupCopySession],
+    ) -> Result<SnapshotMetadata, BackupCopyError> {
         let (possible, hold) = (self.possible_leaders().await?, random_u64());
         let held = join_all(possible.iter().map(|group| self.pause_writes(group, hold))).await;
         let (mut leaders, mut refusal) = (Vec::new(), None);
@@ -217,7 +225,7 @@ impl ClusterCopier<'_> {
         let taken_ms = SystemClock.now_ms();
         let finished: Result<(), BackupCopyError> = match refusal {
             Some(setback) => Err(setback),
-            None => join_all(groups.iter_mut().map(GroupCopy::finish)).await.into_iter().collect(),
+            None => join_all(groups.iter_mut().map(GroupCopySession::finish)).await.into_iter().collect(),
         };
         let release = |leader: &_| send_backup_request(self.client, *leader, BackupOperation::Release(hold));
         let released = join_all(leaders.iter().map(release)).await;
@@ -233,7 +241,7 @@ impl ClusterCopier<'_> {
         let mut spaces = KnownSpaces::default();
         groups.iter().for_each(|copy| spaces.merge(&copy.snapshot.spaces));
         // Read after writes resume; comparing with the groups' view reveals later changes.
-        let listed = self.spaces().await?;
+        let listed = self.fetch_spaces().await?;
         space_list::check_consistent(&listed, &spaces)?;
         Ok(SnapshotMetadata { owners, taken_ms, listed, spaces })
     }
@@ -245,8 +253,11 @@ fn no_leader_error(group: GroupId) -> BackupCopyError {
 
 /// The group that owns each shard. A moving shard is complete at its source until the target serves it. An earlier source
 /// may still hold data frozen for a previous move.
-pub(super) fn shard_owners(groups: &[&GroupSnapshot], shards: u32) -> Result<Vec<usize>, BackupCopyError> {
-    let rank = |told: &GroupSnapshot, shard| match told.shards.get(&shard) {
+pub(super) fn shard_owners(
+    groups: &[&PartialGroupSnapshot],
+    shards: u32,
+) -> Result<Vec<usize>, BackupCopyError> {
+    let rank = |told: &PartialGroupSnapshot, shard| match told.shards.get(&shard) {
         Some(ShardState::Serving { epoch, .. }) => (2, *epoch),
         Some(ShardState::Frozen { epoch, .. }) => (1, *epoch),
         _ => (0, Epoch::default()),

@@ -21,7 +21,7 @@ const PATH: &str = "/v1/backup";
 const FAILURES_MAX: u32 = 3;
 
 /// A group's data as received so far.
-pub(crate) struct GroupSnapshot {
+pub(crate) struct PartialGroupSnapshot {
     /// The group's time, in milliseconds.
     pub(crate) time_ms: u64,
     /// The spaces that the group knows.
@@ -44,7 +44,7 @@ pub(crate) enum KeyExpiryCause {
     At(u64),
 }
 
-impl GroupSnapshot {
+impl PartialGroupSnapshot {
     /// An empty snapshot that spools to `folder`.
     ///
     /// # Errors
@@ -79,9 +79,9 @@ impl GroupSnapshot {
                 BackupRecord::Spaces(spaces) => self.spaces = spaces,
                 BackupRecord::Shard(shard, state) => drop(self.shards.insert(shard, state)),
                 BackupRecord::Cleared(shard) => {
-                    self.keys.clear(shard.0);
-                    self.stays.clear(shard.0);
-                    self.sequences.clear(shard.0);
+                    self.keys.clear_shard(shard.0);
+                    self.stays.clear_shard(shard.0);
+                    self.sequences.clear_shard(shard.0);
                     self.leases.retain(|lease, _| lease.shard() != shard);
                 }
                 BackupRecord::Key { shard, space, key, held } => {
@@ -108,7 +108,7 @@ impl GroupSnapshot {
 
 /// The state of a copy, judged by the replica's latest replies.
 #[derive(Debug, Default)]
-struct CopyHealth {
+struct GroupCopyHealth {
     has_ended: bool,
     /// Consecutive requests without a reply.
     silent: u32,
@@ -116,7 +116,7 @@ struct CopyHealth {
     unconfirmed: u32,
 }
 
-impl CopyHealth {
+impl GroupCopyHealth {
     fn record_reply(&mut self, answer: Option<&BackupReply>, is_exact: bool) {
         match answer {
             Some(BackupReply::Piece { .. }) => {
@@ -137,7 +137,7 @@ impl CopyHealth {
 }
 
 /// A group's copy in progress.
-pub(crate) struct GroupCopy {
+pub(crate) struct GroupCopySession {
     client: Client,
     pub(crate) group: GroupId,
     /// The node whose replica serves the copy.
@@ -148,8 +148,8 @@ pub(crate) struct GroupCopy {
     /// Approximate bytes remaining.
     remaining: u64,
     last_request_at: Instant,
-    health: CopyHealth,
-    pub(crate) snapshot: GroupSnapshot,
+    health: GroupCopyHealth,
+    pub(crate) snapshot: PartialGroupSnapshot,
 }
 
 /// Sends a request to one replica.
@@ -172,7 +172,7 @@ pub(super) async fn send_backup_request(
     Ok(proto::decode(&answer).map_err(unread)?)
 }
 
-impl GroupCopy {
+impl GroupCopySession {
     /// Begins the copy of a group at `node`.
     ///
     /// # Errors
@@ -192,8 +192,8 @@ impl GroupCopy {
                 number: 0,
                 remaining: bytes.max(1),
                 last_request_at: Instant::now(),
-                health: CopyHealth::default(),
-                snapshot: GroupSnapshot::new(folder)?,
+                health: GroupCopyHealth::default(),
+                snapshot: PartialGroupSnapshot::new(folder)?,
             }),
             other => Err(rejection_error(group, &other)),
         }
@@ -244,7 +244,7 @@ impl GroupCopy {
     }
 }
 
-impl ChunkedCopy for GroupCopy {
+impl ChunkedCopy for GroupCopySession {
     fn remaining(&self) -> u64 {
         self.remaining
     }
@@ -284,7 +284,7 @@ mod tests {
         let piece = || Some(BackupReply::Piece { bytes: vec![], remaining: 1 });
         let refused = || Some(BackupReply::Refused("no leader".into()));
         let is_lost = |answers: &[(Option<BackupReply>, bool)]| {
-            let mut all = CopyHealth::default();
+            let mut all = GroupCopyHealth::default();
             answers.iter().for_each(|(answer, is_exact)| all.record_reply(answer.as_ref(), *is_exact));
             all.is_lost()
         };

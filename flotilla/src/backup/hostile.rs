@@ -3,7 +3,7 @@
 use super::entry::{BackupEntry, BackupKeyExpiry, BackupValue, EntrySortKey};
 
 /// Reads entries up to the first invalid one.
-pub(crate) fn read(mut bytes: &[u8]) {
+pub(crate) fn read_entries(mut bytes: &[u8]) {
     let mut last = bytes;
     while let Ok(Some(entry)) = BackupEntry::<BackupValue>::read(&mut bytes) {
         let mut again = Vec::new();
@@ -16,7 +16,7 @@ pub(crate) fn read(mut bytes: &[u8]) {
 }
 
 /// Entries as they are written.
-pub(crate) fn samples() -> Vec<Vec<u8>> {
+pub(crate) fn sample_entries() -> Vec<Vec<u8>> {
     let key = |stay| BackupValue::Key { value: b"value".to_vec(), version: 7, stay };
     let held = [
         Some(key(BackupKeyExpiry::Forever)),

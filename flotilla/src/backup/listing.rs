@@ -1,21 +1,23 @@
 //! `flotilla backup list`: the dated backups of a folder, in the order in which they were taken.
 
 use super::order::RankedBackup;
-use super::retention::BackupFolder;
+use super::retention::DatedBackupsFolder;
 use raftstore::{Clock, SystemClock};
 use serde_json::{Value, json};
 use service_cli::Failure;
 use service_cli::output::OutputFormat;
-use service_cli::terminal::{human_bytes, table};
+use service_cli::terminal::{format_bytes, format_table};
 use std::path::Path;
 
 /// Prints the backups, the newest last. Those whose place is unknown come first.
 pub(super) fn print_backups(folder: &Path, output: OutputFormat) -> Result<(), Failure> {
-    let timeline = BackupFolder::new(folder, None).timeline(SystemClock.now_ms())?;
+    let timeline = DatedBackupsFolder::new(folder, None).list_in_order(SystemClock.now_ms())?;
     let mut backups: Vec<&RankedBackup> = timeline.iter().rev().collect();
     backups.sort_by_key(|ranked| !ranked.is_order_unknown);
-    let text =
-        table(&["BACKUP", "NUMBER", "KEYS", "BYTES", "BUILDS ON"], backups.iter().copied().map(backup_row));
+    let text = format_table(
+        &["BACKUP", "NUMBER", "KEYS", "BYTES", "BUILDS ON"],
+        backups.iter().copied().map(backup_row),
+    );
     Ok(output.write(
         text.trim_end(),
         json!({"backups": backups.into_iter().map(backup_json).collect::<Vec<_>>()}),
@@ -29,7 +31,7 @@ fn backup_row(RankedBackup { backup, is_order_unknown, .. }: &RankedBackup) -> V
         backup.folder.display().to_string(),
         backup.number().map_or_else(|| unnumbered.to_owned(), |number| number.to_string()),
         manifest.keys.to_string(),
-        human_bytes(manifest.bytes),
+        format_bytes(manifest.bytes),
         manifest.since.as_ref().map_or_else(|| "-".to_owned(), |since| since.folder.display().to_string()),
     ]
 }

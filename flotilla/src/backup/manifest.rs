@@ -8,7 +8,7 @@
 //!
 //! A folder appears atomically: it is filled under another name and then renamed.
 
-use super::parts::{PartChecksum, PartReader, file_sha256};
+use super::parts::{BackupPartReader, PartChecksum, file_sha256};
 use kvserver::service::SpaceJson;
 use serde::{Deserialize, Serialize};
 use service_cli::Failure;
@@ -57,12 +57,12 @@ pub(crate) struct Manifest {
     pub(crate) parts: Vec<String>,
     /// The position among the folder's dated backups; `None` if not dated, or taken by an earlier build.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) position: Option<BackupPosition>,
+    pub(crate) position: Option<BackupOrderPosition>,
 }
 
 /// A dated backup's place in its folder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BackupPosition {
+pub(crate) struct BackupOrderPosition {
     /// One more than the highest number in the folder when the backup began.
     pub(crate) number: u64,
     /// The ids of the dated backups without a number that the folder held then: they are older.
@@ -79,12 +79,12 @@ pub(crate) struct BaseBackupRef {
 }
 
 /// A backup being written beside its final path; removed on drop.
-pub(crate) struct PartialBackup {
+pub(crate) struct PartialBackupGuard {
     folder: TempDir,
     final_path: PathBuf,
 }
 
-impl PartialBackup {
+impl PartialBackupGuard {
     /// Creates a temporary folder for a backup at `place`, which must not exist.
     ///
     /// # Errors
@@ -152,14 +152,14 @@ impl PartialBackup {
 
 /// An existing backup.
 #[derive(Clone, Debug)]
-pub(crate) struct Backup {
+pub(crate) struct StoredBackup {
     pub(crate) folder: PathBuf,
     pub(crate) manifest: Manifest,
     /// A lock on the manifest, which keeps other commands from removing the backup.
     pub(crate) _lock: Option<Arc<File>>,
 }
 
-impl Backup {
+impl StoredBackup {
     /// Reads the manifest of the backup in `folder`.
     ///
     /// # Errors
@@ -190,7 +190,7 @@ impl Backup {
         self.folder.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
-    /// See [`BackupPosition::number`].
+    /// See [`BackupOrderPosition::number`].
     pub(super) fn number(&self) -> Option<u64> {
         self.manifest.position.as_ref().map(|position| position.number)
     }
@@ -265,8 +265,8 @@ impl Backup {
     }
 
     /// Its entries.
-    pub(crate) fn read(&self) -> PartReader {
-        PartReader::new(self.manifest.parts.iter().map(|name| self.folder.join(name)).collect())
+    pub(crate) fn read_entries(&self) -> BackupPartReader {
+        BackupPartReader::new(self.manifest.parts.iter().map(|name| self.folder.join(name)).collect())
     }
 
     /// Verifies the files' checksums one by one, yielding each file's problem, if any.

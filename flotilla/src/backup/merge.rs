@@ -32,7 +32,7 @@ struct MergeHeapItem<T> {
 }
 
 impl<T> MergeHeapItem<T> {
-    fn order(&self) -> (&EntrySortKey, usize) {
+    fn sort_key(&self) -> (&EntrySortKey, usize) {
         (&self.entry.place, self.run)
     }
 }
@@ -40,7 +40,7 @@ impl<T> MergeHeapItem<T> {
 /// Reversed for the max-heap: the smallest key comes first and, for equal keys, the latest run.
 impl<T> Ord for MergeHeapItem<T> {
     fn cmp(&self, other: &Self) -> Ordering {
-        other.order().cmp(&self.order())
+        other.sort_key().cmp(&self.sort_key())
     }
 }
 impl<T> PartialOrd for MergeHeapItem<T> {

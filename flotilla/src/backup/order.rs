@@ -3,14 +3,14 @@
 //! Each backup gets the number after the highest in its folder, so no clock decides the order. Backups of earlier builds have no
 //! number: each comes before the first numbered backup that found it in the folder, and among themselves they go by their names.
 
-use super::manifest::{Backup, BackupPosition};
+use super::manifest::{BackupOrderPosition, StoredBackup};
 
 /// The dated backups of a folder with their places, the newest first.
-pub(super) struct BackupOrder(Vec<RankedBackup>);
+pub(super) struct SortedBackupList(Vec<RankedBackup>);
 
-/// A backup in a [`BackupOrder`].
+/// A backup in a [`SortedBackupList`].
 pub(super) struct RankedBackup {
-    pub(super) backup: Backup,
+    pub(super) backup: StoredBackup,
     /// It has no number and is dated after a backup that followed it. One of the two clocks was wrong, so it may be the newest
     /// of the unnumbered backups or the oldest.
     pub(super) is_order_unknown: bool,
@@ -28,9 +28,9 @@ struct BackupSortKey {
     chain_length: usize,
 }
 
-impl BackupOrder {
+impl SortedBackupList {
     /// Orders `backups`. `now` is the name that a backup taken now would have.
-    pub(super) fn new(backups: &[Backup], now: &str) -> Self {
+    pub(super) fn new(backups: &[StoredBackup], now: &str) -> Self {
         let mut ranked: Vec<_> = backups.iter().map(|backup| rank_backup(backup, backups, now)).collect();
         ranked.sort_by(|one, other| other.rank.cmp(&one.rank));
         Self(ranked)
@@ -42,22 +42,22 @@ impl BackupOrder {
     }
 
     /// The newest backup whose place is known.
-    pub(super) fn newest(&self) -> Option<&Backup> {
+    pub(super) fn newest(&self) -> Option<&StoredBackup> {
         self.iter().find(|ranked| !ranked.is_order_unknown).map(|ranked| &ranked.backup)
     }
 
     /// The position of the next backup.
-    pub(super) fn next_position(&self) -> BackupPosition {
+    pub(super) fn next_position(&self) -> BackupOrderPosition {
         let backups = || self.iter().map(|ranked| &ranked.backup);
         let unnumbered = backups().filter(|backup| backup.number().is_none());
-        BackupPosition {
-            number: backups().filter_map(Backup::number).max().unwrap_or(0).saturating_add(1),
+        BackupOrderPosition {
+            number: backups().filter_map(StoredBackup::number).max().unwrap_or(0).saturating_add(1),
             unnumbered: unnumbered.map(|backup| backup.manifest.id.clone()).collect(),
         }
     }
 }
 
-fn rank_backup(backup: &Backup, all: &[Backup], now: &str) -> RankedBackup {
+fn rank_backup(backup: &StoredBackup, all: &[StoredBackup], now: &str) -> RankedBackup {
     let name = backup.name();
     if let Some(number) = backup.number() {
         let rank = BackupSortKey { number, is_numbered: true, date: name, chain_length: 0 };
@@ -70,7 +70,8 @@ fn rank_backup(backup: &Backup, all: &[Backup], now: &str) -> RankedBackup {
     let (number, date_max) = successors.min().unwrap_or_else(|| (u64::MAX, now.to_owned()));
     let (chain, _) = backup.clone().available_chain();
     let is_order_unknown = name > date_max;
-    let base_dates = chain.iter().map(Backup::name).filter(|date| is_dated(date) && *date <= date_max);
+    let base_dates =
+        chain.iter().map(StoredBackup::name).filter(|date| is_dated_name(date) && *date <= date_max);
     let rank = BackupSortKey {
         number,
         is_numbered: false,
@@ -81,7 +82,7 @@ fn rank_backup(backup: &Backup, all: &[Backup], now: &str) -> RankedBackup {
 }
 
 /// Whether `name` is that of a dated backup.
-pub(super) fn is_dated(name: &str) -> bool {
+pub(super) fn is_dated_name(name: &str) -> bool {
     name.len() == "2026-12-21T03-00-00Z".len()
         && name.ends_with('Z')
         && name.bytes().enumerate().all(|(at, byte)| match at {

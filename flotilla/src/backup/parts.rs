@@ -35,7 +35,7 @@ pub(crate) struct PartChecksum {
 }
 
 /// Writes entries to files in a folder.
-pub(crate) struct PartWriter {
+pub(crate) struct BackupPartWriter {
     folder: PathBuf,
     written: Vec<PartChecksum>,
     open: Option<OpenPartFile>,
@@ -75,14 +75,14 @@ impl Write for ChecksumWriter {
     }
 }
 
-pub(crate) fn hex(sum: &[u8]) -> String {
+pub(crate) fn encode_hex(sum: &[u8]) -> String {
     sum.iter().fold(String::new(), |mut text, byte| {
         write!(text, "{byte:02x}").expect("text can be written to a string");
         text
     })
 }
 
-impl PartWriter {
+impl BackupPartWriter {
     pub(crate) fn new(folder: &Path) -> Self {
         Self { folder: folder.to_owned(), written: Vec::new(), open: None, bytes: 0 }
     }
@@ -129,7 +129,7 @@ impl PartWriter {
         let ended = || -> io::Result<_> {
             let ChecksumWriter { file, sum, .. } = file.finish()?;
             file.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
-            Ok(hex(&sum.finalize()))
+            Ok(encode_hex(&sum.finalize()))
         };
         let sha256 = ended().map_err(|error| Failure::on_path("write", &path, error))?;
         self.written.push(PartChecksum { name, sha256 });
@@ -147,14 +147,14 @@ impl PartWriter {
 }
 
 /// Reads the entries of a backup, file by file.
-pub(crate) struct PartReader {
+pub(crate) struct BackupPartReader {
     /// The remaining files, in reverse order.
     files: Vec<PathBuf>,
     open: Option<(PathBuf, GzDecoder<BufReader<File>>)>,
     last: Option<EntrySortKey>,
 }
 
-impl PartReader {
+impl BackupPartReader {
     /// Reads these files, in their order.
     pub(crate) fn new(mut files: Vec<PathBuf>) -> Self {
         files.reverse();
@@ -180,7 +180,7 @@ fn open_part(path: &Path) -> Result<GzDecoder<BufReader<File>>, Failure> {
     }
 }
 
-impl SortedEntrySource for PartReader {
+impl SortedEntrySource for BackupPartReader {
     type Held = BackupValue;
 
     fn next(&mut self) -> Result<Option<BackupEntry<BackupValue>>, Failure> {
@@ -217,7 +217,7 @@ pub(crate) fn file_sha256(path: &Path) -> io::Result<String> {
     let (mut sum, mut bytes) = (Sha256::new(), vec![0; 256 << 10]);
     loop {
         match file.read(&mut bytes)? {
-            0 => return Ok(hex(&sum.finalize())),
+            0 => return Ok(encode_hex(&sum.finalize())),
             read => sum.update(&bytes[..read]),
         }
     }

@@ -1,8 +1,8 @@
 //! A folder of dated backups: naming, choice of the next base, and retention.
 
 use super::base::{BaseBackup, warn_full_backup};
-use super::manifest::{Backup, CHAIN_MAX};
-use super::order::{BackupOrder, RankedBackup, is_dated};
+use super::manifest::{CHAIN_MAX, StoredBackup};
+use super::order::{RankedBackup, SortedBackupList, is_dated_name};
 use jiff::Timestamp;
 use service_cli::Failure;
 use service_cli::arguments::parent_folder;
@@ -28,12 +28,12 @@ pub(super) fn format_utc(ms: u64, format: &str) -> Result<String, Failure> {
 }
 
 /// A folder of dated backups.
-pub(super) struct BackupFolder {
+pub(super) struct DatedBackupsFolder {
     folder: PathBuf,
     keep: Option<u32>,
 }
 
-impl BackupFolder {
+impl DatedBackupsFolder {
     pub(super) fn new(folder: &Path, keep: Option<u32>) -> Self {
         Self { folder: folder.to_owned(), keep }
     }
@@ -55,14 +55,14 @@ impl BackupFolder {
     }
 
     /// The dated backups that can be read, in the order in which they were taken.
-    pub(super) fn timeline(&self, now_ms: u64) -> Result<BackupOrder, Failure> {
-        let names = self.names()?;
-        let dated = names.iter().filter(|name| is_dated(name)).filter_map(|name| self.open_backup(name));
-        Ok(BackupOrder::new(&dated.collect::<Vec<_>>(), &format_utc(now_ms, NAME)?))
+    pub(super) fn list_in_order(&self, now_ms: u64) -> Result<SortedBackupList, Failure> {
+        let names = self.list_names()?;
+        let dated = names.iter().filter(|name| is_dated_name(name)).filter_map(|name| self.open_backup(name));
+        Ok(SortedBackupList::new(&dated.collect::<Vec<_>>(), &format_utc(now_ms, NAME)?))
     }
 
     /// The folder's entries, by name in descending order.
-    fn names(&self) -> Result<Vec<String>, Failure> {
+    fn list_names(&self) -> Result<Vec<String>, Failure> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(&self.folder).map_err(|error| self.io_failure(&error))? {
             names.extend(entry.map_err(|error| self.io_failure(&error))?.file_name().into_string().ok());
@@ -72,10 +72,10 @@ impl BackupFolder {
     }
 
     /// The base for the next backup; `None` for a full backup.
-    pub(super) fn choose_base(&self, timeline: &BackupOrder) -> Option<BaseBackup> {
+    pub(super) fn choose_base(&self, timeline: &SortedBackupList) -> Option<BaseBackup> {
         let most = CHAIN_MAX.min(self.keep.unwrap_or(CHAIN_DEFAULT) as usize);
         match timeline.newest()?.clone().locked_chain() {
-            Ok(chain) => (chain.len() < most).then(|| BaseBackup::from_latest(chain)),
+            Ok(chain) => (chain.len() < most).then(|| BaseBackup::from_latest_chain(chain)),
             // Later backups build on this full backup.
             Err(why) => {
                 warn_full_backup(&why);
@@ -87,23 +87,24 @@ impl BackupFolder {
     /// Removes dated backups except the one just `made`, the latest others, and the ancestors of any backup that stays.
     pub(super) fn prune(&self, made: &Path) -> Result<(), Failure> {
         let Some(keep) = self.keep else { return Ok(()) };
-        let names = self.names()?;
+        let names = self.list_names()?;
         let is_removed = |name: &&String| {
-            name.strip_prefix('.').and_then(|name| name.strip_suffix(REMOVED)).is_some_and(is_dated)
+            name.strip_prefix('.').and_then(|name| name.strip_suffix(REMOVED)).is_some_and(is_dated_name)
         };
         // Leftovers of an interrupted removal.
         for name in names.iter().filter(is_removed) {
             std::fs::remove_dir_all(self.folder.join(name)).map_err(|error| self.io_failure(&error))?;
         }
-        let made = Backup::open(made)?;
+        let made = StoredBackup::open(made)?;
         // `timeline` has already warned of those that cannot be read.
         let readable = names
             .iter()
             .filter(|name| !name.starts_with('.'))
-            .filter_map(|name| Backup::open(&self.folder.join(name)).ok());
-        let (dated, mut staying): (Vec<_>, Vec<_>) = readable.partition(|backup| is_dated(&backup.name()));
+            .filter_map(|name| StoredBackup::open(&self.folder.join(name)).ok());
+        let (dated, mut staying): (Vec<_>, Vec<_>) =
+            readable.partition(|backup| is_dated_name(&backup.name()));
         let (mut old, mut left) = (Vec::new(), keep - 1);
-        let timeline = BackupOrder::new(&dated, &made.name());
+        let timeline = SortedBackupList::new(&dated, &made.name());
         for RankedBackup { backup, is_order_unknown, .. } in timeline.iter() {
             // Two commands that run at the same time must not remove each other's backups.
             let is_concurrent = made.number().is_some() && backup.number() >= made.number();
@@ -123,15 +124,15 @@ impl BackupFolder {
     }
 
     /// Opens the named backup. An unreadable one is left alone, since its value is unknown.
-    fn open_backup(&self, name: &str) -> Option<Backup> {
-        let found = Backup::open(&self.folder.join(name));
+    fn open_backup(&self, name: &str) -> Option<StoredBackup> {
+        let found = StoredBackup::open(&self.folder.join(name));
         found
             .inspect_err(|why| tracing::warn!("{name} is skipped, and --keep does not remove it: {why}"))
             .ok()
     }
 
     /// Removes a backup, unless another command is reading it; then the next backup removes it.
-    fn remove(&self, backup: &Backup) -> io::Result<()> {
+    fn remove(&self, backup: &StoredBackup) -> io::Result<()> {
         let name = backup.name();
         let Some(_lock) = backup.lock_to_remove()? else {
             tracing::info!("{name} is being read and stays until the next backup is made");
@@ -159,16 +160,16 @@ fn make_folder(folder: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::manifest::{BackupPosition, BaseBackupRef, Manifest, PartialBackup};
+    use super::super::manifest::{BackupOrderPosition, BaseBackupRef, Manifest, PartialBackupGuard};
     use super::*;
 
     /// Names are timestamps and sort chronologically; retention never mistakes another folder for a backup.
     #[test]
     fn names_are_times() {
         assert_eq!(format_utc(1_798_000_000_000, NAME).expect("a time"), "2026-12-23T04-26-40Z");
-        assert!(is_dated("2026-12-21T03-00-00Z"));
+        assert!(is_dated_name("2026-12-21T03-00-00Z"));
         for other in ["2026-12-21", "2026-12-21T03:00:00Z", "monday", "", "2026-12-21T03-00-0éZ"] {
-            assert!(!is_dated(other), "{other}");
+            assert!(!is_dated_name(other), "{other}");
         }
     }
 
@@ -190,16 +191,26 @@ mod tests {
 
     /// Simulates `backup --dated --keep` at the time `name`.
     fn take(folder: &Path, name: &str, keep: u32) {
-        let shelf = BackupFolder::new(folder, Some(keep));
-        let position = shelf.timeline(NOW_MS).expect("a folder").next_position();
+        let shelf = DatedBackupsFolder::new(folder, Some(keep));
+        let position = shelf.list_in_order(NOW_MS).expect("a folder").next_position();
         shelf.prune(&put_at(Some(position), folder, name, None)).expect("tidy");
     }
 
     fn newest(folder: &Path) -> String {
-        BackupFolder::new(folder, None).timeline(NOW_MS).expect("a folder").newest().expect("a backup").name()
+        DatedBackupsFolder::new(folder, None)
+            .list_in_order(NOW_MS)
+            .expect("a folder")
+            .newest()
+            .expect("a backup")
+            .name()
     }
 
-    fn put_at(position: Option<BackupPosition>, folder: &Path, name: &str, since: Option<&str>) -> PathBuf {
+    fn put_at(
+        position: Option<BackupOrderPosition>,
+        folder: &Path,
+        name: &str,
+        since: Option<&str>,
+    ) -> PathBuf {
         let since = since.map(|since| BaseBackupRef { id: since.to_owned(), folder: since.into() });
         let manifest = Manifest {
             format: super::super::manifest::FORMAT,
@@ -209,14 +220,14 @@ mod tests {
             ..Manifest::default()
         };
         let place = folder.join(name);
-        PartialBackup::new(&place)
+        PartialBackupGuard::new(&place)
             .and_then(|draft| draft.complete(&manifest, vec![]))
             .expect("there is room");
         place
     }
 
     fn names(folder: &Path) -> Vec<String> {
-        let mut names = BackupFolder::new(folder, None).names().expect("a folder");
+        let mut names = DatedBackupsFolder::new(folder, None).list_names().expect("a folder");
         names.reverse();
         names
     }
@@ -226,9 +237,12 @@ mod tests {
     #[test]
     fn damage_makes_a_whole_backup() {
         let folder = tempfile::tempdir().expect("a folder");
-        let shelf = BackupFolder::new(folder.path(), Some(3));
-        let length =
-            || shelf.choose_base(&shelf.timeline(NOW_MS).expect("no failure")).map(|base| base.chain().len());
+        let shelf = DatedBackupsFolder::new(folder.path(), Some(3));
+        let length = || {
+            shelf
+                .choose_base(&shelf.list_in_order(NOW_MS).expect("no failure"))
+                .map(|base| base.chain().len())
+        };
         assert_eq!(length(), None);
         put(folder.path(), &day(1), None);
         assert_eq!(length(), Some(1));
@@ -255,7 +269,7 @@ mod tests {
         put(path, &day(4), Some(&day(3)));
         std::fs::create_dir_all(path.join(format!(".{}.removed/x", day(0)))).expect("there is room");
         let made = put(path, &day(5), Some(&day(4)));
-        BackupFolder::new(path, Some(1)).prune(&made).expect("tidy");
+        DatedBackupsFolder::new(path, Some(1)).prune(&made).expect("tidy");
         assert_eq!(names(path), [&day(2), &day(3), &day(4), &day(5), "before-the-move"]);
     }
 
@@ -268,8 +282,8 @@ mod tests {
         put(path, &day(1), None);
         let read = put(path, &day(2), Some(&day(1)));
         let made = put(path, &day(3), None);
-        let reading = Backup::open(&read).and_then(Backup::locked_chain).expect("a good backup");
-        let shelf = BackupFolder::new(path, Some(1));
+        let reading = StoredBackup::open(&read).and_then(StoredBackup::locked_chain).expect("a good backup");
+        let shelf = DatedBackupsFolder::new(path, Some(1));
         shelf.prune(&made).expect("tidy");
         assert_eq!(names(path), [day(1), day(2), day(3)]);
         drop(reading);
@@ -284,12 +298,12 @@ mod tests {
         let path = folder.path();
         put(path, "2036-01-01T03-00-00Z", None);
         let made = put(path, &day(4), None);
-        BackupFolder::new(path, Some(1)).prune(&made).expect("tidy");
+        DatedBackupsFolder::new(path, Some(1)).prune(&made).expect("tidy");
         assert_eq!(names(path), [day(4)]);
         put(path, &day(1), None);
         put(path, &day(2), Some("lost"));
         std::fs::create_dir(path.join(day(3))).expect("there is room");
-        BackupFolder::new(path, Some(2)).prune(&made).expect("damage is no failure");
+        DatedBackupsFolder::new(path, Some(2)).prune(&made).expect("damage is no failure");
         assert_eq!(names(path), [day(1), day(2), day(3), day(4)]);
     }
 
@@ -354,8 +368,8 @@ mod tests {
     #[test]
     fn concurrent_backups_both_stay() {
         let folder = tempfile::tempdir().unwrap();
-        let (path, shelf) = (folder.path(), BackupFolder::new(folder.path(), Some(1)));
-        let position = shelf.timeline(NOW_MS).unwrap().next_position();
+        let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1)));
+        let position = shelf.list_in_order(NOW_MS).unwrap().next_position();
         let made = [(); 2].map(|()| {
             let place = shelf.new_backup_path(NOW_MS).unwrap();
             put_at(Some(position.clone()), path, place.file_name().unwrap().to_str().unwrap(), None)

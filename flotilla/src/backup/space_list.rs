@@ -4,11 +4,11 @@
 //! progress and neither is trusted.
 
 use super::error::BackupCopyError;
-use crate::admin::{self, AdminArgs, AdminRequest};
+use crate::admin::{self, AdminConnectionArgs, AdminRequest};
 use client::Client;
 use kvserver::service::{SpaceJson, SpacesJson};
 use proto::{KnownSpaces, SpaceId};
-use service_cli::{Failure, Nodes};
+use service_cli::{Failure, NodesFlag};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -23,13 +23,16 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// If no node is up to date.
-pub(super) async fn fetch_latest(client: &Client, named: &Nodes) -> Result<Vec<SpaceJson>, BackupCopyError> {
+pub(super) async fn fetch_latest_spaces(
+    client: &Client,
+    named: &NodesFlag,
+) -> Result<Vec<SpaceJson>, BackupCopyError> {
     let mut nodes = named.seeds()?;
     let others = client.cluster().await?.nodes.into_iter().map(|node| node.http);
     nodes.extend(others.filter(|node| !nodes.contains(node)).collect::<Vec<_>>());
     let mut why = String::new();
     for _ in 0..nodes.len() {
-        match fetch_from(nodes.join(",")).await {
+        match fetch_spaces_from(nodes.join(",")).await {
             Ok(spaces) => return Ok(spaces),
             Err(failure) => why = format!("cannot get an up-to-date list of spaces: {failure}"),
         }
@@ -39,8 +42,8 @@ pub(super) async fn fetch_latest(client: &Client, named: &Nodes) -> Result<Vec<S
 }
 
 /// The spaces according to the first reachable of `nodes`.
-async fn fetch_from(nodes: String) -> Result<Vec<SpaceJson>, Failure> {
-    let asking = AdminArgs::for_nodes(nodes.into(), NODE_TIMEOUT);
+async fn fetch_spaces_from(nodes: String) -> Result<Vec<SpaceJson>, Failure> {
+    let asking = AdminConnectionArgs::for_nodes(nodes.into(), NODE_TIMEOUT);
     let latest = admin::wait_for_map(&asking, NODE_TIMEOUT, |_| None).await?.shard_map.epoch;
     let SpacesJson { epoch, spaces } = admin::fetch(&asking, AdminRequest::get("/v1/spaces")).await?;
     match epoch >= latest {

@@ -76,7 +76,7 @@ impl<T: Encodable> EntrySpool<T> {
     }
 
     /// Discards all earlier entries of `shard`.
-    pub(crate) fn clear(&mut self, shard: u32) {
+    pub(crate) fn clear_shard(&mut self, shard: u32) {
         self.last = None;
         self.cleared.insert(shard, self.runs.len());
     }

@@ -10,7 +10,7 @@ const LABEL_BYTES_MAX: usize = 63;
 ///
 /// # Errors
 /// Says why the host is invalid.
-pub(super) fn parse(text: &str) -> Result<String, String> {
+pub(super) fn parse_host(text: &str) -> Result<String, String> {
     let host = text.trim();
     let refused = |why: &str| Err(format!("{why}: {host}"));
     let inner = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
@@ -74,7 +74,7 @@ mod tests {
             ("my_node-1", "my_node-1"),
             ("localhost", "localhost"),
         ] {
-            assert_eq!(parse(text).as_deref(), Ok(host), "{text}");
+            assert_eq!(parse_host(text).as_deref(), Ok(host), "{text}");
         }
     }
 
@@ -98,7 +98,7 @@ mod tests {
             ("*", "names have"),
             ("knoten.bücher.example", "names have"),
         ] {
-            let said = parse(text).expect_err(text);
+            let said = parse_host(text).expect_err(text);
             assert!(said.contains(why), "{text}: {said}");
         }
     }

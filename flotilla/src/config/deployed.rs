@@ -1,6 +1,6 @@
 //! Tests that the files under `deploy/` give nodes valid configurations.
 
-use super::{Config, ConfigOverrides, load};
+use super::{Config, ConfigOverrides, load_config};
 use proto::NodeId;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -20,14 +20,15 @@ fn config_from_environment(mut environment: Vec<(String, String)>) -> Config {
             .map(|(name, value)| (name.into(), value.into())),
     );
     let (config, warnings) =
-        load(None, &ConfigOverrides { environment, ..ConfigOverrides::default() }).expect("good settings");
+        load_config(None, &ConfigOverrides { environment, ..ConfigOverrides::default() })
+            .expect("good settings");
     assert_eq!(warnings, Vec::<String>::new());
     assert!(config.data.starts_with("/var/lib/flotilla/"), "{}", config.data.display());
     config
 }
 
 /// Interpolates a value as compose does; some values apply only with a profile.
-fn interpolated(value: &Value, has_profile: bool) -> String {
+fn interpolate_compose(value: &Value, has_profile: bool) -> String {
     let value = value_text(value);
     match value.strip_prefix("${COMPOSE_PROFILES:+").and_then(|rest| rest.strip_suffix('}')) {
         Some(with) if has_profile => with.to_owned(),
@@ -55,7 +56,8 @@ fn compose_runs_a_cluster() {
     for (place, (name, service)) in nodes.iter().copied().enumerate() {
         let variables = service["environment"].as_object().expect("variables");
         let with = |has_profile| {
-            let of = |(name, value): (&String, &Value)| (name.clone(), interpolated(value, has_profile));
+            let of =
+                |(name, value): (&String, &Value)| (name.clone(), interpolate_compose(value, has_profile));
             // Those without a value count as unset.
             config_from_environment(variables.iter().map(of).filter(|(_, value)| !value.is_empty()).collect())
         };

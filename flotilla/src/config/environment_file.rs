@@ -9,7 +9,7 @@ const BLANKS: [char; 2] = [' ', '\t'];
 const LINE_ENDS: [char; 2] = ['\n', '\r'];
 
 /// The assignments in `text`; the last one of a name wins. Names are not validated.
-pub(super) fn parse(text: &str) -> BTreeMap<String, String> {
+pub(super) fn parse_assignments(text: &str) -> BTreeMap<String, String> {
     let (mut input, mut variables) = (text.chars().peekable(), BTreeMap::new());
     while input.peek().is_some() {
         skip_blanks(&mut input);
@@ -78,7 +78,11 @@ mod tests {
             ("A='a' \"b\" c'd'", "abc'd'"),
             ("A=a,\\\nb\\ \n", "a,b "),
         ] {
-            assert_eq!(parse(text), BTreeMap::from([("A".to_owned(), value.to_owned())]), "{text:?}");
+            assert_eq!(
+                parse_assignments(text),
+                BTreeMap::from([("A".to_owned(), value.to_owned())]),
+                "{text:?}"
+            );
         }
     }
 
@@ -86,9 +90,9 @@ mod tests {
         /// Any text is parsed to its end, and comes back unchanged from between double quotes.
         #[test]
         fn quoted_text_is_kept(text in "[aé=#;$'\"\\\\ \r\n]{0,20}") {
-            assert!(parse(&text).len() <= text.matches('=').count());
+            assert!(parse_assignments(&text).len() <= text.matches('=').count());
             let quoted = format!("A=\"{}\"\n", text.replace('\\', "\\\\").replace('"', "\\\""));
-            assert_eq!(parse(&quoted)["A"], text);
+            assert_eq!(parse_assignments(&quoted)["A"], text);
         }
     }
 }

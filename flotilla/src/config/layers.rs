@@ -1,8 +1,8 @@
 //! Builds a configuration from three layers in rising precedence: file, environment, flags. Errors say where the bad setting
 //! was given. Reads only the file.
 
-use super::precedence::{self, SettingSource};
-use super::schema::{ConfigField, fields, section_of};
+use super::precedence::{self, SettingLayer};
+use super::schema::{ConfigField, list_fields, section_of};
 use super::{Config, FoundingMembers, otel_variables};
 use crate::suggestion::closest_match;
 use serde::Deserialize;
@@ -31,12 +31,12 @@ pub(crate) struct ConfigOverrides<'a> {
 }
 
 /// Returns the validated configuration, with warnings about conflicting settings and unknown variables.
-pub(crate) fn load(
+pub(crate) fn load_config(
     file: Option<&Path>,
     layers: &ConfigOverrides<'_>,
 ) -> Result<(Config, Vec<String>), Failure> {
     let text = file.map(read_config_file).transpose()?.unwrap_or_default();
-    let mut fields = fields(Config::default());
+    let mut fields = list_fields(Config::default());
     fields.sort_by(|one, other| one.path.cmp(&other.path));
     let mut loader = ConfigLoader { fields: &fields, config: Config::default(), origins: BTreeMap::new() };
     let loaded = loader.apply(&text, layers).map(|warnings| (loader.config, warnings));
@@ -65,11 +65,11 @@ enum SettingOrigin<'a> {
 }
 
 impl SettingOrigin<'_> {
-    fn layer(self) -> SettingSource {
+    fn layer(self) -> SettingLayer {
         match self {
-            Self::File(_) => SettingSource::File,
-            Self::Variable(_) => SettingSource::Environment,
-            Self::Flag(_) => SettingSource::Flag,
+            Self::File(_) => SettingLayer::File,
+            Self::Variable(_) => SettingLayer::Environment,
+            Self::Flag(_) => SettingLayer::Flag,
         }
     }
 }
@@ -99,11 +99,11 @@ impl<'a> ConfigLoader<'a> {
             let origin = SettingOrigin::Flag(flag);
             let malformed = || (Some(origin), "a setting is written field=value".to_owned());
             let (path, text) = flag.split_once('=').ok_or_else(malformed)?;
-            let field = self.field(path.trim(), origin)?;
-            self.set(field, field.parse(text), origin)?;
+            let field = self.find_field(path.trim(), origin)?;
+            self.set_field(field, field.parse(text), origin)?;
         }
-        let layer_of = |path: &str| self.origins.get(path).map_or(SettingSource::Default, |it| it.layer());
-        warnings.extend(precedence::resolve(&mut self.config, &layer_of));
+        let layer_of = |path: &str| self.origins.get(path).map_or(SettingLayer::Default, |it| it.layer());
+        warnings.extend(precedence::resolve_overlaps(&mut self.config, &layer_of));
         self.config.check().map_err(|message| (self.origin_of(&message), message))?;
         Ok(warnings)
     }
@@ -125,8 +125,12 @@ impl<'a> ConfigLoader<'a> {
                     self.record_entries(&path, value.get_ref());
                 }
                 _ => {
-                    let field = self.field(&path, origin)?;
-                    self.set(field, Value::deserialize(deserializer).map_err(locate_toml_error)?, origin)?;
+                    let field = self.find_field(&path, origin)?;
+                    self.set_field(
+                        field,
+                        Value::deserialize(deserializer).map_err(locate_toml_error)?,
+                        origin,
+                    )?;
                 }
             }
             self.origins.insert(path, origin);
@@ -149,11 +153,11 @@ impl<'a> ConfigLoader<'a> {
         let (traces, mut warnings) = otel_variables::read_trace_settings(variables);
         for (name, value) in traces {
             let origin = SettingOrigin::Variable("a variable of OpenTelemetry");
-            self.set(self.field(&format!("traces.{name}"), origin)?, value, origin)?;
+            self.set_field(self.find_field(&format!("traces.{name}"), origin)?, value, origin)?;
         }
         for (name, text) in variables.iter().filter(|(name, _)| name.starts_with("FLOTILLA_")) {
             match self.fields.iter().find(|field| field.variable_name() == *name) {
-                Some(field) => self.set(field, field.parse(text), SettingOrigin::Variable(name))?,
+                Some(field) => self.set_field(field, field.parse(text), SettingOrigin::Variable(name))?,
                 None if OTHER_VARIABLES.contains(&name.as_str()) => {}
                 None => warnings.push(unknown_variable_warning(name, self.fields)),
             }
@@ -161,7 +165,7 @@ impl<'a> ConfigLoader<'a> {
         Ok(warnings)
     }
 
-    fn field(
+    fn find_field(
         &self,
         path: &str,
         origin: SettingOrigin<'a>,
@@ -170,7 +174,7 @@ impl<'a> ConfigLoader<'a> {
         field.ok_or_else(|| (Some(origin), unknown_field_message(path, self.fields)))
     }
 
-    fn set(
+    fn set_field(
         &mut self,
         field: &ConfigField,
         value: Value,
@@ -264,7 +268,7 @@ mod tests {
 
     fn refused(text: &str) -> String {
         let file = file(text);
-        match load(Some(file.path()), &ConfigOverrides::default()) {
+        match load_config(Some(file.path()), &ConfigOverrides::default()) {
             Err(Failure::Usage(message)) => message,
             other => panic!("expected a refusal, got {other:?}"),
         }
@@ -284,7 +288,7 @@ mod tests {
             ],
             flags: &["cluster=flag".into(), "limits.key_bytes_max=2_048".into()],
         };
-        let (config, warnings) = load(Some(file.path()), &layers).expect("a good configuration");
+        let (config, warnings) = load_config(Some(file.path()), &layers).expect("a good configuration");
         assert_eq!((config.cluster.as_str(), config.node), ("flag", 3));
         assert_eq!((config.raft.heartbeat_interval_ms, config.raft.election_timeout_ms_min), (80, 400));
         assert_eq!(config.limits.key_bytes_max, 2048);
@@ -299,7 +303,7 @@ mod tests {
             environment: vec![("FLOTILLA_MEMBERS".into(), "1=a:1/a:2,2=b:1/b:2".into())],
             ..ConfigOverrides::default()
         };
-        let (config, _) = load(None, &layers).expect("a good configuration");
+        let (config, _) = load_config(None, &layers).expect("a good configuration");
         assert_eq!(config.members.0.len(), 2);
     }
 
@@ -312,7 +316,7 @@ mod tests {
         );
         let of = |file: &tempfile::NamedTempFile, flags: &[&str]| {
             let flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
-            load(Some(file.path()), &ConfigOverrides { flags: &flags, ..ConfigOverrides::default() })
+            load_config(Some(file.path()), &ConfigOverrides { flags: &flags, ..ConfigOverrides::default() })
                 .map(|(config, _)| config)
         };
         let joins = of(&first, &["join=a:1"]).expect("it joins");
@@ -356,7 +360,7 @@ mod tests {
             ConfigOverrides { environment: vec![variable], flags: &[] },
             ConfigOverrides { environment: vec![], flags: &flag },
         ] {
-            let error = load(None, &layers).expect_err("no such number").to_string();
+            let error = load_config(None, &layers).expect_err("no such number").to_string();
             assert!(error.ends_with(wrong), "{error}");
         }
     }
@@ -383,7 +387,7 @@ mod tests {
             [(&variable[..], &[][..], "FLOTILLA_NODE: node"), (&variable, &flag, "flag for node=0: node")]
         {
             let layers = ConfigOverrides { environment: environment.to_vec(), flags };
-            let error = load(Some(file.path()), &layers).expect_err("no node 0").to_string();
+            let error = load_config(Some(file.path()), &layers).expect_err("no node 0").to_string();
             assert!(error.starts_with(place), "{error}");
         }
     }
@@ -401,14 +405,15 @@ mod tests {
     #[test]
     fn bad_variables_and_flags() {
         let variable = ("FLOTILLA_NODE".to_owned(), "one".to_owned());
-        let error =
-            load(None, &ConfigOverrides { environment: vec![variable], flags: &[] }).expect_err("no number");
+        let error = load_config(None, &ConfigOverrides { environment: vec![variable], flags: &[] })
+            .expect_err("no number");
         assert!(error.to_string().contains("FLOTILLA_NODE: node must be a whole number"), "{error}");
         for (flag, reason) in
             [("node", "field=value"), ("nodee=1", "did you mean node?"), ("members=1", "id=peer_host")]
         {
             let flags = [flag.to_owned()];
-            let error = load(None, &ConfigOverrides { environment: vec![], flags: &flags }).expect_err(flag);
+            let error =
+                load_config(None, &ConfigOverrides { environment: vec![], flags: &flags }).expect_err(flag);
             assert!(error.to_string().contains(reason), "{error}");
         }
     }
@@ -423,14 +428,14 @@ mod tests {
             ("FLOTILLA_TRACES_SERVICE", "own"),
         ];
         let environment = said.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
-        let (config, warnings) =
-            load(Some(file.path()), &ConfigOverrides { environment, flags: &[] }).expect("good settings");
+        let (config, warnings) = load_config(Some(file.path()), &ConfigOverrides { environment, flags: &[] })
+            .expect("good settings");
         let TracesConfig { endpoint, service, share } = config.traces;
         assert_eq!((endpoint.as_str(), service.as_str(), share), ("http://all:4318/v1/traces", "own", 1.0));
         assert!(warnings.is_empty(), "{warnings:?}");
         let environment = vec![("OTEL_EXPORTER_OTLP_ENDPOINT".into(), "collector:4317".into())];
-        let (config, warnings) =
-            load(Some(file.path()), &ConfigOverrides { environment, flags: &[] }).expect("good settings");
+        let (config, warnings) = load_config(Some(file.path()), &ConfigOverrides { environment, flags: &[] })
+            .expect("good settings");
         assert_eq!((config.traces.endpoint.as_str(), warnings.len()), ("http://file", 1), "{warnings:?}");
     }
 
@@ -440,7 +445,8 @@ mod tests {
         let environment =
             ["FLOTILLA_HTTP_LISTN", "FLOTILLA_LOG", "FLOTILLA_NODES", "FLOTILLA_PORT_7101_TCP_ADDR"];
         let environment = environment.iter().map(|name| ((*name).to_owned(), "warn".to_owned())).collect();
-        let (_, warnings) = load(None, &ConfigOverrides { environment, flags: &[] }).expect("warnings only");
+        let (_, warnings) =
+            load_config(None, &ConfigOverrides { environment, flags: &[] }).expect("warnings only");
         assert_eq!(warnings.len(), 2, "{warnings:?}");
         assert!(warnings[0].contains("did you mean FLOTILLA_HTTP_LISTEN?"), "{warnings:?}");
     }
@@ -448,7 +454,7 @@ mod tests {
     /// A missing file is reported with the reason.
     #[test]
     fn missing_file() {
-        let error = load(Some(Path::new("/nonexistent/node.toml")), &ConfigOverrides::default())
+        let error = load_config(Some(Path::new("/nonexistent/node.toml")), &ConfigOverrides::default())
             .expect_err("no file");
         assert!(error.to_string().contains("/nonexistent/node.toml: No such file"), "{error}");
     }

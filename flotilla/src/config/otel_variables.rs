@@ -34,7 +34,7 @@ pub(super) fn read_trace_settings(environment: &[(String, String)]) -> (Table, V
     let endpoint = if reading.is_off() { Some(String::new()) } else { reading.endpoint() };
     let settings = [
         ("endpoint", endpoint.map(Value::String)),
-        ("service", reading.service().map(Value::String)),
+        ("service", reading.service_name().map(Value::String)),
         ("share", reading.sampling_ratio().map(Value::Float)),
     ];
     let said = settings.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
@@ -99,7 +99,7 @@ impl<'e> OtelVariableReader<'e> {
         None
     }
 
-    fn service(&mut self) -> Option<String> {
+    fn service_name(&mut self) -> Option<String> {
         let service = self.variable(SERVICE)?.to_owned();
         match (TracesConfig { service: service.clone(), ..TracesConfig::default() }).validate() {
             Ok(()) => Some(service),
@@ -115,7 +115,7 @@ impl<'e> OtelVariableReader<'e> {
         match self.variable(SAMPLER)? {
             "always_on" | "parentbased_always_on" => Some(1.0),
             "parentbased_always_off" => Some(0.0),
-            "traceidratio" | "parentbased_traceidratio" => Some(self.ratio().unwrap_or(1.0)),
+            "traceidratio" | "parentbased_traceidratio" => Some(self.parse_ratio().unwrap_or(1.0)),
             "always_off" => None,
             other => {
                 self.warn_ignored(SAMPLER, format!("{other} is not known here"));
@@ -124,7 +124,7 @@ impl<'e> OtelVariableReader<'e> {
         }
     }
 
-    fn ratio(&mut self) -> Option<f64> {
+    fn parse_ratio(&mut self) -> Option<f64> {
         let said = self.variable(SAMPLER_ARGUMENT)?;
         let ratio = said.parse().ok().filter(|ratio| (0.0..=1.0).contains(ratio));
         if ratio.is_none() {

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 /// Where a setting comes from, in ascending precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum SettingSource {
+pub(super) enum SettingLayer {
     Default,
     File,
     Environment,
@@ -17,11 +17,11 @@ pub(super) enum SettingSource {
 }
 
 /// Finds the layer of a field by its path.
-pub(super) type LayerOf<'a> = &'a dyn Fn(&str) -> SettingSource;
+pub(super) type LayerOf<'a> = &'a dyn Fn(&str) -> SettingLayer;
 
 /// One of a node's two addresses.
 #[derive(Clone, Copy)]
-struct AddressFields {
+struct AddressSettingPair {
     listen: &'static str,
     advertise: &'static str,
     /// The values of `listen` and `advertise`.
@@ -29,14 +29,14 @@ struct AddressFields {
     of_member: fn(&mut Address) -> &mut String,
 }
 
-const ENDPOINTS: [AddressFields; 2] = [
-    AddressFields {
+const ENDPOINTS: [AddressSettingPair; 2] = [
+    AddressSettingPair {
         listen: "peer_listen",
         advertise: "peer_advertise",
         settings: |config| (&config.peer_listen, &mut config.peer_advertise),
         of_member: |address| &mut address.peer,
     },
-    AddressFields {
+    AddressSettingPair {
         listen: "http_listen",
         advertise: "http_advertise",
         settings: |config| (&config.http_listen, &mut config.http_advertise),
@@ -46,7 +46,7 @@ const ENDPOINTS: [AddressFields; 2] = [
 
 /// Applies the precedence of layers to overlapping settings, and returns warnings about conflicts. Contradictions within one layer
 /// are left for validation to refuse.
-pub(super) fn resolve(config: &mut Config, layer_of: LayerOf<'_>) -> Vec<String> {
+pub(super) fn resolve_overlaps(config: &mut Config, layer_of: LayerOf<'_>) -> Vec<String> {
     let has_both = !config.join.is_empty() && !config.members.0.is_empty();
     if has_both && layer_of("members") > layer_of("join") {
         config.join.clear();
@@ -69,7 +69,7 @@ pub(super) fn resolve(config: &mut Config, layer_of: LayerOf<'_>) -> Vec<String>
     warnings
 }
 
-impl AddressFields {
+impl AddressSettingPair {
     fn resolve(&self, config: &mut Config, layer_of: LayerOf<'_>) -> Option<String> {
         let (node, joins) = (NodeId(config.node), !config.join.is_empty());
         let (listen, advertise) = (self.settings)(config);
@@ -175,7 +175,7 @@ fn disabled_service_warnings(config: &Config, layer_of: LayerOf<'_>) -> Vec<Stri
     let disabled = config.services.0.iter().filter(|(_, settings)| !settings.is_enabled);
     let warning = |name: &String| {
         let (listen, enabled) = (format!("services.{name}.listen"), format!("services.{name}.enabled"));
-        (layer_of(&listen) > layer_of(&enabled).max(SettingSource::File))
+        (layer_of(&listen) > layer_of(&enabled).max(SettingLayer::File))
             .then(|| format!("{listen} has no effect while the service is off: set {enabled} = true"))
     };
     disabled.filter_map(|(name, _)| warning(name)).collect()
@@ -183,7 +183,7 @@ fn disabled_service_warnings(config: &Config, layer_of: LayerOf<'_>) -> Vec<Stri
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{Config, ConfigOverrides, load};
+    use crate::config::{Config, ConfigOverrides, load_config};
 
     /// n2's configuration from a file with `own` as its peer address in `members`, and `lines` above that.
     fn resolved(own: &str, lines: &str, environment: &[(&str, &str)], flags: &[&str]) -> (Config, String) {
@@ -197,7 +197,7 @@ mod tests {
         let environment = environment.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
         let flags: Vec<String> = ["node=2"].iter().chain(flags).map(|flag| (*flag).to_owned()).collect();
         let (config, warnings) =
-            load(Some(&file), &ConfigOverrides { environment, flags: &flags }).expect("valid");
+            load_config(Some(&file), &ConfigOverrides { environment, flags: &flags }).expect("valid");
         (config, warnings.join("\n"))
     }
 

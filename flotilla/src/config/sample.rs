@@ -2,7 +2,7 @@
 //! docs/reference/configuration.md.
 
 use super::Config;
-use super::schema::{ConfigField, fields};
+use super::schema::{ConfigField, list_fields};
 use crate::services;
 
 const HEADER: &str = "\
@@ -16,7 +16,7 @@ const HEADER: &str = "\
 /// What `flotilla server --sample-config` prints: every setting with its default and its description.
 pub(crate) fn sample_config() -> String {
     let mut text = HEADER.to_owned();
-    for section in fields(Config::default()).chunk_by(|one, next| one.section() == next.section()) {
+    for section in list_fields(Config::default()).chunk_by(|one, next| one.section() == next.section()) {
         text += &format_heading(section[0].section());
         text.extend(section.iter().map(format_setting));
     }
@@ -27,7 +27,8 @@ fn format_heading(section: &str) -> String {
     if section.is_empty() {
         return String::new();
     }
-    let service = services::all().into_iter().find(|it| section.strip_prefix("services.") == Some(it.name()));
+    let service =
+        services::all_services().into_iter().find(|it| section.strip_prefix("services.") == Some(it.name()));
     let sentences = service.iter().flat_map(|service| service.description().split_inclusive(". "));
     format!("\n[{section}]\n{}", format_comment(sentences))
 }
@@ -47,7 +48,7 @@ fn format_comment<'a>(lines: impl Iterator<Item = &'a str>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{ConfigOverrides, load};
+    use crate::config::{ConfigOverrides, load_config};
     use std::fs;
 
     const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/configuration.md");
@@ -64,7 +65,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(file.path(), sample_config()).unwrap();
         assert_eq!(
-            load(Some(file.path()), &ConfigOverrides::default()).unwrap(),
+            load_config(Some(file.path()), &ConfigOverrides::default()).unwrap(),
             (Config::default(), Vec::new())
         );
     }
@@ -74,7 +75,7 @@ mod tests {
     fn sample_holds_and_explains_every_field() {
         let sample = sample_config();
         let table = toml::Value::Table(sample.parse().unwrap());
-        for ConfigField { path, value, .. } in fields(Config::default()) {
+        for ConfigField { path, value, .. } in list_fields(Config::default()) {
             assert_eq!(path.split('.').try_fold(&table, |at, name| at.get(name)), Some(&value), "{path}");
         }
         for (above, line) in sample.lines().zip(sample.lines().skip(1)) {
@@ -102,7 +103,7 @@ mod tests {
         let mut config = Config::default();
         config.services.0 = [("NAME".to_owned(), service_host::Settings::listening(""))].into();
         let (tuning, main): (Vec<ConfigField>, Vec<ConfigField>) =
-            fields(config).into_iter().partition(|field| TUNING_SECTIONS.contains(&field.section()));
+            list_fields(config).into_iter().partition(|field| TUNING_SECTIONS.contains(&field.section()));
         let mut text = "\n| Setting | Default | Meaning |\n|---|---|---|\n".to_owned();
         for field in &main {
             let description = field.setting.description.split_whitespace().collect::<Vec<_>>().join(" ");

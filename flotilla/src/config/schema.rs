@@ -2,7 +2,7 @@
 //! second list of settings exists.
 
 use super::{Config, FoundingMembers, List, ServicesConfig, TracesConfig};
-use proto::{Setting, SettingVisitor};
+use proto::{SettingDescriptor, SettingVisitor};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use service_cli::arguments::parse_node;
@@ -10,13 +10,13 @@ use std::path::PathBuf;
 use toml::Value;
 
 /// Declared here because `service_host::Settings` calls it `is_enabled`.
-const ENABLED: Setting = Setting::new("enabled", "Whether this node runs the service.");
+const ENABLED: SettingDescriptor = SettingDescriptor::new("enabled", "Whether this node runs the service.");
 
 /// One setting of a configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ConfigField {
     pub(crate) path: String,
-    pub(crate) setting: Setting,
+    pub(crate) setting: SettingDescriptor,
     /// Also determines the setting's type.
     pub(crate) value: Value,
 }
@@ -83,7 +83,7 @@ pub(super) fn section_of(path: &str) -> &str {
 }
 
 /// Every setting with its value in `config`, in the order of declaration.
-pub(crate) fn fields(mut config: Config) -> Vec<ConfigField> {
+pub(crate) fn list_fields(mut config: Config) -> Vec<ConfigField> {
     let mut fields = Vec::new();
     walk_settings(&mut config, &mut |section, setting, slot| {
         let dot = if section.is_empty() { "" } else { "." };
@@ -97,7 +97,7 @@ pub(crate) fn fields(mut config: Config) -> Vec<ConfigField> {
 }
 
 /// Receives a setting's section, its declaration and its storage.
-type Callback<'a> = dyn FnMut(&str, Setting, &mut dyn SettingSlot) + 'a;
+type Callback<'a> = dyn FnMut(&str, SettingDescriptor, &mut dyn SettingSlot) + 'a;
 
 fn walk_settings(config: &mut Config, callback: &mut Callback<'_>) {
     config.visit(&mut SettingsWalker { section: "", callback });
@@ -175,7 +175,7 @@ impl SettingSlot for CustomSettingSlot<'_> {
 }
 
 impl<T: SettingSlot> SettingVisitor<T> for SettingsWalker<'_> {
-    fn visit(&mut self, setting: Setting, value: &mut T) {
+    fn visit(&mut self, setting: SettingDescriptor, value: &mut T) {
         (self.callback)(self.section, setting, value);
     }
 }
@@ -184,7 +184,7 @@ impl<T: SettingSlot> SettingVisitor<T> for SettingsWalker<'_> {
 macro_rules! sections {
     ($($type:ty),*) => {$(
         impl SettingVisitor<$type> for SettingsWalker<'_> {
-            fn visit(&mut self, setting: Setting, section: &mut $type) {
+            fn visit(&mut self, setting: SettingDescriptor, section: &mut $type) {
                 section.visit(&mut SettingsWalker { section: setting.name, callback: self.callback });
             }
         }
@@ -195,7 +195,7 @@ sections!(proto::Limits, raftstore::RaftConfig, raftstore::StorageConfig, raftst
 sections!(kvserver::http::Config, super::TlsConfig, TracesConfig, super::AccessConfig, super::AuditConfig);
 
 impl SettingVisitor<ServicesConfig> for SettingsWalker<'_> {
-    fn visit(&mut self, _: Setting, ServicesConfig(common, custom): &mut ServicesConfig) {
+    fn visit(&mut self, _: SettingDescriptor, ServicesConfig(common, custom): &mut ServicesConfig) {
         for (name, settings) in common {
             let section = &format!("services.{name}");
             (self.callback)(section, ENABLED, &mut settings.is_enabled);
@@ -212,19 +212,20 @@ impl SettingVisitor<ServicesConfig> for SettingsWalker<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{ConfigOverrides, load};
+    use crate::config::{ConfigOverrides, load_config};
     use std::collections::BTreeSet;
 
     fn set(path: &str, value: impl Into<Value>) -> Result<Config, String> {
         let mut config = Config::default();
-        let field = fields(config.clone()).into_iter().find(|field| field.path == path).expect("a field");
+        let field =
+            list_fields(config.clone()).into_iter().find(|field| field.path == path).expect("a field");
         field.set(&mut config, value.into()).map(|()| config)
     }
 
     /// No two fields share an environment variable, though sections and fields are joined by one underscore.
     #[test]
     fn variables_are_distinct() {
-        let fields = fields(Config::default());
+        let fields = list_fields(Config::default());
         let variables: BTreeSet<String> = fields.iter().map(ConfigField::variable_name).collect();
         assert_eq!(variables.len(), fields.len());
         assert!(variables.contains("FLOTILLA_RAFT_HEARTBEAT_INTERVAL_MS"));
@@ -264,7 +265,8 @@ mod tests {
         assert_eq!(set("join", " a:1, b:2,").unwrap(), array);
         assert!(set("join", 7).is_err());
         let flags = ["join=a:1,b:2", "peer_advertise=c:1", "http_advertise=c:1"].map(str::to_owned);
-        let (flag, _) = load(None, &ConfigOverrides { flags: &flags, ..ConfigOverrides::default() }).unwrap();
+        let (flag, _) =
+            load_config(None, &ConfigOverrides { flags: &flags, ..ConfigOverrides::default() }).unwrap();
         assert_eq!(flag.join, array.join);
         let allow = "services.web.proxy_allow";
         assert_eq!(set(allow, vec!["::1", "10.0.0.0/8"]).unwrap(), set(allow, "::1,10.0.0.0/8").unwrap());

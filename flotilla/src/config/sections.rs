@@ -8,7 +8,9 @@ use raftstore::RaftConfig;
 const COMMAND_OVERHEAD: usize = 1 << 10;
 
 /// The message starts with the path of the offending field.
-pub(super) fn check(Config { limits, raft, storage, transport, http, .. }: &Config) -> Result<(), String> {
+pub(super) fn check_sections(
+    Config { limits, raft, storage, transport, http, .. }: &Config,
+) -> Result<(), String> {
     check_limits(limits, raft).map_err(|what| format!("limits.{what}"))?;
     raft.validate().map_err(|error| match error {
         raftstore::Fatal::Config(what) => format!("raft.{what}"),

@@ -14,7 +14,7 @@ pub(crate) struct ServicesConfig(
 
 impl Default for ServicesConfig {
     fn default() -> Self {
-        let (common, custom) = services::all()
+        let (common, custom) = services::all_services()
             .iter()
             .map(|it| ((it.name().to_owned(), it.settings()), (it.name().to_owned(), it.custom_settings())))
             .unzip();
@@ -49,14 +49,15 @@ impl ServicesConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, ConfigOverrides, load};
+    use crate::config::{Config, ConfigOverrides, load_config};
 
     /// A setting may come from any layer; the others keep the service's defaults.
     #[test]
     fn one_setting_leaves_the_others() {
         let environment = vec![("FLOTILLA_SERVICES_SAMPLE_CONNECTIONS_MAX".into(), "7".into())];
         let flags = ["services.sample.enabled=true".to_owned()];
-        let (config, _) = load(None, &ConfigOverrides { environment, flags: &flags }).expect("good settings");
+        let (config, _) =
+            load_config(None, &ConfigOverrides { environment, flags: &flags }).expect("good settings");
         let (sample, default) = (&config.services.0["sample"], &ServicesConfig::default().0["sample"]);
         let doors = default.doors.clone().map(|doors| ListenerSettings { connections_max: 7, ..doors });
         assert_eq!(*sample, Settings { is_enabled: true, doors });
@@ -74,8 +75,10 @@ mod tests {
             ("services.sample.connections_max=0", "services.sample.connections_max must be 1 to"),
             ("services.sample.idle_timeout_ms=-1", "services.sample.idle_timeout_ms must be a whole number"),
         ] {
-            let refused =
-                load(None, &ConfigOverrides { flags: &[flag.to_owned()], ..ConfigOverrides::default() });
+            let refused = load_config(
+                None,
+                &ConfigOverrides { flags: &[flag.to_owned()], ..ConfigOverrides::default() },
+            );
             let message = refused.expect_err(flag).to_string();
             assert!(message.contains(why), "{message}");
         }

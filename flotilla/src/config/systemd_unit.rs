@@ -6,7 +6,7 @@ use service_cli::Failure;
 use std::path::{Path, PathBuf};
 
 /// The paths and user of a node's systemd unit.
-pub(crate) struct SystemdUnit<'a> {
+pub(crate) struct SystemdUnitPaths<'a> {
     pub(crate) config: &'a Path,
     pub(crate) environment_file: &'a Path,
     /// The working directory, which systemd creates and gives to `user`.
@@ -21,10 +21,10 @@ pub(crate) struct LoadedConfig<'a> {
     /// The files that were read.
     pub(crate) files: Vec<PathBuf>,
     /// The unit, if the configuration is its node's.
-    pub(crate) unit: Option<SystemdUnit<'a>>,
+    pub(crate) unit: Option<SystemdUnitPaths<'a>>,
 }
 
-impl<'a> SystemdUnit<'a> {
+impl<'a> SystemdUnitPaths<'a> {
     /// The unit that comes with flotilla.
     pub(crate) fn packaged() -> Self {
         Self {
@@ -37,7 +37,7 @@ impl<'a> SystemdUnit<'a> {
 
     /// Loads `file`, by default the unit's if that exists. The unit's environment file applies to the unit's file only, and
     /// `layers` override it.
-    pub(crate) fn load(
+    pub(crate) fn load_config(
         self,
         file: Option<&Path>,
         mut layers: ConfigOverrides<'_>,
@@ -45,7 +45,7 @@ impl<'a> SystemdUnit<'a> {
         let file = file.or_else(|| may_exist(self.config).then_some(self.config));
         let mut files: Vec<PathBuf> = file.map(Path::to_owned).into_iter().collect();
         if !file.is_some_and(|file| is_same_file(file, self.config)) {
-            let (config, warnings) = layers::load(file, &layers)?;
+            let (config, warnings) = layers::load_config(file, &layers)?;
             return Ok(LoadedConfig { config, warnings, files, unit: None });
         }
         let mut ignored = Vec::new();
@@ -53,12 +53,13 @@ impl<'a> SystemdUnit<'a> {
             ignored = self.add_variables(&mut layers.environment)?;
             files.push(self.environment_file.to_owned());
         }
-        let (mut config, mut warnings) = layers::load(file, &layers).map_err(|error| match files.get(1) {
-            Some(variables) => {
-                Failure::Usage(format!("{error} (with the variables in {})", variables.display()))
-            }
-            None => error,
-        })?;
+        let (mut config, mut warnings) =
+            layers::load_config(file, &layers).map_err(|error| match files.get(1) {
+                Some(variables) => {
+                    Failure::Usage(format!("{error} (with the variables in {})", variables.display()))
+                }
+                None => error,
+            })?;
         warnings.extend(ignored);
         let Config { data, tls, access, .. } = &mut config;
         for path in
@@ -74,7 +75,9 @@ impl<'a> SystemdUnit<'a> {
     /// Adds the node's variables that `environment` lacks. Returns warnings about those that systemd ignores.
     fn add_variables(&self, environment: &mut Vec<(String, String)>) -> Result<Vec<String>, Failure> {
         let mut warnings = Vec::new();
-        for (name, value) in environment_file::parse(&layers::read_config_file(self.environment_file)?) {
+        for (name, value) in
+            environment_file::parse_assignments(&layers::read_config_file(self.environment_file)?)
+        {
             let is_valid = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
             let is_setting = name.starts_with("FLOTILLA_") || STANDARD_VARIABLES.contains(&&*name);
             if !is_valid {
@@ -104,7 +107,8 @@ mod tests {
     /// The paths and the user are those of the unit file.
     #[test]
     fn the_packaged_unit_is_described() {
-        let (unit, text) = (SystemdUnit::packaged(), include_str!("../../../deploy/debian/flotilla.service"));
+        let (unit, text) =
+            (SystemdUnitPaths::packaged(), include_str!("../../../deploy/debian/flotilla.service"));
         for line in [
             format!("ExecStart=/usr/bin/flotilla server --config {}", unit.config.display()),
             format!("EnvironmentFile=-{}", unit.environment_file.display()),
@@ -122,8 +126,8 @@ mod tests {
         let [config, variables, other] =
             ["unit.toml", "default", "other.toml"].map(|name| folder.path().join(name));
         let load = |file: Option<&Path>, layers: ConfigOverrides<'_>| {
-            SystemdUnit { config: &config, environment_file: &variables, ..SystemdUnit::packaged() }
-                .load(file, layers)
+            SystemdUnitPaths { config: &config, environment_file: &variables, ..SystemdUnitPaths::packaged() }
+                .load_config(file, layers)
         };
         let node =
             |file: Option<&Path>, layers: ConfigOverrides<'_>| load(file, layers).expect("valid").config.node;

@@ -1,6 +1,6 @@
 //! `[traces]`: the trace collector and sampling.
 
-use crate::trace_export::TraceDestination;
+use crate::trace_export::TraceExportConfig;
 use reqwest::Url;
 
 /// The default path of a collector.
@@ -42,9 +42,9 @@ impl TracesConfig {
     ///
     /// # Errors
     /// As [`validate`](Self::validate).
-    pub(crate) fn destination(&self) -> Result<Option<TraceDestination>, String> {
+    pub(crate) fn destination(&self) -> Result<Option<TraceExportConfig>, String> {
         let Self { service, share, .. } = self.clone();
-        Ok(self.url()?.map(|url| TraceDestination { url, service, share }))
+        Ok(self.url()?.map(|url| TraceExportConfig { url, service, share }))
     }
 
     /// Where traces are posted. A URL without a path gets the usual one.

@@ -8,8 +8,8 @@
 //! A paused node receives nothing from peers or clients. A node that is cut off still answers clients, which shows how it
 //! behaves in a partition.
 
-use super::control::{DevNodeCommand, DriverChannels};
-use super::switch::{LinkState, SwitchedNetwork};
+use super::control::{DevNodeCommand, DriverChannelEnds};
+use super::switch::{FaultInjectingNetwork, LinkState};
 use crate::node_lifecycle::{self, RunningNode};
 use crate::services::ServiceDependencies;
 use kvserver::{NodeConfig, NodeDependencies};
@@ -43,16 +43,21 @@ const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) struct DevNodeDriver {
     config: NodeConfig,
     surroundings: ServiceDependencies,
-    seat: DriverChannels,
-    peers: SwitchedNetwork,
-    clients: SwitchedNetwork,
+    seat: DriverChannelEnds,
+    peers: FaultInjectingNetwork,
+    clients: FaultInjectingNetwork,
 }
 
 impl DevNodeDriver {
     /// Creates a driver without starting the node.
-    pub(super) fn new(config: NodeConfig, surroundings: ServiceDependencies, seat: DriverChannels) -> Self {
+    pub(super) fn new(
+        config: NodeConfig,
+        surroundings: ServiceDependencies,
+        seat: DriverChannelEnds,
+    ) -> Self {
         let network = Arc::new(TcpNetwork::default());
-        let (peers, clients) = (SwitchedNetwork::new(network.clone()), SwitchedNetwork::new(network));
+        let (peers, clients) =
+            (FaultInjectingNetwork::new(network.clone()), FaultInjectingNetwork::new(network));
         Self { config, surroundings, seat, peers, clients }
     }
 
@@ -68,7 +73,7 @@ impl DevNodeDriver {
         node_lifecycle::start(self.config.clone(), parts, self.surroundings.clone(), TAKEN_PORT_ADVICE).await
     }
 
-    /// Waits until `node` serves, unless its data is outdated: then the others serve without it, and [`drive`](Self::drive)
+    /// Waits until `node` serves, unless its data is outdated: then the others serve without it, and [`drive`](Self::supervise_node)
     /// restarts it.
     pub(super) async fn wait_ready(&self, node: &RunningNode) -> Result<(), Failure> {
         let id = self.config.node;
@@ -86,7 +91,7 @@ impl DevNodeDriver {
     ///
     /// # Errors
     /// If the node exits unexpectedly or does not shut down cleanly.
-    pub(super) async fn drive(
+    pub(super) async fn supervise_node(
         mut self,
         mut node: RunningNode,
         mut ending: watch::Receiver<bool>,

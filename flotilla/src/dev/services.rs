@@ -1,7 +1,7 @@
 //! Which services a dev cluster runs, and on which ports.
 
 use crate::config::ServicesConfig;
-use crate::services::all;
+use crate::services::all_services;
 use clap::builder::PossibleValuesParser;
 use std::collections::BTreeSet;
 
@@ -13,18 +13,18 @@ const PORT_BLOCK: usize = 10;
 
 /// Accepts the name of a service, and lists all names in its error.
 pub(super) fn service_name_parser() -> PossibleValuesParser {
-    PossibleValuesParser::new(all().iter().map(|service| service.name()))
+    PossibleValuesParser::new(all_services().iter().map(|service| service.name()))
 }
 
 /// The services of the node that serves HTTP on `http_port`: those in `only` and their dependencies, or all if `only` is
 /// empty. A service has the same port whichever others run.
 pub(crate) fn service_settings(http_port: u16, only: &[String]) -> ServicesConfig {
-    let selected = with_required(only);
+    let selected = with_dependencies(only);
     let mut services = ServicesConfig::default();
     let mut offsets =
         (0..u16::MAX).step_by(PORT_BLOCK).filter(|offset| ![0, PEER_PORTS_ABOVE].contains(offset));
     // Assign ports in list order, so that appending a service changes no other service's port.
-    for service in all() {
+    for service in all_services() {
         let settings = services.0.get_mut(service.name()).expect("every service has settings");
         settings.is_enabled = only.is_empty() || selected.contains(service.name());
         let Some(doors) = &mut settings.doors else { continue };
@@ -38,8 +38,8 @@ pub(crate) fn service_settings(http_port: u16, only: &[String]) -> ServicesConfi
 }
 
 /// `names` and the services that they require, directly or through others.
-fn with_required(names: &[String]) -> BTreeSet<&str> {
-    let (services, mut selected) = (all(), BTreeSet::new());
+fn with_dependencies(names: &[String]) -> BTreeSet<&str> {
+    let (services, mut selected) = (all_services(), BTreeSet::new());
     let mut pending: Vec<&str> = names.iter().map(String::as_str).collect();
     while let Some(name) = pending.pop() {
         if selected.insert(name) {
@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn required_services_exist() {
         let known = ServicesConfig::default().0;
-        for service in all() {
+        for service in all_services() {
             assert!(service.requires().iter().all(|name| known.contains_key(*name)), "{}", service.name());
         }
     }

@@ -28,12 +28,12 @@ pub(super) enum LinkState {
 
 /// A network that can be paused or cut. Clones share the switch.
 #[derive(Clone)]
-pub(super) struct SwitchedNetwork {
+pub(super) struct FaultInjectingNetwork {
     network: Arc<dyn Network>,
-    switch: Arc<NetworkSwitch>,
+    switch: Arc<NetworkFaultSwitch>,
 }
 
-struct NetworkSwitch {
+struct NetworkFaultSwitch {
     position: watch::Sender<LinkState>,
     /// Connections made since the last cut. Locked while the switch changes, so that none is missed.
     connections: Mutex<Vec<Weak<SwitchedConnectionState>>>,
@@ -47,11 +47,13 @@ struct SwitchedConnectionState {
     writer: AtomicWaker,
 }
 
-impl SwitchedNetwork {
+impl FaultInjectingNetwork {
     /// `network` with an open switch.
     pub(super) fn new(network: Arc<dyn Network>) -> Self {
-        let switch =
-            NetworkSwitch { position: watch::Sender::new(LinkState::Open), connections: Mutex::default() };
+        let switch = NetworkFaultSwitch {
+            position: watch::Sender::new(LinkState::Open),
+            connections: Mutex::default(),
+        };
         Self { network, switch: Arc::new(switch) }
     }
 
@@ -78,7 +80,7 @@ impl SwitchedNetwork {
     }
 }
 
-impl NetworkSwitch {
+impl NetworkFaultSwitch {
     /// Waits until the switch is not held, and returns its position.
     async fn wait_until_not_held(&self) -> LinkState {
         let mut position = self.position.subscribe();
@@ -96,7 +98,7 @@ impl NetworkSwitch {
         connections.retain(|connection| connection.strong_count() > 0);
         let connection = Arc::new(SwitchedConnectionState::default());
         connections.push(Arc::downgrade(&connection));
-        Ok(Box::new(SwitchedStream { stream, connection, switch: Arc::clone(self) }))
+        Ok(Box::new(FaultInjectingStream { stream, connection, switch: Arc::clone(self) }))
     }
 }
 
@@ -104,13 +106,13 @@ fn cut_off_error() -> io::Error {
     io::Error::new(io::ErrorKind::NetworkUnreachable, "this node is cut off")
 }
 
-impl fmt::Debug for SwitchedNetwork {
+impl fmt::Debug for FaultInjectingNetwork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}, {:?}", self.network, *self.switch.position.borrow())
     }
 }
 
-impl Network for SwitchedNetwork {
+impl Network for FaultInjectingNetwork {
     fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<String>>> {
         self.network.resolve(address)
     }
@@ -129,17 +131,18 @@ impl Network for SwitchedNetwork {
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let listener = self.network.listen(address).await?;
-            Ok(Box::new(SwitchedListener { listener, switch: self.switch.clone() }) as Box<dyn Listener>)
+            Ok(Box::new(FaultInjectingListener { listener, switch: self.switch.clone() })
+                as Box<dyn Listener>)
         })
     }
 }
 
-struct SwitchedListener {
+struct FaultInjectingListener {
     listener: Box<dyn Listener>,
-    switch: Arc<NetworkSwitch>,
+    switch: Arc<NetworkFaultSwitch>,
 }
 
-impl Listener for SwitchedListener {
+impl Listener for FaultInjectingListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, String)>> {
         Box::pin(async move {
             loop {
@@ -158,13 +161,13 @@ impl Listener for SwitchedListener {
     }
 }
 
-struct SwitchedStream {
+struct FaultInjectingStream {
     stream: Box<dyn Stream>,
     connection: Arc<SwitchedConnectionState>,
-    switch: Arc<NetworkSwitch>,
+    switch: Arc<NetworkFaultSwitch>,
 }
 
-impl SwitchedStream {
+impl FaultInjectingStream {
     /// Ready while bytes may pass; an error once the connection is broken. `waker` is woken when the switch changes.
     fn poll_link_open(&self, waker: &AtomicWaker, task: &Waker) -> Poll<io::Result<()>> {
         // Register before checking, so that no change is missed.
@@ -179,7 +182,7 @@ impl SwitchedStream {
     }
 }
 
-impl AsyncRead for SwitchedStream {
+impl AsyncRead for FaultInjectingStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -190,7 +193,7 @@ impl AsyncRead for SwitchedStream {
     }
 }
 
-impl AsyncWrite for SwitchedStream {
+impl AsyncWrite for FaultInjectingStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -236,7 +239,7 @@ mod tests {
 
     /// A host `near` behind a switch, and a host without one.
     struct HostPair {
-        near: SwitchedNetwork,
+        near: FaultInjectingNetwork,
         far: Arc<dyn Network>,
         near_listener: Box<dyn Listener>,
         far_listener: Box<dyn Listener>,
@@ -245,7 +248,7 @@ mod tests {
     impl HostPair {
         async fn new() -> Self {
             let network = SimulatedNetwork::new();
-            let (near, far) = (SwitchedNetwork::new(network.host("near")), network.host("far"));
+            let (near, far) = (FaultInjectingNetwork::new(network.host("near")), network.host("far"));
             let (near_listener, far_listener) = tokio::join!(near.listen("near:1"), far.listen("far:1"));
             Self { near, far, near_listener: near_listener.unwrap(), far_listener: far_listener.unwrap() }
         }

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::status::survey::HttpNodeReader;
-use cluster_health::NodeReader;
-use kvserver::service::{GroupStatus, NodeStatus, Role};
+use cluster_health::NodeHttpFetcher;
+use kvserver::service::{GroupReplicaStatus, NodeStatus, Role};
 use service_host::{Action, NodeState};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -59,7 +59,8 @@ impl TestDevCluster {
             create_drivers(&args, place.path(), 3 * FILES, &log).expect("a good configuration");
         let nodes = start_cluster(drivers, "").await.expect("the cluster starts");
         let (end, ending) = watch::channel(false);
-        let running = nodes.into_iter().map(|(driver, node)| driver.drive(node, ending.clone())).collect();
+        let running =
+            nodes.into_iter().map(|(driver, node)| driver.supervise_node(node, ending.clone())).collect();
         let http =
             client::Credentials::default().http().pool_max_idle_per_host(0).timeout(Duration::from_secs(5));
         let http = http.build().expect("a client without certificates can be built");
@@ -67,7 +68,7 @@ impl TestDevCluster {
     }
 
     /// The group of data as node `node` sees it.
-    async fn group(&self, node: u16) -> Option<GroupStatus> {
+    async fn group(&self, node: u16) -> Option<GroupReplicaStatus> {
         let status: NodeStatus =
             HttpNodeReader(self.http.clone()).status(&self.args.http_address(node)).await.ok()?;
         status.groups.into_iter().find(|group| group.id == 1)

@@ -2,8 +2,8 @@
 
 use super::finding::DoctorFinding;
 use crate::status::summary::{IDLE, IDLE_ADVICE};
-use cluster_health::Metrics;
-use kvserver::service::{GroupJson, MapJson};
+use cluster_health::ScrapedMetrics;
+use kvserver::service::{ControllerMapJson, GroupJson};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -23,7 +23,7 @@ struct NodeLatency {
 
 impl NodeLatency {
     /// `None` for a node that has just started or runs an earlier build.
-    fn from_metrics(metrics: &Metrics) -> Option<Self> {
+    fn from_metrics(metrics: &ScrapedMetrics) -> Option<Self> {
         let ms = |resource| {
             let mut samples = metrics.samples("flotilla_node_latency_seconds");
             samples.find(|sample| sample.label("resource") == resource).map(|sample| sample.value * 1e3)
@@ -58,8 +58,8 @@ impl fmt::Display for NodeLatency {
 
 /// The findings on latency and idle nodes, from each node's metrics.
 pub(super) fn check_balance<'a>(
-    metrics: impl Iterator<Item = (u64, &'a Metrics)>,
-    map: Option<&MapJson>,
+    metrics: impl Iterator<Item = (u64, &'a ScrapedMetrics)>,
+    map: Option<&ControllerMapJson>,
 ) -> Vec<DoctorFinding> {
     let latencies: BTreeMap<u64, NodeLatency> =
         metrics.filter_map(|(node, metrics)| Some((node, NodeLatency::from_metrics(metrics)?))).collect();
@@ -71,7 +71,7 @@ pub(super) fn check_balance<'a>(
         findings
             .push(DoctorFinding::ok("latency", format!("no node stands out: {least:.1} to {most:.1} ms")));
     }
-    let idle = map.map(MapJson::idle_nodes).unwrap_or_default().into_iter();
+    let idle = map.map(ControllerMapJson::idle_nodes).unwrap_or_default().into_iter();
     findings
         .extend(idle.map(|node| DoctorFinding::warning("placement", format!("n{node} {IDLE}"), IDLE_ADVICE)));
     findings
@@ -81,7 +81,7 @@ pub(super) fn check_balance<'a>(
 fn check_slow_node(
     node: u64,
     latencies: &BTreeMap<u64, NodeLatency>,
-    map: Option<&MapJson>,
+    map: Option<&ControllerMapJson>,
 ) -> Option<DoctorFinding> {
     let own = *latencies.get(&node)?;
     let faster = latencies.iter().filter(|(_, other)| own.is_far_above(**other));
@@ -115,7 +115,9 @@ mod tests {
             let line = |(resource, ms): (&str, f64)| {
                 format!("flotilla_node_latency_seconds{{resource=\"{resource}\"}} {}\n", ms / 1e3)
             };
-            Metrics::parse(&["disk", "cpu", "network"].into_iter().zip(ms).map(line).collect::<String>())
+            ScrapedMetrics::parse(
+                &["disk", "cpu", "network"].into_iter().zip(ms).map(line).collect::<String>(),
+            )
         };
         let map = serde_json::json!({"epoch": 7, "shards": 4, "shard_runs": [], "moves": [], "setbacks": [],
             "settings": {"moves_paused": false, "moves_max": 2, "replicas": 3, "dead_after_ms": 90_000},

@@ -1,7 +1,7 @@
 //! Checks for certificates that are about to expire.
 
 use super::finding::DoctorFinding;
-use service_cli::terminal::human_time;
+use service_cli::terminal::format_duration_ms;
 
 /// Seconds before expiry at which to warn, and to report as bad; the same as the alerts in `deploy/`.
 const SOON: f64 = 14.0 * 24.0 * 3_600.0;
@@ -15,7 +15,7 @@ const ADVICE: &str = "make new ones, as by flotilla cert, and put them in the pl
 
 /// The finding for `whom`'s first certificate to expire, with `left` seconds of its `lifetime` (infinite if unknown).
 pub(super) fn check_expiry(whom: &str, left: f64, lifetime: f64) -> DoctorFinding {
-    let time = human_time((left.abs() * 1e3) as u64);
+    let time = format_duration_ms((left.abs() * 1e3) as u64);
     let saw = match left > 0.0 {
         true => format!("{whom} shows a certificate that is good for {time}"),
         false => format!("{whom} shows a certificate that ended {time} ago"),

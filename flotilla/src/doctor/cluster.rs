@@ -4,11 +4,11 @@ use super::finding::DoctorFinding;
 use super::{balance, certificates};
 use crate::status::summary::describe_lagging_replicas;
 use crate::status::survey::{ClusterStatusReports, NodeStatusReport};
-use cluster_health::{ClusterHealth, Metrics, ResourceShortage};
-use kvserver::service::{ClusterLimits, MapJson, NodeStatus};
+use cluster_health::{ClusterHealth, ResourceShortage, ScrapedMetrics};
+use kvserver::service::{ClusterSizeLimits, ControllerMapJson, NodeStatus};
 use service_cli::ConnectionAdvice;
-use service_cli::terminal::human_bytes;
-use service_host::{CLOCK_SKEW_MS_MAX, ClockSkew};
+use service_cli::terminal::format_bytes;
+use service_host::{CLOCK_SKEW_MS_MAX, SharedClockSkew};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -27,18 +27,18 @@ pub(crate) struct MeasuredClockOffset {
 
 /// A node's data beyond its status.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct NodeDiagnostics {
+pub(crate) struct NodeProbeResult {
     /// `None` if the node reports no time.
     pub(crate) clock: Option<MeasuredClockOffset>,
-    pub(crate) metrics: Metrics,
-    pub(crate) limits: Option<ClusterLimits>,
+    pub(crate) metrics: ScrapedMetrics,
+    pub(crate) limits: Option<ClusterSizeLimits>,
 }
 
 /// All findings for a cluster; `answers` is keyed by node.
 pub(crate) fn evaluate_cluster(
     survey: &ClusterStatusReports,
-    map: Option<&MapJson>,
-    answers: &BTreeMap<u64, NodeDiagnostics>,
+    map: Option<&ControllerMapJson>,
+    answers: &BTreeMap<u64, NodeProbeResult>,
 ) -> Vec<DoctorFinding> {
     let mut findings = check_reachability(&survey.reports, map);
     let statuses: Vec<NodeStatus> = survey.statuses().cloned().collect();
@@ -46,7 +46,7 @@ pub(crate) fn evaluate_cluster(
     findings
         .extend(balance::check_balance(answers.iter().map(|(node, answers)| (*node, &answers.metrics)), map));
     findings.push(check_clocks(answers, survey.reports.len()));
-    findings.extend(statuses.iter().map(check_capacity));
+    findings.extend(statuses.iter().map(check_memory_and_disk));
     findings.extend(answers.iter().filter_map(|(node, answers)| check_sync_latency(*node, &answers.metrics)));
     findings.extend(answers.iter().filter_map(|(node, answers)| check_open_files(*node, &answers.metrics)));
     findings.extend(answers.iter().filter_map(|(node, answers)| check_certificate(*node, &answers.metrics)));
@@ -55,7 +55,7 @@ pub(crate) fn evaluate_cluster(
 }
 
 /// Checks that nodes are reachable from here and, according to the map, from each other.
-fn check_reachability(reports: &[NodeStatusReport], map: Option<&MapJson>) -> Vec<DoctorFinding> {
+fn check_reachability(reports: &[NodeStatusReport], map: Option<&ControllerMapJson>) -> Vec<DoctorFinding> {
     let mut silent: BTreeMap<Option<ConnectionAdvice>, Vec<String>> = BTreeMap::new();
     for report in reports.iter().filter(|report| report.status.is_none()) {
         let name =
@@ -87,7 +87,7 @@ fn unreachable_finding(remedy: Option<ConnectionAdvice>, silent: &[String]) -> D
 }
 
 /// Checks that nodes which respond here also reach each other.
-fn check_peer_connectivity(reports: &[NodeStatusReport], map: Option<&MapJson>) -> DoctorFinding {
+fn check_peer_connectivity(reports: &[NodeStatusReport], map: Option<&ControllerMapJson>) -> DoctorFinding {
     let answers = |id| reports.iter().any(|report| report.id == Some(id));
     let cut_off = map.into_iter().flat_map(|map| &map.nodes);
     let cut_off = cut_off.filter(|node| node.state == "dead" && answers(node.id));
@@ -104,7 +104,7 @@ fn check_peer_connectivity(reports: &[NodeStatusReport], map: Option<&MapJson>) 
 /// Checks that every group serves reads and writes and has all its replicas.
 fn check_groups(ClusterHealth { groups, .. }: &ClusterHealth) -> DoctorFinding {
     let failing: Vec<String> =
-        groups.iter().filter(|it| !it.serves()).map(|it| format!("g{}", it.id)).collect();
+        groups.iter().filter(|it| !it.is_serving()).map(|it| format!("g{}", it.id)).collect();
     if !failing.is_empty() {
         let advice = "start the nodes that are down: a group needs a majority of its replicas; wipe no directory meanwhile";
         return DoctorFinding::bad("groups", format!("not served: {}", failing.join(", ")), advice);
@@ -139,17 +139,18 @@ fn clock_outliers(clocks: &[(u64, MeasuredClockOffset)], node_count: usize) -> O
 
 /// Names the nodes whose clocks differ from the majority's. Without an agreeing majority, uses the nodes' own measurements,
 /// or else reports the clocks furthest apart.
-fn check_clocks(answers: &BTreeMap<u64, NodeDiagnostics>, node_count: usize) -> DoctorFinding {
+fn check_clocks(answers: &BTreeMap<u64, NodeProbeResult>, node_count: usize) -> DoctorFinding {
     let advice = "have chrony or systemd-timesyncd set the clocks; data is safe, and so are schedules while most clocks are right";
     let clocks = answers.iter().filter_map(|(node, answers)| Some((*node, answers.clock?)));
     let clocks: Vec<(u64, MeasuredClockOffset)> = clocks.collect();
     let skews = clock_outliers(&clocks, node_count).unwrap_or_else(|| {
-        let own_skew_ms = |answers: &NodeDiagnostics| {
+        let own_skew_ms = |answers: &NodeProbeResult| {
             Some((answers.metrics.sum("flotilla_clock_skew_seconds")? * 1e3) as i64)
         };
         answers.iter().filter_map(|(node, answers)| Some((*node, own_skew_ms(answers)?))).collect()
     });
-    let describe = |(node, skew_ms)| Some(format!("n{node}'s clock is {}", ClockSkew::describe(skew_ms)?));
+    let describe =
+        |(node, skew_ms)| Some(format!("n{node}'s clock is {}", SharedClockSkew::describe(skew_ms)?));
     let skewed: Vec<String> = skews.into_iter().filter_map(describe).collect();
     if !skewed.is_empty() {
         return DoctorFinding::warning("clocks", skewed.join("; "), advice);
@@ -157,7 +158,7 @@ fn check_clocks(answers: &BTreeMap<u64, NodeDiagnostics>, node_count: usize) -> 
     let slowest = clocks.iter().min_by_key(|(_, clock)| clock.ms);
     let fastest = clocks.iter().max_by_key(|(_, clock)| clock.ms);
     let Some(((slow, behind), (fast, ahead))) = slowest.zip(fastest) else {
-        return DoctorFinding::ok("clocks", "no node tells the time");
+        return DoctorFinding::ok("clocks", "no node reports its time");
     };
     let (apart, within) = (ahead.ms - behind.ms, ahead.within_ms + behind.within_ms);
     if apart - within > CLOCK_SKEW_MS_MAX.cast_signed() {
@@ -169,11 +170,11 @@ fn check_clocks(answers: &BTreeMap<u64, NodeDiagnostics>, node_count: usize) -> 
 }
 
 /// Checks a node's reported free memory and disk space.
-fn check_capacity(status: &NodeStatus) -> DoctorFinding {
+fn check_memory_and_disk(status: &NodeStatus) -> DoctorFinding {
     let node = status.id;
-    let mut saw = format!("n{node} takes {} of memory", human_bytes(status.memory_rss_bytes));
+    let mut saw = format!("n{node} takes {} of memory", format_bytes(status.memory_rss_bytes));
     if let Some(room) = status.disk_room {
-        let left = human_bytes(room.room_bytes.saturating_sub(room.needed_bytes));
+        let left = format_bytes(room.room_bytes.saturating_sub(room.needed_bytes));
         saw += &format!(", and has {left} of disk left for new data");
     }
     match ResourceShortage::from_status(status) {
@@ -189,7 +190,7 @@ fn check_capacity(status: &NodeStatus) -> DoctorFinding {
 }
 
 /// Checks the log's sync latency since the node started.
-fn check_sync_latency(node: u64, metrics: &Metrics) -> Option<DoctorFinding> {
+fn check_sync_latency(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
     let times = metrics.histogram("flotilla_log_sync_seconds", |_| true);
     let (usual, slowest) = (times.quantile(0.5)?, times.quantile(0.99)?);
     let saw = format!("n{node}'s syncs take {usual:.1?}, 1 of 100 more than {slowest:.1?}");
@@ -202,7 +203,7 @@ fn check_sync_latency(node: u64, metrics: &Metrics) -> Option<DoctorFinding> {
     })
 }
 
-fn check_open_files(node: u64, metrics: &Metrics) -> Option<DoctorFinding> {
+fn check_open_files(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
     let (open, max) = (metrics.sum("process_open_fds")?, metrics.sum("process_max_fds")?);
     let saw = format!("n{node} has {open} of {max} files and sockets open");
     Some(match open > max * FILES_SHARE_MAX {
@@ -216,7 +217,7 @@ fn check_open_files(node: u64, metrics: &Metrics) -> Option<DoctorFinding> {
 }
 
 /// Checks certificate expiry by the node's own clock; `None` if it has no certificate.
-fn check_certificate(node: u64, metrics: &Metrics) -> Option<DoctorFinding> {
+fn check_certificate(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
     let expires = metrics.sum("flotilla_certificate_expires_timestamp_seconds")?;
     let left = expires - metrics.sum("flotilla_clock_seconds")?;
     // Older builds do not report this.
@@ -228,7 +229,7 @@ fn check_certificate(node: u64, metrics: &Metrics) -> Option<DoctorFinding> {
 /// Checks the settings that must be equal on all nodes.
 fn check_settings_match(
     statuses: &[NodeStatus],
-    answers: &BTreeMap<u64, NodeDiagnostics>,
+    answers: &BTreeMap<u64, NodeProbeResult>,
 ) -> Vec<DoctorFinding> {
     let mut findings = Vec::new();
     let releases = group_nodes_by_value(statuses.iter().map(|status| (status.id, status.version.clone())));
@@ -237,7 +238,7 @@ fn check_settings_match(
         findings.push(DoctorFinding::warning("settings", saw, "finish the upgrade"));
     }
     let limits = answers.iter().filter_map(|(node, answers)| {
-        let ClusterLimits { key_bytes_max, value_bytes_max, batch_bytes_max } = answers.limits?;
+        let ClusterSizeLimits { key_bytes_max, value_bytes_max, batch_bytes_max } = answers.limits?;
         Some((*node, format!("{key_bytes_max}/{value_bytes_max}/{batch_bytes_max}")))
     });
     let limits = group_nodes_by_value(limits);
@@ -275,9 +276,13 @@ mod tests {
     use kvserver::service::DiskSpaceStatus;
     use service_cli::cause::RequestFailureCause;
 
-    fn answers(ms: i64, page: &str) -> NodeDiagnostics {
+    fn answers(ms: i64, page: &str) -> NodeProbeResult {
         let clock = Some(MeasuredClockOffset { ms, within_ms: 5 });
-        NodeDiagnostics { clock, metrics: Metrics::parse(page), limits: Some(ClusterLimits::default()) }
+        NodeProbeResult {
+            clock,
+            metrics: ScrapedMetrics::parse(page),
+            limits: Some(ClusterSizeLimits::default()),
+        }
     }
 
     /// Clocks are compared with each other, not with this machine's; differences within the error bound are ignored.
@@ -313,18 +318,21 @@ mod tests {
         let low = NodeStatus { id: 1, disk_room, ..NodeStatus::default() };
         let full = NodeStatus { refuses_data: vec!["disk is full".into()], ..low.clone() };
         assert_eq!(
-            (check_capacity(&low).level, check_capacity(&full).level),
+            (check_memory_and_disk(&low).level, check_memory_and_disk(&full).level),
             (FindingSeverity::Warning, FindingSeverity::Bad)
         );
         let page = "process_open_fds 95\nprocess_max_fds 100\nflotilla_log_sync_seconds_bucket{le=\"0.5\"} 9\n\
                     flotilla_log_sync_seconds_bucket{le=\"+Inf\"} 9\n";
-        let metrics = Metrics::parse(page);
+        let metrics = ScrapedMetrics::parse(page);
         for finding in [check_sync_latency(1, &metrics), check_open_files(1, &metrics)] {
             let finding = finding.expect("the page tells");
             assert!(finding.level == FindingSeverity::Warning && finding.advice.is_some(), "{finding:?}");
         }
         assert_eq!(
-            (check_sync_latency(1, &Metrics::default()), check_open_files(1, &Metrics::default())),
+            (
+                check_sync_latency(1, &ScrapedMetrics::default()),
+                check_open_files(1, &ScrapedMetrics::default())
+            ),
             (None, None)
         );
     }
@@ -336,7 +344,7 @@ mod tests {
             let page = format!(
                 "flotilla_clock_seconds 1000000.5\nflotilla_certificate_expires_timestamp_seconds {expires}\n"
             );
-            check_certificate(1, &Metrics::parse(&page)).map(|finding| finding.level)
+            check_certificate(1, &ScrapedMetrics::parse(&page)).map(|finding| finding.level)
         };
         assert_eq!(
             (level("9000000"), level("1600000"), level("+Inf")),
@@ -385,9 +393,9 @@ mod tests {
     fn settings_are_compared() {
         let status = |id, version: &str| NodeStatus { id, version: version.into(), ..NodeStatus::default() };
         let statuses = [status(1, "0.1.0"), status(2, "0.2.0"), status(3, "0.1.0")];
-        let larger = ClusterLimits { value_bytes_max: 7, ..ClusterLimits::default() };
+        let larger = ClusterSizeLimits { value_bytes_max: 7, ..ClusterSizeLimits::default() };
         let answers =
-            [(1, answers(0, "")), (2, NodeDiagnostics { limits: Some(larger), ..answers(0, "") })].into();
+            [(1, answers(0, "")), (2, NodeProbeResult { limits: Some(larger), ..answers(0, "") })].into();
         let found = check_settings_match(&statuses, &answers);
         assert_eq!(found[0].saw, "releases differ: 0.1.0 on n1, n3; 0.2.0 on n2");
         assert_eq!(found[1].saw, "limits of keys/values/batches differ: 0/0/0 on n1; 0/7/0 on n2");

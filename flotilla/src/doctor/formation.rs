@@ -4,14 +4,14 @@
 use super::finding::{DoctorFinding, FindingSeverity};
 use crate::config::Config;
 use crate::ownership::NEW_ID_ADVICE;
-use crate::peer_check::{LIKELY_MISTAKE, NOT_FORMED, PeerCheck, PeerCheckContext};
+use crate::peer_check::{LIKELY_MISTAKE, NOT_FORMED, PeerProbeConditions, PeerProber};
 use crate::tls_network::TlsNetwork;
 use proto::{NodeId, split_address};
 use raftstore::{SledDisk, TcpNetwork};
 use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::sync::Arc;
-use tls::{ListenerAudience, Tls};
+use tls::{Tls, TlsClientKind};
 
 const CHECK: &str = "members";
 
@@ -20,7 +20,7 @@ const START_ALL: &str = "a new cluster forms once all its members run at the sam
 
 /// The results of probing the local node's peers.
 #[derive(Default)]
-pub(super) struct PeerFindings {
+pub(super) struct PeerProbeFindings {
     pub(super) findings: Vec<DoctorFinding>,
     /// Whether the node runs and answers at its peer address.
     pub(super) is_running: bool,
@@ -52,22 +52,22 @@ pub(super) fn unready_node_findings(unready: &[(String, String)]) -> Vec<DoctorF
 }
 
 /// Probes the addresses in `members` or `join` as the node of `config` would; nothing for a node that is alone.
-pub(super) async fn probe_peers(config: &Config) -> PeerFindings {
+pub(super) async fn probe_peers(config: &Config) -> PeerProbeFindings {
     let is_alone = config.members.0.len() <= 1 && config.join.is_empty();
     // The check of the certificates reports files that cannot be used.
     let (false, Ok(tls)) = (is_alone, Tls::new(config.tls.mode, config.tls.settings())) else {
-        return PeerFindings::default();
+        return PeerProbeFindings::default();
     };
     let (node, uses_tls) = (NodeId(config.node), config.tls.mode.connects_securely());
     let own_peer = config.own_address().peer;
     let is_certified = !uses_tls || tls.unnamed(split_address(&own_peer).map(|(host, _)| host)).is_empty();
     let network =
-        TlsNetwork { tcp: TcpNetwork::default(), tls: Arc::new(tls), audience: ListenerAudience::Nodes };
-    let check = PeerCheck { config: config.into(), network: Arc::new(network) };
+        TlsNetwork { tcp: TcpNetwork::default(), tls: Arc::new(tls), audience: TlsClientKind::Nodes };
+    let check = PeerProber { config: config.into(), network: Arc::new(network) };
     let is_listening =
         TcpListener::bind(&config.peer_listen).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
     let observations = check.probe_peers(None).await;
-    let diagnosis = check.diagnose(&observations, PeerCheckContext { is_running: is_listening, uses_tls });
+    let diagnosis = check.diagnose(&observations, PeerProbeConditions { is_running: is_listening, uses_tls });
     let own =
         observations.iter().find(|own| own.expected == Some(node) && own.answer == Ok(node) && is_listening);
     // Once a node knows its cluster, its `members` may be out of date without harm.
@@ -103,7 +103,7 @@ pub(super) async fn probe_peers(config: &Config) -> PeerFindings {
         };
         findings.push(DoctorFinding::ok(CHECK, saw));
     }
-    PeerFindings { findings, is_running: own.is_some() && !is_wrong, own_address }
+    PeerProbeFindings { findings, is_running: own.is_some() && !is_wrong, own_address }
 }
 
 /// A finding if `members` lists this node at another machine's host. `is_certified` is false if the node's certificate

@@ -11,7 +11,7 @@ use kvserver::memory_bound;
 use kvserver::service::NodeStatus;
 use proto::{NodeId, split_address};
 use raftstore::{Address, Clock, SledDisk, SystemClock};
-use service_cli::terminal::human_bytes;
+use service_cli::terminal::format_bytes;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Write};
@@ -119,13 +119,13 @@ fn check_disk(config: &Config, data: &Path) -> Vec<DoctorFinding> {
     let mut findings = Vec::new();
     match SledDisk::room_in(data) {
         Ok(bytes) => {
-            let saw = format!("{path} has room for {}", human_bytes(bytes));
+            let saw = format!("{path} has room for {}", format_bytes(bytes));
             let needed = ROOM_BYTES_MIN + config.storage.reserve_bytes;
             findings.push(match bytes {
                 _ if bytes < needed => DoctorFinding::bad(
                     "disk",
                     saw,
-                    format!("make room: a node needs {} to begin with", human_bytes(needed)),
+                    format!("make room: a node needs {} to begin with", format_bytes(needed)),
                 ),
                 _ if bytes < config.storage.low_room_bytes => DoctorFinding::warning(
                     "disk",
@@ -197,7 +197,7 @@ fn check_open_file_limit(files: usize) -> DoctorFinding {
 /// Checks the memory limit of the container, machine or configuration; `None` if unknown.
 fn check_memory(config: &Config) -> Option<DoctorFinding> {
     let (bytes, whose) = memory_bound(config.memory_bytes_max)?;
-    let saw = format!("the node may take {} ({whose})", human_bytes(bytes));
+    let saw = format!("the node may take {} ({whose})", format_bytes(bytes));
     Some(match bytes < MEMORY_BYTES_MIN {
         true => DoctorFinding::warning(
             "memory",
@@ -271,7 +271,7 @@ async fn check_clock_sync() -> DoctorFinding {
             "nothing sets this machine's clock",
             "install chrony, or enable systemd-timesyncd: schedules and logs go by the clock",
         ),
-        Ok(_) | Err(_) => DoctorFinding::ok("clocks", "cannot tell whether the clock is synchronised"),
+        Ok(_) | Err(_) => DoctorFinding::ok("clocks", "cannot determine whether the clock is synchronised"),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Checks that the systemd unit's user can access the node's files. It compares owners and modes, since root can access any file.
 
 use super::finding::DoctorFinding;
-use crate::config::{Config, SystemdUnit};
+use crate::config::{Config, SystemdUnitPaths};
 use crate::ownership;
 use proto::NodeId;
 use service_cli::Failure;
@@ -18,7 +18,7 @@ const ENTER: u32 = 0o1;
 /// The most files and directories that are checked in the data directory.
 const ENTRIES_MAX: usize = 1_000;
 
-struct ServiceUser<'a> {
+struct SystemdServiceAccount<'a> {
     name: &'a str,
     uid: u32,
     groups: Vec<u32>,
@@ -27,10 +27,10 @@ struct ServiceUser<'a> {
 /// Checks the files and the data directory of the unit's node. Fails if this process runs as a third user who cannot examine them.
 pub(super) async fn check_permissions(
     config: &Config,
-    unit: &SystemdUnit<'_>,
+    unit: &SystemdUnitPaths<'_>,
 ) -> Result<Vec<DoctorFinding>, Failure> {
     let name = unit.user;
-    let Some(user) = ServiceUser::find(name).await else {
+    let Some(user) = SystemdServiceAccount::find(name).await else {
         let saw = format!("not checked: `id {name}` does not find the user of the systemd unit");
         return Ok(vec![DoctorFinding::warning(CHECK, saw, format!("useradd --system --user-group {name}"))]);
     };
@@ -58,7 +58,7 @@ pub(super) async fn check_permissions(
     Ok(findings)
 }
 
-impl<'a> ServiceUser<'a> {
+impl<'a> SystemdServiceAccount<'a> {
     /// Asks `id`, which also knows users that are not in `/etc/passwd`.
     async fn find(name: &'a str) -> Option<Self> {
         let ids = async |flag: &str| -> Option<Vec<u32>> {
@@ -89,7 +89,7 @@ impl<'a> ServiceUser<'a> {
     }
 
     /// A finding if the user may not enter a directory above `path`.
-    fn check_reachable(&self, path: &Path) -> Option<DoctorFinding> {
+    fn check_parents_searchable(&self, path: &Path) -> Option<DoctorFinding> {
         let closed = path.ancestors().skip(1).find(|folder| self.is_denied(folder, ENTER))?.display();
         let saw = format!("user {} may not enter {closed}, which holds {}", self.name, path.display());
         Some(DoctorFinding::bad(CHECK, saw, format!("move it elsewhere, or: chmod a+x {closed}")))
@@ -97,7 +97,7 @@ impl<'a> ServiceUser<'a> {
 
     fn check_readable(&self, file: &Path) -> Option<DoctorFinding> {
         if !self.is_denied(file, READ) {
-            return self.check_reachable(file);
+            return self.check_parents_searchable(file);
         }
         let (name, path) = (self.name, file.display());
         let advice =
@@ -124,7 +124,7 @@ impl<'a> ServiceUser<'a> {
         let Some(denied) =
             list_data_files(data).into_iter().find(|entry| self.is_denied(entry, rights(entry)))
         else {
-            return self.check_reachable(data);
+            return self.check_parents_searchable(data);
         };
         let command =
             if self.owns(&denied) { "chmod -R u+rwX".to_owned() } else { format!("chown -R {name}:") };
@@ -160,13 +160,13 @@ mod tests {
         let advice = |finding: Option<DoctorFinding>| finding.expect("a finding").advice.expect("advice");
         fs::write(&key, "").expect("written");
         let metadata = key.metadata().expect("a file");
-        let user = ServiceUser { name: "svc", uid: metadata.uid() + 1, groups: Vec::new() };
+        let user = SystemdServiceAccount { name: "svc", uid: metadata.uid() + 1, groups: Vec::new() };
         chmod(root, 0o755);
         chmod(&key, 0o640);
         assert_eq!(advice(user.check_readable(&key)), format!("chown svc {}", key.display()));
-        assert_eq!(ServiceUser { groups: vec![metadata.gid()], ..user }.check_readable(&key), None);
+        assert_eq!(SystemdServiceAccount { groups: vec![metadata.gid()], ..user }.check_readable(&key), None);
         assert_eq!(
-            ServiceUser { uid: metadata.uid(), groups: Vec::new(), ..user }.check_readable(&key),
+            SystemdServiceAccount { uid: metadata.uid(), groups: Vec::new(), ..user }.check_readable(&key),
             None
         );
 

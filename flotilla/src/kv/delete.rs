@@ -9,7 +9,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use client::{Client, Error, FailureOutcome, Operation, Page, Range, WritePrecondition};
 use serde_json::json;
 use service_cli::output::{OutputFormat, write_stderr};
-use service_cli::signals::ShutdownSignals;
+use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::{Failure, Signal};
 use std::ffi::OsString;
 use std::io::IsTerminal;
@@ -70,24 +70,24 @@ fn prefix_parser() -> impl TypedValueParser<Value = OsString> {
 
 impl DeleteArgs {
     /// Fails early if confirmation is needed and there is no terminal.
-    pub(crate) fn check(&self) -> Result<(), Failure> {
-        if self.key.is_some() || self.yes { Ok(()) } else { check_terminal(DeleteScope::from_args(self)) }
+    pub(crate) fn check_can_confirm(&self) -> Result<(), Failure> {
+        if self.key.is_some() || self.yes { Ok(()) } else { check_terminal(DeletePrefix::from_args(self)) }
     }
 }
 
 /// The keys to delete.
-struct DeleteScope {
+struct DeletePrefix {
     /// Empty for all.
     prefix: Vec<u8>,
 }
 
-impl DeleteScope {
+impl DeletePrefix {
     fn from_args(args: &DeleteArgs) -> Self {
         Self { prefix: args.prefix.clone().map_or_else(Vec::new, argument_bytes) }
     }
 }
 
-impl std::fmt::Display for DeleteScope {
+impl std::fmt::Display for DeletePrefix {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.prefix.is_empty() {
             true => f.write_str("every key of the cluster"),
@@ -97,7 +97,7 @@ impl std::fmt::Display for DeleteScope {
 }
 
 pub(super) async fn run(client: &Client, output: OutputFormat, args: DeleteArgs) -> Result<(), Failure> {
-    let what = DeleteScope::from_args(&args);
+    let what = DeletePrefix::from_args(&args);
     if let Some(key) = args.key {
         return single::delete(client, output, &argument_bytes(key), args.version).await;
     }
@@ -109,12 +109,12 @@ pub(super) async fn run(client: &Client, output: OutputFormat, args: DeleteArgs)
         }
     }
     // Until here nothing has changed, so signals keep their default action.
-    let removed = delete_keys(client, &what, ShutdownSignals::catch()?).await?;
+    let removed = delete_keys(client, &what, ShutdownSignalReceiver::catch()?).await?;
     Ok(output.write(format!("{removed} keys deleted"), json!({ "deleted": removed }))?)
 }
 
 /// The confirmation prompt, based on the first page.
-fn confirmation_prompt(what: &DeleteScope, page: &Page) -> String {
+fn confirmation_prompt(what: &DeletePrefix, page: &Page) -> String {
     let count = page.records.len();
     let keys: Vec<String> =
         page.records.iter().take(SHOWN_KEYS).map(|record| format_key(&record.key)).collect();
@@ -156,8 +156,8 @@ pub(crate) async fn confirm(question: String) -> Result<(), Failure> {
 /// Deletes page by page and returns the number of keys deleted.
 async fn delete_keys(
     client: &Client,
-    what: &DeleteScope,
-    mut signals: ShutdownSignals,
+    what: &DeletePrefix,
+    mut signals: ShutdownSignalReceiver,
 ) -> Result<u64, Failure> {
     let progress = progress_bar(None, "keys");
     let range = Range { page_records: PAGE_KEYS, page_bytes: PAGE_BYTES, ..Range::prefix(&what.prefix) };
@@ -202,7 +202,7 @@ async fn delete_keys(
     Err(failure)
 }
 
-fn interrupted_failure(signal: Signal, what: &DeleteScope, removed: u64) -> Failure {
+fn interrupted_failure(signal: Signal, what: &DeletePrefix, removed: u64) -> Failure {
     let why =
         format!("{signal} ended it: {removed} keys were deleted, not yet {what}; the same command goes on");
     Failure::Interrupted(signal, why)
@@ -232,13 +232,13 @@ mod tests {
             let cursor = records.last().filter(|_| more).map(|record| record.key.clone());
             Page { records, cursor }
         };
-        let what = DeleteScope { prefix: b"a/".to_vec() };
+        let what = DeletePrefix { prefix: b"a/".to_vec() };
         let few = confirmation_prompt(&what, &page(2, false));
         assert!(
             few.starts_with(r#"This removes all keys that start with "a/", 2: "a/0\u{1b}", "a/1\u{1b}""#),
             "{few}"
         );
-        let many = confirmation_prompt(&DeleteScope { prefix: vec![] }, &page(1_000, true));
+        let many = confirmation_prompt(&DeletePrefix { prefix: vec![] }, &page(1_000, true));
         assert!(many.starts_with("This removes every key of the cluster, more than 1000: "), "{many}");
         assert!(many.contains(", …\n") && !many.contains('\u{1b}'), "{many}");
     }

@@ -11,10 +11,10 @@ use render::ExportFormatter;
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::output::OutputFormat;
-use service_cli::signals::ShutdownSignals;
+use service_cli::signals::ShutdownSignalReceiver;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use target::ExportTarget;
+use target::ExportSink;
 
 pub(crate) const ABOUT: &str = "Write keys and values to a file
 
@@ -52,11 +52,11 @@ pub(crate) async fn run(client: &Client, output: OutputFormat, args: ExportArgs)
     }
     let (prefix, rendering) = (prefix.into_encoded_bytes(), ExportFormatter::new(format, raw));
     if file.as_os_str() == "-" {
-        return export_keys(client, ExportTarget::stdout(), &prefix, format, rendering).await.map(drop);
+        return export_keys(client, ExportSink::stdout(), &prefix, format, rendering).await.map(drop);
     }
     // Only a file needs cleanup. Catch signals before creating it.
-    let mut signals = ShutdownSignals::catch()?;
-    let target = ExportTarget::file(&file)?;
+    let mut signals = ShutdownSignalReceiver::catch()?;
+    let target = ExportSink::file(&file)?;
     let keys = tokio::select! {
         keys = export_keys(client, target, &prefix, format, rendering) => keys?,
         signal = signals.recv() => {
@@ -83,7 +83,7 @@ fn format_from_extension(file: &Path) -> Result<KvFileFormat, Failure> {
 /// Writes all keys to `target`, completes it, and returns the key count.
 async fn export_keys(
     client: &Client,
-    mut target: ExportTarget,
+    mut target: ExportSink,
     prefix: &[u8],
     format: KvFileFormat,
     mut rendering: ExportFormatter,
@@ -94,7 +94,7 @@ async fn export_keys(
     let mut line = Vec::new();
     let mut write_record = |key: &[u8], value: &[u8]| {
         line.clear();
-        rendering.add(key, value, &mut line).map_err(Failure::Failed)?;
+        rendering.append_record(key, value, &mut line).map_err(Failure::Failed)?;
         target.write(&line)
     };
     let (mut scan, mut keys) = (client.scan(range), 0);

@@ -65,14 +65,14 @@ pub(crate) fn matches_column_name(cell: &str, name: &str) -> bool {
 
 /// A key and a value in JSON: as text where both are UTF-8, otherwise both in base64.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct JsonPair {
+pub(crate) struct KeyValueLineJson {
     pub(crate) key: String,
     pub(crate) value: String,
     #[serde(default)]
     pub(crate) b64: bool,
 }
 
-impl JsonPair {
+impl KeyValueLineJson {
     pub(crate) fn new(key: &[u8], value: &[u8]) -> Self {
         match (std::str::from_utf8(key), std::str::from_utf8(value)) {
             (Ok(key), Ok(value)) => Self { key: key.to_owned(), value: value.to_owned(), b64: false },
@@ -128,10 +128,10 @@ mod tests {
         for (key, value, b64) in
             [(&b"k"[..], &b"v\n\"\xc3\xa4"[..], false), (b"k", b"\xff\0", true), (b"", b"", false)]
         {
-            let pair = JsonPair::new(key, value);
+            let pair = KeyValueLineJson::new(key, value);
             assert_eq!(pair.b64, b64);
             let text = serde_json::to_string(&pair).unwrap();
-            let again: JsonPair = serde_json::from_str(&text).unwrap();
+            let again: KeyValueLineJson = serde_json::from_str(&text).unwrap();
             assert_eq!(again.into_bytes().unwrap(), (key.to_vec(), value.to_vec()));
         }
     }

@@ -32,7 +32,7 @@ use puts::PutPipeline;
 use records::{ImportRecord, ImportRecordReader};
 use service_cli::Failure;
 use service_cli::output::OutputFormat;
-use service_cli::signals::ShutdownSignals;
+use service_cli::signals::ShutdownSignalReceiver;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -73,7 +73,7 @@ pub(crate) struct ImportArgs {
 
 pub(crate) async fn run(client: &Client, output: OutputFormat, args: ImportArgs) -> Result<(), Failure> {
     let ImportArgs { file, reading, concurrency } = args;
-    let mut signals = ShutdownSignals::catch()?;
+    let mut signals = ShutdownSignalReceiver::catch()?;
     let (source, bytes) = open_input(&file)?;
     let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
     let progress = progress_bar(bytes, "bytes");
@@ -90,7 +90,7 @@ pub(crate) async fn run(client: &Client, output: OutputFormat, args: ImportArgs)
     progress.finish_and_clear();
     let mut outcome = puts.into_outcome();
     // Otherwise the thread may be blocked on input.
-    if outcome.was_read() {
+    if outcome.is_fully_read() {
         outcome.remarks =
             thread.await.map_err(|error| Failure::Failed(format!("reading stopped: {error}")))?;
     }
@@ -134,7 +134,7 @@ fn fill_chunk(chunk: &mut Vec<ImportRecord>, records: &mut ImportRecordReader) -
     while chunk.is_empty()
         || chunk.len() < CHUNK_RECORDS && bytes < CHUNK_BYTES && records.has_buffered_input()
     {
-        let record = match records.read() {
+        let record = match records.read_record() {
             Ok(Some(record)) => record,
             Ok(None) => return true,
             Err(error) => ImportRecord::rejected(records.next_line(), format!("reading stopped: {error}")),

@@ -5,7 +5,7 @@ use client::{Client, Error, LeaseId};
 use serde::Deserialize;
 use serde_json::json;
 use service_cli::Failure;
-use service_cli::arguments::parse_time;
+use service_cli::arguments::parse_duration;
 use service_cli::output::OutputFormat;
 use std::ffi::OsString;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub(super) enum LeaseCommand {
     /// Grant a lease and print its id
     Grant {
         /// The TTL, which each renewal restarts: 500ms, 30s, 5m
-        #[arg(value_name = "TIME", value_parser = parse_time)]
+        #[arg(value_name = "TIME", value_parser = parse_duration)]
         ttl: Duration,
         /// Place the lease near this key, which speeds up the key's writes with the lease
         #[arg(long, value_name = "KEY")]
@@ -91,7 +91,7 @@ pub(super) async fn run(client: &Client, output: OutputFormat, command: LeaseCom
 }
 
 async fn show_lease(client: &Client, output: OutputFormat, lease: u64) -> Result<(), Failure> {
-    let seen = client.look_anywhere(&format!("/v1/leases/{lease}")).await;
+    let seen = client.get_from_any_node(&format!("/v1/leases/{lease}")).await;
     let seen = seen.map_err(|error| lease_failure(lease, error))?;
     let text = String::from_utf8_lossy(&seen).into_owned();
     let LeaseTtlResponse { ttl_ms, left_ms } = serde_json::from_str(&text)

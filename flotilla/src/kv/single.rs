@@ -1,11 +1,11 @@
 //! The single-key commands, and `scan`.
 
-use super::format::JsonPair;
+use super::format::KeyValueLineJson;
 use clap::Args;
 use client::{Client, Deleted, LeaseId, Range, Record, Transaction, Version, WritePrecondition, Written};
 use serde_json::{Value as Json, json};
 use service_cli::Failure;
-use service_cli::arguments::parse_time;
+use service_cli::arguments::parse_duration;
 use service_cli::output::{OutputFormat, escape_field, write_bytes, write_line, write_value};
 use std::ffi::OsString;
 use std::fs::File;
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// Where a value comes from.
 #[derive(Debug, Args)]
-pub(crate) struct ValueArgs {
+pub(crate) struct ValueSourceArgs {
     /// The value; - for standard input
     #[arg(required_unless_present = "file", conflicts_with = "file", allow_hyphen_values = true)]
     value: Option<OsString>,
@@ -24,7 +24,7 @@ pub(crate) struct ValueArgs {
     file: Option<PathBuf>,
 }
 
-impl ValueArgs {
+impl ValueSourceArgs {
     pub(super) async fn read(self) -> Result<Vec<u8>, Failure> {
         match (self.value, self.file) {
             (Some(value), _) if value != "-" => Ok(value.into_encoded_bytes()),
@@ -67,7 +67,7 @@ pub(crate) async fn get(client: &Client, output: OutputFormat, key: &[u8]) -> Re
 #[derive(Debug, Args)]
 pub(crate) struct ExpiryArgs {
     /// Expire the key after this time, unless it is overwritten first: 500ms, 30s, 5m
-    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "lease")]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with = "lease")]
     ttl: Option<Duration>,
     /// Expire the key with this lease, unless it is overwritten first
     #[arg(long, value_name = "LEASE")]
@@ -81,7 +81,7 @@ pub(crate) async fn put(
     client: &Client,
     output: OutputFormat,
     key: &[u8],
-    (value, stay): (ValueArgs, ExpiryArgs),
+    (value, stay): (ValueSourceArgs, ExpiryArgs),
 ) -> Result<(), Failure> {
     let (value, transaction) = (value.read().await?, client.transaction());
     let transaction = match stay {
@@ -103,13 +103,13 @@ pub(crate) async fn put_next(
     client: &Client,
     output: OutputFormat,
     prefix: &[u8],
-    value: ValueArgs,
+    value: ValueSourceArgs,
 ) -> Result<(), Failure> {
     let numbered = client.put_next(prefix, value.read().await?).await?;
     match output {
         OutputFormat::Text => write_bytes(&[&escape_field(&numbered.key)[..], b"\n"].concat())?,
         OutputFormat::Json => {
-            let JsonPair { key, b64, .. } = JsonPair::new(&numbered.key, b"");
+            let KeyValueLineJson { key, b64, .. } = KeyValueLineJson::new(&numbered.key, b"");
             let line =
                 json!({"key": key, "b64": b64, "number": numbered.number, "revision": numbered.revision.0});
             write_line(&line.to_string())?;
@@ -122,7 +122,7 @@ pub(crate) async fn append(
     client: &Client,
     output: OutputFormat,
     key: &[u8],
-    value: ValueArgs,
+    value: ValueSourceArgs,
 ) -> Result<(), Failure> {
     let client = client.following("")?;
     report_written(output, &client, client.append(key, value.read().await?).await?)
@@ -133,7 +133,7 @@ pub(crate) async fn compare_and_set(
     output: OutputFormat,
     key: &[u8],
     version: u64,
-    value: ValueArgs,
+    value: ValueSourceArgs,
 ) -> Result<(), Failure> {
     let client = client.following("")?;
     let written = client.compare_and_set(key, Version(version), value.read().await?).await?;
@@ -207,6 +207,6 @@ fn format_record(output: OutputFormat, record: &Record, keys_only: bool, lines: 
 }
 
 pub(super) fn record_json(key: &[u8], value: &[u8], version: Version, revision: client::Revision) -> Json {
-    let JsonPair { key, value, b64 } = JsonPair::new(key, value);
+    let KeyValueLineJson { key, value, b64 } = KeyValueLineJson::new(key, value);
     json!({"key": key, "value": value, "b64": b64, "version": version.0, "revision": revision.0})
 }

@@ -1,7 +1,7 @@
 //! `flotilla kv txn`: runs a transaction given in the HTTP API's JSON.
 
-use super::format::JsonPair;
-use super::single::{ValueArgs, record_json};
+use super::format::KeyValueLineJson;
+use super::single::{ValueSourceArgs, record_json};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Client, LeaseId, Revision, Transaction, Version, WritePrecondition};
@@ -24,20 +24,20 @@ unless \"else\" says what to do.";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct TxnInput {
+struct TxnInputJson {
     #[serde(default)]
     leases: Vec<u64>,
     #[serde(default, rename = "if")]
-    conditions: Vec<TxnInputCondition>,
+    conditions: Vec<TxnConditionJson>,
     #[serde(default)]
-    then: Vec<TxnInputAction>,
+    then: Vec<TxnActionJson>,
     #[serde(rename = "else")]
-    otherwise: Option<Vec<TxnInputAction>>,
+    otherwise: Option<Vec<TxnActionJson>>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct TxnInputCondition {
+struct TxnConditionJson {
     key: String,
     space: Option<String>,
     exists: Option<bool>,
@@ -50,8 +50,8 @@ struct TxnInputCondition {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct TxnInputAction {
-    op: TxnInputOperation,
+struct TxnActionJson {
+    op: TxnActionKind,
     key: String,
     space: Option<String>,
     value: Option<String>,
@@ -63,7 +63,7 @@ struct TxnInputAction {
 
 #[derive(Clone, Copy, Deserialize, PartialEq)]
 #[serde(rename_all = "lowercase")]
-enum TxnInputOperation {
+enum TxnActionKind {
     Get,
     Put,
     Delete,
@@ -77,7 +77,7 @@ fn decode_field(text: &str, b64: bool) -> Result<Vec<u8>, Failure> {
     if b64 { STANDARD.decode(text).map_err(invalid_transaction) } else { Ok(text.into()) }
 }
 
-impl TxnInputCondition {
+impl TxnConditionJson {
     fn add_to(&self, transaction: Transaction) -> Result<Transaction, Failure> {
         let key = decode_field(&self.key, self.b64)?;
         let expect = match (self.exists, &self.value, self.version, self.revision) {
@@ -96,18 +96,18 @@ impl TxnInputCondition {
     }
 }
 
-impl TxnInputAction {
+impl TxnActionJson {
     fn add_to(&self, transaction: Transaction) -> Result<Transaction, Failure> {
         let key = decode_field(&self.key, self.b64)?;
         let value = self.value.as_deref().map(|value| decode_field(value, self.b64)).transpose()?;
         Ok(match (self.op, value, self.lease, self.ttl) {
-            (TxnInputOperation::Get, None, None, None) => transaction.get(key),
-            (TxnInputOperation::Delete, None, None, None) => transaction.delete(key),
-            (TxnInputOperation::Put, Some(value), None, None) => transaction.put(key, value),
-            (TxnInputOperation::Put, Some(value), Some(lease), None) => {
+            (TxnActionKind::Get, None, None, None) => transaction.get(key),
+            (TxnActionKind::Delete, None, None, None) => transaction.delete(key),
+            (TxnActionKind::Put, Some(value), None, None) => transaction.put(key, value),
+            (TxnActionKind::Put, Some(value), Some(lease), None) => {
                 transaction.put_leased(key, value, LeaseId(lease))
             }
-            (TxnInputOperation::Put, Some(value), None, Some(ttl)) => {
+            (TxnActionKind::Put, Some(value), None, Some(ttl)) => {
                 transaction.put_for(key, value, Duration::from_millis(ttl))
             }
             _ => {
@@ -122,9 +122,9 @@ impl TxnInputAction {
 pub(super) async fn run(
     client: &Client,
     output: OutputFormat,
-    (space, text): (&str, ValueArgs),
+    (space, text): (&str, ValueSourceArgs),
 ) -> Result<(), Failure> {
-    let asked: TxnInput = serde_json::from_slice(&text.read().await?).map_err(invalid_transaction)?;
+    let asked: TxnInputJson = serde_json::from_slice(&text.read().await?).map_err(invalid_transaction)?;
     let in_space =
         |transaction: Transaction, of: &Option<String>| transaction.space(of.as_deref().unwrap_or(space));
     let mut transaction =
@@ -146,7 +146,7 @@ pub(super) async fn run(
         write_line(&json!({"held": done.held}).to_string())?;
     }
     for (action, found) in
-        actions.iter().zip(&done.results).filter(|(action, _)| action.op == TxnInputOperation::Get)
+        actions.iter().zip(&done.results).filter(|(action, _)| action.op == TxnActionKind::Get)
     {
         let key = decode_field(&action.key, action.b64)?;
         match (output, found) {
@@ -158,7 +158,7 @@ pub(super) async fn run(
                 write_line(&record_json(&key, &found.bytes, found.version, found.revision).to_string())?;
             }
             (OutputFormat::Json, None) => {
-                let JsonPair { key, b64, .. } = JsonPair::new(&key, b"");
+                let KeyValueLineJson { key, b64, .. } = KeyValueLineJson::new(&key, b"");
                 write_line(&json!({"key": key, "b64": b64, "version": 0}).to_string())?;
             }
         }

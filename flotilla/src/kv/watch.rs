@@ -1,7 +1,7 @@
 //! `flotilla kv watch`: prints a line per change until stopped.
 
 use super::argument_bytes;
-use super::format::JsonPair;
+use super::format::KeyValueLineJson;
 use client::{Change, ChangeKind, Client, WatchTarget};
 use serde_json::json;
 use service_cli::Failure;
@@ -52,7 +52,7 @@ pub(super) async fn run(client: &Client, output: OutputFormat, args: KvWatchArgs
         let last = told.changes.len();
         for (change, number) in told.changes.iter().zip(1..) {
             match output {
-                OutputFormat::Text => write_bytes(&change_line(change))?,
+                OutputFormat::Text => write_bytes(&format_change_line(change))?,
                 OutputFormat::Json => {
                     write_line(&change_json(change, (number == last).then(|| watch.token())).to_string())?;
                 }
@@ -61,7 +61,7 @@ pub(super) async fn run(client: &Client, output: OutputFormat, args: KvWatchArgs
     }
 }
 
-fn change_line(change: &Change) -> Vec<u8> {
+fn format_change_line(change: &Change) -> Vec<u8> {
     let name: &[u8] = if change.kind == ChangeKind::Delete { b"delete" } else { b"put" };
     let value = change.value.as_deref();
     let parts = [Some(name), Some(&change.key), value];
@@ -71,7 +71,7 @@ fn change_line(change: &Change) -> Vec<u8> {
 }
 
 fn change_json(change: &Change, token: Option<&str>) -> serde_json::Value {
-    let pair = JsonPair::new(&change.key, change.value.as_deref().unwrap_or_default());
+    let pair = KeyValueLineJson::new(&change.key, change.value.as_deref().unwrap_or_default());
     let name = if change.kind == ChangeKind::Delete { "delete" } else { "put" };
     let mut object = json!({"type": name, "key": pair.key, "revision": change.revision.0});
     if let Some(version) = change.version {
@@ -113,7 +113,7 @@ mod tests {
             ..put.clone()
         };
         assert_eq!(
-            (change_line(&put), change_line(&deleted)),
+            (format_change_line(&put), format_change_line(&deleted)),
             (b"put\tk\tv\n".to_vec(), b"delete\t\xff\n".to_vec())
         );
         assert_eq!(

@@ -8,13 +8,13 @@ use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 
 /// The default format of fields, on one line.
-pub(super) struct EscapedFields;
+pub(super) struct EscapingFieldFormatter;
 
-impl<'writer> FormatFields<'writer> for EscapedFields {
+impl<'writer> FormatFields<'writer> for EscapingFieldFormatter {
     fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
-        writer.write_str(&escape::line(&*access::redact_secrets(&text)))
+        writer.write_str(&escape::escape_line(&*access::redact_secrets(&text)))
     }
 }
 
@@ -27,7 +27,7 @@ mod tests {
     #[test]
     fn an_event_is_one_plain_line() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let log = tracing_subscriber::fmt().fmt_fields(EscapedFields).with_ansi(false);
+        let log = tracing_subscriber::fmt().fmt_fields(EscapingFieldFormatter).with_ansi(false);
         let log = log.with_writer(Arc::new(file.reopen().unwrap())).finish();
         let text = "a\n\r\x1b[2J\u{202e}b";
         tracing::subscriber::with_default(log, || {

@@ -11,9 +11,9 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
 /// Writes every event to the tail.
-pub(super) struct TailLayer(pub(super) Arc<LogTail>);
+pub(super) struct LogTailLayer(pub(super) Arc<LogTail>);
 
-impl<S: Subscriber> Layer<S> for TailLayer {
+impl<S: Subscriber> Layer<S> for LogTailLayer {
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
         let mut fields = LogFieldVisitor::default();
         event.record(&mut fields);
@@ -35,7 +35,7 @@ struct LogFieldVisitor {
     /// The field `node`, which most of our own events have.
     node: Option<String>,
     /// The message, then the other fields as `name=value`.
-    text: EscapedLine,
+    text: EscapingLineWriter,
 }
 
 impl Visit for LogFieldVisitor {
@@ -55,9 +55,9 @@ impl Visit for LogFieldVisitor {
 
 /// A line with control characters escaped.
 #[derive(Default)]
-struct EscapedLine(String);
+struct EscapingLineWriter(String);
 
-impl Write for EscapedLine {
+impl Write for EscapingLineWriter {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         for char in text.chars() {
             match escape::is_control(char) {
@@ -82,7 +82,7 @@ mod tests {
     fn events_become_lines() {
         let tail = Arc::new(LogTail::new(10));
         let filter = EnvFilter::new("warn,flotilla=info");
-        let log = tracing_subscriber::registry().with(filter).with(TailLayer(tail.clone()));
+        let log = tracing_subscriber::registry().with(filter).with(LogTailLayer(tail.clone()));
         tracing::subscriber::with_default(log, || {
             tracing::info!(node = %NodeId(2), groups = 3, name = "a\nb", "node\u{1b}[31m starts");
             tracing::debug!("not let through");

@@ -14,7 +14,7 @@ use service_cli::Failure;
 
 const KEY: &str = "note";
 
-/// The key of the id of the [`RestoreRun`] that may write.
+/// The key of the id of the [`RestoreRunClaim`] that may write.
 const RUN: &str = "run";
 
 /// The key of [`PreRestoreState`], as JSON.
@@ -40,7 +40,7 @@ pub(super) struct PreRestoreState {
 
 /// One command's claim to run the restore.
 #[derive(Clone, Debug)]
-pub(super) struct RestoreRun {
+pub(super) struct RestoreRunClaim {
     /// A client for the checkpoint's space.
     client: Client,
     /// `None` if no command has taken over yet, or only one of an earlier build.
@@ -51,7 +51,7 @@ pub(super) struct RestoreRun {
 pub(super) async fn read_checkpoint(
     client: &Client,
     spaces: &[SpaceJson],
-) -> Result<Option<(RestoreCheckpoint, PreRestoreState, RestoreRun)>, Failure> {
+) -> Result<Option<(RestoreCheckpoint, PreRestoreState, RestoreRunClaim)>, Failure> {
     if spaces.iter().all(|space| space.name != SPACE) {
         return Ok(None);
     }
@@ -67,7 +67,7 @@ pub(super) async fn read_checkpoint(
         // An earlier build began it.
         None => PreRestoreState::default(),
     };
-    Ok(Some((note, before, RestoreRun { client, number })))
+    Ok(Some((note, before, RestoreRunClaim { client, number })))
 }
 
 /// Records the start of a restore of `backup`; returns false if one has begun already.
@@ -78,11 +78,11 @@ pub(super) async fn create_checkpoint(
 ) -> Result<bool, Failure> {
     let note = RestoreCheckpoint { backup: backup.to_owned(), place: None };
     let begun = client.space(SPACE).transaction().when(KEY, WritePrecondition::Absent);
-    let begun = begun.put(BEFORE, before.json()).put(KEY, proto::encode(&note)).commit().await?;
+    let begun = begun.put(BEFORE, before.to_json()).put(KEY, proto::encode(&note)).commit().await?;
     Ok(begun.held)
 }
 
-impl RestoreRun {
+impl RestoreRunClaim {
     /// A transaction that commits only if no other run has taken over.
     fn fenced_transaction(&self) -> Transaction {
         let change = self.client.transaction();
@@ -148,7 +148,7 @@ impl RestoreCheckpoint {
         )))
     }
 
-    pub(super) fn place(&self) -> Option<&EntrySortKey> {
+    pub(super) fn resume_position(&self) -> Option<&EntrySortKey> {
         self.place.as_ref()
     }
 
@@ -158,7 +158,7 @@ impl RestoreCheckpoint {
     /// Also if another run has taken over.
     pub(super) async fn write(
         &mut self,
-        run: &RestoreRun,
+        run: &RestoreRunClaim,
         place: Option<EntrySortKey>,
     ) -> Result<(), Failure> {
         self.place = place.or(self.place.take());
@@ -169,11 +169,11 @@ impl RestoreCheckpoint {
 impl PreRestoreState {
     /// # Errors
     /// As [`RestoreCheckpoint::write`].
-    pub(super) async fn write(&self, run: &RestoreRun) -> Result<(), Failure> {
-        run.write(BEFORE, self.json().as_bytes()).await
+    pub(super) async fn write(&self, run: &RestoreRunClaim) -> Result<(), Failure> {
+        run.write(BEFORE, self.to_json().as_bytes()).await
     }
 
-    fn json(&self) -> String {
+    fn to_json(&self) -> String {
         serde_json::json!(self).to_string()
     }
 }

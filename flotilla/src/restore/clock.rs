@@ -3,7 +3,7 @@
 //! Services store deadlines in cluster time, which lags the time of day by as long as their cluster was down. The clock must
 //! therefore come before any other key: by a new cluster's own time those deadlines would pass early.
 
-use crate::backup::{self, Backup, BackupEntry, BackupValue, SortedEntrySource};
+use crate::backup::{self, BackupEntry, BackupValue, SortedEntrySource, StoredBackup};
 use client::{Client, Error, WritePrecondition};
 use service_cli::Failure;
 use service_host::{CLOCK_KEY, CLOCK_SPACE};
@@ -14,7 +14,7 @@ use tokio::task::coop::consume_budget;
 /// # Errors
 /// If reading the backup or writing to the cluster fails.
 pub(super) async fn restore_cluster_time(
-    chain: &[Backup],
+    chain: &[StoredBackup],
     client: &Client,
     is_new: bool,
 ) -> Result<(), Failure> {

@@ -19,7 +19,7 @@ pub(super) struct NodeKeyFilter(BTreeSet<&'static str>);
 
 impl NodeKeyFilter {
     pub(super) fn new() -> Self {
-        Self(services::all().iter().map(|service| service.name()).collect())
+        Self(services::all_services().iter().map(|service| service.name()).collect())
     }
 
     /// Whether a key only describes a node.

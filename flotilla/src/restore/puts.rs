@@ -49,7 +49,7 @@ impl RestoreWriter {
     ) -> Result<(), Failure> {
         let bytes = place.key.len() + held.0.len();
         while self.in_flight.len() >= KEYS_MAX || (self.bytes > 0 && self.bytes + bytes > BYTES_MAX) {
-            self.await_one().await?;
+            self.await_one_put().await?;
         }
         self.bytes += bytes;
         let (client, key, taken_ms) = (client.clone(), place.key.clone(), self.taken_ms);
@@ -60,7 +60,7 @@ impl RestoreWriter {
         Ok(())
     }
 
-    async fn await_one(&mut self) -> Result<(), Failure> {
+    async fn await_one_put(&mut self) -> Result<(), Failure> {
         if let Some(written) = self.in_flight.next().await {
             self.bytes -= written?;
         }
@@ -73,7 +73,7 @@ impl RestoreWriter {
     /// If a write failed.
     pub(super) async fn flush(&mut self) -> Result<Option<EntrySortKey>, Failure> {
         while !self.in_flight.is_empty() {
-            self.await_one().await?;
+            self.await_one_put().await?;
         }
         Ok(self.last.clone())
     }

@@ -2,7 +2,7 @@
 //!
 //! This must precede restoring keys: otherwise a client could take the number of a key that is yet to be restored.
 
-use crate::backup::{self, Backup, BackupEntry, BackupValue, SortedEntrySource};
+use crate::backup::{self, BackupEntry, BackupValue, SortedEntrySource, StoredBackup};
 use client::{Client, Code, Error};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -19,7 +19,7 @@ const IN_FLIGHT_MAX: usize = 100;
 /// # Errors
 /// If reading the backup or writing to the cluster fails.
 pub(super) async fn raise_sequences(
-    chain: &[Backup],
+    chain: &[StoredBackup],
     client: &Client,
     spaces: &[&SpaceJson],
 ) -> Result<(), Failure> {
@@ -28,7 +28,7 @@ pub(super) async fn raise_sequences(
     }
     let homes: BTreeMap<u32, Client> =
         spaces.iter().map(|space| (space.id, client.space(&space.name))).collect();
-    let ends = chain.iter().map(sequence_parts).collect::<Result<Vec<_>, _>>()?;
+    let ends = chain.iter().map(parts_with_sequences).collect::<Result<Vec<_>, _>>()?;
     let (mut entries, mut raising) = (backup::merge_chain(&ends)?, FuturesUnordered::new());
     while let Some(BackupEntry { place, held }) = entries.next()? {
         consume_budget().await;
@@ -56,12 +56,12 @@ fn sequence_failure(error: Error) -> Failure {
 }
 
 /// The backup reduced to its last parts, since sequences sort after all keys.
-fn sequence_parts(backup: &Backup) -> Result<Backup, Failure> {
+fn parts_with_sequences(backup: &StoredBackup) -> Result<StoredBackup, Failure> {
     let mut end = backup.clone();
     for name in std::mem::take(&mut end.manifest.parts).into_iter().rev() {
         end.manifest.parts.insert(0, name);
         // A tombstone does not show what kind of value it replaced.
-        if let Some(BackupEntry { held: Some(BackupValue::Key { .. }), .. }) = end.read().next()? {
+        if let Some(BackupEntry { held: Some(BackupValue::Key { .. }), .. }) = end.read_entries().next()? {
             break;
         }
     }
@@ -99,9 +99,9 @@ mod tests {
             file.finish().expect("written");
         }
         let mut backup =
-            Backup { folder: folder.path().to_owned(), manifest: Default::default(), _lock: None };
+            StoredBackup { folder: folder.path().to_owned(), manifest: Default::default(), _lock: None };
         backup.manifest.parts = parts.iter().map(|(name, _)| (*name).to_owned()).collect();
-        let end = sequence_parts(&backup).expect("readable");
+        let end = parts_with_sequences(&backup).expect("readable");
         assert_eq!(end.manifest.parts, ["2", "3", "4"]);
     }
 }

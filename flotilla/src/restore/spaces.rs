@@ -3,48 +3,48 @@
 //! The rules are recorded before they are lifted and reinstated however the restore ends; after a kill, the next restore
 //! does so. Changes that others made to a space meanwhile are left alone.
 
-use super::checkpoint::{self, PreRestoreState, RestoreRun};
-use crate::admin::{self, AdminArgs, AdminRequest};
+use super::checkpoint::{self, PreRestoreState, RestoreRunClaim};
+use crate::admin::{self, AdminConnectionArgs, AdminRequest};
 use crate::backup;
 use crate::space::set_rules_command;
 use client::Client;
-use kvserver::service::{MapChangeJson, NewSpaceJson, SpaceChangeJson, SpaceJson};
+use kvserver::service::{MapChangeResponseJson, NewSpaceJson, SpaceChangeJson, SpaceJson};
 use serde_json::json;
 use service_cli::nodes::REQUEST_TIMEOUT;
-use service_cli::{Failure, Nodes};
+use service_cli::{Failure, NodesFlag};
 
 /// Lifts and reinstates the rules of the spaces being restored.
-pub(super) struct RestoreSpaceRules {
-    admin: AdminArgs,
+pub(super) struct SpaceRuleLifter {
+    admin: AdminConnectionArgs,
     client: Client,
     /// The spaces when the command began.
     existing: Vec<SpaceJson>,
     before: PreRestoreState,
-    run: RestoreRun,
+    run: RestoreRunClaim,
     /// Those that were given the backup's rules.
     settled: Vec<SpaceJson>,
 }
 
-impl RestoreSpaceRules {
+impl SpaceRuleLifter {
     /// `there` lists the existing spaces; `before` has the rules that an earlier restore lifted.
     pub(super) fn new(
-        nodes: Nodes,
+        nodes: NodesFlag,
         client: Client,
         there: Vec<SpaceJson>,
         mut before: PreRestoreState,
-        run: RestoreRun,
+        run: RestoreRunClaim,
     ) -> Self {
         // If the space has rules, they were set after that restore.
         before.spaces.retain(|space| find_space(&there, &space.name).is_some_and(is_unrestricted));
-        let admin = AdminArgs::for_nodes(nodes, REQUEST_TIMEOUT);
+        let admin = AdminConnectionArgs::for_nodes(nodes, REQUEST_TIMEOUT);
         Self { admin, client, existing: there, before, run, settled: Vec::new() }
     }
 
     /// Takes over the restore from any previous run.
     ///
     /// # Errors
-    /// As [`RestoreRun::take_over`].
-    pub(super) async fn take_over(&mut self) -> Result<RestoreRun, Failure> {
+    /// As [`RestoreRunClaim::take_over`].
+    pub(super) async fn take_over(&mut self) -> Result<RestoreRunClaim, Failure> {
         self.run.take_over().await?;
         Ok(self.run.clone())
     }
@@ -82,7 +82,9 @@ impl RestoreSpaceRules {
     /// If the removal is not confirmed.
     pub(super) async fn finish_restore(&self) -> Result<(), Failure> {
         let removal = AdminRequest::delete(format!("/v1/spaces/{}", checkpoint::SPACE));
-        let Err(failure) = admin::fetch::<MapChangeJson>(&self.admin, removal).await else { return Ok(()) };
+        let Err(failure) = admin::fetch::<MapChangeResponseJson>(&self.admin, removal).await else {
+            return Ok(());
+        };
         // The removal may have succeeded even if its reply was lost.
         match self.list_spaces().await {
             Ok(there) if find_space(&there, checkpoint::SPACE).is_none() => Ok(()),
@@ -142,9 +144,9 @@ impl RestoreSpaceRules {
 }
 
 /// Creates a space without rules.
-pub(super) async fn create_space(admin: &AdminArgs, name: &str) -> Result<(), Failure> {
+pub(super) async fn create_space(admin: &AdminConnectionArgs, name: &str) -> Result<(), Failure> {
     let new = NewSpaceJson { name: name.to_owned(), ..NewSpaceJson::default() };
-    match admin::fetch::<MapChangeJson>(admin, AdminRequest::post("/v1/spaces", json!(new))).await {
+    match admin::fetch::<MapChangeResponseJson>(admin, AdminRequest::post("/v1/spaces", json!(new))).await {
         Ok(_) => Ok(()),
         // A service or another restore may have created it meanwhile.
         Err(_) => set_rules(admin, &unrestricted_space(name)).await,
@@ -152,9 +154,9 @@ pub(super) async fn create_space(admin: &AdminArgs, name: &str) -> Result<(), Fa
 }
 
 /// Sets a space's limits and access.
-async fn set_rules(admin: &AdminArgs, space: &SpaceJson) -> Result<(), Failure> {
+async fn set_rules(admin: &AdminConnectionArgs, space: &SpaceJson) -> Result<(), Failure> {
     let asking = AdminRequest::put(format!("/v1/spaces/{}", space.name), json!(rules_of(space)));
-    admin::fetch::<MapChangeJson>(admin, asking).await.map(drop)
+    admin::fetch::<MapChangeResponseJson>(admin, asking).await.map(drop)
 }
 
 fn rules_of(space: &SpaceJson) -> SpaceChangeJson {

@@ -5,7 +5,9 @@
 //!
 //! `tests/simulation` compiles this file, too, so it must not use other modules of this crate.
 
-use client::{Client, Cluster, Config, Group, LocalTransport, Node, Principal, Transport};
+use client::{
+    AuditPrincipal, Client, ClusterTopology, Config, LocalTransport, TopologyGroup, TopologyNode, Transport,
+};
 use futures_util::future::BoxFuture;
 use kvserver::{Service, send_from_service};
 use proto::request::{Operation, Reply, Request};
@@ -37,7 +39,7 @@ pub(super) struct InProcessTransport {
 impl InProcessTransport {
     /// The two clients of `node`, whose address is the first seed of `config`. The second one creates a missing space on first use:
     /// it is for the services' own spaces, not for those that a caller names. Until the node knows the shard map, their calls wait.
-    pub(super) fn clients(
+    pub(super) fn create_clients(
         id: NodeId,
         (node, tracer): (Arc<dyn Service>, Tracer),
         (http, config): (Arc<dyn Transport>, Config),
@@ -45,13 +47,13 @@ impl InProcessTransport {
     ) -> [Client; 2] {
         let address = config.seeds.first().cloned().expect("a node has an address");
         // The node forwards every request, so this view will do until the client fetches the real one.
-        let cluster = Cluster {
+        let cluster = ClusterTopology {
             name: node.cluster().cluster,
             epoch: 0,
             shards: node.shards(),
             limits: node.limits(),
-            nodes: vec![Node { id, http: address.clone() }],
-            groups: vec![Group::new(1, Some(id.0), 0, &[id.0])],
+            nodes: vec![TopologyNode { id, http: address.clone() }],
+            groups: vec![TopologyGroup::new(1, Some(id.0), 0, &[id.0])],
             shard_groups: vec![GroupId(1); node.shards() as usize],
         };
         let own_name = format!("{}{}", access::NODE_PREFIX, id.0).into();
@@ -73,8 +75,8 @@ impl InProcessTransport {
         let is_watch = matches!(request.operation, Operation::Watch(_));
         let _permit = is_watch.then(|| self.watches.try_acquire()).transpose().map_err(full)?;
         let send = |request| {
-            let writer =
-                Principal::current().map_or_else(|| self.own_name.clone(), |caller| caller.name().clone());
+            let writer = AuditPrincipal::current()
+                .map_or_else(|| self.own_name.clone(), |caller| caller.name().clone());
             send_from_service(&*self.node, &self.tracer, writer, request, on_keep_alive)
         };
         if self.creates_spaces {

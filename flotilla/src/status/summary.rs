@@ -2,11 +2,11 @@
 
 use super::survey::{ClusterStatusReports, NodeStatusReport};
 use cluster_health::status::{MoveStatus, NodeStatus, Role};
-use cluster_health::{ClusterHealth, GroupHealth, GroupState, ReplicaHealth, ResourceShortage};
+use cluster_health::{ClusterHealth, GroupAvailability, GroupHealth, ReplicaHealth, ResourceShortage};
 use kvserver::service::SpaceJson;
 use serde::Serialize;
-use service_cli::terminal::{human_bytes, human_time, table};
-use service_host::ClockSkew;
+use service_cli::terminal::{format_bytes, format_duration_ms, format_table};
+use service_host::SharedClockSkew;
 use std::collections::BTreeMap;
 
 /// The description of an idle node, and advice for it.
@@ -43,10 +43,10 @@ impl ClusterStatusSummary {
     /// Tables of nodes and groups, plus spaces and moves if there are any besides `default`.
     pub(super) fn to_text(&self) -> String {
         let header = ["NODE", "ADDRESS", "VERSION", "UPTIME", "DISK", "MEMORY", "REPLICAS", "LEADS"];
-        let nodes = table(&header, self.nodes.iter().map(NodeStatusReport::row));
+        let nodes = format_table(&header, self.nodes.iter().map(NodeStatusReport::table_row));
         let mut words: String = self.health.shortages.iter().map(shortage_lines).collect();
         words.extend(self.clock_skew_ms.iter().filter_map(|(node, skew_ms)| {
-            Some(format!("n{node}: clock is {}\n", ClockSkew::describe(*skew_ms)?))
+            Some(format!("n{node}: clock is {}\n", SharedClockSkew::describe(*skew_ms)?))
         }));
         words.extend(self.idle_nodes.iter().map(|node| format!("n{node} {IDLE}: {IDLE_ADVICE}\n")));
         let mut text = format!("cluster {}\n\n{nodes}{words}\n{}", self.cluster, groups_table(&self.health));
@@ -55,7 +55,7 @@ impl ClusterStatusSummary {
         }
         if !self.moves.is_empty() {
             let header = ["MOVE", "FROM", "TO", "PHASE", "COPIED", "LEFT", "RATE", "TIME"];
-            text += &format!("\n{}", table(&header, self.moves.iter().map(move_row)));
+            text += &format!("\n{}", format_table(&header, self.moves.iter().map(move_row)));
         }
         text
     }
@@ -64,7 +64,7 @@ impl ClusterStatusSummary {
 /// A line for each group.
 pub(crate) fn groups_table(health: &ClusterHealth) -> String {
     let header = ["GROUP", "STATE", "LEADER", "TERM", "COMMITTED", "KEYS", "BYTES", "LOG", "LAGGING"];
-    table(&header, health.groups.iter().map(group_row))
+    format_table(&header, health.groups.iter().map(group_row))
 }
 
 /// The lagging or unreachable replicas of `group`, as `n2 by 7, n3 (unreachable)`; `None` if all are healthy.
@@ -86,7 +86,7 @@ fn shortage_lines((node, shortage): (&u64, &ResourceShortage)) -> String {
         }
         ResourceShortage::DiskLow(room) => {
             let [left, needed, total] =
-                [room.room_bytes, room.needed_bytes, room.total_bytes].map(human_bytes);
+                [room.room_bytes, room.needed_bytes, room.total_bytes].map(format_bytes);
             format!(
                 "n{node}: disk is filling up: {left} are left of {total}, with {needed} new data is refused\n"
             )
@@ -101,19 +101,19 @@ fn move_row(of: &MoveStatus) -> Vec<String> {
         format!("g{}", of.from),
         format!("g{}", of.to),
         of.phase.clone(),
-        human_bytes(of.copied_bytes),
-        human_bytes(of.remaining_bytes),
-        format!("{}/s", human_bytes(u64::try_from(rate).unwrap_or(u64::MAX))),
-        human_time(of.took_ms),
+        format_bytes(of.copied_bytes),
+        format_bytes(of.remaining_bytes),
+        format!("{}/s", format_bytes(u64::try_from(rate).unwrap_or(u64::MAX))),
+        format_duration_ms(of.took_ms),
     ]
 }
 
 fn group_row(group: &GroupHealth) -> Vec<String> {
     let data = |text: String| if group.is_controller() { "-".to_owned() } else { text };
     let state = match group.state {
-        GroupState::Serving => "serving",
-        GroupState::NotServing => "NOT SERVING",
-        GroupState::NoLeader => "NO LEADER",
+        GroupAvailability::Serving => "serving",
+        GroupAvailability::NotServing => "NOT SERVING",
+        GroupAvailability::NoLeader => "NO LEADER",
     };
     vec![
         format!("g{}", group.id),
@@ -122,8 +122,8 @@ fn group_row(group: &GroupHealth) -> Vec<String> {
         group.term.to_string(),
         group.committed_index.to_string(),
         data(group.keys.to_string()),
-        data(human_bytes(group.bytes)),
-        human_bytes(group.log_bytes),
+        data(format_bytes(group.bytes)),
+        format_bytes(group.log_bytes),
         describe_lagging_replicas(group).unwrap_or_else(|| "-".into()),
     ]
 }
@@ -142,7 +142,7 @@ fn describe_replica_problem(replica: &ReplicaHealth) -> Option<String> {
 }
 
 impl NodeStatusReport {
-    fn row(&self) -> Vec<String> {
+    fn table_row(&self) -> Vec<String> {
         match &self.status {
             None => vec![
                 self.id.map_or("?".into(), |id| format!("n{id}")),
@@ -159,9 +159,9 @@ fn status_row(address: &str, status: &NodeStatus) -> Vec<String> {
         format!("n{}", status.id),
         address.to_owned(),
         status.version.clone(),
-        human_time(status.uptime_ms),
-        human_bytes(status.disk_bytes),
-        human_bytes(status.memory_rss_bytes),
+        format_duration_ms(status.uptime_ms),
+        format_bytes(status.disk_bytes),
+        format_bytes(status.memory_rss_bytes),
         status.groups.len().to_string(),
         group_names(&status.led_groups()),
     ]
@@ -170,11 +170,13 @@ fn status_row(address: &str, status: &NodeStatus) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cluster_health::status::{ClusterGroup, ClusterView, DiskSpaceStatus, FollowerStatus, GroupStatus};
+    use cluster_health::status::{
+        ClusterView, ClusterViewGroup, DiskSpaceStatus, FollowerStatus, GroupReplicaStatus,
+    };
 
     const CONTROLLER: u64 = 0;
 
-    fn summary_of(reports: Vec<NodeStatusReport>, groups: &[ClusterGroup]) -> ClusterStatusSummary {
+    fn summary_of(reports: Vec<NodeStatusReport>, groups: &[ClusterViewGroup]) -> ClusterStatusSummary {
         ClusterStatusSummary::from_survey(ClusterStatusReports {
             cluster: ClusterView { groups: groups.to_vec(), ..ClusterView::default() },
             reports,
@@ -189,8 +191,16 @@ mod tests {
             ],
             _ => Vec::new(),
         };
-        let status = GroupStatus { id: 1, role, term, leader, followers, keys: 9, ..GroupStatus::default() };
-        let group = GroupStatus { serving: true, last_index: 7, ..status };
+        let status = GroupReplicaStatus {
+            id: 1,
+            role,
+            term,
+            leader,
+            followers,
+            keys: 9,
+            ..GroupReplicaStatus::default()
+        };
+        let group = GroupReplicaStatus { serving: true, last_index: 7, ..status };
         let status =
             NodeStatus { id: node, cluster: "c".into(), groups: vec![group], ..NodeStatus::default() };
         NodeStatusReport { id: Some(node), address: format!("h{node}:1"), status: Some(status), error: None }
@@ -202,7 +212,7 @@ mod tests {
     }
 
     fn summary(reports: Vec<NodeStatusReport>) -> ClusterStatusSummary {
-        let group = ClusterGroup { id: 1, replicas: vec![1, 2, 3], ..ClusterGroup::default() };
+        let group = ClusterViewGroup { id: 1, replicas: vec![1, 2, 3], ..ClusterViewGroup::default() };
         summary_of(reports, &[group])
     }
 
@@ -214,7 +224,7 @@ mod tests {
             report(2, Role::Follower, 7, Some(1)),
             unreachable(3),
         ]);
-        assert!(summary.health.all_serve());
+        assert!(summary.health.are_all_groups_serving());
         let text = summary.to_text();
         assert!(text.contains("n3    h3:1     unreachable: connection refused"), "{text}");
         assert!(text.contains("serving") && text.contains("  n3 by 2 (unreachable)\n"), "{text}");
@@ -224,7 +234,7 @@ mod tests {
     #[test]
     fn json_is_stable() {
         let wanted = r#"{"cluster":"","nodes":[{"id":1,"address":"h1:1","error":"connection refused"}],"groups":[{"id":1,"state":"no_leader","leader":null,"term":0,"committed_index":0,"keys":0,"bytes":0,"log_bytes":0,"replicas":[{"node":1,"role":null,"lag_entries":null}]}],"moves":[],"spaces":[],"clock_skew_ms":{},"idle_nodes":[]}"#;
-        let group = ClusterGroup { id: 1, replicas: vec![1], ..ClusterGroup::default() };
+        let group = ClusterViewGroup { id: 1, replicas: vec![1], ..ClusterViewGroup::default() };
         assert_eq!(serde_json::to_string(&summary_of(vec![unreachable(1)], &[group])).unwrap(), wanted);
     }
 
@@ -283,7 +293,7 @@ mod tests {
         let mut alone = report(1, Role::Leader, 7, Some(1));
         alone.status.as_mut().expect("it answers").groups[0].serving = false;
         let summary = summary(vec![alone, unreachable(2), unreachable(3)]);
-        assert!(!summary.health.all_serve());
+        assert!(!summary.health.are_all_groups_serving());
         let text = summary.to_text();
         assert!(text.contains("NOT SERVING  n1") && !text.contains("  g1"), "{text}");
         assert!(text.contains("n2 (unreachable), n3 by 2 (unreachable)"), "{text}");
@@ -296,9 +306,12 @@ mod tests {
         let lost = vec![report(2, Role::Follower, 7, Some(1)), unreachable(1)];
         for reports in [deposed, lost] {
             let summary = summary(reports);
-            assert!(!summary.health.all_serve() && summary.to_text().contains("NO LEADER"), "{summary:?}");
+            assert!(
+                !summary.health.are_all_groups_serving() && summary.to_text().contains("NO LEADER"),
+                "{summary:?}"
+            );
         }
-        assert!(!summary(vec![]).health.all_serve());
+        assert!(!summary(vec![]).health.are_all_groups_serving());
     }
 
     /// If the leader is unreachable from here, a follower that has just heard from it vouches for the group, unless that
@@ -311,21 +324,24 @@ mod tests {
             report
         };
         let heard = summary(vec![unreachable(1), follower(Some(200)), unreachable(3)]);
-        assert!(heard.health.all_serve() && heard.to_text().contains("serving  n1"), "{heard:?}");
+        assert!(
+            heard.health.are_all_groups_serving() && heard.to_text().contains("serving  n1"),
+            "{heard:?}"
+        );
         for lag_ms in [None, Some(GroupHealth::INDIRECT_LEADER_AGE_MS_MAX + 1)] {
-            assert!(!summary(vec![unreachable(1), follower(lag_ms)]).health.all_serve());
+            assert!(!summary(vec![unreachable(1), follower(lag_ms)]).health.are_all_groups_serving());
         }
         let denied = summary(vec![report(1, Role::Follower, 7, None), follower(Some(200))]);
-        assert!(!denied.health.all_serve(), "{denied:?}");
+        assert!(!denied.health.are_all_groups_serving(), "{denied:?}");
     }
 
     /// A group with no answering node is shown, and does not count as serving.
     #[test]
     fn a_group_out_of_reach() {
         let reports = vec![report(1, Role::Leader, 7, Some(1)), unreachable(2), unreachable(3)];
-        let group = |id, replicas| ClusterGroup { id, replicas, ..ClusterGroup::default() };
+        let group = |id, replicas| ClusterViewGroup { id, replicas, ..ClusterViewGroup::default() };
         let summary = summary_of(reports, &[group(1, vec![1]), group(2, vec![2, 3])]);
-        assert!(!summary.health.all_serve());
+        assert!(!summary.health.are_all_groups_serving());
         let text = summary.to_text();
         assert!(text.contains("g1     serving"), "{text}");
         let lost = text.lines().last().expect("there are groups");
@@ -336,13 +352,13 @@ mod tests {
     /// The controller is listed without keys and counts: the cluster serves only if it and the data groups do.
     #[test]
     fn the_controller_is_counted() {
-        let own = |node, role, leader| GroupStatus {
+        let own = |node, role, leader| GroupReplicaStatus {
             id: CONTROLLER,
             role,
             term: 4,
             leader,
             serving: role == Role::Leader && leader == Some(node),
-            ..GroupStatus::default()
+            ..GroupReplicaStatus::default()
         };
         let with = |role, leader| {
             let mut report = report(1, Role::Leader, 7, Some(1));
@@ -350,16 +366,19 @@ mod tests {
             summary(vec![report])
         };
         let led = with(Role::Leader, Some(1));
-        assert!(led.health.all_serve());
+        assert!(led.health.are_all_groups_serving());
         let text = led.to_text();
         let line = text.lines().find(|line| line.starts_with("g0")).expect("it is shown");
         let cells: Vec<&str> = line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect();
         assert_eq!(cells, ["g0", "serving", "n1", "4", "0", "-", "-", "0 B", "-"]);
         let unled = with(Role::Candidate, None);
-        assert!(!unled.health.all_serve() && unled.to_text().contains("g0     NO LEADER"), "{unled:?}");
+        assert!(
+            !unled.health.are_all_groups_serving() && unled.to_text().contains("g0     NO LEADER"),
+            "{unled:?}"
+        );
         let mut alone = led;
         alone.health.groups.retain(|group| group.id == CONTROLLER);
-        assert!(!alone.health.all_serve());
+        assert!(!alone.health.are_all_groups_serving());
     }
 
     /// Without a leader, each replica that answers is compared with the longest log among them.

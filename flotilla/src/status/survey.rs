@@ -2,14 +2,14 @@
 //! cost of a dead node.
 
 use cluster_health::status::{ClusterView, NodeStatus};
-use cluster_health::{ClusterHealth, NodeReader};
+use cluster_health::{ClusterHealth, NodeHttpFetcher};
 use futures_util::future::join_all;
 use serde::Serialize;
 use serde_json::Value;
 use service_cli::cause::RequestFailureCause;
 use service_cli::nodes::NO_ANSWER_ADVICE;
-use service_cli::readyz::first_unready;
-use service_cli::{ConnectionAdvice, Failure, Nodes, credentials};
+use service_cli::readyz::first_unready_reason;
+use service_cli::{ConnectionAdvice, Failure, NodesFlag, credentials};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -61,7 +61,7 @@ impl ClusterStatusReports {
     }
 
     /// Calls `read` concurrently for each node that answered, and returns the results by node.
-    pub(crate) async fn read_each<'a, T, F: Future<Output = Option<T>>>(
+    pub(crate) async fn query_each_node<'a, T, F: Future<Output = Option<T>>>(
         &'a self,
         read: impl Fn(&'a str) -> F,
     ) -> BTreeMap<u64, T> {
@@ -83,7 +83,7 @@ pub(crate) struct ClusterStatusCollector {
 
 impl ClusterStatusCollector {
     /// Uses `nodes`, or those of `flotilla dev`, as seeds, with `timeout` per request.
-    pub(crate) fn new(nodes: &Nodes, timeout: Duration) -> Result<Self, Failure> {
+    pub(crate) fn new(nodes: &NodesFlag, timeout: Duration) -> Result<Self, Failure> {
         let http = credentials::process_credentials().http().timeout(timeout).build();
         let http = http.map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))?;
         let seeds = BTreeSet::from_iter(nodes.seeds()?);
@@ -103,7 +103,7 @@ impl ClusterStatusCollector {
         let Some(unreachable) = all_unreachable_message(&reports) else {
             return Ok(ClusterStatusReports { cluster, reports });
         };
-        let unready = first_unready(self.seeds.clone()).await?;
+        let unready = first_unready_reason(self.seeds.clone()).await?;
         Err(Failure::Failed(unready.unwrap_or_else(|| format!("no node answered: {unreachable}"))))
     }
 
@@ -121,7 +121,7 @@ impl ClusterStatusCollector {
 #[derive(Clone)]
 pub(crate) struct HttpNodeReader(pub(crate) reqwest::Client);
 
-impl NodeReader for HttpNodeReader {
+impl NodeHttpFetcher for HttpNodeReader {
     type Error = RequestFailureCause;
 
     async fn get_bytes(&self, address: &str, path: &str) -> Result<Vec<u8>, RequestFailureCause> {
@@ -224,7 +224,7 @@ fn all_unreachable_message(reports: &[NodeStatusReport]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvserver::service::ClusterNode;
+    use kvserver::service::ClusterViewNode;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
@@ -260,7 +260,7 @@ mod tests {
             dedup_reports(cluster, reports.to_vec()).into_iter().map(|report| report.address).collect()
         };
         // n1 is known by an inner address, and reached through a tunnel; n2 by both of its.
-        let node = |id, http: &str| ClusterNode { id, http: http.to_owned() };
+        let node = |id, http: &str| ClusterViewNode { id, http: http.to_owned() };
         let nodes = vec![node(1, "inner:1"), node(2, "n2:1")];
         let cluster = ClusterView { cluster: "c".to_owned(), nodes, ..ClusterView::default() };
         let reports = [

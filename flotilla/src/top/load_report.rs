@@ -2,9 +2,9 @@
 
 use crate::status::summary::{group_names, groups_table};
 use crate::status::survey::{ClusterStatusReports, NodeStatusReport};
-use cluster_health::{Histogram, Metrics, Sample};
+use cluster_health::{LatencyHistogram, MetricSample, ScrapedMetrics};
 use serde::Serialize;
-use service_cli::terminal::{human_bytes, table};
+use service_cli::terminal::{format_bytes, format_table};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -17,7 +17,7 @@ pub(super) struct ClusterMetricsSample {
     pub(super) at: Instant,
     pub(super) survey: ClusterStatusReports,
     /// Each node's metrics, by id.
-    pub(super) metrics: BTreeMap<u64, Metrics>,
+    pub(super) metrics: BTreeMap<u64, ScrapedMetrics>,
 }
 
 /// A cluster's load between two samples.
@@ -75,7 +75,7 @@ impl DownNode {
         Self { id: report.id, address: report.address.clone(), error: error.to_owned() }
     }
 
-    fn row(&self) -> Vec<String> {
+    fn table_row(&self) -> Vec<String> {
         let name = self.id.map_or("?".into(), |id| format!("n{id}"));
         vec![name, self.address.clone(), format!("down or unreachable: {}", self.error)]
     }
@@ -92,7 +92,7 @@ struct ShardLoad {
 }
 
 impl RateAndLatency {
-    fn from_histogram(times: &Histogram, seconds: f64) -> Self {
+    fn from_histogram(times: &LatencyHistogram, seconds: f64) -> Self {
         Self {
             per_second: times.count() / seconds,
             median_us: times.quantile_us(0.5),
@@ -100,7 +100,7 @@ impl RateAndLatency {
         }
     }
 
-    fn cells(&self) -> [String; 3] {
+    fn table_cells(&self) -> [String; 3] {
         let time = |us: Option<u64>| us.map_or("-".into(), |us| format!("{:.1?}", Duration::from_micros(us)));
         [format_rate(self.per_second), time(self.median_us), time(self.p99_us)]
     }
@@ -112,17 +112,17 @@ fn counter_increase(before: f64, after: f64) -> f64 {
 }
 
 impl ClusterLoadReport {
-    pub(super) fn between(before: &ClusterMetricsSample, after: &ClusterMetricsSample) -> Self {
+    pub(super) fn from_samples(before: &ClusterMetricsSample, after: &ClusterMetricsSample) -> Self {
         let seconds = (after.at - before.at).as_secs_f64().max(0.001);
-        let mut all = Histogram::default();
+        let mut all = LatencyHistogram::default();
         let nodes = after.survey.reports.iter().filter_map(|report| {
             let id = report.status.as_ref()?.id;
             let (earlier, metrics) = (before.metrics.get(&id), after.metrics.get(&id)?);
             // Ignore what a node counted before it was first sampled.
             let earlier = earlier.unwrap_or(metrics);
-            let requests = metrics.request_latencies().since(&earlier.request_latencies());
+            let requests = metrics.request_latencies().delta_since(&earlier.request_latencies());
             all.merge(&requests);
-            NodeLoad::between(
+            NodeLoad::from_samples(
                 report,
                 RateAndLatency::from_histogram(&requests, seconds),
                 (earlier, metrics),
@@ -148,7 +148,7 @@ impl ClusterLoadReport {
     }
 
     pub(super) fn to_text(&self) -> String {
-        let [requests, median, slowest] = self.requests.cells();
+        let [requests, median, slowest] = self.requests.table_cells();
         let mut text = format!(
             "cluster {}: {requests} requests/s, half within {median}, 99 of 100 within {slowest}\n\n",
             self.cluster
@@ -167,14 +167,15 @@ impl ClusterLoadReport {
             "CONNECTIONS",
             "LEADS",
         ];
-        let down = self.down.iter().map(|node| (node.id.unwrap_or(u64::MAX), node.row()));
-        let mut rows: Vec<_> = self.nodes.iter().map(|node| (node.id, node.row())).chain(down).collect();
+        let down = self.down.iter().map(|node| (node.id.unwrap_or(u64::MAX), node.table_row()));
+        let mut rows: Vec<_> =
+            self.nodes.iter().map(|node| (node.id, node.table_row())).chain(down).collect();
         rows.sort_by_key(|(id, _)| *id);
-        text += &table(&heads, rows.into_iter().map(|(_, row)| row));
+        text += &format_table(&heads, rows.into_iter().map(|(_, row)| row));
         text += &format!("\n{}", self.groups);
         if !self.shards.is_empty() {
             let heads = ["HOTTEST SHARD", "GROUP", "READS/S", "WRITES/S"];
-            text += &format!("\n{}", table(&heads, self.shards.iter().map(ShardLoad::row)));
+            text += &format!("\n{}", format_table(&heads, self.shards.iter().map(ShardLoad::table_row)));
         }
         text
     }
@@ -211,9 +212,9 @@ fn hottest_shards(
 }
 
 /// A node's operations so far, by shard and whether they were reads.
-fn shard_operation_counts(metrics: &Metrics) -> BTreeMap<(u32, bool), f64> {
+fn shard_operation_counts(metrics: &ScrapedMetrics) -> BTreeMap<(u32, bool), f64> {
     let samples = metrics.samples("flotilla_shard_operations_total");
-    let of = |sample: &Sample| {
+    let of = |sample: &MetricSample| {
         Some(((sample.label("shard").parse().ok()?, sample.label("kind") == "read"), sample.value))
     };
     samples.filter_map(of).collect()
@@ -221,34 +222,34 @@ fn shard_operation_counts(metrics: &Metrics) -> BTreeMap<(u32, bool), f64> {
 
 impl NodeLoad {
     /// A node's load between two samples.
-    fn between(
+    fn from_samples(
         report: &NodeStatusReport,
         requests: RateAndLatency,
-        (earlier, metrics): (&Metrics, &Metrics),
+        (earlier, metrics): (&ScrapedMetrics, &ScrapedMetrics),
         seconds: f64,
     ) -> Option<Self> {
         let status = report.status.as_ref()?;
-        let busy = |metrics: &Metrics| metrics.sum("process_cpu_seconds_total").unwrap_or_default();
-        let syncs = |metrics: &Metrics| metrics.histogram("flotilla_log_sync_seconds", |_| true);
+        let busy = |metrics: &ScrapedMetrics| metrics.sum("process_cpu_seconds_total").unwrap_or_default();
+        let syncs = |metrics: &ScrapedMetrics| metrics.histogram("flotilla_log_sync_seconds", |_| true);
         Some(Self {
             id: status.id,
             address: report.address.clone(),
             leads: status.led_groups(),
             requests,
-            syncs: RateAndLatency::from_histogram(&syncs(metrics).since(&syncs(earlier)), seconds),
+            syncs: RateAndLatency::from_histogram(&syncs(metrics).delta_since(&syncs(earlier)), seconds),
             processors: counter_increase(busy(earlier), busy(metrics)) / seconds,
             memory_bytes: status.memory_rss_bytes,
             connections: metrics.sum("flotilla_http_connections").unwrap_or_default(),
         })
     }
 
-    fn row(&self) -> Vec<String> {
+    fn table_row(&self) -> Vec<String> {
         let mut row = vec![format!("n{}", self.id), self.address.clone()];
-        row.extend(self.requests.cells());
-        row.extend(self.syncs.cells());
+        row.extend(self.requests.table_cells());
+        row.extend(self.syncs.table_cells());
         row.extend([
             format!("{:.2}", self.processors),
-            human_bytes(self.memory_bytes),
+            format_bytes(self.memory_bytes),
             self.connections.to_string(),
             group_names(&self.leads),
         ]);
@@ -257,7 +258,7 @@ impl NodeLoad {
 }
 
 impl ShardLoad {
-    fn row(&self) -> Vec<String> {
+    fn table_row(&self) -> Vec<String> {
         vec![
             format!("s{}", self.id),
             self.group.map_or("-".into(), |group| format!("g{group}")),
@@ -289,7 +290,7 @@ mod tests {
         ClusterMetricsSample {
             at,
             survey: ClusterStatusReports { cluster, reports: vec![report] },
-            metrics: [(1, Metrics::parse(page))].into(),
+            metrics: [(1, ScrapedMetrics::parse(page))].into(),
         }
     }
 
@@ -304,7 +305,7 @@ mod tests {
             status: None,
             error,
         });
-        let scene = ClusterLoadReport::between(&moment, &moment);
+        let scene = ClusterLoadReport::from_samples(&moment, &moment);
         let text = scene.to_text();
         assert!(text.contains("\nn2    h:2      down or unreachable: connection refused\n"), "{text}");
         assert!(
@@ -324,12 +325,12 @@ mod tests {
         };
         let at = Instant::now();
         let (before, after) = (moment(at, &page(10, 5)), moment(at + Duration::from_secs(2), &page(30, 105)));
-        let scene = ClusterLoadReport::between(&before, &after);
+        let scene = ClusterLoadReport::from_samples(&before, &after);
         assert_eq!(scene.requests.per_second, 10.0);
         let shard = ShardLoad { id: 8, group: Some(2), reads_per_second: 50.0, writes_per_second: 0.0 };
         assert_eq!(scene.shards, [shard]);
         assert!(scene.to_text().contains("s8             g2     50       0.0"), "{}", scene.to_text());
         // The node has restarted, so only its counts since then are known.
-        assert_eq!(ClusterLoadReport::between(&after, &before).requests.per_second, 10.0 / 0.001);
+        assert_eq!(ClusterLoadReport::from_samples(&after, &before).requests.per_second, 10.0 / 0.001);
     }
 }

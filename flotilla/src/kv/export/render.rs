@@ -1,7 +1,7 @@
 //! Formats keys and values as lines that import back unchanged. Data that a format cannot hold is rejected, naming a format
 //! that can.
 
-use super::format::{BYTE_ORDER_MARK, JsonPair, KvFileFormat, matches_column_name, reads_as_formula};
+use super::format::{BYTE_ORDER_MARK, KeyValueLineJson, KvFileFormat, matches_column_name, reads_as_formula};
 
 /// An import looks for a header only within this many lines.
 const NAMES_WITHIN: u64 = 20;
@@ -25,7 +25,12 @@ impl ExportFormatter {
     }
 
     /// Appends the line for `key` and `value`, or says why the format cannot hold them.
-    pub(crate) fn add(&mut self, key: &[u8], value: &[u8], lines: &mut Vec<u8>) -> Result<(), String> {
+    pub(crate) fn append_record(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        lines: &mut Vec<u8>,
+    ) -> Result<(), String> {
         let added = match self.format {
             KvFileFormat::Jsonl => add_json(key, value, lines),
             format if self.is_raw && format.supports_raw() => self.add_raw(key, value, lines),
@@ -82,7 +87,7 @@ impl ExportFormatter {
 }
 
 fn add_json(key: &[u8], value: &[u8], lines: &mut Vec<u8>) -> Result<(), String> {
-    let json = serde_json::to_vec(&JsonPair::new(key, value)).map_err(|error| error.to_string())?;
+    let json = serde_json::to_vec(&KeyValueLineJson::new(key, value)).map_err(|error| error.to_string())?;
     lines.extend_from_slice(&json);
     Ok(())
 }
@@ -127,7 +132,7 @@ mod tests {
 
     fn line(format: KvFileFormat, is_raw: bool, key: &[u8], value: &[u8]) -> Result<String, String> {
         let mut lines = Vec::new();
-        ExportFormatter::new(format, is_raw).add(key, value, &mut lines)?;
+        ExportFormatter::new(format, is_raw).append_record(key, value, &mut lines)?;
         Ok(lines.escape_ascii().to_string())
     }
 

@@ -2,21 +2,21 @@
 
 use crate::atomic_file::AtomicFile;
 use service_cli::Failure;
-use service_cli::output::DataWriter;
+use service_cli::output::EscapingStdoutWriter;
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 /// The usual mode of a new file, before the umask.
 const MODE: u32 = 0o666;
 
-pub(super) enum ExportTarget {
-    Stdout(BufWriter<DataWriter>),
+pub(super) enum ExportSink {
+    Stdout(BufWriter<EscapingStdoutWriter>),
     File(AtomicFile),
 }
 
-impl ExportTarget {
+impl ExportSink {
     pub(super) fn stdout() -> Self {
-        Self::Stdout(BufWriter::new(DataWriter::default()))
+        Self::Stdout(BufWriter::new(EscapingStdoutWriter::default()))
     }
 
     /// A file that replaces `place`, or its link target.
@@ -72,14 +72,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let place = folder.path().join("words");
         std::fs::write(&place, "earlier").unwrap();
-        let mut target = ExportTarget::file(&place).unwrap();
+        let mut target = ExportSink::file(&place).unwrap();
         target.write(b"new").unwrap();
         let is_seen = crate::atomic_file::open_unnamed_file(folder.path(), MODE).is_none();
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1 + usize::from(is_seen));
         drop(target);
         assert_eq!(std::fs::read(&place).unwrap(), b"earlier");
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
-        let mut target = ExportTarget::file(&place).unwrap();
+        let mut target = ExportSink::file(&place).unwrap();
         target.write(b"new").unwrap();
         target.complete().unwrap();
         assert_eq!(std::fs::read(&place).unwrap(), b"new");
@@ -93,7 +93,7 @@ mod tests {
         let (link, place) = (folder.path().join("link"), elsewhere.path().join("words"));
         std::fs::write(&place, "earlier").unwrap();
         std::os::unix::fs::symlink(&place, &link).unwrap();
-        let mut target = ExportTarget::file(&link).unwrap();
+        let mut target = ExportSink::file(&link).unwrap();
         target.write(b"new").unwrap();
         target.complete().unwrap();
         assert!(link.is_symlink());
@@ -108,7 +108,7 @@ mod tests {
         std::os::unix::fs::symlink("nothing", &link).unwrap();
         let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
         for place in [Path::new("/dev/null"), folder.path(), &link, &socket, Path::new("..")] {
-            assert!(matches!(ExportTarget::file(place), Err(Failure::Usage(_))), "{}", place.display());
+            assert!(matches!(ExportSink::file(place), Err(Failure::Usage(_))), "{}", place.display());
         }
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);
     }

@@ -16,7 +16,7 @@ const DELIMITERS: [u8; 3] = *b",;\t";
 const NUMBERS_BELOW: usize = 3;
 
 #[derive(Debug)]
-pub(super) struct TableLayout {
+pub(super) struct CsvColumnLayout {
     pub(super) delimiter: u8,
     /// Zero-based, like `value`.
     pub(super) key: usize,
@@ -60,14 +60,14 @@ impl SampledRow {
     }
 
     /// The remark for a header row, of which two columns are `taken`.
-    fn remark(&self, taken: [usize; 2]) -> String {
+    fn header_remark(&self, taken: [usize; 2]) -> String {
         let others = self.cells.iter().enumerate().filter(|(index, _)| !taken.contains(index));
         let others: Vec<&str> = others.map(|(_, cell)| cell.trim()).filter(|name| !name.is_empty()).collect();
         let left_out = if others.is_empty() { "" } else { ", without " };
         format!("line {} named the columns{left_out}{}", self.number, others.join(" and "))
     }
 
-    fn position(&self, name: &str) -> Option<usize> {
+    fn column_index(&self, name: &str) -> Option<usize> {
         self.cells.iter().position(|cell| matches_column_name(cell, name))
     }
 }
@@ -80,7 +80,7 @@ pub(super) fn detect_layout(
     format: KvFileFormat,
     is_plain: bool,
     reading: &ImportParseOptions,
-) -> Result<TableLayout, String> {
+) -> Result<CsvColumnLayout, String> {
     let hint = declared_delimiter(head).filter(|_| !is_plain);
     let delimiter = match reading.delimiter.or(hint) {
         Some(delimiter) => delimiter,
@@ -93,8 +93,8 @@ pub(super) fn detect_layout(
     let is_padded = delimiter != b'\t' && is_padded(&rows);
     if let Some((row, key, value)) = find_header(&rows, is_plain, reading)? {
         let (width, first_line) = (row.width(), row.next);
-        let remark = Some(row.remark([key, value]));
-        return Ok(TableLayout {
+        let remark = Some(row.header_remark([key, value]));
+        return Ok(CsvColumnLayout {
             delimiter,
             key,
             value,
@@ -118,7 +118,7 @@ pub(super) fn detect_layout(
         .first()
         .filter(|_| !is_plain && !reading.no_header)
         .map(|row| format!("line {} was taken for data (--header if it names the columns)", row.number));
-    Ok(TableLayout { delimiter, key, value, width, first_line, has_header: false, remark, is_padded })
+    Ok(CsvColumnLayout { delimiter, key, value, width, first_line, has_header: false, remark, is_padded })
 }
 
 /// The lines to examine, once `head` holds them all.
@@ -156,16 +156,17 @@ fn sample_rows(head: &[u8], ends: LineEnding, delimiter: u8) -> Vec<SampledRow> 
     let mut rows = CsvRowReader::new(LineReader::new(head, ends), delimiter);
     let mut found = Vec::new();
     loop {
-        let number = rows.lines().next_number();
-        match rows.read() {
+        let number = rows.lines().next_line_number();
+        match rows.read_row() {
             Ok(Some(Ok(()))) => {
-                let cells: Vec<(&[u8], bool)> = (0..rows.width()).map(|index| rows.cell(index)).collect();
+                let cells: Vec<(&[u8], bool)> =
+                    (0..rows.cell_count()).map(|index| rows.cell(index)).collect();
                 let bare = cells.iter().skip(1).filter(|(text, is_quoted)| !is_quoted && !text.is_empty());
                 let is_padded =
                     bare.map(|(text, _)| text.starts_with(b" ")).reduce(|one, other| one && other);
                 let cells =
                     cells.iter().map(|(text, _)| String::from_utf8_lossy(text).into_owned()).collect();
-                found.push(SampledRow { number, next: rows.lines().next_number(), cells, is_padded });
+                found.push(SampledRow { number, next: rows.lines().next_line_number(), cells, is_padded });
             }
             Ok(Some(Err(_))) => {}
             // Reading from memory cannot fail.
@@ -265,7 +266,7 @@ fn columns_by_name(row: &SampledRow, reading: &ImportParseOptions) -> Option<(us
     {
         return None;
     }
-    let position = |asked: &Option<String>, usual| row.position(asked.as_deref().unwrap_or(usual));
+    let position = |asked: &Option<String>, usual| row.column_index(asked.as_deref().unwrap_or(usual));
     Some((position(&reading.key_column, "key")?, position(&reading.value_column, "value")?))
 }
 
@@ -273,8 +274,8 @@ fn columns_by_name(row: &SampledRow, reading: &ImportParseOptions) -> Option<(us
 fn columns_in_header(row: &SampledRow, asked: [Option<&str>; 2]) -> Option<(usize, usize)> {
     let numbered = |column: &str| parse_column_number(column).filter(|column| *column < row.cells.len());
     let position = |name: Option<&str>, usual| match name {
-        Some(name) => row.position(name).or_else(|| numbered(name)),
-        None => row.position(usual),
+        Some(name) => row.column_index(name).or_else(|| numbered(name)),
+        None => row.column_index(usual),
     };
     let [key, value] = asked;
     match (position(key, "key"), position(value, "value")) {
@@ -320,7 +321,7 @@ fn reject_ambiguous_first_row(rows: &[SampledRow], is_plain: bool) -> Result<(),
     if is_plain {
         return Ok(());
     }
-    let names = |row: &&SampledRow| row.position("key").is_some() && row.position("value").is_some();
+    let names = |row: &&SampledRow| row.column_index("key").is_some() && row.column_index("value").is_some();
     if let Some(names) = below.iter().find(names) {
         return Err(format!(
             "line {0} names the columns, though line {1} stands above it: --from-line {0} leaves that out, \
@@ -352,7 +353,7 @@ mod tests {
     use super::super::lines::SEPARATORS;
     use super::*;
 
-    fn read(text: &str, reading: &ImportParseOptions) -> Result<TableLayout, String> {
+    fn read(text: &str, reading: &ImportParseOptions) -> Result<CsvColumnLayout, String> {
         detect_layout(
             text.as_bytes(),
             LineEnding::detect(text.as_bytes(), SEPARATORS),

@@ -18,7 +18,7 @@ pub(crate) fn import_pairs(file: &[u8], format: KvFileFormat, is_raw: bool) -> (
         return (Vec::new(), false);
     };
     let (mut pairs, mut is_whole, mut next_line) = (Vec::new(), true, 1);
-    while let Ok(Some(record)) = records.read() {
+    while let Ok(Some(record)) = records.read_record() {
         assert!(record.line >= next_line && record.next_line > record.line, "{record:?}");
         next_line = record.next_line;
         match record.pair {
@@ -33,12 +33,12 @@ pub(crate) fn import_pairs(file: &[u8], format: KvFileFormat, is_raw: bool) -> (
 pub(crate) fn export_pairs(pairs: &[Pair], format: KvFileFormat, is_raw: bool) -> Option<Vec<u8>> {
     let mut rendering = ExportFormatter::new(format, is_raw);
     let mut file = rendering.header().to_vec();
-    pairs.iter().try_for_each(|(key, value)| rendering.add(key, value, &mut file)).ok()?;
+    pairs.iter().try_for_each(|(key, value)| rendering.append_record(key, value, &mut file)).ok()?;
     Some(file)
 }
 
 /// Reads `file` in every format, and checks that the result round-trips through every format that can hold it.
-pub(crate) fn read(file: &[u8]) {
+pub(crate) fn check_round_trip(file: &[u8]) {
     for format in KvFileFormat::value_variants() {
         for is_raw in [false, true] {
             let (pairs, _) = import_pairs(file, *format, is_raw);
@@ -66,7 +66,7 @@ pub(crate) fn check_exports(pairs: &[Pair]) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::samples;
+    use super::super::samples::sample_files;
     use super::*;
     use crate::hostile::damage::damaged;
     use crate::hostile::memory::Bound;
@@ -77,13 +77,13 @@ mod tests {
     const BOUND: Bound = Bound { own: 2 << 20, each: 400 };
 
     fn read_within_bound(file: &[u8]) {
-        BOUND.hold(file, || read(file));
+        BOUND.hold(file, || check_round_trip(file));
     }
 
     /// Each sample parses in some format, and deep nesting is rejected.
     #[test]
     fn samples_are_read() {
-        for file in samples() {
+        for file in sample_files() {
             let reads = |format: &KvFileFormat| {
                 let (pairs, is_whole) = import_pairs(&file, *format, false);
                 is_whole && !pairs.is_empty()
@@ -115,7 +115,7 @@ mod tests {
         #[test]
         fn any_file(
             any in prop::collection::vec(any::<u8>(), 0..100),
-            damaged in damaged(samples()),
+            damaged in damaged(sample_files()),
             json in prop::collection::vec(
                 select(vec![
                     "{", "}", "[", "]", ":", ",", "\"", "\"key\"", "\"value\"", "\"b64\"", "\"a\"",

@@ -80,7 +80,7 @@ impl<R: Read> LineReader<R> {
     }
 
     /// The number of the line that comes next, from 1.
-    pub(super) fn next_number(&self) -> u64 {
+    pub(super) fn next_line_number(&self) -> u64 {
         self.count + 1
     }
 
@@ -91,14 +91,17 @@ impl<R: Read> LineReader<R> {
 
     /// Skips to line `number`, or to the end of the file.
     pub(super) fn skip_to(&mut self, number: u64) -> io::Result<()> {
-        while self.next_number() < number && self.reader.skip_until(self.last_byte)? > 0 {
+        while self.next_line_number() < number && self.reader.skip_until(self.last_byte)? > 0 {
             self.count += 1;
         }
         Ok(())
     }
 
     /// Appends the next line and its ending to `text`; `None` at the end of the file.
-    pub(super) fn read(&mut self, text: &mut Vec<u8>) -> io::Result<Option<Result<(), ImportReadError>>> {
+    pub(super) fn read_line(
+        &mut self,
+        text: &mut Vec<u8>,
+    ) -> io::Result<Option<Result<(), ImportReadError>>> {
         let read = self.reader.by_ref().take(LINE_BYTES_MAX as u64 + 1).read_until(self.last_byte, text)?;
         if read == 0 {
             return Ok(None);
@@ -151,12 +154,12 @@ mod tests {
         let mut lines = LineReader::new(&b"a\nb\n\nd"[..], LineEnding::LineFeed);
         lines.skip_to(3).unwrap();
         let mut text = Vec::new();
-        assert_eq!(lines.read(&mut text).unwrap(), Some(Ok(())));
-        assert_eq!((lines.next_number(), &*text), (4, &b"\n"[..]));
-        assert_eq!(lines.read(&mut text).unwrap(), Some(Ok(())));
-        assert_eq!((lines.next_number(), &*text), (5, &b"\nd"[..]));
-        assert_eq!(lines.read(&mut text).unwrap(), None);
+        assert_eq!(lines.read_line(&mut text).unwrap(), Some(Ok(())));
+        assert_eq!((lines.next_line_number(), &*text), (4, &b"\n"[..]));
+        assert_eq!(lines.read_line(&mut text).unwrap(), Some(Ok(())));
+        assert_eq!((lines.next_line_number(), &*text), (5, &b"\nd"[..]));
+        assert_eq!(lines.read_line(&mut text).unwrap(), None);
         lines.skip_to(9).unwrap();
-        assert_eq!(lines.next_number(), 5);
+        assert_eq!(lines.next_line_number(), 5);
     }
 }

@@ -83,7 +83,7 @@ impl ImportOutcome {
     }
 
     /// Whether the file was read as far as it can be.
-    pub(super) fn was_read(&self) -> bool {
+    pub(super) fn is_fully_read(&self) -> bool {
         matches!(self.end, ImportStopReason::Read | ImportStopReason::Refused(..))
     }
 

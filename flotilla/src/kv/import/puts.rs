@@ -7,7 +7,7 @@ use super::table::Pair;
 use client::{Client, Error, Written};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use service_cli::signals::ShutdownSignals;
+use service_cli::signals::ShutdownSignalReceiver;
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -72,7 +72,7 @@ impl<'c> PutPipeline<'c> {
     pub(super) async fn put_all(
         &mut self,
         records: mpsc::Receiver<Vec<ImportRecord>>,
-        signals: &mut ShutdownSignals,
+        signals: &mut ShutdownSignalReceiver,
     ) {
         self.outcome.end = self.put_until_end(records, signals).await;
         if !matches!(self.outcome.end, ImportStopReason::Interrupted(_)) {
@@ -91,10 +91,10 @@ impl<'c> PutPipeline<'c> {
     async fn put_until_end(
         &mut self,
         mut records: mpsc::Receiver<Vec<ImportRecord>>,
-        signals: &mut ShutdownSignals,
+        signals: &mut ShutdownSignalReceiver,
     ) -> ImportStopReason {
         loop {
-            if let Some(end) = self.put_waiting() {
+            if let Some(end) = self.start_waiting_puts() {
                 return end;
             }
             tokio::select! {
@@ -109,7 +109,7 @@ impl<'c> PutPipeline<'c> {
     }
 
     /// Starts the puts that fit the window; returns a reason if the import must stop.
-    fn put_waiting(&mut self) -> Option<ImportStopReason> {
+    fn start_waiting_puts(&mut self) -> Option<ImportStopReason> {
         while let Some(record) = self.waiting.pop_front() {
             if self.outcome.should_abort() {
                 return Some(ImportStopReason::Aborted);
@@ -119,7 +119,7 @@ impl<'c> PutPipeline<'c> {
                     self.waiting.push_front(ImportRecord { pair: Ok(Some(pair)), ..record });
                     return None;
                 }
-                Ok(Some(pair)) => self.put(record.line, pair),
+                Ok(Some(pair)) => self.start_put(record.line, pair),
                 Ok(None) => self.outcome.skipped += 1,
                 Err(ImportReadError::Line(why)) => self.outcome.record_failure(record.line, why),
                 Err(ImportReadError::File(why)) => return Some(ImportStopReason::Refused(record.line, why)),
@@ -129,7 +129,7 @@ impl<'c> PutPipeline<'c> {
         self.outcome.should_abort().then_some(ImportStopReason::Aborted)
     }
 
-    fn put(&mut self, line: u64, (key, value): Pair) {
+    fn start_put(&mut self, line: u64, (key, value): Pair) {
         let bytes = key.len() + value.len();
         self.window.keys.insert(key.clone(), line);
         self.window.bytes += bytes;

@@ -3,7 +3,7 @@
 use super::ahead::LookaheadReader;
 use super::columns;
 use super::fault::ImportReadError;
-use super::format::{JsonPair, KvFileFormat};
+use super::format::{KeyValueLineJson, KvFileFormat};
 use super::lines::{LineEnding, LineReader, SEPARATORS, strip_line_ending};
 use super::options::{ImportParseOptions, WhitespacePolicy};
 use super::rows::CsvRowReader;
@@ -72,20 +72,20 @@ impl ImportRecordReader {
         };
         let from_line = reading.first_line().max(first_line);
         source.lines().skip_to(from_line).map_err(|error| error.to_string())?;
-        if source.lines().next_number() < from_line {
+        if source.lines().next_line_number() < from_line {
             return Err(format!("the file ends before line {from_line}"));
         }
         Ok(Self { source, letters: Utf8Validator::default() })
     }
 
     /// The next record, if there is one.
-    pub(crate) fn read(&mut self) -> io::Result<Option<ImportRecord>> {
+    pub(crate) fn read_record(&mut self) -> io::Result<Option<ImportRecord>> {
         let number = self.next_line();
         let pair = match &mut self.source {
-            RecordSource::Table(table) => table.read(&mut self.letters)?,
+            RecordSource::Table(table) => table.read_pair(&mut self.letters)?,
             RecordSource::Lines { lines, kind, line } => {
                 line.clear();
-                let read = lines.read(line)?;
+                let read = lines.read_line(line)?;
                 read.map(|read| read.and_then(|()| kind.parse(number, line, &mut self.letters)))
             }
         };
@@ -99,7 +99,7 @@ impl ImportRecordReader {
 
     /// The number of the line that the next record begins with.
     pub(crate) fn next_line(&mut self) -> u64 {
-        self.source.lines().next_number()
+        self.source.lines().next_line_number()
     }
 
     /// Whether part of the next record is buffered.
@@ -180,7 +180,7 @@ fn parse_raw(format: KvFileFormat, number: u64, line: &[u8]) -> Result<Option<Pa
 }
 
 fn parse_json(text: &str) -> Result<Pair, String> {
-    let pair: JsonPair = serde_json::from_str(text).map_err(|error| {
+    let pair: KeyValueLineJson = serde_json::from_str(text).map_err(|error| {
         let what = error.to_string();
         // serde's line number is relative to this line.
         let what = what.split(" at line ").next().unwrap_or_default();

@@ -45,7 +45,7 @@ impl<R: Read> CsvRowReader<R> {
     }
 
     /// How many cells the row has.
-    pub(super) fn width(&self) -> usize {
+    pub(super) fn cell_count(&self) -> usize {
         self.cells.len()
     }
 
@@ -56,10 +56,10 @@ impl<R: Read> CsvRowReader<R> {
     }
 
     /// Reads the next row, if there is one.
-    pub(super) fn read(&mut self) -> io::Result<Option<Result<(), ImportReadError>>> {
+    pub(super) fn read_row(&mut self) -> io::Result<Option<Result<(), ImportReadError>>> {
         self.raw.clear();
         self.cells.clear();
-        let line = self.lines.read(&mut self.raw)?;
+        let line = self.lines.read_line(&mut self.raw)?;
         if !matches!(line, Some(Ok(()))) {
             return Ok(line);
         }
@@ -110,7 +110,7 @@ impl<R: Read> CsvRowReader<R> {
                     if self.raw.len() > LINE_BYTES_MAX {
                         return Ok(Err(self.unclosed_quote_error("for 32 MiB")));
                     }
-                    match self.lines.read(&mut self.raw)? {
+                    match self.lines.read_line(&mut self.raw)? {
                         Some(Ok(())) => self.strip_spaces_before_quotes(read),
                         Some(Err(_)) => return Ok(Err(self.unclosed_quote_error("for 32 MiB"))),
                         None => is_over = true,
@@ -237,13 +237,13 @@ mod tests {
         );
         let mut all = Vec::new();
         loop {
-            let number = rows.lines().next_number();
-            match rows.read().expect("memory can be read") {
+            let number = rows.lines().next_line_number();
+            match rows.read_row().expect("memory can be read") {
                 None => return Ok(all),
                 Some(Err(fault)) => return Err(fault),
                 Some(Ok(())) => {
                     let text = |index| String::from_utf8(rows.cell(index).0.to_vec()).expect("text");
-                    all.push((number, (0..rows.width()).map(text).collect()));
+                    all.push((number, (0..rows.cell_count()).map(text).collect()));
                 }
             }
         }

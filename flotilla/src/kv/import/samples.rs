@@ -1,7 +1,7 @@
 //! Seed inputs for the import's property tests and fuzzing.
 
 /// Files that are each valid in some format.
-pub(crate) fn samples() -> Vec<Vec<u8>> {
+pub(crate) fn sample_files() -> Vec<Vec<u8>> {
     let files: [&[u8]; 12] = [
         b"key\tvalue",
         br#"{"key":"a","value":"b"}"#,

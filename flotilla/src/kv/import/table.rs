@@ -1,6 +1,6 @@
 //! Keys and values from the rows of a table.
 
-use super::columns::{TableLayout, delimiter_name};
+use super::columns::{CsvColumnLayout, delimiter_name};
 use super::fault::ImportReadError;
 use super::format::reads_as_formula;
 use super::options::WhitespacePolicy;
@@ -13,7 +13,7 @@ pub(super) type Pair = (Vec<u8>, Vec<u8>);
 
 pub(super) struct TablePairReader<R> {
     pub(super) rows: CsvRowReader<R>,
-    pub(super) columns: TableLayout,
+    pub(super) columns: CsvColumnLayout,
     /// Only in a csv may an apostrophe escape a formula.
     pub(super) is_csv: bool,
     /// The file may be an export rather than a spreadsheet's, so apostrophes and quotes may be data.
@@ -23,11 +23,11 @@ pub(super) struct TablePairReader<R> {
 
 impl<R: Read> TablePairReader<R> {
     /// The next row's key and value; no pair for an empty row.
-    pub(super) fn read(
+    pub(super) fn read_pair(
         &mut self,
         letters: &mut Utf8Validator,
     ) -> io::Result<Option<Result<Option<Pair>, ImportReadError>>> {
-        Ok(match self.rows.read()? {
+        Ok(match self.rows.read_row()? {
             None => None,
             Some(Err(fault)) => Some(Err(fault)),
             Some(Ok(())) => {
@@ -38,8 +38,8 @@ impl<R: Read> TablePairReader<R> {
     }
 
     fn current_pair(&mut self) -> Result<Option<Pair>, ImportReadError> {
-        let TableLayout { key, value, width: most, delimiter, .. } = self.columns;
-        let cells = self.rows.width();
+        let CsvColumnLayout { key, value, width: most, delimiter, .. } = self.columns;
+        let cells = self.rows.cell_count();
         let width =
             (0..cells).rev().find(|cell| !self.rows.cell(*cell).0.is_empty()).map_or(0, |last| last + 1);
         if width == 0 || cells == 1 && self.rows.cell(0).0.trim_ascii().is_empty() {
@@ -55,11 +55,11 @@ impl<R: Read> TablePairReader<R> {
         if width > most {
             return Err(ImportReadError::Line(self.too_many_columns_message(width)));
         }
-        Ok(Some((self.cell(key)?, self.cell(value)?)))
+        Ok(Some((self.read_cell(key)?, self.read_cell(value)?)))
     }
 
     fn too_many_columns_message(&self, width: usize) -> String {
-        let TableLayout { width: most, delimiter, .. } = self.columns;
+        let CsvColumnLayout { width: most, delimiter, .. } = self.columns;
         let remedy = match self.is_plain {
             true => "--raw takes all behind the first tab for the value",
             false => "a value with one stands in quotes",
@@ -70,7 +70,7 @@ impl<R: Read> TablePairReader<R> {
         )
     }
 
-    fn cell(&mut self, index: usize) -> Result<Vec<u8>, ImportReadError> {
+    fn read_cell(&mut self, index: usize) -> Result<Vec<u8>, ImportReadError> {
         let (text, is_quoted) = self.rows.cell(index);
         // Already validated as UTF-8.
         let text = String::from_utf8_lossy(text);
