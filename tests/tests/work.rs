@@ -306,7 +306,7 @@ async fn old_decisions_have_no_effect() {
     };
     client.put("record", "1").await.expect("written");
     let read = client.get("record").await.expect("read").expect("it is there");
-    let fenced = orders.fenced(WriteFence::new("default", "record".to_owned(), &read));
+    let fenced = orders.with_fence(WriteFence::new("default", "record".to_owned(), &read));
     fenced.hand_in(&order("first")).await.expect("the fence holds");
     client.put("record", "2").await.expect("written");
     for result in

@@ -4,7 +4,7 @@
 use crate::field::Field;
 use agreements::{Bank, Ground, Holders, Lists, Numbers, Promise, ReadYourWrites, Watchers};
 use anyhow::{Context, Result};
-use client::{Client, Cluster};
+use client::{Client, ClusterTopology};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::collections::BTreeSet;
@@ -46,7 +46,7 @@ impl Ground for Real {
 pub(crate) struct Agreed {
     field: Arc<Field>,
     client: Client,
-    cluster: Cluster,
+    cluster: ClusterTopology,
     watchers: Watchers,
     bank: Arc<Bank>,
     lists: Arc<Lists>,

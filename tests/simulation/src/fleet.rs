@@ -9,7 +9,7 @@ use crate::report::{Check, Tally, Violations};
 use crate::trace::Trace;
 use crate::wire::{Detail, Plug, Wire};
 use futures_util::FutureExt;
-use kvserver::moves::watch::ReplicaInspector;
+use kvserver::moves::watch::TestReplicaInspector;
 use kvserver::{JoinConfig, Node, NodeConfig, StartError};
 use proto::NodeId;
 use raftstore::{Address, Disk, GroupStatus, SimulatedDisk, SimulatedNetwork};
@@ -173,7 +173,7 @@ impl Fleet {
     }
 
     /// The running nodes' replicas.
-    pub fn watches(&self) -> BTreeMap<u64, ReplicaInspector> {
+    pub fn watches(&self) -> BTreeMap<u64, TestReplicaInspector> {
         let slots = lock(&self.slots);
         let up = slots.iter().filter_map(|(node, slot)| match &slot.presence {
             Presence::Up(running) => Some((*node, running.node.watch().clone())),

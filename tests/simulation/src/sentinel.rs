@@ -10,7 +10,7 @@
 use crate::fleet::Fleet;
 use crate::lock;
 use crate::report::Check;
-use kvserver::moves::watch::ReplicaInspector;
+use kvserver::moves::watch::TestReplicaInspector;
 use proto::{Epoch, GroupId, NodeId, ShardId, ShardMap, ShardState};
 use raftstore::{GroupStatus, RaftRole};
 use std::collections::BTreeMap;
@@ -71,7 +71,7 @@ impl Sentinel {
         }
     }
 
-    fn look(&self, node: u64, watch: &ReplicaInspector) {
+    fn look(&self, node: u64, watch: &TestReplicaInspector) {
         let violations = &self.fleet.violations;
         let mut seen = lock(&self.seen);
         if let Some(map) = watch.map() {
@@ -146,7 +146,7 @@ impl Sentinel {
         }
     }
 
-    async fn confirm(&self, watch: &ReplicaInspector) {
+    async fn confirm(&self, watch: &TestReplicaInspector) {
         for group in watch.replicas().into_iter().filter(|replica| replica.leads).map(|replica| replica.group)
         {
             let (served, last) = {
@@ -185,7 +185,7 @@ impl Sentinel {
                 }
             }
         }
-        if let Some(left) = watches.values().find_map(ReplicaInspector::left_behind) {
+        if let Some(left) = watches.values().find_map(TestReplicaInspector::left_behind) {
             return Some(left);
         }
         let seen = lock(&self.seen);

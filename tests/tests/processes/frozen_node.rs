@@ -120,10 +120,10 @@ async fn a_late_removal_has_no_effect() {
         (Registry::new(client.clone()), CheckId::new(CheckSubject::Program("web", "0"), "alive"));
     let removal = async || {
         let state = eventually("the check is critical", || async {
-            let state = registry.check_state(&id).await.ok()?;
-            (state.finding()?.status == HealthStatus::Critical).then_some(state)
+            let state = registry.read_check_state(&id).await.ok()?;
+            (state.current_result()?.status == HealthStatus::Critical).then_some(state)
         });
-        state.await.guard(client.transaction().delete("services/{web}/0"))
+        state.await.add_preconditions(client.transaction().delete("services/{web}/0"))
     };
     api.register("web", 0, &json!({"ttl_ms": 100})).await;
     let late = removal().await;

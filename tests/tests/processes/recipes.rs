@@ -1,7 +1,7 @@
 //! Locks and other recipes on real nodes: their guarantees while programs and tasks start, wait and are disconnected.
 
 use client::{Client, Code, Error};
-use service_recipes::{Barrier, Counter, Election, Holder, Lock, Queue, RwLock, Semaphore};
+use service_recipes::{Barrier, Counter, Election, HolderInfo, Lock, Queue, RwLock, Semaphore};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -99,7 +99,7 @@ async fn a_silent_holder_is_succeeded() {
 }
 
 /// Acquires leadership on a separate runtime, then drops the runtime with the tasks that renew it.
-async fn silent_leader(seeds: Vec<String>) -> Holder {
+async fn silent_leader(seeds: Vec<String>) -> HolderInfo {
     let lead = async move {
         let client = Client::connect(seeds).await.expect("the nodes are ready");
         let election = Election::new(&client, "lead", "first").ttl(TTL);

@@ -1,7 +1,7 @@
 //! Publish and subscribe on real nodes: consumer groups, acknowledgements, retention and permissions.
 
 use crate::messaging::{Messaging, Peer};
-use client::{Client, Delivery};
+use client::{Client, MessageOrLoss};
 use reqwest::{Method, StatusCode};
 use serde_json::json;
 use std::ops::RangeInclusive;
@@ -147,7 +147,7 @@ async fn groups_learn_of_removed_messages() {
     assert_eq!((printed.stdout.as_slice(), printed.stderr.as_str()), (&b"x\n"[..], "LOST bills 18\n"));
 
     let mut events = client(&nodes).await.subscribe("mail").group("g").named("ann");
-    assert_eq!(timeout(PATIENCE, events.receive()).await.expect("in time"), Ok(Delivery::Lost(20)));
+    assert_eq!(timeout(PATIENCE, events.receive()).await.expect("in time"), Ok(MessageOrLoss::Lost(20)));
     nodes.keep("mail", json!({})).await;
     let mut newcomer = subscribe(&nodes, 1, "mail").await;
     publish(&mut publisher, "mail", 21..=21).await;

@@ -14,7 +14,7 @@ const STEPS: [(Failpoint, bool); 3] = [
 ];
 
 /// Keys of shards in different groups, in the order of their shards, and the last of these: it decides.
-fn keys_apart(map: &client::Cluster) -> ([String; 2], u64) {
+fn keys_apart(map: &client::ClusterTopology) -> ([String; 2], u64) {
     let first = "k0".to_owned();
     let group = |key: &String| map.group_of(map.shard_of(key));
     let other = (1..).map(|number| format!("k{number}")).find(|key| group(key) != group(&first));

@@ -1,6 +1,6 @@
 //! The services that a simulated node runs: all of the binary's, with default settings, at their default ports.
 
-pub(super) use service_catalog::all;
+pub(super) use service_catalog::all_services;
 use service_host::{Service, Settings};
 
 /// The default settings of `service`, enabled and listening on `host`.
@@ -15,6 +15,6 @@ pub(super) fn settings(service: &dyn Service, host: &str) -> Settings {
 
 /// Where the service called `name` listens on `host`; `None` if it has no listener.
 pub(super) fn door_address(name: &str, host: &str) -> Option<String> {
-    let service = all().into_iter().find(|service| service.name() == name)?;
+    let service = all_services().into_iter().find(|service| service.name() == name)?;
     Some(settings(&*service, host).doors?.listen)
 }

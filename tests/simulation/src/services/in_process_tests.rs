@@ -78,7 +78,7 @@ async fn start_node(id: u64, peers: &SimulatedNetwork, clients: &SimulatedNetwor
     let service = service.await.expect("the node has mounted its services");
     let http = Arc::new(RecordedHttp { http: Http::new(clients.host(&host(id))), paths: Mutex::default() });
     let config = Config { seeds: vec![http_address(id)], ..Config::default() };
-    let [client, founder] = InProcessTransport::clients(
+    let [client, founder] = InProcessTransport::create_clients(
         NodeId(id),
         (service, Tracer::default()),
         (http.clone(), config),

@@ -5,10 +5,10 @@ use super::in_process::InProcessTransport;
 use super::machine::Machine;
 use super::sockets::{DatagramNetwork, SimulatedSockets};
 use crate::fleet::host;
-use kvserver::{Node, NodeConfig, NodeDependencies, ServiceHooks};
+use kvserver::{Node, NodeConfig, NodeDependencies, ServiceHttpHooks};
 use proto::{Level, PROGRAM_HEADER};
 use raftstore::{Clock, Network, SimulatedDisk};
-use service_host::{Access, Environment, Failure, Guard, LogTail, NodeContext, Services};
+use service_host::{Access, Failure, Guard, HostEnvironment, LogTail, NodeContext, Services};
 use simulated_http::Http;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +49,7 @@ pub(super) async fn start(config: NodeConfig, hardware: Hardware) -> Result<(Nod
 fn mount(
     config: &NodeConfig,
     hardware: &Hardware,
-) -> Result<(ServiceHooks, oneshot::Receiver<Services>), Failure> {
+) -> Result<(ServiceHttpHooks, oneshot::Receiver<Services>), Failure> {
     let (node, http_config) = (config.node, config.http.clone());
     let client_config =
         client::Config { seeds: vec![config.http_listen.clone()], ..client::Config::default() };
@@ -59,14 +59,15 @@ fn mount(
     let sockets =
         SimulatedSockets { streams: hardware.network.clone(), datagrams: hardware.datagrams.clone() };
     let clock = hardware.machine.clone();
-    let environment = Environment::default()
+    let environment = HostEnvironment::default()
         .with_wall_clock(Arc::new(move || clock.now_ms()))
         .with_sockets(Arc::new(sockets))
         .with_transport(transport.clone());
     let (sender, receiver) = oneshot::channel();
     let mount = move |frontend: Arc<dyn kvserver::Service>| {
         let (local, remote) = ((frontend.clone(), Tracer::default()), (transport as _, client_config));
-        let [client, founder] = InProcessTransport::clients(node, local, remote, http_config.connections_max);
+        let [client, founder] =
+            InProcessTransport::create_clients(node, local, remote, http_config.connections_max);
         let context = NodeContext {
             node,
             client,
@@ -77,7 +78,7 @@ fn mount(
             access: Access::default(),
             tls: Arc::default(),
         };
-        let enabled = catalog::all().into_iter().map(|service| {
+        let enabled = catalog::all_services().into_iter().map(|service| {
             let settings = catalog::settings(&*service, &host(node.0));
             (service, settings)
         });
@@ -87,7 +88,7 @@ fn mount(
         drop(sender.send(services));
         routes
     };
-    Ok((ServiceHooks::new(mount), receiver))
+    Ok((ServiceHttpHooks::new(mount), receiver))
 }
 
 fn guard(guard: kvserver::OriginGuard) -> Arc<Guard> {

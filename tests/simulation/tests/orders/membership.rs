@@ -51,7 +51,7 @@ async fn a_node_that_comes_back_at_once_votes_again() {
 #[tokio::test(start_paused = true)]
 async fn a_voter_is_there() {
     let mut cluster = cluster(ClusterShape { shards: 4, ..ClusterShape::default() }).await;
-    cluster.disk(3).stall_cell(DROPS, Duration::from_secs(3));
+    cluster.disk(3).delay_cell_writes(DROPS, Duration::from_secs(3));
     let votes = async |cluster: &Cluster, voters: [u64; 3]| {
         let voters = BTreeSet::from(voters);
         let lacking = cluster.lacking(PATIENCE, |group| group.id != 0 || group.voters == voters).await;
@@ -79,7 +79,7 @@ async fn all_groups_are_whole_again() {
     let mut cluster = cluster(ClusterShape { groups: 8, ..ClusterShape::default() }).await;
     cluster.ask(Method::PUT, "/v1/cluster/nodes", r#"{"dead_after_ms":5000}"#).await;
     cluster.disk(3).set_sync_delay(SYNC_TIME);
-    cluster.disk(3).stall_cell(DROPS, 2 * SYNC_TIME);
+    cluster.disk(3).delay_cell_writes(DROPS, 2 * SYNC_TIME);
     for round in 1..=12 {
         cluster.stop_node(3).await;
         let has_left = |group: &GroupMembers| !group.replicas.contains(&3) && !group.voters.contains(&3);
