@@ -5,7 +5,7 @@ use crate::print_result;
 use crate::tally::LatencyStats;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use client::{Client, Cluster, Error, WritePrecondition};
+use client::{Client, ClusterTopology, Error, WritePrecondition};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -71,7 +71,7 @@ async fn measure(args: &CoordinationArgs, client: &Client, gate: &OperationGate)
 
 /// Two keys in one shard or in different shards. The two pairs share no key, because a cross-shard transaction keeps its
 /// keys locked slightly longer.
-fn pick_key_pair(cluster: &Cluster, are_together: bool) -> Result<[String; 2]> {
+fn pick_key_pair(cluster: &ClusterTopology, are_together: bool) -> Result<[String; 2]> {
     let first = format!("{PREFIX}{{{}}}", if are_together { "together" } else { "apart" });
     let shard = |key: &String| cluster.shard_of(key);
     let mut others = (1..100_000).map(|number| format!("{PREFIX}{{{number}}}"));
@@ -83,7 +83,7 @@ fn pick_key_pair(cluster: &Cluster, are_together: bool) -> Result<[String; 2]> {
 async fn compare_latencies(
     args: &CoordinationArgs,
     client: &Client,
-    cluster: &Cluster,
+    cluster: &ClusterTopology,
     gate: &OperationGate,
 ) -> Result<()> {
     let (together, apart) = (pick_key_pair(cluster, true)?, pick_key_pair(cluster, false)?);

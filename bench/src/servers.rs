@@ -163,7 +163,7 @@ impl ServerProcesses {
         let (name, end) = (&server.name, server.log_tail());
         ensure!(
             status.success(),
-            "{name} was told to stop and ended with {status}; the end of its log:\n  {end}"
+            "{name} was asked to stop and exited with {status}; the end of its log:\n  {end}"
         );
         Ok(())
     }
@@ -354,7 +354,7 @@ mod tests {
         servers.stop(well).await.expect("it ends as it should");
         let why = servers.stop(ill).await.expect_err("it ends with 3").to_string();
         assert!(
-            why.contains("ill was told to stop and ended with exit status: 3") && why.contains("told"),
+            why.contains("ill was asked to stop and exited with exit status: 3") && why.contains("told"),
             "{why}"
         );
         assert!(!runs(well) && !runs(ill) && runs(other));
