@@ -18,7 +18,7 @@ proto::settings! {
         /// PEM file with the trusted authorities. List several during a rotation. Any certificate that they sign passes as
         /// a node unless `peer_allowed_hostnames` is set, so let them sign only nodes.
         pub(crate) authority: PathBuf = PathBuf::new(); reloadable = true,
-        /// Names of which a peer's certificate must have one. Write `n1.example.com`, or `*.nodes.example.com` for any
+        /// Host names accepted in a peer's certificate. Write `n1.example.com`, or `*.nodes.example.com` for any
         /// first label, as with etcd's --peer-cert-allowed-hostname. Empty accepts every certificate of the authority.
         pub(crate) peer_allowed_hostnames: List = List::new(); reloadable = true,
     }

@@ -40,8 +40,8 @@ pub(crate) struct KeyWakeupHub {
 pub(crate) struct KeyWaitQueue {
     place: Vec<u8>,
     watch: Arc<SharedDatabaseWatch>,
-    subscribe_changes: watch::Sender<()>,
-    wait_for_turn: Arc<tokio::sync::Mutex<()>>,
+    changes: watch::Sender<()>,
+    turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 type FeedOpener = dyn Fn(WatchScope) -> BoxStream<'static, WakeupScope> + Send + Sync;
@@ -82,12 +82,12 @@ impl KeyWakeupHub {
 
 impl KeyWaitQueue {
     pub(crate) fn subscribe_changes(&self) -> watch::Receiver<()> {
-        self.subscribe_changes.subscribe()
+        self.changes.subscribe()
     }
 
     /// Waits for the earlier waiters, in FIFO order.
     pub(crate) async fn wait_for_turn(&self) -> OwnedMutexGuard<()> {
-        self.wait_for_turn.clone().lock_owned().await
+        self.turn.clone().lock_owned().await
     }
 }
 
@@ -126,10 +126,10 @@ impl SharedDatabaseWatch {
         let key = Arc::new(KeyWaitQueue {
             place,
             watch: self.clone(),
-            subscribe_changes: changes,
-            wait_for_turn: Arc::default(),
+            changes: changes,
+            turn: Arc::default(),
         });
-        registry.keys.insert(key.place.clone(), (Arc::downgrade(&key), key.subscribe_changes.clone()));
+        registry.keys.insert(key.place.clone(), (Arc::downgrade(&key), key.changes.clone()));
         key
     }
 

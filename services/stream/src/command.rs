@@ -159,7 +159,7 @@ async fn start_stream(client: &Client, file: &Path, pace: ProcessingMode) -> Res
     let name =
         jobs.begin(&description, pace, &upload_job_files(&jobs, &description, file).await?).await?.name;
     write_line(&format!(
-        "{name} begins: `flotilla stream list` says how far it is, `flotilla stream show {name}` what it came to"
+        "{name} started: `flotilla stream list` shows its progress, `flotilla stream show {name}` its results"
     ))?;
     // In a new cluster, workers register once the first task is there.
     jobs.has_worker(NOTICE_TIME).await?;

@@ -28,7 +28,10 @@ pub(crate) async fn start(base: u16, scratch: &Path, more: &[&str]) -> (Child, S
         .expect("the binary can be started");
     let mut lines = BufReader::new(child.stdout.take().expect("stdout is a pipe")).lines();
     let line = tokio::time::timeout(PATIENCE, lines.next_line()).await.expect("the cluster is ready in time");
-    (child, line.expect("stdout can be read").expect("a line before the end"))
+    let Some(line) = line.expect("stdout can be read") else {
+        panic!("the cluster exited before it was ready: {:?}", std::fs::read_to_string(scratch.join(LOG)));
+    };
+    (child, line)
 }
 
 /// Where programs are found, the binary among them: pages call it by its name, as its users do.
