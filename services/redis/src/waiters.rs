@@ -126,7 +126,7 @@ impl SharedDatabaseWatch {
         let key = Arc::new(KeyWaitQueue {
             place,
             watch: self.clone(),
-            changes: changes,
+            changes,
             turn: Arc::default(),
         });
         registry.keys.insert(key.place.clone(), (Arc::downgrade(&key), key.changes.clone()));
