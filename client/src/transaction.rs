@@ -42,8 +42,9 @@ impl Client {
     ///
     /// ```no_run
     /// # async fn example(client: flotilla_client::Client) -> Result<(), flotilla_client::Error> {
-    /// use flotilla_client::Expect;
-    /// let hired = client.transaction().when("jobs/7/owner", Expect::Absent).put("jobs/7/owner", "me").put("me/job", "7");
+    /// use flotilla_client::WritePrecondition;
+    /// let vacant = client.transaction().when("jobs/7/owner", WritePrecondition::Absent);
+    /// let hired = vacant.put("jobs/7/owner", "me").put("me/job", "7");
     /// let Transacted { held, results } = hired.otherwise().get("jobs/7/owner").commit().await?;
     /// # use flotilla_client::Transacted;
     /// if !held {

@@ -107,8 +107,8 @@ impl Client {
     ///
     /// ```no_run
     /// # async fn example(client: flotilla_client::Client) -> Result<(), flotilla_client::Error> {
-    /// use flotilla_client::Watched;
-    /// let mut watch = client.watch(Watched::prefix("jobs/").with_values()).await?;
+    /// use flotilla_client::WatchTarget;
+    /// let mut watch = client.watch(WatchTarget::prefix("jobs/").with_values()).await?;
     /// loop {
     ///     for change in watch.next().await?.changes {
     ///         println!("{:?}: {:?}", change.key, change.value);

@@ -1,7 +1,9 @@
 //! Carries a write's author from the request to the log, for the write audit.
 //!
 //! ```text
-//!   HTTP or a service ── Writer ──▶ router: audited space? ── Author ──▶ leader's log ──▶ machine: the key's LastChangeRecord
+//!   HTTP or a service ── WriterIdentity ──▶ router: audited space? ── WriteAuthor ──▶ leader's log
+//!                                                                                          ▼
+//!                                                                     machine: the key's LastChangeRecord
 //! ```
 //! The node that authenticates a request sets its author. A caller cannot supply one.
 

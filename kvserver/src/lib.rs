@@ -1,7 +1,7 @@
 //! The node: the key/value state machine, request routing and the HTTP server.
 //!
 //! ```text
-//!   http, api ──┬─ Request ─▶ permission ─▶ node::dispatch ── routing: settlement ──▶ router ──▶ replica ── group ──▶ machine
+//!   http, api ──┬─ Request ─▶ permission ─▶ node::dispatch ──── routing: retry ─────▶ router ──▶ replica ── group ──▶ machine
 //!   in_process ─┘                           Service::send              stamps,         here, or one hop away on     keys,
 //!   (services)                                                         retries         the leader's node            sessions
 //!

@@ -8,7 +8,7 @@
 //! the format's.
 //!
 //! ```text
-//!   Command ─▶ time, expiry ─▶ shard served? ─▶ session: new? ─▶ write ─▶ session: keep the outcome ─▶ Answer
+//!   Command ─▶ time, expiry ─▶ shard served? ─▶ session: new? ─▶ write ─▶ session: keep the outcome ─▶ OperationResult
 //!                   │             └─ wrong group    └─ answered before: the same answer again
 //!                   └─▶ a step in a shard's life
 //!   copies ◀─ every changed place that they have passed

@@ -5,7 +5,7 @@
 //!   source:      Export; a copy begins
 //!   destination: ImportBegin ─▶ chunks, while the source serves ─▶ little is left ─▶ ask it to freeze
 //!   source:      Freeze; from here it only redirects requests for the shard
-//!   destination: the last piece and Activate, in one command; serves ─▶ tells the controller
+//!   destination: the last chunk and Activate, in one command; serves ─▶ tells the controller
 //!   source:      sees on the map that the shard is elsewhere ─▶ Drop; or that the move was given up ─▶ Thaw
 //! ```
 //!

@@ -194,7 +194,7 @@ impl<'a> CallerScopedService<'a> {
         self.authenticator.mode() != TokenMode::Off && !self.caller.is_node()
     }
 
-    /// Whether the lease is marked as protected. `check_lease` has refused such a lease to tokens for some keys.
+    /// Whether the lease is marked as protected. `check_lease_access` has refused such a lease to tokens for some keys.
     async fn is_protected_lease(&self, lease: LeaseId, lookup: LookupContext) -> Result<bool, Error> {
         if !self.is_audited() || !self.caller.may_write_all_keys() {
             return Ok(false);

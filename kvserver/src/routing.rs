@@ -1,7 +1,7 @@
 //! Routes an operation to the replica that answers it.
 //!
 //! ```text
-//!   settlement   callers without a session: stamps their writes, retries what is safe to retry
+//!   retry        callers without a session: stamps their writes, retries what is safe to retry
 //!     stamps       which stamp each write gets
 //!   router       sends each item to its group, here or one hop away, and puts the answers together
 //!     routes       which group serves a shard and which node leads it, as far as this node knows

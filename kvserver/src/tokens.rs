@@ -1,10 +1,10 @@
 //! The cluster's access tokens: ordinary values in a dedicated space, cached on every node.
 //!
 //! ```text
-//!   api::tokens ── Store ──▶ space `access`: {tokens}/<name>, founded/<digest>, audit/<number>
-//!                                  │ a watch on every node
-//!                                  ▼
-//!                              Follower ──▶ Authenticator: who asks
+//!   api::tokens ── TokenStore ──▶ space `access`: {tokens}/<name>, founded/<digest>, audit/<number>
+//!                                       │ a watch on every node
+//!                                       ▼
+//!                                 TokenSyncTask ──▶ Authenticator: who asks
 //! ```
 //! Each node has its own token, new at each start, with which its services call other nodes. Its secret is never stored on
 //! disk.

@@ -4,9 +4,10 @@
 //! in each of its shards, from which any replica can resume: it writes nothing, and survives the loss of a node.
 //!
 //! ```text
-//!  replica here, or on another node ──cursors──▶ changes ──▶ Audience ──▶ a queue for each watcher ──▶ Watcher ──▶ caller
-//!         ▲                                        one reader for each group       bounded; a slow watcher
-//!         └── wakes when a change is applied                                        resumes from its position
+//!  replica here, or on another node ──cursors──▶ changes ──▶ WatcherRegistry: one reader for each group
+//!         ▲                                                        ▼
+//!         └── wakes when a change is applied          a queue for each watcher ──▶ ActiveWatchStream ──▶ caller
+//!                                                     bounded; a slow watcher resumes from its position
 //! ```
 //!
 //! - [`selection`](mod@selection): the watched keys; [`token`](mod@token): the positions, as callers store them.

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   front end or client ── BatchRequest ──▶ leader's node ── Command ──▶ log ──▶ machine
-//!                       ◀── BatchReply ───                ◀── Answer ──────────────┘
+//!                       ◀── BatchReply ───                ◀── OperationResult ─────┘
 //! ```
 //!
 //! A caller's request to a node is a [`request::Request`].

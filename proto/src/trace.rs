@@ -32,10 +32,10 @@ pub struct SpanId(pub NonZeroU64);
 ///
 /// ```
 /// let header = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
-/// let context: proto::trace::Context = header.parse()?;
+/// let context: proto::trace::TraceContext = header.parse()?;
 /// assert!(context.is_sampled);
 /// assert_eq!(context.to_string(), header);
-/// # Ok::<(), proto::trace::NoContext>(())
+/// # Ok::<(), proto::trace::ParseTraceContextError>(())
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TraceContext {

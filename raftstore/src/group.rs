@@ -105,7 +105,7 @@ impl<M: Machine + ?Sized> Group<M> {
         self.inner.recovered.load(Ordering::Acquire)
     }
 
-    /// The group's time that this replica would propose as leader: see [`Moment`](crate::Moment).
+    /// The group's time that this replica would propose as leader: see [`ApplyContext`](crate::ApplyContext).
     pub fn time_ms(&self) -> u64 {
         self.inner.shared.time_ms()
     }

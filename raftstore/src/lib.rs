@@ -46,17 +46,17 @@
 //! struct Counter(u64);
 //!
 //! impl Machine for Counter {
-//!     fn apply(&mut self, _at: Moment, _command: &[u8]) -> Bytes {
+//!     fn apply(&mut self, _at: ApplyContext, _command: &[u8]) -> Bytes {
 //!         self.0 += 1;
 //!         Bytes::copy_from_slice(&self.0.to_le_bytes())
 //!     }
 //!     fn time_ms(&self) -> u64 { 0 }
 //!     fn copy_bytes(&self) -> u64 { 8 }
-//!     fn copy_begin(&mut self) -> CopyId { CopyId(0) }
-//!     fn copy_next(&mut self, _copy: CopyId, _bytes_max: usize) -> CopyStep {
-//!         CopyStep { bytes: self.0.to_le_bytes().to_vec(), remaining: 0 }
+//!     fn copy_begin(&mut self) -> SnapshotCopyId { SnapshotCopyId(0) }
+//!     fn copy_next(&mut self, _copy: SnapshotCopyId, _bytes_max: usize) -> SnapshotChunk {
+//!         SnapshotChunk { bytes: self.0.to_le_bytes().to_vec(), remaining: 0 }
 //!     }
-//!     fn copy_end(&mut self, _copy: CopyId) {}
+//!     fn copy_end(&mut self, _copy: SnapshotCopyId) {}
 //!     fn load(&mut self, piece: &[u8]) -> Result<(), LoadError> {
 //!         let bytes = piece.try_into().map_err(|_| LoadError("a count has eight bytes".into()))?;
 //!         self.0 = u64::from_le_bytes(bytes);

@@ -1,10 +1,10 @@
 //! A node's durable state: one log for all its groups, one current snapshot for each.
 //!
 //! ```text
-//!   GroupLog (g0) ─┐                                     ┌─ view: what the group sees, at once
-//!   GroupLog (g1) ─┼─▶ Queue ─▶ log writer ─▶ segment ───┤
-//!   SnapshotWriter ┘   bounded    one record,  one table └─ index: what the disk has, after the sync
-//!                                 one sync     of the Disk
+//!   GroupLog (g0) ─┐                                             ┌─ view: what the group sees, at once
+//!   GroupLog (g1) ─┼─▶ LogWriteQueue ─▶ log writer ─▶ segment ───┤
+//!   SnapshotWriter ┘   bounded          one record,   one table  └─ index: what the disk has, after the sync
+//!                                       one sync      of the Disk
 //! ```
 //!
 //! This relies on [`Disk`] for durability and nothing else, and on openraft for calling each group's log in

@@ -1,10 +1,10 @@
 //! The transport between nodes: frames over a few connections per peer, shared by all groups.
 //!
 //! ```text
-//!   openraft ─▶ Client (group, peer) ─▶ Queue ─┬─▶ entries   ─▶┐
-//!                                              ├─▶ heartbeat ─▶│ one connection    Server ─▶ Inbound ─▶ Replica
-//!                                              ├─▶ bulk      ─▶│ each, on demand      │
-//!   front end ─▶ Transport::call ──────────────┴─▶ request   ─▶┘                      └──────▶ Inbound::call
+//!   openraft ─▶ RaftPeerClient ─▶ LaneCallQueue ─┬─▶ entries   ─▶┐
+//!               (group, peer)                    ├─▶ heartbeat ─▶│ one connection    TransportServer
+//!                                                ├─▶ bulk      ─▶│ each, on demand     ├─▶ InboundHandler ─▶ RaftMessageHandler
+//!   front end ─▶ Transport::call ────────────────┴─▶ request   ─▶┘                     └─▶ InboundHandler::call
 //! ```
 //!
 //! A **lane** is a connection for one kind of traffic, so that a snapshot never delays an entry and an entry never delays a

@@ -110,7 +110,7 @@ impl Controller {
         self.state.check_http_address(node, spec)
     }
 
-    /// Checks that the ids of new groups do not exhaust the id space. As with [`check_http`](Self::check_http_address),
+    /// Checks that the ids of new groups do not exhaust the id space. As with [`check_http_address`](Self::check_http_address),
     /// [`execute`](Self::execute) does not check this. The highest used id only rises, so one check by the leader suffices.
     ///
     /// # Errors

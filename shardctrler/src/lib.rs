@@ -26,7 +26,7 @@
 //!  node ───── NodeJoin ─────────────────────────▶ └────────────┘
 //!                                                    ▲  │ moves, a few at a time
 //!  shard: MoveDone{from, to, id} or MoveAborted{id} ─┤  ├──▶ the destination's leader copies the shard
-//!  group: MembersReport{term, index, voters, …} ─────┘  └──▶ next_step: a learner, a vote, a removal
+//!  group: MembersReport{term, index, voters, …} ─────┘  └──▶ next_membership_step: a learner, a vote, a removal
 //! ```
 //!
 //! Only the destination reports the end of a move, and shard, groups and id must match, so a superseded driver is rejected.
@@ -62,12 +62,12 @@
 //!     (NodeId(id), NodeSpec { peer, http, zone, weight: 1, incarnation: Incarnation(u128::from(id) << 64) })
 //! };
 //! let nodes: BTreeMap<NodeId, NodeSpec> = (1..=3).map(node).collect();
-//! let birth = Birth { shards: 256, groups: 3, replicas: 3, nodes };
+//! let birth = BootstrapConfig { shards: 256, groups: 3, replicas: 3, nodes };
 //! tell(&mut controller, ControllerChange::Birth(birth))?;
 //! assert_eq!(controller.shard_map(None)?.owner_of(ShardId(0)), Some(GroupId(1)));
 //!
 //! // What would happen, then the same for good, unless another command has changed the map.
-//! let change = ControllerChange::GroupAdd { groups: NewGroups::Count(1), weight: 1 };
+//! let change = ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(1), weight: 1 };
 //! let add = ControllerCommand { expect: Some(controller.epoch()), change };
 //! assert_eq!(controller.plan(&add)?.len(), 64);
 //! controller.execute(&add)?;

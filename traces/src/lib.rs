@@ -21,12 +21,12 @@
 //!
 //! # Example
 //! ```
-//! use traces::{Kind, Tracer};
+//! use traces::{SpanKind, Tracer};
 //!
 //! // A real clock tells nanoseconds since 1970, and real numbers are random.
 //! let (tracer, mut ended) = Tracer::new(1.0, || 1_000, || 7);
-//! let request = tracer.begin("GET", Kind::Server).expect("all are traced");
-//! drop(request.child("disk", Kind::Internal));
+//! let request = tracer.begin("GET", SpanKind::Server).expect("all are traced");
+//! drop(request.child("disk", SpanKind::Internal));
 //! drop(request);
 //! let names: Vec<_> = ended.ready(10).into_iter().map(|record| record.name).collect();
 //! assert_eq!(names, ["disk", "GET"]);

@@ -73,7 +73,7 @@ impl DevNodeDriver {
         node_lifecycle::start(self.config.clone(), parts, self.surroundings.clone(), TAKEN_PORT_ADVICE).await
     }
 
-    /// Waits until `node` serves, unless its data is outdated: then the others serve without it, and [`drive`](Self::supervise_node)
+    /// Waits until `node` serves, unless its data is outdated: then the others serve without it, and [`supervise_node`](Self::supervise_node)
     /// restarts it.
     pub(super) async fn wait_ready(&self, node: &RunningNode) -> Result<(), Failure> {
         let id = self.config.node;

@@ -1,7 +1,7 @@
 //! The formats of the write audit: a log entry that carries its author, and the record of a key's last change.
 //!
 //! ```text
-//!   log entry    0xA1 · message of (Author, Command)
+//!   log entry    0xA1 · message of (WriteAuthor, Command)
 //! ```
 //! Both need [`Level::AUDIT`](proto::Level::AUDIT). An earlier build reads the first byte as an unknown format version.
 

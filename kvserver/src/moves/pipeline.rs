@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   fetch ▶▶▶ (source emits, in order) ▶▶▶ propose ▶▶▶ (destination commits, in order) ▶ applied
-//!   └──────────────────── at most WINDOW_PIECES and WINDOW_BYTES ────────────────────────┘
+//!   └──────────────────── at most WINDOW_CHUNKS and WINDOW_BYTES ────────────────────────┘
 //! ```
 //!
 //! Keeps fetched and proposed chunks in order. Relies on the destination's machine to import chunks only consecutively:

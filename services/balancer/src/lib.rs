@@ -2,11 +2,11 @@
 //! or the configuration.
 //!
 //! ```text
-//!   config in the store ──┬▶ table ──▶ route, pool ──▶ choose: a backend that has capacity, is healthy and not ejected
+//!   config in the store ──┬▶ table ──▶ route, pool ──▶ selection: a backend that has capacity, is healthy and not ejected
 //!   registry ─────────────┘
 //!
-//!   relay (HTTP/1) ──┬▶ plan ──▶ forward ──┬▶ http1_backend ──┬▶ service_http1::proxy
-//!   http2_client ────┘                     └▶ http2_backend ──┘
+//!   http1_client ──┬▶ routed_request ──▶ forward ──┬▶ http1_backend ──┬▶ service_http1::proxy
+//!   http2_client ──┘                               └▶ http2_backend ──┘
 //!   tcp: any protocol, as bytes
 //! ```
 //! All balancers watch one document in the store. A change is atomic and takes effect on each node when its watch reports

@@ -5,13 +5,13 @@
 //! [`NodesFlag`] and prints through [`terminal`] or [`output`], which escape other users' control characters.
 //!
 //! ```
-//! use service_cli::{CliCommand, Failure, Group, Nodes, terminal};
+//! use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag, terminal};
 //!
 //! /// Print the number of nodes.
 //! #[derive(clap::Args)]
 //! struct CountArgs {
 //!     #[command(flatten)]
-//!     nodes: Nodes,
+//!     nodes: NodesFlag,
 //! }
 //!
 //! async fn count(args: CountArgs) -> Result<(), Failure> {
@@ -19,7 +19,7 @@
 //!     terminal::print_text(&format!("{}\n", cluster.nodes.len()))
 //! }
 //!
-//! let command = CliCommand::new("count", Group::Cluster, "Count the nodes", count);
+//! let command = CliCommand::new("count", CommandHelpGroup::Cluster, "Count the nodes", count);
 //! ```
 
 pub mod arguments;

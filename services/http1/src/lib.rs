@@ -5,7 +5,8 @@
 //! chunks, unknown codings, and chunks with other line ends.
 //!
 //! ```text
-//!   bytes ──▶ Wire ──▶ Request or Response, with the Framing of what follows ──▶ Body: which bytes still belong to it
+//!   bytes ──▶ BufferedStream ──▶ Request or Response, with the Framing of what follows
+//!                                   └──▶ BodyDecoder: which bytes still belong to it
 //! ```
 //! Parsed heads borrow the buffer. A proxy, which writes every head anew, may use the more tolerant
 //! [`Request::read_as_proxy`] and [`Response::read_as_proxy`].

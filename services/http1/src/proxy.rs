@@ -1,8 +1,9 @@
 //! Forwards a request to an upstream server and its response to the client. The balancer and the web server both use this.
 //!
 //! ```text
-//!   client ──▶ Source ──▶ Upload ────▶ Sink ─────▶ upstream      one Exchange runs both at the same time
-//!   client ◀── Responder ◀── Download ◀── Source ◀── upstream
+//!   client ──▶ BodySource ──▶ RequestBodyForwarder ──▶ BodySink ────▶ upstream
+//!   client ◀── Responder ◀─── ResponseForwarder ◀───── BodySource ◀── upstream
+//!                             one ProxyExchange runs both at the same time
 //! ```
 //! The caller chooses the upstream, connects to it, and answers in its place after a failure. The proxy writes all framing
 //! itself, so the next hop finds the end of a body where the proxy found it.

@@ -24,9 +24,9 @@
 //! # Example
 //! ```no_run
 //! # async fn example(client: client::Client) -> Result<(), client::Error> {
-//! use service_mapreduce::{Job, Jobs, Map, Reduce};
+//! use service_mapreduce::{Job, Map, MapReduceClient, Reduce};
 //! let job = Job::new(Map::Words, Some(Reduce::Count), vec!["/srv/books".to_owned()], "/srv/words");
-//! let ended = Jobs::new(&client).run(None, &job).await?;
+//! let ended = MapReduceClient::new(&client).run(None, &job).await?;
 //! println!("{}: {}", ended.id, ended.state.word());
 //! # Ok(())
 //! # }

@@ -24,8 +24,8 @@
 //!
 //! # Example
 //! ```
-//! # use service_stream::Description;
-//! let description = Description::parse(r#"
+//! # use service_stream::StreamJobDescription;
+//! let description = StreamJobDescription::parse(r#"
 //!     name = "sales"
 //!     key = "customer"
 //!     source = { topic = "orders" }

@@ -21,15 +21,15 @@
 //! # Example
 //! ```no_run
 //! # async fn example(client: client::Client) -> Result<(), client::Error> {
-//! use service_work::{Order, Orders, State};
-//! let orders = Orders::new(&client);
+//! use service_work::{TaskSpec, TaskState, WorkClient};
+//! let work = WorkClient::new(&client);
 //! let what = serde_json::json!({ "command": ["echo", "hello"] });
-//! orders.hand_in(&[Order::new("greetings", "first", "program", what)]).await?;
-//! let mut known = orders.look("greetings").await?;
+//! work.hand_in(&[TaskSpec::new("greetings", "first", "program", what)]).await?;
+//! let mut known = work.look("greetings").await?;
 //! while !known.iter().all(|task| task.state.is_over()) {
-//!     known = orders.changed("greetings", &known).await?;
+//!     known = work.changed("greetings", &known).await?;
 //! }
-//! assert!(matches!(known[0].state, State::Done { .. }));
+//! assert!(matches!(known[0].state, TaskState::Done { .. }));
 //! # Ok(())
 //! # }
 //! ```

@@ -86,7 +86,7 @@ impl ControllerHandle {
             hit_failpoint(node, change, Failpoint::Asked).await;
         }
         let word = match change {
-            // The state machine does not check this, see `check_http`. Of two new nodes with one address, the second sees
+            // The state machine does not check this, see `check_http_address`. Of two new nodes with one address, the second sees
             // the first.
             ControllerChange::NodeJoin { node: newcomer, spec } => {
                 if group.leads()

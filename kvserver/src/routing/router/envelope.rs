@@ -4,7 +4,7 @@
 //! ```text
 //!   BATCH_SERVICE             group u64 · batch
 //!   SPACE_BATCH_SERVICE       space u32 · group u64 · batch
-//!   AUTHORED_BATCH_SERVICE    Author message · space u32 · group u64 · batch
+//!   AUTHORED_BATCH_SERVICE    WriteAuthor message · space u32 · group u64 · batch
 //!   TRACED_SERVICE            format u8 · service u8 · traceparent, 55 bytes · length u16 · tracestate · one of the above
 //! ```
 

@@ -261,7 +261,7 @@ mod tests {
     use super::*;
     use crate::disk::{SimulatedDisk, SyncFrequency};
 
-    /// Segments that no reader needs are handed to the caller of `tidy`, which may drop them where that may block;
+    /// Segments that no reader needs are handed to the caller of `evict_unused`, which may drop them where that may block;
     /// the others stay open.
     #[tokio::test(start_paused = true)]
     async fn tidying_closes_nothing_itself() {

@@ -141,7 +141,7 @@ fn query_parameters_match_exactly() {
     ]);
 }
 
-/// Country, language and cookie choose the rule, and `VaryHeaders` names them whether or not the rule applied.
+/// Country, language and cookie choose the rule, and `Vary` names them whether or not the rule applied.
 #[test]
 fn conditions_choose_and_vary() {
     let rules = "/ /il 302! country=IL Language=he\n/ /anz 302! Country=au,nz\n/ /de/ 200! Language=de,fr-CH\n/* /beta 302 Cookie=a,Beta";
@@ -165,7 +165,7 @@ fn conditions_choose_and_vary() {
 }
 
 proptest! {
-    /// Whatever the path, a redirect to a path stays on this host, and its `ParameterLocation` is plain ASCII.
+    /// Whatever the path, a redirect to a path stays on this host, and its `Location` is plain ASCII.
     #[test]
     fn any_path_stays_here(path in "(/|%2[fF5e]|%5C|%0A|%|\\.|a|ü|:splat|\\?|#|@){0,12}") {
         static SITE: std::sync::LazyLock<TestSite> =
