@@ -25,7 +25,7 @@ pub enum Right {
 
 /// The access that a space grants callers to its keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub enum Access {
+pub enum SpaceAccessMode {
     /// Neither read nor write.
     Closed,
     /// Read.
@@ -39,16 +39,18 @@ pub enum Access {
 ///
 /// # Errors
 /// [`Code::Forbidden`].
-pub fn permit(caller: &Caller, needs: Right, access: Access) -> Result<(), Error> {
+pub fn permit(caller: &Caller, needs: Right, access: SpaceAccessMode) -> Result<(), Error> {
     let Caller::Anonymous = caller;
     let is_permitted = match needs {
-        Right::Read => access >= Access::ReadOnly,
-        Right::Write => access == Access::Full,
+        Right::Read => access >= SpaceAccessMode::ReadOnly,
+        Right::Write => access == SpaceAccessMode::Full,
         Right::Admin => true,
     };
     let refused = || match access {
-        Access::Closed => Error::new(Code::Forbidden, "the space is closed"),
-        Access::ReadOnly | Access::Full => Error::new(Code::Forbidden, "the space is read-only"),
+        SpaceAccessMode::Closed => Error::new(Code::Forbidden, "the space is closed"),
+        SpaceAccessMode::ReadOnly | SpaceAccessMode::Full => {
+            Error::new(Code::Forbidden, "the space is read-only")
+        }
     };
     if is_permitted { Ok(()) } else { Err(refused()) }
 }
@@ -61,9 +63,11 @@ mod tests {
     #[test]
     fn access_bounds_reads_and_writes() {
         let may = |needs, access| permit(&Caller::Anonymous, needs, access).is_ok();
-        for (access, reads, writes) in
-            [(Access::Closed, false, false), (Access::ReadOnly, true, false), (Access::Full, true, true)]
-        {
+        for (access, reads, writes) in [
+            (SpaceAccessMode::Closed, false, false),
+            (SpaceAccessMode::ReadOnly, true, false),
+            (SpaceAccessMode::Full, true, true),
+        ] {
             assert_eq!((may(Right::Read, access), may(Right::Write, access)), (reads, writes), "{access:?}");
             assert!(may(Right::Admin, access), "{access:?}");
         }

@@ -483,7 +483,7 @@ pub struct ClusterSettings {
 
 /// A range of consecutive shards with the same owner and target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct ShardRange {
+pub struct ShardRangeAssignment {
     /// The first of them.
     pub first: ShardId,
     /// The number of shards; at least 1.
@@ -502,12 +502,12 @@ pub struct ShardMap {
     /// How many shards there are.
     pub shards: u32,
     /// All of them, in order and without gaps.
-    pub runs: Vec<ShardRange>,
+    pub runs: Vec<ShardRangeAssignment>,
 }
 
 impl ShardMap {
     /// The run that holds `shard`; `None` for a shard that is not of this map.
-    pub fn run_of(&self, shard: ShardId) -> Option<&ShardRange> {
+    pub fn run_of(&self, shard: ShardId) -> Option<&ShardRangeAssignment> {
         let after = self.runs.partition_point(|run| run.first <= shard);
         let run = self.runs.get(after.checked_sub(1)?)?;
         (shard.0 - run.first.0 < run.count).then_some(run)
@@ -570,7 +570,7 @@ pub struct MoveView {
 
 /// A shard that still has to move, although destinations have aborted its moves.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct FailedMoveView {
+pub struct ShardMoveFailuresView {
     /// The shard.
     pub shard: ShardId,
     /// The number of aborted moves.
@@ -593,7 +593,7 @@ pub struct ClusterMap {
     /// The moves that have started, by shard.
     pub moves: Vec<MoveView>,
     /// The shards that failed to move, by shard.
-    pub setbacks: Vec<FailedMoveView>,
+    pub setbacks: Vec<ShardMoveFailuresView>,
     /// The number of data groups at bootstrap, numbered from 1.
     pub groups_at_birth: u32,
 }
@@ -632,7 +632,7 @@ mod tests {
     fn runs_are_found() {
         let run = |first, count, owner| {
             let owner = GroupId(owner);
-            ShardRange { first: ShardId(first), count, owner, target: owner }
+            ShardRangeAssignment { first: ShardId(first), count, owner, target: owner }
         };
         let map =
             ShardMap { epoch: Epoch(1), shards: 6, runs: vec![run(0, 1, 3), run(1, 3, 1), run(4, 2, 2)] };

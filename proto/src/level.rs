@@ -111,12 +111,12 @@ bincode::impl_borrow_decode!(ControllerStateExtension);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Access, Space};
+    use crate::{Space, SpaceAccessMode};
 
     /// A first-release cluster writes nothing, one with spaces keeps its earlier bytes, and a raised one stores its level.
     #[test]
     fn golden_extensions() {
-        let space = Space { name: "a".into(), access: Access::ReadOnly, ..Space::default() };
+        let space = Space { name: "a".into(), access: SpaceAccessMode::ReadOnly, ..Space::default() };
         let spaces = Spaces { last: SpaceId(7), live: [(SpaceId(7), space)].into() };
         let raised = ControllerStateExtension { level: Level::SPACES, spaces: Spaces::default() };
         for (extension, bytes) in [

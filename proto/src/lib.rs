@@ -38,15 +38,15 @@ pub mod trace;
 mod transaction;
 mod transaction_status;
 
-pub use access::{Access, Caller, Right, permit};
+pub use access::{Caller, Right, SpaceAccessMode, permit};
 pub use address::{split_address, strip_url_scheme};
 pub use batch::{BatchReply, BatchRequest, Consistency, Item};
 pub use codec::{DecodeError, VERSION, decode, decode_part, encode, encode_into};
 pub use controller::{
     AddGroupsSpec, BootstrapConfig, ClusterMap, ClusterSettings, ControllerChange, ControllerCommand,
-    ControllerError, ControllerReply, ControllerResult, FailedMoveView, GroupState, GroupView, Incarnation,
-    MembersReport, MoveState, MoveView, NodeSpec, NodeState, NodeView, PlannedMove, ShardMap, ShardRange,
-    UPGRADE_FIRST,
+    ControllerError, ControllerReply, ControllerResult, GroupState, GroupView, Incarnation, MembersReport,
+    MoveState, MoveView, NodeSpec, NodeState, NodeView, PlannedMove, ShardMap, ShardMoveFailuresView,
+    ShardRangeAssignment, UPGRADE_FIRST,
 };
 pub use empty_body::{EMPTY_BODY_BYTES_MAX, is_empty_body};
 pub use error::{Code, Error, FailureOutcome, IntoError};
@@ -55,16 +55,15 @@ pub use ids::{ClientId, Epoch, GroupId, LeaseId, NodeId, Revision, Sequence, Sha
 pub use lease::{KeyExpiry, LEASE_TTL_MS_MAX, LeaseCommand, LeaseDependency};
 pub use level::{ControllerStateExtension, Level};
 pub use lifecycle::{
-    ChunkContinuation, MoveCommand, MoveStep, ShardCopyId, ShardLifecycleError, ShardLifecycleResult,
-    ShardState,
+    AfterChunkAction, MoveCommand, MoveStep, MoveStepError, ShardCopyId, ShardLifecycleResult, ShardState,
 };
 pub use limits::Limits;
 pub use operation::{
     Command, Operation, OperationResult, Record, Reply, SessionStamp, Write, WritePrecondition,
 };
 pub use optimistic::{
-    ExtendedTransactionReply, RangeCondition, RangeDigest, SCANNED_KEYS_MAX, SequenceClaim, SequencePosition,
-    TransactionExtension, numbered_key,
+    RangeCondition, RangeDigest, SCANNED_KEYS_MAX, SequenceClaim, SequencePosition,
+    TransactionDependenciesRef, TransactionDependenciesReply, numbered_key,
 };
 pub use settings::{SettingDescriptor, SettingOutOfRangeError, SettingRange, SettingVisitor};
 pub use shard::{
@@ -72,7 +71,7 @@ pub use shard::{
 };
 pub use space::{
     DEFAULT_SPACE, KnownSpaces, SPACE_NAME_BYTES_MAX, SPACES_MAX, Space, SpaceChange, SpaceLimits,
-    SpaceStatus, Spaces, is_space_name,
+    SpaceLookupStatus, Spaces, is_space_name,
 };
 pub use token::{ParseWriteTokenError, WriteToken};
 pub use transaction::{
@@ -80,19 +79,20 @@ pub use transaction::{
     ShardTransactionPart, TransactionAction, TransactionId, TransactionReadValue, TransactionReply,
     TransactionRequest, TransactionStep,
 };
-pub use transaction_status::{ShardTransactionStatus, TransactionDecisionMessage};
+pub use transaction_status::{ShardTransactionStatus, TransactionResolutionMessage};
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    AddGroupsSpec as NewGroups, BootstrapConfig as Birth, ChunkContinuation as PieceEnd,
+    AddGroupsSpec as NewGroups, AfterChunkAction as PieceEnd, BootstrapConfig as Birth,
     ConditionPredicate as Test, ControllerResult as ControllerAnswer, ControllerStateExtension as Extension,
-    FailedMoveView as SetbackView, FailureOutcome as Outcome, KeyExpiry as Stay, KeyMutation as Effect,
-    KeyPrecondition as Guard, LeaseCommand as LeaseWord, LeaseDependency as Tie, OperationResult as Answer,
-    ParseWriteTokenError as NoToken, QualifiedKeyRef as Place, SequenceAdvance as Tally,
-    SessionStamp as Stamp, ShardCopyId as CopyToken, ShardLifecycleError as LifecycleError,
-    ShardLifecycleResult as LifecycleAnswer, ShardRange as ShardRun, ShardTransactionPart as Part,
-    ShardTransactionStatus as Standing, SpaceStatus as SpaceStanding, TransactionAction as Action,
-    TransactionDecisionMessage as Word, TransactionReadValue as Found, TransactionStep as Step,
+    FailureOutcome as Outcome, KeyExpiry as Stay, KeyMutation as Effect, KeyPrecondition as Guard,
+    LeaseCommand as LeaseWord, LeaseDependency as Tie, MoveStepError as LifecycleError,
+    OperationResult as Answer, ParseWriteTokenError as NoToken, QualifiedKeyRef as Place,
+    SequenceAdvance as Tally, SessionStamp as Stamp, ShardCopyId as CopyToken,
+    ShardLifecycleResult as LifecycleAnswer, ShardMoveFailuresView as SetbackView,
+    ShardRangeAssignment as ShardRun, ShardTransactionPart as Part, ShardTransactionStatus as Standing,
+    SpaceAccessMode as Access, SpaceLookupStatus as SpaceStanding, TransactionAction as Action,
+    TransactionReadValue as Found, TransactionResolutionMessage as Word, TransactionStep as Step,
     WritePrecondition as Expect,
 };

@@ -153,7 +153,7 @@ pub enum MoveStep<'a> {
         /// Which piece of it, from 0 without a gap.
         number: u64,
         /// Whether this is the last piece, produced after the source froze for this move.
-        end: ChunkContinuation,
+        end: AfterChunkAction,
         /// The piece as the source's state machine produced it; empty if nothing was left.
         bytes: &'a [u8],
     },
@@ -181,7 +181,7 @@ pub enum MoveStep<'a> {
 
 /// What follows a chunk of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum ChunkContinuation {
+pub enum AfterChunkAction {
     /// Another piece.
     More,
     /// Nothing: this is the last piece. The shard is served after [`MoveStep::Activate`].
@@ -192,7 +192,7 @@ pub enum ChunkContinuation {
 
 /// Why a move step failed, grouped by what the driver does next. Only [`Piece`](Self::Piece) changes any state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
-pub enum ShardLifecycleError {
+pub enum MoveStepError {
     /// Drop the move: the group knows of its end or of a later move.
     #[error("the move is past, the shard is at {epoch}")]
     Stale {
@@ -237,4 +237,4 @@ pub enum ShardLifecycleError {
 }
 
 /// The result of every [`Command`](crate::Command) except a write. `Ok` means that the step took effect, now or earlier.
-pub type ShardLifecycleResult = Result<(), ShardLifecycleError>;
+pub type ShardLifecycleResult = Result<(), MoveStepError>;

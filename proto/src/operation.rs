@@ -2,7 +2,7 @@
 
 use crate::{
     ClientId, Epoch, Error, KnownSpaces, LeaseCommand, LeaseId, Level, MoveCommand, Revision, Sequence,
-    ShardId, ShardSet, ShardTransactionStatus, SpaceId, TransactionDecisionMessage, Version,
+    ShardId, ShardSet, ShardTransactionStatus, SpaceId, TransactionResolutionMessage, Version,
 };
 use bincode::{BorrowDecode, Encode};
 
@@ -90,7 +90,7 @@ pub enum Operation<'a> {
         /// The transaction's id, little-endian.
         transaction: [u8; 16],
         /// The decision or query.
-        word: TransactionDecisionMessage,
+        word: TransactionResolutionMessage,
     },
     /// Runs a lease command. Only nodes send this, except [`LeaseCommand::KeepAlive`].
     Lease {

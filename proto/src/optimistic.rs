@@ -1,8 +1,8 @@
 //! Scans and sequences in an optimistic transaction: the client reports what it read, and the shards check at commit that it
 //! is unchanged.
 //!
-//! A [`TransactionExtension`] follows a [`TransactionRequest`](crate::TransactionRequest) in the same message, and the answer is an
-//! [`ExtendedTransactionReply`]. Both need [`Level::RANGES`](crate::Level::RANGES); an earlier build refuses the message for its stray bytes.
+//! A [`TransactionDependenciesRef`] follows a [`TransactionRequest`](crate::TransactionRequest) in the same message, and the answer is an
+//! [`TransactionDependenciesReply`]. Both need [`Level::RANGES`](crate::Level::RANGES); an earlier build refuses the message for its stray bytes.
 
 use crate::{QualifiedKeyRef, Revision, ShardId};
 use bincode::{BorrowDecode, Decode, Encode};
@@ -12,7 +12,7 @@ pub const SCANNED_KEYS_MAX: u64 = 100_000;
 
 /// A transaction's dependencies other than single keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct TransactionExtension<'a> {
+pub struct TransactionDependenciesRef<'a> {
     /// Ranges that must be as the client scanned them.
     pub ranges: Vec<RangeCondition<'a>>,
     /// Numbers that the transaction takes.
@@ -45,7 +45,7 @@ pub struct RangeDigest {
 
 impl RangeDigest {
     /// Adds a key that last changed at `revision`.
-    pub fn add(&mut self, key: &[u8], revision: Revision) {
+    pub fn add_key(&mut self, key: &[u8], revision: Revision) {
         // FNV-1a over the key, then the finaliser of SplitMix64, so that sums of neighbouring revisions do not cancel out.
         let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         let hash = key.iter().fold(0xcbf2_9ce4_8422_2325, step);
@@ -77,12 +77,12 @@ pub struct SequencePosition {
     pub next: u64,
 }
 
-/// The answer to a transaction with a [`TransactionExtension`].
+/// The answer to a transaction with a [`TransactionDependenciesRef`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct ExtendedTransactionReply {
+pub struct TransactionDependenciesReply {
     /// Whether all conditions, ranges and claims held. If not, nothing was done.
     pub held: bool,
-    /// One for each of [`TransactionExtension::sequences`].
+    /// One for each of [`TransactionDependenciesRef::sequences`].
     pub positions: Vec<SequencePosition>,
 }
 
@@ -97,7 +97,7 @@ mod tests {
 
     fn digest(records: &[(&str, u64)]) -> RangeDigest {
         let mut digest = RangeDigest::default();
-        records.iter().for_each(|(key, revision)| digest.add(key.as_bytes(), Revision(*revision)));
+        records.iter().for_each(|(key, revision)| digest.add_key(key.as_bytes(), Revision(*revision)));
         digest
     }
 
@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(digest(&[("a", 1)]), RangeDigest { keys: 1, sum: 0x5f29_c2aa_dd9b_8527 });
         let prefix = QualifiedKeyRef { space: None, key: b"p" };
         let digests = vec![(ShardId(3), RangeDigest { keys: 2, sum: 7 })];
-        let extension = TransactionExtension {
+        let extension = TransactionDependenciesRef {
             ranges: vec![RangeCondition { prefix, start: b"s", last: Some(b"t"), digests }],
             claims: vec![SequenceClaim { prefix, last: 4, taken: 5 }],
             sequences: vec![prefix],
@@ -127,8 +127,10 @@ mod tests {
         let bytes = b"\x01\x01\x00\x01p\x01s\x01\x01t\x01\x03\x02\x07\x01\x00\x01p\x04\x05\x01\x00\x01p";
         assert_eq!(crate::encode(&extension), bytes);
         assert_eq!(crate::decode(bytes), Ok(extension));
-        let reply =
-            ExtendedTransactionReply { held: true, positions: vec![SequencePosition { last: 4, next: 6 }] };
+        let reply = TransactionDependenciesReply {
+            held: true,
+            positions: vec![SequencePosition { last: 4, next: 6 }],
+        };
         assert_eq!(crate::encode(&reply), [1, 1, 1, 4, 6]);
     }
 }

@@ -27,7 +27,8 @@ pub use watch::{
 };
 
 use crate::{
-    Code, Error, ExtendedTransactionReply, KeyExpiry, LeaseId, Revision, SpaceId, Version, WriteToken, trace,
+    Code, Error, KeyExpiry, LeaseId, Revision, SpaceId, TransactionDependenciesReply, Version, WriteToken,
+    trace,
 };
 use bincode::{Decode, Encode};
 use bytes::Bytes;
@@ -132,8 +133,8 @@ impl<'a> Request<'a> {
         &self,
         mut check: impl FnMut(RequiredPermission<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let key = |key| KeyAccessTarget::key(self.space, key);
-        let prefix = |prefix| KeyAccessTarget::prefix(self.space, prefix);
+        let key = |key| KeyAccessTarget::for_key(self.space, key);
+        let prefix = |prefix| KeyAccessTarget::for_prefix(self.space, prefix);
         match &self.operation {
             Operation::Batch { message, .. } => check(RequiredPermission::Batch(message)),
             Operation::Items(OperationBatch { operations, .. }) => operations.iter().try_for_each(|item| {
@@ -210,7 +211,7 @@ replies! {
     /// The result of a transaction.
     Transaction(TransactionResult),
     /// The result of a transaction that relies on scans or sequences.
-    Extended(ExtendedTransactionReply),
+    Extended(TransactionDependenciesReply),
     /// The state of a lease.
     Lease(LeaseTtlStatus),
     /// Keys, with the names of their spaces.
@@ -224,7 +225,7 @@ replies! {
     /// An open watch.
     Watch(Box<dyn Watch>),
     /// The record of a key's last change.
-    LastChange(LastChangeRecord),
+    LastChange(LastWriterRecord),
     /// The node's view of the cluster.
     Cluster(ClusterTopology),
     /// The id of a space.
@@ -277,7 +278,7 @@ pub struct SequencedKey {
 
 /// Who changed a key last, and when. Shards store this encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct LastChangeRecord {
+pub struct LastWriterRecord {
     /// The name of the writer's token.
     pub token: String,
     /// When a node received the write, in milliseconds since 1970.

@@ -2,7 +2,7 @@
 //! controller keeps the list ([`Spaces`]); the groups' state machines receive the live ids ([`KnownSpaces`]). The `default`
 //! space, used unless the caller names another, always exists and is in neither list.
 
-use crate::{Access, SpaceId};
+use crate::{SpaceAccessMode, SpaceId};
 use bincode::de::Decoder;
 use bincode::de::read::Reader;
 use bincode::enc::Encoder;
@@ -45,14 +45,14 @@ pub struct Space {
     /// The space's limits.
     pub limits: SpaceLimits,
     /// The access that callers have to its keys.
-    pub access: Access,
+    pub access: SpaceAccessMode,
 }
 
 /// An update to a space. Fields that are `None` stay unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct SpaceChange {
     /// See [`Space::access`].
-    pub access: Option<Access>,
+    pub access: Option<SpaceAccessMode>,
     /// See [`SpaceLimits::keys_max`].
     pub keys_max: Option<Option<u64>>,
     /// See [`SpaceLimits::bytes_max`].
@@ -74,7 +74,7 @@ impl SpaceChange {
 
 /// The status of a space according to a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SpaceStatus {
+pub enum SpaceLookupStatus {
     /// It exists.
     Live,
     /// It was dropped, permanently.
@@ -123,7 +123,7 @@ bincode::impl_borrow_decode!(Spaces);
 
 impl Spaces {
     /// The status of `space` according to this list.
-    pub fn standing(&self, space: SpaceId) -> SpaceStatus {
+    pub fn standing(&self, space: SpaceId) -> SpaceLookupStatus {
         space_status(space, self.last, self.live.contains_key(&space))
     }
 
@@ -149,27 +149,27 @@ pub struct KnownSpaces {
 
 impl KnownSpaces {
     /// The status of `space` according to this list.
-    pub fn standing(&self, space: SpaceId) -> SpaceStatus {
+    pub fn standing(&self, space: SpaceId) -> SpaceLookupStatus {
         space_status(space, self.last, self.live.contains(&space))
     }
 
     /// Merges another list. Order does not matter: a space that either list knows as dropped stays dropped.
     pub fn merge(&mut self, other: &Self) {
         let is_dropped = |space: &SpaceId| {
-            [&*self, other].iter().any(|known| known.standing(*space) == SpaceStatus::Dropped)
+            [&*self, other].iter().any(|known| known.standing(*space) == SpaceLookupStatus::Dropped)
         };
         let live = self.live.union(&other.live).filter(|space| !is_dropped(space)).copied().collect();
         *self = Self { last: self.last.max(other.last), live };
     }
 }
 
-fn space_status(space: SpaceId, last: SpaceId, lives: bool) -> SpaceStatus {
+fn space_status(space: SpaceId, last: SpaceId, lives: bool) -> SpaceLookupStatus {
     if lives || space == SpaceId::DEFAULT {
-        SpaceStatus::Live
+        SpaceLookupStatus::Live
     } else if space <= last {
-        SpaceStatus::Dropped
+        SpaceLookupStatus::Dropped
     } else {
-        SpaceStatus::Unheard
+        SpaceLookupStatus::Unheard
     }
 }
 
@@ -205,7 +205,7 @@ mod tests {
     fn spaces_stand_as_the_list_says() {
         let list = known(3, &[1, 3]);
         let of = |space| list.standing(SpaceId(space));
-        assert_eq!([of(0), of(1), of(3)], [SpaceStatus::Live; 3]);
-        assert_eq!((of(2), of(4)), (SpaceStatus::Dropped, SpaceStatus::Unheard));
+        assert_eq!([of(0), of(1), of(3)], [SpaceLookupStatus::Live; 3]);
+        assert_eq!((of(2), of(4)), (SpaceLookupStatus::Dropped, SpaceLookupStatus::Unheard));
     }
 }

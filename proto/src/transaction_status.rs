@@ -4,7 +4,7 @@ use bincode::{Decode, Encode};
 
 /// The message that an [`Operation::Conclude`](crate::Operation::Conclude) sends to its shard. Every message is idempotent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum TransactionDecisionMessage {
+pub enum TransactionResolutionMessage {
     /// Asks the deciding shard for the outcome. A transaction that it has not committed by now is aborted.
     Ask,
     /// Sends the outcome to a prepared shard.

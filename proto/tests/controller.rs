@@ -1,11 +1,11 @@
 //! The bytes of the controller's messages: they are on disks and on the wire.
 
 use proto::{
-    Access, AddGroupsSpec, BootstrapConfig, ClusterMap, ClusterSettings, ControllerChange, ControllerCommand,
-    ControllerError, ControllerReply, ControllerResult, Epoch, FailedMoveView, GroupId, GroupState,
-    GroupView, Incarnation, Level, MembersReport, MoveState, MoveView, NodeId, NodeSpec, NodeState, NodeView,
-    PlannedMove, ShardId, ShardMap, ShardRange, Space, SpaceChange, SpaceId, SpaceLimits, Spaces, decode,
-    encode,
+    AddGroupsSpec, BootstrapConfig, ClusterMap, ClusterSettings, ControllerChange, ControllerCommand,
+    ControllerError, ControllerReply, ControllerResult, Epoch, GroupId, GroupState, GroupView, Incarnation,
+    Level, MembersReport, MoveState, MoveView, NodeId, NodeSpec, NodeState, NodeView, PlannedMove, ShardId,
+    ShardMap, ShardMoveFailuresView, ShardRangeAssignment, Space, SpaceAccessMode, SpaceChange, SpaceId,
+    SpaceLimits, Spaces, decode, encode,
 };
 use std::collections::BTreeMap;
 
@@ -48,7 +48,7 @@ fn golden_changes() {
     let space = SpaceId(7);
     let limits = SpaceLimits { keys_max: Some(5), bytes_max: None, value_bytes_max: Some(6) };
     let change = SpaceChange {
-        access: Some(Access::ReadOnly),
+        access: Some(SpaceAccessMode::ReadOnly),
         keys_max: Some(Some(5)),
         bytes_max: Some(None),
         value_bytes_max: None,
@@ -85,7 +85,7 @@ fn golden_changes() {
         (Change::DeadAfter { ms: 6 }, b"\x13\x06".into()),
         (Change::MembersReport(report), b"\x14\x08\x01\x02\x01\x07\x03\x01\x06\x04\x01\x07".into()),
         (
-            Change::SpaceAdd(Space { name: "s".into(), limits, access: Access::Full }),
+            Change::SpaceAdd(Space { name: "s".into(), limits, access: SpaceAccessMode::Full }),
             b"\x15\x01s\x01\x05\x00\x01\x06\x02".into(),
         ),
         (Change::SpaceSet { space, change }, b"\x16\x07\x01\x01\x01\x01\x05\x01\x00\x00".into()),
@@ -150,7 +150,7 @@ fn golden_answers() {
 fn golden_spaces() {
     assert_eq!(encode(&(Epoch(3), Spaces::default())), b"\x01\x03");
     assert_eq!(decode::<(Epoch, Spaces)>(b"\x01\x03"), Ok((Epoch(3), Spaces::default())));
-    let space = Space { name: "s".into(), limits: SpaceLimits::default(), access: Access::Closed };
+    let space = Space { name: "s".into(), limits: SpaceLimits::default(), access: SpaceAccessMode::Closed };
     let spaces = Spaces { last: SpaceId(9), live: [(SpaceId(4), space)].into() };
     let want = b"\x01\x03\x01\x09\x01\x04\x01s\x00\x00\x00\x00";
     assert_eq!(encode(&(Epoch(3), spaces.clone())), want);
@@ -161,7 +161,7 @@ fn golden_spaces() {
 /// The map keeps its bytes.
 #[test]
 fn golden_map() {
-    let run = ShardRange { first: ShardId(0), count: 4, owner: GroupId(1), target: GroupId(2) };
+    let run = ShardRangeAssignment { first: ShardId(0), count: 4, owner: GroupId(1), target: GroupId(2) };
     let settings = ClusterSettings {
         moves_paused: true,
         copy_bytes_per_second: Some(2),
@@ -193,7 +193,7 @@ fn golden_map() {
         nodes: vec![NodeView { node: NODE, spec: spec(), state: NodeState::Dead }],
         groups: vec![group],
         moves: vec![moved],
-        setbacks: vec![FailedMoveView { shard: SHARD, count: 2, why: "w".into() }],
+        setbacks: vec![ShardMoveFailuresView { shard: SHARD, count: 2, why: "w".into() }],
         groups_at_birth: 3,
     };
     let want: &[&[u8]] = &[

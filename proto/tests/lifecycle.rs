@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 use proto::{
-    ChunkContinuation, Command, Epoch, GroupId, MoveCommand, MoveStep, ShardCopyId, ShardId,
-    ShardLifecycleError, ShardLifecycleResult, ShardSet, ShardState, decode, encode,
+    AfterChunkAction, Command, Epoch, GroupId, MoveCommand, MoveStep, MoveStepError, ShardCopyId, ShardId,
+    ShardLifecycleResult, ShardSet, ShardState, decode, encode,
 };
 
 /// The steps of a move keep their bytes: kind of command, shard, epoch, kind of step, its own.
@@ -13,9 +13,9 @@ fn golden_steps() {
     let piece = |end| MoveStep::ImportPiece { copy, number: 5, end, bytes: b"xy" };
     let golden: [(MoveStep<'_>, &[u8]); 10] = [
         (MoveStep::ImportBegin { from: GroupId(4), copy }, &[0, 4, 251, 44, 1]),
-        (piece(ChunkContinuation::More), &[1, 251, 44, 1, 5, 0, 2, b'x', b'y']),
-        (piece(ChunkContinuation::Last), &[1, 251, 44, 1, 5, 1, 2, b'x', b'y']),
-        (piece(ChunkContinuation::Activate), &[1, 251, 44, 1, 5, 2, 2, b'x', b'y']),
+        (piece(AfterChunkAction::More), &[1, 251, 44, 1, 5, 0, 2, b'x', b'y']),
+        (piece(AfterChunkAction::Last), &[1, 251, 44, 1, 5, 1, 2, b'x', b'y']),
+        (piece(AfterChunkAction::Activate), &[1, 251, 44, 1, 5, 2, 2, b'x', b'y']),
         (MoveStep::Activate { copy }, &[2, 251, 44, 1]),
         (MoveStep::Freeze { to: GroupId(6) }, &[3, 6]),
         (MoveStep::Drop, &[4]),
@@ -45,13 +45,13 @@ fn golden_answers() {
     let state = ShardState::Aborted { epoch: Epoch(3) };
     let golden: [(ShardLifecycleResult, &[u8]); 8] = [
         (Ok(()), &[0]),
-        (Err(ShardLifecycleError::Stale { epoch: Epoch(8) }), &[1, 0, 8]),
-        (Err(ShardLifecycleError::Active), &[1, 1]),
-        (Err(ShardLifecycleError::State { state }), &[1, 2, 5, 3]),
-        (Err(ShardLifecycleError::Copy { copy: ShardCopyId(2), next: 4 }), &[1, 3, 2, 4]),
-        (Err(ShardLifecycleError::Piece { why: "no".into() }), &[1, 4, 2, b'n', b'o']),
-        (Err(ShardLifecycleError::Invalid { shard: ShardId(6) }), &[1, 5, 6]),
-        (Err(ShardLifecycleError::Spaces { count: 7 }), &[1, 6, 7]),
+        (Err(MoveStepError::Stale { epoch: Epoch(8) }), &[1, 0, 8]),
+        (Err(MoveStepError::Active), &[1, 1]),
+        (Err(MoveStepError::State { state }), &[1, 2, 5, 3]),
+        (Err(MoveStepError::Copy { copy: ShardCopyId(2), next: 4 }), &[1, 3, 2, 4]),
+        (Err(MoveStepError::Piece { why: "no".into() }), &[1, 4, 2, b'n', b'o']),
+        (Err(MoveStepError::Invalid { shard: ShardId(6) }), &[1, 5, 6]),
+        (Err(MoveStepError::Spaces { count: 7 }), &[1, 6, 7]),
     ];
     for (answer, bytes) in golden {
         let want = [&[1], bytes].concat();

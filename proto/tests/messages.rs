@@ -6,8 +6,8 @@ use proto::{
     DecodeError, Epoch, Error, GroupId, Item, KeyExpiry, KeyMutation, KeyPrecondition, KnownSpaces,
     LeaseCommand, LeaseDependency, LeaseId, NodeId, Operation, OperationResult, QualifiedKeyRef, Record,
     Reply, Revision, Sequence, SequenceAdvance, SessionStamp, ShardId, ShardSet, ShardTransactionPart,
-    ShardTransactionStatus, SpaceId, TransactionAction, TransactionDecisionMessage, TransactionId,
-    TransactionReadValue, TransactionReply, TransactionRequest, TransactionStep, Version, Write,
+    ShardTransactionStatus, SpaceId, TransactionAction, TransactionId, TransactionReadValue,
+    TransactionReply, TransactionRequest, TransactionResolutionMessage, TransactionStep, Version, Write,
     WritePrecondition, decode, encode,
 };
 
@@ -75,7 +75,7 @@ fn golden_agreements() {
             own(Operation::Conclude {
                 key: b"k",
                 transaction: [8; 16],
-                word: TransactionDecisionMessage::Finish { committed: true },
+                word: TransactionResolutionMessage::Finish { committed: true },
             }),
             &[1, 0, 9, 0, 6, 1, b'k', 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 1, 1],
         ),

@@ -3,7 +3,7 @@
 
 use crate::{
     Consistency, Epoch, Error, LeaseCommand, LeaseId, NodeId, Revision, ShardTransactionStatus,
-    TransactionDecisionMessage, TransactionId, Version, WritePrecondition, WriteToken,
+    TransactionId, TransactionResolutionMessage, Version, WritePrecondition, WriteToken,
 };
 use bytes::Bytes;
 use std::fmt;
@@ -100,7 +100,7 @@ pub enum Operation {
         /// Which transaction.
         transaction: TransactionId,
         /// The message about the transaction.
-        word: TransactionDecisionMessage,
+        word: TransactionResolutionMessage,
     },
     /// Grants a lease or acts on an existing one. Sent only between nodes.
     Lease {
@@ -140,6 +140,12 @@ impl Operation {
                 crate::Operation::Conclude { key, transaction: transaction.0.to_le_bytes(), word: *word }
             }
         }
+    }
+
+    // The name in the last release, which programs may still use.
+    #[doc(hidden)]
+    pub fn wire(&self) -> crate::Operation<'_> {
+        self.to_wire()
     }
 
     /// Whether it changes nothing.
@@ -253,6 +259,12 @@ impl Reply {
                 Self::Page { records: records.collect(), more: *more }
             }
         }
+    }
+
+    // The name in the last release, which programs may still use.
+    #[doc(hidden)]
+    pub fn sharing(message: &Bytes, reply: &crate::Reply<'_>) -> Self {
+        Self::from_wire(message, reply)
     }
 }
 

@@ -56,11 +56,11 @@ pub enum LeaseAccessKind {
 impl<'a> RequiredPermission<'a> {
     /// The permission that one operation needs in `space`; `stay` is the expiry of a key that it writes.
     pub fn for_operation(space: &'a str, item: &Operation<'a>, stay: KeyExpiry) -> Self {
-        let access = |key| KeyAccessTarget::key(space, key);
+        let access = |key| KeyAccessTarget::for_key(space, key);
         match *item {
             Operation::Get { key } => access(key).read_permission(),
             Operation::Scan { prefix, .. } | Operation::Last { prefix, .. } => {
-                KeyAccessTarget::prefix(space, prefix).read_permission()
+                KeyAccessTarget::for_prefix(space, prefix).read_permission()
             }
             Operation::Put { key, .. } => access(key).write_permission("put", stay),
             Operation::Append { key, .. } => access(key).write_permission("append to", stay),
@@ -78,12 +78,12 @@ impl<'a> RequiredPermission<'a> {
 }
 
 impl<'a> KeyAccessTarget<'a> {
-    pub(super) fn key(space: &'a str, key: &'a [u8]) -> Self {
+    pub(super) fn for_key(space: &'a str, key: &'a [u8]) -> Self {
         Self { right: Right::Read, space, key, is_prefix: false, verb: None, lease: None }
     }
 
-    pub(super) fn prefix(space: &'a str, prefix: &'a [u8]) -> Self {
-        Self { is_prefix: true, ..Self::key(space, prefix) }
+    pub(super) fn for_prefix(space: &'a str, prefix: &'a [u8]) -> Self {
+        Self { is_prefix: true, ..Self::for_key(space, prefix) }
     }
 
     pub(super) fn read_permission(self) -> RequiredPermission<'a> {

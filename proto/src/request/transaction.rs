@@ -3,7 +3,7 @@
 use super::{KeyAccessTarget, RequiredPermission};
 use crate::{
     Code, ConditionPredicate, Error, KeyExpiry, LeaseId, QualifiedKeyRef, RangeDigest, Revision, Right,
-    ShardId, TransactionAction, TransactionExtension, TransactionReadValue, TransactionReply,
+    ShardId, TransactionAction, TransactionDependenciesRef, TransactionReadValue, TransactionReply,
     TransactionRequest, Version, WritePrecondition, decode, encode,
 };
 use bytes::Bytes;
@@ -54,7 +54,7 @@ pub struct Transaction {
     pub is_bulk: bool,
 }
 
-/// A transaction's dependencies other than single keys. See [`TransactionExtension`].
+/// A transaction's dependencies other than single keys. See [`TransactionDependenciesRef`].
 #[derive(Clone, Debug, Default)]
 pub struct TransactionDependencies {
     /// Ranges that must be as the client scanned them.
@@ -115,6 +115,12 @@ impl TransactionResult {
         let results = self.results.iter().map(|read| read.as_ref().map(KeyReadResult::to_wire)).collect();
         encode(&TransactionReply { held: self.held, results })
     }
+
+    // The name in the last release, which programs may still use.
+    #[doc(hidden)]
+    pub fn message(&self) -> Vec<u8> {
+        self.encode_reply()
+    }
 }
 
 impl KeyReadResult {
@@ -129,6 +135,12 @@ impl<S> KeyAction<S> {
         match self {
             Self::Get(place) | Self::Put(place, ..) | Self::Delete(place) => place,
         }
+    }
+
+    // The name in the last release, which programs may still use.
+    #[doc(hidden)]
+    pub fn place(&self) -> &QualifiedKey<S> {
+        self.qualified_key()
     }
 
     /// The same with its space mapped by `space`.
@@ -152,11 +164,11 @@ impl Transaction {
     /// Decodes a client's message, whose memory the transaction shares. Also returns its time left in ms and its request id.
     ///
     /// # Errors
-    /// `bad_request` if it is no [`TransactionRequest`], with or without a [`TransactionExtension`].
+    /// `bad_request` if it is no [`TransactionRequest`], with or without a [`TransactionDependenciesRef`].
     pub fn decode(message: &Bytes) -> Result<(Self, u32, u128), Error> {
         let (request, extension): (TransactionRequest<'_>, _) = match decode(message) {
             Ok(request) => (request, None),
-            Err(error) => match decode::<(_, TransactionExtension<'_>)>(message) {
+            Err(error) => match decode::<(_, TransactionDependenciesRef<'_>)>(message) {
                 Ok((request, extension)) => (request, Some(extension)),
                 Err(_) => return Err(Error::new(Code::BadRequest, format!("transaction is none: {error}"))),
             },
@@ -202,7 +214,7 @@ impl Transaction {
         space: &'a str,
     ) -> impl Iterator<Item = RequiredPermission<'a>> {
         let key = move |place: &'a QualifiedKey| {
-            KeyAccessTarget::key(place.space.as_deref().unwrap_or(space), &place.key)
+            KeyAccessTarget::for_key(place.space.as_deref().unwrap_or(space), &place.key)
         };
         let prefix = move |place| KeyAccessTarget { is_prefix: true, ..key(place) };
         let conditions = self.conditions.iter().map(move |(place, _)| key(place).read_permission());
@@ -234,7 +246,7 @@ impl QualifiedKey {
 }
 
 impl TransactionDependencies {
-    fn from_wire(message: &Bytes, extension: TransactionExtension<'_>) -> Self {
+    fn from_wire(message: &Bytes, extension: TransactionDependenciesRef<'_>) -> Self {
         let place = |place| QualifiedKey::from_wire(message, place);
         let ranges = extension.ranges.into_iter().map(|range| ScannedRangeCondition {
             prefix: place(range.prefix),

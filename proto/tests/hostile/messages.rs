@@ -2,7 +2,7 @@
 
 use bincode::Encode;
 use proto::{
-    AddGroupsSpec, BatchReply, BatchRequest, BootstrapConfig, ChunkContinuation, ClientId, ClusterMap, Code,
+    AddGroupsSpec, AfterChunkAction, BatchReply, BatchRequest, BootstrapConfig, ClientId, ClusterMap, Code,
     Command, Condition, ConditionPredicate, Consistency, ControllerChange, ControllerCommand,
     ControllerReply, ControllerResult, Epoch, Error, GroupId, Incarnation, Item, KeyExpiry, KeyMutation,
     KeyPrecondition, KnownSpaces, LeaseDependency, LeaseId, MembersReport, MoveCommand, MoveStep, NodeId,
@@ -28,7 +28,10 @@ pub fn read(bytes: &[u8]) {
     as_each!(BatchRequest<'_>, BatchReply<'_>, Command<'_>, OperationResult<'_>, ShardLifecycleResult);
     as_each!(ControllerCommand, ControllerResult, ClusterMap, Spaces);
     as_each!(TransactionRequest<'_>, TransactionReply<'_>, TransactionStep<'_>);
-    as_each!((TransactionRequest<'_>, proto::TransactionExtension<'_>), proto::ExtendedTransactionReply);
+    as_each!(
+        (TransactionRequest<'_>, proto::TransactionDependenciesRef<'_>),
+        proto::TransactionDependenciesReply
+    );
 }
 
 /// Messages as they are sent, of every shape that has a length in it.
@@ -65,7 +68,7 @@ pub fn samples() -> Vec<Vec<u8>> {
     put(&mut all, &BatchReply { answers, lag_ms: 4 });
     let write = Write { shard: ShardId(1), stamp: Some(stamp), operation: operations[1].clone() };
     let copy = ShardCopyId(1);
-    let piece = MoveStep::ImportPiece { copy, number: 2, end: ChunkContinuation::More, bytes: b"piece" };
+    let piece = MoveStep::ImportPiece { copy, number: 2, end: AfterChunkAction::More, bytes: b"piece" };
     let moved = MoveCommand { shard: ShardId(7), epoch: Epoch(5), step: piece };
     let commands = [
         Command::Write(write.clone()),
