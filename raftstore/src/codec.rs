@@ -14,7 +14,7 @@
 
 use crate::types::{
     Address, CommittedLeaderId, Entry, LogEntryPayload, LogId, Membership, MembershipNodeRecord, Payload,
-    ReplicaId, SnapshotMeta, StoredMembership, Vote,
+    ReplicaIncarnationId, SnapshotMeta, StoredMembership, Vote,
 };
 use bytes::{Buf, BufMut, Bytes};
 use proto::Incarnation;
@@ -198,14 +198,17 @@ fn encode_membership(into: &mut impl BufMut, membership: &Membership) {
     }
 }
 
-pub(crate) fn encode_replica_id(into: &mut impl BufMut, ReplicaId { incarnation, generation }: ReplicaId) {
+pub(crate) fn encode_replica_id(
+    into: &mut impl BufMut,
+    ReplicaIncarnationId { incarnation, generation }: ReplicaIncarnationId,
+) {
     into.put_u128_le(incarnation.0);
     into.put_u64_le(generation);
 }
 
-pub(crate) fn decode_replica_id(from: &mut Bytes) -> DecodeResult<ReplicaId> {
+pub(crate) fn decode_replica_id(from: &mut Bytes) -> DecodeResult<ReplicaIncarnationId> {
     let incarnation = Incarnation(take_u128(from, "replica id")?);
-    Ok(ReplicaId { incarnation, generation: take_u64(from, "replica id")? })
+    Ok(ReplicaIncarnationId { incarnation, generation: take_u64(from, "replica id")? })
 }
 
 fn decode_membership(from: &mut Bytes) -> DecodeResult<Membership> {
@@ -264,7 +267,8 @@ mod tests {
     fn membership() -> Membership {
         let node = |n: u64| {
             let address = Address { peer: format!("h:{n}"), http: format!("w:{n}") };
-            let replica = ReplicaId { incarnation: Incarnation(u128::MAX / u128::from(n)), generation: n };
+            let replica =
+                ReplicaIncarnationId { incarnation: Incarnation(u128::MAX / u128::from(n)), generation: n };
             Arc::new(MembershipNodeRecord { address, replica })
         };
         Membership::new(
@@ -297,7 +301,7 @@ mod tests {
 
         let mut bytes = Vec::new();
         let address = Address { peer: "p".into(), http: "w".into() };
-        let replica = ReplicaId { incarnation: Incarnation(5 << 120 | 7), generation: 3 };
+        let replica = ReplicaIncarnationId { incarnation: Incarnation(5 << 120 | 7), generation: 3 };
         let one = Arc::new(MembershipNodeRecord { address, replica });
         let one = Membership::new(vec![BTreeSet::from([1])], BTreeMap::from([(1, one)]));
         encode_membership(&mut bytes, &one.unwrap());

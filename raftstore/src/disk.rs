@@ -14,7 +14,7 @@ mod durable_mark;
 mod simulated;
 mod sled;
 
-pub use self::simulated::{DiskCounters, DiskFault, PowerLossEffect, SimulatedDisk};
+pub use self::simulated::{DiskCounters, DiskFault, InterruptedOperationOutcome, SimulatedDisk};
 pub use self::sled::SledDisk;
 
 use bytes::Bytes;
@@ -66,7 +66,7 @@ pub enum DiskError {
 }
 
 impl DiskError {
-    pub(crate) fn io(during: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
+    pub(crate) fn io_error_mapper(during: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let during = during.into();
         move |error| Self::Io { during, error: Arc::new(error) }
     }

@@ -308,7 +308,7 @@ mod tests {
     #[test]
     fn permanent_failures() {
         let text = String::new;
-        let io = |kind: io::ErrorKind| DiskError::io("write")(kind.into()).into();
+        let io = |kind: io::ErrorKind| DiskError::io_error_mapper("write")(kind.into()).into();
         let errors: [(StorageError, bool); 10] = [
             (StorageError::Foreign { found: text(), wanted: text() }, true),
             (StorageError::Version { found: 9, known: 1 }, true),

@@ -15,7 +15,7 @@ mod status;
 pub(crate) use admission::GroupWriteAdmission;
 pub use status::{GroupStatus, RaftRole};
 
-use crate::amnesia::formation::BootstrapRecord;
+use crate::amnesia::formation::IncarnationAndInitialMembers;
 use crate::amnesia::rollback_check::DiskRollbackDetector;
 use crate::capacity::flow_control::LogFlowControl;
 use crate::consensus::proposer::{ProposalTimings, ProposerHandle};
@@ -28,7 +28,7 @@ use crate::machine::Machine;
 use crate::mutation::{Mutation, is_on};
 use crate::storage::snapshot::SnapshotStore;
 use crate::transport::Transport;
-use crate::types::{Address, ReplicaId};
+use crate::types::{Address, ReplicaIncarnationId};
 use bytes::Bytes;
 use futures_util::Stream;
 use openraft::async_runtime::WatchReceiver;
@@ -62,14 +62,14 @@ pub(crate) struct SharedReplicaState {
     pub(crate) transport: Arc<Transport>,
     /// Whether the machine holds everything it may have served before this start; once true, it stays true.
     pub(crate) recovered: AtomicBool,
-    pub(crate) replica: ReplicaId,
+    pub(crate) replica: ReplicaIncarnationId,
     pub(crate) join_mode: JoinMode,
     /// Whether peers can reach this replica. It is silent until other nodes have confirmed the disk (see
     /// [`crate::amnesia::rollback_check`]); an initial member also until it has persisted the initial membership, because after
     /// a crash it would not remember its earlier replies.
     pub(crate) established: AtomicBool,
     pub(crate) continuity: Arc<DiskRollbackDetector>,
-    pub(crate) formation: Arc<RwLock<BootstrapRecord>>,
+    pub(crate) formation: Arc<RwLock<IncarnationAndInitialMembers>>,
     /// Held while a membership change runs from this replica.
     pub(crate) changes: Arc<tokio::sync::Mutex<()>>,
 }
@@ -141,12 +141,12 @@ impl<M: Machine + ?Sized> Group<M> {
     }
 
     /// This replica's id, once it participates in its group.
-    pub(crate) fn replica_id(&self) -> Option<ReplicaId> {
+    pub(crate) fn replica_id(&self) -> Option<ReplicaIncarnationId> {
         self.inner.established.load(Ordering::Acquire).then_some(self.inner.replica)
     }
 
     /// The voters and their peer addresses.
-    pub(crate) fn voters(&self) -> Vec<(NodeId, String)> {
+    pub(crate) fn voter_addresses(&self) -> Vec<(NodeId, String)> {
         let metrics = self.inner.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();

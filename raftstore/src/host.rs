@@ -7,7 +7,7 @@ mod dispatcher;
 mod formation;
 mod replica_lifecycle;
 
-use crate::amnesia::formation::BootstrapRecord;
+use crate::amnesia::formation::IncarnationAndInitialMembers;
 use crate::amnesia::replica_generation::ReplicaGenerationTable;
 use crate::amnesia::rollback_check::DiskRollbackDetector;
 use crate::amnesia::witness::PeerDiskWitness;
@@ -92,11 +92,12 @@ impl Host {
         config.raft.validate()?;
         config.transport.validate().map_err(Fatal::Config)?;
         let identity = NodeIdentity { cluster: config.cluster.clone(), node: config.node };
-        let storage = NodeStorage::open(disk.clone(), identity, config.storage.clone()).await;
+        let storage = NodeStorage::open_storage(disk.clone(), identity, config.storage.clone()).await;
         let storage = storage.map_err(Fatal::from)?;
         let transport =
             Transport::new(config.node, config.cluster.clone(), network, config.transport.clone());
-        let (formation, failure) = (BootstrapRecord::load(&disk).await?, FatalErrorSignal::new());
+        let (formation, failure) =
+            (IncarnationAndInitialMembers::load_or_create(&disk).await?, FatalErrorSignal::new());
         let continuity = DiskRollbackDetector::load(
             config.node,
             formation.incarnation,
@@ -110,10 +111,10 @@ impl Host {
         let replicas = dispatcher.replicas.clone();
         let generations = tokio::sync::Mutex::new(ReplicaGenerationTable::load(&disk).await?);
         let server = transport
-            .serve(&config.listen, dispatcher.clone())
+            .start_server(&config.listen, dispatcher.clone())
             .await
             .map_err(|error| Fatal::Listen { address: config.listen.clone(), why: error.to_string() })?;
-        let telling = tokio::spawn(continuity.clone().run(replicas.clone()));
+        let telling = tokio::spawn(continuity.clone().run_position_reports(replicas.clone()));
         let remembering = tokio::spawn(dispatcher.witness.clone().save_periodically());
         let retrying = tokio::spawn(replicas.clone().retry_on_reconnect(transport.subscribe_connections()));
         let tasks = [telling, remembering, retrying].map(|task| task.abort_handle());
@@ -176,7 +177,7 @@ impl Host {
     /// This node's disk incarnation: drawn at random when the disk was new, to distinguish a node that lost its disk from
     /// its former self.
     pub fn incarnation(&self) -> Incarnation {
-        self.dispatcher.formation().incarnation
+        self.dispatcher.bootstrap_record().incarnation
     }
 
     /// This node's peer listen address, with the assigned port if port 0 was requested.
@@ -194,7 +195,7 @@ impl Host {
 
     /// The groups that have state on this node's disk, in order.
     pub fn stored_groups(&self) -> Vec<GroupId> {
-        self.storage.groups()
+        self.storage.group_ids()
     }
 
     /// Sets the address at which other nodes reach this one. It is sent on every connection, so that peers find the node
@@ -203,7 +204,7 @@ impl Host {
     /// # Panics
     /// If the address is longer than 255 bytes.
     pub fn advertise(&self, own: &str) {
-        self.transport.advertise(own);
+        self.transport.set_advertised_address(own);
     }
 
     /// Records that a node is at `address` now. That address is tried first, then its earlier ones; a different node that
@@ -232,7 +233,7 @@ impl Host {
         body: Bytes,
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
-        self.transport.call(to, address, service, body, deadline).await
+        self.transport.call_peer(to, address, service, body, deadline).await
     }
 
     /// Waits until other nodes have confirmed that this node's disk is up to date. Before that, a group with no state on the
@@ -329,7 +330,7 @@ impl Host {
         self.replicas.clear();
         self.tasks.iter().for_each(AbortHandle::abort);
         self.server.shutdown().await;
-        self.transport.shutdown().await;
+        self.transport.close_all_lanes().await;
         if let Err(fatal) = self.dispatcher.witness.save().await {
             tracing::debug!(node = %self.config.node, %fatal, "could not save the disk positions of peers");
         }

@@ -137,8 +137,8 @@ pub use config::{RaftConfig, StorageConfig};
 pub use consensus::proposer::ProposalTimings;
 pub use consensus::state_machine::COPY_LAST_BYTES;
 pub use disk::{
-    Disk, DiskCounters, DiskError, DiskFault, DiskSpace, PowerLossEffect, SimulatedDisk, SledDisk,
-    SyncFrequency, Table, VALUE_BYTES_MAX,
+    Disk, DiskCounters, DiskError, DiskFault, DiskSpace, InterruptedOperationOutcome, SimulatedDisk,
+    SledDisk, SyncFrequency, Table, VALUE_BYTES_MAX,
 };
 pub use error::{Fatal, MemberError, ProposeError, ReadError, StorageError};
 pub use group::{Group, GroupStatus, RaftRole};
@@ -167,8 +167,8 @@ pub use types::{Address, Member};
 pub use self::{
     ApplyContext as Moment, CallRejection as Refusal, DiskFault as Fault, DiskSpace as Space,
     DiskSpaceMeasurement as DiskRoom, DiskWritePermit as Admitted, HandshakeError as GreetError,
-    HandshakeRejection as Unwelcome, LinkConfig as Link, NodeIdentity as Identity,
-    PeerRequestHandler as Services, PowerLossEffect as Effect, ProposalTimings as Took, RaftRole as Role,
+    HandshakeRejection as Unwelcome, InterruptedOperationOutcome as Effect, LinkConfig as Link,
+    NodeIdentity as Identity, PeerRequestHandler as Services, ProposalTimings as Took, RaftRole as Role,
     RaftRpcCounts as RaftCalls, ResourceShortage as Shortage, SeedableRandom as Random,
     SnapshotChunk as CopyStep, SnapshotCopyId as CopyId, SyncFrequency as Syncs,
     WriteAdmissionGate as Intake, WriteObserver as Observer, panic_unreadable_command as unreadable,

@@ -29,11 +29,11 @@ pub fn detect_pauses() -> io::Result<()> {
             loop {
                 thread::park_timeout(TICK_INTERVAL);
                 if let Some(ticks) = lock_mutex(&TICKS).as_mut() {
-                    ticks.tick(now());
+                    ticks.tick(real_now());
                 }
             }
         })?;
-        *ticks = Some(PauseDetectorState { last: now(), paused: Duration::ZERO });
+        *ticks = Some(PauseDetectorState { last: real_now(), paused: Duration::ZERO });
     }
     Ok(())
 }
@@ -73,11 +73,11 @@ impl PauseDetectorState {
 }
 
 fn total_pause_time() -> Duration {
-    lock_mutex(&TICKS).as_ref().map_or(Duration::ZERO, |ticks| ticks.total_paused_at(now()))
+    lock_mutex(&TICKS).as_ref().map_or(Duration::ZERO, |ticks| ticks.total_paused_at(real_now()))
 }
 
 #[expect(clippy::disallowed_methods, reason = "pauses happen in real time, and no simulation detects them")]
-fn now() -> Instant {
+fn real_now() -> Instant {
     Instant::now()
 }
 
@@ -88,7 +88,7 @@ mod tests {
     /// A pause counts once, also before the thread has woken from it; a long time with regular ticks does not count.
     #[test]
     fn only_gaps_count() {
-        let (start, pause) = (now(), Duration::from_secs(20));
+        let (start, pause) = (real_now(), Duration::from_secs(20));
         let mut ticks = PauseDetectorState { last: start, paused: Duration::ZERO };
         (1..=100).for_each(|tick| ticks.tick(start + TICK_INTERVAL * tick));
         assert_eq!(ticks.total_paused_at(ticks.last + GAP_MAX), Duration::ZERO);

@@ -44,11 +44,11 @@ impl PeerAddressProbe {
         service: u8,
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
-        self.0.call(node, address, service, Bytes::new(), deadline).await
+        self.0.call_peer(node, address, service, Bytes::new(), deadline).await
     }
 
     /// Closes its connections.
     pub async fn shutdown(self) {
-        self.0.shutdown().await;
+        self.0.close_all_lanes().await;
     }
 }

@@ -5,7 +5,7 @@
 use crate::error::Fatal;
 use crate::locks::{lock_mutex, read_lock, write_lock};
 use crate::transport::RaftMessageHandler;
-use crate::types::{Address, ReplicaId};
+use crate::types::{Address, ReplicaIncarnationId};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::{GroupId, NodeId};
@@ -19,15 +19,15 @@ pub(crate) trait HostedReplica: Send + Sync {
     fn group(&self) -> GroupId;
     fn message_handler(&self) -> Arc<dyn RaftMessageHandler>;
     /// This replica's id, once it participates in its group.
-    fn replica_id(&self) -> Option<ReplicaId>;
+    fn replica_id(&self) -> Option<ReplicaIncarnationId>;
     /// The voters known to this replica, and their peer addresses.
-    fn voters(&self) -> Vec<(NodeId, String)>;
+    fn voter_addresses(&self) -> Vec<(NodeId, String)>;
     /// Encodes the committed membership known to this replica.
     fn encode_committed_membership(&self) -> Bytes;
     fn read_index(&self) -> BoxFuture<'static, Bytes>;
     /// About how many bytes a copy of the machine would take, once it has recovered.
     fn data_bytes(&self) -> Option<u64>;
-    fn members(&self) -> BTreeMap<NodeId, Address>;
+    fn member_addresses(&self) -> BTreeMap<NodeId, Address>;
     /// Transfers leadership if this node leads and rejects new data.
     fn yield_leadership(&self) -> BoxFuture<'_, ()>;
     fn transfer_leadership(&self, deadline: Duration) -> BoxFuture<'_, ()>;
@@ -72,7 +72,7 @@ impl Drop for ReplicaClaimGuard {
 
 impl ReplicaRegistry {
     /// Claims a group until the claim is dropped.
-    pub(crate) fn claim(self: &Arc<Self>, group: GroupId) -> Result<ReplicaClaimGuard, Fatal> {
+    pub(crate) fn claim_group(self: &Arc<Self>, group: GroupId) -> Result<ReplicaClaimGuard, Fatal> {
         if lock_mutex(&self.claimed).insert(group) {
             return Ok(ReplicaClaimGuard { replicas: self.clone(), group });
         }

@@ -23,7 +23,7 @@ mod stats;
 mod tests;
 
 pub use identity::NodeIdentity;
-pub(crate) use stats::increment;
+pub(crate) use stats::increment_by;
 pub use stats::{LATENCY_BUCKETS, StorageStats};
 
 use crate::capacity::reserve::DiskReserve;
@@ -55,7 +55,7 @@ impl NodeStorage {
     /// # Errors
     /// [`StorageError`] if the disk belongs to another node or cluster, was written by a newer build, is damaged, or lost
     /// something that was acknowledged. Nothing was written or removed then.
-    pub(crate) async fn open(
+    pub(crate) async fn open_storage(
         disk: Arc<dyn Disk>,
         identity: NodeIdentity,
         config: StorageConfig,
@@ -76,11 +76,11 @@ impl NodeStorage {
         let writer = LogWriter::new(Arc::clone(&shared), log);
         shared.disk.drive("log-writer", Box::pin(writer.run()))?;
         let (ended, queue) = (shared.ended.subscribe(), Arc::clone(&shared.queue));
-        tokio::spawn(Arc::clone(&shared.reserve).maintain(ended, move || queue.wake_writer()));
+        tokio::spawn(Arc::clone(&shared.reserve).maintain_reserve(ended, move || queue.wake_writer()));
         let storage = Self { handle: Arc::new(StorageCloseGuard { shared }) };
         let stats = storage.stats();
         tracing::info!(
-            groups = storage.groups().len(),
+            groups = storage.group_ids().len(),
             segments = stats.segments,
             bytes = stats.segment_bytes,
             "log recovered"
@@ -89,17 +89,17 @@ impl NodeStorage {
     }
 
     /// The log of a group; every handle to it is the same log. Only one of them may write.
-    pub(crate) fn log(&self, group: GroupId) -> GroupLog {
-        GroupLog::new(Arc::clone(&self.handle), self.handle.shared.group(group))
+    pub(crate) fn group_log(&self, group: GroupId) -> GroupLog {
+        GroupLog::new(Arc::clone(&self.handle), self.handle.shared.get_or_create_group(group))
     }
 
     /// The snapshots of a group.
-    pub(crate) fn snapshots(&self, group: GroupId) -> SnapshotStore {
-        SnapshotStore::new(Arc::clone(&self.handle), self.handle.shared.group(group))
+    pub(crate) fn snapshot_store(&self, group: GroupId) -> SnapshotStore {
+        SnapshotStore::new(Arc::clone(&self.handle), self.handle.shared.get_or_create_group(group))
     }
 
     /// The groups that have state here.
-    pub(crate) fn groups(&self) -> Vec<GroupId> {
+    pub(crate) fn group_ids(&self) -> Vec<GroupId> {
         let groups = self.handle.shared.all_groups();
         groups.iter().filter(|group| !group.lock_state().is_empty()).map(|group| group.id).collect()
     }
@@ -110,7 +110,7 @@ impl NodeStorage {
     /// # Errors
     /// If the storage has stopped.
     pub(crate) async fn erase_group(&self, group: GroupId) -> Result<(), StorageError> {
-        self.log(group).erase().await
+        self.group_log(group).erase_group().await
     }
 
     /// The first error, as soon as there is one: the node must stop.

@@ -4,7 +4,7 @@
 //!   openraft ─▶ RaftPeerClient ─▶ LaneCallQueue ─┬─▶ entries   ─▶┐
 //!               (group, peer)                    ├─▶ heartbeat ─▶│ one connection    TransportServer
 //!                                                ├─▶ bulk      ─▶│ each, on demand     ├─▶ InboundHandler ─▶ RaftMessageHandler
-//!   front end ─▶ Transport::call ────────────────┴─▶ request   ─▶┘                     └─▶ InboundHandler::call
+//!   front end ─▶ Transport::call_peer ────────────────┴─▶ request   ─▶┘                     └─▶ InboundHandler::handle_call
 //! ```
 //!
 //! A **lane** is a connection for one kind of traffic, so that a snapshot never delays an entry and an entry never delays a
@@ -69,7 +69,7 @@ use lane_kind::LaneKind;
 use local::LocalNodeContext;
 use peer::RemotePeer;
 use proto::{GroupId, NodeId};
-pub(crate) use raft_client::LeaseExpiredFlag;
+pub(crate) use raft_client::LeaderLeaseExpiredFlag;
 use raft_client::{RaftClientFactory, RaftPeerClient};
 use reachability::ReachabilityTracker;
 use std::collections::BTreeMap;
@@ -124,13 +124,13 @@ impl Transport {
     ///
     /// # Errors
     /// If the address cannot be listened on.
-    pub(crate) async fn serve(
+    pub(crate) async fn start_server(
         &self,
         listen: &str,
         inbound: Arc<dyn InboundHandler>,
     ) -> io::Result<TransportServer> {
         let listener = self.local.network.listen(listen).await?;
-        Ok(TransportServer::start(self.local.clone(), listener, inbound))
+        Ok(TransportServer::start_server(self.local.clone(), listener, inbound))
     }
 
     /// The factory for openraft's clients of `group`. `floor` closes the streams of followers that its log has left behind,
@@ -139,7 +139,7 @@ impl Transport {
         self: &Arc<Self>,
         group: GroupId,
         floor: ReplicationLogFloor,
-        lease: LeaseExpiredFlag,
+        lease: LeaderLeaseExpiredFlag,
     ) -> RaftClientFactory<D> {
         RaftClientFactory { transport: self.clone(), group, floor, lease, snapshots: PhantomData }
     }
@@ -151,9 +151,9 @@ impl Transport {
         target: NodeId,
         address: &Address,
     ) -> RaftPeerClient<D> {
-        let peer = self.peer(target, &address.peer);
+        let peer = self.get_or_create_peer(target, &address.peer);
         let (local, floor, lease) =
-            (self.local.clone(), ReplicationLogFloor::default(), LeaseExpiredFlag::default());
+            (self.local.clone(), ReplicationLogFloor::default(), LeaderLeaseExpiredFlag::default());
         RaftPeerClient { local, peer, group, heartbeats: false, floor, lease, snapshots: PhantomData }
     }
 
@@ -161,7 +161,7 @@ impl Transport {
     ///
     /// # Errors
     /// [`CallError`] says whether it may have been executed.
-    pub(crate) async fn call(
+    pub(crate) async fn call_peer(
         &self,
         target: NodeId,
         address: &str,
@@ -169,7 +169,7 @@ impl Transport {
         body: Bytes,
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
-        let queue = self.peer(target, address).queue(&self.local, LaneKind::Request);
+        let queue = self.get_or_create_peer(target, address).lane_queue(&self.local, LaneKind::Request);
         call::send_request(&queue, &self.local.config, service, &body, deadline).await
     }
 
@@ -177,9 +177,9 @@ impl Transport {
     ///
     /// # Panics
     /// If the address is longer than 255 bytes.
-    pub(crate) fn advertise(&self, own: &str) {
+    pub(crate) fn set_advertised_address(&self, own: &str) {
         assert!(own.len() <= ADDRESS_BYTES_MAX, "an address has at most {ADDRESS_BYTES_MAX} bytes");
-        self.local.addresses.advertise(own);
+        self.local.addresses.set_advertised_address(own);
     }
 
     /// Records that `node` is at `address` now; the next connection to it tries that first.
@@ -195,7 +195,7 @@ impl Transport {
     /// Every other node known to this one, in order.
     pub(crate) fn known_nodes(&self) -> Vec<NodeId> {
         // A group may have recorded this node's own address.
-        self.local.addresses.nodes().into_iter().filter(|node| *node != self.local.node).collect()
+        self.local.addresses.node_ids().into_iter().filter(|node| *node != self.local.node).collect()
     }
 
     /// Asks which node is at `address`.
@@ -209,7 +209,7 @@ impl Transport {
 
     /// Subscribes to the nodes with which a connection is made from now on, in either direction.
     pub(crate) fn subscribe_connections(&self) -> broadcast::Receiver<NodeId> {
-        self.local.reachability.subscribe()
+        self.local.reachability.subscribe_to_connects()
     }
 
     /// Traffic counters since startup.
@@ -218,7 +218,7 @@ impl Transport {
     }
 
     /// Closes all lanes; queued and later requests fail. The server is stopped separately.
-    pub(crate) async fn shutdown(&self) {
+    pub(crate) async fn close_all_lanes(&self) {
         let peers = {
             let mut peers = lock_mutex(&self.peers);
             peers.closed = true;
@@ -229,7 +229,7 @@ impl Transport {
         }
     }
 
-    fn peer(&self, id: NodeId, address: &str) -> Arc<RemotePeer> {
+    fn get_or_create_peer(&self, id: NodeId, address: &str) -> Arc<RemotePeer> {
         self.local.addresses.add_if_new(id, address);
         let mut peers = lock_mutex(&self.peers);
         if let Some(peer) = peers.known.get(&id) {

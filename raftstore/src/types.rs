@@ -36,14 +36,14 @@ pub struct Member {
 
 /// Identifies a group's replica on a node; never equal to the id of one whose votes and entries were lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct ReplicaId {
+pub(crate) struct ReplicaIncarnationId {
     /// The disk that holds it.
     pub(crate) incarnation: Incarnation,
     /// How many replicas of the group that disk has dropped before.
     pub(crate) generation: u64,
 }
 
-impl ReplicaId {
+impl ReplicaIncarnationId {
     /// The address of frames of `group` for exactly this replica. Two replicas of one group on one disk never share one; any
     /// other two do with a probability of one in 2^64.
     pub(crate) fn mailbox_id(self, group: GroupId) -> GroupId {
@@ -53,7 +53,7 @@ impl ReplicaId {
     }
 }
 
-impl fmt::Display for ReplicaId {
+impl fmt::Display for ReplicaIncarnationId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.incarnation, self.generation)
     }
@@ -71,7 +71,7 @@ fn splitmix64(word: u64) -> u64 {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct MembershipNodeRecord {
     pub(crate) address: Address,
-    pub(crate) replica: ReplicaId,
+    pub(crate) replica: ReplicaIncarnationId,
 }
 
 impl fmt::Display for MembershipNodeRecord {
@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn mailboxes_do_not_drift() {
         let of = |disk, group, generation| {
-            ReplicaId { incarnation: Incarnation(disk), generation }.mailbox_id(GroupId(group)).0
+            ReplicaIncarnationId { incarnation: Incarnation(disk), generation }.mailbox_id(GroupId(group)).0
         };
         assert_eq!(of(1 << 64 | 2, 3, 4), 0xd55c_cd4a_eb3c_cafb);
         let boxes = [of(1, 1, 0), of(1 << 64, 1, 0), of(1, 2, 0), of(1, 1, 1), of(2, 1, 0), of(1, 1, 2)];

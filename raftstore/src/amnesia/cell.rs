@@ -45,7 +45,7 @@ impl MetadataCellDescriptor {
         Ok(run_blocking_io(disk, async move { writing.write_cell(name, &cell) }).await??)
     }
 
-    pub(crate) fn seal(&self, content: &[u8]) -> Bytes {
+    pub(crate) fn add_version_and_checksum(&self, content: &[u8]) -> Bytes {
         let mut cell = BytesMut::with_capacity(1 + 4 + content.len());
         cell.put_u8(self.version);
         cell.put_u32_le(crc32fast::hash(content));

@@ -3,7 +3,7 @@
 //! Its groups cannot rely on its contents: both votes and entries may be missing. The disk gets a new incarnation first, so
 //! that even after a crash half-way no group mistakes the remains for its former replica.
 
-use crate::amnesia::formation::BootstrapRecord;
+use crate::amnesia::formation::IncarnationAndInitialMembers;
 use crate::disk::{Disk, DiskError, run_blocking_io};
 use crate::error::Fatal;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// # Errors
 /// [`Fatal::Storage`] if the disk fails.
 pub async fn reset_disk(disk: &Arc<dyn Disk>) -> Result<(), Fatal> {
-    BootstrapRecord::load(disk).await?.with_new_incarnation().save(disk).await?;
+    IncarnationAndInitialMembers::load_or_create(disk).await?.with_new_incarnation().save(disk).await?;
     let of = disk.clone();
     Ok(run_blocking_io(disk, async move { erase_logs_and_snapshots(&*of) }).await??)
 }
@@ -43,15 +43,17 @@ mod tests {
         let disks: [Arc<dyn Disk>; 2] =
             [Arc::new(SimulatedDisk::new()), Arc::new(SledDisk::open(folder.path()).unwrap())];
         for disk in disks {
-            let before = BootstrapRecord::load(&disk).await.unwrap();
-            let formed =
-                BootstrapRecord { members: Some([(proto::NodeId(1), before.incarnation)].into()), ..before };
+            let before = IncarnationAndInitialMembers::load_or_create(&disk).await.unwrap();
+            let formed = IncarnationAndInitialMembers {
+                members: Some([(proto::NodeId(1), before.incarnation)].into()),
+                ..before
+            };
             formed.save(&disk).await.unwrap();
             disk.create("log-1", SyncFrequency::Often).unwrap().put(1, b"entry").unwrap();
             [7, 8, 9].into_iter().for_each(|mark| disk.write_mark(mark).unwrap());
             reset_disk(&disk).await.unwrap();
             assert_eq!((disk.tables().unwrap().len(), disk.read_mark().unwrap()), (0, Some(0)));
-            let after = BootstrapRecord::load(&disk).await.unwrap();
+            let after = IncarnationAndInitialMembers::load_or_create(&disk).await.unwrap();
             assert_ne!(after.incarnation, formed.incarnation);
             assert_eq!(after.members, formed.members);
         }

@@ -10,7 +10,7 @@
 //! ```
 
 use crate::amnesia::cell::MetadataCellDescriptor;
-use crate::amnesia::position::DiskPosition;
+use crate::amnesia::position::DiskHistoryPosition;
 use crate::codec::{DecodeError, take_u64, take_u128};
 use crate::disk::Disk;
 use crate::error::Fatal;
@@ -27,8 +27,8 @@ pub(crate) struct DiskRollbackRecord {
     pub(crate) by: NodeId,
     /// That node's address; empty if unknown.
     pub(crate) at: String,
-    pub(crate) known: DiskPosition,
-    pub(crate) here: DiskPosition,
+    pub(crate) known: DiskHistoryPosition,
+    pub(crate) here: DiskHistoryPosition,
 }
 
 impl fmt::Display for DiskRollbackRecord {
@@ -60,7 +60,7 @@ impl DiskRollbackRecord {
         self.known.encode_into(&mut content);
         self.here.encode_into(&mut content);
         content.put_slice(self.at.as_bytes());
-        CELL.seal(&content)
+        CELL.add_version_and_checksum(&content)
     }
 
     fn decode(cell: Bytes) -> Result<(Incarnation, Self), DecodeError> {
@@ -68,8 +68,10 @@ impl DiskRollbackRecord {
         let mut rest = CELL.verify_and_unwrap(cell)?;
         let incarnation = Incarnation(take_u128(&mut rest, what)?);
         let by = NodeId(take_u64(&mut rest, what)?);
-        let (known, here) =
-            (DiskPosition::decode_from(&mut rest, what)?, DiskPosition::decode_from(&mut rest, what)?);
+        let (known, here) = (
+            DiskHistoryPosition::decode_from(&mut rest, what)?,
+            DiskHistoryPosition::decode_from(&mut rest, what)?,
+        );
         let at = String::from_utf8(rest.to_vec());
         let at = at.map_err(|_| DecodeError { what, why: "address is not UTF-8" })?;
         Ok((incarnation, Self { by, at, known, here }))
@@ -82,7 +84,8 @@ mod tests {
     use crate::disk::SimulatedDisk;
 
     fn forgotten() -> DiskRollbackRecord {
-        let (known, here) = (DiskPosition { starts: 8, record: 258 }, DiskPosition { starts: 7, record: 12 });
+        let (known, here) =
+            (DiskHistoryPosition { starts: 8, record: 258 }, DiskHistoryPosition { starts: 7, record: 12 });
         DiskRollbackRecord { by: NodeId(2), at: "b:1".into(), known, here }
     }
 

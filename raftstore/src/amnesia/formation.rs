@@ -33,16 +33,16 @@ const CELL: MetadataCellDescriptor = MetadataCellDescriptor { name: "formation",
 
 /// A disk's incarnation and the cluster's initial members, as persisted and as sent to other initial members.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct BootstrapRecord {
+pub(crate) struct IncarnationAndInitialMembers {
     /// Drawn once, when the disk was new.
     pub(crate) incarnation: Incarnation,
     /// The initial members' incarnations, once settled; never changed after that, and the same on every node that has them.
     pub(crate) members: Option<BTreeMap<NodeId, Incarnation>>,
 }
 
-impl BootstrapRecord {
+impl IncarnationAndInitialMembers {
     /// Loads the record, or creates a new incarnation on a disk that has none.
-    pub(crate) async fn load(disk: &Arc<dyn Disk>) -> Result<Self, Fatal> {
+    pub(crate) async fn load_or_create(disk: &Arc<dyn Disk>) -> Result<Self, Fatal> {
         if let Some(formation) = CELL.load(disk, Self::decode).await? {
             return Ok(formation);
         }
@@ -62,7 +62,7 @@ impl BootstrapRecord {
     }
 
     fn encode(&self) -> Bytes {
-        CELL.seal(&self.encode_reply())
+        CELL.add_version_and_checksum(&self.encode_reply())
     }
 
     fn decode(cell: Bytes) -> Result<Self, DecodeError> {
@@ -107,7 +107,7 @@ impl BootstrapRecord {
 /// # Errors
 /// [`Fatal::Storage`] if the disk fails or its cell is damaged.
 pub async fn has_formed(disk: &Arc<dyn Disk>) -> Result<bool, Fatal> {
-    let formation = CELL.load(disk, BootstrapRecord::decode).await?;
+    let formation = CELL.load(disk, IncarnationAndInitialMembers::decode).await?;
     Ok(formation.is_some_and(|formation| formation.members.is_some()))
 }
 
@@ -121,9 +121,9 @@ mod tests {
     use super::*;
     use crate::disk::SimulatedDisk;
 
-    fn formed() -> BootstrapRecord {
+    fn formed() -> IncarnationAndInitialMembers {
         let members = BTreeMap::from([(NodeId(1), Incarnation(11)), (NodeId(2), Incarnation(22 << 100))]);
-        BootstrapRecord { incarnation: Incarnation(11), members: Some(members) }
+        IncarnationAndInitialMembers { incarnation: Incarnation(11), members: Some(members) }
     }
 
     /// The cell's layout does not drift, and comes back as it was.
@@ -131,17 +131,20 @@ mod tests {
     fn golden_cell() {
         let members = BTreeMap::from([(NodeId(1), Incarnation(7))]);
         let cell =
-            BootstrapRecord { incarnation: Incarnation(258 | 3 << 120), members: Some(members) }.encode();
+            IncarnationAndInitialMembers { incarnation: Incarnation(258 | 3 << 120), members: Some(members) }
+                .encode();
         let own = [2, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 3, 1, 1, 0];
         let member = [1, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
         assert_eq!(cell[0], 2);
         assert_eq!(cell[1..5], [0x8a, 0xe5, 0x04, 0x20]);
         assert_eq!(cell[5..], [&own[..], &member[..]].concat());
-        for formation in [formed(), BootstrapRecord { incarnation: Incarnation(5), members: None }] {
-            assert_eq!(BootstrapRecord::decode(formation.encode()), Ok(formation.clone()));
-            assert_eq!(BootstrapRecord::decode_reply(formation.encode_reply()), Ok(formation));
+        for formation in
+            [formed(), IncarnationAndInitialMembers { incarnation: Incarnation(5), members: None }]
+        {
+            assert_eq!(IncarnationAndInitialMembers::decode(formation.encode()), Ok(formation.clone()));
+            assert_eq!(IncarnationAndInitialMembers::decode_reply(formation.encode_reply()), Ok(formation));
         }
-        assert!(BootstrapRecord::decode_reply(Bytes::from_static(b"short")).is_err());
+        assert!(IncarnationAndInitialMembers::decode_reply(Bytes::from_static(b"short")).is_err());
     }
 
     /// A corrupt cell prevents startup, with the reason: no bit flip or truncation is mistaken for another incarnation,
@@ -159,7 +162,7 @@ mod tests {
         for cell in flipped.chain(cut).chain(stray) {
             let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
             disk.write_cell(CELL.name, &cell).unwrap();
-            let fatal = BootstrapRecord::load(&disk).await.unwrap_err();
+            let fatal = IncarnationAndInitialMembers::load_or_create(&disk).await.unwrap_err();
             assert!(
                 matches!(&fatal, Fatal::Storage(why) if why.contains("cell formation is damaged")),
                 "{cell:?}: {fatal}"
@@ -167,6 +170,6 @@ mod tests {
         }
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
         disk.write_cell(CELL.name, &whole).unwrap();
-        assert_eq!(BootstrapRecord::load(&disk).await.unwrap(), formed());
+        assert_eq!(IncarnationAndInitialMembers::load_or_create(&disk).await.unwrap(), formed());
     }
 }

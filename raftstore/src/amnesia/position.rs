@@ -27,20 +27,20 @@ const VERSION: u8 = 1;
 
 /// See the [module](self).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DiskPosition {
+pub(crate) struct DiskHistoryPosition {
     /// The starts in which the disk has taken part in its groups.
     pub(crate) starts: u64,
     /// The last record of its log that is durable.
     pub(crate) record: u64,
 }
 
-impl fmt::Display for DiskPosition {
+impl fmt::Display for DiskHistoryPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "start {}, record {}", self.starts, self.record)
     }
 }
 
-impl DiskPosition {
+impl DiskHistoryPosition {
     /// Whether a disk at this position has lost data, given that it was `known` to be at that one.
     pub(crate) fn is_behind(self, known: Self) -> bool {
         self.starts < known.starts || self.record < known.record
@@ -73,11 +73,11 @@ pub(crate) async fn load_start_count(disk: &Arc<dyn Disk>) -> Result<u64, Fatal>
 
 /// Persists the start count.
 pub(crate) async fn save_start_count(disk: &Arc<dyn Disk>, starts: u64) -> Result<(), Fatal> {
-    CELL.save(disk, CELL.seal(&starts.to_le_bytes())).await
+    CELL.save(disk, CELL.add_version_and_checksum(&starts.to_le_bytes())).await
 }
 
 /// Encodes a node's report of its own disk position.
-pub(crate) fn encode_report(incarnation: Incarnation, position: DiskPosition) -> Bytes {
+pub(crate) fn encode_report(incarnation: Incarnation, position: DiskHistoryPosition) -> Bytes {
     let mut bytes = BytesMut::with_capacity(1 + 16 + 16);
     bytes.put_u8(VERSION);
     bytes.put_u128_le(incarnation.0);
@@ -86,16 +86,16 @@ pub(crate) fn encode_report(incarnation: Incarnation, position: DiskPosition) ->
 }
 
 /// Decodes a peer's report of its disk position.
-pub(crate) fn decode_report(mut question: Bytes) -> Result<(Incarnation, DiskPosition), DecodeError> {
+pub(crate) fn decode_report(mut question: Bytes) -> Result<(Incarnation, DiskHistoryPosition), DecodeError> {
     let what = "position";
     check_version(&mut question, what)?;
     let incarnation = Incarnation(take_u128(&mut question, what)?);
-    let position = DiskPosition::decode_from(&mut question, what)?;
+    let position = DiskHistoryPosition::decode_from(&mut question, what)?;
     expect_end(&question, what, (incarnation, position))
 }
 
 /// Encodes the reply: the previously known position.
-pub(crate) fn encode_reply(known: DiskPosition) -> Bytes {
+pub(crate) fn encode_reply(known: DiskHistoryPosition) -> Bytes {
     let mut bytes = BytesMut::with_capacity(1 + 16);
     bytes.put_u8(VERSION);
     known.encode_into(&mut bytes);
@@ -103,10 +103,10 @@ pub(crate) fn encode_reply(known: DiskPosition) -> Bytes {
 }
 
 /// Decodes such a reply.
-pub(crate) fn decode_reply(mut answer: Bytes) -> Result<DiskPosition, DecodeError> {
+pub(crate) fn decode_reply(mut answer: Bytes) -> Result<DiskHistoryPosition, DecodeError> {
     let what = "known position";
     check_version(&mut answer, what)?;
-    let known = DiskPosition::decode_from(&mut answer, what)?;
+    let known = DiskHistoryPosition::decode_from(&mut answer, what)?;
     expect_end(&answer, what, known)
 }
 
@@ -122,12 +122,12 @@ mod tests {
     use super::*;
     use crate::disk::SimulatedDisk;
 
-    const HERE: DiskPosition = DiskPosition { starts: 258, record: 3 };
+    const HERE: DiskHistoryPosition = DiskHistoryPosition { starts: 258, record: 3 };
 
     /// A disk is behind where either count is: a copy may be of the same start, and a start may write nothing.
     #[test]
     fn either_count_tells() {
-        let at = |starts, record| DiskPosition { starts, record };
+        let at = |starts, record| DiskHistoryPosition { starts, record };
         assert!(!at(2, 7).is_behind(at(2, 7)));
         assert!(!at(3, 9).is_behind(at(2, 7)));
         assert!(at(1, 7).is_behind(at(2, 7)));

@@ -46,7 +46,7 @@ impl ReplicaGenerationTable {
 
     /// Sets and persists a group's generation. A cancelled caller cannot know what the disk holds, so memory is ahead of the
     /// disk, never behind.
-    pub(crate) async fn set(
+    pub(crate) async fn set_and_persist(
         &mut self,
         disk: &Arc<dyn Disk>,
         group: GroupId,
@@ -64,7 +64,7 @@ impl ReplicaGenerationTable {
             rest.put_u64_le(generation.number);
             rest.put_u8(u8::from(generation.forgotten));
         }
-        CELL.seal(&rest)
+        CELL.add_version_and_checksum(&rest)
     }
 
     fn decode(cell: Bytes) -> Result<Self, DecodeError> {
@@ -119,7 +119,7 @@ mod tests {
         let mut generations = ReplicaGenerationTable::load(&disk).await.unwrap();
         assert_eq!(generations.generation(GroupId(1)), ReplicaGeneration { number: 0, forgotten: true });
         let ended = ReplicaGeneration { number: 1, forgotten: false };
-        generations.set(&disk, GroupId(1), ended).await.unwrap();
+        generations.set_and_persist(&disk, GroupId(1), ended).await.unwrap();
         let again = ReplicaGenerationTable::load(&disk).await.unwrap();
         assert_eq!((again.generation(GroupId(1)), again.generation(GroupId(2)).number), (ended, 0));
         assert_eq!(again, generations);

@@ -25,7 +25,7 @@
 
 use crate::amnesia::disk_rollback::DiskRollbackRecord;
 use crate::amnesia::position::{
-    DiskPosition, decode_reply, decode_report, encode_reply, encode_report, load_start_count,
+    DiskHistoryPosition, decode_reply, decode_report, encode_reply, encode_report, load_start_count,
     save_start_count,
 };
 use crate::amnesia::witness::PeerDiskWitness;
@@ -135,7 +135,7 @@ pub(crate) struct DiskRollbackDetector {
     disk: Arc<dyn Disk>,
     storage: NodeStorage,
     /// The disk's position when this process started: nothing higher was reported before.
-    initial_position: DiskPosition,
+    initial_position: DiskHistoryPosition,
     transport: Arc<Transport>,
     state: watch::Sender<RollbackCheckState>,
     /// Held while the start is counted.
@@ -157,7 +157,7 @@ impl DiskRollbackDetector {
             tracing::error!(%node, "replicas keep silent: {forgotten}");
         }
         let found =
-            DiskPosition { starts: load_start_count(disk).await?, record: storage.durable_sequence() };
+            DiskHistoryPosition { starts: load_start_count(disk).await?, record: storage.durable_sequence() };
         let state = RollbackCheckState {
             starts: found.starts,
             awaits_stragglers: true,
@@ -300,14 +300,14 @@ impl DiskRollbackDetector {
     }
 
     /// Reports the disk's position to peers for as long as the node runs.
-    pub(crate) async fn run(self: Arc<Self>, replicas: Arc<ReplicaRegistry>) {
+    pub(crate) async fn run_position_reports(self: Arc<Self>, replicas: Arc<ReplicaRegistry>) {
         let mut state = self.state.subscribe();
         if state.wait_for(|state| state.is_wanted).await.is_err() {
             return;
         }
         let mut patience = pin!(sleep(STRAGGLER_TIMEOUT));
         let mut reached = self.transport.subscribe_connections();
-        let mut turns: BTreeMap<NodeId, PeerReportState> = BTreeMap::new();
+        let mut turns: BTreeMap<NodeId, OutgoingPositionReportState> = BTreeMap::new();
         let mut asking = FuturesUnordered::new();
         let mut starts = None;
         loop {
@@ -320,8 +320,10 @@ impl DiskRollbackDetector {
                 }
                 (state.awaits_stragglers, state.takes_part, Instant::now())
             };
-            let position =
-                DiskPosition { starts: starts.unwrap_or_default(), record: self.storage.durable_sequence() };
+            let position = DiskHistoryPosition {
+                starts: starts.unwrap_or_default(),
+                record: self.storage.durable_sequence(),
+            };
             let listeners = self.report_targets(&replicas);
             let is_searching = !listeners.is_empty() && (is_patient || !takes_part);
             for (node, address) in listeners {
@@ -376,7 +378,7 @@ impl DiskRollbackDetector {
                 listeners.entry(node).or_default();
             }
         }
-        replicas.running_replicas().iter().for_each(|replica| listeners.extend(replica.voters()));
+        replicas.running_replicas().iter().for_each(|replica| listeners.extend(replica.voter_addresses()));
         listeners.remove(&self.node);
         listeners
     }
@@ -386,16 +388,17 @@ impl DiskRollbackDetector {
         self: Arc<Self>,
         node: NodeId,
         address: String,
-        position: DiskPosition,
-    ) -> (NodeId, DiskPosition, Option<DiskPosition>) {
+        position: DiskHistoryPosition,
+    ) -> (NodeId, DiskHistoryPosition, Option<DiskHistoryPosition>) {
         let question = encode_report(self.incarnation, position);
-        let answer = self.transport.call(node, &address, services::POSITION, question, REPLY_TIMEOUT).await;
+        let answer =
+            self.transport.call_peer(node, &address, services::POSITION, question, REPLY_TIMEOUT).await;
         let known = match answer {
             Ok(answer) => decode_reply(answer)
                 .inspect_err(|error| tracing::warn!(%node, %error, "peer sent a malformed disk position"))
                 .ok(),
             // The peer's build does not track disk positions.
-            Err(CallError::Refused(CallRejection::Unsupported(_))) => Some(DiskPosition::default()),
+            Err(CallError::Refused(CallRejection::Unsupported(_))) => Some(DiskHistoryPosition::default()),
             Err(error) => {
                 tracing::debug!(%node, %error, "it has not said yet how far it knows this disk to have come");
                 None
@@ -409,9 +412,9 @@ impl DiskRollbackDetector {
     fn check_known_position(
         &self,
         by: NodeId,
-        told: DiskPosition,
-        latest: DiskPosition,
-        known: DiskPosition,
+        told: DiskHistoryPosition,
+        latest: DiskHistoryPosition,
+        known: DiskHistoryPosition,
     ) -> Option<DiskRollbackRecord> {
         if !latest.is_behind(known) {
             self.state.send_if_modified(|state| state.reported.insert(by, told.starts) != Some(told.starts));
@@ -443,21 +446,21 @@ impl DiskRollbackDetector {
 
 /// The state of position reports to one peer.
 #[derive(Debug, Default)]
-struct PeerReportState {
+struct OutgoingPositionReportState {
     is_in_flight: bool,
-    reported: Option<DiskPosition>,
+    reported: Option<DiskHistoryPosition>,
     /// When the next report is due; `None` means at once.
     next: Option<Instant>,
     has_answered: bool,
     /// The position last sent, whether or not it arrived.
-    tried: Option<DiskPosition>,
+    tried: Option<DiskHistoryPosition>,
     /// The highest position of this disk that the peer can have known before the current report.
-    latest: DiskPosition,
+    latest: DiskHistoryPosition,
 }
 
-impl PeerReportState {
+impl OutgoingPositionReportState {
     /// Records that `position` is being sent by a process that started at `found`.
-    fn on_request_sent(&mut self, position: DiskPosition, found: DiskPosition) {
+    fn on_request_sent(&mut self, position: DiskHistoryPosition, found: DiskHistoryPosition) {
         self.is_in_flight = true;
         // Writes since startup prove nothing before the first reply: a replica alone in its group writes without one. After
         // that reply, this process is the one the peer knows.
@@ -466,7 +469,13 @@ impl PeerReportState {
     }
 
     /// Records that a report was acknowledged or got no reply.
-    fn on_request_finished(&mut self, told: DiskPosition, is_answer: bool, is_stale: bool, now: Instant) {
+    fn on_request_finished(
+        &mut self,
+        told: DiskHistoryPosition,
+        is_answer: bool,
+        is_stale: bool,
+        now: Instant,
+    ) {
         self.is_in_flight = false;
         if is_answer {
             (self.reported, self.has_answered) = (Some(told), true);
@@ -478,7 +487,7 @@ impl PeerReportState {
         };
     }
 
-    fn is_due(&self, position: DiskPosition, now: Instant) -> bool {
+    fn is_due(&self, position: DiskHistoryPosition, now: Instant) -> bool {
         !self.is_in_flight && self.reported != Some(position) && self.next.is_none_or(|next| next <= now)
     }
 }
@@ -549,26 +558,29 @@ mod tests {
     /// A peer receives each new position once, when its report is due.
     #[tokio::test(start_paused = true)]
     async fn each_has_its_turn() {
-        let (now, here) = (Instant::now(), DiskPosition { starts: 1, record: 1 });
-        let later = DiskPosition { record: 2, ..here };
-        assert!(PeerReportState::default().is_due(here, now));
-        let turn = PeerReportState {
+        let (now, here) = (Instant::now(), DiskHistoryPosition { starts: 1, record: 1 });
+        let later = DiskHistoryPosition { record: 2, ..here };
+        assert!(OutgoingPositionReportState::default().is_due(here, now));
+        let turn = OutgoingPositionReportState {
             reported: Some(here),
             next: Some(now + REPORT_INTERVAL),
-            ..PeerReportState::default()
+            ..OutgoingPositionReportState::default()
         };
         assert!(!turn.is_due(here, now + REPORT_INTERVAL));
         assert!(!turn.is_due(later, now));
         assert!(turn.is_due(later, now + REPORT_INTERVAL));
-        assert!(!PeerReportState { is_in_flight: true, ..turn }.is_due(later, now + REPORT_INTERVAL));
+        assert!(
+            !OutgoingPositionReportState { is_in_flight: true, ..turn }.is_due(later, now + REPORT_INTERVAL)
+        );
     }
 
     /// A peer whose reply was in flight while the start was counted gets the new count at once.
     #[tokio::test(start_paused = true)]
     async fn a_new_start_does_not_wait() {
-        let (now, before) = (Instant::now(), DiskPosition { starts: 1, record: 1 });
-        let counted = DiskPosition { starts: 2, ..before };
-        let mut turn = PeerReportState { is_in_flight: true, ..PeerReportState::default() };
+        let (now, before) = (Instant::now(), DiskHistoryPosition { starts: 1, record: 1 });
+        let counted = DiskHistoryPosition { starts: 2, ..before };
+        let mut turn =
+            OutgoingPositionReportState { is_in_flight: true, ..OutgoingPositionReportState::default() };
         turn.on_request_finished(before, true, true, now);
         assert!(turn.is_due(counted, now) && turn.reported == Some(before));
         turn.on_request_finished(counted, true, false, now);
@@ -581,10 +593,11 @@ mod tests {
     /// count as a rollback.
     #[test]
     fn what_was_written_since_proves_nothing() {
-        let (found, known) = (DiskPosition { starts: 1, record: 9 }, DiskPosition { starts: 1, record: 20 });
-        let [written, more] = [30, 40].map(|record| DiskPosition { starts: 2, record });
+        let (found, known) =
+            (DiskHistoryPosition { starts: 1, record: 9 }, DiskHistoryPosition { starts: 1, record: 20 });
+        let [written, more] = [30, 40].map(|record| DiskHistoryPosition { starts: 2, record });
         let now = Instant::now();
-        let mut turn = PeerReportState::default();
+        let mut turn = OutgoingPositionReportState::default();
         turn.on_request_sent(written, found);
         assert!(turn.latest.is_behind(known));
         turn.on_request_finished(written, false, false, now);

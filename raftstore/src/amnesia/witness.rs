@@ -11,7 +11,7 @@
 //! ```
 
 use crate::amnesia::cell::MetadataCellDescriptor;
-use crate::amnesia::position::DiskPosition;
+use crate::amnesia::position::DiskHistoryPosition;
 use crate::codec::{DecodeError, expect_end, take_u32, take_u64, take_u128};
 use crate::disk::Disk;
 use crate::error::Fatal;
@@ -35,17 +35,17 @@ const NODES_MAX: usize = 4_096;
 
 /// Counts of received updates: of starts and unknown disks; and of all updates, records included.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct UpdateCounts {
+struct PositionUpdateCounts {
     starts: u64,
     all: u64,
 }
 
 #[derive(Debug, Default)]
 struct PeerDiskWitnessState {
-    disks: BTreeMap<NodeId, Vec<(Incarnation, DiskPosition)>>,
-    received: UpdateCounts,
+    disks: BTreeMap<NodeId, Vec<(Incarnation, DiskHistoryPosition)>>,
+    received: PositionUpdateCounts,
     /// The counts that are persisted.
-    saved: UpdateCounts,
+    saved: PositionUpdateCounts,
 }
 
 /// See the [module](self).
@@ -72,8 +72,8 @@ impl PeerDiskWitness {
         &self,
         node: NodeId,
         incarnation: Incarnation,
-        position: DiskPosition,
-    ) -> Result<DiskPosition, Fatal> {
+        position: DiskHistoryPosition,
+    ) -> Result<DiskHistoryPosition, Fatal> {
         let before = lock_mutex(&self.known).record_position(node, incarnation, position);
         // Also covers updates of earlier callers that were cancelled.
         self.save_unless_persisted(|heard, saved| heard.starts == saved.starts).await?;
@@ -98,7 +98,7 @@ impl PeerDiskWitness {
     /// Writes the cell, unless enough of the updates are persisted by then.
     async fn save_unless_persisted(
         &self,
-        is_enough: impl Fn(UpdateCounts, UpdateCounts) -> bool,
+        is_enough: impl Fn(PositionUpdateCounts, PositionUpdateCounts) -> bool,
     ) -> Result<(), Fatal> {
         let is_saved = |known: &PeerDiskWitnessState| is_enough(known.received, known.saved);
         if is_saved(&lock_mutex(&self.known)) {
@@ -123,15 +123,15 @@ impl PeerDiskWitnessState {
         &mut self,
         node: NodeId,
         incarnation: Incarnation,
-        position: DiskPosition,
-    ) -> DiskPosition {
+        position: DiskHistoryPosition,
+    ) -> DiskHistoryPosition {
         if self.disks.len() >= NODES_MAX && !self.disks.contains_key(&node) {
             tracing::debug!(%node, "too many nodes report disk positions, ignoring this one");
-            return DiskPosition::default();
+            return DiskHistoryPosition::default();
         }
         let disks = self.disks.entry(node).or_default();
         let at = disks.iter().position(|(disk, _)| *disk == incarnation);
-        let before = at.map_or_else(DiskPosition::default, |at| disks[at].1);
+        let before = at.map_or_else(DiskHistoryPosition::default, |at| disks[at].1);
         let after = before.fieldwise_max(position);
         if at.is_some() && after == before {
             return before;
@@ -147,7 +147,7 @@ impl PeerDiskWitnessState {
     }
 }
 
-fn encode(disks: &BTreeMap<NodeId, Vec<(Incarnation, DiskPosition)>>) -> Bytes {
+fn encode(disks: &BTreeMap<NodeId, Vec<(Incarnation, DiskHistoryPosition)>>) -> Bytes {
     let mut rest = BytesMut::new();
     let count = disks.values().map(Vec::len).sum::<usize>();
     rest.put_u32_le(u32::try_from(count).expect("their number is bounded"));
@@ -158,17 +158,20 @@ fn encode(disks: &BTreeMap<NodeId, Vec<(Incarnation, DiskPosition)>>) -> Bytes {
             position.encode_into(&mut rest);
         }
     }
-    CELL.seal(&rest)
+    CELL.add_version_and_checksum(&rest)
 }
 
-fn decode(cell: Bytes) -> Result<BTreeMap<NodeId, Vec<(Incarnation, DiskPosition)>>, DecodeError> {
+fn decode(cell: Bytes) -> Result<BTreeMap<NodeId, Vec<(Incarnation, DiskHistoryPosition)>>, DecodeError> {
     let what = CELL.name;
     let mut rest = CELL.verify_and_unwrap(cell)?;
-    let mut disks: BTreeMap<NodeId, Vec<(Incarnation, DiskPosition)>> = BTreeMap::new();
+    let mut disks: BTreeMap<NodeId, Vec<(Incarnation, DiskHistoryPosition)>> = BTreeMap::new();
     for _ in 0..take_u32(&mut rest, what)? {
         let node = NodeId(take_u64(&mut rest, what)?);
         let incarnation = Incarnation(take_u128(&mut rest, what)?);
-        disks.entry(node).or_default().push((incarnation, DiskPosition::decode_from(&mut rest, what)?));
+        disks
+            .entry(node)
+            .or_default()
+            .push((incarnation, DiskHistoryPosition::decode_from(&mut rest, what)?));
     }
     expect_end(&rest, what, disks)
 }
@@ -180,8 +183,8 @@ mod tests {
 
     const NODE: NodeId = NodeId(3);
 
-    fn at(starts: u64, record: u64) -> DiskPosition {
-        DiskPosition { starts, record }
+    fn at(starts: u64, record: u64) -> DiskHistoryPosition {
+        DiskHistoryPosition { starts, record }
     }
 
     /// The cell's layout does not drift; a damaged one is refused.

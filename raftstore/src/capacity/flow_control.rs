@@ -108,7 +108,7 @@ impl LogFlowControl {
     }
 
     /// Waits until the log may grow. What is let in at once may exceed the bound, so let it be an entry or two.
-    pub(crate) async fn admit(&self) {
+    pub(crate) async fn wait_for_log_capacity(&self) {
         if !self.is_full() {
             return;
         }
@@ -138,10 +138,10 @@ impl LogFlowControl {
     }
 
     /// Starts a copy of `data_bytes` beside a snapshot of `last_bytes`. The limits apply until the result is dropped.
-    pub(crate) fn begin_snapshot(&self, last_bytes: u64, data_bytes: u64) -> SnapshotThrottleGuard<'_> {
+    pub(crate) fn begin_snapshot(&self, last_bytes: u64, data_bytes: u64) -> LogGrowthLimitGuard<'_> {
         let bytes_max = disk_bytes_max(&self.config, data_bytes).saturating_sub(last_bytes);
         let allowance = LogGrowthAllowance::new(bytes_max, data_bytes, (self.log_bytes)());
-        SnapshotThrottleGuard { control: self, last_bytes, allowance }
+        LogGrowthLimitGuard { control: self, last_bytes, allowance }
     }
 }
 
@@ -153,15 +153,15 @@ impl fmt::Debug for LogFlowControl {
 
 /// The limits that one copy sets; dropped with it, however it ends.
 #[derive(Debug)]
-pub(crate) struct SnapshotThrottleGuard<'a> {
+pub(crate) struct LogGrowthLimitGuard<'a> {
     control: &'a LogFlowControl,
     last_bytes: u64,
     allowance: LogGrowthAllowance,
 }
 
-impl SnapshotThrottleGuard<'_> {
+impl LogGrowthLimitGuard<'_> {
     /// Updates the bound after the data has grown or shrunk to `data_bytes`.
-    pub(crate) fn resize(&mut self, data_bytes: u64) {
+    pub(crate) fn update_data_size(&mut self, data_bytes: u64) {
         let bytes_max = disk_bytes_max(&self.control.config, data_bytes).saturating_sub(self.last_bytes);
         self.allowance.bytes_max = bytes_max;
     }
@@ -177,7 +177,7 @@ impl SnapshotThrottleGuard<'_> {
     }
 }
 
-impl Drop for SnapshotThrottleGuard<'_> {
+impl Drop for LogGrowthLimitGuard<'_> {
     fn drop(&mut self) {
         self.control.log_bytes_max.send_replace(u64::MAX);
     }
@@ -253,7 +253,7 @@ mod tests {
         let bytes = log.clone();
         let control = LogFlowControl::new(&config(), Box::new(move || bytes.load(Ordering::Relaxed)));
         log.store(u64::MAX - 1, Ordering::Relaxed);
-        control.admit().await;
+        control.wait_for_log_capacity().await;
         log.store(400 * KIB, Ordering::Relaxed);
         let mut copy = control.begin_snapshot(1_000 * KIB, 1_000 * KIB);
         assert!(!control.is_full());
@@ -270,13 +270,13 @@ mod tests {
                 }
             }
         };
-        tokio::join!(control.admit(), copying);
+        tokio::join!(control.wait_for_log_capacity(), copying);
         let waited = control.total_wait_time();
         assert!(waited > Duration::ZERO);
         log.store(2_000 * KIB, Ordering::Relaxed);
         assert!(control.is_full());
         let ends = async { drop(copy) };
-        tokio::join!(control.admit(), ends);
+        tokio::join!(control.wait_for_log_capacity(), ends);
     }
 
     /// Data that grows while it is copied raises the bound: a writer that fills an empty machine need not wait for
@@ -286,7 +286,7 @@ mod tests {
         let control = LogFlowControl::new(&config(), Box::new(|| 900 * KIB));
         let limit = |data_bytes: u64| {
             let mut copy = control.begin_snapshot(500 * KIB, 600 * KIB);
-            copy.resize(data_bytes);
+            copy.update_data_size(data_bytes);
             copy.record_copied(100 * KIB, 500 * KIB);
             copy.allowance.log_bytes_max()
         };

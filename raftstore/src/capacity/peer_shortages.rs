@@ -98,10 +98,11 @@ async fn broadcast_shortage(
     transport: &Transport,
     word: Bytes,
 ) {
-    let members: BTreeMap<NodeId, Address> = groups.iter().flat_map(|group| group.members()).collect();
+    let members: BTreeMap<NodeId, Address> =
+        groups.iter().flat_map(|group| group.member_addresses()).collect();
     let others = members.iter().filter(|(node, _)| **node != own);
     let said = others.map(|(&node, address)| {
-        let call = transport.call(node, &address.peer, services::INTAKE, word.clone(), REPORT_INTERVAL);
+        let call = transport.call_peer(node, &address.peer, services::INTAKE, word.clone(), REPORT_INTERVAL);
         async move {
             if let Err(error) = call.await {
                 tracing::debug!(%node, %error, "cannot notify the peer whether this node accepts new data");

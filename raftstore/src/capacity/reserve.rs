@@ -128,7 +128,7 @@ impl DiskReserve {
             disk,
             config,
             intake: Arc::default(),
-            budget: DiskWriteBudget::unlimited(),
+            budget: DiskWriteBudget::unlimited_budget(),
             written: AtomicU64::new(0),
             written_max: AtomicU64::new(u64::MAX),
             due: Notify::new(),
@@ -159,7 +159,7 @@ impl DiskReserve {
     }
 
     /// Maintains the reserve until `ended` is set; calls `low` repeatedly while space is low.
-    pub(crate) async fn maintain(self: Arc<Self>, mut ended: watch::Receiver<bool>, low: impl Fn()) {
+    pub(crate) async fn maintain_reserve(self: Arc<Self>, mut ended: watch::Receiver<bool>, low: impl Fn()) {
         if self.config.reserve_bytes == 0 {
             let reserve = Arc::clone(&self);
             return self.run_blocking(async move { reserve.release_ballast() }).await;
@@ -189,7 +189,7 @@ impl DiskReserve {
     /// Starts a new measurement and waits for it.
     async fn measure_async(self: &Arc<Self>) {
         let reserve = Arc::clone(self);
-        self.run_blocking(async move { reserve.measure() }).await;
+        self.run_blocking(async move { reserve.measure_and_adjust() }).await;
     }
 
     async fn run_blocking(&self, work: impl Future<Output = ()> + Send + 'static) {
@@ -208,7 +208,7 @@ impl DiskReserve {
     }
 
     /// Measures free space and adjusts ballast and admission. Blocks.
-    pub(crate) fn measure(&self) {
+    pub(crate) fn measure_and_adjust(&self) {
         let mut keeping = lock_mutex(&self.state);
         if self.config.reserve_bytes == 0 || keeping.given_up {
             return;
@@ -328,7 +328,11 @@ impl DiskReserve {
     ///
     /// # Errors
     /// The reason for the rejection.
-    pub(crate) async fn admit(&self, bytes: u64, until: Instant) -> Result<DiskWritePermit<'_>, Arc<str>> {
+    pub(crate) async fn admit_write(
+        &self,
+        bytes: u64,
+        until: Instant,
+    ) -> Result<DiskWritePermit<'_>, Arc<str>> {
         let mut since = None;
         loop {
             if let Some(why) = self.intake.refusal() {
@@ -379,7 +383,7 @@ impl DiskReserve {
         let free_min = self.log_headroom_bytes(room.space);
         let suffices = |space: DiskSpace| space.ballast == 0 || space.free >= free_min.saturating_add(bytes);
         if !matches!(self.disk.space(), Ok(Some(space)) if suffices(space)) {
-            self.measure();
+            self.measure_and_adjust();
         }
     }
 
@@ -412,7 +416,7 @@ impl DiskReserve {
         self: &Arc<Self>,
         data_bytes: u64,
     ) -> Result<SnapshotReservation, StorageError> {
-        self.measure();
+        self.measure_and_adjust();
         let bytes = snapshot_disk_bytes(data_bytes);
         let number = {
             let mut keeping = lock_mutex(&self.state);
@@ -429,7 +433,7 @@ impl DiskReserve {
             number
         };
         let loan = SnapshotReservation { reserve: Arc::clone(self), number };
-        self.measure();
+        self.measure_and_adjust();
         Ok(loan)
     }
 }
@@ -452,7 +456,7 @@ impl SnapshotReservation {
         }
         let lacks = |space: &DiskSpace| space.free < bytes.saturating_add(reserve.log_headroom_bytes(*space));
         if reserve.disk.space()?.as_ref().is_some_and(lacks) {
-            reserve.measure();
+            reserve.measure_and_adjust();
             if let Some(space) = reserve.disk.space()?.filter(lacks) {
                 return Err(StorageError::NoRoom(format_space_left(space)));
             }

@@ -12,7 +12,7 @@
 //! it.
 //!
 //! Replicas apply the same bytes, so they would all build snapshots at once, and a write would find no majority of idle
-//! disks. So their snapshots are staggered; see [`SnapshotSchedule`].
+//! disks. So their snapshots are staggered; see [`SnapshotStaggerState`].
 
 use crate::capacity::flow_control::{LogFlowControl, disk_bytes_max};
 use crate::config::RaftConfig;
@@ -80,7 +80,7 @@ fn snapshot_threshold_bytes(config: &RaftConfig, last_bytes: u64, data_bytes: u6
 /// data that a fresh snapshot would hold too: an earlier snapshot would save a restart little and rewrite the data
 /// repeatedly. Then each of a replica's snapshots is three times the size of its previous one. In between, the limit falls
 /// by a quarter byte, not a whole one, per byte of the last snapshot: the replica that built its last snapshot later must
-/// not catch up with another (see [`SnapshotSchedule`]).
+/// not catch up with another (see [`SnapshotStaggerState`]).
 fn replayed_bytes_max(last_bytes: u64, data_bytes: u64) -> u64 {
     let grown = data_bytes.saturating_mul(3).saturating_sub(last_bytes) / 4;
     grown.min(data_bytes / 3 * 2).max(last_bytes / 2)
@@ -127,7 +127,7 @@ struct VoterRank {
 /// and between two snapshots of one, every other builds one: at the same distance if data is overwritten, in the same
 /// proportion if it grows. A replica needs a new offset only when its last snapshot was not built in its own turn.
 #[derive(Clone, Copy, Debug)]
-struct SnapshotSchedule {
+struct SnapshotStaggerState {
     /// Whether the last snapshot was built in this replica's turn. A snapshot found at startup counts as such: a replica
     /// that restarts alone must not move into another's turn.
     own: bool,
@@ -135,7 +135,7 @@ struct SnapshotSchedule {
     installed_snapshots: u64,
 }
 
-impl SnapshotSchedule {
+impl SnapshotStaggerState {
     /// The schedule of a starting replica whose last snapshot takes `last_bytes`; that snapshot may have been installed
     /// again.
     fn new(last_bytes: u64, taken_in: u64) -> Self {
@@ -216,7 +216,8 @@ impl LogCompactor {
     /// Runs until the group stops.
     pub(crate) async fn run(self) {
         let mut applied = self.shared.watch_applied_index();
-        let mut turn = SnapshotSchedule::new(self.sizes().last_bytes, self.shared.installed_snapshot_count());
+        let mut turn =
+            SnapshotStaggerState::new(self.sizes().last_bytes, self.shared.installed_snapshot_count());
         let reserve = self.snapshots.disk_reserve().clone();
         let mut low = reserve.watch_low_space();
         // Check once at startup: the replayed log may already warrant a snapshot.
@@ -237,7 +238,7 @@ impl LogCompactor {
                 }
                 sizes = self.sizes();
             }
-            if !self.purge(sizes).await {
+            if !self.purge_log(sizes).await {
                 return;
             }
             // This task shares the state machine, so `applied` never closes; wait for the group to stop instead.
@@ -305,7 +306,7 @@ impl LogCompactor {
     }
 
     /// Purges what may be; `false` once the group has stopped.
-    async fn purge(&self, ReplicaSizes { last_bytes, data_bytes, .. }: ReplicaSizes) -> bool {
+    async fn purge_log(&self, ReplicaSizes { last_bytes, data_bytes, .. }: ReplicaSizes) -> bool {
         let (snapshot, purged, followers) = {
             let metrics = self.raft.data_metrics();
             let metrics = metrics.borrow_watched();
@@ -336,7 +337,7 @@ impl LogCompactor {
         let purged_or_postponed = self.raft.trigger().purge_log(upto).await.is_ok();
         // openraft postpones a purge as long as a stream is open to a follower that is below it.
         if followers.iter().any(|matched| (purged..upto).contains(matched)) {
-            self.floor.raise(upto);
+            self.floor.raise_log_floor(upto);
         }
         purged_or_postponed
     }
@@ -374,7 +375,7 @@ mod tests {
     /// their total size. `data_mib` maps log size to data size; `last` is the last snapshot's size.
     fn snapshots(
         (own, voters): (u64, u64),
-        turn: &mut SnapshotSchedule,
+        turn: &mut SnapshotStaggerState,
         mut last: u64,
         (from, to): (u64, u64),
         data_mib: impl Fn(u64) -> u64,
@@ -414,7 +415,7 @@ mod tests {
             for there in [0, 128, 1_000] {
                 let mut all = Vec::new();
                 for own in 1..=voters {
-                    let mut turn = SnapshotSchedule { own: false, installed_snapshots: 0 };
+                    let mut turn = SnapshotStaggerState { own: false, installed_snapshots: 0 };
                     let (at, written) =
                         snapshots((own, voters), &mut turn, there, (there, 16 << 10), |log| log);
                     let case = format!("n{own} of {voters} from {there} MiB on: {at:?}, {written} MiB");
@@ -450,7 +451,7 @@ mod tests {
             let mut all = Vec::new();
             for own in 1..=voters {
                 let (at, _) =
-                    snapshots((own, voters), &mut SnapshotSchedule::new(0, 0), 0, (0, 40_000), data);
+                    snapshots((own, voters), &mut SnapshotStaggerState::new(0, 0), 0, (0, 40_000), data);
                 all.extend(at.into_iter().map(|at| (at, own)));
             }
             all.sort_unstable();
@@ -526,13 +527,13 @@ mod tests {
             data_bytes: 900 * MIB,
             uncovered_bytes: uncovered * MIB,
         };
-        let mut turn = SnapshotSchedule::new(900 * MIB, 1);
+        let mut turn = SnapshotStaggerState::new(900 * MIB, 1);
         assert!(!turn.should_snapshot(&config, sizes(449), 1, Some(third)), "half of the last snapshot");
         assert!(turn.should_snapshot(&config, sizes(450), 1, Some(third)));
         assert!(!turn.should_snapshot(&config, sizes(149), 2, Some(third)), "one after its leader");
         assert!(turn.should_snapshot(&config, sizes(150), 2, Some(third)));
         assert!(!turn.should_snapshot(&config, sizes(449), 2, Some(third)), "its own again");
-        let mut learner = SnapshotSchedule::new(0, 0);
+        let mut learner = SnapshotStaggerState::new(0, 0);
         assert!(
             learner.should_snapshot(&config, sizes(450), 1, None)
                 && !learner.should_snapshot(&config, sizes(449), 1, None)

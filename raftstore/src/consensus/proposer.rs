@@ -70,13 +70,13 @@ struct BatchLimits {
 
 impl BatchLimits {
     /// Whether `more` fits into a non-empty batch of `commands`.
-    fn fits(&self, (commands, bytes): (usize, usize), more: (usize, usize)) -> bool {
+    fn fits_in_batch(&self, (commands, bytes): (usize, usize), more: (usize, usize)) -> bool {
         commands + more.0 <= self.commands_max && bytes + more.1 <= self.bytes_max
     }
 }
 
 impl CommandBatch {
-    fn size(&self) -> (usize, usize) {
+    fn count_and_bytes(&self) -> (usize, usize) {
         (self.commands.len(), self.bytes)
     }
 
@@ -104,7 +104,7 @@ pub(crate) struct ProposerHandle {
 
 impl ProposerHandle {
     /// Starts the gathering task of a group. It ends when the last handle is dropped or the group stops.
-    pub(crate) fn start(
+    pub(crate) fn spawn_batcher(
         group: GroupId,
         raft: Raft,
         config: &RaftConfig,
@@ -133,7 +133,7 @@ impl ProposerHandle {
         self.check_command_size(&command)?;
         let mut commands = CommandBatch::default();
         commands.push(command);
-        let (mut answers, _) = self.submit(commands).await?;
+        let (mut answers, _) = self.propose_command_batch(commands).await?;
         Ok(answers.pop().expect("a machine answers every command"))
     }
 
@@ -154,7 +154,7 @@ impl ProposerHandle {
                 refused.push((place, Err(error)));
                 continue;
             }
-            if !places.is_empty() && !room.fits(together.size(), command_size(&command)) {
+            if !places.is_empty() && !room.fits_in_batch(together.count_and_bytes(), command_size(&command)) {
                 under_way.push(self.submit_indexed(mem::take(&mut places), mem::take(&mut together), noted));
             }
             together.push(command);
@@ -178,7 +178,7 @@ impl ProposerHandle {
         commands: CommandBatch,
         noted: impl Fn(ProposalTimings),
     ) -> Vec<(usize, Result<Bytes, ProposeError>)> {
-        match self.submit(commands).await {
+        match self.propose_command_batch(commands).await {
             Ok((answers, took)) => {
                 noted(took);
                 places.into_iter().zip(answers.into_iter().map(Ok)).collect()
@@ -187,7 +187,10 @@ impl ProposerHandle {
         }
     }
 
-    async fn submit(&self, commands: CommandBatch) -> Result<(Vec<Bytes>, ProposalTimings), ProposeError> {
+    async fn propose_command_batch(
+        &self,
+        commands: CommandBatch,
+    ) -> Result<(Vec<Bytes>, ProposalTimings), ProposeError> {
         let group = self.group;
         let count = u32::try_from(commands.commands.len()).unwrap_or(u32::MAX);
         let Ok(permits) = self.permits.clone().try_acquire_many_owned(count) else {
@@ -222,7 +225,7 @@ impl ProposalBatcher {
             // meanwhile join the batch.
             let Some(first) = self.next_proposal().await else { return };
             let Ok(permit) = self.in_flight.clone().acquire_owned().await else { return };
-            self.flow.admit().await;
+            self.flow.wait_for_log_capacity().await;
             // Under overload most queued proposals may have been cancelled: they must not displace live ones.
             if first.reply.is_closed() {
                 continue;
@@ -258,14 +261,14 @@ impl ProposalBatcher {
     }
 
     fn collect_batch(&mut self, first: QueuedProposal) -> Vec<QueuedProposal> {
-        let (mut count, mut bytes) = first.commands.size();
+        let (mut count, mut bytes) = first.commands.count_and_bytes();
         let mut gathered = vec![first];
         while let Ok(next) = self.proposals.try_recv() {
             if next.reply.is_closed() {
                 continue;
             }
-            let more = next.commands.size();
-            if !self.room.fits((count, bytes), more) {
+            let more = next.commands.count_and_bytes();
+            if !self.room.fits_in_batch((count, bytes), more) {
                 self.carried = Some(next);
                 break;
             }

@@ -27,7 +27,7 @@ pub(crate) struct ReadIndexHandle {
 
 impl ReadIndexHandle {
     /// Starts a group's confirming task. It ends when the last handle is dropped.
-    pub(crate) fn start(group: GroupId, raft: Raft, config: &RaftConfig) -> Self {
+    pub(crate) fn spawn_read_index_task(group: GroupId, raft: Raft, config: &RaftConfig) -> Self {
         let (queue, waiting) = mpsc::channel(config.reads_waiting_max);
         tokio::spawn(confirm_reads(
             group,

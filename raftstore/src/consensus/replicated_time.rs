@@ -27,7 +27,7 @@ struct TimeAnchor {
 }
 
 impl TimeAnchor {
-    fn now(time_ms: u64) -> Self {
+    fn at_current_instant(time_ms: u64) -> Self {
         Self { time_ms, at: Instant::now() }
     }
 
@@ -50,13 +50,15 @@ impl ReplicatedClock {
     pub(crate) fn resync_to(&self, time_ms: u64) {
         // A machine that has never applied an entry has no time.
         if time_ms > 0 {
-            *self.lock_anchor() = Some(TimeAnchor::now(time_ms));
+            *self.lock_anchor() = Some(TimeAnchor::at_current_instant(time_ms));
         }
     }
 
     /// The time for the next entry, should this replica lead.
     pub(crate) fn now_ms(&self) -> u64 {
-        self.lock_anchor().get_or_insert_with(|| TimeAnchor::now(self.clock.now_ms())).current_ms()
+        self.lock_anchor()
+            .get_or_insert_with(|| TimeAnchor::at_current_instant(self.clock.now_ms()))
+            .current_ms()
     }
 }
 

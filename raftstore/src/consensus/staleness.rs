@@ -1,7 +1,7 @@
 //! How far a replica's state machine lags behind its leader, in time, as reported by stale reads.
 //!
 //! A leader's messages carry its commit index for as long as no other leader can have been elected (see
-//! [`LeaseExpiredFlag`](crate::transport::LeaseExpiredFlag)). Once this replica has applied that index, it is as fresh as the leader
+//! [`LeaderLeaseExpiredFlag`](crate::transport::LeaderLeaseExpiredFlag)). Once this replica has applied that index, it is as fresh as the leader
 //! was when the message arrived. The message's transit time is not counted, so the lag is a lower bound, short by one
 //! message delay.
 

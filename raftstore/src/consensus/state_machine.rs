@@ -167,7 +167,7 @@ impl SharedStateMachine {
     }
 
     /// Applies an entry; `own` means that this replica proposed it.
-    fn apply(&self, log_id: LogId, payload: Payload, own: bool) -> io::Result<EntryReplies> {
+    fn apply_entry(&self, log_id: LogId, payload: Payload, own: bool) -> io::Result<EntryReplies> {
         let mut answers = Vec::new();
         let committed = own.then(Instant::now);
         let mut bytes = ENTRY_OVERHEAD;
@@ -207,7 +207,7 @@ impl SharedStateMachine {
     /// Loads a snapshot into a new machine, then swaps it for the one in use.
     async fn install_snapshot(&self, meta: &SnapshotMeta, snapshot: &SnapshotHandle) -> io::Result<()> {
         let mut machine = (self.factory)();
-        let mut pieces = snapshot.read();
+        let mut pieces = snapshot.open_reader();
         while let Some(piece) = pieces.next().await? {
             machine.load(&piece).map_err(io::Error::other)?;
         }
@@ -257,7 +257,7 @@ impl RaftStateMachine<TypeConfig> for OpenraftStateMachine {
     {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            let answers = self.shared.apply(entry.log_id, entry.payload, responder.is_some())?;
+            let answers = self.shared.apply_entry(entry.log_id, entry.payload, responder.is_some())?;
             if let Some(responder) = responder {
                 responder.send(answers);
             }
@@ -277,7 +277,7 @@ impl RaftStateMachine<TypeConfig> for OpenraftStateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotHandle) -> io::Result<()> {
         let _slot = self.snapshots.slot().acquire_for_install().await;
         // Make the snapshot durable and current before anything relies on it: after this the log below it may be purged.
-        self.snapshots.install(&snapshot).await?;
+        self.snapshots.make_current(&snapshot).await?;
         self.shared.install_snapshot(meta, &snapshot).await?;
         let index = meta.last_log_id.map(|id| id.index());
         tracing::info!(group = %self.shared.group, bytes = snapshot.bytes, index, "snapshot installed");
@@ -344,7 +344,7 @@ impl SnapshotBuilder {
 
     /// Builds a snapshot, or waits for one that the leader sends meanwhile. If the disk is full, waits for space: an error
     /// would make openraft stop the replica.
-    async fn build(&mut self) -> io::Result<OpenraftSnapshot> {
+    async fn build_or_await_snapshot(&mut self) -> io::Result<OpenraftSnapshot> {
         let last_log_id = |snapshot: &SnapshotHandle| snapshot.meta.last_log_id;
         let before = self.snapshots.current().as_ref().and_then(last_log_id);
         loop {
@@ -369,7 +369,7 @@ impl SnapshotBuilder {
     /// Copies the machine; `None` if an incoming snapshot preempted the copy, which then leaves nothing behind.
     async fn copy_machine(&self, slot: &BuildSlotGuard) -> Result<Option<OpenraftSnapshot>, StorageError> {
         let started = Instant::now();
-        let mut writer = self.snapshots.create(self.shared.data_bytes()).await?;
+        let mut writer = self.snapshots.create_writer(self.shared.data_bytes()).await?;
         let copy = self.shared.lock_write().machine.copy_begin();
         let _ends = SnapshotCopyGuard { shared: &self.shared, copy };
         let (mut copied, mut began_with) = (0_u64, None);
@@ -384,12 +384,12 @@ impl SnapshotBuilder {
             let before = copied;
             for piece in step.pieces {
                 copied += piece.len() as u64;
-                writer.append(piece).await?;
+                writer.append_chunk(piece).await?;
             }
             // Allowance is granted for bytes already on disk, apart from the write buffer, so a slow disk grants slowly.
             if copied - sized >= RESIZE_CHECK_BYTES {
                 sized = copied;
-                flow.resize(self.shared.data_bytes());
+                flow.update_data_size(self.shared.data_bytes());
             }
             flow.record_copied(copied - before, step.remaining);
             if let Some(meta) = step.end {
@@ -404,7 +404,7 @@ impl SnapshotBuilder {
             }
         };
         let snapshot = writer.finish(meta.clone()).await?;
-        self.snapshots.install(&snapshot).await?;
+        self.snapshots.make_current(&snapshot).await?;
         drop(flow);
         self.shared.covered_bytes.fetch_max(covered_bytes, Ordering::Relaxed);
         let took_ms = started.elapsed().as_millis();
@@ -420,6 +420,6 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotHandle;
 
     async fn build_snapshot(&mut self) -> io::Result<OpenraftSnapshot> {
-        self.build().await
+        self.build_or_await_snapshot().await
     }
 }

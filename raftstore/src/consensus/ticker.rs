@@ -11,7 +11,7 @@
 use crate::config::RaftConfig;
 use crate::consensus::state_machine::Raft;
 use crate::runtime::{RaftRuntime, timer_grid};
-use crate::transport::LeaseExpiredFlag;
+use crate::transport::LeaderLeaseExpiredFlag;
 use openraft::ServerState;
 use openraft::async_runtime::{AsyncRuntime, Instant, WatchReceiver};
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub(crate) struct RaftTickerTask {
     heartbeat_interval: Duration,
     election_timeout_min: Duration,
     election_timeout_max: Duration,
-    lease: LeaseExpiredFlag,
+    lease: LeaderLeaseExpiredFlag,
 }
 
 impl Drop for RaftTickerTask {
@@ -33,7 +33,7 @@ impl Drop for RaftTickerTask {
 }
 
 impl RaftTickerTask {
-    pub(crate) fn new(raft: Raft, config: &RaftConfig, lease: LeaseExpiredFlag) -> Self {
+    pub(crate) fn new(raft: Raft, config: &RaftConfig, lease: LeaderLeaseExpiredFlag) -> Self {
         Self {
             raft,
             heartbeat_interval: Duration::from_millis(config.heartbeat_interval_ms),

@@ -31,13 +31,13 @@ impl DiskFault {
             Self::Failed => io::Error::other("input/output error"),
             Self::Full => io::Error::from(io::ErrorKind::StorageFull),
         };
-        DiskError::io(during)(kind)
+        DiskError::io_error_mapper(during)(kind)
     }
 }
 
 /// What happens to the operation during which power is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PowerLossEffect {
+pub enum InterruptedOperationOutcome {
     /// It did not happen.
     Lost,
     /// It took effect, but the caller got an error.
@@ -91,7 +91,7 @@ struct SimulatedDiskState {
     ballast: u64,
     /// Bytes used by another program.
     foreign: u64,
-    die_at: Option<(u64, PowerLossEffect)>,
+    die_at: Option<(u64, InterruptedOperationOutcome)>,
     dead: bool,
 }
 
@@ -159,7 +159,7 @@ impl SimulatedDisk {
 
     /// Cuts the power after `successes` more operations: the next one and all later ones fail. [`crash`](Self::crash)
     /// decides which data survives.
-    pub fn die_at(&self, successes: u64, effect: PowerLossEffect) {
+    pub fn die_at(&self, successes: u64, effect: InterruptedOperationOutcome) {
         let mut state = lock_mutex(&self.state);
         state.die_at = Some((state.counters.operations + successes, effect));
     }
@@ -235,7 +235,7 @@ impl SimulatedDiskState {
         self.counters.operations += 1;
         match self.die_at {
             Some((at, effect)) if at == number => {
-                if effect == PowerLossEffect::Done {
+                if effect == InterruptedOperationOutcome::Done {
                     work(self)?;
                 }
                 self.dead = true;
@@ -250,7 +250,7 @@ impl SimulatedDiskState {
         self.contents.entry(id).or_default()
     }
 
-    fn put(&mut self, id: u64, key: u64, value: &[u8]) -> Result<(), DiskError> {
+    fn put_value(&mut self, id: u64, key: u64, value: &[u8]) -> Result<(), DiskError> {
         let number = self.counters.writes;
         self.counters.writes += 1;
         self.counters.bytes_written += value.len() as u64;
@@ -267,7 +267,7 @@ impl SimulatedDiskState {
         Ok(())
     }
 
-    fn sync(&mut self, id: u64) -> Result<(), DiskError> {
+    fn sync_table(&mut self, id: u64) -> Result<(), DiskError> {
         let number = self.counters.syncs;
         self.counters.syncs += 1;
         let failed = self.fail_sync.filter(|(at, _)| *at == number);
@@ -281,7 +281,7 @@ impl SimulatedDiskState {
         let made = |change: &UnsyncedDirectoryChange| matches!(change, UnsyncedDirectoryChange::Made(_, made) if *made == id);
         if let Some(last) = self.changes.iter().rposition(made) {
             for change in self.changes.drain(..=last).collect::<Vec<_>>() {
-                change.apply(&mut self.durable_names);
+                change.apply_to_directory(&mut self.durable_names);
             }
             self.collect_garbage();
         }
@@ -315,7 +315,7 @@ impl SimulatedDiskState {
         let mut names = self.durable_names.clone();
         let kept = rng.random_range(0..=self.changes.len());
         for change in &self.changes[..kept] {
-            change.clone().apply(&mut names);
+            change.clone().apply_to_directory(&mut names);
         }
         let mut contents = BTreeMap::new();
         for id in names.values() {
@@ -343,7 +343,7 @@ impl SimulatedDiskState {
 }
 
 impl UnsyncedDirectoryChange {
-    fn apply(self, names: &mut BTreeMap<String, u64>) {
+    fn apply_to_directory(self, names: &mut BTreeMap<String, u64>) {
         match self {
             Self::Made(name, id) => {
                 names.insert(name, id);
@@ -513,7 +513,7 @@ impl Table for SimulatedTable {
         if value.len() > VALUE_BYTES_MAX {
             return Err(DiskError::TooLarge(value.len()));
         }
-        lock_mutex(&self.disk.state).run_operation(|state| state.put(self.id, key, value))
+        lock_mutex(&self.disk.state).run_operation(|state| state.put_value(self.id, key, value))
     }
 
     fn scan(&self, from: u64, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, DiskError> {
@@ -530,7 +530,7 @@ impl Table for SimulatedTable {
                 tokio::time::sleep(delay).await;
             }
             tracing::trace!(table = self.name, "sync");
-            lock_mutex(&self.disk.state).run_operation(|state| state.sync(self.id))
+            lock_mutex(&self.disk.state).run_operation(|state| state.sync_table(self.id))
         })
     }
 }

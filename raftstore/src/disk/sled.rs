@@ -233,7 +233,7 @@ impl Disk for SledDisk {
     fn remove(&self, table: &str) -> Result<(), DiskError> {
         let (folder, removed) = (self.table_dir(table), self.table_dir(&format!("{REMOVED}{table}")));
         // Renamed first: a crash half-way must not leave what looks like an empty table.
-        let claim = self.registry.claim(table);
+        let claim = self.registry.claim_table_name(table);
         let renamed = fs::rename(&folder, &removed);
         drop(claim);
         match renamed {
@@ -255,7 +255,7 @@ impl Disk for SledDisk {
 
     fn release(&self, table: Arc<dyn Table>) {
         let Ok(runtime) = Handle::try_current() else { return drop(table) };
-        let releasing = TableRegistry::release(&self.registry, table);
+        let releasing = TableRegistry::begin_table_release(&self.registry, table);
         drop(runtime.spawn_blocking(move || drop(releasing)));
     }
 
@@ -356,7 +356,7 @@ impl Disk for SledDisk {
             .name(name.to_owned())
             .spawn(move || runtime.block_on(task))
             .map(|_| ())
-            .map_err(DiskError::io(format!("start thread {name}")))
+            .map_err(DiskError::io_error_mapper(format!("start thread {name}")))
     }
 
     fn offload(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
@@ -382,7 +382,7 @@ impl Drop for SledDisk {
 }
 
 fn io_error_for(what: &str, path: &Path) -> impl FnOnce(std::io::Error) -> DiskError {
-    DiskError::io(format!("{what} {}", path.display()))
+    DiskError::io_error_mapper(format!("{what} {}", path.display()))
 }
 
 /// Options that open a file, or create it with owner-only permissions.

@@ -29,7 +29,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 impl<M: Machine + ?Sized> Group<M> {
     /// Makes the replica reachable for its peers as soon as that is safe. A prospective initial member has more to wait for;
     /// see [`GroupStorage::bootstrap_pinned`].
-    pub(super) async fn activate(&self) {
+    pub(super) async fn establish_once_confirmed(&self) {
         let Ok((view, _)) = self.membership_view().await else { return };
         let has_voters = view.membership.voter_ids().next().is_some();
         match (has_voters, self.inner.join_mode) {
@@ -60,7 +60,7 @@ impl<M: Machine + ?Sized> Group<M> {
             sleep(MEMBERSHIP_QUERY_INTERVAL).await;
             let question = encode_group_request(group);
             let asked = transport.known_nodes().into_iter().map(|node| {
-                let call = transport.call(node, "", services::MEMBERS, question.clone(), REPLY_TIMEOUT);
+                let call = transport.call_peer(node, "", services::MEMBERS, question.clone(), REPLY_TIMEOUT);
                 async move { decode_stored_membership(&mut call.await.ok()?).ok() }
             });
             let is_later = |told: &StoredMembership| {

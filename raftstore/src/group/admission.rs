@@ -131,7 +131,7 @@ impl<M: Machine + ?Sized> Group<M> {
         if let Some(why) = self.shortage() {
             return Err(self.rejection_error(why));
         }
-        let admitted = self.inner.admission.reserve.admit(bytes, until).await;
+        let admitted = self.inner.admission.reserve.admit_write(bytes, until).await;
         admitted.map_err(|why| self.rejection_error(format!("{}: {why}", self.inner.node)))
     }
 

@@ -4,7 +4,7 @@ use super::{Group, JoinMode};
 use crate::error::Fatal;
 use crate::locks::read_lock;
 use crate::machine::Machine;
-use crate::types::{Address, Member, MembershipNodeRecord, Node, ReplicaId};
+use crate::types::{Address, Member, MembershipNodeRecord, Node, ReplicaIncarnationId};
 use openraft::errors::{InitializeError, RaftError};
 use proto::{Incarnation, NodeId};
 use std::collections::BTreeMap;
@@ -55,7 +55,7 @@ impl<M: Machine + ?Sized> Group<M> {
         let descriptor = |member: &Member| MembershipNodeRecord {
             address: member.address.clone(),
             // A single-member group knows its generation; the members of a larger one must all write identical descriptors.
-            replica: ReplicaId {
+            replica: ReplicaIncarnationId {
                 incarnation: member.incarnation,
                 generation: if alone { self.inner.replica.generation } else { 0 },
             },
@@ -75,7 +75,7 @@ impl<M: Machine + ?Sized> Group<M> {
     }
 
     fn check_first_member(&self, members: &BTreeMap<NodeId, Member>) -> Result<(), Fatal> {
-        let ReplicaId { incarnation, generation } = self.inner.replica;
+        let ReplicaIncarnationId { incarnation, generation } = self.inner.replica;
         let why = match members.get(&self.inner.node) {
             None => "this node is not among the members".to_owned(),
             Some(own) if own.incarnation != incarnation => {

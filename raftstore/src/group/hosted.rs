@@ -3,7 +3,7 @@
 use super::AnyGroup;
 use crate::replicas::HostedReplica;
 use crate::transport::RaftMessageHandler;
-use crate::types::{Address, ReplicaId};
+use crate::types::{Address, ReplicaIncarnationId};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use proto::{GroupId, NodeId};
@@ -20,12 +20,12 @@ impl HostedReplica for AnyGroup {
         self.inner.clone()
     }
 
-    fn replica_id(&self) -> Option<ReplicaId> {
+    fn replica_id(&self) -> Option<ReplicaIncarnationId> {
         AnyGroup::replica_id(self)
     }
 
-    fn voters(&self) -> Vec<(NodeId, String)> {
-        AnyGroup::voters(self)
+    fn voter_addresses(&self) -> Vec<(NodeId, String)> {
+        AnyGroup::voter_addresses(self)
     }
 
     fn encode_committed_membership(&self) -> Bytes {
@@ -41,7 +41,7 @@ impl HostedReplica for AnyGroup {
         self.has_recovered().then(|| self.inner.shared.data_bytes())
     }
 
-    fn members(&self) -> BTreeMap<NodeId, Address> {
+    fn member_addresses(&self) -> BTreeMap<NodeId, Address> {
         self.status().members
     }
 

@@ -20,7 +20,7 @@ impl LeaderChangeLogger {
     }
 
     /// Logs `leader` unless the leader of `term` was known before.
-    pub(super) fn observe(&mut self, leader: NodeId, term: u64) {
+    pub(super) fn log_if_new_leader(&mut self, leader: NodeId, term: u64) {
         if self.term >= Some(term) {
             return;
         }

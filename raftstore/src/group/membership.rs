@@ -23,7 +23,9 @@ use crate::error::{MemberError, ReadError};
 use crate::machine::Machine;
 use crate::mutation::{Mutation, is_on};
 use crate::services;
-use crate::types::{Address, LogId, Member, Membership, MembershipNodeRecord, Node, ReplicaId, TypeConfig};
+use crate::types::{
+    Address, LogId, Member, Membership, MembershipNodeRecord, Node, ReplicaIncarnationId, TypeConfig,
+};
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
@@ -155,7 +157,8 @@ impl<M: Machine + ?Sized> Group<M> {
         let asked = nodes.iter().map(|&node| async move {
             let known = view.member(node)?;
             let (peer, question) = (&known.address.peer, encode_group_request(self.id()));
-            let answer = self.inner.transport.call(node, peer, services::REPLICA, question, deadline).await;
+            let answer =
+                self.inner.transport.call_peer(node, peer, services::REPLICA, question, deadline).await;
             let present = decode_replica_reply(answer.ok()?).ok()?;
             // For a different disk, the controller's map decides whether it has replaced this one.
             let is_later = present.incarnation == known.replica.incarnation
@@ -284,7 +287,7 @@ impl<M: Machine + ?Sized> Group<M> {
         node: NodeId,
         member: &Member,
         until: Instant,
-    ) -> Result<ReplicaId, MemberError> {
+    ) -> Result<ReplicaIncarnationId, MemberError> {
         let (group, incarnation) = (self.id(), member.incarnation);
         let not_ready = |why: String| MemberError::NotReady { group, node, why };
         let replica = if node == self.inner.node {
@@ -292,8 +295,13 @@ impl<M: Machine + ?Sized> Group<M> {
         } else {
             let left = until.saturating_duration_since(Instant::now());
             let peer = &member.address.peer;
-            let call =
-                self.inner.transport.call(node, peer, services::REPLICA, encode_group_request(group), left);
+            let call = self.inner.transport.call_peer(
+                node,
+                peer,
+                services::REPLICA,
+                encode_group_request(group),
+                left,
+            );
             let answer = call.await.map_err(|error| not_ready(error.to_string()))?;
             decode_replica_reply(answer).map_err(|error| not_ready(error.to_string()))?
         };
@@ -439,7 +447,7 @@ pub(crate) async fn monitor_replica(group: AnyGroup) {
     };
     let mut leader_log = LeaderChangeLogger::new(group.inner.node, group.id(), remembered_term);
     tokio::select! {
-        () = group.activate() => {}
+        () = group.establish_once_confirmed() => {}
         _ = group.wait_until_stopped() => return,
     }
     let node = group.inner.node.0;
@@ -448,7 +456,7 @@ pub(crate) async fn monitor_replica(group: AnyGroup) {
         let abandoned = {
             let metrics = metrics.borrow_and_update();
             if let Some(leader) = metrics.current_leader {
-                leader_log.observe(NodeId(leader), metrics.vote.leader_id().term);
+                leader_log.log_if_new_leader(NodeId(leader), metrics.vote.leader_id().term);
             }
             let membership = metrics.membership_config.membership();
             let own = membership.get_node(&node).is_some_and(|own| own.replica == group.inner.replica);
@@ -482,13 +490,13 @@ pub(crate) fn decode_group_request(mut question: Bytes) -> Result<GroupId, Decod
     expect_end(&question, "question", group)
 }
 
-pub(crate) fn encode_replica_reply(replica: ReplicaId) -> Bytes {
+pub(crate) fn encode_replica_reply(replica: ReplicaIncarnationId) -> Bytes {
     let mut bytes = BytesMut::with_capacity(24);
     encode_replica_id(&mut bytes, replica);
     bytes.freeze()
 }
 
-fn decode_replica_reply(mut answer: Bytes) -> Result<ReplicaId, DecodeError> {
+fn decode_replica_reply(mut answer: Bytes) -> Result<ReplicaIncarnationId, DecodeError> {
     let replica = decode_replica_id(&mut answer)?;
     expect_end(&answer, "replica id", replica)
 }
@@ -501,7 +509,7 @@ mod tests {
     /// A replica id round-trips over the wire, and trailing bytes are rejected.
     #[test]
     fn replica_ids_round_trip() {
-        let replica = ReplicaId { incarnation: Incarnation(5 << 120 | 7), generation: 2 };
+        let replica = ReplicaIncarnationId { incarnation: Incarnation(5 << 120 | 7), generation: 2 };
         let told = encode_replica_reply(replica);
         assert_eq!(told[..], [7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 5, 2, 0, 0, 0, 0, 0, 0, 0]);
         assert_eq!(decode_replica_reply(told.clone()), Ok(replica));

@@ -79,7 +79,7 @@ impl RaftMessageHandler for SharedReplicaState {
         !is_alone || self.continuity.is_confirmed_by(peer, at)
     }
 
-    fn append(
+    fn handle_heartbeat(
         &self,
         request: AppendEntriesRequest,
     ) -> BoxFuture<'static, Result<StreamAppendResult, ReplicaStoppedError>> {
@@ -122,7 +122,7 @@ impl RaftMessageHandler for SharedReplicaState {
             async move {
                 let mut room = None;
                 if let Some(last) = request.entries.last() {
-                    flow.admit().await;
+                    flow.wait_for_log_capacity().await;
                     let bytes = request.entries.iter().map(|entry| entry_bytes(entry) as u64).sum();
                     room = admission.admit_entries(bytes, last.log_id.index(), || voter_ids(&raft)).await;
                 }
@@ -148,7 +148,10 @@ impl RaftMessageHandler for SharedReplicaState {
             .boxed()
     }
 
-    fn vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, ReplicaStoppedError>> {
+    fn handle_vote(
+        &self,
+        request: VoteRequest,
+    ) -> BoxFuture<'static, Result<VoteResponse, ReplicaStoppedError>> {
         let raft = self.raft.clone();
         async move { raft.vote(request).await.map_err(stopped_error::<RaftError<TypeConfig>>) }.boxed()
     }
@@ -180,7 +183,7 @@ impl RaftMessageHandler for SharedReplicaState {
                 return Err(io::Error::other(OUTVOTED));
             }
             let slot = snapshots.slot().acquire_for_receive().await;
-            let writer = snapshots.create(data_bytes).await?;
+            let writer = snapshots.create_writer(data_bytes).await?;
             Ok(Box::new(IncomingSnapshot { raft, shared, vote, writer, slot }) as Box<dyn SnapshotSink>)
         }
         .boxed()
@@ -206,8 +209,8 @@ impl IncomingSnapshot {
 }
 
 impl SnapshotSink for IncomingSnapshot {
-    fn append(&mut self, piece: Bytes) -> BoxFuture<'_, io::Result<()>> {
-        async move { Ok(self.writer.append(piece).await?) }.boxed()
+    fn append_chunk(&mut self, piece: Bytes) -> BoxFuture<'_, io::Result<()>> {
+        async move { Ok(self.writer.append_chunk(piece).await?) }.boxed()
     }
 
     fn wait_for_abort(&self) -> BoxFuture<'_, &'static str> {
@@ -221,7 +224,7 @@ impl SnapshotSink for IncomingSnapshot {
         .boxed()
     }
 
-    fn install(
+    fn install_snapshot(
         self: Box<Self>,
         vote: Vote,
         meta: SnapshotMeta,
@@ -241,7 +244,7 @@ impl SnapshotSink for IncomingSnapshot {
 
 impl SnapshotChunkSource for SnapshotHandle {
     fn chunk_reader(&self) -> Box<dyn SnapshotChunkReader> {
-        Box::new(self.read())
+        Box::new(self.open_reader())
     }
 }
 

@@ -73,7 +73,8 @@ impl<M: Machine + ?Sized> Group<M> {
         let unknown = ReadError::NotLeader { group, leader: None };
         let address = self.address_of(leader).ok_or(unknown)?;
         let body = encode_group_request(group);
-        let call = self.inner.transport.call(leader, &address.peer, services::READ_INDEX, body, deadline);
+        let call =
+            self.inner.transport.call_peer(leader, &address.peer, services::READ_INDEX, body, deadline);
         let answer = call.await.map_err(|error| {
             tracing::debug!(%group, %leader, %error, "read index was not answered");
             ReadError::NoQuorum(group)

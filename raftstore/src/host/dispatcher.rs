@@ -1,6 +1,6 @@
 //! Routes what other nodes send: frames to the replica they are addressed to, requests to their service.
 
-use crate::amnesia::formation::BootstrapRecord;
+use crate::amnesia::formation::IncarnationAndInitialMembers;
 use crate::amnesia::rollback_check;
 use crate::amnesia::witness::PeerDiskWitness;
 use crate::capacity::peer_shortages::PeerShortages;
@@ -20,7 +20,7 @@ use std::time::Duration;
 pub(super) struct InboundDispatcher {
     pub(super) replicas: Arc<ReplicaRegistry>,
     /// This disk's incarnation and the cluster's initial members, shared with the groups.
-    pub(super) formation: Arc<RwLock<BootstrapRecord>>,
+    pub(super) formation: Arc<RwLock<IncarnationAndInitialMembers>>,
     pub(super) refusing: Arc<PeerShortages>,
     /// The disk positions that peers have reported.
     pub(super) witness: Arc<PeerDiskWitness>,
@@ -30,7 +30,7 @@ pub(super) struct InboundDispatcher {
 
 impl InboundDispatcher {
     /// Creates a dispatcher with no replicas.
-    pub(super) fn new(formation: BootstrapRecord, witness: PeerDiskWitness) -> Arc<Self> {
+    pub(super) fn new(formation: IncarnationAndInitialMembers, witness: PeerDiskWitness) -> Arc<Self> {
         Arc::new(Self {
             replicas: Arc::default(),
             formation: Arc::new(RwLock::new(formation)),
@@ -40,11 +40,11 @@ impl InboundDispatcher {
         })
     }
 
-    pub(super) fn formation(&self) -> BootstrapRecord {
+    pub(super) fn bootstrap_record(&self) -> IncarnationAndInitialMembers {
         read_lock(&self.formation).clone()
     }
 
-    pub(super) fn set_formation(&self, formation: BootstrapRecord) {
+    pub(super) fn set_formation(&self, formation: IncarnationAndInitialMembers) {
         *write_lock(&self.formation) = formation;
     }
 
@@ -93,12 +93,12 @@ impl InboundDispatcher {
 
 impl InboundHandler for InboundDispatcher {
     /// Frames are addressed to a replica, not to a group: see [`crate::group::membership`].
-    fn replica(&self, mailbox: GroupId) -> Option<Arc<dyn RaftMessageHandler>> {
+    fn replica_handler(&self, mailbox: GroupId) -> Option<Arc<dyn RaftMessageHandler>> {
         let replica = self.replicas.find_by_mailbox(mailbox)?;
         replica.replica_id().is_some().then(|| replica.message_handler())
     }
 
-    fn call(
+    fn handle_call(
         &self,
         from: NodeId,
         service: u8,
@@ -107,7 +107,7 @@ impl InboundHandler for InboundDispatcher {
     ) -> BoxFuture<'static, Result<Bytes, CallRejection>> {
         match (service, self.services.get()) {
             (services::READ_INDEX, _) => self.handle_read_index_request(body),
-            (services::FORMATION, _) => ready(Ok(self.formation().encode_reply())).boxed(),
+            (services::FORMATION, _) => ready(Ok(self.bootstrap_record().encode_reply())).boxed(),
             (services::REPLICA, _) => ready(self.handle_replica_id_request(body)).boxed(),
             (services::MEMBERS, _) => {
                 ready(self.requested_replica(body).map(|replica| replica.encode_committed_membership()))

@@ -1,7 +1,7 @@
 //! How the initial members learn each other's incarnations; see [`crate::amnesia::formation`].
 
 use super::Host;
-use crate::amnesia::formation::BootstrapRecord;
+use crate::amnesia::formation::IncarnationAndInitialMembers;
 use crate::error::Fatal;
 use crate::services;
 use crate::types::Address;
@@ -23,7 +23,7 @@ impl Host {
     /// [`Fatal::Amnesia`] if the cluster knows this node by another disk, which was lost together with its votes. The node
     /// may stop, or continue and open groups only as a learner. [`Fatal::Storage`] if the disk fails.
     pub async fn form(&self, members: &BTreeMap<NodeId, Address>) -> Result<(), Fatal> {
-        let own = self.dispatcher.formation();
+        let own = self.dispatcher.bootstrap_record();
         if own.members.is_some() || !members.contains_key(&self.config.node) {
             return Ok(());
         }
@@ -38,10 +38,12 @@ impl Host {
             });
             for (other, heard) in join_all(asked).await {
                 match heard {
-                    Some(BootstrapRecord { members: Some(settled), .. }) => {
+                    Some(IncarnationAndInitialMembers { members: Some(settled), .. }) => {
                         return self.adopt_initial_members(settled, other, members).await;
                     }
-                    Some(BootstrapRecord { incarnation, .. }) => drop(met.insert(other, incarnation)),
+                    Some(IncarnationAndInitialMembers { incarnation, .. }) => {
+                        met.insert(other, incarnation);
+                    }
                     None => {
                         tracing::debug!(node = %self.config.node, waits_for = %other, "cluster is not formed yet")
                     }
@@ -54,8 +56,12 @@ impl Host {
         }
     }
 
-    async fn fetch_bootstrap_record(&self, other: NodeId, address: &Address) -> Option<BootstrapRecord> {
-        let call = self.transport.call(
+    async fn fetch_bootstrap_record(
+        &self,
+        other: NodeId,
+        address: &Address,
+    ) -> Option<IncarnationAndInitialMembers> {
+        let call = self.transport.call_peer(
             other,
             &address.peer,
             services::FORMATION,
@@ -64,7 +70,7 @@ impl Host {
         );
         let answer =
             call.await.inspect_err(|error| tracing::debug!(%other, %error, "first member is not met yet"));
-        BootstrapRecord::decode_reply(answer.ok()?).ok()
+        IncarnationAndInitialMembers::decode_reply(answer.ok()?).ok()
     }
 
     /// Adopts the list of initial members from `by`.
@@ -93,7 +99,8 @@ impl Host {
     }
 
     async fn save_initial_members(&self, members: BTreeMap<NodeId, Incarnation>) -> Result<(), Fatal> {
-        let formation = BootstrapRecord { members: Some(members), ..self.dispatcher.formation() };
+        let formation =
+            IncarnationAndInitialMembers { members: Some(members), ..self.dispatcher.bootstrap_record() };
         formation.save(&self.disk).await?;
         self.dispatcher.set_formation(formation);
         Ok(())

@@ -15,8 +15,8 @@ use crate::group::{AnyGroup, Group, GroupWriteAdmission, JoinMode, SharedReplica
 use crate::machine::Machine;
 use crate::replicas::ReplicaClaimGuard;
 use crate::runtime::{PanicSupervisor, RaftRuntime};
-use crate::transport::{LeaseExpiredFlag, ReplicationLogFloor};
-use crate::types::ReplicaId;
+use crate::transport::{LeaderLeaseExpiredFlag, ReplicationLogFloor};
+use crate::types::ReplicaIncarnationId;
 use futures_util::future::{BoxFuture, FutureExt};
 use openraft::async_runtime::AsyncRuntime;
 use proto::GroupId;
@@ -79,22 +79,22 @@ impl Host {
     ) -> Result<Arc<SharedReplicaState>, Fatal> {
         let failed = |why: String| Fatal::Group { group: id, why };
         // Two replicas on one log would destroy it, so claim the group before creating anything.
-        let _claim = self.replicas.claim(id)?;
+        let _claim = self.replicas.claim_group(id)?;
         if self.replicas.find_by_group(id).is_some() {
             return Err(failed("it runs on this node already".into()));
         }
         let generation = self.prepare_generation(id).await?;
-        let replica = ReplicaId { incarnation: self.incarnation(), generation };
+        let replica = ReplicaIncarnationId { incarnation: self.incarnation(), generation };
         let raft_config = &self.config.raft;
         let time = Arc::new(ReplicatedClock::new(self.clock.clone()));
         let shared = SharedStateMachine::new(id, fresh, time.clone());
-        let snapshots = self.storage.snapshots(id);
-        let mut log = self.storage.log(id);
+        let snapshots = self.storage.snapshot_store(id);
+        let mut log = self.storage.group_log(id);
         let covered = snapshots.current().and_then(|snapshot| snapshot.meta.last_log_id);
         log.purge_replaced(covered).await.map_err(|error| failed(error.to_string()))?;
         let log_bytes = {
             let log = log.clone();
-            move || log.bytes()
+            move || log.unpurged_bytes()
         };
         let flow = Arc::new(LogFlowControl::new(raft_config, Box::new(log_bytes)));
         let compacted = log.clone();
@@ -104,13 +104,14 @@ impl Host {
             flow: flow.clone(),
             copy_bytes_per_second_max: raft_config.snapshot_bytes_per_second_max,
         };
-        let (floor, lease) = (ReplicationLogFloor::default(), LeaseExpiredFlag::default());
+        let (floor, lease) = (ReplicationLogFloor::default(), LeaderLeaseExpiredFlag::default());
         let network = self.transport.raft_client_factory(id, floor.clone(), lease.clone());
         // It may campaign once a membership names it, but not if one names only its predecessor.
         let openraft = openraft::Config { enable_elect: false, ..(*raft_config.to_openraft()?).clone() };
         let raft = openraft::Raft::new(self.config.node.0, Arc::new(openraft), network, log, machine);
         let supervisor = PanicSupervisor::default();
-        let raft = supervisor.supervise(raft).await.map_err(|error| failed(error.to_string()))?;
+        let raft =
+            supervisor.supervise_spawned_tasks(raft).await.map_err(|error| failed(error.to_string()))?;
         let compactor = LogCompactor {
             raft: raft.clone(),
             shared: shared.clone(),
@@ -121,13 +122,13 @@ impl Host {
             log: compacted,
         };
         // The compactor calls into the machine too: if that panics, the group must stop.
-        supervisor.supervise(async { drop(RaftRuntime::spawn(compactor.run())) }).await;
+        supervisor.supervise_spawned_tasks(async { drop(RaftRuntime::spawn(compactor.run())) }).await;
         tokio::spawn(RaftTickerTask::new(raft.clone(), raft_config, lease).run());
         let group = AnyGroup::from_replica(Arc::new(SharedReplicaState {
             id,
             node: self.config.node,
-            proposer: ProposerHandle::start(id, raft.clone(), raft_config, time, flow.clone()),
-            reads: ReadIndexHandle::start(id, raft.clone(), raft_config),
+            proposer: ProposerHandle::spawn_batcher(id, raft.clone(), raft_config, time, flow.clone()),
+            reads: ReadIndexHandle::spawn_read_index_task(id, raft.clone(), raft_config),
             raft,
             shared,
             snapshots,
@@ -181,7 +182,7 @@ impl Host {
     /// # Errors
     /// [`Fatal::Group`] if it is being opened or dropped already.
     pub fn begin_drop(&self, id: GroupId) -> Result<ReplicaClaimGuard, Fatal> {
-        self.replicas.claim(id)
+        self.replicas.claim_group(id)
     }
 
     /// Does what [`drop_group`](Self::drop_group) does, for a group that is claimed.
@@ -192,7 +193,7 @@ impl Host {
         let id = claim.group();
         let hosted = self.replicas.find_by_group(id);
         let mut generation = self.generations.lock().await.generation(id);
-        if hosted.is_none() && generation.forgotten && !self.storage.groups().contains(&id) {
+        if hosted.is_none() && generation.forgotten && !self.storage.group_ids().contains(&id) {
             return Ok(());
         }
         if generation.forgotten {
@@ -211,7 +212,7 @@ impl Host {
     /// Durably counts a replica as dropped before any of its data is erased. An earlier attempt may have failed, updating
     /// memory but not the disk.
     async fn persist_generation(&self, id: GroupId, generation: ReplicaGeneration) -> Result<(), Fatal> {
-        self.generations.lock().await.set(&self.disk, id, generation).await
+        self.generations.lock().await.set_and_persist(&self.disk, id, generation).await
     }
 
     /// Erases the remains of earlier generations, and records that none are left.
@@ -220,7 +221,7 @@ impl Host {
         self.generations
             .lock()
             .await
-            .set(&self.disk, id, ReplicaGeneration { forgotten: true, ..generation })
+            .set_and_persist(&self.disk, id, ReplicaGeneration { forgotten: true, ..generation })
             .await
     }
 

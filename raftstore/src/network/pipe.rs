@@ -162,7 +162,7 @@ impl SimulatedPipe {
                 _ => return Poll::Pending,
             };
             if due <= Instant::now() {
-                state.read(into);
+                state.read_first_chunk(into);
                 return Poll::Ready(Ok(()));
             }
             drop(state);
@@ -177,7 +177,7 @@ impl SimulatedPipe {
 
 impl PipeState {
     /// Moves bytes of the first chunk into `into`; moves nothing at the end of the stream.
-    fn read(&mut self, into: &mut ReadBuf<'_>) {
+    fn read_first_chunk(&mut self, into: &mut ReadBuf<'_>) {
         let Some(chunk) = self.chunks.front_mut() else { return };
         let count = chunk.bytes.len().min(into.remaining());
         into.put_slice(&chunk.bytes[..count]);

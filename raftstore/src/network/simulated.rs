@@ -79,11 +79,11 @@ struct SimulatedNetworkState {
 }
 
 impl SimulatedNetworkState {
-    fn link(&self, direction: &LinkDirection) -> LinkConfig {
+    fn link_config(&self, direction: &LinkDirection) -> LinkConfig {
         self.links.get(direction).copied().unwrap_or(self.default_link)
     }
 
-    fn counters(&mut self, direction: &LinkDirection) -> &mut LinkCounters {
+    fn link_counters(&mut self, direction: &LinkDirection) -> &mut LinkCounters {
         self.counters.entry(direction.clone()).or_default()
     }
 
@@ -91,7 +91,7 @@ impl SimulatedNetworkState {
         if self.cut.contains(direction) {
             return ChunkDeliveryDecision::Vanishes;
         }
-        let link = self.link(direction);
+        let link = self.link_config(direction);
         let (min, max) = (link.delay_min, link.delay_max.max(link.delay_min));
         let delay = if min == max { min } else { crate::random().random_range(min..=max) };
         ChunkDeliveryDecision::Arrives { delay, bytes_per_second: link.bytes_per_second }
@@ -168,7 +168,7 @@ impl SimulatedNetwork {
             .iter()
             .filter(|connection| connection.there.has_lost_bytes() || connection.back.has_lost_bytes())
         {
-            connection.reset();
+            connection.reset_connection();
         }
     }
 
@@ -179,7 +179,7 @@ impl SimulatedNetwork {
         connections
             .iter()
             .filter(|connection| ends.contains(&connection.ends))
-            .for_each(|connection| connection.reset());
+            .for_each(|connection| connection.reset_connection());
     }
 
     /// A link's traffic counters.
@@ -213,7 +213,7 @@ impl SimulatedNetwork {
         });
         state.live_connections.retain(|connection| connection.strong_count() > 0);
         state.live_connections.push(Arc::downgrade(&connection));
-        state.counters(&there).connections += 1;
+        state.link_counters(&there).connections += 1;
         drop(state);
         let near = self.new_stream(&connection, there, &connection.back, &connection.there);
         let far = self.new_stream(&connection, back, &connection.there, &connection.back);
@@ -234,7 +234,7 @@ impl SimulatedNetwork {
 }
 
 impl SimulatedConnection {
-    fn reset(&self) {
+    fn reset_connection(&self) {
         self.there.reset();
         self.back.reset();
     }
@@ -347,9 +347,9 @@ impl AsyncWrite for SimulatedStream {
         let (fate, breaks, observer) = {
             let mut state = lock_mutex(&self.network.state);
             let fate = state.sample_delivery(&self.out);
-            let probability = state.link(&self.out).reset_probability;
+            let probability = state.link_config(&self.out).reset_probability;
             let breaks = probability > 0.0 && crate::random().random_bool(probability);
-            let counters = state.counters(&self.out);
+            let counters = state.link_counters(&self.out);
             counters.writes += 1;
             counters.bytes += count as u64;
             counters.bytes_lost +=
@@ -361,7 +361,7 @@ impl AsyncWrite for SimulatedStream {
         }
         if breaks {
             // As with TCP, the write appears to succeed; both ends see the reset on their next operation.
-            self.connection.reset();
+            self.connection.reset_connection();
         } else {
             self.write.write(bytes, fate);
         }

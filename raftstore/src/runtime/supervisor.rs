@@ -15,7 +15,7 @@ tokio::task_local! {
     static SUPERVISOR: PanicSupervisor;
 }
 
-/// Observes panics of the tasks spawned within [`supervise`](Self::supervise), and of their descendants.
+/// Observes panics of the tasks spawned within [`supervise`](Self::supervise_spawned_tasks), and of their descendants.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PanicSupervisor {
     wait_for_panic: Arc<watch::Sender<Option<String>>>,
@@ -23,7 +23,10 @@ pub(crate) struct PanicSupervisor {
 
 impl PanicSupervisor {
     /// Runs `future` so that the tasks it starts are under this supervisor.
-    pub(crate) fn supervise<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
+    pub(crate) fn supervise_spawned_tasks<F: Future>(
+        &self,
+        future: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
         SUPERVISOR.scope(self.clone(), future)
     }
 
@@ -40,7 +43,7 @@ impl PanicSupervisor {
         async move {
             let Some(supervisor) = supervisor else { return future.await };
             // State that the panic may have left inconsistent is never used again: the group stops.
-            match AssertUnwindSafe(supervisor.supervise(future)).catch_unwind().await {
+            match AssertUnwindSafe(supervisor.supervise_spawned_tasks(future)).catch_unwind().await {
                 Ok(output) => output,
                 Err(panic) => {
                     let message = panic_message(&*panic);
@@ -70,7 +73,7 @@ mod tests {
     async fn panics_are_heard_of_however_deep() {
         let supervisor = PanicSupervisor::default();
         let inner = async { RaftRuntime::spawn(async { panic!("{} left", 3) }).await };
-        let outer = supervisor.supervise(async move { RaftRuntime::spawn(inner).await });
+        let outer = supervisor.supervise_spawned_tasks(async move { RaftRuntime::spawn(inner).await });
         let inner: Result<(), _> = outer.await.unwrap();
         assert!(inner.unwrap_err().is_panic());
         assert_eq!(supervisor.wait_for_panic().await, "3 left");
@@ -81,7 +84,7 @@ mod tests {
     async fn supervisors_hear_of_their_own_alone() {
         let (one, other) = (PanicSupervisor::default(), PanicSupervisor::default());
         let lost: Result<(), _> =
-            one.supervise(async { RaftRuntime::spawn(async { panic!("mine") }).await }).await;
+            one.supervise_spawned_tasks(async { RaftRuntime::spawn(async { panic!("mine") }).await }).await;
         let stray: Result<(), _> = RaftRuntime::spawn(async { panic!("unsupervised") }).await;
         assert!(lost.is_err() && stray.is_err());
         assert_eq!(one.wait_for_panic().now_or_never(), Some("mine".to_owned()));

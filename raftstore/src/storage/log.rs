@@ -16,7 +16,7 @@ pub(crate) mod writer;
 
 use crate::disk::run_blocking_io;
 use crate::error::StorageError;
-use crate::storage::increment;
+use crate::storage::increment_by;
 use crate::storage::shared::{SharedStorage, StorageCloseGuard};
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use futures_util::stream::{self, Stream, StreamExt};
@@ -54,12 +54,12 @@ impl GroupLog {
         Self { handle, group }
     }
 
-    fn shared(&self) -> &Arc<SharedStorage> {
+    fn shared_storage(&self) -> &Arc<SharedStorage> {
         &self.handle.shared
     }
 
     /// The approximate size of the unpurged entries, each counted once.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(crate) fn unpurged_bytes(&self) -> u64 {
         self.group.lock_state().view.log_bytes
     }
 
@@ -69,13 +69,13 @@ impl GroupLog {
     }
 
     /// Waits for queue capacity, then updates the view and queues the operation in one step.
-    async fn enqueue(
+    async fn enqueue_log_operation(
         &self,
         operation: LogWriteOperation,
         done: WriteCompletionCallback,
         change: impl FnOnce(&mut GroupLogState) -> Result<(), String>,
     ) -> Result<(), StorageError> {
-        let shared = self.shared();
+        let shared = self.shared_storage();
         let mut item = QueuedWrite::new(&self.group, operation, done);
         item.permit = match shared.queue.acquire_capacity(item.bytes).await {
             None => {
@@ -112,7 +112,7 @@ impl GroupLog {
     }
 
     /// See [`crate::storage::NodeStorage::erase_group`].
-    pub(crate) async fn erase(&self) -> Result<(), StorageError> {
+    pub(crate) async fn erase_group(&self) -> Result<(), StorageError> {
         let (tell, told) = oneshot::channel();
         let clear = |state: &mut GroupLogState| {
             // Keep counting, so that entries still queued are not mistaken for the next log's.
@@ -121,21 +121,25 @@ impl GroupLog {
             state.times_forgotten += 1;
             Ok(())
         };
-        self.enqueue(LogWriteOperation::Forget, WriteCompletionCallback::Waiter(tell), clear).await?;
+        self.enqueue_log_operation(LogWriteOperation::Forget, WriteCompletionCallback::Waiter(tell), clear)
+            .await?;
         told.await.unwrap_or(Err(StorageError::Closed))
     }
 
     /// Reads about `bytes_max` of the entries that exist in a range, from the first on.
-    async fn read(&self, start: u64, end: u64, bytes_max: usize) -> Result<Vec<Entry>, StorageError> {
+    async fn read_entries(&self, start: u64, end: u64, bytes_max: usize) -> Result<Vec<Entry>, StorageError> {
         let mut plan = self.group.lock_state().plan_read(start, end, bytes_max);
         for _ in 0..READ_ATTEMPTS {
             if plan.runs.is_empty() {
                 break;
             }
-            increment(&self.shared().counters.disk_reads, 1);
-            let (shared, group, runs) = (Arc::clone(self.shared()), self.group.id, plan.runs.clone());
+            increment_by(&self.shared_storage().counters.disk_reads, 1);
+            let (shared, group, runs) = (Arc::clone(self.shared_storage()), self.group.id, plan.runs.clone());
             let work = async move { shared.open_segments.read_runs(group, &runs) };
-            let read = run_blocking_io(&self.shared().disk, work).await.map_err(StorageError::from).flatten();
+            let read = run_blocking_io(&self.shared_storage().disk, work)
+                .await
+                .map_err(StorageError::from)
+                .flatten();
             match read {
                 Ok(mut entries) => {
                     entries.append(&mut plan.memory);
@@ -144,7 +148,7 @@ impl GroupLog {
                 Err(error) => {
                     let again = self.group.lock_state().plan_read(start, end, bytes_max);
                     if again.runs == plan.runs {
-                        self.shared().fail(error.clone());
+                        self.shared_storage().stop_with_error(error.clone());
                         return Err(error);
                     }
                     plan = again;
@@ -220,11 +224,11 @@ impl RaftLogReader<TypeConfig> for GroupLog {
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
         let (start, end) = half_open_bounds(&range);
-        Ok(self.read(start, end, usize::MAX).await?)
+        Ok(self.read_entries(start, end, usize::MAX).await?)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        Ok(self.read(start, end, self.shared().config.read_bytes_max).await?)
+        Ok(self.read_entries(start, end, self.shared_storage().config.read_bytes_max).await?)
     }
 
     /// Reads in chunks, so that a replica with much to apply does not hold it all in memory.
@@ -238,7 +242,7 @@ impl RaftLogReader<TypeConfig> for GroupLog {
             let log = log.clone();
             async move {
                 let start = next.filter(|start| *start < end)?;
-                match log.read(start, end, log.shared().config.read_bytes_max).await {
+                match log.read_entries(start, end, log.shared_storage().config.read_bytes_max).await {
                     Ok(entries) => {
                         let last = entries.last()?.log_id.index();
                         Some((Ok(entries), Some(last + 1)))
@@ -298,14 +302,18 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
     /// Returns once the vote is durable.
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let (tell, told) = oneshot::channel();
-        self.enqueue(LogWriteOperation::Vote(*vote), WriteCompletionCallback::Waiter(tell), |_| Ok(()))
-            .await?;
+        self.enqueue_log_operation(
+            LogWriteOperation::Vote(*vote),
+            WriteCompletionCallback::Waiter(tell),
+            |_| Ok(()),
+        )
+        .await?;
         Ok(told.await.unwrap_or(Err(StorageError::Closed))?)
     }
 
     /// Queues the commit index; it reaches the disk with the next write, or when the storage closes.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        let shared = self.shared();
+        let shared = self.shared_storage();
         let mut state = self.group.lock_state();
         state.view.committed = committed;
         let item = QueuedWrite::new(
@@ -329,27 +337,41 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let readable = entries.clone();
         let done = WriteCompletionCallback::Flushed(callback);
-        Ok(self.enqueue(LogWriteOperation::Append(entries), done, |state| state.append(readable)).await?)
+        Ok(self
+            .enqueue_log_operation(LogWriteOperation::Append(entries), done, |state| {
+                state.append_to_view(readable)
+            })
+            .await?)
     }
 
     /// Returns at once: this group's later operations are queued behind it, so no later entry is ever durable before the
     /// truncation is, and the truncation itself acknowledges nothing.
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let cut = |state: &mut GroupLogState| {
-            state.truncate(last_log_id);
+            state.truncate_view(last_log_id);
             Ok(())
         };
         Ok(self
-            .enqueue(LogWriteOperation::Truncate(last_log_id), WriteCompletionCallback::Unawaited, cut)
+            .enqueue_log_operation(
+                LogWriteOperation::Truncate(last_log_id),
+                WriteCompletionCallback::Unawaited,
+                cut,
+            )
             .await?)
     }
 
     /// Returns at once: a purge that a crash undoes only leaves entries that no replica needs.
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         let purge = |state: &mut GroupLogState| {
-            state.purge(log_id);
+            state.purge_view(log_id);
             Ok(())
         };
-        Ok(self.enqueue(LogWriteOperation::Purge(log_id), WriteCompletionCallback::Unawaited, purge).await?)
+        Ok(self
+            .enqueue_log_operation(
+                LogWriteOperation::Purge(log_id),
+                WriteCompletionCallback::Unawaited,
+                purge,
+            )
+            .await?)
     }
 }

@@ -25,9 +25,9 @@ pub(crate) struct StorageCloseGuard {
 }
 
 /// Returns the data size of a group's machine; `None` until it has fully recovered.
-struct DataSizeCallback(Box<dyn Fn(GroupId) -> Option<u64> + Send + Sync>);
+struct MachineSizeGetter(Box<dyn Fn(GroupId) -> Option<u64> + Send + Sync>);
 
-impl fmt::Debug for DataSizeCallback {
+impl fmt::Debug for MachineSizeGetter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Machines")
     }
@@ -44,7 +44,7 @@ pub(crate) struct SharedStorage {
     pub(crate) counters: StorageCounters,
     pub(crate) reserve: Arc<DiskReserve>,
     /// The source of each group's data size.
-    machines: OnceLock<DataSizeCallback>,
+    machines: OnceLock<MachineSizeGetter>,
     groups: Mutex<BTreeMap<GroupId, Arc<GroupStorage>>>,
     /// Above every number in use.
     next_snapshot: AtomicU64,
@@ -95,10 +95,10 @@ impl SharedStorage {
         &self,
         data_bytes: impl Fn(GroupId) -> Option<u64> + Send + Sync + 'static,
     ) -> bool {
-        self.machines.set(DataSizeCallback(Box::new(data_bytes))).is_ok()
+        self.machines.set(MachineSizeGetter(Box::new(data_bytes))).is_ok()
     }
 
-    pub(crate) fn group(&self, id: GroupId) -> Arc<GroupStorage> {
+    pub(crate) fn get_or_create_group(&self, id: GroupId) -> Arc<GroupStorage> {
         let mut groups = lock_mutex(&self.groups);
         Arc::clone(groups.entry(id).or_insert_with(|| Arc::new(GroupStorage::new(id))))
     }
@@ -115,7 +115,7 @@ impl SharedStorage {
         let groups = self.all_groups();
         groups
             .iter()
-            .map(|group| known(group.id).unwrap_or_else(|| group.lock_state().bytes()))
+            .map(|group| known(group.id).unwrap_or_else(|| group.lock_state().snapshot_and_log_bytes()))
             .max()
             .unwrap_or(0)
     }
@@ -140,7 +140,7 @@ impl SharedStorage {
     }
 
     /// Waits for capacity, then checks the group's state with `check` and queues the item in one step.
-    pub(crate) async fn submit(
+    pub(crate) async fn submit_write(
         &self,
         mut item: QueuedWrite,
         check: impl FnOnce(&GroupLogState) -> Result<(), StorageError>,
@@ -153,7 +153,7 @@ impl SharedStorage {
     }
 
     /// Stops the storage for good: nothing more is written, waiting callers get the error, and the host learns why.
-    pub(crate) fn fail(&self, error: StorageError) {
+    pub(crate) fn stop_with_error(&self, error: StorageError) {
         let is_full = error.is_full();
         let error = match error {
             StorageError::Disk(DiskError::Io { during, error }) if is_full => {

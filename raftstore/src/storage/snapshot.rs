@@ -83,7 +83,7 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// If the storage has stopped or the group was erased; [`StorageError::NoRoom`] if the disk lacks the space.
-    pub(crate) async fn create(&self, data_bytes: u64) -> Result<SnapshotWriter, StorageError> {
+    pub(crate) async fn create_writer(&self, data_bytes: u64) -> Result<SnapshotWriter, StorageError> {
         self.check_writable()?;
         let reserve = Arc::clone(self.disk_reserve());
         let loan =
@@ -115,7 +115,7 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// If the disk fails, the storage has stopped or the group was erased; the current snapshot then stays.
-    pub(crate) async fn install(&self, snapshot: &SnapshotHandle) -> Result<(), StorageError> {
+    pub(crate) async fn make_current(&self, snapshot: &SnapshotHandle) -> Result<(), StorageError> {
         let number = |snapshot: &SnapshotHandle| snapshot.manifest().number;
         if self.current().as_ref().map(number) == Some(number(snapshot)) {
             return Ok(());
@@ -124,7 +124,7 @@ impl SnapshotStore {
         let operation = LogWriteOperation::Snapshot(Box::new(snapshot.manifest().clone()));
         let item = QueuedWrite::new(&self.group, operation, WriteCompletionCallback::Waiter(tell));
         let item = QueuedWrite { snapshot: Some(Box::new(snapshot.clone())), ..item };
-        self.handle.shared.submit(item, |state| self.check_not_erased(state)).await?;
+        self.handle.shared.submit_write(item, |state| self.check_not_erased(state)).await?;
         told.await.unwrap_or(Err(StorageError::Closed))
     }
 
@@ -137,7 +137,7 @@ impl SnapshotStore {
     /// Stops sending the superseded snapshots that end before `index`.
     pub(crate) fn withdraw_before(&self, index: u64) {
         for stored in self.superseded_snapshots().iter().filter(|stored| stored.last_index() < index) {
-            stored.withdraw();
+            stored.withdraw_from_peers();
         }
     }
 

@@ -35,7 +35,7 @@ impl StoredSnapshot {
     }
 
     /// Stops sending it to peers.
-    pub(super) fn withdraw(&self) {
+    pub(super) fn withdraw_from_peers(&self) {
         self.withdrawn.send_replace(true);
     }
 }
@@ -133,7 +133,7 @@ impl SnapshotTables {
         Ok(OpenTableHandle::new(Arc::clone(&self.disk), table))
     }
 
-    pub(super) fn open(&self, part: u32) -> Result<OpenTableHandle, StorageError> {
+    pub(super) fn open_part(&self, part: u32) -> Result<OpenTableHandle, StorageError> {
         let table = self.disk.open(&self.part_name(part))?;
         Ok(OpenTableHandle::new(Arc::clone(&self.disk), table))
     }

@@ -57,7 +57,7 @@ pub(crate) struct StorageCounters {
     pub(crate) sequence: AtomicU64,
 }
 
-pub(crate) fn increment(counter: &AtomicU64, more: u64) {
+pub(crate) fn increment_by(counter: &AtomicU64, more: u64) {
     counter.fetch_add(more, Ordering::Relaxed);
 }
 
@@ -65,9 +65,9 @@ impl StorageCounters {
     pub(crate) fn record_sync(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let bucket = (u64::BITS - micros.leading_zeros()) as usize;
-        increment(&self.sync_micros[bucket.min(LATENCY_BUCKETS - 1)], 1);
-        increment(&self.sync_micros_sum, micros);
-        increment(&self.syncs, 1);
+        increment_by(&self.sync_micros[bucket.min(LATENCY_BUCKETS - 1)], 1);
+        increment_by(&self.sync_micros_sum, micros);
+        increment_by(&self.syncs, 1);
     }
 
     pub(crate) fn to_stats(&self) -> StorageStats {

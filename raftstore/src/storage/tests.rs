@@ -38,12 +38,12 @@ fn tiny_config() -> StorageConfig {
 }
 
 async fn open(disk: &SimulatedDisk, config: StorageConfig) -> Result<NodeStorage, StorageError> {
-    NodeStorage::open(Arc::new(disk.clone()), identity(), config).await
+    NodeStorage::open_storage(Arc::new(disk.clone()), identity(), config).await
 }
 
 async fn open_real(folder: &TempDir, config: StorageConfig) -> Result<NodeStorage, StorageError> {
     let disk = SledDisk::open(folder.path())?;
-    NodeStorage::open(Arc::new(disk), identity(), config).await
+    NodeStorage::open_storage(Arc::new(disk), identity(), config).await
 }
 
 fn id(term: u64, index: u64) -> LogId {
@@ -80,7 +80,7 @@ async fn all_entries(log: &GroupLog) -> Vec<Entry> {
 
 /// Waits until everything queued so far is durable: a vote waits for its sync.
 async fn wait_until_durable(storage: &NodeStorage) {
-    storage.log(GroupId(999)).save_vote(&Vote::new(1, 1)).await.unwrap();
+    storage.group_log(GroupId(999)).save_vote(&Vote::new(1, 1)).await.unwrap();
 }
 
 /// Runs a test on the simulated disk, in virtual time.

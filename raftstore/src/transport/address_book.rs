@@ -34,7 +34,7 @@ impl AddressBook {
     }
 
     /// Sets this node's advertised address.
-    pub(crate) fn advertise(&self, own: &str) {
+    pub(crate) fn set_advertised_address(&self, own: &str) {
         lock_mutex(&self.0).own = own.to_owned();
     }
 
@@ -60,7 +60,7 @@ impl AddressBook {
     }
 
     /// Every node with a recorded address, in order.
-    pub(crate) fn nodes(&self) -> Vec<NodeId> {
+    pub(crate) fn node_ids(&self) -> Vec<NodeId> {
         lock_mutex(&self.0).others.keys().copied().collect()
     }
 

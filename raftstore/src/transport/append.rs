@@ -21,11 +21,11 @@
 
 use super::batch::CapacityPermit;
 use super::config::TransportConfig;
-use super::frame::{Frame, FrameKind, encode};
+use super::frame::{Frame, FrameKind, encode_frame};
 use super::message::{APPEND_OVERHEAD, AppendHeader, decode_append_reply, encode_append};
 use super::queue::{LaneCallError, LaneCallQueue, ReplyResult, StreamCallHandle};
 use super::rpc_error::{decode_failure_reason, rpc_error, rpc_rejected_error};
-use super::window::SendWindow;
+use super::window::PeerAppendWindow;
 use crate::codec::ENTRY_OVERHEAD;
 use crate::mutation::{Mutation, is_on};
 use crate::runtime::with_frozen_clock;
@@ -56,7 +56,7 @@ pub(crate) struct AppendStreamContext {
     pub(crate) queue: Arc<LaneCallQueue>,
     pub(crate) group: GroupId,
     pub(crate) config: Arc<TransportConfig>,
-    pub(crate) window: SendWindow,
+    pub(crate) window: PeerAppendWindow,
     pub(crate) floor: ReplicationLogFloor,
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct ReplicationLogFloor(Arc<watch::Sender<u64>>);
 impl ReplicationLogFloor {
     /// Closes the open streams to followers below `index`. Streams opened later are not rejected: openraft knows by then
     /// what was purged.
-    pub(crate) fn raise(&self, index: u64) {
+    pub(crate) fn raise_log_floor(&self, index: u64) {
         self.0.send_replace(index);
     }
 }
@@ -225,7 +225,7 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
                 biased;
                 answer = self.call.next_reply(), if due => return Some(self.handle_reply(answer)),
                 hold = wait_for_window(&mut self.ready), if self.ready.is_some() => {
-                    if let Err(error) = self.send(hold) {
+                    if let Err(error) = self.send_pending_frame(hold) {
                         return Some(Err(error));
                     }
                 }
@@ -293,7 +293,7 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
             return Ok(());
         };
         let put = |into: &mut Vec<u8>| encode_append(into, self.next_sequence, &head, &entries);
-        let bytes = encode(FrameKind::Append, self.appender.group, self.call.id(), capacity, put);
+        let bytes = encode_frame(FrameKind::Append, self.appender.group, self.call.id(), capacity, put);
         if bytes.len() > config.frame_bytes_max {
             let (group, size, max) = (self.appender.group, bytes.len(), config.frame_bytes_max);
             tracing::error!(%group, "an entry is too large for a frame: {size} bytes, at most {max}");
@@ -317,14 +317,14 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
         }
     }
 
-    fn send(&mut self, hold: CapacityPermit) -> Result<(), RPCError<TypeConfig>> {
+    fn send_pending_frame(&mut self, hold: CapacityPermit) -> Result<(), RPCError<TypeConfig>> {
         let Some(PendingAppendFrame { bytes, .. }) = self.ready.take() else { return Ok(()) };
         if self.in_flight.is_empty() {
             self.progress = Instant::now();
         }
         let length = bytes.len();
         self.call
-            .send(FrameKind::Append, bytes, Some(hold.clone()))
+            .send_frame(FrameKind::Append, bytes, Some(hold.clone()))
             .map_err(|failure| rpc_error(&failure))?;
         self.in_flight.push_back(InflightAppend { bytes: length, made: self.made, _hold: hold });
         self.in_flight_bytes += length;

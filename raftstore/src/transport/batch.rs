@@ -59,12 +59,12 @@ impl FrameBatch {
         if frame.bytes.len() < COPIED_BYTES_MAX {
             self.small.extend_from_slice(&frame.bytes);
         } else {
-            self.seal();
+            self.end_small_segment();
             self.segments.push_back(frame.bytes);
         }
     }
 
-    fn seal(&mut self) {
+    fn end_small_segment(&mut self) {
         if !self.small.is_empty() {
             self.segments.push_back(self.small.split().freeze());
         }
@@ -121,7 +121,7 @@ where
             tokio::task::yield_now().await;
             continue;
         }
-        batch.seal();
+        batch.end_small_segment();
         let (frames, bytes) = (batch.frames, batch.bytes as u64);
         let holds = std::mem::take(&mut batch.holds);
         if let Err(error) = write_and_flush(writer, &mut batch).await {
@@ -153,7 +153,7 @@ mod tests {
         let frames = [vec![1; 10], vec![2; 20], vec![3; 5_000], vec![4; 7], vec![5; 4_096], vec![6; 1]];
         let mut batch = FrameBatch::new(usize::MAX);
         frames.iter().for_each(|bytes| batch.push(frame(bytes.clone())));
-        batch.seal();
+        batch.end_small_segment();
         assert_eq!(batch.segments.len(), 5, "neighbours below the bound are one segment");
         let (mut near, mut far) = tokio::io::duplex(100);
         let written = async {

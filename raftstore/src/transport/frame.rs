@@ -99,7 +99,7 @@ pub(crate) const KINDS: usize = 82;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Frame {
     pub(crate) kind: FrameKind,
-    /// The mailbox of the replica that is meant (see [`crate::types::ReplicaId::mailbox_id`]), not the group's own id; 0
+    /// The mailbox of the replica that is meant (see [`crate::types::ReplicaIncarnationId::mailbox_id`]), not the group's own id; 0
     /// for none.
     pub(crate) group: GroupId,
     /// The call, stream or transfer, chosen by the maker of the connection; 0 for none.
@@ -109,7 +109,7 @@ pub(crate) struct Frame {
 }
 
 /// The bytes of a frame whose payload `put` writes.
-pub(crate) fn encode(
+pub(crate) fn encode_frame(
     kind: FrameKind,
     group: GroupId,
     id: u64,
@@ -229,12 +229,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             return Ok(Err((4 + length - self.buffer.len()).max(RESERVE_BYTES)));
         }
         self.buffer.advance(4);
-        decode(self.buffer.split_to(length).freeze()).map(Ok)
+        decode_frame(self.buffer.split_to(length).freeze()).map(Ok)
     }
 }
 
 /// A frame without its length.
-fn decode(mut bytes: Bytes) -> Result<Frame, FrameError> {
+fn decode_frame(mut bytes: Bytes) -> Result<Frame, FrameError> {
     let crc = bytes.get_u32_le();
     if crc32fast::hash(&bytes) != crc {
         return Err(FrameError::Checksum);
@@ -265,7 +265,7 @@ mod tests {
     }
 
     fn abc() -> Bytes {
-        encode(FrameKind::Append, GroupId(3), 258, 3, |into| into.put_slice(b"abc"))
+        encode_frame(FrameKind::Append, GroupId(3), 258, 3, |into| into.put_slice(b"abc"))
     }
 
     /// The layout does not drift.
@@ -340,7 +340,7 @@ mod tests {
             if let Ok(frames) = runtime.block_on(read_all(&bytes, 100)) {
                 let again: Vec<Bytes> = frames
                     .iter()
-                    .map(|frame| encode(frame.kind, frame.group, frame.id, 0, |into| into.put_slice(&frame.payload)))
+                    .map(|frame| encode_frame(frame.kind, frame.group, frame.id, 0, |into| into.put_slice(&frame.payload)))
                     .collect();
                 prop_assert_eq!(again.concat(), bytes);
             }

@@ -15,7 +15,7 @@
 //! mistaken for it: it would vote and acknowledge in its name. `to` 0 asks which node is there: the welcome names it, and
 //! the connection ends. `at` is the sender's advertised address, empty if it has none.
 
-use super::frame::{Frame, FrameError, FrameKind, FrameReader, encode};
+use super::frame::{Frame, FrameError, FrameKind, FrameReader, encode_frame};
 use super::handshake_error::{HandshakeError, HandshakeRejection};
 use super::lane_kind::LaneKind;
 use super::local::LocalNodeContext;
@@ -62,7 +62,7 @@ impl HelloMessage {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        encode(FrameKind::Hello, GroupId(0), 0, 64, |into| {
+        encode_frame(FrameKind::Hello, GroupId(0), 0, 64, |into| {
             into.put_slice(MAGIC);
             into.put_u16_le(self.protocol);
             into.put_u8(self.lane as u8);
@@ -209,7 +209,7 @@ where
 
 /// The frame with which `node` accepts a connection.
 pub(crate) fn encode_welcome(node: NodeId) -> Bytes {
-    encode(FrameKind::Welcome, GroupId(0), 0, 10, |into| {
+    encode_frame(FrameKind::Welcome, GroupId(0), 0, 10, |into| {
         into.put_u16_le(PROTOCOL);
         into.put_u64_le(node.0);
     })
@@ -230,7 +230,7 @@ pub(crate) fn encode_handshake_rejection(why: &HandshakeRejection) -> Bytes {
         return Bytes::from(format!("{head}\r\ncontent-length: {length}\r\n\r\n{problem}"));
     }
     let (code, text) = why.code_and_text();
-    encode(FrameKind::Refused, GroupId(0), 0, 64, |into| {
+    encode_frame(FrameKind::Refused, GroupId(0), 0, 64, |into| {
         into.put_u8(code);
         encode_truncated_text(into, text);
     })
@@ -261,7 +261,7 @@ mod tests {
     }
 
     fn framed(kind: FrameKind, payload: &[u8]) -> Bytes {
-        encode(kind, GroupId(0), 0, 0, |into| into.put_slice(payload))
+        encode_frame(kind, GroupId(0), 0, 0, |into| into.put_slice(payload))
     }
 
     /// The greetings' layouts do not drift, and those of refusals never change.

@@ -17,14 +17,14 @@ use std::time::Duration;
 /// Handles received messages.
 pub(crate) trait InboundHandler: Send + Sync + 'static {
     /// This node's replica of `group`, if one is running.
-    fn replica(&self, group: GroupId) -> Option<Arc<dyn RaftMessageHandler>>;
+    fn replica_handler(&self, group: GroupId) -> Option<Arc<dyn RaftMessageHandler>>;
 
     /// Executes a request of `from` for one of the node's services. Calls run concurrently and in any order; the future is
     /// dropped once `deadline` has passed, because the caller no longer waits.
     ///
     /// # Errors
     /// [`CallRejection`] if the request had no effect and will have none. Later errors belong in the reply's own bytes.
-    fn call(
+    fn handle_call(
         &self,
         from: NodeId,
         service: u8,
@@ -59,7 +59,7 @@ pub(crate) trait RaftMessageHandler: Send + Sync + 'static {
     fn accepts_messages_from(&self, peer: NodeId, at: &str) -> bool;
 
     /// One append that stands alone: a heartbeat.
-    fn append(
+    fn handle_heartbeat(
         &self,
         request: AppendEntriesRequest,
     ) -> BoxFuture<'static, Result<StreamAppendResult, ReplicaStoppedError>>;
@@ -72,7 +72,10 @@ pub(crate) trait RaftMessageHandler: Send + Sync + 'static {
     ) -> BoxStream<'static, Result<StreamAppendResult, ReplicaStoppedError>>;
 
     /// A candidate's request for this replica's vote.
-    fn vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, ReplicaStoppedError>>;
+    fn handle_vote(
+        &self,
+        request: VoteRequest,
+    ) -> BoxFuture<'static, Result<VoteResponse, ReplicaStoppedError>>;
 
     /// A pre-vote: asks whether a vote would be granted.
     fn pre_vote(&self, request: VoteRequest)
@@ -89,17 +92,17 @@ pub(crate) trait RaftMessageHandler: Send + Sync + 'static {
     fn receive_snapshot(&self, vote: Vote) -> BoxFuture<'static, io::Result<Box<dyn SnapshotSink>>>;
 }
 
-/// A snapshot that is being received; dropping it before [`install`](Self::install) discards what came.
+/// A snapshot that is being received; dropping it before [`install`](Self::install_snapshot) discards what came.
 pub(crate) trait SnapshotSink: Send + 'static {
     /// Appends the next chunk, exactly as the sender's machine produced it.
-    fn append(&mut self, piece: Bytes) -> BoxFuture<'_, io::Result<()>>;
+    fn append_chunk(&mut self, piece: Bytes) -> BoxFuture<'_, io::Result<()>>;
 
     /// Resolves with the reason once the transfer should be aborted; the caller then drops the sink.
     fn wait_for_abort(&self) -> BoxFuture<'_, &'static str>;
 
     /// Installs the received chunks as the replica's state, provided the sender's vote is still current. May take minutes;
     /// dropping the future must leave the replica with its old state or the new one.
-    fn install(
+    fn install_snapshot(
         self: Box<Self>,
         vote: Vote,
         meta: SnapshotMeta,

@@ -34,12 +34,12 @@ pub(crate) struct PeerLane {
 }
 
 impl PeerLane {
-    pub(crate) fn start(local: Arc<LocalNodeContext>, kind: LaneKind, peer: NodeId) -> Self {
+    pub(crate) fn start_lane(local: Arc<LocalNodeContext>, kind: LaneKind, peer: NodeId) -> Self {
         let name = format!("{peer} {}", kind.name());
         let queue = LaneCallQueue::new(kind, name, &local.config, local.counters.clone(), local.ids.clone());
         let queue = Arc::new(queue);
         let driver = LaneConnectionTask { local, peer, queue: queue.clone() };
-        Self { queue, task: tokio::spawn(driver.run()) }
+        Self { queue, task: tokio::spawn(driver.run_reconnect_loop()) }
     }
 
     /// Fails everything queued and ends the task.
@@ -84,7 +84,7 @@ impl ReconnectBackoff {
         Duration::from_micros(crate::random().random_range(ms * 500..=ms * 1_000))
     }
 
-    fn reset(&mut self) {
+    fn reset_backoff(&mut self) {
         self.next_ms = self.min_ms;
     }
 }
@@ -96,7 +96,7 @@ struct LaneConnectionTask {
 }
 
 impl LaneConnectionTask {
-    async fn run(self) {
+    async fn run_reconnect_loop(self) {
         let mut pause = ReconnectBackoff::new(&self.local.config);
         loop {
             while !self.queue.has_frames() {
@@ -104,16 +104,16 @@ impl LaneConnectionTask {
             }
             let address = self.local.addresses.next_address(self.peer);
             if let Ok(connection) = self.connect(&address).await {
-                let (reason, answered) = self.serve(connection).await;
+                let (reason, answered) = self.drive_connection(connection).await;
                 self.queue.on_disconnected(&reason);
                 if answered {
-                    pause.reset();
+                    pause.reset_backoff();
                     continue;
                 }
             }
             tokio::select! {
                 biased;
-                () = self.local.reachability.wait_for_peer(self.peer) => pause.reset(),
+                () = self.local.reachability.wait_for_peer(self.peer) => pause.reset_backoff(),
                 () = tokio::time::sleep(pause.next_delay()) => {}
             }
         }
@@ -142,7 +142,7 @@ impl LaneConnectionTask {
     }
 
     /// Uses the connection until it ends; returns why, and whether it ever carried a reply.
-    async fn serve(&self, connection: PeerConnection) -> (String, bool) {
+    async fn drive_connection(&self, connection: PeerConnection) -> (String, bool) {
         let PeerConnection { mut reader, mut writer, .. } = connection;
         let received = reader.received_counter();
         let answered = AtomicBool::new(false);

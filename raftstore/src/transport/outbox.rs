@@ -2,7 +2,7 @@
 
 use super::batch::{CapacityPermit, FrameBatch, OutgoingFrame};
 use super::call::encode_rejection;
-use super::frame::{FrameKind, encode};
+use super::frame::{FrameKind, encode_frame};
 use super::inbound::CallRejection;
 use crate::locks::lock_mutex;
 use proto::GroupId;
@@ -39,7 +39,7 @@ impl ReplyOutbox {
         hold: Option<CapacityPermit>,
         put: impl FnOnce(&mut Vec<u8>),
     ) {
-        let bytes = encode(kind, group, id, 64, put);
+        let bytes = encode_frame(kind, group, id, 64, put);
         lock_mutex(&self.state).frames.push_back(OutgoingFrame { kind, bytes, hold });
         self.wake.notify_one();
     }
@@ -76,7 +76,7 @@ impl ReplyOutbox {
         if std::mem::take(&mut state.pong) {
             batch.push(OutgoingFrame {
                 kind: FrameKind::Pong,
-                bytes: encode(FrameKind::Pong, GroupId(0), 0, 0, |_| ()),
+                bytes: encode_frame(FrameKind::Pong, GroupId(0), 0, 0, |_| ()),
                 hold: None,
             });
             taken += 1;

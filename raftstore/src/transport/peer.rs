@@ -6,7 +6,7 @@ use super::lane::PeerLane;
 use super::lane_kind::LaneKind;
 use super::local::LocalNodeContext;
 use super::queue::LaneCallQueue;
-use super::window::SendWindow;
+use super::window::PeerAppendWindow;
 use crate::locks::lock_mutex;
 use proto::NodeId;
 use std::sync::{Arc, Mutex};
@@ -23,7 +23,7 @@ struct PeerLaneSet {
 pub(crate) struct RemotePeer {
     pub(crate) id: NodeId,
     lanes: Mutex<PeerLaneSet>,
-    pub(crate) window: SendWindow,
+    pub(crate) window: PeerAppendWindow,
     /// Snapshots that may be sent at the same time.
     pub(crate) snapshots: Arc<Semaphore>,
 }
@@ -33,20 +33,20 @@ impl RemotePeer {
         Self {
             id,
             lanes: Mutex::new(PeerLaneSet { closed, ..PeerLaneSet::default() }),
-            window: SendWindow::new(config.window_bytes),
+            window: PeerAppendWindow::new(config.window_bytes),
             snapshots: Arc::new(Semaphore::new(config.snapshots_max)),
         }
     }
 
     /// The queue of a lane.
-    pub(crate) fn queue(&self, local: &Arc<LocalNodeContext>, kind: LaneKind) -> Arc<LaneCallQueue> {
+    pub(crate) fn lane_queue(&self, local: &Arc<LocalNodeContext>, kind: LaneKind) -> Arc<LaneCallQueue> {
         let mut lanes = lock_mutex(&self.lanes);
         let closed = lanes.closed;
         let slot = &mut lanes.started[kind as usize - 1];
         if let Some(lane) = slot {
             return lane.queue.clone();
         }
-        let lane = PeerLane::start(local.clone(), kind, self.id);
+        let lane = PeerLane::start_lane(local.clone(), kind, self.id);
         let queue = lane.queue.clone();
         if !closed {
             *slot = Some(lane);

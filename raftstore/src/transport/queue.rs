@@ -6,7 +6,7 @@
 
 use super::batch::{CapacityPermit, FrameBatch, OutgoingFrame};
 use super::config::{STREAM_REQUESTS_MAX, TransportConfig};
-use super::frame::{Frame, FrameKind, encode};
+use super::frame::{Frame, FrameKind, encode_frame};
 use super::lane_kind::LaneKind;
 use super::stats::{LaneCounters, TransportCounters, add_to_counter};
 use crate::locks::lock_mutex;
@@ -118,7 +118,7 @@ impl LaneCallQueue {
     }
 
     pub(crate) fn lane_counters(&self) -> &LaneCounters {
-        self.counters.lane(self.kind)
+        self.counters.lane_counters(self.kind)
     }
 
     /// Starts a call. Await its reply with [`UnaryCallHandle::wait_for_reply`]; dropping the call cancels it.
@@ -133,10 +133,10 @@ impl LaneCallQueue {
         put: impl FnOnce(&mut Vec<u8>),
     ) -> Result<UnaryCallHandle, LaneCallError> {
         let (reply, answer) = oneshot::channel();
-        let id = self.register(ReplySender::Call(reply))?;
+        let id = self.register_call(ReplySender::Call(reply))?;
         let call = UnaryCallHandle { id, queue: self.clone(), wait_for_reply: answer };
-        let bytes = encode(kind, group, id, capacity, put);
-        self.send(id, OutgoingFrame { kind, bytes, hold: None })?;
+        let bytes = encode_frame(kind, group, id, capacity, put);
+        self.enqueue_frame(id, OutgoingFrame { kind, bytes, hold: None })?;
         Ok(call)
     }
 
@@ -146,7 +146,7 @@ impl LaneCallQueue {
     /// As [`start_call`](Self::start_call).
     pub(crate) fn open_stream(self: &Arc<Self>, group: GroupId) -> Result<StreamCallHandle, LaneCallError> {
         let (reply, answers) = mpsc::channel(REPLIES_MAX);
-        let id = self.register(ReplySender::Stream(reply))?;
+        let id = self.register_call(ReplySender::Stream(reply))?;
         Ok(StreamCallHandle { id, group, queue: self.clone(), answers })
     }
 
@@ -155,7 +155,7 @@ impl LaneCallQueue {
         LaneCallError { sent: false, timed_out: false, reason: format!("{why}: {}", self.name) }
     }
 
-    fn register(&self, waiting: ReplySender) -> Result<u64, LaneCallError> {
+    fn register_call(&self, waiting: ReplySender) -> Result<u64, LaneCallError> {
         let id = self.ids.fetch_add(1, Ordering::Relaxed);
         let mut state = lock_mutex(&self.state);
         if state.closed {
@@ -169,7 +169,7 @@ impl LaneCallQueue {
         Ok(id)
     }
 
-    fn send(&self, owner: u64, frame: OutgoingFrame) -> Result<(), LaneCallError> {
+    fn enqueue_frame(&self, owner: u64, frame: OutgoingFrame) -> Result<(), LaneCallError> {
         {
             let mut state = lock_mutex(&self.state);
             if !state.pending.contains_key(&owner) {
@@ -339,7 +339,7 @@ impl LaneCallQueue {
 
 impl LaneQueueState {
     fn push_control(&mut self, kind: FrameKind, group: GroupId, id: u64) {
-        let bytes = encode(kind, group, id, 0, |_| ());
+        let bytes = encode_frame(kind, group, id, 0, |_| ());
         self.bytes += bytes.len();
         self.controls += 1;
         self.frames.push_back(QueuedFrame { owner: 0, frame: OutgoingFrame { kind, bytes, hold: None } });
@@ -412,13 +412,13 @@ impl StreamCallHandle {
     ///
     /// # Errors
     /// [`LaneCallError`] if the stream is over or a bound is reached.
-    pub(crate) fn send(
+    pub(crate) fn send_frame(
         &self,
         kind: FrameKind,
         bytes: Bytes,
         hold: Option<CapacityPermit>,
     ) -> Result<(), LaneCallError> {
-        self.queue.send(self.id, OutgoingFrame { kind, bytes, hold })
+        self.queue.enqueue_frame(self.id, OutgoingFrame { kind, bytes, hold })
     }
 
     /// The id that the stream's frames carry.

@@ -44,11 +44,11 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Whether this node's lease as the leader of one group has expired. Another leader may have been elected by then, and have
 /// committed more. So followers are not sent the commit index: they would take it for the latest one.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LeaseExpiredFlag {
+pub(crate) struct LeaderLeaseExpiredFlag {
     expired: Arc<AtomicBool>,
 }
 
-impl LeaseExpiredFlag {
+impl LeaderLeaseExpiredFlag {
     pub(crate) fn set_expired(&self, expired: bool) {
         self.expired.store(expired, Ordering::Relaxed);
     }
@@ -65,13 +65,13 @@ pub(crate) struct RaftClientFactory<D> {
     pub(crate) transport: Arc<Transport>,
     pub(crate) group: GroupId,
     pub(crate) floor: ReplicationLogFloor,
-    pub(crate) lease: LeaseExpiredFlag,
+    pub(crate) lease: LeaderLeaseExpiredFlag,
     pub(crate) snapshots: PhantomData<fn() -> D>,
 }
 
 impl<D: SnapshotChunkSource> RaftClientFactory<D> {
     /// Messages to a member are addressed to exactly the replica that the membership names, and reach no other.
-    fn client(&self, target: u64, node: &Node) -> RaftPeerClient<D> {
+    fn create_peer_client(&self, target: u64, node: &Node) -> RaftPeerClient<D> {
         let MembershipNodeRecord { address, replica } = &**node;
         let client = self.transport.raft_client(replica.mailbox_id(self.group), NodeId(target), address);
         RaftPeerClient { lease: self.lease.clone(), ..client }
@@ -83,11 +83,11 @@ impl<D: SnapshotChunkSource> RaftNetworkFactory<TypeConfig> for RaftClientFactor
 
     async fn new_client(&mut self, target: u64, node: &Node) -> RaftPeerClient<D> {
         let floor = self.floor.clone();
-        RaftPeerClient { floor, ..self.client(target, node) }
+        RaftPeerClient { floor, ..self.create_peer_client(target, node) }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Node) -> RaftPeerClient<D> {
-        RaftPeerClient { heartbeats: true, ..self.client(target, node) }
+        RaftPeerClient { heartbeats: true, ..self.create_peer_client(target, node) }
     }
 }
 
@@ -99,13 +99,13 @@ pub(crate) struct RaftPeerClient<D> {
     /// Whether appends are heartbeats and travel on their lane.
     pub(crate) heartbeats: bool,
     pub(crate) floor: ReplicationLogFloor,
-    pub(crate) lease: LeaseExpiredFlag,
+    pub(crate) lease: LeaderLeaseExpiredFlag,
     pub(crate) snapshots: PhantomData<fn() -> D>,
 }
 
 impl<D: SnapshotChunkSource> RaftPeerClient<D> {
-    fn queue(&self, lane: LaneKind) -> Arc<LaneCallQueue> {
-        self.peer.queue(&self.local, lane)
+    fn lane_queue(&self, lane: LaneKind) -> Arc<LaneCallQueue> {
+        self.peer.lane_queue(&self.local, lane)
     }
 
     fn timeout_error(&self, action: RPCTypes, timeout: Duration) -> RPCError<TypeConfig> {
@@ -123,8 +123,10 @@ impl<D: SnapshotChunkSource> RaftPeerClient<D> {
         take: impl FnOnce(Bytes) -> Result<T, DecodeError>,
     ) -> Result<T, RPCError<TypeConfig>> {
         let lane = if kind == FrameKind::Heartbeat { LaneKind::Heartbeat } else { LaneKind::Entries };
-        let call =
-            self.queue(lane).start_call(kind, self.group, 64, put).map_err(|failure| rpc_error(&failure))?;
+        let call = self
+            .lane_queue(lane)
+            .start_call(kind, self.group, 64, put)
+            .map_err(|failure| rpc_error(&failure))?;
         match call.wait_for_reply(timeout).await {
             Ok(Frame { kind: FrameKind::Reply, payload, .. }) => {
                 take(payload).map_err(|error| malformed_reply_error(&error))
@@ -166,7 +168,7 @@ impl<D: SnapshotChunkSource> NetStreamAppend<TypeConfig> for RaftPeerClient<D> {
             return Box::pin(async move { Ok(Box::pin(beats) as BoxStream<'s, AppendItem>) });
         }
         let appender = AppendStreamContext {
-            queue: self.queue(LaneKind::Entries),
+            queue: self.lane_queue(LaneKind::Entries),
             group: self.group,
             config: self.local.config.clone(),
             window: self.peer.window.clone(),
@@ -232,7 +234,7 @@ impl<D: SnapshotChunkSource> NetSnapshot<TypeConfig> for RaftPeerClient<D> {
         _option: RPCOption,
     ) -> Result<SnapshotResponse, StreamingError<TypeConfig>> {
         let transfer = snapshot::SnapshotSendContext {
-            queue: self.queue(LaneKind::Bulk),
+            queue: self.lane_queue(LaneKind::Bulk),
             group: self.group,
             config: self.local.config.clone(),
             slots: self.peer.snapshots.clone(),

@@ -44,13 +44,13 @@ impl ReachabilityTracker {
     }
 
     /// Subscribes to the peers that connect from now on.
-    pub(crate) fn subscribe(&self) -> broadcast::Receiver<NodeId> {
+    pub(crate) fn subscribe_to_connects(&self) -> broadcast::Receiver<NodeId> {
         self.subscribe.subscribe()
     }
 
     /// Resolves once a connection with `peer` is made.
     pub(crate) async fn wait_for_peer(&self, peer: NodeId) {
-        let mut heard = self.subscribe();
+        let mut heard = self.subscribe_to_connects();
         while !matches!(heard.recv().await, Ok(node) if node == peer) {}
     }
 

@@ -106,13 +106,13 @@ impl InboundConnection {
     }
 
     /// Serves until the connection ends, and returns why. Work in progress is dropped then.
-    pub(crate) async fn run(
+    pub(crate) async fn serve_connection(
         mut self,
         mut reader: FrameReader<ReadHalf<Box<dyn Stream>>>,
         mut writer: WriteHalf<Box<dyn Stream>>,
     ) -> String {
         let (outbox, local) = (self.outbox.clone(), self.local.clone());
-        let (received, counters) = (reader.received_counter(), local.counters.lane(self.lane));
+        let (received, counters) = (reader.received_counter(), local.counters.lane_counters(self.lane));
         let write =
             batch::write_batches(&mut writer, &outbox.wake, counters, local.config.write_bytes, |b| {
                 outbox.fill_batch(b)
@@ -141,7 +141,7 @@ impl InboundConnection {
                 Ok(None) => return "closed by the peer".to_owned(),
                 Err(error) => return error.to_string(),
             };
-            let counters = self.local.counters.lane(self.lane);
+            let counters = self.local.counters.lane_counters(self.lane);
             add_to_counter(&counters.frames_received, 1);
             add_to_counter(&counters.bytes_received, (HEADER + frame.payload.len()) as u64);
             if let Err(error) = self.handle_frame(frame).await {
@@ -205,7 +205,7 @@ impl InboundConnection {
         hold: &CapacityPermit,
     ) -> Option<Arc<dyn RaftMessageHandler>> {
         let (node, group) = (self.local.node, frame.group);
-        let why = match self.inbound.replica(group) {
+        let why = match self.inbound.replica_handler(group) {
             Some(replica) if replica.accepts_messages_from(self.from, &self.at) => return Some(replica),
             Some(_) => format!("{node} does not know yet that {} belongs to {group}", self.from),
             None => format!("{node} has no replica of {group}"),
@@ -241,7 +241,7 @@ impl InboundConnection {
             self.streams.insert(frame.id, stream);
         }
         let Some(stream) = self.streams.get_mut(&frame.id) else { return Ok(()) };
-        if let Some(why) = stream.push(sequence, request, hold.clone())? {
+        if let Some(why) = stream.forward_to_replica(sequence, request, hold.clone())? {
             self.streams.remove(&frame.id);
             self.outbox.push_failure(FrameKind::End, frame.group, frame.id, Some(hold), why);
         }
@@ -250,7 +250,7 @@ impl InboundConnection {
 
     fn abort_stream(&mut self, id: u64) {
         if let Some(stream) = self.streams.remove(&id) {
-            stream.abort();
+            stream.abort_stream();
         }
         if let Some((_, task)) = self.transfers.remove(&id) {
             task.abort();
@@ -315,7 +315,7 @@ impl InboundConnection {
         let payload = frame.payload.clone();
         match frame.kind {
             FrameKind::Heartbeat => {
-                let outcome = replica.append(decode_heartbeat(payload)?);
+                let outcome = replica.handle_heartbeat(decode_heartbeat(payload)?);
                 self.spawn_reply(&frame, hold, async move {
                     outcome.await.map(|o| encode_to_vec(|into| encode_append_result(into, &o)))
                 });
@@ -323,7 +323,7 @@ impl InboundConnection {
             FrameKind::Vote | FrameKind::PreVote => {
                 let request = decode_vote_request(payload)?;
                 let vote = if frame.kind == FrameKind::Vote {
-                    replica.vote(request)
+                    replica.handle_vote(request)
                 } else {
                     replica.pre_vote(request)
                 };
@@ -360,7 +360,7 @@ impl InboundConnection {
             return Ok(());
         };
         let deadline = Duration::from_millis(deadline_ms.into());
-        let done = self.inbound.call(self.from, service, body, deadline);
+        let done = self.inbound.handle_call(self.from, service, body, deadline);
         let (outbox, bytes_max) = (self.outbox.clone(), self.local.config.request_frame_bytes_max);
         let hold = Some(Arc::new(hold));
         self.tasks.spawn(async move {

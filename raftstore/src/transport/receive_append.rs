@@ -41,7 +41,7 @@ pub(crate) fn spawn_append_stream(
 
 impl InboundAppendHandle {
     /// Forwards a request to the replica; returns `Some` with the reason if the stream has ended instead.
-    pub(crate) fn push(
+    pub(crate) fn forward_to_replica(
         &mut self,
         sequence: u64,
         request: AppendEntriesRequest,
@@ -60,7 +60,7 @@ impl InboundAppendHandle {
     }
 
     /// Aborts the remaining work: the sender has left.
-    pub(crate) fn abort(self) {
+    pub(crate) fn abort_stream(self) {
         self.task.abort();
     }
 }

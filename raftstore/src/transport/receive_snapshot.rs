@@ -92,7 +92,7 @@ impl SnapshotReceiver {
                 None => return Ok(None),
                 Some(SnapshotTransferFrame::Piece(piece, hold)) => {
                     let bytes = piece.len() as u64;
-                    self.with_progress_reports(sink.append(piece)).await?;
+                    self.with_progress_reports(sink.append_chunk(piece)).await?;
                     self.pieces += 1;
                     self.bytes += bytes;
                     self.send_progress(Some(hold));
@@ -103,7 +103,7 @@ impl SnapshotReceiver {
                 }
             }
         };
-        let install = tokio::time::timeout(config.install_timeout(), sink.install(vote, meta));
+        let install = tokio::time::timeout(config.install_timeout(), sink.install_snapshot(vote, meta));
         let response = self.with_progress_reports(install).await;
         response.map_err(|_| io::Error::other("snapshot was not installed in time"))?.map(Some)
     }

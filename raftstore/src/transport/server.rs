@@ -38,7 +38,7 @@ pub(crate) struct TransportServer {
 }
 
 impl TransportServer {
-    pub(crate) fn start(
+    pub(crate) fn start_server(
         local: Arc<LocalNodeContext>,
         listener: Box<dyn Listener>,
         inbound: Arc<dyn InboundHandler>,
@@ -157,7 +157,7 @@ impl TransportServerState {
                 // A peer that only asks which node is here gets the welcome, and does not displace a lane's connection.
                 if welcome && hello.to != ANY_NODE {
                     reader.set_bytes_max(hello.lane.frame_bytes_max(&local.config));
-                    self.serve(hello, reader, into).await;
+                    self.serve_connection(hello, reader, into).await;
                 }
             }
             Err(why) => {
@@ -170,25 +170,25 @@ impl TransportServerState {
         }
     }
 
-    async fn serve(
+    async fn serve_connection(
         &self,
         hello: HelloMessage,
         mut reader: FrameReader<tokio::io::ReadHalf<Box<dyn Stream>>>,
         writer: WriteHalf<Box<dyn Stream>>,
     ) {
         let (from, lane) = (hello.from, hello.lane);
-        add_to_counter(&self.local.counters.lane(lane).accepted, 1);
+        add_to_counter(&self.local.counters.lane_counters(lane).accepted, 1);
         let idle = self.local.config.idle_timeout() * IDLE_FACTOR;
         if !matches!(tokio::time::timeout(idle, reader.wait_for_data()).await, Ok(Ok(true))) {
             tracing::debug!(node = %self.local.node, peer = %from, lane = lane.name(), "connection was not used");
             return;
         }
-        let (serial, superseded) = self.register(from, lane);
+        let (serial, superseded) = self.register_connection(from, lane);
         let session = InboundConnection::new(self.local.clone(), self.inbound.clone(), hello);
         let reason = tokio::select! {
             biased;
             _ = superseded => "peer connected again".to_owned(),
-            reason = session.run(reader, writer) => reason,
+            reason = session.serve_connection(reader, writer) => reason,
         };
         tracing::debug!(node = %self.local.node, peer = %from, lane = lane.name(), "connection ended: {reason}");
         let mut registry = lock_mutex(&self.registry);
@@ -197,7 +197,7 @@ impl TransportServerState {
         }
     }
 
-    fn register(&self, from: NodeId, lane: LaneKind) -> (u64, oneshot::Receiver<()>) {
+    fn register_connection(&self, from: NodeId, lane: LaneKind) -> (u64, oneshot::Receiver<()>) {
         let (alive, superseded) = oneshot::channel();
         let mut registry = lock_mutex(&self.registry);
         registry.serial += 1;

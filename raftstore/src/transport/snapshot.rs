@@ -3,7 +3,7 @@
 //! longer than any silence timeout.
 
 use super::config::TransportConfig;
-use super::frame::{Frame, FrameKind, HEADER, encode};
+use super::frame::{Frame, FrameKind, HEADER, encode_frame};
 use super::message::{decode_count, decode_vote_payload, encode_snapshot_begin};
 use super::queue::{LaneCallQueue, StreamCallHandle};
 use super::rpc_error::{decode_failure_reason, rpc_error, rpc_rejected_error};
@@ -101,8 +101,8 @@ impl SnapshotSender {
         capacity: usize,
         put: impl FnOnce(&mut Vec<u8>),
     ) -> TransferResult<()> {
-        let bytes = encode(kind, self.transfer.group, self.call.id(), capacity, put);
-        self.call.send(kind, bytes, None).map_err(|failure| rpc_error(&failure).into())
+        let bytes = encode_frame(kind, self.transfer.group, self.call.id(), capacity, put);
+        self.call.send_frame(kind, bytes, None).map_err(|failure| rpc_error(&failure).into())
     }
 
     /// Sends all chunks; returns how many there were.

@@ -96,7 +96,7 @@ impl Default for TransportCounters {
 }
 
 impl TransportCounters {
-    pub(crate) fn lane(&self, lane: LaneKind) -> &LaneCounters {
+    pub(crate) fn lane_counters(&self, lane: LaneKind) -> &LaneCounters {
         &self.lanes[lane as usize - 1]
     }
 
@@ -107,10 +107,10 @@ impl TransportCounters {
     pub(crate) fn to_stats(&self) -> TransportStats {
         let sent = |kind: FrameKind| self.sent[kind as usize].load(Ordering::Relaxed);
         TransportStats {
-            entries: self.lane(LaneKind::Entries).to_stats(),
-            heartbeat: self.lane(LaneKind::Heartbeat).to_stats(),
-            bulk: self.lane(LaneKind::Bulk).to_stats(),
-            request: self.lane(LaneKind::Request).to_stats(),
+            entries: self.lane_counters(LaneKind::Entries).to_stats(),
+            heartbeat: self.lane_counters(LaneKind::Heartbeat).to_stats(),
+            bulk: self.lane_counters(LaneKind::Bulk).to_stats(),
+            request: self.lane_counters(LaneKind::Request).to_stats(),
             sent: RaftRpcCounts {
                 appends: sent(FrameKind::Append),
                 heartbeats: sent(FrameKind::Heartbeat),

@@ -16,14 +16,14 @@ const SMALL_BYTES_MAX: usize = 64 << 10;
 
 /// See the [module](self). Clones share the window.
 #[derive(Clone, Debug)]
-pub(crate) struct SendWindow {
+pub(crate) struct PeerAppendWindow {
     common: Arc<Semaphore>,
     common_bytes: usize,
     kept: Arc<Semaphore>,
     small_bytes_max: usize,
 }
 
-impl SendWindow {
+impl PeerAppendWindow {
     pub(crate) fn new(bytes: usize) -> Self {
         let kept_bytes = bytes / RESERVED_SHARE;
         let common_bytes = bytes - kept_bytes;

@@ -6,7 +6,7 @@ use crate::membership::{Change, make, settled, welcome};
 use crate::power::Death;
 use crate::rounds;
 use proto::NodeId;
-use raftstore::{Address, Disk, Fatal, PowerLossEffect, SimulatedDisk, random, reset_disk};
+use raftstore::{Address, Disk, Fatal, InterruptedOperationOutcome, SimulatedDisk, random, reset_disk};
 use rand::RngExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -158,7 +158,11 @@ async fn a_crash_is_no_older_copy() {
             }
             cluster.kill(node);
             if round % 2 == 0 {
-                let effect = if round % 4 == 0 { PowerLossEffect::Lost } else { PowerLossEffect::Done };
+                let effect = if round % 4 == 0 {
+                    InterruptedOperationOutcome::Lost
+                } else {
+                    InterruptedOperationOutcome::Done
+                };
                 cluster.rack.arm(round / 2, effect, &[node], &[node], seed);
                 let started = cluster.boot(node).await;
                 sleep(SECOND).await;

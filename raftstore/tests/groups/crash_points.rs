@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, MS, SECOND, Settings};
 use crate::rounds;
 use proto::NodeId;
-use raftstore::PowerLossEffect;
+use raftstore::InterruptedOperationOutcome;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -83,7 +83,7 @@ async fn all_lose_power_at_every_sync() {
     let points = points(&all).await;
     assert!(points > 50, "the script passes {points} sync points");
     for at in 0..points {
-        let both = [PowerLossEffect::Lost, PowerLossEffect::Done];
+        let both = [InterruptedOperationOutcome::Lost, InterruptedOperationOutcome::Done];
         let effects = rounds(2, 1) as usize;
         for effect in both.into_iter().cycle().skip(at as usize % 2).take(effects) {
             let mut cluster = Cluster::prepare(settings(60));
@@ -129,7 +129,11 @@ async fn one_loses_power_at_every_sync_of_its_own() {
         let points = points(&[node]).await;
         assert!(points > 15, "n{node} passes {points} sync points");
         for at in 0..points {
-            let effect = if at % 2 == 0 { PowerLossEffect::Lost } else { PowerLossEffect::Done };
+            let effect = if at % 2 == 0 {
+                InterruptedOperationOutcome::Lost
+            } else {
+                InterruptedOperationOutcome::Done
+            };
             let mut cluster = Cluster::prepare(settings(60));
             cluster.rack.arm(at, effect, &[node], &[node], at / 2);
             boot_what_boots(&mut cluster).await;

@@ -6,7 +6,9 @@ use crate::membership::Change;
 use crate::truth::Truth;
 use futures_util::FutureExt;
 use proto::{GroupId, NodeId};
-use raftstore::{Disk, DiskFault, Fatal, Group, Host, Member, MemberError, PowerLossEffect, RaftRole};
+use raftstore::{
+    Disk, DiskFault, Fatal, Group, Host, InterruptedOperationOutcome, Member, MemberError, RaftRole,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
@@ -233,7 +235,7 @@ async fn a_dropped_replica_is_counted_before_it_is_forgotten() {
         cluster.rack.disk(dropping).fail_next_cell_write("lives", DiskFault::Full);
         let failed = host.drop_group(G).await;
         assert!(matches!(failed, Err(Fatal::Full(_))), "{failed:?}");
-        cluster.rack.arm(at, PowerLossEffect::Lost, &[dropping], &[dropping], 2);
+        cluster.rack.arm(at, InterruptedOperationOutcome::Lost, &[dropping], &[dropping], 2);
         let dropped = timeout(ELECTION, host.drop_group(G)).await;
         assert!(cluster.rack.blown(), "the power went in the midst of it: {dropped:?}");
         drop(host);

@@ -4,7 +4,7 @@
 use crate::cluster::{AGREEMENT, Cluster, MS, SECOND, eventually};
 use crate::flow_control::{Peaks, RECORDS, settings, write};
 use crate::rounds;
-use raftstore::{Disk, PowerLossEffect};
+use raftstore::{Disk, InterruptedOperationOutcome};
 use std::collections::BTreeMap;
 use tokio::time::sleep;
 
@@ -85,7 +85,8 @@ async fn a_follower_may_crash_at_every_sync_of_giving_way() {
     loop {
         let (mut cluster, leader, slow, next) = half_way_through_a_copy(184).await;
         let sent = snapshots_sent(&cluster, leader);
-        let effect = if at % 2 == 0 { PowerLossEffect::Lost } else { PowerLossEffect::Done };
+        let effect =
+            if at % 2 == 0 { InterruptedOperationOutcome::Lost } else { InterruptedOperationOutcome::Done };
         cluster.rack.arm(at, effect, &[slow], &[slow], at / 2);
         write(&cluster, leader, next..next + LEFT_BEHIND).await;
         let written = next + LEFT_BEHIND;

@@ -216,7 +216,7 @@ async fn a_dropping_cut_short_is_finished() {
     for at in 0..3 {
         let (mut cluster, leader, dropping, _) = led(2440 + at).await;
         cluster.write_all().await;
-        cluster.rack.arm(at, raftstore::PowerLossEffect::Done, &[dropping], &[dropping], 2);
+        cluster.rack.arm(at, raftstore::InterruptedOperationOutcome::Done, &[dropping], &[dropping], 2);
         let host = cluster.node(dropping).host.clone();
         let dropped = timeout(ELECTION, host.drop_group(GroupId(1))).await;
         assert!(cluster.rack.blown(), "the power went in the midst of it: {dropped:?}");

@@ -4,7 +4,7 @@ use crate::cluster::{AGREEMENT, Cluster, MS, SECOND, Settings, eventually};
 use crate::power::host_name;
 use crate::snapshots::write_until_purged;
 use bytes::Bytes;
-use raftstore::{Disk, LinkConfig, PowerLossEffect};
+use raftstore::{Disk, InterruptedOperationOutcome, LinkConfig};
 use std::collections::BTreeSet;
 use tokio::time::sleep;
 
@@ -145,7 +145,8 @@ async fn a_follower_may_crash_at_every_sync_of_an_installation() {
     let (mut cluster, _, laggard) = with_a_laggard(72, NAME_BYTES).await;
     for at in 0.. {
         let written = cluster.truth().len();
-        let effect = if at % 2 == 0 { PowerLossEffect::Lost } else { PowerLossEffect::Done };
+        let effect =
+            if at % 2 == 0 { InterruptedOperationOutcome::Lost } else { InterruptedOperationOutcome::Done };
         cluster.rack.arm(at, effect, &[laggard], &[laggard], at);
         let booted = cluster.boot(laggard).await;
         assert!(booted.is_ok() || cluster.rack.blown());

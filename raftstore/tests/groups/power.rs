@@ -7,8 +7,8 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use raftstore::{
-    Disk, DiskError, DiskSpace, Listener, Network, PowerLossEffect, SimulatedDisk, SimulatedNetwork, Stream,
-    SyncFrequency, Table,
+    Disk, DiskError, DiskSpace, InterruptedOperationOutcome, Listener, Network, SimulatedDisk,
+    SimulatedNetwork, Stream, SyncFrequency, Table,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -35,7 +35,7 @@ pub enum Death {
 struct Fuse {
     /// The number of the sync point, counted over `nodes` since [`Rack::arm`].
     at: u64,
-    effect: PowerLossEffect,
+    effect: InterruptedOperationOutcome,
     /// Whose sync points count.
     counted: BTreeSet<u64>,
     /// The nodes that lose power.
@@ -174,7 +174,14 @@ impl Rack {
     }
 
     /// Lets the power of `victims` go at the sync point `at` (from 0) of `counted` from now on.
-    pub fn arm(&self, at: u64, effect: PowerLossEffect, counted: &[u64], victims: &[u64], seed: u64) {
+    pub fn arm(
+        &self,
+        at: u64,
+        effect: InterruptedOperationOutcome,
+        counted: &[u64],
+        victims: &[u64],
+        seed: u64,
+    ) {
         let (counted, victims) = (counted.iter().copied().collect(), victims.iter().copied().collect());
         let mut state = self.lock();
         state.fuse = Some(Fuse { at, effect, counted, victims, seed });
@@ -184,7 +191,7 @@ impl Rack {
 
     /// Counts the sync points of `counted` from now on and cuts nothing.
     pub fn count(&self, counted: &[u64]) {
-        self.arm(u64::MAX, PowerLossEffect::Done, counted, &[], 0);
+        self.arm(u64::MAX, InterruptedOperationOutcome::Done, counted, &[], 0);
     }
 
     /// Sync points passed since [`arm`](Self::arm) or [`count`](Self::count).
@@ -224,7 +231,7 @@ impl Rack {
     /// Executes a durable operation on `node`, along with any power loss that it triggers.
     fn through<T>(&self, node: u64, work: impl FnOnce() -> Result<T, DiskError>) -> Result<T, DiskError> {
         let Some(fuse) = self.sync_point(node) else { return work() };
-        if fuse.effect == PowerLossEffect::Lost {
+        if fuse.effect == InterruptedOperationOutcome::Lost {
             self.blow(&fuse);
             return work();
         }
@@ -343,7 +350,7 @@ impl Table for PoweredTable {
     fn sync(&self) -> BoxFuture<'_, Result<(), DiskError>> {
         Box::pin(async move {
             let Some(fuse) = self.rack.sync_point(self.node) else { return self.table.sync().await };
-            if fuse.effect == PowerLossEffect::Lost {
+            if fuse.effect == InterruptedOperationOutcome::Lost {
                 self.rack.blow(&fuse);
                 return self.table.sync().await;
             }

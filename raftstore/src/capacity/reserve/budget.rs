@@ -35,7 +35,7 @@ impl Drop for DiskWritePermit<'_> {
 
 impl DiskWriteBudget {
     /// One that lets everything in.
-    pub(super) fn unlimited() -> Self {
+    pub(super) fn unlimited_budget() -> Self {
         Self {
             admitted: AtomicU64::new(0),
             settled: AtomicU64::new(0),
@@ -97,7 +97,7 @@ mod tests {
     /// Admitted data counts until its write has ended and space was measured after that.
     #[test]
     fn nothing_is_dealt_out_twice() {
-        let budget = DiskWriteBudget::unlimited();
+        let budget = DiskWriteBudget::unlimited_budget();
         drop(budget.try_admit(u64::MAX).unwrap());
         assert!(budget.is_idle());
         budget.set_limits(budget.settled_bytes(), 100, 0);
@@ -116,7 +116,7 @@ mod tests {
     /// Bytes that a follower draws from the reserve count until they are written and space has been measured again.
     #[test]
     fn the_reserve_is_not_drawn_twice() {
-        let budget = DiskWriteBudget::unlimited();
+        let budget = DiskWriteBudget::unlimited_budget();
         assert!(!budget.try_draw_reserve(1), "the room was not measured yet");
         budget.set_limits(budget.settled_bytes(), 0, 100);
         assert!(budget.try_admit(1).is_none() && budget.try_draw_reserve(60) && !budget.try_draw_reserve(60));

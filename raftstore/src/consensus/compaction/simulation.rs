@@ -160,7 +160,7 @@ impl SimulatedNode {
 }
 
 /// Purges the logs, and sends a snapshot to followers that the leader's log has left behind.
-fn purge([leader, followers @ ..]: &mut [SimulatedNode; 3], rules: &CompactionRules) {
+fn purge_and_send_snapshots([leader, followers @ ..]: &mut [SimulatedNode; 3], rules: &CompactionRules) {
     // A compactor that waits for its copy purges nothing.
     if leader.copy.is_none() {
         let held = followers.iter().filter_map(|follower| leader.log_needed_by(follower, rules));
@@ -255,7 +255,7 @@ fn run_simulation(load: SimulatedWorkload, rules: &CompactionRules) -> Simulatio
             node.advance_snapshot_build(shares[3 + place] / both, rules);
             node.receive_snapshot(shares[3 + place] / both);
         }
-        purge(&mut nodes, rules);
+        purge_and_send_snapshots(&mut nodes, rules);
         ticks += 1;
         if ticks.is_multiple_of(100) {
             if ticks > 1_000 {

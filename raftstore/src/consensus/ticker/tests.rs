@@ -3,7 +3,7 @@
 use super::{RaftTickerTask, timer_grid};
 use crate::disk::SimulatedDisk;
 use crate::network::SimulatedNetwork;
-use crate::transport::LeaseExpiredFlag;
+use crate::transport::LeaderLeaseExpiredFlag;
 use crate::{
     Address, ApplyContext, Group, Host, HostConfig, LoadError, Machine, RaftConfig, RaftRole, SimulatedClock,
     SnapshotChunk, SnapshotCopyId, StorageConfig, TransportConfig,
@@ -200,6 +200,10 @@ async fn an_end_of_the_ticker_leaves_ticks() {
     sleep(timer_grid::time_to_next_line(between + 2 * BEAT) + BEAT).await;
     assert_eq!(count_wakeups(leader, between).await, 0);
     sleep(2 * BEAT).await;
-    drop(RaftTickerTask::new(leader.inner.raft.clone(), &RaftConfig::default(), LeaseExpiredFlag::default()));
+    drop(RaftTickerTask::new(
+        leader.inner.raft.clone(),
+        &RaftConfig::default(),
+        LeaderLeaseExpiredFlag::default(),
+    ));
     assert!(count_wakeups(leader, between).await >= 3, "openraft ticks about five times a heartbeat");
 }

@@ -99,7 +99,7 @@ impl TableJournal {
     }
 
     /// The values of this lap, from a number on, in order.
-    pub(super) fn values(&self, from: u64) -> impl Iterator<Item = (u64, &[u8])> {
+    pub(super) fn values_from(&self, from: u64) -> impl Iterator<Item = (u64, &[u8])> {
         self.values.range(from..).map(|(&key, at)| (key, &self.frames[at.clone()]))
     }
 
@@ -121,7 +121,7 @@ impl TableJournal {
     }
 
     /// Reads the values in an earlier process's journal, by number; `None` if there is no journal.
-    pub(super) fn read(path: &Path) -> Result<Option<BTreeMap<u64, Vec<u8>>>, DiskError> {
+    pub(super) fn read_leftover_journal(path: &Path) -> Result<Option<BTreeMap<u64, Vec<u8>>>, DiskError> {
         let file = match File::open(path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -204,12 +204,12 @@ mod tests {
         assert_eq!(bytes[4..8], crc32fast::hash(&covered).to_le_bytes());
         assert_eq!(bytes[8..26], covered);
         assert!(bytes[26..].iter().all(|&byte| byte == 0));
-        assert_eq!(TableJournal::read(&path).unwrap().unwrap(), numbered(&[(258, "ab")]));
+        assert_eq!(TableJournal::read_leftover_journal(&path).unwrap().unwrap(), numbered(&[(258, "ab")]));
         for other in
             [[b"fjl2", &bytes[4..]].concat(), bytes[1..].to_vec(), [&bytes[..], b"x"].concat(), Vec::new()]
         {
             std::fs::write(&path, other).unwrap();
-            let error = TableJournal::read(&path).unwrap_err().to_string();
+            let error = TableJournal::read_leftover_journal(&path).unwrap_err().to_string();
             assert!(error.contains("journal is damaged"), "{error}");
         }
     }
@@ -220,8 +220,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let root = root(folder.path());
         let path = folder.path().join("journal");
-        let read = || TableJournal::read(&path).unwrap().unwrap();
-        assert_eq!(TableJournal::read(&path).unwrap(), None);
+        let read = || TableJournal::read_leftover_journal(&path).unwrap().unwrap();
+        assert_eq!(TableJournal::read_leftover_journal(&path).unwrap(), None);
         let mut journal = TableJournal::create(path.clone(), &root).unwrap();
         assert_eq!(read(), BTreeMap::new());
         for (key, value) in [(1, "one"), (2, "two"), (2, "zwo")] {
@@ -232,7 +232,7 @@ mod tests {
         journal.put(3, b"not synced, not written");
         assert_eq!(read(), numbered(&[(1, "one"), (2, "zwo")]));
         journal.begin_lap();
-        assert_eq!(journal.values(0).count(), 0);
+        assert_eq!(journal.values_from(0).count(), 0);
         journal.put(4, b"for");
         sync(&mut journal);
         assert_eq!(read(), numbered(&[(4, "for")]));

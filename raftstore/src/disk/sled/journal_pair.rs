@@ -91,15 +91,17 @@ impl JournalPair {
 
     /// Copies as many of the journalled values as [`Table::scan`](crate::Table::scan) returns.
     pub(super) fn scan(&self, from: u64, bytes_max: usize) -> Vec<(u64, Bytes)> {
-        let values = self.sealed.values(from).chain(self.active.values(from));
+        let values = self.sealed.values_from(from).chain(self.active.values_from(from));
         take_up_to_bytes(bytes_max, values).map(|(key, value)| (key, Bytes::copy_from_slice(value))).collect()
     }
 
     /// Reads the journals of an earlier process, the one with the older values first.
-    pub(super) fn read(folder: &Path) -> Result<Vec<BTreeMap<u64, Vec<u8>>>, DiskError> {
+    pub(super) fn read_leftover_journals(folder: &Path) -> Result<Vec<BTreeMap<u64, Vec<u8>>>, DiskError> {
         let mut journals = Vec::new();
         for name in JOURNAL_FILE_NAMES {
-            journals.extend(TableJournal::read(&folder.join(name))?.filter(|values| !values.is_empty()));
+            journals.extend(
+                TableJournal::read_leftover_journal(&folder.join(name))?.filter(|values| !values.is_empty()),
+            );
         }
         journals.sort_by_key(|values| values.first_key_value().map(|(&first, _)| first));
         Ok(journals)
@@ -107,7 +109,7 @@ impl JournalPair {
 
     /// Removes the journals of a table whose values are all durable in sled. A crash in between is harmless: sled has
     /// whatever a remaining journal holds.
-    pub(super) fn remove(folder: &Path, root: &LockedDataDir) -> Result<(), DiskError> {
+    pub(super) fn remove_journal_files(folder: &Path, root: &LockedDataDir) -> Result<(), DiskError> {
         for name in JOURNAL_FILE_NAMES {
             let path = folder.join(name);
             match fs::remove_file(&path) {

@@ -41,13 +41,13 @@ pub(super) struct TableNameGuard<'a, T> {
 
 /// A released table that is waiting to be closed.
 #[derive(Debug)]
-pub(super) struct TableReleaseGuard<T> {
+pub(super) struct PendingTableCloseGuard<T> {
     registry: Arc<TableRegistry<T>>,
     table: Option<Arc<dyn Table>>,
 }
 
 impl<T> TableRegistry<T> {
-    fn wait<'a>(
+    fn wait_for_change<'a>(
         &self,
         names: MutexGuard<'a, TableRegistryState<T>>,
     ) -> MutexGuard<'a, TableRegistryState<T>> {
@@ -61,10 +61,10 @@ impl<T> TableRegistry<T> {
     }
 
     /// Waits for the exclusive right to a table's directory, whether or not the table is open.
-    pub(super) fn claim<'a>(&'a self, table: &'a str) -> TableNameGuard<'a, T> {
+    pub(super) fn claim_table_name<'a>(&'a self, table: &'a str) -> TableNameGuard<'a, T> {
         let mut names = lock_mutex(&self.names);
         while names.claimed.contains(table) {
-            names = self.wait(names);
+            names = self.wait_for_change(names);
         }
         names.claimed.insert(table.to_owned());
         TableNameGuard { registry: self, table }
@@ -82,7 +82,7 @@ impl<T> TableRegistry<T> {
                     None => break,
                 }
             }
-            names = self.wait(names);
+            names = self.wait_for_change(names);
         }
         names.claimed.insert(table.to_owned());
         Err(TableNameGuard { registry: self, table })
@@ -94,16 +94,19 @@ impl<T> TableRegistry<T> {
     }
 
     /// Counts a table as being released until the returned guard, and the table with it, is dropped.
-    pub(super) fn release(registry: &Arc<Self>, table: Arc<dyn Table>) -> TableReleaseGuard<T> {
+    pub(super) fn begin_table_release(
+        registry: &Arc<Self>,
+        table: Arc<dyn Table>,
+    ) -> PendingTableCloseGuard<T> {
         registry.update_and_notify(|names| names.releasing += 1);
-        TableReleaseGuard { registry: Arc::clone(registry), table: Some(table) }
+        PendingTableCloseGuard { registry: Arc::clone(registry), table: Some(table) }
     }
 
     /// Waits until every released table is closed, unless another handle keeps it open.
     pub(super) fn wait_for_releases(&self) {
         let mut names = lock_mutex(&self.names);
         while names.releasing > 0 {
-            names = self.wait(names);
+            names = self.wait_for_change(names);
         }
     }
 
@@ -128,7 +131,7 @@ impl<T> Drop for TableNameGuard<'_, T> {
     }
 }
 
-impl<T> Drop for TableReleaseGuard<T> {
+impl<T> Drop for PendingTableCloseGuard<T> {
     fn drop(&mut self) {
         drop(self.table.take());
         self.registry.update_and_notify(|names| names.releasing -= 1);

@@ -123,7 +123,9 @@ impl SledTable {
         // An existing tree's size was not recorded, so it takes only replacements.
         *lock_mutex(&table.last_tree) = last.map(|tree| (tree, TREE_BYTES_MAX));
         if new.is_none() {
-            JournalPair::read(&table.folder)?.iter().try_for_each(|values| table.replay_journal(values))?;
+            JournalPair::read_leftover_journals(&table.folder)?
+                .iter()
+                .try_for_each(|values| table.replay_journal(values))?;
         }
         Ok(Arc::new(table))
     }
@@ -147,10 +149,10 @@ impl SledTable {
             match tree.filter(|_| Some(key) < greatest) {
                 // No tree may start within the key range of another.
                 Some(tree) => self.insert_into(tree, key, value)?,
-                None => self.insert(key, value)?,
+                None => self.insert_into_sled(key, value)?,
             }
         }
-        if missing { self.flush() } else { Ok(()) }
+        if missing { self.flush_sled() } else { Ok(()) }
     }
 
     /// The greatest number that sled holds.
@@ -198,7 +200,7 @@ impl SledTable {
         }
     }
 
-    fn insert(&self, key: u64, value: &[u8]) -> Result<(), DiskError> {
+    fn insert_into_sled(&self, key: u64, value: &[u8]) -> Result<(), DiskError> {
         self.insert_into(self.assign_tree(key, value.len()), key, value)
     }
 
@@ -210,24 +212,24 @@ impl SledTable {
     }
 
     /// Makes sled's inserts durable.
-    fn flush(&self) -> Result<(), DiskError> {
+    fn flush_sled(&self) -> Result<(), DiskError> {
         catch_sled_panic(&self.name, || self.database().flush())?;
         self.root.sync_data(&self.file, &self.path)
     }
 
     /// Inserts values into sled, in order.
     fn insert_all<'v>(&self, mut values: impl Iterator<Item = (u64, &'v [u8])>) -> Result<(), DiskError> {
-        values.try_for_each(|(key, value)| self.insert(key, value))
+        values.try_for_each(|(key, value)| self.insert_into_sled(key, value))
     }
 
     /// Inserts the values of both journals into sled, at most one journal's worth between syncs: see
     /// [`super::journal::JOURNAL_BYTES`].
     fn copy_journals_to_sled(&self, newest: &JournalPair) -> Result<(), DiskError> {
         if !newest.sealed.is_empty() {
-            self.insert_all(newest.sealed.values(0))?;
-            self.flush()?;
+            self.insert_all(newest.sealed.values_from(0))?;
+            self.flush_sled()?;
         }
-        self.insert_all(newest.active.values(0))
+        self.insert_all(newest.active.values_from(0))
     }
 
     fn put_journalled(&self, newest: &Mutex<JournalPair>, key: u64, value: &[u8]) -> Result<(), DiskError> {
@@ -247,12 +249,12 @@ impl SledTable {
             newest.bypass_journals();
             self.copy_journals_to_sled(&newest)?;
         }
-        self.insert(key, value)
+        self.insert_into_sled(key, value)
     }
 
     fn sync_journalled(&self, newest: &Mutex<JournalPair>) -> Result<(), DiskError> {
         if lock_mutex(newest).is_bypassed() {
-            self.flush()?;
+            self.flush_sled()?;
             lock_mutex(newest).reset_both();
             return Ok(());
         }
@@ -276,10 +278,10 @@ impl SledTable {
             if !newest.can_flush_sealed() {
                 return Ok(());
             }
-            newest.sealed.values(0).map(|(key, value)| (key, value.to_vec())).collect()
+            newest.sealed.values_from(0).map(|(key, value)| (key, value.to_vec())).collect()
         };
         self.insert_all(values.iter().map(|(key, value)| (*key, &value[..])))?;
-        self.flush()?;
+        self.flush_sled()?;
         lock_mutex(newest).reset_sealed();
         Ok(())
     }
@@ -324,8 +326,8 @@ impl SledTable {
         if !newest.is_bypassed() {
             self.copy_journals_to_sled(&newest)?;
         }
-        self.flush()?;
-        JournalPair::remove(&self.folder, &self.root)
+        self.flush_sled()?;
+        JournalPair::remove_journal_files(&self.folder, &self.root)
     }
 }
 
@@ -336,7 +338,7 @@ impl Table for SledTable {
         }
         match &self.journals {
             Some(newest) => self.record_failure(self.put_journalled(newest, key, value)),
-            None => self.insert(key, value),
+            None => self.insert_into_sled(key, value),
         }
     }
 
@@ -354,7 +356,7 @@ impl Table for SledTable {
         Box::pin(async move {
             match &self.journals {
                 Some(newest) => self.record_failure(self.sync_journalled(newest)),
-                None => self.flush(),
+                None => self.flush_sled(),
             }
         })
     }
@@ -395,7 +397,7 @@ impl fmt::Debug for SledTable {
 fn catch_sled_panic<T>(table: &str, work: impl FnOnce() -> ::sled::Result<T>) -> Result<T, DiskError> {
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(Ok(value)) => Ok(value),
-        Ok(Err(::sled::Error::Io(error))) => Err(DiskError::io(format!("table {table}"))(error)),
+        Ok(Err(::sled::Error::Io(error))) => Err(DiskError::io_error_mapper(format!("table {table}"))(error)),
         Ok(Err(error)) => Err(DiskError::damaged(format!("table {table}"), error.to_string())),
         Err(_) => Err(DiskError::damaged(format!("table {table}"), "sled panicked")),
     }

@@ -37,7 +37,12 @@ async fn a_busy_machine_holds_up_no_connection() {
     let replica = group.inner.clone();
     let taken = std::thread::Builder::new().name("heartbeat".to_owned()).spawn(move || {
         let (vote, prev_log_id, entries) = (Vote::new_committed(1, 1), None, Vec::new());
-        drop(replica.append(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: None }));
+        drop(replica.handle_heartbeat(AppendEntriesRequest {
+            vote,
+            prev_log_id,
+            entries,
+            leader_commit: None,
+        }));
     });
     let taken = taken.unwrap();
     for _ in 0..500 {

@@ -66,9 +66,10 @@ async fn a_snapshot_outlasts_the_log_that_it_has_replaced() {
     host.shutdown().await.unwrap();
     drop((host, group));
 
-    let storage =
-        NodeStorage::open(Arc::new(disk.clone()), identity(), StorageConfig::default()).await.unwrap();
-    let mut log = storage.log(G);
+    let storage = NodeStorage::open_storage(Arc::new(disk.clone()), identity(), StorageConfig::default())
+        .await
+        .unwrap();
+    let mut log = storage.group_log(G);
     let last = log.get_log_state().await.unwrap().last_log_id.unwrap();
     let id = |terms, entries| {
         let term = last.committed_leader_id().term + terms;
@@ -82,9 +83,9 @@ async fn a_snapshot_outlasts_the_log_that_it_has_replaced() {
     told.await.unwrap().unwrap();
     let covered = id(1, 3);
     let meta = SnapshotMeta { last_log_id: Some(covered), last_membership };
-    let snapshots = storage.snapshots(G);
-    let snapshot = snapshots.create(0).await.unwrap().finish(meta).await.unwrap();
-    snapshots.install(&snapshot).await.unwrap();
+    let snapshots = storage.snapshot_store(G);
+    let snapshot = snapshots.create_writer(0).await.unwrap().finish(meta).await.unwrap();
+    snapshots.make_current(&snapshot).await.unwrap();
     storage.close().await.unwrap();
     drop((storage, log, snapshots, snapshot));
 

@@ -136,13 +136,13 @@ impl EntryLocationIndex {
     }
 
     /// Appends a run. Existing entries at its indexes are replaced, and all that follow them are dropped.
-    pub(crate) fn append(&mut self, run: LogEntryRun, ledger: &mut SegmentUsageTable) {
+    pub(crate) fn append_run(&mut self, run: LogEntryRun, ledger: &mut SegmentUsageTable) {
         self.truncate(run.first, ledger);
-        self.replace(self.runs.len()..self.runs.len(), &[run], ledger);
+        self.replace_runs(self.runs.len()..self.runs.len(), &[run], ledger);
     }
 
     /// Records a new location for entries; adds them if they are not indexed yet.
-    pub(crate) fn relocate(&mut self, run: LogEntryRun, ledger: &mut SegmentUsageTable) {
+    pub(crate) fn relocate_run(&mut self, run: LogEntryRun, ledger: &mut SegmentUsageTable) {
         let from = self.runs.partition_point(|old| old.last < run.first);
         let to = self.runs.partition_point(|old| old.first <= run.last);
         let overlapped = self.runs.range(from..to);
@@ -156,24 +156,24 @@ impl EntryLocationIndex {
         .into_iter()
         .flatten()
         .collect();
-        self.replace(from..to, &parts, ledger);
+        self.replace_runs(from..to, &parts, ledger);
     }
 
     /// Drops the entries from `end` on.
     pub(crate) fn truncate(&mut self, end: u64, ledger: &mut SegmentUsageTable) {
         let from = self.runs.partition_point(|run| run.last < end);
         let kept = self.runs.get(from).filter(|run| run.first < end).map(|run| run.slice(run.first, end - 1));
-        self.replace(from..self.runs.len(), kept.as_slice(), ledger);
+        self.replace_runs(from..self.runs.len(), kept.as_slice(), ledger);
     }
 
     /// Drops the entries before `start`.
     pub(crate) fn purge(&mut self, start: u64, ledger: &mut SegmentUsageTable) {
         let whole = self.runs.partition_point(|run| run.last < start);
         let cut = self.runs.get(whole).filter(|run| run.first < start).map(|run| run.slice(start, run.last));
-        self.replace(0..whole + usize::from(cut.is_some()), cut.as_slice(), ledger);
+        self.replace_runs(0..whole + usize::from(cut.is_some()), cut.as_slice(), ledger);
     }
 
-    fn replace(&mut self, range: Range<usize>, by: &[LogEntryRun], ledger: &mut SegmentUsageTable) {
+    fn replace_runs(&mut self, range: Range<usize>, by: &[LogEntryRun], ledger: &mut SegmentUsageTable) {
         let at = range.start;
         for run in self.runs.range(range.clone()) {
             ledger.remove_run(run);
@@ -229,12 +229,12 @@ mod tests {
             for (segment, step) in (1..).zip(&steps) {
                 match *step {
                     IndexOperation::Append(first, last) => {
-                        index.append(run(first, last, segment), &mut ledger);
+                        index.append_run(run(first, last, segment), &mut ledger);
                         model.retain(|&i, _| i < first);
                         model.extend((first..=last).map(|i| (i, segment)));
                     }
                     IndexOperation::Carry(first, last) => {
-                        index.relocate(run(first, last, segment), &mut ledger);
+                        index.relocate_run(run(first, last, segment), &mut ledger);
                         model.extend((first..=last).map(|i| (i, segment)));
                     }
                     IndexOperation::Truncate(end) => {
@@ -264,7 +264,7 @@ mod tests {
     #[test]
     fn an_empty_range_holds_nothing() {
         let (mut index, mut ledger) = (EntryLocationIndex::default(), SegmentUsageTable::default());
-        index.append(run(1, 5, 1), &mut ledger);
+        index.append_run(run(1, 5, 1), &mut ledger);
         for at in 0..8 {
             assert_eq!(index.runs_in_range(at, at).count(), 0, "at {at}");
         }

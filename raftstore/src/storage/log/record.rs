@@ -182,7 +182,7 @@ pub(crate) struct RecordEncoder {
 
 impl RecordEncoder {
     /// Adds an operation.
-    pub(crate) fn push(&mut self, group: GroupId, operation: &LogWriteOperation) {
+    pub(crate) fn push_operation(&mut self, group: GroupId, operation: &LogWriteOperation) {
         self.body.put_u64_le(group.0);
         self.body.put_u8(operation.kind());
         let length_at = self.body.len();
@@ -356,7 +356,7 @@ mod tests {
 
     fn write(operations: &[LogWriteOperation]) -> RecordEncoder {
         let mut record = RecordEncoder::default();
-        operations.iter().for_each(|operation| record.push(GroupId(9), operation));
+        operations.iter().for_each(|operation| record.push_operation(GroupId(9), operation));
         record
     }
 

@@ -28,12 +28,12 @@ use std::sync::Arc;
 pub(crate) struct LogRecoveryResult {
     pub(crate) groups: BTreeMap<GroupId, Arc<GroupStorage>>,
     pub(crate) next_snapshot: u64,
-    pub(crate) log: LogWritePosition,
+    pub(crate) log: LogWriterSegmentState,
 }
 
 /// Where the log writer resumes.
 #[derive(Debug, Default)]
-pub(crate) struct LogWritePosition {
+pub(crate) struct LogWriterSegmentState {
     /// The sequence of the last record.
     pub(crate) sequence: u64,
     pub(crate) segments: VecDeque<SegmentInfo>,
@@ -64,13 +64,13 @@ pub(crate) fn recover(
     }
     replay.check_durable_mark(disk.read_mark()?)?;
     replay.check_groups()?;
-    replay.finish(disk, bin, &tables)
+    replay.finish_replay(disk, bin, &tables)
 }
 
 #[derive(Debug, Default)]
 struct LogReplayState {
     groups: BTreeMap<GroupId, Arc<GroupStorage>>,
-    end: LogWritePosition,
+    end: LogWriterSegmentState,
     /// The sequence that comes next, once one is known.
     expected: Option<u64>,
     /// Whether a complete record was read: from then on, checkpoints must agree with the records before them.
@@ -163,7 +163,7 @@ impl LogReplayState {
         let GroupLogState { view, durable, .. } = &mut *state;
         let before =
             matches!(operation, LogWriteOperation::Checkpoint(_)).then(|| durable.checkpoint.clone());
-        durable.apply(&operation, segment, sequence, &mut self.end.ledger);
+        durable.apply_durable_operation(&operation, segment, sequence, &mut self.end.ledger);
         if self.has_read_record && before.is_some_and(|before| before != durable.checkpoint) {
             return Err(format!("checkpoint of {} contradicts the records before it", group.id));
         }
@@ -195,7 +195,7 @@ impl LogReplayState {
         Ok(())
     }
 
-    fn finish(
+    fn finish_replay(
         self,
         disk: &Arc<dyn Disk>,
         bin: &Arc<TableRemovalQueue>,

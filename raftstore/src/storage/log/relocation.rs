@@ -39,7 +39,7 @@ pub(super) async fn relocate_live_entries(
         let entries = reader.read_run(group.id, &run).map_err(|error| error.into_storage_error(segment))?;
         let item =
             QueuedWrite::new(&group, LogWriteOperation::Carry(entries), WriteCompletionCallback::Unawaited);
-        shared.submit(QueuedWrite { origin: Some(Box::new(run)), ..item }, |_| Ok(())).await?;
+        shared.submit_write(QueuedWrite { origin: Some(Box::new(run)), ..item }, |_| Ok(())).await?;
     }
     Ok(())
 }

@@ -113,7 +113,7 @@ impl RecordReader {
         run: &LogEntryRun,
     ) -> Result<Vec<Entry>, RecordReadError> {
         let damaged = |why: String| RecordReadError::Damaged { sequence: run.sequence, why };
-        self.seek(part_key(run.sequence, 0));
+        self.seek_to_key(part_key(run.sequence, 0));
         let record = self.next()?.filter(|record| record.sequence == run.sequence);
         let record = record.ok_or_else(|| damaged("it is missing".into()))?;
         let mut entries = OperationDecoder::new(record.body)
@@ -135,7 +135,7 @@ impl RecordReader {
         Ok(entries)
     }
 
-    fn seek(&mut self, key: u64) {
+    fn seek_to_key(&mut self, key: u64) {
         while self.ahead.front().is_some_and(|(ahead, _)| *ahead < key) {
             self.ahead.pop_front();
         }

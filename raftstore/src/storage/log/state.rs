@@ -75,12 +75,12 @@ impl GroupLogState {
     }
 
     /// The size of the last snapshot and the log after it.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(crate) fn snapshot_and_log_bytes(&self) -> u64 {
         self.durable.snapshot.as_ref().map_or(0, |snapshot| snapshot.bytes) + self.view.log_bytes
     }
 
     /// Appends to the view. Fails with a description if the entries do not follow the last one.
-    pub(crate) fn append(&mut self, entries: Vec<Entry>) -> Result<(), String> {
+    pub(crate) fn append_to_view(&mut self, entries: Vec<Entry>) -> Result<(), String> {
         let view = &mut self.view;
         // The first entry of an empty log may have any index: a snapshot may have gone before it.
         let mut next = view.last.map(|last| last.index() + 1);
@@ -100,7 +100,7 @@ impl GroupLogState {
     }
 
     /// Cuts the view back to the entries up to `after`.
-    pub(crate) fn truncate(&mut self, after: Option<LogId>) {
+    pub(crate) fn truncate_view(&mut self, after: Option<LogId>) {
         let Self { view, durable, .. } = self;
         let end = next_index(after.as_ref());
         if next_index(view.last.as_ref()) > end {
@@ -117,7 +117,7 @@ impl GroupLogState {
     }
 
     /// Forgets the view's entries up to `upto`.
-    pub(crate) fn purge(&mut self, upto: LogId) {
+    pub(crate) fn purge_view(&mut self, upto: LogId) {
         let Self { view, durable, .. } = self;
         if view.purged.is_some_and(|purged| purged >= upto) {
             return;
@@ -150,7 +150,7 @@ impl DurableLogState {
     }
 
     /// Applies an operation that a record in `segment` has made durable.
-    pub(crate) fn apply(
+    pub(crate) fn apply_durable_operation(
         &mut self,
         operation: &LogWriteOperation,
         segment: u64,
@@ -162,7 +162,7 @@ impl DurableLogState {
             LogWriteOperation::Begin(_) => {}
             LogWriteOperation::Append(entries) => {
                 for run in split_into_runs(entries, segment, sequence) {
-                    index.append(run, ledger);
+                    index.append_run(run, ledger);
                 }
                 if let (None, Some(first)) = (checkpoint.last, entries.first()) {
                     checkpoint.first = first.log_id.index();
@@ -187,7 +187,7 @@ impl DurableLogState {
             LogWriteOperation::Carry(entries) => {
                 split_into_runs(entries, segment, sequence)
                     .into_iter()
-                    .for_each(|run| index.relocate(run, ledger));
+                    .for_each(|run| index.relocate_run(run, ledger));
             }
             LogWriteOperation::Checkpoint(whole) => {
                 *checkpoint = (**whole).clone();

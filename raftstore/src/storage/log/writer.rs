@@ -15,7 +15,7 @@
 
 use super::queue::{QueuedWrite, WriteCompletionCallback};
 use super::record::{GroupLogCheckpoint, LogWriteOperation, RecordEncoder};
-use super::recovery::{LogWritePosition, SegmentInfo};
+use super::recovery::{LogWriterSegmentState, SegmentInfo};
 use super::relocation::relocate_live_entries;
 use super::segment::segment_name;
 use super::state::{GroupStorage, trim_tail_caches};
@@ -24,7 +24,7 @@ use crate::error::StorageError;
 use crate::locks::lock_mutex;
 use crate::mutation;
 use crate::pause::ProcessPauseTimer;
-use crate::storage::increment;
+use crate::storage::increment_by;
 use crate::storage::shared::SharedStorage;
 use crate::types::LogId;
 use proto::GroupId;
@@ -76,7 +76,7 @@ impl SlowSyncTracker {
 /// See the [module](self).
 pub(crate) struct LogWriter {
     shared: Arc<SharedStorage>,
-    log: LogWritePosition,
+    log: LogWriterSegmentState,
     /// The table of the last segment, once this writer has begun it. A segment of an earlier start is never
     /// written again.
     active: Option<Arc<dyn Table>>,
@@ -111,7 +111,7 @@ impl BackgroundDiskTask {
     }
 
     /// Starts work whose error stops the storage. Wakes the writer afterwards.
-    fn start(
+    fn start_disk_task(
         &mut self,
         shared: &Arc<SharedStorage>,
         work: impl Future<Output = Result<(), StorageError>> + Send + 'static,
@@ -125,12 +125,12 @@ impl BackgroundDiskTask {
                     busy.store(false, Ordering::Release);
                     shared.queue.wake_writer();
                 }
-                Err(error) => shared.fail(error),
+                Err(error) => shared.stop_with_error(error),
             }
         }));
     }
 
-    async fn join(&mut self) {
+    async fn join_disk_task(&mut self) {
         // Work that the runtime's shutdown cancels is done after the next start.
         if let Some(work) = self.task.take()
             && let Err(error) = work.await
@@ -150,7 +150,7 @@ struct WriterExitGuard {
 impl Drop for WriterExitGuard {
     fn drop(&mut self) {
         if !self.orderly {
-            self.shared.fail(DiskError::Gone("the log writer was lost").into());
+            self.shared.stop_with_error(DiskError::Gone("the log writer was lost").into());
         }
         self.shared.open_segments.clear();
         self.shared.mark_writer_ended();
@@ -158,7 +158,7 @@ impl Drop for WriterExitGuard {
 }
 
 impl LogWriter {
-    pub(crate) fn new(shared: Arc<SharedStorage>, log: LogWritePosition) -> Self {
+    pub(crate) fn new(shared: Arc<SharedStorage>, log: LogWriterSegmentState) -> Self {
         let writer = Self {
             shared,
             log,
@@ -185,7 +185,7 @@ impl LogWriter {
         let outcome = self.write_until_closed().await;
         end.orderly = true;
         if let Err(error) = outcome {
-            end.shared.fail(error);
+            end.shared.stop_with_error(error);
         }
         // Release the ballast before closing the tables: closing a failed one may hang.
         if end.shared.check_not_failed().is_err_and(|error| error.is_full()) {
@@ -209,7 +209,7 @@ impl LogWriter {
             &mut self.syncing_mark,
         ];
         for chore in chores {
-            chore.join().await;
+            chore.join_disk_task().await;
         }
         self.shared.check_not_failed()?;
         if lock_mutex(&self.spare).take().is_some() {
@@ -234,7 +234,7 @@ impl LogWriter {
             Ok(()) => self.apply_durable_writes(items),
             Err(error) => {
                 // Stop the storage before notifying the callers: none of them may find it still open.
-                self.shared.fail(error.clone());
+                self.shared.stop_with_error(error.clone());
                 items.into_iter().for_each(|item| item.done.complete(Err(error.clone())));
             }
         }
@@ -282,7 +282,7 @@ impl LogWriter {
     async fn write_record(&mut self, items: &[QueuedWrite]) -> Result<(), StorageError> {
         let mut record = RecordEncoder::default();
         let table = self.active_table(&mut record).await?;
-        items.iter().for_each(|item| record.push(item.group.id, &item.operation));
+        items.iter().for_each(|item| record.push_operation(item.group.id, &item.operation));
         let sequence = self.log.sequence + 1;
         let mut bytes = 0;
         // A put may have to wait for earlier puts.
@@ -300,8 +300,8 @@ impl LogWriter {
             let longest_ms = longest.as_millis();
             tracing::warn!(longest_ms, count, "disk is slow: syncs of the log take long");
         }
-        increment(&counters.records, 1);
-        increment(&counters.bytes_written, bytes);
+        increment_by(&counters.records, 1);
+        increment_by(&counters.bytes_written, bytes);
         self.shared.reserve.record_written(bytes);
         self.log.sequence = sequence;
         if let Some(segment) = self.log.segments.back_mut() {
@@ -324,7 +324,7 @@ impl LogWriter {
         }
         self.rotates_early = false;
         let number = self.next_segment_number();
-        self.making_spare.join().await;
+        self.making_spare.join_disk_task().await;
         self.shared.check_not_failed()?;
         let spare = lock_mutex(&self.spare).take();
         let table = match spare {
@@ -333,11 +333,11 @@ impl LogWriter {
         };
         self.log.segments.push_back(SegmentInfo { number, bytes: 0 });
         self.active = Some(Arc::clone(&table));
-        record.push(GroupId(0), &LogWriteOperation::Begin(number));
+        record.push_operation(GroupId(0), &LogWriteOperation::Begin(number));
         for group in self.shared.all_groups() {
             let checkpoint = group.lock_state().durable.checkpoint.clone();
             if checkpoint != GroupLogCheckpoint::default() {
-                record.push(group.id, &LogWriteOperation::Checkpoint(Box::new(checkpoint)));
+                record.push_operation(group.id, &LogWriteOperation::Checkpoint(Box::new(checkpoint)));
             }
         }
         Ok(table)
@@ -349,9 +349,9 @@ impl LogWriter {
 
     /// Closes a full segment's table, which flushes its journals to sled once no replica reads it, and syncs the mark.
     async fn close_full_segment(&mut self, full: Arc<dyn Table>) {
-        self.retiring.join().await;
+        self.retiring.join_disk_task().await;
         let disk = Arc::clone(&self.shared.disk);
-        self.retiring.start(&self.shared, async move {
+        self.retiring.start_disk_task(&self.shared, async move {
             drop(full);
             Ok(disk.sync_mark()?)
         });
@@ -362,7 +362,7 @@ impl LogWriter {
         let Some(table) = self.active.as_ref().filter(|_| self.catching_up.is_idle()) else { return };
         if table.is_behind() {
             let (table, shared) = (Arc::clone(table), Arc::clone(&self.shared));
-            self.catching_up.start(&self.shared, async move {
+            self.catching_up.start_disk_task(&self.shared, async move {
                 shared.reserve.ensure_log_space(0);
                 Ok(table.catch_up()?)
             });
@@ -378,7 +378,7 @@ impl LogWriter {
         }
         let (disk, spare) = (Arc::clone(&self.shared.disk), Arc::clone(&self.spare));
         let name = segment_name(self.next_segment_number());
-        self.making_spare.start(&self.shared, async move {
+        self.making_spare.start_disk_task(&self.shared, async move {
             *lock_mutex(&spare) = Some(disk.create(&name, SyncFrequency::Often)?);
             Ok(())
         });
@@ -393,17 +393,17 @@ impl LogWriter {
             let QueuedWrite { group, operation, truncations, times_forgotten, bytes, done, snapshot, .. } =
                 item;
             let mut state = group.lock_state();
-            state.durable.apply(&operation, segment, sequence, &mut self.log.ledger);
+            state.durable.apply_durable_operation(&operation, segment, sequence, &mut self.log.ledger);
             match operation {
                 LogWriteOperation::Append(entries) => {
                     self.fresh += bytes;
-                    increment(&counters.entries, entries.len() as u64);
+                    increment_by(&counters.entries, entries.len() as u64);
                     let last = entries.last().filter(|_| state.view.truncations == truncations);
                     if let Some(last) = last {
                         state.view.tail.set_durable(last.log_id.index() + 1);
                     }
                 }
-                LogWriteOperation::Carry(_) => increment(&counters.bytes_carried, bytes as u64),
+                LogWriteOperation::Carry(_) => increment_by(&counters.bytes_carried, bytes as u64),
                 // A vote of an erased replica must not show in the group's next one.
                 LogWriteOperation::Vote(vote) if state.times_forgotten == times_forgotten => {
                     state.view.vote = Some(vote);
@@ -438,7 +438,7 @@ impl LogWriter {
         if self.mark_synced.elapsed() >= MARK_SYNC_INTERVAL && self.syncing_mark.is_idle() {
             self.mark_synced = Instant::now();
             let disk = Arc::clone(&self.shared.disk);
-            self.syncing_mark.start(&self.shared, async move { Ok(disk.sync_mark()?) });
+            self.syncing_mark.start_disk_task(&self.shared, async move { Ok(disk.sync_mark()?) });
         }
         self.update_gauges();
     }
@@ -452,7 +452,7 @@ impl LogWriter {
             self.shared.bin.schedule_removal(std::iter::once(segment_name(oldest.number)));
             self.log.segments.pop_front();
             self.log.ledger.remove_segment(oldest.number);
-            increment(&self.shared.counters.segments_removed, 1);
+            increment_by(&self.shared.counters.segments_removed, 1);
         }
     }
 
@@ -461,7 +461,7 @@ impl LogWriter {
         let Some(oldest) = self.log.segments.front().filter(|_| self.retiring.is_idle()) else { return };
         let closed = self.shared.open_segments.evict_unused(oldest.number);
         if !closed.is_empty() {
-            self.retiring.start(&self.shared, async move {
+            self.retiring.start_disk_task(&self.shared, async move {
                 drop(closed);
                 Ok(())
             });
@@ -475,7 +475,10 @@ impl LogWriter {
         let bound = 2 * self.log.ledger.live_bytes() + slack_bytes;
         let Some(oldest) = self.log.segments.front().filter(|_| self.log.segments.len() > 1) else { return };
         if total > bound && self.emptying.is_idle() {
-            self.emptying.start(&self.shared, relocate_live_entries(Arc::clone(&self.shared), oldest.number));
+            self.emptying.start_disk_task(
+                &self.shared,
+                relocate_live_entries(Arc::clone(&self.shared), oldest.number),
+            );
         }
     }
 
@@ -486,7 +489,7 @@ impl LogWriter {
         }
         let (disk, tables) = (Arc::clone(&self.shared.disk), self.shared.bin.take_all());
         let work = async move { Ok(tables.iter().try_for_each(|table| disk.remove(table))?) };
-        self.removing.start(&self.shared, work);
+        self.removing.start_disk_task(&self.shared, work);
     }
 
     fn update_gauges(&self) {

@@ -80,7 +80,7 @@ impl SnapshotChunkPacker {
         Self { next, stream: BytesMut::new(), pieces: 0, bytes: 0 }
     }
 
-    pub(super) fn push(&mut self, piece: &[u8]) {
+    pub(super) fn push_chunk(&mut self, piece: &[u8]) {
         let length = u32::try_from(piece.len()).expect("a piece is checked against its limit first");
         self.stream.put_u32_le(length);
         self.stream.put_slice(piece);
@@ -125,7 +125,7 @@ impl SnapshotChunkUnpacker {
     }
 
     /// Adds the next value.
-    pub(super) fn push(&mut self, number: u64, value: Bytes) -> Result<(), String> {
+    pub(super) fn push_value(&mut self, number: u64, value: Bytes) -> Result<(), String> {
         if number != self.next.value {
             return Err(format!("value {} is missing", self.next.value));
         }
@@ -145,7 +145,7 @@ impl SnapshotChunkUnpacker {
     }
 
     /// The next complete chunk.
-    pub(super) fn pop(&mut self) -> Option<Bytes> {
+    pub(super) fn pop_chunk(&mut self) -> Option<Bytes> {
         self.whole.pop_front()
     }
 
@@ -169,8 +169,8 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let mut packer = SnapshotChunkPacker::new(GroupId(1), 7);
-        packer.push(b"ab");
-        packer.push(b"");
+        packer.push_chunk(b"ab");
+        packer.push_chunk(b"");
         let values = packer.drain_values(true);
         let (number, value) = &values[0];
         assert_eq!((values.len(), *number), (1, 0));
@@ -190,7 +190,7 @@ mod tests {
             let (mut packer, mut unpacker) = (SnapshotChunkPacker::new(GroupId(1), 2), SnapshotChunkUnpacker::new(GroupId(1), 2));
             let mut values = Vec::new();
             for piece in &pieces {
-                packer.push(piece);
+                packer.push_chunk(piece);
                 values.extend(packer.drain_values(false));
             }
             values.extend(packer.drain_values(true));
@@ -198,8 +198,8 @@ mod tests {
             let mut found = Vec::new();
             for (number, value) in values {
                 prop_assert!(value.len() <= VALUE_BYTES_MAX);
-                unpacker.push(number, value.into()).unwrap();
-                found.extend(std::iter::from_fn(|| unpacker.pop()));
+                unpacker.push_value(number, value.into()).unwrap();
+                found.extend(std::iter::from_fn(|| unpacker.pop_chunk()));
             }
             prop_assert!(unpacker.is_empty());
             prop_assert_eq!(found, pieces);
@@ -209,16 +209,16 @@ mod tests {
         #[test]
         fn damage_is_refused(bit in 0usize..80, snapshot in 0u64..2, left_out in any::<bool>()) {
             let mut packer = SnapshotChunkPacker::new(GroupId(1), 2);
-            packer.push(b"hello");
+            packer.push_chunk(b"hello");
             let (_, mut value) = packer.drain_values(true).remove(0);
             if snapshot == 0 && !left_out {
                 let at = bit % (value.len() * 8);
                 value[at / 8] ^= 1 << (at % 8);
-                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2).push(0, value.into()).is_err());
+                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2).push_value(0, value.into()).is_err());
             } else if left_out {
-                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2).push(1, value.into()).is_err());
+                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2).push_value(1, value.into()).is_err());
             } else {
-                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2 + snapshot).push(0, value.into()).is_err());
+                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2 + snapshot).push_value(0, value.into()).is_err());
             }
         }
     }

@@ -27,7 +27,7 @@ struct SnapshotReadCursor {
 
 impl SnapshotHandle {
     /// Reads the chunks in order, from the first.
-    pub(crate) fn read(&self) -> SnapshotReader {
+    pub(crate) fn open_reader(&self) -> SnapshotReader {
         let unpacker = SnapshotChunkUnpacker::new(self.tables().group, self.manifest().number);
         let progress = SnapshotReadCursor { unpacker, pieces: 0, part: 0, table: None };
         SnapshotReader { snapshot: self.clone(), progress: Some(progress) }
@@ -43,7 +43,7 @@ impl SnapshotReader {
         let given_up = || StorageError::Refused("an earlier read of the snapshot was given up".into());
         let mut progress = self.progress.take().ok_or_else(given_up)?;
         let piece = loop {
-            if let Some(piece) = progress.unpacker.pop() {
+            if let Some(piece) = progress.unpacker.pop_chunk() {
                 progress.pieces += 1;
                 break Some(piece);
             }
@@ -53,7 +53,7 @@ impl SnapshotReader {
             }
             let snapshot = self.snapshot.clone();
             let work = async move {
-                progress.read(&snapshot)?;
+                progress.read_next_values(&snapshot)?;
                 Ok::<_, StorageError>(progress)
             };
             progress = run_blocking_io(&self.snapshot.tables().disk, work)
@@ -84,7 +84,7 @@ impl SnapshotReader {
 
 impl SnapshotReadCursor {
     /// Reads at least one value.
-    fn read(&mut self, snapshot: &SnapshotHandle) -> Result<(), StorageError> {
+    fn read_next_values(&mut self, snapshot: &SnapshotHandle) -> Result<(), StorageError> {
         let tables = snapshot.tables();
         loop {
             if self.part == snapshot.manifest().parts {
@@ -95,12 +95,14 @@ impl SnapshotReadCursor {
             }
             let table = match &self.table {
                 Some(table) => table,
-                None => self.table.insert(tables.open(self.part)?),
+                None => self.table.insert(tables.open_part(self.part)?),
             };
             let values = table.scan(self.unpacker.next_value_number(), READ_BYTES)?;
             let ended = values.is_empty();
             for (number, value) in values {
-                self.unpacker.push(number, value).map_err(|why| damaged_snapshot_error(snapshot, why))?;
+                self.unpacker
+                    .push_value(number, value)
+                    .map_err(|why| damaged_snapshot_error(snapshot, why))?;
             }
             let last = self.unpacker.next_value_number() == snapshot.manifest().values;
             if (ended || last)

@@ -52,7 +52,7 @@ impl SnapshotWriter {
     /// # Errors
     /// If the chunk is too large, the disk fails or is full, the storage has stopped or the group was erased. The writer is
     /// then unusable.
-    pub(crate) async fn append(&mut self, piece: impl AsRef<[u8]> + Send) -> Result<(), StorageError> {
+    pub(crate) async fn append_chunk(&mut self, piece: impl AsRef<[u8]> + Send) -> Result<(), StorageError> {
         let piece = piece.as_ref();
         if piece.len() > PIECE_BYTES_MAX {
             return Err(StorageError::Refused(format!(
@@ -60,19 +60,19 @@ impl SnapshotWriter {
                 piece.len()
             )));
         }
-        self.packer.push(piece);
-        if self.packer.buffered_bytes() < BUFFER_BYTES { Ok(()) } else { self.flush(false).await }
+        self.packer.push_chunk(piece);
+        if self.packer.buffered_bytes() < BUFFER_BYTES { Ok(()) } else { self.flush_values(false).await }
     }
 
-    /// Makes the snapshot durable, beside the current one. Until [`SnapshotStore::install`] makes it current,
+    /// Makes the snapshot durable, beside the current one. Until [`SnapshotStore::make_current`] makes it current,
     /// dropping its last handle removes it.
     ///
-    /// [`SnapshotStore::install`]: super::SnapshotStore::install
+    /// [`SnapshotStore::make_current`]: super::SnapshotStore::install
     ///
     /// # Errors
     /// If the disk fails, the storage has stopped or the group was erased.
     pub(crate) async fn finish(mut self, meta: SnapshotMeta) -> Result<SnapshotHandle, StorageError> {
-        self.flush(true).await?;
+        self.flush_values(true).await?;
         let manifest = SnapshotManifest {
             number: self.tables.number,
             meta,
@@ -85,7 +85,7 @@ impl SnapshotWriter {
     }
 
     /// Writes the buffered values; at the `end`, all of them, and syncs.
-    async fn flush(&mut self, end: bool) -> Result<(), StorageError> {
+    async fn flush_values(&mut self, end: bool) -> Result<(), StorageError> {
         self.store.check_writable()?;
         let shared = &self.store.handle.shared;
         let broken = || StorageError::Refused("an earlier piece of the snapshot was not written".into());
@@ -98,12 +98,12 @@ impl SnapshotWriter {
             loan.ensure_space(values.iter().map(|(_, value)| value.len() as u64).sum())?;
             for (number, value) in values {
                 if part.bytes > 0 && part.bytes + value.len() > part_bytes_max {
-                    part.close().await?;
+                    part.sync_and_close_part().await?;
                 }
-                part.put(&tables, number, &value)?;
+                part.put_value(&tables, number, &value)?;
             }
             if end {
-                part.close().await?;
+                part.sync_and_close_part().await?;
             } else if let Some(table) = &part.table {
                 // Synced as it grows: at the end of a part, tens of megabytes at once would hold up the log's
                 // syncs.
@@ -117,7 +117,7 @@ impl SnapshotWriter {
         // snapshot, whose tables hold nothing else.
         let fail = |error: &StorageError| {
             if !error.is_full() {
-                shared.fail(error.clone());
+                shared.stop_with_error(error.clone());
             }
         };
         self.part = Some(written.inspect_err(fail)?);
@@ -126,7 +126,7 @@ impl SnapshotWriter {
 }
 
 impl OpenSnapshotPart {
-    fn put(&mut self, tables: &SnapshotTables, number: u64, value: &[u8]) -> Result<(), StorageError> {
+    fn put_value(&mut self, tables: &SnapshotTables, number: u64, value: &[u8]) -> Result<(), StorageError> {
         let table = match &self.table {
             Some(table) => table,
             None => self.table.insert(tables.create_part()?),
@@ -136,7 +136,7 @@ impl OpenSnapshotPart {
     }
 
     /// Syncs the part; the next value begins another.
-    async fn close(&mut self) -> Result<(), StorageError> {
+    async fn sync_and_close_part(&mut self) -> Result<(), StorageError> {
         if let Some(table) = self.table.take() {
             table.sync().await?;
             table.close();

@@ -21,10 +21,10 @@ struct StubStateMachine {
 
 impl StubStateMachine {
     async fn store(&self, meta: SnapshotMeta) -> Result<SnapshotHandle, io::Error> {
-        let mut writer = self.snapshots.create(0).await?;
-        writer.append(b"state").await?;
+        let mut writer = self.snapshots.create_writer(0).await?;
+        writer.append_chunk(b"state").await?;
         let snapshot = writer.finish(meta).await?;
-        self.snapshots.install(&snapshot).await?;
+        self.snapshots.make_current(&snapshot).await?;
         Ok(snapshot)
     }
 }
@@ -83,8 +83,11 @@ impl RaftStateMachine<TypeConfig> for StubStateMachine {
 }
 
 fn parts(storage: &NodeStorage) -> (GroupLog, StubStateMachine) {
-    let snapshots = storage.snapshots(G1);
-    (storage.log(G1), StubStateMachine { applied: None, membership: StoredMembership::default(), snapshots })
+    let snapshots = storage.snapshot_store(G1);
+    (
+        storage.group_log(G1),
+        StubStateMachine { applied: None, membership: StoredMembership::default(), snapshots },
+    )
 }
 
 fn suite_error(error: StorageError) -> openraft::StorageError<TypeConfig> {

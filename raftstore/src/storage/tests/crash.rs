@@ -1,7 +1,7 @@
 //! Crashes at every point: acknowledged writes survive, and the recovered state is consistent.
 
 use super::*;
-use crate::disk::PowerLossEffect;
+use crate::disk::InterruptedOperationOutcome;
 use crate::types::SnapshotMeta;
 
 /// What was acknowledged to a group, and the most that it requested.
@@ -26,7 +26,7 @@ async fn run_workload(
     let wrong = |error: io::Error| StorageError::Refused(error.to_string());
     for round in 0..12 {
         for (group, promised) in (1..).zip(promised.iter_mut()) {
-            let mut log = storage.log(GroupId(group));
+            let mut log = storage.group_log(GroupId(group));
             if round % 4 == 0 {
                 promised.term_asked = round + 1;
                 log.save_vote(&Vote::new(round + 1, group)).await.map_err(wrong)?;
@@ -52,15 +52,15 @@ async fn snapshot_and_purge(
     log: &mut GroupLog,
     promised: &mut AcknowledgedState,
 ) -> Result<(), StorageError> {
-    let snapshots = storage.snapshots(G2);
-    let mut writer = snapshots.create(0).await?;
+    let snapshots = storage.snapshot_store(G2);
+    let mut writer = snapshots.create_writer(0).await?;
     let last = promised.entries - 1;
     for _ in 0..3 {
-        writer.append(vec![last as u8; 120_000]).await?;
+        writer.append_chunk(vec![last as u8; 120_000]).await?;
     }
     let meta = SnapshotMeta { last_log_id: Some(id(1, last)), ..SnapshotMeta::default() };
     let snapshot = writer.finish(meta).await?;
-    snapshots.install(&snapshot).await?;
+    snapshots.make_current(&snapshot).await?;
     promised.snapshot = last;
     promised.purge_asked = Some(last);
     log.purge(id(1, last)).await.map_err(|error| StorageError::Refused(error.to_string()))
@@ -68,7 +68,7 @@ async fn snapshot_and_purge(
 
 /// Checks what a storage holds against what was promised; returns the promises as they stand now.
 async fn check(storage: &NodeStorage, group: u64, promised: &AcknowledgedState) -> AcknowledgedState {
-    let mut log = storage.log(GroupId(group));
+    let mut log = storage.group_log(GroupId(group));
     let state = log.get_log_state().await.unwrap();
     let purged = state.last_purged_log_id.map(|id| id.index());
     let next = state.last_log_id.map_or(0, |id| id.index() + 1);
@@ -81,12 +81,12 @@ async fn check(storage: &NodeStorage, group: u64, promised: &AcknowledgedState) 
     let committed = log.read_committed().await.unwrap().map_or(0, |id| id.index() + 1);
     assert!(committed <= next, "{committed} committed of {next}");
 
-    let current = storage.snapshots(GroupId(group)).current();
+    let current = storage.snapshot_store(GroupId(group)).current();
     let snapshot = current.as_ref().and_then(|snapshot| snapshot.meta.last_log_id).map_or(0, |id| id.index());
     assert!(promised.snapshot <= snapshot, "snapshot {snapshot} of {promised:?}");
     assert!(purged.is_none_or(|purged| purged <= snapshot), "{purged:?} purged, snapshot at {snapshot}");
     if let Some(snapshot) = current {
-        let (mut reader, mut pieces) = (snapshot.read(), 0);
+        let (mut reader, mut pieces) = (snapshot.open_reader(), 0);
         while let Some(piece) = reader.next().await.unwrap() {
             assert_eq!(piece, vec![snapshot.meta.last_log_id.unwrap().index() as u8; 120_000]);
             pieces += 1;
@@ -111,13 +111,13 @@ fn crashes_at_every_operation_lose_nothing_acknowledged() {
     });
     assert!(operations > 100, "{operations}");
     for at in 0..operations {
-        for effect in [PowerLossEffect::Lost, PowerLossEffect::Done] {
+        for effect in [InterruptedOperationOutcome::Lost, InterruptedOperationOutcome::Done] {
             run_on_simulated_disk(|disk| crash_twice(disk, at, effect));
         }
     }
 }
 
-async fn crash_twice(disk: SimulatedDisk, at: u64, effect: PowerLossEffect) {
+async fn crash_twice(disk: SimulatedDisk, at: u64, effect: InterruptedOperationOutcome) {
     let mut promised: [AcknowledgedState; 2] = Default::default();
     disk.die_at(at, effect);
     run_workload(&disk, &mut promised).await.unwrap_err();
@@ -130,10 +130,10 @@ async fn crash_twice(disk: SimulatedDisk, at: u64, effect: PowerLossEffect) {
         }
         let parts: Vec<String> =
             disk.tables().unwrap().into_iter().filter(|name| name.starts_with("snap-")).collect();
-        let wanted = storage.snapshots(G2).current().map_or(0, |snapshot| snapshot.manifest().parts);
+        let wanted = storage.snapshot_store(G2).current().map_or(0, |snapshot| snapshot.manifest().parts);
         assert_eq!(parts.len(), wanted as usize, "{parts:?}");
         // The storage still works after the crash.
-        let mut log = storage.log(G1);
+        let mut log = storage.group_log(G1);
         append_synced(&mut log, entries(1, promised[0].asked..promised[0].asked + 2, 150)).await;
         promised[0].asked += 2;
         promised[0].entries = promised[0].asked;
@@ -150,27 +150,27 @@ fn a_torn_record_is_cut() {
             let cut = &mut cut;
             async move {
                 let storage = open(&disk, StorageConfig::default()).await.unwrap();
-                let mut log = storage.log(G1);
+                let mut log = storage.group_log(G1);
                 append_synced(&mut log, entries(1, 0..5, 100)).await;
                 // A record of several parts, of which the disk has some when the power goes.
                 let parts = 1 + seed % 4;
-                disk.die_at(parts, PowerLossEffect::Done);
+                disk.die_at(parts, InterruptedOperationOutcome::Done);
                 drop(append(&mut log, entries(1, 5..9, 90_000)).await);
                 storage.close().await.unwrap_err();
                 let storage = open(&disk.crash(seed), StorageConfig::default()).await.unwrap();
-                let found = all_entries(&storage.log(G1)).await;
+                let found = all_entries(&storage.group_log(G1)).await;
                 assert!(found.len() == 5 || found.len() == 9, "{} entries", found.len());
                 *cut += u64::from(found.len() == 5);
                 // Truncated data does not reappear or corrupt the data written in its place.
-                let mut log = storage.log(G1);
+                let mut log = storage.group_log(G1);
                 if found.len() == 5 {
                     append_synced(&mut log, entries(2, 5..7, 90_000)).await;
                     storage.close().await.unwrap();
                     let again = storage.handle.shared.disk.clone();
                     let storage =
-                        NodeStorage::open(again, identity(), StorageConfig::default()).await.unwrap();
+                        NodeStorage::open_storage(again, identity(), StorageConfig::default()).await.unwrap();
                     let want = [entries(1, 0..5, 100), entries(2, 5..7, 90_000)].concat();
-                    assert_eq!(all_entries(&storage.log(G1)).await, want);
+                    assert_eq!(all_entries(&storage.group_log(G1)).await, want);
                 }
             }
         });

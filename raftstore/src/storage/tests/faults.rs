@@ -15,7 +15,7 @@ fn the_first_failure_stops_the_storage() {
         for on_sync in [true, false] {
             run_on_simulated_disk(|disk| async move {
                 let storage = open(&disk, tiny_config()).await.unwrap();
-                let mut log = storage.log(G1);
+                let mut log = storage.group_log(G1);
                 append_synced(&mut log, entries(1, 0..3, 10)).await;
                 let mut failure = storage.watch_failure();
                 assert!(failure.borrow_and_update().is_none());
@@ -25,7 +25,7 @@ fn the_first_failure_stops_the_storage() {
                 }
                 let told = [
                     append(&mut log, entries(1, 3..5, 10)).await,
-                    append(&mut storage.log(G2), entries(1, 0..5, 10)).await,
+                    append(&mut storage.group_log(G2), entries(1, 0..5, 10)).await,
                 ];
                 for told in told {
                     let error = told.await.unwrap().unwrap_err().to_string();
@@ -41,12 +41,15 @@ fn the_first_failure_stops_the_storage() {
                 assert_eq!(log.save_vote(&Vote::new(1, 1)).await.unwrap_err().to_string(), reason);
                 assert_eq!(log.purge(id(1, 1)).await.unwrap_err().to_string(), reason);
                 assert_eq!(log.save_committed(None).await.unwrap_err().to_string(), reason);
-                assert_eq!(storage.snapshots(G1).create(0).await.unwrap_err().to_string(), reason);
+                assert_eq!(
+                    storage.snapshot_store(G1).create_writer(0).await.unwrap_err().to_string(),
+                    reason
+                );
                 assert_eq!(storage.close().await.unwrap_err().to_string(), reason);
                 assert_eq!(disk.counters(), before);
                 // After a restart everything that was acknowledged is there.
                 let storage = open(&disk.crash(1), tiny_config()).await.unwrap();
-                assert_eq!(all_entries(&storage.log(G1)).await[..3], entries(1, 0..3, 10));
+                assert_eq!(all_entries(&storage.group_log(G1)).await[..3], entries(1, 0..3, 10));
             });
         }
     }
@@ -59,7 +62,7 @@ fn callers_waiting_for_capacity_get_the_error() {
         let config = StorageConfig { queue_bytes_max: 1_000, ..tiny_config() };
         let storage = open(&disk, config).await.unwrap();
         disk.fail_sync(0, DiskFault::Failed);
-        let mut log = storage.log(G1);
+        let mut log = storage.group_log(G1);
         let mut outcome = Ok(());
         for index in 0..10 {
             let (tell, _told) = TypeConfig::oneshot();
@@ -74,7 +77,7 @@ fn callers_waiting_for_capacity_get_the_error() {
 fn a_flipped_bit_is_found() {
     run_on_simulated_disk(|disk| async move {
         let storage = open(&disk, StorageConfig { slack_bytes: 1 << 30, ..tiny_config() }).await.unwrap();
-        let mut log = storage.log(G1);
+        let mut log = storage.group_log(G1);
         log.save_vote(&Vote::new(4, 1)).await.unwrap();
         for index in 0..40 {
             append_synced(&mut log, vec![entry(1, index, 300)]).await;
@@ -90,7 +93,7 @@ fn a_flipped_bit_is_found() {
         }
         // Undamaged it starts: the refusals above were for the bits.
         assert_eq!(
-            all_entries(&open(&disk.duplicate(), tiny_config()).await.unwrap().log(G1)).await.len(),
+            all_entries(&open(&disk.duplicate(), tiny_config()).await.unwrap().group_log(G1)).await.len(),
             40
         );
     });
@@ -101,7 +104,7 @@ fn a_flipped_bit_is_found() {
 fn a_lost_segment_is_detected() {
     run_on_simulated_disk(|disk| async move {
         let storage = open(&disk, StorageConfig { slack_bytes: 1 << 30, ..tiny_config() }).await.unwrap();
-        let mut log = storage.log(G1);
+        let mut log = storage.group_log(G1);
         for index in 0..40 {
             append_synced(&mut log, vec![entry(1, index, 300)]).await;
         }
@@ -131,7 +134,7 @@ fn damage_found_while_reading_stops_the_node() {
     run_on_simulated_disk(|disk| async move {
         let config = StorageConfig { tail_bytes_max: 0, segment_bytes: 1 << 20, ..tiny_config() };
         let storage = open(&disk, config).await.unwrap();
-        let mut log = storage.log(G1);
+        let mut log = storage.group_log(G1);
         append_synced(&mut log, entries(1, 0..40, 300)).await;
         disk.flip_bit(5).unwrap();
         let error = log.try_get_log_entries(..).await.unwrap_err().to_string();
@@ -147,7 +150,7 @@ fn only_the_last_record_may_be_damaged() {
     run_on_simulated_disk(|disk| async move {
         let config = StorageConfig { slack_bytes: 1 << 30, segment_bytes: 1 << 20, ..tiny_config() };
         let storage = open(&disk, config).await.unwrap();
-        let mut log = storage.log(G1);
+        let mut log = storage.group_log(G1);
         for index in 0..10 {
             append_synced(&mut log, vec![entry(1, index, 300)]).await;
         }
@@ -160,7 +163,7 @@ fn only_the_last_record_may_be_damaged() {
             let opened = open(&damaged, tiny_config()).await;
             if key >> 16 == 10 {
                 last += 1;
-                let log = opened.unwrap().log(G1);
+                let log = opened.unwrap().group_log(G1);
                 assert_eq!(all_entries(&log).await, entries(1, 0..9, 300));
             } else {
                 let error = opened.map(|_| ()).unwrap_err().to_string();

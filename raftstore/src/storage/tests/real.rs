@@ -46,7 +46,7 @@ fn blobs(folder: &Path) -> Vec<PathBuf> {
 fn everything_is_there_after_a_restart() {
     run_on_real_disk(|folder| async move {
         let storage = open_real(&folder, config()).await.unwrap();
-        let mut log = storage.log(G1);
+        let mut log = storage.group_log(G1);
         log.save_vote(&Vote::new(3, 1)).await.unwrap();
         for start in (0..400).step_by(20) {
             append_synced(&mut log, entries(1, start..start + 20, 10_000)).await;
@@ -56,7 +56,7 @@ fn everything_is_there_after_a_restart() {
         drop(log);
         close(storage).await;
         let storage = open_real(&folder, config()).await.unwrap();
-        let mut log = storage.log(G1);
+        let mut log = storage.group_log(G1);
         assert_eq!(all_entries(&log).await, entries(1, 0..400, 10_000));
         assert_eq!(log.limited_get_log_entries(5, 400).await.unwrap().first(), Some(&entry(1, 5, 10_000)));
         assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(3, 1)));
@@ -70,7 +70,7 @@ fn space_comes_back() {
     run_on_real_disk(|folder| async move {
         let config = StorageConfig { slack_bytes: 1 << 20, ..config() };
         let storage = open_real(&folder, config.clone()).await.unwrap();
-        let (mut quiet, mut log) = (storage.log(G2), storage.log(G1));
+        let (mut quiet, mut log) = (storage.group_log(G2), storage.group_log(G1));
         append_synced(&mut quiet, entries(1, 0..10, 100)).await;
         for start in (0..800).step_by(20) {
             append_synced(&mut log, entries(1, start..start + 20, 10_000)).await;
@@ -91,8 +91,8 @@ fn space_comes_back() {
         drop((quiet, log));
         close(storage).await;
         let storage = open_real(&folder, config).await.unwrap();
-        assert_eq!(all_entries(&storage.log(G2)).await, entries(1, 0..10, 100));
-        assert_eq!(all_entries(&storage.log(G1)).await, entries(1, 791..800, 10_000));
+        assert_eq!(all_entries(&storage.group_log(G2)).await, entries(1, 0..10, 100));
+        assert_eq!(all_entries(&storage.group_log(G1)).await, entries(1, 791..800, 10_000));
     });
 }
 
@@ -141,7 +141,7 @@ fn a_directory_in_use_is_refused() {
 fn flipped_bits_in_files_are_found() {
     run_on_real_disk(|folder| async move {
         let storage = open_real(&folder, config()).await.unwrap();
-        let mut log = storage.log(G1);
+        let mut log = storage.group_log(G1);
         for start in (0..200).step_by(10) {
             append_synced(&mut log, entries(1, start..start + 10, 10_000)).await;
         }
@@ -166,7 +166,7 @@ fn flipped_bits_in_files_are_found() {
                         assert!(open_real(&damaged, config()).await.is_err());
                     }
                     Ok(storage) => {
-                        let read = storage.log(G1).try_get_log_entries(..).await;
+                        let read = storage.group_log(G1).try_get_log_entries(..).await;
                         assert!(read.is_err() || read.unwrap() == entries(1, 0..200, 10_000));
                         storage.close().await.ok();
                     }
@@ -174,7 +174,7 @@ fn flipped_bits_in_files_are_found() {
             }
         }
         assert!(refused >= 15, "{refused} of 20");
-        assert_eq!(all_entries(&open_real(&folder, config()).await.unwrap().log(G1)).await.len(), 200);
+        assert_eq!(all_entries(&open_real(&folder, config()).await.unwrap().group_log(G1)).await.len(), 200);
     });
 }
 
@@ -184,7 +184,7 @@ fn flipped_bits_in_files_are_found() {
 fn flipped_bits_in_journals_are_found() {
     run_on_real_disk(|folder| async move {
         let storage = open_real(&folder, config()).await.unwrap();
-        let mut log = storage.log(G1);
+        let mut log = storage.group_log(G1);
         for start in 0..40 {
             append_synced(&mut log, entries(1, start..start + 1, 10_000)).await;
         }
@@ -198,7 +198,7 @@ fn flipped_bits_in_journals_are_found() {
         let whole = TempDir::new().unwrap();
         copy(killed.path(), whole.path());
         let storage = open_real(&whole, config()).await.unwrap();
-        assert_eq!(all_entries(&storage.log(G1)).await, entries(1, 0..40, 10_000));
+        assert_eq!(all_entries(&storage.group_log(G1)).await, entries(1, 0..40, 10_000));
         close(storage).await;
         let (mut refused, mut harmless) = (0, 0);
         for (journal, step) in
@@ -217,7 +217,7 @@ fn flipped_bits_in_journals_are_found() {
                 Ok(storage) => {
                     harmless += 1;
                     assert_eq!(
-                        all_entries(&storage.log(G1)).await,
+                        all_entries(&storage.group_log(G1)).await,
                         entries(1, 0..40, 10_000),
                         "{journal}, step {step}"
                     );
@@ -256,8 +256,8 @@ fn copy(from: &Path, to: &Path) {
 fn the_mark_has_two_copies() {
     run_on_real_disk(|folder| async move {
         let storage = open_real(&folder, config()).await.unwrap();
-        append_synced(&mut storage.log(G1), entries(1, 0..10, 10)).await;
-        append_synced(&mut storage.log(G1), entries(1, 10..20, 10)).await;
+        append_synced(&mut storage.group_log(G1), entries(1, 0..10, 10)).await;
+        append_synced(&mut storage.group_log(G1), entries(1, 10..20, 10)).await;
         close(storage).await;
         let mark = folder.path().join("mark");
         flip(&mark, 3);
@@ -363,7 +363,7 @@ fn read_directory_tree(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 fn a_foreign_directory_is_left_as_it_is() {
     run_on_real_disk(|folder| async move {
         let storage = open_real(&folder, config()).await.unwrap();
-        append_synced(&mut storage.log(G1), entries(1, 0..10, 10)).await;
+        append_synced(&mut storage.group_log(G1), entries(1, 0..10, 10)).await;
         close(storage).await;
         let tables = folder.path().join("tables");
         for leftover in ["removed.log-00000009", "log-00000002"] {
@@ -373,7 +373,7 @@ fn a_foreign_directory_is_left_as_it_is() {
         let before = read_directory_tree(folder.path());
         let refused = async |identity| {
             let disk = SledDisk::open(folder.path()).unwrap();
-            let refused = NodeStorage::open(Arc::new(disk), identity, config()).await;
+            let refused = NodeStorage::open_storage(Arc::new(disk), identity, config()).await;
             refused.map(|_| ()).unwrap_err()
         };
         for (cluster, node) in [("test", 2), ("another", 1)] {
@@ -391,8 +391,8 @@ fn a_foreign_directory_is_left_as_it_is() {
 
         fs::write(&cell, own).unwrap();
         let storage = open_real(&folder, config()).await.unwrap();
-        assert_eq!(all_entries(&storage.log(G1)).await, entries(1, 0..10, 10));
-        append_synced(&mut storage.log(G1), entries(1, 10..11, 10)).await;
+        assert_eq!(all_entries(&storage.group_log(G1)).await, entries(1, 0..10, 10));
+        append_synced(&mut storage.group_log(G1), entries(1, 10..11, 10)).await;
         assert!(!tables.join("removed.log-00000009").exists());
     });
 }
@@ -405,18 +405,18 @@ fn a_snapshot_that_is_given_up_blocks_no_worker() {
     let runtime = builder.enable_time().max_blocking_threads(1).build().unwrap();
     runtime.block_on(async {
         let disk = Arc::new(SledDisk::open(folder.path()).unwrap());
-        let storage = NodeStorage::open(disk.clone(), identity(), config()).await.unwrap();
-        let snapshots = storage.snapshots(G1);
-        let mut writer = snapshots.create(0).await.unwrap();
+        let storage = NodeStorage::open_storage(disk.clone(), identity(), config()).await.unwrap();
+        let snapshots = storage.snapshot_store(G1);
+        let mut writer = snapshots.create_writer(0).await.unwrap();
         for _ in 0..3 {
-            writer.append(vec![7; 1 << 20]).await.unwrap();
+            writer.append_chunk(vec![7; 1 << 20]).await.unwrap();
         }
         let meta = SnapshotMeta { last_log_id: Some(id(1, 5)), ..SnapshotMeta::default() };
-        let mut reader = writer.finish(meta).await.unwrap().read();
+        let mut reader = writer.finish(meta).await.unwrap().open_reader();
         reader.next().await.unwrap().unwrap();
-        let mut writer = snapshots.create(0).await.unwrap();
+        let mut writer = snapshots.create_writer(0).await.unwrap();
         for _ in 0..3 {
-            writer.append(vec![7; 1 << 20]).await.unwrap();
+            writer.append_chunk(vec![7; 1 << 20]).await.unwrap();
         }
         let open = || disk.open_table_names().into_iter().filter(|name| name.starts_with("snap-")).count();
         assert_eq!(open(), 2);
@@ -439,16 +439,16 @@ fn snapshots_on_files() {
     run_on_real_disk(|folder| async move {
         let config = StorageConfig { snapshot_part_bytes: 1 << 20, ..config() };
         let storage = open_real(&folder, config).await.unwrap();
-        let snapshots = storage.snapshots(G1);
-        let mut writer = snapshots.create(0).await.unwrap();
+        let snapshots = storage.snapshot_store(G1);
+        let mut writer = snapshots.create_writer(0).await.unwrap();
         for number in 0..50u8 {
-            writer.append(vec![number; 100_000]).await.unwrap();
+            writer.append_chunk(vec![number; 100_000]).await.unwrap();
         }
         let meta = SnapshotMeta { last_log_id: Some(id(1, 5)), ..SnapshotMeta::default() };
         let snapshot = writer.finish(meta).await.unwrap();
-        snapshots.install(&snapshot).await.unwrap();
+        snapshots.make_current(&snapshot).await.unwrap();
         let readers = (0..3).map(|_| {
-            let mut reader = snapshot.read();
+            let mut reader = snapshot.open_reader();
             tokio::spawn(async move {
                 for number in 0..50u8 {
                     assert_eq!(reader.next().await.unwrap().unwrap(), vec![number; 100_000]);
@@ -473,7 +473,7 @@ fn a_killed_process_loses_nothing() {
         let mut running = Vec::new();
         for generation in 0..4u64 {
             let storage = open_real(&folder, config()).await.unwrap();
-            let mut log = storage.log(G1);
+            let mut log = storage.group_log(G1);
             assert_eq!(all_entries(&log).await, entries(1, 0..generation * 150, 10_000));
             log.save_vote(&Vote::new(generation, 1)).await.unwrap();
             for start in (generation * 150..(generation + 1) * 150).step_by(10) {
@@ -485,7 +485,7 @@ fn a_killed_process_loses_nothing() {
             running.push(storage);
         }
         let storage = open_real(&folder, config()).await.unwrap();
-        assert_eq!(all_entries(&storage.log(G1)).await.len(), 600);
-        assert_eq!(storage.log(G1).read_vote().await.unwrap(), Some(Vote::new(3, 1)));
+        assert_eq!(all_entries(&storage.group_log(G1)).await.len(), 600);
+        assert_eq!(storage.group_log(G1).read_vote().await.unwrap(), Some(Vote::new(3, 1)));
     });
 }

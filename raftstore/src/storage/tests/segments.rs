@@ -23,7 +23,7 @@ fn segments(disk: &SimulatedDisk) -> Vec<String> {
 fn segments_follow_each_other() {
     run_on_simulated_disk(|disk| async move {
         let storage = open(&disk, config()).await.unwrap();
-        let mut log = storage.log(G1);
+        let mut log = storage.group_log(G1);
         for index in 0..100 {
             append_synced(&mut log, vec![entry(1, index, 1_000)]).await;
         }
@@ -31,7 +31,7 @@ fn segments_follow_each_other() {
         storage.close().await.unwrap();
         assert_eq!(segments(&disk).len(), 10);
         let storage = open(&disk, config()).await.unwrap();
-        assert_eq!(all_entries(&storage.log(G1)).await, entries(1, 0..100, 1_000));
+        assert_eq!(all_entries(&storage.group_log(G1)).await, entries(1, 0..100, 1_000));
     });
 }
 
@@ -41,7 +41,7 @@ fn segments_follow_each_other() {
 fn the_next_segments_table_is_made_in_advance() {
     run_on_simulated_disk(|disk| async move {
         let storage = open(&disk, config()).await.unwrap();
-        let mut log = storage.log(G1);
+        let mut log = storage.group_log(G1);
         for index in 0..4 {
             append_synced(&mut log, vec![entry(1, index, 1_000)]).await;
             wait_until_durable(&storage).await;
@@ -72,12 +72,12 @@ fn the_next_segments_table_is_made_in_advance() {
 fn a_table_made_in_advance_may_stay_empty() {
     run_on_simulated_disk(|disk| async move {
         let storage = open(&disk, config()).await.unwrap();
-        append_synced(&mut storage.log(G1), entries(1, 0..6, 1_000)).await;
+        append_synced(&mut storage.group_log(G1), entries(1, 0..6, 1_000)).await;
         wait_until_durable(&storage).await;
         let found = disk.duplicate();
         assert_eq!(segments(&found), ["log-00000001", "log-00000002"]);
         let storage = open(&found, config()).await.unwrap();
-        let mut log = storage.log(G1);
+        let mut log = storage.group_log(G1);
         assert_eq!(all_entries(&log).await, entries(1, 0..6, 1_000));
         append_synced(&mut log, entries(1, 6..8, 1_000)).await;
         assert_eq!(segments(&found), ["log-00000001", "log-00000002", "log-00000003"]);
@@ -87,7 +87,7 @@ fn a_table_made_in_advance_may_stay_empty() {
         assert_eq!(segments(&found), ["log-00000003"]);
         storage.close().await.unwrap();
         let storage = open(&found, config()).await.unwrap();
-        assert_eq!(all_entries(&storage.log(G1)).await, entries(1, 7..8, 1_000));
+        assert_eq!(all_entries(&storage.group_log(G1)).await, entries(1, 7..8, 1_000));
     });
 }
 
@@ -96,7 +96,7 @@ fn a_table_made_in_advance_may_stay_empty() {
 fn a_purge_gives_space_back() {
     run_on_simulated_disk(|disk| async move {
         let storage = open(&disk, config()).await.unwrap();
-        let mut log = storage.log(G1);
+        let mut log = storage.group_log(G1);
         for index in 0..200 {
             append_synced(&mut log, vec![entry(1, index, 1_000)]).await;
         }
@@ -108,11 +108,11 @@ fn a_purge_gives_space_back() {
         let purged = storage.handle.shared.disk.bytes().unwrap();
         assert!(purged < 20_000, "{purged} of {full}");
         assert_eq!(storage.stats().live_bytes, 4 * 1_021);
-        assert_eq!(log.bytes(), 4 * 1_021);
+        assert_eq!(log.unpurged_bytes(), 4 * 1_021);
         assert_eq!(all_entries(&log).await, entries(1, 196..200, 1_000));
         storage.close().await.unwrap();
         let storage = open(&disk, config()).await.unwrap();
-        assert_eq!(all_entries(&storage.log(G1)).await, entries(1, 196..200, 1_000));
+        assert_eq!(all_entries(&storage.group_log(G1)).await, entries(1, 196..200, 1_000));
     });
 }
 
@@ -122,7 +122,7 @@ fn a_purge_gives_space_back() {
 fn a_quiet_group_does_not_pin_segments() {
     run_on_simulated_disk(|disk| async move {
         let storage = open(&disk, config()).await.unwrap();
-        let (mut quiet, mut busy) = (storage.log(G1), storage.log(G2));
+        let (mut quiet, mut busy) = (storage.group_log(G1), storage.group_log(G2));
         quiet.save_vote(&Vote::new_committed(9, 3)).await.unwrap();
         append_synced(&mut quiet, entries(9, 0..3, 100)).await;
         quiet.save_committed(Some(id(9, 1))).await.unwrap();
@@ -140,7 +140,7 @@ fn a_quiet_group_does_not_pin_segments() {
         assert_eq!(all_entries(&quiet).await, entries(9, 0..3, 100));
         storage.close().await.unwrap();
         let storage = open(&disk, config()).await.unwrap();
-        let mut quiet = storage.log(G1);
+        let mut quiet = storage.group_log(G1);
         assert_eq!(all_entries(&quiet).await, entries(9, 0..3, 100));
         assert_eq!(quiet.read_vote().await.unwrap(), Some(Vote::new_committed(9, 3)));
         assert_eq!(quiet.read_committed().await.unwrap(), Some(id(9, 1)));
@@ -152,7 +152,7 @@ fn a_quiet_group_does_not_pin_segments() {
 fn carried_entries_do_not_undo_a_truncation() {
     run_on_simulated_disk(|disk| async move {
         let storage = open(&disk, StorageConfig { slack_bytes: 0, ..config() }).await.unwrap();
-        let (mut log, mut busy) = (storage.log(G1), storage.log(G2));
+        let (mut log, mut busy) = (storage.group_log(G1), storage.group_log(G2));
         append_synced(&mut log, entries(1, 0..8, 100)).await;
         disk.set_sync_delay(Duration::from_millis(1));
         for index in 0..300 {
@@ -168,7 +168,7 @@ fn carried_entries_do_not_undo_a_truncation() {
         assert_eq!(all_entries(&log).await, want);
         storage.close().await.unwrap();
         let storage = open(&disk, config()).await.unwrap();
-        assert_eq!(all_entries(&storage.log(G1)).await, want);
+        assert_eq!(all_entries(&storage.group_log(G1)).await, want);
     });
 }
 
@@ -178,13 +178,13 @@ fn large_records_go_in_parts() {
     run_on_simulated_disk(|disk| async move {
         let config = StorageConfig { tail_bytes_max: 0, ..StorageConfig::default() };
         let storage = open(&disk, config.clone()).await.unwrap();
-        let mut log = storage.log(G1);
+        let mut log = storage.group_log(G1);
         append_synced(&mut log, entries(1, 0..3, 1 << 20)).await;
         append_synced(&mut log, entries(1, 3..4, 100)).await;
         assert_eq!(all_entries(&log).await, [entries(1, 0..3, 1 << 20), entries(1, 3..4, 100)].concat());
         storage.close().await.unwrap();
         let storage = open(&disk, config).await.unwrap();
-        assert_eq!(all_entries(&storage.log(G1)).await.len(), 4);
+        assert_eq!(all_entries(&storage.group_log(G1)).await.len(), 4);
     });
 }
 
@@ -203,12 +203,12 @@ fn a_carry_yields_to_a_truncation_beside_it_and_before_it() {
     for beside in [true, false] {
         run_on_simulated_disk(|disk| async move {
             let storage = open(&disk, tiny_config()).await.unwrap();
-            let mut log = storage.log(G1);
+            let mut log = storage.group_log(G1);
             append_synced(&mut log, entries(1, 0..8, 10)).await;
             let carry = carried(&log, entries(1, 0..8, 10));
             disk.set_sync_delay(Duration::from_millis(1));
             // While this is being synced, the next batch gathers.
-            let busy = append(&mut storage.log(G2), entries(1, 0..1, 10)).await;
+            let busy = append(&mut storage.group_log(G2), entries(1, 0..1, 10)).await;
             tokio::task::yield_now().await;
             log.truncate_after(Some(id(1, 3))).await.unwrap();
             let told = append(&mut log, entries(2, 4..6, 10)).await;
@@ -223,7 +223,7 @@ fn a_carry_yields_to_a_truncation_beside_it_and_before_it() {
             storage.close().await.unwrap();
             let storage = open(&disk, StorageConfig { tail_bytes_max: 0, ..tiny_config() }).await.unwrap();
             let want = [entries(1, 0..4, 10), entries(2, 4..6, 10)].concat();
-            assert_eq!(all_entries(&storage.log(G1)).await, want);
+            assert_eq!(all_entries(&storage.group_log(G1)).await, want);
         });
     }
 }

@@ -13,13 +13,13 @@ async fn a_node_says_who_it_is() {
     let mut answers = client.stream_append(input, RPCOption::new(SECOND)).await.unwrap();
     feed.send(append(1, 10));
     assert_eq!(answers.next().await.unwrap().unwrap(), Ok(Some(id(1))));
-    pair.one.call(NodeId(2), &pair.address.peer, 1, Bytes::new(), SECOND).await.unwrap();
+    pair.one.call_peer(NodeId(2), &pair.address.peer, 1, Bytes::new(), SECOND).await.unwrap();
     for _ in 0..3 {
         assert_eq!(pair.one.identify_peer(&pair.address.peer).await, Ok(NodeId(2)));
     }
     feed.send(append(2, 10));
     assert_eq!(answers.next().await.unwrap().unwrap(), Ok(Some(id(2))));
-    pair.one.call(NodeId(2), &pair.address.peer, 1, Bytes::new(), SECOND).await.unwrap();
+    pair.one.call_peer(NodeId(2), &pair.address.peer, 1, Bytes::new(), SECOND).await.unwrap();
     let stats = pair.one.stats();
     assert_eq!((stats.entries.connects, stats.request.connects), (1, 1), "the lanes kept their connections");
 
@@ -42,7 +42,7 @@ async fn a_node_says_who_it_is() {
 async fn a_node_tells_where_it_is() {
     let mut pair = TestNodePair::simulated().await;
     let inbound = Arc::new(FakeNode::default());
-    let server = pair.one.serve("a:1", inbound).await.unwrap();
+    let server = pair.one.start_server("a:1", inbound).await.unwrap();
     send_heartbeat(&mut pair.heartbeat_client(GROUP).await).await.unwrap().unwrap();
     pair.server.shutdown().await;
     let mut client = pair.client(GROUP);
@@ -50,8 +50,8 @@ async fn a_node_tells_where_it_is() {
     let mut answers = client.stream_append(input, RPCOption::new(SECOND)).await.unwrap();
     feed.send(append(1, 10));
     assert!(tokio::time::timeout(SECOND, answers.next()).await.is_err(), "no address of it is known");
-    pair.server = pair.two.serve("b:2", pair.node.clone()).await.unwrap();
-    pair.two.advertise("b:2");
+    pair.server = pair.two.start_server("b:2", pair.node.clone()).await.unwrap();
+    pair.two.set_advertised_address("b:2");
     let first = Address { peer: server.local_address().to_owned(), http: String::new() };
     send_heartbeat(&mut pair.two.raft_client(GROUP, NodeId(1), &first)).await.unwrap().unwrap();
     assert_eq!(answers.next().await.unwrap().unwrap(), Ok(Some(id(1))));
@@ -63,7 +63,7 @@ async fn a_node_tells_where_it_is() {
 async fn every_address_is_tried() {
     let pair = TestNodePair::simulated().await;
     let third = transport(3, &pair.world.networks[1], &TransportConfig::default());
-    let server = third.serve("b:3", Arc::new(FakeNode::default())).await.unwrap();
+    let server = third.start_server("b:3", Arc::new(FakeNode::default())).await.unwrap();
     let mut client = pair.client(GROUP);
     for wrong in [server.local_address(), "b:9", "c:1"] {
         pair.one.set_peer_address(NodeId(2), wrong);

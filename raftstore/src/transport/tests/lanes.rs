@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::network::LinkConfig;
-use crate::transport::frame::{FrameKind, HEADER, encode};
+use crate::transport::frame::{FrameKind, HEADER, encode_frame};
 use crate::transport::handshake::{HelloMessage, PROTOCOL};
 use crate::transport::lane_kind::LaneKind;
 use openraft::errors::ReplicationClosed;
@@ -124,7 +124,8 @@ async fn hostile_connections_end() {
     let oversized = [&hello(PROTOCOL)[..], &(65_u32 << 10).to_le_bytes()].concat();
     let welcomed = send_raw_bytes(&pair, &oversized).await;
     assert_eq!((welcomed[9], welcomed.len()), (FrameKind::Welcome as u8, HEADER + 10));
-    let nonsense = [hello(PROTOCOL), encode(FrameKind::Vote, GROUP, 1, 0, |into| into.push(9))].concat();
+    let nonsense =
+        [hello(PROTOCOL), encode_frame(FrameKind::Vote, GROUP, 1, 0, |into| into.push(9))].concat();
     assert_eq!(send_raw_bytes(&pair, &nonsense).await[9], FrameKind::Welcome as u8);
     send_heartbeat(&mut pair.heartbeat_client(GROUP).await).await.unwrap().unwrap();
 }
@@ -150,7 +151,7 @@ async fn a_new_address_is_followed() {
     let mut pair = TestNodePair::simulated().await;
     send_heartbeat(&mut pair.heartbeat_client(GROUP).await).await.unwrap().unwrap();
     pair.server.shutdown().await;
-    pair.server = pair.two.serve("b:2", pair.node.clone()).await.unwrap();
+    pair.server = pair.two.start_server("b:2", pair.node.clone()).await.unwrap();
     pair.address.peer = "b:2".into();
     send_heartbeat(&mut pair.heartbeat_client(GROUP).await).await.unwrap().unwrap();
 }

@@ -124,7 +124,7 @@ impl RaftMessageHandler for FakeReplicaHandle {
         true
     }
 
-    fn append(
+    fn handle_heartbeat(
         &self,
         request: AppendEntriesRequest,
     ) -> BoxFuture<'static, Result<StreamAppendResult, ReplicaStoppedError>> {
@@ -170,7 +170,10 @@ impl RaftMessageHandler for FakeReplicaHandle {
         answers.boxed()
     }
 
-    fn vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, ReplicaStoppedError>> {
+    fn handle_vote(
+        &self,
+        request: VoteRequest,
+    ) -> BoxFuture<'static, Result<VoteResponse, ReplicaStoppedError>> {
         async move { Ok(VoteResponse::new(request.vote, request.last_log_id, true)) }.boxed()
     }
 
@@ -201,7 +204,7 @@ struct FakeSnapshotSink {
 }
 
 impl SnapshotSink for FakeSnapshotSink {
-    fn append(&mut self, piece: Bytes) -> BoxFuture<'_, io::Result<()>> {
+    fn append_chunk(&mut self, piece: Bytes) -> BoxFuture<'_, io::Result<()>> {
         async move {
             pass(&self.replica.pieces).await;
             self.pieces.push(piece);
@@ -214,7 +217,7 @@ impl SnapshotSink for FakeSnapshotSink {
         std::future::pending().boxed()
     }
 
-    fn install(
+    fn install_snapshot(
         mut self: Box<Self>,
         vote: Vote,
         _meta: SnapshotMeta,
@@ -259,7 +262,7 @@ impl Default for FakeNode {
 }
 
 impl InboundHandler for FakeNode {
-    fn replica(&self, group: GroupId) -> Option<Arc<dyn RaftMessageHandler>> {
+    fn replica_handler(&self, group: GroupId) -> Option<Arc<dyn RaftMessageHandler>> {
         if let Some((_, replica)) = self.apart.as_ref().filter(|(apart, _)| *apart == group) {
             return Some(Arc::new(FakeReplicaHandle(replica.clone())));
         }
@@ -267,7 +270,7 @@ impl InboundHandler for FakeNode {
         hosted.then(|| Arc::new(FakeReplicaHandle(self.replica.clone())) as Arc<dyn RaftMessageHandler>)
     }
 
-    fn call(
+    fn handle_call(
         &self,
         from: NodeId,
         service: u8,
@@ -336,7 +339,7 @@ impl TestNodePair {
         let one = transport(1, &world.networks[0], &config);
         let two = transport(2, &world.networks[1], &config);
         let node = Arc::new(node);
-        let server = two.serve(world.listen, node.clone()).await.unwrap();
+        let server = two.start_server(world.listen, node.clone()).await.unwrap();
         let address = Address { peer: server.local_address().to_owned(), http: String::new() };
         Self { world, one, two, server, node, address }
     }
@@ -356,7 +359,7 @@ impl TestNodePair {
     /// Stops n2 and starts it again at the same address.
     pub(super) async fn restart(&mut self) {
         self.server.shutdown().await;
-        self.server = self.two.serve(&self.address.peer, self.node.clone()).await.unwrap();
+        self.server = self.two.start_server(&self.address.peer, self.node.clone()).await.unwrap();
     }
 }
 

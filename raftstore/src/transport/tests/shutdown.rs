@@ -15,12 +15,12 @@ async fn leaves_nothing(world: TestNetworks) {
     feed.send(append(1, 10));
     assert!(answers.next().await.unwrap().is_ok());
     send_heartbeat(&mut pair.heartbeat_client(GROUP).await).await.unwrap().unwrap();
-    pair.one.call(NodeId(2), &pair.address.peer, 1, Bytes::new(), SECOND).await.unwrap();
-    let hanging = pair.one.call(NodeId(2), &pair.address.peer, 2, Bytes::new(), 60 * SECOND);
+    pair.one.call_peer(NodeId(2), &pair.address.peer, 1, Bytes::new(), SECOND).await.unwrap();
+    let hanging = pair.one.call_peer(NodeId(2), &pair.address.peer, 2, Bytes::new(), 60 * SECOND);
     let stopping = async {
         pair.node.calls.subscribe().wait_for(|calls| *calls == 2).await.unwrap();
-        pair.one.shutdown().await;
-        pair.two.shutdown().await;
+        pair.one.close_all_lanes().await;
+        pair.two.close_all_lanes().await;
         pair.server.shutdown().await;
     };
     let (hanging, ()) = tokio::join!(hanging, stopping);
@@ -28,7 +28,8 @@ async fn leaves_nothing(world: TestNetworks) {
     feed.send(append(2, 10));
     assert!(answers.next().await.unwrap().is_err(), "streams fail");
     drop(answers);
-    let refused = pair.one.call(NodeId(2), &pair.address.peer, 1, Bytes::new(), SECOND).await.unwrap_err();
+    let refused =
+        pair.one.call_peer(NodeId(2), &pair.address.peer, 1, Bytes::new(), SECOND).await.unwrap_err();
     assert!(!refused.may_have_happened(), "what comes later is refused unsent: {refused}");
     until(|| tasks() == before).await;
     let network = &pair.world.networks[1];
@@ -52,6 +53,6 @@ async fn shutdown_leaves_nothing_when_simulated() {
 async fn a_taken_port_is_an_error() {
     let pair =
         TestNodePair::start(TestNetworks::tcp(), TransportConfig::default(), FakeNode::default()).await;
-    let error = pair.one.serve(&pair.address.peer, pair.node.clone()).await.err().unwrap();
+    let error = pair.one.start_server(&pair.address.peer, pair.node.clone()).await.err().unwrap();
     assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
 }

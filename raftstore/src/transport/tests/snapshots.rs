@@ -1,7 +1,7 @@
 //! Snapshots: whole, cancelled, slow to install.
 
 use super::*;
-use crate::transport::frame::{FrameKind, encode};
+use crate::transport::frame::{FrameKind, encode_frame};
 use crate::transport::handshake::{HelloMessage, PROTOCOL};
 use crate::transport::lane_kind::LaneKind;
 use crate::transport::message::encode_snapshot_begin;
@@ -153,7 +153,7 @@ async fn a_silent_sender_is_not_waited_for() {
         let (cluster, at) = ("test".into(), String::new());
         HelloMessage { protocol: PROTOCOL, lane: LaneKind::Bulk, from, to, cluster, at }.encode()
     };
-    let begins = encode(FrameKind::SnapshotBegin, GROUP, 1, 128, |into| {
+    let begins = encode_frame(FrameKind::SnapshotBegin, GROUP, 1, 128, |into| {
         encode_snapshot_begin(into, &Vote::new_committed(4, 1), &SnapshotMeta::default());
     });
     let mut stream = pair.world.networks[0].connect(&pair.address.peer).await.unwrap();

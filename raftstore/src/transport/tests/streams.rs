@@ -273,7 +273,7 @@ async fn a_stream_that_was_ended_leaves_nothing_in_its_lane() {
     let queue = Arc::new(queue);
     let stream = queue.open_stream(GROUP).unwrap();
     for _ in 0..3 {
-        stream.send(FrameKind::Append, Bytes::from_static(b"waits"), None).unwrap();
+        stream.send_frame(FrameKind::Append, Bytes::from_static(b"waits"), None).unwrap();
     }
     let end = Frame { kind: FrameKind::End, group: GROUP, id: stream.id(), payload: Bytes::new() };
     queue.deliver_reply(end).unwrap();
