@@ -81,7 +81,9 @@ mod tests {
     #[test]
     fn paths_are_exact() {
         let table = RouteTable::new(routes(), Vec::new());
-        let found = |path| table.path_entry(table.find(&Method::GET, path)).map(|entry| entry.label.as_str());
+        let found = |path| {
+            table.path_entry(table.look_up_route(&Method::GET, path)).map(|entry| entry.label.as_str())
+        };
         for entry in table.paths() {
             assert_eq!(found(&entry.label), Some(entry.label.as_str()));
         }

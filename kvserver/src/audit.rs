@@ -3,7 +3,7 @@
 //! ```text
 //!   HTTP or a service ── WriterIdentity ──▶ router: audited space? ── WriteAuthor ──▶ leader's log
 //!                                                                                          ▼
-//!                                                                     machine: the key's LastChangeRecord
+//!                                                                     machine: the key's LastWriterRecord
 //! ```
 //! The node that authenticates a request sets its author. A caller cannot supply one.
 
@@ -33,7 +33,7 @@ impl WriterIdentity {
     }
 
     /// Runs `work` for `writer`. Tasks that it spawns do not inherit it.
-    pub(crate) fn scope<F: Future>(writer: Option<Self>, work: F) -> impl Future<Output = F::Output> {
+    pub(crate) fn run_as_writer<F: Future>(writer: Option<Self>, work: F) -> impl Future<Output = F::Output> {
         WRITER.scope(writer, work)
     }
 

@@ -1,7 +1,7 @@
 //! The entry for the services in a node's own process. They pass a [`Request`] as it is: no HTTP, URL or JSON.
 
 use crate::audit::WriterIdentity;
-use crate::http::keep_alive::KeepAliveTimer;
+use crate::http::keep_alive::KeepAliveSendTimer;
 use crate::permission::check_allowed_for_services;
 use crate::rejection::check_argument_ranges;
 use crate::service::{Service, WATCH_BEGIN_TIME, wait_for_changes};
@@ -47,7 +47,7 @@ pub fn send_from_service<'a>(
             long_poll_watch(node, request, wait, is_behind, on_keep_alive).boxed()
         }
     };
-    WriterIdentity::scope(Some(WriterIdentity::Service(writer)), traced(span, reply))
+    WriterIdentity::run_as_writer(Some(WriterIdentity::Service(writer)), traced(span, reply))
 }
 
 async fn long_poll_watch(
@@ -60,7 +60,7 @@ async fn long_poll_watch(
     let began = Instant::now();
     let deadline = request.deadline.min((began + WATCH_BEGIN_TIME).into_std());
     let watch: Box<dyn Watch> = node.send(Request { deadline, ..request }).await?.try_into()?;
-    let mut timer = KeepAliveTimer::new(watch.freshness_check(), began);
+    let mut timer = KeepAliveSendTimer::new(watch.freshness_check(), began);
     let mut changes = pin!(wait_for_changes(watch, began, wait, is_behind));
     loop {
         tokio::select! {

@@ -59,7 +59,7 @@ pub use copy::EXPORT_BYTES_MAX;
 pub use events::{KeyEventKind, ShardEvent};
 pub(crate) use keys::meets_condition;
 pub(crate) use leases::{attached_keys_prefix, parse_attached_key};
-pub use lifecycle::DroppedData;
+pub use lifecycle::DeferredFreeQueue;
 pub(crate) use ranges::KeyRange;
 pub(crate) use records::{BULK_ID_BITS, BULK_PREPARE_MS, last_change_key};
 pub use resume_point::CopyResumePoint;
@@ -71,7 +71,7 @@ pub use usage::{SpaceUsage, StoreUsage};
 
 use bounds::{HISTORY_BYTES_MAX, SHARDS_MAX};
 use bytes::Bytes;
-use copy::{CopyTracker, MachineMetadata, PositionInShard};
+use copy::{CopyPositionInShard, CopyTracker, MachineMetadata};
 use exactly_once::SessionLimits;
 use idle_sessions::ShardIdleIndex;
 use keys::VersionedValue;
@@ -91,7 +91,7 @@ use std::sync::Mutex;
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    CopyResumePoint as Held, DroppedData as Garbage, KeyEventKind as Change, KeyExpiry as KeyStay,
+    CopyResumePoint as Held, DeferredFreeQueue as Garbage, KeyEventKind as Change, KeyExpiry as KeyStay,
     ShardEvent as Event, ShardSummary as ShardView, StoreUsage as Usage, TransactionRecoveryTask as Errand,
 };
 
@@ -130,7 +130,7 @@ pub struct KvMachine {
     /// The most key bytes in a shard's history; not replicated.
     history_bytes_max: usize,
     /// Dropped data that waits to be freed; not replicated.
-    garbage: Mutex<DroppedData>,
+    garbage: Mutex<DeferredFreeQueue>,
     /// The buffer for encoding replies; not replicated.
     answer: Vec<u8>,
 }
@@ -198,7 +198,8 @@ impl KvMachine {
     fn scan_space(&self, space: SpaceId, range: &ScanRange<'_>) -> Reply<'_> {
         let is_served = |shard: &Shard| matches!(shard.state, ShardState::Serving { .. });
         let served = || self.shards.iter().filter(|(_, shard)| is_served(shard));
-        let (records, more) = scan::scan_page(served().filter_map(|(_, shard)| shard.keys(space)), range);
+        let (records, more) =
+            scan::scan_page(served().filter_map(|(_, shard)| shard.keys_in_space(space)), range);
         Reply::Share { shards: served().map(|(id, _)| *id).collect::<ShardSet>(), records, more }
     }
 
@@ -229,7 +230,7 @@ impl KvMachine {
         match *operation {
             Operation::Get { key } => {
                 let shard = self.readable_shard(proto::shard_of(key, shards))?;
-                match shard.keys(space).and_then(|keys| keys.get(key)) {
+                match shard.keys_in_space(space).and_then(|keys| keys.get(key)) {
                     Some(VersionedValue { value, version, modified, .. }) => {
                         Ok(Reply::Value { value, version: *version, revision: *modified })
                     }
@@ -241,8 +242,10 @@ impl KvMachine {
                 let range = ScanRange { prefix, after, start, limit, bytes_max };
                 match proto::shard_of_prefix(prefix, shards) {
                     Some(shard) => {
-                        let (records, more) =
-                            scan::scan_page(self.served_shard(shard)?.keys(space).into_iter(), &range);
+                        let (records, more) = scan::scan_page(
+                            self.served_shard(shard)?.keys_in_space(space).into_iter(),
+                            &range,
+                        );
                         Ok(Reply::Page { records, more })
                     }
                     None => Ok(self.scan_space(space, &range)),
@@ -254,7 +257,7 @@ impl KvMachine {
                         "keys are listed backwards in one shard: its name in braces must stand in the prefix";
                     return Err(Error::new(Code::BadRequest, why));
                 };
-                let keys = self.served_shard(shard)?.keys(space);
+                let keys = self.served_shard(shard)?.keys_in_space(space);
                 let (limit, bytes_max) = (limit as usize, bytes_max as usize);
                 let (records, more) = keys.map_or_else(Default::default, |keys| {
                     scan::scan_page_reverse(keys, prefix, before, limit, bytes_max)
@@ -283,7 +286,7 @@ impl KvMachine {
     pub(crate) fn watchable_revision(&self, shard: ShardId) -> Result<Revision, ShardState> {
         match self.shards.get(&shard) {
             Some(Shard { state: ShardState::Serving { .. } | ShardState::Frozen { .. }, events, .. }) => {
-                Ok(events.revision())
+                Ok(events.shard_revision())
             }
             Some(shard) => Err(shard.state),
             None => Err(ShardState::Absent),
@@ -315,7 +318,7 @@ impl KvMachine {
     }
 
     /// Executes a write, or returns its cached reply.
-    fn execute(&mut self, space: SpaceId, write: &Write<'_>) -> OperationResult<'static> {
+    fn execute_write_once(&mut self, space: SpaceId, write: &Write<'_>) -> OperationResult<'static> {
         if write.shard.0 >= SHARDS_MAX {
             return Err(Error::new(Code::BadRequest, format!("shard is out of range: {}", write.shard)));
         }
@@ -346,19 +349,19 @@ impl KvMachine {
         answer
     }
 
-    /// Like [`execute`](Self::execute), and records `author`, if any, for each changed key.
+    /// Like [`execute`](Self::execute_write_once), and records `author`, if any, for each changed key.
     fn execute_with_author(
         &mut self,
         author: Option<WriteAuthor>,
         space: SpaceId,
         write: &Write<'_>,
     ) -> OperationResult<'static> {
-        let Some(author) = author else { return self.execute(space, write) };
+        let Some(author) = author else { return self.execute_write_once(space, write) };
         let step = transaction_step(&write.operation);
         let elsewhere = step.iter().flat_map(TransactionStep::parts_elsewhere).map(|(id, _)| *id);
         let shards: Vec<ShardId> = elsewhere.chain([write.shard]).collect();
         self.set_author(&shards, Some(&author));
-        let answer = self.execute(space, write);
+        let answer = self.execute_write_once(space, write);
         self.set_author(&shards, None);
         answer
     }
@@ -441,8 +444,8 @@ fn execute_operation(
     }
     let outcome = shard.execute_write(space, operation);
     if let (Some((existed, exists)), Some(key)) = (outcome.existence_change(), operation.key()) {
-        copies.mark_changed(id, &PositionInShard::Key(space, Cow::Borrowed(key)), existed, exists);
-        copies.mark_changed(id, &PositionInShard::Tail, true, true);
+        copies.mark_changed(id, &CopyPositionInShard::Key(space, Cow::Borrowed(key)), existed, exists);
+        copies.mark_changed(id, &CopyPositionInShard::Tail, true, true);
         audit::record_change(id, shard, (space, key), outcome, copies);
         if shard.derived.has_expiring_keys() && !matches!(operation, Operation::Append { .. }) {
             leases::clear_key_expiry(id, shard, (space, key), copies);

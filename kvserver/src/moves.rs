@@ -25,7 +25,7 @@ mod source_client;
 #[cfg(feature = "watch")]
 pub mod watch;
 
-pub(crate) use destination::MoveSupervisor;
+pub(crate) use destination::ShardMoveSupervisor;
 pub(crate) use message::MOVE_SERVICE;
 pub(crate) use progress::{EndedMove, MoveProgress, MoveProgressTracker};
 pub(crate) use source::MoveSourceServer;

@@ -12,11 +12,11 @@ mod upgrade;
 
 use crate::config::NodeConfig;
 use crate::error::{NodeFailure, StartError};
-use crate::http::{self, ServerExtensions};
+use crate::http::{self, ServerDependencies};
 use crate::leadership::transfer::LeaderTransferService;
 use crate::leadership::{LEADERSHIP_SERVICE, monitor};
-use crate::moves::{MOVE_SERVICE, MoveProgressTracker, MoveSourceServer, MoveSupervisor};
-use crate::reconcile::idle_node::IdleNodeMonitor;
+use crate::moves::{MOVE_SERVICE, MoveProgressTracker, MoveSourceServer, ShardMoveSupervisor};
+use crate::reconcile::idle_node::IdleNodeWorkAssigner;
 use crate::reconcile::membership_driver::MembershipDriver;
 use crate::reconcile::replica_reconciler::{ReplicaReconciler, expected_groups};
 use crate::reconcile::space_driver::SpaceListPropagator;
@@ -32,12 +32,12 @@ use crate::stages::SlowLogRateLimiter;
 use crate::startup::cluster_shape::{self, BootstrapClusterShape};
 use crate::startup::known_peers::PersistedPeerList;
 use crate::startup::member_list::{self, MEMBER_LIST_SERVICE};
-use crate::startup::stale_disk::{self, StaleDiskWipeMonitor};
-use crate::startup::voter_readiness::VoterReadinessGate;
+use crate::startup::stale_disk::{self, StaleDiskWipeScheduler};
+use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
 use crate::startup::{formation, join, level};
 use crate::tokens::{TokenStore, TokenSyncTask};
 use crate::transactions::InternalShardClient;
-use crate::transactions::driver::TransactionRecoveryDriver;
+use crate::transactions::driver::RecoveryAndExpiryDriver;
 use crate::watching;
 use crate::watching::dispatcher::{FILTERED_WATCH_SERVICE, WATCH_SERVICE};
 use access::{Authenticator, Token, TokenMode};
@@ -271,7 +271,7 @@ impl Node {
         let (born, known) = load_cluster_state(&config, &host_config, &disk, &network, &clock).await?;
         let recalled = StartupClusterInfo { shape: born, known, is_renewed, vouched };
         let host = Host::start(host_config, disk.clone(), network, clock).await?;
-        match Self::assemble(&config, recalled, &host, &disk, parts, hooks).await {
+        match Self::assemble_node(&config, recalled, &host, &disk, parts, hooks).await {
             Ok(node) => Ok(node),
             Err(error) => {
                 if let Err(also) = host.shutdown().await {
@@ -282,7 +282,7 @@ impl Node {
         }
     }
 
-    async fn assemble(
+    async fn assemble_node(
         config: &NodeConfig,
         recalled: StartupClusterInfo,
         host: &Arc<Host>,
@@ -356,7 +356,8 @@ impl Node {
         };
         host.set_services(Arc::new(peers));
         let is_new = known.as_ref().is_none_or(|known| known.named == Epoch(0));
-        let voter_readiness = VoterReadinessGate::load(disk, host.node(), host.incarnation(), is_new).await?;
+        let voter_readiness =
+            VoterRecoveryReadinessGate::load(disk, host.node(), host.incarnation(), is_new).await?;
         let voter_readiness = Arc::new(voter_readiness);
         let frontend = Arc::new(NodeService {
             is_renewed,
@@ -377,7 +378,7 @@ impl Node {
             clock: clock.clone(),
             authenticator: authenticator.clone(),
         };
-        let beside = ServerExtensions { mounted, authenticator: authenticator.clone(), clock, tracer };
+        let beside = ServerDependencies { mounted, authenticator: authenticator.clone(), clock, tracer };
         let beside = (beside, (hooks.routes)(frontend.clone()));
         let server =
             http::Server::bind_with_services(&*clients, address, http, frontend.clone(), beside).await?;
@@ -393,7 +394,7 @@ impl Node {
             tasks.spawn(join::poll_seeds(host.clone(), controller.clone(), join.clone()));
         }
         let (host, controller) = (host.clone(), controller.clone());
-        let moves = MoveSupervisor {
+        let moves = ShardMoveSupervisor {
             host: host.clone(),
             controller: controller.clone(),
             replicas: replicas.clone(),
@@ -403,9 +404,9 @@ impl Node {
         tasks.spawn(moves.run());
         tasks.spawn(router.clone().poll_space_usage());
         tasks.spawn(frontend.hub.clone().run());
-        tasks.spawn(TransactionRecoveryDriver { shards: InternalShardClient::new(router.clone()) }.run());
+        tasks.spawn(RecoveryAndExpiryDriver { shards: InternalShardClient::new(router.clone()) }.run());
         tasks.spawn(SpaceListPropagator { spaces: controller.spaces(), replicas: replicas.clone() }.run());
-        let renewal = StaleDiskWipeMonitor {
+        let renewal = StaleDiskWipeScheduler {
             host: host.clone(),
             controller: controller.clone(),
             replicas: replicas.clone(),
@@ -413,7 +414,7 @@ impl Node {
         };
         tasks.spawn(renewal.run());
         let spread_groups = Arc::new(AtomicBool::new(false));
-        let idle_node = IdleNodeMonitor {
+        let idle_node = IdleNodeWorkAssigner {
             node: config.node,
             controller: controller.clone(),
             is_newcomer: is_new && config.join.is_some(),
@@ -512,7 +513,7 @@ impl Node {
                 if let Some(why) = self.frontend.controller.refused() {
                     missing = format!("the node has not joined the cluster yet: {why}");
                 }
-            } else if let Ok(map) = self.router.routes.map() {
+            } else if let Ok(map) = self.router.routes.cluster_map() {
                 let open: Vec<_> = expected_groups(&map, &self.router.host)
                     .map(|group| (group, self.router.replicas.get(group)))
                     .collect();
@@ -547,7 +548,7 @@ impl Node {
 
     /// The peer addresses of the cluster's other nodes; `None` as long as this node has never known its cluster.
     pub fn peer_addresses(&self) -> Option<BTreeMap<NodeId, String>> {
-        let Ok(map) = self.router.routes.map() else { return self.remembered_peers.clone() };
+        let Ok(map) = self.router.routes.cluster_map() else { return self.remembered_peers.clone() };
         let others = map.nodes.iter().filter(|view| view.node != self.node());
         Some(others.map(|view| (view.node, view.spec.peer.clone())).collect())
     }
@@ -593,10 +594,10 @@ impl Node {
     /// # Errors
     /// If the log could not be closed cleanly; acknowledged writes are still safe.
     pub fn shutdown(self, deadline: Duration) -> BoxFuture<'static, Result<(), Fatal>> {
-        Box::pin(self.stop(deadline))
+        Box::pin(self.stop_node(deadline))
     }
 
-    async fn stop(self, deadline: Duration) -> Result<(), Fatal> {
+    async fn stop_node(self, deadline: Duration) -> Result<(), Fatal> {
         let Self { router, server, mut tasks, .. } = self;
         router.stopping.store(true, Ordering::Relaxed);
         tasks.shutdown().await;
@@ -726,7 +727,8 @@ impl PeerRequestHandler for PeerRpcHandler {
                 .boxed();
         };
         if service == MEMBER_LIST_SERVICE {
-            let members = if router.routes.map().is_ok() { Vec::new() } else { self.first_members.clone() };
+            let members =
+                if router.routes.cluster_map().is_ok() { Vec::new() } else { self.first_members.clone() };
             return std::future::ready(Ok(member_list::encode_member_list(members))).boxed();
         }
         let source = self.source.clone();
@@ -741,7 +743,7 @@ impl PeerRequestHandler for PeerRpcHandler {
                     controller.serve(&body, deadline, members).await
                 }
                 LEADERSHIP_SERVICE => leadership.handle_request(from, &body, deadline).await,
-                MOVE_SERVICE => source.serve(&body).await,
+                MOVE_SERVICE => source.serve_request(&body).await,
                 WATCH_SERVICE => watching::dispatcher::serve_watch_poll(&router, &body, deadline).await,
                 FILTERED_WATCH_SERVICE => {
                     watching::dispatcher::serve_filtered_watch_poll(&router, &body, deadline).await

@@ -55,7 +55,7 @@ struct DeferredPermissionChecks {
 }
 
 impl DeferredPermissionChecks {
-    fn add(&mut self, access: &KeyAccessTarget<'_>) {
+    fn record_key_access(&mut self, access: &KeyAccessTarget<'_>) {
         self.leases.extend(access.lease.map(|lease| (lease, LeaseAccessKind::Use)));
         let Some(verb) = access.verb.filter(|_| is_protected_space(access.space)) else { return };
         self.protected_leases.extend(access.lease.filter(|lease| !self.protected_leases.contains(lease)));
@@ -93,16 +93,19 @@ pub(crate) fn check_allowed_for_services(request: &Request<'_>) -> Result<(), Er
 
 impl<'a> CallerScopedService<'a> {
     /// Sends `request` to the node. What the token alone forbids is refused at once.
-    pub(crate) fn send(self, request: Request<'a>) -> Result<BoxFuture<'a, Result<Reply, Error>>, Error> {
+    pub(crate) fn authorize_and_send(
+        self,
+        request: Request<'a>,
+    ) -> Result<BoxFuture<'a, Result<Reply, Error>>, Error> {
         let mut deferred = DeferredPermissionChecks::default();
-        request.for_each_permission(|need| self.check(request.space, need, &mut deferred))?;
+        request.for_each_permission(|need| self.check_permission(request.space, need, &mut deferred))?;
         Ok(match deferred.leases.is_empty() && deferred.writes.is_empty() && !deferred.grants_lease {
             true => self.service.send(request),
             false => Box::pin(self.check_deferred_and_send(deferred, request)),
         })
     }
 
-    fn check(
+    fn check_permission(
         &self,
         space: &str,
         need: RequiredPermission<'_>,
@@ -111,7 +114,7 @@ impl<'a> CallerScopedService<'a> {
         match need {
             RequiredPermission::Keys(access) => {
                 let what = if access.is_prefix { PermissionTarget::Keys } else { PermissionTarget::Key };
-                deferred.add(&access);
+                deferred.record_key_access(&access);
                 self.caller.may(access.right, what(access.space, access.key))
             }
             RequiredPermission::Batch(_)
@@ -123,7 +126,7 @@ impl<'a> CallerScopedService<'a> {
                 // The node rejects a malformed batch.
                 if let Ok(batch) = proto::decode::<BatchRequest<'_>>(message) {
                     for item in &batch.items {
-                        self.check(
+                        self.check_permission(
                             space,
                             RequiredPermission::for_operation(space, &item.operation, KeyExpiry::Forever),
                             deferred,
@@ -224,7 +227,8 @@ impl<'a> CallerScopedService<'a> {
         }
         // One key more than the limit, plus the owner record.
         let list = Operation::LeaseKeys { lease, limit: LEASE_KEYS_MAX + 2 };
-        let mut keys: Vec<QualifiedKey<String>> = self.service.call(internal_request(list, lookup)).await?;
+        let mut keys: Vec<QualifiedKey<String>> =
+            self.service.send_typed(internal_request(list, lookup)).await?;
         keys.retain(|place| !LeaseOwnerKeys::is_owner_record(place));
         let may = |place: &QualifiedKey<String>| {
             self.caller.may(needs, PermissionTarget::Key(&place.space, &place.key))
@@ -251,7 +255,7 @@ impl<'a> CallerScopedService<'a> {
         (deadline, request_id): LookupContext,
     ) -> Result<Option<Bytes>, Error> {
         let get = item::Operation::Get { key: self.leases.owner_key(lease) };
-        match self.service.execute(SPACE, get, deadline, request_id).await {
+        match self.service.execute_operation(SPACE, get, deadline, request_id).await {
             Ok(item::Reply::Value { value, .. }) => Ok(Some(value)),
             Err(error) if error.code != Code::NotFound => Err(error),
             _ => Ok(None),
@@ -352,7 +356,7 @@ mod tests {
                 let RequiredPermission::Keys(access) = need else {
                     panic!("a put needs its key, not {need:?}")
                 };
-                deferred.add(&access);
+                deferred.record_key_access(&access);
                 Ok(())
             };
             puts(space, count).for_each_permission(add).unwrap();

@@ -165,17 +165,17 @@ impl Replica {
         }
         let is_read = |item: &&Item<'_>| item.operation.is_read();
         if items.iter().all(is_read) {
-            let (answers, lag) = self.read(items.iter().map(|item| &item.operation), terms).await;
+            let (answers, lag) = self.serve_reads(items.iter().map(|item| &item.operation), terms).await;
             return RoutedReplies { answers, lag };
         }
         let (reads, writes): (Vec<usize>, Vec<usize>) = (0..items.len()).partition(|&at| is_read(&items[at]));
         let reading = async {
             match reads.is_empty() {
                 true => (Vec::new(), Duration::ZERO),
-                false => self.read(reads.iter().map(|&at| &items[at].operation), terms).await,
+                false => self.serve_reads(reads.iter().map(|&at| &items[at].operation), terms).await,
             }
         };
-        let writing = self.write(writes.iter().map(|&at| items[at]), terms);
+        let writing = self.propose_writes(writes.iter().map(|&at| items[at]), terms);
         let ((read, lag), written) = tokio::join!(reading, writing);
         let mut answers = vec![EncodedReply::default(); items.len()];
         reads.into_iter().zip(read).for_each(|(at, answer)| answers[at] = answer);
@@ -185,7 +185,7 @@ impl Replica {
 
     /// Executes reads under one leadership confirmation; for stale reads, also returns the replica's lag. Waits for prepared
     /// transactions that change the keys: they may already have committed in another shard.
-    async fn read<'a>(
+    async fn serve_reads<'a>(
         &self,
         operations: impl ExactSizeIterator<Item = &'a Operation<'a>> + Clone + Send,
         terms: BatchRoutingOptions<'_>,
@@ -335,7 +335,7 @@ impl Replica {
     }
 
     /// Proposes all writes at once; each gets the machine's reply or a proposal error.
-    async fn write<'a>(
+    async fn propose_writes<'a>(
         &self,
         items: impl ExactSizeIterator<Item = &'a Item<'a>> + Clone,
         terms: BatchRoutingOptions<'_>,
@@ -380,7 +380,7 @@ impl Replica {
                 answers[at] = Some(EncodedReply::from_error(error));
                 continue;
             }
-            let hold = match self.appends.admit(
+            let hold = match self.appends.admit_write(
                 &self.group,
                 (shard, terms.space),
                 item,
@@ -459,7 +459,7 @@ impl Replica {
             (admitted, if waits { machine.contended_keys(terms.space, write, step) } else { Vec::new() })
         });
         let writer = WriterId::new(&write.operation, write.stamp.as_ref(), terms.request_id);
-        self.waiting.enqueue(writer, locked);
+        self.waiting.enqueue_writer(writer, locked);
         if let Err(error) = admitted {
             // Any other error is left to the state machine.
             return if is_contended(&error) { Err(error) } else { Ok(()) };
@@ -491,7 +491,7 @@ impl Replica {
         let writer = WriterId::new(&write.operation, write.stamp.as_ref(), terms.request_id);
         if refusal.as_ref().is_some_and(is_contended) {
             let contested = |machine: &KvMachine| machine.contended_keys(terms.space, &write, step.as_ref());
-            self.waiting.enqueue(writer, self.group.read_stale(contested));
+            self.waiting.enqueue_writer(writer, self.group.read_stale(contested));
         } else if self.waiting.has_waiters() {
             self.waiting
                 .stop_waiting_for(writer, &LockKey::exclusive_keys(terms.space, &write, step.as_ref()));

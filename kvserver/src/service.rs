@@ -17,7 +17,7 @@ pub use backup::{BACKUP_PIECE_BYTES_MAX, BackupOperation, BackupReply, HOLD_MS_M
 pub use cluster_health::map::*;
 pub use cluster_health::status::*;
 pub use last_change::LastChangeJson;
-pub use leadership::{LeaderJson, LeaderTransferError};
+pub use leadership::{LeaderTransferError, LeaderTransferResultJson};
 pub use metrics::{ExtraMetricsHook, MetricKind, MetricsText};
 pub use proto::request::item::{Answer, Operation, Record, Reply};
 pub use proto::request::{
@@ -46,16 +46,17 @@ use tokio::time::Instant;
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    AuditEntryJson as DeedJson, BackupOperation as BackupAsk, BackupReply as BackupWord,
-    BatchResults as Answers, BatchWithDeadline as Call, ClusterSettingsJson as SettingsJson,
-    ClusterSizeLimits as ClusterLimits, ClusterViewGroup as ClusterGroup, ClusterViewNode as ClusterNode,
+    ActiveLeaseStatus as LeaseStatus, AuditEntryJson as DeedJson, BackupOperation as BackupAsk,
+    BackupReply as BackupWord, BatchResults as Answers, BatchWithDeadline as Call,
+    ClusterSettingsJson as SettingsJson, ClusterViewGroup as ClusterGroup, ClusterViewNode as ClusterNode,
     ControllerMapJson as MapJson, DiskSpaceStatus as DiskRoomStatus, EncodedBatchReply as BatchAnswer,
     ExtraMetricsHook as MoreMetrics, GroupReplicaStatus as GroupStatus, IssuedTokenJson as MadeTokenJson,
     KeyCondition as KeyTest, KeyReadResult as KeyFound, LeaseRequest as LeaseAsk,
     LeaseTtlStatus as LeaseView, MapChangeResponseJson as ChangedJson, MoveFailureJson as SetbackJson,
     MovePlanJson as PlanJson, QualifiedKey as KeyPlace, ReplicaBackupRequest as BackupQuestion,
-    SequencedKey as KeyNumbered, TransactionResult as Transacted, WatchNotification as Told,
-    WatchOptions as Wanted, WatchTarget as Watched, WriteLeaseOptions as LeaseTerms,
+    RequestByteLimits as ClusterLimits, SequencedKey as KeyNumbered, TransactionResult as Transacted,
+    WatchNotification as Told, WatchOptions as Wanted, WatchTarget as Watched,
+    WatchedKeyStatus as WatchStatus, WriteLeaseOptions as LeaseTerms,
 };
 
 /// The node, as its front end sees it.
@@ -165,7 +166,7 @@ pub trait Service: Send + Sync + 'static {
 
 impl dyn Service {
     /// [`send`](Service::send), for a reply of type `T`.
-    pub(crate) async fn call<T: TryFrom<request::Reply, Error = Error>>(
+    pub(crate) async fn send_typed<T: TryFrom<request::Reply, Error = Error>>(
         &self,
         request: Request<'_>,
     ) -> Result<T, Error> {
@@ -173,7 +174,7 @@ impl dyn Service {
     }
 
     /// Executes one item, linearizably.
-    pub(crate) async fn execute(
+    pub(crate) async fn execute_operation(
         &self,
         space: &str,
         item: Operation,
@@ -181,7 +182,8 @@ impl dyn Service {
         request_id: u128,
     ) -> Answer {
         let items = request::Operation::Items(OperationBatch::new(vec![item]));
-        let mut answers: BatchResults = self.call(Request::new(space, deadline, request_id, items)).await?;
+        let mut answers: BatchResults =
+            self.send_typed(Request::new(space, deadline, request_id, items)).await?;
         answers
             .answers
             .pop()

@@ -68,7 +68,10 @@ struct RequestSpanStages {
 
 impl StageTimings {
     /// Runs `work` and returns its stage times. With a `span`, they are also exported.
-    pub(crate) async fn measure<T>(span: Option<Span>, work: impl Future<Output = T>) -> (T, Self) {
+    pub(crate) async fn collect_stage_timings<T>(
+        span: Option<Span>,
+        work: impl Future<Output = T>,
+    ) -> (T, Self) {
         let traced =
             span.map(|span| Box::new(RequestSpanStages { span, ended: array::from_fn(|_| Cell::default()) }));
         let none = Self { took: array::from_fn(|_| Cell::default()), idle: Cell::default(), traced };
@@ -88,7 +91,7 @@ impl StageTimings {
     }
 
     /// Records consecutive stages that end now.
-    fn record(&self, stages: &[(RequestStage, Duration)]) {
+    fn record_consecutive_stages(&self, stages: &[(RequestStage, Duration)]) {
         let mut ended = self.traced.as_ref().map(|_| Instant::now());
         for (stage, took) in stages.iter().rev() {
             let place = STAGES.iter().position(|(known, _)| known == stage).expect("every stage is listed");
@@ -141,7 +144,7 @@ pub(crate) fn record_stage(stage: RequestStage, took: Duration) {
 /// Records consecutive stages of the current request that end now.
 pub(crate) fn record_stages<const COUNT: usize>(stages: [(RequestStage, Duration); COUNT]) {
     // An error means that no request is being measured.
-    CURRENT_TIMINGS.try_with(|noted| noted.record(&stages)).unwrap_or_default();
+    CURRENT_TIMINGS.try_with(|noted| noted.record_consecutive_stages(&stages)).unwrap_or_default();
 }
 
 /// While this guard lives, the current request counts as idle, not as slow.
@@ -187,7 +190,7 @@ pub(crate) fn begin_forward_span(group: GroupId, leader: NodeId) -> Option<Span>
 /// Runs a service's request to its node, recording the node's stages below `span`, if any.
 pub async fn traced<T>(span: Option<Span>, work: impl Future<Output = T>) -> T {
     match span {
-        Some(_) => Box::pin(StageTimings::measure(span, work)).await.0,
+        Some(_) => Box::pin(StageTimings::collect_stage_timings(span, work)).await.0,
         None => work.await,
     }
 }
@@ -249,9 +252,9 @@ mod tests {
             record_stage(RequestStage::OtherNode, ms(4));
             7
         };
-        let (done, stages) = StageTimings::measure(None, work).await;
+        let (done, stages) = StageTimings::collect_stage_timings(None, work).await;
         assert_eq!((done, stages.to_string().as_str()), (7, "other node 4 ms, commit 30 ms"));
-        assert_eq!(StageTimings::measure(None, async {}).await.1.to_string(), "-");
+        assert_eq!(StageTimings::collect_stage_timings(None, async {}).await.1.to_string(), "-");
     }
 
     /// Waiting for changes does not count as work, whether it completes or is cancelled.
@@ -267,7 +270,7 @@ mod tests {
             waits(ms(2_000)).await;
             assert!(tokio::time::timeout(ms(5_000), waits(ms(9_000))).await.is_err());
         };
-        let stages = StageTimings::measure(None, work).await.1;
+        let stages = StageTimings::collect_stage_timings(None, work).await.1;
         let worked = stages.busy_time(began.elapsed());
         assert!(worked >= ms(30) && worked < ms(100), "{worked:?}");
     }
@@ -295,7 +298,9 @@ mod tests {
             drop(other);
             std::future::pending::<()>().await;
         };
-        assert!(tokio::time::timeout(us(5_000), StageTimings::measure(span, work)).await.is_err());
+        assert!(
+            tokio::time::timeout(us(5_000), StageTimings::collect_stage_timings(span, work)).await.is_err()
+        );
         let told = ended.ready(9);
         let request = told.last().expect("the request has ended").span;
         let start = told[4].began_ns;

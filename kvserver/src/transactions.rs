@@ -32,8 +32,8 @@ use crate::routing::stamps::SessionStampAllocator;
 use crate::service::{Answer, BatchWithDeadline, Operation, Reply};
 use bytes::Bytes;
 use proto::{
-    Code, Error, GroupId, Item, Revision, ShardId, ShardTransactionStatus, SpaceId,
-    TransactionDecisionMessage, TransactionId,
+    Code, Error, GroupId, Item, Revision, ShardId, ShardTransactionStatus, SpaceId, TransactionId,
+    TransactionResolutionMessage,
 };
 use raftstore::random;
 use rand::Rng;
@@ -75,12 +75,12 @@ impl InternalShardClient {
     /// The group that serves a shard, as far as this node knows.
     fn group_of(&self, shard: ShardId) -> Option<GroupId> {
         let routes = &self.router.routes;
-        routes.group_of(&*routes.map().ok()?, shard)
+        routes.group_of(&*routes.cluster_map().ok()?, shard)
     }
 
     /// Whether one group serves them all, as far as this node knows.
     fn are_in_one_group(&self, mut shards: impl Iterator<Item = ShardId>) -> bool {
-        let Ok(map) = self.router.routes.map() else { return false };
+        let Ok(map) = self.router.routes.cluster_map() else { return false };
         let mut home = |shard| self.router.routes.group_of(&map, shard);
         let first = shards.next().and_then(&mut home);
         first.is_some() && shards.all(|shard| home(shard) == first)
@@ -127,7 +127,7 @@ impl InternalShardClient {
     async fn send_decision_message(
         &self,
         transaction: TransactionId,
-        word: TransactionDecisionMessage,
+        word: TransactionResolutionMessage,
         shards: &[ShardId],
     ) -> Vec<Result<ShardTransactionStatus, Error>> {
         if shards.is_empty() {
@@ -154,14 +154,15 @@ impl InternalShardClient {
         let finished = self
             .send_decision_message(
                 transaction,
-                TransactionDecisionMessage::Finish { committed: decider.is_some() },
+                TransactionResolutionMessage::Finish { committed: decider.is_some() },
                 others,
             )
             .await;
         let forgotten = match decider {
             Some(decider) if finished.iter().all(Result::is_ok) => {
                 hit_failpoint(self.router.host.node(), decider, Failpoint::TransactionTold).await;
-                self.send_decision_message(transaction, TransactionDecisionMessage::Forget, &[decider]).await
+                self.send_decision_message(transaction, TransactionResolutionMessage::Forget, &[decider])
+                    .await
             }
             _ => Vec::new(),
         };
@@ -183,14 +184,14 @@ struct TransactionAgeCheckRouter<'a> {
 }
 
 impl BatchRouter for TransactionAgeCheckRouter<'_> {
-    async fn route(&self, items: &[Item<'_>], terms: BatchRoutingOptions<'_>) -> RoutedReplies {
+    async fn route_batch(&self, items: &[Item<'_>], terms: BatchRoutingOptions<'_>) -> RoutedReplies {
         let age_ms = self.router.host.clock_ms().saturating_sub(self.began_ms);
         if u128::from(age_ms) > AGE_MAX.as_millis() {
             let items: Vec<&Item<'_>> = items.iter().collect();
             let why = format!("the transaction began {age_ms} ms ago, and was called off");
             return RoutedReplies::from_errors(&items, |_| Error::new(Code::Contended, why.clone()));
         }
-        self.router.route(items, terms).await
+        self.router.route_batch(items, terms).await
     }
 }
 

@@ -18,7 +18,7 @@ use later_build::is_of_a_later_build;
 use machine_rig::{owning, write};
 use proptest::prelude::*;
 use proto::{
-    ChunkContinuation, ClientId, Command, Epoch, GroupId, MoveCommand, MoveStep, Operation, OperationResult,
+    AfterChunkAction, ClientId, Command, Epoch, GroupId, MoveCommand, MoveStep, Operation, OperationResult,
     Sequence, SessionStamp, ShardCopyId, ShardId, ShardLifecycleResult, WritePrecondition,
 };
 use raftstore::{ApplyContext, Machine};
@@ -54,7 +54,7 @@ fn incoming() -> Vec<Vec<u8>> {
     agreements(shard).iter().for_each(|command| drop(source.apply(start, command)));
     source.shard_copy_begin(shard, copy).expect("the shard is here");
     let mut steps = vec![of_move(MoveStep::ImportBegin { from: GroupId(1), copy })];
-    for (number, end) in [(0, ChunkContinuation::More), (1, ChunkContinuation::Activate)] {
+    for (number, end) in [(0, AfterChunkAction::More), (1, AfterChunkAction::Activate)] {
         for sequence in 1 + 10 * number..=10 + 10 * number {
             let stamp =
                 SessionStamp { client: ClientId(9), sequence: Sequence(sequence), lowest_open: Sequence(1) };

@@ -13,8 +13,8 @@ use machine_rig::owning;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use proto::{
-    ChunkContinuation, ClientId, Code, Command, Epoch, GroupId, MoveCommand, MoveStep, Operation,
-    OperationResult, Record, Revision, Sequence, SessionStamp, ShardCopyId, ShardId, ShardLifecycleError,
+    AfterChunkAction, ClientId, Code, Command, Epoch, GroupId, MoveCommand, MoveStep, MoveStepError,
+    Operation, OperationResult, Record, Revision, Sequence, SessionStamp, ShardCopyId, ShardId,
     ShardLifecycleResult, ShardState, SpaceId, Version, WritePrecondition,
 };
 use raftstore::{ApplyContext, Machine, SnapshotCopyId};
@@ -122,7 +122,7 @@ struct Copying {
     /// The number of `piece`.
     number: u64,
     piece: Vec<u8>,
-    end: ChunkContinuation,
+    end: AfterChunkAction,
     remaining: u64,
 }
 
@@ -343,8 +343,7 @@ impl World {
         }
         let answer = self.apply(at, &bytes);
         let answer = proto::decode::<ShardLifecycleResult>(&answer).expect("an answer is well formed");
-        let is_malformed =
-            matches!(answer, Err(ShardLifecycleError::Piece { .. } | ShardLifecycleError::Invalid { .. }));
+        let is_malformed = matches!(answer, Err(MoveStepError::Piece { .. } | MoveStepError::Invalid { .. }));
         assert!(!is_malformed, "{answer:?}");
     }
 
@@ -458,7 +457,7 @@ impl World {
         let moving = &self.moves[&shard];
         let (epoch, from, to) = (moving.epoch, moving.from, moving.to);
         for number in [next, next + 1] {
-            let step = MoveStep::ImportPiece { copy, number, end: ChunkContinuation::More, bytes: b"" };
+            let step = MoveStep::ImportPiece { copy, number, end: AfterChunkAction::More, bytes: b"" };
             self.propose(to, shard, epoch, step, true);
         }
         let held = self.machines[to].held(shard);
@@ -483,9 +482,9 @@ impl World {
             return;
         };
         let end = match (step.remaining, step.frozen == Some(moving.epoch)) {
-            (0, true) if bytes_max.is_multiple_of(2) => ChunkContinuation::Activate,
-            (0, true) => ChunkContinuation::Last,
-            _ => ChunkContinuation::More,
+            (0, true) if bytes_max.is_multiple_of(2) => AfterChunkAction::Activate,
+            (0, true) => AfterChunkAction::Last,
+            _ => AfterChunkAction::More,
         };
         moving.copy = Some(Copying { token, number, piece: step.bytes, end, remaining: step.remaining });
     }

@@ -19,19 +19,19 @@ use tokio::time::Instant;
 pub(super) fn routes() -> Vec<Route> {
     // The handler checks more. `Cluster(Right::Admin)` would put every chunk into the audit log.
     vec![
-        Route::new(POST, "/v1/backup", Anything(Right::Read), limited_handler(handle_backup)).doc(
+        Route::new(POST, "/v1/backup", Anything(Right::Read), limited_handler(handle_backup)).with_doc(
             RouteDoc::new("backUp", "Send a backup request to a replica")
                 .with_details(
                     "For `flotilla backup` of the same build, in messages of its own. It needs the role \
                      `backup` or `admin`. The command sends `application/vnd.flotilla.batch`, and gets the \
                      same type back.",
                 )
-                .body(BodyContentDoc::BYTES)
-                .responses(&[
-                    ResponseDoc::new(200, "The replica's reply.").content(BodyContentDoc::BYTES),
+                .with_required_body(BodyContentDoc::BYTES)
+                .with_responses(&[
+                    ResponseDoc::new(200, "The replica's reply.").with_content(BodyContentDoc::BYTES),
                     MAP_CONFLICT,
                 ])
-                .responses(GROUP_ERRORS),
+                .with_responses(GROUP_ERRORS),
         ),
     ]
 }
@@ -54,7 +54,7 @@ fn check_cluster_level(service: &dyn Service) -> Result<(), Problem> {
 
 async fn handle_backup(context: RequestContext<'_>) -> Result<Response, Problem> {
     context.caller.check_may_back_up()?;
-    context.query()?;
+    context.parse_query()?;
     check_cluster_level(&*context.server.service)?;
     let content_type = match context.head.headers.get(CONTENT_TYPE) {
         Some(given) if given == BodyContentDoc::BYTES.media_type() => BodyContentDoc::BYTES.media_type(),
@@ -62,8 +62,11 @@ async fn handle_backup(context: RequestContext<'_>) -> Result<Response, Problem>
         _ => return Err(Problem::unsupported_media_type(format!("content-type must be {BINARY_TYPE}"))),
     };
     let limits = context.server.body_limits(REQUEST_BYTES_MAX, Code::BatchTooLarge);
-    let (question, _held) = context.body.read(limits).await?;
-    let answer: Bytes =
-        context.send(context.request(Instant::now() + REPLICA_TIMEOUT, Operation::Backup(question))).await?;
+    let (question, _held) = context.body.read_with_permit(limits).await?;
+    let answer: Bytes = context
+        .authorize_and_send(
+            context.build_request(Instant::now() + REPLICA_TIMEOUT, Operation::Backup(question)),
+        )
+        .await?;
     context.server.counted_body(content_type, answer, FailureOutcome::None)
 }

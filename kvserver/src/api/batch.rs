@@ -33,7 +33,7 @@ use tokio::time::Instant;
 pub(super) fn routes() -> Vec<Route> {
     let answers =
         ResponseDoc::json::<BatchResultsJson<'static>>(200, "One result per operation, in request order.")
-            .headers(&[
+            .with_headers(&[
                 headers::MAP_EPOCH,
                 headers::FORWARDED,
                 headers::LAG_MS,
@@ -41,17 +41,17 @@ pub(super) fn routes() -> Vec<Route> {
                 headers::CONSISTENCY,
             ]);
     vec![
-        Route::new(POST, "/v1/batch", Anything(Right::Read), limited_handler(handle_batch)).doc(
+        Route::new(POST, "/v1/batch", Anything(Right::Read), limited_handler(handle_batch)).with_doc(
             RouteDoc::new("batch", "Execute many independent operations")
                 .with_details(
                     "The Rust client sends `application/vnd.flotilla.batch` instead of JSON, and gets the \
                      same type back. Such a batch carries its own consistency and deadline, and takes no \
                      query but `token`.",
                 )
-                .parameters(&[CONSISTENCY, MAX_LAG, TIMEOUT, IDEMPOTENCY_KEY_PARAMETER, TOKEN, TOKENS])
-                .body(BodyContentDoc::request::<BatchJson<'static>>())
-                .responses(&[answers])
-                .responses(GROUP_ERRORS),
+                .with_parameters(&[CONSISTENCY, MAX_LAG, TIMEOUT, IDEMPOTENCY_KEY_PARAMETER, TOKEN, TOKENS])
+                .with_required_body(BodyContentDoc::json_request_body::<BatchJson<'static>>())
+                .with_responses(&[answers])
+                .with_responses(GROUP_ERRORS),
         ),
     ]
 }
@@ -95,14 +95,14 @@ async fn handle_binary_batch(context: RequestContext<'_>) -> Result<Response, Pr
     let query = QueryParams::parse(context.head.uri.query(), std::iter::once("token"))?;
     let server = context.server;
     let limits = server.body_limits(binary_bytes_max(&server.limits), Code::BatchTooLarge);
-    let (message, _held) = context.body.read(limits).await?;
+    let (message, _held) = context.body.read_with_permit(limits).await?;
     let batch = request::Operation::Batch {
         message,
         after: parameters::parse_write_tokens(&context.head.headers, &query)?,
     };
     let deadline = Instant::now() + Duration::from_millis(server.config.timeout_ms_max).saturating_sub(GRACE);
     let EncodedBatchReply { reply, epoch, forwarded } =
-        context.send(context.request(deadline, batch)).await?;
+        context.authorize_and_send(context.build_request(deadline, batch)).await?;
     // The batch is not decoded here: it may have written.
     let mut response = server.counted_body(BINARY_TYPE, reply, FailureOutcome::Unknown)?;
     if let Some(epoch) = epoch {
@@ -164,18 +164,18 @@ impl BatchOperationKind {
 }
 
 async fn handle_json_batch(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let (server, query) = (context.server, context.query()?);
+    let (server, query) = (context.server, context.parse_query()?);
     let consistency = parameters::parse_consistency(&query)?;
-    server.deadline(&query)?;
+    server.request_deadline(&query)?;
     let idempotency_key = parameters::parse_idempotency_key(&context.head.headers)?;
     let limits = server.body_limits(json_bytes_max(&server.limits), Code::BatchTooLarge);
-    let (text, _held) = context.body.read(limits).await?;
+    let (text, _held) = context.body.read_with_permit(limits).await?;
     let operations = parse_operations(server, &json::parse_json_body("batch", &text)?)?;
     if operations.is_empty() {
         return Ok(json::json_response(&BatchResultsJson { answers: Vec::new() }));
     }
     let (deadline, after) =
-        (server.deadline(&query)?, parameters::parse_write_tokens(&context.head.headers, &query)?);
+        (server.request_deadline(&query)?, parameters::parse_write_tokens(&context.head.headers, &query)?);
     let answer_bytes_max = server.config.answer_bytes_max;
     let items = OperationBatch {
         operations: operations.clone(),
@@ -185,7 +185,7 @@ async fn handle_json_batch(context: RequestContext<'_>) -> Result<Response, Prob
         answer_bytes_max,
     };
     let (answers, consistency) = match items.after.is_empty() {
-        true => (context.execute(deadline, items).await?, consistency),
+        true => (context.execute_items(deadline, items).await?, consistency),
         false => {
             context
                 .execute_after_writes(

@@ -11,14 +11,15 @@ use proto::Right;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(GET_AND_HEAD, "/v1/cluster", Anything(Right::Read), unlimited_handler(get_cluster)).doc(
-            RouteDoc::new("cluster", "Nodes, groups and shards")
-                .json_response::<ClusterView>(200, "As far as this node knows."),
-        ),
+        Route::new(GET_AND_HEAD, "/v1/cluster", Anything(Right::Read), unlimited_handler(get_cluster))
+            .with_doc(
+                RouteDoc::new("cluster", "Nodes, groups and shards")
+                    .json_response::<ClusterView>(200, "As far as this node knows."),
+            ),
     ]
 }
 
 async fn get_cluster(context: RequestContext<'_>) -> Result<Response, Problem> {
-    context.query()?;
-    Ok(json::json_response(&context.server.reader.read(|node| node.cluster()).await))
+    context.parse_query()?;
+    Ok(json::json_response(&context.server.reader.read_on_blocking_thread(|node| node.cluster()).await))
 }

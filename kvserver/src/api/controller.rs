@@ -14,7 +14,7 @@ use crate::http::response::Response;
 use crate::http::state::{GRACE, ServerState};
 use crate::http::target::QueryParams;
 use crate::service::{MapChangeResponseJson, MovePlanJson, PlannedMoveJson};
-use http_routes::{ParameterDoc, Problem, ResponseDoc, RouteDoc, etag};
+use http_routes::{ParameterDoc, Problem, ResponseDoc, RouteDoc, format_etag};
 use hyper::header::ETAG;
 use proto::request::{Operation, Request};
 use proto::{
@@ -37,17 +37,17 @@ pub(super) const IF_EPOCH: ParameterDoc = ParameterDoc::header(
          nothing has changed.",
         || json!({"type": "string", "pattern": "^\"[0-9]{1,19}\"$"}),
     )
-    .shared("IfEpoch")
-.example("epoch", "\"7\"");
+    .shared_as_component("IfEpoch")
+.with_example("epoch", "\"7\"");
 
 /// The documentation that all changes of the map share.
 pub(super) fn map_change_doc(id: &'static str, summary: &'static str) -> RouteDoc {
     let changed = ResponseDoc::json::<MapChangeResponseJson>(200, "The change is in effect.")
-        .headers(&[headers::EPOCH]);
+        .with_headers(&[headers::EPOCH]);
     RouteDoc::new(id, summary)
-        .parameters(&[IF_EPOCH, TIMEOUT])
-        .responses(&[changed, MAP_CONFLICT])
-        .responses(CONTROLLER_ERRORS)
+        .with_parameters(&[IF_EPOCH, TIMEOUT])
+        .with_responses(&[changed, MAP_CONFLICT])
+        .with_responses(CONTROLLER_ERRORS)
 }
 
 /// The id of a node or a group, in the path.
@@ -59,17 +59,17 @@ pub(super) const fn shard_parameter(name: &'static str) -> ParameterDoc {
 }
 
 /// The options of a map change: its timeout and expected epoch.
-pub(super) struct MapChangeOptions<'a> {
+pub(super) struct MapChangeContext<'a> {
     server: &'a ServerState,
     query: QueryParams<'a>,
     /// The epoch that the map must be at.
     expect: Option<Epoch>,
 }
 
-impl<'a> MapChangeOptions<'a> {
+impl<'a> MapChangeContext<'a> {
     pub(super) fn from_context(context: &RequestContext<'a>) -> Result<Self, Problem> {
-        let query = context.query()?;
-        context.server.deadline(&query)?;
+        let query = context.parse_query()?;
+        context.server.request_deadline(&query)?;
         Ok(Self {
             server: context.server,
             query,
@@ -83,13 +83,13 @@ impl<'a> MapChangeOptions<'a> {
         if [DEFAULT_SPACE, access::SPACE].contains(&name) {
             return Err(Problem::bad_request(format!("the space {name} cannot be changed")));
         }
-        let deadline = self.server.deadline(&self.query)?;
-        Ok(self.server.service.call(Request::new(name, deadline, 0, Operation::ResolveSpace)).await?)
+        let deadline = self.server.request_deadline(&self.query)?;
+        Ok(self.server.service.send_typed(Request::new(name, deadline, 0, Operation::ResolveSpace)).await?)
     }
 
     /// Sends the change to the controller.
-    pub(super) async fn execute(self, change: ControllerChange) -> Result<Response, Problem> {
-        let deadline = self.server.deadline(&self.query)?;
+    pub(super) async fn send_map_change(self, change: ControllerChange) -> Result<Response, Problem> {
+        let deadline = self.server.request_deadline(&self.query)?;
         let asking = self.server.service.change(self.expect, change, deadline);
         let reply = await_controller(deadline, asking, FailureOutcome::Unknown).await?;
         let epoch = reply.epoch();
@@ -104,7 +104,7 @@ impl<'a> MapChangeOptions<'a> {
 
     /// Asks the controller which moves the change would cause.
     pub(super) async fn plan_moves(self, change: ControllerChange) -> Result<Response, Problem> {
-        let deadline = self.server.deadline(&self.query)?;
+        let deadline = self.server.request_deadline(&self.query)?;
         let asking = self.server.service.plan(self.expect, change, deadline);
         let plan = await_controller(deadline, asking, FailureOutcome::None).await?;
         let moves = plan.moves.iter().map(PlannedMoveJson::from).collect();
@@ -115,7 +115,7 @@ impl<'a> MapChangeOptions<'a> {
 /// Parses the JSON body; an empty body counts as `{}`.
 pub(super) async fn parse_body<T: DeserializeOwned>(context: &mut RequestContext<'_>) -> Result<T, Problem> {
     let limits = context.server.body_limits(BODY_BYTES_MAX, Code::BatchTooLarge);
-    let (text, _held) = context.body.read(limits).await?;
+    let (text, _held) = context.body.read_with_permit(limits).await?;
     Ok(json::parse_json_body("body", if text.is_empty() { b"{}" } else { &text })?)
 }
 
@@ -154,7 +154,7 @@ pub(super) fn json_with_epoch(epoch: Epoch, value: &impl Serialize) -> Response 
 
 /// The epoch as an entity tag, as `If-Match` takes it.
 pub(super) fn with_epoch_etag(mut response: Response, epoch: Epoch) -> Response {
-    response.headers_mut().insert(ETAG, etag(Version(epoch.0)));
+    response.headers_mut().insert(ETAG, format_etag(Version(epoch.0)));
     response
 }
 

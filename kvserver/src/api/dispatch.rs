@@ -11,15 +11,15 @@ use tokio::time::{Instant, timeout_at};
 impl<'a> RequestContext<'a> {
     /// The request's deadline: now plus the query's `timeout`.
     pub(super) fn deadline(&self) -> Result<Instant, Problem> {
-        self.server.deadline(&self.query()?)
+        self.server.request_deadline(&self.parse_query()?)
     }
 
-    pub(super) fn request(&self, deadline: Instant, operation: Operation) -> Request<'a> {
+    pub(super) fn build_request(&self, deadline: Instant, operation: Operation) -> Request<'a> {
         Request::new(self.space().unwrap_or(DEFAULT_SPACE), deadline, self.id.0, operation)
     }
 
     /// Sends `request` if the caller may, and waits for a reply of type `T` until shortly after the deadline.
-    pub(super) fn send<T: TryFrom<Reply, Error = Error>>(
+    pub(super) fn authorize_and_send<T: TryFrom<Reply, Error = Error>>(
         &self,
         request: Request<'a>,
     ) -> impl Future<Output = Result<T, Error>> {
@@ -27,7 +27,7 @@ impl<'a> RequestContext<'a> {
             (Instant::from(request.deadline) + GRACE, outcome_on_timeout(&request.operation));
         // Outside the future, which would hold a copy of the request.
         let sent = check_argument_ranges(&request.operation)
-            .and_then(|()| self.server.authorized_service(&self.caller).send(request));
+            .and_then(|()| self.server.authorized_service(&self.caller).authorize_and_send(request));
         async move {
             let message = "the service did not answer within the deadline";
             let late = |_| Error { code: Code::Timeout, outcome, message: message.into() };
@@ -36,13 +36,14 @@ impl<'a> RequestContext<'a> {
     }
 
     /// Executes items, and checks that each has an answer.
-    pub(super) async fn execute(
+    pub(super) async fn execute_items(
         &self,
         deadline: Instant,
         items: OperationBatch,
     ) -> Result<BatchResults, Problem> {
         let (count, outcome) = (items.operations.len(), items_outcome(&items.operations));
-        let answers: BatchResults = self.send(self.request(deadline, Operation::Items(items))).await?;
+        let answers: BatchResults =
+            self.authorize_and_send(self.build_request(deadline, Operation::Items(items))).await?;
         if answers.answers.len() != count {
             return Err(Problem::internal("answers do not match the operations in number", outcome));
         }
@@ -56,7 +57,7 @@ impl<'a> RequestContext<'a> {
         deadline: Instant,
         items: OperationBatch,
     ) -> Result<(BatchResults, Consistency), Problem> {
-        let mut answers = self.execute(deadline, items.clone()).await?;
+        let mut answers = self.execute_items(deadline, items.clone()).await?;
         let lags =
             |at: &usize| answers.answers[*at].as_ref().is_err_and(|error| error.code == Code::TooStale);
         let late: Vec<usize> = (0..items.operations.len()).filter(lags).collect();
@@ -66,7 +67,7 @@ impl<'a> RequestContext<'a> {
         let is_fresh = late.len() == items.operations.iter().filter(|item| item.is_read()).count();
         let again = OperationBatch::new(late.iter().map(|&at| items.operations[at].clone()).collect());
         let by_leaders = self
-            .execute(deadline, OperationBatch { answer_bytes_max: items.answer_bytes_max, ..again })
+            .execute_items(deadline, OperationBatch { answer_bytes_max: items.answer_bytes_max, ..again })
             .await?;
         late.into_iter().zip(by_leaders.answers).for_each(|(at, answer)| answers.answers[at] = answer);
         Ok((answers, if is_fresh { Consistency::Linearizable } else { items.consistency }))

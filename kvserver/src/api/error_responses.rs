@@ -15,7 +15,7 @@ const fn problem_doc(
     description: &'static str,
     headers: &'static [ResponseHeaderDoc],
 ) -> ResponseDoc {
-    ResponseDoc::problem(status, description).headers(headers).shared(component)
+    ResponseDoc::problem(status, description).with_headers(headers).shared_as_component(component)
 }
 
 const BAD_REQUEST: ResponseDoc = problem_doc(
@@ -153,7 +153,7 @@ pub(super) fn with_common_problems<H>(mut route: Route<H>) -> Route<H> {
     route.doc = route.doc.map(|doc| {
         let of_bodies: &[_] =
             if doc.body.is_some() { &[REQUEST_TIMEOUT, TOO_LARGE, UNSUPPORTED_MEDIA_TYPE] } else { &[] };
-        doc.responses(&[BAD_REQUEST, FORBIDDEN]).responses(of_tokens).responses(of_bodies)
+        doc.with_responses(&[BAD_REQUEST, FORBIDDEN]).with_responses(of_tokens).with_responses(of_bodies)
     });
     route
 }

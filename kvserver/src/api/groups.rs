@@ -1,6 +1,6 @@
 //! `/v1/cluster/groups`: adds, reweights and removes data groups.
 
-use crate::api::controller::{self, ID, MapChangeOptions, map_change_doc};
+use crate::api::controller::{self, ID, MapChangeContext, map_change_doc};
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, POST, PUT, Route, limited_handler};
@@ -15,20 +15,20 @@ use std::collections::BTreeSet;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(POST, "/v1/cluster/groups", Cluster(Right::Admin), limited_handler(add_groups)).doc(
+        Route::new(POST, "/v1/cluster/groups", Cluster(Right::Admin), limited_handler(add_groups)).with_doc(
             map_change_doc("addGroups", "Add groups, and balance the shards")
-                .optional_body(BodyContentDoc::request::<AddGroupsRequest>()),
+                .optional_body(BodyContentDoc::json_request_body::<AddGroupsRequest>()),
         ),
         Route::new(PUT, "/v1/cluster/groups/{id}", Cluster(Right::Admin), limited_handler(set_group_weight))
-            .doc(
+            .with_doc(
                 map_change_doc("weighGroup", "Set a group's weight, which determines its share of shards")
-                    .parameters(&[ID])
-                    .body(BodyContentDoc::request::<GroupWeightRequest>()),
+                    .with_parameters(&[ID])
+                    .with_required_body(BodyContentDoc::json_request_body::<GroupWeightRequest>()),
             ),
         Route::new(DELETE, "/v1/cluster/groups/{id}", Cluster(Right::Admin), limited_handler(remove_group))
-            .doc(
+            .with_doc(
                 map_change_doc("removeGroup", "Move all shards off a group, then remove it")
-                    .parameters(&[ID]),
+                    .with_parameters(&[ID]),
             ),
     ]
 }
@@ -66,25 +66,25 @@ fn default_one() -> u32 {
 }
 
 async fn add_groups(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeOptions::from_context(&context)?;
+    let changing = MapChangeContext::from_context(&context)?;
     let AddGroupsRequest { count, ids, weight } = controller::parse_body(&mut context).await?;
     let groups = match (count, ids) {
         (Some(_), Some(_)) => return Err(Problem::bad_request("body must hold either count or ids")),
         (None, Some(ids)) => AddGroupsSpec::Ids(ids.into_iter().map(|JsonInteger(id)| GroupId(id)).collect()),
         (count, None) => AddGroupsSpec::Count(count.unwrap_or_else(default_one)),
     };
-    changing.execute(ControllerChange::GroupAdd { groups, weight }).await
+    changing.send_map_change(ControllerChange::GroupAdd { groups, weight }).await
 }
 
 async fn set_group_weight(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeOptions::from_context(&context)?;
+    let changing = MapChangeContext::from_context(&context)?;
     let group = GroupId(controller::parse_path_id(&context, "id")?);
     let GroupWeightRequest { weight } = controller::parse_body(&mut context).await?;
-    changing.execute(ControllerChange::GroupWeight { group, weight }).await
+    changing.send_map_change(ControllerChange::GroupWeight { group, weight }).await
 }
 
 async fn remove_group(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeOptions::from_context(&context)?;
+    let changing = MapChangeContext::from_context(&context)?;
     let group = GroupId(controller::parse_path_id(&context, "id")?);
-    changing.execute(ControllerChange::GroupRemove { group }).await
+    changing.send_map_change(ControllerChange::GroupRemove { group }).await
 }

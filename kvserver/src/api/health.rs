@@ -12,28 +12,31 @@ use proto::{Code, Error};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(GET_AND_HEAD, "/healthz", Public, unlimited_handler(check_liveness)).doc(
-            RouteDoc::new("health", "Whether the process serves").responses(&[ResponseDoc::new(
+        Route::new(GET_AND_HEAD, "/healthz", Public, unlimited_handler(check_liveness)).with_doc(
+            RouteDoc::new("health", "Whether the process serves").with_responses(&[ResponseDoc::new(
                 200,
                 "The process is alive.",
             )
-            .content(BodyContentDoc::TEXT)]),
+            .with_content(BodyContentDoc::TEXT)]),
         ),
-        Route::new(GET_AND_HEAD, "/readyz", Public, unlimited_handler(check_readiness)).doc(
+        Route::new(GET_AND_HEAD, "/readyz", Public, unlimited_handler(check_readiness)).with_doc(
             RouteDoc::new("ready", "Whether this node's replicas, tokens and service endpoints are ready")
-                .responses(&[ResponseDoc::new(200, "Yes.").content(BodyContentDoc::TEXT), UNAVAILABLE]),
+                .with_responses(&[
+                    ResponseDoc::new(200, "Yes.").with_content(BodyContentDoc::TEXT),
+                    UNAVAILABLE,
+                ]),
         ),
     ]
 }
 
 async fn check_liveness(context: RequestContext<'_>) -> Result<Response, Problem> {
-    context.query()?;
+    context.parse_query()?;
     Ok(response::response_with_body("text/plain", "ok\n"))
 }
 
 async fn check_readiness(context: RequestContext<'_>) -> Result<Response, Problem> {
-    context.query()?;
-    match context.server.reader.read(|node| node.readiness()).await {
+    context.parse_query()?;
+    match context.server.reader.read_on_blocking_thread(|node| node.readiness()).await {
         Ok(()) => Ok(response::response_with_body("text/plain", "ready\n")),
         Err(missing) => Err(Error::new(Code::Unavailable, missing).into()),
     }

@@ -10,7 +10,9 @@ use crate::api::parameters::{
     self, ATTACH_LEASE, CONSISTENCY, IDEMPOTENCY_KEY_PARAMETER, IF_LEASE, IF_MATCH, IF_NONE_MATCH, KEY_TTL,
     MAX_LAG, TIMEOUT, TOKEN,
 };
-use crate::http::condition::{KeyVersionState, PreconditionResult, Preconditions, reject_partial_write};
+use crate::http::condition::{
+    KeyVersionAndRevision, PreconditionResult, Preconditions, reject_partial_write,
+};
 use crate::http::context::RequestContext;
 use crate::http::response::{self, Response};
 use crate::http::route::{DELETE, GET, HEAD, POST, PUT, Route, limited_handler};
@@ -22,7 +24,7 @@ use crate::service::{Answer, BatchResults, IdempotencyKey, Operation, Reply, Wri
 use bytes::Bytes;
 use http_routes::Permission::Keys;
 use http_routes::{
-    BodyContentDoc, ParameterDoc, Problem, ResponseDoc, ResponseHeaderDoc, RouteDoc, VERSION, etag,
+    BodyContentDoc, ParameterDoc, Problem, ResponseDoc, ResponseHeaderDoc, RouteDoc, VERSION, format_etag,
 };
 use hyper::header::{ETAG, HeaderName, HeaderValue};
 use hyper::{Method, StatusCode};
@@ -36,13 +38,13 @@ use tokio::time::Instant;
 pub(super) fn routes() -> Vec<Route> {
     let read_doc = |id, summary, found| {
         RouteDoc::new(id, summary)
-            .parameters(&[KEY, CONSISTENCY, MAX_LAG, TIMEOUT, IF_MATCH, IF_NONE_MATCH, TOKEN])
-            .responses(&[found, NOT_MODIFIED, NOT_FOUND, PRECONDITION_FAILED])
-            .responses(GROUP_ERRORS)
+            .with_parameters(&[KEY, CONSISTENCY, MAX_LAG, TIMEOUT, IF_MATCH, IF_NONE_MATCH, TOKEN])
+            .with_responses(&[found, NOT_MODIFIED, NOT_FOUND, PRECONDITION_FAILED])
+            .with_responses(GROUP_ERRORS)
     };
     let write_doc = |id, summary, changed| {
         RouteDoc::new(id, summary)
-            .parameters(&[
+            .with_parameters(&[
                 NEW_KEY,
                 TIMEOUT,
                 IF_MATCH,
@@ -52,29 +54,29 @@ pub(super) fn routes() -> Vec<Route> {
                 ATTACH_LEASE,
                 KEY_TTL,
             ])
-            .body(BodyContentDoc::BYTES)
-            .responses(&[ResponseDoc::new(200, changed).headers(WRITE_HEADERS), CREATED])
-            .responses(&[PRECONDITION_FAILED, KEY_REUSED, INSUFFICIENT_STORAGE])
-            .responses(GROUP_ERRORS)
+            .with_required_body(BodyContentDoc::BYTES)
+            .with_responses(&[ResponseDoc::new(200, changed).with_headers(WRITE_HEADERS), CREATED])
+            .with_responses(&[PRECONDITION_FAILED, KEY_REUSED, INSUFFICIENT_STORAGE])
+            .with_responses(GROUP_ERRORS)
     };
-    let found = |description| ResponseDoc::new(200, description).headers(READ_HEADERS);
-    let get = read_doc("get", "Read a value", found("The value.").content(BodyContentDoc::BYTES));
+    let found = |description| ResponseDoc::new(200, description).with_headers(READ_HEADERS);
+    let get = read_doc("get", "Read a value", found("The value.").with_content(BodyContentDoc::BYTES));
     let exists = found("The key exists; Content-Length is the value's.");
     let head = read_doc("head", "Read a key's metadata", exists);
     let put = write_doc("put", "Write a value", "The value was replaced.");
     let append = write_doc("append", "Append to a value", "The bytes were added to the end.");
     let delete = RouteDoc::new("delete", "Delete a key")
-        .parameters(&[KEY, TIMEOUT, IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY_KEY_PARAMETER, IF_LEASE])
-        .responses(&[ResponseDoc::new(204, "The key is gone.").headers(DELETE_HEADERS)])
-        .responses(&[NOT_FOUND, PRECONDITION_FAILED, KEY_REUSED])
-        .responses(GROUP_ERRORS);
+        .with_parameters(&[KEY, TIMEOUT, IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY_KEY_PARAMETER, IF_LEASE])
+        .with_responses(&[ResponseDoc::new(204, "The key is gone.").with_headers(DELETE_HEADERS)])
+        .with_responses(&[NOT_FOUND, PRECONDITION_FAILED, KEY_REUSED])
+        .with_responses(GROUP_ERRORS);
     let path = "/v1/kv/{**key}";
     vec![
-        Route::new(GET, path, Keys(Right::Read), limited_handler(read_key)).doc(get),
-        Route::new(HEAD, path, Keys(Right::Read), limited_handler(read_key)).doc(head),
-        Route::new(PUT, path, Keys(Right::Write), limited_handler(write_key)).doc(put),
-        Route::new(POST, path, Keys(Right::Write), limited_handler(write_key)).doc(append),
-        Route::new(DELETE, path, Keys(Right::Write), limited_handler(write_key)).doc(delete),
+        Route::new(GET, path, Keys(Right::Read), limited_handler(read_key)).with_doc(get),
+        Route::new(HEAD, path, Keys(Right::Read), limited_handler(read_key)).with_doc(head),
+        Route::new(PUT, path, Keys(Right::Write), limited_handler(write_key)).with_doc(put),
+        Route::new(POST, path, Keys(Right::Write), limited_handler(write_key)).with_doc(append),
+        Route::new(DELETE, path, Keys(Right::Write), limited_handler(write_key)).with_doc(delete),
     ]
 }
 
@@ -110,9 +112,9 @@ const WRITE_HEADERS: &[ResponseHeaderDoc] =
 const DELETE_HEADERS: &[ResponseHeaderDoc] = &[headers::REVISION, headers::SHARD, headers::TOKEN];
 
 const NOT_MODIFIED: ResponseDoc =
-    ResponseDoc::new(304, "The caller has this version already.").headers(READ_HEADERS);
+    ResponseDoc::new(304, "The caller has this version already.").with_headers(READ_HEADERS);
 
-const CREATED: ResponseDoc = ResponseDoc::new(201, "The key was created.").headers(WRITE_HEADERS);
+const CREATED: ResponseDoc = ResponseDoc::new(201, "The key was created.").with_headers(WRITE_HEADERS);
 
 const REVISION: HeaderName = HeaderName::from_static("flotilla-revision");
 const SHARD: HeaderName = HeaderName::from_static("flotilla-shard");
@@ -121,8 +123,8 @@ const LENGTH: HeaderName = HeaderName::from_static("flotilla-length");
 /// `GET` and `HEAD`; hyper leaves the body of the latter out.
 async fn read_key(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (server, key) = (context.server, parse_path_key(&context)?);
-    let query = context.query()?;
-    let deadline = server.deadline(&query)?;
+    let query = context.parse_query()?;
+    let deadline = server.request_deadline(&query)?;
     let after = parameters::parse_write_tokens(&context.head.headers, &query)?;
     let condition = Preconditions::from_headers(&context.head.headers)?;
     let has_token = !after.is_empty();
@@ -140,7 +142,7 @@ async fn read_key(context: RequestContext<'_>) -> Result<Response, Problem> {
         ..OperationBatch::new(vec![Operation::Get { key: key.clone() }])
     };
     let (mut answers, consistency) = match has_token {
-        false => (context.execute(deadline, items).await?, consistency),
+        false => (context.execute_items(deadline, items).await?, consistency),
         // This case is rare, so it stays out of every read's future.
         true => Box::pin(context.execute_after_writes(deadline, items)).await?,
     };
@@ -165,7 +167,7 @@ fn read_response(
     let (value, version, revision) = match answers.answers.swap_remove(0) {
         Ok(Reply::Value { value, version, revision }) => (value, version, revision),
         Err(error) if error.code == Code::NotFound => {
-            return match condition.evaluate(KeyVersionState::ABSENT) {
+            return match condition.evaluate(KeyVersionAndRevision::ABSENT) {
                 PreconditionResult::Failed => Err(Problem::version_mismatch(Version(0))),
                 PreconditionResult::Serve | PreconditionResult::Matched => Err(error.into()),
             };
@@ -173,7 +175,7 @@ fn read_response(
         Err(error) => return Err(error.into()),
         _ => return Err(Problem::internal("unexpected reply type for a read", FailureOutcome::None)),
     };
-    let mut response = match condition.evaluate(KeyVersionState { version, revision }) {
+    let mut response = match condition.evaluate(KeyVersionAndRevision { version, revision }) {
         PreconditionResult::Failed => return Err(Problem::version_mismatch(version)),
         PreconditionResult::Matched => response::empty_response(StatusCode::NOT_MODIFIED),
         PreconditionResult::Serve => {
@@ -188,8 +190,8 @@ fn read_response(
 /// `PUT`, `POST` and `DELETE`.
 async fn write_key(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (server, key) = (context.server, parse_path_key(&context)?);
-    let query = context.query()?;
-    server.deadline(&query)?;
+    let query = context.parse_query()?;
+    server.request_deadline(&query)?;
     reject_partial_write(&context.head.headers)?;
     let condition = Preconditions::from_headers(&context.head.headers)?;
     let name = parameters::parse_idempotency_key(&context.head.headers)?;
@@ -207,7 +209,7 @@ async fn write_key(context: RequestContext<'_>) -> Result<Response, Problem> {
         (Bytes::new(), None)
     } else {
         let limits = server.body_limits(server.limits.value_bytes_max, Code::ValueTooLarge);
-        let (value, held) = context.body.read(limits).await?;
+        let (value, held) = context.body.read_with_permit(limits).await?;
         (value, Some(held))
     };
     let operation = |value, expect| {
@@ -218,9 +220,9 @@ async fn write_key(context: RequestContext<'_>) -> Result<Response, Problem> {
             _ => Operation::Put { key, value, expect },
         }
     };
-    let writer = KeyWriter { context: &context, deadline: server.deadline(&query)?, name, terms };
+    let writer = KeyWriter { context: &context, deadline: server.request_deadline(&query)?, name, terms };
     let answer = match condition.to_expectation() {
-        Some(expect) => writer.execute(operation(value, expect)).await?,
+        Some(expect) => writer.execute_operation(operation(value, expect)).await?,
         // Such conditions are rare: boxing keeps this out of every write's future.
         None => {
             let operation = |expect| operation(value.clone(), expect);
@@ -249,30 +251,33 @@ impl KeyWriter<'_> {
         operation: &(dyn Fn(WritePrecondition) -> Operation + Sync),
     ) -> Result<Answer, Problem> {
         loop {
-            let state = match self.execute(Operation::Get { key: key.clone() }).await? {
-                Ok(Reply::Value { version, revision, .. }) => KeyVersionState { version, revision },
-                Err(error) if error.code == Code::NotFound => KeyVersionState::ABSENT,
+            let state = match self.execute_operation(Operation::Get { key: key.clone() }).await? {
+                Ok(Reply::Value { version, revision, .. }) => KeyVersionAndRevision { version, revision },
+                Err(error) if error.code == Code::NotFound => KeyVersionAndRevision::ABSENT,
                 other => return Ok(other),
             };
             if condition.evaluate(state) != PreconditionResult::Serve {
                 return Err(Problem::version_mismatch(state.version));
             }
-            match self.execute(operation(state.to_expectation(self.context.server.service.level()))).await? {
+            match self
+                .execute_operation(operation(state.to_expectation(self.context.server.service.level())))
+                .await?
+            {
                 Err(error) if matches!(error.code, Code::VersionMismatch { .. }) && self.name.is_none() => {}
                 answer => return Ok(answer),
             }
         }
     }
 
-    async fn execute(&self, operation: Operation) -> Result<Answer, Problem> {
+    async fn execute_operation(&self, operation: Operation) -> Result<Answer, Problem> {
         let Self { context, deadline, .. } = *self;
         if let Some(terms) = self.terms.filter(|_| !operation.is_read()) {
             let write = request::Operation::LeasedWrite { write: operation, terms };
-            return Ok(context.send(context.request(deadline, write)).await);
+            return Ok(context.authorize_and_send(context.build_request(deadline, write)).await);
         }
         let items =
             OperationBatch { idempotency_key: self.name.clone(), ..OperationBatch::new(vec![operation]) };
-        Ok(context.execute(deadline, items).await?.answers.swap_remove(0))
+        Ok(context.execute_items(deadline, items).await?.answers.swap_remove(0))
     }
 }
 
@@ -316,7 +321,7 @@ pub(crate) fn written_status(version: Version) -> StatusCode {
 /// Adds the entity tag, version and revision headers, which share one allocation.
 fn add_version_headers(server: &ServerState, response: &mut Response, version: Version, revision: Revision) {
     // The client may send the tag to a node of the first release.
-    let short = (server.service.level() < Level::SPACES).then(|| etag(version));
+    let short = (server.service.level() < Level::SPACES).then(|| format_etag(version));
     let tag = Bytes::from(format!("\"{version}-{revision}\""));
     let dash = tag.iter().position(|byte| *byte == b'-').expect("it was written just now");
     let (version, revision) = (tag.slice(1..dash), tag.slice(dash + 1..tag.len() - 1));

@@ -11,23 +11,25 @@ use crate::service::LastChangeJson;
 use http_routes::Permission::Keys;
 use http_routes::{Problem, RouteDoc};
 use proto::Right;
-use proto::request::{LastChangeRecord, Operation};
+use proto::request::{LastWriterRecord, Operation};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(GET, "/v1/last-change/{**key}", Keys(Right::Read), limited_handler(last_change)).doc(
+        Route::new(GET, "/v1/last-change/{**key}", Keys(Right::Read), limited_handler(last_change)).with_doc(
             RouteDoc::new("lastChange", "Who changed a key last, and when")
                 .with_details("Only changes to the spaces in the setting `audit.writes` are recorded.")
-                .parameters(&[KEY, TIMEOUT])
+                .with_parameters(&[KEY, TIMEOUT])
                 .json_response::<LastChangeJson>(200, "The last change.")
-                .responses(&[NO_LAST_CHANGE])
-                .responses(GROUP_ERRORS),
+                .with_responses(&[NO_LAST_CHANGE])
+                .with_responses(GROUP_ERRORS),
         ),
     ]
 }
 
 async fn last_change(context: RequestContext<'_>) -> Result<Response, Problem> {
     let key = keys::parse_path_key(&context)?;
-    let request = context.request(context.deadline()?, Operation::LastChange { key });
-    Ok(json::json_response(&LastChangeJson::from(context.send::<LastChangeRecord>(request).await?)))
+    let request = context.build_request(context.deadline()?, Operation::LastChange { key });
+    Ok(json::json_response(&LastChangeJson::from(
+        context.authorize_and_send::<LastWriterRecord>(request).await?,
+    )))
 }

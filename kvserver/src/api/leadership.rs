@@ -9,7 +9,7 @@ use crate::http::route::{POST, Route, limited_handler};
 use crate::http::state::GRACE;
 use crate::http::{json, problem};
 use crate::json_integer::deserialize_integer;
-use crate::service::{LeaderJson, LeaderTransferError};
+use crate::service::{LeaderTransferError, LeaderTransferResultJson};
 use http_routes::Permission::Cluster;
 use http_routes::{BodyContentDoc, ParameterDoc, Problem};
 use hyper::StatusCode;
@@ -26,16 +26,16 @@ pub(super) fn routes() -> Vec<Route> {
             Cluster(Right::Admin),
             limited_handler(transfer_leader),
         )
-        .doc(
+        .with_doc(
             map_change_doc("leadGroup", "Transfer a group's leadership to a node")
                 .with_details(
                     "Answers once the node leads. Balancing leaves the group there until its next election. \
                      Repeating the request is safe.",
                 )
-                .parameters(&[GROUP])
-                .body(BodyContentDoc::request::<LeaderTransferRequest>())
-                .json_response::<LeaderJson>(200, "The node leads.")
-                .responses(&[TRANSFER_REFUSED]),
+                .with_parameters(&[GROUP])
+                .with_required_body(BodyContentDoc::json_request_body::<LeaderTransferRequest>())
+                .json_response::<LeaderTransferResultJson>(200, "The node leads.")
+                .with_responses(&[TRANSFER_REFUSED]),
         ),
     ]
 }
@@ -54,15 +54,15 @@ struct LeaderTransferRequest {
 }
 
 async fn transfer_leader(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let query = context.query()?;
+    let query = context.parse_query()?;
     let expect = condition::parse_expected_epoch(&context.head.headers)?;
     let group = controller::parse_path_id(&context, "id")?;
     let LeaderTransferRequest { node } = controller::parse_body(&mut context).await?;
-    let deadline = context.server.deadline(&query)?;
+    let deadline = context.server.request_deadline(&query)?;
     let transfer = context.server.service.transfer_leadership(expect, GroupId(group), NodeId(node), deadline);
     let late = |_| Err(LeaderTransferError::Unknown("the transfer did not end within the deadline".into()));
     match timeout_at(deadline + GRACE, transfer).await.unwrap_or_else(late) {
-        Ok(term) => Ok(json::json_response(&LeaderJson { group, leader: node, term })),
+        Ok(term) => Ok(json::json_response(&LeaderTransferResultJson { group, leader: node, term })),
         Err(LeaderTransferError::Map(error)) => Err(problem::from_controller_error(&error)),
         Err(LeaderTransferError::Refused(why)) => {
             Err(Problem::with_code(StatusCode::CONFLICT, "transfer_refused", why))

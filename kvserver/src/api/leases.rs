@@ -21,9 +21,10 @@ pub(super) fn routes() -> Vec<Route> {
          is limited to some keys, it owns the lease: other limited tokens cannot revoke it, and may use it only \
          if they cover all attached keys.";
     let doc = |id, summary| {
-        RouteDoc::new(id, summary).json_response::<LeaseJson>(200, "The lease.").responses(GROUP_ERRORS)
+        RouteDoc::new(id, summary).json_response::<LeaseJson>(200, "The lease.").with_responses(GROUP_ERRORS)
     };
-    let of_lease = |id, summary| doc(id, summary).parameters(&[LEASE, TIMEOUT]).responses(&[UNKNOWN_LEASE]);
+    let of_lease =
+        |id, summary| doc(id, summary).with_parameters(&[LEASE, TIMEOUT]).with_responses(&[UNKNOWN_LEASE]);
     let revoke_doc = |id| {
         of_lease(id, "Revoke a lease").with_details(
             "Writes that require it fail from now on. Attached keys are \
@@ -31,28 +32,28 @@ pub(super) fn routes() -> Vec<Route> {
         )
     };
     vec![
-        Route::new(POST, "/v1/leases", Anything(Right::Write), limited_handler(grant_lease)).doc(
+        Route::new(POST, "/v1/leases", Anything(Right::Write), limited_handler(grant_lease)).with_doc(
             doc("grantLease", "Grant a lease")
                 .with_details(fencing)
-                .parameters(&[TTL, NEAR, TIMEOUT])
-                .responses(&[INSUFFICIENT_STORAGE]),
+                .with_parameters(&[TTL, NEAR, TIMEOUT])
+                .with_responses(&[INSUFFICIENT_STORAGE]),
         ),
         Route::new(GET, "/v1/leases/{lease}", Anything(Right::Read), limited_handler(get_lease))
-            .doc(of_lease("getLease", "Get a lease's remaining time").with_details(fencing)),
+            .with_doc(of_lease("getLease", "Get a lease's remaining time").with_details(fencing)),
         Route::new(DELETE, "/v1/leases/{lease}", Anything(Right::Write), limited_handler(revoke_lease))
-            .doc(revoke_doc("revokeLease")),
+            .with_doc(revoke_doc("revokeLease")),
         Route::new(
             POST,
             "/v1/leases/{lease}/keepalive",
             Anything(Right::Write),
             limited_handler(renew_lease),
         )
-        .doc(
+        .with_doc(
             of_lease("keepLeaseAlive", "Keep a lease alive")
                 .with_details("Resets the remaining time to the full TTL."),
         ),
         Route::new(POST, "/v1/leases/{lease}/revoke", Anything(Right::Write), limited_handler(revoke_lease))
-            .doc(revoke_doc("revokeLeaseByPost")),
+            .with_doc(revoke_doc("revokeLeaseByPost")),
     ]
 }
 
@@ -87,7 +88,7 @@ struct LeaseJson {
 }
 
 async fn grant_lease(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let query = context.query()?;
+    let query = context.parse_query()?;
     let ttl_ms = query.number("ttl", 1, LEASE_TTL_MS_MAX)?.unwrap_or(TTL_MS_DEFAULT);
     let near = query.bytes("near").map(Bytes::copy_from_slice);
     execute_lease_request(&context, LeaseRequest::Grant { ttl_ms, near }).await
@@ -110,7 +111,7 @@ fn parse_path_lease(context: &RequestContext<'_>) -> Result<LeaseId, Problem> {
 }
 
 async fn execute_lease_request(context: &RequestContext<'_>, ask: LeaseRequest) -> Result<Response, Problem> {
-    let request = context.request(context.deadline()?, Operation::Lease(ask));
-    let LeaseTtlStatus { lease, ttl_ms, left_ms } = context.send(request).await?;
+    let request = context.build_request(context.deadline()?, Operation::Lease(ask));
+    let LeaseTtlStatus { lease, ttl_ms, left_ms } = context.authorize_and_send(request).await?;
     Ok(json::json_response(&LeaseJson { lease: lease.0, ttl_ms, left_ms }))
 }

@@ -22,17 +22,17 @@ use serde_json::{Value, json};
 use std::borrow::Cow;
 
 pub(super) fn routes() -> Vec<Route> {
-    let page = ResponseDoc::json::<KeyPageJson<'static>>(200, "One page.").headers(&[
+    let page = ResponseDoc::json::<KeyPageJson<'static>>(200, "One page.").with_headers(&[
         headers::LAG_MS,
         headers::NODE,
         headers::CONSISTENCY,
     ]);
     vec![
-        Route::new(GET_AND_HEAD, "/v1/kv", Keys(Right::Read), limited_handler(list_keys)).doc(
+        Route::new(GET_AND_HEAD, "/v1/kv", Keys(Right::Read), limited_handler(list_keys)).with_doc(
             RouteDoc::new("list", "List keys in byte order")
-                .parameters(&[PREFIX, START, LIMIT, CURSOR, KEYS_ONLY, CONSISTENCY, MAX_LAG, TIMEOUT])
-                .responses(&[page])
-                .responses(GROUP_ERRORS),
+                .with_parameters(&[PREFIX, START, LIMIT, CURSOR, KEYS_ONLY, CONSISTENCY, MAX_LAG, TIMEOUT])
+                .with_responses(&[page])
+                .with_responses(GROUP_ERRORS),
         ),
     ]
 }
@@ -102,7 +102,7 @@ impl<'a> KeyValueJson<'a> {
 
 /// Answers one page.
 async fn list_keys(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let (server, query) = (context.server, context.query()?);
+    let (server, query) = (context.server, context.parse_query()?);
     let consistency = parameters::parse_consistency(&query)?;
     let keys_only = query.flag("keys-only")?;
     let limit = query.number("limit", 1, LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT);
@@ -120,14 +120,14 @@ async fn list_keys(context: RequestContext<'_>) -> Result<Response, Problem> {
         bytes_max: server.config.page_bytes_max,
     };
     let (deadline, idempotency_key) =
-        (server.deadline(&query)?, parameters::parse_idempotency_key(&context.head.headers)?);
+        (server.request_deadline(&query)?, parameters::parse_idempotency_key(&context.head.headers)?);
     let items = OperationBatch {
         consistency,
         idempotency_key,
         answer_bytes_max: server.config.answer_bytes_max,
         ..OperationBatch::new(vec![scan])
     };
-    let mut answers = context.execute(deadline, items).await?;
+    let mut answers = context.execute_items(deadline, items).await?;
     let (records, more) = match answers.answers.pop() {
         Some(Ok(Reply::Page { records, more })) => (records, more),
         Some(Err(error)) => return Err(error.into()),

@@ -22,22 +22,22 @@ pub(super) fn routes() -> Vec<Route> {
         "This node's copy of the map; with `epoch`, the controller's.",
     );
     vec![
-        Route::new(GET_AND_HEAD, "/v1/cluster/map", Cluster(Right::Read), limited_handler(get_map)).doc(
+        Route::new(GET_AND_HEAD, "/v1/cluster/map", Cluster(Right::Read), limited_handler(get_map)).with_doc(
             RouteDoc::new("map", "The controller's map")
-                .parameters(&[epoch, TIMEOUT])
-                .responses(&[found.headers(&[headers::EPOCH])])
-                .responses(CONTROLLER_ERRORS),
+                .with_parameters(&[epoch, TIMEOUT])
+                .with_responses(&[found.with_headers(&[headers::EPOCH])])
+                .with_responses(CONTROLLER_ERRORS),
         ),
     ]
 }
 
 /// The map that this node knows, or the shard map of an epoch.
 async fn get_map(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let (server, query) = (context.server, context.query()?);
-    let deadline = server.deadline(&query)?;
+    let (server, query) = (context.server, context.parse_query()?);
+    let deadline = server.request_deadline(&query)?;
     match query.number("epoch", 0, u64::MAX)? {
         None => {
-            let map = server.reader.read(|node| node.cluster_map()).await?;
+            let map = server.reader.read_on_blocking_thread(|node| node.cluster_map()).await?;
             let epoch = map.shard_map.epoch;
             let text = json::to_json_bytes(&ControllerMapJson::from(&map));
             Ok(with_epoch_etag(server.counted_body(json::TYPE, text, FailureOutcome::None)?, epoch))

@@ -10,19 +10,15 @@ use http_routes::{BodyContentDoc, Problem, ResponseDoc, RouteDoc};
 use proto::Right;
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![
-        Route::new(GET_AND_HEAD, "/metrics", Cluster(Right::Read), unlimited_handler(get_metrics)).doc(
-            RouteDoc::new("metrics", "Metrics for Prometheus").responses(&[ResponseDoc::new(
-                200,
-                "Text format 0.0.4.",
-            )
-            .content(BodyContentDoc::TEXT)]),
-        ),
-    ]
+    vec![Route::new(GET_AND_HEAD, "/metrics", Cluster(Right::Read), unlimited_handler(get_metrics)).with_doc(
+        RouteDoc::new("metrics", "Metrics for Prometheus").with_responses(&[
+            ResponseDoc::new(200, "Text format 0.0.4.").with_content(BodyContentDoc::TEXT),
+        ]),
+    )]
 }
 
 async fn get_metrics(context: RequestContext<'_>) -> Result<Response, Problem> {
-    context.query()?;
+    context.parse_query()?;
     let server = context.server;
     let mut page = MetricsText::default();
     let held = InflightGauges {
@@ -31,12 +27,12 @@ async fn get_metrics(context: RequestContext<'_>) -> Result<Response, Problem> {
         answer_bytes: server.answers.held_units(),
         streams: server.streams.open_streams(),
     };
-    server.traffic.write(&mut page, held);
+    server.traffic.write_metrics(&mut page, held);
     let (name, help) = ("flotilla_http_connections_max", "Connections that are served at once.");
     page.single(name, MetricKind::Gauge, help, server.config.connections_max);
     let page = server
         .reader
-        .read(|node| {
+        .read_on_blocking_thread(|node| {
             node.metrics(&mut page);
             page
         })

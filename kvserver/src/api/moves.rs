@@ -1,6 +1,6 @@
 //! `/v1/cluster/moves`: pauses, resumes, throttles and cancels shard moves.
 
-use crate::api::controller::{self, MapChangeOptions, map_change_doc};
+use crate::api::controller::{self, MapChangeContext, map_change_doc};
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, PUT, Route, limited_handler};
@@ -14,17 +14,18 @@ use shardctrler::bounds::MOVES_MAX;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(PUT, "/v1/cluster/moves", Cluster(Right::Admin), limited_handler(set_move_settings)).doc(
+        Route::new(PUT, "/v1/cluster/moves", Cluster(Right::Admin), limited_handler(set_move_settings))
+            .with_doc(
             map_change_doc("setMoves", "Pause, resume or throttle moves")
                 .with_details(
                     "Either `paused`, or both `copy_bytes_per_second` (null for no limit) and `moves_max`.",
                 )
-                .body(BodyContentDoc::request::<MoveSettingsRequest>()),
+                .with_required_body(BodyContentDoc::json_request_body::<MoveSettingsRequest>()),
         ),
         Route::new(DELETE, "/v1/cluster/moves/{shard}", Cluster(Right::Admin), limited_handler(cancel_move))
-            .doc(
+            .with_doc(
                 map_change_doc("cancelMove", "Cancel a shard's move")
-                    .parameters(&[controller::shard_parameter("shard")]),
+                    .with_parameters(&[controller::shard_parameter("shard")]),
             ),
     ]
 }
@@ -45,7 +46,7 @@ struct MoveSettingsRequest {
 }
 
 async fn set_move_settings(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeOptions::from_context(&context)?;
+    let changing = MapChangeContext::from_context(&context)?;
     let pace: MoveSettingsRequest = controller::parse_body(&mut context).await?;
     let change = match (pace.paused, pace.copy_bytes_per_second, pace.moves_max) {
         (Some(true), None, None) => ControllerChange::MovesPause,
@@ -59,11 +60,11 @@ async fn set_move_settings(mut context: RequestContext<'_>) -> Result<Response, 
             ));
         }
     };
-    changing.execute(change).await
+    changing.send_map_change(change).await
 }
 
 async fn cancel_move(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeOptions::from_context(&context)?;
+    let changing = MapChangeContext::from_context(&context)?;
     let shard = ShardId(controller::parse_path_id(&context, "shard")?);
-    changing.execute(ControllerChange::MoveCancel { shard }).await
+    changing.send_map_change(ControllerChange::MoveCancel { shard }).await
 }

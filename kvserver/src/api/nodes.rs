@@ -1,6 +1,6 @@
 //! `/v1/cluster/nodes`: drains and removes nodes, and sets the dead-node timeout.
 
-use crate::api::controller::{self, ID, MapChangeOptions, map_change_doc};
+use crate::api::controller::{self, ID, MapChangeContext, map_change_doc};
 use crate::api::tokens::revoke_node_token;
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
@@ -15,24 +15,27 @@ use shardctrler::bounds::DEAD_AFTER_MIN_MS;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(PUT, "/v1/cluster/nodes", Cluster(Right::Admin), limited_handler(set_dead_timeout)).doc(
-            map_change_doc("setNodes", "Set when a silent node counts as dead")
-                .with_details(
-                    "After this long without a heartbeat, a node's replicas are rebuilt on other nodes.",
-                )
-                .body(BodyContentDoc::request::<DeadNodeTimeoutRequest>()),
-        ),
+        Route::new(PUT, "/v1/cluster/nodes", Cluster(Right::Admin), limited_handler(set_dead_timeout))
+            .with_doc(
+                map_change_doc("setNodes", "Set when a silent node counts as dead")
+                    .with_details(
+                        "After this long without a heartbeat, a node's replicas are rebuilt on other nodes.",
+                    )
+                    .with_required_body(BodyContentDoc::json_request_body::<DeadNodeTimeoutRequest>()),
+            ),
         Route::new(DELETE, "/v1/cluster/nodes/{id}", Cluster(Right::Admin), limited_handler(remove_node))
-            .doc(map_change_doc("removeNode", "Remove a node that holds no replica").parameters(&[ID])),
+            .with_doc(
+                map_change_doc("removeNode", "Remove a node that holds no replica").with_parameters(&[ID]),
+            ),
         Route::new(POST, "/v1/cluster/nodes/{id}/drain", Cluster(Right::Admin), limited_handler(drain_node))
-            .doc(map_change_doc("drainNode", "Move all replicas off a node").parameters(&[ID])),
+            .with_doc(map_change_doc("drainNode", "Move all replicas off a node").with_parameters(&[ID])),
         Route::new(
             POST,
             "/v1/cluster/nodes/{id}/undrain",
             Cluster(Right::Admin),
             limited_handler(undrain_node),
         )
-        .doc(map_change_doc("undrainNode", "Cancel a drain").parameters(&[ID])),
+        .with_doc(map_change_doc("undrainNode", "Cancel a drain").with_parameters(&[ID])),
     ]
 }
 
@@ -47,29 +50,29 @@ struct DeadNodeTimeoutRequest {
 }
 
 async fn set_dead_timeout(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeOptions::from_context(&context)?;
+    let changing = MapChangeContext::from_context(&context)?;
     let DeadNodeTimeoutRequest { dead_after_ms } = controller::parse_body(&mut context).await?;
-    changing.execute(ControllerChange::DeadAfter { ms: dead_after_ms }).await
+    changing.send_map_change(ControllerChange::DeadAfter { ms: dead_after_ms }).await
 }
 
 async fn remove_node(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (changing, node) = parse_node_request(&context)?;
-    let removed = changing.execute(ControllerChange::NodeRemove { node }).await?;
+    let removed = changing.send_map_change(ControllerChange::NodeRemove { node }).await?;
     revoke_node_token(context.server, node).await;
     Ok(removed)
 }
 
 async fn drain_node(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (changing, node) = parse_node_request(&context)?;
-    changing.execute(ControllerChange::NodeDrain { node }).await
+    changing.send_map_change(ControllerChange::NodeDrain { node }).await
 }
 
 async fn undrain_node(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (changing, node) = parse_node_request(&context)?;
-    changing.execute(ControllerChange::NodeUndrain { node }).await
+    changing.send_map_change(ControllerChange::NodeUndrain { node }).await
 }
 
 /// Parses the change's options and the node id in the path.
-fn parse_node_request<'a>(context: &RequestContext<'a>) -> Result<(MapChangeOptions<'a>, NodeId), Problem> {
-    Ok((MapChangeOptions::from_context(context)?, NodeId(controller::parse_path_id(context, "id")?)))
+fn parse_node_request<'a>(context: &RequestContext<'a>) -> Result<(MapChangeContext<'a>, NodeId), Problem> {
+    Ok((MapChangeContext::from_context(context)?, NodeId(controller::parse_path_id(context, "id")?)))
 }

@@ -10,15 +10,24 @@ use proto::Right;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(GET_AND_HEAD, "/openapi.json", Anything(Right::Read), unlimited_handler(openapi)).doc(
-            RouteDoc::new("openapi", "This document")
-                .responses(&[ResponseDoc::new(200, "OpenAPI 3.1.").content(BodyContentDoc::OBJECT)]),
+        Route::new(
+            GET_AND_HEAD,
+            "/openapi.json",
+            Anything(Right::Read),
+            unlimited_handler(get_openapi_document),
+        )
+        .with_doc(
+            RouteDoc::new("openapi", "This document").with_responses(&[ResponseDoc::new(
+                200,
+                "OpenAPI 3.1.",
+            )
+            .with_content(BodyContentDoc::OBJECT)]),
         ),
     ]
 }
 
-async fn openapi(context: RequestContext<'_>) -> Result<Response, Problem> {
-    context.query()?;
+async fn get_openapi_document(context: RequestContext<'_>) -> Result<Response, Problem> {
+    context.parse_query()?;
     let generate = || json::to_json_bytes(&http_routes::generate_openapi(&context.connection.routes)).into();
     Ok(response::response_with_body(json::TYPE, context.server.openapi.get_or_init(generate).clone()))
 }

@@ -33,14 +33,14 @@ pub(super) const CONSISTENCY: ParameterDoc = ParameterDoc::query(
     "How fresh a read must be. `lease` is currently served as `linearizable`.",
     || json!({"type": "string", "enum": ["linearizable", "lease", "follower", "stale"], "default": "linearizable"}),
 )
-.shared("Consistency");
+.shared_as_component("Consistency");
 
 pub(super) const MAX_LAG: ParameterDoc = ParameterDoc::query(
     "max-lag",
     "The largest lag to accept, in milliseconds. Only `stale` reads can lag.",
     || json::integer_schema(0..=u64::MAX),
 )
-.shared("MaxLag");
+.shared_as_component("MaxLag");
 
 pub(super) const TIMEOUT: ParameterDoc = ParameterDoc::query(
     "timeout",
@@ -50,7 +50,7 @@ pub(super) const TIMEOUT: ParameterDoc = ParameterDoc::query(
         json!({"type": "integer", "minimum": 1, "maximum": timeout_ms_max, "default": timeout_ms_default})
     },
 )
-.shared("Timeout");
+.shared_as_component("Timeout");
 
 pub(super) const IF_MATCH: ParameterDoc = ParameterDoc::header(
         "If-Match",
@@ -58,16 +58,16 @@ pub(super) const IF_MATCH: ParameterDoc = ParameterDoc::header(
          `\"7\"`, stands for whatever is at that version, `\"0\"` for an absent key. Weak tags match nothing.",
         etag_list_schema,
     )
-    .shared("IfMatch")
-.example("tag", "\"7-41\"");
+    .shared_as_component("IfMatch")
+.with_example("tag", "\"7-41\"");
 
 pub(super) const IF_NONE_MATCH: ParameterDoc = ParameterDoc::header(
     "If-None-Match",
     "The key must hold none of these values: entity tags, or `*` for any. A read is answered 304 otherwise.",
     etag_list_schema,
 )
-.shared("IfNoneMatch")
-.example("absent", "*");
+.shared_as_component("IfNoneMatch")
+.with_example("absent", "*");
 
 pub(super) const IDEMPOTENCY_KEY_PARAMETER: ParameterDoc = ParameterDoc::header(
     "Idempotency-Key",
@@ -76,7 +76,7 @@ pub(super) const IDEMPOTENCY_KEY_PARAMETER: ParameterDoc = ParameterDoc::header(
      Visible ASCII.",
     || json!({"type": "string", "pattern": "^[!-~]{1,128}$"}),
 )
-.shared("IdempotencyKey");
+.shared_as_component("IdempotencyKey");
 
 const SEES_WRITES: &str =
     "Sees the writes that were answered with these tokens, and is answered by any replica.";
@@ -98,14 +98,14 @@ pub(super) const ATTACH_LEASE: ParameterDoc = ParameterDoc::query(
     "Attaches the key to this lease: the key is removed when the lease ends. Not together with `ttl`.",
     || json::integer_schema(0..=LEASE_MAX),
 )
-.shared("AttachLease");
+.shared_as_component("AttachLease");
 
 pub(super) const KEY_TTL: ParameterDoc = ParameterDoc::query(
     "ttl",
     "Removes the key after this many milliseconds, unless it is rewritten first. Not together with `lease`.",
     || json::integer_schema(1..=LEASE_TTL_MS_MAX),
 )
-.shared("KeyTtl");
+.shared_as_component("KeyTtl");
 
 fn write_tokens_schema() -> Value {
     json!({"type": "string", "pattern": "^ *[0-9]{1,9}-[0-9]{1,19} *(, *[0-9]{1,9}-[0-9]{1,19} *)*$"})

@@ -1,6 +1,6 @@
 //! `/v1/cluster/rebalance` and `/v1/cluster/plan`: rebalances shards and replicas, and previews a change's moves.
 
-use crate::api::controller::{self, MapChangeOptions, map_change_doc};
+use crate::api::controller::{self, MapChangeContext, map_change_doc};
 use crate::api::headers;
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
@@ -16,15 +16,14 @@ use shardctrler::bounds::GROUPS_MAX;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(POST, "/v1/cluster/rebalance", Cluster(Right::Admin), limited_handler(rebalance))
-            .doc(map_change_doc("rebalance", "Balance shards over groups and replicas over nodes")),
-        Route::new(POST, "/v1/cluster/plan", Cluster(Right::Read), limited_handler(plan_moves)).doc(
+        Route::new(POST, "/v1/cluster/rebalance", Cluster(Right::Admin), limited_handler(start_rebalance))
+            .with_doc(map_change_doc("rebalance", "Balance shards over groups and replicas over nodes")),
+        Route::new(POST, "/v1/cluster/plan", Cluster(Right::Read), limited_handler(plan_moves)).with_doc(
             map_change_doc("plan", "Preview the moves that a change would cause, without applying it")
                 .with_details("Either `add_groups` or `remove_group`.")
-                .body(BodyContentDoc::request::<MovePlanRequest>())
-                .responses(&[
-                    ResponseDoc::json::<MovePlanJson>(200, "The moves, by shard.").headers(&[headers::EPOCH])
-                ]),
+                .with_required_body(BodyContentDoc::json_request_body::<MovePreviewRequest>())
+                .with_responses(&[ResponseDoc::json::<MovePlanJson>(200, "The moves, by shard.")
+                    .with_headers(&[headers::EPOCH])]),
         ),
     ]
 }
@@ -33,7 +32,7 @@ pub(super) fn routes() -> Vec<Route> {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "PlannedChange")]
-struct MovePlanRequest {
+struct MovePreviewRequest {
     #[serde(default, deserialize_with = "deserialize_optional")]
     #[schemars(range(min = 1, max = GROUPS_MAX))]
     add_groups: Option<u32>,
@@ -42,13 +41,13 @@ struct MovePlanRequest {
     remove_group: Option<u64>,
 }
 
-async fn rebalance(context: RequestContext<'_>) -> Result<Response, Problem> {
-    MapChangeOptions::from_context(&context)?.execute(ControllerChange::ShardRebalance).await
+async fn start_rebalance(context: RequestContext<'_>) -> Result<Response, Problem> {
+    MapChangeContext::from_context(&context)?.send_map_change(ControllerChange::ShardRebalance).await
 }
 
 async fn plan_moves(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeOptions::from_context(&context)?;
-    let MovePlanRequest { add_groups, remove_group } = controller::parse_body(&mut context).await?;
+    let changing = MapChangeContext::from_context(&context)?;
+    let MovePreviewRequest { add_groups, remove_group } = controller::parse_body(&mut context).await?;
     let change = match (add_groups, remove_group) {
         (Some(count), None) => ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(count), weight: 1 },
         (None, Some(group)) => ControllerChange::GroupRemove { group: GroupId(group) },

@@ -22,35 +22,36 @@ use std::borrow::Cow;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(POST, "/v1/sequences/{**key}", Keys(Right::Write), limited_handler(put_next)).doc(
+        Route::new(POST, "/v1/sequences/{**key}", Keys(Right::Write), limited_handler(put_next)).with_doc(
             RouteDoc::new("putNext", "Write a value under the next number")
                 .with_details(
                     "The key is the prefix and ten digits: `jobs/0000000042`. Numbers come in the order of \
                      the writes, without a gap.",
                 )
-                .parameters(&[PREFIX, TIMEOUT, IF_LEASE, ATTACH_LEASE, KEY_TTL])
-                .body(BodyContentDoc::BYTES)
+                .with_parameters(&[PREFIX, TIMEOUT, IF_LEASE, ATTACH_LEASE, KEY_TTL])
+                .with_required_body(BodyContentDoc::BYTES)
                 .json_response::<NumberedKeyJson<'static>>(200, "The key that was created.")
-                .responses(&[LEASE_ENDED, INSUFFICIENT_STORAGE])
-                .responses(GROUP_ERRORS),
+                .with_responses(&[LEASE_ENDED, INSUFFICIENT_STORAGE])
+                .with_responses(GROUP_ERRORS),
         ),
-        Route::new(DELETE, "/v1/sequences/{**key}", Keys(Right::Write), limited_handler(reset_sequence)).doc(
-            RouteDoc::new("forgetSequence", "Reset a sequence's counter")
-                .with_details("The next number then follows the highest existing key. No key is removed.")
-                .parameters(&[OLD_PREFIX, TIMEOUT])
-                .responses(&[ResponseDoc::new(204, "It is forgotten, or never was.")])
-                .responses(GROUP_ERRORS),
-        ),
-        Route::new(POST, "/v1/sequences", Anything(Right::Read), limited_handler(raise_sequence)).doc(
+        Route::new(DELETE, "/v1/sequences/{**key}", Keys(Right::Write), limited_handler(reset_sequence))
+            .with_doc(
+                RouteDoc::new("forgetSequence", "Reset a sequence's counter")
+                    .with_details("The next number then follows the highest existing key. No key is removed.")
+                    .with_parameters(&[OLD_PREFIX, TIMEOUT])
+                    .with_responses(&[ResponseDoc::new(204, "It is forgotten, or never was.")])
+                    .with_responses(GROUP_ERRORS),
+            ),
+        Route::new(POST, "/v1/sequences", Anything(Right::Read), limited_handler(raise_sequence)).with_doc(
             RouteDoc::new("raiseSequence", "Raise a sequence's counter")
                 .with_details(
                     "The next number follows `last`, or is higher if that one was already used: no number is \
                      given twice.",
                 )
-                .parameters(&[TIMEOUT])
-                .body(BodyContentDoc::request::<RaiseSequenceRequest<'static>>())
+                .with_parameters(&[TIMEOUT])
+                .with_required_body(BodyContentDoc::json_request_body::<RaiseSequenceRequest<'static>>())
                 .json_response::<RaiseSequenceResponse>(200, "The last number from now on.")
-                .responses(GROUP_ERRORS),
+                .with_responses(GROUP_ERRORS),
         ),
     ]
 }
@@ -70,7 +71,7 @@ fn prefix_bytes_max() -> usize {
 }
 
 /// A prefix that may have been written under a higher key length limit.
-const OLD_PREFIX: ParameterDoc = KEY.description("The key prefix.");
+const OLD_PREFIX: ParameterDoc = KEY.with_description("The key prefix.");
 
 /// Raises a sequence's counter to at least `last`. With `b64`, the prefix is base64.
 #[derive(Deserialize, JsonSchema)]
@@ -109,8 +110,8 @@ struct NumberedKeyJson<'a> {
 
 async fn put_next(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (server, prefix) = (context.server, parse_path_key(&context)?);
-    let query = context.query()?;
-    server.deadline(&query)?;
+    let query = context.parse_query()?;
+    server.request_deadline(&query)?;
     reject_partial_write(&context.head.headers)?;
     parameters::reject_unsupported_headers(
         &context.head.headers,
@@ -118,9 +119,10 @@ async fn put_next(context: RequestContext<'_>) -> Result<Response, Problem> {
     )?;
     let terms = parameters::parse_lease_terms(&context.head.headers, &query)?.unwrap_or_default();
     let limits = server.body_limits(server.limits.value_bytes_max, Code::ValueTooLarge);
-    let (value, _held) = context.body.read(limits).await?;
-    let request = context.request(server.deadline(&query)?, Operation::PutNext { prefix, value, terms });
-    let SequencedKey { key, number, revision, length } = context.send(request).await?;
+    let (value, _held) = context.body.read_with_permit(limits).await?;
+    let request =
+        context.build_request(server.request_deadline(&query)?, Operation::PutNext { prefix, value, terms });
+    let SequencedKey { key, number, revision, length } = context.authorize_and_send(request).await?;
     let b64 = json::needs_base64(&[&key]);
     Ok(json::json_response(&NumberedKeyJson {
         key: json::encode_bytes(&key, b64),
@@ -133,17 +135,19 @@ async fn put_next(context: RequestContext<'_>) -> Result<Response, Problem> {
 
 async fn reset_sequence(context: RequestContext<'_>) -> Result<Response, Problem> {
     let forget = Operation::ForgetSequence { prefix: parse_path_key(&context)? };
-    context.send::<()>(context.request(context.deadline()?, forget)).await?;
+    context.authorize_and_send::<()>(context.build_request(context.deadline()?, forget)).await?;
     Ok(response::empty_response(StatusCode::NO_CONTENT))
 }
 
 async fn raise_sequence(context: RequestContext<'_>) -> Result<Response, Problem> {
     context.deadline()?;
-    let (text, _held) =
-        context.body.read(context.server.body_limits(RAISE_BYTES_MAX, Code::BatchTooLarge)).await?;
+    let (text, _held) = context
+        .body
+        .read_with_permit(context.server.body_limits(RAISE_BYTES_MAX, Code::BatchTooLarge))
+        .await?;
     let RaiseSequenceRequest { prefix, b64, last } = json::parse_json_body("body", &text)?;
     let prefix = json::decode_key("prefix", &prefix, b64)?;
     check_new_key(context.server, &prefix)?;
-    let request = context.request(context.deadline()?, Operation::RaiseSequence { prefix, last });
-    Ok(json::json_response(&RaiseSequenceResponse { last: context.send(request).await? }))
+    let request = context.build_request(context.deadline()?, Operation::RaiseSequence { prefix, last });
+    Ok(json::json_response(&RaiseSequenceResponse { last: context.authorize_and_send(request).await? }))
 }

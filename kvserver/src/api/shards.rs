@@ -1,6 +1,6 @@
 //! `/v1/cluster/shards`: moves shards between groups.
 
-use crate::api::controller::{self, MapChangeOptions, map_change_doc};
+use crate::api::controller::{self, MapChangeContext, map_change_doc};
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited_handler};
@@ -14,10 +14,10 @@ use serde::Deserialize;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::new(POST, "/v1/cluster/shards/{id}/move", Cluster(Right::Admin), limited_handler(move_shard))
-            .doc(
+            .with_doc(
                 map_change_doc("moveShard", "Move a shard to another group")
-                    .parameters(&[controller::shard_parameter("id")])
-                    .body(BodyContentDoc::request::<MoveShardRequest>()),
+                    .with_parameters(&[controller::shard_parameter("id")])
+                    .with_required_body(BodyContentDoc::json_request_body::<MoveShardRequest>()),
             ),
     ]
 }
@@ -33,8 +33,8 @@ struct MoveShardRequest {
 }
 
 async fn move_shard(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeOptions::from_context(&context)?;
+    let changing = MapChangeContext::from_context(&context)?;
     let shard = ShardId(controller::parse_path_id(&context, "id")?);
     let MoveShardRequest { to } = controller::parse_body(&mut context).await?;
-    changing.execute(ControllerChange::ShardMove { shard, to: GroupId(to) }).await
+    changing.send_map_change(ControllerChange::ShardMove { shard, to: GroupId(to) }).await
 }

@@ -1,6 +1,6 @@
 //! `/v1/spaces`: lists, creates, changes and removes spaces, and adds the per-space variants of key routes.
 
-use crate::api::controller::{self, MapChangeOptions, json_with_epoch, map_change_doc};
+use crate::api::controller::{self, MapChangeContext, json_with_epoch, map_change_doc};
 use crate::api::error_responses::{
     KEY_OR_SPACE_NOT_FOUND, NOT_FOUND, TOO_MANY_REQUESTS, UNAVAILABLE, UNKNOWN_SPACE,
 };
@@ -17,24 +17,27 @@ use serde_json::json;
 
 pub(super) fn routes() -> Vec<Route> {
     let spaces =
-        ResponseDoc::json::<SpacesJson>(200, "All of them, `default` first.").headers(&[headers::EPOCH]);
+        ResponseDoc::json::<SpacesJson>(200, "All of them, `default` first.").with_headers(&[headers::EPOCH]);
     vec![
-        Route::new(GET_AND_HEAD, "/v1/spaces", Cluster(Right::Read), limited_handler(list_spaces)).doc(
+        Route::new(GET_AND_HEAD, "/v1/spaces", Cluster(Right::Read), limited_handler(list_spaces)).with_doc(
             RouteDoc::new("listSpaces", "List the spaces, with their usage")
-                .parameters(&[TIMEOUT])
-                .responses(&[spaces, TOO_MANY_REQUESTS, UNAVAILABLE]),
+                .with_parameters(&[TIMEOUT])
+                .with_responses(&[spaces, TOO_MANY_REQUESTS, UNAVAILABLE]),
         ),
-        Route::new(POST, "/v1/spaces", Cluster(Right::Admin), limited_handler(create_space)).doc(
-            map_change_doc("addSpace", "Create a space").body(BodyContentDoc::request::<NewSpaceJson>()),
+        Route::new(POST, "/v1/spaces", Cluster(Right::Admin), limited_handler(create_space)).with_doc(
+            map_change_doc("addSpace", "Create a space")
+                .with_required_body(BodyContentDoc::json_request_body::<NewSpaceJson>()),
         ),
-        Route::new(PUT, "/v1/spaces/{space}", Cluster(Right::Admin), limited_handler(update_space)).doc(
+        Route::new(PUT, "/v1/spaces/{space}", Cluster(Right::Admin), limited_handler(update_space)).with_doc(
             map_change_doc("setSpace", "Change a space's limits and permissions")
                 .with_details("Omitted fields are unchanged; `null` removes a limit.")
-                .parameters(&[OTHER])
-                .body(BodyContentDoc::request::<SpaceChangeJson>()),
+                .with_parameters(&[OTHER])
+                .with_required_body(BodyContentDoc::json_request_body::<SpaceChangeJson>()),
         ),
         Route::new(DELETE, "/v1/spaces/{space}", Cluster(Right::Admin), limited_handler(remove_space))
-            .doc(map_change_doc("removeSpace", "Remove a space with all its keys").parameters(&[OTHER])),
+            .with_doc(
+                map_change_doc("removeSpace", "Remove a space with all its keys").with_parameters(&[OTHER]),
+            ),
     ]
 }
 
@@ -45,7 +48,7 @@ const SPACE: ParameterDoc = ParameterDoc::path(
 );
 
 /// A space that may be changed.
-const OTHER: ParameterDoc = SPACE.description("The name of a space other than `default`.");
+const OTHER: ParameterDoc = SPACE.with_description("The name of a space other than `default`.");
 
 /// Returns `routes` plus a copy of each below `/v1/spaces/{space}`.
 pub(super) fn with_space_routes(mut routes: Vec<Route>) -> Vec<Route> {
@@ -53,10 +56,14 @@ pub(super) fn with_space_routes(mut routes: Vec<Route>) -> Vec<Route> {
         route.path = route.path.replacen("/v1", "/v1/spaces/{space}", 1);
         route.doc = route.doc.map(|mut doc| {
             doc.id += "InSpace";
-            if doc.responses.get(&404).is_some_and(|response| response.component() == NOT_FOUND.component()) {
-                doc = doc.responses(&[KEY_OR_SPACE_NOT_FOUND]);
+            if doc
+                .responses
+                .get(&404)
+                .is_some_and(|response| response.component_name() == NOT_FOUND.component_name())
+            {
+                doc = doc.with_responses(&[KEY_OR_SPACE_NOT_FOUND]);
             }
-            doc.parameters(&[SPACE]).default_responses(&[UNKNOWN_SPACE])
+            doc.with_parameters(&[SPACE]).default_responses(&[UNKNOWN_SPACE])
         });
         route
     };
@@ -65,27 +72,27 @@ pub(super) fn with_space_routes(mut routes: Vec<Route>) -> Vec<Route> {
 }
 
 async fn list_spaces(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let query = context.query()?;
-    context.server.deadline(&query)?;
+    let query = context.parse_query()?;
+    context.server.request_deadline(&query)?;
     let spaces = context.server.service.spaces().await?;
     Ok(json_with_epoch(Epoch(spaces.epoch), &spaces))
 }
 
 async fn create_space(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeOptions::from_context(&context)?;
+    let changing = MapChangeContext::from_context(&context)?;
     let new: NewSpaceJson = controller::parse_body(&mut context).await?;
-    changing.execute(ControllerChange::SpaceAdd(new.into())).await
+    changing.send_map_change(ControllerChange::SpaceAdd(new.into())).await
 }
 
 async fn update_space(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeOptions::from_context(&context)?;
+    let changing = MapChangeContext::from_context(&context)?;
     let change: SpaceChangeJson = controller::parse_body(&mut context).await?;
     let space = changing.resolve_space(context.path_parameter("space")).await?;
-    changing.execute(ControllerChange::SpaceSet { space, change: change.into() }).await
+    changing.send_map_change(ControllerChange::SpaceSet { space, change: change.into() }).await
 }
 
 async fn remove_space(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeOptions::from_context(&context)?;
+    let changing = MapChangeContext::from_context(&context)?;
     let space = changing.resolve_space(context.path_parameter("space")).await?;
-    changing.execute(ControllerChange::SpaceDrop { space }).await
+    changing.send_map_change(ControllerChange::SpaceDrop { space }).await
 }

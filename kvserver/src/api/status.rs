@@ -11,7 +11,7 @@ use proto::Right;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(GET_AND_HEAD, "/v1/status", Cluster(Right::Read), unlimited_handler(get_status)).doc(
+        Route::new(GET_AND_HEAD, "/v1/status", Cluster(Right::Read), unlimited_handler(get_status)).with_doc(
             RouteDoc::new("status", "This node and its replicas")
                 .json_response::<NodeStatus>(200, "The node's status."),
         ),
@@ -19,6 +19,6 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 async fn get_status(context: RequestContext<'_>) -> Result<Response, Problem> {
-    context.query()?;
-    Ok(json::json_response(&context.server.reader.read(|node| node.status()).await))
+    context.parse_query()?;
+    Ok(json::json_response(&context.server.reader.read_on_blocking_thread(|node| node.status()).await))
 }

@@ -12,7 +12,7 @@ use crate::json_integer::deserialize_optional;
 use crate::service::{AuditEntryJson, AuditJson, IssuedTokenJson, NewTokenJson, TokenJson, TokensJson};
 use crate::tokens::{IssuedToken, NAME_USED, NO_SUCH_TOKEN, StoredAuditEntry, TokenStore};
 use access::{
-    Authenticator, Caller, Grant, NODE_PREFIX, TokenMode, TokenRecord, TokenRole, is_token_name,
+    AssignableTokenRole, Authenticator, Caller, Grant, NODE_PREFIX, TokenMode, TokenRecord, is_token_name,
     redact_audit_entry,
 };
 use http_routes::Permission::Cluster;
@@ -37,44 +37,44 @@ const AUDIT_ENTRIES_MAX: u64 = 10_000;
 pub(super) fn routes() -> Vec<Route> {
     let created = ResponseDoc::json::<IssuedTokenJson>(200, "The token. All nodes accept it shortly.");
     vec![
-        Route::new(GET, "/v1/tokens", Cluster(Right::Admin), limited_handler(list_tokens)).doc(
+        Route::new(GET, "/v1/tokens", Cluster(Right::Admin), limited_handler(list_tokens)).with_doc(
             RouteDoc::new("listTokens", "List the tokens, without their secrets")
-                .parameters(&[TIMEOUT])
+                .with_parameters(&[TIMEOUT])
                 .json_response::<TokensJson>(200, "All of them.")
-                .responses(GROUP_ERRORS),
+                .with_responses(GROUP_ERRORS),
         ),
-        Route::new(POST, "/v1/tokens", Cluster(Right::Admin), limited_handler(create_token)).doc(
+        Route::new(POST, "/v1/tokens", Cluster(Right::Admin), limited_handler(create_token)).with_doc(
             RouteDoc::new("createToken", "Create a token")
                 .with_details(
                     "Only this response contains the secret: the cluster keeps a digest. While tokens are \
                      optional, a caller without a token may create the first admin token, and no further ones.",
                 )
-                .parameters(&[TIMEOUT])
-                .body(BodyContentDoc::request::<NewTokenJson>())
-                .responses(&[created, TOKEN_NAME_USED])
-                .responses(GROUP_ERRORS),
+                .with_parameters(&[TIMEOUT])
+                .with_required_body(BodyContentDoc::json_request_body::<NewTokenJson>())
+                .with_responses(&[created, TOKEN_NAME_USED])
+                .with_responses(GROUP_ERRORS),
         ),
-        Route::new(DELETE, "/v1/tokens/{name}", Cluster(Right::Admin), limited_handler(revoke_token)).doc(
+        Route::new(DELETE, "/v1/tokens/{name}", Cluster(Right::Admin), limited_handler(revoke_token)).with_doc(
             RouteDoc::new("revokeToken", "Revoke a token")
                 .with_details(
                     "Revoking a node's token is refused as long as the node is on the map. So is revoking the \
                      last admin token, unless `last-admin` is set.",
                 )
-                .parameters(&[NAME, LAST_ADMIN, TIMEOUT])
-                .responses(&[ResponseDoc::new(204, "Revoked. All nodes reject it shortly."), NO_TOKEN])
-                .responses(GROUP_ERRORS),
+                .with_parameters(&[NAME, LAST_ADMIN, TIMEOUT])
+                .with_responses(&[ResponseDoc::new(204, "Revoked. All nodes reject it shortly."), NO_TOKEN])
+                .with_responses(GROUP_ERRORS),
         ),
-        Route::new(POST, "/v1/tokens/{name}/rotate", Cluster(Right::Admin), limited_handler(rotate_token)).doc(
+        Route::new(POST, "/v1/tokens/{name}/rotate", Cluster(Right::Admin), limited_handler(rotate_token)).with_doc(
             RouteDoc::new("rotateToken", "Give a token a new secret")
-                .parameters(&[NAME, KEEP, LASTS, TIMEOUT])
-                .responses(&[created, NO_TOKEN])
-                .responses(GROUP_ERRORS),
+                .with_parameters(&[NAME, KEEP, LASTS, TIMEOUT])
+                .with_responses(&[created, NO_TOKEN])
+                .with_responses(GROUP_ERRORS),
         ),
-        Route::new(GET, "/v1/audit", Cluster(Right::Admin), limited_handler(list_audit_entries)).doc(
+        Route::new(GET, "/v1/audit", Cluster(Right::Admin), limited_handler(list_audit_entries)).with_doc(
             RouteDoc::new("audit", "Read the audit log")
-                .parameters(&[LIMIT, TIMEOUT])
+                .with_parameters(&[LIMIT, TIMEOUT])
                 .json_response::<AuditJson>(200, "The entries, oldest first.")
-                .responses(GROUP_ERRORS),
+                .with_responses(GROUP_ERRORS),
         ),
     ]
 }
@@ -113,7 +113,7 @@ const LIMIT: ParameterDoc =
 #[serde(deny_unknown_fields)]
 struct CreateTokenRequest {
     name: String,
-    role: TokenRole,
+    role: AssignableTokenRole,
     #[serde(default)]
     keys: Vec<String>,
     #[serde(default)]
@@ -157,7 +157,7 @@ async fn create_token(mut context: RequestContext<'_>) -> Result<Response, Probl
     }
     let keys: Result<_, String> = keys.iter().map(|keys| keys.parse()).collect();
     let grant = keys.and_then(|keys| Grant::new(role, keys, services)).map_err(Problem::bad_request)?;
-    if role != TokenRole::Backup {
+    if role != AssignableTokenRole::Backup {
         context.server.authenticator.check_services(&grant).map_err(Problem::bad_request)?;
     }
     let lasts = lasts_ms.map(Duration::from_millis);
@@ -172,7 +172,7 @@ async fn create_token(mut context: RequestContext<'_>) -> Result<Response, Probl
 
 async fn rotate_token(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (store, deadline) = authorized_token_store(&context)?;
-    let (name, query) = (context.path_parameter("name"), context.query()?);
+    let (name, query) = (context.path_parameter("name"), context.parse_query()?);
     check_token_name(name)?;
     let time = |name| Ok::<_, Problem>(query.number(name, 0, u64::MAX)?.map(Duration::from_millis));
     let (keeps, lasts) = (time("keep")?.unwrap_or_default(), time("lasts")?);
@@ -188,7 +188,7 @@ async fn revoke_token(context: RequestContext<'_>) -> Result<Response, Problem> 
         Some(node) => check_node_removed(&context, node).await?,
         None => check_token_name(name)?,
     }
-    if !context.query()?.flag("last-admin")? {
+    if !context.parse_query()?.flag("last-admin")? {
         store.check_not_last_admin(name, deadline).await.map_err(map_token_not_found)?;
     }
     store.revoke(name, deadline).await.map_err(map_token_not_found)?;
@@ -198,7 +198,8 @@ async fn revoke_token(context: RequestContext<'_>) -> Result<Response, Problem> 
 
 async fn list_audit_entries(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (store, deadline) = token_store(&context)?;
-    let count = context.query()?.number("limit", 1, AUDIT_ENTRIES_MAX)?.unwrap_or(AUDIT_ENTRIES_DEFAULT);
+    let count =
+        context.parse_query()?.number("limit", 1, AUDIT_ENTRIES_MAX)?.unwrap_or(AUDIT_ENTRIES_DEFAULT);
     let deeds = match store.audit_entries(count as usize, deadline).await {
         Err(error) if error.code == Code::UnknownSpace => Vec::new(),
         deeds => deeds?,
@@ -208,7 +209,7 @@ async fn list_audit_entries(context: RequestContext<'_>) -> Result<Response, Pro
 
 fn token_store(context: &RequestContext<'_>) -> Result<(TokenStore, Instant), Problem> {
     let server = context.server;
-    Ok((server.token_store(), server.deadline(&context.query()?)?))
+    Ok((server.token_store(), server.request_deadline(&context.parse_query()?)?))
 }
 
 /// Like `token_store`, but first checks that the caller may manage tokens.
@@ -235,7 +236,7 @@ pub(super) async fn revoke_node_token(server: &ServerState, node: NodeId) {
 fn format_grant_flags(name: &str, grant: &Grant, lasts: Option<Duration>) -> String {
     let role = grant.token_role();
     let mut said = format!(" {name} --role {role}");
-    if role != TokenRole::Backup {
+    if role != AssignableTokenRole::Backup {
         grant.keys.iter().for_each(|keys| said += &format!(" --keys {keys}"));
         grant.services.iter().for_each(|service| said += &format!(" --service {service}"));
     }
@@ -258,7 +259,7 @@ fn check_token_name(name: &str) -> Result<(), Problem> {
 
 /// Rejects revoking the token of a node that is still in the cluster.
 async fn check_node_removed(context: &RequestContext<'_>, node: &str) -> Result<(), Problem> {
-    let map = context.server.reader.read(|node| node.cluster_map()).await?;
+    let map = context.server.reader.read_on_blocking_thread(|node| node.cluster_map()).await?;
     match map.nodes.iter().any(|view| view.node.0.to_string() == node) {
         true => Err(Problem::bad_request(format!(
             "node {node} is in the cluster and needs its token, which ends when the node is removed"

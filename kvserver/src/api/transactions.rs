@@ -18,7 +18,7 @@ use proto::request::{
     KeyAction, KeyCondition, KeyReadResult, Operation, QualifiedKey, Request, Transaction, TransactionResult,
 };
 use proto::{
-    Code, ExtendedTransactionReply, FailureOutcome, KeyExpiry, LeaseId, Revision, Right, Version,
+    Code, FailureOutcome, KeyExpiry, LeaseId, Revision, Right, TransactionDependenciesReply, Version,
     WritePrecondition,
 };
 use schemars::JsonSchema;
@@ -28,11 +28,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::new(POST, "/v1/txn", Anything(Right::Read), limited_handler(handle_transaction)).doc(RouteDoc::new("transact", "Execute a transaction").with_details(
+    vec![Route::new(POST, "/v1/txn", Anything(Right::Read), limited_handler(handle_transaction)).with_doc(RouteDoc::new("transact", "Execute a transaction").with_details(
                     "Executes `then` if all conditions hold, otherwise `else`. Atomic: everything applies, \
                      or nothing. The Rust client sends `application/vnd.flotilla.batch` instead of JSON, with \
                      the deadline in the message and no query.",
-).parameters(&[TIMEOUT, IF_LEASE]).body(BodyContentDoc::request::<TransactionJson<'static>>()).json_response::<TransactionResultJson<'static>>(200, "The transaction was executed.").responses(&[UNKNOWN_SPACE, LEASE_ENDED, INSUFFICIENT_STORAGE]).responses(GROUP_ERRORS))]
+).with_parameters(&[TIMEOUT, IF_LEASE]).with_required_body(BodyContentDoc::json_request_body::<TransactionJson<'static>>()).json_response::<TransactionResultJson<'static>>(200, "The transaction was executed.").with_responses(&[UNKNOWN_SPACE, LEASE_ENDED, INSUFFICIENT_STORAGE]).with_responses(GROUP_ERRORS))]
 }
 
 /// A transaction. `space` defaults to the space in the path. With `b64`, key and value are base64.
@@ -143,24 +143,26 @@ async fn handle_binary_transaction(context: RequestContext<'_>) -> Result<Respon
     QueryParams::parse(context.head.uri.query(), std::iter::empty())?;
     let server = context.server;
     let limits = server.body_limits(binary_bytes_max(&server.limits), Code::BatchTooLarge);
-    let (message, _held) = context.body.read(limits).await?;
+    let (message, _held) = context.body.read_with_permit(limits).await?;
     let (transaction, time_ms, request_id) = Transaction::decode(&message)?;
     let deadline = Instant::now() + Duration::from_millis(server.config.timeout_ms_max.min(time_ms.into()));
     let is_extended = transaction.reliance.is_some();
-    let request =
-        Request { request_id, ..context.request(deadline, to_guarded_operation(&context, transaction)?) };
+    let request = Request {
+        request_id,
+        ..context.build_request(deadline, to_guarded_operation(&context, transaction)?)
+    };
     let reply = match is_extended {
-        true => proto::encode(&context.send::<ExtendedTransactionReply>(request).await?),
-        false => context.send::<TransactionResult>(request).await?.encode_reply(),
+        true => proto::encode(&context.authorize_and_send::<TransactionDependenciesReply>(request).await?),
+        false => context.authorize_and_send::<TransactionResult>(request).await?.encode_reply(),
     };
     server.counted_body(BINARY_TYPE, reply, FailureOutcome::Unknown)
 }
 
 async fn handle_json_transaction(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let (server, query) = (context.server, context.query()?);
-    server.deadline(&query)?;
+    let (server, query) = (context.server, context.parse_query()?);
+    server.request_deadline(&query)?;
     let limits = server.body_limits(json_bytes_max(&server.limits), Code::BatchTooLarge);
-    let (text, _held) = context.body.read(limits).await?;
+    let (text, _held) = context.body.read_with_permit(limits).await?;
     let asking: TransactionJson<'_> = json::parse_json_body("transaction", &text)?;
     let conditions = asking.conditions.iter().enumerate();
     let conditions = conditions.map(|(at, ObjectOnlyJson(item))| {
@@ -183,8 +185,9 @@ async fn handle_json_transaction(context: RequestContext<'_>) -> Result<Response
         otherwise: actions("else", &asking.otherwise)?,
         ..Transaction::default()
     };
-    let request = context.request(server.deadline(&query)?, to_guarded_operation(&context, transaction)?);
-    let TransactionResult { held, results } = context.send(request).await?;
+    let request =
+        context.build_request(server.request_deadline(&query)?, to_guarded_operation(&context, transaction)?);
+    let TransactionResult { held, results } = context.authorize_and_send(request).await?;
     let results = results.iter().map(|found| found.as_ref().map(read_result_json)).collect();
     server.counted_body(
         json::TYPE,

@@ -1,6 +1,6 @@
 //! `/v1/cluster/upgrade`: which builds the nodes run, and the end of an upgrade.
 
-use crate::api::controller::{MapChangeOptions, map_change_doc};
+use crate::api::controller::{MapChangeContext, map_change_doc};
 use crate::api::error_responses::{TOO_MANY_REQUESTS, UNAVAILABLE};
 use crate::api::parameters::TIMEOUT;
 use crate::http::context::RequestContext;
@@ -20,11 +20,11 @@ pub(super) fn routes() -> Vec<Route> {
             Cluster(Right::Read),
             limited_handler(get_upgrade_status),
         )
-        .doc(
+        .with_doc(
             RouteDoc::new("upgrade", "Which builds the nodes run, and whether an upgrade can be finished")
-                .parameters(&[TIMEOUT])
+                .with_parameters(&[TIMEOUT])
                 .json_response::<UpgradeJson>(200, "As reported by each node.")
-                .responses(&[TOO_MANY_REQUESTS, UNAVAILABLE]),
+                .with_responses(&[TOO_MANY_REQUESTS, UNAVAILABLE]),
         ),
         Route::new(
             POST,
@@ -32,7 +32,7 @@ pub(super) fn routes() -> Vec<Route> {
             Cluster(Right::Admin),
             limited_handler(finish_upgrade),
         )
-        .doc(
+        .with_doc(
             map_change_doc("finishUpgrade", "Finish an upgrade and enable the new builds' features")
                 .with_details(
                     "Afterwards no node can be downgraded. It is refused with `earlier_build` \
@@ -43,10 +43,12 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 async fn get_upgrade_status(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let deadline = context.server.deadline(&context.query()?)?;
+    let deadline = context.server.request_deadline(&context.parse_query()?)?;
     Ok(json::json_response(&context.server.service.upgrade(deadline).await?))
 }
 
 async fn finish_upgrade(context: RequestContext<'_>) -> Result<Response, Problem> {
-    MapChangeOptions::from_context(&context)?.execute(ControllerChange::Raise { level: Level::LATEST }).await
+    MapChangeContext::from_context(&context)?
+        .send_map_change(ControllerChange::Raise { level: Level::LATEST })
+        .await
 }

@@ -4,9 +4,9 @@ use crate::api::error_responses::GROUP_ERRORS;
 use crate::api::listing::string_schema;
 use crate::http::context::RequestContext;
 use crate::http::json;
-use crate::http::keep_alive::{KeepAliveTimer, PendingLongPoll};
+use crate::http::keep_alive::{KeepAliveLongPoll, KeepAliveSendTimer};
 use crate::http::response::with_content_type;
-use crate::http::response_body::{EVENTS_TYPE, StreamingResponse};
+use crate::http::response_body::{EVENTS_TYPE, LongLivedResponse};
 use crate::http::route::{GET, Route, unlimited_handler};
 use crate::http::target::QueryParams;
 use crate::service::{
@@ -32,13 +32,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::new(GET, "/v1/watch", Keys(Right::Read), unlimited_handler(handle_watch)).doc(RouteDoc::new("watch", "Wait for changes").with_details(
+    vec![Route::new(GET, "/v1/watch", Keys(Right::Read), unlimited_handler(handle_watch)).with_doc(RouteDoc::new("watch", "Wait for changes").with_details(
                     "A long poll: pass each response's `token` as `from` of the next request. For an \
                      `EventSource`, leave `wait` out: the response is then `text/event-stream`, with changes \
                      as messages, whose ids are the tokens behind them; `progress`, with a new token and no \
                      change; `compacted`, if some changes are no longer available: list the keys, what follows comes \
                      after that; `refused`, the last one, with the reason.",
-).parameters(&[KEY, PREFIX, VALUES, FROM, WAIT]).json_response::<WatchPollResponse<'static>>(200, "Changes, in order for each key.").responses(GROUP_ERRORS))]
+).with_parameters(&[KEY, PREFIX, VALUES, FROM, WAIT]).json_response::<WatchPollResponse<'static>>(200, "Changes, in order for each key.").with_responses(GROUP_ERRORS))]
 }
 
 /// The longest that a caller may wait for a change.
@@ -141,8 +141,8 @@ impl<'a> KeyChangeJson<'a> {
     }
 }
 
-async fn handle_watch(context: RequestContext<'_>) -> Result<StreamingResponse, Problem> {
-    let (server, query) = (context.server, context.query()?);
+async fn handle_watch(context: RequestContext<'_>) -> Result<LongLivedResponse, Problem> {
+    let (server, query) = (context.server, context.parse_query()?);
     let values = query.flag("values")?;
     let wait = query.number("wait", 0, WAIT_MS_MAX)?.map(Duration::from_millis);
     let tokens = [last_event_id(&context.head.headers), query.bytes("from")];
@@ -151,12 +151,12 @@ async fn handle_watch(context: RequestContext<'_>) -> Result<StreamingResponse, 
     let share = context.stream_permit(FailureOutcome::None)?;
     let began = Instant::now();
     let watch: Box<dyn Watch> =
-        context.send(context.request(began + WATCH_BEGIN_TIME, wanted.into())).await?;
+        context.authorize_and_send(context.build_request(began + WATCH_BEGIN_TIME, wanted.into())).await?;
     let Some(wait) = wait else {
         let events = server.stream_until_revoked(&context.caller, event_stream(watch, values));
-        return Ok(StreamingResponse::Stream(with_content_type(EVENTS_TYPE, events), share));
+        return Ok(LongLivedResponse::Stream(with_content_type(EVENTS_TYPE, events), share));
     };
-    let (mut timer, start) = (KeepAliveTimer::new(watch.freshness_check(), began), watch.token());
+    let (mut timer, start) = (KeepAliveSendTimer::new(watch.freshness_check(), began), watch.token());
     let changes = wait_for_changes(watch, began, wait, token.is_some());
     let mut answer = Box::pin(async move {
         let proto::request::WatchLongPollResult { changes, compacted, token } = changes.await?;
@@ -175,7 +175,7 @@ async fn handle_watch(context: RequestContext<'_>) -> Result<StreamingResponse, 
     };
     if let Some(answer) = server.await_unless_revoked(&context.caller, FailureOutcome::None, early).await? {
         let response = server.counted_body(json::TYPE, answer, FailureOutcome::None)?;
-        return Ok(StreamingResponse::Sized(response.map(Body::new), None));
+        return Ok(LongLivedResponse::Sized(response.map(Body::new), None));
     }
     // The watch records its own idle time only when the body ends.
     stages::record_idle(began.elapsed());
@@ -192,7 +192,7 @@ async fn handle_watch(context: RequestContext<'_>) -> Result<StreamingResponse, 
     let empty_answer =
         json::to_json_bytes(&WatchPollResponse { changes: Vec::new(), compacted: false, token: start })
             .into();
-    Ok(StreamingResponse::LongPoll(PendingLongPoll { timer, answer, empty_answer }, share))
+    Ok(LongLivedResponse::LongPoll(KeepAliveLongPoll { timer, answer, empty_answer }, share))
 }
 
 fn last_event_id(headers: &HeaderMap) -> Option<&[u8]> {

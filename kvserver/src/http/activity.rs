@@ -102,7 +102,7 @@ impl ConnectionActivity {
     }
 
     /// Closes the connection after its current response.
-    pub(crate) fn evict(&self) {
+    pub(crate) fn close_after_response(&self) {
         self.evicted.store(true, Ordering::Release);
         self.watcher.wake();
     }
@@ -158,7 +158,7 @@ impl ConnectionActivity {
     }
 
     /// The caller that upgraded the connection.
-    pub(crate) fn owner(&self) -> Caller {
+    pub(crate) fn upgrade_caller(&self) -> Caller {
         self.owner.get().cloned().unwrap_or_default()
     }
 
@@ -231,7 +231,7 @@ impl ConnectionActivity {
 
     /// When the connection times out: its phase lasts too long (never while a request runs), the client reads too slowly, or
     /// a stream outlasts shutdown.
-    pub(crate) fn deadline(&self, config: &Config) -> Option<Instant> {
+    pub(crate) fn timeout_deadline(&self, config: &Config) -> Option<Instant> {
         let (phase, since) = (self.phase(), self.last_activity());
         let late = if self.is_sending() {
             Some(since.min(self.instant_at(self.pace_ms.load(Ordering::Relaxed))) + config.idle_timeout())
@@ -313,9 +313,9 @@ impl ConnectionActivity {
 
 /// The socket's handle to the activity; wakes the watching task when the socket is dropped.
 #[derive(Debug)]
-pub(crate) struct SocketActivityGuard(pub(crate) Arc<ConnectionActivity>);
+pub(crate) struct SocketDropNotifier(pub(crate) Arc<ConnectionActivity>);
 
-impl Deref for SocketActivityGuard {
+impl Deref for SocketDropNotifier {
     type Target = ConnectionActivity;
 
     fn deref(&self) -> &ConnectionActivity {
@@ -323,7 +323,7 @@ impl Deref for SocketActivityGuard {
     }
 }
 
-impl Drop for SocketActivityGuard {
+impl Drop for SocketDropNotifier {
     fn drop(&mut self) {
         self.gone.store(true, Ordering::Release);
         self.watcher.wake();
@@ -337,7 +337,7 @@ mod tests {
     use tokio::time::advance;
 
     fn share() -> StreamPermit {
-        StreamQuota::new(1, 1).acquire(StreamQuotaKey::new(&Caller::Anybody, None, false)).unwrap()
+        StreamQuota::new(1, 1).acquire_stream(StreamQuotaKey::new(&Caller::Anybody, None, false)).unwrap()
     }
 
     /// An idle stream has no deadline. One whose client stops reading has an idle timeout, which each byte read extends at
@@ -347,16 +347,16 @@ mod tests {
         let (activity, config) = (ConnectionActivity::new(), Config::default());
         activity.begin_stream(share());
         advance(Duration::from_secs(3_600)).await;
-        assert_eq!((activity.deadline(&config), activity.idle_since()), (None, None));
+        assert_eq!((activity.timeout_deadline(&config), activity.idle_since()), (None, None));
         activity.record_write_blocked();
         let blocked = Instant::now();
-        assert_eq!(activity.deadline(&config), Some(blocked + config.idle_timeout()));
+        assert_eq!(activity.timeout_deadline(&config), Some(blocked + config.idle_timeout()));
         advance(Duration::from_secs(50)).await;
         activity.record_write(640 << 10, 1 << 20);
         let paced = blocked + Duration::from_secs(10) + config.idle_timeout();
-        assert_eq!(activity.deadline(&config), Some(paced));
+        assert_eq!(activity.timeout_deadline(&config), Some(paced));
         activity.record_flush();
-        assert_eq!(activity.deadline(&config), None);
+        assert_eq!(activity.timeout_deadline(&config), None);
     }
 
     /// At shutdown a stream has a short time to end, even if its body is complete and its client does not read.
@@ -366,17 +366,17 @@ mod tests {
         activity.begin_stream(share());
         activity.begin_shutdown();
         let end = Some(Instant::now() + ENDING_TIMEOUT);
-        assert_eq!(activity.deadline(&config), end);
+        assert_eq!(activity.timeout_deadline(&config), end);
         activity.record_write_blocked();
         activity.end_stream();
-        assert_eq!(activity.deadline(&config), end);
+        assert_eq!(activity.timeout_deadline(&config), end);
     }
 
     /// A connection that is evicted just as a stream begins keeps its slot.
     #[tokio::test]
     async fn a_stream_keeps_its_place() {
         let activity = ConnectionActivity::new();
-        activity.evict();
+        activity.close_after_response();
         activity.begin_request();
         activity.begin_stream(share());
         assert!(!activity.is_evicted());

@@ -21,7 +21,7 @@ impl BlockingStateReader {
     }
 
     /// Calls `read` on a thread that may block. It holds its permit until it returns, even if this future is dropped.
-    pub(crate) async fn read<T: Send + 'static>(
+    pub(crate) async fn read_on_blocking_thread<T: Send + 'static>(
         &self,
         read: impl FnOnce(&dyn Service) -> T + Send + 'static,
     ) -> T {

@@ -84,7 +84,7 @@ impl RequestBody {
         }
     }
 
-    /// Makes [`read`](Self::read) fail once the token of `caller` is no longer valid.
+    /// Makes [`read`](Self::read_with_permit) fail once the token of `caller` is no longer valid.
     pub(crate) fn require_valid_token(&mut self, authenticator: &Arc<Authenticator>, caller: &Caller) {
         if !self.ended && matches!(caller, Caller::Holder(_)) {
             self.sender = Some((Arc::clone(authenticator), caller.clone()));
@@ -97,7 +97,7 @@ impl RequestBody {
     }
 
     /// The whole body, and the permit for its memory.
-    pub(crate) async fn read<'a>(
+    pub(crate) async fn read_with_permit<'a>(
         &mut self,
         limits: BodyLimits<'a>,
     ) -> Result<(Bytes, CapacityPermit<'a>), Problem> {
@@ -169,13 +169,13 @@ impl RequestBody {
         Err(Error::new(Code::Unauthorized, message).into())
     }
 
-    /// [`collect`](Self::collect), or the problem with a body that is torn or takes longer than `limit`.
+    /// [`collect`](Self::collect_up_to), or the problem with a body that is torn or takes longer than `limit`.
     async fn collect_with_timeout(
         &mut self,
         bytes_max: usize,
         limit: Duration,
     ) -> Result<Option<Bytes>, Problem> {
-        match timeout(limit, self.collect(bytes_max)).await {
+        match timeout(limit, self.collect_up_to(bytes_max)).await {
             Ok(Ok(bytes)) => Ok(bytes),
             Ok(Err(error)) => Err(Problem::bad_request(format!("body did not arrive whole: {error}"))),
             Err(_) => {
@@ -186,7 +186,7 @@ impl RequestBody {
 
     /// The bytes up to the end; `None` where there are more than `bytes_max`. A body that came in one piece is
     /// not copied.
-    async fn collect(&mut self, bytes_max: usize) -> Result<Option<Bytes>, hyper::Error> {
+    async fn collect_up_to(&mut self, bytes_max: usize) -> Result<Option<Bytes>, hyper::Error> {
         let mut first = Bytes::new();
         let mut gathered = BytesMut::new();
         while let Some(chunk) = self.next_chunk().await? {

@@ -52,14 +52,14 @@ pub(crate) fn parse_expected_epoch(headers: &HeaderMap) -> Result<Option<Epoch>,
 
 /// A key's version and revision, against which conditions are evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct KeyVersionState {
+pub(crate) struct KeyVersionAndRevision {
     /// 0 where the key is absent.
     pub(crate) version: Version,
     /// At the key's last change; 0 where it is absent.
     pub(crate) revision: Revision,
 }
 
-impl KeyVersionState {
+impl KeyVersionAndRevision {
     pub(crate) const ABSENT: Self = Self { version: Version(0), revision: Revision(0) };
 
     /// The expectation that the key is still in this state, as exact as the cluster's level allows.
@@ -100,8 +100,8 @@ impl<'a> Preconditions<'a> {
     }
 
     /// The evaluation for a key that holds `state`, in the order of RFC 9110, section 13.2.2.
-    pub(crate) fn evaluate(&self, state: KeyVersionState) -> PreconditionResult {
-        let present = state != KeyVersionState::ABSENT;
+    pub(crate) fn evaluate(&self, state: KeyVersionAndRevision) -> PreconditionResult {
+        let present = state != KeyVersionAndRevision::ABSENT;
         let holds = match &self.if_match {
             None => true,
             Some(EntityTagList::Any) => present,
@@ -200,7 +200,7 @@ struct EntityTag<'a> {
 }
 
 impl EntityTag<'_> {
-    fn matches_state(&self, state: KeyVersionState) -> bool {
+    fn matches_state(&self, state: KeyVersionAndRevision) -> bool {
         parse_tag(self.text).is_some_and(|(version, revision)| {
             version == state.version && revision.is_none_or(|revision| revision == state.revision)
         })
@@ -241,8 +241,8 @@ mod tests {
         headers
     }
 
-    fn state(version: u64, revision: u64) -> KeyVersionState {
-        KeyVersionState { version: Version(version), revision: Revision(revision) }
+    fn state(version: u64, revision: u64) -> KeyVersionAndRevision {
+        KeyVersionAndRevision { version: Version(version), revision: Revision(revision) }
     }
 
     /// A write carries the conditions that one command can express; others need a read first.
@@ -262,10 +262,11 @@ mod tests {
             assert_eq!(of(Some(wanted), None), None, "{wanted}");
         }
         assert_eq!((of(None, Some("\"7\"")), of(Some("*"), Some("*"))), (None, None));
-        let seen =
-            |state: KeyVersionState| [Level::FIRST, Level::LATEST].map(|level| state.to_expectation(level));
+        let seen = |state: KeyVersionAndRevision| {
+            [Level::FIRST, Level::LATEST].map(|level| state.to_expectation(level))
+        };
         assert_eq!(seen(state(7, 41)), [WritePrecondition::Version(Version(7)), exactly]);
-        assert_eq!(seen(KeyVersionState::ABSENT), [WritePrecondition::Absent; 2]);
+        assert_eq!(seen(KeyVersionAndRevision::ABSENT), [WritePrecondition::Absent; 2]);
     }
 
     /// A value that is neither `*` nor a list of tags is rejected rather than ignored.
@@ -320,7 +321,7 @@ mod tests {
             let headers = headers(wanted, unwanted);
             let condition = Preconditions::from_headers(&headers).unwrap();
             assert_eq!(condition.evaluate(state(7, 41)), at_7, "{wanted:?} {unwanted:?}");
-            assert_eq!(condition.evaluate(KeyVersionState::ABSENT), absent, "{wanted:?} {unwanted:?}");
+            assert_eq!(condition.evaluate(KeyVersionAndRevision::ABSENT), absent, "{wanted:?} {unwanted:?}");
         }
         let mut lines = headers(None, Some("\"6\""));
         lines.append(IF_NONE_MATCH, HeaderValue::from_static("\"7\""));

@@ -80,7 +80,7 @@ pub(crate) async fn serve_connection(
                 ConnectionWakeReason::Suspended => return,
                 ConnectionWakeReason::Overdue => break,
                 ConnectionWakeReason::Dismissed => {
-                    server.traffic.increment(HttpCounterKind::ConnectionDismissed, 1);
+                    server.traffic.increment_counter(HttpCounterKind::ConnectionDismissed, 1);
                     stopping = true;
                     Pin::new(&mut connection).graceful_shutdown();
                 }
@@ -94,9 +94,9 @@ pub(crate) async fn serve_connection(
     }
     let Some(parts) = connection.into_parts() else { return };
     if activity.is_sending() {
-        server.traffic.increment(HttpCounterKind::AnswerTimedOut, 1);
+        server.traffic.increment_counter(HttpCounterKind::AnswerTimedOut, 1);
     } else if activity.is_reading_head() {
-        server.traffic.increment(HttpCounterKind::HeadTimedOut, 1);
+        server.traffic.increment_counter(HttpCounterKind::HeadTimedOut, 1);
         let waited = server.config.header_read_timeout_ms;
         let problem = Problem::request_timeout(format!("head did not arrive within {waited} ms"));
         let stream = parts.io.into_inner().stream;
@@ -118,7 +118,7 @@ async fn monitor_upgraded(
             if activity.is_socket_dropped() { Poll::Ready(()) } else { Poll::Pending }
         })
     };
-    let mut revoked = std::pin::pin!(server.authenticator.revoked(activity.owner()));
+    let mut revoked = std::pin::pin!(server.authenticator.revoked(activity.upgrade_caller()));
     loop {
         tokio::select! {
             biased;
@@ -129,7 +129,7 @@ async fn monitor_upgraded(
         }
     }
     if activity.is_sending() {
-        server.traffic.increment(HttpCounterKind::AnswerTimedOut, 1);
+        server.traffic.increment_counter(HttpCounterKind::AnswerTimedOut, 1);
     }
     activity.force_close();
     if timeout(LINGER_TIMEOUT, gone()).await.is_err() {
@@ -162,13 +162,13 @@ fn poll_phase_timeout(
     server: &ServerState,
 ) -> Poll<()> {
     let now = Instant::now();
-    match activity.deadline(&server.config) {
+    match activity.timeout_deadline(&server.config) {
         Some(deadline) if deadline <= now => return Poll::Ready(()),
         Some(deadline) if deadline < timer.deadline() => timer.as_mut().reset(deadline),
         _ => {}
     }
     while timer.as_mut().poll(cx).is_ready() {
-        let next = activity.deadline(&server.config).unwrap_or(now + server.config.idle_timeout());
+        let next = activity.timeout_deadline(&server.config).unwrap_or(now + server.config.idle_timeout());
         if next <= now {
             return Poll::Ready(());
         }
@@ -187,9 +187,9 @@ impl HyperService<Request<Incoming>> for RequestDispatcher {
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         self.0.activity.begin_request();
-        let lookup = self.0.routes.find(request.method(), request.uri().path());
+        let lookup = self.0.routes.look_up_route(request.method(), request.uri().path());
         let routed = RoutedRequest { connection: Arc::clone(&self.0), request, lookup };
-        match self.0.routes.route(lookup) {
+        match self.0.routes.matched_route(lookup) {
             Some(route) => (route.handler)(routed),
             None => Box::pin(pipeline::run_pipeline(routed, InflightLimitKind::None, no_route_response)),
         }

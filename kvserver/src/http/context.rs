@@ -77,7 +77,8 @@ impl<'a> RequestContext<'a> {
         let (server, caller, entry) =
             (&*connection.server, Caller::Nobody, connection.routes.path_entry(lookup));
         let is_own = entry.is_some_and(|entry| !entry.is_service);
-        let doc = connection.routes.route(lookup).filter(|_| is_own).and_then(|route| route.doc.as_ref());
+        let doc =
+            connection.routes.matched_route(lookup).filter(|_| is_own).and_then(|route| route.doc.as_ref());
         Self { server, head, id, body, caller, connection, lookup, witness: None, entry, doc }
     }
 
@@ -104,7 +105,7 @@ impl<'a> RequestContext<'a> {
         let claims_to_be_node =
             self.head.headers.get(PROGRAM_HEADER).is_some_and(|value| value == NODE_PROGRAM);
         let owner = StreamQuotaKey::new(&self.caller, self.connection.peer, claims_to_be_node);
-        Ok(self.server.streams.acquire(owner).map_err(|error| Error { outcome, ..error })?)
+        Ok(self.server.streams.acquire_stream(owner).map_err(|error| Error { outcome, ..error })?)
     }
 
     /// Adds detail to the request's audit entry. It must contain no secret.
@@ -115,7 +116,7 @@ impl<'a> RequestContext<'a> {
     }
 
     /// Parses the query, rejecting parameters that the route does not document.
-    pub(crate) fn query(&self) -> Result<QueryParams<'a>, Problem> {
+    pub(crate) fn parse_query(&self) -> Result<QueryParams<'a>, Problem> {
         QueryParams::parse(self.head.uri.query(), self.query_names())
     }
 
@@ -130,7 +131,11 @@ impl<'a> RequestContext<'a> {
 
     /// Reads such a body, and rejects it unless it is blank, `{}` or `null`.
     pub(super) async fn check_unread_body(&mut self) -> Result<(), Problem> {
-        match self.body.read(self.server.body_limits(EMPTY_BODY_BYTES_MAX, Code::BatchTooLarge)).await {
+        match self
+            .body
+            .read_with_permit(self.server.body_limits(EMPTY_BODY_BYTES_MAX, Code::BatchTooLarge))
+            .await
+        {
             Ok((body, _)) if is_empty_body(&body) => return Ok(()),
             Err(problem) if problem.status == StatusCode::UNAUTHORIZED || problem.needs_retry_after() => {
                 return Err(problem);

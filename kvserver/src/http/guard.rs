@@ -27,16 +27,17 @@ impl OriginGuard {
     /// # Errors
     /// A readable reason for the rejection.
     pub async fn admit(&self, head: &Parts) -> Result<(), String> {
-        self.check(head).await.map_err(|problem| problem.detail)
+        self.check_host_and_origin(head).await.map_err(|problem| problem.detail)
     }
 
-    pub(super) async fn check(&self, head: &Parts) -> Result<(), Problem> {
+    pub(super) async fn check_host_and_origin(&self, head: &Parts) -> Result<(), Problem> {
         match self.origins.check_request(head) {
             Err(OriginRejection::OtherHost(_)) => {}
             result => return Ok(result?),
         }
         // The host may be that of a node that joined since. That is rare, so it stays out of every request's future.
-        self.origins.refresh_node_hosts(&Box::pin(self.reader.read(|node| node.cluster())).await);
+        self.origins
+            .refresh_node_hosts(&Box::pin(self.reader.read_on_blocking_thread(|node| node.cluster())).await);
         Ok(self.origins.check_request(head)?)
     }
 }

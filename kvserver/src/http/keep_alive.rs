@@ -25,22 +25,22 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 const KEEP_ALIVE: Bytes = Bytes::from_static(b" ");
 
 /// Decides when the next keep-alive is sent.
-pub(crate) struct KeepAliveTimer {
+pub(crate) struct KeepAliveSendTimer {
     /// `None`: freshness is unknown, so none is ever sent.
     check: Option<FreshnessCheck>,
     last_at: Instant,
 }
 
 /// A long poll whose first keep-alive is due.
-pub(crate) struct PendingLongPoll {
-    pub(crate) timer: KeepAliveTimer,
+pub(crate) struct KeepAliveLongPoll {
+    pub(crate) timer: KeepAliveSendTimer,
     /// `None` after a failure.
     pub(crate) answer: BoxFuture<'static, Option<Bytes>>,
     /// The reply that reports no changes.
     pub(crate) empty_answer: Bytes,
 }
 
-impl KeepAliveTimer {
+impl KeepAliveSendTimer {
     pub(crate) fn new(check: Option<FreshnessCheck>, began: Instant) -> Self {
         Self { check, last_at: began }
     }
@@ -56,7 +56,7 @@ impl KeepAliveTimer {
     }
 }
 
-impl PendingLongPoll {
+impl KeepAliveLongPoll {
     /// Keep-alives, then the answer.
     pub(crate) fn into_body(self, connection: Arc<ConnectionActivity>) -> Body {
         let rest = stream::unfold(Some((self, connection)), async |state| {
@@ -90,8 +90,8 @@ mod tests {
         let is_current = is_current.clone();
         let check: FreshnessCheck = Box::new(move |_| is_current.load(Ordering::Relaxed));
         let answer = sleep(20 * INTERVAL).map(move |()| answer.map(Bytes::from)).boxed();
-        let timer = KeepAliveTimer::new(Some(check), Instant::now());
-        PendingLongPoll { timer, answer, empty_answer: "{}".into() }.into_body(connection)
+        let timer = KeepAliveSendTimer::new(Some(check), Instant::now());
+        KeepAliveLongPoll { timer, answer, empty_answer: "{}".into() }.into_body(connection)
     }
 
     /// Keep-alives come each second while the wait is current and stop while it is not; the answer follows them.

@@ -31,7 +31,7 @@ impl CapacityLimiter {
     /// Counts `bytes` until the last reference to any of them is dropped; `None` if they exceed the capacity.
     pub(crate) fn track_bytes(self: &Arc<Self>, bytes: Bytes) -> Option<Bytes> {
         let share = self.try_acquire_owned(bytes.len())?;
-        Some(Bytes::from_owner(CountedBytes { bytes, _share: share }))
+        Some(Bytes::from_owner(BytesWithPermit { bytes, _share: share }))
     }
 
     /// How many units are held.
@@ -76,12 +76,12 @@ impl Drop for OwnedCapacityPermit {
 }
 
 /// Bytes that count against a [`CapacityLimiter`].
-struct CountedBytes {
+struct BytesWithPermit {
     bytes: Bytes,
     _share: OwnedCapacityPermit,
 }
 
-impl AsRef<[u8]> for CountedBytes {
+impl AsRef<[u8]> for BytesWithPermit {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }

@@ -70,7 +70,8 @@ where
         log_response(admit_and_handle(context, limit, handler).await, id)
     };
     let traced = traced::begin_span(&server.tracer, &head, id, began);
-    let (mut response, mut stages) = StageTimings::measure(traced, responding.instrument(span)).await;
+    let (mut response, mut stages) =
+        StageTimings::collect_stage_timings(traced, responding.instrument(span)).await;
     let took = began.elapsed();
     server.traffic.record_response(lookup.path, &head.method, response.status(), took);
     if let Some(unsaid) = server.slow_log.should_log(stages.busy_time(took)) {
@@ -105,12 +106,13 @@ where
     T: HandlerOutput,
 {
     let (server, head, connection) = (context.server, context.head, context.connection);
-    server.guard.check(head).await?;
+    server.guard.check_host_and_origin(head).await?;
     let permission = connection.routes.required_permission(context.lookup);
     if permission != Permission::Public {
         context.caller = server.identify_caller(head)?;
     }
-    if let Err(denial) = permission.check(&context.caller, || context.space().unwrap_or(DEFAULT_SPACE)) {
+    if let Err(denial) = permission.check_caller(&context.caller, || context.space().unwrap_or(DEFAULT_SPACE))
+    {
         return denial_response(&context, permission, denial);
     }
     context.body.require_valid_token(&server.authenticator, &context.caller);
@@ -129,7 +131,8 @@ where
     }
     let reader = head.method.is_safe().then(|| context.caller.clone());
     let output =
-        WriterIdentity::scope(Some(WriterIdentity::Caller(context.caller.clone())), handler(context)).await?;
+        WriterIdentity::run_as_writer(Some(WriterIdentity::Caller(context.caller.clone())), handler(context))
+            .await?;
     reader.map_or(Ok(()), |reader| server.check_not_revoked(&reader))?;
     Ok(output.into_response(&connection.activity))
 }
@@ -151,8 +154,11 @@ where
     let checked = if context.has_unread_body() { context.check_unread_body().await } else { Ok(()) };
     let output = match checked {
         Ok(()) => {
-            WriterIdentity::scope(Some(WriterIdentity::Caller(context.caller.clone())), handler(context))
-                .await
+            WriterIdentity::run_as_writer(
+                Some(WriterIdentity::Caller(context.caller.clone())),
+                handler(context),
+            )
+            .await
         }
         Err(problem) => Err(problem),
     };
@@ -181,7 +187,7 @@ fn denial_response(
 /// A denial that names the key in the request's path or query; `None` if there is no such key.
 fn denial_for_key(context: &RequestContext<'_>, permission: Permission) -> Option<Error> {
     let (Permission::Anything(right) | Permission::Keys(right)) = permission else { return None };
-    let (space, query) = (context.space().unwrap_or(DEFAULT_SPACE), context.query().ok()?);
+    let (space, query) = (context.space().unwrap_or(DEFAULT_SPACE), context.parse_query().ok()?);
     let in_path =
         target::percent_decode(context.path_parameter("key"), target::PlusSignMode::Literal).ok()?;
     let key = Some(&*in_path).filter(|key| !key.is_empty()).or_else(|| query.bytes("key"));

@@ -2,7 +2,7 @@
 
 use crate::http::activity::ConnectionActivity;
 use crate::http::json;
-use crate::http::keep_alive::PendingLongPoll;
+use crate::http::keep_alive::KeepAliveLongPoll;
 use crate::http::permit::OwnedCapacityPermit;
 use crate::http::response::{Response, with_content_type};
 use access::{Caller, StreamPermit};
@@ -41,17 +41,17 @@ impl HandlerOutput for Response {
 }
 
 /// The response of a handler that may keep its connection, with the permit that it holds meanwhile.
-pub(crate) enum StreamingResponse {
+pub(crate) enum LongLivedResponse {
     /// The handler did not stream after all.
     Sized(axum::response::Response, Option<OwnedCapacityPermit>),
     Stream(axum::response::Response, StreamPermit),
     /// JSON behind keep-alives.
-    LongPoll(PendingLongPoll, StreamPermit),
+    LongPoll(KeepAliveLongPoll, StreamPermit),
     /// A switch to another protocol, which lasts while the caller's token is valid.
     Upgrade(axum::response::Response, StreamPermit, Caller),
 }
 
-impl HandlerOutput for StreamingResponse {
+impl HandlerOutput for LongLivedResponse {
     fn into_response(self, connection: &Arc<ConnectionActivity>) -> hyper::Response<ResponseBody> {
         let (mut response, permit) = match self {
             Self::Sized(response, _share) => {

@@ -64,7 +64,7 @@ pub enum DrainOutcome {
 }
 
 /// The server's extra routes and dependencies.
-pub struct ServerExtensions {
+pub struct ServerDependencies {
     /// Extra routes, served where the node has none of its own. Their requests pass the same host and origin checks, limits
     /// and metrics; responses may be streams or protocol upgrades. The caller is in the request's extensions as an
     /// [`access::Caller`], and the router checks its permissions.
@@ -77,7 +77,7 @@ pub struct ServerExtensions {
     pub tracer: Tracer,
 }
 
-impl Default for ServerExtensions {
+impl Default for ServerDependencies {
     fn default() -> Self {
         let (authenticator, clock, tracer) = (Arc::default(), Arc::new(SystemClock), Tracer::default());
         Self { mounted: None, authenticator, clock, tracer }
@@ -120,7 +120,7 @@ impl Server {
         Self::bind_with(network, address, config, service, None).await
     }
 
-    /// Listens as [`bind_on`](Self::bind_on) does, and serves the paths of `mounted`, too: see [`ServerExtensions::mounted`].
+    /// Listens as [`bind_on`](Self::bind_on) does, and serves the paths of `mounted`, too: see [`ServerDependencies::mounted`].
     ///
     /// # Errors
     /// [`BindError`]; nothing is left running.
@@ -136,7 +136,7 @@ impl Server {
             address,
             config,
             service,
-            ServerExtensions { mounted, ..ServerExtensions::default() },
+            ServerDependencies { mounted, ..ServerDependencies::default() },
         )
         .await
     }
@@ -150,7 +150,7 @@ impl Server {
         address: &str,
         config: Config,
         service: Arc<dyn Service>,
-        beside: ServerExtensions,
+        beside: ServerDependencies,
     ) -> Result<Self, BindError> {
         Self::bind_with_services(network, address, config, service, (beside, Vec::new())).await
     }
@@ -167,9 +167,9 @@ impl Server {
         address: &str,
         config: Config,
         service: Arc<dyn Service>,
-        (beside, mut routes): (ServerExtensions, Vec<ServiceRoute>),
+        (beside, mut routes): (ServerDependencies, Vec<ServiceRoute>),
     ) -> Result<Self, BindError> {
-        let ServerExtensions { mounted, authenticator, clock, tracer } = beside;
+        let ServerDependencies { mounted, authenticator, clock, tracer } = beside;
         config.validate(&service.limits())?;
         let refused = |source: io::Error| match source.kind() {
             io::ErrorKind::AddrInUse => BindError::InUse(address.into()),
@@ -252,7 +252,7 @@ async fn accept_loop(
                 return connections;
             }
             _ = pace.tick() => {
-                if visit.server.suspension.tick() {
+                if visit.server.suspension.tick_and_detect() {
                     tracing::warn!("the process did not run for a while: connections from before are closed");
                     visit.slots.evict_all();
                 }
@@ -303,7 +303,7 @@ impl ConnectionAcceptor {
     ) {
         let Self { slots: places, server, routes, stop } = self;
         let Some(place) = places.acquire().await else {
-            server.traffic.increment(HttpCounterKind::ConnectionRefused, 1);
+            server.traffic.increment_counter(HttpCounterKind::ConnectionRefused, 1);
             return reject_connection(stream, server.config.connections_max).await;
         };
         drop(room);

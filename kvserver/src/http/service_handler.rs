@@ -5,7 +5,7 @@ use crate::audit::WriterIdentity;
 use crate::http::context::{Handler, RequestContext};
 use crate::http::pipeline::{self, InflightLimitKind};
 use crate::http::request_id::REQUEST_ID;
-use crate::http::response_body::StreamingResponse;
+use crate::http::response_body::LongLivedResponse;
 use crate::stages::{self, IdleTimeGuard};
 use axum::Router;
 use axum::body::{Body, HttpBody};
@@ -32,7 +32,7 @@ pub(crate) fn handler_from_router(router: Router) -> Handler {
     })
 }
 
-async fn call_service(mut context: RequestContext<'_>) -> Result<StreamingResponse, Problem> {
+async fn call_service(mut context: RequestContext<'_>) -> Result<LongLivedResponse, Problem> {
     // A service may wait indefinitely, as in a long poll, so this time does not count towards a slow request.
     let _idle = IdleTimeGuard::begin();
     let (server, caller) = (context.server, context.caller.clone());
@@ -47,16 +47,16 @@ async fn call_service(mut context: RequestContext<'_>) -> Result<StreamingRespon
     }
     let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let Some(bytes) = response.body().size_hint().exact().filter(|_| !is_upgrade) {
-        return Ok(StreamingResponse::Sized(
+        return Ok(LongLivedResponse::Sized(
             response,
             server.reserve_response_memory(buffered_bytes(bytes), outcome)?,
         ));
     }
     let permit = context.stream_permit(outcome)?;
     Ok(match is_upgrade {
-        true => StreamingResponse::Upgrade(response, permit, caller),
+        true => LongLivedResponse::Upgrade(response, permit, caller),
         false => {
-            StreamingResponse::Stream(response.map(|body| server.stream_until_revoked(&caller, body)), permit)
+            LongLivedResponse::Stream(response.map(|body| server.stream_until_revoked(&caller, body)), permit)
         }
     })
 }
@@ -76,7 +76,7 @@ async fn call_router(context: &mut RequestContext<'_>, outcome: FailureOutcome) 
     let mut request = Request::from_parts(head, Body::new(body));
     DefaultBodyLimit::max(BODY_BYTES_MAX).apply(&mut request);
     // The service records its own writer, and its requests to the cluster join this request's trace.
-    let responding = WriterIdentity::scope(None, router.call(request));
+    let responding = WriterIdentity::run_as_writer(None, router.call(request));
     let responding = match stages::trace_context() {
         Some(context) => Either::Left(traces::with_trace_context(context, responding)),
         None => Either::Right(responding),

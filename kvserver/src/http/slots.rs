@@ -84,7 +84,7 @@ impl ConnectionLimiter {
 
     /// Closes each connection after its current response.
     pub(crate) fn evict_all(&self) {
-        self.lock().connections.values().for_each(|activity| activity.evict());
+        self.lock().connections.values().for_each(|activity| activity.close_after_response());
     }
 
     fn lock(&self) -> MutexGuard<'_, SlotTable> {
@@ -106,7 +106,7 @@ impl SlotTable {
         if let Some((since, activity)) = resting.min_by_key(|(since, _)| *since)
             && since + IDLE_MIN <= Instant::now()
         {
-            activity.evict();
+            activity.close_after_response();
         }
     }
 }

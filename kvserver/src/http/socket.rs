@@ -3,7 +3,7 @@
 //! Closing with unread bytes makes the kernel reset the connection, and the peer would lose the error response. So this side
 //! first drains incoming bytes, for a bounded time.
 
-use crate::http::activity::{ConnectionActivity, SocketActivityGuard};
+use crate::http::activity::{ConnectionActivity, SocketDropNotifier};
 use crate::http::state::ServerState;
 use crate::http::traffic::HttpCounterKind;
 use raftstore::Stream;
@@ -25,7 +25,7 @@ const LINGER_BYTES_MAX: usize = 16 << 20;
 pub(crate) struct ActivityTrackingSocket {
     pub(crate) stream: Box<dyn Stream>,
     server: Arc<ServerState>,
-    activity: SocketActivityGuard,
+    activity: SocketDropNotifier,
     /// What the client of a stream sent meanwhile: the beginning of its next request.
     ahead: Vec<u8>,
     /// Set once this side has shut down and only drains incoming bytes.
@@ -43,11 +43,11 @@ impl ActivityTrackingSocket {
         server: Arc<ServerState>,
         activity: Arc<ConnectionActivity>,
     ) -> Self {
-        Self { stream, server, activity: SocketActivityGuard(activity), ahead: Vec::new(), closing: None }
+        Self { stream, server, activity: SocketDropNotifier(activity), ahead: Vec::new(), closing: None }
     }
 
     fn record_write(&self, written: usize, offered: usize) {
-        self.server.traffic.increment(HttpCounterKind::ByteSent, written);
+        self.server.traffic.increment_counter(HttpCounterKind::ByteSent, written);
         self.activity.record_write(written, offered);
     }
 
@@ -123,7 +123,7 @@ impl AsyncRead for ActivityTrackingSocket {
             self.ahead.drain(..fits);
         }
         let read = into.filled().len() - before;
-        self.server.traffic.increment(HttpCounterKind::ByteReceived, read);
+        self.server.traffic.increment_counter(HttpCounterKind::ByteReceived, read);
         if read > 0 {
             self.activity.record_read();
         }

@@ -204,7 +204,7 @@ impl ServerState {
     }
 
     /// The request's deadline: now plus the query's `timeout`.
-    pub(crate) fn deadline(&self, query: &QueryParams<'_>) -> Result<Instant, Problem> {
+    pub(crate) fn request_deadline(&self, query: &QueryParams<'_>) -> Result<Instant, Problem> {
         let given = query.number("timeout", 1, self.config.timeout_ms_max)?;
         Ok(Instant::now() + Duration::from_millis(given.unwrap_or(self.config.timeout_ms_default)))
     }

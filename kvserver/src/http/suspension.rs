@@ -41,7 +41,7 @@ impl SuspensionDetector {
     }
 
     /// Records that the process runs; returns whether it was suspended before.
-    pub(crate) fn tick(&self) -> bool {
+    pub(crate) fn tick_and_detect(&self) -> bool {
         let (now_ms, wall_ms) = (self.ms_since_start(Instant::now()), self.clock.now_ms());
         let was_suspended = self.detect_suspension(now_ms, wall_ms);
         self.ran_ms.store(now_ms, Ordering::Relaxed);

@@ -150,7 +150,7 @@ impl HttpMetrics {
         }
     }
 
-    pub(crate) fn increment(&self, event: HttpCounterKind, times: usize) {
+    pub(crate) fn increment_counter(&self, event: HttpCounterKind, times: usize) {
         self.events[event as usize].fetch_add(times as u64, Ordering::Relaxed);
     }
 
@@ -161,7 +161,7 @@ impl HttpMetrics {
     }
 
     /// Writes all metrics of the front end.
-    pub(crate) fn write(&self, into: &mut MetricsText, held: InflightGauges) {
+    pub(crate) fn write_metrics(&self, into: &mut MetricsText, held: InflightGauges) {
         self.write_requests(into);
         self.write_latencies(into);
         let mut gauge = |name, help, value: usize| into.single(name, MetricKind::Gauge, help, value);
@@ -232,8 +232,8 @@ mod tests {
     /// One path of the node, and two of a service.
     fn traffic() -> HttpMetrics {
         let route = |method, path, status| {
-            let doc = RouteDoc::default().responses(&[ResponseDoc::new(status, "")]);
-            Route::new(&[method], path, Permission::Public, ()).doc(doc)
+            let doc = RouteDoc::default().with_responses(&[ResponseDoc::new(status, "")]);
+            Route::new(&[method], path, Permission::Public, ()).with_doc(doc)
         };
         let node = vec![route(Method::GET, "/v1/kv/{**key}", 200), route(Method::PUT, "/v1/kv/{**key}", 201)];
         let services = vec![route(Method::GET, "/v1/a/{room}", 200), route(Method::GET, "/v1/b", 200)];
@@ -253,7 +253,7 @@ mod tests {
         );
         let mut page = MetricsText::default();
         let held = InflightGauges { requests: 3, body_bytes: 9, answer_bytes: 70_000, streams: 2 };
-        traffic.write(&mut page, held);
+        traffic.write_metrics(&mut page, held);
         let page = page.into_string();
         for line in [
             r#"flotilla_http_requests_total{route="/v1/kv/{key}",method="GET",status="200"} 0"#,

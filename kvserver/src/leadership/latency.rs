@@ -102,7 +102,11 @@ pub(super) struct LatencyWindow {
 
 impl LatencyWindow {
     /// Adds a round, and returns the latency once the window is full.
-    pub(super) fn record(&mut self, now: Instant, sample: LatencySample) -> Option<MeasuredNodeLatency> {
+    pub(super) fn record_and_measure(
+        &mut self,
+        now: Instant,
+        sample: LatencySample,
+    ) -> Option<MeasuredNodeLatency> {
         self.disk.retain(|(at, _)| now - *at < DISK_SAMPLE_AGE_MAX);
         if let Some(sync) = sample.sync {
             // A sync that spans several rounds counts for each of them.
@@ -170,7 +174,7 @@ mod tests {
         let mut round = |second: u64, sync: Option<u64>, delay: u64| {
             let (sync, round_trips) = (sync.map(ms), vec![ms(500), ms(2)]);
             let sample = LatencySample { sync, scheduling_delay: ms(delay), round_trips };
-            window.record(start + Duration::from_secs(second), sample)
+            window.record_and_measure(start + Duration::from_secs(second), sample)
         };
         assert!((0..4).all(|second| round(second, Some(3), 1).is_none()));
         let usual = MeasuredNodeLatency { disk_us: Some(3_000), cpu_us: 1_000, network_us: 2_000 };

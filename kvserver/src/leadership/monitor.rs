@@ -22,12 +22,12 @@ const TIMER_INTERVAL: Duration = Duration::from_millis(230);
 pub(crate) async fn run(leadership: Arc<LeaderTransferService>) {
     let mut window = LatencyWindow::default();
     loop {
-        let Some(map) = leadership.map() else {
+        let Some(map) = leadership.cluster_map() else {
             sleep(TIMER_INTERVAL).await;
             continue;
         };
         measure_latency(&leadership, &map, &mut window).await;
-        leadership.policy().retain_pins(|group| map.groups.iter().any(|view| view.group == group));
+        leadership.lock_policy().retain_pins(|group| map.groups.iter().any(|view| view.group == group));
         join_all(map.groups.iter().map(|view| step_down_if_slow(&leadership, &map, view))).await;
     }
 }
@@ -38,7 +38,7 @@ pub(crate) fn write_metrics(leadership: &LeaderTransferService, into: &mut Metri
     let help = "Median of the last seconds: a sync of the log (disk), a task's scheduling delay (cpu), a round trip to \
                 peers (network); 0 while it is not measured.";
     into.family(name, MetricKind::Gauge, help);
-    let latency = leadership.policy().latency();
+    let latency = leadership.lock_policy().latency();
     let parts = latency.map(|latency| [latency.disk_us.unwrap_or(0), latency.cpu_us, latency.network_us]);
     for (resource, us) in ["disk", "cpu", "network"].into_iter().zip(parts.unwrap_or_default()) {
         into.sample(name, &[("resource", resource)], f64::from(us) / 1e6);
@@ -55,9 +55,9 @@ async fn measure_latency(leadership: &LeaderTransferService, map: &ClusterMap, w
     let round_trips = answered.map(|(_, round_trip)| *round_trip).collect();
     let sync = mean_sync_latency(&before, &leadership.host.storage_stats());
     let now = Instant::now();
-    let latency = window.record(now, LatencySample { sync, scheduling_delay, round_trips });
+    let latency = window.record_and_measure(now, LatencySample { sync, scheduling_delay, round_trips });
     let results = peers.iter().zip(probes).map(|(peer, (result, _))| (peer.node, result));
-    leadership.policy().record_round(now, latency, results);
+    leadership.lock_policy().record_round(now, latency, results);
 }
 
 /// The live nodes that vote in a group together with `node`.
@@ -97,14 +97,14 @@ fn mean_sync_latency(before: &StorageStats, after: &StorageStats) -> Option<Dura
 
 async fn step_down_if_slow(leadership: &LeaderTransferService, map: &ClusterMap, view: &GroupView) {
     let group = view.group;
-    if !leadership.policy().has_faster_peer() {
+    if !leadership.lock_policy().has_faster_peer() {
         return;
     }
     let Some(status) = leadership.replica_status(group).filter(|status| status.role == RaftRole::Leader)
     else {
         return;
     };
-    let mut successors = leadership.policy().successors(Instant::now(), group, status.term);
+    let mut successors = leadership.lock_policy().step_down_candidates(Instant::now(), group, status.term);
     let is_up = |node| map.nodes.iter().any(|view| view.node == node && view.state == NodeState::Up);
     successors.retain(|successor| status.voters.contains(&successor.node) && is_up(successor.node));
     // Rotating by the group's id spreads a slow node's groups over its peers.
@@ -117,13 +117,13 @@ async fn step_down_if_slow(leadership: &LeaderTransferService, map: &ClusterMap,
         Err(error) => return tracing::debug!(%group, %error, "a slow leader has no successor"),
     };
     let successor = successors.iter().find(|successor| successor.node == to);
-    let Some((successor, own)) = successor.zip(leadership.policy().latency()) else { return };
-    leadership.policy().record_step_down(Instant::now());
+    let Some((successor, own)) = successor.zip(leadership.lock_policy().latency()) else { return };
+    leadership.lock_policy().record_step_down(Instant::now());
     let reason = format!("{} ({own}; on {to}: {})", successor.bottleneck, successor.latency);
     match leadership.hand_over(group, to).await {
         Ok(()) => tracing::warn!(%group, %to, "this leader cannot keep up and stepped down: {reason}"),
         Err(error) => {
-            leadership.policy().record_failed_transfer(to);
+            leadership.lock_policy().record_failed_transfer(to);
             tracing::warn!(%group, %to, %error, "this leader cannot keep up and failed to step down: {reason}");
         }
     }

@@ -110,7 +110,7 @@ impl StepDownPolicy {
                     let since = known.and_then(|known| known.faster_since).unwrap_or(now);
                     PeerLatencyState {
                         report,
-                        faster_since: bottleneck(latency, report.latency).map(|_| since),
+                        faster_since: find_bottleneck(latency, report.latency).map(|_| since),
                     }
                 }
                 (ProbeResult::Failed, Some(known)) => PeerLatencyState { faster_since: None, ..known },
@@ -126,13 +126,18 @@ impl StepDownPolicy {
     fn slowness_followed_leadership(&self, now: Instant) -> bool {
         let reports = || self.peers.values().map(|peer| peer.report).chain([self.health_report(now)]);
         reports().filter(|former| former.just_stepped_down).any(|former| {
-            let mut causes = reports().filter_map(|other| bottleneck(other.latency, former.latency));
+            let mut causes = reports().filter_map(|other| find_bottleneck(other.latency, former.latency));
             causes.any(|cause| cause != Bottleneck::Disk)
         })
     }
 
     /// The peers that this node, which leads `group` in `term`, should step down for; empty if it should stay.
-    pub(super) fn successors(&self, now: Instant, group: GroupId, term: u64) -> Vec<SuccessorCandidate> {
+    pub(super) fn step_down_candidates(
+        &self,
+        now: Instant,
+        group: GroupId,
+        term: u64,
+    ) -> Vec<SuccessorCandidate> {
         if self.pin_of(group, term).is_some_and(|pin| pin.tolerates_slowness) {
             return Vec::new();
         }
@@ -165,7 +170,7 @@ impl StepDownPolicy {
     /// Whether this node, which leads `group` in `term`, may hand it to the node that the map prefers.
     pub(super) fn allows_rebalance(&self, group: GroupId, term: u64, preferred: NodeId) -> bool {
         let is_fit = |peer: &PeerLatencyState| {
-            peer.report.accepts_leadership && bottleneck(peer.report.latency, self.latency).is_none()
+            peer.report.accepts_leadership && find_bottleneck(peer.report.latency, self.latency).is_none()
         };
         let is_pinned = self.pin_of(group, term).is_some_and(|pin| pin.blocks_rebalance);
         !is_pinned && self.peers.get(&preferred).is_none_or(is_fit)
@@ -187,7 +192,7 @@ impl StepDownPolicy {
     }
 }
 
-fn bottleneck(
+fn find_bottleneck(
     slower: Option<MeasuredNodeLatency>,
     faster: Option<MeasuredNodeLatency>,
 ) -> Option<Bottleneck> {
@@ -230,7 +235,7 @@ mod tests {
                 policy.record_round(self.now, Some(latency(node, node == self.leader)), probes);
             }
             let policy = &mut self.policies[self.leader];
-            let successor = policy.successors(self.now, GROUP, 1).first().copied();
+            let successor = policy.step_down_candidates(self.now, GROUP, 1).first().copied();
             if let Some(successor) = successor {
                 policy.record_step_down(self.now);
                 self.leader = successor.node.0 as usize;

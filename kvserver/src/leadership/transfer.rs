@@ -51,7 +51,7 @@ impl LeaderTransferService {
 
     /// Whether this node, which leads `group` in `term`, may hand it to the node that the map prefers.
     pub(crate) fn allows_rebalance(&self, group: GroupId, term: u64, preferred: NodeId) -> bool {
-        self.policy().allows_rebalance(group, term, preferred)
+        self.lock_policy().allows_rebalance(group, term, preferred)
     }
 
     /// Makes `node` the leader of `group`, if the map is at the epoch `expect`, and returns its term.
@@ -62,7 +62,7 @@ impl LeaderTransferService {
         node: NodeId,
         deadline: Instant,
     ) -> Result<u64, LeaderTransferError> {
-        let map = self.map().ok_or(ControllerError::Unborn)?;
+        let map = self.cluster_map().ok_or(ControllerError::Unborn)?;
         let current = map.shard_map.epoch;
         if expect.is_some_and(|expect| expect != current) {
             return Err(ControllerError::EpochMismatch { current }.into());
@@ -108,7 +108,7 @@ impl LeaderTransferService {
     }
 
     fn health_report(&self) -> LeaderFitnessReport {
-        let mut report = self.policy().health_report(Instant::now());
+        let mut report = self.lock_policy().health_report(Instant::now());
         report.accepts_leadership &= self.host.intake().refusal().is_none();
         report
     }
@@ -132,7 +132,7 @@ impl LeaderTransferService {
                 Err(error @ LeaderTransferError::Unknown(_)) => return Err(error),
                 Err(error) => error,
             };
-            self.policy().retain_pins(|pinned| pinned != group);
+            self.lock_policy().retain_pins(|pinned| pinned != group);
             if matches!(error, LeaderTransferError::Refused(_))
                 || time_remaining(deadline) < 2 * RETRY_INTERVAL
             {
@@ -180,8 +180,8 @@ impl LeaderTransferService {
     /// Choosing the node that the map prefers returns the group to balancing.
     fn pin_leader(&self, group: GroupId, term: u64) {
         let preferred =
-            self.map().and_then(|map| map.groups.iter().find(|view| view.group == group)?.preferred);
-        self.policy().pin_leader(group, term, preferred != Some(self.host.node()));
+            self.cluster_map().and_then(|map| map.groups.iter().find(|view| view.group == group)?.preferred);
+        self.lock_policy().pin_leader(group, term, preferred != Some(self.host.node()));
     }
 
     /// Hands `group` to `successor`, if this node still leads it in `term`.
@@ -260,11 +260,11 @@ impl LeaderTransferService {
         proto::decode(&reply).map_err(|error| CallError::MaybeDelivered(error.to_string()))
     }
 
-    pub(super) fn map(&self) -> Option<Arc<ClusterMap>> {
+    pub(super) fn cluster_map(&self) -> Option<Arc<ClusterMap>> {
         self.controller.map().borrow().clone()
     }
 
-    pub(super) fn policy(&self) -> MutexGuard<'_, StepDownPolicy> {
+    pub(super) fn lock_policy(&self) -> MutexGuard<'_, StepDownPolicy> {
         self.policy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -10,7 +10,7 @@ use super::outcome::WriteOutcome;
 use super::records::{AUTHOR, last_change_key, transaction_record_key};
 use super::shard::Shard;
 use super::system_writes::set_system_record;
-use proto::request::LastChangeRecord;
+use proto::request::LastWriterRecord;
 use proto::{ShardId, SpaceId, TransactionId};
 
 /// Updates the record of a key that has just changed with `outcome`.
@@ -31,11 +31,11 @@ pub(super) fn record_change(
         return;
     };
     let version = if let WriteOutcome::Written { version, .. } = outcome { Some(version) } else { None };
-    let change = LastChangeRecord {
+    let change = LastWriterRecord {
         token: author.token.clone(),
         at_ms: author.at_ms,
         version,
-        revision: shard.events.revision(),
+        revision: shard.events.shard_revision(),
     };
     set_system_record(id, shard, &last_change_key(space, key), Some(&proto::encode(&change)), copies);
     if let Some(oldest) = shard.derived.oldest_excess_deletion(DELETIONS_AUDITED_MAX) {

@@ -39,7 +39,7 @@ pub(super) fn decode_entry(entry: &[u8]) -> Result<(Option<WriteAuthor>, Command
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::request::LastChangeRecord;
+    use proto::request::LastWriterRecord;
     use proto::{Operation, Revision, ShardId, Version, Write, WritePrecondition};
 
     /// The encoding in logs and snapshots matches its golden bytes, and a truncated entry fails to decode.
@@ -53,7 +53,7 @@ mod tests {
         assert_eq!(entry, [0xA1, 1, 1, b't', 5, 1, 2, 0, 7, 0, 3, 1, b'k', 0]);
         assert_eq!(decode_entry(&entry), Ok((Some(author), command)));
         assert!((0..entry.len()).all(|length| decode_entry(&entry[..length]).is_err()));
-        let change = LastChangeRecord {
+        let change = LastWriterRecord {
             token: "t".into(),
             at_ms: 5,
             version: Some(Version(3)),

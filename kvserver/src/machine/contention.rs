@@ -4,7 +4,7 @@
 
 use super::KvMachine;
 use super::leases;
-use super::locks::{LockCounts, locks_of_part};
+use super::locks::{KeyLockHolderCounts, locks_of_part};
 use super::ranges::KeyRange;
 use super::records::{ATTACHED, DueExpiration, KeyExpiryRule, lease_key, lease_lock_key, parse_space_key};
 use proto::{
@@ -76,8 +76,9 @@ impl KvMachine {
         }
         let mut keys = LockKey::exclusive_keys(space, write, step);
         keys.retain(|LockKey { shard, space, key }| {
-            self.served_shard(*shard)
-                .is_ok_and(|shard| shard.derived.locks.lock_counts(*space, key) != LockCounts::default())
+            self.served_shard(*shard).is_ok_and(|shard| {
+                shard.derived.locks.lock_counts(*space, key) != KeyLockHolderCounts::default()
+            })
         });
         keys
     }
@@ -90,8 +91,9 @@ impl KvMachine {
         let places = attached.filter_map(|(key, _)| parse_space_key(&key[prefix.len()..]));
         // A transaction that will attach a key locks the prefix itself.
         let places = places.chain([(SpaceId::SYSTEM, &*prefix)]);
-        let locked = places
-            .filter(|(space, key)| shard.derived.locks.lock_counts(*space, key) != LockCounts::default());
+        let locked = places.filter(|(space, key)| {
+            shard.derived.locks.lock_counts(*space, key) != KeyLockHolderCounts::default()
+        });
         locked.map(|place| LockKey::new(id, place)).collect()
     }
 

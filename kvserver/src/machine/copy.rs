@@ -58,20 +58,22 @@ const EXPORT_POSITION_BYTES: usize = 64;
 
 /// A part of a shard's state, in the order of a copy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum PositionInShard<'a> {
+pub(super) enum CopyPositionInShard<'a> {
     State,
     Key(SpaceId, Cow<'a, [u8]>),
     Session(ClientId),
     Tail,
 }
 
-impl PositionInShard<'_> {
-    fn into_owned(self) -> PositionInShard<'static> {
+impl CopyPositionInShard<'_> {
+    fn into_owned(self) -> CopyPositionInShard<'static> {
         match self {
-            PositionInShard::State => PositionInShard::State,
-            PositionInShard::Key(space, key) => PositionInShard::Key(space, Cow::Owned(key.into_owned())),
-            PositionInShard::Session(client) => PositionInShard::Session(client),
-            PositionInShard::Tail => PositionInShard::Tail,
+            CopyPositionInShard::State => CopyPositionInShard::State,
+            CopyPositionInShard::Key(space, key) => {
+                CopyPositionInShard::Key(space, Cow::Owned(key.into_owned()))
+            }
+            CopyPositionInShard::Session(client) => CopyPositionInShard::Session(client),
+            CopyPositionInShard::Tail => CopyPositionInShard::Tail,
         }
     }
 }
@@ -80,11 +82,11 @@ impl PositionInShard<'_> {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct CopyPosition<'a> {
     shard: ShardId,
-    part: PositionInShard<'a>,
+    part: CopyPositionInShard<'a>,
 }
 
 /// The dirty parts of one shard, never empty. `true` if the loader has a record there; `false` only if the record exists.
-pub(super) type DirtyPositions = BTreeMap<PositionInShard<'static>, bool>;
+pub(super) type DirtyPositions = BTreeMap<CopyPositionInShard<'static>, bool>;
 
 /// The running copies. The caller that begins them bounds their number.
 #[derive(Debug, Default)]
@@ -112,7 +114,7 @@ struct ChangesSinceExport {
 
 impl ChangesSinceExport {
     /// The changed positions, for lookup with a borrowed key.
-    fn changed_positions(&self) -> &BTreeMap<PositionInShard<'_>, bool> {
+    fn changed_positions(&self) -> &BTreeMap<CopyPositionInShard<'_>, bool> {
         &self.positions
     }
 }
@@ -155,7 +157,7 @@ impl CopyTracker {
     pub(super) fn mark_changed(
         &mut self,
         shard: ShardId,
-        part: &PositionInShard<'_>,
+        part: &CopyPositionInShard<'_>,
         existed: bool,
         exists: bool,
     ) {
@@ -172,15 +174,15 @@ impl CopyTracker {
     }
 
     /// Tracks a change so that this replica can take over a copy. Too many changes end the tracking.
-    fn track_export_change(&mut self, shard: ShardId, part: &PositionInShard<'_>) {
+    fn track_export_change(&mut self, shard: ShardId, part: &CopyPositionInShard<'_>) {
         let exports = self.exports.get_mut().unwrap_or_else(PoisonError::into_inner);
         let Some(export) = exports.get_mut(&shard) else { return };
-        if matches!(part, PositionInShard::State | PositionInShard::Tail)
+        if matches!(part, CopyPositionInShard::State | CopyPositionInShard::Tail)
             || export.changed_positions().contains_key(part)
         {
             return;
         }
-        let key_bytes = if let PositionInShard::Key(_, key) = part { key.len() } else { 0 };
+        let key_bytes = if let CopyPositionInShard::Key(_, key) = part { key.len() } else { 0 };
         export.bytes += key_bytes + EXPORT_POSITION_BYTES;
         export.positions.insert(part.clone().into_owned(), true);
         if export.bytes > EXPORT_BYTES_MAX {
@@ -213,7 +215,7 @@ impl CopyTracker {
     }
 
     /// The exported shards with their move epochs and copy tokens.
-    pub(super) fn exports(&self) -> Vec<(ShardId, Epoch, ShardCopyId)> {
+    pub(super) fn exported_shards(&self) -> Vec<(ShardId, Epoch, ShardCopyId)> {
         let exports = self.exports.lock().unwrap_or_else(PoisonError::into_inner);
         exports.iter().map(|(shard, export)| (*shard, export.epoch, export.copy)).collect()
     }
@@ -228,8 +230,8 @@ impl CopyTracker {
         let exports = self.exports.lock().unwrap_or_else(PoisonError::into_inner);
         let export = exports.get(&shard).filter(|export| export.copy == copy)?;
         let last = match (&held.session, &held.key) {
-            (Some(client), _) => Some(PositionInShard::Session(*client)),
-            (None, Some(key)) => Some(PositionInShard::Key(held.space, Cow::Owned(key.clone()))),
+            (Some(client), _) => Some(CopyPositionInShard::Session(*client)),
+            (None, Some(key)) => Some(CopyPositionInShard::Key(held.space, Cow::Owned(key.clone()))),
             (None, None) => None,
         };
         let mut resumed = IncrementalCopyState::for_shard(shard);
@@ -319,7 +321,7 @@ impl IncrementalCopyState {
     }
 
     /// Whether the first pass is past this position.
-    fn has_passed(&self, shard: ShardId, part: &PositionInShard<'_>) -> bool {
+    fn has_passed(&self, shard: ShardId, part: &CopyPositionInShard<'_>) -> bool {
         match &self.reach {
             FirstPassProgress::Nothing => false,
             FirstPassProgress::UpTo(reach) => (shard, part) <= (reach.shard, &reach.part),
@@ -327,14 +329,14 @@ impl IncrementalCopyState {
         }
     }
 
-    fn mark_changed(&mut self, shard: ShardId, part: &PositionInShard<'_>, existed: bool, exists: bool) {
-        if self.only.is_some_and(|only| only != shard || *part == PositionInShard::State)
-            || (self.keys_only && matches!(part, PositionInShard::Session(_) | PositionInShard::Tail))
+    fn mark_changed(&mut self, shard: ShardId, part: &CopyPositionInShard<'_>, existed: bool, exists: bool) {
+        if self.only.is_some_and(|only| only != shard || *part == CopyPositionInShard::State)
+            || (self.keys_only && matches!(part, CopyPositionInShard::Session(_) | CopyPositionInShard::Tail))
             || !self.has_passed(shard, part)
         {
             return;
         }
-        let dirty: Option<&BTreeMap<PositionInShard<'_>, bool>> = self.dirty.get(&shard);
+        let dirty: Option<&BTreeMap<CopyPositionInShard<'_>, bool>> = self.dirty.get(&shard);
         match dirty.and_then(|dirty| dirty.get(part)) {
             // Behind the first pass and clean: the loader has exactly the record from before the change.
             None => {
@@ -352,7 +354,7 @@ impl IncrementalCopyState {
     }
 
     /// Marks a position clean.
-    fn mark_clean(&mut self, shard: ShardId, part: &PositionInShard<'static>) {
+    fn mark_clean(&mut self, shard: ShardId, part: &CopyPositionInShard<'static>) {
         if let Some(dirty) = self.dirty.get_mut(&shard) {
             dirty.remove(part);
             if dirty.is_empty() {
@@ -363,7 +365,7 @@ impl IncrementalCopyState {
 
     /// Schedules a `Cleared` record for a shard; returns its dirty positions.
     fn clear_shard(&mut self, shard: ShardId) -> Option<DirtyPositions> {
-        if !self.has_passed(shard, &PositionInShard::State) {
+        if !self.has_passed(shard, &CopyPositionInShard::State) {
             return None;
         }
         if matches!(&self.reach, FirstPassProgress::UpTo(reach) if reach.shard == shard) {
@@ -371,13 +373,13 @@ impl IncrementalCopyState {
         }
         let places = self.dirty.remove(&shard);
         let is_new =
-            places.as_ref().is_some_and(|places| places.get(&PositionInShard::State) == Some(&false));
+            places.as_ref().is_some_and(|places| places.get(&CopyPositionInShard::State) == Some(&false));
         if !is_new {
             self.cleared.insert(shard);
         }
         self.events.remove(&shard);
-        self.mark_changed(shard, &PositionInShard::State, !is_new, true);
-        self.mark_changed(shard, &PositionInShard::Tail, !is_new, true);
+        self.mark_changed(shard, &CopyPositionInShard::State, !is_new, true);
+        self.mark_changed(shard, &CopyPositionInShard::Tail, !is_new, true);
         places
     }
 
@@ -451,47 +453,47 @@ impl IncrementalCopyState {
             _ => None,
         };
         let (keys, sessions) = match reached {
-            None | Some(PositionInShard::State) => {
+            None | Some(CopyPositionInShard::State) => {
                 (Some((SpaceId::DEFAULT, Bound::Unbounded)), Bound::Unbounded)
             }
-            Some(PositionInShard::Key(space, key)) => {
+            Some(CopyPositionInShard::Key(space, key)) => {
                 (Some((*space, Bound::Excluded(key.to_vec()))), Bound::Unbounded)
             }
-            Some(PositionInShard::Session(client)) => (None, Bound::Excluded(*client)),
-            Some(PositionInShard::Tail) => return true,
+            Some(CopyPositionInShard::Session(client)) => (None, Bound::Excluded(*client)),
+            Some(CopyPositionInShard::Tail) => return true,
         };
         if reached.is_none() && self.only.is_none() {
             if !piece.has_capacity(0) {
                 return false;
             }
             piece.push(&StateRecord::State { shard: id, state: shard.state });
-            self.advance_to(id, Some(PositionInShard::State));
+            self.advance_to(id, Some(CopyPositionInShard::State));
         }
         if let Some((space, from)) = keys {
             let from = from.as_ref().map(Vec::as_slice);
             let (last, done) = emit_keys(id, shard, (space, from), piece);
             self.advance_to(
                 id,
-                last.map(|(space, key)| PositionInShard::Key(space, Cow::Owned(key.to_vec()))),
+                last.map(|(space, key)| CopyPositionInShard::Key(space, Cow::Owned(key.to_vec()))),
             );
             if !done {
                 return false;
             }
         }
         if self.keys_only {
-            self.advance_to(id, Some(PositionInShard::Tail));
+            self.advance_to(id, Some(CopyPositionInShard::Tail));
             return true;
         }
         let (last, done) = emit_sessions(id, shard, (sessions, Bound::Unbounded), piece);
-        self.advance_to(id, last.map(PositionInShard::Session));
+        self.advance_to(id, last.map(CopyPositionInShard::Session));
         if !done || !self.emit_tail(id, shard, piece) {
             return false;
         }
-        self.advance_to(id, Some(PositionInShard::Tail));
+        self.advance_to(id, Some(CopyPositionInShard::Tail));
         true
     }
 
-    fn advance_to(&mut self, shard: ShardId, part: Option<PositionInShard<'static>>) {
+    fn advance_to(&mut self, shard: ShardId, part: Option<CopyPositionInShard<'static>>) {
         if let Some(part) = part {
             self.reach = FirstPassProgress::UpTo(CopyPosition { shard, part });
         }
@@ -511,7 +513,7 @@ impl IncrementalCopyState {
         if !piece.has_capacity(0) {
             return false;
         }
-        let (floor, revision) = (shard.events.window_floor(), shard.events.revision());
+        let (floor, revision) = (shard.events.window_floor(), shard.events.shard_revision());
         piece.push(&StateRecord::Tail { shard: id, floor, revision });
         true
     }
@@ -535,8 +537,10 @@ impl IncrementalCopyState {
             let rest = self.dirty.get(&swept.shard);
             let rest =
                 rest.and_then(|rest| rest.range((Bound::Excluded(&swept.part), Bound::Unbounded)).next());
-            let of =
-                |shard: ShardId, part: &PositionInShard<'static>| CopyPosition { shard, part: part.clone() };
+            let of = |shard: ShardId, part: &CopyPositionInShard<'static>| CopyPosition {
+                shard,
+                part: part.clone(),
+            };
             rest.map(|(part, _)| of(swept.shard, part)).or_else(|| {
                 let mut beyond = self.dirty.range((Bound::Excluded(swept.shard), Bound::Unbounded));
                 beyond.find_map(|(&shard, dirty)| dirty.keys().next().map(|part| of(shard, part)))
@@ -558,10 +562,10 @@ impl IncrementalCopyState {
         let id = place.shard;
         let shard = shards.get(&id).expect("only places of present shards are marked");
         let record = match &place.part {
-            PositionInShard::State => StateRecord::State { shard: id, state: shard.state },
-            PositionInShard::Tail => return self.emit_tail(id, shard, piece),
-            PositionInShard::Key(space, key) => {
-                let entry = shard.keys(*space).and_then(|keys| keys.get(key));
+            CopyPositionInShard::State => StateRecord::State { shard: id, state: shard.state },
+            CopyPositionInShard::Tail => return self.emit_tail(id, shard, piece),
+            CopyPositionInShard::Key(space, key) => {
+                let entry = shard.keys_in_space(*space).and_then(|keys| keys.get(key));
                 let (record, length) = match entry {
                     Some(entry) => (key_record(id, key, entry), key.len() + entry.value.len()),
                     None if self.resumed => (StateRecord::KeyAbsent { shard: id, key }, key.len()),
@@ -573,7 +577,7 @@ impl IncrementalCopyState {
                 }
                 return fits;
             }
-            PositionInShard::Session(client) => match shard.sessions.get(client) {
+            CopyPositionInShard::Session(client) => match shard.sessions.get(client) {
                 Some(_) => {
                     let only = Bound::Included(*client);
                     return emit_sessions(id, shard, (only, only), piece).1;
@@ -595,7 +599,7 @@ impl IncrementalCopyState {
         let again = self.dirty_bytes(shards) + (self.cleared.len() * RECORD_OVERHEAD_BYTES) as u64;
         let ahead = match &self.reach {
             FirstPassProgress::Nothing => Bound::Included(least),
-            FirstPassProgress::UpTo(CopyPosition { shard, part: PositionInShard::Tail }) => {
+            FirstPassProgress::UpTo(CopyPosition { shard, part: CopyPositionInShard::Tail }) => {
                 Bound::Excluded(*shard)
             }
             FirstPassProgress::UpTo(CopyPosition { shard, .. }) => Bound::Included(*shard),
@@ -622,19 +626,19 @@ impl IncrementalCopyState {
     }
 
     /// The size of a dirty position's records, without the overhead of one record.
-    fn payload_bytes(&self, id: ShardId, part: &PositionInShard<'_>, shards: &Shards) -> u64 {
+    fn payload_bytes(&self, id: ShardId, part: &CopyPositionInShard<'_>, shards: &Shards) -> u64 {
         let shard = shards.get(&id).expect("only places of present shards are marked");
         match part {
-            PositionInShard::State => 0,
-            PositionInShard::Key(space, key) => {
-                let entry = shard.keys(*space).and_then(|keys| keys.get(key));
+            CopyPositionInShard::State => 0,
+            CopyPositionInShard::Key(space, key) => {
+                let entry = shard.keys_in_space(*space).and_then(|keys| keys.get(key));
                 let value = entry.map_or(0, |entry| entry.value.len());
                 (key.len() + value) as u64
             }
-            PositionInShard::Session(client) => {
+            CopyPositionInShard::Session(client) => {
                 shard.sessions.get(client).map_or(0, ClientSession::encoded_replies_bytes_max)
             }
-            PositionInShard::Tail => {
+            CopyPositionInShard::Tail => {
                 let handed = self.events.get(&id).copied().unwrap_or_default();
                 let events = shard.events.events_after(handed);
                 events.map(|event| (event.key.len() + RECORD_OVERHEAD_BYTES) as u64).sum()

@@ -14,7 +14,7 @@ use proto::{KnownSpaces, Revision, ShardId, SpaceId};
 struct FnvHasher(u64);
 
 impl FnvHasher {
-    fn add(&mut self, bytes: &[u8]) {
+    fn hash_bytes(&mut self, bytes: &[u8]) {
         for byte in bytes {
             self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         }
@@ -28,7 +28,7 @@ pub(super) fn machine_digest(machine: &KvMachine) -> u64 {
     let mut add = |record: &StateRecord<'_>| {
         bytes.clear();
         record.encode(&mut bytes);
-        fnv.add(&bytes);
+        fnv.hash_bytes(&bytes);
     };
     add(&StateRecord::Time { time_ms: machine.time_ms });
     if machine.spaces != KnownSpaces::default() {
@@ -58,6 +58,6 @@ fn visit_shard_records(id: ShardId, shard: &Shard, add: &mut impl FnMut(&StateRe
         }
         add(&StateRecord::Event { shard: id, revision, change, key });
     }
-    let (floor, revision) = (shard.events.window_floor(), shard.events.revision());
+    let (floor, revision) = (shard.events.window_floor(), shard.events.shard_revision());
     add(&StateRecord::Tail { shard: id, floor, revision });
 }

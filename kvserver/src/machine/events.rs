@@ -40,7 +40,7 @@ pub(super) struct RecentEventBuffer {
     /// The newest revision evicted from the window; 0 before the first eviction.
     floor: u64,
     /// Oldest first; the one at `i` has revision `floor + 1 + i - history`.
-    kept: VecDeque<EventHeader>,
+    kept: VecDeque<EventWithoutKey>,
     /// How many events at the front of `kept` have left the window.
     history: usize,
     /// The bytes of the window's keys.
@@ -50,7 +50,7 @@ pub(super) struct RecentEventBuffer {
 
 /// An event without its key.
 #[derive(Clone, Copy, Debug)]
-struct EventHeader {
+struct EventWithoutKey {
     change: KeyEventKind,
     space: SpaceId,
     key_bytes: u32,
@@ -70,17 +70,17 @@ impl EventKeyBuffer {
     }
 
     /// Grows by a quarter, unless compaction frees as much: there is one buffer per shard.
-    fn push(&mut self, key: &[u8]) {
+    fn push_key(&mut self, key: &[u8]) {
         if self.bytes.capacity() - self.bytes.len() < key.len() {
             if self.gone > self.retained_bytes().len() / 4 {
-                self.compact();
+                self.reclaim_evicted_bytes();
             }
             self.bytes.reserve_exact(key.len().max(self.retained_bytes().len() / 4));
         }
         self.bytes.extend_from_slice(key);
     }
 
-    fn compact(&mut self) {
+    fn reclaim_evicted_bytes(&mut self) {
         self.bytes.drain(..self.gone);
         self.gone = 0;
     }
@@ -89,7 +89,7 @@ impl EventKeyBuffer {
     fn evict_prefix(&mut self, length: usize) {
         self.gone += length;
         if self.gone > self.bytes.len() - self.gone {
-            self.compact();
+            self.reclaim_evicted_bytes();
             // Releases capacity once short keys have replaced long ones.
             if self.bytes.capacity() / 4 > self.bytes.len() {
                 self.bytes.shrink_to(2 * self.bytes.len());
@@ -100,7 +100,7 @@ impl EventKeyBuffer {
 
 impl RecentEventBuffer {
     /// The shard's revision: 0 before its first change.
-    pub(super) fn revision(&self) -> Revision {
+    pub(super) fn shard_revision(&self) -> Revision {
         Revision(self.floor + (self.kept.len() - self.history) as u64)
     }
 
@@ -110,10 +110,10 @@ impl RecentEventBuffer {
     }
 
     /// Appends the event of the next revision.
-    pub(super) fn push(&mut self, change: KeyEventKind, space: SpaceId, key: &[u8]) {
-        self.keys.push(key);
+    pub(super) fn push_event(&mut self, change: KeyEventKind, space: SpaceId, key: &[u8]) {
+        self.keys.push_key(key);
         let key_bytes = u32::try_from(key.len()).expect("keys are short");
-        self.kept.push_back(EventHeader { change, space, key_bytes });
+        self.kept.push_back(EventWithoutKey { change, space, key_bytes });
         self.window_bytes += key.len();
         while self.kept.len() - self.history > EVENTS_MAX || self.window_bytes > EVENT_BYTES_MAX {
             self.window_bytes -= self.kept[self.history].key_bytes as usize;
@@ -171,24 +171,28 @@ impl RecentEventBuffer {
     /// which the window restarts.
     pub(super) fn load_event(&mut self, event: &ShardEvent<'_>) -> Result<(), String> {
         let Revision(revision) = event.revision;
-        let Revision(known) = self.revision();
+        let Revision(known) = self.shard_revision();
         if revision <= known || revision > COUNTER_MAX {
             return Err(format!("event of revision {revision} after revision {known}"));
         }
         if revision > known + 1 {
             *self = Self { floor: revision - 1, ..Self::default() };
         }
-        self.push(event.change, event.space, event.key);
+        self.push_event(event.change, event.space, event.key);
         Ok(())
     }
 
     /// Checks that all events of a copied shard arrived: a copy evicts by the same rule as its source, so the windows must
     /// now be equal.
     pub(super) fn verify_tail(&self, floor: Revision, revision: Revision) -> Result<(), String> {
-        if (self.window_floor(), self.revision()) == (floor, revision) {
+        if (self.window_floor(), self.shard_revision()) == (floor, revision) {
             return Ok(());
         }
-        Err(format!("events reach from {} to {}, not {floor} to {revision}", self.floor, self.revision()))
+        Err(format!(
+            "events reach from {} to {}, not {floor} to {revision}",
+            self.floor,
+            self.shard_revision()
+        ))
     }
 
     fn evict_oldest(&mut self) {
@@ -208,8 +212,8 @@ mod tests {
         let mut events = RecentEventBuffer::default();
         for number in 1..=1000_u64 {
             let length = if number % 7 == 0 { EVENT_BYTES_MAX / 10 } else { 8 };
-            events.push(KeyEventKind::Written, SpaceId::DEFAULT, &vec![0; length]);
-            assert_eq!(events.revision(), Revision(number));
+            events.push_event(KeyEventKind::Written, SpaceId::DEFAULT, &vec![0; length]);
+            assert_eq!(events.shard_revision(), Revision(number));
             let (keys, memory) = (events.keys.retained_bytes().len(), events.keys.bytes.len());
             let window = events.kept.len() - events.history;
             assert!(window <= EVENTS_MAX && events.window_bytes <= EVENT_BYTES_MAX);
@@ -230,9 +234,9 @@ mod tests {
         let mut events = RecentEventBuffer::default();
         let key = |revision: u64| revision.to_le_bytes();
         for revision in 1..=(HISTORY_MAX as u64 + 50) {
-            events.push(KeyEventKind::Written, SpaceId::DEFAULT, &key(revision));
+            events.push_event(KeyEventKind::Written, SpaceId::DEFAULT, &key(revision));
         }
-        let last = events.revision().0;
+        let last = events.shard_revision().0;
         assert_eq!(events.events_after(Revision(0)).count(), EVENTS_MAX);
         for after in [50, 51, last - EVENTS_MAX as u64, last - 3, last, last + 9] {
             let told = events.history_after(Revision(after)).expect("it is remembered");
@@ -246,7 +250,7 @@ mod tests {
     #[test]
     fn the_history_gives_way() {
         let mut events = RecentEventBuffer::default();
-        (0..1000).for_each(|_| events.push(KeyEventKind::Written, SpaceId::DEFAULT, &[0; 100]));
+        (0..1000).for_each(|_| events.push_event(KeyEventKind::Written, SpaceId::DEFAULT, &[0; 100]));
         assert!(events.history > 0 && events.keys.retained_bytes().len() > EVENT_BYTES_MAX);
         events.trim_history(EVENT_BYTES_MAX);
         assert!(events.keys.retained_bytes().len() <= EVENT_BYTES_MAX);
@@ -259,11 +263,12 @@ mod tests {
     fn gaps_heal() {
         let mut source = RecentEventBuffer::default();
         let mut copy = RecentEventBuffer::default();
-        (0..10).for_each(|_| source.push(KeyEventKind::Written, SpaceId::DEFAULT, b"old"));
+        (0..10).for_each(|_| source.push_event(KeyEventKind::Written, SpaceId::DEFAULT, b"old"));
         source.events_after(Revision(0)).for_each(|event| copy.load_event(&event).unwrap());
-        (0..2 * EVENTS_MAX).for_each(|_| source.push(KeyEventKind::Deleted, SpaceId(2), b"a longer key"));
+        (0..2 * EVENTS_MAX)
+            .for_each(|_| source.push_event(KeyEventKind::Deleted, SpaceId(2), b"a longer key"));
         source.events_after(Revision(10)).for_each(|event| copy.load_event(&event).unwrap());
-        copy.verify_tail(source.window_floor(), source.revision()).unwrap();
+        copy.verify_tail(source.window_floor(), source.shard_revision()).unwrap();
         assert_eq!(copy.window_floor(), source.window_floor());
         assert!(copy.events_after(Revision(0)).eq(source.events_after(Revision(0))));
     }

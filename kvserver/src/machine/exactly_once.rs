@@ -26,7 +26,7 @@ use super::bounds::{
     ANSWERS_MAX, EVICTED_PER_COMMAND_MAX, EXPIRED_PER_COMMAND_MAX, SESSION_IDLE_MIN_MS, SESSION_TTL_MS,
     SESSIONS_MAX, SESSIONS_MAX_FOR_NAMED, WINDOW,
 };
-use super::copy::PositionInShard;
+use super::copy::CopyPositionInShard;
 use super::idle_sessions::IdleOrder;
 use super::outcome::WriteOutcome;
 use super::session::{ClientSession, is_expired, is_idle};
@@ -108,8 +108,8 @@ impl KvMachine {
             };
             check_idempotency_key(stamp, session)?;
             let (active_s, answers) = (session.last_active_s(), session.cached_reply_count());
-            if session.touch(now_s, stamp.lowest_open) {
-                copies.mark_changed(id, &PositionInShard::Session(client), true, true);
+            if session.record_activity(now_s, stamp.lowest_open) {
+                copies.mark_changed(id, &CopyPositionInShard::Session(client), true, true);
             }
             if session.last_active_s() != active_s {
                 let order = shard.idle.order_for(client);
@@ -133,7 +133,7 @@ impl KvMachine {
             let session = shard.sessions.get_mut(&client).expect("a write forgets no session");
             session.cache_outcome(stamp.sequence, outcome);
             shard.usage.answers += 1;
-            copies.mark_changed(id, &PositionInShard::Session(client), true, true);
+            copies.mark_changed(id, &CopyPositionInShard::Session(client), true, true);
             Ok(StampedWriteResult::Done(outcome))
         })
     }
@@ -163,7 +163,7 @@ impl KvMachine {
         let active_s = self.time_ms / 1000;
         self.update_shard(shard, |home, copies| {
             home.put_session(client, ClientSession::new(active_s, stamp.lowest_open));
-            copies.mark_changed(shard, &PositionInShard::Session(client), false, true);
+            copies.mark_changed(shard, &CopyPositionInShard::Session(client), false, true);
         });
         Ok(())
     }
@@ -228,7 +228,7 @@ impl KvMachine {
     fn drop_session(&mut self, id: ShardId, client: ClientId) {
         self.update_shard(id, |shard, copies| {
             assert!(shard.remove_session(client), "the order of idleness names present sessions");
-            copies.mark_changed(id, &PositionInShard::Session(client), true, false);
+            copies.mark_changed(id, &CopyPositionInShard::Session(client), true, false);
         });
     }
 }

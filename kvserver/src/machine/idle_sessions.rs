@@ -32,7 +32,7 @@ impl IdleSessions {
         if client.is_named() { &mut self.named } else { &mut self.others }
     }
 
-    pub(super) fn idlest(&self) -> OldestActivity {
+    pub(super) fn oldest_activity(&self) -> OldestActivity {
         let first = |order: &IdleOrder<ClientId>| order.first().map(|(active_s, _)| *active_s);
         OldestActivity { named: first(&self.named), others: first(&self.others) }
     }

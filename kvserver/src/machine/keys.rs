@@ -59,7 +59,7 @@ impl VersionedKeyMap {
     ///
     /// # Errors
     /// The key's current version, if it does not meet `expect`.
-    pub(super) fn store(
+    pub(super) fn update_value_if(
         &mut self,
         key: &[u8],
         expect: WritePrecondition,
@@ -93,7 +93,7 @@ impl VersionedKeyMap {
     ///
     /// # Errors
     /// Why it was not removed.
-    pub(super) fn delete(&mut self, key: &[u8], expect: WritePrecondition) -> Result<(), DeleteFailure> {
+    pub(super) fn delete_if(&mut self, key: &[u8], expect: WritePrecondition) -> Result<(), DeleteFailure> {
         // The lookup dominates a delete's cost, and an unconditional delete needs only one.
         if expect != WritePrecondition::Any {
             let at = |entry: &VersionedValue| (entry.version, entry.modified);
@@ -102,11 +102,11 @@ impl VersionedKeyMap {
                 return Err(DeleteFailure::Mismatch(current));
             }
         }
-        if self.remove(key) { Ok(()) } else { Err(DeleteFailure::Absent) }
+        if self.remove_unconditionally(key) { Ok(()) } else { Err(DeleteFailure::Absent) }
     }
 
     /// Removes a key unconditionally; returns whether it existed.
-    pub(super) fn remove(&mut self, key: &[u8]) -> bool {
+    pub(super) fn remove_unconditionally(&mut self, key: &[u8]) -> bool {
         let removed = self.entries.remove(key);
         self.bytes -= removed.as_ref().map_or(0, |entry| key.len() + entry.value.len()) as u64;
         removed.is_some()

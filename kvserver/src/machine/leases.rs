@@ -9,7 +9,7 @@
 
 use super::bounds::FREED_PER_COMMAND_MAX;
 use super::copy::CopyTracker;
-use super::locks::{LockCounts, LockTable};
+use super::locks::{KeyLockHolderCounts, LockTable};
 use super::outcome::WriteOutcome;
 use super::records::{
     ALIVE, ATTACHED, ATTACHED_SHARD, COUNTER, DECIDED, DueExpiration, ENDED, EXPIRY, KeyExpiryRule,
@@ -237,7 +237,8 @@ fn remove_attached_keys(
     (now_ms, copies): (u64, &mut CopyTracker),
 ) -> bool {
     let prefix = lease_key(ATTACHED, lease);
-    let mut more = shard.derived.locks.lock_counts(SpaceId::SYSTEM, &prefix) != LockCounts::default();
+    let mut more =
+        shard.derived.locks.lock_counts(SpaceId::SYSTEM, &prefix) != KeyLockHolderCounts::default();
     let attached = shard.system_records_under(&prefix).take(*left + 1);
     let places: Vec<Vec<u8>> = attached.map(|(key, _)| key[prefix.len()..].to_vec()).collect();
     more |= places.len() > *left;
@@ -258,7 +259,7 @@ fn remove_expired_key(
     (space, key): (SpaceId, &[u8]),
     (now_ms, copies): (u64, &mut CopyTracker),
 ) -> bool {
-    if shard.derived.locks.lock_counts(space, key) != LockCounts::default() {
+    if shard.derived.locks.lock_counts(space, key) != KeyLockHolderCounts::default() {
         return false;
     }
     let operation = Operation::Delete { key, expect: WritePrecondition::Any };

@@ -10,15 +10,15 @@
 //!
 //! Relies on the driver for what one group cannot know: a chunk is the last only if the source was frozen; a source drops
 //! only what the destination serves and thaws only what it aborted; a move ends before the shard's next one starts. Must
-//! never block: dropped data of any size is set aside as [`DroppedData`].
+//! never block: dropped data of any size is set aside as [`DeferredFreeQueue`].
 
 use super::bounds::SHARDS_MAX;
-use super::copy::{DirtyPositions, PositionInShard};
+use super::copy::{CopyPositionInShard, DirtyPositions};
 use super::keys::VersionedValue;
 use super::shard::Shard;
 use super::{KvMachine, ShardSummary};
 use proto::{
-    ChunkContinuation, Code, Epoch, Error, MoveCommand, MoveStep, ShardCopyId, ShardId, ShardLifecycleError,
+    AfterChunkAction, Code, Epoch, Error, MoveCommand, MoveStep, MoveStepError, ShardCopyId, ShardId,
     ShardLifecycleResult, ShardSet, ShardState,
 };
 use raftstore::mutation::{Mutation, is_on};
@@ -28,7 +28,7 @@ use std::sync::PoisonError;
 /// should also be gradual: an allocator that gets millions of blocks back stalls the next allocations for as long again.
 #[derive(Debug, Default)]
 #[must_use = "dropping it frees the memory: not under a lock for which others wait"]
-pub struct DroppedData {
+pub struct DeferredFreeQueue {
     shards: Vec<Shard>,
     /// The values of keys in dropped spaces.
     entries: Vec<VersionedValue>,
@@ -36,7 +36,7 @@ pub struct DroppedData {
     places: Vec<DirtyPositions>,
 }
 
-impl DroppedData {
+impl DeferredFreeQueue {
     /// Whether there is nothing to free.
     pub fn is_empty(&self) -> bool {
         self.shards.is_empty() && self.entries.is_empty() && self.places.is_empty()
@@ -87,7 +87,7 @@ impl KvMachine {
         self.shards.iter().map(|(&id, shard)| ShardSummary {
             shard: id,
             state: shard.state,
-            revision: shard.events.revision(),
+            revision: shard.events.shard_revision(),
             usage: shard.usage,
         })
     }
@@ -98,7 +98,7 @@ impl KvMachine {
     }
 
     /// Takes the dropped data that waits to be freed. Each replica has its own, which only its driver frees.
-    pub fn take_garbage(&self) -> DroppedData {
+    pub fn take_garbage(&self) -> DeferredFreeQueue {
         std::mem::take(&mut *self.garbage.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -120,7 +120,7 @@ impl KvMachine {
     /// Starts serving those of `shards` that were never here.
     pub(super) fn bootstrap_shards(&mut self, shards: &ShardSet, epoch: Epoch) -> ShardLifecycleResult {
         if let Some(shard) = shards.iter().find(|shard| shard.0 >= SHARDS_MAX) {
-            return Err(ShardLifecycleError::Invalid { shard });
+            return Err(MoveStepError::Invalid { shard });
         }
         for shard in shards.iter() {
             if !self.shards.contains_key(&shard) {
@@ -134,7 +134,7 @@ impl KvMachine {
     pub(super) fn apply_move_step(&mut self, index: u64, command: &MoveCommand<'_>) -> ShardLifecycleResult {
         let id = command.shard;
         if id.0 >= SHARDS_MAX {
-            return Err(ShardLifecycleError::Invalid { shard: id });
+            return Err(MoveStepError::Invalid { shard: id });
         }
         match decide_transition(self.lifecycle(id), command)? {
             ShardTransition::Done => {}
@@ -161,7 +161,7 @@ impl KvMachine {
                 let bytes = if lacks { &[] } else { bytes };
                 if let Err(why) = self.import_chunk(id, bytes) {
                     self.restart_import(id, copy);
-                    return Err(ShardLifecycleError::Piece { why });
+                    return Err(MoveStepError::Piece { why });
                 }
                 self.set_shard_state(id, state);
             }
@@ -174,11 +174,11 @@ impl KvMachine {
         let is_new = !self.shards.contains_key(&id);
         if is_new {
             self.shards.insert(id, Shard::new(state));
-            self.copies.mark_changed(id, &PositionInShard::Tail, false, true);
+            self.copies.mark_changed(id, &CopyPositionInShard::Tail, false, true);
         }
         self.update_shard(id, |shard, copies| {
             shard.state = state;
-            copies.mark_changed(id, &PositionInShard::State, !is_new, true);
+            copies.mark_changed(id, &CopyPositionInShard::State, !is_new, true);
         });
     }
 
@@ -227,16 +227,13 @@ fn export_token(index: u64, command: &MoveCommand<'_>) -> ShardCopyId {
 }
 
 /// Decides the effect of a step on a shard in `state`.
-fn decide_transition(
-    state: ShardState,
-    command: &MoveCommand<'_>,
-) -> Result<ShardTransition, ShardLifecycleError> {
+fn decide_transition(state: ShardState, command: &MoveCommand<'_>) -> Result<ShardTransition, MoveStepError> {
     use ShardState::{Aborted, Absent, Dropped, Frozen, Importing, Serving};
     let MoveCommand { epoch: e, ref step, .. } = *command;
     // The default for all other cases: the move is either past or has not reached this state yet.
     let refused = || match e <= state.epoch() {
-        true => Err(ShardLifecycleError::Stale { epoch: state.epoch() }),
-        false => Err(ShardLifecycleError::State { state }),
+        true => Err(MoveStepError::Stale { epoch: state.epoch() }),
+        false => Err(MoveStepError::State { state }),
     };
     let served = ShardState::Serving { epoch: e, fence: e };
     match (step, state) {
@@ -259,14 +256,14 @@ fn decide_transition(
         (MoveStep::Activate { copy }, Importing { epoch, copy: same, next, complete, .. }) if epoch == e => {
             match complete && *copy == same {
                 true => Ok(ShardTransition::Enter(served)),
-                false => Err(ShardLifecycleError::Copy { copy: same, next }),
+                false => Err(MoveStepError::Copy { copy: same, next }),
             }
         }
         (MoveStep::ImportPiece { .. } | MoveStep::Activate { .. }, _) if state.arrived_with(e) => {
             Ok(ShardTransition::Done)
         }
         (MoveStep::ImportBegin { .. } | MoveStep::Abort, _) if state.arrived_with(e) => {
-            Err(ShardLifecycleError::Active)
+            Err(MoveStepError::Active)
         }
         (&MoveStep::Freeze { to }, Serving { epoch: since, fence }) if e > fence => {
             Ok(ShardTransition::Enter(Frozen { to, epoch: e, since }))
@@ -305,25 +302,25 @@ fn decide_chunk_transition(
     state: ShardState,
     copy: ShardCopyId,
     number: u64,
-    end: ChunkContinuation,
-) -> Result<ShardTransition, ShardLifecycleError> {
+    end: AfterChunkAction,
+) -> Result<ShardTransition, MoveStepError> {
     let ShardState::Importing { from, epoch, copy: same, next, complete } = state else {
         unreachable!("pieces are judged only where a shard comes in: {state}")
     };
     let served = ShardState::Serving { epoch, fence: epoch };
     if copy != same || number > next || (number == next && complete) {
-        return Err(ShardLifecycleError::Copy { copy: same, next });
+        return Err(MoveStepError::Copy { copy: same, next });
     }
     if number < next {
-        let activates = complete && end == ChunkContinuation::Activate;
+        let activates = complete && end == AfterChunkAction::Activate;
         return Ok(if activates { ShardTransition::Enter(served) } else { ShardTransition::Done });
     }
     let next = next + 1;
     Ok(ShardTransition::Import(match end {
-        ChunkContinuation::More | ChunkContinuation::Last => {
-            ShardState::Importing { from, epoch, copy, next, complete: end == ChunkContinuation::Last }
+        AfterChunkAction::More | AfterChunkAction::Last => {
+            ShardState::Importing { from, epoch, copy, next, complete: end == AfterChunkAction::Last }
         }
-        ChunkContinuation::Activate => served,
+        AfterChunkAction::Activate => served,
     }))
 }
 
@@ -358,8 +355,9 @@ mod tests {
         assert!(machine.is_swept() && !garbage.is_empty());
         let mut rounds = 0;
         while !garbage.is_empty() {
-            let left =
-                |garbage: &DroppedData| garbage.shards.first().map_or(0, |shard| shard.data.usage().keys);
+            let left = |garbage: &DeferredFreeQueue| {
+                garbage.shards.first().map_or(0, |shard| shard.data.usage().keys)
+            };
             let before = left(&garbage);
             garbage.free(10);
             assert!(left(&garbage) + 10 >= before);

@@ -7,7 +7,7 @@
 use super::KvMachine;
 use super::bounds::{COUNTER_MAX, KEY_BYTES_MAX, SHARDS_MAX, VALUE_BYTES_MAX};
 use super::chunk::{self, StateRecord};
-use super::copy::{CopyTracker, PositionInShard};
+use super::copy::{CopyPositionInShard, CopyTracker};
 use super::events::ShardEvent;
 use super::keys::VersionedValue;
 use super::records;
@@ -137,34 +137,34 @@ fn load_shard_record(
                 records::check_record(key, value)?;
             }
             let existed = shard.change_key(space, key, |keys| keys.load_key(key, entry))?;
-            copies.mark_changed(id, &PositionInShard::Key(space, Cow::Borrowed(key)), existed, true);
+            copies.mark_changed(id, &CopyPositionInShard::Key(space, Cow::Borrowed(key)), existed, true);
         }
         StateRecord::KeyGone { key, .. } => {
-            if !shard.change_key(space, key, |keys| keys.remove(key)) {
+            if !shard.change_key(space, key, |keys| keys.remove_unconditionally(key)) {
                 return Err("a key is gone that never was".into());
             }
-            copies.mark_changed(id, &PositionInShard::Key(space, Cow::Borrowed(key)), true, false);
+            copies.mark_changed(id, &CopyPositionInShard::Key(space, Cow::Borrowed(key)), true, false);
         }
         StateRecord::KeyAbsent { key, .. } => {
             check_key(space, key)?;
-            if shard.change_key(space, key, |keys| keys.remove(key)) {
-                copies.mark_changed(id, &PositionInShard::Key(space, Cow::Borrowed(key)), true, false);
+            if shard.change_key(space, key, |keys| keys.remove_unconditionally(key)) {
+                copies.mark_changed(id, &CopyPositionInShard::Key(space, Cow::Borrowed(key)), true, false);
             }
         }
         StateRecord::Session { client, lowest, active_s, answers, .. } => {
             let existed = shard.put_session(client, ClientSession::decode(lowest, active_s, answers)?);
-            copies.mark_changed(id, &PositionInShard::Session(client), existed, true);
+            copies.mark_changed(id, &CopyPositionInShard::Session(client), existed, true);
         }
         StateRecord::SessionGone { client, .. } => {
             // An imported session may expire here before it does at the source.
             if shard.remove_session(client) {
-                copies.mark_changed(id, &PositionInShard::Session(client), true, false);
+                copies.mark_changed(id, &CopyPositionInShard::Session(client), true, false);
             }
         }
         StateRecord::Event { revision, change, key, .. } => {
             check_key(space, key)?;
             shard.events.load_event(&ShardEvent { revision, change, space, key })?;
-            copies.mark_changed(id, &PositionInShard::Tail, true, true);
+            copies.mark_changed(id, &CopyPositionInShard::Tail, true, true);
         }
         StateRecord::Tail { floor, revision, .. } => shard.events.verify_tail(floor, revision)?,
         StateRecord::Time { .. }

@@ -12,7 +12,7 @@ use std::ops::Bound;
 
 /// How many transactions lock a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct LockCounts {
+pub(super) struct KeyLockHolderCounts {
     /// Shared locks.
     pub(super) readers: u32,
     /// Exclusive locks: at most one, unless a copy was corrupt.
@@ -23,7 +23,7 @@ pub(super) struct LockCounts {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct LockTable {
     /// Only locked keys have an entry.
-    keys: BTreeMap<SpaceId, BTreeMap<Box<[u8]>, LockCounts>>,
+    keys: BTreeMap<SpaceId, BTreeMap<Box<[u8]>, KeyLockHolderCounts>>,
     count: u64,
 }
 
@@ -60,7 +60,7 @@ impl LockTable {
     }
 
     /// The locks on a key, including range locks.
-    pub(super) fn lock_counts(&self, space: SpaceId, key: &[u8]) -> LockCounts {
+    pub(super) fn lock_counts(&self, space: SpaceId, key: &[u8]) -> KeyLockHolderCounts {
         let mut hold = self.keys.get(&space).and_then(|keys| keys.get(key)).copied().unwrap_or_default();
         for (guard_key, of_range) in self.locked_keys_from(SpaceId::SYSTEM, &[RANGE]) {
             let Some(range) = KeyRange::from_guard_key(SpaceId::SYSTEM, guard_key) else { break };
@@ -72,7 +72,11 @@ impl LockTable {
     }
 
     /// The locked keys of a space in order, from `start` on.
-    fn locked_keys_from(&self, space: SpaceId, start: &[u8]) -> impl Iterator<Item = (&[u8], &LockCounts)> {
+    fn locked_keys_from(
+        &self,
+        space: SpaceId,
+        start: &[u8],
+    ) -> impl Iterator<Item = (&[u8], &KeyLockHolderCounts)> {
         let from = (Bound::Included(start), Bound::Unbounded);
         let keys = self.keys.get(&space).map(|keys| keys.range::<[u8], _>(from));
         keys.into_iter().flatten().map(|(key, hold)| (&**key, hold))
@@ -98,11 +102,10 @@ impl LockTable {
         let of_sequence = |tally| self.lock_counts(SpaceId::SYSTEM, &sequence_key(tally));
         self.count > 0
             && (part.guards.iter().any(|guard| self.is_guard_write_locked(guard))
-                || part
-                    .effects
-                    .iter()
-                    .any(|effect| self.lock_counts(effect.space, effect.key) != LockCounts::default())
-                || part.tallies.iter().any(|tally| of_sequence(tally) != LockCounts::default()))
+                || part.effects.iter().any(|effect| {
+                    self.lock_counts(effect.space, effect.key) != KeyLockHolderCounts::default()
+                })
+                || part.tallies.iter().any(|tally| of_sequence(tally) != KeyLockHolderCounts::default()))
     }
 
     /// Adds the locks of a new system record.
@@ -130,7 +133,7 @@ impl LockTable {
             } else {
                 hold.readers -= 1;
             }
-            if *hold == LockCounts::default() {
+            if *hold == KeyLockHolderCounts::default() {
                 keys.remove(&key);
                 self.count -= 1;
             }

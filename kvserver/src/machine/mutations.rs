@@ -28,7 +28,9 @@ impl KvMachine {
     fn is_late_change(&self, space: SpaceId, record: &StateRecord<'_>) -> bool {
         let Some(shard) = record.shard().and_then(|shard| self.shards.get(&shard)) else { return false };
         match record {
-            StateRecord::Key { key, .. } => shard.keys(space).is_some_and(|keys| keys.get(key).is_some()),
+            StateRecord::Key { key, .. } => {
+                shard.keys_in_space(space).is_some_and(|keys| keys.get(key).is_some())
+            }
             StateRecord::Session { client, .. } => shard.sessions.contains_key(client),
             StateRecord::KeyGone { .. } | StateRecord::SessionGone { .. } => true,
             _ => false,

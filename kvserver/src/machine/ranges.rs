@@ -66,7 +66,7 @@ impl<'a> KeyRange<'a> {
             if digest.keys > count || !self.contains(self.space, key) {
                 break;
             }
-            digest.add(key, entry.modified);
+            digest.add_key(key, entry.modified);
         }
         Self::condition_for(digest) == expect
     }

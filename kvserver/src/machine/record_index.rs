@@ -5,7 +5,7 @@ use super::locks::LockTable;
 use super::records::{
     CrossShardWork, DueExpiration, EXPIRY, LAST_CHANGE, ScheduledAction, record_space, scheduled_action,
 };
-use proto::request::LastChangeRecord;
+use proto::request::LastWriterRecord;
 use proto::{Revision, SpaceId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -109,12 +109,12 @@ impl SystemRecordIndex {
     }
 
     /// The spaces that the records refer to.
-    pub(super) fn spaces(&self) -> impl Iterator<Item = SpaceId> {
+    pub(super) fn referenced_spaces(&self) -> impl Iterator<Item = SpaceId> {
         self.spaces.keys().copied()
     }
 }
 
 /// Decodes a last-change record and its space; `None` for other records.
-fn decode_last_change(key: &[u8], record: &[u8]) -> Option<(SpaceId, LastChangeRecord)> {
+fn decode_last_change(key: &[u8], record: &[u8]) -> Option<(SpaceId, LastWriterRecord)> {
     if key.first() == Some(&LAST_CHANGE) { record_space(key).zip(proto::decode(record).ok()) } else { None }
 }

@@ -6,7 +6,7 @@
 use super::author::WriteAuthor;
 use super::bounds::{KEY_BYTES_MAX, SESSION_IDLE_MIN_MS};
 use bincode::{Decode, Encode};
-use proto::request::LastChangeRecord;
+use proto::request::LastWriterRecord;
 use proto::{
     KeyMutation, LeaseId, SequenceAdvance, ShardId, ShardTransactionPart, SpaceId, TransactionId,
     TransactionStep,
@@ -30,7 +30,7 @@ pub(super) const ATTACHED: u8 = b'a';
 pub(super) const EXPIRY: u8 = b'k';
 /// Followed by the sequence's space and prefix. The value is the last number.
 pub(super) const SEQUENCE: u8 = b's';
-/// Followed by a key's space and bytes. The value is a [`LastChangeRecord`].
+/// Followed by a key's space and bytes. The value is a [`LastWriterRecord`].
 pub(super) const LAST_CHANGE: u8 = b'w';
 /// Followed by a prepared transaction's id. The value is its [`WriteAuthor`].
 pub(super) const AUTHOR: u8 = b'u';
@@ -260,7 +260,7 @@ fn is_valid_record(key: &[u8], record: &[u8]) -> bool {
         ATTACHED => record.is_empty() && rest.get(8..).is_some_and(is_user_space_key),
         EXPIRY => proto::decode::<KeyExpiryRule>(record).is_ok() && is_user_space_key(rest),
         SEQUENCE => record.len() == 8 && is_user_space_key(rest),
-        LAST_CHANGE => proto::decode::<LastChangeRecord>(record).is_ok() && is_user_space_key(rest),
+        LAST_CHANGE => proto::decode::<LastWriterRecord>(record).is_ok() && is_user_space_key(rest),
         AUTHOR => rest.len() == 16 && proto::decode::<WriteAuthor>(record).is_ok(),
         _ => false,
     }

@@ -51,7 +51,7 @@ impl ClientSession {
     }
 
     /// Records that the client wrote at `active_s` and awaits nothing below `lowest_open`. Returns whether anything changed.
-    pub(super) fn touch(&mut self, active_s: u64, lowest_open: Sequence) -> bool {
+    pub(super) fn record_activity(&mut self, active_s: u64, lowest_open: Sequence) -> bool {
         let changed = active_s > self.active_s || lowest_open > self.lowest_open;
         self.active_s = self.active_s.max(active_s);
         self.lowest_open = self.lowest_open.max(lowest_open);

@@ -53,7 +53,7 @@ impl Shard {
     pub(super) fn oldest_activity(&self) -> OldestActivity {
         match self.state {
             ShardState::Frozen { .. } => OldestActivity::default(),
-            _ => self.idle.idlest(),
+            _ => self.idle.oldest_activity(),
         }
     }
 
@@ -79,13 +79,13 @@ impl Shard {
     }
 
     /// The keys of a space, if it has any.
-    pub(super) fn keys(&self, space: SpaceId) -> Option<&VersionedKeyMap> {
+    pub(super) fn keys_in_space(&self, space: SpaceId) -> Option<&VersionedKeyMap> {
         if space == SpaceId::DEFAULT { Some(&self.data) } else { self.spaces.get(&space) }
     }
 
     /// A key's current record.
     pub(super) fn key_record<'a>(&'a self, space: SpaceId, key: &[u8]) -> Option<Record<'a>> {
-        let (key, entry) = self.keys(space)?.entries().get_key_value(key)?;
+        let (key, entry) = self.keys_in_space(space)?.entries().get_key_value(key)?;
         Some(entry.to_record(key))
     }
 
@@ -117,7 +117,7 @@ impl Shard {
 
     /// The value of a system record.
     pub(super) fn system_record(&self, key: &[u8]) -> Option<&[u8]> {
-        self.keys(SpaceId::SYSTEM)?.get(key).map(|entry| &*entry.value)
+        self.keys_in_space(SpaceId::SYSTEM)?.get(key).map(|entry| &*entry.value)
     }
 
     /// The system records under `prefix`.
@@ -125,7 +125,7 @@ impl Shard {
         &'a self,
         prefix: &'a [u8],
     ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-        let keys = self.keys(SpaceId::SYSTEM).into_iter();
+        let keys = self.keys_in_space(SpaceId::SYSTEM).into_iter();
         let from = (Bound::Included(prefix), Bound::Unbounded);
         let records = keys.flat_map(move |keys| keys.entries().range::<[u8], _>(from));
         records
@@ -172,15 +172,15 @@ impl Shard {
                 self.update_value(space, key, expect, value.len(), |before| replace_value(before, value))
             }
             Operation::Append { key, value, expect } => {
-                let present = self.keys(space).and_then(|keys| keys.get(key));
+                let present = self.keys_in_space(space).and_then(|keys| keys.get(key));
                 let length = present.map_or(0, |entry| entry.value.len()) + value.len();
                 self.update_value(space, key, expect, length, |before| append_value(before, value))
             }
             Operation::Delete { key, expect } => {
-                match self.change_keys(space, |keys| keys.delete(key, expect)) {
+                match self.change_keys(space, |keys| keys.delete_if(key, expect)) {
                     Ok(()) => {
-                        self.events.push(KeyEventKind::Deleted, space, key);
-                        WriteOutcome::Deleted { revision: self.events.revision() }
+                        self.events.push_event(KeyEventKind::Deleted, space, key);
+                        WriteOutcome::Deleted { revision: self.events.shard_revision() }
                     }
                     Err(DeleteFailure::Mismatch(current)) => WriteOutcome::VersionMismatch { current },
                     Err(DeleteFailure::Absent) => WriteOutcome::NotFound,
@@ -211,10 +211,10 @@ impl Shard {
         if length > VALUE_BYTES_MAX {
             return WriteOutcome::ValueTooLarge { length: length as u64 };
         }
-        let revision = Revision(self.events.revision().0 + 1);
-        match self.change_keys(space, |keys| keys.store(key, expect, revision, change)) {
+        let revision = Revision(self.events.shard_revision().0 + 1);
+        match self.change_keys(space, |keys| keys.update_value_if(key, expect, revision, change)) {
             Ok(version) => {
-                self.events.push(KeyEventKind::Written, space, key);
+                self.events.push_event(KeyEventKind::Written, space, key);
                 WriteOutcome::Written { version, revision, length: length as u64 }
             }
             Err(current) => WriteOutcome::VersionMismatch { current },

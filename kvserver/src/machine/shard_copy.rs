@@ -80,7 +80,7 @@ impl KvMachine {
 
     /// The exported shards whose copies can be taken over, with their move epochs.
     pub fn exports(&self) -> Vec<(ShardId, Epoch, ShardCopyId)> {
-        self.copies.exports()
+        self.copies.exported_shards()
     }
 
     /// Drops the changes tracked for a shard's export by a move up to `epoch`. Other replicas keep theirs.
@@ -99,7 +99,7 @@ impl KvMachine {
             space,
             key: keys.entries().last_key_value().map(|(key, _)| key.to_vec()),
             session: shard.sessions.last_key_value().map(|(client, _)| *client),
-            revision: shard.events.revision(),
+            revision: shard.events.shard_revision(),
             bytes: shard.usage.copy_bytes(),
         }
     }

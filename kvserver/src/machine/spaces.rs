@@ -7,15 +7,15 @@
 
 use super::KvMachine;
 use super::bounds::FREED_PER_COMMAND_MAX;
-use super::copy::{CopyTracker, PositionInShard};
+use super::copy::{CopyPositionInShard, CopyTracker};
 use super::leases::clear_key_expiry;
 use super::records::{EXPIRY, LAST_CHANGE, SEQUENCE, space_record_prefix};
 use super::shard::Shard;
 use super::system_writes::set_system_record;
 use super::usage::SpaceUsage;
 use proto::{
-    Code, Error, KnownSpaces, SPACES_MAX, ShardId, ShardLifecycleError, ShardLifecycleResult, ShardState,
-    SpaceId, SpaceStatus,
+    Code, Error, KnownSpaces, MoveStepError, SPACES_MAX, ShardId, ShardLifecycleResult, ShardState, SpaceId,
+    SpaceLookupStatus,
 };
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,7 +41,7 @@ impl KvMachine {
     pub(crate) fn usage_in(&self, space: SpaceId) -> SpaceUsage {
         let mut held = SpaceUsage::default();
         self.serving_shards()
-            .filter_map(|(_, shard)| shard.keys(space))
+            .filter_map(|(_, shard)| shard.keys_in_space(space))
             .for_each(|keys| held += keys.usage());
         held
     }
@@ -54,7 +54,7 @@ impl KvMachine {
     /// Rejects a write to a space that is not known to be live, and always to the system space.
     pub(super) fn check_space_writable(&self, space: SpaceId) -> Result<(), Error> {
         match self.spaces.standing(space) {
-            SpaceStatus::Live | SpaceStatus::Dropped if space != SpaceId::SYSTEM => {
+            SpaceLookupStatus::Live | SpaceLookupStatus::Dropped if space != SpaceId::SYSTEM => {
                 self.check_space_readable(space)
             }
             _ => Err(Error::new(
@@ -67,15 +67,15 @@ impl KvMachine {
     /// Rejects a read in a dropped space. An unknown space is readable: it holds only what moved shards brought with them.
     pub(super) fn check_space_readable(&self, space: SpaceId) -> Result<(), Error> {
         match self.spaces.standing(space) {
-            SpaceStatus::Dropped => Err(Error::new(Code::UnknownSpace, format!("{space} was dropped"))),
-            SpaceStatus::Live | SpaceStatus::Unheard => Ok(()),
+            SpaceLookupStatus::Dropped => Err(Error::new(Code::UnknownSpace, format!("{space} was dropped"))),
+            SpaceLookupStatus::Live | SpaceLookupStatus::Unheard => Ok(()),
         }
     }
 
     /// Merges a list of spaces, and frees a bounded number of keys of dropped spaces.
     pub(super) fn apply_space_list(&mut self, known: &KnownSpaces) -> ShardLifecycleResult {
         if known.live.len() > SPACES_MAX {
-            return Err(ShardLifecycleError::Spaces { count: known.live.len() as u64 });
+            return Err(MoveStepError::Spaces { count: known.live.len() as u64 });
         }
         self.spaces.merge(known);
         let mut left = FREED_PER_COMMAND_MAX;
@@ -92,7 +92,7 @@ impl KvMachine {
                         freed.push(entry);
                         copies.mark_changed(
                             id,
-                            &PositionInShard::Key(space, Cow::Owned(key.into_vec())),
+                            &CopyPositionInShard::Key(space, Cow::Owned(key.into_vec())),
                             true,
                             false,
                         );
@@ -113,11 +113,11 @@ impl KvMachine {
     /// The dropped spaces that still have keys in served shards.
     fn dropped_spaces(&self) -> impl Iterator<Item = (ShardId, SpaceId)> {
         let is_dropped = |space: &SpaceId| {
-            *space != SpaceId::SYSTEM && self.spaces.standing(*space) == SpaceStatus::Dropped
+            *space != SpaceId::SYSTEM && self.spaces.standing(*space) == SpaceLookupStatus::Dropped
         };
         self.serving_shards().flat_map(move |(id, shard)| {
             let spaces: BTreeSet<SpaceId> =
-                shard.spaces.keys().copied().chain(shard.derived.spaces()).collect();
+                shard.spaces.keys().copied().chain(shard.derived.referenced_spaces()).collect();
             spaces.into_iter().filter(is_dropped).map(move |space| (id, space))
         })
     }

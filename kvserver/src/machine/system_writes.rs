@@ -1,6 +1,6 @@
 //! Writes a shard's system [records](super::records) and marks them in the running copies.
 
-use super::copy::{CopyTracker, PositionInShard};
+use super::copy::{CopyPositionInShard, CopyTracker};
 use super::shard::Shard;
 use proto::{Revision, ShardId, SpaceId, WritePrecondition};
 use std::borrow::Cow;
@@ -13,20 +13,22 @@ pub(super) fn set_system_record(
     record: Option<&[u8]>,
     copies: &mut CopyTracker,
 ) {
-    let revision = shard.events.revision().max(Revision(1));
+    let revision = shard.events.shard_revision().max(Revision(1));
     let existed = shard.system_record(key).is_some();
     shard
         .change_system_record(key, |keys| match record {
-            Some(record) => keys.store(key, WritePrecondition::Any, revision, |_| record.into()).map(drop),
+            Some(record) => {
+                keys.update_value_if(key, WritePrecondition::Any, revision, |_| record.into()).map(drop)
+            }
             None => {
-                keys.remove(key);
+                keys.remove_unconditionally(key);
                 Ok(())
             }
         })
         .expect("no condition can fail");
     copies.mark_changed(
         id,
-        &PositionInShard::Key(SpaceId::SYSTEM, Cow::Borrowed(key)),
+        &CopyPositionInShard::Key(SpaceId::SYSTEM, Cow::Borrowed(key)),
         existed,
         record.is_some(),
     );

@@ -193,7 +193,7 @@ pub(super) fn check_invariants(machine: &KvMachine) {
             held: shard.derived.locks.locked_key_count(),
         };
         let mut derived = SystemRecordIndex::default();
-        let own = shard.keys(SpaceId::SYSTEM).into_iter().flat_map(|keys| keys.entries());
+        let own = shard.keys_in_space(SpaceId::SYSTEM).into_iter().flat_map(|keys| keys.entries());
         own.for_each(|(key, entry)| derived.add_record(key, &entry.value));
         assert_eq!(shard.derived, derived);
         assert_eq!(shard.usage, usage);
@@ -209,14 +209,17 @@ pub(super) fn check_invariants(machine: &KvMachine) {
             idleness.others.extend(idle.others.first().map(|(active_s, _)| (*active_s, id)));
         }
         let holds_nothing = matches!(shard.state, ShardState::Dropped { .. } | ShardState::Aborted { .. });
-        assert!(!holds_nothing || (usage == StoreUsage::default() && shard.events.revision() == Revision(0)));
+        assert!(
+            !holds_nothing
+                || (usage == StoreUsage::default() && shard.events.shard_revision() == Revision(0))
+        );
         assert_ne!(shard.state, ShardState::Absent);
         // During an import, keys arrive before the shard's revision.
         let is_on_its_way = matches!(shard.state, ShardState::Importing { .. });
         let entries = shard.keys_from(SpaceId::DEFAULT).flat_map(|(_, keys)| keys.entries().values());
         assert!(entries.into_iter().all(|entry| entry.version > Version(0)
             && entry.created <= entry.modified
-            && (is_on_its_way || entry.modified <= shard.events.revision().max(Revision(1)))));
+            && (is_on_its_way || entry.modified <= shard.events.shard_revision().max(Revision(1)))));
     }
     assert_eq!(machine.total, total);
     assert_eq!(machine.idleness, idleness);

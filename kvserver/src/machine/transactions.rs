@@ -21,8 +21,8 @@ use super::system_writes::set_system_record;
 use super::{KvMachine, execute_operation, leases};
 use proto::{
     Code, Error, KeyExpiry, KeyMutation, LeaseCommand, LeaseDependency, LeaseId, Operation, Revision,
-    ShardId, ShardTransactionPart, ShardTransactionStatus, SpaceId, TransactionDecisionMessage,
-    TransactionId, TransactionStep, Version, Write, WritePrecondition,
+    ShardId, ShardTransactionPart, ShardTransactionStatus, SpaceId, TransactionId,
+    TransactionResolutionMessage, TransactionStep, Version, Write, WritePrecondition,
 };
 
 const READ: &str = "a machine stops at a command whose step it cannot read";
@@ -239,7 +239,7 @@ pub(super) fn apply_transaction_step(
         TransactionStep::Commit { transaction, part, others } => {
             let key = transaction_record_key(DECIDED, transaction);
             if let Some(standing) = recorded_decision(shard, &key) {
-                return WriteOutcome::Transaction { standing, revision: shard.events.revision() };
+                return WriteOutcome::Transaction { standing, revision: shard.events.shard_revision() };
             }
             if let Some(refused) = check_part(shard, &part, 0) {
                 return refused;
@@ -259,18 +259,18 @@ pub(super) fn apply_transaction_step(
             ShardTransactionStatus::Committed
         }
     };
-    WriteOutcome::Transaction { standing, revision: shard.events.revision() }
+    WriteOutcome::Transaction { standing, revision: shard.events.shard_revision() }
 }
 
 /// Reports, applies or deletes a transaction's decision.
 pub(super) fn resolve_transaction(
     id: ShardId,
     shard: &mut Shard,
-    (transaction, word): (TransactionId, TransactionDecisionMessage),
+    (transaction, word): (TransactionId, TransactionResolutionMessage),
     (now_ms, copies): (u64, &mut CopyTracker),
 ) -> WriteOutcome {
     let standing = match word {
-        TransactionDecisionMessage::Ask => {
+        TransactionResolutionMessage::Ask => {
             let key = transaction_record_key(DECIDED, transaction);
             recorded_decision(shard, &key).unwrap_or_else(|| {
                 let decision =
@@ -279,7 +279,7 @@ pub(super) fn resolve_transaction(
                 ShardTransactionStatus::CalledOff
             })
         }
-        TransactionDecisionMessage::Finish { committed } => {
+        TransactionResolutionMessage::Finish { committed } => {
             let key = transaction_record_key(PREPARED, transaction);
             if let Some(record) = shard.system_record(&key).map(Box::<[u8]>::from) {
                 set_system_record(id, shard, &key, None, copies);
@@ -291,12 +291,12 @@ pub(super) fn resolve_transaction(
             }
             if committed { ShardTransactionStatus::Committed } else { ShardTransactionStatus::CalledOff }
         }
-        TransactionDecisionMessage::Forget => {
+        TransactionResolutionMessage::Forget => {
             set_system_record(id, shard, &transaction_record_key(DECIDED, transaction), None, copies);
             ShardTransactionStatus::Committed
         }
     };
-    WriteOutcome::Transaction { standing, revision: shard.events.revision() }
+    WriteOutcome::Transaction { standing, revision: shard.events.shard_revision() }
 }
 
 /// The decision that the deciding shard has recorded.
@@ -316,17 +316,17 @@ fn check_part(shard: &Shard, part: &ShardTransactionPart<'_>, record_bytes: usiz
         let last = shard.system_record(&sequence_key(tally)).and_then(parse_be_u64).unwrap_or(0);
         if last != tally.last || (tally.next <= last && tally.next != 0) {
             let standing = ShardTransactionStatus::Overtaken { last };
-            return Some(WriteOutcome::Transaction { standing, revision: shard.events.revision() });
+            return Some(WriteOutcome::Transaction { standing, revision: shard.events.shard_revision() });
         }
     }
     for guard in &part.guards {
         if let Some(range) = KeyRange::from_guard(guard) {
-            if !range.is_unchanged(shard.keys(range.space), guard.expect) {
+            if !range.is_unchanged(shard.keys_in_space(range.space), guard.expect) {
                 return Some(WriteOutcome::VersionMismatch { current: Version(0) });
             }
             continue;
         }
-        let entry = shard.keys(guard.space).and_then(|keys| keys.get(guard.key));
+        let entry = shard.keys_in_space(guard.space).and_then(|keys| keys.get(guard.key));
         let (current, modified) =
             entry.map_or((Version(0), Revision(0)), |entry| (entry.version, entry.modified));
         if !meets_condition(guard.expect, current, modified) {

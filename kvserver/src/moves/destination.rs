@@ -10,8 +10,8 @@ use super::source_client::{MoveSourceClient, REQUEST_TIMEOUT};
 use super::{propose_step, propose_steps};
 use crate::replica::{LocalReplicas, Replica};
 use proto::{
-    ControllerChange, Epoch, MoveCommand, MoveState, MoveStep, MoveView, NodeId, ShardCopyId, ShardId,
-    ShardLifecycleError, ShardLifecycleResult, ShardState,
+    ControllerChange, Epoch, MoveCommand, MoveState, MoveStep, MoveStepError, MoveView, NodeId, ShardCopyId,
+    ShardId, ShardLifecycleResult, ShardState,
 };
 use raftstore::{Host, ProposeError};
 use shardctrler::{ControllerHandle, ExecuteError};
@@ -47,7 +47,7 @@ const FREE_INTERVAL: Duration = Duration::from_millis(1);
 const FAILURES_MAX: u32 = 15;
 
 /// The task that imports shards into the groups this node leads, and finishes moves out of them.
-pub(crate) struct MoveSupervisor {
+pub(crate) struct ShardMoveSupervisor {
     pub(crate) host: Arc<Host>,
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
@@ -57,7 +57,7 @@ pub(crate) struct MoveSupervisor {
     pub(crate) progress: Arc<MoveProgressTracker>,
 }
 
-impl MoveSupervisor {
+impl ShardMoveSupervisor {
     /// Runs until it is dropped, which also stops its moves.
     pub(crate) async fn run(self) {
         forward_controller_failpoints();
@@ -237,7 +237,7 @@ impl IncomingMoveDriver {
     }
 
     fn move_on_map(&self) -> Option<MoveView> {
-        let map = self.link.map()?;
+        let map = self.link.cluster_map()?;
         let listed =
             map.moves.iter().find(|moving| moving.shard == self.moving.shard && moving.id == self.moving.id);
         listed.cloned()
@@ -346,8 +346,8 @@ pub(super) fn check_step_reply(
 ) -> Result<(), CopyAttemptError> {
     match answer {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(ShardLifecycleError::Active)) => Err(CopyAttemptError::End(MoveDriverOutcome::Active)),
-        Ok(Err(ShardLifecycleError::Stale { .. })) => Err(CopyAttemptError::End(MoveDriverOutcome::Left)),
+        Ok(Err(MoveStepError::Active)) => Err(CopyAttemptError::End(MoveDriverOutcome::Active)),
+        Ok(Err(MoveStepError::Stale { .. })) => Err(CopyAttemptError::End(MoveDriverOutcome::Left)),
         Ok(Err(refused)) => Err(CopyAttemptError::Retry(refused.to_string())),
         Err(error) => Err(CopyAttemptError::Retry(error.to_string())),
     }

@@ -14,7 +14,7 @@ use super::pipeline::{ChunkImportPipeline, ChunkProposalResult, PipelineEvent};
 use super::progress::{FreezeInterval, MovePhase};
 use super::source_client::{FetchedChunk, REQUEST_TIMEOUT};
 use futures_util::future::FutureExt;
-use proto::{ChunkContinuation, MoveStep, MoveView, ShardCopyId, ShardLifecycleError, ShardState};
+use proto::{AfterChunkAction, MoveStep, MoveStepError, MoveView, ShardCopyId, ShardState};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -157,7 +157,7 @@ impl IncomingMoveDriver {
         let (began_with, frozen, copy) =
             match self.link.call_leader(&question).await.map_err(CopyAttemptError::Retry)?.1 {
                 MoveSourceReply::Begun { bytes, frozen, copy } => (bytes, frozen == Some(id), copy),
-                MoveSourceReply::Taken(Err(ShardLifecycleError::Stale { .. })) => {
+                MoveSourceReply::Taken(Err(MoveStepError::Stale { .. })) => {
                     return Err(CopyAttemptError::Abort("the source has seen a later move".to_owned()));
                 }
                 other => return Err(CopyAttemptError::Retry(other.to_string())),
@@ -190,7 +190,7 @@ impl IncomingMoveDriver {
         next: u64,
     ) -> Result<Option<ShardImportProgress>, CopyAttemptError> {
         let MoveView { shard, from, id, .. } = self.moving;
-        let end = ChunkContinuation::More;
+        let end = AfterChunkAction::More;
         let void = (next..next + 2 * WINDOW_CHUNKS).map(|number| MoveStep::ImportPiece {
             copy,
             number,
@@ -331,14 +331,14 @@ impl IncomingMoveDriver {
             copying.frozen_at.get_or_insert_with(Instant::now);
         }
         let last = piece.remaining == 0 && is_frozen;
-        let end = if last { ChunkContinuation::Activate } else { ChunkContinuation::More };
+        let end = if last { AfterChunkAction::Activate } else { AfterChunkAction::More };
         if last {
             pipeline.cancel_fetches();
             tracing::info!(step = "activate", %shard, %id, %copy, pieces = number + 1, "shard copy is complete");
             self.tracked.set_phase(MovePhase::Activating);
             self.hit_failpoint(Failpoint::BeforeActivate).await;
         }
-        pipeline.propose(number, piece, end);
+        pipeline.propose_chunk(number, piece, end);
         Ok(last)
     }
 
@@ -355,7 +355,7 @@ impl IncomingMoveDriver {
             moving.remaining_bytes = taken.remaining;
             moving.pieces = taken.number + 1;
         });
-        if taken.end == ChunkContinuation::Activate {
+        if taken.end == AfterChunkAction::Activate {
             self.freeze = self.freezing_since.map(|asked| FreezeInterval { asked, served: Instant::now() });
             return Ok(true);
         }
@@ -389,7 +389,7 @@ impl IncomingMoveDriver {
                 copying.frozen_at = Some(Instant::now());
                 Ok(())
             }
-            MoveSourceReply::Taken(Err(ShardLifecycleError::Stale { .. })) => {
+            MoveSourceReply::Taken(Err(MoveStepError::Stale { .. })) => {
                 Err(CopyAttemptError::Abort("the source has seen a later move".to_owned()))
             }
             other => Err(CopyAttemptError::Retry(other.to_string())),
@@ -413,7 +413,7 @@ impl IncomingMoveDriver {
     }
 
     fn is_paused(&self) -> bool {
-        self.link.map().is_some_and(|map| map.settings.moves_paused)
+        self.link.cluster_map().is_some_and(|map| map.settings.moves_paused)
     }
 
     /// Waits while moves are paused; returns true at once if the shard turns out to be frozen.
@@ -439,7 +439,7 @@ impl IncomingMoveDriver {
 
     /// How long `bytes` take at this move's share of the throttle, if there is one.
     fn throttle_delay(&self, bytes: u64) -> Option<Duration> {
-        let map = self.link.map()?;
+        let map = self.link.cluster_map()?;
         let all = map.settings.copy_bytes_per_second?;
         let pace = (all / (map.moves.len() as u64).max(1)).max(1);
         Some(Duration::from_secs_f64(bytes as f64 / pace as f64))

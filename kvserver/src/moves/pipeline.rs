@@ -16,7 +16,7 @@ use crate::replica::Replica;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesOrdered, StreamExt};
-use proto::{ChunkContinuation, Epoch, MoveCommand, MoveStep, ShardCopyId, ShardId, ShardLifecycleResult};
+use proto::{AfterChunkAction, Epoch, MoveCommand, MoveStep, ShardCopyId, ShardId, ShardLifecycleResult};
 use raftstore::ProposeError;
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ type ChunkProposal = BoxFuture<'static, ChunkProposalResult>;
 /// The result of proposing a chunk.
 pub(super) struct ChunkProposalResult {
     pub(super) number: u64,
-    pub(super) end: ChunkContinuation,
+    pub(super) end: AfterChunkAction,
     /// How many bytes were left at the source after it.
     pub(super) remaining: u64,
     pub(super) answer: Result<ShardLifecycleResult, ProposeError>,
@@ -100,7 +100,7 @@ impl ChunkImportPipeline {
     }
 
     /// Proposes the latest received chunk, `number`, after all earlier ones.
-    pub(super) fn propose(&mut self, number: u64, piece: FetchedChunk, end: ChunkContinuation) {
+    pub(super) fn propose_chunk(&mut self, number: u64, piece: FetchedChunk, end: AfterChunkAction) {
         let (replica, shard, epoch, copy) = (self.replica.clone(), self.shard, self.epoch, self.copy);
         let FetchedChunk { bytes, remaining, .. } = piece;
         let length = bytes.len() as u64;

@@ -74,7 +74,7 @@ impl MoveSourceServer {
     ///
     /// # Errors
     /// [`CallRejection::Unsupported`] if the request cannot be decoded.
-    pub(crate) async fn serve(&self, body: &[u8]) -> Result<Bytes, CallRejection> {
+    pub(crate) async fn serve_request(&self, body: &[u8]) -> Result<Bytes, CallRejection> {
         let question = proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         let word = match question {
             MoveSourceRequest::Begin { group, shard, epoch } => self.begin_copy(group, shard, epoch).await,
@@ -297,8 +297,10 @@ fn final_source_step(
 pub(crate) async fn resolve_frozen_shards(replicas: &LocalReplicas, map: &ClusterMap) {
     // A leader without a quorum keeps its role, and can commit nothing.
     let has_quorum = |replica: &Arc<Replica>| replica.group.lag().is_some_and(|lag| lag < STEP_TIMEOUT);
-    join_all(replicas.leaders().filter(has_quorum).map(|replica| resolve_frozen_in_group(replica, map)))
-        .await;
+    join_all(
+        replicas.leading_replicas().filter(has_quorum).map(|replica| resolve_frozen_in_group(replica, map)),
+    )
+    .await;
 }
 
 async fn resolve_frozen_in_group(replica: Arc<Replica>, map: &ClusterMap) {
@@ -332,11 +334,11 @@ async fn resolve_frozen_in_group(replica: Arc<Replica>, map: &ClusterMap) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::{ClusterSettings, MoveState, ShardMap, ShardRange};
+    use proto::{ClusterSettings, MoveState, ShardMap, ShardRangeAssignment};
 
     fn map(epoch: u64, owner: u64, moving: Option<u64>) -> ClusterMap {
         let (first, owner) = (ShardId(0), GroupId(owner));
-        let runs = vec![ShardRange { first, count: 4, owner, target: GroupId(2) }];
+        let runs = vec![ShardRangeAssignment { first, count: 4, owner, target: GroupId(2) }];
         let moving = moving.map(|id| MoveView {
             shard: ShardId(3),
             from: GroupId(1),

@@ -81,7 +81,7 @@ pub(super) struct MoveSourceClient {
 
 impl MoveSourceClient {
     /// The map as this node knows it.
-    pub(super) fn map(&self) -> Option<Arc<ClusterMap>> {
+    pub(super) fn cluster_map(&self) -> Option<Arc<ClusterMap>> {
         self.controller.map().borrow().clone()
     }
 
@@ -94,10 +94,10 @@ impl MoveSourceClient {
         question: &MoveSourceRequest,
     ) -> Result<(NodeId, MoveSourceReply), String> {
         let until = Instant::now() + REQUEST_TIMEOUT;
-        let mut leader = self.leader();
+        let mut leader = self.source_leader();
         let mut why = "the source has no leader".to_owned();
         while Instant::now() < until {
-            let Some((node, address)) = leader.take().or_else(|| self.leader()) else {
+            let Some((node, address)) = leader.take().or_else(|| self.source_leader()) else {
                 sleep(RETRY_DELAY).await;
                 continue;
             };
@@ -173,16 +173,16 @@ impl MoveSourceClient {
     ) -> Result<Bytes, CallError> {
         let body = Bytes::from(proto::encode(question));
         if node == self.host.node() {
-            return Ok(self.source.serve(&body).await?);
+            return Ok(self.source.serve_request(&body).await?);
         }
         self.host.call(node, address, MOVE_SERVICE, body, deadline).await
     }
 
     /// The source's nodes, those most likely to know a copy served by `holder` first.
     fn candidate_nodes(&self, holder: Option<NodeId>) -> Vec<(NodeId, String)> {
-        let leader = self.leader().map(|(node, _)| node);
+        let leader = self.source_leader().map(|(node, _)| node);
         let mut nodes: Vec<NodeId> = holder.into_iter().chain(leader).collect();
-        if let Some(map) = self.map()
+        if let Some(map) = self.cluster_map()
             && let Some(view) = map.groups.iter().find(|view| view.group == self.from)
         {
             nodes.extend(view.voters.keys().copied());
@@ -193,14 +193,14 @@ impl MoveSourceClient {
     }
 
     fn address_of(&self, node: NodeId) -> Option<String> {
-        RoutingTable::peer_address(&*self.map()?, node)
+        RoutingTable::peer_address(&*self.cluster_map()?, node)
     }
 
     /// The leader of the source, by its own replica here, or by the map.
-    fn leader(&self) -> Option<(NodeId, String)> {
+    fn source_leader(&self) -> Option<(NodeId, String)> {
         let here = self.replicas.get(self.from).and_then(|replica| replica.group.leader());
         let leader = here.or_else(|| {
-            let map = self.map()?;
+            let map = self.cluster_map()?;
             map.groups.iter().find(|view| view.group == self.from)?.leader
         })?;
         Some((leader, self.address_of(leader)?))

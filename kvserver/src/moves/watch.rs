@@ -101,7 +101,7 @@ impl TestReplicaInspector {
             let errand = machine.errands(u64::MAX, 1, 0.0).pop();
             errand.map(|(shard, errand)| format!("{shard} has an open errand: {errand:?}"))
         };
-        self.replicas.leaders().find_map(|replica| replica.group.read_stale(left))
+        self.replicas.leading_replicas().find_map(|replica| replica.group.read_stale(left))
     }
 
     /// The groups that have a replica here.

@@ -1,6 +1,6 @@
 //! Routes each [`Request`] to the part of the node that executes it. Permissions were checked before.
 
-use super::frontend::{LEARN_TIME_MAX, NodeService, millis};
+use super::frontend::{LEARN_TIME_MAX, NodeService, saturating_millis};
 use crate::encoded;
 use crate::request::{BatchRoutingOptions, ReadAfterWriteTokens, RequestMetadata};
 use crate::routing::retry::execute_with_retries;
@@ -25,14 +25,17 @@ const ITEMS_MAX: usize = 16 << 10;
 
 impl NodeService {
     /// Each arm has a box of its own, so that a rare operation does not enlarge the future of a put.
-    pub(super) fn dispatch<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Reply, Error>> {
+    pub(super) fn dispatch_request<'a>(
+        &'a self,
+        request: Request<'a>,
+    ) -> BoxFuture<'a, Result<Reply, Error>> {
         let Request { space, deadline, request_id, operation, .. } = request;
         let (named, coordinator) =
             (RequestMetadata { space, deadline: deadline.into(), request_id }, &self.coordinator);
         match operation {
             Operation::Batch { message, after } => self.execute_batch(space, message, after).boxed(),
             Operation::Items(items) => self.execute_operation_batch(named, items).boxed(),
-            Operation::Transaction(transaction) => self.transact(named, transaction).boxed(),
+            Operation::Transaction(transaction) => self.run_transaction(named, transaction).boxed(),
             Operation::Lease(ask) => Box::pin(async move {
                 self.require_level(Level::SPACES)?;
                 coordinator.execute_lease_request(ask, named.deadline, request_id).await.map(Reply::Lease)
@@ -74,7 +77,7 @@ impl NodeService {
 
     /// Rejects a feature that the cluster's level does not support yet. A node without a map lets the request wait for one.
     fn require_level(&self, needed: Level) -> Result<(), Error> {
-        if self.router.routes.map().is_ok() { self.router.require_level(needed) } else { Ok(()) }
+        if self.router.routes.cluster_map().is_ok() { self.router.require_level(needed) } else { Ok(()) }
     }
 
     /// Looks up the space of an operation that the first release does not have.
@@ -134,7 +137,7 @@ impl NodeService {
             Box::pin(self.translate_space_errors((space, name), &mut routed.answers, deadline)).await;
         }
         let reply = encoded::join_replies(&routed.answers, routed.lag);
-        Ok(Reply::Batch(EncodedBatchReply { reply, epoch: self.router.routes.epoch(), forwarded }))
+        Ok(Reply::Batch(EncodedBatchReply { reply, epoch: self.router.routes.map_epoch(), forwarded }))
     }
 
     async fn execute_operation_batch(
@@ -162,10 +165,10 @@ impl NodeService {
                 *error = Box::pin(self.translate_space_error(name, space, error.clone(), deadline)).await;
             }
         }
-        Ok(Reply::Items(BatchResults { answers, lag_ms: millis(lag), node: router.host.node() }))
+        Ok(Reply::Items(BatchResults { answers, lag_ms: saturating_millis(lag), node: router.host.node() }))
     }
 
-    async fn transact(
+    async fn run_transaction(
         &self,
         named: RequestMetadata<&str>,
         request: request::Transaction,
@@ -194,10 +197,10 @@ impl NodeService {
         let Some(reliance) = request.reliance else {
             let class =
                 if request.is_bulk { TransactionSizeClass::Bulk } else { TransactionSizeClass::Ordinary };
-            return self.coordinator.execute(transaction, class).await.map(Reply::Transaction);
+            return self.coordinator.execute_transaction(transaction, class).await.map(Reply::Transaction);
         };
         // Not `self.require_level`: a node without a map must not assume the level, since earlier builds misread range guards.
-        self.router.routes.map()?;
+        self.router.routes.cluster_map()?;
         self.router.require_level(Level::RANGES)?;
         self.coordinator.commit_with_dependencies(transaction, *reliance, &id).await.map(Reply::Extended)
     }
@@ -206,15 +209,20 @@ impl NodeService {
         let (WatchRequest { watched, values, token, wait }, began) = (request, Instant::now());
         let RequestMetadata { space, deadline, .. } = self.resolve_scope(named).await?;
         let (hub, selection) = (self.hub.clone(), WatchSelection { space, watched, values });
-        let watch =
-            match ActiveWatchStream::start(hub, self.cluster.clone(), selection, token.as_deref(), deadline)
-                .await
-            {
-                Ok(watcher) => Box::new(watcher),
-                Err(error) => {
-                    return Err(self.translate_space_error(named.space, space, error, deadline).await);
-                }
-            };
+        let watch = match ActiveWatchStream::start_watch(
+            hub,
+            self.cluster.clone(),
+            selection,
+            token.as_deref(),
+            deadline,
+        )
+        .await
+        {
+            Ok(watcher) => Box::new(watcher),
+            Err(error) => {
+                return Err(self.translate_space_error(named.space, space, error, deadline).await);
+            }
+        };
         match wait {
             Some(wait) => wait_for_changes(watch, began, wait, token.is_some()).await.map(Reply::Changes),
             None => Ok(Reply::Watch(watch)),

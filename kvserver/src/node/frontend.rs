@@ -1,4 +1,4 @@
-//! The node's [`Service`]: its status, readiness and administration. Requests go to [`dispatch`](NodeService::dispatch).
+//! The node's [`Service`]: its status, readiness and administration. Requests go to [`dispatch`](NodeService::dispatch_request).
 
 use super::{process, telemetry};
 use crate::config::NodeConfig;
@@ -11,12 +11,12 @@ use crate::replica::{self, Replica};
 use crate::routing::router::Router;
 use crate::routing::stamps::SessionStampAllocator;
 use crate::service::{
-    ClusterSizeLimits, ClusterView, ClusterViewGroup, ClusterViewNode, DiskSpaceStatus, EndedMoveStatus,
-    ExtraMetricsHook, FollowerStatus, GroupReplicaStatus, LeaderTransferError, LeaseStatus, MetricKind,
-    MetricsText, MoveStatus, NodeStatus, Role, Service, SnapshotStatus, SpacesJson, UpgradeJson, WatchStatus,
-    WatchTarget,
+    ActiveLeaseStatus, ClusterView, ClusterViewGroup, ClusterViewNode, DiskSpaceStatus, EndedMoveStatus,
+    ExtraMetricsHook, FollowerStatus, GroupReplicaStatus, LeaderTransferError, MetricKind, MetricsText,
+    MoveStatus, NodeStatus, RequestByteLimits, Role, Service, SnapshotStatus, SpacesJson, UpgradeJson,
+    WatchTarget, WatchedKeyStatus,
 };
-use crate::startup::voter_readiness::VoterReadinessGate;
+use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
 use crate::transactions::InternalShardClient;
 use crate::transactions::coordinator::TransactionCoordinator;
 use crate::watching::dispatcher::WatchDispatcher;
@@ -24,7 +24,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use proto::request::{Reply, Request};
 use proto::{
     ClusterMap, ControllerChange, ControllerReply, DEFAULT_SPACE, Epoch, Error, GroupId, GroupView, LeaseId,
-    Level, Limits, NodeId, ShardMap, SpaceId, SpaceStatus,
+    Level, Limits, NodeId, ShardMap, SpaceId, SpaceLookupStatus,
 };
 use raftstore::{Address, DiskSpaceMeasurement, Host};
 use shardctrler::{ControllerHandle, ExecuteError, ShardMovePlan};
@@ -73,7 +73,7 @@ pub(crate) struct NodeService {
     pub(super) controller: Arc<ControllerHandle>,
     pub(super) leadership: Arc<LeaderTransferService>,
     pub(super) moves: Arc<MoveProgressTracker>,
-    pub(super) voter_readiness: Arc<VoterReadinessGate>,
+    pub(super) voter_readiness: Arc<VoterRecoveryReadinessGate>,
     pub(super) stamps: SessionStampAllocator,
     pub(super) coordinator: TransactionCoordinator,
     pub(super) cluster: String,
@@ -93,7 +93,7 @@ impl NodeService {
         config: &NodeConfig,
         router: Arc<Router>,
         controller: Arc<ControllerHandle>,
-        voter_readiness: Arc<VoterReadinessGate>,
+        voter_readiness: Arc<VoterRecoveryReadinessGate>,
         leadership: Arc<LeaderTransferService>,
     ) -> Self {
         let http_time_max = Duration::from_millis(config.http.timeout_ms_max);
@@ -129,7 +129,7 @@ impl NodeService {
 
 impl Service for NodeService {
     fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Reply, Error>> {
-        self.dispatch(request)
+        self.dispatch_request(request)
     }
 
     fn spaces(&self) -> BoxFuture<'_, Result<SpacesJson, Error>> {
@@ -138,7 +138,7 @@ impl Service for NodeService {
 
     /// The leaders are those that this node's replicas follow: the map's are as old as its epoch.
     fn cluster_map(&self) -> Result<ClusterMap, Error> {
-        let mut map = ClusterMap::clone(&*self.router.routes.map()?);
+        let mut map = ClusterMap::clone(&*self.router.routes.cluster_map()?);
         for view in &mut map.groups {
             if view.group == GroupId::CONTROLLER {
                 view.leader = self.controller.group().and_then(|group| group.leader()).or(view.leader);
@@ -162,7 +162,7 @@ impl Service for NodeService {
         async move {
             let expect = self.check_change_supported(expect, &change, deadline).await?;
             let dropped = match change {
-                ControllerChange::SpaceDrop { space } => Some((space, SpaceStatus::Dropped)),
+                ControllerChange::SpaceDrop { space } => Some((space, SpaceLookupStatus::Dropped)),
                 _ => None,
             };
             let reply = self.controller.execute(expect, change, time_left(deadline)).await?;
@@ -172,7 +172,7 @@ impl Service for NodeService {
                 tracing::warn!(%node, %epoch, "this node has not applied a map change yet");
             }
             let added = match reply {
-                ControllerReply::SpaceAdded { space, .. } => Some((space, SpaceStatus::Live)),
+                ControllerReply::SpaceAdded { space, .. } => Some((space, SpaceLookupStatus::Live)),
                 _ => None,
             };
             if let Some((space, standing)) = added.or(dropped) {
@@ -212,7 +212,7 @@ impl Service for NodeService {
     }
 
     fn level(&self) -> Level {
-        self.router.level()
+        self.router.cluster_format_level()
     }
 
     fn cluster(&self) -> ClusterView {
@@ -221,12 +221,12 @@ impl Service for NodeService {
             cluster: self.cluster.clone(),
             epoch: 0,
             shards: self.router.shards,
-            limits: ClusterSizeLimits { key_bytes_max, value_bytes_max, batch_bytes_max },
+            limits: RequestByteLimits { key_bytes_max, value_bytes_max, batch_bytes_max },
             nodes: Vec::new(),
             groups: Vec::new(),
             shard_groups: Vec::new(),
         };
-        let Ok(map) = self.router.routes.map() else {
+        let Ok(map) = self.router.routes.cluster_map() else {
             let node =
                 |(id, address): (&NodeId, &Address)| ClusterViewNode { id: id.0, http: address.http.clone() };
             view.nodes = self.members.iter().map(node).collect();
@@ -260,7 +260,7 @@ impl Service for NodeService {
             id: self.router.host.node().0,
             cluster: self.cluster.clone(),
             version: env!("CARGO_PKG_VERSION").into(),
-            uptime_ms: millis(self.started.elapsed()),
+            uptime_ms: saturating_millis(self.started.elapsed()),
             clock_ms: self.router.host.clock_ms(),
             disk_bytes: disk_bytes.unwrap_or_else(|why| unmeasured("disk_bytes", &why)),
             disk_room: self.router.host.disk_room().map(disk_room_status),
@@ -288,7 +288,12 @@ impl Service for NodeService {
             },
             moves: self.moves.under_way().into_iter().map(move_status).collect(),
             ended_moves: self.moves.ended().into_iter().map(ended_move_status).collect(),
-            leases: self.router.replicas.leaders().flat_map(|replica| lease_statuses(&replica)).collect(),
+            leases: self
+                .router
+                .replicas
+                .leading_replicas()
+                .flat_map(|replica| lease_statuses(&replica))
+                .collect(),
             watches: self.watch_statuses(),
         }
     }
@@ -332,17 +337,17 @@ impl Service for NodeService {
 /// The most leases or watches listed.
 const LISTED_MAX: usize = 100;
 
-fn lease_statuses(replica: &Replica) -> Vec<LeaseStatus> {
+fn lease_statuses(replica: &Replica) -> Vec<ActiveLeaseStatus> {
     let now_ms = replica.group.time_ms();
     let leases = replica.group.read_stale(|machine: &KvMachine| machine.leases(now_ms, LISTED_MAX));
     let status =
-        |(lease, ttl_ms, left_ms): (LeaseId, u64, u64)| LeaseStatus { lease: lease.0, ttl_ms, left_ms };
+        |(lease, ttl_ms, left_ms): (LeaseId, u64, u64)| ActiveLeaseStatus { lease: lease.0, ttl_ms, left_ms };
     leases.into_iter().map(status).collect()
 }
 
 impl NodeService {
     /// The watches on this node.
-    fn watch_statuses(&self) -> Vec<WatchStatus> {
+    fn watch_statuses(&self) -> Vec<WatchedKeyStatus> {
         let spaces = self.controller.spaces();
         let status = |(space, watched, watchers): (SpaceId, WatchTarget, usize)| {
             let (key, is_prefix) = match &watched {
@@ -351,7 +356,7 @@ impl NodeService {
             };
             let name = spaces.borrow().live.get(&space).map(|space| space.name.clone());
             let space = name.unwrap_or_else(|| DEFAULT_SPACE.to_owned());
-            WatchStatus {
+            WatchedKeyStatus {
                 space,
                 key: String::from_utf8_lossy(key).into_owned(),
                 is_prefix,
@@ -369,7 +374,7 @@ impl NodeService {
         if let Some(doubt) = self.router.host.doubt() {
             return Err(doubt);
         }
-        let map = self.router.routes.map().map_err(|error| error.message)?;
+        let map = self.router.routes.cluster_map().map_err(|error| error.message)?;
         if !self.controller.is_member_of_cluster() {
             let why = self.controller.refused().map(|why| format!(": {why}")).unwrap_or_default();
             return Err(format!("node has not joined the cluster yet{why}"));
@@ -429,7 +434,7 @@ fn time_left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
 
-pub(super) fn millis(duration: Duration) -> u64 {
+pub(super) fn saturating_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -452,7 +457,7 @@ fn move_status(of: MoveProgress) -> MoveStatus {
         copied_bytes: of.copied_bytes,
         remaining_bytes: of.remaining_bytes,
         copies: of.copies,
-        took_ms: millis(of.since.elapsed()),
+        took_ms: saturating_millis(of.since.elapsed()),
     }
 }
 
@@ -466,7 +471,7 @@ fn ended_move_status(of: EndedMove) -> EndedMoveStatus {
         aborted: of.aborted,
         copied_bytes: of.copied_bytes,
         copies: of.copies,
-        took_ms: millis(of.took),
+        took_ms: saturating_millis(of.took),
         freeze_pause_us: of.freeze.map(|freeze| micros(freeze.pause())),
         served_us_ago: of.freeze.map(|freeze| micros(freeze.served.elapsed())),
     }
@@ -490,7 +495,7 @@ fn group_status(status: &raftstore::GroupStatus, usage: StoreUsage, serving: boo
         term: status.term,
         leader: status.leader.map(|leader| leader.0),
         serving,
-        lag_ms: status.lag.map(millis),
+        lag_ms: status.lag.map(saturating_millis),
         last_index,
         committed_index: status.committed_index.unwrap_or(0),
         applied_index: status.applied_index.unwrap_or(0),
@@ -513,7 +518,7 @@ mod tests {
 
     /// The front end of the map's second node, which is in service.
     fn frontend(router: &Arc<Router>) -> (NodeService, JoinSet<()>) {
-        let map = ClusterMap::clone(&router.routes.map().unwrap());
+        let map = ClusterMap::clone(&router.routes.cluster_map().unwrap());
         let spec = map.nodes[1].spec.clone();
         let config = NodeConfig {
             shards: router.shards,
@@ -530,8 +535,8 @@ mod tests {
         (NodeService::new(&config, router.clone(), controller, voter_readiness.into(), leadership), tasks)
     }
 
-    fn voter_readiness(router: &Router) -> VoterReadinessGate {
-        VoterReadinessGate::new(router.host.node(), router.host.incarnation(), true)
+    fn voter_readiness(router: &Router) -> VoterRecoveryReadinessGate {
+        VoterRecoveryReadinessGate::new(router.host.node(), router.host.incarnation(), true)
     }
 
     /// A starting node is not ready while a group lacks its vote.

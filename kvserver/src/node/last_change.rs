@@ -60,7 +60,7 @@ impl NodeService {
         let audited = self.router.authenticator.audited_spaces().unwrap_or_default();
         if !audited.iter().any(|name| name == space) {
             "audit.writes does not name the space on this node"
-        } else if self.router.level() < Level::AUDIT {
+        } else if self.router.cluster_format_level() < Level::AUDIT {
             "audit.writes takes effect after `flotilla upgrade finish`"
         } else if key_exists {
             "audit.writes was not in effect for the space when a node received that write"

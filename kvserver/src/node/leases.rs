@@ -32,12 +32,12 @@ impl NodeService {
         };
         let terms = BatchRoutingOptions::new(SpaceId::SYSTEM, deadline, lease.0.into());
         let RoutedReplies { answers, .. } =
-            self.router.route(&[Item { stamp: None, operation: scan }], terms).await;
+            self.router.route_batch(&[Item { stamp: None, operation: scan }], terms).await;
         let records = match answers[0].decode()? {
             Reply::Page { records, .. } => records,
             other => unreachable!("a scan is answered with a page, not {other:?}"),
         };
-        let spaces = self.router.spaces.list();
+        let spaces = self.router.spaces.space_list();
         let place = |(space, key): (SpaceId, &[u8])| {
             // The keys of a dropped space are gone.
             Some(QualifiedKey {

@@ -113,7 +113,7 @@ impl MemoryMonitor {
                 tokio::time::sleep(POLL_INTERVAL_RANGE.1).await;
                 continue;
             };
-            let before = mem::replace(&mut room, stand.update(&bound, data));
+            let before = mem::replace(&mut room, stand.update_headroom(&bound, data));
             match room {
                 MemoryHeadroom::None => intake.refuse(ResourceShortage::Memory, bound.to_string()),
                 MemoryHeadroom::Scarce | MemoryHeadroom::Plenty => intake.resume(ResourceShortage::Memory),

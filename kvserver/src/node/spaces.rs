@@ -8,7 +8,8 @@ use super::frontend::NodeService;
 use crate::encoded::EncodedReply;
 use crate::service::{SpaceJson, SpacesJson};
 use proto::{
-    Access, Code, DEFAULT_SPACE, Error, FailureOutcome, GroupId, Level, SpaceId, SpaceLimits, SpaceStatus,
+    Code, DEFAULT_SPACE, Error, FailureOutcome, GroupId, Level, SpaceAccessMode, SpaceId, SpaceLimits,
+    SpaceLookupStatus,
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -51,7 +52,7 @@ impl NodeService {
     pub(super) fn known_space(&self, name: &str) -> Option<SpaceId> {
         match name {
             DEFAULT_SPACE => Some(SpaceId::DEFAULT),
-            _ => self.router.spaces.list().named(name).map(|(space, _)| space),
+            _ => self.router.spaces.space_list().named(name).map(|(space, _)| space),
         }
     }
 
@@ -103,17 +104,17 @@ impl NodeService {
     pub(super) async fn await_space_propagation(
         &self,
         space: SpaceId,
-        standing: SpaceStatus,
+        standing: SpaceLookupStatus,
         deadline: Instant,
     ) {
-        while let Ok(map) = self.router.routes.map() {
+        while let Ok(map) = self.router.routes.cluster_map() {
             self.router.refresh_space_usage(&map).await;
             let data = map.groups.iter().map(|view| view.group).filter(|group| *group != GroupId::CONTROLLER);
             if self.router.spaces.all_groups_report_status(space, standing, data) {
                 return;
             }
             if Instant::now() >= deadline {
-                let change = if standing == SpaceStatus::Dropped { "dropped" } else { "created" };
+                let change = if standing == SpaceLookupStatus::Dropped { "dropped" } else { "created" };
                 tracing::warn!(%space, "some groups have not learned yet that the space was {change}");
                 return;
             }
@@ -123,10 +124,10 @@ impl NodeService {
 
     /// All spaces, with the usage that the groups' leaders report.
     pub(super) async fn all_spaces(&self) -> Result<SpacesJson, Error> {
-        let map = self.router.routes.map()?;
+        let map = self.router.routes.cluster_map()?;
         self.router.refresh_space_usage(&map).await;
-        let (list, held) = (self.router.spaces.list(), self.router.spaces.total_usage());
-        let default = (SpaceId::DEFAULT, DEFAULT_SPACE, SpaceLimits::default(), Access::Full);
+        let (list, held) = (self.router.spaces.space_list(), self.router.spaces.total_usage());
+        let default = (SpaceId::DEFAULT, DEFAULT_SPACE, SpaceLimits::default(), SpaceAccessMode::Full);
         let others = list.live.iter().map(|(id, space)| (*id, &*space.name, space.limits, space.access));
         let spaces = [default].into_iter().chain(others).map(|(id, name, limits, access)| {
             let usage = held.get(&id).copied().unwrap_or_default();

@@ -173,7 +173,7 @@ fn write_group_samples<T>(samples: &[GroupMetric<T>], groups: &[(String, T)], in
 
 /// Each replica's usage per space. Dropped spaces are omitted, because they have no name.
 fn write_space_metrics(router: &Router, replicas: &[Arc<Replica>], into: &mut MetricsText) {
-    let list = router.spaces.list();
+    let list = router.spaces.space_list();
     let name = |space| space_name(&list, space);
     let of = |replica: &Arc<Replica>| {
         (replica.group.id().0.to_string(), replica.group.read_stale(KvMachine::space_usage))

@@ -16,7 +16,7 @@ impl NodeService {
         &self,
         deadline: Instant,
     ) -> Result<(Arc<ClusterMap>, NodeBuilds), Error> {
-        let map = self.router.routes.map()?;
+        let map = self.router.routes.cluster_map()?;
         let time = deadline.saturating_duration_since(Instant::now()).min(ANSWER_TIME_MAX);
         let builds = self.controller.builds(&map, time).await;
         Ok((map, builds))
@@ -43,8 +43,8 @@ impl NodeService {
             return Ok(Some(asked));
         }
         // Read the map before the level, which is known no later: without a map, a retry may soon succeed.
-        let map = self.router.routes.map();
-        let (level, needed) = (self.router.level(), change.level());
+        let map = self.router.routes.cluster_map();
+        let (level, needed) = (self.router.cluster_format_level(), change.level());
         match map {
             _ if level >= needed => Ok(expect),
             Ok(_) => Err(ControllerError::LevelTooLow { level, needed }.into()),

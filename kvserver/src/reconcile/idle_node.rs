@@ -25,7 +25,7 @@ const QUIET_TIME: Duration = Duration::from_secs(30);
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// See the [module](self).
-pub(crate) struct IdleNodeMonitor {
+pub(crate) struct IdleNodeWorkAssigner {
     pub(crate) node: NodeId,
     pub(crate) controller: Arc<ControllerHandle>,
     /// Whether this process joined a running cluster with an empty disk.
@@ -34,7 +34,7 @@ pub(crate) struct IdleNodeMonitor {
     pub(crate) spread_groups: Arc<AtomicBool>,
 }
 
-impl IdleNodeMonitor {
+impl IdleNodeWorkAssigner {
     /// Runs until it is dropped.
     pub(crate) async fn run(mut self) {
         let mut unchanged: Option<(Epoch, Instant)> = None;

@@ -126,7 +126,9 @@ impl MembershipDriver {
                     let duty = next_action(&map, &status, heard.get(&group), lost, rested);
                     if let Some(duty) = duty.filter(|duty| self.allows_action(duty, &status)) {
                         let controller = self.controller.clone();
-                        under_way.spawn_step(group, async move { held.execute(&controller, duty).await });
+                        under_way.spawn_step(group, async move {
+                            held.execute_membership_action(&controller, duty).await
+                        });
                     }
                 }
             }
@@ -249,7 +251,11 @@ impl LocalGroupHandle {
     }
 
     /// Executes an action on this group.
-    async fn execute(&self, controller: &ControllerHandle, duty: MembershipAction) -> MembershipActionResult {
+    async fn execute_membership_action(
+        &self,
+        controller: &ControllerHandle,
+        duty: MembershipAction,
+    ) -> MembershipActionResult {
         match self {
             Self::Data(replica) => {
                 // Only the initial members know the group's initial shards.

@@ -9,7 +9,7 @@ use crate::machine::KvMachine;
 use crate::replica::{LocalReplicas, Replica, ReplicaLimits};
 use crate::startup::cluster_shape::BootstrapClusterShape;
 use crate::startup::known_peers::PersistedPeerList;
-use crate::startup::voter_readiness::VoterReadinessGate;
+use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
 use proto::{ClusterMap, Epoch, GroupId, GroupView, Incarnation, NodeId, ShardId, ShardSet};
 use raftstore::{Address, Disk, Fatal, Group, Host, Member, RaftRole};
 use shardctrler::{ControllerHandle, ControllerMachine};
@@ -30,7 +30,7 @@ pub(crate) struct ReplicaReconciler {
     pub(crate) host: Arc<Host>,
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
-    pub(crate) voter_readiness: Arc<VoterReadinessGate>,
+    pub(crate) voter_readiness: Arc<VoterRecoveryReadinessGate>,
     pub(crate) bounds: ReplicaLimits,
     /// The cluster's initial shape, from this node's settings or its disk.
     pub(crate) initial_shape: BootstrapClusterShape,
@@ -65,7 +65,7 @@ impl ReplicaReconciler {
                 Some(map) => {
                     self.voter_readiness.observe_map(&map);
                     match self.persist_peers(&map).await {
-                        Ok(()) => self.reconcile(&map, &mut births).await,
+                        Ok(()) => self.reconcile_replicas(&map, &mut births).await,
                         Err(fatal) => return self.host.fail(fatal),
                     }
                 }
@@ -109,7 +109,7 @@ impl ReplicaReconciler {
     }
 
     /// Opens and drops replicas; returns whether nothing is left to do.
-    async fn reconcile(&self, map: &ClusterMap, births: &mut JoinSet<()>) -> bool {
+    async fn reconcile_replicas(&self, map: &ClusterMap, births: &mut JoinSet<()>) -> bool {
         let wanted: BTreeSet<GroupId> = expected_groups(map, &self.host).collect();
         let (is_vouched, stored) = (self.host.is_vouched(), self.host.stored_groups());
         let mut done = self.reconcile_controller(map).await;

@@ -33,8 +33,11 @@ impl SpaceListPropagator {
     pub(crate) async fn run(mut self) {
         loop {
             let known = self.spaces.borrow_and_update().known();
-            let waiting: Vec<Arc<Replica>> =
-                self.replicas.leaders().filter(|replica| needs_space_update(replica, &known)).collect();
+            let waiting: Vec<Arc<Replica>> = self
+                .replicas
+                .leading_replicas()
+                .filter(|replica| needs_space_update(replica, &known))
+                .collect();
             if waiting.is_empty() {
                 // An error means that the controller's handle is gone, which ends this task.
                 if timeout(POLL_INTERVAL, self.spaces.changed()).await.is_ok_and(|changed| changed.is_err()) {

@@ -99,7 +99,7 @@ impl InflightKeyWrites {
         self.puts.binary_search_by_key(&length, |(length, _)| *length)
     }
 
-    fn add(&mut self, change: ValueLengthChange) {
+    fn add_write(&mut self, change: ValueLengthChange) {
         match change {
             ValueLengthChange::To(length) => match self.search_put_length(length) {
                 Ok(at) => self.puts[at].1 += 1,
@@ -109,7 +109,7 @@ impl InflightKeyWrites {
         }
     }
 
-    fn remove(&mut self, change: ValueLengthChange) {
+    fn remove_write(&mut self, change: ValueLengthChange) {
         match change {
             ValueLengthChange::By(more) => self.append_bytes -= more,
             ValueLengthChange::To(length) => {
@@ -131,7 +131,7 @@ impl InflightValueSizeLimiter {
     /// # Errors
     /// `value_too_large` if this write alone exceeds the limit; `overloaded` if it does so only with in-flight writes, which
     /// may still fail.
-    pub(crate) fn admit(
+    pub(crate) fn admit_write(
         &self,
         group: &Group<KvMachine>,
         (shard, space): (ShardId, SpaceId),
@@ -159,7 +159,7 @@ impl InflightValueSizeLimiter {
             writes.check_fits(present, change, bytes_max)?;
         }
         let key: Arc<[u8]> = key.into();
-        under_way.space_mut(space).entry(key.clone()).or_default().add(change);
+        under_way.space_mut(space).entry(key.clone()).or_default().add_write(change);
         Ok(Some(InflightWriteGuard { in_flight: self.in_flight.clone(), space, key, change }))
     }
 }
@@ -169,7 +169,7 @@ impl Drop for InflightWriteGuard {
         let mut under_way = lock(&self.in_flight);
         let of_space = under_way.space_mut(self.space);
         let writes = of_space.get_mut(&self.key).expect("a key with an in-flight write is counted");
-        writes.remove(self.change);
+        writes.remove_write(self.change);
         if writes.append_bytes == 0 && writes.puts.is_empty() {
             of_space.remove(&self.key);
         }
@@ -193,7 +193,7 @@ mod tests {
         let mut writes = InflightKeyWrites::default();
         let mut admit = |change: &ValueLengthChange| {
             writes.check_fits(present, *change, 10).map_err(|error| error.code)?;
-            writes.add(*change);
+            writes.add_write(*change);
             Ok(())
         };
         changes.iter().map(&mut admit).collect()
@@ -223,8 +223,8 @@ mod tests {
     fn what_is_answered_is_forgotten() {
         let mut writes = InflightKeyWrites::default();
         let changes = [To(3), By(2), To(3), To(10), By(5)];
-        changes.iter().for_each(|change| writes.add(*change));
-        changes.iter().for_each(|change| writes.remove(*change));
+        changes.iter().for_each(|change| writes.add_write(*change));
+        changes.iter().for_each(|change| writes.remove_write(*change));
         assert_eq!(writes, InflightKeyWrites::default());
     }
 }

@@ -24,7 +24,7 @@ impl LocalReplicas {
     }
 
     /// The replicas that lead their groups, in order.
-    pub(crate) fn leaders(&self) -> impl Iterator<Item = Arc<Replica>> {
+    pub(crate) fn leading_replicas(&self) -> impl Iterator<Item = Arc<Replica>> {
         self.all().into_iter().filter(|replica| replica.group.leads())
     }
 

@@ -75,11 +75,11 @@ impl LockWaiterTracker {
     }
 
     /// Records that a writer was rejected because transactions have locked `keys`.
-    pub(super) fn enqueue(&self, writer: WriterId, keys: Vec<LockKey>) {
+    pub(super) fn enqueue_writer(&self, writer: WriterId, keys: Vec<LockKey>) {
         if keys.is_empty() {
             return;
         }
-        let mut queue = self.lock();
+        let mut queue = self.lock_and_prune();
         let now = Instant::now();
         if queue.writers.len() >= WRITERS_MAX && !queue.writers.contains_key(&writer) {
             return;
@@ -102,7 +102,7 @@ impl LockWaiterTracker {
     /// Records that a writer has acquired `keys`. It keeps its place in the order: a transaction may have to retry because
     /// of other keys.
     pub(super) fn stop_waiting_for(&self, writer: WriterId, keys: &[LockKey]) {
-        let mut queue = self.lock();
+        let mut queue = self.lock_and_prune();
         let LockWaitQueueState { writers, keys: by_key, .. } = &mut *queue;
         let Some(waiting) = writers.get_mut(&writer) else { return };
         for key in keys.iter().filter(|key| waiting.keys.remove(*key)) {
@@ -112,7 +112,7 @@ impl LockWaiterTracker {
 
     /// Whether a transaction that wants these locks, each exclusive or shared, must yield to earlier writers.
     pub(super) fn must_yield(&self, writer: WriterId, locks: impl Iterator<Item = (LockKey, bool)>) -> bool {
-        let queue = self.lock();
+        let queue = self.lock_and_prune();
         let since = queue.writers.get(&writer).map(|waiting| waiting.since);
         let is_earlier = |other: &WriterId| {
             let others = queue.writers[other].since;
@@ -134,7 +134,7 @@ impl LockWaiterTracker {
     }
 
     /// Locks the queue and removes the writers that did not retry in time.
-    fn lock(&self) -> MutexGuard<'_, LockWaitQueueState> {
+    fn lock_and_prune(&self) -> MutexGuard<'_, LockWaitQueueState> {
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         if queue.sweep_at.is_none_or(|at| at <= now) {

@@ -232,7 +232,7 @@ mod tests {
     use super::*;
     use futures_util::FutureExt;
     use proto::{
-        ShardId, ShardTransactionPart, TransactionDecisionMessage, TransactionId, WritePrecondition,
+        ShardId, ShardTransactionPart, TransactionId, TransactionResolutionMessage, WritePrecondition,
     };
 
     fn item(operation: Operation<'_>) -> Item<'_> {
@@ -355,7 +355,7 @@ mod tests {
         let forget = item(Operation::Conclude {
             key: b"k",
             transaction: [0; 16],
-            word: TransactionDecisionMessage::Forget,
+            word: TransactionResolutionMessage::Forget,
         });
         for passing in [transact(&of_many), forget] {
             assert_eq!(code(&gate, &passing).now_or_never(), Some(Ok(())));

@@ -22,7 +22,7 @@ impl Router {
             let answered = self.replicas.handle_backup_request(&question).await;
             return answered.map_err(|refusal| unavailable(refusal.to_string()));
         }
-        let map = self.routes.map()?;
+        let map = self.routes.cluster_map()?;
         let address = RoutingTable::peer_address(&map, node)
             .ok_or_else(|| unavailable("the cluster has no such node".into()))?;
         let left = deadline.saturating_duration_since(Instant::now());

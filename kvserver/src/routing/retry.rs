@@ -45,15 +45,15 @@ impl SessionStampSource {
         match self {
             Self::Unstamped => None,
             Self::Waiting(shard) => unreachable!("a write to {shard} that waits for its stamp is not sent"),
-            Self::Own(_, ticket) => Some(ticket.stamp()),
+            Self::Own(_, ticket) => Some(ticket.session_stamp()),
             Self::Keyed(stamp) => Some(*stamp),
         }
     }
 
     /// Records that the machine has answered, and so knows the session.
-    fn confirm(&self) {
+    fn confirm_session(&self) {
         if let Self::Own(_, ticket) = self {
-            ticket.confirm();
+            ticket.confirm_session();
         }
     }
 }
@@ -100,7 +100,7 @@ pub(crate) async fn execute_with_retries(
 ) -> (Vec<Answer>, Duration) {
     let terms = BatchRoutingOptions::new(space, call.deadline, call.request_id);
     let terms = BatchRoutingOptions { consistency: call.consistency, after, ..terms };
-    let (mut settlement, mut pending) = BatchRetryState::begin(space, stamps, shards, call);
+    let (mut settlement, mut pending) = BatchRetryState::for_batch(space, stamps, shards, call);
     let (mut lag, mut pause) = (Duration::ZERO, RETRY_MIN);
     while !pending.is_empty() {
         let (ready, waiting) = settlement.assign_stamps(pending);
@@ -127,7 +127,7 @@ pub(crate) async fn execute_with_retries(
 
 impl<'a> BatchRetryState<'a> {
     /// Starts with no replies; writes under the front end's own sessions await their stamps.
-    fn begin(
+    fn for_batch(
         space: SpaceId,
         stamps: &'a SessionStampAllocator,
         shards: u32,
@@ -230,7 +230,7 @@ impl<'a> BatchRetryState<'a> {
             .iter()
             .map(|open| Item { stamp: open.stamped.stamp(), operation: operations[open.at].to_wire() })
             .collect();
-        let routed = route.route(&items, terms).await;
+        let routed = route.route_batch(&items, terms).await;
         assert_eq!(routed.answers.len(), ready.len(), "every item is answered");
         let last = terms.time_left() <= pause;
         let judged = ready.into_iter().zip(routed.answers);
@@ -260,7 +260,7 @@ impl<'a> BatchRetryState<'a> {
     ) -> Option<PendingOperation> {
         let answer = match encoded.decode() {
             Ok(reply) => {
-                open.stamped.confirm();
+                open.stamped.confirm_session();
                 self.charge_reply_budget(Reply::from_wire(encoded.bytes(), &reply))
             }
             Err(error) => match self.classify_error(&mut open, error) {
@@ -282,7 +282,7 @@ impl<'a> BatchRetryState<'a> {
             Code::NotFound | Code::VersionMismatch { .. } | Code::LeaseEnded
                 if error.outcome == FailureOutcome::None =>
             {
-                open.stamped.confirm();
+                open.stamped.confirm_session();
                 RetryDecision::Final(error)
             }
             Code::SessionExpired if !is_read => self.renew_session(open),
@@ -315,7 +315,7 @@ impl<'a> BatchRetryState<'a> {
             return RetryDecision::Final(Error::new(Code::SessionExpired, forgotten));
         };
         let shard = *shard;
-        self.stamps.replace_session(shard, ticket.stamp());
+        self.stamps.replace_session(shard, ticket.session_stamp());
         open.stamped = SessionStampSource::Waiting(shard);
         RetryDecision::Retry(Error::new(Code::Unavailable, forgotten))
     }

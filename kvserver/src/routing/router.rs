@@ -64,7 +64,7 @@ const REROUTE_TIME_SHARED: Duration = Duration::from_millis(100);
 /// Executes batches: the router, or a test's stub.
 pub(crate) trait BatchRouter: Sync {
     /// Executes each item independently and once; retries are up to the caller.
-    fn route(
+    fn route_batch(
         &self,
         items: &[Item<'_>],
         terms: BatchRoutingOptions<'_>,
@@ -99,7 +99,7 @@ pub(crate) struct Router {
 }
 
 impl BatchRouter for Router {
-    async fn route(&self, items: &[Item<'_>], terms: BatchRoutingOptions<'_>) -> RoutedReplies {
+    async fn route_batch(&self, items: &[Item<'_>], terms: BatchRoutingOptions<'_>) -> RoutedReplies {
         self.route_and_count_forwards(items, terms).await.0
     }
 }
@@ -164,8 +164,9 @@ impl Router {
 
     /// The author of `items`, if they change an audited space and the cluster's level supports authors.
     fn audit_author(&self, items: &[Item<'_>], space: SpaceId) -> Option<Box<WriteAuthor>> {
-        let audited = self.authenticator.audited_spaces().filter(|_| self.level() >= Level::AUDIT)?;
-        let spaces = (&*audited, &*self.spaces.list());
+        let audited =
+            self.authenticator.audited_spaces().filter(|_| self.cluster_format_level() >= Level::AUDIT)?;
+        let spaces = (&*audited, &*self.spaces.space_list());
         audit::author_of((items, space), spaces, &self.authenticator, || self.host.clock_ms()).map(Box::new)
     }
 
@@ -185,14 +186,14 @@ impl Router {
     }
 
     /// The cluster's format level, as far as this node knows.
-    pub(crate) fn level(&self) -> Level {
+    pub(crate) fn cluster_format_level(&self) -> Level {
         *self.level.borrow()
     }
 
     /// Rejects a feature above the cluster's level, at which a node of an earlier build would stop. Retrying is useless
     /// until an operator raises the level.
     pub(crate) fn require_level(&self, needed: Level) -> Result<(), Error> {
-        let level = self.level();
+        let level = self.cluster_format_level();
         match level < needed {
             true => {
                 Err(Error::new(Code::BadRequest, ControllerError::LevelTooLow { level, needed }.to_string()))
@@ -203,12 +204,12 @@ impl Router {
 
     /// The rules of a space; `default` has none of its own.
     pub(crate) fn space_rules(&self, space: SpaceId) -> Result<Option<SpaceAdmissionRules>, Error> {
-        if space == SpaceId::DEFAULT { Ok(None) } else { self.spaces.rules(space).map(Some) }
+        if space == SpaceId::DEFAULT { Ok(None) } else { self.spaces.admission_rules(space).map(Some) }
     }
 
     /// Routes each item once, by the current routes.
     async fn route_once(&self, items: &[Item<'_>], terms: BatchRoutingOptions<'_>) -> RoutingAttemptResult {
-        let known = self.routes.map().and_then(|map| Ok((map, self.space_rules(terms.space)?)));
+        let known = self.routes.cluster_map().and_then(|map| Ok((map, self.space_rules(terms.space)?)));
         let (map, rules) = match known {
             Ok(known) => known,
             Err(error) => {
@@ -227,7 +228,8 @@ impl Router {
             // Its sender may have learned of a raised level just before this node.
             let soon = |error| Error { code: Code::Unavailable, ..error };
             let admitted = admitted.and_then(|()| self.require_level(item.operation.level()).map_err(soon));
-            let admitted = admitted.and_then(|()| rules.map_or(Ok(()), |rules| rules.admit(&item.operation)));
+            let admitted =
+                admitted.and_then(|()| rules.map_or(Ok(()), |rules| rules.admit_operation(&item.operation)));
             match (admitted, item.operation.key()) {
                 (Err(error), _) => all.set_reply(at, EncodedReply::from_error(error), false),
                 (Ok(()), Some(key)) => {
@@ -467,7 +469,7 @@ impl Router {
         };
         let items: Vec<&Item<'_>> = request.items.iter().collect();
         let answering = async {
-            match self.routes.map() {
+            match self.routes.cluster_map() {
                 Ok(map) => self.route_to_group(&map, group, &items, terms).await.0,
                 Err(error) => RoutedReplies::from_errors(&items, |_| error.clone()),
             }
@@ -479,7 +481,7 @@ impl Router {
             span.set("flotilla.group", group.0);
             span.set("flotilla.request_id", format!("{:032x}", terms.request_id));
         }
-        let (routed, stages) = StageTimings::measure(traced, answering.instrument(span)).await;
+        let (routed, stages) = StageTimings::collect_stage_timings(traced, answering.instrument(span)).await;
         let took = began.elapsed();
         if let Some(unsaid) = self.slow_log.should_log(took) {
             let (id, took_ms) = (format_args!("{:032x}", terms.request_id), took.as_millis());
@@ -487,7 +489,7 @@ impl Router {
             tracing::warn!(%id, %group, operations, took_ms, %stages, unsaid, "request of another node was slow");
         }
         let mut answers = routed.answers;
-        if self.level() < Level::SPACES {
+        if self.cluster_format_level() < Level::SPACES {
             answers.iter_mut().for_each(downgrade_error_code);
         }
         Ok(encoded::join_replies(&answers, routed.lag))

@@ -46,7 +46,7 @@ impl RoutingTable {
         Self { map, hints: Mutex::default(), waiting: Semaphore::new(WAITING_MAX) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, RouteHints> {
+    fn lock_hints(&self) -> MutexGuard<'_, RouteHints> {
         self.hints.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -54,7 +54,7 @@ impl RoutingTable {
     ///
     /// # Errors
     /// [`Code::Unavailable`] until this node has a map.
-    pub(crate) fn map(&self) -> Result<Arc<ClusterMap>, Error> {
+    pub(crate) fn cluster_map(&self) -> Result<Arc<ClusterMap>, Error> {
         let unknown = || {
             let why = "the node has not received the shard map yet: the cluster has not formed, or the node has not reached it";
             Error::new(Code::Unavailable, why)
@@ -63,13 +63,13 @@ impl RoutingTable {
     }
 
     /// The epoch of this node's copy of the map.
-    pub(crate) fn epoch(&self) -> Option<Epoch> {
+    pub(crate) fn map_epoch(&self) -> Option<Epoch> {
         self.map.borrow().as_ref().map(|map| map.shard_map.epoch)
     }
 
     /// The group that serves a shard, as far as this node knows.
     pub(crate) fn group_of(&self, map: &ClusterMap, shard: ShardId) -> Option<GroupId> {
-        let mut learnt = self.lock();
+        let mut learnt = self.lock_hints();
         if let Some(&(epoch, to)) = learnt.moved.get(&shard) {
             if is_hint_newer_than_map(map, shard, epoch) {
                 return Some(to);
@@ -81,8 +81,8 @@ impl RoutingTable {
 
     /// All groups that may serve shards, each with whether the map says so. The others are destinations of current or recent
     /// moves.
-    pub(crate) fn groups(&self, map: &ClusterMap) -> BTreeMap<GroupId, bool> {
-        let mut learnt = self.lock();
+    pub(crate) fn possible_serving_groups(&self, map: &ClusterMap) -> BTreeMap<GroupId, bool> {
+        let mut learnt = self.lock_hints();
         learnt.moved.retain(|&shard, &mut (epoch, _)| is_hint_newer_than_map(map, shard, epoch));
         let moved = learnt.moved.values().map(|&(_, to)| (to, false));
         let moving = map.moves.iter().map(|moving| (moving.to, false));
@@ -92,7 +92,7 @@ impl RoutingTable {
 
     /// Whether any shard may be moving, as far as this node knows.
     pub(crate) fn is_moving(&self, map: &ClusterMap) -> bool {
-        !map.moves.is_empty() || !self.lock().moved.is_empty()
+        !map.moves.is_empty() || !self.lock_hints().moved.is_empty()
     }
 
     /// A permit to wait for a shard, if one is available.
@@ -102,7 +102,7 @@ impl RoutingTable {
 
     /// Updates the hints from an error of `group`.
     pub(crate) fn learn_from_error(&self, group: GroupId, code: &Code) {
-        let mut learnt = self.lock();
+        let mut learnt = self.lock_hints();
         let known = |shard: &ShardId| learnt.moved.get(shard).copied();
         match *code {
             Code::WrongGroup { shard, to: Some(to), epoch }
@@ -132,7 +132,7 @@ impl RoutingTable {
         asked: &BTreeSet<NodeId>,
     ) -> Option<NodeId> {
         let (known, answering, doubted) = {
-            let learnt = self.lock();
+            let learnt = self.lock_hints();
             let of_group = |nodes: &BTreeMap<GroupId, NodeId>| nodes.get(&group).copied();
             (of_group(&learnt.leaders), of_group(&learnt.answering), of_group(&learnt.suspected))
         };
@@ -155,19 +155,19 @@ impl RoutingTable {
 
     /// Records a reply that only a leader confirmed by a quorum can give.
     pub(crate) fn record_leader(&self, group: GroupId, leader: NodeId) {
-        self.lock().set_leader(group, leader);
+        self.lock_hints().set_leader(group, leader);
     }
 
     /// Records a reply that any member can give.
     pub(crate) fn record_responsive_member(&self, group: GroupId, member: NodeId) {
-        self.lock().answering.insert(group, member);
+        self.lock_hints().answering.insert(group, member);
     }
 
     /// Marks a supposed leader as suspect: it was unreachable or did not confirm its leadership in time. It may be
     /// partitioned and still believe that it leads, so the other members are tried first, whatever the map says, until one
     /// of them names it again.
     pub(crate) fn suspect_leader(&self, group: GroupId, leader: NodeId) {
-        let mut learnt = self.lock();
+        let mut learnt = self.lock_hints();
         if learnt.answering.get(&group) == Some(&leader) {
             learnt.answering.remove(&group);
         }
@@ -179,7 +179,7 @@ impl RoutingTable {
 
     /// Whether this node tries `node` for a group only after all other members.
     pub(crate) fn is_suspected(&self, group: GroupId, node: NodeId) -> bool {
-        self.lock().suspected.get(&group) == Some(&node)
+        self.lock_hints().suspected.get(&group) == Some(&node)
     }
 
     /// A node's peer address.
@@ -198,7 +198,8 @@ fn is_hint_newer_than_map(map: &ClusterMap, shard: ShardId, epoch: Epoch) -> boo
 mod tests {
     use super::*;
     use proto::{
-        ClusterSettings, GroupState, GroupView, Incarnation, MoveState, MoveView, ShardMap, ShardRange,
+        ClusterSettings, GroupState, GroupView, Incarnation, MoveState, MoveView, ShardMap,
+        ShardRangeAssignment,
     };
 
     const SHARD: ShardId = ShardId(1);
@@ -207,7 +208,7 @@ mod tests {
         let owner = GroupId(owner);
         let (from, to, state) = (GroupId(1), GroupId(2), MoveState::Running);
         let moving = moving.map(|id| MoveView { shard: SHARD, from, to, id: Epoch(id), state });
-        let runs = vec![ShardRange { first: ShardId(0), count: 2, owner, target: owner }];
+        let runs = vec![ShardRangeAssignment { first: ShardId(0), count: 2, owner, target: owner }];
         ClusterMap {
             shard_map: ShardMap { epoch: Epoch(epoch), shards: 2, runs },
             settings: ClusterSettings {
@@ -251,7 +252,7 @@ mod tests {
     #[test]
     fn groups_of_past_moves_are_not_asked() {
         let routes = RoutingTable::new(watch::Sender::new(None).subscribe());
-        let groups = |map: ClusterMap| routes.groups(&map);
+        let groups = |map: ClusterMap| routes.possible_serving_groups(&map);
         assert_eq!(groups(map(4, 1, None)), [(GroupId(1), true)].into());
         assert_eq!(groups(map(4, 1, Some(4))), [(GroupId(1), true), (GroupId(2), false)].into());
         routes.learn_from_error(GroupId(1), &wrong(Some(3), 5));
@@ -296,7 +297,7 @@ mod tests {
             RoutingTable::is_member(&map, group, NodeId(4))
                 && !RoutingTable::is_member(&map, group, NodeId(3))
         );
-        assert!(routes.map().is_err());
+        assert!(routes.cluster_map().is_err());
     }
 
     /// The order in which the router tries a group's three members, when the map names the first as leader.

@@ -11,8 +11,8 @@ use bincode::{Decode, Encode};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::{
-    Access, Caller, ClusterMap, Code, Error, GroupId, KnownSpaces, NodeId, NodeState, Operation, Right,
-    SpaceId, SpaceLimits, SpaceStatus, Spaces, permit,
+    Caller, ClusterMap, Code, Error, GroupId, KnownSpaces, NodeId, NodeState, Operation, Right,
+    SpaceAccessMode, SpaceId, SpaceLimits, SpaceLookupStatus, Spaces, permit,
 };
 use raftstore::Host;
 use shardctrler::SPACE_USAGE_SERVICE;
@@ -43,12 +43,12 @@ pub(crate) struct GroupSpaceUsageReport {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SpaceAdmissionRules {
     pub(crate) limits: SpaceLimits,
-    access: Access,
+    access: SpaceAccessMode,
 }
 
 impl SpaceAdmissionRules {
     /// Rejects an operation that the space does not allow, or whose value is too long for it.
-    pub(crate) fn admit(&self, operation: &Operation<'_>) -> Result<(), Error> {
+    pub(crate) fn admit_operation(&self, operation: &Operation<'_>) -> Result<(), Error> {
         let needs = if operation.is_read() { Right::Read } else { Right::Write };
         permit(&Caller::Anonymous, needs, self.access).map_err(|error| {
             let Some(key) = operation.key().filter(|key| !key.is_empty()) else { return error };
@@ -116,7 +116,7 @@ struct UsageRefreshState {
 
 /// Which nodes a refresh waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum UsageRefreshScope {
+pub(crate) enum UsageRefreshWaitScope {
     /// All nodes.
     AllNodes,
     /// Those that answered last time; the others are polled about once a second in the background.
@@ -129,7 +129,7 @@ impl SpaceDirectory {
     }
 
     /// This node's copy of the list of spaces.
-    pub(crate) fn list(&self) -> Arc<Spaces> {
+    pub(crate) fn space_list(&self) -> Arc<Spaces> {
         self.list.borrow().clone()
     }
 
@@ -137,18 +137,21 @@ impl SpaceDirectory {
     ///
     /// # Errors
     /// [`Code::UnknownSpace`] if it was dropped, [`Code::Unavailable`] if this node does not know it yet.
-    pub(crate) fn rules(&self, space: SpaceId) -> Result<SpaceAdmissionRules, Error> {
+    pub(crate) fn admission_rules(&self, space: SpaceId) -> Result<SpaceAdmissionRules, Error> {
         if space == SpaceId::SYSTEM {
-            return Ok(SpaceAdmissionRules { access: Access::ReadOnly, ..SpaceAdmissionRules::default() });
+            return Ok(SpaceAdmissionRules {
+                access: SpaceAccessMode::ReadOnly,
+                ..SpaceAdmissionRules::default()
+            });
         }
         let list = self.list.borrow();
         if let Some(known) = list.live.get(&space) {
             return Ok(SpaceAdmissionRules { limits: known.limits, access: known.access });
         }
         match list.standing(space) {
-            SpaceStatus::Live => Ok(SpaceAdmissionRules::default()),
-            SpaceStatus::Dropped => Err(Error::new(Code::UnknownSpace, format!("{space} was dropped"))),
-            SpaceStatus::Unheard => Err(Error::new(
+            SpaceLookupStatus::Live => Ok(SpaceAdmissionRules::default()),
+            SpaceLookupStatus::Dropped => Err(Error::new(Code::UnknownSpace, format!("{space} was dropped"))),
+            SpaceLookupStatus::Unheard => Err(Error::new(
                 Code::Unavailable,
                 format!("this node has not applied the creation of {space} yet"),
             )),
@@ -158,7 +161,7 @@ impl SpaceDirectory {
     /// A space's cached usage in all groups but `own`.
     pub(crate) fn usage_excluding(&self, own: GroupId, space: SpaceId) -> SpaceUsage {
         let mut held = SpaceUsage::default();
-        let groups = self.lock();
+        let groups = self.lock_usage_reports();
         let others = groups.iter().filter(|(group, _)| **group != own);
         others.filter_map(|(_, group)| group.held.get(&space)).for_each(|of| held += *of);
         held
@@ -167,7 +170,7 @@ impl SpaceDirectory {
     /// Each space's cached usage in all groups.
     pub(crate) fn total_usage(&self) -> UsageBySpace {
         let mut all = UsageBySpace::new();
-        for (space, held) in self.lock().values().flat_map(|group| &group.held) {
+        for (space, held) in self.lock_usage_reports().values().flat_map(|group| &group.held) {
             *all.entry(*space).or_default() += *held;
         }
         all
@@ -177,10 +180,10 @@ impl SpaceDirectory {
     pub(crate) fn all_groups_report_status(
         &self,
         space: SpaceId,
-        standing: SpaceStatus,
+        standing: SpaceLookupStatus,
         mut groups: impl Iterator<Item = GroupId>,
     ) -> bool {
-        let told = self.lock();
+        let told = self.lock_usage_reports();
         groups.all(|group| told.get(&group).is_some_and(|group| group.known.standing(space) == standing))
     }
 
@@ -191,16 +194,16 @@ impl SpaceDirectory {
         host: &Host,
         replicas: &LocalReplicas,
         map: &ClusterMap,
-        patience: UsageRefreshScope,
+        patience: UsageRefreshWaitScope,
     ) {
         let wanted = Instant::now();
         let mut asked = self.last_refresh.lock().await;
-        if patience == UsageRefreshScope::ResponsiveNodes && asked.at.is_some_and(|at| at > wanted) {
+        if patience == UsageRefreshWaitScope::ResponsiveNodes && asked.at.is_some_and(|at| at > wanted) {
             return;
         }
         let began = Instant::now();
         let spared =
-            |node: NodeId| patience == UsageRefreshScope::ResponsiveNodes && asked.silent.contains(&node);
+            |node: NodeId| patience == UsageRefreshWaitScope::ResponsiveNodes && asked.silent.contains(&node);
         let others = map
             .nodes
             .iter()
@@ -210,7 +213,7 @@ impl SpaceDirectory {
                 (view.node, fetch_space_reports(host, view.node, &view.spec.peer).await)
             }))
             .await;
-        let mut groups = self.lock();
+        let mut groups = self.lock_usage_reports();
         for (node, told) in told {
             match told {
                 Some(told) => {
@@ -233,7 +236,7 @@ impl SpaceDirectory {
         self.list.borrow().live.values().any(|space| is_limited(&space.limits))
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, GroupSpaceUsageReport>> {
+    fn lock_usage_reports(&self) -> MutexGuard<'_, BTreeMap<GroupId, GroupSpaceUsageReport>> {
         self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -261,7 +264,7 @@ pub(crate) fn local_space_reports(replicas: &LocalReplicas) -> BTreeMap<GroupId,
         known: machine.spaces().clone(),
         held: machine.space_usage(),
     };
-    replicas.leaders().map(|replica| (replica.group.id(), replica.group.read_stale(of))).collect()
+    replicas.leading_replicas().map(|replica| (replica.group.id(), replica.group.read_stale(of))).collect()
 }
 
 #[cfg(test)]
@@ -269,7 +272,7 @@ mod tests {
     use super::*;
     use proto::{Space, WritePrecondition};
 
-    fn directory(access: Access, limits: SpaceLimits) -> SpaceDirectory {
+    fn directory(access: SpaceAccessMode, limits: SpaceLimits) -> SpaceDirectory {
         let space = Space { name: "s".into(), limits, access };
         let list = Spaces { last: SpaceId(3), live: [(SpaceId(2), space)].into() };
         SpaceDirectory::new(watch::channel(Arc::new(list)).1)
@@ -281,34 +284,35 @@ mod tests {
         let limits = SpaceLimits { value_bytes_max: Some(2), ..SpaceLimits::default() };
         let put = |value| Operation::Put { key: b"k", value, expect: WritePrecondition::Any };
         let code = |access, space, operation: Operation<'_>| {
-            let rules = directory(access, limits).rules(SpaceId(space)).map_err(|error| error.code)?;
-            rules.admit(&operation).map_err(|error| error.code)
+            let rules =
+                directory(access, limits).admission_rules(SpaceId(space)).map_err(|error| error.code)?;
+            rules.admit_operation(&operation).map_err(|error| error.code)
         };
-        assert_eq!(code(Access::Full, 2, put(b"vv")), Ok(()));
-        assert_eq!(code(Access::Full, 2, put(b"vvv")), Err(Code::ValueTooLarge));
-        assert_eq!(code(Access::Full, 0, put(b"vvv")), Ok(()));
-        assert_eq!(code(Access::ReadOnly, 2, put(b"")), Err(Code::Forbidden));
-        assert_eq!(code(Access::ReadOnly, 2, Operation::Get { key: b"k" }), Ok(()));
-        assert_eq!(code(Access::Closed, 2, Operation::Get { key: b"k" }), Err(Code::Forbidden));
-        assert_eq!(code(Access::Full, 1, put(b"")), Err(Code::UnknownSpace));
-        assert_eq!(code(Access::Full, 4, put(b"")), Err(Code::Unavailable));
+        assert_eq!(code(SpaceAccessMode::Full, 2, put(b"vv")), Ok(()));
+        assert_eq!(code(SpaceAccessMode::Full, 2, put(b"vvv")), Err(Code::ValueTooLarge));
+        assert_eq!(code(SpaceAccessMode::Full, 0, put(b"vvv")), Ok(()));
+        assert_eq!(code(SpaceAccessMode::ReadOnly, 2, put(b"")), Err(Code::Forbidden));
+        assert_eq!(code(SpaceAccessMode::ReadOnly, 2, Operation::Get { key: b"k" }), Ok(()));
+        assert_eq!(code(SpaceAccessMode::Closed, 2, Operation::Get { key: b"k" }), Err(Code::Forbidden));
+        assert_eq!(code(SpaceAccessMode::Full, 1, put(b"")), Err(Code::UnknownSpace));
+        assert_eq!(code(SpaceAccessMode::Full, 4, put(b"")), Err(Code::Unavailable));
         let own = SpaceId::SYSTEM.0;
-        assert_eq!(code(Access::Full, own, Operation::Get { key: b"k" }), Ok(()));
-        assert_eq!(code(Access::Full, own, put(b"")), Err(Code::Forbidden));
+        assert_eq!(code(SpaceAccessMode::Full, own, Operation::Get { key: b"k" }), Ok(()));
+        assert_eq!(code(SpaceAccessMode::Full, own, put(b"")), Err(Code::Forbidden));
     }
 
     /// A space is full by what all groups hold together; what adds no key or no byte still passes.
     #[test]
     fn a_space_is_full_by_what_all_groups_hold() {
         let limits = SpaceLimits { keys_max: Some(5), bytes_max: Some(100), value_bytes_max: None };
-        let directory = directory(Access::Full, limits);
+        let directory = directory(SpaceAccessMode::Full, limits);
         let usage = |keys, bytes| SpaceUsage { keys, bytes };
         let hold = |group, of| {
             let told =
                 GroupSpaceUsageReport { held: [(SpaceId(2), of)].into(), ..GroupSpaceUsageReport::default() };
-            directory.lock().insert(GroupId(group), told);
+            directory.lock_usage_reports().insert(GroupId(group), told);
         };
-        let rules = directory.rules(SpaceId(2)).unwrap();
+        let rules = directory.admission_rules(SpaceId(2)).unwrap();
         let takes = |adds| rules.check_quota(directory.usage_excluding(GroupId(9), SpaceId(2)), adds).is_ok();
         assert!(takes(usage(5, 100)) && !takes(usage(6, 0)) && !takes(usage(0, 101)));
         hold(1, usage(2, 50));
@@ -323,7 +327,7 @@ mod tests {
     #[test]
     fn little_room_is_noticed() {
         let limits = SpaceLimits { keys_max: Some(10_000), ..SpaceLimits::default() };
-        let rules = SpaceAdmissionRules { limits, access: Access::Full };
+        let rules = SpaceAdmissionRules { limits, access: SpaceAccessMode::Full };
         let held = |keys| SpaceUsage { keys, bytes: u64::MAX / 2 };
         assert!(!rules.is_nearly_full(held(8_000)) && rules.is_nearly_full(held(9_000)));
         assert!(!SpaceAdmissionRules::default().is_nearly_full(held(9_000)));

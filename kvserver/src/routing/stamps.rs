@@ -87,7 +87,7 @@ impl FrontendSession {
         SessionStamp { client: self.client, sequence: Sequence(sequence), lowest_open: Sequence(self.lowest) }
     }
 
-    fn confirm(&mut self, opened_at: Instant) {
+    fn mark_confirmed(&mut self, opened_at: Instant) {
         self.confirmed = self.confirmed.max(Some(opened_at));
         self.advance_window();
     }
@@ -109,12 +109,12 @@ impl FrontendSession {
 
     fn replace_if_unusable(&mut self) {
         if !self.is_usable() {
-            self.replace();
+            self.start_new_session();
         }
     }
 
     /// Starts a new session; writes that wait for a permit move to its queue.
-    fn replace(&mut self) {
+    fn start_new_session(&mut self) {
         self.window.close();
         *self = Self::new();
     }
@@ -184,7 +184,7 @@ impl SessionStampAllocator {
     pub(crate) fn replace_session(&self, shard: ShardId, stamp: SessionStamp) {
         let mut sessions = lock(&self.sessions);
         if let Some(session) = sessions.get_mut(&shard).filter(|session| session.client == stamp.client) {
-            session.replace();
+            session.start_new_session();
         }
     }
 }
@@ -201,20 +201,20 @@ fn current_session(
 
 impl OpenSequenceGuard {
     /// The stamp to send, the same at every attempt.
-    pub(crate) fn stamp(&self) -> SessionStamp {
+    pub(crate) fn session_stamp(&self) -> SessionStamp {
         self.stamp
     }
 
     /// Records that a machine has answered the stamp, and so knows the session.
-    pub(crate) fn confirm(&self) {
+    pub(crate) fn confirm_session(&self) {
         let mut sessions = lock(&self.sessions);
-        if let Some(session) = self.session(&mut sessions) {
-            session.confirm(self.opened_at);
+        if let Some(session) = self.session_unless_replaced(&mut sessions) {
+            session.mark_confirmed(self.opened_at);
         }
     }
 
     /// The ticket's session, unless that has been replaced.
-    fn session<'a>(
+    fn session_unless_replaced<'a>(
         &self,
         sessions: &'a mut BTreeMap<ShardId, FrontendSession>,
     ) -> Option<&'a mut FrontendSession> {
@@ -225,7 +225,7 @@ impl OpenSequenceGuard {
 impl Drop for OpenSequenceGuard {
     fn drop(&mut self) {
         let mut sessions = lock(&self.sessions);
-        if let Some(session) = self.session(&mut sessions) {
+        if let Some(session) = self.session_unless_replaced(&mut sessions) {
             session.close_sequence(self.stamp.sequence);
             // Otherwise a waiter for the old session would never get a permit.
             session.replace_if_unusable();
@@ -251,13 +251,13 @@ mod tests {
         let stamps = SessionStampAllocator::default();
         let open = || stamps.try_issue_stamp(ShardId(1)).unwrap();
         let (first, second) = (open(), open());
-        assert_eq!((first.stamp().sequence.0, second.stamp().lowest_open.0), (1, 1));
-        second.confirm();
+        assert_eq!((first.session_stamp().sequence.0, second.session_stamp().lowest_open.0), (1, 1));
+        second.confirm_session();
         drop(second);
-        assert_eq!(open().stamp().lowest_open.0, 1);
+        assert_eq!(open().session_stamp().lowest_open.0, 1);
         drop(first);
         let last = open();
-        assert_eq!((last.stamp().sequence.0, last.stamp().lowest_open.0), (4, 4));
+        assert_eq!((last.session_stamp().sequence.0, last.session_stamp().lowest_open.0), (4, 4));
     }
 
     /// Each shard has its own sequence numbers, under its own client id.
@@ -266,8 +266,8 @@ mod tests {
         let stamps = SessionStampAllocator::default();
         let (one, two) =
             (stamps.try_issue_stamp(ShardId(1)).unwrap(), stamps.try_issue_stamp(ShardId(2)).unwrap());
-        assert_eq!(two.stamp().sequence.0, 1);
-        assert_ne!(one.stamp().client, two.stamp().client);
+        assert_eq!(two.session_stamp().sequence.0, 1);
+        assert_ne!(one.session_stamp().client, two.session_stamp().client);
     }
 
     /// The window is bounded by the oldest open ticket, and moves with it.
@@ -275,7 +275,7 @@ mod tests {
     fn the_window_is_bounded() {
         let stamps = SessionStampAllocator::default();
         let mut tickets: Vec<_> = (0..WINDOW).map(|_| stamps.try_issue_stamp(ShardId(1)).unwrap()).collect();
-        tickets[1].confirm();
+        tickets[1].confirm_session();
         assert!(stamps.try_issue_stamp(ShardId(1)).is_none());
         tickets.remove(1);
         assert!(stamps.try_issue_stamp(ShardId(1)).is_none());
@@ -293,13 +293,13 @@ mod tests {
         for turn in &mut turns {
             assert!(poll!(turn).is_pending());
         }
-        open[0].confirm();
+        open[0].confirm_session();
         let [first, mut second, third, mut fourth] = turns.try_into().ok().unwrap();
         open.pop_front();
         assert!(stamps.try_issue_stamp(ShardId(1)).is_none(), "a waiter is not overtaken");
         assert!(poll!(&mut fourth).is_pending() && poll!(&mut second).is_pending());
         let turn = first.await;
-        let sequence = |ticket: OpenSequenceGuard| ticket.stamp().sequence.0;
+        let sequence = |ticket: OpenSequenceGuard| ticket.session_stamp().sequence.0;
         assert_eq!(stamps.redeem_permit(ShardId(1), turn).map(sequence), Some(WINDOW as u64 + 1));
         assert!(poll!(&mut second).is_pending(), "the window follows the oldest");
         open.pop_front();
@@ -320,8 +320,8 @@ mod tests {
     async fn turns_outlive_a_session() {
         let stamps = SessionStampAllocator::default();
         let mut open: Vec<_> = std::iter::from_fn(|| stamps.try_issue_stamp(ShardId(1))).collect();
-        open[0].confirm();
-        let old = open[0].stamp();
+        open[0].confirm_session();
+        let old = open[0].session_stamp();
         let (mut came, mut waits) =
             (Box::pin(stamps.acquire_permit(ShardId(1))), Box::pin(stamps.acquire_permit(ShardId(1))));
         assert!(poll!(&mut came).is_pending() && poll!(&mut waits).is_pending());
@@ -330,8 +330,8 @@ mod tests {
         stamps.replace_session(ShardId(1), old);
         assert!(stamps.redeem_permit(ShardId(1), came).is_none());
         let next = stamps.redeem_permit(ShardId(1), waits.await).unwrap();
-        assert_ne!(next.stamp().client, old.client);
-        assert_eq!(next.stamp().sequence, Sequence(1));
+        assert_ne!(next.session_stamp().client, old.client);
+        assert_eq!(next.session_stamp().sequence, Sequence(1));
     }
 
     /// Until a machine has answered, every stamp may be the first that it sees of the session.
@@ -339,11 +339,13 @@ mod tests {
     fn unconfirmed_stamps_begin_a_session() {
         let stamps = SessionStampAllocator::default();
         let open = || stamps.try_issue_stamp(ShardId(1)).unwrap();
-        let numbers = |ticket: &OpenSequenceGuard| (ticket.stamp().sequence.0, ticket.stamp().lowest_open.0);
+        let numbers = |ticket: &OpenSequenceGuard| {
+            (ticket.session_stamp().sequence.0, ticket.session_stamp().lowest_open.0)
+        };
         drop(open());
         let (second, third) = (open(), open());
         assert_eq!((numbers(&second), numbers(&third)), ((2, 1), (3, 1)));
-        third.confirm();
+        third.confirm_session();
         assert_eq!(numbers(&open()), (4, 2));
     }
 
@@ -353,13 +355,13 @@ mod tests {
     async fn an_unconfirmed_session_is_replaced() {
         let stamps = SessionStampAllocator::default();
         let mut open: Vec<_> = std::iter::from_fn(|| stamps.try_issue_stamp(ShardId(1))).collect();
-        let (old, mut waits) = (open[0].stamp(), Box::pin(stamps.acquire_permit(ShardId(1))));
+        let (old, mut waits) = (open[0].session_stamp(), Box::pin(stamps.acquire_permit(ShardId(1))));
         open.truncate(1);
         assert!(poll!(&mut waits).is_pending() && stamps.try_issue_stamp(ShardId(1)).is_none());
         open.clear();
         let next = stamps.redeem_permit(ShardId(1), waits.await).unwrap();
-        assert_ne!(next.stamp().client, old.client);
-        assert_eq!((next.stamp().sequence.0, next.stamp().lowest_open.0), (1, 1));
+        assert_ne!(next.session_stamp().client, old.client);
+        assert_eq!((next.session_stamp().sequence.0, next.session_stamp().lowest_open.0), (1, 1));
     }
 
     /// A reply to the last open stamp frees the whole window.
@@ -370,10 +372,13 @@ mod tests {
         let last = open.pop().unwrap();
         drop(open);
         assert!(stamps.try_issue_stamp(ShardId(1)).is_none());
-        last.confirm();
+        last.confirm_session();
         let next = stamps.try_issue_stamp(ShardId(1)).unwrap();
-        assert_eq!(next.stamp().client, last.stamp().client);
-        assert_eq!((next.stamp().sequence.0, next.stamp().lowest_open.0), (WINDOW as u64 + 1, WINDOW as u64));
+        assert_eq!(next.session_stamp().client, last.session_stamp().client);
+        assert_eq!(
+            (next.session_stamp().sequence.0, next.session_stamp().lowest_open.0),
+            (WINDOW as u64 + 1, WINDOW as u64)
+        );
     }
 
     /// A session that has had no answer for long is replaced before machines forget it.
@@ -382,8 +387,8 @@ mod tests {
         let stamps = SessionStampAllocator::default();
         let answered = || {
             let ticket = stamps.try_issue_stamp(ShardId(1)).unwrap();
-            ticket.confirm();
-            ticket.stamp()
+            ticket.confirm_session();
+            ticket.session_stamp()
         };
         let first = answered();
         tokio::time::advance(IDLE_TIMEOUT - Duration::from_secs(1)).await;
@@ -400,12 +405,12 @@ mod tests {
     fn a_forgotten_session_is_replaced() {
         let stamps = SessionStampAllocator::default();
         let old = stamps.try_issue_stamp(ShardId(1)).unwrap();
-        stamps.replace_session(ShardId(1), old.stamp());
+        stamps.replace_session(ShardId(1), old.session_stamp());
         let new = stamps.try_issue_stamp(ShardId(1)).unwrap();
-        stamps.replace_session(ShardId(1), old.stamp());
+        stamps.replace_session(ShardId(1), old.session_stamp());
         drop(old);
         let next = stamps.try_issue_stamp(ShardId(1)).unwrap();
-        assert_eq!(next.stamp().client, new.stamp().client);
-        assert_eq!((next.stamp().sequence.0, next.stamp().lowest_open.0), (2, 1));
+        assert_eq!(next.session_stamp().client, new.session_stamp().client);
+        assert_eq!((next.session_stamp().sequence.0, next.session_stamp().lowest_open.0), (2, 1));
     }
 }

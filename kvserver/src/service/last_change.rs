@@ -1,6 +1,6 @@
 //! Who changed a key last, as JSON.
 
-use proto::request::LastChangeRecord;
+use proto::request::LastWriterRecord;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -21,8 +21,8 @@ pub struct LastChangeJson {
     pub revision: u64,
 }
 
-impl From<LastChangeRecord> for LastChangeJson {
-    fn from(LastChangeRecord { token: who, at_ms, version, revision }: LastChangeRecord) -> Self {
+impl From<LastWriterRecord> for LastChangeJson {
+    fn from(LastWriterRecord { token: who, at_ms, version, revision }: LastWriterRecord) -> Self {
         let (deleted, version) = (version.is_none(), version.unwrap_or_default().0);
         Self { who, at_ms, deleted, version, revision: revision.0 }
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Leader")]
 #[non_exhaustive]
-pub struct LeaderJson {
+pub struct LeaderTransferResultJson {
     /// The group's id.
     pub group: u64,
     /// The node that leads it.

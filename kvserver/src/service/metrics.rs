@@ -32,19 +32,19 @@ impl MetricsText {
             MetricKind::Histogram => "histogram",
         };
         let help = help.replace('\\', "\\\\").replace('\n', "\\n");
-        self.push(format_args!("# HELP {name} {help}\n# TYPE {name} {kind}\n"));
+        self.push_formatted(format_args!("# HELP {name} {help}\n# TYPE {name} {kind}\n"));
     }
 
     /// Adds a sample; label values may hold any text.
     pub fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
-        self.push(format_args!("{name}"));
+        self.push_formatted(format_args!("{name}"));
         for (place, (label, text)) in labels.iter().enumerate() {
             let text = text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
             let open = if place == 0 { '{' } else { ',' };
-            self.push(format_args!("{open}{label}=\"{text}\""));
+            self.push_formatted(format_args!("{open}{label}=\"{text}\""));
         }
         let close = if labels.is_empty() { "" } else { "}" };
-        self.push(format_args!("{close} {value}\n"));
+        self.push_formatted(format_args!("{close} {value}\n"));
     }
 
     /// A metric with one sample and no labels.
@@ -58,7 +58,7 @@ impl MetricsText {
         self.0
     }
 
-    fn push(&mut self, text: std::fmt::Arguments<'_>) {
+    fn push_formatted(&mut self, text: std::fmt::Arguments<'_>) {
         self.0.write_fmt(text).expect("writing to a string cannot fail");
     }
 }

@@ -1,7 +1,7 @@
 //! The JSON of `/v1/spaces`. Field names are part of the HTTP API: add fields, never rename them.
 
 use crate::json_integer::{deserialize_nullable, deserialize_optional};
-use proto::{Access, Space, SpaceChange, SpaceLimits};
+use proto::{Space, SpaceAccessMode, SpaceChange, SpaceLimits};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -90,17 +90,17 @@ pub enum AccessJson {
     Closed,
 }
 
-impl From<Access> for AccessJson {
-    fn from(access: Access) -> Self {
+impl From<SpaceAccessMode> for AccessJson {
+    fn from(access: SpaceAccessMode) -> Self {
         match access {
-            Access::Full => Self::Full,
-            Access::ReadOnly => Self::ReadOnly,
-            Access::Closed => Self::Closed,
+            SpaceAccessMode::Full => Self::Full,
+            SpaceAccessMode::ReadOnly => Self::ReadOnly,
+            SpaceAccessMode::Closed => Self::Closed,
         }
     }
 }
 
-impl From<AccessJson> for Access {
+impl From<AccessJson> for SpaceAccessMode {
     fn from(access: AccessJson) -> Self {
         match access {
             AccessJson::Full => Self::Full,
@@ -120,7 +120,7 @@ impl From<NewSpaceJson> for Space {
 impl From<SpaceChangeJson> for SpaceChange {
     fn from(change: SpaceChangeJson) -> Self {
         let SpaceChangeJson { access, keys_max, bytes_max, value_bytes_max } = change;
-        Self { access: access.map(Access::from), keys_max, bytes_max, value_bytes_max }
+        Self { access: access.map(SpaceAccessMode::from), keys_max, bytes_max, value_bytes_max }
     }
 }
 
@@ -146,12 +146,12 @@ mod tests {
         let text = r#"{"access":"closed","keys_max":null,"bytes_max":7}"#;
         let asked = serde_json::from_str::<SpaceChangeJson>(text).unwrap();
         assert_eq!(serde_json::to_string(&asked).unwrap(), text);
-        let (access, keys_max) = (Some(Access::Closed), Some(None));
+        let (access, keys_max) = (Some(SpaceAccessMode::Closed), Some(None));
         let change = SpaceChange { access, keys_max, bytes_max: Some(Some(7)), value_bytes_max: None };
         assert_eq!(SpaceChange::from(asked), change);
         let new = serde_json::from_str::<NewSpaceJson>(r#"{"name":"billing","keys_max":7}"#).unwrap();
         let limits = SpaceLimits { keys_max: Some(7), ..SpaceLimits::default() };
-        assert_eq!(Space::from(new), Space { name: "billing".into(), limits, access: Access::Full });
+        assert_eq!(Space::from(new), Space { name: "billing".into(), limits, access: SpaceAccessMode::Full });
         assert!(serde_json::from_str::<SpaceChangeJson>(r#"{"keys":7}"#).is_err(), "a misspelt limit");
     }
 }

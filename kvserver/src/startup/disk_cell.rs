@@ -78,7 +78,7 @@ impl DurableFlag {
     ///
     /// # Errors
     /// [`Fatal::Storage`] if the disk fails.
-    pub(super) async fn set(self, disk: &Arc<dyn Disk>, raised: bool) -> Result<(), Fatal> {
+    pub(super) async fn store_flag(self, disk: &Arc<dyn Disk>, raised: bool) -> Result<(), Fatal> {
         run_disk_task(disk, move |disk| disk.write_cell(self.cell, &self.encode(raised))).await
     }
 
@@ -148,7 +148,7 @@ mod tests {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
         assert!(!stale_disk::DUE.is_set(&disk).await.unwrap());
         for raised in [true, false] {
-            stale_disk::DUE.set(&disk, raised).await.unwrap();
+            stale_disk::DUE.store_flag(&disk, raised).await.unwrap();
             assert_eq!(stale_disk::DUE.is_set(&disk).await.unwrap(), raised);
         }
     }

@@ -27,7 +27,7 @@ const STARTS: &str = "position";
 pub(crate) async fn implied_level(disk: &Arc<dyn Disk>) -> Result<Level, Fatal> {
     if !IMPLIED.is_stored(disk).await? {
         let had_starts = run_disk_task(disk, |disk| Ok(disk.read_cell(STARTS)?.is_some())).await?;
-        IMPLIED.set(disk, had_starts).await?;
+        IMPLIED.store_flag(disk, had_starts).await?;
     }
     Ok(if IMPLIED.is_set(disk).await? { Level::SPACES } else { Level::FIRST })
 }
@@ -37,7 +37,7 @@ pub(crate) async fn persist_level(disk: Arc<dyn Disk>, found: impl Future<Output
     let is_there = found.await >= Level::SPACES;
     let kept = async {
         if IMPLIED.is_set(&disk).await? != is_there {
-            IMPLIED.set(&disk, is_there).await?;
+            IMPLIED.store_flag(&disk, is_there).await?;
         }
         Ok::<_, Fatal>(())
     };

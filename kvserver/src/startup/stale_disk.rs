@@ -57,7 +57,7 @@ pub(crate) async fn recheck_pending_wipe(
     }
     let (node, groups) = (config.node, format_group_ids(&leaderless));
     tracing::warn!(%node, "the data directory is an older copy, and is kept: {groups} may have no other");
-    DUE.set(disk, false).await
+    DUE.store_flag(disk, false).await
 }
 
 /// Those of `groups` that have no leader among the known nodes, even after waiting for an election.
@@ -107,20 +107,20 @@ pub(crate) async fn wipe_if_pending(disk: &Arc<dyn Disk>, node: NodeId) -> Resul
     raftstore::reset_disk(disk).await?;
     let known = PersistedPeerList::load(disk).await?.unwrap_or_default();
     PersistedPeerList { named: Epoch(0), ..known }.save(disk).await?;
-    DUE.set(disk, false).await?;
+    DUE.store_flag(disk, false).await?;
     tracing::warn!(%node, "the data directory was put back from an older copy and is emptied: the node joins anew");
     Ok(true)
 }
 
 /// The task that schedules the wipe once it is necessary and safe.
-pub(crate) struct StaleDiskWipeMonitor {
+pub(crate) struct StaleDiskWipeScheduler {
     pub(crate) host: Arc<Host>,
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) disk: Arc<dyn Disk>,
 }
 
-impl StaleDiskWipeMonitor {
+impl StaleDiskWipeScheduler {
     /// Runs until it is dropped or stops the node.
     pub(crate) async fn run(self) {
         self.host.disproved().await;
@@ -139,7 +139,7 @@ impl StaleDiskWipeMonitor {
             sleep(POLL_INTERVAL).await;
         }
         let saved = match save_wipe_groups(&self.disk, self.host.stored_groups()).await {
-            Ok(()) => DUE.set(&self.disk, true).await,
+            Ok(()) => DUE.store_flag(&self.disk, true).await,
             failed => failed,
         };
         let why = self.host.doubt().unwrap_or_default();
@@ -190,7 +190,7 @@ mod tests {
         PersistedPeerList { named: Epoch(7), peers: peers.clone() }.save(&disk).await.unwrap();
         assert!(!wipe_if_pending(&disk, NodeId(1)).await.unwrap());
         assert_eq!(disk.tables().unwrap().len(), 1);
-        DUE.set(&disk, true).await.unwrap();
+        DUE.store_flag(&disk, true).await.unwrap();
         assert!(wipe_if_pending(&disk, NodeId(1)).await.unwrap());
         assert_eq!(disk.tables().unwrap().len(), 0);
         assert_eq!(
@@ -218,7 +218,7 @@ mod tests {
         let (network, clock) = (SimulatedNetwork::new().host("a"), Arc::new(SystemClock) as Arc<dyn Clock>);
         for (groups, is_due) in [(vec![GroupId(1)], false), (vec![], true)] {
             save_wipe_groups(&disk, groups).await.unwrap();
-            DUE.set(&disk, true).await.unwrap();
+            DUE.store_flag(&disk, true).await.unwrap();
             recheck_pending_wipe(&disk, &config, &network, &clock).await.unwrap();
             assert_eq!(DUE.is_set(&disk).await.unwrap(), is_due);
         }

@@ -25,7 +25,7 @@ pub(super) const WAITS: DurableFlag = DurableFlag { cell: "restoration", word: b
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(crate) struct VoterReadinessGate {
+pub(crate) struct VoterRecoveryReadinessGate {
     node: NodeId,
     disk: Incarnation,
     /// Whether the cluster did not know the disk when this process began, or the disk has waited ever since it was new. Lost
@@ -51,7 +51,7 @@ impl fmt::Display for VoterShortfall {
     }
 }
 
-impl VoterReadinessGate {
+impl VoterRecoveryReadinessGate {
     pub(crate) fn new(node: NodeId, disk: Incarnation, is_new: bool) -> Self {
         Self { node, disk, is_new, is_done: AtomicBool::new(false), is_persisted: AtomicBool::new(false) }
     }
@@ -78,7 +78,7 @@ impl VoterReadinessGate {
     pub(crate) async fn save(&self, to: &Arc<dyn raftstore::Disk>) -> Result<(), Fatal> {
         let waits = self.is_new && !self.is_done();
         if waits != self.is_persisted.load(Ordering::Relaxed) {
-            WAITS.set(to, waits).await?;
+            WAITS.store_flag(to, waits).await?;
             self.is_persisted.store(waits, Ordering::Relaxed);
         }
         Ok(())
@@ -201,8 +201,8 @@ mod tests {
         }
     }
 
-    fn node(node: u64, disk: u128, is_new: bool) -> VoterReadinessGate {
-        VoterReadinessGate::new(NodeId(node), Incarnation(disk), is_new)
+    fn node(node: u64, disk: u128, is_new: bool) -> VoterRecoveryReadinessGate {
+        VoterRecoveryReadinessGate::new(NodeId(node), Incarnation(disk), is_new)
     }
 
     const BEFORE: Members<'_> = &[(1, 1), (2, 1), (3, 1)];
@@ -253,7 +253,7 @@ mod tests {
         let whole = map(nodes, vec![group(1, elsewhere, elsewhere)]);
         let disk: Arc<dyn raftstore::Disk> = Arc::new(SimulatedDisk::new());
         let start = async |is_new| {
-            VoterReadinessGate::load(&disk, NodeId(3), Incarnation(2), is_new)
+            VoterRecoveryReadinessGate::load(&disk, NodeId(3), Incarnation(2), is_new)
                 .await
                 .expect("the disk is read")
         };
@@ -275,8 +275,9 @@ mod tests {
     async fn a_disk_that_never_waited_is_not_written() {
         let disk = SimulatedDisk::new();
         let of: Arc<dyn raftstore::Disk> = Arc::new(disk.clone());
-        let comes =
-            VoterReadinessGate::load(&of, NodeId(1), Incarnation(1), true).await.expect("the disk is read");
+        let comes = VoterRecoveryReadinessGate::load(&of, NodeId(1), Incarnation(1), true)
+            .await
+            .expect("the disk is read");
         comes.observe_map(&map(BEFORE, vec![group(0, BEFORE, BEFORE)]));
         comes.save(&of).await.expect("nothing is written");
         assert_eq!(disk.counters().operations, 0);

@@ -2,7 +2,7 @@
 
 use crate::service::{Operation, Reply, SequencedKey, Service, WriteLeaseOptions};
 use access::{
-    AuditEvent, Authenticator, Grant, NODE_PREFIX, Role, SECRET_BYTES, SPACE, StoredSecret, Token,
+    AdminAuditEvent, Authenticator, Grant, NODE_PREFIX, Role, SECRET_BYTES, SPACE, StoredSecret, Token,
     TokenRecord, is_last_admin,
 };
 use bytes::Bytes;
@@ -130,7 +130,7 @@ impl TokenStore {
         let token = fresh_token(name);
         let record = self.new_token_record(&token, grant, lasts);
         self.mark_imported(&token, &record.grant, deadline).await?;
-        self.put(name, &record, WritePrecondition::Absent, deadline).await?;
+        self.put_token_record(name, &record, WritePrecondition::Absent, deadline).await?;
         Ok(IssuedToken { token, record })
     }
 
@@ -144,13 +144,13 @@ impl TokenStore {
         deadline: Instant,
     ) -> Result<IssuedToken, Error> {
         loop {
-            let (mut record, version) = self.read(name, deadline).await?;
+            let (mut record, version) = self.read_token_record(name, deadline).await?;
             let (token, now_ms) = (fresh_token(name), self.now_ms());
             let lasts_ms = match lasts {
-                Some(lasts) => Some(millis(lasts)).filter(|lasts_ms| *lasts_ms > 0),
+                Some(lasts) => Some(saturating_millis(lasts)).filter(|lasts_ms| *lasts_ms > 0),
                 None => record.lifetime_ms(),
             };
-            let ends_ms = now_ms.saturating_add(millis(keeps));
+            let ends_ms = now_ms.saturating_add(saturating_millis(keeps));
             for secret in &mut record.secrets {
                 secret.until_ms = Some(secret.until_ms.map_or(ends_ms, |until| until.min(ends_ms)));
             }
@@ -158,7 +158,7 @@ impl TokenStore {
             record.secrets.push(secret_record(&token, now_ms, lasts_ms));
             record.created_ms = now_ms;
             self.mark_imported(&token, &record.grant, deadline).await?;
-            match self.put(name, &record, WritePrecondition::Version(version), deadline).await {
+            match self.put_token_record(name, &record, WritePrecondition::Version(version), deadline).await {
                 Ok(()) => return Ok(IssuedToken { token, record }),
                 // Another admin changed it in between.
                 Err(Error { code: Code::VersionMismatch { .. }, .. }) => {}
@@ -178,7 +178,7 @@ impl TokenStore {
     /// Deletes a token.
     pub(crate) async fn revoke(&self, name: &str, deadline: Instant) -> Result<(), Error> {
         let delete = Operation::Delete { key: prefixed_key(TOKENS, name), expect: WritePrecondition::Any };
-        self.execute(delete, deadline).await.map(drop)
+        self.execute_operation(delete, deadline).await.map(drop)
     }
 
     /// Stores this node's token, replacing that of its previous run.
@@ -189,7 +189,7 @@ impl TokenStore {
         deadline: Instant,
     ) -> Result<(), Error> {
         let (name, record) = self.local_token_record(token, grant);
-        self.put(&name, &record, WritePrecondition::Any, deadline).await
+        self.put_token_record(&name, &record, WritePrecondition::Any, deadline).await
     }
 
     /// Builds a token's name and record without storing them.
@@ -199,7 +199,11 @@ impl TokenStore {
 
     fn new_token_record(&self, token: &Token, grant: Grant, lasts: Option<Duration>) -> TokenRecord {
         let created_ms = self.now_ms();
-        TokenRecord { grant, secrets: vec![secret_record(token, created_ms, lasts.map(millis))], created_ms }
+        TokenRecord {
+            grant,
+            secrets: vec![secret_record(token, created_ms, lasts.map(saturating_millis))],
+            created_ms,
+        }
     }
 
     /// Imports an operator's first token once; it can be revoked like any other. Returns whether this call imported it.
@@ -209,18 +213,21 @@ impl TokenStore {
         grant: Grant,
         deadline: Instant,
     ) -> Result<bool, Error> {
-        match self.execute(Operation::Get { key: imported_marker_key(token) }, deadline).await {
+        match self.execute_operation(Operation::Get { key: imported_marker_key(token) }, deadline).await {
             Err(error) if error.code == Code::NotFound => {}
             found => return found.map(|_| false),
         }
         let record = self.new_token_record(token, grant, None);
-        let is_new = match self.put(token.name(), &record, WritePrecondition::Absent, deadline).await {
+        let is_new = match self
+            .put_token_record(token.name(), &record, WritePrecondition::Absent, deadline)
+            .await
+        {
             Ok(()) => {
                 tracing::info!(token = token.name(), "the first token was taken in");
                 true
             }
             Err(Error { code: Code::VersionMismatch { .. }, .. }) => {
-                let known = self.read(token.name(), deadline).await?.0;
+                let known = self.read_token_record(token.name(), deadline).await?.0;
                 if known.secrets.iter().all(|known| known.sha256 != record.secrets[0].sha256) {
                     tracing::warn!(token = token.name(), "first token was not imported: its name is in use");
                     return Ok(false);
@@ -234,7 +241,7 @@ impl TokenStore {
             value: Bytes::new(),
             expect: WritePrecondition::Any,
         };
-        self.execute(put, deadline).await.map(|_| is_new)
+        self.execute_operation(put, deadline).await.map(|_| is_new)
     }
 
     /// Marks a new admin secret as imported, so that a first-token file cannot restore it after it is revoked.
@@ -247,18 +254,22 @@ impl TokenStore {
             value: Bytes::new(),
             expect: WritePrecondition::Any,
         };
-        self.execute(put, deadline).await.map(drop)
+        self.execute_operation(put, deadline).await.map(drop)
     }
 
     /// Appends an audit entry, and deletes the oldest beyond the limit.
-    pub(super) async fn append_audit_entry(&self, deed: AuditEvent, deadline: Instant) -> Result<(), Error> {
-        let AuditEvent { who, what, status } = deed;
+    pub(super) async fn append_audit_entry(
+        &self,
+        deed: AdminAuditEvent,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let AdminAuditEvent { who, what, status } = deed;
         let noted = StoredAuditEntry { at_ms: self.now_ms(), who, what, status };
         let value = serde_json::to_vec(&noted).expect("text and numbers are JSON").into();
         let put =
             request::Operation::PutNext { prefix: AUDIT.into(), value, terms: WriteLeaseOptions::default() };
         let written: SequencedKey =
-            self.service.call(Request::new(SPACE, deadline, random_request_id(), put)).await?;
+            self.service.send_typed(Request::new(SPACE, deadline, random_request_id(), put)).await?;
         let Some(old) = written.number.checked_sub(AUDIT_ENTRIES_MAX).filter(|old| *old > 0) else {
             return Ok(());
         };
@@ -267,7 +278,7 @@ impl TokenStore {
             key: prefixed_key(AUDIT, &format!("{old:0digits$}")),
             expect: WritePrecondition::Any,
         };
-        match self.execute(delete, deadline).await {
+        match self.execute_operation(delete, deadline).await {
             Err(error) if error.code != Code::NotFound => Err(error),
             _ => Ok(()),
         }
@@ -292,8 +303,12 @@ impl TokenStore {
         }
     }
 
-    async fn read(&self, name: &str, deadline: Instant) -> Result<(TokenRecord, Version), Error> {
-        match self.execute(Operation::Get { key: prefixed_key(TOKENS, name) }, deadline).await? {
+    async fn read_token_record(
+        &self,
+        name: &str,
+        deadline: Instant,
+    ) -> Result<(TokenRecord, Version), Error> {
+        match self.execute_operation(Operation::Get { key: prefixed_key(TOKENS, name) }, deadline).await? {
             Reply::Value { value, version, .. } => {
                 let why = |error| Error::new(Code::Internal, format!("malformed token record: {error}"));
                 Ok((serde_json::from_slice(&value).map_err(why)?, version))
@@ -302,7 +317,7 @@ impl TokenStore {
         }
     }
 
-    async fn put(
+    async fn put_token_record(
         &self,
         name: &str,
         record: &TokenRecord,
@@ -310,7 +325,7 @@ impl TokenStore {
         deadline: Instant,
     ) -> Result<(), Error> {
         let value = serde_json::to_vec(record).expect("a record is JSON").into();
-        self.execute(Operation::Put { key: prefixed_key(TOKENS, name), value, expect }, deadline)
+        self.execute_operation(Operation::Put { key: prefixed_key(TOKENS, name), value, expect }, deadline)
             .await
             .map(drop)
     }
@@ -324,7 +339,7 @@ impl TokenStore {
     ) -> Result<(Vec<(Bytes, Bytes)>, bool), Error> {
         let prefix = Bytes::from_static(prefix.as_bytes());
         let scan = Operation::Scan { prefix, after, start, limit: PAGE, bytes_max: PAGE_BYTES };
-        match self.execute(scan, deadline).await? {
+        match self.execute_operation(scan, deadline).await? {
             Reply::Page { records, more } => {
                 Ok((records.into_iter().map(|record| (record.key, record.value)).collect(), more))
             }
@@ -332,8 +347,8 @@ impl TokenStore {
         }
     }
 
-    async fn execute(&self, operation: Operation, deadline: Instant) -> Result<Reply, Error> {
-        self.service.execute(SPACE, operation, deadline, random_request_id()).await
+    async fn execute_operation(&self, operation: Operation, deadline: Instant) -> Result<Reply, Error> {
+        self.service.execute_operation(SPACE, operation, deadline, random_request_id()).await
     }
 }
 
@@ -357,7 +372,7 @@ fn prefixed_key(prefix: &str, name: &str) -> Bytes {
     format!("{prefix}{name}").into()
 }
 
-fn millis(time: Duration) -> u64 {
+fn saturating_millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -2,7 +2,7 @@
 
 use super::store::{TOKENS, TokenStore};
 use crate::service::{Watch, WatchNotification, WatchOptions, WatchTarget};
-use access::{AuditEvent, Authenticator, Grant, Role, SPACE, Token, TokenMode, TokenRecord};
+use access::{AdminAuditEvent, Authenticator, Grant, Role, SPACE, Token, TokenMode, TokenRecord};
 use bytes::Bytes;
 use proto::request::Request;
 use proto::{Error, Level};
@@ -112,7 +112,7 @@ impl TokenSyncTask {
         let wanted = WatchOptions { watched, values: false, token: None };
         // The watch starts before the tokens are read, so it misses no change.
         let mut watch: Box<dyn Watch> =
-            self.store.service.call(Request::new(SPACE, request_deadline(), 0, wanted.into())).await?;
+            self.store.service.send_typed(Request::new(SPACE, request_deadline(), 0, wanted.into())).await?;
         loop {
             let records = self.store.list(request_deadline()).await?;
             if is_written && !self.contains_own_token(&records) {
@@ -159,7 +159,7 @@ impl TokenSyncTask {
         if self.store.import_first_token(first, Grant::everything(Role::Admin), request_deadline()).await? {
             let who = own.map_or("a node", Token::name).to_owned();
             let what = format!("access.first_token_file: {} --role {}", first.name(), Role::Admin);
-            let deed = AuditEvent { who, what, status: IMPORTED_STATUS };
+            let deed = AdminAuditEvent { who, what, status: IMPORTED_STATUS };
             if let Err(error) = self.store.append_audit_entry(deed, request_deadline()).await {
                 tracing::warn!(%error, "the audit log lacks the first token");
             }

@@ -6,13 +6,13 @@
 
 use super::backoff::Backoff;
 use super::plan::{PlannedWrite, SpaceKey, TransactionPlan, planned_writes};
-use super::sequence_cache::SequenceCache;
+use super::sequence_cache::LastSequenceNumberCache;
 use super::{InternalShardClient, random_transaction_id, transaction_status};
 use crate::audit::WriterIdentity;
 use crate::machine::{BULK_ID_BITS, BULK_PREPARE_MS, SpaceUsage, meets_condition};
 use crate::moves::failpoint::{Failpoint, hit_failpoint};
 use crate::rejection::check_size_limits;
-use crate::routing::spaces::UsageRefreshScope;
+use crate::routing::spaces::UsageRefreshWaitScope;
 use crate::service::{
     Answer, BULK_ACTIONS_MAX, BULK_BYTES_MAX, BatchWithDeadline, KeyAction, KeyCondition, KeyReadResult,
     Operation, Reply, TRANSACTION_ACTIONS_MAX, Transaction, TransactionResult,
@@ -52,7 +52,7 @@ pub(super) type ReadSet = BTreeMap<SpaceKey, Option<KeyReadResult>>;
 /// Runs transactions to completion, whether or not their callers wait.
 pub(crate) struct TransactionCoordinator {
     shards: InternalShardClient,
-    pub(super) numbers: SequenceCache,
+    pub(super) numbers: LastSequenceNumberCache,
     tasks: Mutex<JoinSet<()>>,
 }
 
@@ -85,7 +85,7 @@ pub(super) type PendingNotification = Option<(TransactionId, Vec<ShardId>, Shard
 
 impl TransactionCoordinator {
     pub(crate) fn new(shards: InternalShardClient) -> Self {
-        Self { shards, numbers: SequenceCache::default(), tasks: Mutex::default() }
+        Self { shards, numbers: LastSequenceNumberCache::default(), tasks: Mutex::default() }
     }
 
     pub(super) fn shard_client(&self) -> &InternalShardClient {
@@ -93,14 +93,14 @@ impl TransactionCoordinator {
     }
 
     /// Executes a transaction; `contended` if others keep changing what it reads.
-    pub(crate) async fn execute(
+    pub(crate) async fn execute_transaction(
         &self,
         transaction: Transaction<SpaceId>,
         class: TransactionSizeClass,
     ) -> Result<TransactionResult, Error> {
         validate_transaction(&transaction, class)?;
         let run = TransactionExecution { shards: self.shards.clone(), transaction, class };
-        self.run_to_completion(async move { run.execute().await }).await
+        self.run_to_completion(async move { run.execute_with_retries().await }).await
     }
 
     /// Creates an empty transaction for reading and committing plans.
@@ -138,7 +138,7 @@ impl TransactionCoordinator {
         {
             let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
             while tasks.try_join_next().is_some() {}
-            tasks.spawn(WriterIdentity::scope(WriterIdentity::current(), task));
+            tasks.spawn(WriterIdentity::run_as_writer(WriterIdentity::current(), task));
         }
         let stopped =
             || Error::unknown(Code::Unavailable, "the node stopped in the middle of the transaction");
@@ -180,13 +180,13 @@ pub(super) fn validate_transaction(
 }
 
 impl TransactionExecution {
-    async fn execute(self) -> Result<(TransactionResult, PendingNotification), Error> {
+    async fn execute_with_retries(self) -> Result<(TransactionResult, PendingNotification), Error> {
         self.check_limits()?;
-        self.retry(|attempt| self.run_attempt(attempt)).await
+        self.retry_attempts(|attempt| self.run_attempt(attempt)).await
     }
 
     /// Repeats `attempt`, which gets its number, until it succeeds, fails for good or has no time left.
-    pub(super) async fn retry<T, F: Future<Output = Result<T, AttemptFailure>>>(
+    pub(super) async fn retry_attempts<T, F: Future<Output = Result<T, AttemptFailure>>>(
         &self,
         attempt: impl Fn(u32) -> F,
     ) -> Result<T, Error> {
@@ -237,7 +237,7 @@ impl TransactionExecution {
     ) -> Result<(), Error> {
         let router = &self.shards.router;
         check_size_limits(&router.limits, operation)?;
-        router.space_rules(place.space)?.map_or(Ok(()), |rules| rules.admit(operation))
+        router.space_rules(place.space)?.map_or(Ok(()), |rules| rules.admit_operation(operation))
     }
 
     async fn run_attempt(
@@ -245,7 +245,7 @@ impl TransactionExecution {
         attempt: u32,
     ) -> Result<(TransactionResult, PendingNotification), AttemptFailure> {
         if let Some(plan) = self.plan_without_reads() {
-            return Ok(match self.commit(&plan, None).await? {
+            return Ok(match self.commit_if_guards_hold(&plan, None).await? {
                 CommitOutcome::Committed(_, rest) => {
                     (TransactionResult { held: true, results: vec![None; self.transaction.then.len()] }, rest)
                 }
@@ -259,7 +259,7 @@ impl TransactionExecution {
             0..=LOCK_FREE_ATTEMPTS => self.read_keys(&keys).await?,
             _ => self.read_locked(&keys).await?,
         };
-        let (answer, plan) = self.evaluate(&seen);
+        let (answer, plan) = self.build_result_and_plan(&seen);
         if plan.changes.is_empty() && plan.leases.is_empty() {
             // A single read is atomic. Several are a snapshot if the keys were locked, or if a second read finds no change.
             // A key created and deleted in between is absent both times, though, so if any key was absent the shards must
@@ -273,7 +273,7 @@ impl TransactionExecution {
             }
         }
         self.check_quota(&plan.changes, &seen).await?;
-        match self.commit(&plan, None).await? {
+        match self.commit_if_guards_hold(&plan, None).await? {
             CommitOutcome::Committed(_, rest) => Ok((answer, rest)),
             CommitOutcome::GuardFailed | CommitOutcome::SequenceMismatch(_) => {
                 Err(AttemptFailure::read_conflict())
@@ -350,7 +350,7 @@ impl TransactionExecution {
     }
 
     /// The transaction's reply and plan for the values in `seen`.
-    fn evaluate(&self, seen: &ReadSet) -> (TransactionResult, TransactionPlan) {
+    fn build_result_and_plan(&self, seen: &ReadSet) -> (TransactionResult, TransactionPlan) {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
         let holds = |(place, test): &(SpaceKey, KeyCondition)| match test {
             KeyCondition::Holds(value) => seen[place].as_ref().is_some_and(|found| found.value == value),
@@ -397,10 +397,15 @@ impl TransactionExecution {
         for (space, adds) in adds {
             let Some(rules) = router.space_rules(space)? else { continue };
             if rules.is_nearly_full(held(space)) {
-                let map = router.routes.map()?;
+                let map = router.routes.cluster_map()?;
                 router
                     .spaces
-                    .refresh_usage(&router.host, &router.replicas, &map, UsageRefreshScope::ResponsiveNodes)
+                    .refresh_usage(
+                        &router.host,
+                        &router.replicas,
+                        &map,
+                        UsageRefreshWaitScope::ResponsiveNodes,
+                    )
                     .await;
             }
             rules.check_quota(held(space), adds)?;
@@ -409,7 +414,7 @@ impl TransactionExecution {
     }
 
     /// Commits a plan if all its guards hold; `decider` selects the deciding shard if that matters.
-    pub(super) async fn commit(
+    pub(super) async fn commit_if_guards_hold(
         &self,
         plan: &TransactionPlan,
         decider: Option<ShardId>,

@@ -8,7 +8,7 @@ use super::InternalShardClient;
 use crate::machine::{KvMachine, TransactionRecoveryTask};
 use crate::replica::Replica;
 use futures_util::{StreamExt, stream};
-use proto::{GroupId, ShardId, ShardTransactionStatus, TransactionDecisionMessage};
+use proto::{GroupId, ShardId, ShardTransactionStatus, TransactionResolutionMessage};
 use raftstore::random;
 use rand::RngExt;
 use std::collections::BTreeSet;
@@ -30,17 +30,17 @@ const CONCURRENT_TASKS_MAX: usize = 256;
 
 /// The two kinds of round, kept apart so that expiry does not wait for recovery, which waits for other groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum MaintenanceRoundKind {
+enum ExpiryOrRecoveryRound {
     Expiry,
     Recovery,
 }
 
 /// See the [module](self).
-pub(crate) struct TransactionRecoveryDriver {
+pub(crate) struct RecoveryAndExpiryDriver {
     pub(crate) shards: InternalShardClient,
 }
 
-impl TransactionRecoveryDriver {
+impl RecoveryAndExpiryDriver {
     /// Runs until it is dropped. A group that waits for another delays only itself.
     pub(crate) async fn run(self) {
         let (mut rounds, mut at_work) = (JoinSet::new(), BTreeSet::new());
@@ -52,8 +52,8 @@ impl TransactionRecoveryDriver {
                     Err(error) => std::panic::resume_unwind(error.into_panic()),
                 }
             }
-            for replica in self.shards.router.replicas.leaders() {
-                for round in [MaintenanceRoundKind::Expiry, MaintenanceRoundKind::Recovery] {
+            for replica in self.shards.router.replicas.leading_replicas() {
+                for round in [ExpiryOrRecoveryRound::Expiry, ExpiryOrRecoveryRound::Recovery] {
                     if at_work.insert((replica.group.id(), round)) {
                         rounds.spawn(run_maintenance_round(self.shards.clone(), replica.clone(), round));
                     }
@@ -67,18 +67,18 @@ impl TransactionRecoveryDriver {
 async fn run_maintenance_round(
     shards: InternalShardClient,
     replica: Arc<Replica>,
-    round: MaintenanceRoundKind,
-) -> (GroupId, MaintenanceRoundKind) {
+    round: ExpiryOrRecoveryRound,
+) -> (GroupId, ExpiryOrRecoveryRound) {
     let now_ms = replica.group.time_ms();
     match round {
-        MaintenanceRoundKind::Expiry => {
+        ExpiryOrRecoveryRound::Expiry => {
             let due = replica.group.read_stale(|machine: &KvMachine| machine.due_shards(now_ms));
             shards.expire_due(&due).await;
             if let Err(error) = replica.group.propose_time(TIME_LAG_MAX).await {
                 tracing::debug!(group = %replica.group.id(), %error, "cannot log the current time");
             }
         }
-        MaintenanceRoundKind::Recovery => {
+        ExpiryOrRecoveryRound::Recovery => {
             let draw = random().random_range(0.0..1.0);
             let errands = |machine: &KvMachine| machine.errands(now_ms, TASKS_PER_SHARD_MAX, draw);
             let errands = replica.group.read_stale(errands);
@@ -105,7 +105,7 @@ impl RecoveryPass {
         match errand {
             TransactionRecoveryTask::Ask { transaction, decider } if !self.is_unresponsive(decider) => {
                 let committed = match shards
-                    .send_decision_message(transaction, TransactionDecisionMessage::Ask, &[decider])
+                    .send_decision_message(transaction, TransactionResolutionMessage::Ask, &[decider])
                     .await
                     .pop()
                 {
@@ -120,7 +120,7 @@ impl RecoveryPass {
                 shards
                     .send_decision_message(
                         transaction,
-                        TransactionDecisionMessage::Finish { committed },
+                        TransactionResolutionMessage::Finish { committed },
                         &[shard],
                     )
                     .await;

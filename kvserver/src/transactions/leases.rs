@@ -49,9 +49,9 @@ impl TransactionCoordinator {
         terms: WriteLeaseOptions,
     ) -> Answer {
         let run = self.new_execution(scope.deadline, scope.request_id);
-        self.run_to_completion(
-            async move { run.retry(|_| run.write_once(scope.space, &operation, terms)).await },
-        )
+        self.run_to_completion(async move {
+            run.retry_attempts(|_| run.write_once(scope.space, &operation, terms)).await
+        })
         .await
     }
 }
@@ -103,7 +103,7 @@ impl TransactionExecution {
         self.check_quota(&changes, &seen).await?;
         let leases = terms.demands.into_iter().collect();
         let plan = TransactionPlan { guards: vec![guard], changes, leases, ..TransactionPlan::default() };
-        match self.commit(&plan, Some(shard)).await? {
+        match self.commit_if_guards_hold(&plan, Some(shard)).await? {
             CommitOutcome::Committed(revision, rest) => {
                 let reply = match length {
                     Some(length) => {

@@ -11,7 +11,8 @@ use crate::service::{KeyAction, KeyCondition, SEQUENCE_NUMBER_MAX, TRANSACTION_A
 use bytes::Bytes;
 use proto::request::{ScannedRangeCondition, SequenceNumberClaim, TransactionDependencies};
 use proto::{
-    Code, Error, ExtendedTransactionReply, RangeDigest, SCANNED_KEYS_MAX, ShardId, SpaceId, WritePrecondition,
+    Code, Error, RangeDigest, SCANNED_KEYS_MAX, ShardId, SpaceId, TransactionDependenciesReply,
+    WritePrecondition,
 };
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ impl TransactionCoordinator {
         transaction: Transaction<SpaceId>,
         reliance: TransactionDependencies,
         id: &(impl Fn(Option<String>) -> SpaceId + Sync),
-    ) -> Result<ExtendedTransactionReply, Error> {
+    ) -> Result<TransactionDependenciesReply, Error> {
         validate_transaction(&transaction, TransactionSizeClass::Ordinary)?;
         check_extension(&transaction, &reliance)?;
         let range = |ScannedRangeCondition { prefix, start, last, digests }: ScannedRangeCondition| {
@@ -44,8 +45,8 @@ impl TransactionCoordinator {
             for sequence in &sequences {
                 positions.push(run.sequence_position(sequence).await?);
             }
-            let (held, rest) = run.retry(|_| run.commit_plan(&plan, &ranges)).await?;
-            Ok((ExtendedTransactionReply { held, positions }, rest))
+            let (held, rest) = run.retry_attempts(|_| run.commit_plan(&plan, &ranges)).await?;
+            Ok((TransactionDependenciesReply { held, positions }, rest))
         })
         .await
     }
@@ -156,7 +157,7 @@ impl TransactionExecution {
         let seen =
             self.read_keys(&places.filter(|place| self.has_space_limits(place)).cloned().collect()).await?;
         self.check_quota(&plan.changes, &seen).await?;
-        Ok(match self.commit(plan, None).await? {
+        Ok(match self.commit_if_guards_hold(plan, None).await? {
             CommitOutcome::Committed(_, rest) => (true, rest),
             CommitOutcome::GuardFailed | CommitOutcome::SequenceMismatch(_) => (false, None),
         })
@@ -174,7 +175,7 @@ impl TransactionExecution {
             let is_inside = |key: &Bytes| range.last.as_ref().is_none_or(|last| key <= last);
             for record in records.iter().take_while(|record| is_inside(&record.key)) {
                 let shard = proto::shard_of(&record.key, self.shards.router.shards);
-                found.entry(shard).or_default().add(&record.key, record.revision);
+                found.entry(shard).or_default().add_key(&record.key, record.revision);
             }
             after = records.last().map(|record| record.key.clone()).filter(|key| more && is_inside(key));
             left = if after.is_some() { left.saturating_sub(records.len() as u64) } else { 0 };

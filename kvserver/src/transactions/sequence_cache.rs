@@ -12,9 +12,9 @@ pub(super) type LastSequenceNumber = Arc<tokio::sync::Mutex<u64>>;
 
 /// The sequences that this node writes to.
 #[derive(Default)]
-pub(super) struct SequenceCache(Mutex<BTreeMap<SpaceKey, LastSequenceNumber>>);
+pub(super) struct LastSequenceNumberCache(Mutex<BTreeMap<SpaceKey, LastSequenceNumber>>);
 
-impl SequenceCache {
+impl LastSequenceNumberCache {
     pub(super) fn last_number(&self, sequence: &SpaceKey) -> LastSequenceNumber {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= CACHED_MAX {

@@ -166,7 +166,7 @@ impl TransactionExecution {
                 numbers: vec![(sequence.clone(), *last, number)],
                 ..TransactionPlan::default()
             };
-            match self.commit(&plan, Some(home)).await {
+            match self.commit_if_guards_hold(&plan, Some(home)).await {
                 Ok(CommitOutcome::Committed(revision, rest)) => {
                     *last = number;
                     return Ok((SequencedKey { key: place.key, number, revision, length }, rest));
@@ -278,7 +278,7 @@ impl TransactionExecution {
 
     /// Commits a plan, retrying conflicts.
     async fn commit_with_retries(&self, plan: &TransactionPlan) -> Result<CommitOutcome, Error> {
-        self.retry(|_| self.commit(plan, None)).await
+        self.retry_attempts(|_| self.commit_if_guards_hold(plan, None)).await
     }
 }
 

@@ -12,7 +12,7 @@ use crate::routing::routes::RoutingTable;
 use crate::service::WatchTarget;
 use crate::watching::filter::WatchKeyFilter;
 use crate::watching::poll::{
-    FilteredWatchPollRequest, ShardWatchCursor, WatchPollRequest, WatchPollResult, collect_changes,
+    FilteredWatchPollRequest, ShardWatchCursor, ShardWatchPollResult, WatchPollRequest, collect_changes,
 };
 use crate::watching::registry::{WatchQueries, WatcherId, WatcherMessage, WatcherRegistry};
 use crate::watching::selection::WatchSelection;
@@ -89,12 +89,12 @@ impl WatchDispatcher {
 
     /// The number of watchers at this node.
     pub(crate) fn watcher_count(&self) -> usize {
-        self.lock().len()
+        self.lock_registry().len()
     }
 
     /// At most `most` watched keys and prefixes, with their watcher counts.
     pub(crate) fn watched_key_counts(&self, most: usize) -> Vec<(SpaceId, WatchTarget, usize)> {
-        self.lock().watched_key_counts(most)
+        self.lock_registry().watched_key_counts(most)
     }
 
     /// How many shards the cluster has.
@@ -115,7 +115,7 @@ impl WatchDispatcher {
     pub(super) fn is_current(&self, shards: &[ShardId], since: Instant) -> bool {
         // Well before the replica is skipped, so that a caller's timeout starts early.
         let lag_max = self.router.touch_max * 2 / 3;
-        let homes = self.lock().groups_of_shards(shards);
+        let homes = self.lock_registry().groups_of_shards(shards);
         homes.into_iter().all(|group| {
             let lag = current_local_replica(&self.router, group).and_then(|replica| replica.group.lag());
             lag.is_some_and(|lag| lag <= lag_max)
@@ -132,12 +132,12 @@ impl WatchDispatcher {
         selection: WatchSelection,
         from: Vec<(ShardId, Option<Revision>)>,
     ) -> Result<(WatcherId, mpsc::Receiver<WatcherMessage>), Error> {
-        let map = self.router.routes.map()?;
+        let map = self.router.routes.cluster_map()?;
         let home = |shard| self.router.routes.group_of(&map, shard);
         if let Some((shard, _)) = from.iter().find(|(shard, _)| home(*shard).is_none()) {
             return Err(Error::new(Code::Unavailable, format!("no group serves {shard}")));
         }
-        let mut audience = self.lock();
+        let mut audience = self.lock_registry();
         if audience.is_closed() {
             return Err(Error::new(Code::Unavailable, "the node is stopping"));
         }
@@ -154,10 +154,10 @@ impl WatchDispatcher {
     }
 
     pub(super) fn unregister(&self, id: WatcherId) {
-        self.lock().unregister(id);
+        self.lock_registry().unregister(id);
     }
 
-    fn lock(&self) -> MutexGuard<'_, WatcherRegistry> {
+    fn lock_registry(&self) -> MutexGuard<'_, WatcherRegistry> {
         self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -173,14 +173,14 @@ impl WatchDispatcher {
         let mut due = Instant::now() + PROGRESS_INTERVAL;
         loop {
             asks.borrow_and_update();
-            for group in self.lock().take_unpolled_groups() {
+            for group in self.lock_registry().take_unpolled_groups() {
                 readers.spawn(self.clone().poll_group(group));
             }
             let is_watched = self.watcher_count() > 0;
             tokio::select! {
                 changed = asks.changed() => changed.expect("the sender is this hub's own"),
                 () = sleep_until(due), if is_watched => {
-                    self.lock().send_progress();
+                    self.lock_registry().send_progress();
                     due = Instant::now() + PROGRESS_INTERVAL;
                 }
                 Some(ended) = readers.join_next() => ended.expect("a reader of changes does not panic"),
@@ -196,8 +196,8 @@ impl WatchDispatcher {
         loop {
             asks.borrow_and_update();
             let (questions, wanted) = {
-                let mut audience = self.lock();
-                (audience.pending_queries(group), audience.filter())
+                let mut audience = self.lock_registry();
+                (audience.pending_queries(group), audience.combined_key_filter())
             };
             if questions.is_empty() {
                 self.lock_remote_reply_times().remove(&group);
@@ -250,7 +250,7 @@ impl WatchDispatcher {
                             self.lock_remote_reply_times().insert(group, answered);
                         }
                         Some(false) if answered.elapsed() >= SILENCE_MAX => {
-                            self.lock().fail_group_watchers(group)
+                            self.lock_registry().fail_group_watchers(group)
                         }
                         Some(false) | None => {}
                     }
@@ -292,10 +292,10 @@ impl WatchDispatcher {
         &self,
         group: GroupId,
         questions: WatchQueries,
-        found: Vec<WatchPollResult>,
+        found: Vec<ShardWatchPollResult>,
     ) -> bool {
         let is_news = questions.iter().zip(&found).any(|((_, cursor), found)| found.has_progress(cursor));
-        let astray = self.lock().dispatch_results(group, questions.into_iter().zip(found));
+        let astray = self.lock_registry().dispatch_results(group, questions.into_iter().zip(found));
         if !astray.is_empty() {
             sleep(REDIRECT_DELAY).await;
             self.redirect_shards(group, astray);
@@ -305,8 +305,8 @@ impl WatchDispatcher {
 
     /// Redirects the shards that `group` does not serve to their new groups.
     fn redirect_shards(&self, group: GroupId, astray: BTreeMap<ShardId, Option<GroupId>>) {
-        let Ok(map) = self.router.routes.map() else { return };
-        let mut audience = self.lock();
+        let Ok(map) = self.router.routes.cluster_map() else { return };
+        let mut audience = self.lock_registry();
         let mut has_moved = false;
         for (shard, to) in astray {
             let known = to.or_else(|| self.router.routes.group_of(&map, shard));
@@ -319,8 +319,11 @@ impl WatchDispatcher {
     }
 
     /// Tries a group's members on other nodes in turn, the most likely first; `None` if none answers.
-    async fn poll_members(&self, mut question: FilteredWatchPollRequest) -> Option<Vec<WatchPollResult>> {
-        let map = self.router.routes.map().ok()?;
+    async fn poll_members(
+        &self,
+        mut question: FilteredWatchPollRequest,
+    ) -> Option<Vec<ShardWatchPollResult>> {
+        let map = self.router.routes.cluster_map().ok()?;
         let (group, count) = (question.question.group, question.question.cursors.len());
         let mut asked = BTreeSet::from([self.router.host.node()]);
         let mut time = WAIT_MAX + WAIT_GRACE;
@@ -328,7 +331,9 @@ impl WatchDispatcher {
             asked.insert(node);
             let Some(address) = RoutingTable::peer_address(&map, node) else { continue };
             let found = match self.poll_node(node, &address, &question, time).await {
-                Ok(found) => proto::decode::<Vec<WatchPollResult>>(&found).map_err(|error| error.to_string()),
+                Ok(found) => {
+                    proto::decode::<Vec<ShardWatchPollResult>>(&found).map_err(|error| error.to_string())
+                }
                 Err(error) => {
                     if !matches!(error, CallError::Refused(CallRejection::Overloaded(_))) {
                         self.router.routes.suspect_leader(group, node);
@@ -393,7 +398,7 @@ struct CloseWatchesGuard(Arc<WatchDispatcher>);
 
 impl Drop for CloseWatchesGuard {
     fn drop(&mut self) {
-        self.0.lock().close();
+        self.0.lock_registry().close_all_watchers();
     }
 }
 
@@ -415,7 +420,7 @@ async fn read_replica_changes(
     cursors: &[ShardWatchCursor],
     wanted: Option<&WatchKeyFilter>,
     payload_bytes_max: usize,
-) -> Vec<WatchPollResult> {
+) -> Vec<ShardWatchPollResult> {
     let look = |machine: &KvMachine| collect_changes(machine, cursors, wanted, payload_bytes_max);
     let found = group.read_stale(look);
     if !cursors.iter().zip(&found).any(|(cursor, found)| found.is_behind(cursor)) {
@@ -425,9 +430,9 @@ async fn read_replica_changes(
     let Ok(Ok(mut confirmed)) = confirmed else { return found };
     for (cursor, found) in cursors.iter().zip(&mut confirmed) {
         if found.is_behind(cursor)
-            && let WatchPollResult::Changes { revision, .. } = *found
+            && let ShardWatchPollResult::Changes { revision, .. } = *found
         {
-            *found = WatchPollResult::Forgotten { revision };
+            *found = ShardWatchPollResult::Forgotten { revision };
         }
     }
     confirmed
@@ -482,7 +487,7 @@ async fn long_poll_changes(
         }
         // Unwanted changes are scanned only once.
         for (cursor, found) in cursors.iter_mut().zip(&found) {
-            if let WatchPollResult::Changes { revision, .. } = found {
+            if let ShardWatchPollResult::Changes { revision, .. } = found {
                 cursor.after = cursor.after.max(Some(*revision));
             }
         }

@@ -63,7 +63,7 @@ pub(crate) struct WatchKeyFilter(Vec<WatchKeyPattern>);
 
 impl WatchKeyFilter {
     /// Adds a pattern.
-    pub(crate) fn add(&mut self, pattern: WatchKeyPattern) {
+    pub(crate) fn add_pattern(&mut self, pattern: WatchKeyPattern) {
         let mut next = Some(pattern);
         while let Some(pattern) = next {
             if self.floor_pattern(pattern.space, &pattern.text).is_some_and(|known| known.covers(&pattern)) {
@@ -104,7 +104,7 @@ impl WatchKeyFilter {
 impl FromIterator<WatchKeyPattern> for WatchKeyFilter {
     fn from_iter<T: IntoIterator<Item = WatchKeyPattern>>(patterns: T) -> Self {
         let mut filter = Self::default();
-        patterns.into_iter().for_each(|pattern| filter.add(pattern));
+        patterns.into_iter().for_each(|pattern| filter.add_pattern(pattern));
         filter
     }
 }

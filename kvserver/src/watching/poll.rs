@@ -45,7 +45,7 @@ pub(crate) struct FilteredWatchPollRequest {
 
 /// The result for one cursor.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum WatchPollResult {
+pub(crate) enum ShardWatchPollResult {
     /// All wanted changes from the cursor up to this revision, which is the shard's own unless the result was truncated.
     Changes { revision: Revision, changes: Vec<PolledKeyChange> },
     /// Some changes after the cursor are compacted or cannot be sent; the shard is at this revision.
@@ -65,7 +65,7 @@ pub(crate) struct PolledKeyChange {
     pub(crate) now: Option<(Version, Option<Vec<u8>>)>,
 }
 
-impl WatchPollResult {
+impl ShardWatchPollResult {
     /// Whether the result holds anything beyond the cursor.
     pub(crate) fn has_progress(&self, cursor: &ShardWatchCursor) -> bool {
         match self {
@@ -100,7 +100,7 @@ pub(crate) fn collect_changes(
     cursors: &[ShardWatchCursor],
     wanted: Option<&WatchKeyFilter>,
     payload_bytes_max: usize,
-) -> Vec<WatchPollResult> {
+) -> Vec<ShardWatchPollResult> {
     let mut bytes_left = BYTES_MAX;
     let found = |cursor| collect_shard_changes(machine, cursor, wanted, payload_bytes_max, &mut bytes_left);
     cursors.iter().map(found).collect()
@@ -112,13 +112,13 @@ fn collect_shard_changes(
     wanted: Option<&WatchKeyFilter>,
     payload_bytes_max: usize,
     bytes_left: &mut usize,
-) -> WatchPollResult {
+) -> ShardWatchPollResult {
     let shard = cursor.shard;
     let revision = match machine.watchable_revision(shard) {
         Ok(revision) => revision,
         Err(state) => {
             let to = if let ShardState::Dropped { to, .. } = state { Some(to) } else { None };
-            return WatchPollResult::Elsewhere { to };
+            return ShardWatchPollResult::Elsewhere { to };
         }
     };
     // A replica may be behind what others have reported; the caller finds out why.
@@ -126,18 +126,18 @@ fn collect_shard_changes(
         return match machine.lifecycle(shard) {
             // The shard no longer changes here, and a group that has lost its quorum never drops it.
             ShardState::Frozen { to, .. } if cursor.after.is_some() => {
-                WatchPollResult::Elsewhere { to: Some(to) }
+                ShardWatchPollResult::Elsewhere { to: Some(to) }
             }
-            _ => WatchPollResult::Changes { revision, changes: Vec::new() },
+            _ => ShardWatchPollResult::Changes { revision, changes: Vec::new() },
         };
     };
     let Some(events) = machine.history_after(shard, after) else {
-        return WatchPollResult::Forgotten { revision };
+        return ShardWatchPollResult::Forgotten { revision };
     };
     let (mut told, mut changes) = (after, Vec::new());
     for (passed, event) in events.enumerate() {
         if passed == CHANGES_MAX {
-            return WatchPollResult::Changes { revision: told, changes };
+            return ShardWatchPollResult::Changes { revision: told, changes };
         }
         if wanted.is_some_and(|wanted| !wanted.matches(event.space, event.key)) {
             told = event.revision;
@@ -148,11 +148,11 @@ fn collect_shard_changes(
         let value = record.as_ref().filter(|_| cursor.values).map(|record| record.value);
         let payload = event.key.len() + value.map_or(0, <[u8]>::len);
         if payload > payload_bytes_max {
-            return WatchPollResult::Forgotten { revision };
+            return ShardWatchPollResult::Forgotten { revision };
         }
         let bytes = payload + CHANGE_BYTES;
         if bytes > *bytes_left && *bytes_left < BYTES_MAX {
-            return WatchPollResult::Changes { revision: told, changes };
+            return ShardWatchPollResult::Changes { revision: told, changes };
         }
         *bytes_left = bytes_left.saturating_sub(bytes);
         told = event.revision;
@@ -164,7 +164,7 @@ fn collect_shard_changes(
             now: record.map(|record| (record.version, value.map(<[u8]>::to_vec))),
         });
     }
-    WatchPollResult::Changes { revision, changes }
+    ShardWatchPollResult::Changes { revision, changes }
 }
 
 #[cfg(test)]
@@ -183,26 +183,26 @@ pub(crate) mod tests {
     pub(crate) fn test_machine() -> KvMachine {
         let mut machine = KvMachine::new();
         let shards = (0..SHARDS).map(ShardId).collect();
-        apply(&mut machine, &Command::Own { shards, epoch: Epoch(1) });
-        apply(&mut machine, &Command::Spaces(KnownSpaces { last: OTHER, live: [OTHER].into() }));
+        apply_command(&mut machine, &Command::Own { shards, epoch: Epoch(1) });
+        apply_command(&mut machine, &Command::Spaces(KnownSpaces { last: OTHER, live: [OTHER].into() }));
         machine
     }
 
-    fn apply(machine: &mut KvMachine, command: &Command<'_>) {
+    fn apply_command(machine: &mut KvMachine, command: &Command<'_>) {
         machine.apply(ApplyContext { index: 1, time_ms: 1 }, &proto::encode(command));
     }
 
-    pub(crate) fn put(machine: &mut KvMachine, shard: u32, space: SpaceId, key: &str, value: &[u8]) {
+    pub(crate) fn put_key(machine: &mut KvMachine, shard: u32, space: SpaceId, key: &str, value: &[u8]) {
         let operation = Operation::Put { key: key.as_bytes(), value, expect: WritePrecondition::Any };
         let write = Write { shard: ShardId(shard), stamp: None, operation };
         let command = match space {
             SpaceId::DEFAULT => Command::Write(write),
             space => Command::WriteIn { space, write },
         };
-        apply(machine, &command);
+        apply_command(machine, &command);
     }
 
-    fn cursor(shard: u32, after: u64) -> ShardWatchCursor {
+    fn cursor_after(shard: u32, after: u64) -> ShardWatchCursor {
         ShardWatchCursor { shard: ShardId(shard), after: Some(Revision(after)), values: true }
     }
 
@@ -214,8 +214,10 @@ pub(crate) mod tests {
     }
 
     /// The reported revisions, and the revision up to which the result is complete.
-    fn reported_revisions(found: &WatchPollResult) -> (Vec<u64>, u64) {
-        let WatchPollResult::Changes { revision, changes } = found else { panic!("changes, not {found:?}") };
+    fn reported_revisions(found: &ShardWatchPollResult) -> (Vec<u64>, u64) {
+        let ShardWatchPollResult::Changes { revision, changes } = found else {
+            panic!("changes, not {found:?}")
+        };
         (changes.iter().map(|change| change.revision.0).collect(), revision.0)
     }
 
@@ -229,10 +231,10 @@ pub(crate) mod tests {
             (SpaceId::DEFAULT, "a"),
             (SpaceId::DEFAULT, "jobs/3"),
         ];
-        changes.into_iter().for_each(|(space, key)| put(&mut machine, 0, space, key, b"v"));
-        put(&mut machine, 0, OTHER, "last", b"v");
+        changes.into_iter().for_each(|(space, key)| put_key(&mut machine, 0, space, key, b"v"));
+        put_key(&mut machine, 0, OTHER, "last", b"v");
         let look = |after, wanted: Option<&WatchKeyFilter>| {
-            reported_revisions(&collect_changes(&machine, &[cursor(0, after)], wanted, usize::MAX)[0])
+            reported_revisions(&collect_changes(&machine, &[cursor_after(0, after)], wanted, usize::MAX)[0])
         };
         assert_eq!(look(0, None), (vec![1, 2, 3, 4, 5], 5));
         assert_eq!(look(0, Some(&jobs_filter())), (vec![1, 4], 5));
@@ -244,12 +246,12 @@ pub(crate) mod tests {
     #[test]
     fn polls_are_bounded_without_matches() {
         let mut machine = test_machine();
-        (0..2 * CHANGES_MAX).for_each(|_| put(&mut machine, 0, SpaceId::DEFAULT, "other", b""));
-        put(&mut machine, 0, SpaceId::DEFAULT, "jobs/1", b"");
+        (0..2 * CHANGES_MAX).for_each(|_| put_key(&mut machine, 0, SpaceId::DEFAULT, "other", b""));
+        put_key(&mut machine, 0, SpaceId::DEFAULT, "jobs/1", b"");
         let (mut after, mut looks) = (0, Vec::new());
         while after <= 2 * CHANGES_MAX as u64 {
             let (changes, reached) = reported_revisions(
-                &collect_changes(&machine, &[cursor(0, after)], Some(&jobs_filter()), usize::MAX)[0],
+                &collect_changes(&machine, &[cursor_after(0, after)], Some(&jobs_filter()), usize::MAX)[0],
             );
             looks.push(changes);
             after = reached;
@@ -260,22 +262,23 @@ pub(crate) mod tests {
     /// Another node gets wanted changes at once, and progress past the rest before any replica compacts it.
     #[test]
     fn unmatched_changes_delay_the_reply() {
-        let passed = |revision| WatchPollResult::Changes { revision: Revision(revision), changes: vec![] };
+        let passed =
+            |revision| ShardWatchPollResult::Changes { revision: Revision(revision), changes: vec![] };
         assert!(
-            !passed(7).should_reply_now(&cursor(0, 7))
-                && !passed(6 + SKIPPED_MAX).should_reply_now(&cursor(0, 7))
+            !passed(7).should_reply_now(&cursor_after(0, 7))
+                && !passed(6 + SKIPPED_MAX).should_reply_now(&cursor_after(0, 7))
         );
         assert!(
-            passed(7 + SKIPPED_MAX).should_reply_now(&cursor(0, 7))
-                && !passed(3).should_reply_now(&cursor(0, 7))
+            passed(7 + SKIPPED_MAX).should_reply_now(&cursor_after(0, 7))
+                && !passed(3).should_reply_now(&cursor_after(0, 7))
         );
-        assert!(passed(7).should_reply_now(&ShardWatchCursor { after: None, ..cursor(0, 0) }));
-        assert!(WatchPollResult::Elsewhere { to: None }.should_reply_now(&cursor(0, 7)));
+        assert!(passed(7).should_reply_now(&ShardWatchCursor { after: None, ..cursor_after(0, 0) }));
+        assert!(ShardWatchPollResult::Elsewhere { to: None }.should_reply_now(&cursor_after(0, 7)));
         let mut machine = test_machine();
-        put(&mut machine, 0, SpaceId::DEFAULT, "jobs/1", b"");
+        put_key(&mut machine, 0, SpaceId::DEFAULT, "jobs/1", b"");
         assert!(
-            collect_changes(&machine, &[cursor(0, 0)], Some(&jobs_filter()), usize::MAX)[0]
-                .should_reply_now(&cursor(0, 0))
+            collect_changes(&machine, &[cursor_after(0, 0)], Some(&jobs_filter()), usize::MAX)[0]
+                .should_reply_now(&cursor_after(0, 0))
         );
     }
 
@@ -284,16 +287,16 @@ pub(crate) mod tests {
     #[test]
     fn oversized_values_are_skipped() {
         let mut machine = test_machine();
-        put(&mut machine, 0, SpaceId::DEFAULT, "large", &[0; 100]);
-        put(&mut machine, 0, SpaceId::DEFAULT, "small", b"v");
+        put_key(&mut machine, 0, SpaceId::DEFAULT, "large", &[0; 100]);
+        put_key(&mut machine, 0, SpaceId::DEFAULT, "small", b"v");
         let look = |cursor, payload_bytes_max| {
             collect_changes(&machine, &[cursor], None, payload_bytes_max).remove(0)
         };
-        assert_eq!(look(cursor(0, 0), 104), WatchPollResult::Forgotten { revision: Revision(2) });
-        assert_eq!(reported_revisions(&look(cursor(0, 1), 104)), (vec![2], 2));
-        assert_eq!(reported_revisions(&look(cursor(0, 0), 105)), (vec![1, 2], 2));
+        assert_eq!(look(cursor_after(0, 0), 104), ShardWatchPollResult::Forgotten { revision: Revision(2) });
+        assert_eq!(reported_revisions(&look(cursor_after(0, 1), 104)), (vec![2], 2));
+        assert_eq!(reported_revisions(&look(cursor_after(0, 0), 105)), (vec![1, 2], 2));
         assert_eq!(
-            reported_revisions(&look(ShardWatchCursor { values: false, ..cursor(0, 0) }, 104)),
+            reported_revisions(&look(ShardWatchCursor { values: false, ..cursor_after(0, 0) }, 104)),
             (vec![1, 2], 2)
         );
     }
@@ -301,7 +304,7 @@ pub(crate) mod tests {
     /// The wire format of the watch messages is stable.
     #[test]
     fn golden_messages() {
-        let question = WatchPollRequest { group: GroupId(4), cursors: vec![cursor(2, 7)], wait_ms: 9 };
+        let question = WatchPollRequest { group: GroupId(4), cursors: vec![cursor_after(2, 7)], wait_ms: 9 };
         let bytes = vec![1, 4, 1, 2, 1, 7, 1, 9];
         assert_eq!(proto::encode(&question), bytes);
         let narrow = FilteredWatchPollRequest { question, wanted: jobs_filter().patterns().to_vec() };
@@ -315,9 +318,9 @@ pub(crate) mod tests {
             now: Some((Version(3), Some(b"v".to_vec()))),
         };
         let found = vec![
-            WatchPollResult::Changes { revision: Revision(9), changes: vec![change] },
-            WatchPollResult::Forgotten { revision: Revision(9) },
-            WatchPollResult::Elsewhere { to: Some(GroupId(5)) },
+            ShardWatchPollResult::Changes { revision: Revision(9), changes: vec![change] },
+            ShardWatchPollResult::Forgotten { revision: Revision(9) },
+            ShardWatchPollResult::Elsewhere { to: Some(GroupId(5)) },
         ];
         let bytes = vec![1, 3, 0, 9, 1, 8, 0, 1, 1, b'k', 1, 3, 1, 1, b'v', 1, 9, 2, 1, 5];
         assert_eq!((proto::encode(&found), proto::decode(&bytes)), (bytes.clone(), Ok(found)));

@@ -10,7 +10,7 @@
 use crate::machine::KeyEventKind;
 use crate::service::{KeyChange, WatchTarget};
 use crate::watching::filter::{WatchKeyFilter, WatchKeyPattern};
-use crate::watching::poll::{PolledKeyChange, ShardWatchCursor, WatchPollResult};
+use crate::watching::poll::{PolledKeyChange, ShardWatchCursor, ShardWatchPollResult};
 use crate::watching::selection::WatchSelection;
 use crate::watching::token::WatchPositions;
 use bytes::Bytes;
@@ -67,7 +67,7 @@ struct RegisteredWatcher {
 /// rest keep their positions. New queries join at the back, and the first query always has its turn. No query therefore
 /// waits for more replies than there were queries ahead of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct QueryQueuePosition(u64);
+struct ShardQueryRank(u64);
 
 #[derive(Debug)]
 struct ShardDeliveryState {
@@ -78,7 +78,7 @@ struct ShardDeliveryState {
     members: usize,
     /// How many of them want values.
     values: usize,
-    turn: QueryQueuePosition,
+    turn: ShardQueryRank,
 }
 
 /// A watcher that has not reached a shard's front yet.
@@ -88,7 +88,7 @@ struct WatcherCatchUpState {
     /// The shard's revision at the watcher's first query. The watcher catches up separately at least to there, because a
     /// reply may be truncated.
     goal: Option<Revision>,
-    turn: QueryQueuePosition,
+    turn: ShardQueryRank,
 }
 
 /// The watchers of one space.
@@ -108,7 +108,7 @@ pub(crate) struct WatcherRegistry {
     fronts: BTreeMap<ShardId, ShardDeliveryState>,
     joining: BTreeMap<(ShardId, WatcherId), WatcherCatchUpState>,
     /// The last assigned position.
-    turn: QueryQueuePosition,
+    turn: ShardQueryRank,
     spaces: HashMap<SpaceId, WatcherKeyIndex>,
     /// Matches everything that any watcher wants.
     filter: Arc<WatchKeyFilter>,
@@ -123,7 +123,7 @@ pub(crate) struct WatcherRegistry {
 pub(crate) type WatchQueries = Vec<(Option<WatcherId>, ShardWatchCursor)>;
 
 /// A query with its result.
-type AnsweredWatchQuery = ((Option<WatcherId>, ShardWatchCursor), WatchPollResult);
+type AnsweredWatchQuery = ((Option<WatcherId>, ShardWatchCursor), ShardWatchPollResult);
 
 impl WatcherRegistry {
     /// Adds a watcher that starts in each shard after a revision, or from now. `home` maps a shard to its group.
@@ -156,7 +156,7 @@ impl WatcherRegistry {
             front.values += usize::from(selection.values);
             self.joining.insert((*shard, id), WatcherCatchUpState { delivered: *after, goal: None, turn });
         }
-        Arc::make_mut(&mut self.filter).add(WatchKeyPattern::from(&selection));
+        Arc::make_mut(&mut self.filter).add_pattern(WatchKeyPattern::from(&selection));
         let shards = from.into_iter().map(|(shard, _)| shard).collect();
         self.members.insert(id, RegisteredWatcher { selection, shards, queue });
         (id, messages)
@@ -211,7 +211,7 @@ impl WatcherRegistry {
     }
 
     /// Removes all watchers and accepts no more.
-    pub(crate) fn close(&mut self) {
+    pub(crate) fn close_all_watchers(&mut self) {
         *self = Self { is_closed: true, ..Self::default() };
     }
 
@@ -262,7 +262,7 @@ impl WatcherRegistry {
 
     /// The filter for all watchers. Callers take it together with the [queries](Self::pending_queries), because shared results go
     /// only to the watchers registered at that moment.
-    pub(crate) fn filter(&mut self) -> Arc<WatchKeyFilter> {
+    pub(crate) fn combined_key_filter(&mut self) -> Arc<WatchKeyFilter> {
         if let Some(questions) = &mut self.outdated {
             *questions += 1;
             if *questions * WATCHERS_PER_REBUILD_STEP >= self.members.len() {
@@ -275,7 +275,7 @@ impl WatcherRegistry {
     }
 
     /// A new position at the back.
-    fn next_query_order(&mut self) -> QueryQueuePosition {
+    fn next_query_order(&mut self) -> ShardQueryRank {
         self.turn.0 += 1;
         self.turn
     }
@@ -285,7 +285,8 @@ impl WatcherRegistry {
         let turn = self.next_query_order();
         let mut has_told = false;
         for ((whom, ShardWatchCursor { shard, .. }), found) in answered {
-            let is_told = matches!(found, WatchPollResult::Changes { changes, .. } if !changes.is_empty());
+            let is_told =
+                matches!(found, ShardWatchPollResult::Changes { changes, .. } if !changes.is_empty());
             if has_told && !is_told {
                 continue;
             }
@@ -321,12 +322,12 @@ impl WatcherRegistry {
                 continue;
             };
             match (found, whom) {
-                (WatchPollResult::Elsewhere { to }, _) => drop(astray.insert(shard, to)),
-                (WatchPollResult::Changes { revision, changes }, None) => {
+                (ShardWatchPollResult::Elsewhere { to }, _) => drop(astray.insert(shard, to)),
+                (ShardWatchPollResult::Changes { revision, changes }, None) => {
                     front.delivered = front.delivered.max(Some(revision));
                     self.deliver_to_all(shard, revision, changes, &mut news);
                 }
-                (WatchPollResult::Forgotten { revision }, None) => {
+                (ShardWatchPollResult::Forgotten { revision }, None) => {
                     front.delivered = front.delivered.max(Some(revision));
                     let of_shard = self.members.iter().filter(|(id, member)| {
                         member.shards.binary_search(&shard).is_ok()
@@ -334,7 +335,7 @@ impl WatcherRegistry {
                     });
                     lost.extend(of_shard.map(|(id, _)| *id));
                 }
-                (WatchPollResult::Changes { revision, changes }, Some(id)) => {
+                (ShardWatchPollResult::Changes { revision, changes }, Some(id)) => {
                     let front = *front.delivered.get_or_insert(revision);
                     // The watcher may have left since the query.
                     let Some(joining) = self.joining.get_mut(&(shard, id)) else { continue };
@@ -356,7 +357,7 @@ impl WatcherRegistry {
                         news.entry(id).or_default().joined.push(shard);
                     }
                 }
-                (WatchPollResult::Forgotten { .. }, Some(id)) => drop(lost.insert(id)),
+                (ShardWatchPollResult::Forgotten { .. }, Some(id)) => drop(lost.insert(id)),
             }
         }
         lost.into_iter().for_each(|id| self.unregister_with_message(id, WatcherMessage::Compacted));
@@ -423,7 +424,7 @@ impl WatcherRegistry {
     ) {
         let Some(member) = self.members.get(&id) else { return };
         let news = news.entry(id).or_default();
-        let wanted = changes.into_iter().filter(|change| member.selection.matches(change));
+        let wanted = changes.into_iter().filter(|change| member.selection.matches_change(change));
         news.changes.extend(wanted.map(|change| Arc::new(to_key_change(shard, change))));
         news.reached.push((shard, revision));
     }
@@ -461,7 +462,7 @@ impl WatcherRegistry {
 }
 
 impl WatchSelection {
-    fn matches(&self, change: &PolledKeyChange) -> bool {
+    fn matches_change(&self, change: &PolledKeyChange) -> bool {
         let is_watched = match &self.watched {
             WatchTarget::Key(key) => change.key == key[..],
             WatchTarget::Prefix(prefix) => change.key.starts_with(prefix),

@@ -14,7 +14,7 @@ pub(crate) struct WatchSelection {
 
 impl WatchSelection {
     /// The shards that may hold such keys, in order, in a cluster of `shards` shards.
-    pub(crate) fn shards(&self, shards: u32) -> Vec<ShardId> {
+    pub(crate) fn candidate_shards(&self, shards: u32) -> Vec<ShardId> {
         let one = match &self.watched {
             WatchTarget::Key(key) => Some(shard_of(key, shards)),
             WatchTarget::Prefix(prefix) => shard_of_prefix(prefix, shards),

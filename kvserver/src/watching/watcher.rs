@@ -81,7 +81,7 @@ impl ActiveWatchStream {
     /// # Errors
     /// [`Code::BadRequest`] for a token of another watch; [`Code::Unavailable`] if the shards' revisions are not known by
     /// `deadline`; or the space's error.
-    pub(crate) async fn start(
+    pub(crate) async fn start_watch(
         hub: Arc<WatchDispatcher>,
         cluster: String,
         selection: WatchSelection,
@@ -89,7 +89,7 @@ impl ActiveWatchStream {
         deadline: Instant,
     ) -> Result<Self, Error> {
         hub.check_allowed(&selection)?;
-        let shards = selection.shards(hub.shard_count());
+        let shards = selection.candidate_shards(hub.shard_count());
         let tokens = ResumeTokenCodec { cluster: &cluster, selection: &selection };
         let positions = token.map(|token| tokens.decode(token, &shards)).transpose();
         let positions = positions.map_err(|why| Error::new(Code::BadRequest, why))?;

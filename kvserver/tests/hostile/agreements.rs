@@ -2,7 +2,7 @@
 
 use proto::{
     Command, KeyExpiry, KeyMutation, KeyPrecondition, LeaseCommand, LeaseDependency, LeaseId, Operation,
-    SequenceAdvance, ShardId, ShardTransactionPart, SpaceId, TransactionDecisionMessage, TransactionId,
+    SequenceAdvance, ShardId, ShardTransactionPart, SpaceId, TransactionId, TransactionResolutionMessage,
     TransactionStep, Write, WritePrecondition,
 };
 
@@ -41,7 +41,7 @@ pub fn agreements(shard: ShardId) -> Vec<Vec<u8>> {
         of_lease(LeaseCommand::Grant { ttl_ms: 1 }),
         transact(&commit),
         transact(&prepare),
-        Operation::Conclude { key, transaction: [3; 16], word: TransactionDecisionMessage::Ask },
+        Operation::Conclude { key, transaction: [3; 16], word: TransactionResolutionMessage::Ask },
         of_lease(LeaseCommand::KeepAlive(lease)),
         of_lease(LeaseCommand::End(LeaseId::new(shard, 2))),
         Operation::Expire { key },

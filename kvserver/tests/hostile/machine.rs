@@ -11,7 +11,7 @@ use agreements::agreements;
 use kvserver::machine::{KvMachine, backup_records};
 use later_build::is_of_a_later_build;
 use proto::{
-    ChunkContinuation, ClientId, Command, Epoch, GroupId, KnownSpaces, MoveCommand, MoveStep, Operation,
+    AfterChunkAction, ClientId, Command, Epoch, GroupId, KnownSpaces, MoveCommand, MoveStep, Operation,
     Sequence, SessionStamp, ShardCopyId, ShardId, SpaceId, Write, WritePrecondition,
 };
 use raftstore::{ApplyContext, Machine};
@@ -83,7 +83,7 @@ pub fn load(piece: &[u8]) {
 
 /// A step of a move of a shard that is not here, with a piece of a copy that begins so.
 pub fn import_piece(bytes: &[u8]) -> Vec<u8> {
-    step(MoveStep::ImportPiece { copy: ShardCopyId(1), number: 0, end: ChunkContinuation::Activate, bytes })
+    step(MoveStep::ImportPiece { copy: ShardCopyId(1), number: 0, end: AfterChunkAction::Activate, bytes })
 }
 
 fn step(step: MoveStep<'_>) -> Vec<u8> {

@@ -2,7 +2,7 @@
 
 use crate::Stand;
 use crate::wire::Answer;
-use proto::{Access, ControllerError, Epoch, GroupId, NodeId, ShardId, Space, SpaceId, SpaceLimits};
+use proto::{ControllerError, Epoch, GroupId, NodeId, ShardId, Space, SpaceAccessMode, SpaceId, SpaceLimits};
 use serde_json::{Value, json};
 use shardctrler::ExecuteError;
 
@@ -137,7 +137,7 @@ async fn spaces_change() {
     ask("PUT /v1/spaces/billing", r#"{"access":"closed","keys_max":null,"value_bytes_max":9}"#).await;
     let spaces = || stand.fake.state.lock().unwrap().controller.spaces().clone();
     let limits = SpaceLimits { keys_max: None, bytes_max: None, value_bytes_max: Some(9) };
-    let space = Space { name: "billing".into(), limits, access: Access::Closed };
+    let space = Space { name: "billing".into(), limits, access: SpaceAccessMode::Closed };
     assert_eq!(spaces().named("billing").map(|(_, space)| space.clone()), Some(space));
     ask("DELETE /v1/spaces/billing", "").await;
     assert_eq!(spaces().named("billing"), None);

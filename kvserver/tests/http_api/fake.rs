@@ -9,7 +9,7 @@ use kvserver::service::{
     LeaseRequest, LeaseTtlStatus, MetricKind, MetricsText, NodeStatus, Operation, QualifiedKey, Record,
     Reply, SequencedKey, Service, SpacesJson, TransactionResult, UpgradeJson, Watch, WatchNotification,
 };
-use proto::request::{self, LastChangeRecord, OperationBatch, Request};
+use proto::request::{self, LastWriterRecord, OperationBatch, Request};
 use proto::{
     ClusterMap, Code, ControllerChange, ControllerCommand, ControllerReply, Epoch, Error, GroupId, KeyExpiry,
     LeaseId, Level, Limits, NodeId, Revision, ShardMap, Space, Version, WritePrecondition,
@@ -318,7 +318,7 @@ impl Fake {
             Op::Transaction(transaction) if transaction.reliance.is_none() => {
                 To::Transaction(TransactionResult { held: true, results: vec![None; transaction.then.len()] })
             }
-            Op::LastChange { .. } => To::LastChange(LastChangeRecord {
+            Op::LastChange { .. } => To::LastChange(LastWriterRecord {
                 token: "ci".into(),
                 at_ms: 1,
                 version: Some(Version(1)),

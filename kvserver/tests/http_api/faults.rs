@@ -3,7 +3,7 @@
 use crate::Stand;
 use crate::wire::{Wire, patiently};
 use kvserver::HttpConfig;
-use kvserver::http::ServerExtensions;
+use kvserver::http::ServerDependencies;
 use raftstore::{Clock, SystemClock};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -267,7 +267,8 @@ impl Clock for SkewedClock {
 #[tokio::test]
 async fn requests_from_before_a_suspend_are_dropped() {
     let clock = Arc::new(SkewedClock::default());
-    let stand = Stand::beside(ServerExtensions { clock: clock.clone(), ..ServerExtensions::default() }).await;
+    let stand =
+        Stand::beside(ServerDependencies { clock: clock.clone(), ..ServerDependencies::default() }).await;
     let (mut idle, mut writing) = (Wire::connect(stand.address).await, Wire::connect(stand.address).await);
     assert_eq!(idle.ask("PUT /v1/kv/k", &[], b"new").await.status, 201);
     writing.send("PUT /v1/kv/k HTTP/1.1\r\nhost: test\r\ncontent-length: 3\r\n\r\nol").await;

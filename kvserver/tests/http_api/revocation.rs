@@ -10,7 +10,7 @@ use axum::body::Body;
 use axum::routing::{get, post};
 use bytes::Bytes;
 use futures_util::stream;
-use kvserver::http::ServerExtensions;
+use kvserver::http::ServerDependencies;
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -29,10 +29,10 @@ fn restore(tokens: &Authenticator) {
 
 async fn stand(router: Router) -> (Stand, Arc<Authenticator>) {
     let tokens = authenticator();
-    let beside = ServerExtensions {
+    let beside = ServerDependencies {
         mounted: Some(router),
         authenticator: Arc::clone(&tokens),
-        ..ServerExtensions::default()
+        ..ServerDependencies::default()
     };
     (Stand::beside(beside).await, tokens)
 }

@@ -10,7 +10,7 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use http_routes::{Permission, Problem, Route, RouteDoc};
 use kvserver::HttpConfig;
-use kvserver::http::{Server, ServerExtensions};
+use kvserver::http::{Server, ServerDependencies};
 use proto::Right;
 use raftstore::TcpNetwork;
 use std::sync::Arc;
@@ -28,10 +28,10 @@ async fn room(Path(room): Path<String>, Extension(caller): Extension<Caller>) ->
 async fn stand() -> Stand {
     let permission = Permission::Service { name: "chat", right: Right::Read, reaches_all_keys: false };
     let route = Route::new(&[Method::GET], ROOM, permission, Router::new().route(ROOM, get(room)))
-        .doc(RouteDoc::new("chatRoom", "Enter a room").with_tag("chat"));
+        .with_doc(RouteDoc::new("chatRoom", "Enter a room").with_tag("chat"));
     let (fake, network) = (Arc::new(Fake::default()), TcpNetwork::default());
     let served =
-        (ServerExtensions { authenticator: authenticator(), ..ServerExtensions::default() }, vec![route]);
+        (ServerDependencies { authenticator: authenticator(), ..ServerDependencies::default() }, vec![route]);
     let (config, service) = (HttpConfig::default(), Arc::clone(&fake) as _);
     let server = Server::bind_with_services(&network, "127.0.0.1:0", config, service, served).await;
     let server = server.expect("a free port");

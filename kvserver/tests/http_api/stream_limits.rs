@@ -7,7 +7,7 @@ use ::access::TokenMode;
 use axum::Router;
 use axum::routing::get;
 use kvserver::HttpConfig;
-use kvserver::http::{Server, ServerExtensions};
+use kvserver::http::{Server, ServerDependencies};
 use raftstore::TcpNetwork;
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ async fn stand(mode: TokenMode) -> Stand {
     let (fake, network) = (Arc::new(crate::fake::Fake::default()), TcpNetwork::default());
     let config = HttpConfig { connections_max: CONNECTIONS_MAX, ..HttpConfig::default() };
     let mounted = Some(Router::new().route("/echo", get(echo)));
-    let beside = ServerExtensions { mounted, authenticator: in_mode(mode), ..ServerExtensions::default() };
+    let beside =
+        ServerDependencies { mounted, authenticator: in_mode(mode), ..ServerDependencies::default() };
     let server = Server::bind_beside(&network, "127.0.0.1:0", config, Arc::clone(&fake) as _, beside);
     let server = server.await.unwrap();
     Stand { address: server.local_addr(), server, fake }

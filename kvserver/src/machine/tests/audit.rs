@@ -2,8 +2,8 @@
 
 use super::super::bounds::DELETIONS_AUDITED_MAX;
 use super::*;
-use proto::request::LastChangeRecord;
-use proto::{KeyExpiry, KeyMutation, ShardTransactionPart, TransactionDecisionMessage};
+use proto::request::LastWriterRecord;
+use proto::{KeyExpiry, KeyMutation, ShardTransactionPart, TransactionResolutionMessage};
 
 const DEFAULT: SpaceId = SpaceId::DEFAULT;
 const OTHER: SpaceId = SpaceId(1);
@@ -45,7 +45,7 @@ impl MachineHarness {
     /// The token and the version in the record of a key.
     fn author(&self, shard: ShardId, space: SpaceId, key: &[u8]) -> Option<(String, Option<u64>)> {
         let record = self.machine.shards[&shard].system_record(&last_change_key(space, key))?;
-        let LastChangeRecord { token, version, .. } = proto::decode(record).expect("a record");
+        let LastWriterRecord { token, version, .. } = proto::decode(record).expect("a record");
         Some((token, version.map(|version| version.0)))
     }
 
@@ -103,7 +103,7 @@ fn transactions_keep_their_author() {
         rig.write(Operation::Conclude {
             key: b"own",
             transaction: id.to_le_bytes(),
-            word: TransactionDecisionMessage::Finish { committed },
+            word: TransactionResolutionMessage::Finish { committed },
         });
         assert_eq!((rig.author(S0, DEFAULT, b"a"), rig.own_records()), (Some(expected), 1));
     }

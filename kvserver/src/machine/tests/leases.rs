@@ -5,7 +5,7 @@ use super::super::records::rebase_record_time;
 use super::*;
 use proto::{
     KeyExpiry, KeyMutation, LeaseCommand, LeaseDependency, LeaseId, ShardTransactionPart,
-    ShardTransactionStatus, TransactionDecisionMessage, TransactionStep,
+    ShardTransactionStatus, TransactionResolutionMessage, TransactionStep,
 };
 
 const TTL_MS: u64 = 10_000;
@@ -73,7 +73,7 @@ impl MachineHarness {
 
     fn finish(&mut self, transaction: TransactionId) {
         let (transaction, word) =
-            (transaction.0.to_le_bytes(), TransactionDecisionMessage::Finish { committed: true });
+            (transaction.0.to_le_bytes(), TransactionResolutionMessage::Finish { committed: true });
         self.write(Operation::Conclude { key: b"own", transaction, word });
     }
 }
@@ -258,7 +258,7 @@ fn records_move_with_their_time() {
     copy.time_ms = rig.time_ms;
     assert_eq!(copy.of_lease(LeaseCommand::Look(lease)), Ok((lease, TTL_MS - 4_000)));
     let (there_ms, here_ms) = (rig.time_ms, 50_000);
-    let own = rig.machine.shards[&S0].keys(SpaceId::SYSTEM).unwrap().entries();
+    let own = rig.machine.shards[&S0].keys_in_space(SpaceId::SYSTEM).unwrap().entries();
     let times = own.iter().filter_map(|(key, entry)| {
         let before = super::super::records::scheduled_action(key, &entry.value)?.0;
         let record = rebase_record_time(key, &entry.value, there_ms, here_ms).unwrap();

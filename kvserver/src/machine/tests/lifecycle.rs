@@ -6,8 +6,7 @@ use super::super::copy::EXPORT_BYTES_MAX;
 use super::copies::records_of;
 use super::*;
 use proto::{
-    ChunkContinuation, FailureOutcome as Effect, GroupId, MoveCommand, MoveStep, ShardCopyId,
-    ShardLifecycleError,
+    AfterChunkAction, FailureOutcome as Effect, GroupId, MoveCommand, MoveStep, MoveStepError, ShardCopyId,
 };
 
 const HERE: GroupId = GroupId(1);
@@ -52,9 +51,9 @@ impl MachineHarness {
         let pieces = self.rest_of_shard(copy, 300);
         for (number, bytes) in (0..).zip(&pieces) {
             let end = if number + 1 == pieces.len() as u64 {
-                ChunkContinuation::Activate
+                AfterChunkAction::Activate
             } else {
-                ChunkContinuation::More
+                AfterChunkAction::More
             };
             to.step(epoch, MoveStep::ImportPiece { copy, number, end, bytes }).unwrap();
         }
@@ -63,7 +62,7 @@ impl MachineHarness {
     }
 }
 
-fn piece(copy: ShardCopyId, number: u64, end: ChunkContinuation, bytes: &[u8]) -> MoveStep<'_> {
+fn piece(copy: ShardCopyId, number: u64, end: AfterChunkAction, bytes: &[u8]) -> MoveStep<'_> {
     MoveStep::ImportPiece { copy, number, end, bytes }
 }
 
@@ -78,8 +77,8 @@ fn in_state(name: &str) -> MachineHarness {
     let steps = match name {
         "absent" => vec![],
         "importing" => vec![begin],
-        "complete" => vec![begin, piece(ONE, 0, ChunkContinuation::Last, b"")],
-        "arrived" => vec![begin, piece(ONE, 0, ChunkContinuation::Activate, b"")],
+        "complete" => vec![begin, piece(ONE, 0, AfterChunkAction::Last, b"")],
+        "arrived" => vec![begin, piece(ONE, 0, AfterChunkAction::Activate, b"")],
         "frozen" => vec![freeze],
         "dropped" => vec![freeze, MoveStep::Drop],
         "aborted" => vec![MoveStep::Abort],
@@ -126,7 +125,7 @@ fn every_step_in_every_state() {
     let steps = [
         MoveStep::ImportBegin { from: THERE, copy: ONE },
         MoveStep::ImportBegin { from: THERE, copy: TWO },
-        piece(ONE, 0, ChunkContinuation::More, b""),
+        piece(ONE, 0, AfterChunkAction::More, b""),
         MoveStep::Activate { copy: ONE },
         MoveStep::Freeze { to: THERE },
         MoveStep::Drop,
@@ -155,10 +154,10 @@ fn every_step_in_every_state() {
                 let got = match &answer {
                     Ok(()) if changed => '!',
                     Ok(()) => '.',
-                    Err(ShardLifecycleError::Stale { epoch }) if *epoch == before.epoch() => 'S',
-                    Err(ShardLifecycleError::Active) => 'A',
-                    Err(ShardLifecycleError::State { state }) if *state == before => 'W',
-                    Err(ShardLifecycleError::Copy { copy: ONE, next: 0 }) => 'C',
+                    Err(MoveStepError::Stale { epoch }) if *epoch == before.epoch() => 'S',
+                    Err(MoveStepError::Active) => 'A',
+                    Err(MoveStepError::State { state }) if *state == before => 'W',
+                    Err(MoveStepError::Copy { copy: ONE, next: 0 }) => 'C',
                     other => panic!("{name}, e{epoch}, {step:?}: {other:?}"),
                 };
                 assert_eq!(got, wanted, "{name}, e{epoch}, {step:?}");
@@ -245,7 +244,7 @@ fn bootstrap_never_resurrects_a_shard() {
     let command = Command::Own { shards: far.into_iter().collect(), epoch: Epoch(1) };
     let mut rig = MachineHarness::empty();
     let answer = rig.apply_bytes(&proto::encode(&command));
-    let invalid = Err(ShardLifecycleError::Invalid { shard: far[1] });
+    let invalid = Err(MoveStepError::Invalid { shard: far[1] });
     assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(invalid.clone()));
     assert_eq!(rig.machine.lifecycle(far[0]), ShardState::Absent);
     let command = Command::Move(MoveCommand { shard: far[1], epoch: Epoch(5), step: MoveStep::Abort });
@@ -270,29 +269,29 @@ fn pieces_come_in_order() {
         ShardState::Importing { next, complete, .. } => (next, complete),
         other => panic!("{other:?}"),
     };
-    let out_of_order = |next| Err(ShardLifecycleError::Copy { copy: ONE, next });
+    let out_of_order = |next| Err(MoveStepError::Copy { copy: ONE, next });
     for number in 0..=last {
         let bytes = &pieces[number as usize];
-        assert_eq!(rig.step(5, piece(ONE, number + 1, ChunkContinuation::More, b"")), out_of_order(number));
-        assert_eq!(rig.step(5, piece(TWO, number, ChunkContinuation::More, bytes)), out_of_order(number));
+        assert_eq!(rig.step(5, piece(ONE, number + 1, AfterChunkAction::More, b"")), out_of_order(number));
+        assert_eq!(rig.step(5, piece(TWO, number, AfterChunkAction::More, bytes)), out_of_order(number));
         assert_eq!(rig.step(5, MoveStep::Activate { copy: ONE }), out_of_order(number));
-        let end = if number == last { ChunkContinuation::Last } else { ChunkContinuation::More };
+        let end = if number == last { AfterChunkAction::Last } else { AfterChunkAction::More };
         rig.step(5, piece(ONE, number, end, bytes)).unwrap();
         let digest = rig.machine.digest();
         (0..=number).for_each(|again| {
-            rig.step(5, piece(ONE, again, ChunkContinuation::More, b"\x02nonsense")).unwrap()
+            rig.step(5, piece(ONE, again, AfterChunkAction::More, b"\x02nonsense")).unwrap()
         });
         assert_eq!((next(&rig), rig.machine.digest()), ((number + 1, number == last), digest));
     }
-    assert_eq!(rig.step(5, piece(ONE, last + 1, ChunkContinuation::More, b"")), out_of_order(last + 1));
+    assert_eq!(rig.step(5, piece(ONE, last + 1, AfterChunkAction::More, b"")), out_of_order(last + 1));
     assert_eq!(rig.machine.usage().keys, 20);
     // The last piece again, now to be served with it.
     let mut served = MachineHarness::over(loaded(&super::copy_chunks(&mut rig.machine, 500)));
-    served.step(5, piece(ONE, last, ChunkContinuation::Activate, b"")).unwrap();
+    served.step(5, piece(ONE, last, AfterChunkAction::Activate, b"")).unwrap();
     rig.step(5, MoveStep::Activate { copy: ONE }).unwrap();
     assert_eq!(served.machine.digest(), rig.machine.digest());
     let mut rig = in_state("importing");
-    rig.step(5, piece(ONE, 0, ChunkContinuation::More, &pieces[0])).unwrap();
+    rig.step(5, piece(ONE, 0, AfterChunkAction::More, &pieces[0])).unwrap();
     assert!(rig.machine.usage().keys > 0);
     rig.step(5, MoveStep::ImportBegin { from: THERE, copy: TWO }).unwrap();
     assert_eq!((rig.machine.usage(), next(&rig)), (StoreUsage::default(), (0, false)));
@@ -327,17 +326,17 @@ fn a_malformed_piece_voids_the_copy() {
     let bad = [cut, &of_another, &whole, &with(&[session]), &with(&[gone]), &cleared];
     for bad in bad {
         let mut rig = in_state("importing");
-        rig.step(5, piece(ONE, 0, ChunkContinuation::More, &good)).unwrap();
+        rig.step(5, piece(ONE, 0, AfterChunkAction::More, &good)).unwrap();
         assert_eq!(rig.machine.usage().sessions, 1);
-        for end in [ChunkContinuation::Activate, ChunkContinuation::More] {
+        for end in [AfterChunkAction::Activate, AfterChunkAction::More] {
             let refused = rig.step(5, piece(ONE, 1, end, bad));
             assert!(matches!(
                 refused,
-                Err(ShardLifecycleError::Piece { .. } | ShardLifecycleError::Copy { copy: ONE, next: 0 })
+                Err(MoveStepError::Piece { .. } | MoveStepError::Copy { copy: ONE, next: 0 })
             ));
             assert_eq!(rig.machine.usage(), StoreUsage::default());
         }
-        rig.step(5, piece(ONE, 0, ChunkContinuation::Activate, &good)).unwrap();
+        rig.step(5, piece(ONE, 0, AfterChunkAction::Activate, &good)).unwrap();
         assert_eq!(rig.machine.usage().sessions, 1);
     }
 }
@@ -422,7 +421,7 @@ fn sessions_may_expire_on_their_way() {
     source.machine.shard_copy_begin(S0, ONE).unwrap();
     there.step(5, MoveStep::ImportBegin { from: HERE, copy: ONE }).unwrap();
     let first = source.machine.shard_copy_next(ONE, 10_000).unwrap().bytes;
-    there.step(5, piece(ONE, 0, ChunkContinuation::More, &first)).unwrap();
+    there.step(5, piece(ONE, 0, AfterChunkAction::More, &first)).unwrap();
     there.time_ms += SESSION_TTL_MS + 2000;
     there.pass_time();
     assert_eq!(there.machine.usage().sessions, 0);
@@ -431,7 +430,7 @@ fn sessions_may_expire_on_their_way() {
     source.step(5, MoveStep::Freeze { to: THERE }).unwrap();
     let last = source.machine.shard_copy_next(ONE, 10_000).unwrap();
     assert_eq!((last.remaining, last.frozen), (0, Some(Epoch(5))));
-    there.step(5, piece(ONE, 1, ChunkContinuation::Activate, &last.bytes)).unwrap();
+    there.step(5, piece(ONE, 1, AfterChunkAction::Activate, &last.bytes)).unwrap();
     assert_eq!(refused(&there.stamped(1, 2, 2)).code, Code::SessionExpired);
 }
 
@@ -527,11 +526,11 @@ fn copies_follow_shards() {
         rig.step(5, MoveStep::Drop).unwrap();
         next(&mut rig, &mut pieces);
         rig.step(6, MoveStep::ImportBegin { from: THERE, copy: ONE }).unwrap();
-        rig.step(6, piece(ONE, 0, ChunkContinuation::More, &incoming[0])).unwrap();
+        rig.step(6, piece(ONE, 0, AfterChunkAction::More, &incoming[0])).unwrap();
         next(&mut rig, &mut pieces);
         rig.step(6, MoveStep::ImportBegin { from: THERE, copy: TWO }).unwrap();
         for (number, bytes) in (0..).zip(&incoming) {
-            rig.step(6, piece(TWO, number, ChunkContinuation::More, bytes)).unwrap();
+            rig.step(6, piece(TWO, number, AfterChunkAction::More, bytes)).unwrap();
             next(&mut rig, &mut pieces);
         }
         rig.machine = owning(rig.machine, [2]);
@@ -557,7 +556,7 @@ fn the_largest_record_travels() {
     let mut bytes = vec![VERSION];
     StateRecord::Time { time_ms: u64::MAX }.encode(&mut bytes);
     key_record.encode(&mut bytes);
-    let step = piece(ShardCopyId(u64::MAX), u64::MAX, ChunkContinuation::Activate, &bytes);
+    let step = piece(ShardCopyId(u64::MAX), u64::MAX, AfterChunkAction::Activate, &bytes);
     let shard = ShardId(SHARDS_MAX - 1);
     let command = proto::encode(&Command::Move(MoveCommand { shard, epoch: Epoch(u64::MAX), step }));
     assert!(command.len() <= key.len() + value.len() + crate::config::COMMAND_OVERHEAD, "{}", command.len());

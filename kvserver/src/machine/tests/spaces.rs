@@ -95,7 +95,7 @@ fn a_dropped_space_is_freed_in_steps() {
     for number in 0..KEYS {
         let (shard, key) = (ShardId(number % 3), number.to_be_bytes());
         let write = Write { shard, stamp: None, operation: put(&key, b"v") };
-        assert!(rig.machine.execute(ONE, &write).is_ok());
+        assert!(rig.machine.execute_write_once(ONE, &write).is_ok());
     }
     rig.apply_in(TWO, S0, None, put(b"k", b"two"));
     rig.write(put(b"k", b"default"));
@@ -146,7 +146,7 @@ fn too_many_spaces_are_refused() {
     let count = proto::SPACES_MAX as u32 + 1;
     let known = KnownSpaces { last: SpaceId(count), live: (1..=count).map(SpaceId).collect() };
     let answer = rig.apply_bytes(&proto::encode(&Command::Spaces(known)));
-    let refused = Err(proto::ShardLifecycleError::Spaces { count: count.into() });
+    let refused = Err(proto::MoveStepError::Spaces { count: count.into() });
     assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(refused));
     assert_eq!(rig.machine.spaces().last, TWO);
 }

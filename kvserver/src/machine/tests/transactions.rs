@@ -5,7 +5,7 @@ use super::super::{BULK_ID_BITS, BULK_PREPARE_MS, KeyRange, TransactionRecoveryT
 use super::*;
 use proto::{
     KeyExpiry, KeyMutation, KeyPrecondition, RangeDigest, SequenceAdvance, ShardTransactionPart,
-    ShardTransactionStatus, TransactionDecisionMessage, TransactionStep,
+    ShardTransactionStatus, TransactionResolutionMessage, TransactionStep,
 };
 use std::collections::BTreeSet;
 
@@ -51,7 +51,7 @@ impl MachineHarness {
         self.take(&TransactionStep::Prepare { transaction, part, decider: ShardId(9) })
     }
 
-    fn say(&mut self, word: TransactionDecisionMessage) -> Result<ShardTransactionStatus, Code> {
+    fn say(&mut self, word: TransactionResolutionMessage) -> Result<ShardTransactionStatus, Code> {
         self.stands(Operation::Conclude { key: b"own", transaction: ID.0.to_le_bytes(), word })
     }
 
@@ -123,14 +123,14 @@ fn prepared_keys_are_held() {
     };
     assert_eq!((waits(b"read"), waits(b"written"), waits(b"other")), (vec![], vec![ID], vec![]));
     assert_eq!(
-        rig.say(TransactionDecisionMessage::Finish { committed: true }),
+        rig.say(TransactionResolutionMessage::Finish { committed: true }),
         Ok(ShardTransactionStatus::Committed)
     );
     assert_eq!(rig.value(b"written"), Some(&b"2"[..]));
     written(&rig.write(put(b"written", b"3")));
     assert_eq!(refused(&rig.write(put(b"read", b"x"))).code, Code::Contended, "another relies on it");
     assert_eq!(
-        rig.say(TransactionDecisionMessage::Finish { committed: true }),
+        rig.say(TransactionResolutionMessage::Finish { committed: true }),
         Ok(ShardTransactionStatus::Committed),
         "said again"
     );
@@ -145,7 +145,7 @@ const RANGE: KeyRange<'static> =
 fn scanned() -> (MachineHarness, Vec<u8>, WritePrecondition) {
     let (mut rig, mut digest) = (MachineHarness::new(), RangeDigest::default());
     rig.write(put(b"r/c", b"1"));
-    digest.add(b"r/c", Revision(1));
+    digest.add_key(b"r/c", Revision(1));
     (rig, RANGE.guard_key(), KeyRange::condition_for(digest))
 }
 
@@ -180,7 +180,7 @@ fn a_prepared_range_is_locked() {
         "the lock is shared"
     );
     written(&rig.write(put(b"r/n", b"")));
-    rig.say(TransactionDecisionMessage::Finish { committed: true }).unwrap();
+    rig.say(TransactionResolutionMessage::Finish { committed: true }).unwrap();
     assert_eq!(
         rig.prepare(TransactionId(9), part(&[], &[set(b"r/d", b"")])),
         Ok(ShardTransactionStatus::Prepared)
@@ -194,7 +194,7 @@ fn what_is_called_off_leaves_nothing() {
     let mut rig = MachineHarness::new();
     rig.prepare(ID, part(&[], &[set(b"k", b"v")])).unwrap();
     assert_eq!(
-        rig.say(TransactionDecisionMessage::Finish { committed: false }),
+        rig.say(TransactionResolutionMessage::Finish { committed: false }),
         Ok(ShardTransactionStatus::CalledOff)
     );
     assert_eq!((rig.value(b"k"), rig.machine.usage()), (None, StoreUsage::default()));
@@ -214,7 +214,7 @@ fn steps_take_effect_once() {
     let operation = || Operation::Transact { key: b"k", adds_data: true, step: &step };
     let first = rig.apply(S0, Some(stamp(1, 1, 1)), operation());
     assert_eq!(rig.apply(S0, Some(stamp(1, 1, 1)), operation()), first);
-    rig.say(TransactionDecisionMessage::Finish { committed: true }).unwrap();
+    rig.say(TransactionResolutionMessage::Finish { committed: true }).unwrap();
     assert_eq!(rig.apply(S0, Some(stamp(1, 1, 1)), operation()), first);
     assert!(rig.errands().is_empty(), "it is not prepared again");
 }
@@ -250,7 +250,7 @@ fn shards_commit_together() {
     let both = step(OTHER, &[]);
     assert_eq!(refused(&take(&mut rig, 3, &both)).code, Code::Contended, "another holds the key there");
     assert_eq!(values(&rig), (None, None));
-    let (transaction, word) = (ID.0.to_le_bytes(), TransactionDecisionMessage::Finish { committed: false });
+    let (transaction, word) = (ID.0.to_le_bytes(), TransactionResolutionMessage::Finish { committed: false });
     rig.apply(OTHER, None, Operation::Conclude { key: b"own", transaction, word });
     let first = take(&mut rig, 3, &both);
     assert_eq!(standing(&first), ShardTransactionStatus::Committed);
@@ -269,11 +269,11 @@ fn the_decision_is_remembered() {
     let others = [ShardId(3)];
     assert_eq!(rig.commit(ID, part(&[], &[set(b"k", b"v")]), &others), Ok(ShardTransactionStatus::Committed));
     assert_eq!(rig.errands(), [TransactionRecoveryTask::Tell { transaction: ID, others: others.to_vec() }]);
-    assert_eq!(rig.say(TransactionDecisionMessage::Ask), Ok(ShardTransactionStatus::Committed));
-    rig.say(TransactionDecisionMessage::Forget).unwrap();
+    assert_eq!(rig.say(TransactionResolutionMessage::Ask), Ok(ShardTransactionStatus::Committed));
+    rig.say(TransactionResolutionMessage::Forget).unwrap();
     assert!(rig.errands().is_empty());
     assert_eq!(
-        rig.say(TransactionDecisionMessage::Ask),
+        rig.say(TransactionResolutionMessage::Ask),
         Ok(ShardTransactionStatus::CalledOff),
         "it is as if it had never been"
     );
@@ -302,7 +302,7 @@ fn copies_hold_transactions() {
         assert_eq!(copy.machine.digest(), rig.machine.digest());
         assert_eq!(copy.errands(), rig.errands());
         assert_eq!(refused(&copy.write(put(b"read", b"x"))).code, Code::Contended);
-        copy.say(TransactionDecisionMessage::Finish { committed: true }).unwrap();
+        copy.say(TransactionResolutionMessage::Finish { committed: true }).unwrap();
         assert_eq!(copy.value(b"k"), Some(&b"v"[..]));
     }
 }
@@ -328,7 +328,7 @@ fn numbers_are_taken_once() {
     assert_eq!(rig.commit(TransactionId(9), take(1, 5), &[]), Err(Code::Contended));
     assert_eq!(rig.commit(TransactionId(9), take(u64::MAX, 0), &[]), Err(Code::Contended));
     let of = TransactionId(8).0.to_le_bytes();
-    let word = TransactionDecisionMessage::Finish { committed: true };
+    let word = TransactionResolutionMessage::Finish { committed: true };
     rig.stands(Operation::Conclude { key: b"own", transaction: of, word }).unwrap();
     assert_eq!(rig.commit(TransactionId(9), take(5, 0), &[]), Ok(ShardTransactionStatus::Committed));
     assert_eq!(

@@ -2,7 +2,7 @@
 
 use super::super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::*;
-use proto::{ChunkContinuation, ShardCopyId};
+use proto::{AfterChunkAction, ShardCopyId};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// A key's version counts its changes from its creation, a shard's revision all of the shard's.
@@ -107,7 +107,7 @@ fn what_cannot_be_read_stops_the_machine() {
     let step = MoveStep::ImportPiece {
         copy: ShardCopyId(1),
         number: 0,
-        end: ChunkContinuation::More,
+        end: AfterChunkAction::More,
         bytes: b"\x06",
     };
     let later_piece = proto::encode(&Command::Move(MoveCommand { shard: ShardId(0), epoch: Epoch(5), step }));

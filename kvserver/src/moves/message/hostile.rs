@@ -12,7 +12,7 @@ use crate::machine::CopyResumePoint;
 use damage::damaged;
 use memory::Bound;
 use proptest::prelude::*;
-use proto::{ClientId, Epoch, GroupId, NodeId, Revision, ShardCopyId, ShardId, ShardLifecycleError, SpaceId};
+use proto::{ClientId, Epoch, GroupId, MoveStepError, NodeId, Revision, ShardCopyId, ShardId, SpaceId};
 use read_back::read_back;
 
 /// The memory that decoding may use: what a message's lengths may reserve, or an error's text.
@@ -33,7 +33,7 @@ fn sample_messages() -> Vec<Vec<u8>> {
     let words = [
         MoveSourceReply::Begun { bytes: 9, frozen: Some(epoch), copy },
         MoveSourceReply::Piece { bytes: b"piece".to_vec(), remaining: 1, frozen: None },
-        MoveSourceReply::Taken(Err(ShardLifecycleError::Piece { why: "why".into() })),
+        MoveSourceReply::Taken(Err(MoveStepError::Piece { why: "why".into() })),
         MoveSourceReply::NotLeader(Some(NodeId(2))),
         MoveSourceReply::Busy("why".into()),
         MoveSourceReply::State { frozen: Some(epoch) },

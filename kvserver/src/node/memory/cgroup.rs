@@ -47,7 +47,7 @@ impl Cgroup {
         let read = |name: &str| fs::read_to_string(root.join("proc/self").join(name)).unwrap_or_default();
         let (mounts, own) = (read("mountinfo"), read("cgroup"));
         let mut groups = Vec::new();
-        for mount in mounts.lines().filter_map(CgroupMount::parse) {
+        for mount in mounts.lines().filter_map(CgroupMount::parse_mountinfo_line) {
             let Some(path) = own.lines().find_map(|line| mount.parse_cgroup_path(line)) else { continue };
             let top = root.join(mount.point.trim_start_matches('/'));
             // A path outside the mount's root belongs to another view of the tree; only the top is known then.
@@ -88,7 +88,7 @@ struct CgroupMount<'a> {
 
 impl<'a> CgroupMount<'a> {
     /// Parses a mountinfo line: `36 32 0:33 / /sys/fs/cgroup/memory rw,relatime shared:9 - cgroup cgroup rw,memory`.
-    fn parse(line: &'a str) -> Option<Self> {
+    fn parse_mountinfo_line(line: &'a str) -> Option<Self> {
         let (place, kind) = line.split_once(" - ")?;
         let mut place = place.split(' ').skip(3);
         let (root, point) = (place.next()?, place.next()?);

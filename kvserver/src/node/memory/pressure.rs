@@ -63,7 +63,7 @@ pub(super) struct MemoryPressureTracker {
 impl MemoryPressureTracker {
     /// Processes a usage sample, of which `data` bytes are data. Hysteresis keeps the node from switching between accepting
     /// and rejecting with every key.
-    pub(super) fn update(&mut self, bound: &MemoryLimitUsage, data: u64) -> MemoryHeadroom {
+    pub(super) fn update_headroom(&mut self, bound: &MemoryLimitUsage, data: u64) -> MemoryHeadroom {
         let (left, reserve) = (bound.free_bytes(), bound.reserved_bytes());
         let reusable =
             self.overhead_bytes.map_or(0, |beside| bound.taken.saturating_sub(beside.saturating_add(data)));
@@ -100,7 +100,7 @@ mod tests {
         let mut stand = MemoryPressureTracker::default();
         for &(taken, data, room) in steps {
             let bound = MemoryLimitUsage { what: "test", limit: 256 << 20, taken: taken << 20 };
-            assert_eq!(stand.update(&bound, data << 20), room, "{taken} MiB, {data} of them data");
+            assert_eq!(stand.update_headroom(&bound, data << 20), room, "{taken} MiB, {data} of them data");
         }
     }
 
@@ -136,6 +136,9 @@ mod tests {
     #[test]
     fn large_nodes_waste_none() {
         let bound = MemoryLimitUsage { what: "test", limit: 64 << 30, taken: 63 << 30 };
-        assert_eq!(MemoryPressureTracker::default().update(&bound, 60 << 30), MemoryHeadroom::Plenty);
+        assert_eq!(
+            MemoryPressureTracker::default().update_headroom(&bound, 60 << 30),
+            MemoryHeadroom::Plenty
+        );
     }
 }

@@ -1,10 +1,10 @@
 //! Opens and drops replicas by handmade maps, on one node with its own controller.
 
 use super::*;
-use proto::{Epoch, GroupState, NodeSpec, NodeState, NodeView, ShardMap, ShardRange};
+use proto::{Epoch, GroupState, NodeSpec, NodeState, NodeView, ShardMap, ShardRangeAssignment};
 use raftstore::{
-    HostConfig, PowerLossEffect, RaftConfig, SimulatedDisk, SimulatedNetwork, StorageConfig, SystemClock,
-    TransportConfig,
+    HostConfig, InterruptedOperationOutcome, RaftConfig, SimulatedDisk, SimulatedNetwork, StorageConfig,
+    SystemClock, TransportConfig,
 };
 use shardctrler::{ControllerHandleConfig, InitialClusterLayout};
 use tokio::time::timeout;
@@ -50,7 +50,7 @@ impl ReconcilerHarness {
         let (controller, tasks) = ControllerHandle::start(host.clone(), Some(own), settings);
         let mut map = controller.map();
         let born = timeout(TIMEOUT, map.wait_for(Option::is_some)).await.unwrap().unwrap().clone();
-        let voter_readiness = VoterReadinessGate::new(NodeId(1), host.incarnation(), true);
+        let voter_readiness = VoterRecoveryReadinessGate::new(NodeId(1), host.incarnation(), true);
         let reconciler = ReplicaReconciler {
             host,
             controller,
@@ -92,7 +92,7 @@ impl ReconcilerHarness {
     }
 
     async fn settle(&mut self, map: &ClusterMap) -> bool {
-        self.reconciler.reconcile(map, &mut self.births).await
+        self.reconciler.reconcile_replicas(map, &mut self.births).await
     }
 
     fn replica(&self) -> Option<Arc<Replica>> {
@@ -145,13 +145,13 @@ async fn a_disk_knows_that_it_waits_before_it_knows_its_name() {
     let start = async |disk: &Arc<dyn Disk>| {
         let known = PersistedPeerList::load(disk).await.unwrap();
         let is_new = known.is_none_or(|known| known.named == Epoch(0));
-        (is_new, Arc::new(VoterReadinessGate::load(disk, NodeId(1), own, is_new).await.unwrap()))
+        (is_new, Arc::new(VoterRecoveryReadinessGate::load(disk, NodeId(1), own, is_new).await.unwrap()))
     };
     for (written, effect) in [
-        (0, PowerLossEffect::Lost),
-        (0, PowerLossEffect::Done),
-        (1, PowerLossEffect::Lost),
-        (1, PowerLossEffect::Done),
+        (0, InterruptedOperationOutcome::Lost),
+        (0, InterruptedOperationOutcome::Done),
+        (1, InterruptedOperationOutcome::Lost),
+        (1, InterruptedOperationOutcome::Done),
     ] {
         let disk = SimulatedDisk::new();
         disk.die_at(written, effect);
@@ -164,7 +164,7 @@ async fn a_disk_knows_that_it_waits_before_it_knows_its_name() {
         let (is_new, voter_readiness) = start(&after).await;
         assert_eq!(
             is_new,
-            (written, effect) != (1, PowerLossEffect::Done),
+            (written, effect) != (1, InterruptedOperationOutcome::Done),
             "two cells, and its name in the second"
         );
         assert_eq!(
@@ -208,7 +208,7 @@ async fn initial_shards_follow_the_map() {
     let mut map = ClusterMap::clone(&ReconcilerHarness::start().await.map);
     let run = |first: u32, count, owner| {
         let owner = GroupId(owner);
-        ShardRange { first: ShardId(first), count, owner, target: owner }
+        ShardRangeAssignment { first: ShardId(first), count, owner, target: owner }
     };
     let runs = vec![run(0, 1, 1), run(1, 1, 2), run(2, 1, 3), run(3, 1, 1)];
     map.shard_map = ShardMap { runs, ..map.shard_map };

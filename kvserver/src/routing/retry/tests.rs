@@ -27,7 +27,7 @@ impl ScriptedRouter {
 }
 
 impl BatchRouter for ScriptedRouter {
-    async fn route(&self, items: &[Item<'_>], _terms: BatchRoutingOptions<'_>) -> RoutedReplies {
+    async fn route_batch(&self, items: &[Item<'_>], _terms: BatchRoutingOptions<'_>) -> RoutedReplies {
         self.sent.lock().unwrap().push(items.iter().map(|item| item.stamp).collect());
         let mut answers = self.answers.lock().unwrap();
         let attempt = if answers.len() > 1 { answers.pop_front().unwrap() } else { answers[0].clone() };
@@ -200,7 +200,7 @@ async fn calls_take_turns() {
     let shard = proto::shard_of(b"k", 256);
     let mut full: VecDeque<OpenSequenceGuard> =
         std::iter::from_fn(|| stamps.try_issue_stamp(shard)).collect();
-    full[0].confirm();
+    full[0].confirm_session();
     let scripts = [(); 3].map(|()| ScriptedRouter::new([vec![written()]]));
     let calls = [3, 1, 1].map(|writes| call(vec![put("k"); writes]));
     let settle = |(script, call)| settle(script, &stamps, 256, call).boxed().fuse();
@@ -232,9 +232,9 @@ async fn a_turn_that_came_is_taken_first() {
     let [mut full, _never_leaves] = [a, b].map(|shard| {
         std::iter::from_fn(|| stamps.try_issue_stamp(shard)).collect::<Vec<OpenSequenceGuard>>()
     });
-    full[0].confirm();
+    full[0].confirm_session();
     let call = call(keys.map(put).into());
-    let (mut settlement, pending) = BatchRetryState::begin(SpaceId::DEFAULT, &stamps, 256, &call);
+    let (mut settlement, pending) = BatchRetryState::for_batch(SpaceId::DEFAULT, &stamps, 256, &call);
     let (ready, waiting) = settlement.assign_stamps(pending);
     assert_eq!((ready.len(), waiting.len()), (0, 2));
     // Another call ends between two looks at the queue, as it may on another thread.

@@ -71,7 +71,7 @@ impl<'a> ForwardedBatch<'a> {
 }
 
 /// The service and the message for a batch, in the oldest layout that holds its fields.
-pub(super) fn encode(
+pub(super) fn encode_forwarded_batch(
     author: Option<&WriteAuthor>,
     space: SpaceId,
     group: GroupId,
@@ -119,7 +119,10 @@ mod tests {
             (Some(author), SpaceId(2), 27, &[1, 1, b't', 5, 1, 2, 2, 0, 0, 0]),
         ] {
             let plain = [head, GROUP_AND_BATCH].concat();
-            assert_eq!(encode(author.as_ref(), space, GROUP, b"x"), (service, plain.clone().into()));
+            assert_eq!(
+                encode_forwarded_batch(author.as_ref(), space, GROUP, b"x"),
+                (service, plain.clone().into())
+            );
             let traced = [&[1, service], parent.as_bytes(), b"\x03\x00a=1", &plain].concat();
             assert_eq!(wrap_with_trace(&context, service, &plain), traced);
             for (service, message, trace) in [(service, plain, None), (24, traced, Some(context.clone()))] {

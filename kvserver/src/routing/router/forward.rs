@@ -55,7 +55,7 @@ impl Router {
             let (routed, word) = self.forward_to_node(group, leader, &address, &of, terms).await;
             all.lag = all.lag.max(routed.lag);
             // The leader may have become suspect meanwhile, because it did not answer one part.
-            if word == LeadershipEvidence::Confirmed {
+            if word == SenderLeadershipEvidence::Confirmed {
                 self.routes.record_leader(group, leader);
             }
             let mut declined = Vec::new();
@@ -83,14 +83,14 @@ impl Router {
         address: &str,
         items: &[&Item<'_>],
         terms: BatchRoutingOptions<'_>,
-    ) -> (RoutedReplies, LeadershipEvidence) {
+    ) -> (RoutedReplies, SenderLeadershipEvidence) {
         let messages = split_into_messages(items, self.payload_bytes_max);
         if let [all] = messages[..] {
             return self.send_batch(group, leader, address, all, terms).await;
         }
         let sent = messages.iter().map(|items| self.send_batch(group, leader, address, items, terms));
         let mut routed = RoutedReplies { answers: Vec::with_capacity(items.len()), lag: Duration::ZERO };
-        let mut last = LeadershipEvidence::Inconclusive;
+        let mut last = SenderLeadershipEvidence::Inconclusive;
         for (part, word) in join_all(sent).await {
             routed.answers.extend(part.answers);
             routed.lag = routed.lag.max(part.lag);
@@ -108,7 +108,7 @@ impl Router {
         address: &str,
         items: &[&Item<'_>],
         terms: BatchRoutingOptions<'_>,
-    ) -> (RoutedReplies, LeadershipEvidence) {
+    ) -> (RoutedReplies, SenderLeadershipEvidence) {
         let left = terms.time_left();
         let request = BatchRequest {
             deadline_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX),
@@ -116,7 +116,8 @@ impl Router {
             request_id: terms.request_id,
             items: items.iter().map(|&item| item.clone()).collect(),
         };
-        let (service, body) = envelope::encode(terms.author, terms.space, group, &proto::encode(&request));
+        let (service, body) =
+            envelope::encode_forwarded_batch(terms.author, terms.space, group, &proto::encode(&request));
         let (began, time) = (Instant::now(), left + HOP_GRACE);
         let call = async {
             match stages::begin_forward_span(group, leader) {
@@ -149,16 +150,19 @@ impl Router {
                 let words = items.iter().zip(&routed.answers);
                 let last =
                     words.map(|(item, answer)| leadership_evidence(item, answer, terms.consistency)).max();
-                (routed, last.unwrap_or(LeadershipEvidence::Inconclusive))
+                (routed, last.unwrap_or(SenderLeadershipEvidence::Inconclusive))
             }
             Err(error) => {
                 let is_full = matches!(error, CallError::Refused(CallRejection::Overloaded(_)));
-                let word =
-                    if is_full { LeadershipEvidence::Inconclusive } else { LeadershipEvidence::Unconfirmed };
+                let word = if is_full {
+                    SenderLeadershipEvidence::Inconclusive
+                } else {
+                    SenderLeadershipEvidence::Unconfirmed
+                };
                 (RoutedReplies::from_errors(items, |item| from_call_error(leader, item, &error)), word)
             }
         };
-        if word == LeadershipEvidence::Unconfirmed {
+        if word == SenderLeadershipEvidence::Unconfirmed {
             self.routes.suspect_leader(group, leader);
         }
         (routed, word)
@@ -184,7 +188,7 @@ impl Router {
 
 /// What a reply shows about its sender's leadership; among several, the greatest counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum LeadershipEvidence {
+enum SenderLeadershipEvidence {
     Inconclusive,
     /// The node may only believe that it leads.
     Unconfirmed,
@@ -196,14 +200,18 @@ fn leadership_evidence(
     item: &Item<'_>,
     answer: &EncodedReply,
     consistency: Consistency,
-) -> LeadershipEvidence {
+) -> SenderLeadershipEvidence {
     let is_confirmed = consistency == Consistency::Linearizable || !item.operation.is_read();
     let Some(refusal) = answer.error() else {
-        return if is_confirmed { LeadershipEvidence::Confirmed } else { LeadershipEvidence::Inconclusive };
+        return if is_confirmed {
+            SenderLeadershipEvidence::Confirmed
+        } else {
+            SenderLeadershipEvidence::Inconclusive
+        };
     };
     match refusal.code {
-        _ if refusal.outcome == FailureOutcome::Unknown => LeadershipEvidence::Unconfirmed,
-        Code::Timeout => LeadershipEvidence::Unconfirmed,
+        _ if refusal.outcome == FailureOutcome::Unknown => SenderLeadershipEvidence::Unconfirmed,
+        Code::Timeout => SenderLeadershipEvidence::Unconfirmed,
         // Only the machine returns these.
         Code::NotFound
         | Code::VersionMismatch { .. }
@@ -212,9 +220,9 @@ fn leadership_evidence(
         | Code::IdempotencyKeyReused
             if is_confirmed =>
         {
-            LeadershipEvidence::Confirmed
+            SenderLeadershipEvidence::Confirmed
         }
-        _ => LeadershipEvidence::Inconclusive,
+        _ => SenderLeadershipEvidence::Inconclusive,
     }
 }
 
@@ -290,7 +298,8 @@ mod tests {
             request_id: u128::MAX,
             items,
         };
-        let (_, message) = envelope::encode(None, SpaceId::DEFAULT, GroupId(1), &proto::encode(&request));
+        let (_, message) =
+            envelope::encode_forwarded_batch(None, SpaceId::DEFAULT, GroupId(1), &proto::encode(&request));
         assert!(message.len() + 64 <= FRAME_RESERVED_BYTES);
     }
 
@@ -303,23 +312,26 @@ mod tests {
         };
         let (now, stale) = (Consistency::Linearizable, Consistency::Stale { lag_ms_max: None });
         let deleted = EncodedReply::encode(&Ok(Reply::Deleted { revision: Default::default() }));
-        assert_eq!(leadership_evidence(&put(b""), &deleted, stale), LeadershipEvidence::Confirmed);
+        assert_eq!(leadership_evidence(&put(b""), &deleted, stale), SenderLeadershipEvidence::Confirmed);
         assert_eq!(
             (leadership_evidence(&read, &deleted, now), leadership_evidence(&read, &deleted, stale)),
-            (LeadershipEvidence::Confirmed, LeadershipEvidence::Inconclusive)
+            (SenderLeadershipEvidence::Confirmed, SenderLeadershipEvidence::Inconclusive)
         );
         let mismatch = Code::VersionMismatch { current: Version(7) };
-        assert_eq!(of(&put(b""), Error::new(mismatch, ""), now), LeadershipEvidence::Confirmed);
-        assert_eq!(of(&read, Error::new(Code::NotFound, ""), now), LeadershipEvidence::Confirmed);
-        assert_eq!(of(&read, Error::new(Code::NotFound, ""), stale), LeadershipEvidence::Inconclusive);
+        assert_eq!(of(&put(b""), Error::new(mismatch, ""), now), SenderLeadershipEvidence::Confirmed);
+        assert_eq!(of(&read, Error::new(Code::NotFound, ""), now), SenderLeadershipEvidence::Confirmed);
+        assert_eq!(of(&read, Error::new(Code::NotFound, ""), stale), SenderLeadershipEvidence::Inconclusive);
         for silent in [Error::unknown(Code::Timeout, ""), Error::unknown(Code::Unavailable, "")] {
-            assert_eq!(of(&put(b""), silent, now), LeadershipEvidence::Unconfirmed);
+            assert_eq!(of(&put(b""), silent, now), SenderLeadershipEvidence::Unconfirmed);
         }
-        assert_eq!(of(&read, Error::new(Code::Timeout, ""), now), LeadershipEvidence::Unconfirmed);
-        assert_eq!(of(&put(b""), Error::new(Code::Overloaded, ""), now), LeadershipEvidence::Inconclusive);
+        assert_eq!(of(&read, Error::new(Code::Timeout, ""), now), SenderLeadershipEvidence::Unconfirmed);
+        assert_eq!(
+            of(&put(b""), Error::new(Code::Overloaded, ""), now),
+            SenderLeadershipEvidence::Inconclusive
+        );
         assert!(
-            LeadershipEvidence::Confirmed > LeadershipEvidence::Unconfirmed
-                && LeadershipEvidence::Unconfirmed > LeadershipEvidence::Inconclusive
+            SenderLeadershipEvidence::Confirmed > SenderLeadershipEvidence::Unconfirmed
+                && SenderLeadershipEvidence::Unconfirmed > SenderLeadershipEvidence::Inconclusive
         );
     }
 

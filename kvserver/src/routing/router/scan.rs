@@ -54,7 +54,7 @@ impl Router {
             let (mut routed, _) = self.route_to_group(map, group, &[item], terms).await;
             return (routed.answers.remove(0), routed.lag);
         }
-        let asked = self.routes.groups(map).into_iter().map(|(group, serves)| async move {
+        let asked = self.routes.possible_serving_groups(map).into_iter().map(|(group, serves)| async move {
             let (RoutedReplies { answers, lag }, _) = self.route_to_group(map, group, &[item], terms).await;
             let share = answers.into_iter().find(|answer| serves || answer.error().is_none());
             (share, lag)

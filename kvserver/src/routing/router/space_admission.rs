@@ -7,8 +7,8 @@ use super::{ARRIVAL_WAIT, Router, admitted_items, merge_rejections};
 use crate::machine::{KvMachine, SpaceUsage};
 use crate::replica::Replica;
 use crate::request::{BatchRoutingOptions, RoutedReplies};
-use crate::routing::spaces::{SpaceAdmissionRules, UsageRefreshScope};
-use proto::{ClusterMap, Code, Error, Item, Operation, ShardState, SpaceId, SpaceLimits, SpaceStatus};
+use crate::routing::spaces::{SpaceAdmissionRules, UsageRefreshWaitScope};
+use proto::{ClusterMap, Code, Error, Item, Operation, ShardState, SpaceId, SpaceLimits, SpaceLookupStatus};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -19,18 +19,18 @@ const USAGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 impl Router {
     /// Fetches the usage of spaces from all groups' leaders.
     pub(crate) async fn refresh_space_usage(&self, map: &ClusterMap) {
-        self.spaces.refresh_usage(&self.host, &self.replicas, map, UsageRefreshScope::AllNodes).await;
+        self.spaces.refresh_usage(&self.host, &self.replicas, map, UsageRefreshWaitScope::AllNodes).await;
     }
 
     /// Rejects reads of a space that does not allow them.
     pub(crate) fn check_read_allowed(&self, space: SpaceId) -> Result<(), Error> {
-        self.space_rules(space)?.map_or(Ok(()), |rules| rules.admit(&Operation::Get { key: b"" }))
+        self.space_rules(space)?.map_or(Ok(()), |rules| rules.admit_operation(&Operation::Get { key: b"" }))
     }
 
     /// Refreshes the usage while any space is limited; runs until it is dropped.
     pub(crate) async fn poll_space_usage(self: Arc<Self>) {
         loop {
-            if let (true, Ok(map)) = (self.spaces.has_quotas(), self.routes.map()) {
+            if let (true, Ok(map)) = (self.spaces.has_quotas(), self.routes.cluster_map()) {
                 self.refresh_space_usage(&map).await;
             }
             sleep(USAGE_POLL_INTERVAL).await;
@@ -46,7 +46,7 @@ impl Router {
         terms: BatchRoutingOptions<'_>,
     ) -> RoutedReplies {
         let is_read = items.iter().all(|item| item.operation.is_read());
-        let rules = match self.spaces.rules(terms.space) {
+        let rules = match self.spaces.admission_rules(terms.space) {
             Ok(rules) if is_read || wait_for_space(replica, terms).await => rules,
             Ok(_) => {
                 let why =
@@ -66,7 +66,7 @@ impl Router {
                 };
                 replica.group.read_stale(judge)
             }
-            false => items.iter().map(|item| rules.admit(&item.operation).err()).collect(),
+            false => items.iter().map(|item| rules.admit_operation(&item.operation).err()).collect(),
         };
         if refusals.iter().all(Option::is_none) {
             return self.execute_by_shard(map, replica, items, terms).await;
@@ -89,7 +89,7 @@ impl Router {
         held += self.spaces.usage_excluding(own, space);
         if rules.is_nearly_full(held) {
             self.spaces
-                .refresh_usage(&self.host, &self.replicas, map, UsageRefreshScope::ResponsiveNodes)
+                .refresh_usage(&self.host, &self.replicas, map, UsageRefreshWaitScope::ResponsiveNodes)
                 .await;
         }
         self.spaces.usage_excluding(own, space)
@@ -110,7 +110,7 @@ fn check_space_limits(
     let mut held = machine.usage_in(space);
     held += elsewhere;
     let mut judge = |item: &Item<'_>| -> Result<(), Error> {
-        rules.admit(&item.operation)?;
+        rules.admit_operation(&item.operation)?;
         let (key, value, grows) = match item.operation {
             Operation::Put { key, value, .. } => (key, value, false),
             Operation::Append { key, value, .. } => (key, value, true),
@@ -138,5 +138,7 @@ fn check_space_limits(
 /// rejects it.
 async fn wait_for_space(replica: &Replica, terms: BatchRoutingOptions<'_>) -> bool {
     let until = terms.deadline.min(Instant::now() + ARRIVAL_WAIT);
-    replica.wait_until(until, |machine| machine.spaces().standing(terms.space) != SpaceStatus::Unheard).await
+    replica
+        .wait_until(until, |machine| machine.spaces().standing(terms.space) != SpaceLookupStatus::Unheard)
+        .await
 }

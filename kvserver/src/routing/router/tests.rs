@@ -11,10 +11,10 @@ use crate::watching::dispatcher::{FILTERED_WATCH_SERVICE, serve_filtered_watch_p
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use proto::{
-    ChunkContinuation, ClientId, ClusterSettings, Command, Epoch, FailureOutcome, GroupState, GroupView,
+    AfterChunkAction, ClientId, ClusterSettings, Command, Epoch, FailureOutcome, GroupState, GroupView,
     MoveCommand, MoveState, MoveStep, MoveView, NodeId, NodeSpec, NodeState, NodeView, OperationResult,
-    Reply, Sequence, SessionStamp, ShardCopyId, ShardLifecycleResult, ShardMap, ShardRange, ShardSet, Spaces,
-    Version, WritePrecondition,
+    Reply, Sequence, SessionStamp, ShardCopyId, ShardLifecycleResult, ShardMap, ShardRangeAssignment,
+    ShardSet, Spaces, Version, WritePrecondition,
 };
 use raftstore::{
     Address, HostConfig, PeerRequestHandler, RaftConfig, SimulatedDisk, SimulatedNetwork, StorageConfig,
@@ -122,7 +122,12 @@ const BOUNDS: ReplicaLimits = ReplicaLimits {
 
 /// The map at `epoch`, with the shard at `owner` and moving or not.
 fn map(epoch: Epoch, under_way: bool, owner: GroupId) -> Arc<ClusterMap> {
-    let run = |first: u32, count, owner| ShardRange { first: ShardId(first), count, owner, target: owner };
+    let run = |first: u32, count, owner| ShardRangeAssignment {
+        first: ShardId(first),
+        count,
+        owner,
+        target: owner,
+    };
     let (from, to, state) = (SOURCE, DESTINATION, MoveState::Running);
     let moving = MoveView { shard: SHARD, from, to, id: MOVE, state };
     Arc::new(ClusterMap {
@@ -237,10 +242,10 @@ impl RouterHarness {
         let source = self.replica(SOURCE);
         for number in 0.. {
             let next = source.group.read_stale(|machine| machine.shard_copy_next(COPY, 1 << 20)).unwrap();
-            let end = if next.remaining == 0 { ChunkContinuation::Activate } else { ChunkContinuation::More };
+            let end = if next.remaining == 0 { AfterChunkAction::Activate } else { AfterChunkAction::More };
             let piece = MoveStep::ImportPiece { copy: COPY, number, end, bytes: &next.bytes };
             self.step(DESTINATION, piece).await;
-            if end == ChunkContinuation::Activate {
+            if end == AfterChunkAction::Activate {
                 return;
             }
         }
@@ -251,7 +256,7 @@ impl RouterHarness {
     }
 
     async fn ask_within(&self, items: &[Item<'_>], time: Duration) -> Vec<EncodedReply> {
-        self.router.route(items, request_options(time, Consistency::Linearizable)).await.answers
+        self.router.route_batch(items, request_options(time, Consistency::Linearizable)).await.answers
     }
 
     fn log_of(&self, group: GroupId) -> Option<u64> {
@@ -461,14 +466,14 @@ async fn a_replica_that_waits_is_passed_over() {
         (3, Consistency::Stale { lag_ms_max: None }),
     ] {
         let items = [append(SHARD, sequence), get(SHARD)];
-        let answers = neighbour.route(&items, request_options(TIMEOUT, consistency)).await.answers;
+        let answers = neighbour.route_batch(&items, request_options(TIMEOUT, consistency)).await.answers;
         assert_eq!(version_or_error(&answers[0]), Ok(sequence), "{consistency:?}");
-        let read = neighbour.route(&items[1..], request_options(TIMEOUT, consistency)).await.answers;
+        let read = neighbour.route_batch(&items[1..], request_options(TIMEOUT, consistency)).await.answers;
         assert_eq!(version_or_error(&read[0]), Ok(sequence), "{consistency:?}");
     }
     // What was sent to it as the leader's node is not sent on.
     let sent = BatchRoutingOptions { forward: false, ..request_options(TIMEOUT, Consistency::Linearizable) };
-    let answers = neighbour.route(&[get(SHARD)], sent).await.answers;
+    let answers = neighbour.route_batch(&[get(SHARD)], sent).await.answers;
     assert_eq!(version_or_error(&answers[0]), Err((Code::NoLeader, FailureOutcome::None)));
 }
 
@@ -513,7 +518,7 @@ impl RouterHarness {
     pub(crate) async fn misled(&self, services: Arc<dyn PeerRequestHandler>) -> (Arc<Router>, Arc<Host>) {
         let (neighbour, third) = (self.neighbour().await, host(&self.network, UNEVEN.0).await);
         third.set_services(services);
-        let mut map = ClusterMap::clone(&self.router.routes.map().unwrap());
+        let mut map = ClusterMap::clone(&self.router.routes.cluster_map().unwrap());
         let spec =
             NodeSpec { peer: "n3:1".into(), incarnation: third.incarnation(), ..map.nodes[0].spec.clone() };
         map.nodes.push(NodeView { node: UNEVEN, spec, state: NodeState::Up });
@@ -534,7 +539,7 @@ async fn a_leader_is_doubted_before_the_last_part_is_back() {
     let bench = RouterHarness::start().await;
     let (neighbour, _third) = bench.uneven(false).await;
     let items = two_parts();
-    let asked = neighbour.route(&items, request_options(TIMEOUT, Consistency::Linearizable));
+    let asked = neighbour.route_batch(&items, request_options(TIMEOUT, Consistency::Linearizable));
     let doubted = async {
         while !neighbour.routes.is_suspected(SOURCE, UNEVEN) {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -551,8 +556,10 @@ async fn a_leader_is_doubted_before_the_last_part_is_back() {
 async fn a_leader_that_answers_a_part_is_not_doubted_in_the_end() {
     let bench = RouterHarness::start().await;
     let (neighbour, _third) = bench.uneven(true).await;
-    let answers =
-        neighbour.route(&two_parts(), request_options(TIMEOUT, Consistency::Linearizable)).await.answers;
+    let answers = neighbour
+        .route_batch(&two_parts(), request_options(TIMEOUT, Consistency::Linearizable))
+        .await
+        .answers;
     // The part that it did not answer went to another node next, which answered it.
     for answer in [answers.first(), answers.last()] {
         assert_eq!(version_or_error(answer.unwrap()), Err((Code::NotFound, FailureOutcome::None)));
@@ -602,7 +609,7 @@ async fn request_ids_travel() {
     let (log, _ends) = LogCapture::start();
     let id = 0x0123_4567_89ab_cdef_u128;
     let terms = BatchRoutingOptions { request_id: id, ..request_options(TIMEOUT, Consistency::Linearizable) };
-    assert_eq!(version_or_error(&neighbour.route(&[append(SHARD, 1)], terms).await.answers[0]), Ok(1));
+    assert_eq!(version_or_error(&neighbour.route_batch(&[append(SHARD, 1)], terms).await.answers[0]), Ok(1));
     let text = log.text();
     assert!(text.contains("forwarded{id=00000000000000000123456789abcdef group=g1}"), "{text}");
 }

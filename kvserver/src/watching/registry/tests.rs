@@ -1,7 +1,7 @@
 use super::*;
 use crate::machine::KvMachine;
 use crate::watching::poll::collect_changes;
-use crate::watching::poll::tests::{put, test_machine};
+use crate::watching::poll::tests::{put_key, test_machine};
 use proto::{Version, shard_of};
 
 const GROUP: GroupId = GroupId(1);
@@ -31,12 +31,12 @@ fn answer(audience: &mut WatcherRegistry, changes: &[&str], floor: u64) {
         let revision = Revision(changes.len() as u64);
         let after = cursor.after.unwrap_or(revision).0;
         if after < floor {
-            return WatchPollResult::Forgotten { revision };
+            return ShardWatchPollResult::Forgotten { revision };
         }
         let told = changes.iter().zip(1..).skip(after as usize);
-        WatchPollResult::Changes { revision, changes: told.map(|(key, at)| change(at, key)).collect() }
+        ShardWatchPollResult::Changes { revision, changes: told.map(|(key, at)| change(at, key)).collect() }
     });
-    let found: Vec<WatchPollResult> = found.collect();
+    let found: Vec<ShardWatchPollResult> = found.collect();
     assert!(audience.dispatch_results(GROUP, questions.into_iter().zip(found)).is_empty());
 }
 
@@ -153,7 +153,7 @@ fn shards_are_followed() {
     let questions = audience.pending_queries(GROUP);
     let astray = audience.dispatch_results(
         GROUP,
-        questions.into_iter().map(|question| (question, WatchPollResult::Elsewhere { to: Some(to) })),
+        questions.into_iter().map(|question| (question, ShardWatchPollResult::Elsewhere { to: Some(to) })),
     );
     assert_eq!(astray, [(ShardId(0), Some(to))].into());
     assert_eq!(audience.take_unpolled_groups(), [GROUP]);
@@ -174,7 +174,7 @@ fn what_is_watched_is_asked_for() {
     let key = selection(WatchTarget::Key(Bytes::from_static(b"b")));
     let (_, _of_key) = audience.register(key, vec![(ShardId(1), None)], |_| GROUP);
     let wanted = |audience: &mut WatcherRegistry| {
-        let wanted = audience.filter();
+        let wanted = audience.combined_key_filter();
         ["jobs/1", "b", "c"].map(|key| wanted.matches(SpaceId::DEFAULT, key.as_bytes()))
     };
     assert_eq!(wanted(&mut audience), [true, true, false]);
@@ -198,7 +198,7 @@ fn served_queries_move_to_the_back() {
             let next = question.1.after.unwrap_or_default().0 + 1;
             let changes = told.iter().filter(|shard| **shard == question.1.shard.0);
             let changes = changes.map(|_| change(next, "a")).collect();
-            (question, WatchPollResult::Changes { revision: Revision(next), changes })
+            (question, ShardWatchPollResult::Changes { revision: Revision(next), changes })
         });
         assert!(audience.dispatch_results(GROUP, found).is_empty());
         order
@@ -212,7 +212,7 @@ fn poll_machine(audience: &mut WatcherRegistry, machine: &KvMachine, most: usize
     let mut questions = audience.pending_queries(GROUP);
     questions.truncate(most);
     let cursors: Vec<ShardWatchCursor> = questions.iter().map(|(_, cursor)| *cursor).collect();
-    let found = collect_changes(machine, &cursors, Some(&audience.filter()), usize::MAX);
+    let found = collect_changes(machine, &cursors, Some(&audience.combined_key_filter()), usize::MAX);
     assert!(audience.dispatch_results(GROUP, questions.into_iter().zip(found)).is_empty());
 }
 
@@ -221,7 +221,7 @@ fn poll_machine(audience: &mut WatcherRegistry, machine: &KvMachine, most: usize
 #[test]
 fn large_values_have_their_turn() {
     let mut machine = test_machine();
-    put(&mut machine, 0, SpaceId::DEFAULT, "large", &vec![0; 300 << 10]);
+    put_key(&mut machine, 0, SpaceId::DEFAULT, "large", &vec![0; 300 << 10]);
     let (mut audience, shard) = (WatcherRegistry::default(), ShardId(0));
     let (_, mut of_all) = audience.register(prefix("busy"), vec![(shard, None)], |_| GROUP);
     poll_machine(&mut audience, &machine, usize::MAX);
@@ -230,7 +230,7 @@ fn large_values_have_their_turn() {
     let (_, mut first) = audience.register(selection, from, |_| GROUP);
     let mut others = Vec::new();
     let answers = (1..=10).find(|_| {
-        put(&mut machine, 0, SpaceId::DEFAULT, "busy", b"v");
+        put_key(&mut machine, 0, SpaceId::DEFAULT, "busy", b"v");
         let (selection, from) = late();
         others.push(audience.register(selection, from, |_| GROUP));
         poll_machine(&mut audience, &machine, usize::MAX);
@@ -247,7 +247,7 @@ fn a_few_at_a_time() {
     let (mut audience, shards) = (WatcherRegistry::default(), [ShardId(0), ShardId(1), ShardId(2)]);
     let (_, _idle) = audience.register(prefix(""), shards.map(|shard| (shard, None)).into(), |_| GROUP);
     (0..2).for_each(|_| poll_machine(&mut audience, &machine, 2));
-    put(&mut machine, 2, SpaceId::DEFAULT, "a", b"v");
+    put_key(&mut machine, 2, SpaceId::DEFAULT, "a", b"v");
     let (_, mut late) = audience.register(prefix("a"), vec![(shards[2], Some(Revision(0)))], |_| GROUP);
     let answers = (1..=4).find(|_| {
         poll_machine(&mut audience, &machine, 2);
@@ -261,7 +261,7 @@ fn a_few_at_a_time() {
 #[test]
 fn a_watcher_catches_up_before_it_joins() {
     let (mut machine, shard) = (test_machine(), ShardId(0));
-    (0..600).for_each(|_| put(&mut machine, 0, SpaceId::DEFAULT, "other", b""));
+    (0..600).for_each(|_| put_key(&mut machine, 0, SpaceId::DEFAULT, "other", b""));
     let (mut audience, from) = (WatcherRegistry::default(), |at| vec![(shard, Some(Revision(at)))]);
     let (_, mut late) = audience.register(prefix("a"), from(0), |_| GROUP);
     let (_, mut ahead) = audience.register(prefix("a"), from(601), |_| GROUP);
@@ -278,7 +278,7 @@ fn a_watcher_catches_up_before_it_joins() {
     );
     poll_machine(&mut audience, &machine, usize::MAX);
     assert_eq!((joined(&mut late), joined(&mut ahead)), (Some(true), None));
-    put(&mut machine, 0, SpaceId::DEFAULT, "other", b"");
+    put_key(&mut machine, 0, SpaceId::DEFAULT, "other", b"");
     poll_machine(&mut audience, &machine, usize::MAX);
     assert_eq!((joined(&mut late), joined(&mut ahead)), (None, Some(true)));
 }

@@ -14,8 +14,8 @@ fn tracer(first: u64) -> (Tracer, FinishedSpanReceiver) {
 async fn appended(router: &Router) -> Result<u64, (Code, FailureOutcome)> {
     let span = router.tracer.begin("request", SpanKind::Server);
     let items = [Item { stamp: None, ..append(SHARD, 1) }];
-    let asked = router.route(&items, request_options(TIMEOUT, Consistency::Linearizable));
-    let (routed, _ends) = StageTimings::measure(span, asked).await;
+    let asked = router.route_batch(&items, request_options(TIMEOUT, Consistency::Linearizable));
+    let (routed, _ends) = StageTimings::collect_stage_timings(span, asked).await;
     version_or_error(&routed.answers[0])
 }
 

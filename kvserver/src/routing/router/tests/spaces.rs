@@ -31,7 +31,7 @@ async fn a_new_space_is_waited_for() {
     let in_space =
         || BatchRoutingOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
     let told_by = async |router: &Router, item: Item<'_>| {
-        version_or_error(&router.route(std::slice::from_ref(&item), in_space()).await.answers[0])
+        version_or_error(&router.route_batch(std::slice::from_ref(&item), in_space()).await.answers[0])
     };
     assert_eq!(told_by(&bench.router, get(shard)).await, Err((Code::Unavailable, FailureOutcome::None)));
     bench.spaces.send_replace(Arc::new(one_space()));
@@ -61,8 +61,9 @@ async fn a_dropped_space_is_refused() {
     let item = Item { stamp: None, operation: put(ShardId(0)) };
     let terms =
         || BatchRoutingOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
-    let write =
-        async || version_or_error(&bench.router.route(std::slice::from_ref(&item), terms()).await.answers[0]);
+    let write = async || {
+        version_or_error(&bench.router.route_batch(std::slice::from_ref(&item), terms()).await.answers[0])
+    };
     assert_eq!(write().await, Ok(1));
     let dropped = Spaces { live: BTreeMap::new(), ..one_space() };
     announce_spaces(&source, dropped.known()).await;
@@ -90,7 +91,7 @@ async fn a_full_space_takes_no_more() {
         let items: Vec<Item<'_>> = items.collect();
         let terms =
             BatchRoutingOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
-        bench.router.route(&items, terms).await.answers.iter().map(version_or_error).collect()
+        bench.router.route_batch(&items, terms).await.answers.iter().map(version_or_error).collect()
     };
     let [first, second, third] = [0, 2, 3].map(|shard| key_of(ShardId(shard)));
     let expect = WritePrecondition::Any;
@@ -109,6 +110,6 @@ async fn a_full_space_takes_no_more() {
     let delete = Item { stamp: None, operation: Operation::Delete { key: first, expect } };
     let terms =
         BatchRoutingOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
-    assert!(bench.router.route(&[delete], terms).await.answers[0].decode().is_ok());
+    assert!(bench.router.route_batch(&[delete], terms).await.answers[0].decode().is_ok());
     assert_eq!(ask(&[put(third)]).await, [Ok(1)]);
 }
