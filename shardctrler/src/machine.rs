@@ -36,7 +36,7 @@ impl ControllerMachine {
     fn execute(&mut self, command: &ControllerCommand) -> ControllerResult {
         let answer = self.controller.execute(command);
         if answer.is_ok() {
-            self.copies.invalidate();
+            self.copies.discard_all_snapshots();
         }
         answer
     }

@@ -9,11 +9,12 @@ mod shards;
 
 pub use leaders::{LeaderCandidates, balance_leaders};
 pub use replicas::{PlacementNode, place_group_replicas};
-pub use shards::{ShardPlacement, assign_shards, shard_quotas};
+pub use shards::{CurrentShardPlacement, assign_shards, shard_quotas};
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    LeaderCandidates as Candidates, PlacementNode as Site, ShardPlacement as Held, assign_shards as assign,
-    balance_leaders as leaders, place_group_replicas as place, shard_quotas as quotas,
+    CurrentShardPlacement as Held, LeaderCandidates as Candidates, PlacementNode as Site,
+    assign_shards as assign, balance_leaders as leaders, place_group_replicas as place,
+    shard_quotas as quotas,
 };

@@ -4,15 +4,15 @@
 use proptest::prelude::*;
 use proto::{GroupId, NodeId};
 use shardctrler::placement::{
-    LeaderCandidates, PlacementNode, ShardPlacement, assign_shards, balance_leaders, place_group_replicas,
-    shard_quotas,
+    CurrentShardPlacement, LeaderCandidates, PlacementNode, assign_shards, balance_leaders,
+    place_group_replicas, shard_quotas,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Shards as they lie after some history: targets among groups 0 to 6, of which some are gone.
-fn held() -> impl Strategy<Value = Vec<ShardPlacement>> {
+fn held() -> impl Strategy<Value = Vec<CurrentShardPlacement>> {
     let shard = (0..7_u64, 0..7_u64, 0..7_u64, any::<bool>()).prop_map(|(target, owner, origin, moving)| {
-        ShardPlacement {
+        CurrentShardPlacement {
             target: GroupId(target),
             owner: GroupId(if moving { owner } else { target }),
             origin: GroupId(origin),
@@ -34,7 +34,7 @@ fn counts(groups: impl IntoIterator<Item = GroupId>) -> BTreeMap<GroupId, usize>
 
 /// The fewest shards that must change their target so that no two groups differ by more than one: over every
 /// choice of the groups that have one more.
-fn fewest_moves(held: &[ShardPlacement], groups: &[GroupId]) -> usize {
+fn fewest_moves(held: &[CurrentShardPlacement], groups: &[GroupId]) -> usize {
     let targets = counts(held.iter().map(|held| held.target));
     let has = |group: &GroupId| targets.get(group).copied().unwrap_or(0);
     let (base, extra) = (held.len() / groups.len(), held.len() % groups.len());
@@ -83,7 +83,7 @@ proptest! {
             prop_assert_eq!((took, gave), (has.saturating_sub(had), had.saturating_sub(has)));
         }
         prop_assert!(after.iter().all(|group| weights.contains_key(group)));
-        let again = held.iter().zip(&after).map(|(held, &target)| ShardPlacement { target, ..*held });
+        let again = held.iter().zip(&after).map(|(held, &target)| CurrentShardPlacement { target, ..*held });
         prop_assert_eq!(assign_shards(&again.collect::<Vec<_>>(), &weights), after, "what is balanced stays");
     }
 
@@ -92,8 +92,8 @@ proptest! {
     #[test]
     fn bystanders_exchange_nothing(held in held(), weights in weights(1..9), weight in 1..9_u32, one in 1..9_u64) {
         let one = GroupId(one);
-        let again = |targets: &[GroupId]| -> Vec<ShardPlacement> {
-            held.iter().zip(targets).map(|(held, &target)| ShardPlacement { target, ..*held }).collect()
+        let again = |targets: &[GroupId]| -> Vec<CurrentShardPlacement> {
+            held.iter().zip(targets).map(|(held, &target)| CurrentShardPlacement { target, ..*held }).collect()
         };
         let mut changed = weights.clone();
         changed.insert(one, weight);
@@ -108,10 +108,10 @@ proptest! {
     /// A group that is added and removed again leaves every shard where it was, whatever the weights.
     #[test]
     fn what_is_undone_is_as_before(shards in 1..200_usize, weights in weights(1..4), weight in 1..4_u32) {
-        let fresh = ShardPlacement { target: GroupId(0), owner: GroupId(0), origin: GroupId(0), moving: false };
-        let settled = |targets: &[GroupId], origins: &[GroupId]| -> Vec<ShardPlacement> {
+        let fresh = CurrentShardPlacement { target: GroupId(0), owner: GroupId(0), origin: GroupId(0), moving: false };
+        let settled = |targets: &[GroupId], origins: &[GroupId]| -> Vec<CurrentShardPlacement> {
             let pairs = targets.iter().zip(origins);
-            pairs.map(|(&target, &origin)| ShardPlacement { target, owner: target, origin, moving: false }).collect()
+            pairs.map(|(&target, &origin)| CurrentShardPlacement { target, owner: target, origin, moving: false }).collect()
         };
         let before = assign_shards(&vec![fresh; shards], &weights);
         let mut more = weights.clone();
@@ -127,9 +127,9 @@ proptest! {
 #[test]
 fn newcomers_move_nothing_between_others() {
     let mut weights: BTreeMap<GroupId, u32> = (1..).map(GroupId).zip([3, 2, 3, 1, 3]).collect();
-    let at = |target| ShardPlacement { target, owner: target, origin: target, moving: false };
+    let at = |target| CurrentShardPlacement { target, owner: target, origin: target, moving: false };
     let five = assign_shards(&[at(GroupId(0)); 6], &weights);
-    let held: Vec<ShardPlacement> = five.iter().copied().map(at).collect();
+    let held: Vec<CurrentShardPlacement> = five.iter().copied().map(at).collect();
     for (weight, given) in [(1, 0), (2, 1)] {
         weights.insert(GroupId(99), weight);
         let moved = held.iter().zip(assign_shards(&held, &weights)).filter(|(held, to)| held.target != *to);
@@ -141,7 +141,7 @@ fn newcomers_move_nothing_between_others() {
 #[test]
 fn sixty_four_of_256() {
     let weights = |groups: u64| (1..=groups).map(|group| (GroupId(group), 1)).collect::<BTreeMap<_, _>>();
-    let at = |target, origin| ShardPlacement { target, owner: target, origin, moving: false };
+    let at = |target, origin| CurrentShardPlacement { target, owner: target, origin, moving: false };
     let fresh = vec![at(GroupId(0), GroupId(0)); 256];
     let three = assign_shards(&fresh, &weights(3));
     let four =
@@ -149,7 +149,7 @@ fn sixty_four_of_256() {
     let moved: Vec<usize> = (0..256).filter(|&shard| three[shard] != four[shard]).collect();
     assert_eq!(moved.len(), 64);
     assert!(moved.iter().all(|&shard| four[shard] == GroupId(4)));
-    let held: Vec<ShardPlacement> =
+    let held: Vec<CurrentShardPlacement> =
         four.iter().zip(&three).map(|(&target, &origin)| at(target, origin)).collect();
     assert_eq!(assign_shards(&held, &weights(3)), three);
 }
@@ -159,7 +159,7 @@ fn sixty_four_of_256() {
 #[test]
 fn cheap_shards_move_first() {
     let weights: BTreeMap<GroupId, u32> = [(GroupId(1), 1), (GroupId(2), 1)].into();
-    let held = |owner, moving| ShardPlacement {
+    let held = |owner, moving| CurrentShardPlacement {
         target: GroupId(1),
         owner: GroupId(owner),
         origin: GroupId(1),

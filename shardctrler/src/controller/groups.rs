@@ -152,7 +152,7 @@ impl ClusterState {
     }
 
     /// The shard of that id.
-    pub(super) fn shard(&mut self, id: ShardId) -> Result<&mut ShardRecord, ControllerError> {
+    pub(super) fn shard_mut(&mut self, id: ShardId) -> Result<&mut ShardRecord, ControllerError> {
         self.shards.get_mut(id.0 as usize).ok_or(ControllerError::UnknownShard { shard: id })
     }
 

@@ -7,10 +7,11 @@
 use super::state::ShardRecord;
 use crate::bounds::{HISTORY_EPOCHS_MAX, HISTORY_RUN_BYTES_MAX, HISTORY_RUNS_MAX};
 use bincode::{Decode, Encode};
-use proto::{ControllerError, Epoch, GroupId, ShardId, ShardRange};
+use proto::{ControllerError, Epoch, GroupId, ShardId, ShardRangeAssignment};
 use std::collections::VecDeque;
 
-const _: () = assert!(size_of::<ShardRange>() <= HISTORY_RUN_BYTES_MAX, "the stated bound of bytes holds");
+const _: () =
+    assert!(size_of::<ShardRangeAssignment>() <= HISTORY_RUN_BYTES_MAX, "the stated bound of bytes holds");
 
 /// The group that serves a shard, and the one that will.
 type Assignment = (GroupId, GroupId);
@@ -21,7 +22,7 @@ pub(super) struct ShardMapHistory {
     /// The oldest retained epoch; 0 before bootstrap.
     oldest: Epoch,
     /// For each epoch after the oldest, in order: the ranges that it replaced.
-    replaced: VecDeque<Vec<ShardRange>>,
+    replaced: VecDeque<Vec<ShardRangeAssignment>>,
 }
 
 impl ShardMapHistory {
@@ -33,8 +34,10 @@ impl ShardMapHistory {
         }
         assert_eq!(epoch.0, self.latest_epoch().0 + 1, "every epoch is recorded, in order");
         let shards = (0..).map(ShardId).zip(before.iter().zip(after));
-        let changed = shards.filter(|(_, (before, after))| assignment(before) != assignment(after));
-        self.replaced.push_back(coalesce_ranges(changed.map(|(id, (before, _))| (id, assignment(before)))));
+        let changed =
+            shards.filter(|(_, (before, after))| assignment_of_shard(before) != assignment_of_shard(after));
+        self.replaced
+            .push_back(coalesce_ranges(changed.map(|(id, (before, _))| (id, assignment_of_shard(before)))));
         let mut runs = self.range_count();
         while self.replaced.len() > HISTORY_EPOCHS_MAX || runs > HISTORY_RUNS_MAX {
             runs -= self.replaced.pop_front().map_or(0, |replaced| replaced.len());
@@ -47,14 +50,14 @@ impl ShardMapHistory {
         &self,
         epoch: Epoch,
         now: &[ShardRecord],
-    ) -> Result<Vec<ShardRange>, ControllerError> {
+    ) -> Result<Vec<ShardRangeAssignment>, ControllerError> {
         if epoch > self.latest_epoch() {
             return Err(ControllerError::EpochAhead { current: self.latest_epoch() });
         }
         if epoch < self.oldest {
             return Err(ControllerError::EpochForgotten { oldest: self.oldest });
         }
-        let mut assignments: Vec<Assignment> = now.iter().map(assignment).collect();
+        let mut assignments: Vec<Assignment> = now.iter().map(assignment_of_shard).collect();
         let kept = (epoch.0 - self.oldest.0) as usize;
         for run in self.replaced.iter().skip(kept).rev().flatten() {
             assignments[shard_indices(run)].fill((run.owner, run.target));
@@ -74,8 +77,9 @@ impl ShardMapHistory {
 
     /// Whether the history is within its bounds and every range lies below `shards`.
     pub(super) fn is_within_bounds(&self, shards: usize) -> bool {
-        let fits =
-            |run: &ShardRange| run.first.0.checked_add(run.count).is_some_and(|end| end as usize <= shards);
+        let fits = |run: &ShardRangeAssignment| {
+            run.first.0.checked_add(run.count).is_some_and(|end| end as usize <= shards)
+        };
         self.replaced.len() <= HISTORY_EPOCHS_MAX
             && self.range_count() <= HISTORY_RUNS_MAX
             && self.replaced.iter().flatten().all(fits)
@@ -86,23 +90,23 @@ impl ShardMapHistory {
     }
 }
 
-fn assignment(shard: &ShardRecord) -> Assignment {
+fn assignment_of_shard(shard: &ShardRecord) -> Assignment {
     (shard.owner, shard.target)
 }
 
-fn shard_indices(run: &ShardRange) -> std::ops::Range<usize> {
+fn shard_indices(run: &ShardRangeAssignment) -> std::ops::Range<usize> {
     run.first.0 as usize..(run.first.0 + run.count) as usize
 }
 
 /// Merges adjacent shards with the same assignment into ranges. The shards must be in order.
-fn coalesce_ranges(shards: impl Iterator<Item = (ShardId, Assignment)>) -> Vec<ShardRange> {
-    let mut runs: Vec<ShardRange> = Vec::new();
+fn coalesce_ranges(shards: impl Iterator<Item = (ShardId, Assignment)>) -> Vec<ShardRangeAssignment> {
+    let mut runs: Vec<ShardRangeAssignment> = Vec::new();
     for (id, (owner, target)) in shards {
         match runs.last_mut() {
             Some(run) if (run.owner, run.target) == (owner, target) && run.first.0 + run.count == id.0 => {
                 run.count += 1;
             }
-            _ => runs.push(ShardRange { first: id, count: 1, owner, target }),
+            _ => runs.push(ShardRangeAssignment { first: id, count: 1, owner, target }),
         }
     }
     runs
@@ -137,7 +141,7 @@ mod tests {
             );
         }
         for epoch in [oldest.0, oldest.0 + 1, last - 1, last] {
-            let want = coalesce_ranges((0..).map(ShardId).zip(map(epoch).iter().map(assignment)));
+            let want = coalesce_ranges((0..).map(ShardId).zip(map(epoch).iter().map(assignment_of_shard)));
             assert_eq!(history.map_at(Epoch(epoch), &map(last)), Ok(want));
         }
         let ahead = Err(ControllerError::EpochAhead { current: Epoch(last) });

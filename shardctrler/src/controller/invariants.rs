@@ -80,7 +80,7 @@ impl ClusterState {
             self.nodes.get(node).is_some_and(|node| node.spec.incarnation == *incarnation)
         });
         require(incarnations && !group.replicas.is_empty(), || format!("{id} has replicas on lost disks"))?;
-        let (voters, learners) = group.members();
+        let (voters, learners) = group.voters_and_learners();
         let members = !voters.is_empty() && voters.keys().all(|node| !learners.contains_key(node));
         require(members && voters.len() + learners.len() <= MEMBERS_MAX, || format!("{id} has odd members"))?;
         let preferred = group.preferred.is_none_or(|node| group.replicas.contains_key(&node));

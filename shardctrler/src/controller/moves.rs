@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 impl ClusterState {
     pub(super) fn request_shard_move(&mut self, id: ShardId, to: GroupId) -> Result<(), ControllerError> {
-        let owner = self.shard(id)?.owner;
+        let owner = self.shard_mut(id)?.owner;
         self.serving_group(to)?;
         if self.moves.contains_key(&id) {
             return Err(ControllerError::ShardMoving { shard: id });
@@ -32,7 +32,7 @@ impl ClusterState {
     }
 
     pub(super) fn cancel_move(&mut self, id: ShardId) -> Result<(), ControllerError> {
-        let shard = self.shard(id)?;
+        let shard = self.shard_mut(id)?;
         let (owner, due) = (shard.owner, shard.needs_move());
         if !due && !self.moves.contains_key(&id) {
             return Err(ControllerError::ShardNotMoving { shard: id });
@@ -48,7 +48,7 @@ impl ClusterState {
         arrival: CompletedMove,
     ) -> Result<(), ControllerError> {
         let moved = self.moves.get(&id).copied();
-        let shard = self.shard(id)?;
+        let shard = self.shard_mut(id)?;
         if shard.arrived == Some(arrival) {
             return Ok(());
         }
@@ -70,7 +70,7 @@ impl ClusterState {
         number: Epoch,
         why: &str,
     ) -> Result<(), ControllerError> {
-        self.shard(id)?;
+        self.shard_mut(id)?;
         let Some(moved) = self.moves.get(&id).filter(|moved| moved.id == number).copied() else {
             return stale_error(format!("{id} is not moving since {number}"));
         };
@@ -104,7 +104,7 @@ impl ClusterState {
             return Vec::new();
         }
         let mut sides = MoveCountsByGroup::default();
-        self.moves.values().for_each(|moved| sides.add(moved));
+        self.moves.values().for_each(|moved| sides.count_move(moved));
         let ids = (0..self.shards.len() as u32).map(ShardId);
         let due =
             ids.zip(&self.shards).filter(|(id, shard)| shard.needs_move() && !self.moves.contains_key(id));
@@ -118,7 +118,7 @@ impl ClusterState {
                 break;
             }
             if sides.has_capacity(&moved) {
-                sides.add(&moved);
+                sides.count_move(&moved);
                 start.push((id, moved));
             }
         }
@@ -128,7 +128,7 @@ impl ClusterState {
     /// Whether each side has at most as many moves as allowed.
     pub(super) fn move_counts_within_limits(&self) -> bool {
         let mut sides = MoveCountsByGroup::default();
-        self.moves.values().for_each(|moved| sides.add(moved));
+        self.moves.values().for_each(|moved| sides.count_move(moved));
         sides.outgoing.values().chain(sides.incoming.values()).all(|&moves| moves <= MOVES_PER_SIDE_MAX)
     }
 
@@ -148,7 +148,7 @@ struct MoveCountsByGroup {
 }
 
 impl MoveCountsByGroup {
-    fn add(&mut self, moved: &ActiveMove) {
+    fn count_move(&mut self, moved: &ActiveMove) {
         *self.outgoing.entry(moved.from).or_default() += 1;
         *self.incoming.entry(moved.to).or_default() += 1;
     }

@@ -88,7 +88,7 @@ impl ClusterState {
             if group.replicas.contains_key(&id) && live < needed {
                 return Err(ControllerError::NoPlace { needed: needed as u32, live: live as u32 });
             }
-            if !has_quorum(&group.members().0, &disks) {
+            if !has_quorum(&group.voters_and_learners().0, &disks) {
                 return Err(ControllerError::NoQuorum { group: group_id });
             }
         }
@@ -202,7 +202,7 @@ impl ClusterState {
     /// those on draining nodes. The controller's group has none.
     pub(super) fn choose_preferred_leaders(&mut self) {
         let candidates = |group: &GroupRecord| {
-            let (voters, _) = group.members();
+            let (voters, _) = group.voters_and_learners();
             let replicas = || group.replicas.keys().copied();
             let votes =
                 |node: &NodeId| voters.get(node).is_some_and(|disk| group.replicas.get(node) == Some(disk));

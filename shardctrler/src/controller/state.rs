@@ -3,7 +3,7 @@
 use crate::bounds::{COPY_BYTES_PER_SECOND_DEFAULT, DEAD_AFTER_DEFAULT_MS, MOVES_DEFAULT};
 use crate::liveness::is_drained_group;
 use crate::membership::NodeIncarnationStatus;
-use crate::placement::ShardPlacement;
+use crate::placement::CurrentShardPlacement;
 use bincode::{Decode, Encode};
 use proto::{
     BootstrapConfig, ClusterSettings, Epoch, GroupId, GroupState, Incarnation, MoveState, NodeId, NodeSpec,
@@ -107,7 +107,7 @@ pub(super) struct GroupMembersReport {
 
 impl GroupRecord {
     /// Voters and learners, as far as the controller knows.
-    pub(super) fn members(&self) -> (Replicas, Replicas) {
+    pub(super) fn voters_and_learners(&self) -> (Replicas, Replicas) {
         match &self.reported {
             Some(reported) => (reported.voters.clone(), reported.learners.clone()),
             None => (self.first.clone(), Replicas::new()),
@@ -116,7 +116,7 @@ impl GroupRecord {
 
     /// Whether `node` is a member, or will be one.
     pub(super) fn involves_node(&self, node: NodeId) -> bool {
-        let (voters, learners) = self.members();
+        let (voters, learners) = self.voters_and_learners();
         self.replicas.contains_key(&node) || voters.contains_key(&node) || learners.contains_key(&node)
     }
 }
@@ -139,8 +139,8 @@ impl ShardRecord {
         self.owner != self.target
     }
 
-    pub(super) fn placement_info(&self, moving: bool) -> ShardPlacement {
-        ShardPlacement { target: self.target, owner: self.owner, origin: self.origin, moving }
+    pub(super) fn placement_info(&self, moving: bool) -> CurrentShardPlacement {
+        CurrentShardPlacement { target: self.target, owner: self.owner, origin: self.origin, moving }
     }
 }
 

@@ -25,7 +25,7 @@ impl Controller {
         }
         let leader = self.hints.get(&group).and_then(|hint| hint.leader);
         let group = self.state.groups.get(&group)?;
-        let (voters, learners) = group.members();
+        let (voters, learners) = group.voters_and_learners();
         let members = GroupMembership { voters: &voters, learners: &learners, leader };
         next_membership_step(&group.replicas, &members, &self.state.node_disk_statuses())
     }
@@ -159,7 +159,7 @@ impl ControllerFixture {
 
     /// The members of a group after a step, reported as a driver would.
     pub(crate) fn report_after_step(&self, id: GroupId, step: MembershipStep) -> MembersReport {
-        let (mut voters, mut learners) = self.controller.state.groups[&id].members();
+        let (mut voters, mut learners) = self.controller.state.groups[&id].voters_and_learners();
         match step {
             MembershipStep::AddLearner { node, incarnation } => {
                 assert!(!voters.contains_key(&node) && learners.insert(node, incarnation).is_none());

@@ -1,7 +1,9 @@
 //! Read-only views of the state.
 
 use super::Controller;
-use proto::{ClusterMap, ControllerError, Epoch, FailedMoveView, GroupView, MoveView, NodeView, ShardMap};
+use proto::{
+    ClusterMap, ControllerError, Epoch, GroupView, MoveView, NodeView, ShardMap, ShardMoveFailuresView,
+};
 
 impl Controller {
     /// Each shard's owner and target at `epoch`, or currently if that is `None`.
@@ -30,7 +32,7 @@ impl Controller {
             state: known.state(),
         });
         let groups = state.groups.iter().map(|(&group, known)| {
-            let (voters, learners) = known.members();
+            let (voters, learners) = known.voters_and_learners();
             GroupView {
                 group,
                 state: known.state,
@@ -50,7 +52,7 @@ impl Controller {
             id: moved.id,
             state: moved.state,
         });
-        let setbacks = state.setbacks.iter().map(|(&shard, setback)| FailedMoveView {
+        let setbacks = state.setbacks.iter().map(|(&shard, setback)| ShardMoveFailuresView {
             shard,
             count: setback.count,
             why: setback.why.clone(),

@@ -28,12 +28,12 @@ const SNAPSHOT_BYTES_MAX: usize = 64 << 20;
 pub(super) struct ActiveSnapshots {
     /// How many were ever begun; ids are never used again.
     begun: u64,
-    running: BTreeMap<SnapshotCopyId, Option<ControllerSnapshot>>,
+    running: BTreeMap<SnapshotCopyId, Option<OutgoingControllerSnapshot>>,
 }
 
 /// An encoded state, and how much of it was sent.
 #[derive(Debug)]
-struct ControllerSnapshot {
+struct OutgoingControllerSnapshot {
     bytes: Vec<u8>,
     bytes_sent: usize,
 }
@@ -51,7 +51,7 @@ impl ActiveSnapshots {
     }
 
     /// Discards all snapshots because the state has changed.
-    pub(super) fn invalidate(&mut self) {
+    pub(super) fn discard_all_snapshots(&mut self) {
         self.running.values_mut().for_each(|picture| *picture = None);
     }
 
@@ -63,13 +63,15 @@ impl ActiveSnapshots {
         bytes_max: usize,
     ) -> SnapshotChunk {
         let picture = self.running.get_mut(&id).expect("only a running copy takes a step");
-        let picture = picture
-            .get_or_insert_with(|| ControllerSnapshot { bytes: proto::encode(controller), bytes_sent: 0 });
+        let picture = picture.get_or_insert_with(|| OutgoingControllerSnapshot {
+            bytes: proto::encode(controller),
+            bytes_sent: 0,
+        });
         picture.next_chunk(bytes_max)
     }
 }
 
-impl ControllerSnapshot {
+impl OutgoingControllerSnapshot {
     fn next_chunk(&mut self, bytes_max: usize) -> SnapshotChunk {
         assert!(self.bytes.len() <= SNAPSHOT_BYTES_MAX, "the controller's bounds bound its picture");
         let left = &self.bytes[self.bytes_sent..];

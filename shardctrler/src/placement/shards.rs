@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 /// A shard's current placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ShardPlacement {
+pub struct CurrentShardPlacement {
     /// The group that will serve it.
     pub target: GroupId,
     /// The group that serves it.
@@ -26,7 +26,10 @@ pub struct ShardPlacement {
 }
 
 /// Each group's quota of shards, given how many of `held` it has; `weights` are at least 1.
-pub fn shard_quotas(held: &[ShardPlacement], weights: &BTreeMap<GroupId, u32>) -> BTreeMap<GroupId, usize> {
+pub fn shard_quotas(
+    held: &[CurrentShardPlacement],
+    weights: &BTreeMap<GroupId, u32>,
+) -> BTreeMap<GroupId, usize> {
     let targets = count_by_group(held.iter().map(|held| held.target));
     let homeless = held.iter().filter(|held| !weights.contains_key(&held.target));
     let origins = count_by_group(homeless.map(|held| held.origin));
@@ -78,7 +81,7 @@ impl PartialOrd for GroupQuotaPriority {
 }
 
 /// The target group of each shard, in the order of `held`. Empty `weights` leave everything where it is.
-pub fn assign_shards(held: &[ShardPlacement], weights: &BTreeMap<GroupId, u32>) -> Vec<GroupId> {
+pub fn assign_shards(held: &[CurrentShardPlacement], weights: &BTreeMap<GroupId, u32>) -> Vec<GroupId> {
     let mut targets: Vec<GroupId> = held.iter().map(|held| held.target).collect();
     let quotas = shard_quotas(held, weights);
     if quotas.is_empty() {
@@ -154,7 +157,7 @@ fn count_for_group(counts: &BTreeMap<GroupId, usize>, group: &GroupId) -> usize 
 
 /// The cost of changing a shard's target. It is lowest if its owner has a free slot or the copy is still to come, higher if
 /// it needs a new copy, and highest if a copy in progress would be lost.
-fn reassignment_cost(held: &ShardPlacement, room: &GroupFreeSlots) -> u8 {
+fn reassignment_cost(held: &CurrentShardPlacement, room: &GroupFreeSlots) -> u8 {
     let due = held.owner != held.target;
     if due && room.has_free_slot(held.owner) {
         0

@@ -30,7 +30,7 @@ fn it_is_known_from_its_first_report() {
     assert_eq!(after.groups[1..], before.groups);
     assert_eq!(after.shard_map.runs, before.shard_map.runs);
     while step(&mut rig) {}
-    let (voters, _) = rig.controller.state.groups[&GroupId(0)].members();
+    let (voters, _) = rig.controller.state.groups[&GroupId(0)].voters_and_learners();
     assert_eq!(voters.into_keys().collect::<Vec<_>>(), [node(1), node(2), node(4)]);
 }
 
@@ -66,7 +66,7 @@ fn its_replicas_move_off_nodes() {
     rig.set_liveness(2, true).unwrap();
     assert_eq!(rig.replicas(0), BTreeSet::from([3, 4, 5]));
     while step(&mut rig) {}
-    let (voters, _) = rig.controller.state.groups[&GroupId(0)].members();
+    let (voters, _) = rig.controller.state.groups[&GroupId(0)].voters_and_learners();
     assert_eq!(voters.into_keys().collect::<Vec<_>>(), [node(3), node(4), node(5)]);
 }
 

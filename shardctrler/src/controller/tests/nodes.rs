@@ -24,7 +24,7 @@ fn settle_members(rig: &mut ControllerFixture, group: u64) -> (Vec<u64>, Vec<u64
         let report = rig.report_after_step(GroupId(group), step);
         rig.apply_change(ControllerChange::MembersReport(report)).unwrap();
     }
-    let (voters, learners) = rig.controller.state.groups[&GroupId(group)].members();
+    let (voters, learners) = rig.controller.state.groups[&GroupId(group)].voters_and_learners();
     let ids = |members: BTreeMap<NodeId, Incarnation>| members.into_keys().map(|node| node.0).collect();
     (ids(voters), ids(learners))
 }

@@ -1,7 +1,7 @@
 //! Spaces come and go.
 
 use super::*;
-use proto::{Access, Space, SpaceChange, SpaceId, SpaceLimits, SpaceStatus};
+use proto::{Space, SpaceAccessMode, SpaceChange, SpaceId, SpaceLimits, SpaceLookupStatus};
 
 fn add(name: &str) -> ControllerChange {
     ControllerChange::SpaceAdd(Space { name: name.into(), ..Space::default() })
@@ -26,7 +26,7 @@ fn a_space_comes_and_goes() {
     let drop = ControllerChange::SpaceDrop { space: SpaceId(1) };
     rig.apply_change(drop.clone()).unwrap();
     assert_eq!(rig.apply_change(drop), Err(ControllerError::UnknownSpace { space: SpaceId(1) }));
-    assert_eq!(rig.controller.spaces().standing(SpaceId(1)), SpaceStatus::Dropped);
+    assert_eq!(rig.controller.spaces().standing(SpaceId(1)), SpaceLookupStatus::Dropped);
     assert_eq!(added(rig.apply_change(add("billing"))), 3);
     let names: Vec<_> = rig.controller.spaces().live.iter().map(|(id, space)| (id.0, &*space.name)).collect();
     assert_eq!(names, [(2, "chat"), (3, "billing")]);
@@ -44,11 +44,11 @@ fn a_space_is_set() {
     let epoch = set(1, few).unwrap().epoch();
     assert_eq!(set(1, few).unwrap().epoch(), epoch);
     assert_eq!(set(0, few), Err(ControllerError::UnknownSpace { space: SpaceId(0) }));
-    let access = Some(Access::ReadOnly);
+    let access = Some(SpaceAccessMode::ReadOnly);
     set(1, SpaceChange { access, bytes_max: Some(None), ..SpaceChange::default() }).unwrap();
     let space = &rig.controller.spaces().live[&SpaceId(1)];
     let limits = SpaceLimits { keys_max: Some(7), ..SpaceLimits::default() };
-    assert_eq!((&*space.name, space.limits, space.access), ("billing", limits, Access::ReadOnly));
+    assert_eq!((&*space.name, space.limits, space.access), ("billing", limits, SpaceAccessMode::ReadOnly));
 }
 
 /// Names are plain words, and there are only so many spaces.
