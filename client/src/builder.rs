@@ -90,11 +90,11 @@ impl Builder {
 
     /// Uses TLS, and trusts the certificate authorities in this PEM file. Needs the feature `tls`.
     #[must_use]
-    pub fn authority(self, file: impl AsRef<Path>) -> Self {
+    pub fn tls_ca_file(self, file: impl AsRef<Path>) -> Self {
         Self { authority: Some(file.as_ref().to_owned()), ..self }
     }
 
-    /// See [`Config::credentials`]. [`token`](Self::token) and [`authority`](Self::authority) override their parts of these.
+    /// See [`Config::credentials`]. [`token`](Self::token) and [`authority`](Self::tls_ca_file) override their parts of these.
     #[must_use]
     pub fn credentials(self, credentials: Credentials) -> Self {
         Self { credentials: Some(credentials), ..self }
@@ -120,7 +120,7 @@ impl Builder {
     /// [`Error::Unavailable`] if no seed replied.
     pub async fn connect(self) -> Result<Client, Error> {
         let shared = self.build_context()?;
-        let directory = NodeRouter::connect(shared.clone()).await?;
+        let directory = NodeRouter::connect_to_seeds(shared.clone()).await?;
         Ok(Client::new(shared, directory))
     }
 
@@ -131,7 +131,7 @@ impl Builder {
     /// [`Error::Config`] if a setting is invalid or `cluster` is incomplete.
     pub fn start(self, cluster: ClusterTopology) -> Result<Client, Error> {
         let shared = self.build_context()?;
-        let directory = NodeRouter::start(shared.clone(), cluster)?;
+        let directory = NodeRouter::from_cluster_view(shared.clone(), cluster)?;
         Ok(Client::new(shared, directory))
     }
 
@@ -186,7 +186,7 @@ mod tests {
             |builder| builder.token("\u{feff}fl_a_0123\r\n"),
             |builder| builder.deadline(Duration::from_secs(3)),
             |builder| builder.consistency(Consistency::Stale { lag_ms_max: None }),
-            |builder| builder.credentials(Credentials::default().for_node()),
+            |builder| builder.credentials(Credentials::default().mark_as_node_service()),
             |builder| builder.config(Config { in_flight_max: 7, ..Config::default() }),
         ];
         // Among the rotations, each method comes before and after each other one.

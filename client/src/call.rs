@@ -11,7 +11,7 @@
 use crate::directory::{NodePreference, NodeRouter, TriedNodes};
 use crate::fault::{AttemptFailure, FailureCause};
 use crate::lane::{AttemptReply, CallAttempt, NodeSendQueue, SharedClientContext};
-use crate::operation::{InternalReply, Operation};
+use crate::operation::{AnyOperationReply, Operation};
 use crate::principal::AuditPrincipal;
 use crate::read_your_writes::{LatestWriteTracker, WriteWatermark};
 use crate::session::{OpenWriteGuard, SessionTable};
@@ -91,11 +91,11 @@ impl SharedCallState {
     }
 
     /// Executes `operation`, retrying until the deadline.
-    pub(crate) async fn call(
+    pub(crate) async fn call_with_retries(
         &self,
         operation: Operation,
         options: &CallOptions,
-    ) -> Result<InternalReply, Error> {
+    ) -> Result<AnyOperationReply, Error> {
         let deadline = options.deadline_from_now();
         options.space.checked_name()?;
         self.check_size_limits(&operation, deadline).await?;
@@ -105,7 +105,7 @@ impl SharedCallState {
             Some((following, shard, following.watermark(shard)))
         });
         let mut call = RetryingCall::new(self, operation, options, deadline);
-        let answered = match tokio::time::timeout_at(deadline, call.run()).await {
+        let answered = match tokio::time::timeout_at(deadline, call.run_call()).await {
             Ok(result) => result?,
             Err(_) => return Err(call.deadline_error()),
         };
@@ -194,7 +194,7 @@ impl<'c> RetryingCall<'c> {
 
     /// Acquires the ticket before the permits and releases both before taking a new stamp. A permit holder thus never waits
     /// for a ticket, so calls cannot deadlock.
-    async fn run(&mut self) -> Result<InternalReply, Error> {
+    async fn run_call(&mut self) -> Result<AnyOperationReply, Error> {
         let core = self.core;
         for _ in 0..=RESTAMPS_MAX {
             let ticket = self.open_write().await;
@@ -224,7 +224,7 @@ impl<'c> RetryingCall<'c> {
     async fn retry_with_stamp(
         &mut self,
         ticket: Option<&OpenWriteGuard>,
-    ) -> Result<Option<InternalReply>, Error> {
+    ) -> Result<Option<AnyOperationReply>, Error> {
         loop {
             if ticket.is_some_and(OpenWriteGuard::is_lost) {
                 return if self.unsettled { Err(self.unanswered_error()) } else { Ok(None) };
@@ -233,11 +233,11 @@ impl<'c> RetryingCall<'c> {
             let lane = self.core.directory.pick_node(aim, &self.tried, self.spin);
             let fault = match self.send_attempt(&lane, ticket).await {
                 Ok(AttemptReply { answered, forwarded }) => {
-                    ticket.inspect(|ticket| ticket.confirm());
+                    ticket.inspect(|ticket| ticket.confirm_session());
                     if forwarded {
-                        self.core.directory.record_forwarding(aim, &lane);
+                        self.core.directory.mark_stale_if_forwarded(aim, &lane);
                     } else if self.attempts > 1 {
-                        self.core.directory.record_success(aim, &lane);
+                        self.core.directory.guess_leader_from_success(aim, &lane);
                     }
                     return Ok(Some(answered));
                 }
@@ -252,13 +252,13 @@ impl<'c> RetryingCall<'c> {
                 continue;
             }
             self.unsettled |= self.is_write() && fault.outcome == FailureOutcome::Unknown;
-            if fault.is_final_answer() {
-                ticket.inspect(|ticket| ticket.confirm());
+            if fault.is_state_machine_result() {
+                ticket.inspect(|ticket| ticket.confirm_session());
                 return Err(fault_to_error(fault));
             }
             if fault.cause == FailureCause::UnknownPath {
                 // A node with a later build may support the operation.
-                self.tried.add(&lane);
+                self.tried.record_attempt(&lane);
                 self.tried.include_silent();
                 if self.core.directory.has_untried_node(&self.tried) {
                     self.last = Some(fault);
@@ -281,9 +281,9 @@ impl<'c> RetryingCall<'c> {
                 _ => true,
             };
             if others_may_help {
-                self.tried.add(&lane);
+                self.tried.record_attempt(&lane);
             }
-            let named = directory.record_failure(aim, &lane, &fault);
+            let named = directory.update_view_after_failure(aim, &lane, &fault);
             let unsent = fault.node_failed && fault.outcome == FailureOutcome::None;
             let at_once = (named || unsent) && directory.has_untried_node(&self.tried);
             let retry_after = fault.retry_after;
@@ -333,31 +333,32 @@ impl<'c> RetryingCall<'c> {
             state: AtomicU8::default(),
         });
         self.current = Some(attempt.clone());
-        let verdict = lane.submit(attempt.clone()).await;
+        let verdict = lane.submit_attempt(attempt.clone()).await;
         self.current = None;
         match verdict {
             Ok(verdict) => verdict,
-            Err(_) if attempt.withdraw() => Err(AttemptFailure::not_sent("sending stopped")),
+            Err(_) if attempt.try_withdraw() => Err(AttemptFailure::not_sent("sending stopped")),
             Err(_) => Err(AttemptFailure::no_answer("sending stopped")),
         }
     }
 
     async fn back_off(&self, retry_after: Option<Duration>) {
-        let wait = self.core.shared.backoff(self.attempts);
+        let wait = self.core.shared.backoff_delay(self.attempts);
         tokio::time::sleep(wait.max(retry_after.unwrap_or_default())).await;
     }
 
     /// Ends the call because its deadline has passed.
     fn deadline_error(&mut self) -> Error {
         if let Some(attempt) = self.current.take() {
-            let sent = !attempt.withdraw();
+            let sent = !attempt.try_withdraw();
             self.unsettled |= sent && self.is_write();
         }
         self.unanswered_error()
     }
 
     fn unanswered_error(&self) -> Error {
-        let last = self.last.as_ref().map_or_else(|| "deadline passed".to_owned(), AttemptFailure::describe);
+        let last =
+            self.last.as_ref().map_or_else(|| "deadline passed".to_owned(), AttemptFailure::describe_failure);
         Error::unanswered(self.attempts, last, self.unsettled)
     }
 }
@@ -366,7 +367,7 @@ impl<'c> RetryingCall<'c> {
 impl Drop for RetryingCall<'_> {
     fn drop(&mut self) {
         if let Some(attempt) = self.current.take() {
-            attempt.withdraw();
+            attempt.try_withdraw();
         }
     }
 }

@@ -4,7 +4,9 @@
 use crate::call::{CallOptions, SharedCallState};
 use crate::directory::NodeRouter;
 use crate::lane::SharedClientContext;
-use crate::operation::{Deleted, InternalReply, Operation, Reply, Value, Written, unexpected_reply};
+use crate::operation::{
+    AnyOperationReply, Deleted, Operation, Reply, Value, Written, panic_on_unexpected_reply,
+};
 use crate::read_your_writes::LatestWriteTracker;
 use crate::space::SelectedSpaceName;
 use crate::{ClusterTimeSource, ClusterTopology, Credentials, DEADLINE_MAX, Error};
@@ -86,7 +88,7 @@ impl Client {
     /// or was given. `None` if the client is not following. Also `None` after a transaction until each of its shards is
     /// written again; until then only linearizable reads are sure to observe it.
     pub fn token(&self) -> Option<String> {
-        self.options.following.as_ref()?.tokens()
+        self.options.following.as_ref()?.encoded_write_tokens()
     }
 
     /// Returns a client whose calls have the given deadline.
@@ -136,9 +138,9 @@ impl Client {
     /// # Errors
     /// [`Error::Unavailable`] or [`Error::Rejected`].
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, Error> {
-        match self.execute(Operation::get(key)).await? {
+        match self.execute_operation(Operation::get(key)).await? {
             Reply::Value(value) => Ok(value),
-            other => unexpected_reply(&other),
+            other => panic_on_unexpected_reply(&other),
         }
     }
 
@@ -220,16 +222,16 @@ impl Client {
         key: impl AsRef<[u8]>,
         expect: WritePrecondition,
     ) -> Result<Deleted, Error> {
-        match self.execute(Operation::delete(key, expect)).await? {
+        match self.execute_operation(Operation::delete(key, expect)).await? {
             Reply::Deleted(deleted) => Ok(deleted),
-            other => unexpected_reply(&other),
+            other => panic_on_unexpected_reply(&other),
         }
     }
 
     /// Executes independent operations, each exactly once, and returns their results in input order. Operations for the same
     /// node are sent together. They run concurrently, in no guaranteed order.
     pub async fn batch(&self, operations: impl IntoIterator<Item = Operation>) -> Vec<Result<Reply, Error>> {
-        join_all(operations.into_iter().map(|operation| self.execute(operation))).await
+        join_all(operations.into_iter().map(|operation| self.execute_operation(operation))).await
     }
 
     /// Fetches the current cluster view from a node.
@@ -237,7 +239,7 @@ impl Client {
     /// # Errors
     /// [`Error::Unavailable`] if no node replied.
     pub async fn cluster(&self) -> Result<ClusterTopology, Error> {
-        self.within_deadline(self.core.directory.refresh()).await.map(Arc::unwrap_or_clone)
+        self.within_deadline(self.core.directory.refresh_view()).await.map(Arc::unwrap_or_clone)
     }
 
     /// Bounds a read by the deadline of a call.
@@ -250,26 +252,26 @@ impl Client {
     }
 
     /// This client with linearizable reads in `space`.
-    pub(crate) fn linearizable_in(&self, space: SelectedSpaceName) -> Self {
+    pub(crate) fn linearizable_in_space(&self, space: SelectedSpaceName) -> Self {
         let mut client = self.with_consistency(Consistency::Linearizable);
         client.options.space = space;
         client
     }
 
-    async fn execute(&self, operation: Operation) -> Result<Reply, Error> {
+    async fn execute_operation(&self, operation: Operation) -> Result<Reply, Error> {
         let is_get = matches!(operation.as_wire(), proto::Operation::Get { .. });
-        match self.core.call(operation, &self.options).await {
-            Ok(InternalReply::Item(reply)) => Ok(reply),
-            Ok(other) => unexpected_reply(&other),
+        match self.core.call_with_retries(operation, &self.options).await {
+            Ok(AnyOperationReply::Item(reply)) => Ok(reply),
+            Ok(other) => panic_on_unexpected_reply(&other),
             Err(Error::NotFound) if is_get => Ok(Reply::Value(None)),
             Err(error) => Err(error),
         }
     }
 
     async fn execute_write(&self, operation: Operation) -> Result<Written, Error> {
-        match self.execute(operation).await? {
+        match self.execute_operation(operation).await? {
             Reply::Written(written) => Ok(written),
-            other => unexpected_reply(&other),
+            other => panic_on_unexpected_reply(&other),
         }
     }
 }

@@ -24,7 +24,7 @@ impl Client {
     /// # Errors
     /// [`Error::Unavailable`] if no node reaches a quorum in time, [`Error::Rejected`] if the token is rejected.
     pub async fn time(&self) -> Result<ClusterTime, Error> {
-        match self.options.time_source.as_ref().and_then(|source| source.cached()) {
+        match self.options.time_source.as_ref().and_then(|source| source.cached_time()) {
             Some(time) => Ok(time),
             None => self.fresh_time().await,
         }
@@ -37,14 +37,14 @@ impl Client {
     /// As [`time`](Self::time).
     pub async fn fresh_time(&self) -> Result<ClusterTime, Error> {
         let fetch = match &self.options.time_source {
-            Some(source) => source.fetch(),
-            None => Box::pin(self.request_time()),
+            Some(source) => source.fetch_time(),
+            None => Box::pin(self.fetch_cluster_time()),
         };
         let late = || Error::unavailable("the cluster time is not known");
         timeout_at(self.options.deadline_from_now(), fetch).await.map_err(|_| late())?
     }
 
-    async fn request_time(&self) -> Result<ClusterTime, Error> {
+    async fn fetch_cluster_time(&self) -> Result<ClusterTime, Error> {
         #[derive(Deserialize)]
         struct StatusClockJson {
             clock_ms: u64,
@@ -65,7 +65,7 @@ impl Client {
     async fn get_json_timed<T: DeserializeOwned>(&self, path: &str) -> Result<(Instant, T), Error> {
         let deadline = self.options.deadline_from_now();
         let attempt = |lane: Arc<NodeSendQueue>| async move {
-            let timing = self.start_attempt(&lane, RetryPolicy::Safe, deadline).await?;
+            let timing = self.prepare_attempt_timing(&lane, RetryPolicy::Safe, deadline).await?;
             let (sent, body) = (Instant::now(), lane.send_http(path, None, None, timing).await?);
             Ok((sent, serde_json::from_slice(&body).map_err(AttemptFailure::malformed_response)?))
         };

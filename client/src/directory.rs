@@ -8,7 +8,7 @@ use crate::Error;
 use crate::credentials::NO_TLS;
 use crate::fault::{AttemptFailure, FailureCause};
 use crate::lane::{AttemptTiming, NodeSendQueue, SharedClientContext};
-use crate::sync::lock;
+use crate::sync::lock_ignoring_poison;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use proto::request::{ClusterTopology, Operation, Request, TopologyGroup};
@@ -58,7 +58,7 @@ pub(crate) struct TriedNodes {
 }
 
 impl TriedNodes {
-    pub(crate) fn add(&mut self, lane: &Arc<NodeSendQueue>) {
+    pub(crate) fn record_attempt(&mut self, lane: &Arc<NodeSendQueue>) {
         match self.lanes.iter_mut().find(|(tried, _)| Arc::ptr_eq(tried, lane)) {
             Some((_, times)) => *times += 1,
             None => self.lanes.push((lane.clone(), 1)),
@@ -70,7 +70,7 @@ impl TriedNodes {
         self.includes_silent = true;
     }
 
-    pub(crate) fn attempt_count(&self, lane: &Arc<NodeSendQueue>) -> u32 {
+    pub(crate) fn attempts_on_node(&self, lane: &Arc<NodeSendQueue>) -> u32 {
         self.lanes.iter().find(|(tried, _)| Arc::ptr_eq(tried, lane)).map_or(0, |(_, times)| *times)
     }
 }
@@ -89,7 +89,7 @@ struct CachedRoutingTable {
     cluster: Arc<ClusterTopology>,
     /// The nodes, then the seeds whose address no node has: where nodes announce addresses that only they can
     /// reach, the seeds still work.
-    peers: Vec<NodeQueueEntry>,
+    peers: Vec<NodeWithSendQueue>,
     /// One entry for each group of the cluster.
     leaders: BTreeMap<GroupId, KnownLeader>,
     /// When the last background refresh started; rate-limits background refreshes.
@@ -98,7 +98,7 @@ struct CachedRoutingTable {
     tried_at: Instant,
     fetched_at: Instant,
     /// Whether the view has misrouted a call since it was fetched.
-    staleness: ViewStaleness,
+    staleness: StaleViewEvidence,
     /// The delay before the next refresh, in multiples of [`REFRESH_PAUSE`]: 1 after a refresh that changed
     /// the view, doubled after each that did not.
     pauses: u32,
@@ -106,7 +106,7 @@ struct CachedRoutingTable {
 
 /// The evidence that a view is stale.
 #[derive(Clone, Debug, Default)]
-enum ViewStaleness {
+enum StaleViewEvidence {
     #[default]
     None,
     /// This node forwarded a call, so its view is better.
@@ -116,7 +116,7 @@ enum ViewStaleness {
 }
 
 #[derive(Debug)]
-struct NodeQueueEntry {
+struct NodeWithSendQueue {
     node: Option<NodeId>,
     lane: Arc<NodeSendQueue>,
 }
@@ -130,7 +130,7 @@ struct KnownLeader {
 
 impl NodeRouter {
     /// Queries the seeds until one returns the cluster view. Otherwise the error lists each seed's last failure.
-    pub(crate) async fn connect(shared: Arc<SharedClientContext>) -> Result<Self, Error> {
+    pub(crate) async fn connect_to_seeds(shared: Arc<SharedClientContext>) -> Result<Self, Error> {
         let seeds = create_seed_queues(&shared)?;
         let began = Instant::now();
         let deadline = began + shared.config.deadline;
@@ -143,7 +143,7 @@ impl NodeRouter {
                     let slot = faults.iter_mut().find(|(address, _)| *address == lane.address())?;
                     fetched.map_err(|fault| slot.1 = Some(fault)).ok()
                 };
-                if let Some(cluster) = fetch_hedged(&shared, || unasked.next(), accept).await {
+                if let Some(cluster) = fetch_view_hedged(&shared, || unasked.next(), accept).await {
                     return Some(cluster);
                 }
                 if auth_error(&faults).is_some()
@@ -159,7 +159,7 @@ impl NodeRouter {
                     );
                     has_warned = true;
                 }
-                tokio::time::sleep(shared.backoff(attempts)).await;
+                tokio::time::sleep(shared.backoff_delay(attempts)).await;
             }
         };
         match tokio::time::timeout_at(deadline, search).await {
@@ -170,7 +170,10 @@ impl NodeRouter {
     }
 
     /// Creates the directory from a cluster view that the caller already has.
-    pub(crate) fn start(shared: Arc<SharedClientContext>, cluster: ClusterTopology) -> Result<Self, Error> {
+    pub(crate) fn from_cluster_view(
+        shared: Arc<SharedClientContext>,
+        cluster: ClusterTopology,
+    ) -> Result<Self, Error> {
         let seeds = create_seed_queues(&shared)?;
         let is_whole = !cluster.nodes.is_empty()
             && (1..=SHARDS_MAX).contains(&cluster.shards)
@@ -195,7 +198,7 @@ impl NodeRouter {
             asked_at: now,
             tried_at: now,
             fetched_at: now,
-            staleness: ViewStaleness::None,
+            staleness: StaleViewEvidence::None,
             pauses: 1,
         };
         view.install_view(view.cluster.clone(), &seeds, &shared);
@@ -204,7 +207,7 @@ impl NodeRouter {
     }
 
     pub(crate) fn cluster(&self) -> Arc<ClusterTopology> {
-        lock(&self.view).cluster.clone()
+        lock_ignoring_poison(&self.view).cluster.clone()
     }
 
     /// Picks the next node by these criteria, in order: not silent, least tried by this call, not suspect, best match for
@@ -215,13 +218,13 @@ impl NodeRouter {
         tried: &TriedNodes,
         spin: usize,
     ) -> Arc<NodeSendQueue> {
-        let mut view = lock(&self.view);
+        let mut view = lock_ignoring_poison(&self.view);
         let lane = view.pick_node(aim, tried, spin);
         if view.wants_refresh(aim, &self.shared) {
             view.asked_at = Instant::now();
             let detour = match &view.staleness {
-                ViewStaleness::Forwarded(lane) => Some(lane.clone()),
-                ViewStaleness::None | ViewStaleness::Misrouted => None,
+                StaleViewEvidence::Forwarded(lane) => Some(lane.clone()),
+                StaleViewEvidence::None | StaleViewEvidence::Misrouted => None,
             };
             drop(view);
             self.refresh_in_background(detour);
@@ -231,39 +234,39 @@ impl NodeRouter {
 
     /// Whether an untried node remains, not counting avoided ones.
     pub(crate) fn has_untried_node(&self, tried: &TriedNodes) -> bool {
-        let view = lock(&self.view);
+        let view = lock_ignoring_poison(&self.view);
         view.peers
             .iter()
-            .any(|peer| tried.attempt_count(&peer.lane) == 0 && !view.should_avoid(&peer.lane, tried))
+            .any(|peer| tried.attempts_on_node(&peer.lane) == 0 && !view.should_avoid(&peer.lane, tried))
     }
 
     /// Whether calls skip the node at `lane`.
     pub(crate) fn should_avoid(&self, lane: &NodeSendQueue) -> bool {
-        lock(&self.view).should_avoid(lane, &TriedNodes::default())
+        lock_ignoring_poison(&self.view).should_avoid(lane, &TriedNodes::default())
     }
 
     /// Updates the view after a failed attempt, from a leader hint or a node's failure to serve. Returns whether a leader
     /// was named.
-    pub(crate) fn record_failure(
+    pub(crate) fn update_view_after_failure(
         &self,
         aim: NodePreference,
         lane: &Arc<NodeSendQueue>,
         fault: &AttemptFailure,
     ) -> bool {
-        let mut view = lock(&self.view);
+        let mut view = lock_ignoring_poison(&self.view);
         if let Code::NotLeader { group, leader: Some(leader) } = fault.code {
-            view.staleness = ViewStaleness::Misrouted;
+            view.staleness = StaleViewEvidence::Misrouted;
             return view.apply_leader_hint(group, leader, lane);
         }
         if let Code::WrongGroup { .. } = fault.code {
-            view.staleness = ViewStaleness::Misrouted;
+            view.staleness = StaleViewEvidence::Misrouted;
         }
         let cannot_lead = matches!(
             fault.code,
             Code::NotLeader { .. } | Code::NoLeader | Code::Timeout | Code::Unavailable | Code::Internal
         );
         if let (true, NodePreference::Leader(group)) = (cannot_lead, aim) {
-            view.staleness = ViewStaleness::Misrouted;
+            view.staleness = StaleViewEvidence::Misrouted;
             view.forget_leader(group, lane);
         }
         false
@@ -271,8 +274,8 @@ impl NodeRouter {
 
     /// Learns from an attempt that succeeded after others failed: where no leader is known, the node that
     /// answered is the best guess until the next view.
-    pub(crate) fn record_success(&self, aim: NodePreference, lane: &Arc<NodeSendQueue>) {
-        let mut view = lock(&self.view);
+    pub(crate) fn guess_leader_from_success(&self, aim: NodePreference, lane: &Arc<NodeSendQueue>) {
+        let mut view = lock_ignoring_poison(&self.view);
         let node = view.peers.iter().find(|peer| Arc::ptr_eq(&peer.lane, lane)).and_then(|peer| peer.node);
         if let NodePreference::Leader(group) = aim
             && let Some(known) = view.leaders.get_mut(&group)
@@ -282,19 +285,19 @@ impl NodeRouter {
     }
 
     /// Marks the view stale if the presumed leader forwarded the attempt.
-    pub(crate) fn record_forwarding(&self, aim: NodePreference, lane: &Arc<NodeSendQueue>) {
+    pub(crate) fn mark_stale_if_forwarded(&self, aim: NodePreference, lane: &Arc<NodeSendQueue>) {
         let NodePreference::Leader(group) = aim else { return };
-        let mut view = lock(&self.view);
+        let mut view = lock_ignoring_poison(&self.view);
         let thought_so = view.leader_queue(group).is_some_and(|leader| Arc::ptr_eq(leader, lane));
-        if thought_so && matches!(view.staleness, ViewStaleness::None) {
-            view.staleness = ViewStaleness::Forwarded(lane.clone());
+        if thought_so && matches!(view.staleness, StaleViewEvidence::None) {
+            view.staleness = StaleViewEvidence::Forwarded(lane.clone());
         }
     }
 
     /// Whether `lane` goes to the node that is known to lead.
     pub(crate) fn is_leader(&self, aim: NodePreference, lane: &Arc<NodeSendQueue>) -> bool {
         let NodePreference::Leader(group) = aim else { return false };
-        lock(&self.view).leader_queue(group).is_some_and(|leader| Arc::ptr_eq(leader, lane))
+        lock_ignoring_poison(&self.view).leader_queue(group).is_some_and(|leader| Arc::ptr_eq(leader, lane))
     }
 
     /// The lane to the node that embeds this client.
@@ -308,7 +311,7 @@ impl NodeRouter {
         address: &str,
     ) -> Result<Arc<NodeSendQueue>, Error> {
         let known = || {
-            lock(&self.view)
+            lock_ignoring_poison(&self.view)
                 .peers
                 .iter()
                 .map(|peer| &peer.lane)
@@ -325,9 +328,9 @@ impl NodeRouter {
     }
 
     /// Fetches the view once, from the first node that gives one.
-    pub(crate) async fn refresh(&self) -> Result<Arc<ClusterTopology>, Error> {
+    pub(crate) async fn refresh_view(&self) -> Result<Arc<ClusterTopology>, Error> {
         let guard = self.fetching.lock().await;
-        let result = self.fetch_from_any(None).await;
+        let result = self.fetch_view_from_any(None).await;
         drop(guard);
         result
     }
@@ -336,8 +339,8 @@ impl NodeRouter {
     /// replies. The fetch continues if its caller is cancelled.
     pub(crate) async fn refresh_if_due(self: &Arc<Self>) {
         let guard = self.fetching.clone().lock_owned().await;
-        let is_due = lock(&self.view).tried_at.elapsed() >= REFRESH_PAUSE;
-        if is_due && let Err(error) = self.spawn_fetch(guard, None).await {
+        let is_due = lock_ignoring_poison(&self.view).tried_at.elapsed() >= REFRESH_PAUSE;
+        if is_due && let Err(error) = self.spawn_view_fetch(guard, None).await {
             tracing::debug!(%error, "fetching the cluster view was cut short");
         }
     }
@@ -346,12 +349,12 @@ impl NodeRouter {
     /// first.
     fn refresh_in_background(self: &Arc<Self>, detour: Option<Arc<NodeSendQueue>>) {
         if let Ok(guard) = self.fetching.clone().try_lock_owned() {
-            drop(self.spawn_fetch(guard, detour));
+            drop(self.spawn_view_fetch(guard, detour));
         }
     }
 
     /// Fetches the view in a separate task, which holds `guard` until the fetch ends.
-    fn spawn_fetch(
+    fn spawn_view_fetch(
         self: &Arc<Self>,
         guard: OwnedMutexGuard<()>,
         detour: Option<Arc<NodeSendQueue>>,
@@ -359,18 +362,21 @@ impl NodeRouter {
         let directory = self.clone();
         tokio::spawn(async move {
             if detour.is_some() {
-                tokio::time::sleep(directory.shared.random.jitter(REFRESH_SPREAD)).await;
+                tokio::time::sleep(directory.shared.random.random_fraction_of(REFRESH_SPREAD)).await;
             }
-            if let Err(error) = directory.fetch_from_any(detour).await {
+            if let Err(error) = directory.fetch_view_from_any(detour).await {
                 tracing::debug!(%error, "cluster view was not fetched");
             }
             drop(guard);
         })
     }
 
-    async fn fetch_from_any(&self, first: Option<Arc<NodeSendQueue>>) -> Result<Arc<ClusterTopology>, Error> {
+    async fn fetch_view_from_any(
+        &self,
+        first: Option<Arc<NodeSendQueue>>,
+    ) -> Result<Arc<ClusterTopology>, Error> {
         let result = self.fetch_newest_view(first).await;
-        lock(&self.view).tried_at = Instant::now();
+        lock_ignoring_poison(&self.view).tried_at = Instant::now();
         result
     }
 
@@ -385,10 +391,10 @@ impl NodeRouter {
         let mut older: Option<ClusterTopology> = None;
         let next = || {
             self.has_untried_node(&tried).then(|| {
-                let lane = first
-                    .take()
-                    .unwrap_or_else(|| lock(&self.view).pick_node(NodePreference::Any, &tried, spin));
-                tried.add(&lane);
+                let lane = first.take().unwrap_or_else(|| {
+                    lock_ignoring_poison(&self.view).pick_node(NodePreference::Any, &tried, spin)
+                });
+                tried.record_attempt(&lane);
                 attempts += 1;
                 lane
             })
@@ -402,7 +408,7 @@ impl NodeRouter {
             }
             None
         };
-        let cluster = fetch_hedged(&self.shared, next, accept).await.or(older);
+        let cluster = fetch_view_hedged(&self.shared, next, accept).await.or(older);
         cluster.map(|cluster| self.install_view(cluster)).ok_or(Error::Unavailable { attempts, last })
     }
 
@@ -420,7 +426,7 @@ impl NodeRouter {
     /// Installs a fetched view.
     fn install_view(&self, cluster: ClusterTopology) -> Arc<ClusterTopology> {
         let cluster = Arc::new(cluster);
-        lock(&self.view).install_view(cluster.clone(), &self.seeds, &self.shared);
+        lock_ignoring_poison(&self.view).install_view(cluster.clone(), &self.seeds, &self.shared);
         cluster
     }
 }
@@ -443,11 +449,11 @@ impl CachedRoutingTable {
         for node in &cluster.nodes {
             let lane = lane_to(&node.http)
                 .unwrap_or_else(|| Arc::new(NodeSendQueue::new(node.http.clone(), shared.clone())));
-            self.peers.push(NodeQueueEntry { node: Some(node.id), lane });
+            self.peers.push(NodeWithSendQueue { node: Some(node.id), lane });
         }
         let strangers =
             seeds.iter().filter(|seed| !cluster.nodes.iter().any(|node| node.http == seed.address()));
-        self.peers.extend(strangers.map(|seed| NodeQueueEntry { node: None, lane: seed.clone() }));
+        self.peers.extend(strangers.map(|seed| NodeWithSendQueue { node: None, lane: seed.clone() }));
         for group in &cluster.groups {
             let known = self.leaders.entry(group.id).or_default();
             match group.term.cmp(&known.term) {
@@ -457,10 +463,10 @@ impl CachedRoutingTable {
             }
         }
         self.leaders.retain(|&id, _| cluster.group(id).is_some());
-        *lock(&shared.limits) = cluster.limits;
+        *lock_ignoring_poison(&shared.limits) = cluster.limits;
         self.cluster = cluster;
         self.fetched_at = Instant::now();
-        self.staleness = ViewStaleness::None;
+        self.staleness = StaleViewEvidence::None;
     }
 
     /// Whether `cluster` has a different map or new leaders.
@@ -512,14 +518,14 @@ impl CachedRoutingTable {
             NodePreference::Any => (None, None),
         };
         if let Some(lane) = leader
-            && tried.attempt_count(lane) == 0
+            && tried.attempts_on_node(lane) == 0
             && !lane.is_suspect()
             && !self.should_avoid(lane, tried)
         {
             return lane.clone();
         }
         let count = self.peers.len();
-        let rank = |&(index, peer): &(usize, &NodeQueueEntry)| {
+        let rank = |&(index, peer): &(usize, &NodeWithSendQueue)| {
             let is_leader = leader.is_some_and(|lane| Arc::ptr_eq(lane, &peer.lane));
             let is_replica =
                 group.is_some_and(|group| peer.node.is_some_and(|id| group.replicas.contains(&id)));
@@ -527,7 +533,7 @@ impl CachedRoutingTable {
             let is_suspect = peer.lane.is_suspect() || peer.lane.health.is_silent();
             (
                 self.should_avoid(&peer.lane, tried),
-                tried.attempt_count(&peer.lane),
+                tried.attempts_on_node(&peer.lane),
                 is_suspect,
                 class,
                 (index + spin) % count,
@@ -540,12 +546,12 @@ impl CachedRoutingTable {
     fn wants_refresh(&self, aim: NodePreference, shared: &SharedClientContext) -> bool {
         let (age, age_max) = (self.fetched_at.elapsed(), shared.config.map_age_max);
         let leaderless = matches!(aim, NodePreference::Leader(group) if self.leader_queue(group).is_none());
-        if leaderless || matches!(self.staleness, ViewStaleness::Misrouted) || age >= age_max {
+        if leaderless || matches!(self.staleness, StaleViewEvidence::Misrouted) || age >= age_max {
             return self.asked_at.elapsed() >= REFRESH_PAUSE;
         }
         let is_past = self.cluster.epoch < shared.epoch.load(Atomic::Relaxed);
         let wanted =
-            matches!(self.staleness, ViewStaleness::Forwarded(_)) || (is_past && age >= LATER_MAP_AGE);
+            matches!(self.staleness, StaleViewEvidence::Forwarded(_)) || (is_past && age >= LATER_MAP_AGE);
         wanted && self.asked_at.elapsed() >= REFRESH_PAUSE.saturating_mul(self.pauses).min(age_max)
     }
 }
@@ -553,25 +559,25 @@ impl CachedRoutingTable {
 /// Each seed's address and its last failure; `None` while its first request is in flight.
 type SeedFaults<'a> = Vec<(&'a str, Option<AttemptFailure>)>;
 
-fn known_faults<'a>(faults: &'a SeedFaults<'_>) -> impl Iterator<Item = &'a AttemptFailure> {
+fn known_seed_faults<'a>(faults: &'a SeedFaults<'_>) -> impl Iterator<Item = &'a AttemptFailure> {
     faults.iter().filter_map(|(_, fault)| fault.as_ref())
 }
 
 /// The error if a seed has rejected the client's token; a retry will not help.
 fn auth_error(faults: &SeedFaults<'_>) -> Option<Error> {
     let fault =
-        known_faults(faults).find(|fault| matches!(fault.code, Code::Unauthorized | Code::Forbidden))?;
+        known_seed_faults(faults).find(|fault| matches!(fault.code, Code::Unauthorized | Code::Forbidden))?;
     Some(Error::rejected(fault.code.clone(), &fault.message))
 }
 
 /// Whether an immediate retry of the seeds is unlikely to help.
 fn is_permanent_failure(faults: &SeedFaults<'_>) -> bool {
-    known_faults(faults).all(|fault| fault.cause == FailureCause::ConnectionRefused)
+    known_seed_faults(faults).all(|fault| fault.cause == FailureCause::ConnectionRefused)
         || find_wrong_setting(faults).is_some()
 }
 
 fn find_wrong_setting(faults: &SeedFaults<'_>) -> Option<&'static str> {
-    known_faults(faults).find_map(|fault| match &fault.cause {
+    known_seed_faults(faults).find_map(|fault| match &fault.cause {
         FailureCause::Tls(misfit) => Some(misfit.setting()),
         _ => None,
     })
@@ -603,7 +609,7 @@ fn format_seed_faults(faults: &SeedFaults<'_>) -> String {
 /// Describes a fault, with its code only if a node sent one.
 fn describe_fault(fault: &AttemptFailure) -> String {
     if fault.has_response() && fault.cause != FailureCause::Malformed {
-        fault.describe()
+        fault.describe_failure()
     } else {
         fault.message.clone()
     }
@@ -629,7 +635,7 @@ fn create_seed_queues(shared: &Arc<SharedClientContext>) -> Result<Vec<Arc<NodeS
 
 /// Fetches the view from the lanes that `next` yields, starting each once another has answered or [`HEDGE_DELAY`] has passed.
 /// Returns the first view that `accept` takes.
-async fn fetch_hedged(
+async fn fetch_view_hedged(
     shared: &SharedClientContext,
     mut next: impl FnMut() -> Option<Arc<NodeSendQueue>>,
     mut accept: impl FnMut(&NodeSendQueue, Result<ClusterTopology, AttemptFailure>) -> Option<ClusterTopology>,
@@ -658,5 +664,5 @@ async fn fetch_cluster_view(
     let timing = AttemptTiming::new(shared.answer_timeout(), Duration::ZERO, None);
     let request =
         Request::new(DEFAULT_SPACE, timing.deadline, shared.random.new_request_id(), Operation::Cluster);
-    lane.send(request, timing, || {}).await?.try_into().map_err(AttemptFailure::malformed_response)
+    lane.send_request(request, timing, || {}).await?.try_into().map_err(AttemptFailure::malformed_response)
 }

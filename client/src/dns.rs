@@ -4,7 +4,7 @@
 //! resolves each name, and cached addresses are used if the lookup is slow or fails. A dead name server thus affects only
 //! nodes that were never resolved.
 
-use crate::sync::lock;
+use crate::sync::lock_ignoring_poison;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -64,7 +64,7 @@ impl DnsCache {
 
     /// Starts a lookup unless one is in flight; also returns the cached addresses.
     fn start_lookup(&self, name: &str) -> (Vec<SocketAddr>, watch::Receiver<Option<DnsResult>>) {
-        let mut names = lock(&self.known);
+        let mut names = lock_ignoring_poison(&self.known);
         let known = names.entry(name.to_owned()).or_default();
         if let Some(under_way) = &known.in_flight {
             return (known.addresses.clone(), under_way.clone());
@@ -78,7 +78,7 @@ impl DnsCache {
                 true => Err("the name has no address".to_owned()),
                 false => Ok(addresses),
             });
-            if let Some(known) = lock(&names.known).get_mut(&name) {
+            if let Some(known) = lock_ignoring_poison(&names.known).get_mut(&name) {
                 known.in_flight = None;
                 if let Ok(addresses) = &found {
                     known.addresses.clone_from(addresses);

@@ -7,11 +7,11 @@ mod sequence;
 mod state;
 
 pub use scan::{DraftScanBuilder, KeyValue};
-pub use sequence::PendingSequenceKey;
+pub use sequence::TentativeSequenceKey;
 
 use crate::fence::Fence;
 use crate::operation::{Value, copy_to_bytes};
-use crate::sync::lock;
+use crate::sync::lock_ignoring_poison;
 use crate::transaction::{Key, ttl_to_expiry};
 use crate::{Client, Error};
 use bytes::Bytes;
@@ -44,7 +44,7 @@ impl Draft {
         let (draft, key) = (self.clone(), self.qualify_key(key));
         Box::pin(async move {
             loop {
-                if let Some(value) = lock(&draft.state).value(&key) {
+                if let Some(value) = lock_ignoring_poison(&draft.state).visible_value(&key) {
                     return Ok(value);
                 }
                 draft.read_into_read_set(&key).await?;
@@ -54,69 +54,71 @@ impl Draft {
 
     /// Sets `key` at the commit.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        self.write(key, BufferedWrite::Put(copy_to_bytes(value), KeyExpiry::Forever));
+        self.buffer_write(key, BufferedWrite::Put(copy_to_bytes(value), KeyExpiry::Forever));
     }
 
     /// Sets `key` at the commit. It expires `ttl` later, unless it is written again before.
     pub fn put_for(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) {
-        self.write(key, BufferedWrite::Put(copy_to_bytes(value), ttl_to_expiry(ttl)));
+        self.buffer_write(key, BufferedWrite::Put(copy_to_bytes(value), ttl_to_expiry(ttl)));
     }
 
     /// Sets `key` at the commit and attaches it to `lease`. If the lease has ended, the transaction fails with
     /// [`Code::LeaseEnded`](crate::Code::LeaseEnded).
     pub fn put_leased(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) {
-        self.write(key, BufferedWrite::Put(copy_to_bytes(value), KeyExpiry::WithLease(lease)));
+        self.buffer_write(key, BufferedWrite::Put(copy_to_bytes(value), KeyExpiry::WithLease(lease)));
     }
 
     /// Adds `value` to the end of the value of `key` at the commit; an absent key counts as empty. The key keeps its lease or TTL.
     /// The transaction reads the key and writes its whole value.
     pub fn append(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        lock(&self.state).append(self.qualify_key(key), value.as_ref());
+        lock_ignoring_poison(&self.state).buffer_append(self.qualify_key(key), value.as_ref());
     }
 
     /// Removes `key` at the commit, if it exists.
     pub fn delete(&self, key: impl AsRef<[u8]>) {
-        self.write(key, BufferedWrite::Delete);
+        self.buffer_write(key, BufferedWrite::Delete);
     }
 
     /// Commits only if `expect` holds for the stored `key`. Otherwise the transaction fails with [`Error::VersionMismatch`]
     /// and is not retried.
     pub fn when(&self, key: impl AsRef<[u8]>, expect: WritePrecondition) {
-        lock(&self.state).preconditions.push(DraftPrecondition::Key(self.qualify_key(key), expect));
+        lock_ignoring_poison(&self.state)
+            .preconditions
+            .push(DraftPrecondition::Key(self.qualify_key(key), expect));
     }
 
     /// Commits only while the holder of `fence` has its lock. Otherwise the transaction fails with
     /// [`Code::LeaseEnded`](crate::Code::LeaseEnded) and does not run again.
     pub fn when_held(&self, fence: &Fence) {
-        lock(&self.state).preconditions.push(DraftPrecondition::Held(fence.clone()));
+        lock_ignoring_poison(&self.state).preconditions.push(DraftPrecondition::Held(fence.clone()));
     }
 
     /// Commits only while `lease` is alive. Otherwise the transaction fails with [`Code::LeaseEnded`](crate::Code::LeaseEnded).
     pub fn while_alive(&self, lease: LeaseId) {
-        lock(&self.state).leases.insert(lease);
+        lock_ignoring_poison(&self.state).leases.insert(lease);
     }
 
     fn qualify_key(&self, key: impl AsRef<[u8]>) -> Key {
         Key { space: self.client.options.space.clone(), key: copy_to_bytes(key) }
     }
 
-    fn write(&self, key: impl AsRef<[u8]>, write: BufferedWrite) {
-        lock(&self.state).writes.insert(self.qualify_key(key), write);
+    fn buffer_write(&self, key: impl AsRef<[u8]>, write: BufferedWrite) {
+        lock_ignoring_poison(&self.state).writes.insert(self.qualify_key(key), write);
     }
 
     /// Reads a key from the cluster, without making it part of the transaction.
     async fn fetch_untracked(&self, Key { space, key }: &Key) -> Result<Option<Value>, Error> {
-        self.client.linearizable_in(space.clone()).get(key).await
+        self.client.linearizable_in_space(space.clone()).get(key).await
     }
 
     /// Adds a key to the read set. Of two concurrent reads of one key, the first answer counts.
     async fn read_into_read_set(&self, key: &Key) -> Result<(), Error> {
         let found = self.fetch_untracked(key).await.inspect_err(|_| self.note_failed_read())?;
-        lock(&self.state).reads.entry(key.clone()).or_insert(found);
+        lock_ignoring_poison(&self.state).reads.entry(key.clone()).or_insert(found);
         Ok(())
     }
 
     fn note_failed_read(&self) {
-        lock(&self.state).has_failed_read = true;
+        lock_ignoring_poison(&self.state).has_failed_read = true;
     }
 }

@@ -44,19 +44,19 @@ pub(crate) enum RetryPolicy {
 
 impl Client {
     /// Sends an operation in this client's space, within the deadline of a call. `T` is the content of the expected [`Reply`].
-    pub(crate) async fn send<T: TryFrom<Reply, Error = proto::Error>>(
+    pub(crate) async fn send_operation<T: TryFrom<Reply, Error = proto::Error>>(
         &self,
         operation: Operation,
         retry: RetryPolicy,
     ) -> Result<T, Error> {
-        self.send_until(operation, retry, self.options.deadline_from_now())
+        self.send_operation_until(operation, retry, self.options.deadline_from_now())
             .await?
             .try_into()
             .map_err(Error::malformed_reply)
     }
 
-    /// As [`send`](Self::send), with another deadline and any reply.
-    pub(crate) async fn send_until(
+    /// As [`send_request`](Self::send_operation), with another deadline and any reply.
+    pub(crate) async fn send_operation_until(
         &self,
         operation: Operation,
         retry: RetryPolicy,
@@ -71,9 +71,9 @@ impl Client {
             &Request { trace: self.options.trace(), ..Request::new(space, deadline, request_id, operation) };
         let attempt = |lane| async move {
             let lane = pinned.cloned().unwrap_or(lane);
-            let timing = self.start_attempt(&lane, retry, deadline).await?;
+            let timing = self.prepare_attempt_timing(&lane, retry, deadline).await?;
             let request = Request { deadline: timing.deadline.into_std(), ..request.clone() };
-            lane.send(request, timing, || {}).await
+            lane.send_request(request, timing, || {}).await
         };
         self.run_with_failover(retry, deadline, attempt).await
     }
@@ -100,7 +100,7 @@ impl Client {
         let mut next = None;
         while is_long_poll || Instant::now() < deadline {
             let lane = next.take().unwrap_or_else(|| directory.pick_node(NodePreference::Any, &tried, spin));
-            tried.add(&lane);
+            tried.record_attempt(&lane);
             attempts += 1;
             let fault = match attempt(lane.clone()).await {
                 Ok(answer) => return Ok(answer),
@@ -115,7 +115,7 @@ impl Client {
                 FailureCause::Malformed if is_long_poll => return Err(fault.into_error()),
                 FailureCause::Malformed => return Err(Error::malformed_reply(fault.message)),
                 FailureCause::UnknownPath => tried.include_silent(),
-                _ => last = format!("{}: {}", lane.address(), fault.describe()),
+                _ => last = format!("{}: {}", lane.address(), fault.describe_failure()),
             }
             is_unsettled |= fault.outcome == FailureOutcome::Unknown
                 && matches!(retry, RetryPolicy::Idempotent | RetryPolicy::Never);
@@ -149,7 +149,7 @@ impl Client {
     }
 
     /// The timing of an attempt that starts now. Before a write that cannot be repeated, it checks that the node responds.
-    pub(crate) async fn start_attempt(
+    pub(crate) async fn prepare_attempt_timing(
         &self,
         lane: &NodeSendQueue,
         retry: RetryPolicy,
@@ -157,7 +157,7 @@ impl Client {
     ) -> Result<AttemptTiming, AttemptFailure> {
         let shared = &self.core.shared;
         let left = || deadline.saturating_duration_since(Instant::now());
-        if retry == RetryPolicy::Never && !lane.is_local() && lane.health.is_unconfirmed() {
+        if retry == RetryPolicy::Never && !lane.is_local() && lane.health.may_hang_unnoticed() {
             let timing = AttemptTiming::new(
                 left().min(shared.answer_timeout()),
                 Duration::ZERO,
@@ -171,7 +171,7 @@ impl Client {
         }
         let attempt_timeout = shared.config.attempt_timeout;
         let within =
-            |most| AttemptTiming::new(left().min(most), ANSWER_GRACE, lane.wait_for_reply(Duration::ZERO));
+            |most| AttemptTiming::new(left().min(most), ANSWER_GRACE, lane.reply_wait_kind(Duration::ZERO));
         Ok(match retry {
             RetryPolicy::EachNodeOnce => {
                 AttemptTiming { wait: Some(ResponseWaitKind::REPLY), ..within(attempt_timeout) }
@@ -189,7 +189,7 @@ impl Client {
             RetryPolicy::Never => AttemptTiming::new(
                 left(),
                 shared.answer_timeout(),
-                lane.wait_for_reply(shared.detector.abandon_timeout()),
+                lane.reply_wait_kind(shared.detector.silent_node_timeout()),
             ),
         })
     }
@@ -197,6 +197,6 @@ impl Client {
     /// Backs off before the next attempt, at most until `deadline`.
     pub(crate) async fn back_off(&self, attempts: u32, deadline: Instant) {
         // If the deadline comes first, the caller sees that it has passed.
-        drop(timeout_at(deadline, sleep(self.core.shared.backoff(attempts))).await);
+        drop(timeout_at(deadline, sleep(self.core.shared.backoff_delay(attempts))).await);
     }
 }

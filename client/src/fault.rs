@@ -162,7 +162,7 @@ impl AttemptFailure {
     }
 
     /// Whether this is the state machine's own result for this write, which holds regardless of earlier attempts.
-    pub(crate) fn is_final_answer(&self) -> bool {
+    pub(crate) fn is_state_machine_result(&self) -> bool {
         matches!(self.code, Code::NotFound | Code::VersionMismatch { .. })
             && self.outcome == FailureOutcome::None
     }
@@ -170,7 +170,7 @@ impl AttemptFailure {
     /// The error that the caller gets if this was the only attempt.
     pub(crate) fn into_error(self) -> Error {
         match self.retryable {
-            true => Error::unavailable(self.describe()),
+            true => Error::unavailable(self.describe_failure()),
             false if self.cause == FailureCause::UnknownPath => {
                 Error::rejected(Code::NotFound, format!("no node does this: {}", self.message))
             }
@@ -179,7 +179,7 @@ impl AttemptFailure {
     }
 
     /// A description for the error that ends a call.
-    pub(crate) fn describe(&self) -> String {
+    pub(crate) fn describe_failure(&self) -> String {
         match self.request_id {
             Some(id) => format!("{}: {} (request {id:032x})", self.code, self.message),
             None => format!("{}: {}", self.code, self.message),

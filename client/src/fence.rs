@@ -7,7 +7,7 @@ use proto::request::QualifiedKey;
 use proto::{Code, Revision, Version, WritePrecondition};
 
 /// Identifies one acquisition of a lock; obtained from [`Held::fence`](crate::Held::fence) or
-/// [`Lock::fence`](crate::Lock::fence). A transaction that is conditional on it
+/// [`Lock::fence_for_token`](crate::Lock::fence_for_token). A transaction that is conditional on it
 /// ([`Draft::when_held`](crate::Draft::when_held)) commits only while that holder has the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {

@@ -11,7 +11,7 @@
 
 use crate::Config;
 use crate::random::ClientRng;
-use crate::sync::lock;
+use crate::sync::lock_ignoring_poison;
 use crate::transport::{Request, Transport, TransportError};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -93,15 +93,15 @@ impl FailureDetector {
     }
 
     /// How long a probe, or a write that cannot be repeated, waits for a silent node.
-    pub(crate) fn abandon_timeout(&self) -> Duration {
+    pub(crate) fn silent_node_timeout(&self) -> Duration {
         self.step * GIVE_UP_STEPS
     }
 
     /// Tracks the node at `address` for as long as the result lives.
-    pub(crate) fn track(self: &Arc<Self>, address: &str) -> Arc<NodeHealth> {
+    pub(crate) fn track_node(self: &Arc<Self>, address: &str) -> Arc<NodeHealth> {
         let (address, detector) = (address.to_owned(), self.clone());
         let node = Arc::new(NodeHealth { address, detector, state: Mutex::default() });
-        let mut nodes = lock(&self.nodes);
+        let mut nodes = lock_ignoring_poison(&self.nodes);
         nodes.retain(|node| node.strong_count() > 0);
         nodes.push(Arc::downgrade(&node));
         node
@@ -111,7 +111,7 @@ impl FailureDetector {
 impl NodeHealth {
     /// Records a response.
     pub(crate) fn record_answer(&self) {
-        let mut state = lock(&self.state);
+        let mut state = lock_ignoring_poison(&self.state);
         (state.answered_at, state.is_unreachable) = (Some(Instant::now()), false);
     }
 
@@ -119,20 +119,20 @@ impl NodeHealth {
     pub(crate) fn record_keep_alive(&self, wait: Option<&ResponseWaitKind>) {
         self.record_answer();
         if let Some(ResponseWaitKind::LongPoll { keep_alive_at }) = wait {
-            *lock(keep_alive_at) = Some(Instant::now());
+            *lock_ignoring_poison(keep_alive_at) = Some(Instant::now());
         }
     }
 
     /// Records that a request from `began` got no response. A deadline may have ended it before the detector could.
     pub(crate) fn record_failure(&self, began: Instant) {
-        let mut state = lock(&self.state);
+        let mut state = lock_ignoring_poison(&self.state);
         state.is_unreachable = true;
         state.is_silent |= began.elapsed() >= self.detector.step && state.answered_at < Some(began);
     }
 
     /// Whether to avoid the node. The call also starts a probe, which may find that the node has recovered.
     pub(crate) fn is_silent(self: &Arc<Self>) -> bool {
-        let is_silent = self.state().is_silent;
+        let is_silent = self.state_snapshot().is_silent;
         if is_silent {
             self.start_probe();
         }
@@ -141,14 +141,15 @@ impl NodeHealth {
 
     /// Whether the node can take the requests of a silent one.
     pub(crate) fn is_responsive(&self) -> bool {
-        let state = self.state();
+        let state = self.state_snapshot();
         !state.is_silent && !state.is_unreachable
     }
 
     /// Whether the node may hang unnoticed, and another could take its place.
-    pub(crate) fn is_unconfirmed(&self) -> bool {
+    pub(crate) fn may_hang_unnoticed(&self) -> bool {
         let recent = self.detector.step * (PROBE_STEPS + 1);
-        self.state().answered_at.is_none_or(|at| at.elapsed() > recent) && !self.other_nodes().is_empty()
+        self.state_snapshot().answered_at.is_none_or(|at| at.elapsed() > recent)
+            && !self.other_nodes().is_empty()
     }
 
     /// Awaits `answer`, unless the detector finds the node silent first.
@@ -182,7 +183,7 @@ impl NodeHealth {
             let quiet_since = self.last_heartbeat(wait).map_or(began, |sign| sign.max(began));
             sleep_until(quiet_since + quiet_max).await;
             if self.probe_for_silence(wait, quiet_since, quiet_since + at_least).await {
-                lock(&self.state).is_silent = true;
+                lock_ignoring_poison(&self.state).is_silent = true;
                 tracing::debug!(address = %self.address, "node is silent; avoiding it until it is ready");
                 return TransportError::NoAnswer(format!(
                     "node was silent for {:.1?}",
@@ -206,10 +207,10 @@ impl NodeHealth {
             match verdict_at {
                 Some(at) if now >= at => return true,
                 // The node gets one more step: if this process was paused, its answer may be unread.
-                None if self.has_witness(wait, probed_at) => {
+                None if self.has_responsive_alternative(wait, probed_at) => {
                     verdict_at = Some((now + step).max(probed_at + step * PROBE_STEPS).max(earliest));
                 }
-                None if now >= probed_at + step => self.probe_witnesses(),
+                None if now >= probed_at + step => self.probe_other_nodes(),
                 _ => {}
             }
             self.start_probe();
@@ -221,35 +222,37 @@ impl NodeHealth {
     fn last_heartbeat(&self, wait: &ResponseWaitKind) -> Option<Instant> {
         match wait {
             ResponseWaitKind::LongPoll { keep_alive_at } => {
-                lock(keep_alive_at).or_else(|| self.state().last_heartbeat(wait))
+                lock_ignoring_poison(keep_alive_at).or_else(|| self.state_snapshot().last_heartbeat(wait))
             }
-            ResponseWaitKind::Reply { .. } | ResponseWaitKind::Event => self.state().last_heartbeat(wait),
+            ResponseWaitKind::Reply { .. } | ResponseWaitKind::Event => {
+                self.state_snapshot().last_heartbeat(wait)
+            }
         }
     }
 
     /// Whether another node could serve the request, by a probe that began no earlier than `since`. A late answer to an older
     /// request would not show that this node is the slower one.
-    fn has_witness(&self, wait: &ResponseWaitKind, since: Instant) -> bool {
-        let mut others = self.other_nodes().into_iter().map(|other| other.state());
+    fn has_responsive_alternative(&self, wait: &ResponseWaitKind, since: Instant) -> bool {
+        let mut others = self.other_nodes().into_iter().map(|other| other.state_snapshot());
         others.any(|other| other.answered_probe_began.min(other.last_heartbeat(wait)) >= Some(since))
     }
 
-    fn probe_witnesses(&self) {
+    fn probe_other_nodes(&self) {
         let mut others = self.other_nodes();
         others.sort_by_cached_key(|other| !other.is_responsive());
         others.iter().take(WITNESSES_MAX).for_each(Self::start_probe);
     }
 
     fn other_nodes(&self) -> Vec<Arc<Self>> {
-        let nodes = lock(&self.detector.nodes);
+        let nodes = lock_ignoring_poison(&self.detector.nodes);
         nodes.iter().filter_map(Weak::upgrade).filter(|node| node.address != self.address).collect()
     }
 
     /// Starts a probe, unless one is in flight or began less than a step ago.
     fn start_probe(self: &Arc<Self>) {
-        let (began, time_max) = (Instant::now(), self.detector.abandon_timeout());
+        let (began, time_max) = (Instant::now(), self.detector.silent_node_timeout());
         {
-            let mut state = lock(&self.state);
+            let mut state = lock_ignoring_poison(&self.state);
             if state.next_probe_at > Some(began) {
                 return;
             }
@@ -263,7 +266,7 @@ impl NodeHealth {
         let (address, request_id) = (&self.address, random.new_request_id());
         let request = Request { address, path: PROBE_PATH, body: None, request_id, timeout: time_max };
         let response = timeout(time_max, transport.send(request)).await;
-        let (mut state, now) = (lock(&self.state), Some(Instant::now()));
+        let (mut state, now) = (lock_ignoring_poison(&self.state), Some(Instant::now()));
         state.next_probe_at = Some(began + *step);
         match response {
             Ok(Ok(response)) => {
@@ -277,8 +280,8 @@ impl NodeHealth {
         }
     }
 
-    fn state(&self) -> NodeHealthState {
-        *lock(&self.state)
+    fn state_snapshot(&self) -> NodeHealthState {
+        *lock_ignoring_poison(&self.state)
     }
 }
 

@@ -14,12 +14,12 @@ pub(crate) use send::AttemptTiming;
 
 use crate::fault::{AttemptFailure, FailureCause};
 use crate::health::{FailureDetector, NodeHealth};
-use crate::operation::{InternalReply, Operation};
+use crate::operation::{AnyOperationReply, Operation};
 use crate::principal::AuditPrincipal;
 use crate::random::ClientRng;
 use crate::read_your_writes::latest_token_per_shard;
 use crate::space::SelectedSpaceName;
-use crate::sync::lock;
+use crate::sync::lock_ignoring_poison;
 use crate::transport::{LocalTransport, Transport};
 use crate::{Config, Error};
 use bytes::Bytes;
@@ -111,7 +111,7 @@ impl CallAttempt {
     }
 
     /// Cancels the attempt; false if a batch has already taken it, so that it may have been sent.
-    pub(crate) fn withdraw(&self) -> bool {
+    pub(crate) fn try_withdraw(&self) -> bool {
         self.state.compare_exchange(WAITING, WITHDRAWN, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
@@ -126,7 +126,7 @@ type AttemptResult = Result<AttemptReply, AttemptFailure>;
 /// A reply, and whether it was forwarded.
 #[derive(Debug)]
 pub(crate) struct AttemptReply {
-    pub(crate) answered: InternalReply,
+    pub(crate) answered: AnyOperationReply,
     /// The node forwarded part of the batch.
     pub(crate) forwarded: bool,
 }
@@ -139,7 +139,7 @@ struct QueuedAttempt {
 
 impl QueuedAttempt {
     /// A caller that has gone away needs no answer.
-    fn complete(self, verdict: AttemptResult) {
+    fn deliver_result(self, verdict: AttemptResult) {
         drop(self.verdict.send(verdict));
     }
 }
@@ -182,7 +182,7 @@ impl NodeSendQueue {
             failures: 0,
             suspect_until: None,
         };
-        Self { health: shared.detector.track(&address), address, shared, state: Mutex::new(state) }
+        Self { health: shared.detector.track_node(&address), address, shared, state: Mutex::new(state) }
     }
 
     pub(crate) fn address(&self) -> &str {
@@ -196,13 +196,16 @@ impl NodeSendQueue {
 
     /// Whether the node failed recently, so that others are preferred.
     pub(crate) fn is_suspect(&self) -> bool {
-        lock(&self.state).suspect_until.is_some_and(|until| Instant::now() < until)
+        lock_ignoring_poison(&self.state).suspect_until.is_some_and(|until| Instant::now() < until)
     }
 
     /// Queues an attempt; the receiver yields its result.
-    pub(crate) fn submit(self: &Arc<Self>, attempt: Arc<CallAttempt>) -> oneshot::Receiver<AttemptResult> {
+    pub(crate) fn submit_attempt(
+        self: &Arc<Self>,
+        attempt: Arc<CallAttempt>,
+    ) -> oneshot::Receiver<AttemptResult> {
         let (verdict, receiver) = oneshot::channel();
-        let mut state = lock(&self.state);
+        let mut state = lock_ignoring_poison(&self.state);
         if state.waiting.len() >= self.shared.config.in_flight_max {
             state.waiting.retain(|waiting| !waiting.attempt.is_withdrawn());
         }
@@ -230,7 +233,7 @@ impl NodeSendQueue {
     /// Records whether the node is serving; if not, other nodes are preferred for a while. Called once per message, so a
     /// batch counts as one failure.
     fn record_availability(&self, serves: bool) {
-        let mut state = lock(&self.state);
+        let mut state = lock_ignoring_poison(&self.state);
         if serves {
             (state.failures, state.suspect_until) = (0, None);
         } else {
@@ -252,25 +255,29 @@ impl NodeSendQueue {
         }
         while let Some(waiting) = state.waiting.pop_front_if(|waiting| batch.has_room_for(&waiting.attempt)) {
             if now < waiting.attempt.deadline && waiting.attempt.claim_for_batch() {
-                batch.add(waiting);
+                batch.add_attempt(waiting);
             }
         }
         batch.items
     }
 
-    /// Sends a batch and answers its attempts. `when_slow` as in [`send`](Self::send).
+    /// Sends a batch and answers its attempts. `when_slow` as in [`send_request`](Self::send).
     async fn send_batch(&self, batch: Vec<QueuedAttempt>, when_slow: impl FnOnce()) {
         let (request_id, time) = (self.shared.random.new_request_id(), self.batch_timeout(&batch));
         let message = encode_batch(&batch, request_id, time);
         let after = latest_token_per_shard(batch.iter().filter_map(|waiting| waiting.attempt.seen));
-        let timing = AttemptTiming::new(time, ANSWER_GRACE, self.wait_for_reply(Duration::ZERO));
+        let timing = AttemptTiming::new(time, ANSWER_GRACE, self.reply_wait_kind(Duration::ZERO));
         let CallAttempt { space, principal, .. } = &*batch[0].attempt;
         let operation = request::Operation::Batch { message, after };
         let request = Request {
             trace: batch_trace(&batch),
             ..Request::new(space.name(), timing.deadline, request_id, operation)
         };
-        let reply = AuditPrincipal::scope(principal.clone(), self.send(request, timing, when_slow)).await;
+        let reply = AuditPrincipal::run_as_principal(
+            principal.clone(),
+            self.send_request(request, timing, when_slow),
+        )
+        .await;
         match reply.and_then(|reply| reply.try_into().map_err(AttemptFailure::malformed_response)) {
             Ok(answer) => self.dispatch_replies(batch, &answer, request_id),
             Err(fault) => {
@@ -310,17 +317,17 @@ impl NodeSendQueue {
         let timed_out =
             |answer: &OperationResult<'_>| matches!(answer, Err(error) if error.code == Code::Timeout);
         self.record_availability(!answers.iter().any(timed_out));
-        let mut state = lock(&self.state);
+        let mut state = lock_ignoring_poison(&self.state);
         state.items_max = (state.items_max + 1).min(self.shared.config.batch_items_max);
         drop(state);
         for (waiting, answer) in batch.into_iter().zip(answers) {
             let verdict = match answer {
-                Ok(reply) => InternalReply::from_wire(&waiting.attempt.operation, reply)
+                Ok(reply) => AnyOperationReply::from_wire(&waiting.attempt.operation, reply)
                     .map(|answered| AttemptReply { answered, forwarded })
                     .ok_or_else(|| AttemptFailure::no_answer("answer is of another kind than its operation")),
                 Err(error) => Err(AttemptFailure::from_reply_error(error)),
             };
-            waiting.complete(
+            waiting.deliver_result(
                 verdict.map_err(|fault| AttemptFailure { request_id: NonZeroU128::new(request_id), ..fault }),
             );
         }
@@ -332,22 +339,22 @@ impl NodeSendQueue {
         let mut fault = AttemptFailure { request_id: NonZeroU128::new(request_id), message, ..fault };
         // A node rejects a whole batch for one forbidden key. Smaller batches isolate the call that named it.
         if (fault.cause == FailureCause::Oversize || fault.code == Code::Forbidden) && batch.len() > 1 {
-            lock(&self.state).items_max = (batch.len() / 2).max(1);
+            lock_ignoring_poison(&self.state).items_max = (batch.len() / 2).max(1);
             fault.retryable = true;
         }
         if fault.node_failed {
             self.fail_queued_attempts(&fault);
         }
         for waiting in batch {
-            waiting.complete(Err(fault.clone()));
+            waiting.deliver_result(Err(fault.clone()));
         }
     }
 
     /// Returns the queued attempts unsent after the node failed a batch.
     fn fail_queued_attempts(&self, fault: &AttemptFailure) {
-        let waiting = std::mem::take(&mut lock(&self.state).waiting);
+        let waiting = std::mem::take(&mut lock_ignoring_poison(&self.state).waiting);
         for waiting in waiting {
-            waiting.complete(Err(AttemptFailure::not_sent(format!(
+            waiting.deliver_result(Err(AttemptFailure::not_sent(format!(
                 "not sent behind a failure: {}",
                 fault.message
             ))));
@@ -379,7 +386,7 @@ enum BatchSenderPhase {
 }
 
 impl BatchSenderTask {
-    async fn run(mut self) {
+    async fn send_batches(mut self) {
         loop {
             self.yield_to_fill_batch().await;
             let Some(batch) = self.take_batch() else { return };
@@ -392,7 +399,7 @@ impl BatchSenderTask {
     /// Yields once, and again while the queue keeps growing. The scheduler runs this newly woken task before other ready
     /// submitters, and callers that were answered together return one by one.
     async fn yield_to_fill_batch(&self) {
-        let waiting = || lock(&self.lane.state).waiting.len();
+        let waiting = || lock_ignoring_poison(&self.lane.state).waiting.len();
         let mut before = waiting();
         for _ in 0..YIELDS_MAX {
             yield_now().await;
@@ -407,14 +414,14 @@ impl BatchSenderTask {
     /// The next batch; `None` ends this sender task.
     fn take_batch(&mut self) -> Option<Vec<QueuedAttempt>> {
         let lane = self.lane.clone();
-        let mut state = lock(&lane.state);
+        let mut state = lock_ignoring_poison(&lane.state);
         let batch = lane.next_batch(&mut state);
         let stage = if batch.is_empty() {
             BatchSenderPhase::Ended
         } else {
             BatchSenderPhase::Sending { ahead: batch.len() }
         };
-        let next = self.transition(&mut state, stage);
+        let next = self.transition_and_reserve_sender(&mut state, stage);
         drop(state);
         spawn_sender(next);
         (!batch.is_empty()).then_some(batch)
@@ -422,13 +429,17 @@ impl BatchSenderTask {
 
     fn enter_phase(&mut self, stage: BatchSenderPhase) {
         let lane = self.lane.clone();
-        let next = self.transition(&mut lock(&lane.state), stage);
+        let next = self.transition_and_reserve_sender(&mut lock_ignoring_poison(&lane.state), stage);
         spawn_sender(next);
     }
 
     /// Moves to `stage` and returns a new sender if another batch may now be sent.
     #[must_use = "start it once the lane's lock is released"]
-    fn transition(&mut self, state: &mut SendQueueState, stage: BatchSenderPhase) -> Option<BatchSenderTask> {
+    fn transition_and_reserve_sender(
+        &mut self,
+        state: &mut SendQueueState,
+        stage: BatchSenderPhase,
+    ) -> Option<BatchSenderTask> {
         std::mem::replace(&mut self.stage, stage).release_counts(state);
         match self.stage {
             BatchSenderPhase::Gathering => state.gathering += 1,
@@ -442,7 +453,7 @@ impl BatchSenderTask {
 /// Starts a sender task. Do not hold the lane's lock: a runtime that is shutting down drops the task at once, which takes it.
 fn spawn_sender(driver: Option<BatchSenderTask>) {
     if let Some(driver) = driver {
-        tokio::spawn(driver.run());
+        tokio::spawn(driver.send_batches());
     }
 }
 
@@ -459,7 +470,7 @@ impl BatchSenderPhase {
 /// Releases the sender's slot even if its runtime shuts down.
 impl Drop for BatchSenderTask {
     fn drop(&mut self) {
-        let mut state = lock(&self.lane.state);
+        let mut state = lock_ignoring_poison(&self.lane.state);
         match std::mem::replace(&mut self.stage, BatchSenderPhase::Ended) {
             BatchSenderPhase::Ended => {}
             stage => {
@@ -497,7 +508,7 @@ impl BatchBuilder {
         self.items.first().is_none_or(|first| !elsewhere(first) && !mixed && !full)
     }
 
-    fn add(&mut self, waiting: QueuedAttempt) {
+    fn add_attempt(&mut self, waiting: QueuedAttempt) {
         self.bytes_left = self.bytes_left.saturating_sub(waiting.attempt.operation.batch_bytes());
         self.items_left -= 1;
         self.consistency = self.consistency.or(waiting.attempt.consistency);
@@ -543,12 +554,12 @@ impl SharedClientContext {
     }
 
     /// The backoff after this many attempts.
-    pub(crate) fn backoff(&self, attempts: u32) -> Duration {
-        self.random.backoff(attempts, self.config.backoff_min, self.config.backoff_max)
+    pub(crate) fn backoff_delay(&self, attempts: u32) -> Duration {
+        self.random.backoff_delay(attempts, self.config.backoff_min, self.config.backoff_max)
     }
 
     pub(crate) fn limits(&self) -> Limits {
-        *lock(&self.limits)
+        *lock_ignoring_poison(&self.limits)
     }
 
     /// Rejects a write that exceeds the known limits. Limits apply only to new data: data written under higher limits can

@@ -3,16 +3,16 @@
 use crate::failover::RetryPolicy;
 use crate::operation::copy_to_bytes;
 use crate::{Client, Error};
-use proto::request::{LastChangeRecord, Operation};
+use proto::request::{LastWriterRecord, Operation};
 
 impl Client {
     /// Returns who last changed `key`, and when. Nodes record this only for the spaces in their `audit.writes` setting.
     ///
     /// # Errors
     /// [`Error::Rejected`] with the reason if the change was not recorded; [`Error::Unavailable`].
-    pub async fn last_change(&self, key: impl AsRef<[u8]>) -> Result<LastChangeRecord, Error> {
+    pub async fn last_change_audit_record(&self, key: impl AsRef<[u8]>) -> Result<LastWriterRecord, Error> {
         self.within_deadline(
-            self.send(Operation::LastChange { key: copy_to_bytes(key) }, RetryPolicy::EachNodeOnce),
+            self.send_operation(Operation::LastChange { key: copy_to_bytes(key) }, RetryPolicy::EachNodeOnce),
         )
         .await
     }

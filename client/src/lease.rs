@@ -3,7 +3,9 @@
 use crate::failover::RetryPolicy;
 use crate::fault::FailureCause;
 use crate::lane::AttemptTiming;
-use crate::operation::{self, InternalOperation, InternalReply, copy_to_bytes, unexpected_reply};
+use crate::operation::{
+    self, AnyBatchOperation, AnyOperationReply, copy_to_bytes, panic_on_unexpected_reply,
+};
 use crate::space::SelectedSpaceName;
 use crate::{Client, Error};
 use bytes::Bytes;
@@ -59,7 +61,7 @@ impl Client {
     /// # Errors
     /// [`Error::NotFound`] if the lease has expired or was revoked; [`Error::Unavailable`] or [`Error::Rejected`].
     pub async fn resume_lease(&self, lease: LeaseId) -> Result<Lease, Error> {
-        let client = self.linearizable_in(SelectedSpaceName::default());
+        let client = self.linearizable_in_space(SelectedSpaceName::default());
         let mut lease =
             Lease { client, id: lease, ttl: Duration::ZERO, until: self.options.deadline_from_now() };
         lease.keep_alive().await?;
@@ -77,7 +79,7 @@ impl Client {
         let (request_id, operation) =
             (self.core.shared.random.new_request_id(), Operation::Lease(LeaseRequest::Look(lease)));
         match lane
-            .send(Request::new(DEFAULT_SPACE, timing.deadline, request_id, operation), timing, || {})
+            .send_request(Request::new(DEFAULT_SPACE, timing.deadline, request_id, operation), timing, || {})
             .await
         {
             Ok(reply) => {
@@ -91,11 +93,11 @@ impl Client {
     }
 
     async fn grant_lease(&self, near: Option<Bytes>, ttl: Duration) -> Result<Lease, Error> {
-        let (mut client, began) = (self.linearizable_in(SelectedSpaceName::default()), Instant::now());
+        let (mut client, began) = (self.linearizable_in_space(SelectedSpaceName::default()), Instant::now());
         let grant = LeaseRequest::Grant { ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX), near };
         // If the grant's reply is lost, the lease simply expires.
         let LeaseTtlStatus { lease, ttl_ms, .. } =
-            client.send(Operation::Lease(grant), RetryPolicy::Safe).await?;
+            client.send_operation(Operation::Lease(grant), RetryPolicy::Safe).await?;
         let ttl = Duration::from_millis(ttl_ms);
         client.options.trace = None;
         Ok(Lease { client, id: lease, ttl, until: began + ttl })
@@ -135,7 +137,8 @@ impl Lease {
             // Any node that answers will do: it finds the leader, or says why it cannot.
             Err(_) => {
                 let renew = Operation::Lease(LeaseRequest::KeepAlive(self.id));
-                let reply = client.send_until(renew, RetryPolicy::SafeWithin(timeout), deadline).await?;
+                let reply =
+                    client.send_operation_until(renew, RetryPolicy::SafeWithin(timeout), deadline).await?;
                 Duration::from_millis(LeaseTtlStatus::try_from(reply).map_err(Error::malformed_reply)?.ttl_ms)
             }
         };
@@ -149,9 +152,9 @@ impl Lease {
         options.deadline = options.deadline.min(timeout);
         let key = core.key_in_shard(self.id.shard()).ok_or(Error::NotFound)?;
         let renew = item::Operation::Lease { key, word: LeaseCommand::KeepAlive(self.id) };
-        match core.call(operation::Operation(InternalOperation::Item(renew)), &options).await? {
-            InternalReply::LeaseRenewed(ttl) => Ok(ttl),
-            other => unexpected_reply(&other),
+        match core.call_with_retries(operation::Operation(AnyBatchOperation::Item(renew)), &options).await? {
+            AnyOperationReply::LeaseRenewed(ttl) => Ok(ttl),
+            other => panic_on_unexpected_reply(&other),
         }
     }
 
@@ -161,7 +164,10 @@ impl Lease {
     /// [`Error::Indeterminate`] if the lease may have been revoked; [`Error::Unavailable`] if no node received the request,
     /// in which case it expires by itself. Revoking an expired lease succeeds.
     pub async fn revoke(self) -> Result<(), Error> {
-        match self.client.send(Operation::Lease(LeaseRequest::Revoke(self.id)), RetryPolicy::Idempotent).await
+        match self
+            .client
+            .send_operation(Operation::Lease(LeaseRequest::Revoke(self.id)), RetryPolicy::Idempotent)
+            .await
         {
             Ok(LeaseTtlStatus { .. }) | Err(Error::NotFound) => Ok(()),
             Err(error) => Err(error),

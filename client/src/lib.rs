@@ -125,7 +125,7 @@ pub use bytes::Bytes;
 pub use client::Client;
 pub use config::{ATTEMPT_TIMEOUT_MAX, Config, DEADLINE_MAX};
 pub use credentials::Credentials;
-pub use draft::{Draft, DraftScanBuilder, KeyValue, PendingSequenceKey};
+pub use draft::{Draft, DraftScanBuilder, KeyValue, TentativeSequenceKey};
 pub use error::Error;
 pub use fence::Fence;
 #[cfg(not(feature = "tls"))]
@@ -136,7 +136,7 @@ pub use lease::{Lease, LeaseTtl};
 pub use operation::{Deleted, Operation, Reply, Value, Written};
 pub use principal::AuditPrincipal;
 pub use proto::request::item::Record;
-pub use proto::request::{ClusterTopology, LastChangeRecord, TopologyGroup, TopologyNode};
+pub use proto::request::{ClusterTopology, LastWriterRecord, TopologyGroup, TopologyNode};
 pub use proto::{
     Code, Consistency, FailureOutcome, GroupId, LeaseId, Limits, NodeId, Revision, SCANNED_KEYS_MAX, ShardId,
     Version, WritePrecondition,

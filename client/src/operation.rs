@@ -10,11 +10,11 @@ const OVERHEAD_BYTES: usize = 64;
 
 /// One operation of a batch. Clones share their bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Operation(pub(crate) InternalOperation);
+pub struct Operation(pub(crate) AnyBatchOperation);
 
 /// The batch items that nodes also build, plus the reverse scan that only clients send.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum InternalOperation {
+pub(crate) enum AnyBatchOperation {
     Item(Item),
     Last { prefix: Bytes, before: Option<Bytes>, limit: u32, bytes_max: u32 },
 }
@@ -22,12 +22,12 @@ pub(crate) enum InternalOperation {
 impl Operation {
     /// Reads a value.
     pub fn get(key: impl AsRef<[u8]>) -> Self {
-        Self(InternalOperation::Item(Item::Get { key: copy_to_bytes(key) }))
+        Self(AnyBatchOperation::Item(Item::Get { key: copy_to_bytes(key) }))
     }
 
     /// Creates or replaces a value if `expect` holds.
     pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, expect: WritePrecondition) -> Self {
-        Self(InternalOperation::Item(Item::Put {
+        Self(AnyBatchOperation::Item(Item::Put {
             key: copy_to_bytes(key),
             value: copy_to_bytes(value),
             expect,
@@ -36,7 +36,7 @@ impl Operation {
 
     /// Appends to a value if `expect` holds; an absent key counts as empty.
     pub fn append(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, expect: WritePrecondition) -> Self {
-        Self(InternalOperation::Item(Item::Append {
+        Self(AnyBatchOperation::Item(Item::Append {
             key: copy_to_bytes(key),
             value: copy_to_bytes(value),
             expect,
@@ -45,13 +45,13 @@ impl Operation {
 
     /// Removes a key if `expect` holds.
     pub fn delete(key: impl AsRef<[u8]>, expect: WritePrecondition) -> Self {
-        Self(InternalOperation::Item(Item::Delete { key: copy_to_bytes(key), expect }))
+        Self(AnyBatchOperation::Item(Item::Delete { key: copy_to_bytes(key), expect }))
     }
 
     pub(crate) fn as_wire(&self) -> proto::Operation<'_> {
         match &self.0 {
-            InternalOperation::Item(item) => item.to_wire(),
-            InternalOperation::Last { prefix, before, limit, bytes_max } => proto::Operation::Last {
+            AnyBatchOperation::Item(item) => item.to_wire(),
+            AnyBatchOperation::Last { prefix, before, limit, bytes_max } => proto::Operation::Last {
                 prefix,
                 before: before.as_deref(),
                 limit: *limit,
@@ -64,8 +64,8 @@ impl Operation {
     /// batch.
     pub(crate) fn batch_bytes(&self) -> usize {
         let page = match self.0 {
-            InternalOperation::Item(Item::Scan { bytes_max, .. })
-            | InternalOperation::Last { bytes_max, .. } => bytes_max as usize,
+            AnyBatchOperation::Item(Item::Scan { bytes_max, .. })
+            | AnyBatchOperation::Last { bytes_max, .. } => bytes_max as usize,
             _ => 0,
         };
         OVERHEAD_BYTES + page + self.as_wire().payload_bytes()
@@ -128,13 +128,13 @@ pub enum Reply {
 
 /// Any reply, including those that public batches cannot request. `LeaseRenewed` holds the lease's TTL.
 #[derive(Debug)]
-pub(crate) enum InternalReply {
+pub(crate) enum AnyOperationReply {
     Item(Reply),
     Page { records: Vec<Record>, more: bool },
     LeaseRenewed(Duration),
 }
 
-impl InternalReply {
+impl AnyOperationReply {
     /// The shard's revision after a write.
     pub(crate) fn revision(&self) -> Option<Revision> {
         match self {
@@ -168,8 +168,8 @@ impl InternalReply {
     }
 }
 
-/// Panics on a reply that [`InternalReply::from_wire`] has already ruled out.
-pub(crate) fn unexpected_reply(answer: &impl std::fmt::Debug) -> ! {
+/// Panics on a reply that [`AnyOperationReply::from_wire`] has already ruled out.
+pub(crate) fn panic_on_unexpected_reply(answer: &impl std::fmt::Debug) -> ! {
     unreachable!("an answer of another kind is a fault of its attempt: {answer:?}")
 }
 

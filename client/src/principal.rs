@@ -32,13 +32,13 @@ impl AuditPrincipal {
         self.audited_spaces.iter().any(|audited| audited == space)
     }
 
-    /// The principal of the enclosing [`scope`](Self::scope).
+    /// The principal of the enclosing [`scope`](Self::run_as_principal).
     pub fn current() -> Option<Self> {
         PRINCIPAL.try_with(Clone::clone).ok().flatten()
     }
 
     /// Runs `work` for `principal`. Tasks that it spawns do not inherit it.
-    pub fn scope<F: Future>(principal: Option<Self>, work: F) -> impl Future<Output = F::Output> {
+    pub fn run_as_principal<F: Future>(principal: Option<Self>, work: F) -> impl Future<Output = F::Output> {
         PRINCIPAL.scope(principal, work)
     }
 }

@@ -1,6 +1,6 @@
 //! The client's only source of randomness: ids, jitter and tie-breaking. A seed makes it deterministic.
 
-use crate::sync::lock;
+use crate::sync::lock_ignoring_poison;
 use proto::ClientId;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -20,28 +20,28 @@ impl ClientRng {
 
     /// A new session's id: 128 random bits, so that no two clients ever share one.
     pub(crate) fn new_client_id(&self) -> ClientId {
-        ClientId(lock(&self.0).random())
+        ClientId(lock_ignoring_poison(&self.0).random())
     }
 
     pub(crate) fn new_request_id(&self) -> u128 {
-        lock(&self.0).random()
+        lock_ignoring_poison(&self.0).random()
     }
 
     /// A random offset for breaking ties.
     pub(crate) fn random_offset(&self) -> usize {
-        usize::from(lock(&self.0).random::<u16>())
+        usize::from(lock_ignoring_poison(&self.0).random::<u16>())
     }
 
     /// A random fraction of `whole`.
-    pub(crate) fn jitter(&self, whole: Duration) -> Duration {
-        whole.mul_f64(lock(&self.0).random_range(0.0..=1.0))
+    pub(crate) fn random_fraction_of(&self, whole: Duration) -> Duration {
+        whole.mul_f64(lock_ignoring_poison(&self.0).random_range(0.0..=1.0))
     }
 
     /// The delay before attempt `attempt` (from 1): doubles from `min` to `max`, minus up to half as jitter, so that callers
     /// do not retry in step.
-    pub(crate) fn backoff(&self, attempt: u32, min: Duration, max: Duration) -> Duration {
+    pub(crate) fn backoff_delay(&self, attempt: u32, min: Duration, max: Duration) -> Duration {
         let full = min.saturating_mul(1 << attempt.saturating_sub(1).min(16)).min(max);
-        full.mul_f64(lock(&self.0).random_range(0.5..=1.0))
+        full.mul_f64(lock_ignoring_poison(&self.0).random_range(0.5..=1.0))
     }
 }
 
@@ -55,7 +55,7 @@ mod tests {
         let (min, max) = (Duration::from_millis(20), Duration::from_millis(500));
         let waits = |seed| {
             let random = ClientRng::new(Some(seed));
-            (1..40).map(|attempt| random.backoff(attempt, min, max)).collect::<Vec<_>>()
+            (1..40).map(|attempt| random.backoff_delay(attempt, min, max)).collect::<Vec<_>>()
         };
         assert!(waits(1).iter().all(|wait| (min / 2..=max).contains(wait)));
         assert!(waits(1)[30] >= max / 2);

@@ -4,7 +4,7 @@
 //! writes are tracked without a revision, so only the leader is sure to have them until a later write to the same shard.
 
 use crate::Error;
-use crate::sync::lock;
+use crate::sync::lock_ignoring_poison;
 use crate::wire::join_tokens;
 use proto::{Code, Revision, ShardId, WriteToken};
 use std::cmp::Reverse;
@@ -43,13 +43,13 @@ impl LatestWriteTracker {
     }
 
     pub(crate) fn watermark(&self, shard: ShardId) -> Option<WriteWatermark> {
-        lock(&self.0).marks.get(&shard).copied()
+        lock_ignoring_poison(&self.0).marks.get(&shard).copied()
     }
 
     /// Records a write at `revision`. `before` is the shard's mark when the write began, since the write may precede a
     /// transaction that finished meanwhile.
     pub(crate) fn record_write(&self, shard: ShardId, revision: Revision, before: Option<WriteWatermark>) {
-        let marks = &mut lock(&self.0).marks;
+        let marks = &mut lock_ignoring_poison(&self.0).marks;
         match marks.get(&shard) {
             Some(WriteWatermark::Transaction(_)) if marks.get(&shard) != before.as_ref() => {}
             Some(WriteWatermark::Transaction(_)) => {
@@ -61,18 +61,18 @@ impl LatestWriteTracker {
 
     /// Records that a transaction or a sequence write has changed these shards.
     pub(crate) fn record_transaction(&self, shards: impl IntoIterator<Item = ShardId>) {
-        let WriteTrackerState { marks, transactions } = &mut *lock(&self.0);
+        let WriteTrackerState { marks, transactions } = &mut *lock_ignoring_poison(&self.0);
         *transactions += 1;
         marks.extend(shards.into_iter().map(|shard| (shard, WriteWatermark::Transaction(*transactions))));
     }
 
     /// The tokens of all writes; `None` if a write has no token.
-    pub(crate) fn tokens(&self) -> Option<String> {
+    pub(crate) fn encoded_write_tokens(&self) -> Option<String> {
         let token = |(&shard, &mark): (&ShardId, &WriteWatermark)| match mark {
             WriteWatermark::Revision(revision) => Some(WriteToken { shard, revision }),
             WriteWatermark::Transaction(_) => None,
         };
-        let seen = lock(&self.0).marks.iter().map(token).collect::<Option<Vec<_>>>()?;
+        let seen = lock_ignoring_poison(&self.0).marks.iter().map(token).collect::<Option<Vec<_>>>()?;
         Some(join_tokens(&seen))
     }
 }
@@ -109,7 +109,7 @@ mod tests {
         assert_eq!((following.watermark(SHARD), following.watermark(ShardId(1))), (revision(12), None));
         following.record_write(SHARD, Revision(20), None);
         following.record_write(SHARD, Revision(15), None);
-        assert_eq!(following.tokens().unwrap(), "3-5,7-20");
+        assert_eq!(following.encoded_write_tokens().unwrap(), "3-5,7-20");
         let seen = ["7-2", "3-5", "7-1"].map(|token| token.parse().unwrap());
         assert_eq!(join_tokens(&latest_token_per_shard(seen.into_iter())), "3-5,7-2");
         assert_eq!(latest_token_per_shard(std::iter::empty()), []);
@@ -123,7 +123,7 @@ mod tests {
         following.record_transaction([SHARD]);
         following.record_write(SHARD, Revision(4), before);
         assert_eq!(
-            (following.watermark(SHARD), following.tokens()),
+            (following.watermark(SHARD), following.encoded_write_tokens()),
             (Some(WriteWatermark::Transaction(1)), None)
         );
         let before = following.watermark(SHARD);

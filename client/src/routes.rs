@@ -56,7 +56,7 @@ impl Client {
     ) -> Result<Bytes, Error> {
         let (deadline, body) = (self.options.deadline_from_now(), &body);
         self.run_with_failover(retry, deadline, |lane| async move {
-            let timing = self.start_attempt(&lane, retry, deadline).await?;
+            let timing = self.prepare_attempt_timing(&lane, retry, deadline).await?;
             lane.send_http(path, body.clone(), body.as_ref().and_then(|_| self.options.trace()), timing).await
         })
         .await

@@ -1,7 +1,7 @@
 //! Scans keys in order, page by page. Each page is a separate read: a key changed between pages may appear in either state,
 //! but no key appears twice and no key that exists throughout is missed.
 
-use crate::operation::{InternalOperation, InternalReply, Operation, copy_to_bytes};
+use crate::operation::{AnyBatchOperation, AnyOperationReply, Operation, copy_to_bytes};
 use crate::{Client, Error};
 use bytes::Bytes;
 use futures_util::Stream;
@@ -76,8 +76,8 @@ impl Client {
         before: Option<&[u8]>,
         limit: u32,
     ) -> Result<Page, Error> {
-        let bytes_max = self.page_bytes_max(PAGE_BYTES);
-        self.read_page(InternalOperation::Last {
+        let bytes_max = self.clamp_page_bytes(PAGE_BYTES);
+        self.read_page(AnyBatchOperation::Last {
             prefix: copy_to_bytes(prefix),
             before: before.map(copy_to_bytes),
             limit,
@@ -87,12 +87,13 @@ impl Client {
     }
 
     /// No page is larger than a batch.
-    fn page_bytes_max(&self, wanted: u32) -> u32 {
+    fn clamp_page_bytes(&self, wanted: u32) -> u32 {
         wanted.min(u32::try_from(self.core.shared.limits().batch_bytes_max).unwrap_or(u32::MAX))
     }
 
-    async fn read_page(&self, kind: InternalOperation) -> Result<Page, Error> {
-        let InternalReply::Page { records, more } = self.core.call(Operation(kind), &self.options).await?
+    async fn read_page(&self, kind: AnyBatchOperation) -> Result<Page, Error> {
+        let AnyOperationReply::Page { records, more } =
+            self.core.call_with_retries(Operation(kind), &self.options).await?
         else {
             unreachable!("an answer of another kind is a fault of its attempt")
         };
@@ -122,10 +123,10 @@ impl Scan {
         if limit == 0 {
             return Err(Error::rejected(Code::BadRequest, "page_records must be at least 1: 0"));
         }
-        let bytes_max = self.client.page_bytes_max(page_bytes);
+        let bytes_max = self.client.clamp_page_bytes(page_bytes);
         let scan = item::Operation::Scan { prefix, start, after, limit, bytes_max };
-        let page = self.client.read_page(InternalOperation::Item(scan)).await?;
-        if !self.is_in_order(&page.records) {
+        let page = self.client.read_page(AnyBatchOperation::Item(scan)).await?;
+        if !self.page_follows_cursor(&page.records) {
             return Err(Error::unavailable("page is out of order"));
         }
         self.ended = page.cursor.is_none();
@@ -134,7 +135,7 @@ impl Scan {
     }
 
     /// A page that does not start strictly after the last one would make the scan loop or lose keys.
-    fn is_in_order(&self, records: &[Record]) -> bool {
+    fn page_follows_cursor(&self, records: &[Record]) -> bool {
         let after = self.range.after.iter();
         let keys: Vec<&Bytes> = after.chain(records.iter().map(|record| &record.key)).collect();
         keys.is_sorted_by(|left, right| left < right)

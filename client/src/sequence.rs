@@ -34,7 +34,8 @@ impl Client {
             value: copy_to_bytes(value),
             terms: WriteLeaseOptions::default(),
         };
-        let SequencedKey { key, number, revision, .. } = self.send(operation, RetryPolicy::Never).await?;
+        let SequencedKey { key, number, revision, .. } =
+            self.send_operation(operation, RetryPolicy::Never).await?;
         if let Some(following) = &self.options.following {
             following.record_transaction([self.core.shard_of(&key)]);
         }
@@ -48,7 +49,10 @@ impl Client {
     /// [`Error::Rejected`] with the code `not_found` if no node's build supports this; [`Error::Indeterminate`] if it may
     /// have taken effect; [`Error::Unavailable`].
     pub async fn raise_sequence(&self, prefix: impl AsRef<[u8]>, last: u64) -> Result<u64, Error> {
-        self.send(Operation::RaiseSequence { prefix: copy_to_bytes(prefix), last }, RetryPolicy::Idempotent)
-            .await
+        self.send_operation(
+            Operation::RaiseSequence { prefix: copy_to_bytes(prefix), last },
+            RetryPolicy::Idempotent,
+        )
+        .await
     }
 }

@@ -12,7 +12,7 @@
 use crate::config::{ATTEMPT_TIMEOUT_MAX, DEADLINE_MAX};
 use crate::lane::TRANSFER_TIME_MAX;
 use crate::random::ClientRng;
-use crate::sync::lock;
+use crate::sync::lock_ignoring_poison;
 use proto::{ClientId, Sequence, SessionStamp, ShardId};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -65,7 +65,7 @@ impl SessionTable {
 
     /// The shard's session that takes new writes.
     fn current_session(&self, shard: ShardId, random: &ClientRng) -> Arc<Session> {
-        let mut slot = lock(&self.0[shard.0 as usize]);
+        let mut slot = lock_ignoring_poison(&self.0[shard.0 as usize]);
         match &*slot {
             Some(session) if session.accepts_writes() => session.clone(),
             _ => slot.insert(Arc::new(Session::new(random.new_client_id()))).clone(),
@@ -111,7 +111,7 @@ impl Session {
 
     /// Whether the session accepts new writes. Once false, it stays false.
     fn accepts_writes(&self) -> bool {
-        if lock(&self.state).server_would_accept() && !self.window.is_closed() {
+        if lock_ignoring_poison(&self.state).server_would_accept() && !self.window.is_closed() {
             return true;
         }
         self.window.close();
@@ -120,7 +120,7 @@ impl Session {
 
     /// The next stamp, unless the session was superseded since its window was entered.
     fn next_stamp(&self) -> Option<(SessionStamp, Instant)> {
-        let mut state = lock(&self.state);
+        let mut state = lock_ignoring_poison(&self.state);
         if !state.server_would_accept() {
             return None;
         }
@@ -139,7 +139,7 @@ impl Session {
     }
 
     fn close_sequence(&self, sequence: u64) {
-        let advanced = lock(&self.state).close_sequence(sequence);
+        let advanced = lock_ignoring_poison(&self.state).close_sequence(sequence);
         self.window.add_permits(advanced);
     }
 }
@@ -179,21 +179,21 @@ impl OpenWriteGuard {
     }
 
     /// Records that the state machine has answered this write, so the server knows the session.
-    pub(crate) fn confirm(&self) {
-        let mut state = lock(&self.session.state);
+    pub(crate) fn confirm_session(&self) {
+        let mut state = lock_ignoring_poison(&self.session.state);
         state.confirmed = state.confirmed.max(Some(self.opened_at));
     }
 
     /// Records that the server has lost the session: new writes start a new one, and open ones see
     /// [`is_lost`](Self::is_lost).
     pub(crate) fn mark_session_lost(&self) {
-        lock(&self.session.state).lost = true;
+        lock_ignoring_poison(&self.session.state).lost = true;
         self.session.window.close();
     }
 
     /// Whether the server has lost this write's session.
     pub(crate) fn is_lost(&self) -> bool {
-        lock(&self.session.state).lost
+        lock_ignoring_poison(&self.session.state).lost
     }
 }
 
@@ -224,7 +224,7 @@ mod tests {
         let first = table.open_write(SHARD, &random).await;
         let second = table.open_write(SHARD, &random).await;
         assert_eq!((numbers(&first), numbers(&second)), ((1, 1), (2, 1)));
-        second.confirm();
+        second.confirm_session();
         drop(second);
         let third = table.open_write(SHARD, &random).await;
         assert_eq!(numbers(&third), (3, 1));
@@ -241,7 +241,7 @@ mod tests {
         for _ in 0..WINDOW {
             open.push(table.open_write(SHARD, &random).await);
         }
-        open[0].confirm();
+        open[0].confirm_session();
         assert!(next().await.is_err());
         open.remove(5);
         assert!(next().await.is_err(), "the window starts at the lowest open write");
@@ -268,7 +268,7 @@ mod tests {
     async fn an_idle_session_is_superseded() {
         let (table, random) = table();
         let stamp = |ticket: OpenWriteGuard| {
-            ticket.confirm();
+            ticket.confirm_session();
             ticket.stamp
         };
         let first = stamp(table.open_write(SHARD, &random).await);

@@ -23,10 +23,10 @@ pub struct ClusterTime {
 /// Supplies [`Client::time`](crate::Client::time) without a request to a node; the service host uses it for its cache.
 pub trait ClusterTimeSource: fmt::Debug + Send + Sync + 'static {
     /// The time, if it is known without waiting.
-    fn cached(&self) -> Option<ClusterTime>;
+    fn cached_time(&self) -> Option<ClusterTime>;
 
     /// Reads the time with a request that starts after this call.
-    fn fetch(&self) -> BoxFuture<'_, Result<ClusterTime, Error>>;
+    fn fetch_time(&self) -> BoxFuture<'_, Result<ClusterTime, Error>>;
 }
 
 impl ClusterTime {

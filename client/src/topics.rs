@@ -54,7 +54,7 @@ pub struct Message {
     pub lost: u64,
 }
 
-/// What a subscription receives: see [`Subscription::receive`].
+/// What a subscription receives: see [`Subscription::next_message_or_loss`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MessageOrLoss {
@@ -177,7 +177,7 @@ impl Subscription {
     /// [`Error::Rejected`] if a node rejects the subscription, such as for an invalid topic name.
     pub async fn begin(&mut self) -> Result<(), Error> {
         while self.stream.is_none() {
-            if let Err(error) = self.connect().await {
+            if let Err(error) = self.open_event_stream().await {
                 match error {
                     Error::Rejected { .. } => return Err(error),
                     _ => sleep(PAUSE).await,
@@ -193,7 +193,7 @@ impl Subscription {
     /// As [`begin`](Self::begin).
     pub async fn next(&mut self) -> Result<Message, Error> {
         loop {
-            match self.receive().await? {
+            match self.next_message_or_loss().await? {
                 MessageOrLoss::Message(message) => return Ok(message),
                 MessageOrLoss::Lost(count) => self.lost += count,
             }
@@ -204,7 +204,7 @@ impl Subscription {
     ///
     /// # Errors
     /// As [`begin`](Self::begin).
-    pub async fn receive(&mut self) -> Result<MessageOrLoss, Error> {
+    pub async fn next_message_or_loss(&mut self) -> Result<MessageOrLoss, Error> {
         loop {
             self.begin().await?;
             match self.read_event().await {
@@ -261,7 +261,7 @@ impl Subscription {
         None
     }
 
-    async fn connect(&mut self) -> Result<(), Error> {
+    async fn open_event_stream(&mut self) -> Result<(), Error> {
         let nodes = self.client.core.directory.cluster().nodes.clone();
         let lane =
             self.next_node_queue(&nodes).await.ok_or_else(|| Error::unavailable("no node responds"))?;
@@ -279,7 +279,7 @@ impl Subscription {
             self.unserved = if fault.cause == FailureCause::UnknownPath { self.unserved + 1 } else { 0 };
             // Another node may have more services, or a later build.
             return Err(match fault.cause == FailureCause::UnknownPath && self.unserved < nodes.len() {
-                true => Error::unavailable(fault.describe()),
+                true => Error::unavailable(fault.describe_failure()),
                 false => fault.into_error(),
             });
         }

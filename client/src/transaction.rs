@@ -7,12 +7,12 @@ use crate::operation::copy_to_bytes;
 use crate::space::{SelectedSpaceName, check_name};
 use crate::{Client, Error, Value};
 use proto::request::{self, KeyAction, KeyCondition, KeyReadResult, Operation, QualifiedKey, Reply};
-use proto::{Code, ExtendedTransactionReply, KeyExpiry, LEASE_TTL_MS_MAX, LeaseId, WritePrecondition};
+use proto::{Code, KeyExpiry, LEASE_TTL_MS_MAX, LeaseId, TransactionDependenciesReply, WritePrecondition};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Conditions, with actions for when they hold and for when they do not. Created by
-/// [`Client::transaction`](crate::Client::transaction) and executed by [`commit`](Self::commit).
+/// [`Client::transaction`](crate::Client::transaction) and executed by [`commit`](Self::send_transaction).
 #[derive(Clone, Debug)]
 #[must_use = "a transaction does nothing until it is committed"]
 pub struct Transaction {
@@ -59,7 +59,7 @@ impl Client {
     }
 
     /// Sends a transaction; returns whether its conditions held, and the whole reply.
-    pub(crate) async fn commit(
+    pub(crate) async fn send_transaction(
         &self,
         transaction: request::Transaction,
         deadline: Instant,
@@ -74,12 +74,12 @@ impl Client {
         let (then, otherwise) = (written_shards(&transaction.then), written_shards(&transaction.otherwise));
         let retry =
             if then.is_empty() && otherwise.is_empty() { RetryPolicy::Safe } else { RetryPolicy::Never };
-        let reply = self.send_until(Operation::Transaction(transaction), retry, deadline).await;
+        let reply = self.send_operation_until(Operation::Transaction(transaction), retry, deadline).await;
         let reply = reply.map_err(explain_unknown_extension)?;
         let held = matches!(
             reply,
             Reply::Transaction(request::TransactionResult { held: true, .. })
-                | Reply::Extended(ExtendedTransactionReply { held: true, .. })
+                | Reply::Extended(TransactionDependenciesReply { held: true, .. })
         );
         if let Some(following) = &self.options.following {
             following.record_transaction(if held { then } else { otherwise });
@@ -88,7 +88,7 @@ impl Client {
     }
 
     /// A key as a transaction of this client names it: without a space if that is the client's.
-    pub(crate) fn qualify_key(&self, key: Key) -> QualifiedKey {
+    pub(crate) fn omit_own_space(&self, key: Key) -> QualifiedKey {
         key.map_space(&|space| (space != self.options.space).then(|| space.name().to_owned()))
     }
 }
@@ -99,26 +99,26 @@ impl Transaction {
         Self { space: SelectedSpaceName::named(name.as_ref()), ..self }
     }
 
-    fn key(&self, key: impl AsRef<[u8]>) -> QualifiedKey {
-        self.client.qualify_key(Key { space: self.space.clone(), key: copy_to_bytes(key) })
+    fn to_qualified_key(&self, key: impl AsRef<[u8]>) -> QualifiedKey {
+        self.client.omit_own_space(Key { space: self.space.clone(), key: copy_to_bytes(key) })
     }
 
     /// Requires that `expect` holds for `key`.
     pub fn when(mut self, key: impl AsRef<[u8]>, expect: WritePrecondition) -> Self {
-        self.request.conditions.push((self.key(key), KeyCondition::Is(expect)));
+        self.request.conditions.push((self.to_qualified_key(key), KeyCondition::Is(expect)));
         self
     }
 
     /// The holder of `fence` must still have its lock.
     pub fn when_held(mut self, fence: &Fence) -> Self {
         let (key, expect) = fence.condition();
-        self.request.conditions.push((self.client.qualify_key(key), KeyCondition::Is(expect)));
+        self.request.conditions.push((self.client.omit_own_space(key), KeyCondition::Is(expect)));
         self
     }
 
     /// Requires that `key` has this value.
     pub fn when_value(mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
-        self.request.conditions.push((self.key(key), KeyCondition::Holds(copy_to_bytes(value))));
+        self.request.conditions.push((self.to_qualified_key(key), KeyCondition::Holds(copy_to_bytes(value))));
         self
     }
 
@@ -134,32 +134,32 @@ impl Transaction {
 
     /// Reads a key, as it is before the transaction.
     pub fn get(self, key: impl AsRef<[u8]>) -> Self {
-        let key = self.key(key);
+        let key = self.to_qualified_key(key);
         self.push_action(KeyAction::Get(key))
     }
 
     /// Sets a key.
     pub fn put(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
-        let key = self.key(key);
+        let key = self.to_qualified_key(key);
         self.push_action(KeyAction::Put(key, copy_to_bytes(value), KeyExpiry::Forever))
     }
 
     /// Removes a key if it exists.
     pub fn delete(self, key: impl AsRef<[u8]>) -> Self {
-        let key = self.key(key);
+        let key = self.to_qualified_key(key);
         self.push_action(KeyAction::Delete(key))
     }
 
     /// Sets a key that expires with `lease`, unless it is overwritten first. The transaction has no effect unless the lease
     /// is alive.
     pub fn put_leased(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Self {
-        let key = self.key(key);
+        let key = self.to_qualified_key(key);
         self.push_action(KeyAction::Put(key, copy_to_bytes(value), KeyExpiry::WithLease(lease)))
     }
 
     /// Sets a key that expires after `ttl`, unless it is overwritten first.
     pub fn put_for(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Self {
-        let key = self.key(key);
+        let key = self.to_qualified_key(key);
         self.push_action(KeyAction::Put(key, copy_to_bytes(value), ttl_to_expiry(ttl)))
     }
 
@@ -175,7 +175,7 @@ impl Transaction {
     /// [`Error::Indeterminate`] if it may have taken effect; [`Error::Unavailable`] or [`Error::Rejected`] if it did not.
     pub async fn commit(self) -> Result<Transacted, Error> {
         let deadline = self.client.options.deadline_from_now();
-        let (_, reply) = self.client.commit(self.request, deadline).await?;
+        let (_, reply) = self.client.send_transaction(self.request, deadline).await?;
         let request::TransactionResult { held, results } =
             reply.try_into().map_err(Error::malformed_reply)?;
         let value = |KeyReadResult { value, version, revision }| Value { bytes: value, version, revision };

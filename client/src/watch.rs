@@ -3,7 +3,7 @@
 
 use crate::failover::RetryPolicy;
 use crate::operation::copy_to_bytes;
-use crate::sync::lock;
+use crate::sync::lock_ignoring_poison;
 use crate::{Client, Error};
 use bytes::Bytes;
 use futures_util::Stream;
@@ -168,11 +168,12 @@ impl Watch {
             let token = (!self.token.is_empty()).then(|| copy_to_bytes(&self.token));
             let request = WatchRequest { watched: keys.clone(), values: *values, token, wait: Some(wait) };
             let client = self.client.clone();
-            let poll =
-                async move { client.send(Operation::Watch(request), RetryPolicy::LongPoll(wait)).await };
+            let poll = async move {
+                client.send_operation(Operation::Watch(request), RetryPolicy::LongPoll(wait)).await
+            };
             InflightWatchPoll(Mutex::new(Box::pin(poll)))
         });
-        let reply = poll_fn(|context| lock(poll).as_mut().poll(context)).await;
+        let reply = poll_fn(|context| lock_ignoring_poison(poll).as_mut().poll(context)).await;
         self.in_flight = None;
         let request::WatchLongPollResult { changes, compacted, token } = reply?;
         self.token = token;

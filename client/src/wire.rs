@@ -8,13 +8,13 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, PercentEncode, percent_encode};
 use proto::request::{
-    ClusterTopology, EncodedBatchReply, KeyAction, KeyChange, KeyCondition, KeyReadResult, LastChangeRecord,
+    ClusterTopology, EncodedBatchReply, KeyAction, KeyChange, KeyCondition, KeyReadResult, LastWriterRecord,
     LeaseRequest, LeaseTtlStatus, Operation, QualifiedKey, Reply, Request, SequencedKey, TopologyGroup,
     TopologyNode, Transaction, TransactionResult, WatchLongPollResult, WatchRequest, WatchTarget,
 };
 use proto::{
     Condition, ConditionPredicate, DEFAULT_SPACE, Epoch, LeaseId, Limits, NodeId, QualifiedKeyRef,
-    RangeCondition, Revision, SequenceClaim, ShardId, TransactionAction, TransactionExtension,
+    RangeCondition, Revision, SequenceClaim, ShardId, TransactionAction, TransactionDependenciesRef,
     TransactionReadValue, TransactionReply, TransactionRequest, Version, WriteToken,
 };
 use serde::Deserialize;
@@ -61,7 +61,7 @@ pub(crate) fn encode_request(request: &Request<'_>) -> EncodedHttpRequest {
         Operation::Transaction(transaction) => {
             let body = encode_transaction(request, transaction, u32::try_from(timeout()).unwrap_or(u32::MAX));
             let decode =
-                if transaction.reliance.is_some() { decode_extended_reply } else { decode_transacted };
+                if transaction.reliance.is_some() { decode_extended_reply } else { decode_transaction_reply };
             post(format!("{}/txn", base()), body.into(), decode)
         }
         Operation::Lease(LeaseRequest::Grant { ttl_ms, near }) => {
@@ -91,7 +91,7 @@ pub(crate) fn encode_request(request: &Request<'_>) -> EncodedHttpRequest {
             get(format!("{}/watch?{keys}&values={values}&wait={wait}&from={token}", base()), decode_changes)
         }
         Operation::LastChange { key } => {
-            get(format!("{}/last-change/{}", base(), url_escape(key)), decode_last_change)
+            get(format!("{}/last-change/{}", base(), url_escape(key)), decode_last_change_author)
         }
         Operation::Cluster => get("/v1/cluster".to_owned(), decode_cluster),
         Operation::Items(_)
@@ -147,7 +147,7 @@ fn encode_transaction<'a>(request: &Request<'a>, transaction: &'a Transaction, d
     let sequences = reliance.sequences.iter().map(place).collect();
     proto::encode(&(
         message,
-        TransactionExtension { ranges: ranges.collect(), claims: claims.collect(), sequences },
+        TransactionDependenciesRef { ranges: ranges.collect(), claims: claims.collect(), sequences },
     ))
 }
 
@@ -159,7 +159,7 @@ fn decode_batch(Response { body, epoch, forwarded, .. }: Response) -> Decoded {
     }))
 }
 
-fn decode_transacted(response: Response) -> Decoded {
+fn decode_transaction_reply(response: Response) -> Decoded {
     let TransactionReply { held, results } = proto::decode(&response.body)?;
     let found = |TransactionReadValue { value, version, revision }| KeyReadResult {
         value: copy_to_bytes(value),
@@ -251,18 +251,18 @@ fn decode_changes(response: Response) -> Decoded {
     Ok(Reply::Changes(WatchLongPollResult { changes, compacted, token }))
 }
 
-fn decode_last_change(response: Response) -> Decoded {
+fn decode_last_change_author(response: Response) -> Decoded {
     #[derive(Deserialize)]
-    struct LastChangeJson {
+    struct LastChangeAuthorJson {
         who: String,
         at_ms: u64,
         deleted: bool,
         version: u64,
         revision: u64,
     }
-    let LastChangeJson { who, at_ms, deleted, version, revision } = from_slice(&response.body)?;
+    let LastChangeAuthorJson { who, at_ms, deleted, version, revision } = from_slice(&response.body)?;
     let version = (!deleted).then_some(Version(version));
-    Ok(Reply::LastChange(LastChangeRecord { token: who, at_ms, version, revision: Revision(revision) }))
+    Ok(Reply::LastChange(LastWriterRecord { token: who, at_ms, version, revision: Revision(revision) }))
 }
 
 fn decode_cluster(response: Response) -> Decoded {
@@ -274,13 +274,13 @@ fn decode_cluster(response: Response) -> Decoded {
         shards: u32,
         /// A limit that the node leaves out has its default.
         #[serde(default)]
-        limits: LimitsJson,
+        limits: ByteLimitsJson,
         nodes: Vec<NodeJson>,
         groups: Vec<GroupJson>,
         shard_groups: Vec<(u32, u32, u64)>,
     }
     #[derive(Default, Deserialize)]
-    struct LimitsJson {
+    struct ByteLimitsJson {
         key_bytes_max: Option<usize>,
         value_bytes_max: Option<usize>,
         batch_bytes_max: Option<usize>,

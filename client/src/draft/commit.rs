@@ -2,7 +2,7 @@
 
 use super::Draft;
 use super::state::{DraftPrecondition, DraftState};
-use crate::sync::lock;
+use crate::sync::lock_ignoring_poison;
 use crate::transaction::Key;
 use crate::{Client, Error, Value};
 use futures_util::future::try_join_all;
@@ -82,13 +82,13 @@ where
         let draft = Draft { client: client.clone(), state: Arc::default() };
         let result = work(draft.clone()).await;
         if result.is_err() {
-            let mut state = lock(&draft.state);
+            let mut state = lock_ignoring_poison(&draft.state);
             if on_error == ClosureErrorPolicy::Return || state.has_failed_read {
                 return result;
             }
             state.discard_effects();
         }
-        if draft.commit(deadline).await? {
+        if draft.try_commit(deadline).await? {
             return result;
         }
         attempts += 1;
@@ -102,16 +102,16 @@ where
 
 impl Draft {
     /// Applies the writes if everything that the draft read is unchanged; false after a conflict.
-    async fn commit(&self, deadline: Instant) -> Result<bool, Error> {
+    async fn try_commit(&self, deadline: Instant) -> Result<bool, Error> {
         let (transaction, preconditions) = loop {
             let unread: Vec<Key> = {
-                let state = lock(&self.state);
+                let state = lock_ignoring_poison(&self.state);
                 if has_nothing_to_commit(&state) {
                     return Ok(true);
                 }
                 // Appends need the stored value.
                 let unread: Vec<_> =
-                    state.writes.keys().filter(|key| state.value(key).is_none()).cloned().collect();
+                    state.writes.keys().filter(|key| state.visible_value(key).is_none()).cloned().collect();
                 if unread.is_empty() {
                     break (self.build_transaction(&state), state.preconditions.clone());
                 }
@@ -119,10 +119,12 @@ impl Draft {
             };
             try_join_all(unread.iter().map(|key| self.read_into_read_set(key))).await?;
         };
-        let (held, _) = self.client.commit(transaction, deadline).await?;
+        let (held, _) = self.client.send_transaction(transaction, deadline).await?;
         if !held {
-            try_join_all(preconditions.iter().map(|precondition| self.check_precondition(precondition)))
-                .await?;
+            try_join_all(
+                preconditions.iter().map(|precondition| self.fetch_and_check_precondition(precondition)),
+            )
+            .await?;
         }
         Ok(held)
     }
@@ -130,34 +132,34 @@ impl Draft {
     /// The draft's writes, on the condition that the keys that it read are unchanged.
     fn build_transaction(&self, state: &DraftState) -> Transaction {
         let reads = state.reads.iter().map(|(key, found)| (key.clone(), Value::unchanged(found.as_ref())));
-        let conditions = reads.chain(state.preconditions.iter().map(DraftPrecondition::condition));
+        let conditions = reads.chain(state.preconditions.iter().map(DraftPrecondition::to_key_condition));
         let writes = state.writes.iter().map(|(key, write)| {
-            match state.value(key).expect("appended keys were read") {
+            match state.visible_value(key).expect("appended keys were read") {
                 Some(value) => {
-                    KeyAction::Put(self.client.qualify_key(key.clone()), value, write.key_expiry())
+                    KeyAction::Put(self.client.omit_own_space(key.clone()), value, write.key_expiry())
                 }
-                None => KeyAction::Delete(self.client.qualify_key(key.clone())),
+                None => KeyAction::Delete(self.client.omit_own_space(key.clone())),
             }
         });
         Transaction {
             leases: state.leases.iter().copied().collect(),
             conditions: conditions
-                .map(|(key, expect)| (self.client.qualify_key(key), KeyCondition::Is(expect)))
+                .map(|(key, expect)| (self.client.omit_own_space(key), KeyCondition::Is(expect)))
                 .collect(),
             then: writes.collect(),
-            reliance: self.read_dependencies(state),
+            reliance: self.range_and_sequence_dependencies(state),
             ..Transaction::default()
         }
     }
 
     /// The ranges that the draft scanned and the numbers that it took, if any.
-    fn read_dependencies(&self, state: &DraftState) -> Option<Box<TransactionDependencies>> {
+    fn range_and_sequence_dependencies(&self, state: &DraftState) -> Option<Box<TransactionDependencies>> {
         let ranges =
             state.ranges.iter().cloned().map(|ScannedRangeCondition { prefix, start, last, digests }| {
-                ScannedRangeCondition { prefix: self.client.qualify_key(prefix), start, last, digests }
+                ScannedRangeCondition { prefix: self.client.omit_own_space(prefix), start, last, digests }
             });
         let claims = state.sequences.iter().map(|(prefix, position)| SequenceNumberClaim {
-            prefix: self.client.qualify_key(prefix.clone()),
+            prefix: self.client.omit_own_space(prefix.clone()),
             last: position.last,
             taken: position.next.saturating_sub(1),
         });
@@ -167,8 +169,9 @@ impl Draft {
     }
 
     /// A rejected commit does not say which condition failed, so the draft reads the key of the caller's precondition.
-    async fn check_precondition(&self, precondition: &DraftPrecondition) -> Result<(), Error> {
-        precondition.check(self.fetch_untracked(&precondition.condition().0).await?.as_ref())
+    async fn fetch_and_check_precondition(&self, precondition: &DraftPrecondition) -> Result<(), Error> {
+        precondition
+            .check_against_value(self.fetch_untracked(&precondition.to_key_condition().0).await?.as_ref())
     }
 }
 

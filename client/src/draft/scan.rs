@@ -5,7 +5,7 @@ use super::Draft;
 use super::state::BufferedWrite;
 use crate::Error;
 use crate::scan::Range;
-use crate::sync::lock;
+use crate::sync::lock_ignoring_poison;
 use crate::transaction::Key;
 use bytes::Bytes;
 use proto::request::ScannedRangeCondition;
@@ -48,18 +48,22 @@ impl DraftScanBuilder {
         if limit == 0 {
             return Ok(Vec::new());
         }
-        self.read_keys(limit).await.inspect_err(|_| self.draft.note_failed_read())
+        self.read_key_values(limit).await.inspect_err(|_| self.draft.note_failed_read())
     }
 
-    async fn read_keys(&self, limit: usize) -> Result<Vec<KeyValue>, Error> {
+    async fn read_key_values(&self, limit: usize) -> Result<Vec<KeyValue>, Error> {
         let Self { draft, range } = self;
         let (prefix, start) = (draft.qualify_key(&range.prefix), lower_bound(range));
         let writes = self.own_writes(&start);
         // Each buffered delete may hide one stored key.
         let deletes = writes.iter().filter(|(_, write)| matches!(write, BufferedWrite::Delete)).count();
         let wanted = limit.saturating_add(deletes).min(SCANNED_KEYS_MAX as usize + 1);
-        let stored =
-            draft.client.linearizable_in(prefix.space.clone()).scan(range.clone()).collect(wanted).await?;
+        let stored = draft
+            .client
+            .linearizable_in_space(prefix.space.clone())
+            .scan(range.clone())
+            .collect(wanted)
+            .await?;
         let merged = merge_writes(&stored, &writes, limit);
         let last = merged.last().filter(|_| merged.len() == limit).map(|found| found.key.clone());
         let mut digests = BTreeMap::<ShardId, RangeDigest>::new();
@@ -67,10 +71,10 @@ impl DraftScanBuilder {
             digests
                 .entry(draft.client.core.shard_of(&record.key))
                 .or_default()
-                .add(&record.key, record.revision);
+                .add_key(&record.key, record.revision);
         }
         let keys: u64 = digests.values().map(|digest| digest.keys).sum();
-        let mut state = lock(&draft.state);
+        let mut state = lock_ignoring_poison(&draft.state);
         if state.scanned_key_count() + keys > SCANNED_KEYS_MAX {
             let why = format!("the scans of a transaction may cover at most {SCANNED_KEYS_MAX} keys");
             return Err(Error::rejected(Code::BatchTooLarge, why));
@@ -87,7 +91,7 @@ impl DraftScanBuilder {
     /// The draft's writes under the prefix, from `start` on.
     fn own_writes(&self, start: &Bytes) -> Vec<(Bytes, BufferedWrite)> {
         let (space, prefix) = (&self.draft.client.options.space, &self.range.prefix);
-        let state = lock(&self.draft.state);
+        let state = lock_ignoring_poison(&self.draft.state);
         let writes = state.writes.range(Key { space: space.clone(), key: start.max(prefix).clone() }..);
         let writes = writes.take_while(|(key, _)| key.space == *space && key.key.starts_with(prefix));
         writes.map(|(key, write)| (key.key.clone(), write.clone())).collect()
@@ -105,7 +109,7 @@ fn merge_writes(stored: &[Record], writes: &[(Bytes, BufferedWrite)], limit: usi
     let mut merged: BTreeMap<&Bytes, Bytes> =
         stored.iter().map(|record| (&record.key, record.value.clone())).collect();
     for (key, write) in writes {
-        if let Some(value) = write.apply(merged.remove(key)) {
+        if let Some(value) = write.apply_to_value(merged.remove(key)) {
             merged.insert(key, value);
         }
     }

@@ -5,17 +5,17 @@ use super::Draft;
 use super::state::{BufferedWrite, DraftState};
 use crate::Error;
 use crate::operation::copy_to_bytes;
-use crate::sync::lock;
+use crate::sync::lock_ignoring_poison;
 use crate::transaction::Key;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::request::{Transaction, TransactionDependencies};
-use proto::{ExtendedTransactionReply, KeyExpiry, numbered_key};
+use proto::{KeyExpiry, TransactionDependenciesReply, numbered_key};
 
 /// The key that [`Draft::put_next`] writes if the transaction commits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct PendingSequenceKey {
+pub struct TentativeSequenceKey {
     /// The prefix and ten digits.
     pub key: Bytes,
     /// The number, from 1.
@@ -32,12 +32,13 @@ impl Draft {
         &self,
         prefix: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
-    ) -> BoxFuture<'static, Result<PendingSequenceKey, Error>> {
+    ) -> BoxFuture<'static, Result<TentativeSequenceKey, Error>> {
         let (draft, prefix, value) = (self.clone(), self.qualify_key(prefix), copy_to_bytes(value));
         Box::pin(async move {
             draft.load_sequence_position(&prefix).await.inspect_err(|_| draft.note_failed_read())?;
             loop {
-                let taken = take_number(&mut lock(&draft.state), &prefix, &value);
+                let taken =
+                    buffer_under_next_number(&mut lock_ignoring_poison(&draft.state), &prefix, &value);
                 match taken {
                     Ok(numbered) => return Ok(numbered),
                     Err(unread) => draft.read_into_read_set(&unread).await?,
@@ -48,22 +49,22 @@ impl Draft {
 
     /// Reads the position of a sequence, unless the draft has already read it.
     async fn load_sequence_position(&self, prefix: &Key) -> Result<(), Error> {
-        if lock(&self.state).sequences.contains_key(prefix) {
+        if lock_ignoring_poison(&self.state).sequences.contains_key(prefix) {
             return Ok(());
         }
         let client = &self.client;
         let query = TransactionDependencies {
-            sequences: vec![client.qualify_key(prefix.clone())],
+            sequences: vec![client.omit_own_space(prefix.clone())],
             ..Default::default()
         };
         let query = Transaction { reliance: Some(query.into()), ..Transaction::default() };
-        let (_, reply) = client.commit(query, client.options.deadline_from_now()).await?;
+        let (_, reply) = client.send_transaction(query, client.options.deadline_from_now()).await?;
         let [position] =
-            ExtendedTransactionReply::try_from(reply).map_err(Error::malformed_reply)?.positions[..]
+            TransactionDependenciesReply::try_from(reply).map_err(Error::malformed_reply)?.positions[..]
         else {
             return Err(Error::unavailable("the reply lacks the sequence's position"));
         };
-        let mut state = lock(&self.state);
+        let mut state = lock_ignoring_poison(&self.state);
         state.sequences.entry(prefix.clone()).or_insert(position);
         // The node has seen that this key is absent.
         state.reads.entry(sequence_key(prefix, position.next)).or_insert(None);
@@ -72,15 +73,19 @@ impl Draft {
 }
 
 /// Buffers `value` under the next number whose key is absent. The error is a key that has to be read first.
-fn take_number(state: &mut DraftState, prefix: &Key, value: &Bytes) -> Result<PendingSequenceKey, Key> {
+fn buffer_under_next_number(
+    state: &mut DraftState,
+    prefix: &Key,
+    value: &Bytes,
+) -> Result<TentativeSequenceKey, Key> {
     loop {
         let number = state.sequences[prefix].next;
         let key = sequence_key(prefix, number);
-        let Some(existing) = state.value(&key) else { return Err(key) };
+        let Some(existing) = state.visible_value(&key) else { return Err(key) };
         state.sequences.entry(prefix.clone()).and_modify(|position| position.next = number.saturating_add(1));
         if existing.is_none() {
             state.writes.insert(key.clone(), BufferedWrite::Put(value.clone(), KeyExpiry::Forever));
-            return Ok(PendingSequenceKey { key: key.key, number });
+            return Ok(TentativeSequenceKey { key: key.key, number });
         }
     }
 }

@@ -41,20 +41,20 @@ pub(super) enum DraftPrecondition {
 
 impl DraftState {
     /// The value of a key as the draft sees it; `None` where the stored value has to be read first.
-    pub(super) fn value(&self, key: &Key) -> Option<Option<Bytes>> {
+    pub(super) fn visible_value(&self, key: &Key) -> Option<Option<Bytes>> {
         let stored = || self.reads.get(key).map(|found| found.as_ref().map(|found| found.bytes.clone()));
         match self.writes.get(key) {
-            Some(write @ BufferedWrite::Append(_)) => Some(write.apply(stored()?)),
-            Some(write) => Some(write.apply(None)),
+            Some(write @ BufferedWrite::Append(_)) => Some(write.apply_to_value(stored()?)),
+            Some(write) => Some(write.apply_to_value(None)),
             None => stored(),
         }
     }
 
-    pub(super) fn append(&mut self, key: Key, suffix: &[u8]) {
+    pub(super) fn buffer_append(&mut self, key: Key, suffix: &[u8]) {
         let write = match self.writes.get(&key) {
             None => BufferedWrite::Append(copy_to_bytes(suffix)),
-            Some(BufferedWrite::Append(earlier)) => BufferedWrite::Append(concat(earlier, suffix)),
-            Some(BufferedWrite::Put(value, stay)) => BufferedWrite::Put(concat(value, suffix), *stay),
+            Some(BufferedWrite::Append(earlier)) => BufferedWrite::Append(concat_bytes(earlier, suffix)),
+            Some(BufferedWrite::Put(value, stay)) => BufferedWrite::Put(concat_bytes(value, suffix), *stay),
             Some(BufferedWrite::Delete) => BufferedWrite::Put(copy_to_bytes(suffix), KeyExpiry::Forever),
         };
         self.writes.insert(key, write);
@@ -74,10 +74,10 @@ impl DraftState {
 
 impl BufferedWrite {
     /// The value of a key after this write.
-    pub(super) fn apply(&self, stored: Option<Bytes>) -> Option<Bytes> {
+    pub(super) fn apply_to_value(&self, stored: Option<Bytes>) -> Option<Bytes> {
         match self {
             Self::Put(value, _) => Some(value.clone()),
-            Self::Append(suffix) => Some(concat(&stored.unwrap_or_default(), suffix)),
+            Self::Append(suffix) => Some(concat_bytes(&stored.unwrap_or_default(), suffix)),
             Self::Delete => None,
         }
     }
@@ -92,7 +92,7 @@ impl BufferedWrite {
 }
 
 impl DraftPrecondition {
-    pub(super) fn condition(&self) -> (Key, WritePrecondition) {
+    pub(super) fn to_key_condition(&self) -> (Key, WritePrecondition) {
         match self {
             Self::Key(key, expect) => (key.clone(), *expect),
             Self::Held(fence) => fence.condition(),
@@ -100,9 +100,9 @@ impl DraftPrecondition {
     }
 
     /// Fails if the key, as it was `found`, violates this condition.
-    pub(super) fn check(&self, found: Option<&Value>) -> Result<(), Error> {
+    pub(super) fn check_against_value(&self, found: Option<&Value>) -> Result<(), Error> {
         let current = found.map_or(Version(0), |found| found.version);
-        let holds = match self.condition().1 {
+        let holds = match self.to_key_condition().1 {
             WritePrecondition::Any => true,
             WritePrecondition::Absent => found.is_none(),
             WritePrecondition::Present => found.is_some(),
@@ -119,6 +119,6 @@ impl DraftPrecondition {
     }
 }
 
-fn concat(value: &[u8], suffix: &[u8]) -> Bytes {
+fn concat_bytes(value: &[u8], suffix: &[u8]) -> Bytes {
     [value, suffix].concat().into()
 }

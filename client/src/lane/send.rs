@@ -41,7 +41,7 @@ impl AttemptTiming {
 impl NodeSendQueue {
     /// Sends a request. An embedded client hands its own node the requests for that node and all batches, which the node forwards
     /// to their leaders. Calls `when_slow` once if the reply takes longer than [`SLOW_BATCH_THRESHOLD`].
-    pub(crate) async fn send(
+    pub(crate) async fn send_request(
         &self,
         request: Request<'_>,
         mut timing: AttemptTiming,
@@ -55,12 +55,13 @@ impl NodeSendQueue {
                 timing.add_transfer_time(message);
             }
             let reply = local.send(request, on_keep_alive).map_err(AttemptFailure::from_local_rejection);
-            return self.await_response(reply, timing, is_batch, when_slow).await;
+            return self.await_and_record_health(reply, timing, is_batch, when_slow).await;
         }
         let wire::EncodedHttpRequest { path, body, decode } = wire::encode_request(&request);
         let Request { request_id, trace, .. } = request;
-        let response = self.start_http((&path, body), (request_id, trace), &mut timing, on_keep_alive);
-        decode(self.await_response(response, timing, is_batch, when_slow).await?)
+        let response =
+            self.send_via_transport((&path, body), (request_id, trace), &mut timing, on_keep_alive);
+        decode(self.await_and_record_health(response, timing, is_batch, when_slow).await?)
             .map_err(AttemptFailure::malformed_response)
     }
 
@@ -72,18 +73,22 @@ impl NodeSendQueue {
         trace: Option<TraceContext>,
         mut timing: AttemptTiming,
     ) -> Result<Bytes, AttemptFailure> {
-        let response =
-            self.start_http((path, body), (self.shared.random.new_request_id(), trace), &mut timing, &|| {});
-        Ok(self.await_response(response, timing, false, || {}).await?.body)
+        let response = self.send_via_transport(
+            (path, body),
+            (self.shared.random.new_request_id(), trace),
+            &mut timing,
+            &|| {},
+        );
+        Ok(self.await_and_record_health(response, timing, false, || {}).await?.body)
     }
 
     /// The wait for a reply that is due at once. The client's own node is never abandoned: it cannot be silent while the client runs.
-    pub(crate) fn wait_for_reply(&self, at_least: Duration) -> Option<ResponseWaitKind> {
+    pub(crate) fn reply_wait_kind(&self, at_least: Duration) -> Option<ResponseWaitKind> {
         (!self.is_local()).then_some(ResponseWaitKind::Reply { at_least })
     }
 
     /// Hands a request to the HTTP transport. Any status but 200 is a fault.
-    fn start_http<'a>(
+    fn send_via_transport<'a>(
         &'a self,
         (path, body): (&'a str, Option<Bytes>),
         (request_id, trace): (u128, Option<TraceContext>),
@@ -109,7 +114,7 @@ impl NodeSendQueue {
 
     /// Waits for `answer` and updates the node's health. Nearly all answers arrive within [`SLOW_BATCH_THRESHOLD`] and need only
     /// one timer, which matters because each new timer wakes the timer thread.
-    async fn await_response<T>(
+    async fn await_and_record_health<T>(
         &self,
         mut answer: impl Future<Output = Result<T, AttemptFailure>> + Unpin,
         AttemptTiming { timeout, wait, .. }: AttemptTiming,

@@ -1,6 +1,6 @@
 //! A distributed barrier: no process continues until all have arrived.
 
-use super::held::{KeyClaimRequest, acquire};
+use super::held::{KeyClaimRequest, acquire_claim};
 use super::wakeups::retry_on_change;
 use super::{TTL_DEFAULT, default_holder_name, linearizable_client};
 use crate::{Client, Error, Range, WritePrecondition};
@@ -28,7 +28,7 @@ impl Barrier {
         // The same key under every lease, so that no process counts twice.
         let own = format!("{waiting}{:016x}", rand::random::<u64>());
         loop {
-            let mut place = acquire(&self.client, &waiting, TTL_DEFAULT, |lease| {
+            let mut place = acquire_claim(&self.client, &waiting, TTL_DEFAULT, |lease| {
                 let aim = KeyClaimRequest::for_key(own.clone());
                 Box::pin(aim.try_claim(self.client.clone(), default_holder_name(), lease))
             })

@@ -37,8 +37,8 @@ impl Election {
     }
 
     /// The fence of the leader with this [token](Held::token), for a process that got the number from the leader.
-    pub fn fence(&self, token: u64) -> Fence {
-        self.0.fence(token)
+    pub fn fence_for_token(&self, token: u64) -> Fence {
+        self.0.fence_for_token(token)
     }
 
     /// Waits until this process is elected.

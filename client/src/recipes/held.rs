@@ -1,6 +1,6 @@
 //! Acquires and holds a key that is attached to a lease.
 
-use super::lease_renewer::{LeaseRenewer, RETRY_PAUSE};
+use super::lease_renewer::{LeaseRenewalGuard, RETRY_PAUSE};
 use super::wait_queue::WaitQueue;
 use super::wakeups::retry_on_change;
 use crate::{Client, Code, Error, Fence, LeaseId, Record, Revision, Value, WritePrecondition};
@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 /// background.
 #[derive(Debug)]
 pub struct Held {
-    keeper: LeaseRenewer,
+    keeper: LeaseRenewalGuard,
     fence: Fence,
 }
 
@@ -28,7 +28,11 @@ pub struct HolderInfo {
 }
 
 impl Held {
-    pub(super) fn new(client: &Client, keeper: LeaseRenewer, (key, revision): (String, Revision)) -> Self {
+    pub(super) fn new(
+        client: &Client,
+        keeper: LeaseRenewalGuard,
+        (key, revision): (String, Revision),
+    ) -> Self {
         keeper.guard_key(key.clone(), revision);
         Self { keeper, fence: Fence { space: client.options.space.clone(), key, token: revision.0 } }
     }
@@ -56,7 +60,7 @@ impl Held {
 
     /// Resolves when the claim is lost or about to be. Work that depends on it must stop immediately.
     pub async fn lost(&mut self) {
-        self.keeper.lost().await;
+        self.keeper.wait_until_lost().await;
     }
 
     /// The instant from which another process may hold the claim. It keeps advancing until [`lost`](Self::lost) resolves.
@@ -69,22 +73,22 @@ impl Held {
     /// # Errors
     /// Fails if no node confirmed the release; the claim is then freed when its lease expires.
     pub async fn release(self) -> Result<(), Error> {
-        self.keeper.revoke().await
+        self.keeper.revoke_lease().await
     }
 }
 
 impl HolderInfo {
     /// Parses the holder from a key's value.
     pub(super) fn from_value(found: &Value) -> Option<Self> {
-        Self::parse(&found.bytes, found.revision)
+        Self::parse_holder(&found.bytes, found.revision)
     }
 
     /// Parses the holder from a scanned record.
     pub(super) fn from_record(record: &Record) -> Option<Self> {
-        Self::parse(&record.value, record.revision)
+        Self::parse_holder(&record.value, record.revision)
     }
 
-    fn parse(value: &[u8], revision: Revision) -> Option<Self> {
+    fn parse_holder(value: &[u8], revision: Revision) -> Option<Self> {
         let text = String::from_utf8_lossy(value);
         let (name, lease) = text.strip_suffix(')')?.rsplit_once(" (lease ")?;
         let lease = LeaseId(lease.parse().ok()?);
@@ -107,7 +111,7 @@ impl KeyClaimRequest {
     }
 
     /// Like [`try_claim`](Self::try_claim), but costs only a read while the key exists.
-    pub(super) async fn claim_if_absent(
+    pub(super) async fn read_then_try_claim(
         self,
         client: Client,
         name: String,
@@ -151,17 +155,17 @@ impl KeyClaimRequest {
 }
 
 /// Grants a lease and runs `attempt` once to acquire a claim with it.
-pub(super) async fn try_acquire<'a>(
+pub(super) async fn try_acquire_claim<'a>(
     client: &Client,
     near: &str,
     ttl: Duration,
     attempt: impl FnOnce(LeaseId) -> BoxFuture<'a, Result<Option<(String, Revision)>, Error>>,
 ) -> Result<Option<Held>, Error> {
-    let mut keeper = LeaseRenewer::start(client, near, ttl).await?;
+    let mut keeper = LeaseRenewalGuard::grant_and_keep_renewing(client, near, ttl).await?;
     let lease = keeper.lease();
     let taken = tokio::select! {
         taken = attempt(lease) => taken?,
-        () = keeper.lost() => None,
+        () = keeper.wait_until_lost() => None,
     };
     // An acquired key expires with the lease. The reply may also have been delayed by a pause of this process.
     if keeper.is_lost() {
@@ -171,21 +175,21 @@ pub(super) async fn try_acquire<'a>(
 }
 
 /// Acquires a claim with `attempt`, retrying after each change under `prefix`.
-pub(super) async fn acquire<'a>(
+pub(super) async fn acquire_claim<'a>(
     client: &Client,
     prefix: &str,
     ttl: Duration,
     attempt: impl Fn(LeaseId) -> BoxFuture<'a, Result<Option<(String, Revision)>, Error>>,
 ) -> Result<Held, Error> {
     let attempt = &attempt;
-    acquire_with_lease(client, prefix, ttl, |lease| {
+    acquire_with_new_lease(client, prefix, ttl, |lease| {
         retry_on_change(client, prefix, ttl, move || attempt(lease))
     })
     .await
 }
 
 /// Holds the claim that `wait` acquires with a lease in the shard of `near`. Restarts with a new lease if it is lost first.
-pub(super) async fn acquire_with_lease<F>(
+pub(super) async fn acquire_with_new_lease<F>(
     client: &Client,
     near: &str,
     ttl: Duration,
@@ -195,11 +199,11 @@ where
     F: Future<Output = Result<(String, Revision), Error>>,
 {
     loop {
-        let mut keeper = LeaseRenewer::start(client, near, ttl).await?;
+        let mut keeper = LeaseRenewalGuard::grant_and_keep_renewing(client, near, ttl).await?;
         let taken = tokio::select! {
             taken = wait(keeper.lease()) => taken,
             // Another process may acquire the claim before a new lease is granted.
-            () = keeper.lost() => continue,
+            () = keeper.wait_until_lost() => continue,
         };
         return match taken {
             // A pause of this process delayed the reply.

@@ -45,16 +45,20 @@ type RevokeReplySender = oneshot::Sender<Result<(), Error>>;
 
 /// Renews a lease. Dropping it revokes the lease in the background.
 #[derive(Debug)]
-pub(super) struct LeaseRenewer {
+pub(super) struct LeaseRenewalGuard {
     lease: LeaseId,
     outlook: watch::Receiver<LeaseValidity>,
     rests: GuardedKey,
     revoke: oneshot::Sender<RevokeReplySender>,
 }
 
-impl LeaseRenewer {
+impl LeaseRenewalGuard {
     /// Grants a lease in the shard of a key, and starts renewing it.
-    pub(super) async fn start(client: &Client, key: &str, ttl: Duration) -> Result<Self, Error> {
+    pub(super) async fn grant_and_keep_renewing(
+        client: &Client,
+        key: &str,
+        ttl: Duration,
+    ) -> Result<Self, Error> {
         let lease = client.lease_near(key, ttl).await?;
         let (tell, outlook) = watch::channel(LeaseValidity::from_lease(&lease));
         let (end, ended) = oneshot::channel();
@@ -73,7 +77,7 @@ impl LeaseRenewer {
     }
 
     /// Resolves when the lease has ended, or will in a moment.
-    pub(super) async fn lost(&mut self) {
+    pub(super) async fn wait_until_lost(&mut self) {
         let mut outlook = self.outlook.clone();
         let mut announced = pin!(outlook.wait_for(|outlook| outlook.lost));
         // An error means that the renewal task has exited, so nothing renews the lease.
@@ -94,7 +98,7 @@ impl LeaseRenewer {
     }
 
     /// Ends the lease.
-    pub(super) async fn revoke(self) -> Result<(), Error> {
+    pub(super) async fn revoke_lease(self) -> Result<(), Error> {
         let (tell, ended) = oneshot::channel();
         // If the renewal task has exited, the lease was lost and expires by itself.
         match self.revoke.send(tell) {
@@ -116,7 +120,7 @@ async fn run_renewal_loop(
         let (ttl, outlook) = (lease.ttl(), LeaseValidity::from_lease(&lease));
         let renewal = async {
             sleep_until(outlook.until - ttl + ttl / RENEWAL).await;
-            renew(&client, &mut lease, &rests).await
+            renew_and_check_key(&client, &mut lease, &rests).await
         };
         tokio::select! {
             ended = &mut end => break ended,
@@ -149,10 +153,10 @@ async fn run_renewal_loop(
 }
 
 /// Renews the lease; false if it has expired or its guarded key is gone.
-async fn renew(client: &Client, lease: &mut Lease, rests: &GuardedKey) -> bool {
+async fn renew_and_check_key(client: &Client, lease: &mut Lease, rests: &GuardedKey) -> bool {
     loop {
         let renewed = match lease.keep_alive().await {
-            Ok(()) => guarded_key_exists(client, rests).await,
+            Ok(()) => is_guarded_key_unchanged(client, rests).await,
             Err(error) => Err(error),
         };
         match renewed {
@@ -165,7 +169,7 @@ async fn renew(client: &Client, lease: &mut Lease, rests: &GuardedKey) -> bool {
 }
 
 /// Whether the guarded key is unchanged; an operator may delete a holder's key.
-async fn guarded_key_exists(client: &Client, rests: &GuardedKey) -> Result<bool, Error> {
+async fn is_guarded_key_unchanged(client: &Client, rests: &GuardedKey) -> Result<bool, Error> {
     let Some((key, revision)) = rests.get() else { return Ok(true) };
     Ok(client.get(key).await?.is_some_and(|found| found.revision == *revision))
 }
@@ -181,13 +185,13 @@ mod tests {
         let after = |seconds| Instant::now() + Duration::from_secs(seconds);
         let (_task, outlook) =
             watch::channel(LeaseValidity { lost: false, until: after(8), warn_at: after(6) });
-        let mut keeper = LeaseRenewer {
+        let mut keeper = LeaseRenewalGuard {
             lease: LeaseId(1),
             outlook,
             rests: GuardedKey::default(),
             revoke: oneshot::channel().0,
         };
-        let mut lost = pin!(keeper.lost());
+        let mut lost = pin!(keeper.wait_until_lost());
         assert_eq!((&mut lost).now_or_never(), None);
         tokio::time::advance(Duration::from_secs(6)).await;
         assert_eq!(lost.now_or_never(), Some(()));

@@ -1,6 +1,6 @@
 //! A distributed mutex.
 
-use super::held::{KeyClaimRequest, acquire_with_lease, try_acquire};
+use super::held::{KeyClaimRequest, acquire_with_new_lease, try_acquire_claim};
 use super::wait_queue::WaitQueue;
 use super::{Held, HolderInfo, TTL_DEFAULT, default_holder_name, linearizable_client};
 use crate::{Client, Error, Fence, LeaseId, Revision};
@@ -55,7 +55,7 @@ impl Lock {
     }
 
     /// The fence of the holder with this [token](Held::token), for a process that got the number from the holder.
-    pub fn fence(&self, token: u64) -> Fence {
+    pub fn fence_for_token(&self, token: u64) -> Fence {
         Fence { space: self.client.options.space.clone(), key: self.key(), token }
     }
 
@@ -64,7 +64,7 @@ impl Lock {
     /// # Errors
     /// Fails if the cluster is unreachable.
     pub async fn try_acquire(&self) -> Result<Option<Held>, Error> {
-        try_acquire(&self.client, &self.key(), self.ttl, |lease| self.try_claim(lease)).await
+        try_acquire_claim(&self.client, &self.key(), self.ttl, |lease| self.try_claim(lease)).await
     }
 
     /// Waits for the lock and acquires it.
@@ -74,9 +74,9 @@ impl Lock {
     pub async fn acquire(&self) -> Result<Held, Error> {
         let queue = WaitQueue::new(&self.prefix, self.key());
         let aim = &KeyClaimRequest { queue: Some(queue.clone()), ..KeyClaimRequest::for_key(self.key()) };
-        acquire_with_lease(&self.client, &aim.key, self.ttl, |lease| {
-            queue.wait(&self.client, lease, move || {
-                Box::pin(aim.clone().claim_if_absent(self.client.clone(), self.name.clone(), lease))
+        acquire_with_new_lease(&self.client, &aim.key, self.ttl, |lease| {
+            queue.retry_while_queued(&self.client, lease, move || {
+                Box::pin(aim.clone().read_then_try_claim(self.client.clone(), self.name.clone(), lease))
             })
         })
         .await

@@ -1,6 +1,6 @@
 //! A distributed FIFO queue.
 
-use super::held::{KeyClaimRequest, try_acquire};
+use super::held::{KeyClaimRequest, try_acquire_claim};
 use super::wakeups::retry_on_change;
 use super::{Held, TTL_DEFAULT, default_holder_name, linearizable_client};
 use crate::{Client, Error, Range, Record, Scan, WritePrecondition};
@@ -127,7 +127,7 @@ impl Queue {
                 conditions: vec![(key.clone(), expect)],
                 ..KeyClaimRequest::for_key(claim.clone())
             };
-            let taken = try_acquire(&self.client, &claim, self.ttl, |lease| {
+            let taken = try_acquire_claim(&self.client, &claim, self.ttl, |lease| {
                 Box::pin(aim.try_claim(self.client.clone(), default_holder_name(), lease))
             });
             if let Some(held) = taken.await? {

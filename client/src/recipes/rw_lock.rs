@@ -1,6 +1,6 @@
 //! One writer, or any number of readers.
 
-use super::held::{KeyClaimRequest, acquire};
+use super::held::{KeyClaimRequest, acquire_claim};
 use super::wakeups::retry_on_change;
 use super::{Held, Lock, TTL_DEFAULT, default_holder_name, linearizable_client};
 use crate::{Client, Error, Range, WritePrecondition};
@@ -41,7 +41,7 @@ impl RwLock {
     /// Fails if the cluster is unreachable for a whole call deadline.
     pub async fn read(&self) -> Result<Held, Error> {
         let writer = self.writer_lock().key();
-        acquire(&self.client, &writer, self.ttl, |lease| {
+        acquire_claim(&self.client, &writer, self.ttl, |lease| {
             let key = format!("{}{lease}", self.readers_prefix());
             let aim = KeyClaimRequest {
                 conditions: vec![(writer.clone(), WritePrecondition::Absent)],

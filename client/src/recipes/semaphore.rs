@@ -1,6 +1,6 @@
 //! A distributed counting semaphore.
 
-use super::held::{KeyClaimRequest, acquire_with_lease, try_acquire};
+use super::held::{KeyClaimRequest, acquire_with_new_lease, try_acquire_claim};
 use super::wait_queue::{WAITERS, WaitQueue};
 use super::{Held, HolderInfo, TTL_DEFAULT, default_holder_name, linearizable_client};
 use crate::{Client, Error, LeaseId, Range, Record, Revision};
@@ -35,8 +35,8 @@ impl Semaphore {
     /// Fails if the cluster is unreachable for a whole call deadline.
     pub async fn acquire(&self) -> Result<Held, Error> {
         let queue = self.wait_queue();
-        acquire_with_lease(&self.client, &self.prefix, self.ttl, |lease| {
-            queue.wait(&self.client, lease, move || Box::pin(self.try_claim(lease)))
+        acquire_with_new_lease(&self.client, &self.prefix, self.ttl, |lease| {
+            queue.retry_while_queued(&self.client, lease, move || Box::pin(self.try_claim(lease)))
         })
         .await
     }
@@ -46,7 +46,7 @@ impl Semaphore {
     /// # Errors
     /// Fails if the cluster is unreachable.
     pub async fn try_acquire(&self) -> Result<Option<Held>, Error> {
-        try_acquire(&self.client, &self.prefix, self.ttl, |lease| Box::pin(self.try_claim(lease))).await
+        try_acquire_claim(&self.client, &self.prefix, self.ttl, |lease| Box::pin(self.try_claim(lease))).await
     }
 
     fn wait_queue(&self) -> WaitQueue {

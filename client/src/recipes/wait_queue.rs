@@ -47,7 +47,7 @@ impl WaitQueue {
     }
 
     /// Calls `attempt` until it returns a value, and waits in the queue in between.
-    pub(super) async fn wait<'a, T>(
+    pub(super) async fn retry_while_queued<'a, T>(
         &self,
         client: &Client,
         lease: LeaseId,
@@ -57,8 +57,8 @@ impl WaitQueue {
             return Ok(taken);
         }
         let key = self.waiter_key(lease);
-        enqueue(client, &key, lease).await?;
-        while let Some((predecessor, mut wakeups)) = self.predecessor(client, &key).await? {
+        enqueue_waiter(client, &key, lease).await?;
+        while let Some((predecessor, mut wakeups)) = self.predecessor_key(client, &key).await? {
             loop {
                 let wakeup = wakeups.next().await;
                 if client.get(&predecessor).await?.is_none() {
@@ -75,7 +75,7 @@ impl WaitQueue {
     }
 
     /// The key whose removal moves the waiter of `key` up, and when to check it; `None` for the first waiter.
-    async fn predecessor(
+    async fn predecessor_key(
         &self,
         client: &Client,
         key: &str,
@@ -97,7 +97,7 @@ impl WaitQueue {
     }
 }
 
-async fn enqueue(client: &Client, key: &str, lease: LeaseId) -> Result<(), Error> {
+async fn enqueue_waiter(client: &Client, key: &str, lease: LeaseId) -> Result<(), Error> {
     loop {
         match client.transaction().put_leased(key, "", lease).commit().await {
             Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
