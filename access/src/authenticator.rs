@@ -32,7 +32,7 @@ pub enum TokenMode {
 
 /// An admin's action, for the audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AuditEvent {
+pub struct AdminAuditEvent {
     /// The token's name.
     pub who: String,
     /// The request.
@@ -56,8 +56,8 @@ pub struct Authenticator {
     clock: TokenExpiryClock,
     /// Separate from `changes`, which wakes every open connection.
     clock_corrected: Notify,
-    audit_sender: mpsc::Sender<AuditEvent>,
-    audit_receiver: Mutex<Option<mpsc::Receiver<AuditEvent>>>,
+    audit_sender: mpsc::Sender<AdminAuditEvent>,
+    audit_receiver: Mutex<Option<mpsc::Receiver<AdminAuditEvent>>>,
     audited_spaces: Arc<AuditedSpaces>,
 }
 
@@ -65,7 +65,7 @@ pub struct Authenticator {
 #[derive(Debug)]
 struct TokenSecretTable {
     /// By token name. Expired secrets stay: they become valid again if `now_ms` came from a clock that was ahead.
-    secrets: HashMap<Box<str>, Vec<ExpiringSecret>>,
+    secrets: HashMap<Box<str>, Vec<SecretWithExpiry>>,
     now_ms: u64,
 }
 
@@ -73,14 +73,14 @@ impl TokenSecretTable {
     /// The holders of the valid secrets of the token `name`.
     fn valid_holders(&self, name: &str) -> impl Iterator<Item = &Arc<TokenHolder>> {
         let is_valid =
-            |secret: &&ExpiringSecret| secret.until_ms.is_none_or(|until_ms| self.now_ms < until_ms);
+            |secret: &&SecretWithExpiry| secret.until_ms.is_none_or(|until_ms| self.now_ms < until_ms);
         self.secrets.get(name).into_iter().flatten().filter(is_valid).map(|secret| &secret.holder)
     }
 }
 
 /// A secret with its expiry.
 #[derive(Debug)]
-struct ExpiringSecret {
+struct SecretWithExpiry {
     holder: Arc<TokenHolder>,
     /// The expiry, in milliseconds since 1970.
     until_ms: Option<u64>,
@@ -219,7 +219,7 @@ impl Authenticator {
             let name: Box<str> = name.into();
             let good = record.secrets.iter();
             let holder = |digest| TokenHolder { token: name.clone(), grant: record.grant.clone(), digest };
-            let good = good.map(|secret| ExpiringSecret {
+            let good = good.map(|secret| SecretWithExpiry {
                 holder: Arc::new(holder(secret.sha256)),
                 until_ms: secret.until_ms,
             });
@@ -317,7 +317,7 @@ impl Authenticator {
         }
         let (who, what) = (caller.name().to_owned(), redact_audit_entry(&what).into_owned());
         tracing::info!(who, what, status, "admin");
-        if self.audit_sender.try_send(AuditEvent { who, what, status }).is_err() {
+        if self.audit_sender.try_send(AdminAuditEvent { who, what, status }).is_err() {
             tracing::warn!(
                 "the audit queue is full: the previous admin action is missing from the audit log"
             );
@@ -325,7 +325,7 @@ impl Authenticator {
     }
 
     /// Takes the queue of audit events. Only the first call gets it.
-    pub fn deeds(&self) -> Option<mpsc::Receiver<AuditEvent>> {
+    pub fn deeds(&self) -> Option<mpsc::Receiver<AdminAuditEvent>> {
         self.audit_receiver.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }

@@ -3,7 +3,7 @@
 use crate::forbidden_message::{describe_token_limits, display_key};
 use crate::grant::{CLUSTER, Grant, Role};
 use crate::token::Digest;
-use crate::token_role::TokenRole;
+use crate::token_role::AssignableTokenRole;
 use crate::{NODE_PREFIX, SPACE, is_protected_space};
 use proto::{Code, Error, Right};
 use std::sync::Arc;
@@ -72,9 +72,9 @@ impl Caller {
     pub fn check_may_back_up(&self) -> Result<(), Error> {
         let Self::Holder(holder) = self else { return self.may(Right::Admin, PermissionTarget::Cluster) };
         match holder.grant.token_role() {
-            TokenRole::Backup => Ok(()),
-            TokenRole::Admin => holder.check_permission(Right::Admin, PermissionTarget::Cluster),
-            role @ (TokenRole::Read | TokenRole::Write) => {
+            AssignableTokenRole::Backup => Ok(()),
+            AssignableTokenRole::Admin => holder.check_permission(Right::Admin, PermissionTarget::Cluster),
+            role @ (AssignableTokenRole::Read | AssignableTokenRole::Write) => {
                 let token = &holder.token;
                 let why = format!(
                     "the token {token} may not take a backup: that needs the role backup or admin, and it has the role {role}"
@@ -131,7 +131,7 @@ impl TokenHolder {
         let reason = if required > Right::from(grant.role) {
             let role = if required == Right::Admin { Role::Admin } else { Role::Write };
             format!("that needs the role {role}, and it has the role {}", grant.token_role())
-        } else if !self.covers(what) {
+        } else if !self.covers_target(what) {
             describe_token_limits(grant)
         } else {
             return Ok(());
@@ -142,11 +142,11 @@ impl TokenHolder {
         ))
     }
 
-    fn covers(&self, what: PermissionTarget<'_>) -> bool {
+    fn covers_target(&self, what: PermissionTarget<'_>) -> bool {
         match what {
             PermissionTarget::Anything => true,
             PermissionTarget::Key(space, key) | PermissionTarget::Keys(space, key) => {
-                self.grant.covers(space, key)
+                self.grant.covers_key_prefix(space, key)
             }
             PermissionTarget::KeyAnywhere(key) => self.grant.covers_anywhere(key),
             PermissionTarget::SomeKeys(space) => self.grant.covers_some_keys(space),

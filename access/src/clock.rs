@@ -13,10 +13,10 @@ const ANCHOR_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The time by which tokens expire. Without a correction it is the wall clock itself.
 #[derive(Debug, Default)]
-pub(crate) struct TokenExpiryClock(Mutex<Option<ClockCorrection>>);
+pub(crate) struct TokenExpiryClock(Mutex<Option<WallClockCorrection>>);
 
 #[derive(Debug)]
-struct ClockCorrection {
+struct WallClockCorrection {
     offset_ms: i64,
     /// The first corrected reading after the correction arrived, and when it was taken.
     anchor: Option<(u64, Instant)>,
@@ -25,13 +25,13 @@ struct ClockCorrection {
 impl TokenExpiryClock {
     pub(crate) fn set_offset(&self, offset_ms: i64) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(ClockCorrection { offset_ms, anchor: None });
+            Some(WallClockCorrection { offset_ms, anchor: None });
     }
 
     /// The corrected time, given that the wall clock shows `local_ms` now.
     pub(crate) fn now_ms(&self, local_ms: u64) -> u64 {
         let mut correction = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(ClockCorrection { offset_ms, anchor }) = &mut *correction else { return local_ms };
+        let Some(WallClockCorrection { offset_ms, anchor }) = &mut *correction else { return local_ms };
         let corrected_ms = local_ms.saturating_add_signed(*offset_ms);
         let (anchor_ms, anchored) = *anchor.get_or_insert_with(|| (corrected_ms, Instant::now()));
         match anchored.elapsed() {

@@ -2,7 +2,7 @@
 
 use crate::grant::Grant;
 use crate::redaction::redact_secrets;
-use crate::token_role::TokenRole;
+use crate::token_role::AssignableTokenRole;
 
 /// The most characters of a key that a message shows.
 const KEY_CHARACTERS_MAX: usize = 200;
@@ -25,7 +25,7 @@ pub fn display_key(key: &[u8]) -> String {
 
 /// Why a limited token is refused, with its limits as the options of `flotilla token create`.
 pub(crate) fn describe_token_limits(grant: &Grant) -> String {
-    if grant.token_role() == TokenRole::Backup {
+    if grant.token_role() == AssignableTokenRole::Backup {
         return "it has the role backup, which only takes backups".to_owned();
     }
     let keys = grant.keys.iter().map(|keys| format!("--keys {}", display_key(keys.to_string().as_bytes())));

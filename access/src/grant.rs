@@ -57,7 +57,7 @@ impl Grant {
     }
 
     /// Whether it covers every key of `space` that begins with `prefix`.
-    pub(crate) fn covers(&self, space: &str, prefix: &[u8]) -> bool {
+    pub(crate) fn covers_key_prefix(&self, space: &str, prefix: &[u8]) -> bool {
         let covers =
             |keys: &KeyScope| keys.matches_space(space) && prefix.starts_with(keys.prefix.as_bytes());
         !self.is_limited() || self.keys.iter().any(covers)

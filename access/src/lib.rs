@@ -33,7 +33,7 @@ mod token_role;
 
 pub use audit_guard::{AuditGuard, UNANSWERED};
 pub use audited_spaces::AuditedSpaces;
-pub use authenticator::{AuditEvent, Authenticator, TokenMode};
+pub use authenticator::{AdminAuditEvent, Authenticator, TokenMode};
 pub use caller::{Caller, PermissionTarget, TokenHolder};
 pub use forbidden_message::display_key;
 pub use grant::{Grant, KeyScope, Role};
@@ -42,12 +42,12 @@ pub use quota::{StreamPermit, StreamQuota, StreamQuotaKey};
 pub use record::{StoredSecret, TokenRecord, is_last_admin};
 pub use redaction::{redact_audit_entry, redact_secrets};
 pub use token::{Digest, SECRET_BYTES, Token, is_token_name};
-pub use token_role::TokenRole;
+pub use token_role::AssignableTokenRole;
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    AuditEvent as Deed, AuditGuard as Witness, KeyScope as Keys, PermissionTarget as What,
+    AdminAuditEvent as Deed, AuditGuard as Witness, KeyScope as Keys, PermissionTarget as What,
     StoredSecret as Secret, TokenHolder as Holder, TokenMode as Mode, TokenRecord as Record,
     token_from_headers as token_in,
 };

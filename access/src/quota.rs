@@ -17,12 +17,12 @@ const NODE_WEIGHT: usize = 4;
 /// The caller that a stream is counted against.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct StreamQuotaKey {
-    identity: OwnerIdentity,
+    identity: StreamOwnerIdentity,
     is_node: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum OwnerIdentity {
+enum StreamOwnerIdentity {
     Token(Box<str>),
     /// `None` on a network whose peers have no IP addresses.
     Address(Option<IpAddr>),
@@ -55,10 +55,10 @@ impl StreamQuotaKey {
     /// The caller's token, or its IP address where it has none. `claims_to_be_node` keeps a node's services apart from users on
     /// the same machine; it counts only for callers who may do everything without a token.
     pub fn new(caller: &Caller, address: Option<IpAddr>, claims_to_be_node: bool) -> Self {
-        let address = OwnerIdentity::Address(address.map(|address| address.to_canonical()));
+        let address = StreamOwnerIdentity::Address(address.map(|address| address.to_canonical()));
         match caller {
             Caller::Holder(holder) => {
-                Self { identity: OwnerIdentity::Token(holder.token.clone()), is_node: caller.is_node() }
+                Self { identity: StreamOwnerIdentity::Token(holder.token.clone()), is_node: caller.is_node() }
             }
             Caller::Anybody => Self { identity: address, is_node: claims_to_be_node },
             Caller::Nobody => Self { identity: address, is_node: false },
@@ -69,9 +69,9 @@ impl StreamQuotaKey {
 impl fmt::Display for StreamQuotaKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.identity {
-            OwnerIdentity::Token(name) => write!(f, "the token {name}"),
-            OwnerIdentity::Address(Some(address)) => write!(f, "the address {address}"),
-            OwnerIdentity::Address(None) => f.write_str("this caller"),
+            StreamOwnerIdentity::Token(name) => write!(f, "the token {name}"),
+            StreamOwnerIdentity::Address(Some(address)) => write!(f, "the address {address}"),
+            StreamOwnerIdentity::Address(None) => f.write_str("this caller"),
         }
     }
 }
@@ -87,7 +87,7 @@ impl StreamQuota {
     ///
     /// # Errors
     /// [`Code::Overloaded`] if no stream is free, or `owner` holds its share.
-    pub fn acquire(self: &Arc<Self>, owner: StreamQuotaKey) -> Result<StreamPermit, Error> {
+    pub fn acquire_stream(self: &Arc<Self>, owner: StreamQuotaKey) -> Result<StreamPermit, Error> {
         let mut usage = self.lock_usage();
         let free = self.streams_max - usage.total;
         if free == 0 {
@@ -138,7 +138,7 @@ mod tests {
     }
 
     fn exhaust(quota: &Arc<StreamQuota>, owner: &StreamQuotaKey) -> Vec<StreamPermit> {
-        std::iter::from_fn(|| quota.acquire(owner.clone()).ok()).collect()
+        std::iter::from_fn(|| quota.acquire_stream(owner.clone()).ok()).collect()
     }
 
     /// Each greedy caller gets two thirds of what is left, and closed streams leave no trace.
@@ -147,9 +147,9 @@ mod tests {
         let quota = StreamQuota::new(3_072, 2);
         let permits: Vec<_> = (1..=4).map(|host| exhaust(&quota, &owner(host, false))).collect();
         assert_eq!(permits.iter().map(Vec::len).collect::<Vec<_>>(), [2_048, 683, 228, 76]);
-        let refusal = quota.acquire(owner(1, false)).expect_err("it holds its share");
+        let refusal = quota.acquire_stream(owner(1, false)).expect_err("it holds its share");
         assert!(refusal.code == Code::Overloaded && refusal.message.contains("10.0.0.1"), "{refusal}");
-        assert!(quota.acquire(owner(5, false)).is_ok());
+        assert!(quota.acquire_stream(owner(5, false)).is_ok());
         drop(permits);
         assert_eq!((quota.open_streams(), quota.lock_usage().by_owner.len()), (0, 0));
     }
@@ -159,8 +159,8 @@ mod tests {
     fn services_outlast_their_users() {
         let (quota, user, node) = (StreamQuota::new(3_072, 2), owner(1, false), owner(1, true));
         let mut permits = Vec::new();
-        while let Ok(stream) = quota.acquire(user.clone()) {
-            permits.extend([stream, quota.acquire(node.clone()).expect("the node has room")]);
+        while let Ok(stream) = quota.acquire_stream(user.clone()) {
+            permits.extend([stream, quota.acquire_stream(node.clone()).expect("the node has room")]);
         }
         assert!(exhaust(&quota, &node).len() > 400);
     }
@@ -169,7 +169,8 @@ mod tests {
     #[test]
     fn the_total_is_a_limit() {
         let quota = StreamQuota::new(3, 2);
-        let permits: Vec<_> = (1..=9).filter_map(|host| quota.acquire(owner(host, false)).ok()).collect();
+        let permits: Vec<_> =
+            (1..=9).filter_map(|host| quota.acquire_stream(owner(host, false)).ok()).collect();
         assert_eq!((permits.len(), quota.open_streams()), (3, 3));
     }
 }

@@ -28,26 +28,26 @@ const EDGE_GROUP_DIGITS_MIN: usize = 4;
 
 /// `text` without anything that looks like a token's secret, or like most of one. The token's name stays.
 pub fn redact_secrets(text: &str) -> Cow<'_, str> {
-    redact(text, LOG_DIGITS_MIN)
+    redact_with_min_digits(text, LOG_DIGITS_MIN)
 }
 
 /// As [`redact_secrets`], and also without shorter parts of a secret.
 pub fn redact_audit_entry(text: &str) -> Cow<'_, str> {
-    redact(text, AUDIT_DIGITS_MIN)
+    redact_with_min_digits(text, AUDIT_DIGITS_MIN)
 }
 
 /// Text without its percent-encoding, in lowercase.
-struct DecodedText {
+struct PercentDecodedText {
     bytes: Vec<u8>,
     /// Where each of `bytes` starts in the original text, and then the length of that text.
     offsets: Vec<usize>,
 }
 
-/// Consecutive hexadecimal digits, as positions in [`DecodedText::bytes`].
+/// Consecutive hexadecimal digits, as positions in [`PercentDecodedText::bytes`].
 type DigitGroup = Range<usize>;
 
-fn redact(text: &str, digits_min: usize) -> Cow<'_, str> {
-    let DecodedText { bytes, offsets } = percent_decode_lowercase(text);
+fn redact_with_min_digits(text: &str, digits_min: usize) -> Cow<'_, str> {
+    let PercentDecodedText { bytes, offsets } = percent_decode_lowercase(text);
     let groups = find_digit_groups(&bytes);
     let is_prefixed = |group: &DigitGroup| ends_with_token_prefix(&bytes[..group.start]);
     let (mut redacted, mut copied) = (String::new(), 0);
@@ -64,8 +64,8 @@ fn redact(text: &str, digits_min: usize) -> Cow<'_, str> {
     if redacted.is_empty() { Cow::Borrowed(text) } else { Cow::Owned(redacted + &text[copied..]) }
 }
 
-fn percent_decode_lowercase(text: &str) -> DecodedText {
-    let mut decoded = DecodedText { bytes: Vec::new(), offsets: Vec::new() };
+fn percent_decode_lowercase(text: &str) -> PercentDecodedText {
+    let mut decoded = PercentDecodedText { bytes: Vec::new(), offsets: Vec::new() };
     let mut rest = text.as_bytes();
     while let Some((&first, tail)) = rest.split_first() {
         decoded.offsets.push(text.len() - rest.len());

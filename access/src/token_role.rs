@@ -15,7 +15,7 @@ const BACKUP_SERVICES: [&str; 2] = [CLUSTER, "role:backup"];
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
-pub enum TokenRole {
+pub enum AssignableTokenRole {
     /// [`Role::Read`].
     Read,
     /// [`Role::Write`].
@@ -31,36 +31,42 @@ impl Grant {
     ///
     /// # Errors
     /// If keys or services are given for a role that cannot be limited.
-    pub fn new(role: TokenRole, keys: Vec<KeyScope>, services: Vec<String>) -> Result<Self, String> {
+    pub fn new(
+        role: AssignableTokenRole,
+        keys: Vec<KeyScope>,
+        services: Vec<String>,
+    ) -> Result<Self, String> {
         let is_limited = !(keys.is_empty() && services.is_empty());
         match role {
-            TokenRole::Read => Ok(Self { role: Role::Read, keys, services }),
-            TokenRole::Write => Ok(Self { role: Role::Write, keys, services }),
-            TokenRole::Admin if is_limited => {
+            AssignableTokenRole::Read => Ok(Self { role: Role::Read, keys, services }),
+            AssignableTokenRole::Write => Ok(Self { role: Role::Write, keys, services }),
+            AssignableTokenRole::Admin if is_limited => {
                 Err("an admin can give itself everything, and is not limited".to_owned())
             }
-            TokenRole::Admin => Ok(Self::everything(Role::Admin)),
-            TokenRole::Backup if is_limited => {
+            AssignableTokenRole::Admin => Ok(Self::everything(Role::Admin)),
+            AssignableTokenRole::Backup if is_limited => {
                 Err("a backup holds all keys, so the role backup takes no keys or services".to_owned())
             }
-            TokenRole::Backup => {
+            AssignableTokenRole::Backup => {
                 Ok(Self { role: Role::Read, keys, services: BACKUP_SERVICES.map(str::to_owned).into() })
             }
         }
     }
 
     /// The role that the token was created with.
-    pub fn token_role(&self) -> TokenRole {
+    pub fn token_role(&self) -> AssignableTokenRole {
         match self.role {
-            Role::Read if self.keys.is_empty() && self.services == BACKUP_SERVICES => TokenRole::Backup,
-            Role::Read => TokenRole::Read,
-            Role::Write => TokenRole::Write,
-            Role::Admin => TokenRole::Admin,
+            Role::Read if self.keys.is_empty() && self.services == BACKUP_SERVICES => {
+                AssignableTokenRole::Backup
+            }
+            Role::Read => AssignableTokenRole::Read,
+            Role::Write => AssignableTokenRole::Write,
+            Role::Admin => AssignableTokenRole::Admin,
         }
     }
 }
 
-impl FromStr for TokenRole {
+impl FromStr for AssignableTokenRole {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -71,7 +77,7 @@ impl FromStr for TokenRole {
     }
 }
 
-impl fmt::Display for TokenRole {
+impl fmt::Display for AssignableTokenRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Read => "read",
@@ -89,17 +95,17 @@ mod tests {
     /// A backup token is stored as a grant that every release parses, and that covers no key.
     #[test]
     fn earlier_builds_read_a_backup_token_as_a_weaker_one() {
-        let grant = Grant::new(TokenRole::Backup, vec![], vec![]).unwrap();
+        let grant = Grant::new(AssignableTokenRole::Backup, vec![], vec![]).unwrap();
         let golden = r#"{"role":"read","services":["cluster","role:backup"]}"#;
         assert_eq!(serde_json::to_string(&grant).unwrap(), golden);
-        assert_eq!(serde_json::from_str::<Grant>(golden).unwrap().token_role(), TokenRole::Backup);
+        assert_eq!(serde_json::from_str::<Grant>(golden).unwrap().token_role(), AssignableTokenRole::Backup);
         assert!(!grant.covers_anywhere(b"k") && !grant.covers_some_keys("default"));
     }
 
     /// No other grant counts as a backup token, and the role takes no limits.
     #[test]
     fn only_the_exact_grant_takes_backups() {
-        let backup = Grant::new(TokenRole::Backup, vec![], vec![]).unwrap();
+        let backup = Grant::new(AssignableTokenRole::Backup, vec![], vec![]).unwrap();
         let keys: Vec<KeyScope> = vec!["app".parse().unwrap()];
         for other in [
             Grant::everything(Role::Read),
@@ -107,8 +113,8 @@ mod tests {
             Grant { keys: keys.clone(), ..backup.clone() },
             Grant { services: vec![CLUSTER.into(), "backup".into()], ..backup },
         ] {
-            assert_ne!(other.token_role(), TokenRole::Backup, "{other:?}");
+            assert_ne!(other.token_role(), AssignableTokenRole::Backup, "{other:?}");
         }
-        assert!(Grant::new(TokenRole::Backup, keys, vec![]).is_err());
+        assert!(Grant::new(AssignableTokenRole::Backup, keys, vec![]).is_err());
     }
 }
