@@ -17,7 +17,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 /// The kind of peer that connects to a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TlsClientKind {
+pub enum TlsListenerAudience {
     /// Clients, which authenticate with a token.
     Clients,
     /// Other nodes, which present a certificate signed by the CA.
@@ -51,11 +51,11 @@ struct LoadedTlsState {
     settings: TlsSettings,
     /// The digest of the settings and files, to detect changes.
     digest: Option<[u8; 32]>,
-    identity: Option<LoadedTlsIdentity>,
+    identity: Option<LoadedRustlsConfigs>,
 }
 
 #[derive(Clone)]
-struct LoadedTlsIdentity {
+struct LoadedRustlsConfigs {
     for_clients: Arc<ServerConfig>,
     for_nodes: Arc<ServerConfig>,
     to_nodes: Arc<ClientConfig>,
@@ -139,12 +139,12 @@ impl Tls {
     }
 
     /// The configuration for accepting connections; `None` if TLS is off.
-    pub(crate) fn server_config(&self, audience: TlsClientKind) -> Option<Arc<ServerConfig>> {
+    pub(crate) fn server_config(&self, audience: TlsListenerAudience) -> Option<Arc<ServerConfig>> {
         let state = self.state();
         let identity = state.identity.as_ref()?;
         Some(match audience {
-            TlsClientKind::Clients => identity.for_clients.clone(),
-            TlsClientKind::Nodes => identity.for_nodes.clone(),
+            TlsListenerAudience::Clients => identity.for_clients.clone(),
+            TlsListenerAudience::Nodes => identity.for_nodes.clone(),
         })
     }
 
@@ -173,8 +173,9 @@ impl LoadedTlsState {
             TlsMode::Off => (None, None),
             _ => {
                 let digest = settings_digest(&settings)?;
-                let identity =
-                    self.cached_identity(digest).map_or_else(|| LoadedTlsIdentity::load(&settings), Ok)?;
+                let identity = self
+                    .cached_identity(digest)
+                    .map_or_else(|| LoadedRustlsConfigs::load_identity(&settings), Ok)?;
                 (Some(digest), Some(identity))
             }
         };
@@ -200,7 +201,7 @@ impl LoadedTlsState {
     }
 
     /// The current identity, if it was loaded from files with this digest.
-    fn cached_identity(&self, digest: [u8; 32]) -> Option<LoadedTlsIdentity> {
+    fn cached_identity(&self, digest: [u8; 32]) -> Option<LoadedRustlsConfigs> {
         self.identity.clone().filter(|_| self.digest == Some(digest))
     }
 }
@@ -213,8 +214,8 @@ pub fn client_config_with_ca(authority: &Path) -> Result<ClientConfig, Error> {
     Ok(client_config_builder().with_root_certificates(load_root_store(authority)?).with_no_client_auth())
 }
 
-impl LoadedTlsIdentity {
-    fn load(TlsSettings { files, peer_hostnames }: &TlsSettings) -> Result<Self, Error> {
+impl LoadedRustlsConfigs {
+    fn load_identity(TlsSettings { files, peer_hostnames }: &TlsSettings) -> Result<Self, Error> {
         let (chain, own) = (load_certificates(&files.certificate)?, load_private_key(&files.key)?);
         let roots = Arc::new(load_root_store(&files.authority)?);
         let mismatch = |error: rustls::Error| match error {

@@ -23,7 +23,7 @@ mod tests;
 mod validity;
 mod verifier;
 
-pub use config::{Tls, TlsClientKind, TlsSettings, client_config_with_ca};
+pub use config::{Tls, TlsListenerAudience, TlsSettings, client_config_with_ca};
 pub use error_messages::{ErrorExplainingStream, explain_tls_error};
 pub use files::{CertificateFiles, Error};
 pub use mode::TlsMode;
@@ -39,8 +39,8 @@ use std::sync::{Arc, OnceLock};
 #[doc(hidden)]
 pub use self::{
     CertificateFiles as Files, ErrorExplainingStream as Explained, MaybeTlsStream as Accepted,
-    TlsClientKind as Audience, TlsMode as Mode, TlsSettings as Settings, client_config_with_ca as trusting,
-    explain_tls_error as explained, plaintext_client_config as plain,
+    TlsListenerAudience as Audience, TlsMode as Mode, TlsSettings as Settings,
+    client_config_with_ca as trusting, explain_tls_error as explained, plaintext_client_config as plain,
     system_roots_client_config as of_this_machine,
 };
 

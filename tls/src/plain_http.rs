@@ -27,11 +27,11 @@ const OWN_CLIENT_HEADER: &[u8] = b"\nsec-flotilla:";
 
 /// The progress of one rejection.
 pub(crate) struct PlaintextRejectionState {
-    phase: RejectionPhase,
+    phase: PlaintextRejectionPhase,
     deadline: Pin<Box<Sleep>>,
 }
 
-enum RejectionPhase {
+enum PlaintextRejectionPhase {
     /// Holds the bytes received so far.
     ReadingHead(Vec<u8>),
     /// Holds the unsent rest of the response.
@@ -43,11 +43,14 @@ enum RejectionPhase {
 impl PlaintextRejectionState {
     /// Starts the timeout.
     pub(crate) fn new() -> Self {
-        Self { phase: RejectionPhase::ReadingHead(Vec::new()), deadline: Box::pin(sleep(REJECTION_TIMEOUT)) }
+        Self {
+            phase: PlaintextRejectionPhase::ReadingHead(Vec::new()),
+            deadline: Box::pin(sleep(REJECTION_TIMEOUT)),
+        }
     }
 
     /// Ready when the caller should close `stream`.
-    pub(crate) fn poll<S: AsyncRead + AsyncWrite + Unpin>(
+    pub(crate) fn poll_rejection<S: AsyncRead + AsyncWrite + Unpin>(
         &mut self,
         cx: &mut Context<'_>,
         stream: &mut S,
@@ -56,7 +59,7 @@ impl PlaintextRejectionState {
         while self.deadline.as_mut().poll(cx).is_pending() {
             let (stream, mut input) = (Pin::new(&mut *stream), ReadBuf::new(&mut scratch));
             match &mut self.phase {
-                RejectionPhase::ReadingHead(head) => {
+                PlaintextRejectionPhase::ReadingHead(head) => {
                     ready!(stream.poll_read(cx, &mut input))?;
                     head.extend_from_slice(input.filled());
                     if input.filled().is_empty() || !may_be_http(head) {
@@ -66,18 +69,18 @@ impl PlaintextRejectionState {
                         || contains_ignore_case(head, b"\n\r\n")
                         || contains_ignore_case(head, b"\n\n")
                     {
-                        self.phase = RejectionPhase::Responding(https_required_response(head));
+                        self.phase = PlaintextRejectionPhase::Responding(https_required_response(head));
                     }
                 }
-                RejectionPhase::Responding(rest) if rest.is_empty() => {
+                PlaintextRejectionPhase::Responding(rest) if rest.is_empty() => {
                     ready!(stream.poll_shutdown(cx))?;
-                    self.phase = RejectionPhase::Discarding(0);
+                    self.phase = PlaintextRejectionPhase::Discarding(0);
                 }
-                RejectionPhase::Responding(rest) => match ready!(stream.poll_write(cx, rest))? {
+                PlaintextRejectionPhase::Responding(rest) => match ready!(stream.poll_write(cx, rest))? {
                     0 => break,
                     written => drop(rest.drain(..written)),
                 },
-                RejectionPhase::Discarding(discarded) => {
+                PlaintextRejectionPhase::Discarding(discarded) => {
                     ready!(stream.poll_read(cx, &mut input))?;
                     *discarded += input.filled().len();
                     if input.filled().is_empty() || *discarded >= DISCARD_BYTES_MAX {
@@ -130,7 +133,7 @@ mod tests {
         let (mut client, mut server) = duplex(pipe_bytes);
         let rejecting = async move {
             let mut rejection = PlaintextRejectionState::new();
-            poll_fn(|cx| rejection.poll(cx, &mut server)).await
+            poll_fn(|cx| rejection.poll_rejection(cx, &mut server)).await
         };
         let requesting = async move {
             let mut reply = String::new();

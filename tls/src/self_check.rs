@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// Which peers reject a certificate, in order of severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum RejectionScope {
+pub(crate) enum CertificateRejectionScope {
     /// The nodes that its holder connects to.
     Nodes,
     /// All peers, including clients that connect to its holder.
@@ -21,7 +21,7 @@ pub(crate) enum RejectionScope {
 /// Why a certificate is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CertificateProblem {
-    pub(crate) by: RejectionScope,
+    pub(crate) by: CertificateRejectionScope,
     pub(crate) why: String,
 }
 
@@ -49,8 +49,8 @@ impl CertificateSelfChecker {
             move |error: Error| CertificateProblem { by, why: describe_certificate_error(&error, authority) }
         };
         by_clients
-            .map_err(flaw(RejectionScope::Everybody))
-            .and_then(|()| by_nodes().map_err(flaw(RejectionScope::Nodes)))
+            .map_err(flaw(CertificateRejectionScope::Everybody))
+            .and_then(|()| by_nodes().map_err(flaw(CertificateRejectionScope::Nodes)))
             .err()
     }
 

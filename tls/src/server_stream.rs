@@ -7,7 +7,7 @@
 //! reconnect. A listener that requires TLS sends nothing before the handshake, except to direct a plain HTTP client to
 //! `https`.
 
-use crate::config::{Tls, TlsClientKind};
+use crate::config::{Tls, TlsListenerAudience};
 use crate::plain_http::PlaintextRejectionState;
 use rustls::ServerConfig;
 use std::io::{self, IoSlice};
@@ -39,7 +39,7 @@ enum TlsDetectionState<S> {
         config: Arc<ServerConfig>,
         /// The timer for the client's first byte; `None` if plain connections are not allowed.
         silence: Option<Pin<Box<Sleep>>>,
-        audience: TlsClientKind,
+        audience: TlsListenerAudience,
     },
     Handshaking(Box<Accept<PeekedStream<S>>>),
     Secure(Box<TlsStream<PeekedStream<S>>>),
@@ -58,7 +58,7 @@ struct PeekedStream<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
     /// Wraps a connection accepted from `audience`.
-    pub fn new(stream: S, tls: &Tls, audience: TlsClientKind) -> Self {
+    pub fn new(stream: S, tls: &Tls, audience: TlsListenerAudience) -> Self {
         let stream = PeekedStream { first: None, stream };
         let way = match tls.server_config(audience) {
             None => TlsDetectionState::Plain(stream),
@@ -101,7 +101,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
                     let is_plain = first != Some(HANDSHAKE);
                     let is_refused = is_plain && first.is_some() && silence.is_none();
                     // The port for nodes serves no HTTPS either.
-                    if is_refused && *audience == TlsClientKind::Nodes {
+                    if is_refused && *audience == TlsListenerAudience::Nodes {
                         self.phase = TlsDetectionState::Broken;
                         return Poll::Ready(Err(plaintext_rejected_error()));
                     }
@@ -121,7 +121,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
                     };
                 }
                 TlsDetectionState::Rejecting(stream, rejection) => {
-                    let rejected = ready!(rejection.poll(cx, stream));
+                    let rejected = ready!(rejection.poll_rejection(cx, stream));
                     self.phase = TlsDetectionState::Broken;
                     return Poll::Ready(rejected.and(Err(plaintext_rejected_error())));
                 }

@@ -1,8 +1,8 @@
 //! Both ends of real handshakes, on streams in memory.
 
 use crate::{
-    CertificateFiles, Error, MaybeTlsStream, Tls, TlsClientKind, TlsMode, TlsSettings, client_config_with_ca,
-    explain_tls_error,
+    CertificateFiles, Error, MaybeTlsStream, Tls, TlsListenerAudience, TlsMode, TlsSettings,
+    client_config_with_ca, explain_tls_error,
 };
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
 use rustls::pki_types::ServerName;
@@ -59,7 +59,7 @@ fn issue_certificate(
 /// The reply of an echo server to a client that uses `connector`, or plaintext.
 async fn echo_round_trip(
     tls: &Tls,
-    audience: TlsClientKind,
+    audience: TlsListenerAudience,
     connector: Option<TlsConnector>,
 ) -> std::io::Result<String> {
     let (near, far) = duplex(1 << 16);
@@ -111,19 +111,19 @@ async fn modes_change_over_step_by_step() {
     for mode in modes {
         let tls = node(mode);
         assert_eq!(
-            echo_round_trip(&tls, TlsClientKind::Clients, None).await.is_ok(),
+            echo_round_trip(&tls, TlsListenerAudience::Clients, None).await.is_ok(),
             mode != TlsMode::Required,
             "{mode:?}"
         );
         assert_eq!(
-            echo_round_trip(&tls, TlsClientKind::Clients, client(&files)).await.is_ok(),
+            echo_round_trip(&tls, TlsListenerAudience::Clients, client(&files)).await.is_ok(),
             mode != TlsMode::Off,
             "{mode:?}"
         );
     }
     for pair in modes.windows(2) {
         for (from, to) in [(pair[0], pair[1]), (pair[1], pair[0])] {
-            let answer = echo_round_trip(&node(to), TlsClientKind::Nodes, node(from).connector()).await;
+            let answer = echo_round_trip(&node(to), TlsListenerAudience::Nodes, node(from).connector()).await;
             assert_eq!(answer.unwrap(), "hello", "{from:?} to {to:?}");
         }
     }
@@ -135,9 +135,9 @@ async fn nodes_know_each_other() {
     let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (files, others) = (create_identity(folder.path(), "one"), create_identity(other.path(), "two"));
     let tls = Tls::new(TlsMode::Required, files.clone()).unwrap();
-    assert_eq!(echo_round_trip(&tls, TlsClientKind::Nodes, tls.connector()).await.unwrap(), "hello");
+    assert_eq!(echo_round_trip(&tls, TlsListenerAudience::Nodes, tls.connector()).await.unwrap(), "hello");
     assert!(
-        echo_round_trip(&tls, TlsClientKind::Nodes, client(&files)).await.is_err(),
+        echo_round_trip(&tls, TlsListenerAudience::Nodes, client(&files)).await.is_err(),
         "it has no certificate"
     );
     let stranger = Tls::new(
@@ -145,11 +145,11 @@ async fn nodes_know_each_other() {
         CertificateFiles { authority: files.authority.clone(), ..others.clone() },
     );
     assert!(
-        echo_round_trip(&tls, TlsClientKind::Nodes, stranger.unwrap().connector()).await.is_err(),
+        echo_round_trip(&tls, TlsListenerAudience::Nodes, stranger.unwrap().connector()).await.is_err(),
         "another authority signed it"
     );
     assert!(
-        echo_round_trip(&tls, TlsClientKind::Clients, client(&others)).await.is_err(),
+        echo_round_trip(&tls, TlsListenerAudience::Clients, client(&others)).await.is_err(),
         "a client trusts another authority"
     );
 }
@@ -168,27 +168,38 @@ async fn names_tell_nodes_from_others() {
     let anybody = Tls::new(TlsMode::Required, service.clone()).unwrap();
     for names in [&["*.Nodes.test"][..], &["n2.nodes.test", "n1.nodes.test"]] {
         let tls = Tls::new(TlsMode::Required, narrow(&node, names)).unwrap();
-        assert_eq!(echo_round_trip(&tls, TlsClientKind::Nodes, tls.connector()).await.unwrap(), "hello");
-        let refused =
-            echo_round_trip(&tls, TlsClientKind::Nodes, anybody.connector()).await.unwrap_err().to_string();
+        assert_eq!(
+            echo_round_trip(&tls, TlsListenerAudience::Nodes, tls.connector()).await.unwrap(),
+            "hello"
+        );
+        let refused = echo_round_trip(&tls, TlsListenerAudience::Nodes, anybody.connector())
+            .await
+            .unwrap_err()
+            .to_string();
         assert!(refused.ends_with("tls.peer_allowed_hostnames allows: node, shop.test"), "{refused}");
         assert!(
-            echo_round_trip(&anybody, TlsClientKind::Nodes, tls.connector()).await.is_err(),
+            echo_round_trip(&anybody, TlsListenerAudience::Nodes, tls.connector()).await.is_err(),
             "it answers as a node"
         );
-        assert_eq!(echo_round_trip(&tls, TlsClientKind::Clients, client(&node)).await.unwrap(), "hello");
+        assert_eq!(
+            echo_round_trip(&tls, TlsListenerAudience::Clients, client(&node)).await.unwrap(),
+            "hello"
+        );
         assert!(tls.is_peer());
         assert!(!Tls::new(TlsMode::Required, narrow(&service, names)).unwrap().is_peer());
     }
     let tls = Tls::new(TlsMode::Required, node.clone()).unwrap();
-    assert_eq!(echo_round_trip(&tls, TlsClientKind::Nodes, anybody.connector()).await.unwrap(), "hello");
+    assert_eq!(
+        echo_round_trip(&tls, TlsListenerAudience::Nodes, anybody.connector()).await.unwrap(),
+        "hello"
+    );
     // One label, as in a certificate.
     for names in [&["*.test"][..], &["nodes.test", "*.n1.nodes.test"]] {
         assert_eq!(tls.reload(TlsMode::Required, narrow(&node, names)), Ok(true));
         assert_eq!(tls.refresh(), Ok(false));
         assert!(!tls.is_peer(), "{names:?}");
     }
-    assert!(echo_round_trip(&tls, TlsClientKind::Nodes, anybody.connector()).await.is_err());
+    assert!(echo_round_trip(&tls, TlsListenerAudience::Nodes, anybody.connector()).await.is_err());
 }
 
 /// Changed files apply to new connections; invalid ones change nothing and are named in the error.
@@ -198,7 +209,7 @@ async fn certificates_change_while_in_use() {
     let (old, new) = (create_identity(folder.path(), "one"), create_identity(other.path(), "two"));
     let tls = Arc::new(Tls::new(TlsMode::Required, old.clone()).unwrap());
     let kept = Some(TlsConnector::from(Arc::new(tls.client_config())));
-    assert_eq!(echo_round_trip(&tls, TlsClientKind::Clients, kept.clone()).await.unwrap(), "hello");
+    assert_eq!(echo_round_trip(&tls, TlsListenerAudience::Clients, kept.clone()).await.unwrap(), "hello");
     assert_eq!(tls.refresh(), Ok(false));
     assert!(tls.expires().is_some() && tls.not_before() < tls.expires());
     assert_eq!((Tls::default().expires(), Tls::default().not_before()), (None, None));
@@ -209,13 +220,13 @@ async fn certificates_change_while_in_use() {
         fs::copy(from, to).unwrap();
     }
     assert_eq!(tls.refresh(), Ok(true));
-    assert_eq!(echo_round_trip(&tls, TlsClientKind::Clients, client(&new)).await.unwrap(), "hello");
-    assert_eq!(echo_round_trip(&tls, TlsClientKind::Clients, kept).await.unwrap(), "hello");
-    assert!(echo_round_trip(&tls, TlsClientKind::Clients, old_client).await.is_err());
+    assert_eq!(echo_round_trip(&tls, TlsListenerAudience::Clients, client(&new)).await.unwrap(), "hello");
+    assert_eq!(echo_round_trip(&tls, TlsListenerAudience::Clients, kept).await.unwrap(), "hello");
+    assert!(echo_round_trip(&tls, TlsListenerAudience::Clients, old_client).await.is_err());
     fs::write(&old.key, "nonsense").unwrap();
     let Err(Error { path, why }) = tls.refresh() else { panic!("it was taken") };
     assert!(path == old.key && !why.contains("nonsense"), "{why}");
-    assert_eq!(echo_round_trip(&tls, TlsClientKind::Clients, client(&new)).await.unwrap(), "hello");
+    assert_eq!(echo_round_trip(&tls, TlsListenerAudience::Clients, client(&new)).await.unwrap(), "hello");
 }
 
 /// Puts another certificate with its key into the place of that of `files`.
@@ -251,7 +262,10 @@ async fn reload_rejects_certificates_that_peers_would_reject() {
         replace_certificate(&files, bad);
         let Err(refused) = tls.refresh() else { panic!("it was taken: {why}") };
         assert!(refused.path == files.certificate && refused.why.starts_with(why), "{refused}");
-        assert_eq!(echo_round_trip(&tls, TlsClientKind::Nodes, tls.connector()).await.unwrap(), "hello");
+        assert_eq!(
+            echo_round_trip(&tls, TlsListenerAudience::Nodes, tls.connector()).await.unwrap(),
+            "hello"
+        );
         assert_eq!(tls.flaw(), None);
         let started = Tls::new(TlsMode::Required, files.clone()).unwrap();
         assert_eq!(started.flaw(), Some(refused));
@@ -321,7 +335,7 @@ async fn errors_say_what_they_mean() {
     let (ours, theirs) =
         (create_identity(folder.path(), "flotilla"), create_identity(other.path(), "flotilla"));
     let tls = Tls::new(TlsMode::Required, ours).unwrap();
-    let refused = echo_round_trip(&tls, TlsClientKind::Clients, client(&theirs))
+    let refused = echo_round_trip(&tls, TlsListenerAudience::Clients, client(&theirs))
         .await
         .map_err(explain_tls_error)
         .unwrap_err();
@@ -342,7 +356,7 @@ async fn a_broken_handshake_is_an_error() {
     let folder = tempfile::tempdir().unwrap();
     let tls = Tls::new(TlsMode::Accept, create_identity(folder.path(), "one")).unwrap();
     let (mut near, far): (DuplexStream, DuplexStream) = duplex(64);
-    let mut accepted = MaybeTlsStream::new(far, &tls, TlsClientKind::Clients);
+    let mut accepted = MaybeTlsStream::new(far, &tls, TlsListenerAudience::Clients);
     near.write_all(&[0x16, 3, 1]).await.unwrap();
     drop(near);
     assert!(accepted.read(&mut [0; 8]).await.is_err());
@@ -352,7 +366,7 @@ async fn a_broken_handshake_is_an_error() {
 /// The greeting that a client reads, in plaintext or with TLS started after `late`; `None` if it reads none.
 async fn read_server_greeting(tls: &Tls, connector: Option<(TlsConnector, Duration)>) -> Option<String> {
     let (mut near, far) = duplex(1 << 16);
-    let mut accepted = MaybeTlsStream::new(far, tls, TlsClientKind::Clients);
+    let mut accepted = MaybeTlsStream::new(far, tls, TlsListenerAudience::Clients);
     let greeting = async {
         accepted.write_all(b"220 hello").await?;
         accepted.shutdown().await
