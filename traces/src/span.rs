@@ -80,7 +80,7 @@ impl Span {
         Self { recorder, anchor, record: Some(record), is_discarded: false }
     }
 
-    fn record(&self) -> &SpanRecord {
+    fn as_span_record(&self) -> &SpanRecord {
         self.record.as_ref().expect("the record leaves when the span is dropped")
     }
 
@@ -90,12 +90,12 @@ impl Span {
 
     /// The span's id.
     pub fn id(&self) -> SpanId {
-        self.record().span
+        self.as_span_record().span
     }
 
     /// The context to propagate, with this span as the parent.
     pub fn context(&self) -> TraceContext {
-        let SpanRecord { trace, span, state, .. } = self.record();
+        let SpanRecord { trace, span, state, .. } = self.as_span_record();
         TraceContext { trace: *trace, span: *span, is_sampled: true, state: state.clone() }
     }
 
@@ -114,7 +114,7 @@ impl Span {
     }
 
     fn child_started_at(&self, name: Cow<'static, str>, kind: SpanKind, began: Instant) -> Self {
-        let SpanRecord { trace, span, state, .. } = self.record();
+        let SpanRecord { trace, span, state, .. } = self.as_span_record();
         let parent = ParentSpanRef { span: *span, is_remote: false };
         let of = (*trace, state.clone(), Some(parent));
         let mut child = Self::new(self.recorder.clone(), self.anchor, of, name, kind, began);
@@ -124,7 +124,7 @@ impl Span {
 
     /// Its name.
     pub fn name(&self) -> &str {
-        &self.record().name
+        &self.as_span_record().name
     }
 
     /// Changes the span's name.
