@@ -38,16 +38,22 @@ pub fn router_paths(router: &Router) -> Vec<String> {
 /// As [`RouteTable::new`].
 pub fn into_router(routes: Vec<ServiceRoute>, authenticator: Arc<Authenticator>) -> Router {
     let table = Arc::new(RouteTable::new(Vec::new(), routes));
-    Router::new().fallback(async move |request| serve(&table, &authenticator, request).await)
+    Router::new().fallback(async move |request| handle_request(&table, &authenticator, request).await)
 }
 
-async fn serve(table: &RouteTable<Router>, authenticator: &Authenticator, request: Request) -> Response {
+async fn handle_request(
+    table: &RouteTable<Router>,
+    authenticator: &Authenticator,
+    request: Request,
+) -> Response {
     let (mut head, body) = request.into_parts();
-    let lookup = table.find(&head.method, head.uri.path());
-    let Some(route) = table.route(lookup) else { return table.no_route_problem(lookup).into_response() };
+    let lookup = table.look_up_route(&head.method, head.uri.path());
+    let Some(route) = table.matched_route(lookup) else {
+        return table.no_route_problem(lookup).into_response();
+    };
     let anonymous = || authenticator.identify(None).unwrap_or_default();
     let caller = head.extensions.get_or_insert_with::<Caller, _>(anonymous).clone();
-    if let Err(denial) = route.permission.check(&caller, || DEFAULT_SPACE) {
+    if let Err(denial) = route.permission.check_caller(&caller, || DEFAULT_SPACE) {
         return sign_in_redirect(&head, &denial).unwrap_or_else(|| Problem::from(denial).into_response());
     }
     let witness = (route.permission.is_audited(&head.method))

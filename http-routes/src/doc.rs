@@ -57,7 +57,7 @@ impl RouteDoc {
     }
 
     /// Adds parameters.
-    pub fn parameters(mut self, parameters: &[ParameterDoc]) -> Self {
+    pub fn with_parameters(mut self, parameters: &[ParameterDoc]) -> Self {
         self.parameters.extend(parameters);
         self
     }
@@ -74,7 +74,7 @@ impl RouteDoc {
     }
 
     /// Sets a required body.
-    pub fn body(self, content: BodyContentDoc) -> Self {
+    pub fn with_required_body(self, content: BodyContentDoc) -> Self {
         Self { body: Some((content, true)), ..self }
     }
 
@@ -85,11 +85,11 @@ impl RouteDoc {
 
     /// Adds a response whose body is the JSON of a `T`.
     pub fn json_response<T: JsonSchema>(self, status: u16, description: &'static str) -> Self {
-        self.responses(&[ResponseDoc::json::<T>(status, description)])
+        self.with_responses(&[ResponseDoc::json::<T>(status, description)])
     }
 
     /// Adds responses; each replaces an earlier one of its status.
-    pub fn responses(mut self, responses: &[ResponseDoc]) -> Self {
+    pub fn with_responses(mut self, responses: &[ResponseDoc]) -> Self {
         self.responses.extend(responses.iter().map(|response| (response.status, *response)));
         self
     }
@@ -102,7 +102,7 @@ impl RouteDoc {
         self
     }
 
-    /// The names of the query parameters in [`parameters`](Self::parameters).
+    /// The names of the query parameters in [`parameters`](Self::with_parameters).
     #[inline]
     pub fn query_names(&self) -> impl Iterator<Item = &'static str> + Clone {
         let in_query =
@@ -155,17 +155,17 @@ impl ParameterDoc {
     }
 
     /// Replaces the description.
-    pub const fn description(self, description: &'static str) -> Self {
+    pub const fn with_description(self, description: &'static str) -> Self {
         Self { description, ..self }
     }
 
     /// Adds a named example.
-    pub const fn example(self, name: &'static str, value: &'static str) -> Self {
+    pub const fn with_example(self, name: &'static str, value: &'static str) -> Self {
         Self { example: Some((name, value)), ..self }
     }
 
     /// Makes it a component of the document, which several operations refer to by this name.
-    pub const fn shared(self, component: &'static str) -> Self {
+    pub const fn shared_as_component(self, component: &'static str) -> Self {
         Self { component: Some(component), ..self }
     }
 }
@@ -204,13 +204,13 @@ impl BodyContentDoc {
     }
 
     /// The JSON that a `T` is deserialised from.
-    pub const fn request<T: JsonSchema>() -> Self {
-        Self { schema: |schemas| schemas.register::<T>(SchemaDirection::Request), ..Self::OBJECT }
+    pub const fn json_request_body<T: JsonSchema>() -> Self {
+        Self { schema: |schemas| schemas.register_schema::<T>(SchemaDirection::Request), ..Self::OBJECT }
     }
 
     /// The JSON that a `T` is serialised to.
-    pub const fn response<T: JsonSchema>() -> Self {
-        Self { schema: |schemas| schemas.register::<T>(SchemaDirection::Response), ..Self::OBJECT }
+    pub const fn json_response_body<T: JsonSchema>() -> Self {
+        Self { schema: |schemas| schemas.register_schema::<T>(SchemaDirection::Response), ..Self::OBJECT }
     }
 }
 
@@ -232,34 +232,34 @@ impl ResponseDoc {
 
     /// A response whose body is the JSON of a `T`.
     pub const fn json<T: JsonSchema>(status: u16, description: &'static str) -> Self {
-        Self::new(status, description).content(BodyContentDoc::response::<T>())
+        Self::new(status, description).with_content(BodyContentDoc::json_response_body::<T>())
     }
 
     /// A response whose body is a [`Problem`].
     pub const fn problem(status: u16, description: &'static str) -> Self {
-        Self::new(status, description).content(BodyContentDoc {
+        Self::new(status, description).with_content(BodyContentDoc {
             media_type: Problem::MEDIA_TYPE,
             schema: ProblemDocument::schema_reference,
         })
     }
 
     /// Sets the body.
-    pub const fn content(self, content: BodyContentDoc) -> Self {
+    pub const fn with_content(self, content: BodyContentDoc) -> Self {
         Self { content: Some(content), ..self }
     }
 
     /// Sets the headers, other than those of every response.
-    pub const fn headers(self, headers: &'static [ResponseHeaderDoc]) -> Self {
+    pub const fn with_headers(self, headers: &'static [ResponseHeaderDoc]) -> Self {
         Self { headers, ..self }
     }
 
     /// Makes it a component of the document, which several operations refer to by this name.
-    pub const fn shared(self, component: &'static str) -> Self {
+    pub const fn shared_as_component(self, component: &'static str) -> Self {
         Self { component: Some(component), ..self }
     }
 
-    /// The name that [`shared`](Self::shared) set.
-    pub fn component(&self) -> Option<&'static str> {
+    /// The name that [`shared`](Self::shared_as_component) set.
+    pub fn component_name(&self) -> Option<&'static str> {
         self.component
     }
 }

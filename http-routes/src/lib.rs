@@ -27,7 +27,7 @@ pub use axum_router::{ServiceRoute, into_router, router_paths, routes_from_route
 pub use doc::{BodyContentDoc, ParameterDoc, ResponseDoc, ResponseHeaderDoc, RouteDoc};
 pub use openapi::generate_openapi;
 pub use permission::{Permission, SIGN_IN, sign_in_redirect};
-pub use problem::{Problem, VERSION, etag};
+pub use problem::{Problem, VERSION, format_etag};
 pub use relative_url::{relative_url, with_relative_urls};
 pub use signature::{DocumentedHandler, DocumentedInput, DocumentedOutput, ResponseBodyDoc};
 pub use table::{PathRoutes, Route, RouteLookupResult, RouteTable};

@@ -19,7 +19,7 @@ const REQUEST_ID_PARAMETER: ParameterDoc = ParameterDoc::header(
     "32 hexadecimal digits; any other form is replaced. Appears in responses, logs and traces. X-Request-Id is also accepted.",
     || json!({"type": "string"}),
 )
-.shared("RequestId");
+.shared_as_component("RequestId");
 
 const REQUEST_ID_HEADER: ResponseHeaderDoc = ResponseHeaderDoc::new(
     "Flotilla-Request-Id",
@@ -33,10 +33,11 @@ const HEAD_TOO_LARGE: ResponseDoc = ResponseDoc::new(
     431,
     "The path, the query and the headers together are too large. The response has no problem document.",
 )
-.shared("HeadTooLarge");
+.shared_as_component("HeadTooLarge");
 
 /// Any other response of a service, which may pass on every error of the store.
-const SERVICE_ERROR: ResponseDoc = ResponseDoc::problem(500, "The request failed.").shared("ServiceError");
+const SERVICE_ERROR: ResponseDoc =
+    ResponseDoc::problem(500, "The request failed.").shared_as_component("ServiceError");
 
 /// The OpenAPI 3.1 document of the documented routes of `table`.
 pub fn generate_openapi<H>(table: &RouteTable<H>) -> Value {
@@ -216,9 +217,10 @@ mod tests {
         let doc = RouteDoc::new("dnsFind", "Find")
             .with_tag("dns")
             .with_query_type::<Filter>()
-            .body(BodyContentDoc::request::<Filter>());
-        let doc = doc.json_response::<Filter>(200, "Found.").responses(&[ResponseDoc::problem(409, "Busy.")]);
-        let route = Route::new(&[Method::POST], "/v1/dns/{*name}", Permission::Public, ()).doc(doc);
+            .with_required_body(BodyContentDoc::json_request_body::<Filter>());
+        let doc =
+            doc.json_response::<Filter>(200, "Found.").with_responses(&[ResponseDoc::problem(409, "Busy.")]);
+        let route = Route::new(&[Method::POST], "/v1/dns/{*name}", Permission::Public, ()).with_doc(doc);
         let document = generate_openapi(&RouteTable::new(vec![], vec![route]));
         let operation = &document["paths"]["/v1/dns/{name}"]["post"];
         assert_eq!((&operation["operationId"], &operation["tags"]), (&json!("dnsFind"), &json!(["dns"])));

@@ -38,7 +38,11 @@ impl PathPattern {
 
     /// Whether `path` matches. Calls `capture` with each placeholder's name and text.
     #[inline]
-    pub(crate) fn matches<'p>(&self, mut path: &'p str, mut capture: impl FnMut(&str, &'p str)) -> bool {
+    pub(crate) fn match_and_capture<'p>(
+        &self,
+        mut path: &'p str,
+        mut capture: impl FnMut(&str, &'p str),
+    ) -> bool {
         for PathPlaceholder { prefix, name, takes_rest, may_be_empty } in &self.placeholders {
             let Some(rest) = path.strip_prefix(prefix.as_str()) else { return false };
             let end = if *takes_rest { rest.len() } else { rest.find('/').unwrap_or(rest.len()) };
@@ -77,7 +81,7 @@ mod tests {
         let parts = |pattern, path| {
             let mut parts = Vec::new();
             let capture = |name: &str, text| parts.push((name.to_owned(), text));
-            PathPattern::parse(pattern).matches(path, capture).then_some(parts)
+            PathPattern::parse(pattern).match_and_capture(path, capture).then_some(parts)
         };
         let shard = "/v1/cluster/shards/{id}/move";
         assert_eq!(parts(shard, "/v1/cluster/shards/17/move"), Some(vec![("id".into(), "17")]));

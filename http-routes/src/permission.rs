@@ -45,7 +45,7 @@ impl Permission {
     ///
     /// # Errors
     /// [`Code::Unauthorized`] if a token is missing, [`Code::Forbidden`] if it is too narrow.
-    pub fn check<'s>(self, caller: &Caller, space: impl FnOnce() -> &'s str) -> Result<(), Error> {
+    pub fn check_caller<'s>(self, caller: &Caller, space: impl FnOnce() -> &'s str) -> Result<(), Error> {
         match self {
             Self::Public | Self::Open { .. } => Ok(()),
             Self::Anything(right) => caller.may(right, PermissionTarget::Anything),
@@ -59,7 +59,7 @@ impl Permission {
     }
 
     /// What a service's route demands, as a sentence for its documentation; empty if it demands nothing.
-    pub fn describe(self) -> String {
+    pub fn describe_requirement(self) -> String {
         let (right, target) = match self {
             Self::Public | Self::Open { .. } => return String::new(),
             Self::Anything(right) | Self::Keys(right) => (right, "some keys".to_owned()),

@@ -129,10 +129,10 @@ impl ProblemDocument<'_> {
     /// Refers to the document's schema. Services have codes of their own, so their schema lists none.
     pub(crate) fn schema_reference(schemas: &mut SchemaRegistry) -> Value {
         if schemas.service.is_empty() {
-            return schemas.register::<Self>(SchemaDirection::Response);
+            return schemas.register_schema::<Self>(SchemaDirection::Response);
         }
         let mut of_node = SchemaRegistry::default();
-        of_node.register::<Self>(SchemaDirection::Response);
+        of_node.register_schema::<Self>(SchemaDirection::Response);
         let mut schema = of_node.named["Problem"].take();
         schema["properties"]["code"] = json!({"type": "string"});
         schemas.named.insert("ServiceProblem".into(), schema);
@@ -242,7 +242,7 @@ impl Problem {
         debug_assert!(CODES.contains(&&*self.code), "this code is not documented: {}", self.code);
         let mut response = self.response_with_body(B::from(self.to_json(request_id)));
         if let Some(current) = self.current {
-            response.headers_mut().extend([(ETAG, etag(current)), (VERSION, current.0.into())]);
+            response.headers_mut().extend([(ETAG, format_etag(current)), (VERSION, current.0.into())]);
         }
         response
     }
@@ -300,7 +300,7 @@ impl fmt::Display for Problem {
 impl std::error::Error for Problem {}
 
 /// Formats a version as an entity tag, for the map or for any value of a key at that version.
-pub fn etag(version: Version) -> HeaderValue {
+pub fn format_etag(version: Version) -> HeaderValue {
     HeaderValue::try_from(format!("\"{version}\"")).expect("digits in quotes are a header value")
 }
 

@@ -31,7 +31,7 @@ pub(crate) struct SchemaRegistry {
 
 impl SchemaRegistry {
     /// Adds the schemas of `T` and of the types in it, and returns a reference to the first.
-    pub(crate) fn register<T: JsonSchema>(&mut self, direction: SchemaDirection) -> Value {
+    pub(crate) fn register_schema<T: JsonSchema>(&mut self, direction: SchemaDirection) -> Value {
         // Generators expect `{}` for any value, not `true`.
         let mut any_as_object = ReplaceBoolSchemas::default();
         any_as_object.skip_additional_properties = true;

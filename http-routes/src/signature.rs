@@ -89,7 +89,7 @@ impl<T: JsonSchema> DocumentedInput for Query<T> {
 
 impl<T: JsonSchema> DocumentedInput for Json<T> {
     fn document(doc: RouteDoc) -> RouteDoc {
-        doc.body(BodyContentDoc::request::<T>())
+        doc.with_required_body(BodyContentDoc::json_request_body::<T>())
     }
 }
 
@@ -127,7 +127,7 @@ impl DocumentedOutput for NoContent {
 }
 
 impl<T: JsonSchema> DocumentedOutput for Json<T> {
-    const BODY: ResponseBodyDoc = ResponseBodyDoc::Known(BodyContentDoc::response::<T>());
+    const BODY: ResponseBodyDoc = ResponseBodyDoc::Known(BodyContentDoc::json_response_body::<T>());
 }
 
 impl DocumentedOutput for String {

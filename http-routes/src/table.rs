@@ -31,7 +31,7 @@ impl<H> Route<H> {
 
     /// Documents the route.
     #[must_use]
-    pub fn doc(self, doc: RouteDoc) -> Self {
+    pub fn with_doc(self, doc: RouteDoc) -> Self {
         Self { doc: Some(doc), ..self }
     }
 
@@ -63,7 +63,7 @@ impl<H> PathRoutes<H> {
     /// The text of `path` at the placeholder `name`, not decoded; empty if the pattern has no such placeholder.
     pub fn capture_placeholder<'p>(&self, path: &'p str, name: &str) -> &'p str {
         let mut found = "";
-        self.pattern.matches(path, |placeholder, text| {
+        self.pattern.match_and_capture(path, |placeholder, text| {
             if placeholder == name {
                 found = text;
             }
@@ -108,8 +108,8 @@ impl<H> RouteTable<H> {
     }
 
     /// Looks a request up.
-    pub fn find(&self, method: &Method, path: &str) -> RouteLookupResult {
-        let path = self.paths.iter().position(|entry| entry.pattern.matches(path, |_, _| {}));
+    pub fn look_up_route(&self, method: &Method, path: &str) -> RouteLookupResult {
+        let path = self.paths.iter().position(|entry| entry.pattern.match_and_capture(path, |_, _| {}));
         let route = path
             .and_then(|path| self.paths[path].routes.iter().position(|route| route.accepts_method(method)));
         RouteLookupResult { path, route }
@@ -121,7 +121,7 @@ impl<H> RouteTable<H> {
     }
 
     /// The route that was found; without one, the response is [`no_route_problem`](Self::no_route_problem).
-    pub fn route(&self, lookup: RouteLookupResult) -> Option<&Route<H>> {
+    pub fn matched_route(&self, lookup: RouteLookupResult) -> Option<&Route<H>> {
         Some(&self.path_entry(lookup)?.routes[lookup.route?])
     }
 
@@ -138,7 +138,7 @@ impl<H> RouteTable<H> {
     pub fn required_permission(&self, lookup: RouteLookupResult) -> Permission {
         let is_service =
             || self.path_entry(lookup).or(self.paths.last()).is_some_and(|entry| entry.is_service);
-        match self.route(lookup) {
+        match self.matched_route(lookup) {
             Some(route) => route.permission,
             None if is_service() => Permission::Open { is_audited: false },
             None => Permission::Anything(Right::Read),
@@ -191,7 +191,10 @@ mod tests {
             ("/v2/a", "/{page}/{*rest}"),
             ("/", "/"),
         ] {
-            assert_eq!(table.route(table.find(&Method::GET, path)).unwrap().handler, pattern);
+            assert_eq!(
+                table.matched_route(table.look_up_route(&Method::GET, path)).unwrap().handler,
+                pattern
+            );
         }
     }
 
@@ -200,9 +203,9 @@ mod tests {
     fn misses_are_problems() {
         let table =
             RouteTable::new([routes(Method::GET, &["/a"]), routes(Method::PUT, &["/a"])].concat(), vec![]);
-        assert_eq!(table.no_route_problem(table.find(&Method::GET, "/b")), Problem::unknown_path());
-        let lookup = table.find(&Method::POST, "/a");
-        assert!(table.route(lookup).is_none());
+        assert_eq!(table.no_route_problem(table.look_up_route(&Method::GET, "/b")), Problem::unknown_path());
+        let lookup = table.look_up_route(&Method::POST, "/a");
+        assert!(table.matched_route(lookup).is_none());
         assert_eq!(table.no_route_problem(lookup), Problem::method_not_allowed("GET, PUT".into()));
     }
 
@@ -210,7 +213,7 @@ mod tests {
     #[test]
     fn an_empty_rest_comes_last() {
         let table = RouteTable::new(vec![], routes(Method::GET, &["/{**path}", "/{*rest}"]));
-        let found = |path| table.route(table.find(&Method::GET, path)).unwrap().handler;
+        let found = |path| table.matched_route(table.look_up_route(&Method::GET, path)).unwrap().handler;
         assert_eq!((found("/a"), found("/")), ("/{*rest}", "/{**path}"));
     }
 
