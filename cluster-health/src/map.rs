@@ -277,14 +277,15 @@ impl From<&PlannedMove> for PlannedMoveJson {
 mod tests {
     use super::*;
     use proto::{
-        ClusterSettings, Epoch, FailedMoveView, GroupId, Incarnation, NodeId, NodeSpec, ShardId, ShardRange,
+        ClusterSettings, Epoch, GroupId, Incarnation, NodeId, NodeSpec, ShardId, ShardMoveFailuresView,
+        ShardRangeAssignment,
     };
     use std::collections::BTreeMap;
 
     /// The map's JSON keeps the format that operators' tools rely on.
     #[test]
     fn golden_map() {
-        let run = |first, count, owner, target| ShardRange {
+        let run = |first, count, owner, target| ShardRangeAssignment {
             first: ShardId(first),
             count,
             owner: GroupId(owner),
@@ -327,7 +328,7 @@ mod tests {
                 id: Epoch(6),
                 state: MoveState::Cancelling,
             }],
-            setbacks: vec![FailedMoveView { shard: ShardId(3), count: 1, why: "full".into() }],
+            setbacks: vec![ShardMoveFailuresView { shard: ShardId(3), count: 1, why: "full".into() }],
             groups_at_birth: 1,
         };
         let golden = r#"{"epoch":7,"shards":4,"shard_runs":[[0,2,1,1],[3,3,1,2]],"settings":{"moves_paused":false,"copy_bytes_per_second":null,"moves_max":2,"replicas":3,"dead_after_ms":9},"nodes":[{"id":1,"peer":"n1:1","http":"n1:2","state":"draining","zone":"a","weight":1}],"groups":[{"id":1,"state":"leaving","weight":1,"replicas":[1],"voters":[1],"learners":[],"leader":1,"preferred":null}],"controller":{"id":0,"state":"serving","weight":1,"replicas":[1],"voters":[1],"learners":[],"leader":1,"preferred":null},"moves":[{"shard":3,"from":1,"to":2,"id":6,"state":"cancelling"}],"setbacks":[{"shard":3,"count":1,"why":"full"}]}"#;

@@ -25,7 +25,7 @@ impl MetricSample {
         self.labels.iter().find(|(known, _)| known == name).map_or("", |(_, text)| text)
     }
 
-    fn parse(line: &str) -> Option<Self> {
+    fn parse_line(line: &str) -> Option<Self> {
         let end = line.find(['{', ' '])?;
         let (name, mut rest) = line.split_at(end);
         let mut labels = Vec::new();
@@ -63,24 +63,24 @@ fn parse_quoted(text: &str) -> Option<(String, &str)> {
 
 impl ScrapedMetrics {
     /// Reads a page in Prometheus' text format.
-    pub fn parse(page: &str) -> Self {
-        let samples = page.lines().filter(|line| !line.starts_with('#')).filter_map(MetricSample::parse);
+    pub fn parse_page(page: &str) -> Self {
+        let samples = page.lines().filter(|line| !line.starts_with('#')).filter_map(MetricSample::parse_line);
         Self(samples.collect())
     }
 
     /// Every sample of a series.
-    pub fn samples<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a MetricSample> {
+    pub fn samples_named<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a MetricSample> {
         self.0.iter().filter(move |sample| sample.name == name)
     }
 
     /// The sum of all samples of a series; `None` if the page has none.
-    pub fn sum(&self, name: &str) -> Option<f64> {
-        self.samples(name).map(|sample| sample.value).reduce(|sum, value| sum + value)
+    pub fn sum_series(&self, name: &str) -> Option<f64> {
+        self.samples_named(name).map(|sample| sample.value).reduce(|sum, value| sum + value)
     }
 
     /// The latencies of key/value and service requests.
     pub fn request_latencies(&self) -> LatencyHistogram {
-        self.histogram("flotilla_http_request_seconds", |sample| {
+        self.merged_histogram("flotilla_http_request_seconds", |sample| {
             let route = sample.label("route");
             route.starts_with("/v1/")
                 && !route.ends_with("/watch")
@@ -89,12 +89,12 @@ impl ScrapedMetrics {
     }
 
     /// Merges the histogram's samples that `keep` accepts.
-    pub fn histogram(&self, name: &str, keep: impl Fn(&MetricSample) -> bool) -> LatencyHistogram {
+    pub fn merged_histogram(&self, name: &str, keep: impl Fn(&MetricSample) -> bool) -> LatencyHistogram {
         let series = format!("{name}_bucket");
         let mut times = LatencyHistogram::default();
-        for sample in self.samples(&series).filter(|sample| keep(sample)) {
+        for sample in self.samples_named(&series).filter(|sample| keep(sample)) {
             if let Ok(bound) = sample.label("le").parse() {
-                times.add(bound, sample.value);
+                times.add_to_bucket(bound, sample.value);
             }
         }
         times
@@ -106,7 +106,7 @@ impl ScrapedMetrics {
 pub struct LatencyHistogram(Vec<(f64, f64)>);
 
 impl LatencyHistogram {
-    fn add(&mut self, bound: f64, count: f64) {
+    fn add_to_bucket(&mut self, bound: f64, count: f64) {
         let at = self.0.partition_point(|(known, _)| *known < bound);
         match self.0.get_mut(at) {
             Some((known, sum)) if *known == bound => *sum += count,
@@ -116,7 +116,7 @@ impl LatencyHistogram {
 
     /// Adds another node's counts.
     pub fn merge(&mut self, others: &Self) {
-        others.0.iter().for_each(|(bound, count)| self.add(*bound, *count));
+        others.0.iter().for_each(|(bound, count)| self.add_to_bucket(*bound, *count));
     }
 
     /// The observations since `earlier`; all of them if the node restarted and reset its counters.
@@ -125,7 +125,7 @@ impl LatencyHistogram {
             return self.clone();
         }
         let mut since = self.clone();
-        earlier.0.iter().for_each(|(bound, count)| since.add(*bound, -count));
+        earlier.0.iter().for_each(|(bound, count)| since.add_to_bucket(*bound, -count));
         since
     }
 
@@ -164,14 +164,14 @@ mod tests {
     #[test]
     fn samples() {
         let page = "# HELP a What {it} is.\na{route=\"/v1/kv/{key}\",x=\"q\\\"\\\\\\n,}\"} 7\na 2 1700000000\nb{le=\"1\"\nc\nd x\n";
-        let metrics = ScrapedMetrics::parse(page);
+        let metrics = ScrapedMetrics::parse_page(page);
         assert_eq!(metrics.0.len(), 2);
-        let first = metrics.samples("a").next().expect("a sample");
+        let first = metrics.samples_named("a").next().expect("a sample");
         assert_eq!(
             (first.label("route"), first.label("x"), first.label("y")),
             ("/v1/kv/{key}", "q\"\\\n,}", "")
         );
-        assert_eq!((metrics.sum("a"), metrics.sum("b")), (Some(9.0), None));
+        assert_eq!((metrics.sum_series("a"), metrics.sum_series("b")), (Some(9.0), None));
     }
 
     /// Histograms of several routes and nodes merge, and earlier counts are subtracted unless the node restarted.
@@ -184,7 +184,8 @@ mod tests {
             };
             let of =
                 |route| line(route, "0.001", fast) + &line(route, "0.1", all) + &line(route, "+Inf", all);
-            ScrapedMetrics::parse(&(of("a") + &of("b"))).histogram("t", |sample| sample.label("route") == "a")
+            ScrapedMetrics::parse_page(&(of("a") + &of("b")))
+                .merged_histogram("t", |sample| sample.label("route") == "a")
         };
         assert_eq!(page(0, 0).quantile(0.5), None);
         assert_eq!(page(100, 0).quantile(0.5), Some(Duration::from_micros(500)));
@@ -208,7 +209,7 @@ mod tests {
             series("/v1/status", "+Inf", 1000),
             series("/healthz", "+Inf", 1000),
         ];
-        ScrapedMetrics::parse(&page.concat()).request_latencies()
+        ScrapedMetrics::parse_page(&page.concat()).request_latencies()
     }
 
     /// Requests are counted with their latency, except those that inspect the cluster.

@@ -18,7 +18,7 @@ pub trait NodeHttpFetcher: Sync {
     ) -> impl Future<Output = Result<Vec<u8>, Self::Error>> + Send;
 
     /// The JSON document at `path`.
-    fn get<T: DeserializeOwned>(
+    fn get_json<T: DeserializeOwned>(
         &self,
         address: &str,
         path: &str,
@@ -28,14 +28,14 @@ pub trait NodeHttpFetcher: Sync {
     }
 
     /// The node's status.
-    fn status(&self, address: &str) -> impl Future<Output = Result<NodeStatus, Self::Error>> + Send {
-        self.get(address, "/v1/status")
+    fn fetch_status(&self, address: &str) -> impl Future<Output = Result<NodeStatus, Self::Error>> + Send {
+        self.get_json(address, "/v1/status")
     }
 
     /// The node's metrics, if it answers.
-    fn metrics(&self, address: &str) -> impl Future<Output = Option<ScrapedMetrics>> + Send {
+    fn fetch_metrics(&self, address: &str) -> impl Future<Output = Option<ScrapedMetrics>> + Send {
         async move {
-            Some(ScrapedMetrics::parse(&String::from_utf8_lossy(
+            Some(ScrapedMetrics::parse_page(&String::from_utf8_lossy(
                 &self.get_bytes(address, "/metrics").await.ok()?,
             )))
         }
@@ -48,7 +48,7 @@ pub trait NodeHttpFetcher: Sync {
     ) -> impl Future<Output = Option<ControllerMapJson>> + Send {
         async move {
             for address in addresses {
-                if let Ok(map) = self.get(&address, "/v1/cluster/map").await {
+                if let Ok(map) = self.get_json(&address, "/v1/cluster/map").await {
                     return Some(map);
                 }
             }

@@ -15,7 +15,7 @@ pub struct ClusterView {
     /// The number of shards, fixed at bootstrap.
     pub shards: u32,
     /// The size limits of this node.
-    pub limits: ClusterSizeLimits,
+    pub limits: RequestByteLimits,
     /// The nodes, by id.
     pub nodes: Vec<ClusterViewNode>,
     /// The groups, by id.
@@ -27,7 +27,7 @@ pub struct ClusterView {
 /// Size limits, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ClusterLimits")]
-pub struct ClusterSizeLimits {
+pub struct RequestByteLimits {
     /// The longest key.
     pub key_bytes_max: usize,
     /// The longest value.
@@ -107,10 +107,10 @@ pub struct NodeStatus {
     pub ended_moves: Vec<EndedMoveStatus>,
     /// Leases that are alive in shards that this node leads, 100 at most of each group.
     #[serde(default)]
-    pub leases: Vec<LeaseStatus>,
+    pub leases: Vec<ActiveLeaseStatus>,
     /// Watches on this node, at most 100.
     #[serde(default)]
-    pub watches: Vec<WatchStatus>,
+    pub watches: Vec<WatchedKeyStatus>,
 }
 
 impl NodeStatus {
@@ -122,7 +122,8 @@ impl NodeStatus {
 
 /// A lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct LeaseStatus {
+#[schemars(rename = "LeaseStatus")]
+pub struct ActiveLeaseStatus {
     /// Its number.
     pub lease: u64,
     /// The TTL in milliseconds.
@@ -133,7 +134,8 @@ pub struct LeaseStatus {
 
 /// Keys that are watched.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct WatchStatus {
+#[schemars(rename = "WatchStatus")]
+pub struct WatchedKeyStatus {
     /// The name of their space.
     pub space: String,
     /// The key or prefix. Invalid UTF-8 is replaced.
@@ -300,7 +302,7 @@ mod tests {
             cluster: "home".into(),
             epoch: 7,
             shards: 256,
-            limits: ClusterSizeLimits { key_bytes_max: 4, value_bytes_max: 5, batch_bytes_max: 9 },
+            limits: RequestByteLimits { key_bytes_max: 4, value_bytes_max: 5, batch_bytes_max: 9 },
             nodes: vec![ClusterViewNode { id: 1, http: "127.0.0.1:7101".into() }],
             groups: vec![
                 ClusterViewGroup { id: 1, leader: Some(1), term: 3, serving: true, replicas: vec![1, 2, 3] },
