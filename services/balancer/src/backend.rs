@@ -121,20 +121,20 @@ impl Backend {
             (None, false) => tracing::info!(backend = self.address, "backend is healthy again"),
             _ => {}
         }
-        *lock(&self.check_failure) = failure;
+        *lock_mutex(&self.check_failure) = failure;
         self.is_healthy.store(is_well, Relaxed);
     }
 
     pub(crate) fn last_check_failure(&self) -> Option<BackendFailureKind> {
-        lock(&self.check_failure).as_ref().map(|(symptom, _)| *symptom)
+        lock_mutex(&self.check_failure).as_ref().map(|(symptom, _)| *symptom)
     }
 
     pub(crate) fn last_check_output(&self) -> Option<String> {
-        lock(&self.check_failure).as_ref().map(|(_, output)| output.clone())
+        lock_mutex(&self.check_failure).as_ref().map(|(_, output)| output.clone())
     }
 
     pub(crate) fn last_failure(&self) -> Option<BackendFailureKind> {
-        *lock(&self.last_failure)
+        *lock_mutex(&self.last_failure)
     }
 
     pub(crate) fn is_healthy(&self) -> bool {
@@ -164,7 +164,7 @@ impl Backend {
     /// Counts a failure, and ejects the backend after too many if `may_rest` allows it. After an ejection, one failure
     /// ejects it again.
     pub(crate) fn record_failure(&self, symptom: BackendFailureKind, may_rest: impl FnOnce() -> bool) {
-        *lock(&self.last_failure) = Some(symptom);
+        *lock_mutex(&self.last_failure) = Some(symptom);
         self.failures.fetch_add(1, Relaxed);
         if self.failures_in_a_row.fetch_add(1, Relaxed) + 1 < FAILURES_MAX || self.is_ejected() || !may_rest()
         {
@@ -177,14 +177,14 @@ impl Backend {
     }
 
     pub(crate) fn http2_pool(&self) -> MutexGuard<'_, Http2ConnectionPool> {
-        lock(&self.http2_pool)
+        lock_mutex(&self.http2_pool)
     }
 
     /// Takes an idle connection with no unread data. `is_safe` means that the request can be resent if the backend closes
     /// the connection meanwhile.
     pub(crate) fn take_idle_connection(&self, is_safe: bool) -> Option<Http1Connection> {
         loop {
-            let (connection, since) = lock(&self.idle).pop()?;
+            let (connection, since) = lock_mutex(&self.idle).pop()?;
             let stream: &TcpStream = connection.writer.as_ref();
             let is_usable = if is_safe {
                 let read = stream.try_read(&mut [0]);
@@ -203,7 +203,7 @@ impl Backend {
 
     /// Returns a connection to the idle pool.
     pub(crate) fn release_connection(&self, connection: Http1Connection) {
-        let mut idle = lock(&self.idle);
+        let mut idle = lock_mutex(&self.idle);
         if idle.len() < IDLE_MAX {
             idle.push((connection, Instant::now()));
         }
@@ -233,7 +233,7 @@ impl Backend {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_mutex<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -46,7 +46,7 @@ impl BalancerState {
         })
     }
 
-    pub(crate) fn table(&self) -> Arc<RoutingTable> {
+    pub(crate) fn routing_table(&self) -> Arc<RoutingTable> {
         self.table.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -54,7 +54,7 @@ impl BalancerState {
     pub(crate) fn is_loaded(&self) -> bool {
         self.kept.is_known()
             && self.catalogue.is_known()
-            && self.kept.get(CONFIG).is_none_or(|kept| kept.revision == self.table().revision)
+            && self.kept.get(CONFIG).is_none_or(|kept| kept.revision == self.routing_table().revision)
     }
 
     /// Counts a response that the balancer generated.
@@ -93,7 +93,7 @@ impl BalancerState {
             if self.catalogue.is_known()
                 && let Some(ActiveConfig { revision, config }) = &readable
             {
-                let before = self.table();
+                let before = self.routing_table();
                 let serve = |service: &str| self.catalogue.programs(service).unwrap_or_default();
                 let table = RoutingTable::new(*revision, config, &before, serve);
                 if *revision != before.revision {
@@ -113,7 +113,7 @@ impl BalancerState {
     pub(crate) async fn run_health_checks(&self) -> Result<(), Failure> {
         let prober = HealthProber::new()?;
         loop {
-            let table = self.table();
+            let table = self.routing_table();
             // A backend without a check is healthy, whatever an earlier configuration's check found.
             let unchecked = table.pools.values().filter(|pool| pool.config.check.is_none());
             unchecked.flat_map(|pool| &pool.members).for_each(|member| member.backend.record_check(None));
@@ -133,7 +133,7 @@ impl ActiveConfig {
         if record.key != CONFIG.as_bytes() {
             return None;
         }
-        let read = ConfigDocument::read(&record.value);
+        let read = ConfigDocument::parse_and_validate(&record.value);
         let config =
             read.inspect_err(|why| tracing::error!(why, "the balancer's configuration cannot be read"));
         Some(Self { revision: record.version.0, config: Arc::new(config.ok()?) })

@@ -19,7 +19,7 @@ pub(crate) async fn run(client: Client, words: Vec<String>) -> Result<String, Fa
         [] => return show_config(&client).await,
         ["set", file] => {
             let json = std::fs::read(file).map_err(|error| format!("cannot read {file}: {error}"))?;
-            ConfigDocument::read(&json)?;
+            ConfigDocument::parse_and_validate(&json)?;
             (submit_change(&client, Method::PUT, "", json).await?, file)
         }
         ["back", revision] => {

@@ -195,7 +195,7 @@ impl Config {
         }
         self.pools
             .iter()
-            .try_for_each(|(name, pool)| pool.check().map_err(|why| format!("pools.{name}: {why}")))
+            .try_for_each(|(name, pool)| pool.validate_pool().map_err(|why| format!("pools.{name}: {why}")))
     }
 }
 
@@ -219,7 +219,7 @@ impl Route {
 }
 
 impl Pool {
-    fn check(&self) -> Result<(), String> {
+    fn validate_pool(&self) -> Result<(), String> {
         if self.service.is_some() != self.backends.is_empty() {
             return Err("it needs a service or backends, and not both".to_owned());
         }

@@ -27,7 +27,7 @@ pub(crate) struct ConfigDocument {
 
 impl ConfigDocument {
     /// Parses and validates `json`. The error begins with the path of the field that is wrong.
-    pub(crate) fn read(json: &[u8]) -> Result<Self, String> {
+    pub(crate) fn parse_and_validate(json: &[u8]) -> Result<Self, String> {
         let mut parser = serde_json::Deserializer::from_slice(json);
         let fields = serde_path_to_error::deserialize(&mut parser).map_err(|error| error.to_string())?;
         parser.end().map_err(|error| error.to_string())?;
@@ -60,7 +60,7 @@ impl Config {
     /// The field, and what it must be. A range in `trusts` and an object in `check` are errors here, because this struct would lose
     /// them; [`ConfigRevisionStore::set`](crate::ConfigRevisionStore::set) accepts both.
     pub fn read(json: &[u8]) -> Result<Self, String> {
-        let ConfigDocument { config, format_2_field, .. } = ConfigDocument::read(json)?;
+        let ConfigDocument { config, format_2_field, .. } = ConfigDocument::parse_and_validate(json)?;
         format_2_field
             .map_or(Ok(config), |field| Err(format!("{field}: the struct Config cannot hold this setting")))
     }
@@ -172,7 +172,10 @@ mod tests {
             (json!({"pools": {"p": {"backends": {"a:1": 1}, "check": check}}}), "pools.p.check"),
         ] {
             let json = json.to_string().into_bytes();
-            assert_eq!(ConfigDocument::read(&json).unwrap().format_2_field.as_deref(), Some(field));
+            assert_eq!(
+                ConfigDocument::parse_and_validate(&json).unwrap().format_2_field.as_deref(),
+                Some(field)
+            );
             assert!(Config::read(&json).unwrap_err().starts_with(field));
         }
     }
@@ -211,7 +214,7 @@ mod tests {
             (header("Content-Length", "1"), "pools.p.check.headers.Content-Length: "),
             (header("Host", "b"), "pools.p.check.headers.Host: "),
         ] {
-            let why = ConfigDocument::read(json.to_string().as_bytes()).unwrap_err();
+            let why = ConfigDocument::parse_and_validate(json.to_string().as_bytes()).unwrap_err();
             assert!(why.starts_with(start), "{json}: {why}");
         }
     }

@@ -6,7 +6,7 @@ use crate::failure_kind::BackendFailureKind;
 use crate::routed_request::RoutedRequest;
 use crate::{http1_backend, http2_backend};
 use service_http1::proxy::{
-    BodyPart, BodySource, ExchangeError, ProxyExchange, RequestDeliveryState, Responder, UploadProgress,
+    BodyPart, BodySource, ExchangeError, LastUploadActivity, ProxyExchange, RequestDeliveryState, Responder,
 };
 use service_http1::{Framing, Header, Response, reason_phrase};
 use std::io;
@@ -31,11 +31,12 @@ pub(crate) async fn forward(
     responder: &mut impl Responder,
     timer: Pin<&mut Sleep>,
 ) -> io::Result<ForwardOutcome> {
-    let (log, progress) = (plan.line.as_ref().map(|line| (line, Instant::now())), UploadProgress::default());
+    let (log, progress) =
+        (plan.line.as_ref().map(|line| (line, Instant::now())), LastUploadActivity::default());
     if plan.request.expects_continue {
         responder.send_continue().await?;
     }
-    balancer.budget.deposit();
+    balancer.budget.deposit_for_request();
     let outcome = match ProxyExchange::new(&plan.request, source, responder, &progress, timer) {
         Ok(ref mut exchange) => try_backends(balancer, plan, exchange).await?,
         Err(error) => client_error_outcome(error)?,
@@ -78,15 +79,17 @@ async fn try_backends(
 ) -> io::Result<ForwardOutcome> {
     let (pool, mut failed) = (&plan.route.pool, Vec::new());
     loop {
-        let (member, work) = match pool.choose(plan.key, &failed) {
+        let (member, work) = match pool.choose_backend(plan.key, &failed) {
             Ok(chosen) => chosen,
             Err(why) => return Ok(ForwardOutcome::Refused(503, why)),
         };
         let backend = &pool.members[member].backend;
         let ended = match pool.config.http2 {
             // Boxed, or its state would enlarge the task of every connection.
-            true => Box::pin(http2_backend::send(plan, exchange, backend)).await.map(|status| (status, None)),
-            false => http1_backend::send(plan, exchange, backend).await,
+            true => Box::pin(http2_backend::send_request(plan, exchange, backend))
+                .await
+                .map(|status| (status, None)),
+            false => http1_backend::send_request(plan, exchange, backend).await,
         };
         let (error, delivery) = match ended {
             Ok((status, tunnel)) => {

@@ -91,13 +91,13 @@ impl From<HealthCheckField> for HealthCheckConfig {
 // An untagged enum would not say which field of the object is wrong.
 impl<'de> Deserialize<'de> for HealthCheckField {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(CheckVisitor)
+        deserializer.deserialize_any(HealthCheckFieldVisitor)
     }
 }
 
-struct CheckVisitor;
+struct HealthCheckFieldVisitor;
 
-impl<'de> Visitor<'de> for CheckVisitor {
+impl<'de> Visitor<'de> for HealthCheckFieldVisitor {
     type Value = HealthCheckField;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

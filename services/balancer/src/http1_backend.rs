@@ -19,7 +19,7 @@ const RESET_TIMEOUT: Duration = Duration::from_millis(100);
 const STOP_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Sends the request on an idle connection, or else on a new one. Returns the status, and the connection after a 101.
-pub(crate) async fn send(
+pub(crate) async fn send_request(
     plan: &RoutedRequest<'_>,
     exchange: &mut ProxyExchange<'_, impl BodySource, impl Responder>,
     backend: &Backend,
@@ -31,7 +31,7 @@ pub(crate) async fn send(
         let is_reused = idle.is_some();
         let mut connection = match idle.take() {
             Some(connection) => connection,
-            None => Http1Connection::new(plan.connect(backend, &mut exchange.download).await?),
+            None => Http1Connection::new(plan.connect_to_backend(backend, &mut exchange.download).await?),
         };
         let (error, mut delivery) =
             match exchange.send_http1(&mut connection.reader, &mut connection.writer).await {
@@ -75,7 +75,7 @@ async fn has_stopped(
     download: &mut ResponseForwarder<'_, impl Responder>,
     backend: &Backend,
 ) -> Result<bool, ExchangeError> {
-    match plan.connect(backend, download).await {
+    match plan.connect_to_backend(backend, download).await {
         Ok(mut probe) => Ok(matches!(timeout(STOP_TIMEOUT, probe.read(&mut [0])).await, Ok(Ok(0) | Err(_)))),
         Err(ExchangeError::Upstream(error, _)) => Ok(error.kind() != io::ErrorKind::QuotaExceeded),
         Err(cancelled) => Err(cancelled),

@@ -15,7 +15,7 @@ use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf, copy_bidirectional, join, sp
 use tokio::time::sleep;
 
 /// Forwards one request after the other, until the connection ends.
-pub(crate) async fn serve(
+pub(crate) async fn serve_connection(
     balancer: &BalancerState,
     connection: Connection,
     caller: &ClientInfo,
@@ -34,7 +34,7 @@ pub(crate) async fn serve(
             },
             Err(refusal) => break (refusal.status, refusal.why.to_owned(), false),
         };
-        let plan = match RoutedRequest::new(&balancer.table(), caller, &request) {
+        let plan = match RoutedRequest::new(&balancer.routing_table(), caller, &request) {
             Ok(plan) => plan,
             Err(refusal) => break (refusal.status, refusal.why.to_owned(), request.method == "HEAD"),
         };

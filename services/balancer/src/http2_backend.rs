@@ -29,7 +29,7 @@ const FRAME_OVERHEAD_BYTES_MAX: usize = 16 << 20;
 const INITIAL_STREAMS_MAX: usize = 100;
 
 /// Sends the request on a shared connection, or on a new one if none takes more. Returns the status.
-pub(crate) async fn send(
+pub(crate) async fn send_request(
     plan: &RoutedRequest<'_>,
     exchange: &mut ProxyExchange<'_, impl BodySource, impl Responder>,
     backend: &Backend,
@@ -41,7 +41,9 @@ pub(crate) async fn send(
         let is_reused = shared.is_some();
         let connection = match shared.take() {
             Some(connection) => connection,
-            None => handshake(plan.connect(backend, &mut exchange.download).await?, backend).await?,
+            None => {
+                handshake(plan.connect_to_backend(backend, &mut exchange.download).await?, backend).await?
+            }
         };
         match try_request(exchange, SendRequest::clone(&connection), request).await {
             // A backend that retires a connection has not failed.
@@ -82,7 +84,7 @@ async fn try_request(
     let mut sender = sender.ready().await.map_err(not_started_error)?;
     let (response, stream) = sender.send_request(request, has_ended).map_err(not_started_error)?;
     let mut sink = Http2BodySink { stream, has_ended };
-    let ended = run_duplex(upload.run(&mut sink), forward_responses(response, to_head, download));
+    let ended = run_duplex(upload.forward_body(&mut sink), forward_responses(response, to_head, download));
     Ok(ended.await?.0)
 }
 

@@ -34,7 +34,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Serves the connection until it ends. When the service stops, the client receives GOAWAY and open streams complete.
-pub(crate) async fn serve(
+pub(crate) async fn serve_connection(
     balancer: &Arc<BalancerState>,
     connection: Connection,
     caller: ClientInfo,
@@ -129,7 +129,7 @@ fn route_request<'a>(
     let (text, mut headers) = (http2_head::to_http1(head, has_ended)?, Vec::new());
     let read = service_http1::Request::read_as_proxy(&text, &mut headers)?;
     let (request, _) = read.expect("the head was written to its end");
-    RoutedRequest::new(&balancer.table(), caller, &request)
+    RoutedRequest::new(&balancer.routing_table(), caller, &request)
 }
 
 struct Http2Responder {

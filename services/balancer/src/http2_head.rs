@@ -19,7 +19,7 @@ pub(crate) fn to_http1(head: &request::Parts, has_ended: bool) -> Result<Vec<u8>
         return Err(HttpRejection { status: 400, why: "the target must be a path" });
     }
     let mut text = Vec::new();
-    let mut writer = HeadWriter::request(head.method.as_str(), target, true, &mut text);
+    let mut writer = HeadWriter::start_request(head.method.as_str(), target, true, &mut text);
     let authority = head.uri.authority().map(|authority| authority.as_str().as_bytes());
     let host = authority.or_else(|| head.headers.get(HOST).map(HeaderValue::as_bytes));
     writer.header("host", host.unwrap_or_default());

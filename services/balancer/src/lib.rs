@@ -46,7 +46,7 @@ use balancer::BalancerState;
 use client_info::ClientInfo;
 use proxy_protocol::{ProxyHeaderParseResult, parse_proxy_header};
 use service_host::{
-    Connection, Failure, Host, Listener, Page, Parts, Right, Service, Settings, Task, with_state,
+    Connection, ConsolePage, Failure, Host, Listener, Parts, Right, Service, Settings, Task, with_state,
 };
 use service_http1::BufferedStream;
 use std::sync::Arc;
@@ -86,7 +86,7 @@ impl Service for BalancerService {
          http=host:port,tcp1=host:port and so on up to tcp8 to forward TCP too."
     }
 
-    fn requires(&self) -> &'static [&'static str] {
+    fn required_services(&self) -> &'static [&'static str] {
         &[service_registry::SPACE]
     }
 
@@ -106,8 +106,9 @@ impl Service for BalancerService {
         let table = with_state(&balancer, async |balancer, _| balancer.maintain_table().await);
         let checks = with_state(&balancer, async |balancer, _| balancer.run_health_checks().await);
         let serving = balancer.clone();
-        let http =
-            Listener::tcp("http", Right::Read, move |_, connection| serve(serving.clone(), connection));
+        let http = Listener::tcp("http", Right::Read, move |_, connection| {
+            serve_http_connection(serving.clone(), connection)
+        });
         let mut parts = Parts::new()
             .routes(routes::routes(&balancer))
             .task(Task::on_every_node("config", config))
@@ -119,21 +120,22 @@ impl Service for BalancerService {
             let balancer = balancer.clone();
             let door = Listener::tcp(port, Right::Read, move |_, connection| {
                 let balancer = balancer.clone();
-                async move { tcp::serve(&balancer, port, connection).await }
+                async move { tcp::proxy_connection(&balancer, port, connection).await }
             });
             parts = parts.door(door.for_the_public());
         }
         let seen = Arc::downgrade(&balancer);
         parts
             .ready_when(move || balancer.is_loaded())
-            .page(Page::new("Balancer", move |_, _| page::render_page(seen.clone())))
+            .page(ConsolePage::new("Balancer", move |_, _| page::render_page(seen.clone())))
     }
 }
 
 /// Detects a connection's HTTP version and serves it.
-async fn serve(balancer: Arc<BalancerState>, connection: Connection) -> Result<(), Failure> {
+async fn serve_http_connection(balancer: Arc<BalancerState>, connection: Connection) -> Result<(), Failure> {
     balancer.count_connection();
-    let mut caller = ClientInfo::new(connection.peer(), connection.local()?, &balancer.table().trusts);
+    let mut caller =
+        ClientInfo::new(connection.peer(), connection.local()?, &balancer.routing_table().trusts);
     let mut client = BufferedStream::new(connection);
     let mut is_announced = !caller.is_trusted;
     loop {
@@ -163,9 +165,9 @@ async fn serve(balancer: Arc<BalancerState>, connection: Connection) -> Result<(
                 connection.put_back(&arrived);
                 if is_http2 {
                     connection.outlast();
-                    return Box::pin(http2_client::serve(&balancer, connection, caller)).await;
+                    return Box::pin(http2_client::serve_connection(&balancer, connection, caller)).await;
                 }
-                return Ok(http1_client::serve(&balancer, connection, &caller).await?);
+                return Ok(http1_client::serve_connection(&balancer, connection, &caller).await?);
             }
         }
         if !client.read().await? {

@@ -61,7 +61,7 @@ impl Default for RetryBudget {
 
 impl RetryBudget {
     /// Counts a request.
-    pub(crate) fn deposit(&self) {
+    pub(crate) fn deposit_for_request(&self) {
         if self.0.load(Relaxed) < RETRIES_MAX * REQUESTS_A_RETRY {
             self.0.fetch_add(1, Relaxed);
         }
@@ -96,7 +96,7 @@ mod tests {
     fn retries_are_a_part() {
         let budget = RetryBudget::default();
         assert_eq!((0..1_000).filter(|_| budget.try_withdraw()).count(), 100);
-        (0..50).for_each(|_| budget.deposit());
+        (0..50).for_each(|_| budget.deposit_for_request());
         assert_eq!((0..1_000).filter(|_| budget.try_withdraw()).count(), 10);
     }
 }

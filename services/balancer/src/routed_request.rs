@@ -74,7 +74,7 @@ impl<'a> RoutedRequest<'a> {
     }
 
     /// Opens a new connection to `backend`, unless the client cancels the request.
-    pub(crate) async fn connect(
+    pub(crate) async fn connect_to_backend(
         &self,
         backend: &Backend,
         download: &mut ResponseForwarder<'_, impl Responder>,

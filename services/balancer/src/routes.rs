@@ -25,12 +25,12 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// A configuration is returned as it was written, so a response may omit what a request may.
-const CONFIG: BodyContentDoc = BodyContentDoc::request::<RawConfigJson>();
+const CONFIG: BodyContentDoc = BodyContentDoc::json_request_body::<RawConfigJson>();
 
 pub(crate) fn routes(balancer: &Arc<BalancerState>) -> Routes {
     Routes::new()
         .route("GET /", Read, get_config, "getConfig", "Read the configuration; the ETag is its revision")
-        .returns(CONFIG)
+        .with_response_doc(CONFIG)
         .route(
             "PUT /",
             Admin,
@@ -42,11 +42,11 @@ pub(crate) fn routes(balancer: &Arc<BalancerState>) -> Routes {
         .body_bytes_max(BODY_BYTES_MAX)
         .route("GET /revisions", Read, list_revisions, "listRevisions", "List the stored revisions")
         .route("GET /revisions/{revision}", Read, get_revision, "getRevision", "Read a stored configuration")
-        .returns(CONFIG)
+        .with_response_doc(CONFIG)
         .route("POST /revisions/{revision}", Admin, roll_back, "rollBack", "Restore a stored configuration")
         .route("GET /status", Read, get_status, "getStatus", "Show this node's view of the backends")
-        .route("GET /metrics", Read, metrics, "getMetrics", "The status as Prometheus metrics")
-        .extension(balancer)
+        .route("GET /metrics", Read, get_metrics, "getMetrics", "The status as Prometheus metrics")
+        .with_handler_extension(balancer)
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -144,7 +144,7 @@ pub(crate) struct BackendStatus {
 
 impl BalancerStatus {
     pub(crate) fn from_balancer(balancer: &BalancerState) -> Self {
-        let table = balancer.table();
+        let table = balancer.routing_table();
         Self {
             revision: table.revision,
             format: FORMAT,
@@ -177,7 +177,7 @@ fn backend_statuses(pool: &BackendPool) -> Vec<BackendStatus> {
     pool.members.iter().map(member).collect()
 }
 
-async fn metrics(balancer: Extension<Arc<BalancerState>>) -> ([(HeaderName, &'static str); 1], String) {
+async fn get_metrics(balancer: Extension<Arc<BalancerState>>) -> ([(HeaderName, &'static str); 1], String) {
     let status = BalancerStatus::from_balancer(&balancer);
     type Figure = fn(&BackendStatus) -> u64;
     let families: [(&str, &str, &str, Figure); 4] = [

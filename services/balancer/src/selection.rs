@@ -50,7 +50,7 @@ impl BackendSelector {
     }
 
     /// Selects a member that `is_free` for this hash key, if there is one.
-    pub(crate) fn choose(
+    pub(crate) fn choose_backend_index(
         &self,
         members: &[WeightedBackend],
         key: u64,
@@ -181,7 +181,9 @@ mod tests {
         let chooser = BackendSelector::new(choice, &members);
         let mut counts = vec![0; weights.len()];
         for key in 0..10_000_u64 {
-            if let Some(chosen) = chooser.choose(&members, stable_hash(&key.to_le_bytes(), 0), &is_free) {
+            if let Some(chosen) =
+                chooser.choose_backend_index(&members, stable_hash(&key.to_le_bytes(), 0), &is_free)
+            {
                 counts[chosen] += 1;
             }
         }
@@ -217,10 +219,10 @@ mod tests {
         let members = members(&[1, 1]);
         let chooser = BackendSelector::new(BalancingAlgorithm::RoundRobin, &members);
         let is_free = |member| {
-            assert!(chooser.choose(&members, 0, |_| true).is_some());
+            assert!(chooser.choose_backend_index(&members, 0, |_| true).is_some());
             member == 1
         };
-        assert_eq!(chooser.choose(&members, 0, is_free), Some(1));
+        assert_eq!(chooser.choose_backend_index(&members, 0, is_free), Some(1));
     }
 
     /// The member with the lower weighted load gets the next request.
@@ -233,7 +235,7 @@ mod tests {
             members[1].backend.begin_request(),
             members[2].backend.begin_request(),
         );
-        assert_eq!(chooser.choose(&members, 0, |_| true), Some(1));
+        assert_eq!(chooser.choose_backend_index(&members, 0, |_| true), Some(1));
     }
 
     /// Removing a backend moves its own keys and few others.
@@ -245,10 +247,12 @@ mod tests {
             left.remove(3);
             let (before, after) = (BackendSelector::new(choice, &all), BackendSelector::new(choice, &left));
             let moved = (0..10_000_u64).map(|key| stable_hash(&key.to_le_bytes(), 0)).filter(|key| {
-                let was =
-                    before.choose(&all, *key, |_| true).map(|member| all[member].backend.address.clone());
-                let is =
-                    after.choose(&left, *key, |_| true).map(|member| left[member].backend.address.clone());
+                let was = before
+                    .choose_backend_index(&all, *key, |_| true)
+                    .map(|member| all[member].backend.address.clone());
+                let is = after
+                    .choose_backend_index(&left, *key, |_| true)
+                    .map(|member| left[member].backend.address.clone());
                 was != is && was.as_deref() != Some("10.0.0.3:80")
             });
             let moved = moved.count();

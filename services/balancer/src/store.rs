@@ -59,7 +59,7 @@ impl ConfigRevisionStore {
     /// balancer is too old to read it.
     pub async fn set(&self, json: &[u8], expected: Option<u64>) -> Result<u64, Error> {
         let rejected = |message| Error::Rejected { code: Code::BadRequest, message };
-        if let Some(field) = ConfigDocument::read(json).map_err(rejected)?.format_2_field
+        if let Some(field) = ConfigDocument::parse_and_validate(json).map_err(rejected)?.format_2_field
             && let Some(node) = self.find_outdated_balancer().await?
         {
             return Err(rejected(format!(

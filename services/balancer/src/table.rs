@@ -182,7 +182,7 @@ impl BackendPool {
     ///
     /// # Errors
     /// Why no backend is available.
-    pub(crate) fn choose(&self, key: u64, tried: &[usize]) -> Result<(usize, InflightGuard), String> {
+    pub(crate) fn choose_backend(&self, key: u64, tried: &[usize]) -> Result<(usize, InflightGuard), String> {
         let most = self.config.connections_max;
         let is_free = |member: usize| {
             let WeightedBackend { backend, weight } = &self.members[member];
@@ -193,7 +193,7 @@ impl BackendPool {
                 && !backend.is_ejected()
                 && !tried.contains(&member)
         };
-        let chosen = self.chooser.choose(&self.members, key, is_free);
+        let chosen = self.chooser.choose_backend_index(&self.members, key, is_free);
         let member = chosen.ok_or_else(|| self.unavailable_reason())?;
         Ok((member, self.members[member].backend.begin_request()))
     }
@@ -251,7 +251,7 @@ mod tests {
     fn table(json: &str) -> RoutingTable {
         RoutingTable::new(
             1,
-            &ConfigDocument::read(json.as_bytes()).unwrap(),
+            &ConfigDocument::parse_and_validate(json.as_bytes()).unwrap(),
             &RoutingTable::default(),
             |_| Vec::new(),
         )
@@ -297,20 +297,20 @@ mod tests {
             r#"{"pools": {"web": {"backends": {"a:1": 1, "b:1": 1, "c:1": 0}, "connections_max": 1}}}"#;
         let table = table(json);
         let pool = &table.pools["web"];
-        let (one, _work) = pool.choose(0, &[]).unwrap();
-        let (other, work) = pool.choose(0, &[one]).unwrap();
-        let why = pool.choose(0, &[]).unwrap_err();
+        let (one, _work) = pool.choose_backend(0, &[]).unwrap();
+        let (other, work) = pool.choose_backend(0, &[one]).unwrap();
+        let why = pool.choose_backend(0, &[]).unwrap_err();
         assert!(why.contains("of 3") && why.contains("2 have all"), "{why}");
         drop(work);
-        assert_eq!(pool.choose(0, &[]).ok().map(|(chosen, _)| chosen), Some(other));
+        assert_eq!(pool.choose_backend(0, &[]).ok().map(|(chosen, _)| chosen), Some(other));
         (0..20).for_each(|_| pool.record_failure(one, BackendFailureKind::Status(503)));
         (0..20).for_each(|_| pool.record_failure(other, BackendFailureKind::Refused));
         let rest: Vec<bool> = pool.members.iter().map(|member| member.backend.is_ejected()).collect();
         assert_eq!(rest.iter().filter(|rests| **rests).count(), 1);
-        let why = pool.choose(0, &[other]).unwrap_err();
+        let why = pool.choose_backend(0, &[other]).unwrap_err();
         assert!(why.ends_with("; last requests: 1 answered 503 Service Unavailable"), "{why}");
         // Backend state survives a configuration change.
-        let config = ConfigDocument::read(json.as_bytes()).unwrap();
+        let config = ConfigDocument::parse_and_validate(json.as_bytes()).unwrap();
         let next = RoutingTable::new(2, &config, &table, |_| Vec::new());
         let same = next.pools["web"].members.iter().map(|member| member.backend.is_ejected());
         assert_eq!(same.collect::<Vec<_>>(), rest);

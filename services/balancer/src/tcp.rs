@@ -8,18 +8,18 @@ use std::io;
 use tokio::io::copy_bidirectional;
 
 /// Forwards a connection at `port` to a backend of its pool.
-pub(crate) async fn serve(
+pub(crate) async fn proxy_connection(
     balancer: &BalancerState,
     port: &str,
     mut connection: Connection,
 ) -> Result<(), Failure> {
     balancer.count_connection();
-    let table = balancer.table();
+    let table = balancer.routing_table();
     let Some(pool) = table.ports.get(port) else { return Err(format!("no pool is behind {port}").into()) };
     let caller = ClientInfo::new(connection.peer(), connection.local()?, &table.trusts);
     let mut tried = Vec::new();
     loop {
-        let (member, _work) = pool.choose(caller.key, &tried)?;
+        let (member, _work) = pool.choose_backend(caller.key, &tried)?;
         let backend = &pool.members[member].backend;
         match backend.connect(&pool.config, (caller.peer, caller.local)).await {
             Ok(mut program) => {
