@@ -53,7 +53,7 @@ struct LocalSubscription {
 }
 
 /// A candidate to receive a consumer group's message.
-enum GroupDeliveryTarget {
+enum ConsumerGroupTarget {
     Local(Arc<SubscriberQueue>, TopicFilter),
     Feed(u64),
 }
@@ -75,7 +75,7 @@ impl Bus {
     pub fn say(&self, message: Message) -> usize {
         let message = Arc::new(message);
         let state = self.state.lock();
-        let (mut count, mut groups) = (0, BTreeMap::<Bytes, Vec<GroupDeliveryTarget>>::new());
+        let (mut count, mut groups) = (0, BTreeMap::<Bytes, Vec<ConsumerGroupTarget>>::new());
         state.for_each_subscription(&message.topic, |wish, queue| match &wish.group {
             None => {
                 queue.push(&wish.interest, &message);
@@ -85,7 +85,7 @@ impl Bus {
                 groups
                     .entry(group.clone())
                     .or_default()
-                    .push(GroupDeliveryTarget::Local(queue.clone(), wish.interest.clone()));
+                    .push(ConsumerGroupTarget::Local(queue.clone(), wish.interest.clone()));
             }
         });
         let mut sent = HashMap::<u64, ForwardedMessage>::new();
@@ -101,7 +101,7 @@ impl Bus {
                     }
                     Some(group) => {
                         let members = groups.entry(group).or_default();
-                        members.extend((0..ears).map(|_| GroupDeliveryTarget::Feed(*id)));
+                        members.extend((0..ears).map(|_| ConsumerGroupTarget::Feed(*id)));
                     }
                 }
             }
@@ -112,8 +112,8 @@ impl Bus {
                 members.retain(|member| !state.is_silent(member));
             }
             match members.swap_remove(rand::random_range(0..members.len())) {
-                GroupDeliveryTarget::Local(queue, interest) => queue.push(&interest, &message),
-                GroupDeliveryTarget::Feed(id) => sent
+                ConsumerGroupTarget::Local(queue, interest) => queue.push(&interest, &message),
+                ConsumerGroupTarget::Feed(id) => sent
                     .entry(id)
                     .or_insert_with(|| ForwardedMessage::from_message(&message))
                     .groups
@@ -122,7 +122,7 @@ impl Bus {
         }
         for (id, sent) in sent {
             if let Some(feed) = state.feeds.get(&id) {
-                feed.push(&sent.encode());
+                feed.push_frame(&sent.encode());
             }
         }
         count
@@ -315,8 +315,8 @@ impl BusSubscriptionState {
             .is_none_or(|node| !self.silent.contains(&node) && self.current_feeds.get(&node) == Some(&id))
     }
 
-    fn is_silent(&self, member: &GroupDeliveryTarget) -> bool {
-        let GroupDeliveryTarget::Feed(id) = member else { return false };
+    fn is_silent(&self, member: &ConsumerGroupTarget) -> bool {
+        let ConsumerGroupTarget::Feed(id) = member else { return false };
         self.feeds.get(id).and_then(|feed| feed.listener).is_some_and(|node| self.silent.contains(&node))
     }
 

@@ -62,7 +62,7 @@ impl OutboundPeerFeed {
         *self.matching_subscriptions.lock() = all;
     }
 
-    pub(crate) fn push(&self, frame: &Bytes) {
+    pub(crate) fn push_frame(&self, frame: &Bytes) {
         let mut waiting = self.waiting.lock();
         waiting.bytes += frame.len();
         waiting.frames.push_back(frame.clone());
