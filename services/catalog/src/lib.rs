@@ -8,6 +8,6 @@ use service_host::Service;
 /// Every service, in start order.
 pub fn all_services() -> Vec<Box<dyn Service>> {
     let mut services: Vec<Box<dyn Service>> = include!(concat!(env!("OUT_DIR"), "/services.rs"));
-    services.iter_mut().for_each(|service| service.link(all_services));
+    services.iter_mut().for_each(|service| service.receive_service_list(all_services));
     services
 }
