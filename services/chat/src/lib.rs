@@ -21,7 +21,7 @@ mod session;
 mod socket;
 
 use rooms::RoomStore;
-use service_host::{Host, Listener, Page, Parts, Right, Routes, Service, Settings, Task, with_state};
+use service_host::{ConsolePage, Host, Listener, Parts, Right, Routes, Service, Settings, Task, with_state};
 use std::sync::Arc;
 
 // Names from the last release, which programs may still use.
@@ -46,7 +46,7 @@ impl Service for ChatService {
         "Serves chat rooms at /chat, and to nc and telnet at `listen`."
     }
 
-    fn requires(&self) -> &'static [&'static str] {
+    fn required_services(&self) -> &'static [&'static str] {
         &["bus"]
     }
 
@@ -61,8 +61,9 @@ impl Service for ChatService {
     fn parts(&self, host: &Host) -> Parts {
         let rooms = Arc::new(RoomStore::new(host));
         let follow = with_state(&rooms, async |rooms, _| Err(rooms.presence.sync_mirror().await.into()));
-        let be_there =
-            with_state(&rooms, async |rooms, _| Err(presence_writer::run(&rooms.presence).await.into()));
+        let be_there = with_state(&rooms, async |rooms, _| {
+            Err(presence_writer::run_presence_writer(&rooms.presence).await.into())
+        });
         let [writes, sweep] = rooms.data.tasks();
         let routes = Routes::new()
             .websocket(
@@ -79,7 +80,7 @@ impl Service for ChatService {
                 "getAsset",
                 "The page's script, style or icon",
             )
-            .extension(&rooms);
+            .with_handler_extension(&rooms);
         Parts::new()
             .routes(routes)
             .site(Routes::new().route("GET /chat", Right::Read, page::serve_page, "getPage", "The chat page"))
@@ -91,6 +92,6 @@ impl Service for ChatService {
             .task(Task::on_every_node("presence", be_there).survive_pauses())
             .task(writes)
             .task(sweep)
-            .page(Page::new("Chat", page::render_console_link))
+            .page(ConsolePage::new("Chat", page::render_console_link))
     }
 }

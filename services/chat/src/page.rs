@@ -4,7 +4,7 @@ use axum::extract::{Path, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, html};
-use service_host::{Failure, Host, Markup, PageRequest, Problem};
+use service_host::{ConsolePageRequest, Failure, Host, Markup, Problem};
 
 const SCRIPT: &str = include_str!("../assets/chat.js");
 const STYLE: &str = include_str!("../assets/chat.css");
@@ -94,6 +94,9 @@ fn is_header_safe(address: &str) -> bool {
 }
 
 /// The console's entry for the chat, which links to the page.
-pub(crate) async fn render_console_link(_host: Host, _request: PageRequest) -> Result<Markup, Failure> {
+pub(crate) async fn render_console_link(
+    _host: Host,
+    _request: ConsolePageRequest,
+) -> Result<Markup, Failure> {
     Ok(html! { p { a href="/chat" { "To the rooms" } } })
 }

@@ -43,7 +43,7 @@ impl PresenceTracker {
         self.mirror.follow(&self.client, PRESENCE_PREFIX).await
     }
 
-    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+    pub(crate) fn subscribe_to_changes(&self) -> watch::Receiver<u64> {
         self.mirror.changes()
     }
 
@@ -83,7 +83,7 @@ impl PresenceTracker {
     }
 
     /// Adds a connection. [`ConnectionPresence::name_fence`] tells whether it got its name.
-    pub(crate) fn register(&self, speaker: ChatUser) -> Arc<ConnectionPresence> {
+    pub(crate) fn register_connection(&self, speaker: ChatUser) -> Arc<ConnectionPresence> {
         let attendance = Arc::new(ConnectionPresence::new(speaker, self.changed.clone()));
         self.connections.lock().push(attendance.clone());
         self.changed.notify_one();
@@ -91,17 +91,17 @@ impl PresenceTracker {
     }
 
     /// Removes a connection, which frees its name and leaves its rooms.
-    pub(crate) fn deregister(&self, attendance: &Arc<ConnectionPresence>) {
+    pub(crate) fn deregister_connection(&self, attendance: &Arc<ConnectionPresence>) {
         self.connections.lock().retain(|other| !Arc::ptr_eq(other, attendance));
         self.changed.notify_one();
     }
 
     /// The connections that hold a name or wait for one.
-    pub(crate) fn connections(&self) -> Vec<Arc<ConnectionPresence>> {
+    pub(crate) fn named_connections(&self) -> Vec<Arc<ConnectionPresence>> {
         self.connections
             .lock()
             .iter()
-            .filter(|connection| connection.status() != NicknameClaimStatus::Taken)
+            .filter(|connection| connection.nickname_status() != NicknameClaimStatus::Taken)
             .cloned()
             .collect()
     }

@@ -58,7 +58,7 @@ impl ConnectionPresence {
         self.changed.notify_one();
     }
 
-    pub(crate) fn status(&self) -> NicknameClaimStatus {
+    pub(crate) fn nickname_status(&self) -> NicknameClaimStatus {
         *self.status.borrow()
     }
 

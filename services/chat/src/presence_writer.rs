@@ -36,7 +36,7 @@ struct UserPresenceWriter {
 }
 
 /// Runs until an error that a new lease cannot cure.
-pub(crate) async fn run(presence: &PresenceTracker) -> Error {
+pub(crate) async fn run_presence_writer(presence: &PresenceTracker) -> Error {
     loop {
         let Err(error) = run_on_one_lease(presence).await;
         let is_transient = matches!(
@@ -57,7 +57,7 @@ async fn run_on_one_lease(presence: &PresenceTracker) -> Result<Infallible, Erro
     let id = lease.id();
     tokio::select! {
         failed = renew_lease(lease) => failed,
-        failed = reconcile(presence, id) => failed,
+        failed = run_reconcile_loop(presence, id) => failed,
     }
 }
 
@@ -69,11 +69,12 @@ async fn renew_lease(mut lease: Lease) -> Result<Infallible, Error> {
 }
 
 /// Makes the keys match the connections, whenever either changes.
-async fn reconcile(presence: &PresenceTracker, lease: LeaseId) -> Result<Infallible, Error> {
-    let (mut writers, mut changes) = (BTreeMap::<ChatUser, UserPresenceWriter>::new(), presence.changes());
+async fn run_reconcile_loop(presence: &PresenceTracker, lease: LeaseId) -> Result<Infallible, Error> {
+    let (mut writers, mut changes) =
+        (BTreeMap::<ChatUser, UserPresenceWriter>::new(), presence.subscribe_to_changes());
     loop {
         writers.values_mut().for_each(|writer| writer.connections.clear());
-        for connection in presence.connections() {
+        for connection in presence.named_connections() {
             let writer = writers.entry(connection.speaker.clone()).or_insert_with(|| UserPresenceWriter {
                 client: presence.client.clone(),
                 lease,
@@ -88,7 +89,9 @@ async fn reconcile(presence: &PresenceTracker, lease: LeaseId) -> Result<Infalli
             writers.values_mut().partition(|writer| writer.connections.is_empty());
         for batch in [gone, here] {
             let batch = stream::iter(batch).map(Ok);
-            batch.try_for_each_concurrent(CONCURRENCY_MAX, |writer| writer.reconcile(presence)).await?;
+            batch
+                .try_for_each_concurrent(CONCURRENCY_MAX, |writer| writer.reconcile_user_keys(presence))
+                .await?;
         }
         writers.retain(|_, writer| !writer.connections.is_empty());
         tokio::select! {
@@ -99,7 +102,7 @@ async fn reconcile(presence: &PresenceTracker, lease: LeaseId) -> Result<Infalli
 }
 
 impl UserPresenceWriter {
-    async fn reconcile(&mut self, presence: &PresenceTracker) -> Result<(), Error> {
+    async fn reconcile_user_keys(&mut self, presence: &PresenceTracker) -> Result<(), Error> {
         let (name_key, mut keys) = (nickname_key(&self.speaker.nick), BTreeSet::new());
         for connection in &self.connections {
             keys.insert(name_key.clone());
@@ -114,7 +117,7 @@ impl UserPresenceWriter {
             && self
                 .connections
                 .iter()
-                .all(|connection| connection.status() != NicknameClaimStatus::Unconfirmed);
+                .all(|connection| connection.nickname_status() != NicknameClaimStatus::Unconfirmed);
         if !is_confirmed {
             let status = self.claim_name(&name_key).await?;
             self.connections.iter().for_each(|connection| connection.set_status(status));

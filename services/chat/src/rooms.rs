@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use service_bus::Bus;
 use service_host::{Host, Problem};
-use service_redis::{KeyWatcher, RedisCollections, Reply, build_command, reply_to_problem};
+use service_redis::{InProcessRedisClient, KeyWatcher, Reply, build_command, reply_to_problem};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
@@ -37,7 +37,7 @@ if mark < tonumber(ARGV[2]) then redis.call('hset', KEYS[1], ARGV[1], ARGV[2]) e
 #[derive(Debug)]
 pub(crate) struct RoomStore {
     host: Host,
-    pub(crate) data: RedisCollections,
+    pub(crate) data: InProcessRedisClient,
     pub(crate) bus: Arc<Bus>,
     pub(crate) presence: PresenceTracker,
     /// The feeds of the rooms that this node watches.
@@ -56,7 +56,7 @@ impl RoomStore {
     pub(crate) fn new(host: &Host) -> Self {
         Self {
             host: host.clone(),
-            data: RedisCollections::new(host),
+            data: InProcessRedisClient::new(host),
             bus: Bus::of(host),
             presence: PresenceTracker::new(host.space()),
             feeds: Mutex::default(),
@@ -132,7 +132,7 @@ impl RoomStore {
         let texts =
             build_command(&[b"hset", room_texts_key(room).as_bytes(), place.as_bytes(), text.as_bytes()]);
         let stamp = stamp.map(|stamp| format!("stamp:{{{room}}}:{}:{stamp}", who.identity));
-        let wall_ms = self.host.time().await?.wall_ms();
+        let wall_ms = self.host.cluster_time().await?.wall_ms();
         let mut commands = vec![xadd_event_command(room, who, kind, place.as_bytes(), None, wall_ms), texts];
         if kind == "topic" {
             commands.push(build_command(&[b"set", format!("topic:{{{room}}}").as_bytes(), text.as_bytes()]));
@@ -217,7 +217,7 @@ impl RoomStore {
             kind,
             &found.place,
             Some(number),
-            self.host.time().await?.wall_ms(),
+            self.host.cluster_time().await?.wall_ms(),
         );
         self.append_event(author, vec![event, change], None).await
     }

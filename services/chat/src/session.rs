@@ -74,7 +74,7 @@ impl ChatSession {
     pub(crate) async fn new(rooms: Arc<RoomStore>, nick: &str, secret: &str) -> Result<Self, Problem> {
         validate_name("person", nick)?;
         let speaker = ChatUser { nick: nick.to_owned(), identity: derive_identity(secret) };
-        let attendance = rooms.presence.register(speaker.clone());
+        let attendance = rooms.presence.register_connection(speaker.clone());
         let ear = rooms.bus.listen(QueueLimits { messages: 1_000, ..QueueLimits::default() });
         let (tell, told) = mpsc::channel(NOTIFICATIONS_MAX);
         let allowance = (BURST, Instant::now());
@@ -233,7 +233,7 @@ impl ChatSession {
 impl Drop for ChatSession {
     fn drop(&mut self) {
         self.joined.values().for_each(AbortHandle::abort);
-        self.rooms.presence.deregister(&self.presence);
+        self.rooms.presence.deregister_connection(&self.presence);
     }
 }
 
@@ -247,7 +247,7 @@ async fn forward_room_updates(
 ) {
     let feed = rooms.room_feed(&room);
     let presence = async {
-        let (mut changes, mut known) = (rooms.presence.changes(), None);
+        let (mut changes, mut known) = (rooms.presence.subscribe_to_changes(), None);
         loop {
             changes.borrow_and_update();
             // A ban removes the user from the room, which triggers a presence change.
