@@ -64,12 +64,12 @@ impl CliCommand {
         summary: &'static str,
         run: impl AsyncFnOnce(A) -> Result<T, Failure> + 'static,
     ) -> Self {
-        let command = Self::standalone(name, group, summary, move |args, _| block_on(0, run(args))?);
+        let command = Self::new_standalone(name, group, summary, move |args, _| block_on(0, run(args))?);
         Self { is_client: true, ..command }
     }
 
     /// A command that sets up its own log, credentials and runtime, as far as it needs them.
-    pub fn standalone<A: Args, T: Termination>(
+    pub fn new_standalone<A: Args, T: Termination>(
         name: &'static str,
         group: CommandHelpGroup,
         summary: &'static str,

@@ -32,7 +32,7 @@ pub enum Failure {
     Unknown(String),
     /// Interrupted by this signal; the message says what state remains.
     #[error("{1}")]
-    Interrupted(Signal, String),
+    Interrupted(ShutdownSignal, String),
     /// The reader of the output has closed the pipe.
     #[error("output was closed")]
     ClosedPipe,
@@ -52,7 +52,7 @@ pub enum Failure {
 
 impl Failure {
     /// [`Failed`](Self::Failed) with the message of any error, on one line.
-    pub fn failed(error: impl fmt::Display) -> Self {
+    pub fn from_error(error: impl fmt::Display) -> Self {
         Self::Failed(escape::escape_line(error.to_string()))
     }
 
@@ -102,12 +102,12 @@ impl From<client::Error> for Failure {
             (Some(remedy), client::Error::Config { reason, .. }) => {
                 Self::Failed(format!("{reason}; {}", remedy.advice()))
             }
-            (Some(remedy), error) => Self::failed(format!("{error}; {}", remedy.advice())),
+            (Some(remedy), error) => Self::from_error(format!("{error}; {}", remedy.advice())),
             // The message says what is wrong, which is usually not the command line.
             (_, client::Error::Rejected { code: Code::BadRequest | Code::NotFound, message }) => {
-                Self::failed(message)
+                Self::from_error(message)
             }
-            (_, error) => Self::failed(error),
+            (_, error) => Self::from_error(error),
         }
     }
 }
@@ -125,7 +125,7 @@ impl From<io::Error> for Failure {
 
 /// A signal that asks a process to end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Signal {
+pub enum ShutdownSignal {
     /// SIGHUP.
     Hangup,
     /// SIGINT.
@@ -134,7 +134,7 @@ pub enum Signal {
     Terminate,
 }
 
-impl Signal {
+impl ShutdownSignal {
     /// The shell's exit code for this signal.
     pub fn exit_code(self) -> ExitCode {
         ExitCode::from(match self {
@@ -145,7 +145,7 @@ impl Signal {
     }
 }
 
-impl fmt::Display for Signal {
+impl fmt::Display for ShutdownSignal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Hangup => "SIGHUP",

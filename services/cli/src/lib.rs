@@ -38,7 +38,7 @@ pub mod signals;
 pub mod terminal;
 
 pub use command::{CliCommand, CommandHelpGroup, block_on};
-pub use failure::{Failure, Signal};
+pub use failure::{Failure, ShutdownSignal};
 pub use invocation::GlobalFlagsAndEnv;
 pub use nodes::NodesFlag;
 pub use remedy::ConnectionAdvice;

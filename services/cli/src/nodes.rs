@@ -39,7 +39,7 @@ impl NodesFlag {
     }
 
     /// The given nodes as `host:port`, or those of `flotilla dev`. A malformed list is a [`Failure::Usage`].
-    pub fn seeds(&self) -> Result<Vec<String>, Failure> {
+    pub fn seed_addresses(&self) -> Result<Vec<String>, Failure> {
         parse_nodes(self.explicit_list().unwrap_or(NODES_DEFAULT))
     }
 
@@ -47,7 +47,7 @@ impl NodesFlag {
     pub fn client_config(&self, timeout: Duration) -> Result<client::Config, Failure> {
         let defaults = client::Config::default();
         Ok(client::Config {
-            seeds: self.seeds()?,
+            seeds: self.seed_addresses()?,
             awaits_seeds: false,
             deadline: timeout,
             // Several nodes can be tried within the deadline. A slow line needs a long `--timeout`.
@@ -67,7 +67,9 @@ impl NodesFlag {
         match Client::builder().config(self.client_config(timeout)?).connect().await {
             Err(client::Error::Unavailable { last, .. }) => {
                 let unanswered = format!("no node answered: {last}; {NO_ANSWER_ADVICE}");
-                Err(Failure::Failed(first_unready_reason(self.seeds()?).await?.unwrap_or(unanswered)))
+                Err(Failure::Failed(
+                    first_unready_reason(self.seed_addresses()?).await?.unwrap_or(unanswered),
+                ))
             }
             connected => Ok(connected?),
         }

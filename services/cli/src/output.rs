@@ -25,7 +25,7 @@ pub enum OutputFormat {
 
 impl OutputFormat {
     /// Writes one line of data to stdout: `text` or `json`.
-    pub fn write(self, text: impl Display, json: impl Display) -> io::Result<()> {
+    pub fn write_text_or_json(self, text: impl Display, json: impl Display) -> io::Result<()> {
         write_line(&if self == Self::Text { text.to_string() } else { json.to_string() })
     }
 }

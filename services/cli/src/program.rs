@@ -77,7 +77,7 @@ pub struct SupervisedProcess {
 
 impl SupervisedProcess {
     /// Starts the program with extra environment variables.
-    pub fn start(
+    pub fn start_program(
         command: &[OsString],
         variables: &[(&str, String)],
         daemons: DaemonizedChildPolicy,
@@ -89,21 +89,21 @@ impl SupervisedProcess {
         if has_group {
             command.process_group(0);
         }
-        let mut descendants =
-            (daemons == DaemonizedChildPolicy::Terminate).then(|| DescendantTracker::track(has_group));
+        let mut descendants = (daemons == DaemonizedChildPolicy::Terminate)
+            .then(|| DescendantTracker::track_new_program(has_group));
         let child = command.spawn().map_err(|error| {
             let code = if error.kind() == ErrorKind::NotFound { 127 } else { 126 };
             Failure::Exit(code, format!("cannot start {}: {error}", program.to_string_lossy()))
         })?;
         let pid = pid_of(&child).expect("a child has its id until it is waited for");
-        let watchdog = WatchdogProcess::start(pid, has_group).inspect_err(|error| {
+        let watchdog = WatchdogProcess::start_watchdog(pid, has_group).inspect_err(|error| {
             tracing::warn!(%error, "cannot start /bin/sh as a watchdog: the program will run on if this command is killed");
         });
         let watchdog = watchdog.ok();
         if let (Some(descendants), Some(pid)) =
             (&mut descendants, watchdog.as_ref().and_then(WatchdogProcess::pid))
         {
-            descendants.exclude(pid);
+            descendants.exclude_subtree(pid);
         }
         Ok(Self {
             _awaited: AwaitedChildGuard::new(&child),
@@ -124,7 +124,7 @@ impl SupervisedProcess {
                     return waited.map_err(|error| Failure::Exit(EXIT_LOST, format!("cannot wait for the program: {error}")));
                 }
                 () = sleep_until(self.next_reap) => {
-                    self.reap();
+                    self.reap_and_list_remaining();
                     self.next_reap = Instant::now() + REAP_INTERVAL;
                 }
             }
@@ -149,7 +149,7 @@ impl SupervisedProcess {
 
     /// Terminates the program and its descendants: SIGTERM now, and SIGKILL at `deadline`.
     pub async fn terminate(mut self, deadline: Instant) {
-        let left = self.reap();
+        let left = self.reap_and_list_remaining();
         if pid_of(&self.child).is_none() && !self.was_interrupted && !left.is_empty() {
             tracing::warn!(
                 processes = format_process_names(&left),
@@ -161,7 +161,7 @@ impl SupervisedProcess {
         while self.is_anything_running() {
             if Instant::now() >= deadline + KILL_TIMEOUT {
                 return tracing::warn!(
-                    processes = format_process_names(&self.reap()),
+                    processes = format_process_names(&self.reap_and_list_remaining()),
                     "cannot kill the program's processes"
                 );
             }
@@ -175,13 +175,13 @@ impl SupervisedProcess {
 
     fn is_anything_running(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
-            || !self.reap().is_empty()
+            || !self.reap_and_list_remaining().is_empty()
             || self.group.is_some_and(|group| test_kill_process_group(group).is_ok())
     }
 
     /// Reaps exited descendants and returns the remaining ones.
-    fn reap(&self) -> Vec<ProcessStat> {
-        self.descendants.as_ref().map(DescendantTracker::reap).unwrap_or_default()
+    fn reap_and_list_remaining(&self) -> Vec<ProcessStat> {
+        self.descendants.as_ref().map(DescendantTracker::reap_and_list_remaining).unwrap_or_default()
     }
 
     /// Signals the program's process group, or at a terminal the program.
@@ -196,7 +196,7 @@ impl SupervisedProcess {
     /// Signals each of the program's processes once.
     fn signal_all(&self, signal: Signal) {
         self.signal_group(signal);
-        for process in self.reap() {
+        for process in self.reap_and_list_remaining() {
             let is_in_group = self.group.is_some() && process.group == self.group;
             if !is_in_group && Some(process.pid) != pid_of(&self.child) {
                 log_signal_error(kill_process(process.pid, signal));

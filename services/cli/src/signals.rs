@@ -1,7 +1,7 @@
 //! Shutdown signals: Ctrl-C (SIGINT), SIGTERM and a closed terminal (SIGHUP). The first requests a graceful stop, the second
 //! an immediate one. A server reloads on SIGHUP instead. This module only installs the handlers.
 
-use crate::failure::{Failure, Signal};
+use crate::failure::{Failure, ShutdownSignal};
 use tokio::signal::unix::{self, SignalKind};
 
 /// Catches shutdown signals from its creation on: one that arrives before [`recv`](Self::recv) is not lost.
@@ -14,22 +14,23 @@ pub struct ShutdownSignalReceiver {
 
 impl ShutdownSignalReceiver {
     /// Catches all three signals, except SIGHUP under `nohup`.
-    pub fn catch() -> Result<Self, Failure> {
+    pub fn install_handlers() -> Result<Self, Failure> {
         let hangup = match is_ignored(SignalKind::hangup()) {
             true => None,
-            false => Some(catch(SignalKind::hangup())?),
+            false => Some(install_handler(SignalKind::hangup())?),
         };
         Ok(Self { hangup, ..Self::catch_except_hangup()? })
     }
 
     /// Catches SIGINT and SIGTERM from now on.
     pub fn catch_except_hangup() -> Result<Self, Failure> {
-        let (interrupt, terminate) = (catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?);
+        let (interrupt, terminate) =
+            (install_handler(SignalKind::interrupt())?, install_handler(SignalKind::terminate())?);
         Ok(Self { interrupt, terminate, hangup: None })
     }
 
     /// Waits for the next signal.
-    pub async fn recv(&mut self) -> Signal {
+    pub async fn recv(&mut self) -> ShutdownSignal {
         let hangup = async {
             match &mut self.hangup {
                 Some(hangup) => hangup.recv().await,
@@ -37,18 +38,18 @@ impl ShutdownSignalReceiver {
             }
         };
         tokio::select! {
-            _ = self.interrupt.recv() => Signal::Interrupt,
-            _ = self.terminate.recv() => Signal::Terminate,
-            _ = hangup => Signal::Hangup,
+            _ = self.interrupt.recv() => ShutdownSignal::Interrupt,
+            _ = self.terminate.recv() => ShutdownSignal::Terminate,
+            _ = hangup => ShutdownSignal::Hangup,
         }
     }
 
     /// Waits for a second signal, which forces an immediate stop. Ignores SIGHUP, which both a closing terminal and its
     /// shell send.
-    pub async fn recv_force_quit(&mut self) -> Signal {
+    pub async fn recv_force_quit(&mut self) -> ShutdownSignal {
         loop {
             match self.recv().await {
-                Signal::Hangup => {}
+                ShutdownSignal::Hangup => {}
                 order => return order,
             }
         }
@@ -56,7 +57,7 @@ impl ShutdownSignalReceiver {
 }
 
 /// Catches one kind of signal from now on.
-pub fn catch(kind: SignalKind) -> Result<unix::Signal, Failure> {
+pub fn install_handler(kind: SignalKind) -> Result<unix::Signal, Failure> {
     unix::signal(kind).map_err(|error| Failure::Failed(format!("cannot catch signals: {error}")))
 }
 

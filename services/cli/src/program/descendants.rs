@@ -59,7 +59,7 @@ pub(super) struct DescendantTracker {
 
 impl DescendantTracker {
     /// Tracks the processes of a program that is about to start, in a process group of its own or not.
-    pub(super) fn track(has_own_group: bool) -> Self {
+    pub(super) fn track_new_program(has_own_group: bool) -> Self {
         #[cfg(target_os = "linux")]
         if let Err(error) = rustix::process::set_child_subreaper(Some(getpid())) {
             tracing::warn!(%error, "cannot become a subreaper: a program that daemonizes will not be noticed");
@@ -69,12 +69,12 @@ impl DescendantTracker {
     }
 
     /// Leaves `child`, and what it starts, out of the tree.
-    pub(super) fn exclude(&mut self, child: Pid) {
+    pub(super) fn exclude_subtree(&mut self, child: Pid) {
         self.unrelated.insert(child);
     }
 
     /// Reaps the adopted children that have exited, and returns the program's remaining processes.
-    pub(super) fn reap(&self) -> Vec<ProcessStat> {
+    pub(super) fn reap_and_list_remaining(&self) -> Vec<ProcessStat> {
         loop {
             let mut has_reaped = false;
             let remaining = process_tree(|child| {

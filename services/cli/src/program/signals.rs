@@ -2,7 +2,7 @@
 //! that a process can survive. The watchdog covers SIGKILL and the signals that report faults.
 
 use crate::failure::Failure;
-use crate::signals::{catch, is_ignored};
+use crate::signals::{install_handler, is_ignored};
 use rustix::process::Signal;
 use std::future::poll_fn;
 use std::io::IsTerminal;
@@ -36,14 +36,14 @@ pub struct ForwardedSignalReceiver(Vec<(Signal, unix::Signal)>);
 
 impl ForwardedSignalReceiver {
     /// Catches them all, except those that the caller has set to be ignored, like SIGHUP under `nohup`: the child inherits that.
-    pub fn catch() -> Result<Self, Failure> {
+    pub fn install_handlers() -> Result<Self, Failure> {
         let job_control = JOB_CONTROL.into_iter().filter(|_| !is_at_terminal());
         let signals = TERMINATING.into_iter().chain(NOTIFYING).chain(job_control).chain(linux_signals());
         let caught = signals
             .filter(|signal| {
                 is_shutdown_request(*signal) || !is_ignored(SignalKind::from_raw(signal.as_raw()))
             })
-            .map(|signal| Ok((signal, catch(SignalKind::from_raw(signal.as_raw()))?)));
+            .map(|signal| Ok((signal, install_handler(SignalKind::from_raw(signal.as_raw()))?)));
         caught.collect::<Result<_, _>>().map(Self)
     }
 

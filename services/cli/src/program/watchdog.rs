@@ -30,7 +30,7 @@ pub(super) struct WatchdogProcess {
 
 impl WatchdogProcess {
     /// Watches over the process `child` and its descendants, and over its process group if it leads one.
-    pub(super) fn start(child: Pid, leads_group: bool) -> io::Result<Self> {
+    pub(super) fn start_watchdog(child: Pid, leads_group: bool) -> io::Result<Self> {
         let pid = child.as_raw_pid().to_string();
         let mut command = Command::new("/bin/sh");
         command.args(["-c", SCRIPT, "watchdog", &pid]).args(leads_group.then(|| format!("-{pid}")));
