@@ -163,7 +163,7 @@ impl ClusterPoller {
         if !self.in_flight.insert(subject) {
             return;
         }
-        let (reader, map) = (HostPeerReader(self.host.clone()), self.map.clone());
+        let (reader, map) = (PeerNodeReader(self.host.clone()), self.map.clone());
         looks.push(Box::pin(async move {
             let sight = timeout(POLL_TIMEOUT, poll_target(&reader, &map, subject)).await;
             (subject, sight.ok().flatten())
@@ -214,9 +214,9 @@ impl ClusterPoller {
 }
 
 /// Reads from other nodes with this node's credentials.
-pub(crate) struct HostPeerReader(pub(crate) Host);
+pub(crate) struct PeerNodeReader(pub(crate) Host);
 
-impl NodeHttpFetcher for HostPeerReader {
+impl NodeHttpFetcher for PeerNodeReader {
     type Error = String;
 
     async fn get_bytes(&self, address: &str, path: &str) -> Result<Vec<u8>, String> {
@@ -226,7 +226,7 @@ impl NodeHttpFetcher for HostPeerReader {
 
 /// Reads `subject`; `None` if there is no usable answer.
 async fn poll_target(
-    reader: &HostPeerReader,
+    reader: &PeerNodeReader,
     map: &ControllerMapJson,
     subject: PollTarget,
 ) -> Option<PollResponse> {
@@ -235,9 +235,9 @@ async fn poll_target(
         PollTarget::Map => {
             PollResponse::Map(reader.fetch_first_map(node_addresses(&reader.0, map).await?).await?)
         }
-        PollTarget::Status(node) => PollResponse::Status(reader.status(address(node)?).await.ok()?),
+        PollTarget::Status(node) => PollResponse::Status(reader.fetch_status(address(node)?).await.ok()?),
         PollTarget::Traffic(node) => {
-            PollResponse::Traffic(reader.metrics(address(node)?).await?.request_latencies())
+            PollResponse::Traffic(reader.fetch_metrics(address(node)?).await?.request_latencies())
         }
     })
 }

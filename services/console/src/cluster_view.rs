@@ -141,7 +141,7 @@ impl NodeView {
 
 impl GroupView {
     /// How many voters a leader needs, including itself.
-    pub(crate) fn quorum(&self) -> usize {
+    pub(crate) fn quorum_size(&self) -> usize {
         self.voters / 2 + 1
     }
 
@@ -197,7 +197,12 @@ pub(crate) mod tests {
     use cluster_health::status::{FollowerStatus, GroupReplicaStatus};
 
     /// A replica of group 1 as its node reports it.
-    pub(crate) fn replica(role: Role, term: u64, leader: u64, serving: bool) -> GroupReplicaStatus {
+    pub(crate) fn test_replica_status(
+        role: Role,
+        term: u64,
+        leader: u64,
+        serving: bool,
+    ) -> GroupReplicaStatus {
         GroupReplicaStatus {
             id: 1,
             role,
@@ -252,21 +257,23 @@ pub(crate) mod tests {
     fn leaders_that_a_quorum_confirms() {
         use ReplicaDisplayRole::{Candidate, Follower, Leader, UnconfirmedLeader, Unreachable};
         let follows = Follower { behind: 0 };
-        let (leader, follower) =
-            (|term| replica(Role::Leader, term, 1, true), |of| replica(Role::Follower, 4, of, true));
+        let (leader, follower) = (
+            |term| test_replica_status(Role::Leader, term, 1, true),
+            |of| test_replica_status(Role::Follower, 4, of, true),
+        );
         let calm = three_node_view([Some(leader(4)), Some(follower(1)), Some(follower(1))]);
         assert_eq!(shown_group_state(&calm), (Some(1), 4, vec![Leader, follows, follows]));
 
-        let cut_off = replica(Role::Leader, 4, 1, false);
-        let elected = replica(Role::Leader, 5, 2, true);
+        let cut_off = test_replica_status(Role::Leader, 4, 1, false);
+        let elected = test_replica_status(Role::Leader, 5, 2, true);
         let split = three_node_view([
             Some(cut_off.clone()),
             Some(elected),
-            Some(replica(Role::Follower, 5, 2, true)),
+            Some(test_replica_status(Role::Follower, 5, 2, true)),
         ]);
         assert_eq!(shown_group_state(&split), (Some(2), 5, vec![UnconfirmedLeader, Leader, follows]));
 
-        let alone = replica(Role::Candidate, 90, 1, false);
+        let alone = test_replica_status(Role::Candidate, 90, 1, false);
         let calm = three_node_view([Some(leader(4)), Some(follower(1)), Some(alone.clone())]);
         assert_eq!(shown_group_state(&calm), (Some(1), 4, vec![Leader, follows, Candidate]));
 
@@ -280,7 +287,8 @@ pub(crate) mod tests {
     /// A paused leader stops being shown as the leader at once, despite earlier reports.
     #[test]
     fn a_paused_leader() {
-        let replicas = [replica(Role::Leader, 4, 1, true), replica(Role::Follower, 4, 1, true)];
+        let replicas =
+            [test_replica_status(Role::Leader, 4, 1, true), test_replica_status(Role::Follower, 4, 1, true)];
         let [leader, follower] = replicas.map(Some);
         let paused = PlaygroundNode { id: NodeId(1), http: String::new(), state: NodeState::Paused };
         let follows = ReplicaDisplayRole::Follower { behind: 0 };
@@ -289,18 +297,18 @@ pub(crate) mod tests {
             shown_group_state(&fleet),
             (None, 4, vec![ReplicaDisplayRole::Unreachable, follows, follows])
         );
-        assert_eq!((fleet.groups[0].present, fleet.groups[0].quorum()), (2, 2));
+        assert_eq!((fleet.groups[0].present, fleet.groups[0].quorum_size()), (2, 2));
     }
 
     /// A follower's lag comes from its leader's report.
     #[test]
     fn followers_behind() {
-        let mut leader = replica(Role::Leader, 4, 1, true);
+        let mut leader = test_replica_status(Role::Leader, 4, 1, true);
         leader.followers = vec![
             FollowerStatus { node: 2, matched_index: 0, lag_entries: 900 },
             FollowerStatus { node: 3, matched_index: 588, lag_entries: 312 },
         ];
-        let follower = || Some(replica(Role::Follower, 4, 1, true));
+        let follower = || Some(test_replica_status(Role::Follower, 4, 1, true));
         let fleet = three_node_view([Some(leader), follower(), follower()]);
         assert_eq!(
             shown_group_state(&fleet).2[1..],

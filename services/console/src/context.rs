@@ -1,6 +1,6 @@
 //! State shared by all console pages of a node: the cluster snapshot, the log and the page layout.
 
-use crate::cluster_poller::{ClusterPoller, ClusterViewSnapshot, HostPeerReader};
+use crate::cluster_poller::{ClusterPoller, ClusterViewSnapshot, PeerNodeReader};
 use crate::form::{FormFields, build_url};
 use crate::layout::{self, PageLayout};
 use crate::log_collector::{LogCollector, MergedLogLine};
@@ -47,7 +47,7 @@ impl LiveView {
         match path {
             "/" => Self::Overview,
             "/shards" => {
-                let sought = fields.number("shard").and_then(|shard| u32::try_from(shard).ok());
+                let sought = fields.field_number("shard").and_then(|shard| u32::try_from(shard).ok());
                 Self::Shards { sought: sought.map(ShardId) }
             }
             "/log" => Self::Log(log::LogLineFilter::from_fields(&fields)),
@@ -67,7 +67,7 @@ impl ConsoleContext {
     }
 
     /// The latest cluster snapshot; empty if no node responds.
-    pub(crate) async fn snapshot(&self) -> Arc<ClusterViewSnapshot> {
+    pub(crate) async fn cluster_snapshot(&self) -> Arc<ClusterViewSnapshot> {
         let seen = self.poller.subscribe().await;
         let scene = seen.borrow().clone();
         scene.unwrap_or_default()
@@ -84,17 +84,17 @@ impl ConsoleContext {
 
     /// A client for the space named in `fields`, or for `default`.
     pub(crate) fn space_client(&self, fields: &FormFields) -> Client {
-        match fields.text("space") {
+        match fields.field_text("space") {
             "" => self.host.client().clone(),
             space => self.host.client().space(space),
         }
     }
 
     /// The names of all spaces; empty if this node does not report them.
-    pub(crate) async fn spaces(&self, scene: &ClusterViewSnapshot) -> Vec<String> {
+    pub(crate) async fn space_names(&self, scene: &ClusterViewSnapshot) -> Vec<String> {
         let own = scene.fleet.nodes.iter().find(|node| node.id == self.host.node());
         let Some(own) = own else { return Vec::new() };
-        match HostPeerReader(self.host.clone()).get::<serde_json::Value>(&own.http, "/v1/spaces").await {
+        match PeerNodeReader(self.host.clone()).get_json::<serde_json::Value>(&own.http, "/v1/spaces").await {
             Ok(list) => {
                 let spaces = list["spaces"].as_array().into_iter().flatten();
                 spaces.filter_map(|space| Some(space["name"].as_str()?.to_owned())).collect()
@@ -125,14 +125,14 @@ impl ConsoleContext {
             cluster: scene.fleet.cluster.clone(),
             nodes: layout::failover_nodes(&scene.fleet),
             services: self.host.pages().iter().map(|page| (page.service(), page.title())).collect(),
-            instead_of: fields.number("instead-of").filter(|node| *node != self.host.node().0),
+            instead_of: fields.field_number("instead-of").filter(|node| *node != self.host.node().0),
         }
     }
 
     /// The URL of another node's overview, for a browser without JavaScript whose node is about to stop.
     pub(crate) async fn failover_url(&self) -> Option<String> {
         let own = self.host.node();
-        let nodes = layout::failover_nodes(&self.snapshot().await.fleet);
+        let nodes = layout::failover_nodes(&self.cluster_snapshot().await.fleet);
         let (_, address) = nodes.iter().find(|(node, _)| *node != own)?;
         Some(format!("//{address}/?instead-of={}", own.0))
     }

@@ -22,19 +22,19 @@ impl FormFields {
     }
 
     /// The raw bytes of field `name`.
-    pub(crate) fn bytes(&self, name: &str) -> Option<&[u8]> {
+    pub(crate) fn field_bytes(&self, name: &str) -> Option<&[u8]> {
         let (_, value) = self.0.iter().find(|(field, _)| field == name.as_bytes())?;
         Some(value)
     }
 
     /// The field `name`; empty if it is missing or not UTF-8.
-    pub(crate) fn text(&self, name: &str) -> &str {
-        self.bytes(name).and_then(|bytes| str::from_utf8(bytes).ok()).unwrap_or_default()
+    pub(crate) fn field_text(&self, name: &str) -> &str {
+        self.field_bytes(name).and_then(|bytes| str::from_utf8(bytes).ok()).unwrap_or_default()
     }
 
     /// The number in field `name`.
-    pub(crate) fn number(&self, name: &str) -> Option<u64> {
-        self.text(name).parse().ok()
+    pub(crate) fn field_number(&self, name: &str) -> Option<u64> {
+        self.field_text(name).parse().ok()
     }
 
     /// Decodes field `name` with the notation named by field `as`.
@@ -42,9 +42,9 @@ impl FormFields {
     /// # Errors
     /// A user-facing message if the field cannot be decoded.
     pub(crate) fn decode_field(&self, name: &str) -> Result<Vec<u8>, String> {
-        match ByteNotation::from_name(self.text("as")) {
-            Some(notation) => notation.decode(self.text(name)),
-            None => Ok(self.bytes(name).unwrap_or_default().to_vec()),
+        match ByteNotation::from_name(self.field_text("as")) {
+            Some(notation) => notation.decode(self.field_text(name)),
+            None => Ok(self.field_bytes(name).unwrap_or_default().to_vec()),
         }
     }
 
@@ -90,8 +90,8 @@ mod tests {
         let link = build_url("/keys/key", &[("key", &every), ("from", b""), ("as", b"hex")]);
         assert!(link.is_ascii() && !link.contains([' ', '"', '<', '+']), "{link}");
         let fields = FormFields::parse(link.strip_prefix("/keys/key?").unwrap());
-        assert_eq!((fields.bytes("key"), fields.text("as")), (Some(&every[..]), "hex"));
-        assert_eq!((fields.bytes("from"), fields.text("key")), (None, ""));
+        assert_eq!((fields.field_bytes("key"), fields.field_text("as")), (Some(&every[..]), "hex"));
+        assert_eq!((fields.field_bytes("from"), fields.field_text("key")), (None, ""));
     }
 
     /// Forms are read as browsers write them.
@@ -99,10 +99,10 @@ mod tests {
     fn forms() {
         let fields = FormFields::parse("a=b+c%2B&n=7&empty=&bare&as=hex&key=ff+00");
         assert_eq!(
-            (fields.text("a"), fields.number("n"), fields.bytes("empty")),
+            (fields.field_text("a"), fields.field_number("n"), fields.field_bytes("empty")),
             ("b c+", Some(7), Some(&b""[..]))
         );
-        assert_eq!((fields.bytes("bare"), fields.bytes("none")), (Some(&b""[..]), None));
+        assert_eq!((fields.field_bytes("bare"), fields.field_bytes("none")), (Some(&b""[..]), None));
         assert_eq!(fields.decode_field("key"), Ok(vec![255, 0]));
         assert_eq!(FormFields::parse("").text_pairs().count(), 0);
     }

@@ -16,7 +16,7 @@ pub(crate) fn format_count(number: u64) -> String {
 }
 
 /// `1 key`, `7 keys`.
-pub(crate) fn pluralize(number: u64, one: &str) -> String {
+pub(crate) fn format_count_with_noun(number: u64, one: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{} {one}{plural}", format_count(number))
 }
@@ -66,6 +66,6 @@ mod tests {
         assert_eq!(times, ["80 µs", "4.1 ms", "1.3 s", "60 s"]);
         let spans = [5, 60, 7_300].map(|seconds| format_duration(Duration::from_secs(seconds)));
         assert_eq!(spans, ["5 s", "1 min", "2 h"]);
-        assert_eq!([pluralize(1, "key"), pluralize(0, "key")], ["1 key", "0 keys"]);
+        assert_eq!([format_count_with_noun(1, "key"), format_count_with_noun(0, "key")], ["1 key", "0 keys"]);
     }
 }

@@ -23,7 +23,7 @@ pub(crate) struct HealthSummary {
 impl HealthSummary {
     pub(crate) fn from_cluster(fleet: &ClusterView) -> Self {
         if fleet.nodes.is_empty() {
-            return Self::outage(
+            return Self::new_outage(
                 "No node reports its map.",
                 "This page shows the cluster as soon as one does.",
             );
@@ -34,7 +34,7 @@ impl HealthSummary {
             .unwrap_or_else(|| healthy_summary(fleet))
     }
 
-    fn outage(trouble: impl Into<String>, meaning: impl Into<String>) -> Self {
+    fn new_outage(trouble: impl Into<String>, meaning: impl Into<String>) -> Self {
         Self { trouble: Some(trouble.into()), rest: String::new(), meaning: meaning.into() }
     }
 }
@@ -44,24 +44,27 @@ fn check_leaderless_groups(fleet: &ClusterView) -> Option<HealthSummary> {
     if groups.is_empty() {
         let controller = fleet.group(GroupId::CONTROLLER)?;
         let meaning = "Keys are served, but until it has one no shard moves and no node joins.";
-        return controller.leader.is_none().then(|| HealthSummary::outage("Group 0 has no leader.", meaning));
+        return controller
+            .leader
+            .is_none()
+            .then(|| HealthSummary::new_outage("Group 0 has no leader.", meaning));
     }
     let (have, their) = if groups.len() == 1 { ("has", "its") } else { ("have", "their") };
     let trouble =
         format!("{} {have} no leader.", format_id_list("Group", groups.iter().map(|group| group.id.0)));
-    let meaning = match groups.iter().find(|group| group.present < group.quorum()) {
+    let meaning = match groups.iter().find(|group| group.present < group.quorum_size()) {
         // Only an operator can restore the quorum.
         Some(group) => format!(
             "Group {} serves again once {} of its {} replicas take part; {} {} now.",
             group.id.0,
-            group.quorum(),
+            group.quorum_size(),
             group.voters,
             group.present,
             if group.present == 1 { "does" } else { "do" }
         ),
         None => format!("An election is in progress, and {their} keys wait for it."),
     };
-    Some(HealthSummary::outage(trouble, meaning))
+    Some(HealthSummary::new_outage(trouble, meaning))
 }
 
 fn check_unavailable_nodes(fleet: &ClusterView) -> Option<HealthSummary> {
@@ -72,8 +75,9 @@ fn check_unavailable_nodes(fleet: &ClusterView) -> Option<HealthSummary> {
         [(node, absence)] => format!("Node {node} {absence}."),
         nodes => format!("{} take no part.", format_id_list("Node", nodes.iter().map(|(node, _)| *node))),
     };
-    let at_risk =
-        fleet.data_groups().filter(|group| group.present <= group.quorum() && group.present < group.voters);
+    let at_risk = fleet
+        .data_groups()
+        .filter(|group| group.present <= group.quorum_size() && group.present < group.voters);
     let at_risk: Vec<u64> = at_risk.map(|group| group.id.0).collect();
     let meaning = match at_risk.as_slice() {
         [] => format_cluster_totals(fleet),
@@ -89,7 +93,7 @@ fn check_resource_shortages(fleet: &ClusterView) -> Option<HealthSummary> {
     let is_warning =
         |(_, shortage): &(&u64, &ResourceShortage)| matches!(shortage, ResourceShortage::DiskLow(_));
     Some(match fleet.shortages.iter().min_by_key(is_warning)? {
-        (node, ResourceShortage::RefusesData(reasons)) => HealthSummary::outage(
+        (node, ResourceShortage::RefusesData(reasons)) => HealthSummary::new_outage(
             format!("Node {node} takes no new data."),
             format!("Reads and deletes go on: {}.", reasons[0]),
         ),
@@ -107,7 +111,7 @@ fn check_resource_shortages(fleet: &ClusterView) -> Option<HealthSummary> {
 fn healthy_summary(fleet: &ClusterView) -> HealthSummary {
     let moving = match fleet.map.moves.len() as u64 {
         0 => String::new(),
-        moving => format!(" {} on the move.", format::pluralize(moving, "shard")),
+        moving => format!(" {} on the move.", format::format_count_with_noun(moving, "shard")),
     };
     HealthSummary {
         trouble: None,
@@ -117,16 +121,16 @@ fn healthy_summary(fleet: &ClusterView) -> HealthSummary {
 }
 
 fn format_cluster_totals(fleet: &ClusterView) -> String {
-    let nodes = format::pluralize(fleet.nodes.len() as u64, "node");
-    let groups = format::pluralize(fleet.data_groups().count() as u64, "group");
-    format!("{nodes}, {groups}, {}.", format::pluralize(fleet.key_count(), "key"))
+    let nodes = format::format_count_with_noun(fleet.nodes.len() as u64, "node");
+    let groups = format::format_count_with_noun(fleet.data_groups().count() as u64, "group");
+    format!("{nodes}, {groups}, {}.", format::format_count_with_noun(fleet.key_count(), "key"))
 }
 
 /// `Group 7`, `Groups 1, 2 and 5`, `12 groups`.
 fn format_id_list(what: &str, ids: impl ExactSizeIterator<Item = u64>) -> String {
     let mut ids: Vec<String> = match ids.len() {
         0..=NAMED_MAX => ids.map(|id| id.to_string()).collect(),
-        many => return format::pluralize(many as u64, &what.to_lowercase()),
+        many => return format::format_count_with_noun(many as u64, &what.to_lowercase()),
     };
     let last = ids.pop().unwrap_or_default();
     if ids.is_empty() { format!("{what} {last}") } else { format!("{what}s {} and {last}", ids.join(", ")) }
@@ -135,7 +139,7 @@ fn format_id_list(what: &str, ids: impl ExactSizeIterator<Item = u64>) -> String
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster_view::tests::{replica, three_node_view};
+    use crate::cluster_view::tests::{test_replica_status, three_node_view};
     use cluster_health::status::Role;
 
     fn told(fleet: &ClusterView) -> (Option<String>, String) {
@@ -146,9 +150,9 @@ mod tests {
     /// The worst problem comes first, and the summary says whether it resolves itself.
     #[test]
     fn the_worst_comes_first() {
-        let leader = || Some(replica(Role::Leader, 4, 1, true));
-        let follower = || Some(replica(Role::Follower, 4, 1, true));
-        let votes = || Some(replica(Role::Candidate, 5, 1, false));
+        let leader = || Some(test_replica_status(Role::Leader, 4, 1, true));
+        let follower = || Some(test_replica_status(Role::Follower, 4, 1, true));
+        let votes = || Some(test_replica_status(Role::Candidate, 5, 1, false));
         let says = |trouble: &str, meaning: &str| (Some(trouble.to_owned()), meaning.to_owned());
         assert_eq!(
             told(&three_node_view([leader(), follower(), follower()])),

@@ -85,7 +85,7 @@ mod tests {
 
     fn answered(count: u64) -> LatencyHistogram {
         let series = "flotilla_http_request_seconds_bucket{route=\"/v1/kv\",le=\"+Inf\"}";
-        cluster_health::ScrapedMetrics::parse(&format!("{series} {count}\n")).request_latencies()
+        cluster_health::ScrapedMetrics::parse_page(&format!("{series} {count}\n")).request_latencies()
     }
 
     /// A point sums the nodes that answer; a gap in sampling adds no point, and old points are evicted.

@@ -86,7 +86,7 @@ impl Service for Console {
             async move {
                 let is_own =
                     |node: &PlaygroundNode| node.id == host.node() && node.state == NodeState::Running;
-                line.run(&host.space(), || playground.nodes().iter().any(is_own)).await;
+                line.run_probe(&host.space(), || playground.nodes().iter().any(is_own)).await;
                 Ok(())
             }
         }))

@@ -42,7 +42,7 @@ impl<G: Poller> OnDemandPoller<G> {
         {
             let mut task = self.task.lock();
             if task.as_ref().is_none_or(JoinHandle::is_finished) {
-                *task = Some(tokio::spawn(self.clone().run()));
+                *task = Some(tokio::spawn(self.clone().poll_while_subscribed()));
             }
         }
         if timeout(FIRST_POLL_TIMEOUT, seen.wait_for(Option::is_some)).await.is_err() {
@@ -51,7 +51,7 @@ impl<G: Poller> OnDemandPoller<G> {
         seen
     }
 
-    async fn run(self: Arc<Self>) {
+    async fn poll_while_subscribed(self: Arc<Self>) {
         let mut gatherer = self.gatherer.lock().await;
         let gathering = gatherer.run_polling(&self.latest);
         tokio::pin!(gathering);

@@ -41,7 +41,7 @@ impl RecentClusterEvents {
     }
 
     /// The latest first.
-    pub(crate) fn latest(&self) -> impl Iterator<Item = &ObservedClusterEvent> {
+    pub(crate) fn newest_first(&self) -> impl Iterator<Item = &ObservedClusterEvent> {
         self.latest.iter()
     }
 
@@ -85,7 +85,9 @@ impl RecentClusterEvents {
         }
         let arrived = self.shards.iter().filter_map(|(group, count)| {
             let new = count.saturating_sub(before.get(group).copied().unwrap_or_default());
-            (new > 0).then(|| format!("Group {} took over {}.", group.0, format::pluralize(new, "shard")))
+            (new > 0).then(|| {
+                format!("Group {} took over {}.", group.0, format::format_count_with_noun(new, "shard"))
+            })
         });
         arrived.collect()
     }
@@ -94,25 +96,26 @@ impl RecentClusterEvents {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster_view::tests::{replica, three_node_view};
+    use crate::cluster_view::tests::{test_replica_status, three_node_view};
     use cluster_health::status::Role;
 
     /// An election is reported once, with its winner; the initial state produces no events.
     #[test]
     fn an_election_is_told() {
-        let follower = || Some(replica(Role::Follower, 4, 1, true));
+        let follower = || Some(test_replica_status(Role::Follower, 4, 1, true));
         let mut moments = RecentClusterEvents::default();
         moments.record_changes(
             1,
-            &three_node_view([Some(replica(Role::Leader, 4, 1, true)), follower(), follower()]),
+            &three_node_view([Some(test_replica_status(Role::Leader, 4, 1, true)), follower(), follower()]),
         );
-        assert_eq!(moments.latest().count(), 0);
+        assert_eq!(moments.newest_first().count(), 0);
         moments.record_changes(2, &three_node_view([None, follower(), follower()]));
-        let elected = || three_node_view([None, Some(replica(Role::Leader, 5, 2, true)), follower()]);
+        let elected =
+            || three_node_view([None, Some(test_replica_status(Role::Leader, 5, 2, true)), follower()]);
         moments.record_changes(3, &elected());
         moments.record_changes(4, &elected());
         let told: Vec<(u64, &str)> =
-            moments.latest().map(|moment| (moment.at_ms, moment.text.as_str())).collect();
+            moments.newest_first().map(|moment| (moment.at_ms, moment.text.as_str())).collect();
         assert_eq!(told, [(3, "Node 2 leads group 1, in term 5."), (2, "Node 1 does not answer any more.")]);
     }
 }

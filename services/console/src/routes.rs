@@ -18,7 +18,9 @@ use bytes::Bytes;
 use maud::html;
 use proto::{DEFAULT_SPACE, NodeId};
 use service_host::Right::{Admin, Read, Write};
-use service_host::{Action, BodyContentDoc, Caller, PageRequest, Problem, Routes, SIGN_IN, relative_url};
+use service_host::{
+    Action, BodyContentDoc, Caller, ConsolePageRequest, Problem, Routes, SIGN_IN, relative_url,
+};
 
 /// The route for actions on a node of `flotilla dev`.
 const PLAY: &str = "/console/play";
@@ -47,7 +49,7 @@ pub(crate) fn page_routes(desk: &ConsoleContext) -> Routes {
         .route("GET /keys/key", Read, show_key, "getKey", "One key and its value")
         .route("POST /keys/key", Write, change_key, "changeKey", "The form that writes or deletes a key")
         .route("GET /keys/value", Read, download_value, "downloadValue", "A value as a file")
-        .returns(BodyContentDoc::BYTES)
+        .with_response_doc(BodyContentDoc::BYTES)
         .route("GET /{page}", Read, show_service_page, "getServicePage", "A service's page")
         .route(
             "GET /{page}/{*rest}",
@@ -71,7 +73,7 @@ pub(crate) fn page_routes(desk: &ConsoleContext) -> Routes {
             "Stop, pause or isolate a node of flotilla dev",
         )
         .route("GET /console/{asset}", Read, serve_asset, "getAsset", "A script, style, font or icon")
-        .returns(BodyContentDoc::BYTES)
+        .with_response_doc(BodyContentDoc::BYTES)
         .open()
         .route(&format!("GET {SIGN_IN}"), Read, show_sign_in, "getSignIn", "The form that asks for a token")
         .open()
@@ -79,13 +81,13 @@ pub(crate) fn page_routes(desk: &ConsoleContext) -> Routes {
         .open()
         .route("POST /sign-out", Read, sign_in::sign_out, "signOut", "Delete the token's cookie")
         .open()
-        .extension(desk)
+        .with_handler_extension(desk)
 }
 
 /// The query of `GET /v1/console/log`.
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct ConsoleLogParams {
+struct LogEndpointParams {
     /// Skips the lines up to this number.
     #[serde(default)]
     after: u64,
@@ -94,14 +96,14 @@ struct ConsoleLogParams {
 /// The routes that other nodes' consoles call, below `/v1/console`.
 pub(crate) fn api_routes(desk: &ConsoleContext) -> Routes {
     let log = desk.host.log();
-    let lines = async move |Query(ConsoleLogParams { after }): Query<ConsoleLogParams>| {
+    let lines = async move |Query(LogEndpointParams { after }): Query<LogEndpointParams>| {
         Json(log_collector::log_lines_after(&log, after))
     };
     Routes::new().route("GET /log", Read, lines, "listLogLines", "Read this node's latest log lines")
 }
 
 async fn show_sign_in(uri: Uri) -> Response {
-    sign_in::sign_in_form(query_fields(&uri).text("to"), None)
+    sign_in::sign_in_form(query_fields(&uri).field_text("to"), None)
 }
 
 async fn serve_asset(Path(name): Path<String>) -> Response {
@@ -113,7 +115,7 @@ async fn serve_asset(Path(name): Path<String>) -> Response {
 async fn show_live_page(desk: Extension<ConsoleContext>, title: &'static str, uri: Uri) -> Response {
     let (address, fields) = (uri.to_string(), query_fields(&uri));
     let view = LiveView::from_url(&address);
-    let scene = desk.snapshot().await;
+    let scene = desk.cluster_snapshot().await;
     let (still, entries) = match &view {
         LiveView::Log(_) => {
             let entries = desk.logs.subscribe().await.borrow().clone();
@@ -126,7 +128,7 @@ async fn show_live_page(desk: Extension<ConsoleContext>, title: &'static str, ur
 }
 
 async fn show_locks(desk: Extension<ConsoleContext>, uri: Uri) -> Response {
-    let (scene, fields) = (desk.snapshot().await, query_fields(&uri));
+    let (scene, fields) = (desk.cluster_snapshot().await, query_fields(&uri));
     let page = locks::render_page(desk.host.client(), &scene.fleet).await;
     desk.page_layout(&scene, "Held", &uri.to_string(), &fields).render_response(
         StatusCode::OK,
@@ -137,8 +139,8 @@ async fn show_locks(desk: Extension<ConsoleContext>, uri: Uri) -> Response {
 
 async fn list_keys(desk: Extension<ConsoleContext>, uri: Uri) -> Response {
     let fields = query_fields(&uri);
-    let scene = desk.snapshot().await;
-    let page = keys::render_page(&desk.space_client(&fields), &desk.spaces(&scene).await, &fields).await;
+    let scene = desk.cluster_snapshot().await;
+    let page = keys::render_page(&desk.space_client(&fields), &desk.space_names(&scene).await, &fields).await;
     desk.page_layout(&scene, "Keys", &uri.to_string(), &fields).render_response(
         StatusCode::OK,
         &page,
@@ -147,7 +149,7 @@ async fn list_keys(desk: Extension<ConsoleContext>, uri: Uri) -> Response {
 }
 
 async fn show_key(desk: Extension<ConsoleContext>, uri: Uri) -> Response {
-    let (scene, fields) = (desk.snapshot().await, query_fields(&uri));
+    let (scene, fields) = (desk.cluster_snapshot().await, query_fields(&uri));
     let answer = key::show_key(&desk.space_client(&fields), &scene.fleet, &fields).await;
     key_page_response(answer, &uri, &desk.page_layout(&scene, "Key", &uri.to_string(), &fields))
 }
@@ -159,13 +161,13 @@ async fn change_key(
     Extension(caller): Extension<Caller>,
     sent: Bytes,
 ) -> Response {
-    let (scene, fields, sent) = (desk.snapshot().await, query_fields(&uri), FormFields::parse(sent));
-    let verb = if sent.text("do") == "delete" { "delete" } else { "put" };
-    let space = Some(fields.text("space")).filter(|space| !space.is_empty()).unwrap_or(DEFAULT_SPACE);
+    let (scene, fields, sent) = (desk.cluster_snapshot().await, query_fields(&uri), FormFields::parse(sent));
+    let verb = if sent.field_text("do") == "delete" { "delete" } else { "put" };
+    let space = Some(fields.field_text("space")).filter(|space| !space.is_empty()).unwrap_or(DEFAULT_SPACE);
     let (target, client) =
-        ((verb, space, fields.bytes("key").unwrap_or_default()), desk.space_client(&fields));
+        ((verb, space, fields.field_bytes("key").unwrap_or_default()), desk.space_client(&fields));
     let change = key::save_or_delete_key(&client, &scene.fleet, &fields, &sent);
-    let answer = desk.host.write_for(&caller, target, change, KeyPageResponse::status).await;
+    let answer = desk.host.write_for(&caller, target, change, KeyPageResponse::audit_status).await;
     let answer = answer.unwrap_or_else(|refusal| key::forbidden_page(&refusal.message));
     key_page_response(answer, &uri, &desk.page_layout(&scene, "Key", &uri.to_string(), &fields))
 }
@@ -182,7 +184,7 @@ fn key_page_response(answer: KeyPageResponse, uri: &Uri, frame: &PageLayout) -> 
 /// Serves a value as an attachment, so that the browser never renders it.
 async fn download_value(desk: Extension<ConsoleContext>, uri: Uri) -> Result<Response, Problem> {
     let fields = query_fields(&uri);
-    let value = desk.space_client(&fields).get(fields.bytes("key").unwrap_or_default()).await?;
+    let value = desk.space_client(&fields).get(fields.field_bytes("key").unwrap_or_default()).await?;
     let value = value.ok_or_else(|| Problem::not_found("key does not exist"))?;
     let headers =
         [(CONTENT_TYPE, "application/octet-stream"), (CONTENT_DISPOSITION, "attachment; filename=\"value\"")];
@@ -214,8 +216,8 @@ async fn show_service_page(
         };
     };
     page.admit(&caller)?;
-    let request = PageRequest { caller, path: path.to_owned(), query: fields.text_pairs().collect() };
-    let (scene, content) = tokio::join!(desk.snapshot(), page.render(&desk.host, request));
+    let request = ConsolePageRequest { caller, path: path.to_owned(), query: fields.text_pairs().collect() };
+    let (scene, content) = tokio::join!(desk.cluster_snapshot(), page.render(&desk.host, request));
     let (status, content) = match content {
         Ok(content) => {
             (StatusCode::OK, html! { section.opening { h1 { (page.title()) } } section { (content) } })
@@ -241,7 +243,7 @@ async fn not_found_page(desk: &ConsoleContext, uri: &Uri) -> Response {
             p.next { a.button href="/" { "Overview" } }
         }
     };
-    let scene = desk.snapshot().await;
+    let scene = desk.cluster_snapshot().await;
     let frame = desk.page_layout(&scene, "No such page", &uri.to_string(), &FormFields::default());
     frame.render_response(StatusCode::NOT_FOUND, &nothing, &html! {})
 }
@@ -256,10 +258,10 @@ async fn run_playground_action(
         desk.host.playground().ok_or_else(|| Problem::not_found("this cluster is no playground"))?;
     let sent = FormFields::parse(sent);
     let node =
-        sent.number("node").map(NodeId).ok_or_else(|| Problem::bad_request("which node is missing"))?;
+        sent.field_number("node").map(NodeId).ok_or_else(|| Problem::bad_request("which node is missing"))?;
     let (_, action) = ACTIONS
         .into_iter()
-        .find(|(name, _)| *name == sent.text("do"))
+        .find(|(name, _)| *name == sent.field_text("do"))
         .ok_or_else(|| Problem::bad_request("what to do is missing"))?;
     let is_script = headers.get(ACCEPT).is_some_and(|kinds| kinds == "application/json");
     let is_going = node == desk.host.node() && matches!(action, Action::Stop | Action::Pause);

@@ -59,27 +59,27 @@ pub(crate) fn sign_in_form(to: &str, why: Option<&str>) -> Response {
 /// Handles the submitted form.
 pub(crate) async fn sign_in(State(host): State<Host>, headers: HeaderMap, sent: Bytes) -> Response {
     let sent = FormFields::parse(sent);
-    let (token, to) = (sent.text("token").trim(), local_redirect_target(sent.text("to")));
+    let (token, to) = (sent.field_text("token").trim(), local_redirect_target(sent.field_text("to")));
     match host.identify(token) {
         Ok(Caller::Holder(_)) => {}
-        Ok(_) => return redirect(to).into_response(),
+        Ok(_) => return redirect_to_page(to).into_response(),
         Err(error) => return sign_in_form(to, Some(&error.message)),
     }
     let secure = if is_https_origin(&headers).unwrap_or(host.is_secure()) { "; Secure" } else { "" };
     // Without `Path` a browser limits the cookie to this page's folder: the node's root, or its prefix behind a proxy.
     let cookie = format!("{COOKIE}={token}; Max-Age={KEPT_S}; HttpOnly; SameSite=Lax{secure}");
     let cookie = HeaderValue::try_from(cookie).expect("a token that is known is plain text");
-    ([(SET_COOKIE, cookie)], redirect(to)).into_response()
+    ([(SET_COOKIE, cookie)], redirect_to_page(to)).into_response()
 }
 
 /// Forgets the token.
 pub(crate) async fn sign_out() -> Response {
     let cookie = HeaderValue::try_from(format!("{COOKIE}=; Max-Age=0; HttpOnly; SameSite=Lax"));
-    ([(SET_COOKIE, cookie.expect("plain text"))], redirect(SIGN_IN)).into_response()
+    ([(SET_COOKIE, cookie.expect("plain text"))], redirect_to_page(SIGN_IN)).into_response()
 }
 
 /// Redirects from a page at the node's root to the page `to`.
-fn redirect(to: &str) -> Redirect {
+fn redirect_to_page(to: &str) -> Redirect {
     Redirect::to(&relative_url(SIGN_IN, to))
 }
 

@@ -62,7 +62,7 @@ impl Default for WriteProbe {
 
 impl WriteProbe {
     /// Writes through `client` while the timeline was read recently, no other node writes and this node is running.
-    pub(crate) async fn run(&self, client: &Client, takes_part: impl Fn() -> bool) {
+    pub(crate) async fn run_probe(&self, client: &Client, takes_part: impl Fn() -> bool) {
         loop {
             wait_until(&takes_part).await;
             let _turn = self.turn.lock().await;

@@ -30,7 +30,7 @@ pub(crate) enum KeyPageResponse {
 
 impl KeyPageResponse {
     /// The status for the audit log: a redirect follows a successful change.
-    pub(crate) fn status(&self) -> StatusCode {
+    pub(crate) fn audit_status(&self) -> StatusCode {
         match self {
             Self::Page(status, _) => *status,
             Self::Redirect(_) => StatusCode::OK,
@@ -72,7 +72,7 @@ impl<'a> CurrentKeyValue<'a> {
         value.map_or(Self::Nothing, Self::Value)
     }
 
-    fn content(self) -> &'a [u8] {
+    fn value_bytes(self) -> &'a [u8] {
         match self {
             Self::Value(value) => &value.bytes,
             Self::Nothing | Self::Unknown => &[],
@@ -96,12 +96,13 @@ pub(crate) async fn show_key(client: &Client, fleet: &ClusterView, fields: &Form
     };
     match client.get(&key).await {
         Ok(value) => {
-            let word = fields.number("saved").map(|version| (SAVED, format!("That made version {version}.")));
+            let word =
+                fields.field_number("saved").map(|version| (SAVED, format!("That made version {version}.")));
             let holds = CurrentKeyValue::from_value(value.as_ref());
             let (notation, written) =
-                encode_for_form(holds.content(), ByteNotation::from_name(fields.text("show")));
+                encode_for_form(holds.value_bytes(), ByteNotation::from_name(fields.field_text("show")));
             let base = holds.base_version();
-            let space = fields.text("space");
+            let space = fields.field_text("space");
             let sheet = KeyEditorPage {
                 space,
                 key: &key,
@@ -125,16 +126,16 @@ pub(crate) async fn save_or_delete_key(
     asked: &FormFields,
     sent: &FormFields,
 ) -> KeyPageResponse {
-    let Some(key) = asked.bytes("key").filter(|key| !key.is_empty()) else {
+    let Some(key) = asked.field_bytes("key").filter(|key| !key.is_empty()) else {
         return bad_request_page("A key has at least one byte.");
     };
-    let space = asked.text("space");
-    let base = sent.number("version").map(Version).zip(sent.number("revision").map(Revision));
+    let space = asked.field_text("space");
+    let base = sent.field_number("version").map(Version).zip(sent.field_number("revision").map(Revision));
     let expect = base.map_or(WritePrecondition::Absent, |(version, revision)| WritePrecondition::Exactly {
         version,
         revision,
     });
-    if sent.text("do") == "delete" {
+    if sent.field_text("do") == "delete" {
         return match client.delete_if(key, expect).await {
             Ok(_) | Err(Error::NotFound) => {
                 KeyPageResponse::Redirect(build_url_in_space(space, "/keys", &[("deleted", key)]))
@@ -143,8 +144,8 @@ pub(crate) async fn save_or_delete_key(
             Err(error) => error_page(failure_label("Not deleted", &error), &error),
         };
     }
-    let notation = ByteNotation::from_name(sent.text("as")).unwrap_or(ByteNotation::Text);
-    let Some(written) = sent.bytes("value").and_then(|value| str::from_utf8(value).ok()) else {
+    let notation = ByteNotation::from_name(sent.field_text("as")).unwrap_or(ByteNotation::Text);
+    let Some(written) = sent.field_bytes("value").and_then(|value| str::from_utf8(value).ok()) else {
         return bad_request_page("The form has no value, or one that is no text in UTF-8.");
     };
     let written = written.to_owned();
@@ -201,7 +202,7 @@ async fn conflict_page(
     let what = if value.is_some() { "changed" } else { "deleted" };
     let word = Some(("Not done", format!("The key was {what} by another client in the meantime.")));
     let (is_overtaken, holds) = (typed.is_some(), CurrentKeyValue::from_value(value.as_ref()));
-    let (notation, written) = typed.unwrap_or_else(|| encode_for_form(holds.content(), None));
+    let (notation, written) = typed.unwrap_or_else(|| encode_for_form(holds.value_bytes(), None));
     let sheet = KeyEditorPage {
         space,
         key,
@@ -235,7 +236,7 @@ fn error_page(what: &str, error: &Error) -> KeyPageResponse {
 
 impl KeyEditorPage<'_> {
     fn render(&self, fleet: &ClusterView) -> Markup {
-        let is_long = self.holds.content().len() > EDITED_BYTES_MAX;
+        let is_long = self.holds.value_bytes().len() > EDITED_BYTES_MAX;
         html! {
             section.opening {
                 p.soft.above {
@@ -251,7 +252,7 @@ impl KeyEditorPage<'_> {
     }
 
     /// A link to a route for this key.
-    fn link(&self, path: &str, more: &[(&str, &[u8])]) -> String {
+    fn key_route_url(&self, path: &str, more: &[(&str, &[u8])]) -> String {
         let key = [("key", self.key)];
         build_url_in_space(self.space, path, &key.iter().chain(more).copied().collect::<Vec<_>>())
     }
@@ -284,7 +285,7 @@ impl KeyEditorPage<'_> {
         html! {
             section {
                 @if self.has_conflict { (self.render_current_value()) }
-                form method="post" action=(self.link("/keys/key", &[])) data-keeps {
+                form method="post" action=(self.key_route_url("/keys/key", &[])) data-keeps {
                     (self.render_version_fields())
                     input type="hidden" name="as" value=(self.notation.name());
                     label for="value" {
@@ -306,7 +307,7 @@ impl KeyEditorPage<'_> {
 
     /// Shows the current value after a conflict.
     fn render_current_value(&self) -> Markup {
-        let content = self.holds.content();
+        let content = self.holds.value_bytes();
         let short = &content[..content.len().min(SHOWN_BYTES)];
         html! {
             div.there {
@@ -316,7 +317,7 @@ impl KeyEditorPage<'_> {
                 } @else {
                     h2 { "Nothing is there" }
                 }
-                p { a href=(self.link("/keys/key", &[])) { "Keep what is there" } }
+                p { a href=(self.key_route_url("/keys/key", &[])) { "Keep what is there" } }
             }
         }
     }
@@ -332,27 +333,28 @@ impl KeyEditorPage<'_> {
     }
 
     fn render_notation_links(&self) -> Markup {
-        let content = self.holds.content();
+        let content = self.holds.value_bytes();
         let as_text = ByteNotation::detect(content).is_text() && !self.notation.is_text();
         let is_open =
             |notation: &ByteNotation| if notation.is_text() { as_text } else { *notation != self.notation };
-        let to = |notation: ByteNotation| self.link("/keys/key", &[("show", notation.name().as_bytes())]);
+        let to =
+            |notation: ByteNotation| self.key_route_url("/keys/key", &[("show", notation.name().as_bytes())]);
         html! {
             @for notation in NOTATIONS.into_iter().filter(is_open) {
                 a.button href=(to(notation)) { "As " (notation.name()) }
             }
-            a.button href=(self.link("/keys/value", &[])) download { "Download" }
+            a.button href=(self.key_route_url("/keys/value", &[])) download { "Download" }
         }
     }
 
     fn render_large_value(&self) -> Markup {
-        let content = self.holds.content();
+        let content = self.holds.value_bytes();
         html! {
             section {
                 h2 { "The value begins" }
                 pre.bytes { (ByteNotation::detect(content).encode(&content[..SHOWN_BYTES])) " …" }
                 p.soft.below { "Values of more than " (format::format_bytes(EDITED_BYTES_MAX as u64)) " are not edited here." }
-                p.next { a.button href=(self.link("/keys/value", &[])) download { "Download" } }
+                p.next { a.button href=(self.key_route_url("/keys/value", &[])) download { "Download" } }
             }
         }
     }
@@ -362,11 +364,11 @@ impl KeyEditorPage<'_> {
             section {
                 details.ask {
                     summary { "Delete …" }
-                    form method="post" action=(self.link("/keys/key", &[])) {
+                    form method="post" action=(self.key_route_url("/keys/key", &[])) {
                         (self.render_version_fields())
                         span { "Delete this key and version " (value.version.0) " of its value?" }
                         button name="do" value="delete" { "Delete" }
-                        a href=(self.link("/keys/key", &[])) { "Keep it" }
+                        a href=(self.key_route_url("/keys/key", &[])) { "Keep it" }
                     }
                 }
             }
@@ -385,7 +387,7 @@ mod tests {
             revision: Revision(41),
         });
         let holds = CurrentKeyValue::from_value(value.as_ref());
-        let (notation, written) = encode_for_form(holds.content(), None);
+        let (notation, written) = encode_for_form(holds.value_bytes(), None);
         let (written, is_overtaken) = (typed.map_or(written, str::to_owned), typed.is_some());
         let sheet = KeyEditorPage {
             space: "",

@@ -20,18 +20,18 @@ pub(crate) const NOTATIONS: [ByteNotation; 3] = [ByteNotation::Text, ByteNotatio
 /// Renders the key list that `fields` request; `spaces` names all spaces.
 pub(crate) async fn render_page(client: &Client, spaces: &[String], fields: &FormFields) -> Markup {
     let listed = match fields.decode_field("prefix") {
-        Ok(prefix) => list_keys(client, prefix, fields.bytes("after")).await,
+        Ok(prefix) => list_keys(client, prefix, fields.field_bytes("after")).await,
         Err(why) => Err(why),
     };
     html! {
         section.opening {
             h1 { "Keys" }
-            @if let Some(key) = fields.bytes("deleted") { p.below role="status" { "Deleted: " (notation::render_preview(key, KEY_LETTERS)) } }
+            @if let Some(key) = fields.field_bytes("deleted") { p.below role="status" { "Deleted: " (notation::render_preview(key, KEY_LETTERS)) } }
             form.asks.next method="get" action="/keys" {
                 (render_space_selector(spaces, fields))
                 div.grows {
                     label for="prefix" { "That start with" }
-                    input #prefix type="search" name="prefix" value=(fields.text("prefix")) autocapitalize="none" spellcheck="false";
+                    input #prefix type="search" name="prefix" value=(fields.field_text("prefix")) autocapitalize="none" spellcheck="false";
                 }
                 (render_notation_selector("prefix-as", fields))
                 button { "Show" }
@@ -41,7 +41,7 @@ pub(crate) async fn render_page(client: &Client, spaces: &[String], fields: &For
         section {
             @match &listed {
                 Ok(listed) if listed.records.is_empty() => { (render_empty_list(fields)) }
-                Ok(listed) => { (render_key_table(listed, fields.text("space"))) (render_next_page_link(listed, fields)) }
+                Ok(listed) => { (render_key_table(listed, fields.field_text("space"))) (render_next_page_link(listed, fields)) }
                 Err(why) => { p role="alert" { span.trouble { "Not listed" } " " (why) } }
             }
         }
@@ -77,9 +77,9 @@ fn render_key_table(listed: &Page, space: &str) -> Markup {
 
 fn render_next_page_link(listed: &Page, fields: &FormFields) -> Markup {
     let more = |after: &[u8]| {
-        let (prefix, notation) = (fields.text("prefix").as_bytes(), fields.text("as").as_bytes());
+        let (prefix, notation) = (fields.field_text("prefix").as_bytes(), fields.field_text("as").as_bytes());
         build_url_in_space(
-            fields.text("space"),
+            fields.field_text("space"),
             "/keys",
             &[("prefix", prefix), ("as", notation), ("after", after)],
         )
@@ -90,7 +90,7 @@ fn render_next_page_link(listed: &Page, fields: &FormFields) -> Markup {
 fn render_empty_list(fields: &FormFields) -> Markup {
     html! {
         div.empty {
-            @if fields.text("prefix").is_empty() && fields.bytes("after").is_none() {
+            @if fields.field_text("prefix").is_empty() && fields.field_bytes("after").is_none() {
                 h2 { "There are no keys yet" }
                 p.soft { "Add one above, or from the command line:" }
                 pre { code { "flotilla kv put greeting hello" } }
@@ -108,7 +108,7 @@ fn render_add_key_form(fields: &FormFields) -> Markup {
         details.next {
             summary { "Add a key" }
             form.asks method="get" action="/keys/key" {
-                @if !fields.text("space").is_empty() { input type="hidden" name="space" value=(fields.text("space")); }
+                @if !fields.field_text("space").is_empty() { input type="hidden" name="space" value=(fields.field_text("space")); }
                 div.grows {
                     label for="key" { "Key" }
                     input #key name="key" required autocapitalize="none" autocomplete="off" spellcheck="false";
@@ -122,7 +122,7 @@ fn render_add_key_form(fields: &FormFields) -> Markup {
 
 /// The space selector, if there are several spaces. A link without a space means `default`.
 fn render_space_selector(spaces: &[String], fields: &FormFields) -> Markup {
-    let asked = fields.text("space");
+    let asked = fields.field_text("space");
     let others = || spaces.iter().filter(|name| *name != DEFAULT_SPACE);
     html! {
         @if others().next().is_some() || !asked.is_empty() {
@@ -143,7 +143,7 @@ fn render_notation_selector(id: &str, fields: &FormFields) -> Markup {
             label for=(id) { "Written as" }
             select id=(id) name="as" {
                 @for notation in NOTATIONS {
-                    option value=(notation.name()) selected[notation.name() == fields.text("as")] { (notation.name()) }
+                    option value=(notation.name()) selected[notation.name() == fields.field_text("as")] { (notation.name()) }
                 }
             }
         }

@@ -21,8 +21,8 @@ pub(crate) struct LogLineFilter {
 
 impl LogLineFilter {
     pub(crate) fn from_fields(fields: &FormFields) -> Self {
-        let level = fields.text("level").parse().unwrap_or(Level::TRACE);
-        Self { words: fields.text("words").to_lowercase(), level }
+        let level = fields.field_text("level").parse().unwrap_or(Level::TRACE);
+        Self { words: fields.field_text("words").to_lowercase(), level }
     }
 
     fn matches(&self, entry: &MergedLogLine) -> bool {
@@ -40,7 +40,7 @@ pub(crate) fn render_filter_form(fields: &FormFields) -> Markup {
             form.asks.next method="get" action="/log" {
                 div.grows {
                     label for="words" { "Lines with" }
-                    input #words type="search" name="words" value=(fields.text("words"));
+                    input #words type="search" name="words" value=(fields.field_text("words"));
                 }
                 div {
                     label for="level" { "At least" }

@@ -46,11 +46,11 @@ pub(crate) fn render_overview(scene: &ClusterViewSnapshot, own: NodeId) -> Marku
         @if let Some(strokes) = &scene.write_probe { (render_write_timeline(fleet, strokes)) }
         section { (render_cluster_table(scene, own)) }
         section { (render_charts(scene, own)) }
-        @if scene.events.latest().next().is_some() {
+        @if scene.events.newest_first().next().is_some() {
             section.moments {
                 h2 { "What happened" }
                 ol {
-                    @for moment in scene.events.latest() {
+                    @for moment in scene.events.newest_first() {
                         li {
                             span.when { (format::format_duration(Duration::from_millis(scene.at_ms - moment.at_ms))) " ago" }
                             (moment.text)
@@ -122,7 +122,7 @@ fn format_write_summary(strokes: &WriteProbeTimeline, longest: Option<u64>) -> S
     let once = if strokes.is_exact && strokes.writes > 1 { ", each carried out once" } else { "" };
     let gap =
         longest.map(|ms| format!(", longest gap {}", format::format_latency(ms * 1000))).unwrap_or_default();
-    format!("{}{once}{gap}", format::pluralize(strokes.writes as u64, "write"))
+    format!("{}{once}{gap}", format::format_count_with_noun(strokes.writes as u64, "write"))
 }
 
 /// A table with a column per node: its load, then a row per group with the group's replicas.
@@ -210,7 +210,7 @@ fn render_node_buttons(node: &NodeView) -> Markup {
 fn render_group_row(fleet: &ClusterView, group: &GroupView) -> Markup {
     let holds = match group.id {
         GroupId::CONTROLLER => "the map".into(),
-        _ => format::pluralize(group.keys, "key"),
+        _ => format::format_count_with_noun(group.keys, "key"),
     };
     html! {
         tr {

@@ -36,18 +36,18 @@ fn format_headline(fleet: &ClusterView) -> String {
     let moving = map.moves.len() as u64;
     match (moving, misplaced.saturating_sub(moving)) {
         (0, 0) => {
-            let groups = format::pluralize(fleet.data_groups().count() as u64, "group");
-            format!("{} in {groups}.", format::pluralize(map.shard_map.shards.into(), "shard"))
+            let groups = format::format_count_with_noun(fleet.data_groups().count() as u64, "group");
+            format!("{} in {groups}.", format::format_count_with_noun(map.shard_map.shards.into(), "shard"))
         }
         (0, left) if map.settings.moves_paused => {
-            format!("{} to move once moves go on.", format::pluralize(left, "shard"))
+            format!("{} to move once moves go on.", format::format_count_with_noun(left, "shard"))
         }
-        (0, left) => format!("{} to move.", format::pluralize(left, "shard")),
-        (moving, 0) => format!("{} on the move.", format::pluralize(moving, "shard")),
+        (0, left) => format!("{} to move.", format::format_count_with_noun(left, "shard")),
+        (moving, 0) => format!("{} on the move.", format::format_count_with_noun(moving, "shard")),
         (moving, left) => {
             format!(
                 "{} on the move, {} to follow.",
-                format::pluralize(moving, "shard"),
+                format::format_count_with_noun(moving, "shard"),
                 format::format_count(left)
             )
         }
@@ -70,7 +70,7 @@ fn render_group_shards(fleet: &ClusterView, group: &GroupView, sought: Option<Sh
         div {
             h2 { "group " (group.id.0) }
             p.small.soft {
-                (format::pluralize(own.len() as u64, "shard"))
+                (format::format_count_with_noun(own.len() as u64, "shard"))
                 @match group.leader {
                     Some(leader) => { ", led by node " (leader.0) }
                     None => { ", without a leader" }
@@ -145,7 +145,7 @@ fn render_failed_moves(fleet: &ClusterView) -> Markup {
                 thead { tr { th { "shard" } th { "failed" } th { "why" } } }
                 tbody {
                     @for setback in &fleet.map.setbacks {
-                        tr { td { (setback.shard) } td { (format::pluralize(setback.count.into(), "time")) } td { (setback.why) } }
+                        tr { td { (setback.shard) } td { (format::format_count_with_noun(setback.count.into(), "time")) } td { (setback.why) } }
                     }
                 }
             }
