@@ -58,7 +58,7 @@ fn aggregate_health(
     program: &InstanceWithHealth,
     known: &RegistrySnapshot,
 ) -> (AggregatedHealthStatus, Value) {
-    let of_machine = machine_check_rows(consul_node_name(program), &program.machine(), known);
+    let of_machine = machine_check_rows(consul_node_name(program), &program.machine_name(), known);
     let checks: Vec<Value> = instance_check_rows(program).chain(of_machine).collect();
     let status = match checks.iter().any(|check| check["CheckID"].as_str().is_some_and(is_maintenance)) {
         true => AggregatedHealthStatus::Maintenance,

@@ -17,7 +17,7 @@ use axum::body::Bytes;
 use axum::extract::Path;
 use serde_json::{Value, json};
 use service_host::ListenerRoutes;
-use service_registry::{Check, CheckRegistration, CheckResult, CheckSubject, HealthStatus};
+use service_registry::{Check, CheckResult, CheckSubject, CheckWithInitialResult, HealthStatus};
 
 pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
     let set = |status: HealthStatus| {
@@ -57,13 +57,13 @@ pub(crate) async fn set_maintenance(
         return Err(ConsulApiError::bad_request("Missing value for enable"));
     }
     if !parse_bool_param(asked, "enable")? {
-        let is_removed = state.registry.remove_check(place.subject(), id).await?;
+        let is_removed = state.registry.remove_check(place.to_check_subject(), id).await?;
         // An earlier release may have stored it for all machines.
         if !is_removed
             && place.service.is_none()
             && let Some(found) = cached_check(&state.catalogue, caller, id)
         {
-            state.registry.remove_check(found.place.subject(), id).await?;
+            state.registry.remove_check(found.place.to_check_subject(), id).await?;
         }
         return Ok(());
     }
@@ -76,9 +76,9 @@ pub(crate) async fn set_maintenance(
         Check { ttl_ms: Some(STATIC_TTL_MS), ..Check::default() },
         CheckResult::new(HealthStatus::Critical, reason),
     );
-    state.registry.check(place.subject(), id, &check, finding.clone(), more).await?;
+    state.registry.check(place.to_check_subject(), id, &check, finding.clone(), more).await?;
     // An existing check has kept its result.
-    state.registry.report(place.subject(), id, &finding).await?;
+    state.registry.report(place.to_check_subject(), id, &finding).await?;
     Ok(())
 }
 
@@ -95,14 +95,14 @@ pub(crate) async fn remove_duplicate_checks(
         visible_machines(&known, caller).into_iter().filter(|check| check.1 == id && machine == caller.node);
     let of_services = visible_instances(&known.programs, caller).into_iter();
     let of_services = of_services.filter(|program| {
-        is_agent_entry(&program.more) && caller.owns(&program.more) && program.machine() == machine
+        is_agent_entry(&program.more) && caller.owns_entry(&program.more) && program.machine_name() == machine
     });
     let places: Vec<CheckOwner> = of_node
         .map(|check| CheckOwner { service: None, from_instance: check.0.to_owned() })
         .chain(of_services.map(CheckOwner::from_instance))
         .collect();
-    for place in places.iter().filter(|place| place.subject() != subject) {
-        state.registry.remove_check(place.subject(), id).await?;
+    for place in places.iter().filter(|place| place.to_check_subject() != subject) {
+        state.registry.remove_check(place.to_check_subject(), id).await?;
     }
     Ok(())
 }
@@ -140,7 +140,7 @@ async fn register_check(
     let service_id = fields.take_string("ServiceID")?;
     // An ACL token. The host has authenticated the request by its header.
     fields.skip_fields(&["Token"]);
-    let CheckRegistration { name, check, finding, mut more, .. } = parse_agent_check(fields)?;
+    let CheckWithInitialResult { name, check, finding, mut more, .. } = parse_agent_check(fields)?;
     if name == SERF_CHECK_ID {
         return Err(ConsulApiError::bad_request(format!("the check ID {SERF_CHECK_ID} is reserved")));
     }
@@ -148,17 +148,17 @@ async fn register_check(
     let (place, machine) = match &service_id {
         Some(id) => {
             let program = find_service(&state, &caller, id).await?.ok_or_else(|| no_service(id))?;
-            (CheckOwner::from_instance(&program), program.machine())
+            (CheckOwner::from_instance(&program), program.machine_name())
         }
         None => {
             more.insert(CALLER.to_owned(), json!(caller.node));
             (CheckOwner { service: None, from_instance: caller.node.clone() }, caller.node.clone())
         }
     };
-    if !state.registry.ensure_check(place.subject(), &name, &check, finding, more).await? {
+    if !state.registry.ensure_check(place.to_check_subject(), &name, &check, finding, more).await? {
         return Err(no_service(&service_id.unwrap_or_default()));
     }
-    remove_duplicate_checks(&state, &caller, place.subject(), &machine, &name).await
+    remove_duplicate_checks(&state, &caller, place.to_check_subject(), &machine, &name).await
 }
 
 fn unknown_check(id: &str) -> ConsulApiError {
@@ -173,7 +173,7 @@ async fn deregister_check(
     Path(id): Path<String>,
 ) -> Result<(), ConsulApiError> {
     let found = find_check(&state, &caller, &id).await?.ok_or_else(|| unknown_check(&id))?;
-    state.registry.remove_check(found.place.subject(), &id).await?;
+    state.registry.remove_check(found.place.to_check_subject(), &id).await?;
     Ok(())
 }
 
@@ -186,7 +186,7 @@ async fn report_check_status(
     // Reports are frequent, and most find their check in the catalogue.
     if let Some(cached) =
         cached_check(&state.catalogue, caller, id).filter(|found| found.is_own && found.has_ttl)
-        && state.registry.report(cached.place.subject(), id, &finding).await?
+        && state.registry.report(cached.place.to_check_subject(), id, &finding).await?
     {
         return Ok(());
     }
@@ -194,7 +194,7 @@ async fn report_check_status(
     if !found.has_ttl {
         return Err(ConsulApiError::internal(format!("CheckID \"{id}\" does not have associated TTL")));
     }
-    match state.registry.report(found.place.subject(), id, &finding).await? {
+    match state.registry.report(found.place.to_check_subject(), id, &finding).await? {
         true => Ok(()),
         false => Err(unknown_check(id)),
     }

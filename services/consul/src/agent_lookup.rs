@@ -38,7 +38,7 @@ pub(crate) fn visible_instances<'a>(
     let mut visible: Vec<&InstanceWithHealth> = programs.iter().filter(is_visible).collect();
     visible.sort_by_key(|program| {
         (
-            caller.owns(&program.more),
+            caller.owns_entry(&program.more),
             is_agent_entry(&program.more),
             program.instance.instance != consul_service_id(program),
         )
@@ -113,7 +113,7 @@ async fn confirm_cached_check(
         let programs = read_instances(state, caller, service, service_id).await?;
         return Ok(choose_check(&RegistrySnapshot { programs, ..RegistrySnapshot::default() }, caller, id));
     }
-    let found = state.registry.read_check_state(&CheckId::new(cached.place.subject(), id)).await?;
+    let found = state.registry.read_check_state(&CheckId::new(cached.place.to_check_subject(), id)).await?;
     Ok(found
         .check()
         .map(|check| CheckLocation { has_ttl: check.ttl_ms.is_some() && !is_maintenance(id), ..cached }))
@@ -144,7 +144,7 @@ fn choose_instance<'a>(
     matches: impl Fn(&InstanceWithHealth) -> bool,
 ) -> Option<&'a InstanceWithHealth> {
     let is_addressable =
-        |program: &InstanceWithHealth| caller.owns(&program.more) || !program.more.contains_key(SHARED);
+        |program: &InstanceWithHealth| caller.owns_entry(&program.more) || !program.more.contains_key(SHARED);
     visible_instances(programs, caller)
         .into_iter()
         .rfind(|program| matches(program) && is_addressable(program))
@@ -161,7 +161,7 @@ pub(crate) fn visible_machines<'a>(
     let checks = machines.flat_map(|(name, machine)| {
         machine.checks.iter().map(move |(id, checked)| (&**name, &**id, checked))
     });
-    checks.filter(|(_, _, checked)| caller.owns(&checked.more)).collect()
+    checks.filter(|(_, _, checked)| caller.owns_entry(&checked.more)).collect()
 }
 
 fn choose_check(known: &RegistrySnapshot, caller: &CallerMachine, id: &str) -> Option<CheckLocation> {
@@ -183,7 +183,7 @@ fn choose_check(known: &RegistrySnapshot, caller: &CallerMachine, id: &str) -> O
     Some(CheckLocation {
         place: CheckOwner::from_instance(program),
         node: consul_node_name(program).to_owned(),
-        is_own: caller.owns(&program.more),
+        is_own: caller.owns_entry(&program.more),
         has_ttl: has_ttl(&program.checks[id]),
         service_id: Some(consul_service_id(program).to_owned()),
     })

@@ -24,7 +24,7 @@ use client::Error;
 use serde_json::{Map, Value, json};
 use service_host::ListenerRoutes;
 use service_registry::{
-    CheckRegistration, CheckSubject, InstanceWithHealth, MACHINE_FIELD, MirrorCursor, Registration,
+    CheckSubject, CheckWithInitialResult, InstanceWithHealth, MACHINE_FIELD, MirrorCursor, Registration,
     is_owner_conflict, machine_name_for_host,
 };
 use tokio::time::{Instant, timeout_at};
@@ -44,7 +44,7 @@ struct RegisterServiceRequest {
     id: String,
     registration: Registration,
     more: Map<String, Value>,
-    checks: Vec<CheckRegistration>,
+    checks: Vec<CheckWithInitialResult>,
 }
 
 impl RegisterServiceRequest {
@@ -63,9 +63,14 @@ impl RegisterServiceRequest {
     }
 
     /// Whether an entry with the same ID is an earlier registration of this service, not that of another machine.
-    fn replaces(&self, caller: &CallerMachine, before: &Registration, fields: &Map<String, Value>) -> bool {
+    fn is_reregistration_of(
+        &self,
+        caller: &CallerMachine,
+        before: &Registration,
+        fields: &Map<String, Value>,
+    ) -> bool {
         let host = machine_name_for_host(&self.registration.address);
-        caller.owns(fields) || (host != NODE && host == machine_name_for_host(&before.address))
+        caller.owns_entry(fields) || (host != NODE && host == machine_name_for_host(&before.address))
     }
 
     /// Registers the instance under its ID; false if that is another machine's. With `is_id_taken` it creates none.
@@ -79,7 +84,7 @@ impl RegisterServiceRequest {
         let written = state.registry.register_with_checks(service, id, registration, checks, |before| {
             let Some((before, fields)) = before else { return (!is_id_taken).then(|| more.clone()) };
             let shared = fields.get(SHARED).map(|shared| (SHARED.to_owned(), shared.clone()));
-            let is_replaced = !fields.contains_key(ID) && self.replaces(caller, before, fields);
+            let is_replaced = !fields.contains_key(ID) && self.is_reregistration_of(caller, before, fields);
             is_replaced.then(|| more.clone().into_iter().chain(shared).collect())
         });
         Ok(written.await.map_err(write_error_response)?.is_some())
@@ -130,7 +135,7 @@ async fn register_service(
     others.retain(|other| other.instance.service != *service && is_agent_entry(&other.more));
     let (renamed, foreign): (Vec<InstanceWithHealth>, Vec<InstanceWithHealth>) = others
         .into_iter()
-        .partition(|other| request.replaces(&caller, &other.instance.registration, &other.more));
+        .partition(|other| request.is_reregistration_of(&caller, &other.instance.registration, &other.more));
 
     let qualified_id = qualified_instance_name(&caller.node, id);
     let has_own_node = state

@@ -62,7 +62,7 @@ impl CallerMachine {
 
     /// Whether the entry with these fields is this caller's: it registered the entry, or runs on the entry's machine, or no
     /// caller is recorded.
-    pub(crate) fn owns(&self, fields: &Map<String, Value>) -> bool {
+    pub(crate) fn owns_entry(&self, fields: &Map<String, Value>) -> bool {
         let is_own = |name: &Value| *name == self.node;
         fields.get(CALLER).is_none_or(is_own) || fields.get(MACHINE_FIELD).is_some_and(is_own)
     }

@@ -19,7 +19,8 @@ use axum::body::Bytes;
 use serde_json::{Map, Value, json};
 use service_host::ListenerRoutes;
 use service_registry::{
-    CheckRegistration, CheckSubject, InstanceWithHealth, Registration, RegistrySnapshot, without_brackets,
+    CheckSubject, CheckWithInitialResult, InstanceWithHealth, Registration, RegistrySnapshot,
+    without_brackets,
 };
 
 pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
@@ -52,11 +53,11 @@ impl CatalogServiceRegistration {
     }
 
     /// Registers the service with `checks`, replacing any other service that has its ID on `node`.
-    async fn write(
+    async fn register_service(
         &self,
         state: &ConsulApiState,
         node: &str,
-        checks: &[CheckRegistration],
+        checks: &[CheckWithInitialResult],
     ) -> Result<(), ConsulApiError> {
         let Self { name, id, registration, more } = self;
         let instance = qualified_instance_name(node, id);
@@ -111,7 +112,7 @@ async fn catalog_register(state: ConsulApiState, body: Bytes) -> Result<Json<boo
             (Some(id), _) => find_instance_on_node(&state, &node, &id).await?,
         };
         let spec = parse_catalog_check(check, &node)?;
-        spec.validate(place.subject())?;
+        spec.validate_check(place.to_check_subject())?;
         placed.push((place, spec));
     }
 
@@ -121,18 +122,22 @@ async fn catalog_register(state: ConsulApiState, body: Bytes) -> Result<Json<boo
     // A service appears after the checks of its node, and together with its own.
     let (own, others): (Vec<_>, Vec<_>) =
         placed.iter().partition(|(place, _)| Some(place) == own_place.as_ref());
-    for (place, CheckRegistration { name, check, finding, more, .. }) in others {
-        if !state.registry.ensure_check(place.subject(), name, check, finding.clone(), more.clone()).await? {
+    for (place, CheckWithInitialResult { name, check, finding, more, .. }) in others {
+        if !state
+            .registry
+            .ensure_check(place.to_check_subject(), name, check, finding.clone(), more.clone())
+            .await?
+        {
             return Err(missing_service_error(&place.from_instance));
         }
     }
     if let Some(service) = &service {
-        let own: Vec<CheckRegistration> = own.into_iter().map(|(_, spec)| spec.clone()).collect();
-        service.write(&state, &node, &own).await?;
+        let own: Vec<CheckWithInitialResult> = own.into_iter().map(|(_, spec)| spec.clone()).collect();
+        service.register_service(&state, &node, &own).await?;
     }
     // Registering again is how a catalog check gets a new status.
     for (place, spec) in placed.iter().filter(|(_, spec)| spec.check.ttl_ms.is_some()) {
-        state.registry.report(place.subject(), &spec.name, &spec.finding).await?;
+        state.registry.report(place.to_check_subject(), &spec.name, &spec.finding).await?;
     }
     Ok(Json(true))
 }
@@ -195,7 +200,7 @@ async fn catalog_deregister(
             state.registry.remove_check(CheckSubject::Machine(&caller.node), check).await?;
         }
         for program in programs.into_iter().filter(|program| program.checks.contains_key(check)) {
-            state.registry.remove_check(CheckOwner::from_instance(program).subject(), check).await?;
+            state.registry.remove_check(CheckOwner::from_instance(program).to_check_subject(), check).await?;
         }
         return Ok(Json(true));
     }
@@ -206,7 +211,7 @@ async fn catalog_deregister(
     }
     for program in programs {
         if service.as_ref().is_none_or(|id| consul_service_id(program) == id) {
-            state.registry.evict(&program.instance.service, &program.instance.instance).await?;
+            state.registry.force_deregister(&program.instance.service, &program.instance.instance).await?;
         }
     }
     if service.is_none() {

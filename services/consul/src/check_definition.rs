@@ -5,7 +5,7 @@ use crate::json_fields::{JsonBodyFields, duration_to_ms, format_go_duration, is_
 use crate::response::ConsulApiError;
 use crate::rows::STATIC_TTL_MS;
 use serde_json::{Map, Value, json};
-use service_registry::{Check, CheckOptions, CheckRegistration, CheckResult, HealthStatus};
+use service_registry::{Check, CheckOptions, CheckResult, CheckWithInitialResult, HealthStatus};
 use std::collections::BTreeMap;
 
 /// The default of `Interval` and of `Timeout`.
@@ -46,7 +46,7 @@ pub(crate) fn parse_service_checks(
     checks: Vec<JsonBodyFields>,
     service: &str,
     id: &str,
-) -> Result<Vec<CheckRegistration>, ConsulApiError> {
+) -> Result<Vec<CheckWithInitialResult>, ConsulApiError> {
     let count = checks.len();
     let parse = |(number, mut fields): (usize, JsonBodyFields)| {
         let default_id = if count == 1 { format!("service:{id}") } else { format!("service:{id}:{number}") };
@@ -58,7 +58,9 @@ pub(crate) fn parse_service_checks(
 }
 
 /// The body of `/v1/agent/check/register`, without its `ServiceID`.
-pub(crate) fn parse_agent_check(mut fields: JsonBodyFields) -> Result<CheckRegistration, ConsulApiError> {
+pub(crate) fn parse_agent_check(
+    mut fields: JsonBodyFields,
+) -> Result<CheckWithInitialResult, ConsulApiError> {
     let (id, name) = take_id_and_name(&mut fields)?;
     parse_check_spec(fields, id, name, None)
 }
@@ -67,7 +69,7 @@ pub(crate) fn parse_agent_check(mut fields: JsonBodyFields) -> Result<CheckRegis
 pub(crate) fn parse_catalog_check(
     mut fields: JsonBodyFields,
     node: &str,
-) -> Result<CheckRegistration, ConsulApiError> {
+) -> Result<CheckWithInitialResult, ConsulApiError> {
     if let Some(other) = fields.take_string("Node")?.filter(|other| !other.eq_ignore_ascii_case(node)) {
         return Err(ConsulApiError::bad_request(format!("the check's Node {other:?} differs from {node:?}")));
     }
@@ -110,7 +112,7 @@ fn parse_check_spec(
     id: String,
     name: String,
     default_status: Option<HealthStatus>,
-) -> Result<CheckRegistration, ConsulApiError> {
+) -> Result<CheckWithInitialResult, ConsulApiError> {
     reject_script_checks(&mut fields)?;
     let invalid = || ConsulApiError::bad_request("Status for checks must 'passing', 'warning', 'critical'");
     let status =
@@ -147,7 +149,7 @@ fn parse_check_spec(
         }
         check.ttl_ms = Some(STATIC_TTL_MS);
     }
-    Ok(CheckRegistration::new(id, check, finding, more))
+    Ok(CheckWithInitialResult::new(id, check, finding, more))
 }
 
 fn reject_script_checks(fields: &mut JsonBodyFields) -> Result<(), ConsulApiError> {

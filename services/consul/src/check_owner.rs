@@ -16,7 +16,7 @@ impl CheckOwner {
         Self { service: Some(instance.service.clone()), from_instance: instance.instance.clone() }
     }
 
-    pub(crate) fn subject(&self) -> CheckSubject<'_> {
+    pub(crate) fn to_check_subject(&self) -> CheckSubject<'_> {
         match &self.service {
             Some(service) => CheckSubject::Program(service, &self.from_instance),
             None => CheckSubject::Machine(&self.from_instance),

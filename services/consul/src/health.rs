@@ -28,7 +28,7 @@ pub(crate) async fn empty_mesh_list(
     state: ConsulApiState,
     asked: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
-    asked.filter()?;
+    asked.filter_expression()?;
     state.query_registry(&asked, RegistryQueryScope::Service("connect"), |_| Ok(json!([]))).await
 }
 
@@ -37,7 +37,7 @@ pub(crate) fn filter_rows(
     asked: &ConsulQueryParams,
     rows: impl Iterator<Item = Value>,
 ) -> Result<Vec<Value>, ConsulApiError> {
-    let filter = asked.filter()?;
+    let filter = asked.filter_expression()?;
     let mut wanted = Vec::new();
     for row in rows {
         let is_wanted = filter.as_ref().map_or(Ok(true), |filter| filter.evaluate(&row));
@@ -85,8 +85,9 @@ pub(crate) async fn query_service_instances(
         let mut programs: Vec<&InstanceWithHealth> =
             named.filter(|program| matches_query(asked, program, known)).collect();
         if let Some(near) = near_node(asked, caller) {
-            programs
-                .sort_by_cached_key(|program| (program.machine() != near, consul_node_name(program) != near));
+            programs.sort_by_cached_key(|program| {
+                (program.machine_name() != near, consul_node_name(program) != near)
+            });
         }
         Ok(json!(filter_rows(asked, programs.into_iter().flat_map(|program| rows_of(program, known)))?))
     };
@@ -127,7 +128,7 @@ async fn service_health(
         if only_passing && program.health != HealthStatus::Passing {
             return Vec::new();
         }
-        let mut checks = node_check_rows(consul_node_name(program), &program.machine(), known);
+        let mut checks = node_check_rows(consul_node_name(program), &program.machine_name(), known);
         checks.extend(instance_check_rows(program));
         let at = node_row(consul_node_name(program), known, visitor.local.ip());
         vec![json!({"Node": at, "Service": agent_service_row(program), "Checks": checks})]

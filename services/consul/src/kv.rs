@@ -2,7 +2,7 @@
 
 use crate::json_fields::duration_to_ms;
 use crate::kv_entry::{ConsulKvEntry, REMOVALS, get_entry, list_entries, storage_key};
-use crate::kv_ops::{KvOpError, KvOperation, KvVerb, execute};
+use crate::kv_ops::{KvOpError, KvOperation, KvVerb, execute_transaction};
 use crate::query::ConsulQueryParams;
 use crate::response::{ConsulApiError, index_headers};
 use crate::state::ConsulApiState;
@@ -105,11 +105,11 @@ async fn get_key(
     let found = match asked.blocking_query()? {
         None => read_with_consistency(&keys, &key, below, &asked).await?,
         Some(waiting) => {
-            let mut subscription = state.waiters.subscribe(scope, &storage_key(&key));
+            let mut subscription = state.waiters.subscribe_to_keys(scope, &storage_key(&key));
             loop {
                 let found = read_with_consistency(&keys, &key, below, &asked).await?;
                 if found.index > waiting.index
-                    || timeout_at(waiting.deadline, subscription.changed()).await.is_err()
+                    || timeout_at(waiting.deadline, subscription.wait_for_change()).await.is_err()
                 {
                     break found;
                 }
@@ -165,7 +165,7 @@ async fn put_key(
     asked: ConsulQueryParams,
     value: Bytes,
 ) -> Result<Json<bool>, ConsulApiError> {
-    let cas = asked.number("cas")?;
+    let cas = asked.number_param("cas")?;
     let (verb, session) = match (cas, asked.get("acquire"), asked.get("release")) {
         (None, None, None) => (KvVerb::Set, ""),
         (Some(_), None, None) => (KvVerb::Cas, ""),
@@ -187,7 +187,7 @@ async fn execute_single_op(
     state: &ConsulApiState,
     operation: KvOperation,
 ) -> Result<Json<bool>, ConsulApiError> {
-    match execute(&state.kv_client(), &state.retries, &[operation]).await?.errors.pop() {
+    match execute_transaction(&state.kv_client(), &state.retries, &[operation]).await?.errors.pop() {
         None => Ok(Json(true)),
         Some((_, KvOpError::Conflict(_))) => Ok(Json(false)),
         Some((_, KvOpError::Invalid(why))) => Err(ConsulApiError::internal(why)),
@@ -211,7 +211,7 @@ async fn delete_key(
     asked: ConsulQueryParams,
 ) -> Result<Json<bool>, ConsulApiError> {
     asked.reject_unsupported(&["filter"])?;
-    let (keys, cas) = (state.kv_client(), asked.number("cas")?);
+    let (keys, cas) = (state.kv_client(), asked.number_param("cas")?);
     if asked.is_flag_set("recurse") {
         if cas.is_some() {
             return Err(ConsulApiError::bad_request("Conflicting flags: use one of cas and recurse"));

@@ -16,7 +16,7 @@ const CREATIONS: &str = "{consul}/creations";
 const KEYS_MAX: usize = 500;
 
 /// See the module.
-pub(crate) struct TxnReadWriteSet<'a> {
+pub(crate) struct TxnKeyOverlay<'a> {
     keys: &'a Client,
     slots: BTreeMap<String, TxnKeyState>,
     /// The release policies of the live sessions that were read.
@@ -31,7 +31,7 @@ struct TxnKeyState {
     current: Option<ConsulKvEntry>,
 }
 
-impl<'a> TxnReadWriteSet<'a> {
+impl<'a> TxnKeyOverlay<'a> {
     pub(crate) fn new(keys: &'a Client) -> Self {
         Self { keys, slots: BTreeMap::new(), sessions: BTreeMap::new(), conditions: BTreeMap::new() }
     }

@@ -1,13 +1,13 @@
 //! Operations on Consul's keys, alone or as one transaction. `/v1/kv` and `/v1/txn` share these rules.
 //!
-//! The operations run in order against a [`TxnReadWriteSet`], which reads what they need. Its commit is conditional on all of these reads;
+//! The operations run in order against a [`TxnKeyOverlay`], which reads what they need. Its commit is conditional on all of these reads;
 //! if one has changed, the operations run again.
 
-use crate::kv_draft::TxnReadWriteSet;
+use crate::kv_draft::TxnKeyOverlay;
 use crate::kv_entry::{ConsulKvEntry, KvMetadata, is_committed};
-use crate::locks::EndedSessionReleaser;
+use crate::locks::EndedSessionLockReleaser;
 use crate::response::ConsulApiError;
-use crate::retry_queues::WriteRetryQueues;
+use crate::retry_queues::ConflictRetryLocks;
 use bytes::Bytes;
 use client::Client;
 use serde::Deserialize;
@@ -69,7 +69,7 @@ pub(crate) struct KvTxnOutcome<'a> {
     pub(crate) results: Vec<KvOpResult>,
     /// With the position of the operation.
     pub(crate) errors: Vec<(usize, KvOpError)>,
-    pub(crate) draft: TxnReadWriteSet<'a>,
+    pub(crate) draft: TxnKeyOverlay<'a>,
 }
 
 /// Why an operation ended early.
@@ -87,9 +87,9 @@ impl From<ConsulApiError> for KvOpAbortReason {
 }
 
 /// Applies all operations or none.
-pub(crate) async fn execute<'a>(
+pub(crate) async fn execute_transaction<'a>(
     keys: &'a Client,
-    retries: &WriteRetryQueues,
+    retries: &ConflictRetryLocks,
     operations: &[KvOperation],
 ) -> Result<KvTxnOutcome<'a>, ConsulApiError> {
     // After a commit with an unknown outcome, other operations would mistake their own write for a conflict.
@@ -127,9 +127,9 @@ async fn try_operations<'a>(
     operations: &[KvOperation],
 ) -> Result<Option<KvTxnOutcome<'a>>, ConsulApiError> {
     let mut outcome =
-        KvTxnOutcome { results: Vec::new(), errors: Vec::new(), draft: TxnReadWriteSet::new(keys) };
+        KvTxnOutcome { results: Vec::new(), errors: Vec::new(), draft: TxnKeyOverlay::new(keys) };
     for (position, operation) in operations.iter().enumerate() {
-        match operation.apply(&mut outcome.draft).await {
+        match operation.apply_to_draft(&mut outcome.draft).await {
             Ok(results) => outcome.results.extend(results),
             Err(KvOpAbortReason::Failed(error)) => outcome.errors.push((position, error)),
             Err(KvOpAbortReason::Retry) => return Ok(None),
@@ -140,7 +140,10 @@ async fn try_operations<'a>(
 }
 
 impl KvOperation {
-    async fn apply(&self, draft: &mut TxnReadWriteSet<'_>) -> Result<Vec<KvOpResult>, KvOpAbortReason> {
+    async fn apply_to_draft(
+        &self,
+        draft: &mut TxnKeyOverlay<'_>,
+    ) -> Result<Vec<KvOpResult>, KvOpAbortReason> {
         let key = &self.key;
         if matches!(self.verb, KvVerb::GetTree | KvVerb::DeleteTree) {
             let mut tree = draft.read_tree(key).await?;
@@ -157,7 +160,7 @@ impl KvOperation {
             && !draft.has_session(holder).await?
         {
             // The sweeper may be late, and an ended session must neither fence a write nor delete a later value.
-            EndedSessionReleaser::new(draft.kv_client(), holder).release_key(key).await?;
+            EndedSessionLockReleaser::new(draft.kv_client(), holder).release_key(key).await?;
             return Err(KvOpAbortReason::Retry);
         }
         let mut entry = self.apply_to(found, draft).await?;
@@ -172,14 +175,14 @@ impl KvOperation {
     async fn apply_to(
         &self,
         found: Option<ConsulKvEntry>,
-        draft: &mut TxnReadWriteSet<'_>,
+        draft: &mut TxnKeyOverlay<'_>,
     ) -> Result<Option<ConsulKvEntry>, KvOpAbortReason> {
         let Self { key, index, session, .. } = self;
         let has_index = found.as_ref().is_some_and(|entry| *index > 0 && entry.revision.0 == *index);
         match (self.verb, found) {
-            (KvVerb::Set, found) => Ok(Some(self.store(inherited_metadata(found.as_ref()), draft))),
+            (KvVerb::Set, found) => Ok(Some(self.put_in_draft(inherited_metadata(found.as_ref()), draft))),
             (KvVerb::Cas, found) if has_index || (found.is_none() && *index == 0) => {
-                Ok(Some(self.store(inherited_metadata(found.as_ref()), draft)))
+                Ok(Some(self.put_in_draft(inherited_metadata(found.as_ref()), draft)))
             }
             (KvVerb::Cas, _) => conflict_error(format!("failed to set key {key:?}, index is stale")),
             (KvVerb::Lock | KvVerb::Unlock, _) if session.is_empty() => {
@@ -224,14 +227,14 @@ impl KvOperation {
         }
     }
 
-    fn store(&self, about: KvMetadata, draft: &mut TxnReadWriteSet<'_>) -> ConsulKvEntry {
+    fn put_in_draft(&self, about: KvMetadata, draft: &mut TxnKeyOverlay<'_>) -> ConsulKvEntry {
         draft.put(&self.key, KvMetadata { flags: self.flags, ..about }, self.value.clone())
     }
 
     async fn lock(
         &self,
         mut about: KvMetadata,
-        draft: &mut TxnReadWriteSet<'_>,
+        draft: &mut TxnKeyOverlay<'_>,
     ) -> Result<ConsulKvEntry, KvOpAbortReason> {
         let Self { key, session, .. } = self;
         if !draft.has_session(session).await? {
@@ -245,13 +248,13 @@ impl KvOperation {
             }
             None => (about.session, about.locks) = (Some(session.clone()), about.locks + 1),
         }
-        Ok(self.store(about, draft))
+        Ok(self.put_in_draft(about, draft))
     }
 
     fn unlock(
         &self,
         about: KvMetadata,
-        draft: &mut TxnReadWriteSet<'_>,
+        draft: &mut TxnKeyOverlay<'_>,
     ) -> Result<ConsulKvEntry, KvOpAbortReason> {
         let Self { key, session, .. } = self;
         if about.session.as_ref() != Some(session) {
@@ -259,7 +262,7 @@ impl KvOperation {
                 "failed to unlock key {key:?}, lock isn't held, or is held by another session"
             ));
         }
-        Ok(self.store(KvMetadata { session: None, ..about }, draft))
+        Ok(self.put_in_draft(KvMetadata { session: None, ..about }, draft))
     }
 }
 

@@ -69,7 +69,7 @@ impl Service for Consul {
          blocking queries."
     }
 
-    fn requires(&self) -> &'static [&'static str] {
+    fn required_services(&self) -> &'static [&'static str] {
         &[service_registry::SPACE]
     }
 

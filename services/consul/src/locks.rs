@@ -45,14 +45,14 @@ pub(crate) async fn is_delay_over(keys: &Client, stored: &[u8]) -> Result<bool, 
 }
 
 /// A session that is known to have ended.
-pub(crate) struct EndedSessionReleaser<'a> {
+pub(crate) struct EndedSessionLockReleaser<'a> {
     keys: &'a Client,
     id: &'a str,
     /// A cluster time after the end, from which all of the session's lock delays count; read when the first needs it.
     ended_ms: Option<u64>,
 }
 
-impl<'a> EndedSessionReleaser<'a> {
+impl<'a> EndedSessionLockReleaser<'a> {
     pub(crate) fn new(keys: &'a Client, id: &'a str) -> Self {
         Self { keys, id, ended_ms: None }
     }
@@ -119,7 +119,7 @@ pub(crate) async fn release_orphaned_locks(
         let Some((id, key)) = name.split_once('/') else { continue };
         // A session created after the listing is missing from it.
         if !alive.contains(id) && get_session(keys, id).await?.is_none() {
-            EndedSessionReleaser::new(keys, id).release_key(key).await?;
+            EndedSessionLockReleaser::new(keys, id).release_key(key).await?;
         }
     }
     Ok(())

@@ -62,14 +62,14 @@ impl ConsulQueryParams {
         names.iter().find(is_set).map_or(Ok(()), |name| Err(ConsulApiError::unsupported("parameter", name)))
     }
 
-    pub(crate) fn number(&self, name: &str) -> Result<Option<u64>, ConsulApiError> {
+    pub(crate) fn number_param(&self, name: &str) -> Result<Option<u64>, ConsulApiError> {
         let number = self.get(name).map(str::parse).transpose();
         number.map_err(|_| ConsulApiError::bad_request(format!("Invalid {name}: must be a number")))
     }
 
     /// A number for which a missing or empty parameter means 0.
     pub(crate) fn number_or_zero(&self, name: &str) -> Result<u64, ConsulApiError> {
-        if self.get(name) == Some("") { Ok(0) } else { Ok(self.number(name)?.unwrap_or_default()) }
+        if self.get(name) == Some("") { Ok(0) } else { Ok(self.number_param(name)?.unwrap_or_default()) }
     }
 
     /// The most lag that a stale read accepts; `None` for any.
@@ -81,7 +81,7 @@ impl ConsulQueryParams {
     }
 
     /// The parsed `filter` parameter, if any.
-    pub(crate) fn filter(&self) -> Result<Option<FilterExpression>, ConsulApiError> {
+    pub(crate) fn filter_expression(&self) -> Result<Option<FilterExpression>, ConsulApiError> {
         let read = |text| {
             FilterExpression::parse(text).map_err(|why| {
                 ConsulApiError::bad_request(format!("Failed to create boolean expression evaluator: {why}"))

@@ -12,15 +12,15 @@ const QUEUES: usize = 64;
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct WriteRetryQueues([Mutex<()>; QUEUES]);
+pub(crate) struct ConflictRetryLocks([Mutex<()>; QUEUES]);
 
-impl Default for WriteRetryQueues {
+impl Default for ConflictRetryLocks {
     fn default() -> Self {
         Self(std::array::from_fn(|_| Mutex::new(())))
     }
 }
 
-impl WriteRetryQueues {
+impl ConflictRetryLocks {
     /// Waits for the turn to write `key`, which lasts until the guard is dropped.
     pub(crate) async fn acquire_turn(&self, key: &str) -> MutexGuard<'_, ()> {
         let mut hasher = DefaultHasher::new();

@@ -39,17 +39,20 @@ impl SessionCheckRef {
     }
 
     /// The current status, for a new session; `None` if the check does not exist.
-    pub(crate) async fn status(&self, state: &ConsulApiState) -> Result<Option<HealthStatus>, Error> {
+    pub(crate) async fn read_current_status(
+        &self,
+        state: &ConsulApiState,
+    ) -> Result<Option<HealthStatus>, Error> {
         if self.always_passes() {
             return Ok(Some(HealthStatus::Passing));
         }
         state.await_cached(|catalogue| self.cached_status(catalogue)).await;
-        Ok(self.read(state, None, &mut None).await?.status)
+        Ok(self.locate_and_read_check(state, None, &mut None).await?.status)
     }
 
     /// Reads the check where the catalogue has it and at `last_seen`. Only if it is not there does this list the whole registry,
     /// into `listing`, which several calls may share.
-    pub(crate) async fn read(
+    pub(crate) async fn locate_and_read_check(
         &self,
         state: &ConsulApiState,
         last_seen: Option<&CheckId>,

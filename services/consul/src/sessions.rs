@@ -2,7 +2,7 @@
 
 use crate::agent_lookup::find_check;
 use crate::caller::CallerMachine;
-use crate::locks::EndedSessionReleaser;
+use crate::locks::EndedSessionLockReleaser;
 use crate::query::{ConsulQueryParams, compute_index, next_change_count};
 use crate::response::{BlockingQueryResponse, ConsulApiError};
 use crate::rows::{NODE, SERF_CHECK_ID, format_uuid};
@@ -54,7 +54,7 @@ async fn create_session(
     }
     for check in session.checks() {
         let name = &check.name;
-        match check.status(&state).await? {
+        match check.read_current_status(&state).await? {
             None => return Err(ConsulApiError::internal(format!("Missing check '{name}' registration"))),
             Some(HealthStatus::Critical) => {
                 return Err(ConsulApiError::internal(format!("Check '{name}' is in critical state")));
@@ -109,8 +109,8 @@ async fn query_sessions(
     asked.reject_unsupported(&["filter", "peer"])?;
     let (keys, waits) = (state.kv_client(), asked.blocking_query()?);
     let mut subscription = match id {
-        Some(id) => state.waiters.subscribe(KeyMatchScope::Key, &session_key(id)),
-        None => state.waiters.subscribe(KeyMatchScope::Prefix, SESSIONS),
+        Some(id) => state.waiters.subscribe_to_keys(KeyMatchScope::Key, &session_key(id)),
+        None => state.waiters.subscribe_to_keys(KeyMatchScope::Prefix, SESSIONS),
     };
     loop {
         let found = match id {
@@ -130,7 +130,7 @@ async fn query_sessions(
                 value,
             });
         };
-        if timeout_at(waiting.deadline, subscription.changed()).await.is_err() {
+        if timeout_at(waiting.deadline, subscription.wait_for_change()).await.is_err() {
             return Ok(BlockingQueryResponse { index: waiting.index, value });
         }
     }
@@ -166,5 +166,5 @@ async fn invalidate_session(keys: &Client, id: &str) -> Result<(), ConsulApiErro
         Ok(_) | Err(Error::NotFound) => {}
         Err(error) => return Err(error.into()),
     }
-    EndedSessionReleaser::new(keys, id).release_all_keys().await
+    EndedSessionLockReleaser::new(keys, id).release_all_keys().await
 }

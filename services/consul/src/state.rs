@@ -3,7 +3,7 @@
 use crate::check_owner::CheckOwner;
 use crate::query::{ConsulQueryParams, compute_index, next_change_count};
 use crate::response::{BlockingQueryResponse, ConsulApiError};
-use crate::retry_queues::WriteRetryQueues;
+use crate::retry_queues::ConflictRetryLocks;
 use crate::waiters::BlockingQueryWaiters;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
@@ -24,7 +24,7 @@ pub(crate) struct ConsulApiState {
     /// This node's cache of the registry.
     pub(crate) catalogue: Arc<RegistryCache>,
     pub(crate) waiters: Arc<BlockingQueryWaiters>,
-    pub(crate) retries: Arc<WriteRetryQueues>,
+    pub(crate) retries: Arc<ConflictRetryLocks>,
 }
 
 /// How long a lookup waits for the catalogue to show a new registration before it lists the whole registry.

@@ -4,7 +4,7 @@
 //! sessions that it concerns. The catalogue only says where to look. A session ends by a transaction that is conditional on
 //! linearizable reads of its check.
 
-use crate::locks::{EndedSessionReleaser, release_orphaned_locks};
+use crate::locks::{EndedSessionLockReleaser, release_orphaned_locks};
 use crate::response::ConsulApiError;
 use crate::session_checks::{SessionCheckRef, is_healthy};
 use crate::session_record::{self, SESSIONS, SessionRecord};
@@ -67,10 +67,11 @@ async fn sweep_from_listing(state: &ConsulApiState, keys: &Client) -> Result<(),
         for Change { kind, key, value, .. } in batch.changes {
             let id = String::from_utf8_lossy(&key[SESSIONS.len()..]);
             if kind == ChangeKind::Delete {
-                dependents.remove(&id);
-                EndedSessionReleaser::new(keys, &id).release_all_keys().await?;
+                dependents.remove_session(&id);
+                EndedSessionLockReleaser::new(keys, &id).release_all_keys().await?;
             } else if let Some(session) = value.and_then(|value| serde_json::from_slice(&value).ok()) {
-                suspects.extend(dependents.insert(&id, &session).into_iter().map(|check| (check, None)));
+                suspects
+                    .extend(dependents.insert_session(&id, &session).into_iter().map(|check| (check, None)));
             }
         }
     }
@@ -80,7 +81,7 @@ async fn sweep_from_listing(state: &ConsulApiState, keys: &Client) -> Result<(),
 async fn build_session_index(keys: &Client) -> Result<(SessionCheckIndex, u32), ConsulApiError> {
     let (mut dependents, mut alive) = (SessionCheckIndex::default(), BTreeSet::new());
     for (id, session, _) in session_record::list_session_records(keys).await? {
-        dependents.insert(&id, &session);
+        dependents.insert_session(&id, &session);
         alive.insert(id);
     }
     release_orphaned_locks(keys, &alive).await?;
@@ -100,7 +101,7 @@ async fn invalidate_unhealthy_sessions(
         if is_healthy(check.cached_status(&state.catalogue)) {
             continue;
         }
-        let reading = check.read(state, last_seen.as_ref(), &mut listing).await?;
+        let reading = check.locate_and_read_check(state, last_seen.as_ref(), &mut listing).await?;
         if is_healthy(reading.status) {
             continue;
         }
@@ -114,7 +115,7 @@ async fn invalidate_unhealthy_sessions(
             {
                 break;
             }
-            EndedSessionReleaser::new(keys, id).release_all_keys().await?;
+            EndedSessionLockReleaser::new(keys, id).release_all_keys().await?;
         }
     }
     Ok(())
@@ -122,7 +123,7 @@ async fn invalidate_unhealthy_sessions(
 
 impl SessionCheckIndex {
     /// Adds a session, and returns those of its checks that can fail.
-    fn insert(&mut self, id: &str, session: &SessionRecord) -> Vec<SessionCheckRef> {
+    fn insert_session(&mut self, id: &str, session: &SessionRecord) -> Vec<SessionCheckRef> {
         let checks: Vec<SessionCheckRef> = session.checks().filter(|check| !check.always_passes()).collect();
         for check in &checks {
             self.by_check.entry(check.clone()).or_default().insert(id.to_owned());
@@ -133,7 +134,7 @@ impl SessionCheckIndex {
         checks
     }
 
-    fn remove(&mut self, id: &str) {
+    fn remove_session(&mut self, id: &str) {
         for check in self.by_session.remove(id).unwrap_or_default() {
             let Some(ids) = self.by_check.get_mut(&check) else { continue };
             ids.remove(id);
@@ -179,14 +180,17 @@ mod tests {
                 "name": "", "node": "flotilla", "checks": ["serfHealth", format!("service:{n}")],
                 "terms": {"deletes": false, "delay_ms": 0}, "ttl": "", "lease": 0,
             });
-            assert_eq!(dependents.insert(&n.to_string(), &serde_json::from_value(session).unwrap()).len(), 1);
+            assert_eq!(
+                dependents.insert_session(&n.to_string(), &serde_json::from_value(session).unwrap()).len(),
+                1
+            );
         }
         let changed = || Some([CheckId::new(CheckSubject::Program("web", "7"), "service:7")].into());
         assert_eq!(
             (dependents.checks_affected_by(changed()).len(), dependents.checks_affected_by(None).len()),
             (1, 500)
         );
-        dependents.remove("7");
+        dependents.remove_session("7");
         assert_eq!((dependents.checks_affected_by(changed()).len(), dependents.by_check.len()), (0, 499));
     }
 }

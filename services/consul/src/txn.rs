@@ -2,7 +2,7 @@
 
 use crate::common_params::take_tenancy;
 use crate::json_fields::JsonBodyFields;
-use crate::kv_ops::{KvOpError, KvOpResult, KvOperation, KvTxnOutcome, KvVerb, execute};
+use crate::kv_ops::{KvOpError, KvOpResult, KvOperation, KvTxnOutcome, KvVerb, execute_transaction};
 use crate::response::{ConsulApiError, read_response_headers};
 use crate::state::ConsulApiState;
 use axum::Json;
@@ -28,7 +28,8 @@ pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
 
 async fn execute_txn(state: ConsulApiState, body: Bytes) -> Result<Response, ConsulApiError> {
     let (operations, keys) = (parse_operations(&body)?, state.kv_client());
-    let KvTxnOutcome { results, errors, draft } = execute(&keys, &state.retries, &operations).await?;
+    let KvTxnOutcome { results, errors, draft } =
+        execute_transaction(&keys, &state.retries, &operations).await?;
     if !errors.is_empty() {
         let errors = errors.into_iter().map(|(position, KvOpError::Conflict(why) | KvOpError::Invalid(why))| {
             json!({"OpIndex": position, "What": why})

@@ -43,7 +43,7 @@ pub(crate) struct KeyChangeSubscription<'a> {
 }
 
 impl BlockingQueryWaiters {
-    pub(crate) fn subscribe(&self, scope: KeyMatchScope, key: &str) -> KeyChangeSubscription<'_> {
+    pub(crate) fn subscribe_to_keys(&self, scope: KeyMatchScope, key: &str) -> KeyChangeSubscription<'_> {
         let selector = (scope, key.as_bytes().to_vec());
         let KeySubscriptionTable { senders, prefix_lengths } = &mut *self.0.lock();
         let sender = senders.entry(selector.clone()).or_insert_with(|| {
@@ -68,7 +68,7 @@ impl BlockingQueryWaiters {
             if batch.compacted {
                 self.wake_all();
             }
-            batch.changes.iter().for_each(|change| self.wake(&change.key));
+            batch.changes.iter().for_each(|change| self.wake_key_subscribers(&change.key));
         }
     }
 
@@ -81,7 +81,7 @@ impl BlockingQueryWaiters {
         }
     }
 
-    fn wake(&self, key: &[u8]) {
+    fn wake_key_subscribers(&self, key: &[u8]) {
         let subscriptions = self.0.lock();
         let lengths = subscriptions.prefix_lengths.range(..=key.len());
         let prefixes = lengths.map(|(length, _)| (KeyMatchScope::Prefix, key[..*length].to_vec()));
@@ -98,7 +98,7 @@ impl BlockingQueryWaiters {
 
 impl KeyChangeSubscription<'_> {
     /// Returns once the keys may have changed since the subscription began or the last call returned.
-    pub(crate) async fn changed(&mut self) {
+    pub(crate) async fn wait_for_change(&mut self) {
         let receiver = self.receiver.as_mut().expect("a subscription has its receiver until it is dropped");
         receiver.changed().await.expect("a sender stays while it has receivers");
     }
@@ -133,13 +133,13 @@ mod tests {
     fn a_change_wakes_only_its_own_waiters() {
         let waiters = BlockingQueryWaiters::default();
         let mut all: Vec<_> =
-            (0..500).map(|n| waiters.subscribe(KeyMatchScope::Key, &format!("locks/{n}"))).collect();
+            (0..500).map(|n| waiters.subscribe_to_keys(KeyMatchScope::Key, &format!("locks/{n}"))).collect();
         all.extend(
             ["locks/", "locks/7", "locks/70", "jobs/"]
-                .map(|prefix| waiters.subscribe(KeyMatchScope::Prefix, prefix)),
+                .map(|prefix| waiters.subscribe_to_keys(KeyMatchScope::Prefix, prefix)),
         );
-        drop(waiters.subscribe(KeyMatchScope::Prefix, "locks/"));
-        waiters.wake(b"locks/7");
+        drop(waiters.subscribe_to_keys(KeyMatchScope::Prefix, "locks/"));
+        waiters.wake_key_subscribers(b"locks/7");
         let is_woken =
             |one: &&KeyChangeSubscription<'_>| one.receiver.as_ref().unwrap().has_changed().unwrap();
         let woken: Vec<_> =
