@@ -57,7 +57,7 @@ impl<'a> RecordResolver<'a> {
     }
 
     /// `None` if the name does not exist.
-    pub(crate) fn resolve(self, name: &Name, kind: RecordType) -> Option<ResponseRecords> {
+    pub(crate) fn resolve_records(self, name: &Name, kind: RecordType) -> Option<ResponseRecords> {
         let answers = match ParsedQueryName::parse(name, kind) {
             ParsedQueryName::OutOfZone | ParsedQueryName::NonExistent => return None,
             ParsedQueryName::EmptyNonTerminal => Vec::new(),
@@ -94,8 +94,11 @@ impl<'a> RecordResolver<'a> {
     }
 
     fn reverse_lookup(self, address: IpAddr) -> Option<Name> {
-        let is_server =
-            self.zone.servers().iter().any(|server| server.target == AddressOrHostName::Address(address));
+        let is_server = self
+            .zone
+            .server_endpoints()
+            .iter()
+            .any(|server| server.target == AddressOrHostName::Address(address));
         if is_server {
             Some(cluster_node_name())
         } else {
@@ -105,7 +108,7 @@ impl<'a> RecordResolver<'a> {
 
     fn node_records(self, name: &Name, kind: RecordType, node: &str) -> Option<Vec<Record>> {
         if node == CLUSTER_NODE {
-            return Some(self.address_records(name, kind, &self.zone.servers()));
+            return Some(self.address_records(name, kind, &self.zone.server_endpoints()));
         }
         let index = self.zone.node_index();
         let node = index.nodes.get(node)?;
@@ -121,9 +124,9 @@ impl<'a> RecordResolver<'a> {
 
     /// The instances of a service that have the tag and are not critical.
     fn healthy_endpoints(self, name: &Name, service: &str, tag: Option<&str>) -> Vec<RegisteredEndpoint> {
-        let mut programs = self.zone.instances(service);
+        let mut programs = self.zone.service_instances(service);
         if programs.is_empty() && service == SERVERS_SERVICE && tag.is_none() {
-            return self.zone.servers();
+            return self.zone.server_endpoints();
         }
         if let Some(tag) = tag {
             let has_tag = |program: &InstanceWithHealth| {
@@ -186,7 +189,7 @@ impl<'a> RecordResolver<'a> {
     /// The records of a name that an answer points to. Names in other domains are left to the client's resolver.
     fn resolve_target(self, host: &Name, kind: RecordType) -> Vec<Record> {
         let next = self.aliases_left.checked_sub(1).map(|aliases_left| Self { aliases_left, ..self });
-        next.and_then(|next| next.resolve(host, kind)).unwrap_or_default().answers
+        next.and_then(|next| next.resolve_records(host, kind)).unwrap_or_default().answers
     }
 
     /// At most `count_max` items, rotated by the round-robin offset.

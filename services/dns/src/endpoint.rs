@@ -28,7 +28,7 @@ pub(crate) struct RegisteredEndpoint {
 
 impl AddressOrHostName {
     /// `None` if `text` is neither an IP address, with or without brackets, nor a host name.
-    fn parse(text: &str) -> Option<Self> {
+    fn parse_address_or_name(text: &str) -> Option<Self> {
         let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
         if let Ok(address) = bare.parse::<IpAddr>() {
             return Some(Self::Address(address.to_canonical()));
@@ -45,11 +45,11 @@ impl RegisteredEndpoint {
         let tagged = |tag: &str| {
             // A node's tagged address is a string, a service's an object.
             let value = fields.get("TaggedAddresses")?.get(tag)?;
-            AddressOrHostName::parse(value.get("Address").unwrap_or(value).as_str()?)
+            AddressOrHostName::parse_address_or_name(value.get("Address").unwrap_or(value).as_str()?)
         };
         let (lan_ipv4, lan_ipv6) = (tagged("lan_ipv4"), tagged("lan_ipv6"));
         Some(Self {
-            target: AddressOrHostName::parse(address)?,
+            target: AddressOrHostName::parse_address_or_name(address)?,
             port,
             weight: WEIGHT_DEFAULT,
             lan_ipv4,
@@ -89,12 +89,15 @@ mod tests {
     fn addresses_are_read_in_every_form() {
         for (text, address) in [("[::1]", "::1"), ("::1", "::1"), ("::ffff:10.0.0.7", "10.0.0.7")] {
             assert_eq!(
-                AddressOrHostName::parse(text),
+                AddressOrHostName::parse_address_or_name(text),
                 Some(AddressOrHostName::Address(address.parse().unwrap()))
             );
         }
         let name = AddressOrHostName::Name(Name::from_ascii("db_1.example.com.").unwrap());
-        assert_eq!(AddressOrHostName::parse("db_1.example.com"), Some(name));
-        assert_eq!((AddressOrHostName::parse(""), AddressOrHostName::parse("[db]")), (None, None));
+        assert_eq!(AddressOrHostName::parse_address_or_name("db_1.example.com"), Some(name));
+        assert_eq!(
+            (AddressOrHostName::parse_address_or_name(""), AddressOrHostName::parse_address_or_name("[db]")),
+            (None, None)
+        );
     }
 }

@@ -41,7 +41,7 @@ impl Service for Dns {
         "Answers DNS queries for the instances in the registry, as web.service.consul, over UDP and TCP."
     }
 
-    fn requires(&self) -> &'static [&'static str] {
+    fn required_services(&self) -> &'static [&'static str] {
         &[service_registry::SPACE]
     }
 

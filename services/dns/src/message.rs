@@ -97,7 +97,7 @@ async fn resolve_query(zone: &ZoneRegistryCache, query: &Query, answer: &mut Mes
         _ => {}
     }
     // Query IDs are random, so they serve as the round-robin offset.
-    let records = RecordResolver::new(zone, answer.metadata.id.into()).resolve(name, kind);
+    let records = RecordResolver::new(zone, answer.metadata.id.into()).resolve_records(name, kind);
     let code = if records.is_some() { ResponseCode::NoError } else { ResponseCode::NXDomain };
     let ResponseRecords { answers, additionals: beside } = records.unwrap_or_default();
     // A resolver rejects the domain's SOA record in an answer for a reverse name.

@@ -92,13 +92,13 @@ impl ZoneRegistryCache {
     }
 
     /// The instances of all services that have this name in any case.
-    pub(crate) fn instances(&self, service: &str) -> Vec<InstanceWithHealth> {
+    pub(crate) fn service_instances(&self, service: &str) -> Vec<InstanceWithHealth> {
         let names = self.catalogue.service_spellings(service);
         // A registered name is never refused.
         names.iter().flat_map(|name| self.catalogue.programs(name).unwrap_or_default()).collect()
     }
 
-    pub(crate) fn servers(&self) -> Vec<RegisteredEndpoint> {
+    pub(crate) fn server_endpoints(&self) -> Vec<RegisteredEndpoint> {
         self.servers.borrow().clone()
     }
 
