@@ -35,7 +35,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
 
 impl<T: JsonSchema> DocumentedInput for JsonBody<T> {
     fn document(doc: RouteDoc) -> RouteDoc {
-        doc.body(BodyContentDoc::request::<T>())
+        doc.with_required_body(BodyContentDoc::json_request_body::<T>())
     }
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct RouteHandlerSettings {
 }
 
 impl RouteHandlerSettings {
-    pub(crate) fn wrap(self, handler: MethodRouter<Host>, host: &Host) -> MethodRouter {
+    pub(crate) fn wrap_handler(self, handler: MethodRouter<Host>, host: &Host) -> MethodRouter {
         handler.route_layer(from_fn_with_state((host.clone(), self), run_handler)).with_state(host.clone())
     }
 }
@@ -69,9 +69,10 @@ async fn run_handler(
     // This bound replaces axum's, and holds however the handler reads the body.
     let mut request = request.map(|body| Body::new(Limited::new(body, bytes_max)));
     DefaultBodyLimit::disable().apply(&mut request);
-    let request = adapter.input.check(request).await?;
+    let request = adapter.input.reject_unread_input(request).await?;
     let principal = host.principal_of_request(&caller, request.method());
-    let response = catch_panic(async { Ok(AuditPrincipal::scope(principal, next.run(request)).await) }).await;
+    let response =
+        catch_panic(async { Ok(AuditPrincipal::run_as_principal(principal, next.run(request)).await) }).await;
     let mut response = response.map_err(|panic| {
         tracing::error!(node = %host.node(), service = host.name(), "request failed: {panic}");
         Error::unknown(Code::Internal, "the service failed over this request")

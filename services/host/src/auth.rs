@@ -16,7 +16,7 @@ pub(crate) const OWN_NAME: &str = "services";
 
 /// A node's access configuration.
 #[derive(Clone, Debug, Default)]
-pub struct Access {
+pub struct NodeAccessConfig {
     /// Identifies callers.
     pub authenticator: Arc<Authenticator>,
     /// The services whose listeners accept callers without a token.
@@ -26,24 +26,24 @@ pub struct Access {
 /// A listener's access policy.
 #[derive(Clone, Debug)]
 pub(crate) struct ListenerAccessPolicy {
-    pub(crate) access: Access,
+    pub(crate) access: NodeAccessConfig,
     pub(crate) service: &'static str,
     pub(crate) permission: Permission,
 }
 
 impl ListenerAccessPolicy {
     /// Authenticates and authorizes a caller by an optional token.
-    pub(crate) fn identify(&self, token: Option<&str>) -> Result<Caller, Error> {
+    pub(crate) fn authenticate_and_authorize(&self, token: Option<&str>) -> Result<Caller, Error> {
         let caller = self.access.authenticator.identify(token)?;
         if caller == Caller::Nobody && self.is_public() {
             return Ok(Caller::Anybody);
         }
-        self.permission.check(&caller, || DEFAULT_SPACE).map(|()| caller)
+        self.permission.check_caller(&caller, || DEFAULT_SPACE).map(|()| caller)
     }
 
     /// Whether callers without a token are admitted.
     pub(crate) fn allows_anonymous(&self) -> bool {
-        self.identify(None).is_ok()
+        self.authenticate_and_authorize(None).is_ok()
     }
 
     fn is_public(&self) -> bool {
@@ -62,7 +62,7 @@ pub struct ConnectionAuth {
 impl ConnectionAuth {
     /// The state of a new connection.
     pub(crate) fn new(entrance: Arc<ListenerAccessPolicy>) -> Self {
-        let caller = entrance.identify(None).ok();
+        let caller = entrance.authenticate_and_authorize(None).ok();
         Self { policy: entrance, caller: Arc::new(watch::Sender::new(caller)) }
     }
 
@@ -71,7 +71,7 @@ impl ConnectionAuth {
     /// # Errors
     /// [`Code::Unauthorized`] if the token is unknown, [`Code::Forbidden`] if it does not cover this listener.
     pub fn show(&self, token: &str) -> Result<(), Error> {
-        let caller = self.policy.identify(Some(token))?;
+        let caller = self.policy.authenticate_and_authorize(Some(token))?;
         self.caller.send_replace(Some(caller));
         Ok(())
     }
@@ -92,8 +92,8 @@ impl ConnectionAuth {
     }
 
     /// Identifies the caller of one request by its optional token.
-    pub(crate) fn identify(&self, token: Option<&str>) -> Result<Caller, Error> {
-        self.policy.identify(token)
+    pub(crate) fn identify_request_caller(&self, token: Option<&str>) -> Result<Caller, Error> {
+        self.policy.authenticate_and_authorize(token)
     }
 
     /// Completes when the token of `caller` is revoked.

@@ -19,7 +19,7 @@ pub use monitor::{CLOCK_PATH, NodeClockResponse, SharedClockSkew};
 
 use crate::environment::HostEnvironment;
 use crate::pause::PauseDetector;
-use anchor::{AnchorReadResult, AnchorStore, ClockAnchorRecord};
+use anchor::{AnchorReadResult, AnchorStore, ClockLeaseAnchorRecord};
 use client::{Client, ClusterTime, ClusterTimeSource, Error};
 use estimate::{ClusterClockSample, ClusterTimeEstimator, VALIDITY};
 use futures_util::future::BoxFuture;
@@ -64,16 +64,16 @@ pub(crate) struct ClusterClock {
     store: AnchorStore,
     monitor: ClockMonitor,
     pauses: Arc<PauseDetector>,
-    cache: Mutex<ReadingCache>,
+    cache: Mutex<ClockReadingCache>,
     /// The error of the refresh that ended last.
     refreshed: watch::Sender<Option<Error>>,
 }
 
 #[derive(Default)]
-struct ReadingCache {
+struct ClockReadingCache {
     estimate: Option<ClusterTimeEstimator>,
     /// The newest reading, and its anchor.
-    last: Option<(ClockAnchorRecord, ClusterClockSample)>,
+    last: Option<(ClockLeaseAnchorRecord, ClusterClockSample)>,
     /// The pause count when that reading began. A later pause invalidates the reading.
     pause_count: u64,
     /// The number of the refresh that took it.
@@ -106,10 +106,10 @@ impl ClusterClock {
     }
 
     /// Polls the wall clocks, reports this node's skew to `on_skew`, and renews the clock's lease.
-    pub(crate) async fn run(&self, on_skew: impl Fn(i64)) -> Infallible {
+    pub(crate) async fn poll_and_renew_forever(&self, on_skew: impl Fn(i64)) -> Infallible {
         let (mut fast_polls, mut upkeep) = (FAST_POLLS, Instant::now() + UPKEEP_INTERVAL);
         loop {
-            if let Some(skew_ms) = self.monitor.poll(ClockPollWaitMode::All).await {
+            if let Some(skew_ms) = self.monitor.poll_node_clocks(ClockPollWaitMode::All).await {
                 on_skew(skew_ms);
             }
             if Instant::now() >= upkeep
@@ -131,12 +131,12 @@ impl ClusterClock {
     }
 
     /// Reads the clock in a separate task, so that one caller's cancellation does not affect the others.
-    fn start_refresh(&self, cache: &mut ReadingCache) {
+    fn start_refresh(&self, cache: &mut ClockReadingCache) {
         let Some(this) = self.this.upgrade().filter(|_| !cache.is_refreshing) else { return };
         cache.is_refreshing = true;
         cache.refreshes_started += 1;
         tokio::spawn(async move {
-            let error = this.refresh().await.err();
+            let error = this.refresh_reading().await.err();
             if let Some(error) = &error {
                 tracing::debug!(node = %this.node, %error, "the cluster time was not read");
                 sleep(RETRY_DELAY).await;
@@ -147,31 +147,31 @@ impl ClusterClock {
     }
 
     /// Takes one reading, or anchors the clock so that the next attempt can.
-    async fn refresh(&self) -> Result<(), Error> {
+    async fn refresh_reading(&self) -> Result<(), Error> {
         let pause_count = self.pauses.pause_count();
-        if !self.monitor.is_current() || self.monitor.addresses().is_empty() {
-            self.monitor.poll(ClockPollWaitMode::Majority).await;
+        if !self.monitor.is_current() || self.monitor.node_http_addresses().is_empty() {
+            self.monitor.poll_node_clocks(ClockPollWaitMode::Majority).await;
         }
         let (stored, reading) = self.load_and_read().await?;
         let usable =
             stored.anchor.zip(reading).filter(|(anchor, reading)| !self.is_rewound(*anchor, *reading));
         let Some((anchor, reading)) = usable else {
-            return self.reanchor(stored).await;
+            return self.anchor_at_wall_time(stored).await;
         };
         let Some(reading) = self.correct_wall_time(stored, anchor, reading).await else { return Ok(()) };
         self.cache_reading(anchor, reading, pause_count);
         if anchor.is_due_for_renewal(reading.time.earliest_ms()) {
-            self.store.create(stored, reading, anchor.follows_wall_time).await?;
+            self.store.anchor_to_new_lease(stored, reading, anchor.follows_wall_time).await?;
         } else if anchor.follows_wall_time && self.monitor.has_old_builds() == Some(false) {
-            self.store.replace(stored, anchor.without_wall_following()).await?;
+            self.store.replace_anchor_if_unchanged(stored, anchor.without_wall_following()).await?;
         }
         Ok(())
     }
 
     /// The stored anchor, and the time by its lease. Both are read at once as long as the anchor stays the same.
     async fn load_and_read(&self) -> Result<(AnchorReadResult, Option<ClusterClockSample>), Error> {
-        let addresses = self.monitor.addresses();
-        let read = async |anchor: Option<ClockAnchorRecord>| match anchor {
+        let addresses = self.monitor.node_http_addresses();
+        let read = async |anchor: Option<ClockLeaseAnchorRecord>| match anchor {
             Some(anchor) => self.store.read_cluster_time(anchor, &addresses).await,
             None => Ok(None),
         };
@@ -182,7 +182,7 @@ impl ClusterClock {
     }
 
     /// Whether a caller has kept the clock's lease alive, which turns the clock back to the lease's start.
-    fn is_rewound(&self, anchor: ClockAnchorRecord, reading: ClusterClockSample) -> bool {
+    fn is_rewound(&self, anchor: ClockLeaseAnchorRecord, reading: ClusterClockSample) -> bool {
         self.cache.lock().last.is_some_and(|(before, last)| {
             before.has_lease_of(anchor)
                 && reading.time.latest_ms().saturating_add(REWIND_MS_MAX) < last.time.earliest_ms()
@@ -190,7 +190,7 @@ impl ClusterClock {
     }
 
     /// Starts the clock at the wall time. If only its lease is gone, as after a restore, the clock keeps its offset.
-    async fn reanchor(&self, stored: AnchorReadResult) -> Result<(), Error> {
+    async fn anchor_at_wall_time(&self, stored: AnchorReadResult) -> Result<(), Error> {
         // Another node may have corrected the stored offset by a clock that was turned back.
         let last = self
             .cache
@@ -203,7 +203,7 @@ impl ClusterClock {
         let time_ms = ClusterTime::new(0, 0, offset_ms).to_cluster_ms(wall.low_ms);
         let follows_wall_time = offset_ms == 0 && self.monitor.has_old_builds() == Some(true);
         self.store
-            .create(
+            .anchor_to_new_lease(
                 stored,
                 ClusterClockSample::from_round_trip(wall.at, wall.at, time_ms, offset_ms),
                 follows_wall_time,
@@ -214,7 +214,7 @@ impl ClusterClock {
     /// The majority's wall time, or this node's if the others are unreachable by HTTP.
     async fn agreed_wall_time(&self) -> WallTimeBounds {
         for _ in 0..START_POLLS_MAX {
-            self.monitor.poll(ClockPollWaitMode::All).await;
+            self.monitor.poll_node_clocks(ClockPollWaitMode::All).await;
             if let Some(agreed) = self.monitor.agreed_time() {
                 return agreed;
             }
@@ -228,7 +228,7 @@ impl ClusterClock {
     async fn correct_wall_time(
         &self,
         stored: AnchorReadResult,
-        anchor: ClockAnchorRecord,
+        anchor: ClockLeaseAnchorRecord,
         reading: ClusterClockSample,
     ) -> Option<ClusterClockSample> {
         let correction = || corrected_wall_offset(self.monitor.confirmed_time()?, reading);
@@ -236,10 +236,10 @@ impl ClusterClock {
             return Some(reading);
         }
         // The last poll may be from before a pause that no clock of this machine has shown.
-        self.monitor.poll(ClockPollWaitMode::Majority).await;
+        self.monitor.poll_node_clocks(ClockPollWaitMode::Majority).await;
         let Some(wall_offset_ms) = correction() else { return Some(reading) };
         let corrected = anchor.with_wall_time_moved(wall_offset_ms.saturating_sub(anchor.wall_offset_ms));
-        match self.store.replace(stored, corrected).await {
+        match self.store.replace_anchor_if_unchanged(stored, corrected).await {
             Ok(_) if anchor.follows_wall_time => return None,
             Ok(_) => {}
             Err(error) => {
@@ -250,7 +250,7 @@ impl ClusterClock {
         Some(ClusterClockSample { time, ..reading })
     }
 
-    fn cache_reading(&self, anchor: ClockAnchorRecord, reading: ClusterClockSample, pause_count: u64) {
+    fn cache_reading(&self, anchor: ClockLeaseAnchorRecord, reading: ClusterClockSample, pause_count: u64) {
         let mut cache = self.cache.lock();
         let gap_ms = cache.last.and_then(|(_, last)| reading.clock_stall_ms(last));
         if let Some(gap_ms) = gap_ms.filter(|_| cache.pause_count == pause_count) {
@@ -283,17 +283,17 @@ fn corrected_wall_offset(majority: WallTimeBounds, reading: ClusterClockSample) 
     })
 }
 
-impl ReadingCache {
+impl ClockReadingCache {
     /// The time and the age of the last reading, unless that is too old or from before a pause.
     fn valid_time(&self, pause_count: u64) -> Option<(ClusterTime, Duration)> {
         let (estimate, now) = (self.estimate.as_ref()?, Instant::now());
-        let age = estimate.age(now);
+        let age = estimate.last_reading_age(now);
         (self.pause_count == pause_count && age <= VALIDITY).then(|| (estimate.time_at(now), age))
     }
 }
 
 impl ClusterTimeSource for ClusterClock {
-    fn cached(&self) -> Option<ClusterTime> {
+    fn cached_time(&self) -> Option<ClusterTime> {
         let (pause_count, mut cache) = (self.pauses.pause_count(), self.cache.lock());
         let (time, age) = cache.valid_time(pause_count)?;
         if age > REFRESH_AGE {
@@ -302,7 +302,7 @@ impl ClusterTimeSource for ClusterClock {
         Some(time)
     }
 
-    fn fetch(&self) -> BoxFuture<'_, Result<ClusterTime, Error>> {
+    fn fetch_time(&self) -> BoxFuture<'_, Result<ClusterTime, Error>> {
         Box::pin(async {
             let (mut refreshed, started) = (self.refreshed.subscribe(), self.cache.lock().refreshes_started);
             loop {

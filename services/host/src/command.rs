@@ -135,12 +135,12 @@ impl Command {
             .hide(self.is_hidden);
         let summary = self.about.lines().next().unwrap_or_default();
         CliCommand::with_definition(definition, CommandHelpGroup::Services, summary, move |matches, _| {
-            block_on(0, self.run_and_print(self.parse(&matches)))?.map(|()| ExitCode::SUCCESS)
+            block_on(0, self.run_and_print(self.parse_args(&matches)))?.map(|()| ExitCode::SUCCESS)
         })
     }
 
     /// The arguments, with this command's options as the first words.
-    fn parse(&self, matches: &ArgMatches) -> WordCommandArgs {
+    fn parse_args(&self, matches: &ArgMatches) -> WordCommandArgs {
         let args = WordCommandArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
         let options = self.options.iter().flat_map(|option| {
             let values = matches.get_many::<String>(option.name).unwrap_or_default();
@@ -224,7 +224,7 @@ mod tests {
     fn flags_are_no_words() {
         let command = || Command::new("", async |_, _| Ok(String::new())).option("host", "NAME", "");
         let line = ["sample", "a", "--nodes", "x:1", "notice", "--host", "h", "--", "-1"];
-        let args = command().parse(&command().into_cli("sample").definition.get_matches_from(line));
+        let args = command().parse_args(&command().into_cli("sample").definition.get_matches_from(line));
         assert_eq!(args.nodes.explicit_list(), Some("x:1"));
         assert_eq!(args.words, ["--host=h", "a", "notice", "-1"]);
     }

@@ -7,16 +7,16 @@ use client::AuditPrincipal;
 use proto::{Error, Right};
 
 impl Host {
-    /// `caller` for [`AuditPrincipal::scope`], in which the write audit records this host's writes under the caller's name;
+    /// `caller` for [`AuditPrincipal::run_as_principal`], in which the write audit records this host's writes under the caller's name;
     /// `None` if the node audits no space. Routes and HTTP listeners set that scope themselves.
-    pub fn principal(&self, caller: &Caller) -> Option<AuditPrincipal> {
+    pub fn audit_principal(&self, caller: &Caller) -> Option<AuditPrincipal> {
         let audited_spaces = self.authenticator().audited_spaces()?;
         Some(AuditPrincipal::new(caller.name(), audited_spaces))
     }
 
     /// The principal of an HTTP request. Cleanup that a service does during a read is not attributed to the reader.
     pub(crate) fn principal_of_request(&self, caller: &Caller, method: &Method) -> Option<AuditPrincipal> {
-        if method.is_safe() { None } else { self.principal(caller) }
+        if method.is_safe() { None } else { self.audit_principal(caller) }
     }
 
     /// Runs `write`, which changes a key that `caller` has named, under the rules of the node's own API: the caller must be

@@ -2,9 +2,9 @@
 
 mod page;
 
-pub use page::{Page, PageRequest, ServicePage};
+pub use page::{ConsolePage, ConsolePageRequest, ServiceConsolePage};
 
-use crate::auth::{Access, ListenerAccessPolicy, OWN_NAME};
+use crate::auth::{ListenerAccessPolicy, NodeAccessConfig, OWN_NAME};
 use crate::clock::ClusterClock;
 use crate::environment::HostEnvironment;
 use crate::guard::Guard;
@@ -44,7 +44,7 @@ pub struct NodeContext {
     /// The HTTP client for other nodes, with this node's credentials.
     pub http: client::Http,
     /// The access configuration.
-    pub access: Access,
+    pub access: NodeAccessConfig,
     /// The listeners' TLS configuration.
     pub tls: Arc<Tls>,
 }
@@ -63,7 +63,7 @@ pub(crate) struct SharedNodeState {
     pauses: Arc<PauseDetector>,
     clock: Arc<ClusterClock>,
     /// Set once all services have declared their parts.
-    pages: OnceLock<Vec<ServicePage>>,
+    pages: OnceLock<Vec<ServiceConsolePage>>,
     /// Values shared between services, by type.
     shared: Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>,
 }
@@ -94,7 +94,7 @@ impl Host {
     ///
     /// # Errors
     /// As [`Client::time`].
-    pub async fn time(&self) -> Result<ClusterTime, client::Error> {
+    pub async fn cluster_time(&self) -> Result<ClusterTime, client::Error> {
         self.client().time().await
     }
 
@@ -139,7 +139,7 @@ impl Host {
     ///
     /// # Panics
     /// If `declared` was made for another type than `T`.
-    pub fn setting<T: FromStr>(&self, declared: &CustomSetting) -> T {
+    pub fn custom_setting<T: FromStr>(&self, declared: &CustomSetting) -> T {
         let mut configured = self.node.environment.custom_settings.get(self.name()).into_iter().flatten();
         let value = &configured.find(|custom| custom.setting == declared.setting).unwrap_or(declared).value;
         value.parse().unwrap_or_else(|_| panic!("{} was validated as another type", declared.setting.name))
@@ -198,7 +198,7 @@ impl Host {
     }
 
     /// The pages of all services, in start order; empty while services are still declaring their parts.
-    pub fn pages(&self) -> &[ServicePage] {
+    pub fn pages(&self) -> &[ServiceConsolePage] {
         self.node.pages.get().map_or(&[], Vec::as_slice)
     }
 
@@ -260,7 +260,7 @@ impl Host {
     }
 
     /// The permission that a caller needs for `right` at this service.
-    pub(crate) fn permission(&self, right: Right) -> Permission {
+    pub(crate) fn required_permission(&self, right: Right) -> Permission {
         match self.name() {
             OWN_NAME => Permission::Cluster(right),
             name => Permission::Service { name, right, reaches_all_keys: self.service.reaches_all_keys },
@@ -270,10 +270,10 @@ impl Host {
     /// The access policy of a listener that requires this right.
     pub(crate) fn access_policy(&self, needs: Right) -> ListenerAccessPolicy {
         let access = self.node.context.access.clone();
-        ListenerAccessPolicy { access, service: self.name(), permission: self.permission(needs) }
+        ListenerAccessPolicy { access, service: self.name(), permission: self.required_permission(needs) }
     }
 
-    pub(crate) fn stop(&self) {
+    pub(crate) fn signal_service_stop(&self) {
         self.service.is_stopping.send_replace(true);
     }
 
@@ -324,13 +324,13 @@ impl SharedNodeState {
         let correct_tokens = |skew_ms: i64| authenticator.correct_clock(skew_ms.saturating_neg());
         tokio::select! {
             biased;
-            never = self.pauses.run() => match never {},
-            never = self.clock.run(correct_tokens) => match never {},
+            never = self.pauses.run_ticker() => match never {},
+            never = self.clock.poll_and_renew_forever(correct_tokens) => match never {},
         }
     }
 
     /// Makes the pages visible to all services. Called once.
-    pub(crate) fn publish_pages(&self, pages: Vec<ServicePage>) {
+    pub(crate) fn publish_pages(&self, pages: Vec<ServiceConsolePage>) {
         let is_first = self.pages.set(pages).is_ok();
         assert!(is_first, "services declare their parts once");
     }

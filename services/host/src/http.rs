@@ -74,7 +74,7 @@ impl Listener {
     pub fn documented_http(name: &'static str, needs: Right, routes: ListenerRoutes<()>) -> Self {
         let router = routes.router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX));
         let door = Arc::new(HttpListenerState { router, requests: OnceLock::new() });
-        Self::tcp(name, needs, move |host, connection| serve(host, connection, door.clone()))
+        Self::tcp(name, needs, move |host, connection| serve_http_connection(host, connection, door.clone()))
             .with_request_auth(routes.docs)
     }
 }
@@ -133,11 +133,15 @@ impl HttpListenerState {
         let quota = self
             .requests
             .get_or_init(|| StreamQuota::new(settings.connections_max, REQUESTS_PER_FREE_CONNECTION));
-        quota.acquire(StreamQuotaKey::new(caller, None, false)).map(Some)
+        quota.acquire_stream(StreamQuotaKey::new(caller, None, false)).map(Some)
     }
 }
 
-async fn serve(host: Host, connection: Connection, door: Arc<HttpListenerState>) -> Result<(), Failure> {
+async fn serve_http_connection(
+    host: Host,
+    connection: Connection,
+    door: Arc<HttpListenerState>,
+) -> Result<(), Failure> {
     let pass = connection.pass();
     let visitor =
         HttpPeer { peer: connection.peer(), local: connection.local()?, caller: connection.caller() };
@@ -204,8 +208,9 @@ async fn handle_request(
     let principal = host.principal_of_request(&caller, &head.method);
     head.extensions.insert(visitor);
     let request = Request::from_parts(head, Body::new(body));
-    let answering =
-        catch_panic(async { Ok(AuditPrincipal::scope(principal, door.router.clone().call(request)).await) });
+    let answering = catch_panic(async {
+        Ok(AuditPrincipal::run_as_principal(principal, door.router.clone().call(request)).await)
+    });
     let answered = tokio::select! {
         // Revocation first: the rest of a body that arrived with it must not reach the handler.
         biased;
@@ -239,5 +244,5 @@ fn identify_caller(pass: &ConnectionAuth, head: &Parts) -> Result<Caller, Error>
         parameters.find(|(name, _)| *name == "token").map(|(_, token)| token)
     };
     let token = access::token_from_headers(header).or_else(of_consul).or_else(in_query);
-    pass.identify(token.filter(|token| !token.is_empty()))
+    pass.identify_request_caller(token.filter(|token| !token.is_empty()))
 }

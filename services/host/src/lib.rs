@@ -26,7 +26,7 @@
 //! Only in the cluster, because any node may take a service over at any time. Anything in memory is a disposable cache.
 //!
 //! # Time and pauses
-//! A service reads the cluster's clock by [`Host::time`], never its machine's. When the process was paused, the host drops
+//! A service reads the cluster's clock by [`Host::cluster_time`], never its machine's. When the process was paused, the host drops
 //! every task before it runs again and starts it anew; [`Host::run_unless_paused`] does the same for other work.
 //!
 //! # Example
@@ -68,7 +68,7 @@ mod unread_input;
 
 pub use access::{COOKIE, Caller, is_protected_space};
 pub use adapter::JsonBody;
-pub use auth::{Access, ConnectionAuth};
+pub use auth::{ConnectionAuth, NodeAccessConfig};
 pub use clock::{CLOCK_KEY, CLOCK_PATH, CLOCK_SKEW_MS_MAX, CLOCK_SPACE, NodeClockResponse, SharedClockSkew};
 pub use command::{Command, CommandOption, LinePrinter, ensure_service_space, send_change};
 pub use connection::Connection;
@@ -76,7 +76,7 @@ pub use descriptors::{ConnectionKind, descriptor_reserve};
 pub use environment::HostEnvironment;
 pub use error::{Failure, root_cause};
 pub use guard::Guard;
-pub use host::{Host, NodeContext, Page, PageRequest, ServicePage};
+pub use host::{ConsolePage, ConsolePageRequest, Host, NodeContext, ServiceConsolePage};
 pub use http::{HttpPeer, ListenerRoutes};
 pub use http_client::external_http_client;
 pub use http_routes::{
@@ -100,7 +100,8 @@ pub use task::{Task, with_state};
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    ConnectionAuth as Pass, HttpPeer as Visitor, LinePrinter as Tell, Listener as Door,
-    ListenerSettings as DoorSettings, ensure_service_space as found_space, external_http_client as web,
+    ConnectionAuth as Pass, ConsolePage as Page, ConsolePageRequest as PageRequest, HttpPeer as Visitor,
+    LinePrinter as Tell, Listener as Door, ListenerSettings as DoorSettings, NodeAccessConfig as Access,
+    ServiceConsolePage as ServicePage, ensure_service_space as found_space, external_http_client as web,
     root_cause as deepest,
 };

@@ -16,7 +16,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tls::{MaybeTlsStream, TlsClientKind};
+use tls::{MaybeTlsStream, TlsListenerAudience};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
@@ -160,16 +160,16 @@ impl Listener {
     }
 
     /// Opens the port at `address`.
-    pub(crate) async fn open(&self, host: &Host, address: &str) -> io::Result<BoundSocket> {
+    pub(crate) async fn open_socket(&self, host: &Host, address: &str) -> io::Result<BoundSocket> {
         let opened = match self.protocol {
-            ProtocolHandler::Tcp(_) => host.sockets().listen(address).await.map(BoundSocket::Tcp),
-            ProtocolHandler::Udp(_) => host.sockets().bind(address).await.map(BoundSocket::Udp),
+            ProtocolHandler::Tcp(_) => host.sockets().listen_tcp(address).await.map(BoundSocket::Tcp),
+            ProtocolHandler::Udp(_) => host.sockets().bind_udp(address).await.map(BoundSocket::Udp),
         };
         opened.map_err(|error| io::Error::new(error.kind(), format!("cannot listen on {address}: {error}")))
     }
 
     /// Serves `socket` until shutdown.
-    pub(crate) async fn serve(
+    pub(crate) async fn serve_socket(
         &self,
         socket: BoundSocket,
         settings: &ListenerSettings,
@@ -309,10 +309,10 @@ impl ListenerContext {
         let (back, returned) = oneshot::channel();
         let pass = ConnectionAuth::new(self.access_policy.clone());
         let visitor = (peer, pass.clone());
-        let stream = MaybeTlsStream::new(stream, self.host.tls(), TlsClientKind::Clients);
+        let stream = MaybeTlsStream::new(stream, self.host.tls(), TlsListenerAudience::Clients);
         let connection = Connection::new(stream, visitor, &self.settings, self.host.stopping(), back);
         let serving = catch_panic(async {
-            let connection = self.authenticate(connection, &pass).await?;
+            let connection = self.authenticate_connection(connection, &pass).await?;
             serve(self.host.clone(), connection).await
         });
         tokio::select! {
@@ -343,7 +343,7 @@ impl ListenerContext {
     }
 
     /// Returns the connection once it has presented a token, if one is required.
-    async fn authenticate(
+    async fn authenticate_connection(
         &self,
         mut connection: Connection,
         pass: &ConnectionAuth,

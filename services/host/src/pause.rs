@@ -69,7 +69,7 @@ impl PauseDetector {
     }
 
     /// Runs the ticker.
-    pub(crate) async fn run(&self) -> Infallible {
+    pub(crate) async fn run_ticker(&self) -> Infallible {
         let _guard = TickerGuard(self);
         loop {
             self.tick();
@@ -180,7 +180,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_pause_is_seen_before_the_ticker_runs() {
         let (detector, _) = detector();
-        let mut ticker = pin!(detector.run());
+        let mut ticker = pin!(detector.run_ticker());
         assert!((&mut ticker).now_or_never().is_none());
         let mut work = pin!(detector.run_unless_paused(0, sleep(Duration::from_millis(100))));
         assert_eq!((&mut work).now_or_never(), None);
@@ -202,7 +202,7 @@ mod tests {
         };
         tokio::select! {
             biased;
-            never = detector.run() => match never {},
+            never = detector.run_ticker() => match never {},
             () = work => {}
         }
         advance(Duration::from_secs(20)).await;

@@ -60,11 +60,11 @@ impl Routes {
         T: 'static,
     {
         let (method, path) = line.split_once(' ').expect("a method and a path");
-        self.on(method_filter(method), path, needs, handler).status(H::Output::STATUS).update_last_route(
-            |route| {
+        self.on(method_filter(method), path, needs, handler)
+            .with_success_status(H::Output::STATUS)
+            .update_last_route(|route| {
                 (route.doc, route.response) = (H::document(RouteDoc::new(id, summary)), H::Output::BODY);
-            },
-        )
+            })
     }
 
     /// Serves the upgrade to a WebSocket at `path`; otherwise as [`route`](Self::route).
@@ -77,7 +77,7 @@ impl Routes {
         id: &'static str,
         summary: &'static str,
     ) -> Self {
-        self.get(path, needs, handler).status(101).update_last_route(|route| {
+        self.get(path, needs, handler).with_success_status(101).update_last_route(|route| {
             (route.doc, route.response) = (RouteDoc::new(id, summary), ResponseBodyDoc::Empty);
         })
     }
@@ -137,7 +137,7 @@ impl Routes {
 
     /// Makes the last route respond with `status` in place of 200.
     #[must_use]
-    pub fn status(self, status: u16) -> Self {
+    pub fn with_success_status(self, status: u16) -> Self {
         self.update_last_route(|route| {
             route.adapter.status = StatusCode::from_u16(status).expect("an HTTP status")
         })
@@ -146,24 +146,24 @@ impl Routes {
     /// Documents the last route's body as a `T`, where the handler parses the bytes itself.
     #[must_use]
     pub fn json_body<T: JsonSchema>(self) -> Self {
-        self.describe(|doc| doc.body(BodyContentDoc::request::<T>()))
+        self.extend_route_doc(|doc| doc.with_required_body(BodyContentDoc::json_request_body::<T>()))
     }
 
     /// Documents the body of the last route's response, where the handler returns a plain `Response`.
     #[must_use]
-    pub fn returns(self, content: BodyContentDoc) -> Self {
+    pub fn with_response_doc(self, content: BodyContentDoc) -> Self {
         self.update_last_route(|route| route.response = ResponseBodyDoc::Known(content))
     }
 
     /// Adds anything else to the last route's documentation.
     #[must_use]
-    pub fn describe(self, add: impl FnOnce(RouteDoc) -> RouteDoc) -> Self {
+    pub fn extend_route_doc(self, add: impl FnOnce(RouteDoc) -> RouteDoc) -> Self {
         self.update_last_route(|route| route.doc = add(std::mem::take(&mut route.doc)))
     }
 
     /// Gives the handlers of all routes so far a clone of `state`, as `Extension<S>`.
     #[must_use]
-    pub fn extension<S: Clone + Send + Sync + 'static>(self, state: &S) -> Self {
+    pub fn with_handler_extension<S: Clone + Send + Sync + 'static>(self, state: &S) -> Self {
         let extend = |route: UnmountedRoute| UnmountedRoute {
             handler: route.handler.layer(Extension(state.clone())),
             ..route
@@ -177,21 +177,21 @@ impl Routes {
     }
 
     /// The routes for the node's table, below `prefix`, which starts with a slash, or is empty for the pages of a site.
-    pub(crate) fn mount(self, prefix: &str, host: &Host) -> Vec<ServiceRoute> {
+    pub(crate) fn mount_routes(self, prefix: &str, host: &Host) -> Vec<ServiceRoute> {
         let with_head = self.0.iter().filter(|route| route.methods.contains(&Method::HEAD));
         let paths_with_head: Vec<String> = with_head.map(|route| route.path.clone()).collect();
         let mount = |mut route: UnmountedRoute| {
             if route.methods.contains(&Method::GET) && !paths_with_head.contains(&route.path) {
                 route.methods.push(Method::HEAD);
             }
-            route.mount(prefix, host)
+            route.mount_route(prefix, host)
         };
         self.0.into_iter().map(mount).collect()
     }
 }
 
 impl UnmountedRoute {
-    fn mount(mut self, prefix: &str, host: &Host) -> ServiceRoute {
+    fn mount_route(mut self, prefix: &str, host: &Host) -> ServiceRoute {
         let is_page = prefix.is_empty();
         let path =
             if self.path == "/" && !is_page { prefix.to_owned() } else { format!("{prefix}{}", self.path) };
@@ -199,11 +199,11 @@ impl UnmountedRoute {
         self.adapter.input.query |= is_page;
         let permission = match self.is_open {
             true => Permission::Open { is_audited: self.needs == Right::Admin },
-            false => host.permission(self.needs),
+            false => host.required_permission(self.needs),
         };
         let doc = self.complete_doc(host.name(), permission, is_page);
-        let handler = Router::new().route(&path, self.adapter.wrap(self.handler, host));
-        ServiceRoute::new(&self.methods, path, permission, handler).doc(doc)
+        let handler = Router::new().route(&path, self.adapter.wrap_handler(self.handler, host));
+        ServiceRoute::new(&self.methods, path, permission, handler).with_doc(doc)
     }
 
     fn complete_doc(&self, service: &'static str, permission: Permission, is_page: bool) -> RouteDoc {
@@ -211,9 +211,9 @@ impl UnmountedRoute {
         let success = ResponseDoc::new(status.as_u16(), status.canonical_reason().unwrap_or_default());
         let mut doc = self.doc.clone().with_tag(service).default_responses(&[match self.response {
             ResponseBodyDoc::Empty => success,
-            ResponseBodyDoc::Known(content) => success.content(content),
-            ResponseBodyDoc::Unknown if is_page => success.content(BodyContentDoc::text("text/html")),
-            ResponseBodyDoc::Unknown => success.content(BodyContentDoc::BYTES),
+            ResponseBodyDoc::Known(content) => success.with_content(content),
+            ResponseBodyDoc::Unknown if is_page => success.with_content(BodyContentDoc::text("text/html")),
+            ResponseBodyDoc::Unknown => success.with_content(BodyContentDoc::BYTES),
         }]);
         if is_page {
             doc = doc.default_responses(&[ResponseDoc::new(303, "Redirects to another page.")]);
@@ -221,7 +221,7 @@ impl UnmountedRoute {
         }
         let (initial, rest) = doc.id.split_at_checked(1).unwrap_or(("", &doc.id));
         doc.id = format!("{service}{}{rest}", initial.to_uppercase()).into();
-        let details = format!("{} {}", doc.details, permission.describe());
+        let details = format!("{} {}", doc.details, permission.describe_requirement());
         doc.with_details(details.trim().to_owned())
     }
 }

@@ -1,7 +1,7 @@
 //! The trait that a service implements, and the parts that it declares.
 
 use crate::command::Command;
-use crate::host::{Host, Page};
+use crate::host::{ConsolePage, Host};
 use crate::listener::Listener;
 use crate::routes::Routes;
 use crate::settings::{CustomSetting, Settings};
@@ -21,7 +21,7 @@ pub trait Service: Send + Sync + 'static {
     }
 
     /// The names of the services that it needs; `flotilla dev --only` runs them too.
-    fn requires(&self) -> &'static [&'static str] {
+    fn required_services(&self) -> &'static [&'static str] {
         &[]
     }
 
@@ -45,13 +45,13 @@ pub trait Service: Send + Sync + 'static {
         Vec::from_iter(self.command().map(|command| command.into_cli(self.name())))
     }
 
-    /// Its extension of a service that it depends on. That service defines the type, and finds the value by [`link`](Self::link).
-    fn extension(&self) -> Option<Box<dyn Any>> {
+    /// Its extension of a service that it depends on. That service defines the type, and finds the value by [`link`](Self::receive_service_list).
+    fn extension_for_dependency(&self) -> Option<Box<dyn Any>> {
         None
     }
 
     /// Receives the list of all the binary's services, before any other call.
-    fn link(&mut self, _services: fn() -> Vec<Box<dyn Service>>) {}
+    fn receive_service_list(&mut self, _services: fn() -> Vec<Box<dyn Service>>) {}
 
     /// Whether its users can reach keys of any space through it; their tokens must then cover all keys.
     fn reaches_all_keys(&self) -> bool {
@@ -69,7 +69,7 @@ pub struct Parts {
     pub(crate) site: Routes,
     pub(crate) listeners: Vec<Listener>,
     pub(crate) tasks: Vec<Task>,
-    pub(crate) page: Option<Page>,
+    pub(crate) page: Option<ConsolePage>,
     pub(crate) is_loaded: Option<LoadedCheck>,
 }
 
@@ -117,7 +117,7 @@ impl Parts {
 
     /// Adds a console page.
     #[must_use]
-    pub fn page(self, page: Page) -> Self {
+    pub fn page(self, page: ConsolePage) -> Self {
         Self { page: Some(page), ..self }
     }
 }

@@ -3,7 +3,7 @@
 use crate::auth::OWN_NAME;
 use crate::environment::HostEnvironment;
 use crate::guard::Guard;
-use crate::host::{Host, NodeContext, ServicePage, SharedNodeState};
+use crate::host::{Host, NodeContext, ServiceConsolePage, SharedNodeState};
 use crate::listener::Listener;
 use crate::route_table::RouteList;
 use crate::routes::{Routes, disabled_service_routes, rejecting_route};
@@ -55,13 +55,13 @@ struct MountedService {
 
 /// The response to `GET /v1/services`.
 #[derive(Serialize, JsonSchema)]
-struct PartList {
+struct PartStatusList {
     parts: Vec<PartStatus>,
 }
 
 impl Services {
     /// Collects the parts of each enabled service and returns a router for their routes. Listeners and tasks wait for
-    /// [`start`](Self::start).
+    /// [`start`](Self::start_service_parts).
     ///
     /// # Panics
     /// If two services share a name or a path, or a name is invalid.
@@ -129,18 +129,23 @@ impl Services {
             let host = Host::new(node.clone(), name, settings, service.reaches_all_keys());
             let Parts { routes, site, listeners: doors, tasks, page, is_loaded } = service.parts(&host);
             loaded_checks.extend(is_loaded.map(|is_loaded| (name, is_loaded)));
-            table
-                .extend(routes.mount(&format!("/v1/{name}"), &host).into_iter().chain(site.mount("", &host)));
+            table.extend(
+                routes
+                    .mount_routes(&format!("/v1/{name}"), &host)
+                    .into_iter()
+                    .chain(site.mount_routes("", &host)),
+            );
             doors.iter().for_each(|door| list.add_listener(&host, door));
             pages.extend(page.map(|page| page.bind_to_service(&host)));
             assembled.push(MountedService::new(host, doors, tasks));
         }
-        list.pages = pages.iter().map(ServicePage::service).collect();
+        list.pages = pages.iter().map(ServiceConsolePage::service).collect();
         node.publish_pages(pages);
-        let parts: Arc<[Arc<PartStatusTracker>]> = assembled.iter().flat_map(MountedService::parts).collect();
+        let parts: Arc<[Arc<PartStatusTracker>]> =
+            assembled.iter().flat_map(MountedService::part_trackers).collect();
         let own = Host::new(node.clone(), OWN_NAME, Settings::default(), false);
         let views = status_routes(parts.clone(), node.clone(), std::mem::take(&mut list.endpoints));
-        table.extend(views.mount(&format!("/v1/{OWN_NAME}"), &own));
+        table.extend(views.mount_routes(&format!("/v1/{OWN_NAME}"), &own));
         table.iter().for_each(|route| list.add_route(route));
         own.shared::<OnceLock<RouteList>>().get_or_init(|| list);
         let required_doors = assembled.iter().flat_map(MountedService::required_listeners).collect();
@@ -158,7 +163,7 @@ impl Services {
             }
         }
         for service in &mut *self.services.lock().await {
-            service.start().await;
+            service.start_service_parts().await;
         }
     }
 
@@ -183,7 +188,7 @@ impl Services {
     pub async fn stop(self, within: Duration) {
         let until = Instant::now() + within;
         let services = self.services.into_inner();
-        services.iter().rev().for_each(|service| service.host.stop());
+        services.iter().rev().for_each(|service| service.host.signal_service_stop());
         for service in services.into_iter().rev() {
             service.join_or_abort(until).await;
         }
@@ -208,7 +213,7 @@ impl MountedService {
         Self { host, listeners: doors, tasks, running: JoinSet::new() }
     }
 
-    fn parts(&self) -> impl Iterator<Item = Arc<PartStatusTracker>> {
+    fn part_trackers(&self) -> impl Iterator<Item = Arc<PartStatusTracker>> {
         let doors = self.listeners.iter().map(|(part, _)| part);
         doors.chain(self.tasks.iter().map(|(part, _)| part)).cloned()
     }
@@ -220,11 +225,11 @@ impl MountedService {
         self.listeners.iter().filter(is_required).map(|(part, _)| part.clone())
     }
 
-    async fn start(&mut self) {
+    async fn start_service_parts(&mut self) {
         for (part, door) in std::mem::take(&mut self.listeners) {
             let Some(address) = part.status().listen else { continue };
             // If this fails, the supervisor retries and reports the error.
-            let opened = Mutex::new(door.open(&self.host, &address).await.ok());
+            let opened = Mutex::new(door.open_socket(&self.host, &address).await.ok());
             let host = self.host.clone();
             self.running.spawn(async move {
                 let settings = host.listener_settings().expect("a listener with an address has settings");
@@ -232,9 +237,9 @@ impl MountedService {
                     let opened = opened.lock().take();
                     let socket = match opened {
                         Some(socket) => socket,
-                        None => door.open(&host, &address).await?,
+                        None => door.open_socket(&host, &address).await?,
                     };
-                    door.serve(socket, settings, &host, &part).await
+                    door.serve_socket(socket, settings, &host, &part).await
                 };
                 supervise(&part, &host, serve).await;
             });
@@ -273,7 +278,7 @@ fn status_routes(
 ) -> Routes {
     const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
     let counted = parts.clone();
-    let list = async move || Json(PartList { parts: collect_statuses(&parts) });
+    let list = async move || Json(PartStatusList { parts: collect_statuses(&parts) });
     let metrics = async move || ([(CONTENT_TYPE, METRICS_TYPE)], format_metrics(&collect_statuses(&counted)));
     let clock = async move || Json(node.clock().own_clock());
     Routes::new()
@@ -281,7 +286,7 @@ fn status_routes(
         .route("GET /metrics", Read, metrics, "getMetrics", "The same as Prometheus metrics")
         .route("GET /clock", Read, clock, "getClock", "Read this node's clock and its skew")
         .route("GET /routes", Read, list_routes, "listRoutes", "List the services' routes and pages")
-        .describe(|doc| doc.with_extension("x-endpoints", endpoints.into()))
+        .extend_route_doc(|doc| doc.with_extension("x-endpoints", endpoints.into()))
         .route("GET /time", Read, cluster_time, "getTime", "Read the cluster's time")
         .open()
 }

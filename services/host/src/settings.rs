@@ -38,7 +38,7 @@ proto::settings! {
 }
 
 /// A setting that only one service has: `services.<service>.<name>`. The service lists it in
-/// [`Service::custom_settings`](crate::Service::custom_settings) and reads it with [`Host::setting`](crate::Host::setting).
+/// [`Service::custom_settings`](crate::Service::custom_settings) and reads it with [`Host::custom_setting`](crate::Host::custom_setting).
 #[derive(Clone, Debug)]
 pub struct CustomSetting {
     /// Its name and description.

@@ -11,10 +11,10 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 /// Opens the listeners' ports; see [`HostEnvironment::with_sockets`](crate::HostEnvironment::with_sockets).
 pub trait Sockets: Send + Sync + 'static {
     /// Listens for TCP connections at `address`, which is `host:port`.
-    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn StreamListener>>>;
+    fn listen_tcp<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn StreamListener>>>;
 
     /// Binds a UDP socket to `address`, which is `host:port`.
-    fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn DatagramSocket>>>;
+    fn bind_udp<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn DatagramSocket>>>;
 }
 
 /// An open TCP port.
@@ -57,11 +57,11 @@ pub trait DatagramSocket: fmt::Debug + Send + Sync + 'static {
 pub(crate) struct SystemSockets;
 
 impl Sockets for SystemSockets {
-    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn StreamListener>>> {
+    fn listen_tcp<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn StreamListener>>> {
         Box::pin(async move { Ok(Box::new(TcpListener::bind(address).await?) as Box<dyn StreamListener>) })
     }
 
-    fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn DatagramSocket>>> {
+    fn bind_udp<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn DatagramSocket>>> {
         Box::pin(async move { Ok(Box::new(UdpSocket::bind(address).await?) as Box<dyn DatagramSocket>) })
     }
 }

@@ -50,7 +50,7 @@ impl AcceptedRequestParts {
     }
 
     /// Returns `request` if it has nothing that the route would ignore.
-    pub(crate) async fn check(self, request: Request) -> Result<Request, Problem> {
+    pub(crate) async fn reject_unread_input(self, request: Request) -> Result<Request, Problem> {
         let mut parameters = request.uri().query().unwrap_or_default().split('&');
         if !self.query
             && let Some(parameter) = parameters.find(|parameter| !parameter.is_empty())

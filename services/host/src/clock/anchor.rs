@@ -25,7 +25,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The key's value, as JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ClockAnchorRecord {
+pub(super) struct ClockLeaseAnchorRecord {
     lease: u64,
     ttl_ms: u64,
     /// The cluster time at which the lease ends.
@@ -41,7 +41,7 @@ pub(super) struct ClockAnchorRecord {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AnchorReadResult {
     /// `None` if the key is absent or damaged.
-    pub(super) anchor: Option<ClockAnchorRecord>,
+    pub(super) anchor: Option<ClockLeaseAnchorRecord>,
     unchanged: WritePrecondition,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct AnchorStore {
     writer: Client,
 }
 
-impl ClockAnchorRecord {
+impl ClockLeaseAnchorRecord {
     pub(super) fn has_lease_of(self, other: Self) -> bool {
         (self.lease, self.ttl_ms) == (other.lease, other.ttl_ms)
     }
@@ -89,10 +89,10 @@ impl AnchorStore {
     }
 
     /// Writes `anchor` unless another node has changed the key since it was `stored`; returns whether it did.
-    pub(super) async fn replace(
+    pub(super) async fn replace_anchor_if_unchanged(
         &self,
         stored: AnchorReadResult,
-        anchor: ClockAnchorRecord,
+        anchor: ClockLeaseAnchorRecord,
     ) -> Result<bool, Error> {
         let json = serde_json::to_vec(&anchor).expect("numbers are JSON");
         match self.writer.put_if(CLOCK_KEY, json, stored.unchanged).await {
@@ -105,7 +105,7 @@ impl AnchorStore {
     /// The cluster time from the first of `addresses` that answers; `None` if the lease is gone.
     pub(super) async fn read_cluster_time(
         &self,
-        anchor: ClockAnchorRecord,
+        anchor: ClockLeaseAnchorRecord,
         addresses: &[String],
     ) -> Result<Option<ClusterClockSample>, Error> {
         let reader = self.reader.with_deadline(LOOKUP_TIMEOUT)?;
@@ -131,7 +131,7 @@ impl AnchorStore {
     }
 
     /// Anchors the clock to a new lease, continuing from `reading`. Of several concurrent nodes, one succeeds.
-    pub(super) async fn create(
+    pub(super) async fn anchor_to_new_lease(
         &self,
         stored: AnchorReadResult,
         reading: ClusterClockSample,
@@ -143,9 +143,15 @@ impl AnchorStore {
         let lease = self.writer.lease_near(CLOCK_KEY, Duration::from_millis(ttl_ms)).await?;
         let (end_ms, wall_offset_ms) = (time.earliest_ms().saturating_add(ttl_ms), time.wall_offset_ms());
         match self
-            .replace(
+            .replace_anchor_if_unchanged(
                 stored,
-                ClockAnchorRecord { lease: lease.id().0, ttl_ms, end_ms, wall_offset_ms, follows_wall_time },
+                ClockLeaseAnchorRecord {
+                    lease: lease.id().0,
+                    ttl_ms,
+                    end_ms,
+                    wall_offset_ms,
+                    follows_wall_time,
+                },
             )
             .await?
         {

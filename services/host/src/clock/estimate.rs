@@ -83,7 +83,7 @@ impl ClusterTimeEstimator {
     }
 
     /// The time since the last reading.
-    pub(super) fn age(&self, now: Instant) -> Duration {
+    pub(super) fn last_reading_age(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.combined.at)
     }
 

@@ -31,7 +31,7 @@ pub struct SharedClockSkew(Arc<AtomicI64>);
 pub struct NodeClockResponse {
     /// The node's own wall clock, in milliseconds since 1970.
     pub clock_ms: u64,
-    /// See [`SharedClockSkew::ms`].
+    /// See [`SharedClockSkew::skew_ms`].
     #[serde(default)]
     pub skew_ms: i64,
 }
@@ -69,12 +69,12 @@ struct ClockMonitorState {
 
 impl SharedClockSkew {
     /// A lower bound on how far the clock is ahead of most nodes', in milliseconds; negative if it is behind.
-    pub fn ms(&self) -> i64 {
+    pub fn skew_ms(&self) -> i64 {
         self.0.load(Ordering::Relaxed)
     }
 
     /// A skew in words, as in `7200.0 s ahead of most nodes'`; `None` where it is within [`CLOCK_SKEW_MS_MAX`].
-    pub fn describe(skew_ms: i64) -> Option<String> {
+    pub fn describe_skew(skew_ms: i64) -> Option<String> {
         let side = if skew_ms > 0 { "ahead of" } else { "behind" };
         let ms = skew_ms.unsigned_abs();
         (ms > CLOCK_SKEW_MS_MAX).then(|| format!("{}.{} s {side} most nodes'", ms / 1_000, ms % 1_000 / 100))
@@ -93,11 +93,11 @@ impl ClockMonitor {
     }
 
     pub(super) fn own_clock(&self) -> NodeClockResponse {
-        NodeClockResponse { clock_ms: (self.wall_clock)(), skew_ms: self.skew.ms() }
+        NodeClockResponse { clock_ms: (self.wall_clock)(), skew_ms: self.skew.skew_ms() }
     }
 
     /// The nodes' HTTP addresses, this node's first.
-    pub(super) fn addresses(&self) -> Vec<String> {
+    pub(super) fn node_http_addresses(&self) -> Vec<String> {
         self.state.lock().nodes.iter().map(|node| node.http.clone()).collect()
     }
 
@@ -133,7 +133,7 @@ impl ClockMonitor {
 
     /// Polls the nodes' clocks, and returns this node's skew if a majority has responded. Discards a poll that a pause
     /// interrupts.
-    pub(super) async fn poll(&self, wait: ClockPollWaitMode) -> Option<i64> {
+    pub(super) async fn poll_node_clocks(&self, wait: ClockPollWaitMode) -> Option<i64> {
         let pause_count = self.pauses.pause_count();
         let poll = self.pauses.run_unless_paused(pause_count, self.query_nodes(wait)).await.ok()?;
         let mut state = self.state.lock();
@@ -193,15 +193,15 @@ impl ClockMonitor {
 
     fn publish_skew(&self, skew_ms: i64) {
         let before_ms = self.skew.0.swap(skew_ms, Ordering::Relaxed);
-        let is_news =
-            SharedClockSkew::describe(before_ms).is_none() || before_ms.abs_diff(skew_ms) > CLOCK_SKEW_MS_MAX;
-        match SharedClockSkew::describe(skew_ms) {
+        let is_news = SharedClockSkew::describe_skew(before_ms).is_none()
+            || before_ms.abs_diff(skew_ms) > CLOCK_SKEW_MS_MAX;
+        match SharedClockSkew::describe_skew(skew_ms) {
             Some(skew) if is_news => tracing::warn!(
                 node = %self.node,
                 skew_ms,
                 "this node's clock is {skew}; services go by the cluster's time; set the clock with chrony or systemd-timesyncd"
             ),
-            None if SharedClockSkew::describe(before_ms).is_some() => {
+            None if SharedClockSkew::describe_skew(before_ms).is_some() => {
                 tracing::info!(node = %self.node, "this node's clock agrees with most nodes' again");
             }
             Some(_) | None => {}

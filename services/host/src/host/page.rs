@@ -9,18 +9,18 @@ use proto::Right;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-type Render = dyn Fn(Host, PageRequest) -> BoxFuture<'static, Result<Markup, Failure>> + Send + Sync;
+type Render = dyn Fn(Host, ConsolePageRequest) -> BoxFuture<'static, Result<Markup, Failure>> + Send + Sync;
 
 /// A service's page, at `/<name>` in the console.
 #[derive(Clone)]
-pub struct Page {
+pub struct ConsolePage {
     title: &'static str,
     render: Arc<Render>,
 }
 
 /// A request for a console page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PageRequest {
+pub struct ConsolePageRequest {
     /// The caller.
     pub caller: Caller,
     /// What follows `/<name>/` in the address; empty for the page itself.
@@ -31,29 +31,29 @@ pub struct PageRequest {
 
 /// A page of a service that runs on this node, as the console finds it with [`Host::pages`].
 #[derive(Clone)]
-pub struct ServicePage {
+pub struct ServiceConsolePage {
     service: Arc<ServiceState>,
-    page: Page,
+    page: ConsolePage,
 }
 
-impl Page {
+impl ConsolePage {
     /// A page called `title`, which `render` builds for each request. [`maud::html!`] escapes text in `(…)`. `render`
     /// receives the host and must not capture one: the node owns its pages, so that would be a reference cycle.
     pub fn new<F, R>(title: &'static str, render: F) -> Self
     where
-        F: Fn(Host, PageRequest) -> R + Send + Sync + 'static,
+        F: Fn(Host, ConsolePageRequest) -> R + Send + Sync + 'static,
         R: Future<Output = Result<Markup, Failure>> + Send + 'static,
     {
         Self { title, render: Arc::new(move |host, request| Box::pin(render(host, request))) }
     }
 
     /// Binds the page to the service of `host`.
-    pub(crate) fn bind_to_service(self, host: &Host) -> ServicePage {
-        ServicePage { service: host.service.clone(), page: self }
+    pub(crate) fn bind_to_service(self, host: &Host) -> ServiceConsolePage {
+        ServiceConsolePage { service: host.service.clone(), page: self }
     }
 }
 
-impl ServicePage {
+impl ServiceConsolePage {
     /// The service's name, which is the page's place in the console: `/<name>`.
     pub fn service(&self) -> &'static str {
         self.service.name
@@ -76,7 +76,7 @@ impl ServicePage {
     ///
     /// # Errors
     /// The service's error, for display.
-    pub async fn render(&self, host: &Host, request: PageRequest) -> Result<Markup, Failure> {
+    pub async fn render(&self, host: &Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
         let host = Host { node: host.node.clone(), service: self.service.clone() };
         (self.page.render)(host, request).await
     }

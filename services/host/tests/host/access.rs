@@ -8,7 +8,9 @@ use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use axum::routing::get;
 use futures_util::{FutureExt, stream};
-use service_host::{Access, Caller, Connection, Failure, Host, Listener, Parts, Right, Routes, Settings};
+use service_host::{
+    Caller, Connection, Failure, Host, Listener, NodeAccessConfig, Parts, Right, Routes, Settings,
+};
 use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -34,10 +36,10 @@ fn records(names: &[&str]) -> Vec<(String, TokenRecord)> {
     names.iter().map(record).collect()
 }
 
-fn access(public: &[&str]) -> Access {
+fn access(public: &[&str]) -> NodeAccessConfig {
     let authenticator = Authenticator::new(TokenMode::Required, None);
     authenticator.learn(records(&NAMES), 0);
-    Access {
+    NodeAccessConfig {
         authenticator: Arc::new(authenticator),
         public: public.iter().map(|name| (*name).to_owned()).collect(),
     }
@@ -50,7 +52,7 @@ async fn echo(_host: Host, mut connection: Connection) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn node(door: fn() -> Listener, access: Access) -> Node {
+async fn node(door: fn() -> Listener, access: NodeAccessConfig) -> Node {
     let mut settings = Settings::listening("127.0.0.1:0");
     settings.is_enabled = true;
     let routes = || {

@@ -6,7 +6,7 @@ use client::{Client, Config, Http, Request, Response, Transport, TransportError}
 use futures_util::future::{BoxFuture, join_all};
 use serde_json::json;
 use service_host::{
-    Access, Host, HostEnvironment, LogTail, NodeContext, NodeId, Parts, Service, Services, Settings,
+    Host, HostEnvironment, LogTail, NodeAccessConfig, NodeContext, NodeId, Parts, Service, Services, Settings,
 };
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -95,7 +95,7 @@ async fn start() -> (Arc<FakeCluster>, Host, Services) {
     let client =
         Client::builder().config(config).transport(cluster.clone()).connect().await.expect("a calm network");
     let (node, founder, log) = (NodeId(1), client.clone(), Arc::new(LogTail::new(1)));
-    let (access, tls) = (Access::default(), Arc::default());
+    let (access, tls) = (NodeAccessConfig::default(), Arc::default());
     let context = NodeContext { node, founder, client, log, playground: None, http, access, tls };
     let host = Arc::new(OnceLock::new());
     let (seen, wall) = (host.clone(), cluster.clone());
@@ -111,7 +111,7 @@ async fn start() -> (Arc<FakeCluster>, Host, Services) {
 
 /// Asserts that the node's time is never ahead of the cluster's, and less than a second behind.
 async fn assert_current(cluster: &FakeCluster, host: &Host) {
-    let time = host.time().await.expect("the time is known");
+    let time = host.cluster_time().await.expect("the time is known");
     let now_ms = cluster.now_ms();
     assert!((now_ms - 1_000..=now_ms).contains(&time.earliest_ms()), "{time:?} at {now_ms}");
     assert!((now_ms - 1_000..=now_ms).contains(&time.wall_ms()), "{time:?} at {now_ms}");
@@ -139,7 +139,7 @@ async fn the_cluster_reveals_a_hidden_pause() {
     cluster.state.lock().unwrap().skipped_ms += 20_000;
     let work = async {
         for _ in 0..100 {
-            host.time().await.unwrap();
+            host.cluster_time().await.unwrap();
             sleep(Duration::from_millis(10)).await;
         }
     };
@@ -214,7 +214,7 @@ async fn an_old_reading_is_not_used() {
     sleep(Duration::from_secs(4)).await;
     assert_current(&cluster, &host).await;
     sleep(Duration::from_secs(2)).await;
-    assert!(host.time().await.unwrap_err().retryable());
+    assert!(host.cluster_time().await.unwrap_err().retryable());
     cluster.state.lock().unwrap().has_no_quorum = false;
     assert_current(&cluster, &host).await;
 }

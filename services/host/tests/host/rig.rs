@@ -5,7 +5,7 @@ use axum::Router;
 use client::{Client, Config, Http, Request, Response, Transport, TransportError};
 use futures_util::future::BoxFuture;
 use service_host::{
-    Access, Host, LogTail, NodeContext, NodeId, PartStatus, Parts, Service, Services, Settings,
+    Host, LogTail, NodeAccessConfig, NodeContext, NodeId, PartStatus, Parts, Service, Services, Settings,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -61,7 +61,7 @@ impl Node {
         settings: Settings,
         parts: impl Fn(&Host) -> Parts + Send + Sync + 'static,
     ) -> Self {
-        Self::with_access(network, id, settings, Access::default(), parts).await
+        Self::with_access(network, id, settings, NodeAccessConfig::default(), parts).await
     }
 
     /// A node with the given access configuration.
@@ -69,7 +69,7 @@ impl Node {
         network: &Network,
         id: u64,
         settings: Settings,
-        access: Access,
+        access: NodeAccessConfig,
         parts: impl Fn(&Host) -> Parts + Send + Sync + 'static,
     ) -> Self {
         let link = Arc::new(Link { network: network.clone(), is_cut: AtomicBool::new(false) });
