@@ -25,7 +25,7 @@ impl std::error::Error for MalformedChunksError {}
 
 /// The next bytes of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BodySegment {
+pub enum WireSegmentLength {
     /// This many bytes of data.
     Data(usize),
     /// This many bytes of framing.
@@ -143,11 +143,11 @@ impl BodyDecoder {
         let mut taken = 0;
         while taken < bytes.len() && !self.is_done() {
             taken += match self.next(&bytes[taken..])? {
-                BodySegment::Data(count) => {
+                WireSegmentLength::Data(count) => {
                     on_data(&bytes[taken..taken + count]);
                     count
                 }
-                BodySegment::Beside(count) => count,
+                WireSegmentLength::Beside(count) => count,
             };
         }
         Ok(taken)
@@ -160,24 +160,24 @@ impl BodyDecoder {
     ///
     /// # Panics
     /// If the body is done.
-    pub fn next(&mut self, bytes: &[u8]) -> Result<BodySegment, MalformedChunksError> {
+    pub fn next(&mut self, bytes: &[u8]) -> Result<WireSegmentLength, MalformedChunksError> {
         let passes = |left: u64| left.min(bytes.len() as u64);
         match self.state {
             DecoderState::Length(left) => {
                 let passing = passes(left);
                 self.state =
                     if passing == left { DecoderState::Done } else { DecoderState::Length(left - passing) };
-                return Ok(BodySegment::Data(
+                return Ok(WireSegmentLength::Data(
                     usize::try_from(passing).expect("no more than there are bytes"),
                 ));
             }
-            DecoderState::Open => return Ok(BodySegment::Data(bytes.len())),
+            DecoderState::Open => return Ok(WireSegmentLength::Data(bytes.len())),
             DecoderState::Data(left) => {
                 let passing = passes(left);
                 self.state =
                     if passing == left { DecoderState::DataEnd } else { DecoderState::Data(left - passing) };
                 self.framing_bytes = 0;
-                return Ok(BodySegment::Data(
+                return Ok(WireSegmentLength::Data(
                     usize::try_from(passing).expect("no more than there are bytes"),
                 ));
             }
@@ -207,7 +207,7 @@ impl BodyDecoder {
             }
         }
         self.framing_bytes += passed;
-        Ok(BodySegment::Beside(passed))
+        Ok(WireSegmentLength::Beside(passed))
     }
 
     /// The state after one framing byte.

@@ -93,7 +93,7 @@ pub(crate) enum ParseMode {
 
 /// The headers that determine a message's framing, its host and its connection.
 #[derive(Default)]
-pub(crate) struct FramingHeaders<'b> {
+pub(crate) struct FramingAndConnectionHeaders<'b> {
     pub(crate) host: Option<&'b str>,
     length: Option<u64>,
     is_chunked: bool,
@@ -104,7 +104,7 @@ pub(crate) struct FramingHeaders<'b> {
     expects_continue: bool,
 }
 
-impl<'b> FramingHeaders<'b> {
+impl<'b> FramingAndConnectionHeaders<'b> {
     pub(crate) fn parse(headers: &[Header<'b>], rules: ParseMode) -> Result<Self, HttpRejection> {
         let (mut control, is_strict) = (Self::default(), rules == ParseMode::Strict);
         let is_proxied_response = rules == ParseMode::ProxiedResponse;
@@ -188,7 +188,7 @@ impl<'h, 'b> Request<'h, 'b> {
         (host, target): (Option<&'b str>, &'b str),
         is_modern: bool,
         headers: &'h [Header<'b>],
-        control: &FramingHeaders<'b>,
+        control: &FramingAndConnectionHeaders<'b>,
     ) -> Result<Self, HttpRejection> {
         if is_modern && control.host.is_none() {
             return Err(bad_request("host is missing"));
@@ -239,7 +239,7 @@ impl<'h, 'b> Response<'h, 'b> {
         (status, reason): (u16, &'b str),
         is_modern: bool,
         headers: &'h [Header<'b>],
-        control: &FramingHeaders<'b>,
+        control: &FramingAndConnectionHeaders<'b>,
         to_head: bool,
     ) -> Self {
         let framing = match control.length {

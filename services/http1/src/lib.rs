@@ -25,7 +25,7 @@ mod headers;
 mod parser;
 pub mod proxy;
 
-pub use body::{BodyDecoder, BodySegment, MalformedChunksError};
+pub use body::{BodyDecoder, MalformedChunksError, WireSegmentLength};
 pub use buffered_stream::{BufferedStream, HEAD_TIME};
 pub use cookies::{cookie_name, retain_cookies};
 pub use head::{Framing, Header, HttpRejection, Request, Response, is_valid_host, strip_port};
@@ -36,7 +36,7 @@ pub use parser::{HEAD_BYTES_MAX, HeaderSlots, empty_header_slots};
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    BodyDecoder as Body, BodySegment as Piece, BufferedStream as Wire, HeaderSlots as Slots,
-    HttpRejection as Refusal, MalformedChunksError as Broken, empty_header_slots as slots,
+    BodyDecoder as Body, BufferedStream as Wire, HeaderSlots as Slots, HttpRejection as Refusal,
+    MalformedChunksError as Broken, WireSegmentLength as Piece, empty_header_slots as slots,
     strip_port as name_of,
 };

@@ -6,8 +6,8 @@
 //! returned field contains CR, LF or NUL.
 
 use crate::head::{
-    FramingHeaders, Header, HttpRejection, ParseMode, Request, Response, bad_request, is_valid_authority,
-    is_valid_host, strip_port,
+    FramingAndConnectionHeaders, Header, HttpRejection, ParseMode, Request, Response, bad_request,
+    is_valid_authority, is_valid_host, strip_port,
 };
 use memchr::{memchr, memchr3};
 
@@ -38,22 +38,26 @@ type Parsed<T> = Result<Option<(T, usize)>, HttpRejection>;
 impl<'h, 'b> Request<'h, 'b> {
     /// Parses the head that `bytes` begin with, strictly. Returns it with its length, or `None` if it is incomplete.
     pub fn read(bytes: &'b [u8], slots: &'h mut HeaderSlots<'b>) -> Parsed<Self> {
-        Self::parse(bytes, slots, ParseMode::Strict)
+        Self::parse_request_head(bytes, slots, ParseMode::Strict)
     }
 
     /// As [`read`](Self::read), for a proxy that writes the head anew.
     pub fn read_as_proxy(bytes: &'b [u8], slots: &'h mut HeaderSlots<'b>) -> Parsed<Self> {
-        Self::parse(bytes, slots, ParseMode::ProxiedRequest)
+        Self::parse_request_head(bytes, slots, ParseMode::ProxiedRequest)
     }
 
-    fn parse(bytes: &'b [u8], headers: &'h mut HeaderSlots<'b>, rules: ParseMode) -> Parsed<Self> {
+    fn parse_request_head(
+        bytes: &'b [u8],
+        headers: &'h mut HeaderSlots<'b>,
+        rules: ParseMode,
+    ) -> Parsed<Self> {
         let mut lines = HeadLineReader { bytes, end: 0, is_strict: rules == ParseMode::Strict };
         let Some(line) = lines.read_start_line()? else { return Ok(None) };
         let (method, target, is_modern) = parse_request_line(line, lines.is_strict)?;
         if !lines.read_headers(headers)? {
             return Ok(None);
         }
-        let control = FramingHeaders::parse(headers, rules)?;
+        let control = FramingAndConnectionHeaders::parse(headers, rules)?;
         let destination = match target.starts_with('/') || (target == "*" && method == "OPTIONS") {
             true => (control.host, target),
             false => {
@@ -67,15 +71,15 @@ impl<'h, 'b> Request<'h, 'b> {
 impl<'h, 'b> Response<'h, 'b> {
     /// As [`Request::read`]. `to_head` says that the response answers a `HEAD`, and so has no body.
     pub fn read(bytes: &'b [u8], slots: &'h mut HeaderSlots<'b>, to_head: bool) -> Parsed<Self> {
-        Self::parse(bytes, slots, to_head, ParseMode::Strict)
+        Self::parse_response_head(bytes, slots, to_head, ParseMode::Strict)
     }
 
     /// As [`read`](Self::read), for a proxy that writes the head anew.
     pub fn read_as_proxy(bytes: &'b [u8], slots: &'h mut HeaderSlots<'b>, to_head: bool) -> Parsed<Self> {
-        Self::parse(bytes, slots, to_head, ParseMode::ProxiedResponse)
+        Self::parse_response_head(bytes, slots, to_head, ParseMode::ProxiedResponse)
     }
 
-    fn parse(
+    fn parse_response_head(
         bytes: &'b [u8],
         headers: &'h mut HeaderSlots<'b>,
         to_head: bool,
@@ -94,7 +98,7 @@ impl<'h, 'b> Response<'h, 'b> {
         if !lines.read_headers(headers)? {
             return Ok(None);
         }
-        let control = FramingHeaders::parse(headers, rules)?;
+        let control = FramingAndConnectionHeaders::parse(headers, rules)?;
         let response = Self::new((status, reason.unwrap_or_default()), is_modern, headers, &control, to_head);
         Ok(Some((response, lines.end)))
     }

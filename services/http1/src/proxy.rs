@@ -24,7 +24,7 @@ pub use download::ResponseForwarder;
 pub use error::{ExchangeError, RequestDeliveryState, protocol_error};
 pub use exchange::{ProxyExchange, run_duplex};
 pub use http1_stream::{Http1BodyReader, Http1Responder};
-pub use progress::UploadProgress;
+pub use progress::LastUploadActivity;
 pub use request::{ProxyOptions, ProxyRequest, UpstreamConnectionMode};
 pub use response::ClientCapabilities;
 pub use stream::{BodyPart, BodySink, BodySource, Responder};

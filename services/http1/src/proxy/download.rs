@@ -1,7 +1,7 @@
 //! The response on its way to the client: interim heads, the final head, and each part of the body as soon as it arrives.
 
 use super::error::ExchangeError;
-use super::progress::{AwaitedPeer, UploadProgress};
+use super::progress::{AwaitedPeer, LastUploadActivity};
 use super::request::ProxyRequest;
 use super::stream::{BodyPart, BodySource, Responder};
 use crate::head::{Framing, Response};
@@ -17,7 +17,7 @@ const INTERIM_RESPONSES_MAX: usize = 100;
 pub struct ResponseForwarder<'a, R> {
     pub(super) request: &'a ProxyRequest,
     responder: &'a mut R,
-    progress: &'a UploadProgress,
+    progress: &'a LastUploadActivity,
     timer: Pin<&'a mut Sleep>,
     /// When the wait for the head began, if nothing from the upstream extends it.
     head_awaited_since: Option<Instant>,
@@ -33,7 +33,7 @@ impl<'a, R: Responder> ResponseForwarder<'a, R> {
     pub(super) fn new(
         request: &'a ProxyRequest,
         responder: &'a mut R,
-        progress: &'a UploadProgress,
+        progress: &'a LastUploadActivity,
         timer: Pin<&'a mut Sleep>,
     ) -> Self {
         Self {

@@ -3,7 +3,7 @@
 use super::download::ResponseForwarder;
 use super::error::{ExchangeError, RequestDeliveryState, protocol_error};
 use super::http1_stream::{Http1BodyReader, Http1MessageWriter, OutgoingBodyFraming};
-use super::progress::UploadProgress;
+use super::progress::LastUploadActivity;
 use super::request::ProxyRequest;
 use super::stream::{BodySource, Responder};
 use super::upload::RequestBodyForwarder;
@@ -31,7 +31,7 @@ impl<'a, S: BodySource, R: Responder> ProxyExchange<'a, S, R> {
         request: &'a ProxyRequest,
         source: &'a mut S,
         responder: &'a mut R,
-        progress: &'a UploadProgress,
+        progress: &'a LastUploadActivity,
         timer: Pin<&'a mut Sleep>,
     ) -> io::Result<Self> {
         let download = ResponseForwarder::new(request, responder, progress, timer);
@@ -55,7 +55,7 @@ impl<'a, S: BodySource, R: Responder> ProxyExchange<'a, S, R> {
         let is_chunked = download.request.framing == Framing::Chunked;
         let encoding = if is_chunked { OutgoingBodyFraming::Chunks } else { OutgoingBodyFraming::Plain };
         let mut sink = Http1MessageWriter::new(writer, download.request.head.clone(), encoding);
-        match run_duplex(upload.run(&mut sink), receive_http1(reader, download)).await {
+        match run_duplex(upload.forward_body(&mut sink), receive_http1(reader, download)).await {
             Ok((status, is_reusable)) => {
                 Ok((status, is_reusable && upload.is_sent && reader.arrived().is_empty()))
             }

@@ -6,7 +6,7 @@ use super::stream::{BodyPart, BodySink, BodySource, Responder};
 use crate::body::BodyDecoder;
 use crate::buffered_stream::BufferedStream;
 use crate::head::{Framing, Response};
-use crate::head_writer::append;
+use crate::head_writer::append_slices;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use std::io;
 use std::time::Duration;
@@ -53,7 +53,7 @@ impl<S: AsyncRead + Unpin + Send> BodySource for Http1BodyReader<'_, S> {
             self.wire.take_bytes(count)
         };
         let is_last = self.body.is_done();
-        let trailers = if is_last && self.body.has_trailers() { trailers(&self.body)? } else { None };
+        let trailers = if is_last && self.body.has_trailers() { trailer_map(&self.body)? } else { None };
         Ok(BodyPart { data, is_last, trailers })
     }
 
@@ -73,7 +73,7 @@ impl<S: AsyncRead + Unpin + Send> BodySource for Http1BodyReader<'_, S> {
     }
 }
 
-fn trailers(body: &BodyDecoder) -> io::Result<Option<HeaderMap>> {
+fn trailer_map(body: &BodyDecoder) -> io::Result<Option<HeaderMap>> {
     let mut trailers = HeaderMap::new();
     for field in body.trailers() {
         let name = HeaderName::try_from(field.name).map_err(protocol_error)?;
@@ -108,16 +108,16 @@ impl<W> Http1MessageWriter<W> {
     fn append_chunk(&mut self, part: &BodyPart) {
         let out = &mut self.pending;
         if !part.data.is_empty() {
-            append(out, &[format!("{:x}\r\n", part.data.len()).as_bytes(), &part.data, b"\r\n"]);
+            append_slices(out, &[format!("{:x}\r\n", part.data.len()).as_bytes(), &part.data, b"\r\n"]);
         }
         if part.is_last {
-            append(out, &[b"0\r\n"]);
+            append_slices(out, &[b"0\r\n"]);
             let trailers =
                 part.trailers.iter().filter(|_| self.encoding == OutgoingBodyFraming::ChunksWithTrailers);
             for (name, value) in trailers.flatten() {
-                append(out, &[name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"]);
+                append_slices(out, &[name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"]);
             }
-            append(out, &[b"\r\n"]);
+            append_slices(out, &[b"\r\n"]);
         }
     }
 }

@@ -14,9 +14,9 @@ pub(super) enum AwaitedPeer {
 
 /// When the request last made progress, and which peer it waits for. The upload writes it and the download reads it.
 #[derive(Debug, Default)]
-pub struct UploadProgress(Mutex<Option<(Instant, AwaitedPeer)>>);
+pub struct LastUploadActivity(Mutex<Option<(Instant, AwaitedPeer)>>);
 
-impl UploadProgress {
+impl LastUploadActivity {
     /// Records that the request has made progress and now waits for `party`.
     pub(super) fn record_progress(&self, party: AwaitedPeer) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), party));
@@ -54,7 +54,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_silence_times_out() {
         for party in [AwaitedPeer::Client, AwaitedPeer::Upstream] {
-            let (progress, started, timer) = (UploadProgress::default(), Instant::now(), pin!(sleep(LIMIT)));
+            let (progress, started, timer) =
+                (LastUploadActivity::default(), Instant::now(), pin!(sleep(LIMIT)));
             let upload = async {
                 for _ in 0..20 {
                     sleep(LIMIT / 2).await;

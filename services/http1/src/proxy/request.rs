@@ -92,7 +92,7 @@ fn write_head(
 ) -> UpstreamConnectionMode {
     // HTTP/1.1 requires a host, and many servers refuse an empty one.
     let has_host = request.is_modern || !request.host.is_empty();
-    let mut head = HeadWriter::request(request.method, &request.origin_form(), has_host, out);
+    let mut head = HeadWriter::start_request(request.method, &request.origin_form(), has_host, out);
     if has_host {
         head.header("host", request.host);
     }

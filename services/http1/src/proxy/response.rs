@@ -67,7 +67,7 @@ impl<'h, 'b> Response<'h, 'b> {
 
     /// Appends the head for an HTTP/1 client, and returns whether its connection may carry another request.
     pub(super) fn write_head(&self, client: ClientCapabilities, out: &mut Vec<u8>) -> bool {
-        let mut head = HeadWriter::response(self.status, self.reason, out);
+        let mut head = HeadWriter::start_response(self.status, self.reason, out);
         let mut keeps_alive = client.keeps_alive;
         match (self.announced_length(), self.framing) {
             (Some(length), _) => head.header("content-length", length.to_string()),

@@ -1,6 +1,6 @@
 //! Parses arbitrary input, at once and byte by byte.
 
-use service_http1::{BodyDecoder, BodySegment, Framing, Request, Response, empty_header_slots};
+use service_http1::{BodyDecoder, Framing, Request, Response, WireSegmentLength, empty_header_slots};
 
 /// Reads `input` as a request with its body, and as a response; what is found must not depend on how the bytes arrive.
 pub fn read(input: &[u8]) {
@@ -67,11 +67,11 @@ fn data(framing: Framing, bytes: &[u8], step: usize) -> Option<(Vec<u8>, usize)>
     while at < bytes.len() && !body.is_done() {
         let next = &bytes[at..bytes.len().min(at.saturating_add(step))];
         at += match body.next(next).ok()? {
-            BodySegment::Data(count) => {
+            WireSegmentLength::Data(count) => {
                 data.extend_from_slice(&next[..count]);
                 count
             }
-            BodySegment::Beside(count) => count,
+            WireSegmentLength::Beside(count) => count,
         };
     }
     Some((data, at))
