@@ -155,13 +155,13 @@ pub(crate) async fn run(args: MapReduceArgs) -> Result<(), Failure> {
             if detaches {
                 return Ok(write_text(&format!("{}\n", jobs.hand_in(None, &job).await?))?);
             }
-            let signals = ShutdownSignalReceiver::catch()?;
+            let signals = ShutdownSignalReceiver::install_handlers()?;
             follow_job(&jobs, &jobs.hand_in(None, &job).await?, signals, is_strict).await
         }
         MapReduceSubcommand::Again { id, strict } => {
             let earlier = find_job(&jobs, &id).await?;
             check_workers(&client).await?;
-            let signals = ShutdownSignalReceiver::catch()?;
+            let signals = ShutdownSignalReceiver::install_handlers()?;
             follow_job(&jobs, &jobs.again(&earlier.id).await?, signals, strict).await
         }
         MapReduceSubcommand::List => report::print_jobs(&jobs).await,

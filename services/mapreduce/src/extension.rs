@@ -35,7 +35,7 @@ impl TokenizerOptions {
     }
 
     /// The rules in a command; `None` for any other command.
-    pub(crate) fn parse(command: &str) -> Option<Self> {
+    pub(crate) fn from_command(command: &str) -> Option<Self> {
         let mut words = command.split_whitespace();
         words.next().filter(|first| *first == WORD_COUNT)?;
         words.try_fold(Self::default(), |rules, word| match word {
@@ -113,7 +113,7 @@ mod tests {
         let marked = plain.clone().with_key_fields();
         assert_eq!((marked.without_key_fields(), marked.title()), (Some(plain), "cat | true".to_owned()));
         let (Map::Program(words), Map::Program(keys)) = (rules.to_map(), marked.map) else { panic!() };
-        assert_eq!(TokenizerOptions::parse(&words), Some(rules));
+        assert_eq!(TokenizerOptions::from_command(&words), Some(rules));
         for command in [words, keys] {
             assert_eq!(Command::new("sh").args(["-c", &command]).output().unwrap().status.code(), Some(127));
         }

@@ -87,7 +87,7 @@ impl MapReduceClient {
     /// # Errors
     /// [`Error::Rejected`] if the job is invalid; after any other error it may have been submitted.
     pub async fn hand_in(&self, id: Option<&str>, job: &Job) -> Result<String, Error> {
-        job.check()?;
+        job.validate()?;
         id.map_or(Ok(()), validate_job_id)?;
         self.store.ensure_space().await?;
         let id = match id {
@@ -155,7 +155,9 @@ impl MapReduceClient {
     async fn wait_reason(&self, tasks: &[TaskInfo]) -> Result<Option<String>, Error> {
         let is_running = tasks.iter().any(|task| matches!(task.state, Task::Running { .. }));
         match tasks.iter().find(|task| task.state == Task::Waiting) {
-            Some(task) if !is_running => Ok(Some(self.orders.roster().await?.describe_task(task))),
+            Some(task) if !is_running => {
+                Ok(Some(self.orders.fetch_worker_roster().await?.describe_task(task)))
+            }
             _ => Ok(tasks.is_empty().then(|| "waiting for the coordinator".to_owned())),
         }
     }
@@ -236,7 +238,7 @@ impl MapReduceClient {
     /// # Errors
     /// As any read.
     pub async fn read_attempt_output(&self, task: &TaskInfo, attempt: u32) -> Result<AttemptOutput, Error> {
-        self.orders.output(task, attempt).await
+        self.orders.read_attempt_output(task, attempt).await
     }
 }
 
@@ -281,7 +283,7 @@ impl Job {
     ///
     /// # Errors
     /// [`Error::Rejected`] with the reason.
-    pub fn check(&self) -> Result<(), Error> {
+    pub fn validate(&self) -> Result<(), Error> {
         const REDUCERS_MAX: u32 = 1_000;
         let is_absolute = self.folder.join(&self.output).is_absolute();
         let problem = if self.input.is_empty() {
@@ -380,7 +382,7 @@ mod tests {
     #[test]
     fn bad_jobs_are_refused() {
         let good = Job::new(Map::Words, Some(Reduce::Count), vec!["in".into()], "/out");
-        good.check().unwrap();
+        good.validate().unwrap();
         for bad in [
             Job { input: Vec::new(), ..good.clone() },
             Job { output: "out".into(), ..good.clone() },
@@ -388,7 +390,7 @@ mod tests {
             Job { split_bytes: 0, ..good.clone() },
             Job { reduce: None, combine: Some("cat".into()), ..good.clone() },
         ] {
-            assert!(bad.check().is_err(), "{bad:?}");
+            assert!(bad.validate().is_err(), "{bad:?}");
         }
         validate_job_id("tick-2026_07.1").unwrap();
         for bad in ["", "a/b", "a b", "{a}", &"a".repeat(65)] {

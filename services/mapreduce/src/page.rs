@@ -5,14 +5,14 @@ use crate::jobs::{JobStatus, MapReduceClient, PhaseProgress, skipped_files};
 use crate::record::JobState;
 use maud::html;
 use service_host::html::{render_table, url_encode};
-use service_host::{Failure, Host, Markup, PageRequest};
+use service_host::{ConsolePageRequest, Failure, Host, Markup};
 use service_work::html::{attempt_links, job_url, live_view, post_button, progress_bar, task_table};
 use service_work::{TaskInfo, TaskState as Task, render_output};
 
 /// The page shows only the latest jobs.
 const JOBS_SHOWN: usize = 30;
 
-pub(crate) async fn render_page(host: Host, request: PageRequest) -> Result<Markup, Failure> {
+pub(crate) async fn render_page(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
     let jobs = MapReduceClient::new(host.client());
     let fresh = match (request.query.get("job"), request.query.get("task")) {
         (None, _) => render_job_list(&jobs.list().await?),

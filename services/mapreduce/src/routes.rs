@@ -38,7 +38,7 @@ pub(crate) fn routes() -> Routes {
     Routes::new()
         .route("GET /", Read, list_jobs, "listJobs", "List the jobs")
         .route("POST /jobs", Write, submit_job, "submitJob", "Submit a job under the next number")
-        .status(201)
+        .with_success_status(201)
         .route("GET /jobs/{id}", Read, get_job, "getJob", "Show a job and its progress")
         .route("PUT /jobs/{id}", Write, put_job, "putJob", "Submit a job under a chosen id; idempotent")
         .route("GET /jobs/{id}/tasks", Read, list_tasks, "listTasks", "List a job's tasks")

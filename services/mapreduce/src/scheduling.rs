@@ -180,7 +180,7 @@ impl JobSnapshot<'_> {
         results.flatten().filter(|(number, name)| self.runs.get(number) == Some(name)).collect()
     }
 
-    fn executions(&self, step: JobPhase) -> BTreeMap<u32, TaskExecutionSummary<'_>> {
+    fn executions_by_task(&self, step: JobPhase) -> BTreeMap<u32, TaskExecutionSummary<'_>> {
         let mut tasks: BTreeMap<u32, TaskExecutionSummary<'_>> = BTreeMap::new();
         for told in self.orders {
             let Some((_, number, turn)) = parse_task_name(told.name).filter(|(of, ..)| *of == step) else {
@@ -204,7 +204,7 @@ impl JobSnapshot<'_> {
         missing: &BTreeSet<u32>,
         plan: JobPlan,
     ) -> Vec<CoordinatorAction> {
-        let mut tasks = self.executions(step);
+        let mut tasks = self.executions_by_task(step);
         let slow_ms = self.slow_threshold_ms(step);
         let is_anyone_free = self.orders.iter().all(|told| *told.state != Task::Waiting);
         let mut next = Vec::new();

@@ -2,7 +2,7 @@
 
 use crate::{SPACE, command, coordinator, executor, page, routes};
 use service_cli::{CliCommand, CommandHelpGroup};
-use service_host::{Host, Page, Parts, Service, Task};
+use service_host::{ConsolePage, Host, Parts, Service, Task};
 use service_work::ExecutorFactory;
 use std::any::Any;
 
@@ -24,7 +24,7 @@ impl Service for MapReduceService {
         "Coordinates MapReduce jobs, which workers run."
     }
 
-    fn requires(&self) -> &'static [&'static str] {
+    fn required_services(&self) -> &'static [&'static str] {
         &[service_work::SPACE]
     }
 
@@ -37,7 +37,7 @@ impl Service for MapReduceService {
         vec![CliCommand::new("mapreduce", CommandHelpGroup::Jobs, "Count, search and sort large text", run)]
     }
 
-    fn extension(&self) -> Option<Box<dyn Any>> {
+    fn extension_for_dependency(&self) -> Option<Box<dyn Any>> {
         Some(Box::<ExecutorFactory>::new(executor::executors))
     }
 
@@ -45,6 +45,6 @@ impl Service for MapReduceService {
         Parts::new()
             .routes(routes::routes())
             .task(Task::on_every_node("coordinator", coordinator::run_coordinator))
-            .page(Page::new("MapReduce", page::render_page))
+            .page(ConsolePage::new("MapReduce", page::render_page))
     }
 }

@@ -21,10 +21,10 @@ const EXAMPLES_MAX: usize = 3;
 
 /// Skipped files by reason.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct SkippedFiles(BTreeMap<String, SkippedFileTally>);
+pub(crate) struct SkippedFiles(BTreeMap<String, SkipReasonTally>);
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct SkippedFileTally {
+struct SkipReasonTally {
     count: u64,
     examples: Vec<String>,
 }
@@ -48,7 +48,7 @@ impl SkippedFiles {
 
     /// One sentence for each reason, then for each counter of skipped lines and words.
     pub(crate) fn describe(&self, counters: &BTreeMap<String, u64>) -> Vec<String> {
-        let files = self.0.iter().map(|(reason, SkippedFileTally { count, examples })| {
+        let files = self.0.iter().map(|(reason, SkipReasonTally { count, examples })| {
             let more = if *count > examples.len() as u64 { ", …" } else { "" };
             (*count, "file", format!("{reason}: {}{more}", examples.join(", ")))
         });

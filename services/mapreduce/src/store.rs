@@ -76,7 +76,7 @@ fn job_key_prefix(kind: &str, id: &str) -> String {
 }
 
 impl TaskOutputKind {
-    fn prefix(self, id: &str) -> String {
+    fn output_key_prefix(self, id: &str) -> String {
         job_key_prefix(if self == Self::Maps { "maps" } else { "outputs" }, id)
     }
 }
@@ -231,7 +231,7 @@ impl JobStore {
         id: &str,
         kept: TaskOutputKind,
     ) -> Result<BTreeMap<u32, T>, Error> {
-        let prefix = kept.prefix(id);
+        let prefix = kept.output_key_prefix(id);
         let found = self.space.scan(Range::prefix(&prefix)).collect(usize::MAX).await?;
         let task = |found: &client::Record| {
             let number =
@@ -250,7 +250,7 @@ impl JobStore {
         made: &T,
         turn: impl Fn() -> client::Transaction,
     ) -> Result<OutputCommitResult<T>, Error> {
-        let key = format!("{}{number:05}", kept.prefix(id));
+        let key = format!("{}{number:05}", kept.output_key_prefix(id));
         loop {
             let transaction =
                 turn().space(SPACE).when(&key, WritePrecondition::Absent).put(&key, to_json(made));
@@ -303,7 +303,7 @@ impl JobStore {
 
     /// Deletes the record of lost runs, unless newer runs have replaced them.
     pub(crate) async fn discard_runs(&self, id: &str, number: u32, name: &str) -> Result<(), Error> {
-        let key = format!("{}{number:05}", TaskOutputKind::Maps.prefix(id));
+        let key = format!("{}{number:05}", TaskOutputKind::Maps.output_key_prefix(id));
         let Some(found) = self.space.get(&key).await? else { return Ok(()) };
         if decode_value::<MapOutputLocation>(&found.bytes)?.name != name {
             return Ok(());

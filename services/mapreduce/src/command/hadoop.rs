@@ -47,7 +47,7 @@ pub(super) async fn run(args: HadoopArgs, nodes: &NodesFlag) -> Result<(), Failu
     let words: Vec<&str> = args.words.iter().map(String::as_str).collect();
     match *words {
         ["version"] => Ok(write_text(VERSION)?),
-        ["fs" | "dfs", ref words @ ..] => files::execute(&root, words),
+        ["fs" | "dfs", ref words @ ..] => files::run_fs_command(&root, words),
         ["jar", _, ref words @ ..] => {
             let streaming = StreamingOptions::parse(words).map_err(Failure::Usage)?;
             streaming.settings.notes.iter().for_each(|line| print_note(&format!("note: {line}")));
@@ -55,12 +55,12 @@ pub(super) async fn run(args: HadoopArgs, nodes: &NodesFlag) -> Result<(), Failu
             check_workers(&client).await?;
             let job = streaming.build_job(&root, &client).await?;
             let jobs = MapReduceClient::new(&client);
-            let signals = ShutdownSignalReceiver::catch()?;
+            let signals = ShutdownSignalReceiver::install_handlers()?;
             let id = jobs.hand_in(None, &job).await?;
             print_log_line(&format!("Running job: job_0_{id:0>4}"));
             let (mut last, mut notice) = (String::new(), DelayNoticePrinter::default());
             let ended = wait_for_job(&jobs, &id, signals, |seen| {
-                notice.update(&format!("job {id}"), delay_reason(seen));
+                notice.report_delay_reason(&format!("job {id}"), delay_reason(seen));
                 let now =
                     format!(" map {}% reduce {}%", phase_percent(seen.maps), phase_percent(seen.reduces));
                 if now != last {

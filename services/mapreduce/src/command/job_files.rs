@@ -53,7 +53,7 @@ impl JobUploadFiles {
     pub fn add_command_files(&mut self, command: &str) -> Result<String, Failure> {
         // A path with a space in it.
         if command.contains(char::is_whitespace)
-            && let Some(name) = self.resolve(command, true)?
+            && let Some(name) = self.add_referenced_file(command, true)?
         {
             self.programs.insert(name.clone());
             return Ok(quote_local_path(&name));
@@ -70,7 +70,7 @@ impl JobUploadFiles {
             let is_shell_argument = matches!(previous.rsplit('/').next(), Some("sh" | "bash"));
             let may_send =
                 self.sends_data || is_program || is_shell_argument || interpreter_for_script(word).is_some();
-            let name = if is_system { None } else { self.resolve(word, may_send)? };
+            let name = if is_system { None } else { self.add_referenced_file(word, may_send)? };
             match &name {
                 // Shells look for a bare name on the path only.
                 Some(name) if is_program && word == name && !name.contains('/') => {
@@ -95,7 +95,7 @@ impl JobUploadFiles {
     }
 
     /// Adds the file that a word refers to and returns its name on the worker; `None` if the word names no file.
-    fn resolve(&mut self, word: &str, may_send: bool) -> Result<Option<String>, Failure> {
+    fn add_referenced_file(&mut self, word: &str, may_send: bool) -> Result<Option<String>, Failure> {
         let (name, path) = (word.trim_start_matches("./"), self.folder.join(word));
         if self.files.contains_key(name) {
             return Ok(Some(name.to_owned()));
@@ -142,7 +142,7 @@ impl JobUploadFiles {
                 }
             }
         }
-        self.insert(path_to_string(&name)?, self.folder.join(path))
+        self.insert_file(path_to_string(&name)?, self.folder.join(path))
     }
 
     /// Adds a file, or all files of a folder: `FILE` or `FILE#NAME`.
@@ -156,7 +156,7 @@ impl JobUploadFiles {
         };
         let path = self.folder.join(path);
         if !path.is_dir() {
-            return self.insert(name, path).map(drop);
+            return self.insert_file(name, path).map(drop);
         }
         let problem = |error| Failure::Failed(format!("cannot read {}: {error}", path.display()));
         for entry in fs::read_dir(&path).map_err(problem)? {
@@ -167,7 +167,7 @@ impl JobUploadFiles {
         Ok(())
     }
 
-    fn insert(&mut self, name: String, path: PathBuf) -> Result<String, Failure> {
+    fn insert_file(&mut self, name: String, path: PathBuf) -> Result<String, Failure> {
         let other = self.files.insert(name.clone(), path.clone()).filter(|other| *other != path);
         match other {
             Some(other) => {

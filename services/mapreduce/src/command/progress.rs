@@ -23,7 +23,7 @@ impl ProgressLine {
 
     pub(super) fn show(&mut self, seen: &JobStatus) {
         if !self.is_shown {
-            self.notice.update(&format!("job {}", self.id), delay_reason(seen));
+            self.notice.report_delay_reason(&format!("job {}", self.id), delay_reason(seen));
         }
         let line = format_progress(&self.id, seen);
         if self.is_shown && line != self.last {

@@ -59,7 +59,7 @@ pub(super) async fn print_job(client: &Client, seen: &JobStatus) -> Result<(), F
     }
     lines.extend(seen.left_ms.map(|left_ms| format!("time left: about {}", format_duration_ms(left_ms))));
     lines.extend(seen.counters.iter().map(|(name, amount)| format!("{amount:>16}  {name}")));
-    let (mut rows, roster) = (Vec::new(), WorkClient::new(client).roster().await?);
+    let (mut rows, roster) = (Vec::new(), WorkClient::new(client).fetch_worker_roster().await?);
     for task in jobs.tasks(id).await? {
         let about = match &task.state {
             Task::Running { worker, .. } => worker.clone(),

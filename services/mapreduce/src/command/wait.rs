@@ -32,7 +32,7 @@ pub(super) async fn check_workers(client: &Client) -> Result<(), Failure> {
                 "no worker is there to do the job, so it was not submitted: `flotilla worker` starts one";
             return Err(Failure::Failed(why.to_owned()));
         }
-        notice.update("mapreduce", Some("waiting for a worker"));
+        notice.report_delay_reason("mapreduce", Some("waiting for a worker"));
         sleep(WORKER_POLL_INTERVAL).await;
     }
 }

@@ -121,7 +121,7 @@ impl<'s> BlockReader<'s> {
         self.consume(self.consumed);
         self.consumed = 0;
         while !self.is_ended {
-            if self.read()? == 0 {
+            if self.fill_buffer()? == 0 {
                 return Ok(self.final_block());
             }
             if self.is_mid_record {
@@ -161,7 +161,7 @@ impl<'s> BlockReader<'s> {
         self.offset += bytes as u64;
     }
 
-    fn read(&mut self) -> Result<usize, Error> {
+    fn fill_buffer(&mut self) -> Result<usize, Error> {
         let read = match &mut self.source {
             BlockSource::Plain(file) => file.take(BLOCK_BYTES as u64).read_to_end(&mut self.buffer),
             BlockSource::Decoded(file, _) => file.take(BLOCK_BYTES as u64).read_to_end(&mut self.buffer),

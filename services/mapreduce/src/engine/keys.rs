@@ -100,16 +100,16 @@ impl KeyFieldSettings {
 
     /// The pieces of the line that a reducer or combiner reads.
     pub(crate) fn reduce_input_pieces<'a>(&'a self, pair: KeyValueLine<'a>) -> [&'a [u8]; 3] {
-        pair.join(&self.reduce_input_separator)
+        pair.join_key_value(&self.reduce_input_separator)
     }
 
     /// The pieces of a line of the job's output.
     pub(crate) fn output_line_pieces<'a>(&'a self, pair: KeyValueLine<'a>) -> [&'a [u8]; 3] {
-        pair.join(&self.output_separator)
+        pair.join_key_value(&self.output_separator)
     }
 
     /// The reducer of a key.
-    pub(crate) fn partition(&self, pair: KeyValueLine<'_>, partitions: u32) -> u32 {
+    pub(crate) fn partition_for_key(&self, pair: KeyValueLine<'_>, partitions: u32) -> u32 {
         // Java's hash of bytes, which Hadoop's partitioners use.
         let step = |hash: i32, byte: &u8| hash.wrapping_mul(31).wrapping_add(byte.cast_signed().into());
         let fields =
@@ -123,7 +123,7 @@ impl KeyFieldSettings {
     }
 
     /// Encodes a line as a sortable record; the module documentation has the layout.
-    pub(crate) fn encode(&self, KeyValueLine { key, value }: KeyValueLine<'_>) -> Vec<u8> {
+    pub(crate) fn encode_sort_record(&self, KeyValueLine { key, value }: KeyValueLine<'_>) -> Vec<u8> {
         let mut record = Vec::with_capacity(3 * key.len() + value.map_or(0, <[u8]>::len) + 32);
         self.sort.iter().for_each(|spec| spec.push_sort_key(key, &self.field_separator, &mut record));
         push_sortable_text(key, &mut record);
@@ -141,8 +141,8 @@ impl KeyFieldSettings {
 }
 
 impl<'a> KeyValueLine<'a> {
-    /// The inverse of [`KeyFieldSettings::encode`].
-    pub(crate) fn decode(record: &'a [u8]) -> Result<Self, Error> {
+    /// The inverse of [`KeyFieldSettings::encode_sort_record`].
+    pub(crate) fn decode_sort_record(record: &'a [u8]) -> Result<Self, Error> {
         let decode = || {
             let (rest, value_bytes) = record.split_last_chunk()?;
             let (rest, key_bytes) = rest.split_last_chunk()?;
@@ -158,7 +158,7 @@ impl<'a> KeyValueLine<'a> {
     }
 
     /// A line without a value gets no trailing tab, as in jobs without key settings.
-    fn join(self, separator: &'a [u8]) -> [&'a [u8]; 3] {
+    fn join_key_value(self, separator: &'a [u8]) -> [&'a [u8]; 3] {
         let separator = if self.value.is_none() && separator == TAB { &[] } else { separator };
         [self.key, separator, self.value.unwrap_or_default()]
     }
@@ -194,13 +194,16 @@ mod tests {
         ])
         .unwrap();
         let lines = ["11.12.1.2", "11.14.2.3.a.b", "11.11.4.1", "11.12.1.1", "11.14.2.2.", "11.9.0.0"];
-        let mut records = lines.map(|line| format.encode(format.split_map_output(line.as_bytes())));
+        let mut records =
+            lines.map(|line| format.encode_sort_record(format.split_map_output(line.as_bytes())));
         records.sort();
-        let line =
-            |record: &Vec<u8>| format.reduce_input_pieces(KeyValueLine::decode(record).unwrap()).concat();
+        let line = |record: &Vec<u8>| {
+            format.reduce_input_pieces(KeyValueLine::decode_sort_record(record).unwrap()).concat()
+        };
         let sorted = ["11.14.2.2\t", "11.14.2.3\ta.b", "11.12.1.1", "11.12.1.2", "11.11.4.1", "11.9.0.0"];
         assert_eq!(records.each_ref().map(line), sorted.map(str::as_bytes));
-        let reducers = lines.map(|line| format.partition(format.split_map_output(line.as_bytes()), 12));
+        let reducers =
+            lines.map(|line| format.partition_for_key(format.split_map_output(line.as_bytes()), 12));
         assert!(reducers[0] == reducers[3] && reducers[1] == reducers[4] && reducers[0] != reducers[1]);
     }
 

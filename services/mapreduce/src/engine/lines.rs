@@ -70,7 +70,7 @@ impl<W: Write> LineWriter<W> {
 
     /// Writes a line, given in fragments, `count` times with its terminator.
     #[inline]
-    pub(crate) fn write(&mut self, line: &[&[u8]], count: u64) -> Result<(), Error> {
+    pub(crate) fn write_repeated_line(&mut self, line: &[&[u8]], count: u64) -> Result<(), Error> {
         self.lines += count;
         for _ in 0..count {
             line.iter().for_each(|piece| self.buffer.extend_from_slice(piece));

@@ -53,12 +53,12 @@ enum MapOutputSink<'a> {
 
 impl MapOutputSink<'_> {
     #[inline]
-    fn add(&mut self, line: &[u8]) -> Result<(), Error> {
+    fn add_mapped_line(&mut self, line: &[u8]) -> Result<(), Error> {
         match self {
             Self::Sorter(spread, sorter) => sorter.add_line(spread, line),
-            Self::Output(None, output) => output.write(&[line], 1),
+            Self::Output(None, output) => output.write_repeated_line(&[line], 1),
             Self::Output(Some(keys), output) => {
-                output.write(&keys.output_line_pieces(keys.split_map_output(line)), 1)
+                output.write_repeated_line(&keys.output_line_pieces(keys.split_map_output(line)), 1)
             }
         }
     }
@@ -106,7 +106,7 @@ impl MapTask<'_> {
         let mut done = 0;
         for part in self.parts {
             match self.map {
-                Map::Program(command) => match TokenizerOptions::parse(command) {
+                Map::Program(command) => match TokenizerOptions::from_command(command) {
                     Some(rules) => self.run_tokenizer(rules, part, done, &mut sink)?,
                     None => self.run_program(command, part, done, &mut sink)?,
                 },
@@ -158,25 +158,25 @@ impl MapTask<'_> {
                     MapOutputSink::Sorter(Partitioner::Hash, sorter) => {
                         split_words(block).try_for_each(|word| {
                             let hash = hash(word);
-                            sorter.add(partition_for_hash(hash, self.partitions), hash, word)
+                            sorter.add_line_occurrence(partition_for_hash(hash, self.partitions), hash, word)
                         })
                     }
-                    _ => split_words(block).try_for_each(|word| sink.add(word)),
+                    _ => split_words(block).try_for_each(|word| sink.add_mapped_line(word)),
                 })
             }
             Map::Words => self.for_each_block(part, BlockBoundary::Lines, before, |block| {
                 lines(block)
                     .flat_map(|line| split_words(split_keyed_line(line).1))
-                    .try_for_each(|word| sink.add(word))
+                    .try_for_each(|word| sink.add_mapped_line(word))
             }),
             Map::Grep(pattern) => {
                 let grep = LineMatcher::new(pattern)?;
                 self.for_each_block(part, BlockBoundary::Lines, before, |block| {
-                    grep.for_each_match(block, |line| sink.add(line))
+                    grep.for_each_match(block, |line| sink.add_mapped_line(line))
                 })
             }
             Map::Lines => self.for_each_block(part, BlockBoundary::Lines, before, |block| {
-                lines(block).try_for_each(|line| sink.add(line))
+                lines(block).try_for_each(|line| sink.add_mapped_line(line))
             }),
             Map::Index => self.emit_index_entries(part, before, sink),
             Map::Program(_) => unreachable!("a program is not a built-in function"),
@@ -191,7 +191,9 @@ impl MapTask<'_> {
         sink: &mut MapOutputSink<'_>,
     ) -> Result<(), Error> {
         let mut add = |text: &[u8]| {
-            self.controls.0.add_to_counter(INVALID_WORDS, tokenize(text, rules, |word| sink.add(word))?);
+            self.controls
+                .0
+                .add_to_counter(INVALID_WORDS, tokenize(text, rules, |word| sink.add_mapped_line(word))?);
             Ok(())
         };
         if part.is_keyed {
@@ -221,7 +223,7 @@ impl MapTask<'_> {
                     entry.extend_from_slice(word);
                     entry.push(b'\t');
                     entry.extend_from_slice(name);
-                    sink.add(&entry)
+                    sink.add_mapped_line(&entry)
                 };
                 if !part.is_keyed {
                     return split_words(block).try_for_each(|word| add(word, &file));
@@ -256,7 +258,7 @@ impl MapTask<'_> {
         let take = |output: ChildStdout| {
             for_each_line(output, |line| {
                 put_out += 1;
-                sink.add(line)
+                sink.add_mapped_line(line)
             })
         };
         program.run(self.controls, take, |input| {
@@ -286,7 +288,7 @@ impl MapTask<'_> {
                 match ran {
                     Ok(()) => for_each_line(&mapped[..], |line| {
                         put_out += 1;
-                        sink.add(line)
+                        sink.add_mapped_line(line)
                     })?,
                     Err(Error::Retryable(why)) => {
                         // Roll back the failed run's counters: the halves are counted again.

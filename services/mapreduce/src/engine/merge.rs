@@ -20,7 +20,7 @@ const EMPTY_NODE: usize = usize::MAX;
 
 /// A partition of a run, in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RunSegment {
+pub(crate) struct RunPartitionLocation {
     pub(crate) path: PathBuf,
     pub(crate) extent: PartitionExtent,
 }
@@ -36,32 +36,34 @@ pub(crate) struct RunMerger {
 impl RunMerger {
     /// Merges `pieces` within about `memory` bytes. Intermediate passes write to `folder`.
     pub(crate) fn new(
-        mut pieces: Vec<RunSegment>,
+        mut pieces: Vec<RunPartitionLocation>,
         memory: usize,
         folder: &Path,
         stop: &CancelToken,
     ) -> Result<Self, Error> {
-        pieces.retain(|piece| piece.extent.length() > 0);
+        pieces.retain(|piece| piece.extent.extent_bytes() > 0);
         let mut steps = 0;
         while pieces.len() > RUNS_MAX {
             // Merge the shortest first, to rewrite as few bytes as possible.
-            pieces.sort_by_key(|piece| piece.extent.length());
+            pieces.sort_by_key(|piece| piece.extent.extent_bytes());
             let first = RUNS_MAX.min(pieces.len() - RUNS_MAX + 1);
-            let merged: Vec<RunSegment> = pieces.drain(..first).collect();
+            let merged: Vec<RunPartitionLocation> = pieces.drain(..first).collect();
             let path = folder.join(format!("merged-{steps}"));
             let extent = Self::open_segments(&merged, memory)?.write_run(&path, stop)?;
             for piece in merged.iter().filter(|piece| piece.path.starts_with(folder)) {
                 std::fs::remove_file(&piece.path)?;
             }
-            pieces.push(RunSegment { path, extent });
+            pieces.push(RunPartitionLocation { path, extent });
             steps += 1;
         }
         Ok(Self::open_segments(&pieces, memory)?)
     }
 
-    fn open_segments(pieces: &[RunSegment], memory: usize) -> io::Result<Self> {
+    fn open_segments(pieces: &[RunPartitionLocation], memory: usize) -> io::Result<Self> {
         let buffer_bytes = (memory / pieces.len().max(1)).clamp(BUFFER_BYTES_MIN, BUFFER_BYTES_MAX);
-        let open = |piece: &RunSegment| RunReader::new(File::open(&piece.path)?, piece.extent, buffer_bytes);
+        let open = |piece: &RunPartitionLocation| {
+            RunReader::new(File::open(&piece.path)?, piece.extent, buffer_bytes)
+        };
         let runs: Vec<RunReader> = pieces.iter().map(open).collect::<io::Result<_>>()?;
         let mut merge = Self { tree: vec![EMPTY_NODE; runs.len()], runs, line: Vec::new() };
         for run in (0..merge.runs.len()).rev() {
@@ -74,7 +76,7 @@ impl RunMerger {
         let mut run = RunWriter::create(path)?;
         let mut lines = 0_u64;
         while let Some((line, count)) = self.next()? {
-            run.add(line, count)?;
+            run.add_counted_line(line, count)?;
             lines += 1;
             if lines.is_multiple_of(1 << 16) {
                 stop.check_cancelled()?;
@@ -95,22 +97,25 @@ impl RunMerger {
     pub(crate) fn next(&mut self) -> io::Result<Option<(&[u8], u64)>> {
         let Some(&first) = self.tree.first() else { return Ok(None) };
         let run = &mut self.runs[first];
-        let mut count = run.count();
+        let mut count = run.line_occurrences();
         if count == 0 {
             return Ok(None);
         }
         let beginning = run.sort_prefix();
         self.line.clear();
-        self.line.extend_from_slice(run.line());
+        self.line.extend_from_slice(run.current_line());
         run.advance()?;
         self.replay_loser_tree(first);
         loop {
             let next = self.tree[0];
             let run = &mut self.runs[next];
-            if run.sort_prefix() != beginning || run.count() == 0 || run.line() != self.line {
+            if run.sort_prefix() != beginning
+                || run.line_occurrences() == 0
+                || run.current_line() != self.line
+            {
                 return Ok(Some((self.line.as_slice(), count)));
             }
-            count += run.count();
+            count += run.line_occurrences();
             run.advance()?;
             self.replay_loser_tree(next);
         }
@@ -139,9 +144,9 @@ impl RunMerger {
     #[inline]
     fn is_before(&self, left: usize, right: usize) -> bool {
         let (left, right) = (&self.runs[left], &self.runs[right]);
-        match (left.count() == 0, right.count() == 0) {
+        match (left.line_occurrences() == 0, right.line_occurrences() == 0) {
             (false, false) => match left.sort_prefix().cmp(&right.sort_prefix()) {
-                Ordering::Equal => left.line() < right.line(),
+                Ordering::Equal => left.current_line() < right.current_line(),
                 order => order.is_lt(),
             },
             (left, _) => !left,

@@ -19,7 +19,7 @@ pub(crate) enum Partitioner {
 impl Partitioner {
     /// The partition of a line whose hash is `whole`.
     #[inline]
-    pub(crate) fn partition(&self, line: &[u8], whole: u64, partitions: u32) -> u32 {
+    pub(crate) fn partition_for_line(&self, line: &[u8], whole: u64, partitions: u32) -> u32 {
         match self {
             Self::Hash if partitions == 1 => 0,
             Self::Hash => {
@@ -27,7 +27,7 @@ impl Partitioner {
                 partition_for_hash(if key.len() == line.len() { whole } else { hash(key) }, partitions)
             }
             Self::Ranges(borders) => borders.partition_point(|border| border.0.as_slice() <= line) as u32,
-            Self::KeyFields(keys) => keys.partition(keys.split_map_output(line), partitions),
+            Self::KeyFields(keys) => keys.partition_for_key(keys.split_map_output(line), partitions),
         }
     }
 

@@ -5,7 +5,7 @@ use super::cancel::CancelToken;
 use super::error::Error;
 use super::keys::{KeyFieldSettings, KeyValueLine};
 use super::lines::{LineWriter, for_each_line};
-use super::merge::{RunMerger, RunSegment};
+use super::merge::{RunMerger, RunPartitionLocation};
 use super::program::UserProgram;
 use super::report::TaskReporter;
 use crate::job::Reduce;
@@ -23,7 +23,7 @@ pub(crate) struct ReduceTask<'a> {
     pub(crate) program: &'a UserProgram,
     /// With key settings, the segments hold records instead of lines.
     pub(crate) keys: Option<&'a KeyFieldSettings>,
-    pub(crate) pieces: Vec<RunSegment>,
+    pub(crate) pieces: Vec<RunPartitionLocation>,
     pub(crate) memory: usize,
     /// The folder for intermediate merge passes.
     pub(crate) folder: &'a Path,
@@ -34,7 +34,7 @@ impl ReduceTask<'_> {
     /// Writes the partition's output to `path` and syncs it.
     pub(crate) fn write_output(self, path: &Path) -> Result<(), Error> {
         let (report, stop) = self.controls;
-        let bytes = self.pieces.iter().map(|piece| piece.extent.length()).sum();
+        let bytes = self.pieces.iter().map(|piece| piece.extent.extent_bytes()).sum();
         report.set_total_bytes(bytes);
         let merge = RunMerger::new(self.pieces, self.memory, self.folder, stop)
             .map_err(|error| error.with_disk_full_path(self.folder))?;
@@ -45,16 +45,17 @@ impl ReduceTask<'_> {
         match self.reduce {
             Reduce::Count => {
                 while let Some((line, count)) = lines.next()? {
-                    output.write(&[line, b"\t", count.to_string().as_bytes()], 1)?;
+                    output.write_repeated_line(&[line, b"\t", count.to_string().as_bytes()], 1)?;
                 }
             }
             Reduce::Lines => {
                 while let Some((line, count)) = lines.next()? {
                     match self.keys {
-                        Some(keys) => {
-                            output.write(&keys.output_line_pieces(KeyValueLine::decode(line)?), count)?
-                        }
-                        None => output.write(&[line], count)?,
+                        Some(keys) => output.write_repeated_line(
+                            &keys.output_line_pieces(KeyValueLine::decode_sort_record(line)?),
+                            count,
+                        )?,
+                        None => output.write_repeated_line(&[line], count)?,
                     }
                 }
             }
@@ -63,20 +64,20 @@ impl ReduceTask<'_> {
                 let program = UserProgram { command: command.clone(), ..self.program.clone() };
                 let take = |from: ChildStdout| {
                     for_each_line(from, |line| match self.keys {
-                        Some(keys) => {
-                            output.write(&keys.output_line_pieces(keys.split_reduce_output(line)), 1)
-                        }
-                        None => output.write(&[line], 1),
+                        Some(keys) => output
+                            .write_repeated_line(&keys.output_line_pieces(keys.split_reduce_output(line)), 1),
+                        None => output.write_repeated_line(&[line], 1),
                     })
                 };
                 program.run(self.controls, take, |input| {
                     let mut input = LineWriter::new(input);
                     while let Some((line, count)) = lines.next()? {
                         match self.keys {
-                            Some(keys) => {
-                                input.write(&keys.reduce_input_pieces(KeyValueLine::decode(line)?), count)?
-                            }
-                            None => input.write(&[line], count)?,
+                            Some(keys) => input.write_repeated_line(
+                                &keys.reduce_input_pieces(KeyValueLine::decode_sort_record(line)?),
+                                count,
+                            )?,
+                            None => input.write_repeated_line(&[line], count)?,
                         }
                     }
                     input.finish().map(drop)

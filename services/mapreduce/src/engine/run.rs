@@ -68,7 +68,7 @@ impl RunWriter {
 
     /// Adds a line that occurs `count` times.
     #[inline]
-    pub(crate) fn add(&mut self, line: &[u8], count: u64) -> io::Result<()> {
+    pub(crate) fn add_counted_line(&mut self, line: &[u8], count: u64) -> io::Result<()> {
         push_varint(&mut self.buffer, count);
         push_varint(&mut self.buffer, line.len() as u64);
         self.buffer.extend_from_slice(line);
@@ -143,16 +143,16 @@ pub(crate) fn read_index(file: &mut File) -> io::Result<Vec<PartitionExtent>> {
         return Err(corruption_error("index checksum mismatch"));
     }
     let (entries, _) = entries.as_chunks::<ENTRY_BYTES>();
-    Ok(entries.iter().map(PartitionExtent::decode).collect())
+    Ok(entries.iter().map(PartitionExtent::decode_index_entry).collect())
 }
 
 impl PartitionExtent {
-    fn decode(entry: &[u8; ENTRY_BYTES]) -> Self {
+    fn decode_index_entry(entry: &[u8; ENTRY_BYTES]) -> Self {
         let mut entry = entry.as_slice();
         Self { begin: entry.get_u64_le(), end: entry.get_u64_le(), crc: entry.get_u32_le() }
     }
 
-    pub(crate) fn length(&self) -> u64 {
+    pub(crate) fn extent_bytes(&self) -> u64 {
         self.end.saturating_sub(self.begin)
     }
 }
@@ -183,7 +183,7 @@ impl RunReader {
         file.seek(SeekFrom::Start(extent.begin))?;
         let mut run = Self {
             file,
-            remaining_bytes: extent.length(),
+            remaining_bytes: extent.extent_bytes(),
             buffer: Vec::new(),
             buffer_bytes: buffer_bytes.max(HEAD_BYTES_MAX),
             at: 0,
@@ -199,7 +199,7 @@ impl RunReader {
 
     /// The current line.
     #[inline]
-    pub(crate) fn line(&self) -> &[u8] {
+    pub(crate) fn current_line(&self) -> &[u8] {
         &self.buffer[self.line.clone()]
     }
 
@@ -211,7 +211,7 @@ impl RunReader {
 
     /// How often the line occurs; 0 after the last one.
     #[inline]
-    pub(crate) fn count(&self) -> u64 {
+    pub(crate) fn line_occurrences(&self) -> u64 {
         self.count
     }
 
@@ -243,7 +243,7 @@ impl RunReader {
         }
         self.line = self.at..self.at + length;
         self.at += length;
-        self.sort_prefix = bytes::sort_prefix(self.line());
+        self.sort_prefix = bytes::sort_prefix(self.current_line());
         Ok(())
     }
 
@@ -294,11 +294,11 @@ mod tests {
 
     fn write(path: &Path) -> Vec<PartitionExtent> {
         let mut run = RunWriter::create(path).unwrap();
-        run.add(b"a", 1).unwrap();
-        run.add(&[b'b'; 300], 200).unwrap();
+        run.add_counted_line(b"a", 1).unwrap();
+        run.add_counted_line(&[b'b'; 300], 200).unwrap();
         run.end_partition();
         run.end_partition();
-        run.add(b"", 3).unwrap();
+        run.add_counted_line(b"", 3).unwrap();
         run.end_partition();
         run.finish().unwrap()
     }
@@ -309,7 +309,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("run");
         let mut run = RunWriter::create(&path).unwrap();
-        run.add(b"the\t1", 130).unwrap();
+        run.add_counted_line(b"the\t1", 130).unwrap();
         run.end_partition();
         run.finish().unwrap();
         let golden = [
@@ -333,12 +333,12 @@ mod tests {
             let lines = |extent: PartitionExtent| {
                 let mut run = RunReader::new(File::open(&path).unwrap(), extent, buffer_bytes).unwrap();
                 let mut lines = Vec::new();
-                while run.count() > 0 {
-                    lines.push((run.line().to_vec(), run.count()));
+                while run.line_occurrences() > 0 {
+                    lines.push((run.current_line().to_vec(), run.line_occurrences()));
                     run.advance().unwrap();
                 }
                 run.advance().unwrap();
-                assert_eq!(run.count(), 0);
+                assert_eq!(run.line_occurrences(), 0);
                 lines
             };
             assert_eq!(lines(extents[0]), [(b"a".to_vec(), 1), (vec![b'b'; 300], 200)]);
@@ -358,7 +358,7 @@ mod tests {
             let mut file = File::open(&path)?;
             for extent in read_index(&mut file)? {
                 let mut run = RunReader::new(File::open(&path)?, extent, 64)?;
-                while run.count() > 0 {
+                while run.line_occurrences() > 0 {
                     run.advance()?;
                 }
             }

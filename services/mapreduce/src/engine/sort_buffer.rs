@@ -103,18 +103,21 @@ impl SortBuffer {
     /// Adds one occurrence of a line; returns false and changes nothing if the table is full. `hash` is the [whole
     /// line's](super::bytes::hash).
     #[inline]
-    pub(crate) fn add(&mut self, partition: u32, hash: u64, line: &[u8]) -> bool {
+    pub(crate) fn try_add_line(&mut self, partition: u32, hash: u64, line: &[u8]) -> bool {
         if !self.deduplicates {
-            return self.push(partition, line);
+            return self.append_without_dedup(partition, line);
         }
         let (sign, mask) = (line_fingerprint(line, hash), self.slots.len() - 1);
         let mut place = hash as usize & mask;
         loop {
             let DedupHashSlot { fingerprint: known, count, at } = self.slots[place];
             if count == 0 {
-                return self.insert(place, partition, sign, line);
+                return self.insert_into_slot(place, partition, sign, line);
             }
-            if known == sign && count < u32::MAX && (line.len() < SHORT_BYTES || self.line(at) == line) {
+            if known == sign
+                && count < u32::MAX
+                && (line.len() < SHORT_BYTES || self.line_at_offset(at) == line)
+            {
                 self.slots[place].count += 1;
                 self.lines += 1;
                 return true;
@@ -124,7 +127,7 @@ impl SortBuffer {
     }
 
     /// The line whose header is at that offset.
-    fn line(&self, at: u32) -> &[u8] {
+    fn line_at_offset(&self, at: u32) -> &[u8] {
         let (_, length) = read_header(&self.bytes, at);
         &self.bytes[at as usize + HEAD_BYTES..][..length as usize]
     }
@@ -137,7 +140,7 @@ impl SortBuffer {
     }
 
     /// Stores a new line in a free slot.
-    fn insert(&mut self, place: usize, partition: u32, sign: u64, line: &[u8]) -> bool {
+    fn insert_into_slot(&mut self, place: usize, partition: u32, sign: u64, line: &[u8]) -> bool {
         let taken = (self.distinct + 1) * (size_of::<SortRecord>() + SLOTS_BYTES);
         if !self.has_capacity(HEAD_BYTES + line.len() + taken, line) {
             return false;
@@ -150,13 +153,13 @@ impl SortBuffer {
         self.distinct += 1;
         self.lines += 1;
         if self.distinct * 2 > self.slots.len() {
-            self.grow();
+            self.grow_hash_table();
         }
         true
     }
 
     /// Appends a line without deduplication.
-    fn push(&mut self, partition: u32, line: &[u8]) -> bool {
+    fn append_without_dedup(&mut self, partition: u32, line: &[u8]) -> bool {
         let taken = (self.records.len() + 1) * size_of::<SortRecord>();
         if !self.has_capacity(line.len() + taken, line) {
             return false;
@@ -170,7 +173,7 @@ impl SortBuffer {
 
     /// Doubles the hash table, or turns deduplication off if it does not pay off.
     #[cold]
-    fn grow(&mut self) {
+    fn grow_hash_table(&mut self) {
         if self.distinct >= DEDUP_TRIAL_LINES && self.lines < REPEATS_MIN * self.distinct as u64 {
             self.convert_slots_to_records();
             (self.deduplicates, self.slots) = (false, Vec::new());
@@ -180,7 +183,7 @@ impl SortBuffer {
         let mut slots = vec![DedupHashSlot::default(); 2 * old.len()];
         let mask = slots.len() - 1;
         for slot in old.into_iter().filter(|slot| slot.count > 0) {
-            let mut place = hash(self.line(slot.at)) as usize & mask;
+            let mut place = hash(self.line_at_offset(slot.at)) as usize & mask;
             while slots[place].count > 0 {
                 place = (place + 1) & mask;
             }
@@ -203,7 +206,7 @@ impl SortBuffer {
 
     /// Calls `each` with every line and its count in sorted order, and with an end marker after each partition. Leaves the
     /// table empty.
-    pub(crate) fn drain(
+    pub(crate) fn drain_sorted(
         &mut self,
         partitions: u32,
         mut each: impl FnMut(DrainedItem<'_>) -> Result<(), Error>,

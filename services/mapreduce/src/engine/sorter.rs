@@ -42,9 +42,18 @@ impl<'a> ExternalSorter<'a> {
 
     /// Adds one occurrence of a line. `hash` is the [whole line's](super::bytes::hash).
     #[inline]
-    pub(crate) fn add(&mut self, partition: u32, hash: u64, line: &[u8]) -> Result<(), Error> {
+    pub(crate) fn add_line_occurrence(
+        &mut self,
+        partition: u32,
+        hash: u64,
+        line: &[u8],
+    ) -> Result<(), Error> {
         debug_assert!(partition < self.partitions, "the line belongs to a partition of the job");
-        if self.table.add(partition, hash, line) { Ok(()) } else { self.spill_and_add(partition, hash, line) }
+        if self.table.try_add_line(partition, hash, line) {
+            Ok(())
+        } else {
+            self.spill_and_add(partition, hash, line)
+        }
     }
 
     #[cold]
@@ -56,7 +65,7 @@ impl<'a> ExternalSorter<'a> {
             )));
         }
         self.spill()?;
-        let is_added = self.table.add(partition, hash, line);
+        let is_added = self.table.try_add_line(partition, hash, line);
         assert!(is_added, "an empty table has room for any line");
         Ok(())
     }
@@ -68,13 +77,13 @@ impl<'a> ExternalSorter<'a> {
             return self.add_pair(keys, keys.split_map_output(line));
         }
         let whole = hash(line);
-        self.add(spread.partition(line, whole, self.partitions), whole, line)
+        self.add_line_occurrence(spread.partition_for_line(line, whole, self.partitions), whole, line)
     }
 
     /// Adds a line of a job with key settings, as its record.
     fn add_pair(&mut self, keys: &KeyFieldSettings, pair: KeyValueLine<'_>) -> Result<(), Error> {
-        let record = keys.encode(pair);
-        self.add(keys.partition(pair, self.partitions), hash(&record), &record)
+        let record = keys.encode_sort_record(pair);
+        self.add_line_occurrence(keys.partition_for_key(pair, self.partitions), hash(&record), &record)
     }
 
     /// Spills the table to the target.
@@ -85,9 +94,9 @@ impl<'a> ExternalSorter<'a> {
             SpillTarget::Runs(folder, runs) => {
                 let path = folder.join(format!("run-{}", runs.len()));
                 let mut run = RunWriter::create(&path).map_err(Error::with_path(&path))?;
-                self.table.drain(self.partitions, |event| {
+                self.table.drain_sorted(self.partitions, |event| {
                     match event {
-                        DrainedItem::Line(line, count) => run.add(line, count)?,
+                        DrainedItem::Line(line, count) => run.add_counted_line(line, count)?,
                         DrainedItem::PartitionEnd => run.end_partition(),
                     }
                     Ok(())

@@ -4,7 +4,7 @@ use super::cancel::CancelToken;
 use super::error::Error;
 use super::keys::KeyFieldSettings;
 use super::map::MapTask;
-use super::merge::RunSegment;
+use super::merge::RunPartitionLocation;
 use super::partitioner::{Partitioner, range_split_points};
 use super::program::UserProgram;
 use super::reduce::ReduceTask;
@@ -77,7 +77,7 @@ impl LocalJob<'_> {
             std::fs::create_dir(&runs).unwrap();
             for run in mapping.write_sorted_runs(&runs)? {
                 for (partition, extent) in read_index(&mut File::open(&run)?)?.into_iter().enumerate() {
-                    pieces[partition].push(RunSegment { path: run.clone(), extent });
+                    pieces[partition].push(RunPartitionLocation { path: run.clone(), extent });
                 }
             }
             begin = end;
@@ -88,7 +88,7 @@ impl LocalJob<'_> {
 
     fn reduce(
         &self,
-        pieces: Vec<RunSegment>,
+        pieces: Vec<RunPartitionLocation>,
         program: &UserProgram,
         folder: &Path,
         surroundings: (&TaskReporter, &CancelToken),

@@ -148,7 +148,7 @@ impl MapReduceAttempt {
                 })?;
                 let value = text.strip_suffix(b"\n").unwrap_or(&text);
                 for line in value.split(|byte| *byte == b'\n') {
-                    file.write(&[&key, b"\t", line], 1)?;
+                    file.write_repeated_line(&[&key, b"\t", line], 1)?;
                 }
             }
         }

@@ -2,7 +2,7 @@
 //! partition's bytes, and their checksum in a header.
 
 use crate::engine::error::Error;
-use crate::engine::merge::RunSegment;
+use crate::engine::merge::RunPartitionLocation;
 use crate::engine::run::{PartitionExtent, read_index};
 use crate::record::MapOutputLocation;
 use bytes::Bytes;
@@ -55,7 +55,7 @@ impl ShuffleServer {
     pub(crate) async fn start(listen: &str, root: PathBuf) -> io::Result<Self> {
         let listener = TcpListener::bind(listen).await?;
         let address = listener.local_addr()?.to_string();
-        Ok(Self { address, serving: tokio::spawn(serve(listener, root.into())) })
+        Ok(Self { address, serving: tokio::spawn(serve_runs(listener, root.into())) })
     }
 
     pub(crate) fn address(&self) -> &str {
@@ -74,7 +74,7 @@ impl Drop for ShuffleServer {
     }
 }
 
-async fn serve(listener: TcpListener, root: Arc<Path>) {
+async fn serve_runs(listener: TcpListener, root: Arc<Path>) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let Ok(place) = places.clone().acquire_owned().await else { return };
@@ -174,13 +174,13 @@ pub(crate) async fn fetch_partition(
     partition: u32,
     secret: &str,
     folder: &Path,
-) -> Result<Option<Vec<RunSegment>>, Error> {
+) -> Result<Option<Vec<RunPartitionLocation>>, Error> {
     let mut pieces = Vec::new();
     for run in 0..runs.count {
         let path = runs.folder.join(format!("run-{run}"));
         // The folder's name is random, so no other machine has the same path.
         let piece = match open_partition(path.clone(), partition as usize).await {
-            Ok((_, extent)) => RunSegment { path, extent },
+            Ok((_, extent)) => RunPartitionLocation { path, extent },
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 tracing::warn!(%error, "a run is damaged: {}", path.display());
                 return Ok(None);
@@ -229,7 +229,7 @@ async fn download_partition(
     partition: u32,
     secret: &str,
     folder: &Path,
-) -> Result<RunSegment, DownloadError> {
+) -> Result<RunPartitionLocation, DownloadError> {
     let gone = |error: reqwest::Error| DownloadError::Gone(error.to_string());
     let job = runs.folder.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
     let url = format!("http://{}/{job}/{}/run-{run}/{partition}", runs.address, runs.name);
@@ -252,7 +252,7 @@ async fn download_partition(
         end += chunk.len() as u64;
     }
     file.flush().await.map_err(disk)?;
-    Ok(RunSegment { path, extent: PartitionExtent { begin: 0, end, crc } })
+    Ok(RunPartitionLocation { path, extent: PartitionExtent { begin: 0, end, crc } })
 }
 
 #[cfg(test)]
@@ -272,8 +272,8 @@ mod tests {
         std::fs::write(runs.with_file_name("secret"), "s3").unwrap();
         let mut run = RunWriter::create(&runs.join("run-0")).unwrap();
         run.end_partition();
-        run.add(b"the", 7).unwrap();
-        run.add(&vec![b'x'; 3 * CHUNK_BYTES], 1).unwrap();
+        run.add_counted_line(b"the", 7).unwrap();
+        run.add_counted_line(&vec![b'x'; 3 * CHUNK_BYTES], 1).unwrap();
         run.end_partition();
         run.finish().unwrap();
         let lender = ShuffleServer::start("127.0.0.1:0", folder.path().join("there")).await.unwrap();

@@ -27,7 +27,7 @@ impl HdfsRoot {
     }
 }
 
-pub(super) fn execute(root: &HdfsRoot, words: &[&str]) -> Result<(), Failure> {
+pub(super) fn run_fs_command(root: &HdfsRoot, words: &[&str]) -> Result<(), Failure> {
     let Some((what, words)) = words.split_first() else { return Err(unknown_command_error("")) };
     let (options, names): (Vec<&str>, Vec<&str>) = words.iter().partition(|word| word.starts_with('-'));
     if let Some(option) = options.iter().find(|option| !supported_options(what).contains(option)) {
@@ -180,8 +180,9 @@ mod tests {
     #[test]
     fn options_are_checked() {
         let folder = tempfile::tempdir().unwrap();
-        let fs =
-            |command: &str| execute(&HdfsRoot(folder.path().into()), &command.split(' ').collect::<Vec<_>>());
+        let fs = |command: &str| {
+            run_fs_command(&HdfsRoot(folder.path().into()), &command.split(' ').collect::<Vec<_>>())
+        };
         fs("-mkdir -p hdfs:///a/b").unwrap();
         assert!(fs("-ls -t hdfs:///a").unwrap_err().to_string().ends_with("fs -ls -t"));
         fs("-rm hdfs:///a").unwrap_err();

@@ -96,7 +96,7 @@ impl KeyFieldSpec {
             }
         }
         if self.order.is_reversed {
-            invert(&mut record[start..]);
+            invert_bytes(&mut record[start..]);
         }
     }
 }
@@ -135,11 +135,11 @@ fn push_sortable_number(text: &[u8], record: &mut Vec<u8>) {
     record.extend_from_slice(&(whole.len() as u32).to_be_bytes());
     record.extend(whole.iter().chain(fraction).chain(&[0]));
     if is_negative {
-        invert(&mut record[start..]);
+        invert_bytes(&mut record[start..]);
     }
 }
 
-fn invert(bytes: &mut [u8]) {
+fn invert_bytes(bytes: &mut [u8]) {
     bytes.iter_mut().for_each(|byte| *byte = !*byte);
 }
 

@@ -37,11 +37,12 @@ impl CombineStage<'_> {
         };
         program.run(*surroundings, take, |input| {
             let mut input = LineWriter::new(input);
-            table.drain(partitions, |event| match (event, spread.key_settings()) {
-                (DrainedItem::Line(record, count), Some(keys)) => {
-                    input.write(&keys.reduce_input_pieces(KeyValueLine::decode(record)?), count)
-                }
-                (DrainedItem::Line(line, count), None) => input.write(&[line], count),
+            table.drain_sorted(partitions, |event| match (event, spread.key_settings()) {
+                (DrainedItem::Line(record, count), Some(keys)) => input.write_repeated_line(
+                    &keys.reduce_input_pieces(KeyValueLine::decode_sort_record(record)?),
+                    count,
+                ),
+                (DrainedItem::Line(line, count), None) => input.write_repeated_line(&[line], count),
                 (DrainedItem::PartitionEnd, _) => Ok(()),
             })?;
             read = input.finish()?.0;
