@@ -42,7 +42,7 @@ impl ArrivalTimeEstimator {
 
     /// Records that the process is running, and timestamps a datagram that is read now. The clock is read on both sides of
     /// `pause_count`, since a pause can fall between any two lines.
-    pub(crate) fn observe(&mut self, pause_count: impl FnOnce() -> u64) -> DatagramArrivalTime {
+    pub(crate) fn timestamp_datagram(&mut self, pause_count: impl FnOnce() -> u64) -> DatagramArrivalTime {
         let (before, pauses, after) = (Instant::now(), pause_count(), Instant::now());
         if pauses != self.pauses {
             if after - self.last_running < PAUSE_MIN {
@@ -65,7 +65,7 @@ impl ArrivalTimeEstimator {
         ttl: Duration,
         pause_count: impl FnOnce() -> u64,
     ) -> Option<Duration> {
-        self.observe(pause_count);
+        self.timestamp_datagram(pause_count);
         let earliest = arrival.earliest.filter(|_| arrival.pauses == self.pauses)?;
         ttl.checked_sub(earliest.elapsed())
     }
@@ -89,18 +89,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn heartbeats_age_with_a_pause() {
         let mut backlog = ArrivalTimeEstimator::new(0);
-        let queued = backlog.observe(|| 0);
+        let queued = backlog.timestamp_datagram(|| 0);
         advance(Duration::from_secs(3)).await;
-        let waited = backlog.observe(|| 1);
+        let waited = backlog.timestamp_datagram(|| 1);
         assert_eq!((queued.is_delayed(), waited.is_delayed()), (false, true));
         assert_eq!(backlog.time_left(waited, TTL, || 1), Some(Duration::from_secs(7)));
         assert_eq!(backlog.time_left(queued, TTL, || 1), None);
         // A second pause begins before the socket is empty.
         advance(Duration::from_secs(8)).await;
-        let waited = backlog.observe(|| 2);
+        let waited = backlog.timestamp_datagram(|| 2);
         assert_eq!(backlog.time_left(waited, TTL, || 2), None);
         advance(DRAIN_TIME).await;
-        let fresh = backlog.observe(|| 2);
+        let fresh = backlog.timestamp_datagram(|| 2);
         assert_eq!(backlog.time_left(fresh, TTL, || 2), Some(TTL));
     }
 
@@ -108,7 +108,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_pause_of_unknown_length_ends_all_heartbeats() {
         let mut backlog = ArrivalTimeEstimator::new(0);
-        let (queued, waited) = (backlog.observe(|| 0), backlog.observe(|| 1));
+        let (queued, waited) = (backlog.timestamp_datagram(|| 0), backlog.timestamp_datagram(|| 1));
         assert_eq!([queued, waited].map(|arrival| backlog.time_left(arrival, TTL, || 1)), [None, None]);
     }
 }

@@ -137,9 +137,9 @@ async fn run_gossip_loop(
     loop {
         tokio::select! {
             input = inputs.recv() => match input {
-                Some(GossipCommand::Data(data)) => swim.receive(&data, Instant::now()),
+                Some(GossipCommand::Data(data)) => swim.receive_datagram(&data, Instant::now()),
                 Some(GossipCommand::Announce(address)) => swim.announce_to(address, Instant::now()),
-                Some(GossipCommand::Broadcast(name, text)) => swim.broadcast(name, text, Instant::now()),
+                Some(GossipCommand::Broadcast(name, text)) => swim.broadcast_event(name, text, Instant::now()),
                 None => break,
             },
             () = sleep_until(swim.next_tick()) => swim.tick(Instant::now()),

@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{
-    Datagram, Failure, Host, Listener, Page, Parts, Right, Service, Settings, Task, with_state,
+    ConsolePage, Datagram, Failure, Host, Listener, Parts, Right, Service, Settings, Task, with_state,
 };
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -118,7 +118,7 @@ impl Service for Membership {
                 Task::on_every_node("gossip", move |host| run_node_gossip(talked.clone(), host))
                     .survive_pauses(),
             )
-            .page(Page::new("Members", move |host, _| page::render_members_page(host, ear.clone())))
+            .page(ConsolePage::new("Members", move |host, _| page::render_members_page(host, ear.clone())))
     }
 }
 
@@ -135,7 +135,7 @@ async fn handle_datagram(
         return Ok(());
     }
     let beat = Heartbeat::parse(&datagram.bytes)?;
-    let arrival = ear.arrivals.lock().observe(|| host.pause_count());
+    let arrival = ear.arrivals.lock().timestamp_datagram(|| host.pause_count());
     match ear.heartbeats.lock().record_heartbeat(beat, arrival) {
         true => Ok(()),
         false => Err("too many heartbeat senders".into()),
@@ -147,7 +147,7 @@ async fn run_node_gossip(ear: Arc<MembershipServiceState>, host: Host) -> Result
     let address = advertised_address(&host).await?;
     let name = host.node().to_string();
     // Any number would do, but peers of earlier releases expect one above the Unix time of this node's last start.
-    let incarnation = host.time().await?.wall_ms();
+    let incarnation = host.cluster_time().await?.wall_ms();
     let (gossip, work) = GossipHandle::with_incarnation(&name, address, incarnation).await?;
     *ear.gossip.lock() = Some(gossip.clone());
     let client = host.space();

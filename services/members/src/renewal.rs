@@ -26,7 +26,7 @@ const WRITE_GRACE: Duration = Duration::from_millis(500);
 const CREATIONS_MAX: usize = 4_096;
 
 /// The value and TTL to write to a sender's key.
-struct MemberKeyCreation {
+struct MemberKeyWriteParams {
     id: String,
     value: Vec<u8>,
     ttl: Duration,
@@ -38,7 +38,7 @@ pub(crate) async fn publish_heartbeats(ear: &MembershipServiceState, host: &Host
     // Slow writes must not look like a pause.
     let tick = async {
         loop {
-            ear.arrivals.lock().observe(|| host.pause_count());
+            ear.arrivals.lock().timestamp_datagram(|| host.pause_count());
             sleep(RENEWAL_POLL_INTERVAL).await;
         }
     };
@@ -46,7 +46,7 @@ pub(crate) async fn publish_heartbeats(ear: &MembershipServiceState, host: &Host
     let (creations, mut queued) = mpsc::channel(CREATIONS_MAX);
     let create_all = stream::poll_fn(|context| queued.poll_recv(context)).for_each_concurrent(
         CONCURRENT_WRITES_MAX,
-        async |write: MemberKeyCreation| {
+        async |write: MemberKeyWriteParams| {
             if let Err(error) = create_member_key(ear, host, &write).await {
                 schedule_retry(ear, &write.id, &error);
             }
@@ -63,7 +63,7 @@ pub(crate) async fn publish_heartbeats(ear: &MembershipServiceState, host: &Host
 async fn write_renewals(
     ear: &MembershipServiceState,
     host: &Host,
-    creations: &mpsc::Sender<MemberKeyCreation>,
+    creations: &mpsc::Sender<MemberKeyWriteParams>,
 ) -> Result<(), Failure> {
     loop {
         let renewals = ear.heartbeats.lock().take_due_renewals(Instant::now());
@@ -91,7 +91,7 @@ async fn renew_member(
     ear: &MembershipServiceState,
     host: &Host,
     renewal: &DueKeyRenewal,
-) -> Result<Option<MemberKeyCreation>, Error> {
+) -> Result<Option<MemberKeyWriteParams>, Error> {
     let DueKeyRenewal { id, stats: heard, is_new, arrival } = renewal;
     let (client, mut noted) =
         (host.space(), HeartbeatMemberRecord { node: host.node().0, heard: heard.clone() });
@@ -104,7 +104,7 @@ async fn renew_member(
         noted.heard.for_ms += before.heard.for_ms;
     }
     let value = serde_json::to_vec(&noted).expect("strings and numbers are always JSON");
-    let write = MemberKeyCreation {
+    let write = MemberKeyWriteParams {
         id: id.clone(),
         value,
         ttl: Duration::from_millis(heard.ttl_ms),
@@ -116,7 +116,7 @@ async fn renew_member(
 /// False if the key does not exist.
 async fn extend_member_key(
     client: &Client,
-    MemberKeyCreation { id, value, ttl, .. }: &MemberKeyCreation,
+    MemberKeyWriteParams { id, value, ttl, .. }: &MemberKeyWriteParams,
 ) -> Result<bool, Error> {
     let key = format!("{MEMBERS_PREFIX}{id}");
     let extension =
@@ -128,7 +128,7 @@ async fn extend_member_key(
 async fn create_member_key(
     ear: &MembershipServiceState,
     host: &Host,
-    write: &MemberKeyCreation,
+    write: &MemberKeyWriteParams,
 ) -> Result<(), Error> {
     let (client, key) = (host.space(), format!("{MEMBERS_PREFIX}{}", write.id));
     let time_left = || ear.arrivals.lock().time_left(write.arrival, write.ttl, || host.pause_count());

@@ -27,8 +27,8 @@ pub(crate) fn routes(ear: &Arc<MembershipServiceState>) -> Routes {
             "List the gossip peers: address and state, by name",
         )
         .route("POST /gossip/{name}", Write, broadcast_event, "broadcast", "Spread a text by gossip")
-        .status(202)
-        .extension(ear)
+        .with_success_status(202)
+        .with_handler_extension(ear)
 }
 
 async fn list_gossip_peers(ear: Extension<Arc<MembershipServiceState>>) -> Result<Json<Members>, Problem> {

@@ -193,7 +193,7 @@ impl SwimStateMachine {
         }
     }
 
-    pub(crate) fn receive(&mut self, datagram: &[u8], now: Instant) {
+    pub(crate) fn receive_datagram(&mut self, datagram: &[u8], now: Instant) {
         self.advance_clock(now);
         if let Ok(header) = Codec::<GossipPeerIdentity>::decode_header(&mut PostcardCodec, datagram) {
             self.resolve_identities(&header);
@@ -208,10 +208,10 @@ impl SwimStateMachine {
     /// Announces this participant to the one at `address`.
     pub(crate) fn announce_to(&mut self, address: SocketAddr, now: Instant) {
         self.advance_clock(now);
-        self.announce(GossipPeerIdentity { address, name: String::new(), incarnation: 0 });
+        self.announce_to_peer(GossipPeerIdentity { address, name: String::new(), incarnation: 0 });
     }
 
-    pub(crate) fn broadcast(&mut self, name: String, text: String, now: Instant) {
+    pub(crate) fn broadcast_event(&mut self, name: String, text: String, now: Instant) {
         self.advance_clock(now);
         self.event_number += 1;
         let event =
@@ -271,14 +271,14 @@ impl SwimStateMachine {
         let own = self.foca.identity();
         if dst.address == own.address && dst.win_addr_conflict(own) {
             self.renew_identity(dst.incarnation);
-            self.announce(src.clone());
+            self.announce_to_peer(src.clone());
         }
         let mut known = self.foca.iter_membership_state().map(foca::Member::id);
         let winner =
             known.find(|known| known.address == src.address && known.win_addr_conflict(src)).cloned();
         drop(known);
         if let Some(winner) = winner {
-            self.announce(winner);
+            self.announce_to_peer(winner);
         }
     }
 
@@ -304,10 +304,10 @@ impl SwimStateMachine {
         // Others may have new identities too, and accept only an announcement under their old ones.
         let others: Vec<GossipPeerIdentity> =
             self.foca.iter_members().map(|member| member.id().clone()).collect();
-        others.into_iter().for_each(|other| self.announce(other));
+        others.into_iter().for_each(|other| self.announce_to_peer(other));
     }
 
-    fn announce(&mut self, to: GossipPeerIdentity) {
+    fn announce_to_peer(&mut self, to: GossipPeerIdentity) {
         let announced = self.foca.announce(to, &mut self.runtime);
         self.process_foca_output(announced);
     }

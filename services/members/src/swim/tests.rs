@@ -51,7 +51,7 @@ impl Network {
             for Participant { swim, socket, .. } in self.participants.iter_mut().filter(|one| one.is_running)
             {
                 swim.tick(self.now);
-                socket.drain(..).for_each(|datagram| swim.receive(&datagram, self.now));
+                socket.drain(..).for_each(|datagram| swim.receive_datagram(&datagram, self.now));
                 sent.extend(std::iter::from_fn(|| swim.next_datagram()));
             }
             for (to, datagram) in sent {
