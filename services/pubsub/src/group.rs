@@ -78,7 +78,7 @@ impl<'a> ConsumerGroupMember<'a> {
 
     /// Creates the group unless it exists. It starts after the number `after`, or else at the end of the log.
     pub(crate) async fn join_group(&mut self, after: Option<u64>) -> Result<(), Problem> {
-        self.window.resume();
+        self.window.mark_fetch_outcome_unknown();
         self.cursor = 0;
         let (log, start) = (log_key(self.topic), after.map_or("$".to_owned(), format_stream_id));
         let create =
@@ -90,7 +90,7 @@ impl<'a> ConsumerGroupMember<'a> {
     }
 
     /// Delivers messages; returns true when the topic has become live, false when the connection has ended.
-    pub(crate) async fn run(&mut self, outbox: &SubscriberOutbox) -> Result<bool, Problem> {
+    pub(crate) async fn deliver_messages(&mut self, outbox: &SubscriberOutbox) -> Result<bool, Problem> {
         let mut changes = self.topics.data.changes(log_key(self.topic).as_bytes());
         let mut settings = self.topics.settings.watch_changes();
         while let Some(setting) = self.topics.settings.get(self.topic).await? {
@@ -120,7 +120,7 @@ impl<'a> ConsumerGroupMember<'a> {
         if host.pause_count() != pause_count {
             return Ok(NextFetchTrigger::Now);
         }
-        let FetchResult { messages, lost, member_records } = self.fetch(&plan, removed).await?;
+        let FetchResult { messages, lost, member_records } = self.fetch_messages(&plan, removed).await?;
         if lost > 0
             && !outbox.send(SubscriptionEvent::Lost { name: self.topic.to_owned(), count: lost }).await
         {
@@ -130,7 +130,7 @@ impl<'a> ConsumerGroupMember<'a> {
             let Ok(slot) = outbox.sender.reserve().await else { return Ok(NextFetchTrigger::Never) };
             if host.pause_count() != pause_count {
                 // Other members may have claimed the rest during the pause.
-                self.window.resume();
+                self.window.mark_fetch_outcome_unknown();
                 break;
             }
             self.window.record_delivery(entry.number);
@@ -170,7 +170,7 @@ impl<'a> ConsumerGroupMember<'a> {
         Ok((plan, removed))
     }
 
-    async fn fetch(&mut self, plan: &FetchPlan, removed: u64) -> Result<FetchResult, Problem> {
+    async fn fetch_messages(&mut self, plan: &FetchPlan, removed: u64) -> Result<FetchResult, Problem> {
         let claims =
             plan.claims.iter().map(|claim| self.xclaim_command(claim.number, claim.idle_ms_min, &[]));
         let renewals = plan

@@ -27,7 +27,7 @@ mod topics;
 mod window;
 
 use service_cli::CliCommand;
-use service_host::{Command, Host, Listener, Page, Parts, Right, Service, Settings, Task, with_state};
+use service_host::{Command, ConsolePage, Host, Listener, Parts, Right, Service, Settings, Task, with_state};
 use std::sync::Arc;
 use topics::TopicBroker;
 
@@ -53,7 +53,7 @@ impl Service for PubSubService {
         "Serves publish/subscribe topics over HTTP, and over a line protocol at `listen`."
     }
 
-    fn requires(&self) -> &'static [&'static str] {
+    fn required_services(&self) -> &'static [&'static str] {
         &["bus"]
     }
 
@@ -88,6 +88,6 @@ impl Service for PubSubService {
             .task(writes)
             .task(sweep)
             .task(Task::on_one_node("trim", trim))
-            .page(Page::new("Topics", page::render_topics_page))
+            .page(ConsolePage::new("Topics", page::render_topics_page))
     }
 }

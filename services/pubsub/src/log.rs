@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use service_host::Problem;
-use service_redis::{RedisCollections, Reply, build_command, reply_to_problem};
+use service_redis::{InProcessRedisClient, Reply, build_command, reply_to_problem};
 
 /// An entry of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -99,7 +99,7 @@ pub(crate) fn find_info_field<'r>(info: &'r Reply, name: &str) -> Option<&'r Rep
 
 /// Executes commands atomically, and fails if one of them does.
 pub(crate) async fn execute_atomically(
-    data: &RedisCollections,
+    data: &InProcessRedisClient,
     commands: Vec<Vec<Bytes>>,
 ) -> Result<Vec<Reply>, Problem> {
     let replies = data.together(commands, None).await.expect("commands without a condition are executed");
@@ -111,14 +111,14 @@ pub(crate) async fn execute_atomically(
 
 /// Like [`execute_atomically`], for a fixed number of commands.
 pub(crate) async fn execute_array<const N: usize>(
-    data: &RedisCollections,
+    data: &InProcessRedisClient,
     commands: [Vec<Bytes>; N],
 ) -> Result<[Reply; N], Problem> {
     Ok(execute_atomically(data, commands.into()).await?.try_into().expect("each command has one reply"))
 }
 
 /// Reads the extent of a topic's log, which need not exist.
-pub(crate) async fn read_extent(data: &RedisCollections, topic: &str) -> Result<TopicLogBounds, Problem> {
+pub(crate) async fn read_extent(data: &InProcessRedisClient, topic: &str) -> Result<TopicLogBounds, Problem> {
     let log = log_key(topic);
     match data.call([b"exists", log.as_bytes()]).await {
         Reply::Integer(0) => return Ok(TopicLogBounds::default()),

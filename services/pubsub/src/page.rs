@@ -4,10 +4,10 @@ use crate::overview::{TopicSummary, TopicsOverview};
 use maud::html;
 use serde_json::json;
 use service_host::html::render_table;
-use service_host::{Failure, Host, Markup, PageRequest};
+use service_host::{ConsolePageRequest, Failure, Host, Markup};
 
 /// `/pubsub` in the console.
-pub(crate) async fn render_topics_page(host: Host, _request: PageRequest) -> Result<Markup, Failure> {
+pub(crate) async fn render_topics_page(host: Host, _request: ConsolePageRequest) -> Result<Markup, Failure> {
     let TopicsOverview { kept, settings } = TopicsOverview::fetch(host.client()).await?;
     Ok(html! {
         @if settings.is_empty() {

@@ -104,7 +104,7 @@ impl TopicBroker {
     async fn trim_batch(&self, topic: &str, cached: &TopicRetentionSetting) -> Result<usize, Problem> {
         let head = self.read_oldest_entries(topic).await?;
         let now = match cached.age_ms_max {
-            Some(_) => Some(self.host.time().await?),
+            Some(_) => Some(self.host.cluster_time().await?),
             None => None,
         };
         if head.entries_to_trim(cached, now).is_empty() {
@@ -150,7 +150,7 @@ impl TopicBroker {
             oldest: parse_entries(oldest)?,
             count: parse_count(&count).unwrap_or_default(),
             bytes: parse_count(&bytes).unwrap_or_default(),
-            checkpoint: PublishTimeCheckpoint::parse(&checkpoint),
+            checkpoint: PublishTimeCheckpoint::checkpoint_from_reply(&checkpoint),
             settings_epoch: parse_count(&epoch).unwrap_or_default(),
         })
     }
@@ -204,7 +204,7 @@ impl OldestEntriesSnapshot {
 }
 
 impl PublishTimeCheckpoint {
-    fn parse(reply: &Reply) -> Option<Self> {
+    fn checkpoint_from_reply(reply: &Reply) -> Option<Self> {
         let Reply::Bulk(text) = reply else { return None };
         let (number, cluster_ms) = std::str::from_utf8(text).ok()?.split_once(' ')?;
         Some(Self { number: number.parse().ok()?, cluster_ms: cluster_ms.parse().ok()? })
@@ -297,7 +297,8 @@ mod tests {
     fn a_checkpoint_bounds_stamps_from_the_future() {
         let mut head = log_with(2 * START_MS, None);
         assert!(head.needs_checkpoint(ClusterTime::exactly(START_MS)));
-        head.checkpoint = PublishTimeCheckpoint::parse(&Reply::Bulk(format!("1 {START_MS}").into()));
+        head.checkpoint =
+            PublishTimeCheckpoint::checkpoint_from_reply(&Reply::Bulk(format!("1 {START_MS}").into()));
         assert!(!head.needs_checkpoint(ClusterTime::exactly(START_MS)));
         assert!(!is_removed(&head, START_MS + HOUR_MS - 1, 0));
         assert!(is_removed(&head, START_MS + HOUR_MS + 1, 0));

@@ -69,7 +69,7 @@ pub(crate) fn routes(topics: &Arc<TopicBroker>) -> Routes {
     Routes::new()
         .route("GET /", Read, get_overview, "getOverview", "List the kept topics and their settings")
         .route("POST /topics/{topic}", Write, publish, "publish", "Publish a message")
-        .returns(BodyContentDoc::response::<PublishResult>())
+        .with_response_doc(BodyContentDoc::json_response_body::<PublishResult>())
         .route(
             "GET /topics/{topic}",
             Read,
@@ -89,7 +89,7 @@ pub(crate) fn routes(topics: &Arc<TopicBroker>) -> Routes {
             "openSocket",
             "Publish and subscribe over a WebSocket",
         )
-        .extension(topics)
+        .with_handler_extension(topics)
 }
 
 async fn get_overview(topics: SharedTopics) -> Result<Json<TopicsOverview>, Problem> {

@@ -106,7 +106,7 @@ impl TopicSettingCache {
     }
 
     /// Stores the setting of a topic or pattern; `None` removes it.
-    pub(crate) async fn write(
+    pub(crate) async fn store_setting(
         &self,
         name: &str,
         setting: Option<&TopicRetentionSetting>,

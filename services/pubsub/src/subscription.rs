@@ -218,5 +218,5 @@ async fn follow_as_group_member(
     let live_until = heard.as_ref().map(|(last, _)| *last);
     member.join_group(wanted.from.map(|from| from.saturating_sub(1)).or(live_until)).await?;
     signal_ready(ready);
-    member.run(outbox).await
+    member.deliver_messages(outbox).await
 }

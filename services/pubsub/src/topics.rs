@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use service_bus::{Bus, Message, QueueLimits, SubscriberEvent, TopicFilter};
 use service_host::{Host, Problem};
-use service_redis::{RedisCollections, Reply, build_command, reply_to_problem};
+use service_redis::{InProcessRedisClient, Reply, build_command, reply_to_problem};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -30,7 +30,7 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct TopicBroker {
     pub(crate) host: Host,
     pub(crate) bus: Arc<Bus>,
-    pub(crate) data: RedisCollections,
+    pub(crate) data: InProcessRedisClient,
     pub(crate) settings: TopicSettingCache,
 }
 
@@ -66,7 +66,7 @@ impl TopicBroker {
         Self {
             host: host.clone(),
             bus: Bus::of(host),
-            data: RedisCollections::new(host),
+            data: InProcessRedisClient::new(host),
             settings: TopicSettingCache::new(host),
         }
     }
@@ -79,7 +79,7 @@ impl TopicBroker {
     ) -> Result<(), Problem> {
         validate_topic_name(name, true)?;
         setting.map_or(Ok(()), TopicRetentionSetting::validate)?;
-        self.settings.write(name, setting).await?;
+        self.settings.store_setting(name, setting).await?;
         self.fence_pending_trims().await?;
         // The next publisher may use any node, so wait until all reachable nodes have the setting.
         let nodes = self.host.nodes().await?;
@@ -139,7 +139,7 @@ impl TopicBroker {
         // The cached time lags after a pause that no local clock shows, which would shorten the message's life.
         let now = match setting.age_ms_max {
             Some(_) => self.host.fresh_time().await?,
-            None => self.host.time().await?,
+            None => self.host.cluster_time().await?,
         };
         let count = match (setting.count_max, setting.bytes_max) {
             // Nodes of the previous release trim such a topic without counting what they remove.

@@ -97,7 +97,7 @@ impl PrefetchWindow {
     }
 
     /// Records that a fetch may have assigned messages to this member that it never received.
-    pub(crate) fn resume(&mut self) {
+    pub(crate) fn mark_fetch_outcome_unknown(&mut self) {
         self.is_resuming = true;
     }
 
@@ -277,7 +277,7 @@ mod tests {
     #[test]
     fn resuming_skips_what_others_have_claimed() {
         let mut window = holding(&[1]);
-        window.resume();
+        window.mark_fetch_outcome_unknown();
         assert_eq!(claimed(&window.plan_fetch(&[own(1, 5), other(2, 5), own(3, 5)])), [3]);
     }
 }

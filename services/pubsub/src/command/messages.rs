@@ -71,7 +71,7 @@ pub(super) async fn subscribe(args: SubArgs) -> Result<(), Failure> {
     }
     let mut left = args.count.unwrap_or(u64::MAX);
     while left > 0 {
-        let message = match subscription.receive().await? {
+        let message = match subscription.next_message_or_loss().await? {
             MessageOrLoss::Message(message) => message,
             MessageOrLoss::Lost(count) => {
                 write_stderr(&format!("LOST {} {count}\n", args.topic))?;
