@@ -99,7 +99,7 @@ pub fn commands() -> Vec<CliCommand> {
 async fn run_lock_command(args: LockArgs) -> Result<ExitCode, Failure> {
     let LockArgs { name, now, keep_daemons, common } = args;
     let daemons = if keep_daemons { DaemonizedChildPolicy::Keep } else { DaemonizedChildPolicy::Terminate };
-    let mut signals = ForwardedSignalReceiver::catch()?;
+    let mut signals = ForwardedSignalReceiver::install_handlers()?;
     let acquired = async {
         let lock = Lock::new(&common.nodes.connect().await?, &name).ttl(common.ttl);
         if !now {
@@ -119,13 +119,13 @@ async fn run_lock_command(args: LockArgs) -> Result<ExitCode, Failure> {
         held = acquired => held?,
         code = signals.wait_for_termination() => return Ok(code),
     };
-    let code = common.run(held, daemons, &mut signals, &mut false).await?;
+    let code = common.run_program_while_held(held, daemons, &mut signals, &mut false).await?;
     code.ok_or_else(|| Failure::Exit(EXIT_LOST, format!("{name} was lost, and the program was ended")))
 }
 
 async fn run_elect_command(args: ElectArgs) -> Result<ExitCode, Failure> {
     let ElectArgs { name, candidate, common } = args;
-    let mut signals = ForwardedSignalReceiver::catch()?;
+    let mut signals = ForwardedSignalReceiver::install_handlers()?;
     let candidate = candidate.unwrap_or_else(default_holder_name);
     let client = tokio::select! {
         client = common.nodes.connect() => client?,
@@ -138,7 +138,10 @@ async fn run_elect_command(args: ElectArgs) -> Result<ExitCode, Failure> {
             held = campaign(&election) => held?,
             code = signals.wait_for_termination() => return Ok(code),
         };
-        match common.run(held, DaemonizedChildPolicy::Terminate, &mut signals, &mut is_stopping).await? {
+        match common
+            .run_program_while_held(held, DaemonizedChildPolicy::Terminate, &mut signals, &mut is_stopping)
+            .await?
+        {
             Some(code) => return Ok(code),
             None if is_stopping => {
                 return Err(Failure::Exit(
@@ -167,7 +170,7 @@ async fn campaign(election: &Election) -> Result<Held, client::Error> {
 impl LockElectCommonArgs {
     /// Runs the program to its end and releases `held`. Returns its exit code, or `None` if `held` was lost first. Sets
     /// `is_stopping` once a signal requests a shutdown.
-    async fn run(
+    async fn run_program_while_held(
         &self,
         mut held: Held,
         daemons: DaemonizedChildPolicy,
@@ -176,10 +179,10 @@ impl LockElectCommonArgs {
     ) -> Result<Option<ExitCode>, Failure> {
         let (token, lease) = (held.token().to_string(), held.lease().to_string());
         let variables = program_environment(&token, &lease, credentials::is_token_inherited());
-        let mut program = match SupervisedProcess::start(&self.command, &variables, daemons) {
+        let mut program = match SupervisedProcess::start_program(&self.command, &variables, daemons) {
             Ok(program) => program,
             Err(failure) => {
-                release(held).await;
+                release_lock_or_leadership(held).await;
                 return Err(failure);
             }
         };
@@ -187,7 +190,7 @@ impl LockElectCommonArgs {
             tokio::select! {
                 status = program.wait() => {
                     program.terminate(Instant::now() + END_TIME_MIN).await;
-                    release(held).await;
+                    release_lock_or_leadership(held).await;
                     return status.map(|status| Some(exit_code(status).into()));
                 }
                 signal = signals.recv() => {
@@ -211,7 +214,7 @@ fn program_environment(token: &str, lease: &str, has_credential: bool) -> Vec<(&
 }
 
 /// Releases at once, so that the next holder need not wait for the TTL.
-async fn release(held: Held) {
+async fn release_lock_or_leadership(held: Held) {
     let late = |_| {
         Err(client::Error::Unavailable { attempts: 1, last: format!("no answer in {RELEASE_TIMEOUT:?}") })
     };

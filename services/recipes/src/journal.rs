@@ -17,7 +17,7 @@ pub(crate) struct ChangedKeyJournal {
 }
 
 impl ChangedKeyJournal {
-    pub(crate) fn record(&mut self, key: &[u8]) {
+    pub(crate) fn record_changed_key(&mut self, key: &[u8]) {
         if self.keys.len() == CHANGES_MAX {
             self.keys.pop_front();
         }
@@ -26,13 +26,13 @@ impl ChangedKeyJournal {
     }
 
     /// Records that any key may have changed.
-    pub(crate) fn reset(&mut self) {
+    pub(crate) fn mark_all_keys_changed(&mut self) {
         self.keys.clear();
         self.end += 1;
     }
 
     /// The keys that changed after `cursor`, which moves to the end; `None` if the journal does not reach back that far.
-    pub(crate) fn read(&self, cursor: &mut MirrorCursor) -> Option<Vec<Vec<u8>>> {
+    pub(crate) fn read_changed_keys(&self, cursor: &mut MirrorCursor) -> Option<Vec<Vec<u8>>> {
         let MirrorCursor(from) = std::mem::replace(cursor, MirrorCursor(self.end));
         let unread = usize::try_from(self.end.checked_sub(from)?).ok()?;
         let start = self.keys.len().checked_sub(unread)?;
@@ -48,16 +48,16 @@ mod tests {
     #[test]
     fn readers_get_each_change_or_a_gap() {
         let (mut journal, mut cursor) = (ChangedKeyJournal::default(), MirrorCursor::default());
-        journal.record(b"a");
-        journal.record(b"b");
-        assert_eq!(journal.read(&mut cursor), Some(vec![b"a".to_vec(), b"b".to_vec()]));
-        assert_eq!(journal.read(&mut cursor), Some(Vec::new()));
-        journal.reset();
-        journal.record(b"c");
-        assert_eq!(journal.read(&mut cursor), None);
-        (0..CHANGES_MAX).for_each(|_| journal.record(b"d"));
-        assert_eq!(journal.read(&mut cursor).map(|keys| keys.len()), Some(CHANGES_MAX));
-        (0..=CHANGES_MAX).for_each(|_| journal.record(b"e"));
-        assert_eq!((journal.read(&mut cursor), journal.keys.len()), (None, CHANGES_MAX));
+        journal.record_changed_key(b"a");
+        journal.record_changed_key(b"b");
+        assert_eq!(journal.read_changed_keys(&mut cursor), Some(vec![b"a".to_vec(), b"b".to_vec()]));
+        assert_eq!(journal.read_changed_keys(&mut cursor), Some(Vec::new()));
+        journal.mark_all_keys_changed();
+        journal.record_changed_key(b"c");
+        assert_eq!(journal.read_changed_keys(&mut cursor), None);
+        (0..CHANGES_MAX).for_each(|_| journal.record_changed_key(b"d"));
+        assert_eq!(journal.read_changed_keys(&mut cursor).map(|keys| keys.len()), Some(CHANGES_MAX));
+        (0..=CHANGES_MAX).for_each(|_| journal.record_changed_key(b"e"));
+        assert_eq!((journal.read_changed_keys(&mut cursor), journal.keys.len()), (None, CHANGES_MAX));
     }
 }

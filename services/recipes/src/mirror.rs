@@ -48,7 +48,7 @@ impl<T> Mirror<T> {
             let Err(error) = self.follow_once(client, prefix).await;
             match error {
                 // The space does not exist yet.
-                Error::Rejected { code: Code::UnknownSpace, .. } => self.replace(Vec::new()),
+                Error::Rejected { code: Code::UnknownSpace, .. } => self.replace_all_records(Vec::new()),
                 error if error.retryable() => {
                     tracing::debug!(prefix, %error, "cannot list keys; the mirror may be stale");
                 }
@@ -64,12 +64,12 @@ impl<T> Mirror<T> {
         loop {
             if !is_listed {
                 // The watch reports every change since its start.
-                self.replace(client.scan(Range::prefix(prefix)).collect(usize::MAX).await?);
+                self.replace_all_records(client.scan(Range::prefix(prefix)).collect(usize::MAX).await?);
             }
             match watch.next().await {
                 Ok(told) => {
                     is_listed = !told.compacted;
-                    self.apply(told);
+                    self.apply_changes(told);
                 }
                 Err(error) if error.retryable() => {
                     tracing::debug!(prefix, %error, "cannot watch keys; the mirror may be stale");
@@ -80,18 +80,18 @@ impl<T> Mirror<T> {
         }
     }
 
-    fn replace(&self, records: Vec<Record>) {
+    fn replace_all_records(&self, records: Vec<Record>) {
         let items = records.into_iter().filter_map(|record| {
             let value = (self.read)(&record)?;
             Some((record.key.to_vec(), MirrorEntry { value, revision: record.revision }))
         });
         *self.items.write() = items.collect();
-        self.journal.lock().reset();
+        self.journal.lock().mark_all_keys_changed();
         self.changes.send_modify(|changes| *changes += 1);
     }
 
     /// Applies the changes of a watch with values. [`follow`](Self::follow) does this by itself.
-    pub fn apply(&self, told: Changes) {
+    pub fn apply_changes(&self, told: Changes) {
         if told.changes.is_empty() {
             return;
         }
@@ -101,7 +101,7 @@ impl<T> Mirror<T> {
             if items.get(&*key).is_some_and(|known| known.revision >= revision) {
                 continue;
             }
-            self.journal.lock().record(&key);
+            self.journal.lock().record_changed_key(&key);
             match (kind, version, value) {
                 (ChangeKind::Put, Some(version), Some(value)) => {
                     let record = Record { key, value, version, revision };
@@ -134,7 +134,7 @@ impl<T> Mirror<T> {
     /// The keys that changed after `cursor`, which moves past them; a key may repeat. `None` means that any key may have
     /// changed: the mirror listed its keys again, or the cursor was more than 4,096 changes behind.
     pub fn changed_keys(&self, cursor: &mut MirrorCursor) -> Option<Vec<Vec<u8>>> {
-        self.journal.lock().read(cursor)
+        self.journal.lock().read_changed_keys(cursor)
     }
 
     /// Calls `look` for each key under `prefix`, in order, on one consistent state.
@@ -196,7 +196,7 @@ mod tests {
             version: Version(1),
             revision: Revision(revision),
         };
-        mirror.replace(vec![record("a/1", 5), record("a/2", 6), record("b", 7)]);
+        mirror.replace_all_records(vec![record("a/1", 5), record("a/2", 6), record("b", 7)]);
         let changes = vec![
             put("a/1", 4, Some("4")),
             put("a/2", 8, Some("8")),
@@ -205,7 +205,7 @@ mod tests {
             Change { kind: ChangeKind::Delete, ..put("b", 6, None) },
             Change { kind: ChangeKind::Delete, ..put("a/1", 11, None) },
         ];
-        mirror.apply(Changes { changes, compacted: false });
+        mirror.apply_changes(Changes { changes, compacted: false });
         let mut seen = Vec::new();
         mirror.each("a/", |key, item| seen.push((key.to_vec(), item.value)));
         assert_eq!((seen, mirror.get("b")), (vec![(b"a/2".to_vec(), 8)], Some(7)));

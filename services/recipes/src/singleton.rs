@@ -42,7 +42,7 @@ pub struct SingletonTask {
 
 /// The key's version and revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct KeyVersion {
+struct ClaimKeyVersion {
     version: Version,
     revision: Revision,
 }
@@ -50,7 +50,7 @@ struct KeyVersion {
 /// This process's ownership of a singleton task.
 #[derive(Debug)]
 pub struct SingletonClaim {
-    mark: KeyVersion,
+    mark: ClaimKeyVersion,
     /// The start time of the write that produced `mark`.
     since: Instant,
     token: u64,
@@ -58,7 +58,7 @@ pub struct SingletonClaim {
 
 /// Another process's renewal, and when this process first saw it.
 struct ObservedRenewal {
-    mark: KeyVersion,
+    mark: ClaimKeyVersion,
     at: Instant,
 }
 
@@ -116,7 +116,7 @@ impl SingletonTask {
     /// Runs `work` while renewing ownership; `None` if ownership was lost and `work` was dropped.
     pub async fn run<T>(&self, turn: &mut SingletonClaim, work: impl Future<Output = T>) -> Option<T> {
         enum RenewalLoopEvent<T> {
-            Changed(Option<(KeyVersion, Instant)>),
+            Changed(Option<(ClaimKeyVersion, Instant)>),
             Ended(T),
         }
         let mut work = pin!(work);
@@ -125,7 +125,7 @@ impl SingletonTask {
             let next = async {
                 tokio::select! {
                     biased;
-                    changed = self.renew(turn) => RenewalLoopEvent::Changed(changed),
+                    changed = self.renew_claim_when_due(turn) => RenewalLoopEvent::Changed(changed),
                     result = &mut work => RenewalLoopEvent::Ended(result),
                 }
             };
@@ -137,7 +137,7 @@ impl SingletonTask {
     }
 
     /// Renews the key when due, with retries; `None` if this process no longer owns it.
-    async fn renew(&self, turn: &SingletonClaim) -> Option<(KeyVersion, Instant)> {
+    async fn renew_claim_when_due(&self, turn: &SingletonClaim) -> Option<(ClaimKeyVersion, Instant)> {
         sleep_until(turn.since + RENEW_INTERVAL).await;
         let mut mark = turn.mark;
         loop {
@@ -170,23 +170,23 @@ impl SingletonTask {
     }
 
     /// The key's version and whether this process owns it; `None` if the key is absent.
-    async fn read_owner(&self) -> Result<Option<(KeyVersion, bool)>, Error> {
+    async fn read_owner(&self) -> Result<Option<(ClaimKeyVersion, bool)>, Error> {
         let value = self.client.get(&self.key).await?;
         Ok(value.map(|value| {
-            let mark = KeyVersion { version: value.version, revision: value.revision };
+            let mark = ClaimKeyVersion { version: value.version, revision: value.revision };
             (mark, value.bytes == self.worker.as_bytes())
         }))
     }
 
     /// Writes this process's name if `expect` holds. Also returns when the write began.
-    async fn write_claim(&self, expect: WritePrecondition) -> Result<(KeyVersion, Instant), Error> {
+    async fn write_claim(&self, expect: WritePrecondition) -> Result<(ClaimKeyVersion, Instant), Error> {
         let since = Instant::now();
         let written = self.client.put_if(&self.key, &self.worker, expect).await?;
-        Ok((KeyVersion { version: written.version, revision: written.revision }, since))
+        Ok((ClaimKeyVersion { version: written.version, revision: written.revision }, since))
     }
 }
 
-impl KeyVersion {
+impl ClaimKeyVersion {
     /// The condition that the key has been neither changed nor recreated.
     fn unchanged_condition(self) -> WritePrecondition {
         WritePrecondition::Exactly { version: self.version, revision: self.revision }
