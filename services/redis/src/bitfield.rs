@@ -1,6 +1,6 @@
 //! `BITFIELD` and `BITFIELD_RO`: integers of any width at any bit offset of a string. Sidekiq keeps its histograms in them.
 
-use crate::error::{CommandError, CommandResult, reject, syntax_error};
+use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
 use crate::strings::TEXT_BYTES_MAX;
@@ -29,18 +29,18 @@ enum BitFieldOperation {
 }
 
 pub(crate) fn bitfield(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    execute(view, &arguments[0], &parse_operations(&arguments[1..])?)
+    execute_operations(view, &arguments[0], &parse_operations(&arguments[1..])?)
 }
 
 pub(crate) fn bitfield_ro(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let operations = parse_operations(&arguments[1..])?;
     if required_length(&operations).is_some() {
-        return reject("ERR BITFIELD_RO only supports the GET subcommand");
+        return reject_command("ERR BITFIELD_RO only supports the GET subcommand");
     }
-    execute(view, &arguments[0], &operations)
+    execute_operations(view, &arguments[0], &operations)
 }
 
-fn execute(
+fn execute_operations(
     view: &mut TxnView<'_>,
     key: &[u8],
     operations: &[(BitField, BitFieldOperation)],
@@ -49,7 +49,7 @@ fn execute(
     let (mut text, written) = (stored.to_vec(), required_length(operations));
     // As in Redis, a write extends the string even if it fails by overflow.
     text.resize(text.len().max(written.unwrap_or_default()), 0);
-    let replies = operations.iter().map(|(field, operation)| field.apply(operation, &mut text));
+    let replies = operations.iter().map(|(field, operation)| field.apply_operation(operation, &mut text));
     let replies = replies.map(|value| value.map_or(Reply::Nothing, Reply::Integer)).collect();
     if written.is_some() {
         view.put_string(key, text, deadline);
@@ -69,19 +69,19 @@ fn parse_operations(mut arguments: &[Bytes]) -> Result<Vec<(BitField, BitFieldOp
         arguments = match arguments {
             [] => return Ok(operations),
             [name, kind, offset, rest @ ..] if is_keyword(name, "GET") => {
-                operations.push((BitField::parse(kind, offset)?, BitFieldOperation::Get));
+                operations.push((BitField::parse_type_and_offset(kind, offset)?, BitFieldOperation::Get));
                 rest
             }
             [name, kind, offset, value, rest @ ..] if is_keyword(name, "SET") => {
                 operations.push((
-                    BitField::parse(kind, offset)?,
+                    BitField::parse_type_and_offset(kind, offset)?,
                     BitFieldOperation::Set(parse_integer(value)?, overflow),
                 ));
                 rest
             }
             [name, kind, offset, by, rest @ ..] if is_keyword(name, "INCRBY") => {
                 operations.push((
-                    BitField::parse(kind, offset)?,
+                    BitField::parse_type_and_offset(kind, offset)?,
                     BitFieldOperation::Increment(parse_integer(by)?, overflow),
                 ));
                 rest
@@ -91,7 +91,7 @@ fn parse_operations(mut arguments: &[Bytes]) -> Result<Vec<(BitField, BitFieldOp
                     () if is_keyword(mode, "WRAP") => OverflowMode::Wrap,
                     () if is_keyword(mode, "SAT") => OverflowMode::Saturate,
                     () if is_keyword(mode, "FAIL") => OverflowMode::Fail,
-                    () => return reject("ERR Invalid OVERFLOW type specified"),
+                    () => return reject_command("ERR Invalid OVERFLOW type specified"),
                 };
                 rest
             }
@@ -102,13 +102,13 @@ fn parse_operations(mut arguments: &[Bytes]) -> Result<Vec<(BitField, BitFieldOp
 
 impl BitField {
     /// `kind` is like `u8` or `i64`. `offset` counts bits, or after `#` fields of that kind.
-    fn parse(kind: &[u8], offset: &[u8]) -> Result<Self, CommandError> {
+    fn parse_type_and_offset(kind: &[u8], offset: &[u8]) -> Result<Self, CommandError> {
         let number = |digits: &[u8]| usize::try_from(parse_integer(digits).ok()?).ok();
         let (is_signed, width) = match kind.split_first().map(|(sign, width)| (*sign, number(width))) {
             Some((b'i', Some(width @ 1..=64))) => (true, width),
             Some((b'u', Some(width @ 1..=63))) => (false, width),
             _ => {
-                return reject(
+                return reject_command(
                     "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
                 );
             }
@@ -119,12 +119,12 @@ impl BitField {
         };
         match start.filter(|start| *start <= 8 * TEXT_BYTES_MAX - width) {
             Some(start) => Ok(Self { is_signed, bits: start..start + width }),
-            None => reject("ERR bit offset is not an integer or out of range"),
+            None => reject_command("ERR bit offset is not an integer or out of range"),
         }
     }
 
     /// The operation's reply; `None` for a write that failed by overflow.
-    fn apply(&self, operation: &BitFieldOperation, text: &mut [u8]) -> Option<i64> {
+    fn apply_operation(&self, operation: &BitFieldOperation, text: &mut [u8]) -> Option<i64> {
         let old = self.read(text);
         let reply = match *operation {
             BitFieldOperation::Get => old,
@@ -150,7 +150,7 @@ impl BitField {
 
     fn apply_overflow(&self, value: i128, overflow: OverflowMode) -> Option<i128> {
         match overflow {
-            OverflowMode::Wrap => Some(self.wrap(value)),
+            OverflowMode::Wrap => Some(self.wrap_overflow(value)),
             OverflowMode::Saturate => {
                 Some(value.clamp(*self.value_range().start(), *self.value_range().end()))
             }
@@ -158,7 +158,7 @@ impl BitField {
         }
     }
 
-    fn wrap(&self, value: i128) -> i128 {
+    fn wrap_overflow(&self, value: i128) -> i128 {
         let lowest = *self.value_range().start();
         (value - lowest).rem_euclid(1 << self.bits.len()) + lowest
     }
@@ -166,7 +166,7 @@ impl BitField {
     /// Bits beyond the string's end are zero.
     fn read(&self, text: &[u8]) -> i128 {
         let is_set = |bit: usize| text.get(bit / 8).is_some_and(|byte| byte & (0x80 >> (bit % 8)) != 0);
-        self.wrap(self.bits.clone().fold(0, |value, bit| (value << 1) | i128::from(is_set(bit))))
+        self.wrap_overflow(self.bits.clone().fold(0, |value, bit| (value << 1) | i128::from(is_set(bit))))
     }
 
     fn write(&self, text: &mut [u8], value: i128) {

@@ -84,7 +84,7 @@ pub(crate) async fn execute_blocking(
                 return error;
             }
             attempt = resumed.clone();
-            client.attributes().is_blocked = true;
+            client.lock_attributes().is_blocked = true;
             tokio::select! {
                 own = queued => turn = Some(own),
                 () = &mut expiry => has_expired = true,
@@ -104,7 +104,7 @@ pub(crate) async fn execute_blocking(
             Some(Reply::Nothing | Reply::NoArray) | None => attempt = resumed.clone(),
             Some(reply) => break reply,
         }
-        client.attributes().is_blocked = true;
+        client.lock_attributes().is_blocked = true;
         let changed = changes.iter_mut().map(|changes| Box::pin(changes.changed()));
         tokio::select! {
             _ = select_all(changed) => {}
@@ -112,7 +112,7 @@ pub(crate) async fn execute_blocking(
         }
     };
     drop(turn);
-    client.attributes().is_blocked = false;
+    client.lock_attributes().is_blocked = false;
     reply
 }
 

@@ -104,14 +104,14 @@ impl ChangeFeed {
     async fn try_next_wakeup(&mut self) -> Result<WakeupScope, Failure> {
         let events = match &mut self.events {
             Some(events) => events,
-            None => self.events.insert(connect(&self.host, &self.path).await?),
+            None => self.events.insert(open_watch_stream(&self.host, &self.path).await?),
         };
         events.next_wakeup().await
     }
 }
 
 /// Opens the stream at this node, or at another if this one refuses it.
-async fn connect(host: &Host, path: &str) -> Result<WatchSseReader, Failure> {
+async fn open_watch_stream(host: &Host, path: &str) -> Result<WatchSseReader, Failure> {
     let mut nodes = host.nodes().await?;
     nodes.sort_by_key(|node| node.id != host.node());
     let transport = host.transport();

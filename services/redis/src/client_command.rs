@@ -5,7 +5,7 @@
 
 use crate::clients::{ClientRegistry, ConnectedClient};
 use crate::context::ConnectionContext;
-use crate::error::{CommandError, CommandResult, reject, syntax_error, unknown_subcommand_error};
+use crate::error::{CommandError, CommandResult, reject_command, syntax_error, unknown_subcommand_error};
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
 use axum::Json;
@@ -26,7 +26,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Selects connections, which must meet all conditions that are set. Nodes send it to each other as JSON.
 #[derive(Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
-struct ClientListFilter {
+struct ClientConnectionFilter {
     ids: Option<Vec<u64>>,
     skipped_id: Option<u64>,
     address: Option<String>,
@@ -37,7 +37,7 @@ struct ClientListFilter {
 }
 
 /// `POST /v1/redis/clients`, by which nodes query each other. It needs the same permission as the Redis port.
-pub(crate) fn routes() -> Routes {
+pub(crate) fn peer_query_routes() -> Routes {
     Routes::new().route(
         "POST /clients",
         Write,
@@ -49,7 +49,7 @@ pub(crate) fn routes() -> Routes {
 
 async fn handle_peer_query(
     State(host): State<Host>,
-    JsonBody(query): JsonBody<ClientListFilter>,
+    JsonBody(query): JsonBody<ClientConnectionFilter>,
 ) -> Json<Vec<String>> {
     Json(query.run_locally(&host.shared::<ClientRegistry>()))
 }
@@ -63,36 +63,44 @@ pub(crate) async fn execute(
     match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
         (b"id", []) => Ok(Reply::Integer(i64::try_from(own.id).unwrap_or(i64::MAX))),
         (b"getname", []) => {
-            let name = own.attributes().name.clone();
-            Ok(if name.is_empty() { Reply::Nothing } else { Reply::text(name) })
+            let name = own.lock_attributes().name.clone();
+            Ok(if name.is_empty() { Reply::Nothing } else { Reply::bulk_from_text(name) })
         }
         (b"setname", [name]) => set_name(caller, name),
         (b"setinfo", [attribute, value]) => {
             match attribute.to_ascii_lowercase().as_slice() {
-                b"lib-name" => own.attributes().library = require_printable(value, "lib-name")?,
-                b"lib-ver" => own.attributes().library_version = require_printable(value, "lib-ver")?,
-                _ => return reject(format!("ERR Unrecognized option '{}'", to_lossy_string(attribute))),
+                b"lib-name" => own.lock_attributes().library = require_printable(value, "lib-name")?,
+                b"lib-ver" => own.lock_attributes().library_version = require_printable(value, "lib-ver")?,
+                _ => {
+                    return reject_command(format!(
+                        "ERR Unrecognized option '{}'",
+                        to_lossy_string(attribute)
+                    ));
+                }
             }
             Ok(Reply::OK)
         }
         (b"info", []) => Ok(Reply::Text(own.client_list_line() + "\n")),
         (b"list", _) => {
-            let lines = ClientListFilter::parse_list_arguments(arguments)?.run_on_all_nodes(host).await;
+            let lines = ClientConnectionFilter::parse_list_arguments(arguments)?.run_on_all_nodes(host).await;
             Ok(Reply::Text(lines.into_iter().map(|line| line + "\n").collect()))
         }
         (b"kill", [address]) => {
-            let query = ClientListFilter {
+            let query = ClientConnectionFilter {
                 address: Some(to_lossy_string(address)),
                 kill: true,
-                ..ClientListFilter::default()
+                ..ClientConnectionFilter::default()
             };
             match query.run_on_all_nodes(host).await.is_empty() {
-                true => reject("ERR No such client"),
+                true => reject_command("ERR No such client"),
                 false => Ok(Reply::OK),
             }
         }
-        (b"kill", [_, ..]) => Ok(Reply::count(
-            ClientListFilter::parse_kill_arguments(arguments, own.id)?.run_on_all_nodes(host).await.len(),
+        (b"kill", [_, ..]) => Ok(Reply::integer_from_count(
+            ClientConnectionFilter::parse_kill_arguments(arguments, own.id)?
+                .run_on_all_nodes(host)
+                .await
+                .len(),
         )),
         (b"no-evict" | b"no-touch", [state]) if is_keyword(state, "ON") || is_keyword(state, "OFF") => {
             Ok(Reply::OK)
@@ -103,11 +111,11 @@ pub(crate) async fn execute(
 
 pub(crate) fn set_name(caller: &ConnectionContext, name: &[u8]) -> CommandResult {
     let name = require_printable(name, "Client names")?;
-    caller.registered.client.attributes().name = name;
+    caller.registered.client.lock_attributes().name = name;
     Ok(Reply::OK)
 }
 
-impl ClientListFilter {
+impl ClientConnectionFilter {
     fn parse_list_arguments(arguments: &[Bytes]) -> Result<Self, CommandError> {
         match arguments {
             [] => Ok(Self::default()),
@@ -134,7 +142,7 @@ impl ClientListFilter {
                 b"skipme" if is_keyword(value, "yes") => query.skipped_id = Some(own_id),
                 b"skipme" if is_keyword(value, "no") => query.skipped_id = None,
                 b"user" if value == "default" => {}
-                b"user" => return reject(format!("ERR No such user '{}'", to_lossy_string(value))),
+                b"user" => return reject_command(format!("ERR No such user '{}'", to_lossy_string(value))),
                 _ => return syntax_error(),
             }
         }
@@ -142,7 +150,7 @@ impl ClientListFilter {
     }
 
     fn matches_client(&self, client: &ConnectedClient) -> bool {
-        let kind = if client.attributes().channels == (0, 0) { "normal" } else { "pubsub" };
+        let kind = if client.lock_attributes().channels == (0, 0) { "normal" } else { "pubsub" };
         self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
             && self.skipped_id != Some(client.id)
             && self.address.as_ref().is_none_or(|address| *address == client.peer.to_string())
@@ -199,13 +207,13 @@ fn to_lossy_string(bytes: &[u8]) -> String {
 fn require_printable(bytes: &[u8], what: &str) -> Result<String, CommandError> {
     match bytes.iter().all(u8::is_ascii_graphic) {
         true => Ok(to_lossy_string(bytes)),
-        false => reject(format!("ERR {what} cannot contain spaces, newlines or special characters.")),
+        false => reject_command(format!("ERR {what} cannot contain spaces, newlines or special characters.")),
     }
 }
 
 fn parse_client_id(argument: &[u8]) -> Result<u64, CommandError> {
     let id = parse_integer(argument).ok().and_then(|id| u64::try_from(id).ok());
-    id.map_or_else(|| reject("ERR client-id should be greater than 0"), Ok)
+    id.map_or_else(|| reject_command("ERR client-id should be greater than 0"), Ok)
 }
 
 fn parse_client_type(argument: &[u8]) -> Result<String, CommandError> {
@@ -213,7 +221,7 @@ fn parse_client_type(argument: &[u8]) -> Result<String, CommandError> {
         .into_iter()
         .find(|kind| is_keyword(argument, kind));
     kind.map_or_else(
-        || reject(format!("ERR Unknown client type '{}'", to_lossy_string(argument))),
+        || reject_command(format!("ERR Unknown client type '{}'", to_lossy_string(argument))),
         |kind| Ok(kind.into()),
     )
 }

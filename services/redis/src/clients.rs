@@ -89,7 +89,7 @@ impl ClientRegistry {
 }
 
 impl ConnectedClient {
-    pub(crate) fn attributes(&self) -> MutexGuard<'_, ClientAttributes> {
+    pub(crate) fn lock_attributes(&self) -> MutexGuard<'_, ClientAttributes> {
         self.attributes.lock()
     }
 
@@ -111,7 +111,7 @@ impl ConnectedClient {
             queued,
             channels,
             last,
-        } = self.attributes().clone();
+        } = self.lock_attributes().clone();
         let (age, idle) = (self.since.elapsed().as_secs(), last.map_or(0, |last| last.elapsed().as_secs()));
         let local = self.local_address();
         let queued = queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 /// Executes Redis commands in a service's space. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
-pub struct RedisCollections {
+pub struct InProcessRedisClient {
     engine: Arc<CommandEngine>,
     waiting: Arc<KeyWakeupHub>,
 }
@@ -49,7 +49,7 @@ impl KeyWatcher {
     }
 }
 
-impl RedisCollections {
+impl InProcessRedisClient {
     /// Opens the collections of the host's service.
     pub fn new(host: &Host) -> Self {
         let store = RedisStore::new(host, 1);
@@ -128,7 +128,8 @@ impl RedisCollections {
     /// # Errors
     /// Those of the client.
     pub async fn keys(&self, pattern: &[u8]) -> Result<Vec<Bytes>, client::Error> {
-        let found = crate::keyspace::find_matching_keys(self.engine.store.database(0), pattern).await?;
+        let found =
+            crate::keyspace::find_matching_keys(self.engine.store.database_client(0), pattern).await?;
         Ok(found.into_iter().map(Bytes::from).collect())
     }
 

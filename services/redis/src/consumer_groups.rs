@@ -3,7 +3,7 @@
 //! Each group, consumer and pending entry is a separate record in the stream, so an operation costs only the records that it
 //! touches.
 
-use crate::error::{CommandError, CommandResult, invalid_subcommand_error, reject, syntax_error};
+use crate::error::{CommandError, CommandResult, invalid_subcommand_error, reject_command, syntax_error};
 use crate::head::CollectionType;
 use crate::lists::parse_count;
 use crate::read_cache::prefix_end;
@@ -55,7 +55,7 @@ fn decode_u64_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 impl ConsumerGroupPosition {
-    fn decode(bytes: &[u8]) -> Self {
+    fn decode_group_position(bytes: &[u8]) -> Self {
         let read = decode_u64_at(bytes, 2);
         Self {
             last: StreamId(decode_u64_at(bytes, 0), decode_u64_at(bytes, 1)),
@@ -63,18 +63,18 @@ impl ConsumerGroupPosition {
         }
     }
 
-    fn encode(self) -> Vec<u8> {
+    fn encode_group_position(self) -> Vec<u8> {
         encode_u64s([self.last.0, self.last.1, self.read.unwrap_or(u64::MAX)])
     }
 }
 
 impl PendingEntry {
-    fn decode(bytes: &Bytes) -> Self {
+    fn decode_pending_entry(bytes: &Bytes) -> Self {
         let consumer = bytes.slice(bytes.len().min(16)..);
         Self { delivered_ms: decode_u64_at(bytes, 0), deliveries: decode_u64_at(bytes, 1), consumer }
     }
 
-    fn encode(&self) -> Vec<u8> {
+    fn encode_pending_entry(&self) -> Vec<u8> {
         [&encode_u64s([self.delivered_ms, self.deliveries])[..], &self.consumer].concat()
     }
 }
@@ -88,7 +88,7 @@ fn group_item_key(group: &[u8], rest: &[u8]) -> Vec<u8> {
 fn check_name_length(name: &Bytes) -> Result<&Bytes, CommandError> {
     match name.len() {
         ..=NAME_BYTES_MAX => Ok(name),
-        length => reject(format!("ERR a name is {length} bytes long, limit is {NAME_BYTES_MAX}")),
+        length => reject_command(format!("ERR a name is {length} bytes long, limit is {NAME_BYTES_MAX}")),
     }
 }
 
@@ -97,11 +97,13 @@ fn load_group(
     stream: &CollectionHandle,
     name: &[u8],
 ) -> Result<Option<ConsumerGroupPosition>, CommandError> {
-    Ok(view.read_item(stream, GROUPS, name)?.map(|bytes| ConsumerGroupPosition::decode(&bytes)))
+    Ok(view
+        .read_item(stream, GROUPS, name)?
+        .map(|bytes| ConsumerGroupPosition::decode_group_position(&bytes)))
 }
 
 fn put_group(view: &mut TxnView<'_>, stream: &CollectionHandle, name: &[u8], group: ConsumerGroupPosition) {
-    view.put_item(stream, GROUPS, name, group.encode());
+    view.put_item(stream, GROUPS, name, group.encode_group_position());
 }
 
 /// Opens a stream and one of its groups for writing.
@@ -121,7 +123,7 @@ fn open_stream_group(
         (Some(stream), Some(group)) => Ok((stream, group)),
         _ => {
             let (key, name) = (String::from_utf8_lossy(key), String::from_utf8_lossy(name));
-            reject(format!("NOGROUP No such key '{key}' or consumer group '{name}'{behind}"))
+            reject_command(format!("NOGROUP No such key '{key}' or consumer group '{name}'{behind}"))
         }
     }
 }
@@ -144,7 +146,9 @@ fn load_pending(
     let prefix_bytes = group_item_key(name, &[]).len();
     Ok(found
         .iter()
-        .map(|(place, bytes)| (StreamId::from_key(&place[prefix_bytes..]), PendingEntry::decode(bytes)))
+        .map(|(place, bytes)| {
+            (StreamId::from_key(&place[prefix_bytes..]), PendingEntry::decode_pending_entry(bytes))
+        })
         .collect())
 }
 
@@ -216,7 +220,7 @@ fn touch_consumer(
 
 pub(crate) fn xgroup(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let [word, key, name, rest @ ..] = arguments else {
-        return reject("ERR wrong number of arguments for 'xgroup' command");
+        return reject_command("ERR wrong number of arguments for 'xgroup' command");
     };
     let (begins, rest) = match rest {
         [id, make, rest @ ..] if is_keyword(make, "MKSTREAM") => {
@@ -234,17 +238,17 @@ pub(crate) fn xgroup(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
         (Some(stream), _) => stream,
         (None, true) if is_keyword(word, "CREATE") => view.create_collection(key, CollectionType::Stream),
         (None, _) => {
-            return reject(
+            return reject_command(
                 "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
                  MKSTREAM option to create an empty stream automatically.",
             );
         }
     };
     let found = load_group(view, &stream, check_name_length(name)?)?;
-    let at = |id: &Bytes| if &**id == b"$" { Ok(stream.last_id()) } else { StreamId::parse(id, 0) };
+    let at = |id: &Bytes| if &**id == b"$" { Ok(stream.last_id()) } else { StreamId::parse_stream_id(id, 0) };
     let answer = match (found, rest.as_slice()) {
         (Some(_), [_, ..]) if is_keyword(word, "CREATE") => {
-            return reject("BUSYGROUP Consumer Group name already exists");
+            return reject_command("BUSYGROUP Consumer Group name already exists");
         }
         (None, [id, ..]) if is_keyword(word, "CREATE") => {
             put_group(view, &stream, name, ConsumerGroupPosition { last: at(id)?, read });
@@ -253,7 +257,7 @@ pub(crate) fn xgroup(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
         (None, []) if is_keyword(word, "DESTROY") => return Ok(Reply::Integer(0)),
         (None, _) => {
             let (key, name) = (String::from_utf8_lossy(key), String::from_utf8_lossy(name));
-            return reject(format!("NOGROUP No such consumer group '{name}' for key name '{key}'"));
+            return reject_command(format!("NOGROUP No such consumer group '{name}' for key name '{key}'"));
         }
         (Some(_), [id, ..]) if is_keyword(word, "SETID") => {
             put_group(view, &stream, name, ConsumerGroupPosition { last: at(id)?, read });
@@ -283,7 +287,7 @@ pub(crate) fn xgroup(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
                 all.iter().filter(|(_, pending)| pending.consumer == *consumer).map(|(id, _)| *id).collect();
             own.iter().for_each(|id| view.remove_item(&stream, PENDING, &group_item_key(name, &id.to_key())));
             view.remove_item(&stream, CONSUMERS, &group_item_key(name, consumer));
-            Reply::count(own.len())
+            Reply::integer_from_count(own.len())
         }
         _ => return invalid_subcommand_error("XGROUP", word),
     };
@@ -302,9 +306,9 @@ pub(crate) fn retry_xreadgroup(view: &mut TxnView<'_>, arguments: &[Bytes]) -> C
 }
 
 fn read_group(view: &mut TxnView<'_>, arguments: &[Bytes], is_retry: bool) -> CommandResult {
-    let read = XReadRequest::parse(arguments)?;
+    let read = XReadRequest::parse_xread_arguments(arguments)?;
     let Some((name, consumer)) = &read.group else {
-        return reject("ERR Missing GROUP option for XREADGROUP");
+        return reject_command("ERR Missing GROUP option for XREADGROUP");
     };
     let most = read.count.unwrap_or(usize::MAX);
     let mut told = Vec::new();
@@ -340,7 +344,12 @@ fn read_group(view: &mut TxnView<'_>, arguments: &[Bytes], is_retry: bool) -> Co
                         deliveries: 1,
                         consumer: consumer.clone(),
                     };
-                    view.put_item(&stream, PENDING, &group_item_key(name, &place), pending.encode());
+                    view.put_item(
+                        &stream,
+                        PENDING,
+                        &group_item_key(name, &place),
+                        pending.encode_pending_entry(),
+                    );
                 }
                 given.push(entry_reply(&place, bytes));
             }
@@ -352,7 +361,7 @@ fn read_group(view: &mut TxnView<'_>, arguments: &[Bytes], is_retry: bool) -> Co
             }
         } else {
             // The consumer's own unacknowledged entries.
-            let Some(from) = StreamId::parse(after, 0)?.next() else { continue };
+            let Some(from) = StreamId::parse_stream_id(after, 0)?.next() else { continue };
             if touch_consumer(view, &stream, name, consumer, false)? {
                 view.save_head(&stream);
             }
@@ -373,7 +382,8 @@ fn read_group(view: &mut TxnView<'_>, arguments: &[Bytes], is_retry: bool) -> Co
 
 pub(crate) fn xack(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let name = &arguments[1];
-    let ids = arguments[2..].iter().map(|id| StreamId::parse(id, 0)).collect::<Result<Vec<_>, _>>()?;
+    let ids =
+        arguments[2..].iter().map(|id| StreamId::parse_stream_id(id, 0)).collect::<Result<Vec<_>, _>>()?;
     let Some(stream) = view.open_for_write(&arguments[0], CollectionType::Stream)? else {
         return Ok(Reply::Integer(0));
     };
@@ -389,7 +399,7 @@ pub(crate) fn xack(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
     if count > 0 {
         view.save_head(&stream);
     }
-    Ok(Reply::count(count))
+    Ok(Reply::integer_from_count(count))
 }
 
 pub(crate) fn xpending(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -403,10 +413,10 @@ pub(crate) fn xpending(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRe
         let mut counts = BTreeMap::<&Bytes, usize>::new();
         all.iter().for_each(|(_, pending)| *counts.entry(&pending.consumer).or_default() += 1);
         let counts = counts.into_iter().map(|(consumer, count)| {
-            Reply::Array(vec![Reply::Bulk(consumer.clone()), Reply::text(count.to_string())])
+            Reply::Array(vec![Reply::Bulk(consumer.clone()), Reply::bulk_from_text(count.to_string())])
         });
         return Ok(Reply::Array(vec![
-            Reply::count(all.len()),
+            Reply::integer_from_count(all.len()),
             first.to_reply(),
             last.to_reply(),
             Reply::Array(counts.collect()),
@@ -447,7 +457,7 @@ fn claim_entry(
     let place = group_item_key(name, &id.to_key());
     let found = view.read_item(stream, ENTRIES, &id.to_key())?;
     match found {
-        Some(_) => view.put_item(stream, PENDING, &place, claimed.encode()),
+        Some(_) => view.put_item(stream, PENDING, &place, claimed.encode_pending_entry()),
         None => view.remove_item(stream, PENDING, &place),
     }
     Ok(found)
@@ -455,11 +465,12 @@ fn claim_entry(
 
 pub(crate) fn xclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let (name, consumer) = (&arguments[1], &arguments[2]);
-    let idle =
-        parse_integer(&arguments[3]).or_else(|_| reject("ERR Invalid min-idle-time argument for XCLAIM"))?;
+    let idle = parse_integer(&arguments[3])
+        .or_else(|_| reject_command("ERR Invalid min-idle-time argument for XCLAIM"))?;
     let idle_ms = u64::try_from(idle).unwrap_or_default();
     let (stream, mut group) = open_stream_group(view, &arguments[0], name, "")?;
-    let count = arguments[4..].iter().take_while(|argument| StreamId::parse(argument, 0).is_ok()).count();
+    let count =
+        arguments[4..].iter().take_while(|argument| StreamId::parse_stream_id(argument, 0).is_ok()).count();
     let (ids, mut options) = arguments[4..].split_at(count);
     let (mut delivered_ms, mut deliveries, mut forces, mut ids_alone) =
         (view.time.latest_ms(), None, false, false);
@@ -479,7 +490,7 @@ pub(crate) fn xclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
                 rest
             }
             [word, id, rest @ ..] if is_keyword(word, "LASTID") => {
-                group.last = group.last.max(StreamId::parse(id, 0)?);
+                group.last = group.last.max(StreamId::parse_stream_id(id, 0)?);
                 put_group(view, &stream, name, group);
                 rest
             }
@@ -493,11 +504,11 @@ pub(crate) fn xclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
             }
             [other, ..] => {
                 let other = String::from_utf8_lossy(other);
-                return reject(format!("ERR Unrecognized XCLAIM option '{other}'"));
+                return reject_command(format!("ERR Unrecognized XCLAIM option '{other}'"));
             }
         };
     }
-    let ids = ids.iter().map(|id| StreamId::parse(id, 0)).collect::<Result<Vec<_>, _>>()?;
+    let ids = ids.iter().map(|id| StreamId::parse_stream_id(id, 0)).collect::<Result<Vec<_>, _>>()?;
     let entries = view.prefetch_items(&stream, ENTRIES, ids.iter().map(|id| id.to_key()));
     view.prefetch_items(&stream, PENDING, ids.iter().map(|id| group_item_key(name, &id.to_key())))
         .and(entries)?;
@@ -505,7 +516,7 @@ pub(crate) fn xclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
     let mut told = Vec::new();
     for id in ids {
         let before = view.read_item(&stream, PENDING, &group_item_key(name, &id.to_key()))?;
-        let before = before.map(|bytes| PendingEntry::decode(&bytes));
+        let before = before.map(|bytes| PendingEntry::decode_pending_entry(&bytes));
         let is_idle =
             |pending: &PendingEntry| view.time.earliest_ms().saturating_sub(pending.delivered_ms) >= idle_ms;
         if before.as_ref().map_or(!forces, |before| !is_idle(before)) {
@@ -525,7 +536,7 @@ pub(crate) fn xclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
 pub(crate) fn xautoclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let (name, consumer) = (&arguments[1], &arguments[2]);
     let idle = parse_integer(&arguments[3])
-        .or_else(|_| reject("ERR Invalid min-idle-time argument for XAUTOCLAIM"))?;
+        .or_else(|_| reject_command("ERR Invalid min-idle-time argument for XAUTOCLAIM"))?;
     let idle_ms = u64::try_from(idle).unwrap_or_default();
     let from = parse_id_bound(&arguments[4], true)?;
     let (mut count, mut ids_alone, mut options) = (100, false, &arguments[5..]);
@@ -535,7 +546,7 @@ pub(crate) fn xautoclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Command
             [word, most, rest @ ..] if is_keyword(word, "COUNT") => {
                 count = parse_count(most)?;
                 if count == 0 {
-                    return reject("ERR COUNT must be > 0");
+                    return reject_command("ERR COUNT must be > 0");
                 }
                 rest
             }
@@ -591,10 +602,10 @@ fn integer_reply(ms: u64) -> Reply {
 
 pub(crate) fn xinfo(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let [what, key, rest @ ..] = arguments else {
-        return reject("ERR wrong number of arguments for 'xinfo' command");
+        return reject_command("ERR wrong number of arguments for 'xinfo' command");
     };
     let Some(stream) = view.open_collection(key, CollectionType::Stream)? else {
-        return reject("ERR no such key");
+        return reject_command("ERR no such key");
     };
     match rest {
         [] if is_keyword(what, "STREAM") => xinfo_stream(view, &stream),
@@ -603,18 +614,20 @@ pub(crate) fn xinfo(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
         [name] if is_keyword(what, "CONSUMERS") => {
             if load_group(view, &stream, name)?.is_none() {
                 let (key, name) = (String::from_utf8_lossy(key), String::from_utf8_lossy(name));
-                return reject(format!("NOGROUP No such consumer group '{name}' for key name '{key}'"));
+                return reject_command(format!(
+                    "NOGROUP No such consumer group '{name}' for key name '{key}'"
+                ));
             }
             let all = load_pending(view, &stream, name, ALL, usize::MAX)?;
             let now = view.time.earliest_ms();
             let rows = load_consumers(view, &stream, name)?.into_iter().map(|(consumer, known)| {
                 let own = all.iter().filter(|(_, pending)| pending.consumer == consumer).count();
                 Reply::Map(vec![
-                    (Reply::text("name"), Reply::Bulk(consumer)),
-                    (Reply::text("pending"), Reply::count(own)),
-                    (Reply::text("idle"), integer_reply(now.saturating_sub(known.seen_ms))),
+                    (Reply::bulk_from_text("name"), Reply::Bulk(consumer)),
+                    (Reply::bulk_from_text("pending"), Reply::integer_from_count(own)),
+                    (Reply::bulk_from_text("idle"), integer_reply(now.saturating_sub(known.seen_ms))),
                     (
-                        Reply::text("inactive"),
+                        Reply::bulk_from_text("inactive"),
                         if known.active_ms == 0 {
                             Reply::Integer(-1)
                         } else {
@@ -638,23 +651,23 @@ fn xinfo_stream(view: &mut TxnView<'_>, stream: &CollectionHandle) -> CommandRes
     };
     let first_id = first.as_ref().map_or_else(StreamId::default, |(place, _)| StreamId::from_key(place));
     Ok(Reply::Map(vec![
-        (Reply::text("length"), Reply::count(stream.count())),
-        (Reply::text("radix-tree-keys"), Reply::Integer(1)),
-        (Reply::text("radix-tree-nodes"), Reply::Integer(2)),
-        (Reply::text("last-generated-id"), stream.last_id().to_reply()),
-        (Reply::text("max-deleted-entry-id"), stream.max_deleted_id().to_reply()),
-        (Reply::text("entries-added"), integer_reply(stream.meta.extra[2])),
-        (Reply::text("recorded-first-entry-id"), first_id.to_reply()),
-        (Reply::text("groups"), Reply::count(groups)),
-        (Reply::text("first-entry"), told(first)),
-        (Reply::text("last-entry"), told(last)),
+        (Reply::bulk_from_text("length"), Reply::integer_from_count(stream.item_count())),
+        (Reply::bulk_from_text("radix-tree-keys"), Reply::Integer(1)),
+        (Reply::bulk_from_text("radix-tree-nodes"), Reply::Integer(2)),
+        (Reply::bulk_from_text("last-generated-id"), stream.last_id().to_reply()),
+        (Reply::bulk_from_text("max-deleted-entry-id"), stream.max_deleted_id().to_reply()),
+        (Reply::bulk_from_text("entries-added"), integer_reply(stream.meta.extra[2])),
+        (Reply::bulk_from_text("recorded-first-entry-id"), first_id.to_reply()),
+        (Reply::bulk_from_text("groups"), Reply::integer_from_count(groups)),
+        (Reply::bulk_from_text("first-entry"), told(first)),
+        (Reply::bulk_from_text("last-entry"), told(last)),
     ]))
 }
 
 fn xinfo_groups(view: &mut TxnView<'_>, stream: &CollectionHandle) -> CommandResult {
     let mut rows = Vec::new();
     for (name, bytes) in view.first_items(stream, GROUPS, &[], usize::MAX)? {
-        let group = ConsumerGroupPosition::decode(&bytes);
+        let group = ConsumerGroupPosition::decode_group_position(&bytes);
         let consumers = load_consumers(view, stream, &name)?.len();
         let pending = load_pending(view, stream, &name, ALL, usize::MAX)?.len();
         // Without the group's read count, the lag is still known at either end of the stream.
@@ -672,12 +685,12 @@ fn xinfo_groups(view: &mut TxnView<'_>, stream: &CollectionHandle) -> CommandRes
         };
         let lag = lag.map_or(Reply::Nothing, Reply::Integer);
         rows.push(Reply::Map(vec![
-            (Reply::text("name"), Reply::Bulk(name.into())),
-            (Reply::text("consumers"), Reply::count(consumers)),
-            (Reply::text("pending"), Reply::count(pending)),
-            (Reply::text("last-delivered-id"), group.last.to_reply()),
-            (Reply::text("entries-read"), group.read.map_or(Reply::Nothing, integer_reply)),
-            (Reply::text("lag"), lag),
+            (Reply::bulk_from_text("name"), Reply::Bulk(name.into())),
+            (Reply::bulk_from_text("consumers"), Reply::integer_from_count(consumers)),
+            (Reply::bulk_from_text("pending"), Reply::integer_from_count(pending)),
+            (Reply::bulk_from_text("last-delivered-id"), group.last.to_reply()),
+            (Reply::bulk_from_text("entries-read"), group.read.map_or(Reply::Nothing, integer_reply)),
+            (Reply::bulk_from_text("lag"), lag),
         ]));
     }
     Ok(Reply::Array(rows))

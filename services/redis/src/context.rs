@@ -24,11 +24,11 @@ impl ConnectionContext {
         &self,
         work: F,
     ) -> impl Future<Output = F::Output> + use<F> {
-        AuditPrincipal::scope(self.principal(), work)
+        AuditPrincipal::run_as_principal(self.audit_principal(), work)
     }
 
     /// The principal for the audit log; `None` if the node audits no space.
-    pub(crate) fn principal(&self) -> Option<AuditPrincipal> {
-        self.node.host.principal(&self.pass.caller())
+    pub(crate) fn audit_principal(&self) -> Option<AuditPrincipal> {
+        self.node.host.audit_principal(&self.pass.caller())
     }
 }

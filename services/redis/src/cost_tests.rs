@@ -3,9 +3,9 @@
 use crate::command_table::find_command;
 use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
 use crate::reply::Reply;
-use crate::size::{CommitStrategy, KEYS_MAX, TOO_LARGE, is_head_key};
+use crate::size::{CommitSizeVerdict, KEYS_MAX, TOO_LARGE, is_head_key};
 use crate::unit::{ValidatedCommand, execute_command};
-use crate::view::{TxnView, ViewEffects};
+use crate::view::{TxnView, ViewChangesAndReads};
 use bytes::Bytes;
 use client::{ClusterTime, Record, Revision, Value, Version};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,12 +29,12 @@ struct CommandStoreCost {
 
 struct ExecutionResult {
     replies: Vec<Reply>,
-    viewed: ViewEffects,
+    viewed: ViewChangesAndReads,
     cost: CommandStoreCost,
 }
 
 impl FakeStore {
-    fn fetch(&self, needs: BTreeSet<ReadRequest>, cost: &Mutex<CommandStoreCost>) -> Vec<ReadResult> {
+    fn serve_reads(&self, needs: BTreeSet<ReadRequest>, cost: &Mutex<CommandStoreCost>) -> Vec<ReadResult> {
         let (version, revision) = (Version(1), Revision(1));
         let row = |records: &mut dyn Iterator<Item = (&StoreKey, &Bytes)>, prefix: &[u8], count: usize| {
             let mut records = records.take_while(|((_, key), _)| key.starts_with(prefix));
@@ -71,10 +71,14 @@ impl FakeStore {
     }
 
     /// Executes commands as one unit, as an isolated lane does, without committing it.
-    fn execute(&self, commands: &[Vec<Bytes>], renews: &BTreeSet<StoreKey>) -> ExecutionResult {
+    fn execute_without_commit(
+        &self,
+        commands: &[Vec<Bytes>],
+        renews: &BTreeSet<StoreKey>,
+    ) -> ExecutionResult {
         let (mut known, cost) = (ReadCache::default(), Arc::new(Mutex::new(CommandStoreCost::default())));
         let (store, counted) = (self.clone(), cost.clone());
-        let read = move |needs| Some(store.fetch(needs, &counted));
+        let read = move |needs| Some(store.serve_reads(needs, &counted));
         for runs in 1.. {
             let mut view = TxnView::new_blocking(&mut known, &read, ClusterTime::exactly(1_000));
             (view.script_time_left, view.rewrites) = (Duration::from_secs(600), renews.clone());
@@ -88,16 +92,16 @@ impl FakeStore {
                 let cost = CommandStoreCost { runs, ..*cost.lock().expect("no test panics with the lock") };
                 return ExecutionResult { replies: replies.into_iter().flatten().collect(), viewed, cost };
             }
-            known.insert_results(self.fetch(viewed.needs, &cost));
+            known.insert_results(self.serve_reads(viewed.needs, &cost));
         }
         unreachable!("there is always another run")
     }
 
     fn dry_run(&self, line: &str) -> ExecutionResult {
-        self.execute(&[split_command(line)], &BTreeSet::new())
+        self.execute_without_commit(&[split_command(line)], &BTreeSet::new())
     }
 
-    fn commit(&mut self, execution: ExecutionResult) -> Reply {
+    fn commit_execution(&mut self, execution: ExecutionResult) -> Reply {
         let records = Arc::make_mut(&mut self.0);
         for (at, change) in execution.viewed.changes {
             match change.value {
@@ -108,22 +112,22 @@ impl FakeStore {
         execution.replies.into_iter().next().expect("each command has a reply")
     }
 
-    fn call(&mut self, line: &str) -> Reply {
-        self.commit(self.dry_run(line))
+    fn run_command_line(&mut self, line: &str) -> Reply {
+        self.commit_execution(self.dry_run(line))
     }
 
     /// A list, a set, a hash, a sorted set by scores and one by names, and a stream of which half is pending.
     fn with_sample_data() -> Self {
         let mut store = Self::default();
-        store.call(&format!("rpush l {}", join_generated_words(SIZE, |n| format!("m{n:05}"))));
-        store.call(&format!("sadd s {}", join_generated_words(SIZE, |n| format!("m{n:05}"))));
-        store.call(&format!("hset h {}", join_generated_words(SIZE, |n| format!("m{n:05} v"))));
-        store.call(&format!("zadd z {}", join_generated_words(SIZE, |n| format!("{n} m{n:05}"))));
-        store.call(&format!("zadd lex {}", join_generated_words(SIZE, |n| format!("0 m{n:05}"))));
+        store.run_command_line(&format!("rpush l {}", join_generated_words(SIZE, |n| format!("m{n:05}"))));
+        store.run_command_line(&format!("sadd s {}", join_generated_words(SIZE, |n| format!("m{n:05}"))));
+        store.run_command_line(&format!("hset h {}", join_generated_words(SIZE, |n| format!("m{n:05} v"))));
+        store.run_command_line(&format!("zadd z {}", join_generated_words(SIZE, |n| format!("{n} m{n:05}"))));
+        store.run_command_line(&format!("zadd lex {}", join_generated_words(SIZE, |n| format!("0 m{n:05}"))));
         let entries: Vec<_> = (1..=SIZE).map(|n| split_command(&format!("xadd x {n}-0 f v"))).collect();
-        store.commit(store.execute(&entries, &BTreeSet::new()));
-        store.call("xgroup create x g 0");
-        store.call(&format!("xreadgroup group g c count {} streams x >", SIZE / 2));
+        store.commit_execution(store.execute_without_commit(&entries, &BTreeSet::new()));
+        store.run_command_line("xgroup create x g 0");
+        store.run_command_line(&format!("xreadgroup group g c count {} streams x >", SIZE / 2));
         store
     }
 }
@@ -192,7 +196,7 @@ fn cost_follows_the_count() {
         "xadd x maxlen 12000 * f v",
         "xreadgroup group g c count 1 streams x >",
     ] {
-        let cost = store.execute(&vec![split_command(line); calls], &BTreeSet::new()).cost;
+        let cost = store.execute_without_commit(&vec![split_command(line); calls], &BTreeSet::new()).cost;
         assert!(cost.runs <= 12 && cost.records <= 3 * calls, "{line} in a transaction: {cost:?}");
     }
     for (call, round_trips_max) in [
@@ -204,7 +208,7 @@ fn cost_follows_the_count() {
     ] {
         let script = format!("for i=1,{calls} do redis.call({call}) end return 1");
         let ExecutionResult { replies, cost, .. } =
-            store.execute(&[vec!["eval".into(), script.into(), "0".into()]], &BTreeSet::new());
+            store.execute_without_commit(&[vec!["eval".into(), script.into(), "0".into()]], &BTreeSet::new());
         assert_eq!((replies, cost.runs), (vec![Reply::Integer(1)], 1), "{call}");
         assert!(cost.round_trips <= round_trips_max, "{call} in a script: {cost:?}");
     }
@@ -216,18 +220,18 @@ fn cost_follows_the_count() {
 fn popped_items_stay_invisible() {
     let mut store = FakeStore::default();
     let items = |range: std::ops::Range<usize>| Reply::bulk_array(range.map(|n| Bytes::from(n.to_string())));
-    store.call(&format!("rpush l {}", join_generated_words(3_000, |n| n.to_string())));
+    store.run_command_line(&format!("rpush l {}", join_generated_words(3_000, |n| n.to_string())));
     let popping = store.dry_run("lpop l 1000");
     assert_eq!(popping.viewed.changes.len(), 2, "the head and a marker");
-    assert_eq!(store.commit(popping), items(0..1_000));
-    store.call("rpop l 1000");
+    assert_eq!(store.commit_execution(popping), items(0..1_000));
+    store.run_command_line("rpop l 1000");
     let stored = store.0.iter().filter(|((_, key), _)| key[0].is_ascii_hexdigit());
     assert_eq!(stored.map(|(_, value)| value).next_back(), Some(&Bytes::from("1999")));
-    store.call("lpush l 999");
-    store.call("copy l copied");
-    assert_eq!(store.call("lrange l 0 -1"), items(999..2_000));
-    assert_eq!(store.call("lrange copied 0 -1"), items(999..2_000));
-    assert_eq!(store.call("lpos l 5 rank -1"), Reply::Nothing);
+    store.run_command_line("lpush l 999");
+    store.run_command_line("copy l copied");
+    assert_eq!(store.run_command_line("lrange l 0 -1"), items(999..2_000));
+    assert_eq!(store.run_command_line("lrange copied 0 -1"), items(999..2_000));
+    assert_eq!(store.run_command_line("lpos l 5 rank -1"), Reply::Nothing);
     assert_eq!(store.dry_run("rpop l 5000").viewed.changes.len(), 2, "the head and a marker");
 }
 
@@ -243,15 +247,15 @@ fn outdated_heads_cause_a_conflict() {
             ("zadd z", "# m#"),
             ("zadd lex", "0 m#"),
         ] {
-            store.call(&format!(
+            store.run_command_line(&format!(
                 "{command} {}",
                 join_generated_words(count, |n| item.replace('#', &format!("{n:05}")))
             ));
         }
-        store.call("xgroup create x g 0 mkstream");
+        store.run_command_line("xgroup create x g 0 mkstream");
         let entries: Vec<_> = (1..=count).map(|n| split_command(&format!("xadd x {n}-0 f v"))).collect();
-        store.commit(store.execute(&entries, &BTreeSet::new()));
-        store.call("xreadgroup group g c count 30 streams x >");
+        store.commit_execution(store.execute_without_commit(&entries, &BTreeSet::new()));
+        store.run_command_line("xreadgroup group g c count 30 streams x >");
     };
     let mut small = FakeStore::default();
     fill(&mut small, 1);
@@ -271,17 +275,19 @@ fn outdated_heads_cause_a_conflict() {
 #[test]
 fn samples_cover_the_collection() {
     let mut store = FakeStore::default();
-    store.call(&format!("sadd s {}", join_generated_words(300, |n| n.to_string())));
+    store.run_command_line(&format!("sadd s {}", join_generated_words(300, |n| n.to_string())));
     let names = |reply: &Reply| -> Vec<String> {
         let Reply::Array(names) = reply else { panic!("{reply:?} is no array") };
         names.iter().map(|name| format!("{name:?}")).collect()
     };
     for (count, length, is_distinct) in [(0, 0, true), (149, 149, true), (301, 300, true), (-900, 900, false)]
     {
-        let drawn = names(&store.call(&format!("srandmember s {count}")));
+        let drawn = names(&store.run_command_line(&format!("srandmember s {count}")));
         assert_eq!((drawn.len(), BTreeSet::from_iter(&drawn).len() == length), (length, is_distinct));
     }
-    let draws = store.execute(&vec![split_command("srandmember s 5"); 1_500], &BTreeSet::new()).replies;
+    let draws = store
+        .execute_without_commit(&vec![split_command("srandmember s 5"); 1_500], &BTreeSet::new())
+        .replies;
     assert_eq!(draws.iter().flat_map(names).collect::<BTreeSet<_>>().len(), 300);
 }
 
@@ -290,25 +296,27 @@ fn samples_cover_the_collection() {
 #[test]
 fn commits_are_planned_by_size() {
     let mut store = FakeStore::default();
-    let plan = |execution: &ExecutionResult| CommitStrategy::for_effects(&execution.viewed);
-    let whole = CommitStrategy::Commit { ahead: BTreeSet::new() };
+    let plan = |execution: &ExecutionResult| CommitSizeVerdict::for_effects(&execution.viewed);
+    let whole = CommitSizeVerdict::Commit { ahead: BTreeSet::new() };
     assert_eq!(
         plan(&store.dry_run(&format!("mset {}", join_generated_words(10_000, |n| format!("k{n} {n:0200}"))))),
         whole
     );
     let tagged =
         store.dry_run(&format!("mset {}", join_generated_words(10_000, |n| format!("{{t}}{n} {n:0200}"))));
-    assert_eq!(plan(&tagged), CommitStrategy::TooLarge);
+    assert_eq!(plan(&tagged), CommitSizeVerdict::TooLarge);
     let refused =
         store.dry_run(&format!("msetnx {}", join_generated_words(KEYS_MAX + 1, |_| "k v".to_owned())));
     assert_eq!((refused.replies, refused.cost.round_trips), (vec![TOO_LARGE], 0));
 
-    store.call(&format!("zadd z {}", join_generated_words(1_000, |n| format!("{n} {n:01000}"))));
-    let CommitStrategy::Rewrite(renews) = plan(&store.dry_run("zpopmin z 900")) else {
+    store.run_command_line(&format!("zadd z {}", join_generated_words(1_000, |n| format!("{n} {n:01000}"))));
+    let CommitSizeVerdict::Rewrite(renews) = plan(&store.dry_run("zpopmin z 900")) else {
         panic!("it fits a log entry")
     };
-    let renewing = store.execute(&[split_command("zpopmin z 900")], &renews);
-    assert!(matches!(plan(&renewing), CommitStrategy::Commit { .. }) && renewing.viewed.changes.len() == 202);
-    store.commit(renewing);
-    assert_eq!(store.call("zcount z 0 999"), Reply::Integer(100));
+    let renewing = store.execute_without_commit(&[split_command("zpopmin z 900")], &renews);
+    assert!(
+        matches!(plan(&renewing), CommitSizeVerdict::Commit { .. }) && renewing.viewed.changes.len() == 202
+    );
+    store.commit_execution(renewing);
+    assert_eq!(store.run_command_line("zcount z 0 999"), Reply::Integer(100));
 }

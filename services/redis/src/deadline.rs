@@ -96,14 +96,16 @@ mod tests {
         let write = (at(0), "set k v pxat 1500100");
         assert_eq!(execute(&[write, (at(99), "pexpiretime k")]), Reply::Integer(1_500_100));
         assert_eq!(execute(&[write, (at(100), "get k")]), Reply::Nothing);
-        assert_eq!(execute(&[(at(0), "xadd k * f v")]), Reply::text("1500000-0"));
+        assert_eq!(execute(&[(at(0), "xadd k * f v")]), Reply::bulk_from_text("1500000-0"));
     }
 
     /// A pending entry is claimed only once it has certainly been idle for long enough.
     #[test]
     fn pending_entries_are_not_claimed_early() {
         let delivered = ClusterTime::new(NOW_MS, NOW_MS + 8, 0);
-        for (earliest_ms, claimed) in [(NOW_MS + 107, vec![]), (NOW_MS + 108, vec![Reply::text("1-1")])] {
+        for (earliest_ms, claimed) in
+            [(NOW_MS + 107, vec![]), (NOW_MS + 108, vec![Reply::bulk_from_text("1-1")])]
+        {
             let reply = execute(&[
                 (delivered, "xadd k 1-1 f v"),
                 (delivered, "xgroup create k g 0"),

@@ -3,7 +3,7 @@
 use crate::channels::{self, sharded_topic};
 use crate::command_table::CommandEffect::{Reads, Writes};
 use crate::command_table::{self, CommandEffect, CommandHandler, CommandSpec, matches_arity};
-use crate::error::{CommandError, CommandResult, reject};
+use crate::error::{CommandError, CommandResult, reject_command};
 use crate::keys::parse_db_index;
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
@@ -30,7 +30,7 @@ static TRANSACTIONAL: [CommandSpec; 12] = [
     keyless_command_spec("publish", 3, Writes, publish),
     keyless_command_spec("randomkey", 1, Reads, script_keys::randomkey),
     keyless_command_spec("scan", -2, Reads, script_keys::scan),
-    keyless_command_spec("select", 2, Reads, select),
+    keyless_command_spec("select", 2, Reads, select_in_script),
     keyless_command_spec("spublish", 3, Writes, spublish),
     keyless_command_spec("time", 1, Reads, time),
 ];
@@ -65,18 +65,22 @@ pub(crate) fn call_from_script(view: &mut TxnView<'_>, words: &[Bytes]) -> Comma
         check_arity(entry.arity, words)?;
         check_write_allowed(view, entry)?;
         check_keys(entry, arguments)?;
-        if entry.name.starts_with("xread") && streams::XReadRequest::parse(arguments)?.block_ms.is_some() {
+        if entry.name.starts_with("xread")
+            && streams::XReadRequest::parse_xread_arguments(arguments)?.block_ms.is_some()
+        {
             let name = String::from_utf8_lossy(name);
-            return reject(format!("ERR {name} command is not allowed with BLOCK option from scripts"));
+            return reject_command(format!(
+                "ERR {name} command is not allowed with BLOCK option from scripts"
+            ));
         }
         (entry.run)(view, arguments)
     } else if let Some(arity) = node_command_arity(name) {
         check_arity(arity, words)?;
         request_node_reply(view, words)
     } else if is_forbidden_in_script(name) {
-        reject("ERR This Redis command is not allowed from script")
+        reject_command("ERR This Redis command is not allowed from script")
     } else {
-        reject("ERR Unknown Redis command called from script")
+        reject_command("ERR Unknown Redis command called from script")
     }
 }
 
@@ -100,7 +104,7 @@ pub(crate) fn find_publish_command(words: &[Bytes]) -> Option<&'static CommandSp
 pub(crate) fn check_keys(entry: &CommandSpec, arguments: &[Bytes]) -> Result<(), CommandError> {
     match entry.key_arguments(arguments).into_iter().map(Bytes::len).max().unwrap_or_default() {
         ..=KEY_BYTES_MAX => Ok(()),
-        longest => reject(format!("ERR a key is {longest} bytes long, limit is {KEY_BYTES_MAX}")),
+        longest => reject_command(format!("ERR a key is {longest} bytes long, limit is {KEY_BYTES_MAX}")),
     }
 }
 
@@ -119,14 +123,14 @@ fn is_forbidden_in_script(name: &[u8]) -> bool {
 fn check_arity(arity: i32, words: &[Bytes]) -> Result<(), CommandError> {
     match matches_arity(arity, words.len()) {
         true => Ok(()),
-        false => reject("ERR Wrong number of args calling Redis command from script"),
+        false => reject_command("ERR Wrong number of args calling Redis command from script"),
     }
 }
 
 fn check_write_allowed(view: &TxnView<'_>, entry: &CommandSpec) -> Result<(), CommandError> {
     let is_write = entry.name != "xread" && entry.effect != Reads;
     match is_write && view.script.is_read_only {
-        true => reject("ERR Write commands are not allowed from read-only scripts."),
+        true => reject_command("ERR Write commands are not allowed from read-only scripts."),
         false => Ok(()),
     }
 }
@@ -143,12 +147,12 @@ fn ping(_: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     match arguments {
         [] => Ok(Reply::Simple("PONG".into())),
         [text] => Ok(Reply::Bulk(text.clone())),
-        _ => reject("ERR wrong number of arguments for 'ping' command"),
+        _ => reject_command("ERR wrong number of arguments for 'ping' command"),
     }
 }
 
 /// Selects a database until the script ends.
-fn select(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+fn select_in_script(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     parse_integer(&arguments[0])?;
     view.db = parse_db_index(&arguments[0])?;
     Ok(Reply::OK)
@@ -163,13 +167,16 @@ fn time(view: &mut TxnView<'_>, _: &[Bytes]) -> CommandResult {
 
 fn publish(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let refusal = channels::channel_access_error("publish", &arguments[..1]);
-    Ok(refusal
-        .unwrap_or_else(|| Reply::count(view.script.publish(arguments[0].clone(), arguments[1].clone()))))
+    Ok(refusal.unwrap_or_else(|| {
+        Reply::integer_from_count(view.script.buffer_publish(arguments[0].clone(), arguments[1].clone()))
+    }))
 }
 
 fn spublish(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let refusal = channels::channel_access_error("spublish", &arguments[..1]);
     Ok(refusal.unwrap_or_else(|| {
-        Reply::count(view.script.publish(sharded_topic(&arguments[0]), arguments[1].clone()))
+        Reply::integer_from_count(
+            view.script.buffer_publish(sharded_topic(&arguments[0]), arguments[1].clone()),
+        )
     }))
 }

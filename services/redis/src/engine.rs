@@ -14,13 +14,13 @@
 use crate::disconnect::NOT_EXECUTED;
 use crate::head::{KeyHeadRecord, StringOrCollection};
 use crate::key_layout::encode_head_key;
-use crate::lane::{DeferralReason, LaneExecutionMode, WriteLane};
+use crate::lane::{DeferralReason, LaneExecutionMode, WriteLaneExecutor};
 use crate::read_cache::{ReadCache, ReadRequest, StoreKey};
 use crate::reply::Reply;
 use crate::reservation::{POLL_INTERVAL, find_reserved_heads};
 use crate::store::{RedisStore, cluster_error_reply};
 use crate::unit::{AtomicCommandBatch, AtomicWriteRequest, UnitReplies, ValidatedCommand, execute_command};
-use crate::view::{TxnView, ViewEffects};
+use crate::view::{TxnView, ViewChangesAndReads};
 use bytes::Bytes;
 use client::{AuditPrincipal, ClusterTime, Error, Value, WritePrecondition};
 use service_host::{Failure, Host, Task, with_state};
@@ -123,7 +123,7 @@ impl CommandEngine {
         let commands =
             AtomicCommandBatch { requests: asked, watched, script_time_left: BATCHED_SCRIPT_TIME_MAX };
         let principal = AuditPrincipal::current()
-            .filter(|caller| self.store.spaces().any(|space| caller.is_audited_in(space)));
+            .filter(|caller| self.store.space_names().any(|space| caller.is_audited_in(space)));
         if self
             .queue
             .send(AtomicWriteRequest { commands, reply_sender: tell, has_departed, principal })
@@ -142,7 +142,7 @@ impl CommandEngine {
     /// Sets a key to a string, replacing any value.
     pub(crate) async fn set_string(&self, db: u16, key: &[u8], text: &Bytes) -> Reply {
         let head = KeyHeadRecord { expires_at_ms: 0, value: StringOrCollection::Text(text.clone()) };
-        match self.store.database(db).put(encode_head_key(key), head.encode()).await {
+        match self.store.database_client(db).put(encode_head_key(key), head.encode()).await {
             Ok(_) => Reply::OK,
             Err(error) => cluster_error_reply(&error),
         }
@@ -157,7 +157,7 @@ impl CommandEngine {
     }
 
     async fn try_execute_read(&self, asked: &ValidatedCommand) -> Result<Reply, Error> {
-        let keys = self.store.database(asked.db);
+        let keys = self.store.database_client(asked.db);
         if let ("get", [key]) = (asked.spec.name, asked.arguments()) {
             // `GET` is by far the most frequent command, and needs a single read.
             let at = (asked.db, encode_head_key(key));
@@ -176,7 +176,7 @@ impl CommandEngine {
         for _ in 0..READ_ATTEMPTS_MAX {
             let mut known = self.read_ahead(asked).await?;
             let reply;
-            (reply, heads) = self.evaluate(asked, &mut known).await?;
+            (reply, heads) = self.execute_read_only(asked, &mut known).await?;
             // A single read is consistent by itself.
             if known.read_count <= 1 || self.store.find_changed_heads(&heads, &known).await?.is_empty() {
                 return Ok(reply);
@@ -185,7 +185,7 @@ impl CommandEngine {
         // A plain `SET` bypasses the lanes and reservations, so only a snapshot gives a consistent view of strings.
         if read_ahead_count(asked.spec.name) == 0 {
             match self.store.read_heads_atomically(&heads).await {
-                Ok(mut known) => return Ok(self.evaluate(asked, &mut known).await?.0),
+                Ok(mut known) => return Ok(self.execute_read_only(asked, &mut known).await?.0),
                 Err(error) => tracing::debug!(%error, "no snapshot of keys that change; the lane reads them"),
             }
         }
@@ -208,7 +208,7 @@ impl CommandEngine {
     }
 
     /// Executes a read-only command, fetching what it needs. Returns the reply and the heads that it depends on.
-    async fn evaluate(
+    async fn execute_read_only(
         &self,
         asked: &ValidatedCommand,
         known: &mut ReadCache,
@@ -217,14 +217,14 @@ impl CommandEngine {
         loop {
             // Keys without a deadline stay readable while the cluster time is unavailable.
             let shows_idle_times = matches!(asked.spec.name, "xpending" | "xinfo");
-            let time = match shows_idle_times || known.items().any(has_deadline) {
-                true => self.store.database(asked.db).time().await?,
+            let time = match shows_idle_times || known.found_entries().any(has_deadline) {
+                true => self.store.database_client(asked.db).time().await?,
                 false => ClusterTime::exactly(0),
             };
             let mut view = TxnView::new(known, time);
             view.random_seed = luck;
             let reply = execute_command(&mut view, asked);
-            let ViewEffects { needs, heads, .. } = view.into_effects();
+            let ViewChangesAndReads { needs, heads, .. } = view.into_effects();
             match reply {
                 Some(reply) => return Ok((reply, heads)),
                 None => self.store.fill_cache(needs, known).await?,
@@ -252,7 +252,7 @@ impl CommandEngine {
             let known = if has_script { ReadCache::default() } else { known };
             if let Err(refused) = queue.try_send((unit, known)) {
                 let why = format!("BUSY too many {what} are waiting on this node");
-                refused.into_inner().0.fail(Reply::Error(why.into()));
+                refused.into_inner().0.fail_all_commands(Reply::Error(why.into()));
             }
         };
         tokio::select! {
@@ -265,7 +265,7 @@ impl CommandEngine {
     /// Executes queued units in batches, and passes slow units to `isolate`.
     async fn run_batched(&self, host: Host, isolate: impl Fn(AtomicWriteRequest, ReadCache)) {
         let mut waiting = self.waiting.lock().await;
-        let mut lane = WriteLane::new(host, self.store.clone(), LaneExecutionMode::Batched);
+        let mut lane = WriteLaneExecutor::new(host, self.store.clone(), LaneExecutionMode::Batched);
         // Each caller has one unit at a time, which bounds those that wait for a reservation.
         let (mut units, mut deferred, mut poll_at) = (VecDeque::new(), Vec::new(), Instant::now());
         let admit = |unit: AtomicWriteRequest, units: &mut VecDeque<AtomicWriteRequest>| match unit
@@ -319,7 +319,7 @@ fn is_script(command: &str) -> bool {
 
 /// Executes slow units, one at a time.
 async fn run_isolated(host: Host, store: RedisStore, waiting: Arc<Mutex<mpsc::Receiver<SlowUnit>>>) {
-    let mut lane = WriteLane::new(host, store.clone(), LaneExecutionMode::Isolated);
+    let mut lane = WriteLaneExecutor::new(host, store.clone(), LaneExecutionMode::Isolated);
     loop {
         let Some((unit, mut known)) = waiting.lock().await.recv().await else { return };
         let mut units = VecDeque::from([unit]);

@@ -19,18 +19,23 @@ pub(crate) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding t
 
 /// The error for invalid arguments.
 pub(crate) fn syntax_error<T>() -> Result<T, CommandError> {
-    reject("ERR syntax error")
+    reject_command("ERR syntax error")
 }
 
-pub(crate) fn reject<T>(why: impl Into<Cow<'static, str>>) -> Result<T, CommandError> {
+pub(crate) fn reject_command<T>(why: impl Into<Cow<'static, str>>) -> Result<T, CommandError> {
     Err(CommandError::Rejected(why.into()))
 }
 
 pub(crate) fn unknown_subcommand_error(command: &str, subcommand: &[u8]) -> CommandResult {
-    reject(format!("ERR unknown subcommand '{}'. Try {command} HELP.", String::from_utf8_lossy(subcommand)))
+    reject_command(format!(
+        "ERR unknown subcommand '{}'. Try {command} HELP.",
+        String::from_utf8_lossy(subcommand)
+    ))
 }
 
 pub(crate) fn invalid_subcommand_error(command: &str, subcommand: &[u8]) -> CommandResult {
     let name = String::from_utf8_lossy(subcommand);
-    reject(format!("ERR unknown subcommand or wrong number of arguments for '{name}'. Try {command} HELP."))
+    reject_command(format!(
+        "ERR unknown subcommand or wrong number of arguments for '{name}'. Try {command} HELP."
+    ))
 }

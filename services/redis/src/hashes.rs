@@ -1,6 +1,6 @@
 //! Hash commands.
 
-use crate::error::{CommandError, CommandResult, reject, syntax_error};
+use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::head::CollectionType;
 use crate::member_key::{NAMES, decode_member_name, encode_member_key};
 use crate::reply::Reply;
@@ -38,7 +38,7 @@ fn set_field(
 
 fn set_fields(view: &mut TxnView<'_>, arguments: &[Bytes], command: &str) -> Result<usize, CommandError> {
     let (pairs, []) = arguments[1..].as_chunks::<2>() else {
-        return reject(format!("ERR wrong number of arguments for '{command}' command"));
+        return reject_command(format!("ERR wrong number of arguments for '{command}' command"));
     };
     let mut hash = view.open_or_create(&arguments[0], CollectionType::Hash)?;
     // Collect first, so that all missing records are fetched at once.
@@ -49,7 +49,7 @@ fn set_fields(view: &mut TxnView<'_>, arguments: &[Bytes], command: &str) -> Res
 }
 
 pub(crate) fn hset(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    Ok(Reply::count(set_fields(view, arguments, "hset")?))
+    Ok(Reply::integer_from_count(set_fields(view, arguments, "hset")?))
 }
 
 pub(crate) fn hmset(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -83,7 +83,9 @@ pub(crate) fn hmget(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
 
 pub(crate) fn hstrlen(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let hash = view.open_collection(&arguments[0], CollectionType::Hash)?;
-    Ok(Reply::count(get_field(view, hash.as_ref(), &arguments[1])?.map_or(0, |value| value.len())))
+    Ok(Reply::integer_from_count(
+        get_field(view, hash.as_ref(), &arguments[1])?.map_or(0, |value| value.len()),
+    ))
 }
 
 pub(crate) fn hexists(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -123,12 +125,12 @@ pub(crate) fn remove_members(
         of.meta.count = of.meta.count.saturating_sub(count as u64);
         view.save_head(&of);
     }
-    Ok(Reply::count(count))
+    Ok(Reply::integer_from_count(count))
 }
 
 pub(crate) fn hlen(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    Ok(Reply::count(
-        view.open_collection(&arguments[0], CollectionType::Hash)?.map_or(0, |hash| hash.count()),
+    Ok(Reply::integer_from_count(
+        view.open_collection(&arguments[0], CollectionType::Hash)?.map_or(0, |hash| hash.item_count()),
     ))
 }
 
@@ -156,9 +158,9 @@ pub(crate) fn hincrby(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRes
     let mut hash = view.open_or_create(&arguments[0], CollectionType::Hash)?;
     let before = get_field(view, Some(&hash), &arguments[1])?;
     let before = before.map_or(Ok(0), |before| parse_integer(&before));
-    let before = before.or_else(|_| reject("ERR hash value is not an integer"))?;
+    let before = before.or_else(|_| reject_command("ERR hash value is not an integer"))?;
     let Some(number) = before.checked_add(by) else {
-        return reject("ERR increment or decrement would overflow");
+        return reject_command("ERR increment or decrement would overflow");
     };
     set_field(view, &mut hash, &arguments[1], &number.to_string().into())?;
     view.save_head(&hash);
@@ -180,7 +182,7 @@ pub(crate) const SAMPLE_COUNT_MAX: i64 = 1 << 20;
 pub(crate) fn parse_sample_count(argument: &[u8]) -> Result<i64, CommandError> {
     match parse_integer(argument)? {
         count if (-SAMPLE_COUNT_MAX..=i64::MAX / 2).contains(&count) => Ok(count),
-        _ => reject("ERR value is out of range"),
+        _ => reject_command("ERR value is out of range"),
     }
 }
 
@@ -213,7 +215,7 @@ pub(crate) fn random_members(
 }
 
 pub(crate) fn hscan(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let scan = ScanRequest::parse(&arguments[1..], &["NOVALUES"])?;
+    let scan = ScanRequest::parse_scan_arguments(&arguments[1..], &["NOVALUES"])?;
     let hash = view.open_collection(&arguments[0], CollectionType::Hash)?;
     let names_alone = scan.has_flag;
     scan.scan_collection(view, hash.as_ref(), |name, value, into| {

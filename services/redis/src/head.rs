@@ -26,7 +26,7 @@ const LETTERS: [(CollectionType, u8, &str); 5] = [
 
 impl CollectionType {
     /// The type's name in Redis.
-    pub(crate) fn name(self) -> &'static str {
+    pub(crate) fn redis_type_name(self) -> &'static str {
         LETTERS.iter().find(|(kind, ..)| *kind == self).map_or("none", |(.., name)| name)
     }
 }

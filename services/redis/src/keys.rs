@@ -1,7 +1,7 @@
 //! Commands that apply to keys of any type.
 
 use crate::deadline;
-use crate::error::{CommandError, CommandResult, reject, syntax_error, unknown_subcommand_error};
+use crate::error::{CommandError, CommandResult, reject_command, syntax_error, unknown_subcommand_error};
 use crate::head::{CollectionType, KeyHeadRecord, StringOrCollection};
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
@@ -19,13 +19,13 @@ pub(crate) fn del(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult 
     for key in arguments {
         count += usize::from(view.remove_key(key)?);
     }
-    Ok(Reply::count(count))
+    Ok(Reply::integer_from_count(count))
 }
 
 pub(crate) fn exists(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let heads: Vec<_> = arguments.iter().map(|key| view.read_head(key)).collect();
     let found = heads.into_iter().collect::<Result<Vec<_>, _>>()?;
-    Ok(Reply::count(found.iter().flatten().count()))
+    Ok(Reply::integer_from_count(found.iter().flatten().count()))
 }
 
 pub(crate) fn type_command(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -36,7 +36,7 @@ pub(crate) fn type_command(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Comma
 pub(crate) fn type_name(head: &KeyHeadRecord) -> &'static str {
     match &head.value {
         StringOrCollection::Text(_) => "string",
-        StringOrCollection::Collection(many) => many.kind.name(),
+        StringOrCollection::Collection(many) => many.kind.redis_type_name(),
     }
 }
 
@@ -51,7 +51,7 @@ fn set_expiry(
         .checked_mul(unit)
         .and_then(|ms| deadline::deadline_from_client_time(view.time, ms, is_span));
     let Some(until) = until else {
-        return reject(format!("ERR invalid expire time in '{command}' command"));
+        return reject_command(format!("ERR invalid expire time in '{command}' command"));
     };
     let (mut new, mut old, mut later, mut sooner) = (false, false, false, false);
     for option in &arguments[2..] {
@@ -60,14 +60,16 @@ fn set_expiry(
             () if is_keyword(option, "XX") => old = true,
             () if is_keyword(option, "GT") => later = true,
             () if is_keyword(option, "LT") => sooner = true,
-            () => return reject(format!("ERR Unsupported option {}", String::from_utf8_lossy(option))),
+            () => {
+                return reject_command(format!("ERR Unsupported option {}", String::from_utf8_lossy(option)));
+            }
         }
     }
     if new && (old || later || sooner) {
-        return reject("ERR NX and XX, GT or LT options at the same time are not compatible");
+        return reject_command("ERR NX and XX, GT or LT options at the same time are not compatible");
     }
     if later && sooner {
-        return reject("ERR GT and LT options at the same time are not compatible");
+        return reject_command("ERR GT and LT options at the same time are not compatible");
     }
     let Some(head) = view.read_head(&arguments[0])? else { return Ok(Reply::Integer(0)) };
     let before = if head.expires_at_ms == 0 { u64::MAX } else { head.expires_at_ms };
@@ -143,7 +145,7 @@ pub(crate) fn persist(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRes
 }
 
 fn rename_key(view: &mut TxnView<'_>, from: &[u8], to: &[u8]) -> Result<(), CommandError> {
-    let Some(head) = view.read_head(from)? else { return reject("ERR no such key") };
+    let Some(head) = view.read_head(from)? else { return reject_command("ERR no such key") };
     if from != to {
         view.remove_key(to)?;
         view.copy_key(from, head, (view.db, to))?;
@@ -167,10 +169,10 @@ pub(crate) fn renamenx(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRe
 
 /// Parses a database number.
 pub(crate) fn parse_db_index(argument: &[u8]) -> Result<u16, CommandError> {
-    let database = parse_integer(argument).or_else(|_| reject("ERR invalid DB index"))?;
+    let database = parse_integer(argument).or_else(|_| reject_command("ERR invalid DB index"))?;
     match u16::try_from(database) {
         Ok(database) if database < DATABASES => Ok(database),
-        _ => reject("ERR DB index is out of range"),
+        _ => reject_command("ERR DB index is out of range"),
     }
 }
 
@@ -182,7 +184,7 @@ fn copy_key(
     replaces: bool,
 ) -> Result<bool, CommandError> {
     if db == view.db && from == to {
-        return reject("ERR source and destination objects are the same");
+        return reject_command("ERR source and destination objects are the same");
     }
     let own = std::mem::replace(&mut view.db, db);
     let there = view.read_head(to);
@@ -231,11 +233,11 @@ pub(crate) fn object(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
     let head = view.read_head(key)?;
     match () {
         () if is_keyword(word, "ENCODING") => {
-            Ok(head.map_or(Reply::Nothing, |head| Reply::text(object_encoding(&head))))
+            Ok(head.map_or(Reply::Nothing, |head| Reply::bulk_from_text(object_encoding(&head))))
         }
         () if is_keyword(word, "REFCOUNT") => Ok(head.map_or(Reply::Nothing, |_| Reply::Integer(1))),
         () if is_keyword(word, "IDLETIME") => Ok(head.map_or(Reply::Nothing, |_| Reply::Integer(0))),
-        () if is_keyword(word, "FREQ") => reject(
+        () if is_keyword(word, "FREQ") => reject_command(
             "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when \
              switching between policies at runtime LRU and LFU data will take some time to adjust.",
         ),

@@ -126,7 +126,7 @@ pub(crate) async fn random_key(client: &Client) -> Result<Reply, Error> {
 }
 
 /// One page of `SCAN`. It never ends between keys with the same hash.
-pub(crate) async fn scan(client: &Client, scan: &ScanRequest) -> Result<Reply, Error> {
+pub(crate) async fn scan_page(client: &Client, scan: &ScanRequest) -> Result<Reply, Error> {
     if scan.cursor >> ORDER_BITS != 0 {
         return Ok(ScanRequest::page_reply(0, Vec::new()));
     }

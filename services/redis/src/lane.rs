@@ -11,7 +11,7 @@ use crate::read_cache::{ReadCache, StoreKey};
 use crate::reply::Reply;
 use crate::reservation::{HeldKeyReservations, find_reserved_heads};
 use crate::script_host::SharedScriptState;
-use crate::size::{CommitStrategy, TAG_BYTES_MAX, TOO_LARGE, total_bytes};
+use crate::size::{CommitSizeVerdict, TAG_BYTES_MAX, TOO_LARGE, total_bytes};
 use crate::store::{RedisStore, cluster_error_reply};
 use crate::unit::AtomicWriteRequest;
 use client::{AuditPrincipal, Error};
@@ -58,7 +58,7 @@ pub(crate) enum DeferralReason {
 }
 
 /// Evaluates and commits batches of writes, one at a time.
-pub(crate) struct WriteLane {
+pub(crate) struct WriteLaneExecutor {
     host: Host,
     store: RedisStore,
     schedule: LaneExecutionMode,
@@ -94,7 +94,7 @@ impl RetryState {
     }
 }
 
-impl WriteLane {
+impl WriteLaneExecutor {
     pub(crate) fn new(host: Host, store: RedisStore, schedule: LaneExecutionMode) -> Self {
         Self {
             evaluator: BatchEvaluator::new(host.clone(), store.clone(), schedule),
@@ -117,7 +117,7 @@ impl WriteLane {
         loop {
             units.retain(|unit| !unit.is_abandoned());
             if units.is_empty() {
-                self.reservations.release().await;
+                self.reservations.release_heads().await;
                 return handed_back;
             }
             let principal = units[0].principal.clone();
@@ -126,7 +126,7 @@ impl WriteLane {
             let reservations = self.reservations.clone();
             let outcome = tokio::select! {
                 biased;
-                outcome = AuditPrincipal::scope(principal, self.attempt_batch(batch, std::mem::take(&mut known), &mut attempts)) => outcome,
+                outcome = AuditPrincipal::run_as_principal(principal, self.attempt_batch(batch, std::mem::take(&mut known), &mut attempts)) => outcome,
                 never = reservations.keep_alive() => match never {},
             };
             match outcome {
@@ -138,7 +138,9 @@ impl WriteLane {
                             handed_back.extend(waiting);
                             continue;
                         }
-                        Err(refusal) => units.drain(..count).for_each(|unit| unit.fail(refusal.clone())),
+                        Err(refusal) => {
+                            units.drain(..count).for_each(|unit| unit.fail_all_commands(refusal.clone()))
+                        }
                     }
                 }
                 Ok(BatchAttemptOutcome::Slow(index, known)) => {
@@ -154,11 +156,13 @@ impl WriteLane {
                     continue;
                 }
                 Ok(BatchAttemptOutcome::TooLarge) => {
-                    units.drain(..count).for_each(|unit| unit.fail(TOO_LARGE))
+                    units.drain(..count).for_each(|unit| unit.fail_all_commands(TOO_LARGE))
                 }
-                Err(error) => units.drain(..count).for_each(|unit| unit.fail(cluster_error_reply(&error))),
+                Err(error) => {
+                    units.drain(..count).for_each(|unit| unit.fail_all_commands(cluster_error_reply(&error)))
+                }
             }
-            self.reservations.release().await;
+            self.reservations.release_heads().await;
             attempts = RetryState::new();
         }
     }
@@ -179,21 +183,21 @@ impl WriteLane {
         {
             return Ok(BatchAttemptOutcome::TooLarge);
         }
-        let ahead = match CommitStrategy::for_effects(viewed) {
-            CommitStrategy::Commit { ahead } => ahead,
-            CommitStrategy::Rewrite(_) if self.schedule == LaneExecutionMode::Batched => {
+        let ahead = match CommitSizeVerdict::for_effects(viewed) {
+            CommitSizeVerdict::Commit { ahead } => ahead,
+            CommitSizeVerdict::Rewrite(_) if self.schedule == LaneExecutionMode::Batched => {
                 return Ok(BatchAttemptOutcome::Slow(0, ReadCache::default()));
             }
-            CommitStrategy::Rewrite(heads) if !heads.is_subset(&attempts.rewrites) => {
+            CommitSizeVerdict::Rewrite(heads) if !heads.is_subset(&attempts.rewrites) => {
                 attempts.rewrites.extend(heads);
                 return Ok(BatchAttemptOutcome::Again);
             }
-            CommitStrategy::Rewrite(_) | CommitStrategy::TooLarge => {
+            CommitSizeVerdict::Rewrite(_) | CommitSizeVerdict::TooLarge => {
                 return Ok(BatchAttemptOutcome::TooLarge);
             }
         };
         let yields = self.reservations.is_empty();
-        Ok(match self.committer.commit(&tried, &ahead, units, attempts.recomputes, yields).await? {
+        Ok(match self.committer.commit_batch(&tried, &ahead, units, attempts.recomputes, yields).await? {
             CommitOutcome::Applied => BatchAttemptOutcome::Committed(tried),
             CommitOutcome::Conflict => BatchAttemptOutcome::Conflict(tried),
             CommitOutcome::Abandoned => BatchAttemptOutcome::Again,
@@ -207,7 +211,7 @@ impl WriteLane {
     fn complete_batch(&self, tried: UncommittedBatch, units: impl Iterator<Item = AtomicWriteRequest>) {
         let not_before = tried.commit_wait_end();
         SharedScriptState::for_host(&self.host).flush_output(&self.host, tried.effects.script);
-        units.zip(tried.replies).for_each(|(unit, told)| unit.reply(told, not_before));
+        units.zip(tried.replies).for_each(|(unit, told)| unit.send_replies(told, not_before));
     }
 
     /// Prepares the next attempt. It takes out and returns the units that wait for a reservation; an error is the reply to all.
@@ -245,7 +249,7 @@ impl WriteLane {
                     .await
                     .map_err(|error| cluster_error_reply(&error))?,
             };
-            self.reservations.reserve(contended).await;
+            self.reservations.try_reserve_heads(contended).await;
         }
         sleep(CONFLICT_BACKOFF * rand::random_range(0..=attempts.conflicts)).await;
         Ok(Vec::new())

@@ -66,22 +66,23 @@ mod waiters;
 mod zset_layout;
 mod zset_ranges;
 
-pub use collections::{KeyWatcher, RedisCollections, build_command, reply_to_problem};
+pub use collections::{InProcessRedisClient, KeyWatcher, build_command, reply_to_problem};
 pub use reply::Reply;
 pub use service_recipes::now_ms;
 
 use maud::html;
 use node::RedisNodeState;
 use service_host::{
-    Failure, Host, Listener, ListenerSettings, Markup, Page, PageRequest, Parts, Right, Service, Settings,
+    ConsolePage, ConsolePageRequest, Failure, Host, Listener, ListenerSettings, Markup, Parts, Right,
+    Service, Settings,
 };
 use std::sync::Arc;
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    KeyWatcher as Changes, RedisCollections as Collections, RedisService as Redis, build_command as words,
-    reply_to_problem as refusal,
+    InProcessRedisClient as Collections, KeyWatcher as Changes, RedisService as Redis,
+    build_command as words, reply_to_problem as refusal,
 };
 
 /// Creates the service for the binary's catalog.
@@ -103,7 +104,7 @@ impl Service for RedisService {
          time until a valid AUTH where tokens are required."
     }
 
-    fn requires(&self) -> &'static [&'static str] {
+    fn required_services(&self) -> &'static [&'static str] {
         &["bus"]
     }
 
@@ -128,16 +129,16 @@ impl Service for RedisService {
         })
         .asking_itself();
         Parts::new()
-            .routes(client_command::routes())
+            .routes(client_command::peer_query_routes())
             .door(door)
             .task(writes)
             .task(sweep::sweep_task(keys::DATABASES))
-            .page(Page::new("Redis", render_console_page))
+            .page(ConsolePage::new("Redis", render_console_page))
     }
 }
 
 /// `/redis` in the console.
-async fn render_console_page(_host: Host, _request: PageRequest) -> Result<Markup, Failure> {
+async fn render_console_page(_host: Host, _request: ConsolePageRequest) -> Result<Markup, Failure> {
     Ok(html! {
         p { "Redis' clients are served here: " code { "redis-cli -p 6379" } "." }
     })

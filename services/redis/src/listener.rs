@@ -4,7 +4,7 @@ use crate::clients::ConnectedClient;
 use crate::node::RedisNodeState;
 use crate::reply::Reply;
 use crate::request::{CommandParser, RespProtocolError};
-use crate::session::{ConnectionAction, FLUSH_BYTES, RedisSession};
+use crate::session::{ConnectionNextStep, FLUSH_BYTES, RedisSession};
 use crate::{blocking, disconnect};
 use service_host::{Connection, Failure};
 use std::collections::VecDeque;
@@ -72,13 +72,13 @@ pub(crate) async fn serve_connection(
                 never = disconnect::watch_for_disconnect(&mut connection, &mut reader, &has_departed), if removes => match never {},
             };
             match step {
-                ConnectionAction::Done => break,
-                ConnectionAction::Flush => flush_replies(&mut connection, &client, &mut out).await?,
-                ConnectionAction::Close => {
+                ConnectionNextStep::Done => break,
+                ConnectionNextStep::Flush => flush_replies(&mut connection, &client, &mut out).await?,
+                ConnectionNextStep::Close => {
                     flush_replies(&mut connection, &client, &mut out).await?;
                     return Ok(());
                 }
-                ConnectionAction::Block(asked, ms) => {
+                ConnectionNextStep::Block(asked, ms) => {
                     flush_replies(&mut connection, &client, &mut out).await?;
                     let reply = tokio::select! {
                         reply = blocking::execute_blocking(&session.caller, asked, ms) => reply,

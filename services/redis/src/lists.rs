@@ -4,7 +4,7 @@
 //! the earlier items. On the right it must delete them, because nodes of earlier builds take the last stored item for the
 //! end of the list.
 
-use crate::error::{CommandError, CommandResult, reject, syntax_error};
+use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::head::{CollectionType, LIST_ITEMS as ITEMS};
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
@@ -26,7 +26,7 @@ pub(crate) enum ListEnd {
 }
 
 impl ListEnd {
-    fn parse(argument: &[u8]) -> Result<Self, CommandError> {
+    fn parse_list_end(argument: &[u8]) -> Result<Self, CommandError> {
         match () {
             () if is_keyword(argument, "LEFT") => Ok(Self::Left),
             () if is_keyword(argument, "RIGHT") => Ok(Self::Right),
@@ -45,7 +45,7 @@ fn push_item(view: &mut TxnView<'_>, list: &mut CollectionHandle, end: ListEnd, 
             list.meta.extra[0] = list.meta.extra[0].wrapping_sub(1);
             0
         }
-        ListEnd::Right => list.count(),
+        ListEnd::Right => list.item_count(),
     };
     list.meta.count += 1;
     view.put_item(list, ITEMS, &list_item_key(list, at), item.clone());
@@ -80,7 +80,7 @@ fn read_from_end(
     skipped: usize,
     count: usize,
 ) -> Result<Vec<Bytes>, CommandError> {
-    let left = list.count().saturating_sub(skipped);
+    let left = list.item_count().saturating_sub(skipped);
     let count = count.min(left);
     match end {
         ListEnd::Left => read_items(view, list, skipped, count),
@@ -107,7 +107,7 @@ fn remove_from_end(
     if view.try_bulk_clear(list, count) {
         return Ok(());
     }
-    let kept = list.count() - count;
+    let kept = list.item_count() - count;
     match end {
         ListEnd::Left => {
             if !view.try_defer_popped_removal(list, count) {
@@ -121,7 +121,7 @@ fn remove_from_end(
             put_items(view, list, 0, items);
         }
         ListEnd::Right => {
-            (kept..list.count()).for_each(|at| view.remove_item(list, ITEMS, &list_item_key(list, at)))
+            (kept..list.item_count()).for_each(|at| view.remove_item(list, ITEMS, &list_item_key(list, at)))
         }
     }
     list.meta.count = kept as u64;
@@ -147,12 +147,12 @@ fn find_item_indexes(
     item: &Bytes,
     (wanted, most): (usize, usize),
 ) -> Result<Vec<usize>, CommandError> {
-    let (mut found, mut seen, most) = (Vec::new(), 0, most.min(list.count()));
+    let (mut found, mut seen, most) = (Vec::new(), 0, most.min(list.item_count()));
     while seen < most && found.len() < wanted {
         let step = if wanted >= most { most } else { seen.max(SEARCH_STEP_MIN).min(most - seen) };
         let equal =
             (seen..).zip(read_from_end(view, list, end, seen, step)?).filter(|(_, other)| other == item);
-        found.extend(equal.map(|(at, _)| if end == ListEnd::Left { at } else { list.count() - 1 - at }));
+        found.extend(equal.map(|(at, _)| if end == ListEnd::Left { at } else { list.item_count() - 1 - at }));
         seen += step;
     }
     found.truncate(wanted);
@@ -182,10 +182,10 @@ pub(crate) fn replace_list(
     items.into_iter().for_each(|item| push_item(view, &mut list, ListEnd::Right, &item));
     list.expires_at_ms = until;
     view.save_head(&list);
-    Ok(list.count())
+    Ok(list.item_count())
 }
 
-fn push(view: &mut TxnView<'_>, arguments: &[Bytes], end: ListEnd, begins: bool) -> CommandResult {
+fn push_elements(view: &mut TxnView<'_>, arguments: &[Bytes], end: ListEnd, begins: bool) -> CommandResult {
     let mut list = match begins {
         true => view.open_or_create(&arguments[0], CollectionType::List)?,
         false => match view.open_for_write(&arguments[0], CollectionType::List)? {
@@ -195,23 +195,23 @@ fn push(view: &mut TxnView<'_>, arguments: &[Bytes], end: ListEnd, begins: bool)
     };
     arguments[1..].iter().for_each(|item| push_item(view, &mut list, end, item));
     view.save_head(&list);
-    Ok(Reply::count(list.count()))
+    Ok(Reply::integer_from_count(list.item_count()))
 }
 
 pub(crate) fn lpush(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    push(view, arguments, ListEnd::Left, true)
+    push_elements(view, arguments, ListEnd::Left, true)
 }
 
 pub(crate) fn rpush(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    push(view, arguments, ListEnd::Right, true)
+    push_elements(view, arguments, ListEnd::Right, true)
 }
 
 pub(crate) fn lpushx(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    push(view, arguments, ListEnd::Left, false)
+    push_elements(view, arguments, ListEnd::Left, false)
 }
 
 pub(crate) fn rpushx(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    push(view, arguments, ListEnd::Right, false)
+    push_elements(view, arguments, ListEnd::Right, false)
 }
 
 fn pop_items(
@@ -235,7 +235,7 @@ pub(crate) fn parse_count(argument: &[u8]) -> Result<usize, CommandError> {
     count.ok_or(CommandError::Rejected("ERR value is out of range, must be positive".into()))
 }
 
-fn pop(view: &mut TxnView<'_>, arguments: &[Bytes], end: ListEnd) -> CommandResult {
+fn pop_elements(view: &mut TxnView<'_>, arguments: &[Bytes], end: ListEnd) -> CommandResult {
     match &arguments[1..] {
         [] => {
             let taken = pop_items(view, &arguments[0], end, 1)?;
@@ -245,27 +245,27 @@ fn pop(view: &mut TxnView<'_>, arguments: &[Bytes], end: ListEnd) -> CommandResu
             let taken = pop_items(view, &arguments[0], end, parse_count(count)?)?;
             Ok(taken.map_or(Reply::NoArray, Reply::bulk_array))
         }
-        _ => reject("ERR wrong number of arguments for 'lpop' command"),
+        _ => reject_command("ERR wrong number of arguments for 'lpop' command"),
     }
 }
 
 pub(crate) fn lpop(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    pop(view, arguments, ListEnd::Left)
+    pop_elements(view, arguments, ListEnd::Left)
 }
 
 pub(crate) fn rpop(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    pop(view, arguments, ListEnd::Right)
+    pop_elements(view, arguments, ListEnd::Right)
 }
 
 pub(crate) fn llen(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    Ok(Reply::count(
-        view.open_collection(&arguments[0], CollectionType::List)?.map_or(0, |list| list.count()),
+    Ok(Reply::integer_from_count(
+        view.open_collection(&arguments[0], CollectionType::List)?.map_or(0, |list| list.item_count()),
     ))
 }
 
 fn parse_index(list: &CollectionHandle, argument: &[u8]) -> Result<Option<usize>, CommandError> {
     let at = parse_integer(argument)?;
-    Ok(resolve_index_range(at, at, list.count())
+    Ok(resolve_index_range(at, at, list.item_count())
         .filter(|_| at >= 0 || at.unsigned_abs() <= list.meta.count)
         .map(|(at, _)| at))
 }
@@ -282,9 +282,11 @@ pub(crate) fn lindex(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
 
 pub(crate) fn lset(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let Some(list) = view.open_for_write(&arguments[0], CollectionType::List)? else {
-        return reject("ERR no such key");
+        return reject_command("ERR no such key");
     };
-    let Some(at) = parse_index(&list, &arguments[1])? else { return reject("ERR index out of range") };
+    let Some(at) = parse_index(&list, &arguments[1])? else {
+        return reject_command("ERR index out of range");
+    };
     view.put_item(&list, ITEMS, &list_item_key(&list, at), arguments[2].clone());
     view.save_head(&list);
     Ok(Reply::OK)
@@ -295,7 +297,7 @@ pub(crate) fn lrange(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
     let Some(list) = view.open_collection(&arguments[0], CollectionType::List)? else {
         return Ok(Reply::Array(Vec::new()));
     };
-    match resolve_index_range(from, to, list.count()) {
+    match resolve_index_range(from, to, list.item_count()) {
         Some((from, to)) => Ok(Reply::bulk_array(read_items(view, &list, from, to + 1 - from)?)),
         None => Ok(Reply::Array(Vec::new())),
     }
@@ -306,11 +308,11 @@ pub(crate) fn ltrim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
     let Some(mut list) = view.open_for_write(&arguments[0], CollectionType::List)? else {
         return Ok(Reply::OK);
     };
-    let Some((from, to)) = resolve_index_range(from, to, list.count()) else {
+    let Some((from, to)) = resolve_index_range(from, to, list.item_count()) else {
         view.remove_key(&arguments[0])?;
         return Ok(Reply::OK);
     };
-    let behind = list.count() - 1 - to;
+    let behind = list.item_count() - 1 - to;
     remove_from_end(view, &mut list, ListEnd::Left, from)?;
     remove_from_end(view, &mut list, ListEnd::Right, behind)?;
     view.save_head(&list);
@@ -331,7 +333,7 @@ pub(crate) fn lrem(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
         remove_at_indexes(view, &mut list, &removed)?;
         view.save_head(&list);
     }
-    Ok(Reply::count(removed.len()))
+    Ok(Reply::integer_from_count(removed.len()))
 }
 
 /// Removes the items at these sorted indexes. The longest run between them stays in its place, and the others move up to it.
@@ -340,7 +342,7 @@ fn remove_at_indexes(
     list: &mut CollectionHandle,
     removed: &[usize],
 ) -> Result<(), CommandError> {
-    let length = list.count();
+    let length = list.item_count();
     let run = |index: usize| {
         let from = index.checked_sub(1).map_or(0, |before| removed[before] + 1);
         from..removed.get(index).copied().unwrap_or(length)
@@ -371,18 +373,18 @@ pub(crate) fn linsert(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRes
     };
     // Shift the shorter side.
     let at = pivot + behind;
-    if at <= list.count() / 2 {
+    if at <= list.item_count() / 2 {
         let moving = read_items(view, &list, 0, at)?;
         list.meta.extra[0] = list.meta.extra[0].wrapping_sub(1);
         put_items(view, &list, 0, moving);
     } else {
-        let moving = read_items(view, &list, at, list.count() - at)?;
+        let moving = read_items(view, &list, at, list.item_count() - at)?;
         put_items(view, &list, at + 1, moving);
     }
     view.put_item(&list, ITEMS, &list_item_key(&list, at), arguments[3].clone());
     list.meta.count += 1;
     view.save_head(&list);
-    Ok(Reply::count(list.count()))
+    Ok(Reply::integer_from_count(list.item_count()))
 }
 
 pub(crate) fn lpos(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -392,12 +394,12 @@ pub(crate) fn lpos(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
         match () {
             () if is_keyword(option, "RANK") => match parse_integer(value)? {
                 0 => {
-                    return reject(
+                    return reject_command(
                         "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... \
                          or use negative to start from the end of the list",
                     );
                 }
-                i64::MIN => return reject("ERR value is out of range"),
+                i64::MIN => return reject_command("ERR value is out of range"),
                 other => rank = other,
             },
             () if is_keyword(option, "COUNT") => count = Some(parse_count_option(value, "COUNT")?),
@@ -421,13 +423,14 @@ pub(crate) fn lpos(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
     };
     let places: Vec<usize> = found.into_iter().skip(skipped).collect();
     Ok(match count {
-        None => places.first().map_or(Reply::Nothing, |at| Reply::count(*at)),
-        Some(_) => Reply::Array(places.into_iter().map(Reply::count).collect()),
+        None => places.first().map_or(Reply::Nothing, |at| Reply::integer_from_count(*at)),
+        Some(_) => Reply::Array(places.into_iter().map(Reply::integer_from_count).collect()),
     })
 }
 
 fn parse_count_option(argument: &[u8], name: &str) -> Result<usize, CommandError> {
-    usize::try_from(parse_integer(argument)?).or_else(|_| reject(format!("ERR {name} can't be negative")))
+    usize::try_from(parse_integer(argument)?)
+        .or_else(|_| reject_command(format!("ERR {name} can't be negative")))
 }
 
 fn move_item(
@@ -454,7 +457,7 @@ fn move_item(
 }
 
 pub(crate) fn lmove(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let ends = (ListEnd::parse(&arguments[2])?, ListEnd::parse(&arguments[3])?);
+    let ends = (ListEnd::parse_list_end(&arguments[2])?, ListEnd::parse_list_end(&arguments[3])?);
     move_item(view, &arguments[0], &arguments[1], ends)
 }
 
@@ -468,16 +471,16 @@ pub(crate) fn split_numkeys(arguments: &[Bytes]) -> Result<(&[Bytes], &[Bytes]),
     match count {
         Some(count @ 1..) if count < arguments.len() => Ok(arguments[1..].split_at(count)),
         Some(1..) => syntax_error(),
-        _ => reject("ERR numkeys should be greater than 0"),
+        _ => reject_command("ERR numkeys should be greater than 0"),
     }
 }
 
 pub(crate) fn lmpop(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let (keys, options) = split_numkeys(arguments)?;
     let (end, count) = match options {
-        [end] => (ListEnd::parse(end)?, 1),
+        [end] => (ListEnd::parse_list_end(end)?, 1),
         [end, word, count] if is_keyword(word, "COUNT") => {
-            (ListEnd::parse(end)?, parse_positive_count(count)?)
+            (ListEnd::parse_list_end(end)?, parse_positive_count(count)?)
         }
         _ => return syntax_error(),
     };
@@ -492,7 +495,7 @@ pub(crate) fn lmpop(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
 pub(crate) fn parse_positive_count(argument: &[u8]) -> Result<usize, CommandError> {
     match parse_integer(argument).ok().and_then(|count| usize::try_from(count).ok()) {
         Some(count @ 1..) => Ok(count),
-        _ => reject("ERR count should be greater than 0"),
+        _ => reject_command("ERR count should be greater than 0"),
     }
 }
 

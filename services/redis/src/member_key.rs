@@ -1,6 +1,6 @@
 //! The keys of the members of hashes, sets and sorted sets.
 
-use crate::error::{CommandError, reject};
+use crate::error::{CommandError, reject_command};
 use bytes::Bytes;
 use service_recipes::stable_hash;
 
@@ -17,7 +17,7 @@ pub(crate) const NAME_BYTES_MAX: usize = 2_000;
 pub(crate) fn encode_member_key(name: &[u8]) -> Result<Vec<u8>, CommandError> {
     if name.len() > NAME_BYTES_MAX {
         let length = name.len();
-        return reject(format!(
+        return reject_command(format!(
             "ERR a name in a collection is {length} bytes long, limit is {NAME_BYTES_MAX}"
         ));
     }

@@ -1,6 +1,6 @@
 //! `MEMORY`: estimates the bytes that a key takes in each replica.
 
-use crate::error::{CommandError, CommandResult, reject, syntax_error, unknown_subcommand_error};
+use crate::error::{CommandError, CommandResult, reject_command, syntax_error, unknown_subcommand_error};
 use crate::head::{CollectionType, KeyHeadRecord, LIST_ITEMS, StringOrCollection};
 use crate::key_layout::encode_head_key;
 use crate::member_key::NAMES;
@@ -35,7 +35,7 @@ pub(crate) fn memory(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
             memory_usage(view, key, parse_samples_option(options)?)
         }
         [word] if is_keyword(word, "USAGE") => {
-            reject("ERR wrong number of arguments for 'memory|usage' command")
+            reject_command("ERR wrong number of arguments for 'memory|usage' command")
         }
         [word] if is_keyword(word, "PURGE") => Ok(Reply::OK),
         [word] if is_keyword(word, "HELP") => {
@@ -64,7 +64,7 @@ fn memory_usage(view: &mut TxnView<'_>, key: &[u8], samples: usize) -> CommandRe
     let key_bytes = encode_head_key(key).len();
     let head_bytes = RECORD_BYTES + key_bytes + head.encode().len();
     let KeyHeadRecord { value: StringOrCollection::Collection(many), .. } = head else {
-        return Ok(Reply::count(head_bytes));
+        return Ok(Reply::integer_from_count(head_bytes));
     };
     let Some(of) = view.open_collection(key, many.kind)? else { return Ok(Reply::Nothing) };
     let (section, records_per_item) = match many.kind {
@@ -75,10 +75,10 @@ fn memory_usage(view: &mut TxnView<'_>, key: &[u8], samples: usize) -> CommandRe
     };
     let start = many.first_item_key();
     let items =
-        view.first_items(&of, section, start.get(1..).unwrap_or_default(), samples.min(of.count()))?;
+        view.first_items(&of, section, start.get(1..).unwrap_or_default(), samples.min(of.item_count()))?;
     let item_bytes = |(name, value): &(Vec<u8>, Bytes)| {
         records_per_item * (RECORD_BYTES + key_bytes + ITEM_KEY_BYTES + name.len() + value.len())
     };
     let measured: usize = items.iter().map(item_bytes).sum();
-    Ok(Reply::count(head_bytes + measured.saturating_mul(of.count()) / items.len().max(1)))
+    Ok(Reply::integer_from_count(head_bytes + measured.saturating_mul(of.item_count()) / items.len().max(1)))
 }

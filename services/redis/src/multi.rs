@@ -36,7 +36,7 @@ pub(crate) struct WatchedKeys {
 
 impl MultiCommandQueue {
     /// Queues a command, or aborts the transaction where it exceeds a limit.
-    pub(crate) fn push(&mut self, command: &[Bytes]) -> Reply {
+    pub(crate) fn queue_command(&mut self, command: &[Bytes]) -> Reply {
         if !self.is_aborted {
             let is_script = is_keyword(&command[0], "eval") || is_keyword(&command[0], "eval_ro");
             let words =
@@ -45,7 +45,7 @@ impl MultiCommandQueue {
             self.commands.push(command);
         }
         if self.commands.len() > QUEUED_COMMANDS_MAX || self.bytes > QUEUED_BYTES_MAX {
-            self.abort();
+            self.abort_transaction();
             let why = format!(
                 "ERR transaction is too large, limit is {QUEUED_COMMANDS_MAX} commands and {QUEUED_BYTES_MAX} bytes"
             );
@@ -54,7 +54,7 @@ impl MultiCommandQueue {
         Reply::Simple("QUEUED".into())
     }
 
-    pub(crate) fn abort(&mut self) {
+    pub(crate) fn abort_transaction(&mut self) {
         *self = Self { is_aborted: true, ..Self::default() };
     }
 
@@ -84,7 +84,7 @@ impl MultiCommandQueue {
 
 impl WatchedKeys {
     /// Adds a key, or returns the error for a key beyond the limit.
-    pub(crate) fn add(&mut self, at: StoreKey, expect: WritePrecondition) -> Result<(), Reply> {
+    pub(crate) fn add_watched_key(&mut self, at: StoreKey, expect: WritePrecondition) -> Result<(), Reply> {
         if self.keys.len() >= WATCHED_KEYS_MAX && !self.keys.contains_key(&at) {
             self.mark_incomplete();
             return Err(Reply::Error(
@@ -116,9 +116,9 @@ mod tests {
         let large = vec![Bytes::from_static(b"echo"), vec![0; 1 << 20].into()];
         for (command, accepted) in [(vec![Bytes::from_static(b"ping")], QUEUED_COMMANDS_MAX), (large, 31)] {
             let mut queue = MultiCommandQueue::default();
-            assert!((0..accepted).all(|_| matches!(queue.push(&command), Reply::Simple(_))));
-            assert!(matches!(queue.push(&command), Reply::Error(_)));
-            queue.push(&command);
+            assert!((0..accepted).all(|_| matches!(queue.queue_command(&command), Reply::Simple(_))));
+            assert!(matches!(queue.queue_command(&command), Reply::Error(_)));
+            queue.queue_command(&command);
             assert_eq!((queue.len(), queue.into_commands()), (0, None));
         }
     }
@@ -128,7 +128,7 @@ mod tests {
     fn scripts_count_once() {
         let command = [Bytes::from_static(b"eval"), vec![b' '; 1 << 20].into(), Bytes::from_static(b"0")];
         let mut queue = MultiCommandQueue::default();
-        assert!((0..33).all(|_| matches!(queue.push(&command), Reply::Simple(_))));
+        assert!((0..33).all(|_| matches!(queue.queue_command(&command), Reply::Simple(_))));
     }
 
     /// A key that is watched again keeps its first state and counts once; one beyond the limit makes `EXEC` fail.
@@ -136,15 +136,16 @@ mod tests {
     fn watched_keys_are_bounded() {
         let full = || {
             let mut watched = WatchedKeys::default();
-            (0..WATCHED_KEYS_MAX)
-                .for_each(|n| watched.add((0, n.to_string().into()), WritePrecondition::Absent).unwrap());
+            (0..WATCHED_KEYS_MAX).for_each(|n| {
+                watched.add_watched_key((0, n.to_string().into()), WritePrecondition::Absent).unwrap()
+            });
             watched
         };
         let mut watched = full();
-        watched.add((0, "0".into()), WritePrecondition::Version(client::Version(1))).unwrap();
+        watched.add_watched_key((0, "0".into()), WritePrecondition::Version(client::Version(1))).unwrap();
         assert_eq!(watched.into_conditions(), full().into_conditions());
         let mut watched = full();
-        assert!(watched.add((1, "0".into()), WritePrecondition::Absent).is_err());
+        assert!(watched.add_watched_key((1, "0".into()), WritePrecondition::Absent).is_err());
         assert_eq!(watched.into_conditions(), None);
     }
 }

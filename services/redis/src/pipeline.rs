@@ -18,12 +18,12 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// The size of a batch of pipelined commands.
 #[derive(Debug, Default)]
-pub(crate) struct PipelineBatchSize {
+pub(crate) struct PipelineBatchTally {
     words: usize,
     bytes: usize,
 }
 
-impl PipelineBatchSize {
+impl PipelineBatchTally {
     /// Adds a command; whether the batch is still within its limits.
     pub(crate) fn add_and_check_fit(&mut self, command: &[Bytes]) -> bool {
         self.words += command.len();

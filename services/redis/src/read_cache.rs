@@ -79,7 +79,7 @@ impl ReadCache {
     }
 
     /// The keys that were found.
-    pub(crate) fn items(&self) -> impl Iterator<Item = (&[u8], &Value)> {
+    pub(crate) fn found_entries(&self) -> impl Iterator<Item = (&[u8], &Value)> {
         let single = self.items.iter().filter_map(|((_, key), value)| Some((&key[..], value.as_ref()?)));
         single.chain(self.pages.values().flatten().map(|(key, value)| (&key[..], value)))
     }
@@ -140,7 +140,7 @@ impl ReadCache {
     }
 
     /// A key's cached state; `None` if it was not read.
-    pub(crate) fn get(&self, at: &StoreKey) -> Option<Option<&Value>> {
+    pub(crate) fn cached_value(&self, at: &StoreKey) -> Option<Option<&Value>> {
         if let Some(found) = self.items.get(at) {
             return Some(found.as_ref());
         }
@@ -206,12 +206,15 @@ mod tests {
         let after =
             |from: &str| ReadRequest::After { db: 0, prefix: "p".into(), from: from.into(), count: 2 };
         known.insert_range(&after("p"), vec![record("pa"), record("pc")], true);
-        assert!(known.get(&at("pa")).unwrap().is_some() && known.get(&at("pb")).unwrap().is_none());
-        assert_eq!((known.get(&at("pd")), known.get(&at("o"))), (None, None));
+        assert!(
+            known.cached_value(&at("pa")).unwrap().is_some()
+                && known.cached_value(&at("pb")).unwrap().is_none()
+        );
+        assert_eq!((known.cached_value(&at("pd")), known.cached_value(&at("o"))), (None, None));
         let before = ReadRequest::Before { db: 0, prefix: "p".into(), before: None, count: 1 };
         known.insert_range(&before, vec![record("px")], true);
-        assert_eq!(known.get(&at("pd")), None);
-        assert_eq!(known.get(&at("py")), Some(None));
+        assert_eq!(known.cached_value(&at("pd")), None);
+        assert_eq!(known.cached_value(&at("py")), Some(None));
         known.insert_range(&after("pc\0"), vec![record("px")], false);
         assert_eq!(known.range_containing(0, b"pk"), Some((&b"p"[..], &b"q"[..])));
         assert_eq!(known.range_containing(1, b"pk"), None);
@@ -229,6 +232,9 @@ mod tests {
         known.insert_range(&after("p"), ["pa", "pc", "pe", "pg", "pz"].map(record).into(), false);
         let keys: Vec<&[u8]> = known.iter_range(0, b"p", b"q").map(|(key, _)| key).collect();
         assert_eq!(keys, ["pa", "pd", "pe", "ph", "pz"].map(str::as_bytes));
-        assert_eq!((known.get(&(0, "pc".into())), known.count_in_range(0, b"pb", b"pz")), (Some(None), 3));
+        assert_eq!(
+            (known.cached_value(&(0, "pc".into())), known.count_in_range(0, b"pb", b"pz")),
+            (Some(None), 3)
+        );
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use std::borrow::Cow;
 
-/// The maximum total [`Reply::size`] of the replies to one command, one transaction or one batch of pipelined writes.
+/// The maximum total [`Reply::approximate_bytes`] of the replies to one command, one transaction or one batch of pipelined writes.
 pub(crate) const REPLY_BYTES_MAX: usize = 256 << 20;
 
 /// The overhead counted for each value of a reply, in bytes.
@@ -51,25 +51,27 @@ impl Reply {
     ));
 
     /// The reply's approximate size in bytes, in memory or encoded.
-    pub(crate) fn size(&self) -> usize {
+    pub(crate) fn approximate_bytes(&self) -> usize {
         let content = match self {
             Self::Simple(text) | Self::Error(text) => text.len(),
             Self::Text(text) => text.len(),
             Self::Bulk(bytes) => bytes.len(),
-            Self::Array(all) | Self::Set(all) | Self::Push(all) => all.iter().map(Self::size).sum(),
+            Self::Array(all) | Self::Set(all) | Self::Push(all) => {
+                all.iter().map(Self::approximate_bytes).sum()
+            }
             Self::Map(pairs) | Self::Named(pairs) | Self::Pairs(pairs) => {
-                pairs.iter().map(|(one, other)| one.size() + other.size()).sum()
+                pairs.iter().map(|(one, other)| one.approximate_bytes() + other.approximate_bytes()).sum()
             }
             Self::Integer(_) | Self::Double(_) | Self::Nothing | Self::NoArray => 0,
         };
         VALUE_BYTES + content
     }
 
-    pub(crate) fn text(text: impl AsRef<[u8]>) -> Self {
+    pub(crate) fn bulk_from_text(text: impl AsRef<[u8]>) -> Self {
         Self::Bulk(Bytes::copy_from_slice(text.as_ref()))
     }
 
-    pub(crate) fn count(count: usize) -> Self {
+    pub(crate) fn integer_from_count(count: usize) -> Self {
         Self::Integer(i64::try_from(count).unwrap_or(i64::MAX))
     }
 
@@ -196,7 +198,7 @@ mod tests {
     /// Each kind of reply is encoded correctly in RESP2 and RESP3.
     #[test]
     fn replies_are_encoded() {
-        let pair = || vec![(Reply::text("a"), Reply::Double(1.5))];
+        let pair = || vec![(Reply::bulk_from_text("a"), Reply::Double(1.5))];
         for (reply, old, new) in [
             (Reply::OK, "+OK ", "+OK "),
             (Reply::Error("ERR a\r\nb".into()), "-ERR a  b ", "-ERR a  b "),

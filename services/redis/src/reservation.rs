@@ -46,7 +46,7 @@ pub(crate) async fn find_reserved_heads(
     heads: &[StoreKey],
 ) -> Result<BTreeSet<StoreKey>, Error> {
     let readings = store
-        .fetch(heads.iter().map(|head| ReadRequest::Key((head.0, reservation_key(head)))).collect())
+        .fetch_reads(heads.iter().map(|head| ReadRequest::Key((head.0, reservation_key(head)))).collect())
         .await?;
     let found = readings.into_iter().filter_map(|reading| match reading {
         ReadResult::Key((db, key), Some(_)) => Some((db, key[PREFIX.len()..].to_vec())),
@@ -65,7 +65,7 @@ impl HeldKeyReservations {
     }
 
     /// Reserves these heads too, unless another lane has one of them.
-    pub(crate) async fn reserve(&mut self, heads: Vec<StoreKey>) {
+    pub(crate) async fn try_reserve_heads(&mut self, heads: Vec<StoreKey>) {
         let room = RESERVED_HEADS_MAX - self.heads.len();
         let new: BTreeSet<StoreKey> =
             heads.into_iter().filter(|head| !self.heads.contains(head)).take(room).collect();
@@ -89,7 +89,7 @@ impl HeldKeyReservations {
         std::future::pending().await
     }
 
-    pub(crate) async fn release(&mut self) {
+    pub(crate) async fn release_heads(&mut self) {
         let heads = std::mem::take(&mut self.heads);
         self.commit_per_reservation(&heads, |transaction, key| {
             transaction.when_value(key, self.holder).delete(key)
@@ -106,7 +106,7 @@ impl HeldKeyReservations {
         if heads.is_empty() {
             return false;
         }
-        let (mut transaction, mut db) = (self.store.database(0).transaction(), 0);
+        let (mut transaction, mut db) = (self.store.database_client(0).transaction(), 0);
         for head in heads {
             transaction =
                 add(self.store.switch_database(transaction, &mut db, head.0), &reservation_key(head));

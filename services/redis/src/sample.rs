@@ -52,13 +52,13 @@ pub(crate) fn sample_members(
     let mut dice = ReplayableRng::new(view);
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     if count >= 0 {
-        return sample_distinct(view, of, wanted.min(of.count()), &mut dice);
+        return sample_distinct(view, of, wanted.min(of.item_count()), &mut dice);
     }
     // Members repeat as often as if all were loaded: each distinct rank that is drawn maps to one sampled member.
     let mut members_by_rank = BTreeMap::new();
     let draw_member = |_| {
         let next = members_by_rank.len();
-        *members_by_rank.entry(dice.next_below(of.count().max(1))).or_insert(next)
+        *members_by_rank.entry(dice.next_below(of.item_count().max(1))).or_insert(next)
     };
     let draws: Vec<usize> = (0..wanted).map(draw_member).collect();
     let members = sample_distinct(view, of, members_by_rank.len(), &mut dice)?;
@@ -73,8 +73,8 @@ fn sample_distinct(
 ) -> Result<Vec<(Bytes, Bytes)>, CommandError> {
     let mut pool = match count {
         0 => Vec::new(),
-        _ if of.count() <= WHOLE_MEMBERS_MAX.max(2 * count) => {
-            view.first_items(of, NAMES, &[], of.count())?
+        _ if of.item_count() <= WHOLE_MEMBERS_MAX.max(2 * count) => {
+            view.first_items(of, NAMES, &[], of.item_count())?
         }
         _ => read_random_runs(view, of, count, dice)?,
     };

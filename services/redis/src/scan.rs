@@ -3,7 +3,7 @@
 //! A cursor is a number: items are stored in the order of their names' hashes, and the cursor is the next hash. So any node
 //! can continue from any cursor, and an item that exists throughout a scan is returned at least once.
 
-use crate::error::{CommandError, CommandResult, reject, syntax_error};
+use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::member_key::{NAMES, decode_member_name};
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
@@ -18,7 +18,9 @@ const PATTERN_BYTES_MAX: usize = 1_024;
 pub(crate) fn check_pattern(pattern: &[u8]) -> Result<(), CommandError> {
     match pattern.len() {
         ..=PATTERN_BYTES_MAX => Ok(()),
-        length => reject(format!("ERR a pattern is {length} bytes long, limit is {PATTERN_BYTES_MAX}")),
+        length => {
+            reject_command(format!("ERR a pattern is {length} bytes long, limit is {PATTERN_BYTES_MAX}"))
+        }
     }
 }
 
@@ -34,9 +36,9 @@ pub(crate) struct ScanRequest {
 }
 
 impl ScanRequest {
-    pub(crate) fn parse(arguments: &[Bytes], words: &[&str]) -> Result<Self, CommandError> {
+    pub(crate) fn parse_scan_arguments(arguments: &[Bytes], words: &[&str]) -> Result<Self, CommandError> {
         let cursor = std::str::from_utf8(&arguments[0]).ok().and_then(|cursor| cursor.parse().ok());
-        let Some(cursor) = cursor else { return reject("ERR invalid cursor") };
+        let Some(cursor) = cursor else { return reject_command("ERR invalid cursor") };
         let mut scan = Self { cursor, pattern: None, count: 10, kind: None, has_flag: false };
         let mut options = arguments[1..].iter();
         while let Some(option) = options.next() {
@@ -67,7 +69,7 @@ impl ScanRequest {
 
     /// Builds the reply: the next cursor and the items found.
     pub(crate) fn page_reply(next: u64, found: Vec<Reply>) -> Reply {
-        Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(found)])
+        Reply::Array(vec![Reply::bulk_from_text(next.to_string()), Reply::Array(found)])
     }
 
     /// Scans one page of a collection.

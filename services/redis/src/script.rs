@@ -25,7 +25,7 @@ mod values;
 
 pub(crate) use api::{REDIS_VERSION, sha1_hex};
 
-use crate::error::{CommandError, CommandResult, reject};
+use crate::error::{CommandError, CommandResult, reject_command};
 use crate::reply::Reply;
 use crate::request::parse_integer;
 use crate::script_context::MESSAGE_BYTES_MAX;
@@ -36,7 +36,7 @@ use meter::{AbortReason, ScriptMeter};
 use mlua::Function;
 use std::rc::Rc;
 use std::time::Duration;
-use values::{LuaValueReader, RespVersion, replies_to_lua_array};
+use values::{BoundedLuaValueReader, RespVersion, replies_to_lua_array};
 
 /// The arguments of `EVAL`.
 struct EvalArguments<'a> {
@@ -65,16 +65,16 @@ pub(crate) fn check_script_compiles(view: &mut TxnView<'_>, arguments: &[Bytes])
 
 fn evaluate_script(view: &mut TxnView<'_>, words: &[Bytes], is_read_only: bool) -> CommandResult {
     let Ok(key_count) = usize::try_from(parse_integer(&words[1])?) else {
-        return reject("ERR Number of keys can't be negative");
+        return reject_command("ERR Number of keys can't be negative");
     };
     let Some((keys, arguments)) = words[2..].split_at_checked(key_count) else {
-        return reject("ERR Number of keys can't be greater than number of args");
+        return reject_command("ERR Number of keys can't be greater than number of args");
     };
     let source = shebang::strip_shebang(&words[0])?;
     if is_read_only && source.declares_writes == Some(true) {
-        return reject("ERR Can not execute a script with write flag using *_ro command.");
+        return reject_command("ERR Can not execute a script with write flag using *_ro command.");
     }
-    let (db, mark) = (view.db, view.script.savepoint());
+    let (db, mark) = (view.db, view.script.output_savepoint());
     view.script.is_read_only = is_read_only || source.declares_writes == Some(false);
     let invocation = EvalArguments { script: &words[0], code: source.code, keys, arguments };
     let done = run_metered(view, |view, meter| run_script(view, meter, &invocation));
@@ -94,13 +94,13 @@ fn run_metered(
     let meter = ScriptMeter::new(view.script_time_left);
     view.script.deadline = Some(meter.deadline());
     // A transaction's earlier scripts may have used up the time.
-    let result = meter.charge(0).and_then(|()| body(view, &meter));
+    let result = meter.charge_steps(0).and_then(|()| body(view, &meter));
     (view.script_time_left, view.script.deadline) = (meter.time_left(), None);
     match (meter.abort_reason(), result) {
         (Some(AbortReason::MissingData), _) => Err(CommandError::MissingData),
-        (Some(AbortReason::Limit(why)), _) => reject(why),
+        (Some(AbortReason::Limit(why)), _) => reject_command(why),
         (None, Ok(reply)) => Ok(reply),
-        (None, Err(error)) => reject(failure::error_reply_text(&error)),
+        (None, Err(error)) => reject_command(failure::error_reply_text(&error)),
     }
 }
 
@@ -128,10 +128,10 @@ fn run_script(
         let result = failure::call_script(&lua, &xpcall, script)?;
         lua.remove_global_hook();
         match result {
-            Ok(value) => LuaValueReader::new(meter).read_reply(value, bridge.protocol(), 0),
-            Err(failure) if failure.is_out_of_memory() => Err(meter.abort(AbortReason::OUT_OF_MEMORY)),
+            Ok(value) => BoundedLuaValueReader::new(meter).read_reply(value, bridge.resp_version(), 0),
+            Err(failure) if failure.is_out_of_memory() => Err(meter.abort_script(AbortReason::OUT_OF_MEMORY)),
             // Without this check, every run that stops for missing data would hash the script.
-            Err(failure) => meter.charge(0).map(|()| failure.into_reply(&sha1_hex(invocation.script))),
+            Err(failure) => meter.charge_steps(0).map(|()| failure.into_reply(&sha1_hex(invocation.script))),
         }
     })
 }

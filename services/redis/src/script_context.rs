@@ -3,7 +3,7 @@
 //! A script may run several times before one run commits. Its inputs stay the same for all of these runs; its messages and log lines
 //! wait here, and [`crate::script_host`] sends those of the run that has committed.
 
-use crate::error::{CommandError, reject};
+use crate::error::{CommandError, reject_command};
 use crate::reply::Reply;
 use bytes::Bytes;
 use service_bus::{Bus, Message};
@@ -92,7 +92,7 @@ impl ScriptContext {
     /// Stops a long command, with an error that aborts the script.
     pub(crate) fn check_deadline(&self) -> Result<(), CommandError> {
         if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-            reject(TOO_SLOW)
+            reject_command(TOO_SLOW)
         } else {
             Ok(())
         }
@@ -105,7 +105,7 @@ impl ScriptContext {
     }
 
     /// Buffers a message until the commit, and returns its current number of receivers.
-    pub(crate) fn publish(&mut self, topic: Bytes, payload: Bytes) -> usize {
+    pub(crate) fn buffer_publish(&mut self, topic: Bytes, payload: Bytes) -> usize {
         let receivers = self.inputs.bus.as_ref().map_or(0, |bus| bus.receiver_count(&topic));
         self.message_bytes += topic.len() + payload.len() + MESSAGE_OVERHEAD_BYTES;
         self.messages.push(Message { topic, payload, ..Message::default() });
@@ -116,13 +116,13 @@ impl ScriptContext {
         self.message_bytes
     }
 
-    pub(crate) fn log(&mut self, level: Level, line: Vec<u8>) {
+    pub(crate) fn buffer_log_line(&mut self, level: Level, line: Vec<u8>) {
         if self.log_lines.len() < LOG_LINES_MAX {
             self.log_lines.push((level, line));
         }
     }
 
-    pub(crate) fn savepoint(&self) -> OutputSavepoint {
+    pub(crate) fn output_savepoint(&self) -> OutputSavepoint {
         OutputSavepoint {
             messages: self.messages.len(),
             message_bytes: self.message_bytes,

@@ -37,7 +37,7 @@ pub(crate) fn keys(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
 }
 
 pub(crate) fn scan(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let scan = ScanRequest::parse(arguments, &[])?;
+    let scan = ScanRequest::parse_scan_arguments(arguments, &[])?;
     if scan.cursor >> ORDER_BITS != 0 {
         return Ok(ScanRequest::page_reply(0, Vec::new()));
     }
@@ -50,7 +50,7 @@ pub(crate) fn scan(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
 }
 
 pub(crate) fn dbsize(view: &mut TxnView<'_>, _: &[Bytes]) -> CommandResult {
-    Ok(Reply::count(read_key_page(view, 0, usize::MAX)?.keys.len()))
+    Ok(Reply::integer_from_count(read_key_page(view, 0, usize::MAX)?.keys.len()))
 }
 
 /// The first key from a random hash on.

@@ -57,7 +57,7 @@ impl ScriptCache {
         if is_keyword(name, "eval") || is_keyword(name, "eval_ro") {
             self.store_script(store, script).await?;
         } else if is_evalsha(name) {
-            let Some(found) = self.get(store, script).await? else { return Ok(false) };
+            let Some(found) = self.get_or_fetch_script(store, script).await? else { return Ok(false) };
             *name = Bytes::from_static(if is_keyword(name, "evalsha") { b"eval" } else { b"eval_ro" });
             *script = found;
         }
@@ -75,7 +75,7 @@ impl ScriptCache {
             (String::from_utf8_lossy(&subcommand[..subcommand.len().min(128)]), &engine.store);
         let refusal = |why: String| Ok(Reply::Error(why.into()));
         let reply = match (name.to_lowercase().as_str(), arguments) {
-            ("load", [script]) => self.load(engine, script).await,
+            ("load", [script]) => self.load_script(engine, script).await,
             ("exists", [_, ..]) => self.script_exists(store, arguments).await,
             ("flush", []) => script_flush(store).await,
             ("flush", [mode]) if is_keyword(mode, "SYNC") || is_keyword(mode, "ASYNC") => {
@@ -94,7 +94,7 @@ impl ScriptCache {
         reply.unwrap_or_else(|error| cluster_error_reply(&error))
     }
 
-    async fn load(&self, engine: &CommandEngine, script: &Bytes) -> Result<Reply, Error> {
+    async fn load_script(&self, engine: &CommandEngine, script: &Bytes) -> Result<Reply, Error> {
         let compile = ValidatedCommand {
             db: 0,
             spec: &COMPILE,
@@ -102,14 +102,14 @@ impl ScriptCache {
         };
         match engine.execute_writes(vec![compile], Vec::new()).await.and_then(|mut replies| replies.pop()) {
             Some(error @ Reply::Error(_)) => Ok(error),
-            _ => self.store_script(&engine.store, script).await.map(Reply::text),
+            _ => self.store_script(&engine.store, script).await.map(Reply::bulk_from_text),
         }
     }
 
     async fn script_exists(&self, store: &RedisStore, shas: &[Bytes]) -> Result<Reply, Error> {
         let mut replies = Vec::new();
         for sha in shas {
-            replies.push(Reply::Integer(self.get(store, sha).await?.is_some().into()));
+            replies.push(Reply::Integer(self.get_or_fetch_script(store, sha).await?.is_some().into()));
         }
         Ok(Reply::Array(replies))
     }
@@ -117,15 +117,15 @@ impl ScriptCache {
     /// Stores a script unless the cluster has it, and returns its SHA-1.
     async fn store_script(&self, store: &RedisStore, script: &[u8]) -> Result<String, Error> {
         let sha = sha1_hex(script);
-        if self.get(store, sha.as_bytes()).await?.is_none() {
+        if self.get_or_fetch_script(store, sha.as_bytes()).await?.is_none() {
             let lease_end = Instant::now() + LEASE;
-            store.database(0).put(format!("{PREFIX}{sha}"), script).await?;
-            self.0.lock().insert(sha.clone(), script, lease_end);
+            store.database_client(0).put(format!("{PREFIX}{sha}"), script).await?;
+            self.0.lock().cache_script_copy(sha.clone(), script, lease_end);
         }
         Ok(sha)
     }
 
-    async fn get(&self, store: &RedisStore, sha: &[u8]) -> Result<Option<Bytes>, Error> {
+    async fn get_or_fetch_script(&self, store: &RedisStore, sha: &[u8]) -> Result<Option<Bytes>, Error> {
         if sha.len() != 40 || !sha.iter().all(u8::is_ascii_hexdigit) {
             return Ok(None);
         }
@@ -134,14 +134,14 @@ impl ScriptCache {
         if let Some((script, _)) = copy {
             return Ok(Some(script));
         }
-        let found = store.database(0).get(format!("{PREFIX}{sha}")).await?;
-        Ok(found.map(|found| self.0.lock().insert(sha, &found.bytes, now + LEASE)))
+        let found = store.database_client(0).get(format!("{PREFIX}{sha}")).await?;
+        Ok(found.map(|found| self.0.lock().cache_script_copy(sha, &found.bytes, now + LEASE)))
     }
 }
 
 impl ScriptCacheEntries {
     /// Returns the copy. The original may be a slice that would keep a larger buffer alive.
-    fn insert(&mut self, sha: String, script: &[u8], lease_end: Instant) -> Bytes {
+    fn cache_script_copy(&mut self, sha: String, script: &[u8], lease_end: Instant) -> Bytes {
         if let Some((copy, end)) = self.by_sha.get_mut(&sha) {
             *end = lease_end.max(*end);
             return copy.clone();
@@ -162,7 +162,7 @@ pub(crate) fn is_evalsha(name: &[u8]) -> bool {
 }
 
 async fn script_flush(store: &RedisStore) -> Result<Reply, Error> {
-    let keys = store.database(0);
+    let keys = store.database_client(0);
     let mut scan = keys.scan(Range::prefix(PREFIX));
     while let Some(page) = scan.next_page().await? {
         if !page.records.is_empty() {

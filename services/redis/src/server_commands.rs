@@ -4,7 +4,8 @@ use crate::client_command::{self, set_name};
 use crate::command_table::{COMMANDS, CommandEffect, CommandSpec, find_command, matches_arity};
 use crate::context::ConnectionContext;
 use crate::error::{
-    CommandError, CommandResult, invalid_subcommand_error, reject, syntax_error, unknown_subcommand_error,
+    CommandError, CommandResult, invalid_subcommand_error, reject_command, syntax_error,
+    unknown_subcommand_error,
 };
 use crate::keys::DATABASES;
 use crate::node::RedisNodeState;
@@ -138,7 +139,7 @@ pub(crate) async fn execute_server_command(
     let arguments = &command[1..];
     match (name, arguments) {
         ("hello", _) => hello(caller, arguments),
-        ("auth", [_]) if !caller.pass.is_asked() => reject(
+        ("auth", [_]) if !caller.pass.is_asked() => reject_command(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
              configuration is correct?",
         ),
@@ -156,9 +157,11 @@ pub(crate) async fn execute_server_command(
             let majority = i64::try_from(others.div_ceil(2)).unwrap_or_default();
             Ok(Reply::Integer(majority.min(parse_integer(count)?.max(majority))))
         }
-        ("role", []) => {
-            Ok(Reply::Array(vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())]))
-        }
+        ("role", []) => Ok(Reply::Array(vec![
+            Reply::bulk_from_text("master"),
+            Reply::Integer(0),
+            Reply::Array(Vec::new()),
+        ])),
         _ if is_server_command(name.as_bytes()) => Ok(wrong_arity_error(name.as_bytes())),
         _ => Ok(unknown_command_error(command)),
     }
@@ -178,7 +181,9 @@ pub(crate) async fn execute_node_command(
         ("info", _) => Ok(Reply::Text(info(node, arguments).await)),
         ("pubsub", _) => subscriptions::pubsub_command(&node.bus, arguments),
         ("time", []) => wall_ms(node).await.map(|now| {
-            Reply::Array([now / 1_000, now % 1_000 * 1_000].map(|part| Reply::text(part.to_string())).into())
+            Reply::Array(
+                [now / 1_000, now % 1_000 * 1_000].map(|part| Reply::bulk_from_text(part.to_string())).into(),
+            )
         }),
         ("lastsave", []) => {
             wall_ms(node).await.map(|now| Reply::Integer(i64::try_from(now / 1_000).unwrap_or(i64::MAX)))
@@ -211,9 +216,9 @@ pub(crate) fn register_script_commands(node: &Arc<RedisNodeState>) {
 
 /// The cluster's wall time, in ms.
 async fn wall_ms(node: &RedisNodeState) -> Result<u64, CommandError> {
-    match node.host.time().await {
+    match node.host.cluster_time().await {
         Ok(time) => Ok(time.wall_ms()),
-        Err(error) => reject(error_text(&error)),
+        Err(error) => reject_command(error_text(&error)),
     }
 }
 
@@ -226,7 +231,7 @@ fn authenticate(caller: &ConnectionContext, user: &[u8], token: &[u8]) -> Result
     };
     match is_right {
         true => Ok(()),
-        false => reject("WRONGPASS invalid username-password pair or user is disabled."),
+        false => reject_command("WRONGPASS invalid username-password pair or user is disabled."),
     }
 }
 
@@ -235,11 +240,11 @@ fn hello(caller: &mut ConnectionContext, arguments: &[Bytes]) -> CommandResult {
         [] => (None, arguments),
         [version, rest @ ..] => match parse_integer(version) {
             Ok(version) => (Some(version), rest),
-            Err(_) => return reject("ERR Protocol version is not an integer or out of range"),
+            Err(_) => return reject_command("ERR Protocol version is not an integer or out of range"),
         },
     };
     if version.is_some_and(|version| !(2..=3).contains(&version)) {
-        return reject("NOPROTO unsupported protocol version");
+        return reject_command("NOPROTO unsupported protocol version");
     }
     let mut name = None;
     loop {
@@ -253,11 +258,11 @@ fn hello(caller: &mut ConnectionContext, arguments: &[Bytes]) -> CommandResult {
                 name = Some(given);
                 rest
             }
-            _ => return reject("ERR Syntax error in HELLO option"),
+            _ => return reject_command("ERR Syntax error in HELLO option"),
         };
     }
     if !caller.pass.is_good() {
-        return reject(
+        return reject_command(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> \
              <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
         );
@@ -266,15 +271,18 @@ fn hello(caller: &mut ConnectionContext, arguments: &[Bytes]) -> CommandResult {
         set_name(caller, name)?;
     }
     caller.is_resp3 = version.map_or(caller.is_resp3, |version| version == 3);
-    caller.registered.client.attributes().is_resp3 = caller.is_resp3;
+    caller.registered.client.lock_attributes().is_resp3 = caller.is_resp3;
     Ok(Reply::Map(vec![
-        (Reply::text("server"), Reply::text("redis")),
-        (Reply::text("version"), Reply::text(VERSION)),
-        (Reply::text("proto"), Reply::Integer(if caller.is_resp3 { 3 } else { 2 })),
-        (Reply::text("id"), Reply::Integer(i64::try_from(caller.registered.client.id).unwrap_or(i64::MAX))),
-        (Reply::text("mode"), Reply::text("standalone")),
-        (Reply::text("role"), Reply::text("master")),
-        (Reply::text("modules"), Reply::Array(Vec::new())),
+        (Reply::bulk_from_text("server"), Reply::bulk_from_text("redis")),
+        (Reply::bulk_from_text("version"), Reply::bulk_from_text(VERSION)),
+        (Reply::bulk_from_text("proto"), Reply::Integer(if caller.is_resp3 { 3 } else { 2 })),
+        (
+            Reply::bulk_from_text("id"),
+            Reply::Integer(i64::try_from(caller.registered.client.id).unwrap_or(i64::MAX)),
+        ),
+        (Reply::bulk_from_text("mode"), Reply::bulk_from_text("standalone")),
+        (Reply::bulk_from_text("role"), Reply::bulk_from_text("master")),
+        (Reply::bulk_from_text("modules"), Reply::Array(Vec::new())),
     ]))
 }
 
@@ -285,7 +293,7 @@ fn describe_command(entry: &CommandSpec) -> Reply {
     };
     let (first, last, step) = entry.keys;
     Reply::Array(vec![
-        Reply::text(entry.name),
+        Reply::bulk_from_text(entry.name),
         Reply::Integer(entry.arity.into()),
         Reply::Set(vec![Reply::Simple(flag.into())]),
         Reply::Integer(first.into()),
@@ -301,10 +309,12 @@ fn describe_command(entry: &CommandSpec) -> Reply {
 fn handle_command_subcommand(arguments: &[Bytes]) -> CommandResult {
     match arguments {
         [] => Ok(Reply::Array(COMMANDS.iter().map(describe_command).collect())),
-        [what] if is_keyword(what, "COUNT") => Ok(Reply::count(COMMANDS.len() + SERVER_COMMANDS.len())),
+        [what] if is_keyword(what, "COUNT") => {
+            Ok(Reply::integer_from_count(COMMANDS.len() + SERVER_COMMANDS.len()))
+        }
         [what] if is_keyword(what, "LIST") => {
             let all = COMMANDS.iter().map(|entry| entry.name).chain(SERVER_COMMANDS.iter().copied());
-            Ok(Reply::Array(all.map(Reply::text).collect()))
+            Ok(Reply::Array(all.map(Reply::bulk_from_text).collect()))
         }
         [what, names @ ..] if is_keyword(what, "INFO") => {
             let told = |name: &Bytes| find_command(name).map_or(Reply::Nothing, describe_command);
@@ -314,8 +324,8 @@ fn handle_command_subcommand(arguments: &[Bytes]) -> CommandResult {
         [what, ..] if is_keyword(what, "DOCS") => Ok(Reply::Map(Vec::new())),
         [what, name, rest @ ..] if is_keyword(what, "GETKEYS") => {
             match find_command(name).map(|entry| entry.key_arguments(rest)) {
-                None => reject("ERR Invalid command specified"),
-                Some(keys) if keys.is_empty() => reject("ERR The command has no key arguments"),
+                None => reject_command("ERR Invalid command specified"),
+                Some(keys) if keys.is_empty() => reject_command("ERR The command has no key arguments"),
                 Some(keys) => Ok(Reply::bulk_array(keys.into_iter().cloned())),
             }
         }
@@ -331,7 +341,11 @@ fn config(caller: &ConnectionContext, arguments: &[Bytes]) -> CommandResult {
                 patterns.iter().any(|pattern| matches(&pattern.to_ascii_lowercase(), name.as_bytes()))
             };
             let found = SETTINGS.into_iter().filter(|(name, _)| wanted(name));
-            Ok(Reply::Map(found.map(|(name, value)| (Reply::text(name), Reply::text(value))).collect()))
+            Ok(Reply::Map(
+                found
+                    .map(|(name, value)| (Reply::bulk_from_text(name), Reply::bulk_from_text(value)))
+                    .collect(),
+            ))
         }
         [what] if is_keyword(what, "RESETSTAT") => {
             caller.node.clients.commands.store(0, Relaxed);
@@ -344,7 +358,7 @@ fn config(caller: &ConnectionContext, arguments: &[Bytes]) -> CommandResult {
                 .map(|()| Reply::OK),
             _ => Ok(wrong_arity_error(b"config|set")),
         },
-        [what, ..] if is_keyword(what, "REWRITE") => reject(SETTINGS_ARE_FIXED),
+        [what, ..] if is_keyword(what, "REWRITE") => reject_command(SETTINGS_ARE_FIXED),
         [what, ..] => invalid_subcommand_error("CONFIG", what),
         [] => syntax_error(),
     }
@@ -355,11 +369,11 @@ fn reject_config_change(name: &[u8], value: &[u8]) -> Result<(), CommandError> {
     if SETTINGS.iter().any(|(known, current)| is_keyword(name, known) && is_keyword(value, current)) {
         Ok(())
     } else if is_keyword(name, "notify-keyspace-events") {
-        reject(
+        reject_command(
             "ERR CONFIG SET failed: flotilla does not send keyspace notifications (notify-keyspace-events)",
         )
     } else {
-        reject(SETTINGS_ARE_FIXED)
+        reject_command(SETTINGS_ARE_FIXED)
     }
 }
 
@@ -401,7 +415,7 @@ async fn info(node: &RedisNodeState, sections: &[Bytes]) -> String {
             ("maxclients", "10000".into()),
             (
                 "blocked_clients",
-                clients.iter().filter(|client| client.attributes().is_blocked).count().to_string(),
+                clients.iter().filter(|client| client.lock_attributes().is_blocked).count().to_string(),
             ),
         ],
     );

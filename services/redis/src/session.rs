@@ -5,12 +5,12 @@ use crate::command_table::{CommandEffect, CommandSpec, find_command, matches_ari
 use crate::context::ConnectionContext;
 use crate::disconnect::NOT_EXECUTED;
 use crate::engine::CommandEngine;
-use crate::error::{CommandError, CommandResult, reject, syntax_error};
+use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::key_layout::encode_head_key;
 use crate::keys::parse_db_index;
 use crate::multi::{MultiCommandQueue, WatchedKeys};
 use crate::node::RedisNodeState;
-use crate::pipeline::PipelineBatchSize;
+use crate::pipeline::PipelineBatchTally;
 use crate::read_cache::StoreKey;
 use crate::reply::{REPLY_BYTES_MAX, Reply};
 use crate::request::is_keyword;
@@ -69,7 +69,7 @@ struct ExecCommandBatch {
 }
 
 /// The connection's next step.
-pub(crate) enum ConnectionAction {
+pub(crate) enum ConnectionNextStep {
     /// All commands are answered.
     Done,
     /// The replies so far have to be sent before more commands run.
@@ -113,33 +113,33 @@ impl RedisSession {
         &mut self,
         commands: &mut VecDeque<Vec<Bytes>>,
         out: &mut Vec<u8>,
-    ) -> ConnectionAction {
+    ) -> ConnectionNextStep {
         let (begun, count) = (Instant::now(), commands.len());
         if let Some(last) = commands.back() {
-            let mut known = self.caller.registered.client.attributes();
+            let mut known = self.caller.registered.client.lock_attributes();
             known.last = Some(begun);
             let name = &last[0][..last[0].len().min(SHOWN_NAME_BYTES_MAX)];
             known.command = String::from_utf8_lossy(name).to_lowercase();
         }
-        let step = self.execute(commands, out, begun + FLUSH_INTERVAL).await;
+        let step = self.execute_commands(commands, out, begun + FLUSH_INTERVAL).await;
         self.caller.registered.clients.commands.fetch_add((count - commands.len()) as u64, Relaxed);
         step
     }
 
-    async fn execute(
+    async fn execute_commands(
         &mut self,
         commands: &mut VecDeque<Vec<Bytes>>,
         out: &mut Vec<u8>,
         flush_at: Instant,
-    ) -> ConnectionAction {
+    ) -> ConnectionNextStep {
         while let Some(command) = commands.pop_front() {
             if !out.is_empty() && (out.len() >= FLUSH_BYTES || Instant::now() >= flush_at) {
                 commands.push_front(command);
-                return ConnectionAction::Flush;
+                return ConnectionNextStep::Flush;
             }
             if is_keyword(&command[0], "quit") {
                 Reply::OK.encode(self.caller.is_resp3, out);
-                return ConnectionAction::Close;
+                return ConnectionNextStep::Close;
             }
             if self.has_departed.load(Relaxed) {
                 NOT_EXECUTED.encode(self.caller.is_resp3, out);
@@ -168,7 +168,7 @@ impl RedisSession {
                 match self.parse_data_command(command) {
                     Ok(asked) if asked.spec.effect == CommandEffect::Blocks => {
                         match blocking_timeout_ms(&asked) {
-                            Ok(Some(ms)) => return ConnectionAction::Block(asked, ms),
+                            Ok(Some(ms)) => return ConnectionNextStep::Block(asked, ms),
                             Ok(None) => self.execute_writes(vec![asked]).await.remove(0),
                             Err(CommandError::Rejected(why)) => Reply::Error(why),
                             Err(CommandError::MissingData) => Reply::Nothing,
@@ -184,7 +184,7 @@ impl RedisSession {
             };
             self.write_reply(&reply, out);
         }
-        ConnectionAction::Done
+        ConnectionNextStep::Done
     }
 
     /// Executes `first` in a batch with the following commands that have the same effect.
@@ -218,7 +218,7 @@ impl RedisSession {
     }
 
     fn write_reply(&self, reply: &Reply, out: &mut Vec<u8>) {
-        match reply.size() {
+        match reply.approximate_bytes() {
             ..=REPLY_BYTES_MAX => reply.encode(self.caller.is_resp3, out),
             _ => Reply::TOO_LARGE.encode(self.caller.is_resp3, out),
         }
@@ -231,7 +231,7 @@ impl RedisSession {
             Ok(is_known) if is_known || self.queued.is_some() => Ok(command),
             Ok(_) => Err(Reply::Error(NO_SCRIPT.into())),
             Err(error) => {
-                self.queued.iter_mut().for_each(MultiCommandQueue::abort);
+                self.queued.iter_mut().for_each(MultiCommandQueue::abort_transaction);
                 Err(cluster_error_reply(&error))
             }
         }
@@ -250,14 +250,17 @@ impl RedisSession {
             }
             return true;
         }
-        let hears = self.subscriptions.as_ref().is_some_and(|listening| listening.counts() != (0, 0));
+        let hears = self
+            .subscriptions
+            .as_ref()
+            .is_some_and(|listening| listening.channel_and_pattern_counts() != (0, 0));
         if !hears || self.caller.is_resp3 || ["quit", "reset"].contains(&&*name) {
             return false;
         }
         let reply = match (&*name, &command[1..]) {
             ("ping", text) => {
                 let text = text.first().cloned().unwrap_or_default();
-                Reply::Array(vec![Reply::text("pong"), Reply::Bulk(text)])
+                Reply::Array(vec![Reply::bulk_from_text("pong"), Reply::Bulk(text)])
             }
             _ => Reply::Error(
                 format!(
@@ -279,7 +282,7 @@ impl RedisSession {
         let bus = &self.caller.node.bus;
         let listening = self.subscriptions.get_or_insert_with(|| ChannelSubscriptions::new(bus));
         let replies = listening.update_subscriptions(command, names).await;
-        self.caller.registered.client.attributes().channels = listening.counts();
+        self.caller.registered.client.lock_attributes().channels = listening.channel_and_pattern_counts();
         replies
     }
 
@@ -299,7 +302,7 @@ impl RedisSession {
         commands: &mut VecDeque<Vec<Bytes>>,
     ) -> Vec<ValidatedCommand> {
         let (db, effect) = (self.caller.db, first.spec.effect);
-        let mut size = PipelineBatchSize::default();
+        let mut size = PipelineBatchTally::default();
         size.add_and_check_fit(&first.words);
         let mut row = vec![first];
         while row.len() < self.batch_commands
@@ -344,7 +347,9 @@ impl RedisSession {
     async fn handle_in_transaction(&mut self, command: Vec<Bytes>) -> Reply {
         let name = command[0].to_ascii_lowercase();
         match &name[..] {
-            b"exec" => return AuditPrincipal::scope(self.caller.principal(), self.exec()).await,
+            b"exec" => {
+                return AuditPrincipal::run_as_principal(self.caller.audit_principal(), self.exec()).await;
+            }
             b"discard" => {
                 self.discard_transaction();
                 return Reply::OK;
@@ -369,19 +374,19 @@ impl RedisSession {
         };
         let Some(queued) = &mut self.queued else { return Reply::Nothing };
         let reply = match refusal {
-            Ok(command) => queued.push(&command),
+            Ok(command) => queued.queue_command(&command),
             Err(refusal) => {
-                queued.abort();
+                queued.abort_transaction();
                 refusal
             }
         };
-        self.caller.registered.client.attributes().queued = Some(queued.len());
+        self.caller.registered.client.lock_attributes().queued = Some(queued.len());
         reply
     }
 
     fn discard_transaction(&mut self) {
         (self.queued, self.watched) = (None, WatchedKeys::default());
-        self.caller.registered.client.attributes().queued = None;
+        self.caller.registered.client.lock_attributes().queued = None;
     }
 
     async fn exec(&mut self) -> Reply {
@@ -414,7 +419,7 @@ impl RedisSession {
                 }
                 Err(Ok(command)) if keyspace::is_keyspace_command(&command[0]) => {
                     if !self.execute_transaction_batch(&mut row, &mut told).await {
-                        self.select(db);
+                        self.switch_database(db);
                         return Reply::NoArray;
                     }
                     told.push((at, self.execute_session_command(command).await));
@@ -423,7 +428,7 @@ impl RedisSession {
             }
         }
         if !self.execute_transaction_batch(&mut row, &mut told).await {
-            self.select(db);
+            self.switch_database(db);
             return Reply::NoArray;
         }
         for (at, command) in rest {
@@ -454,16 +459,18 @@ impl RedisSession {
         true
     }
 
-    fn select(&mut self, db: u16) {
+    fn switch_database(&mut self, db: u16) {
         self.caller.db = db;
-        self.caller.registered.client.attributes().db = db;
+        self.caller.registered.client.lock_attributes().db = db;
     }
 
     async fn watch(&mut self, keys: &[Bytes]) -> CommandResult {
         for key in keys {
             let place = encode_head_key(key);
-            let added = match self.engine().store.database(self.caller.db).get(&place).await {
-                Ok(found) => self.watched.add((self.caller.db, place), Value::unchanged(found.as_ref())),
+            let added = match self.engine().store.database_client(self.caller.db).get(&place).await {
+                Ok(found) => {
+                    self.watched.add_watched_key((self.caller.db, place), Value::unchanged(found.as_ref()))
+                }
                 Err(error) => {
                     self.watched.mark_incomplete();
                     Err(cluster_error_reply(&error))
@@ -488,30 +495,30 @@ impl RedisSession {
     async fn try_execute_session_command(&mut self, command: &[Bytes]) -> CommandResult {
         let name = String::from_utf8_lossy(&command[0]).to_lowercase();
         let arguments = &command[1..];
-        let all_keys = self.engine().store.database(self.caller.db).clone();
+        let all_keys = self.engine().store.database_client(self.caller.db).clone();
         let told =
             |walked: Result<Reply, Error>| Ok(walked.unwrap_or_else(|error| cluster_error_reply(&error)));
         match (name.as_str(), arguments) {
             ("multi", []) => {
                 self.queued = Some(MultiCommandQueue::default());
-                self.caller.registered.client.attributes().queued = Some(0);
+                self.caller.registered.client.lock_attributes().queued = Some(0);
                 Ok(Reply::OK)
             }
-            ("exec", []) => reject("ERR EXEC without MULTI"),
-            ("discard", []) => reject("ERR DISCARD without MULTI"),
+            ("exec", []) => reject_command("ERR EXEC without MULTI"),
+            ("discard", []) => reject_command("ERR DISCARD without MULTI"),
             ("watch", [_, ..]) => self.watch(arguments).await,
             ("unwatch", []) => {
                 self.watched = WatchedKeys::default();
                 Ok(Reply::OK)
             }
             ("select", [db]) => {
-                self.select(parse_db_index(db)?);
+                self.switch_database(parse_db_index(db)?);
                 Ok(Reply::OK)
             }
             ("reset", []) => {
                 self.discard_transaction();
                 (self.caller.db, self.caller.is_resp3, self.subscriptions) = (0, false, None);
-                self.caller.registered.client.attributes().reset();
+                self.caller.registered.client.lock_attributes().reset();
                 self.caller.node.bus.wait_for_propagation().await;
                 Ok(Reply::Simple("RESET".into()))
             }
@@ -535,8 +542,10 @@ impl RedisSession {
                 let keys = keyspace::find_matching_keys(&all_keys, pattern).await;
                 told(keys.map(|keys| Reply::bulk_array(keys.into_iter().map(Bytes::from))))
             }
-            ("scan", [_, ..]) => told(keyspace::scan(&all_keys, &ScanRequest::parse(arguments, &[])?).await),
-            ("dbsize", []) => told(keyspace::count_keys(&all_keys).await.map(Reply::count)),
+            ("scan", [_, ..]) => told(
+                keyspace::scan_page(&all_keys, &ScanRequest::parse_scan_arguments(arguments, &[])?).await,
+            ),
+            ("dbsize", []) => told(keyspace::count_keys(&all_keys).await.map(Reply::integer_from_count)),
             ("randomkey", []) => told(keyspace::random_key(&all_keys).await),
             ("flushdb" | "flushall", [mode]) if !is_keyword(mode, "SYNC") && !is_keyword(mode, "ASYNC") => {
                 syntax_error()
@@ -575,18 +584,20 @@ fn validation_error(entry: &CommandSpec, command: &[Bytes]) -> Option<Reply> {
 fn blocking_timeout_ms(asked: &ValidatedCommand) -> Result<Option<u64>, CommandError> {
     let arguments = asked.arguments();
     let seconds = match asked.spec.name {
-        "xread" | "xreadgroup" => return Ok(crate::streams::XReadRequest::parse(arguments)?.block_ms),
+        "xread" | "xreadgroup" => {
+            return Ok(crate::streams::XReadRequest::parse_xread_arguments(arguments)?.block_ms);
+        }
         "blmpop" | "bzmpop" => arguments.first(),
         _ => arguments.last(),
     };
     let seconds = seconds.and_then(|seconds| std::str::from_utf8(seconds).ok()?.parse::<f64>().ok());
     match seconds {
-        Some(seconds) if seconds < 0.0 => reject("ERR timeout is negative"),
+        Some(seconds) if seconds < 0.0 => reject_command("ERR timeout is negative"),
         Some(seconds) if seconds.is_finite() && seconds < 1e15 => {
             // Round up, because 0 means no timeout.
             let ms = (seconds * 1_000.0).ceil();
             Ok(Some(ms as u64))
         }
-        _ => reject("ERR timeout is not a float or out of range"),
+        _ => reject_command("ERR timeout is not a float or out of range"),
     }
 }

@@ -1,6 +1,6 @@
 //! Set commands.
 
-use crate::error::{CommandError, CommandResult, reject, syntax_error};
+use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::hashes::{parse_sample_count, remove_members};
 use crate::head::CollectionType;
 use crate::lists::{parse_count, split_numkeys};
@@ -50,11 +50,11 @@ fn replace_set(view: &mut TxnView<'_>, key: &[u8], names: &[Bytes]) -> CommandRe
     }
     set.meta.count = names.len() as u64;
     view.save_head(&set);
-    Ok(Reply::count(names.len()))
+    Ok(Reply::integer_from_count(names.len()))
 }
 
 pub(crate) fn sadd(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    Ok(Reply::count(add_members(view, &arguments[0], &arguments[1..])?))
+    Ok(Reply::integer_from_count(add_members(view, &arguments[0], &arguments[1..])?))
 }
 
 pub(crate) fn srem(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -65,7 +65,9 @@ pub(crate) fn srem(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
 }
 
 pub(crate) fn scard(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    Ok(Reply::count(view.open_collection(&arguments[0], CollectionType::Set)?.map_or(0, |set| set.count())))
+    Ok(Reply::integer_from_count(
+        view.open_collection(&arguments[0], CollectionType::Set)?.map_or(0, |set| set.item_count()),
+    ))
 }
 
 pub(crate) fn smembers(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -215,7 +217,7 @@ pub(crate) fn parse_limit(options: &[Bytes]) -> Result<usize, CommandError> {
         [word, limit] if is_keyword(word, "LIMIT") => match usize::try_from(parse_integer(limit)?) {
             Ok(0) => Ok(usize::MAX),
             Ok(limit) => Ok(limit),
-            Err(_) => reject("ERR LIMIT can't be negative"),
+            Err(_) => reject_command("ERR LIMIT can't be negative"),
         },
         _ => syntax_error(),
     }
@@ -224,11 +226,11 @@ pub(crate) fn parse_limit(options: &[Bytes]) -> Result<usize, CommandError> {
 pub(crate) fn sintercard(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let (keys, options) = split_numkeys(arguments)?;
     let limit = parse_limit(options)?;
-    Ok(Reply::count(combine_sets(view, keys, SetOperation::Inter)?.len().min(limit)))
+    Ok(Reply::integer_from_count(combine_sets(view, keys, SetOperation::Inter)?.len().min(limit)))
 }
 
 pub(crate) fn sscan(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let scan = ScanRequest::parse(&arguments[1..], &[])?;
+    let scan = ScanRequest::parse_scan_arguments(&arguments[1..], &[])?;
     let set = view.open_collection(&arguments[0], CollectionType::Set)?;
     scan.scan_collection(view, set.as_ref(), |name, _, into| into.push(Reply::Bulk(name)))
 }

@@ -1,9 +1,9 @@
 //! The limits on the reads and changes of one atomic step, and the plan for committing its changes.
 
-use crate::error::{CommandError, reject};
+use crate::error::{CommandError, reject_command};
 use crate::read_cache::StoreKey;
 use crate::reply::Reply;
-use crate::view::{PendingWrite, ViewEffects};
+use crate::view::{PendingWrite, ViewChangesAndReads};
 use bytes::Bytes;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,12 +36,12 @@ pub(crate) const TOO_LARGE: Reply = Reply::Error(Cow::Borrowed(TOO_LARGE_TEXT));
 
 /// Rejects a command with too many keys before it reads or changes one.
 pub(crate) fn check_key_count(count: usize) -> Result<(), CommandError> {
-    if count > KEYS_MAX { reject(TOO_LARGE_TEXT) } else { Ok(()) }
+    if count > KEYS_MAX { reject_command(TOO_LARGE_TEXT) } else { Ok(()) }
 }
 
 /// How the changes of a view reach the store.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum CommitStrategy {
+pub(crate) enum CommitSizeVerdict {
     /// By one transaction, after the items of these new collections are written ahead.
     Commit {
         ahead: BTreeSet<StoreKey>,
@@ -51,9 +51,9 @@ pub(crate) enum CommitStrategy {
     TooLarge,
 }
 
-impl CommitStrategy {
-    pub(crate) fn for_effects(viewed: &ViewEffects) -> Self {
-        let ViewEffects { changes, created: begun, heads, .. } = viewed;
+impl CommitSizeVerdict {
+    pub(crate) fn for_effects(viewed: &ViewChangesAndReads) -> Self {
+        let ViewChangesAndReads { changes, created: begun, heads, .. } = viewed;
         let may_go_ahead = !begun.is_empty() && changes.len() > CHUNK_CHANGES_MAX;
         let is_small = !may_go_ahead && changes.len() <= KEYS_MAX && total_bytes(viewed) <= TAG_BYTES_MAX;
         if heads.len() <= KEYS_MAX && (is_small || changes.is_empty()) {
@@ -71,11 +71,11 @@ impl CommitStrategy {
             begun.iter().filter(is_above).cloned().collect()
         };
         let ahead = begun_above(CHUNK_CHANGES_MAX);
-        if CommitSize::measure(viewed, &ahead).is_within_limits() {
+        if CommitSize::measure_commit(viewed, &ahead).is_within_limits() {
             return Self::Commit { ahead };
         }
         let ahead = begun_above(0);
-        let size = CommitSize::measure(viewed, &ahead);
+        let size = CommitSize::measure_commit(viewed, &ahead);
         match size.collections_to_rewrite() {
             _ if size.is_within_limits() => Self::Commit { ahead },
             renewable if renewable.is_empty() => Self::TooLarge,
@@ -94,7 +94,7 @@ struct CommitSize<'a> {
 }
 
 impl<'a> CommitSize<'a> {
-    fn measure(viewed: &'a ViewEffects, ahead: &BTreeSet<StoreKey>) -> Self {
+    fn measure_commit(viewed: &'a ViewChangesAndReads, ahead: &BTreeSet<StoreKey>) -> Self {
         let mut size = Self::default();
         for (_, key) in &viewed.heads {
             *size.bytes_by_tag.entry(hash_tag(key)).or_default() += key.len() + CONDITION_BYTES;
@@ -132,7 +132,7 @@ impl<'a> CommitSize<'a> {
 }
 
 /// The bytes of all changes and conditions of a view.
-pub(crate) fn total_bytes(viewed: &ViewEffects) -> usize {
+pub(crate) fn total_bytes(viewed: &ViewChangesAndReads) -> usize {
     let conditions = viewed.heads.iter().map(|(_, key)| key.len() + CONDITION_BYTES);
     viewed.changes.iter().map(change_size).chain(conditions).sum()
 }

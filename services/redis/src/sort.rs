@@ -1,6 +1,6 @@
 //! `SORT`: sorts the items of a list or set, optionally by the values of other keys.
 
-use crate::error::{CommandError, CommandResult, WRONG_TYPE, reject, syntax_error};
+use crate::error::{CommandError, CommandResult, WRONG_TYPE, reject_command, syntax_error};
 use crate::head::{CollectionType, KeyHeadRecord, StringOrCollection};
 use crate::lists;
 use crate::member_key::{NAMES, decode_member_name, encode_member_key};
@@ -20,7 +20,7 @@ fn read_items(
     let kind = match view.read_head(key)? {
         None => return Ok(Vec::new()),
         Some(KeyHeadRecord { value: StringOrCollection::Collection(many), .. }) => many.kind,
-        Some(_) => return reject(WRONG_TYPE),
+        Some(_) => return reject_command(WRONG_TYPE),
     };
     match kind {
         CollectionType::List => lists::read_list_slice(view, key, is_backwards, part),
@@ -40,7 +40,7 @@ fn read_items(
             let members = read_range(view, key, &ZRangeQuery::from_end(is_backwards, part))?;
             Ok(members.into_iter().map(|(name, _)| name).collect())
         }
-        CollectionType::Hash | CollectionType::Stream => reject(WRONG_TYPE),
+        CollectionType::Hash | CollectionType::Stream => reject_command(WRONG_TYPE),
     }
 }
 
@@ -149,8 +149,8 @@ fn execute_sort(view: &mut TxnView<'_>, arguments: &[Bytes], allows_store: bool)
                 |weight: &Option<Bytes>| weight.as_ref().map_or(Ok(0.0), |weight| parse_float(weight));
             let numbers = sorted.iter().map(|(item, weight)| Ok((number(weight)?, item.clone())));
             let numbers: Result<Vec<(f64, Bytes)>, CommandError> = numbers.collect();
-            let mut numbers =
-                numbers.or_else(|_| reject("ERR One or more scores can't be converted into double"))?;
+            let mut numbers = numbers
+                .or_else(|_| reject_command("ERR One or more scores can't be converted into double"))?;
             numbers.sort_by(|(one, first), (other, second)| {
                 one.total_cmp(other).then_with(|| first.cmp(second))
             });
@@ -171,7 +171,7 @@ fn execute_sort(view: &mut TxnView<'_>, arguments: &[Bytes], allows_store: bool)
     };
     let told = told.into_iter().collect::<Result<Vec<_>, _>>()?;
     match into {
-        Some(key) => Ok(Reply::count(lists::replace_list(
+        Some(key) => Ok(Reply::integer_from_count(lists::replace_list(
             view,
             key,
             told.into_iter().map(Option::unwrap_or_default),

@@ -1,6 +1,6 @@
 //! Sorted set commands.
 
-use crate::error::{CommandError, CommandResult, reject, syntax_error};
+use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::hashes::random_members;
 use crate::head::CollectionType;
 use crate::lists::{parse_count, parse_positive_count, split_numkeys};
@@ -38,13 +38,13 @@ pub(crate) fn zadd(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
         return syntax_error();
     }
     if only_new && only_old {
-        return reject("ERR XX and NX options at the same time are not compatible");
+        return reject_command("ERR XX and NX options at the same time are not compatible");
     }
     if (only_new && (only_more || only_less)) || (only_more && only_less) {
-        return reject("ERR GT, LT, and/or NX options at the same time are not compatible");
+        return reject_command("ERR GT, LT, and/or NX options at the same time are not compatible");
     }
     if adds && pairs.len() > 1 {
-        return reject("ERR INCR option supports a single increment-element pair");
+        return reject_command("ERR INCR option supports a single increment-element pair");
     }
     let pairs = pairs.iter().map(|[score, name]| Ok((parse_float(score)?, name)));
     let pairs = pairs.collect::<Result<Vec<_>, CommandError>>()?;
@@ -66,7 +66,7 @@ pub(crate) fn zadd(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
             _ => given,
         };
         if after.is_nan() {
-            return reject("ERR resulting score is not a number (NaN)");
+            return reject_command("ERR resulting score is not a number (NaN)");
         }
         let is_wanted = match before {
             None => !only_old,
@@ -84,7 +84,7 @@ pub(crate) fn zadd(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
     }
     Ok(match adds {
         true => last.map_or(Reply::Nothing, Reply::Double),
-        false => Reply::count(if counts_changes { changed } else { new }),
+        false => Reply::integer_from_count(if counts_changes { changed } else { new }),
     })
 }
 
@@ -100,8 +100,8 @@ pub(crate) fn zrem(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
 }
 
 pub(crate) fn zcard(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    Ok(Reply::count(
-        view.open_collection(&arguments[0], CollectionType::Sorted)?.map_or(0, |set| set.count()),
+    Ok(Reply::integer_from_count(
+        view.open_collection(&arguments[0], CollectionType::Sorted)?.map_or(0, |set| set.item_count()),
     ))
 }
 
@@ -132,10 +132,10 @@ fn rank_reply(view: &mut TxnView<'_>, arguments: &[Bytes], is_backwards: bool) -
     let Some(set) = view.open_collection(&arguments[0], CollectionType::Sorted)? else { return Ok(nothing) };
     let Some(score) = read_score(view, &set, &arguments[1])? else { return Ok(nothing) };
     let before = count_before(view, &set, &encode_score_key(score, &arguments[1]))?;
-    let rank = if is_backwards { set.count().saturating_sub(before + 1) } else { before };
+    let rank = if is_backwards { set.item_count().saturating_sub(before + 1) } else { before };
     Ok(match has_score {
-        true => Reply::Array(vec![Reply::count(rank), Reply::Double(score)]),
-        false => Reply::count(rank),
+        true => Reply::Array(vec![Reply::integer_from_count(rank), Reply::Double(score)]),
+        false => Reply::integer_from_count(rank),
     })
 }
 
@@ -147,7 +147,7 @@ fn count_before(view: &mut TxnView<'_>, set: &CollectionHandle, place: &[u8]) ->
         let behind = view.items_in_range(set, SCORES, (place, None), most, ScanDirection::Ascending);
         match (before?.len(), behind?.len()) {
             (before, _) if before < most => return Ok(before),
-            (_, behind) if behind < most => return Ok(set.count().saturating_sub(behind)),
+            (_, behind) if behind < most => return Ok(set.item_count().saturating_sub(behind)),
             _ => most *= 4,
         }
     }
@@ -168,7 +168,7 @@ fn pop_members(
     count: usize,
 ) -> Result<Vec<ScoredMember>, CommandError> {
     let Some(set) = view.open_for_write(key, CollectionType::Sorted)? else { return Ok(Vec::new()) };
-    let count = count.min(set.count());
+    let count = count.min(set.item_count());
     let found = match is_last {
         true => view.last_items(&set, SCORES, None, count)?,
         false => view.first_items(&set, SCORES, &[], count)?,
@@ -254,10 +254,13 @@ pub(crate) fn zrandmember(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Comman
 }
 
 pub(crate) fn zscan(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let scan = ScanRequest::parse(&arguments[1..], &[])?;
+    let scan = ScanRequest::parse_scan_arguments(&arguments[1..], &[])?;
     let set = view.open_collection(&arguments[0], CollectionType::Sorted)?;
     scan.scan_collection(view, set.as_ref(), |name, score, into| {
-        into.extend([Reply::Bulk(name), Reply::text(crate::reply::format_double(decode_score(&score)))]);
+        into.extend([
+            Reply::Bulk(name),
+            Reply::bulk_from_text(crate::reply::format_double(decode_score(&score))),
+        ]);
     })
 }
 
@@ -295,8 +298,9 @@ fn combine_sets(
                 if is_keyword(word, "WEIGHTS") && of != SetOperation::Diff && rest.len() >= keys.len() =>
             {
                 let read = rest[..keys.len()].iter().map(|weight| parse_float(weight));
-                weights =
-                    read.collect::<Result<_, _>>().or_else(|_| reject("ERR weight value is not a float"))?;
+                weights = read
+                    .collect::<Result<_, _>>()
+                    .or_else(|_| reject_command("ERR weight value is not a float"))?;
                 options = &rest[keys.len()..];
             }
             [word, how, rest @ ..] if is_keyword(word, "AGGREGATE") && of != SetOperation::Diff => {
@@ -391,5 +395,5 @@ pub(crate) fn zintercard(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Command
     let (keys, options) = split_numkeys(arguments)?;
     let limit = parse_limit(options)?;
     let (all, _) = combine_sets(view, &arguments[..=keys.len()], SetOperation::Inter)?;
-    Ok(Reply::count(all.len().min(limit)))
+    Ok(Reply::integer_from_count(all.len().min(limit)))
 }

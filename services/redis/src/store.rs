@@ -43,11 +43,11 @@ impl RedisStore {
     }
 
     /// The spaces' names, in the order of their databases.
-    pub(crate) fn spaces(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn space_names(&self) -> impl Iterator<Item = &str> {
         self.databases.iter().map(|(name, _)| name.as_str())
     }
 
-    pub(crate) fn database(&self, db: u16) -> &Client {
+    pub(crate) fn database_client(&self, db: u16) -> &Client {
         &self.databases[usize::from(db)].1
     }
 
@@ -60,7 +60,7 @@ impl RedisStore {
         needs: BTreeSet<ReadRequest>,
         known: &mut ReadCache,
     ) -> Result<(), Error> {
-        known.insert_results(self.fetch(needs).await?);
+        known.insert_results(self.fetch_reads(needs).await?);
         Ok(())
     }
 
@@ -68,7 +68,7 @@ impl RedisStore {
     ///
     /// # Errors
     /// Those of the client.
-    pub(crate) async fn fetch(&self, needs: BTreeSet<ReadRequest>) -> Result<Vec<ReadResult>, Error> {
+    pub(crate) async fn fetch_reads(&self, needs: BTreeSet<ReadRequest>) -> Result<Vec<ReadResult>, Error> {
         let (mut readings, mut needs) = (Vec::with_capacity(needs.len()), needs.into_iter());
         while needs.len() > 0 {
             let mut reads = Vec::new();
@@ -87,7 +87,7 @@ impl RedisStore {
         let mut records = Vec::new();
         let is_cut = match &need {
             ReadRequest::Key(at) => {
-                return Ok(ReadResult::Key(at.clone(), self.database(at.0).get(&at.1).await?));
+                return Ok(ReadResult::Key(at.clone(), self.database_client(at.0).get(&at.1).await?));
             }
             ReadRequest::After { db, prefix, from, count } => {
                 let is_long = limit(*count) > PAGE_RECORDS;
@@ -95,7 +95,7 @@ impl RedisStore {
                 let mut range = Range { start: from.clone().into(), page_bytes, ..Range::prefix(prefix) };
                 loop {
                     range.page_records = limit(*count - records.len());
-                    let Some(page) = self.database(*db).scan(range.clone()).next_page().await? else {
+                    let Some(page) = self.database_client(*db).scan(range.clone()).next_page().await? else {
                         break false;
                     };
                     append_page(&mut records, page.records);
@@ -109,7 +109,7 @@ impl RedisStore {
                 let mut cursor = before.clone();
                 loop {
                     let left = limit(*count - records.len());
-                    let page = self.database(*db).last(prefix, cursor.as_deref(), left).await?;
+                    let page = self.database_client(*db).last(prefix, cursor.as_deref(), left).await?;
                     append_page(&mut records, page.records);
                     cursor = page.cursor.map(|cursor| cursor.to_vec());
                     if limit(*count) <= PAGE_RECORDS || records.len() >= *count || cursor.is_none() {
@@ -130,10 +130,10 @@ impl RedisStore {
         heads: &BTreeSet<StoreKey>,
         known: &ReadCache,
     ) -> Result<Vec<StoreKey>, Error> {
-        let readings = self.fetch(heads.iter().cloned().map(ReadRequest::Key).collect()).await?;
+        let readings = self.fetch_reads(heads.iter().cloned().map(ReadRequest::Key).collect()).await?;
         let changed = readings.into_iter().filter_map(|reading| match reading {
             ReadResult::Key(at, now)
-                if Value::unchanged(now.as_ref()) != Value::unchanged(known.get(&at).flatten()) =>
+                if Value::unchanged(now.as_ref()) != Value::unchanged(known.cached_value(&at).flatten()) =>
             {
                 Some(at)
             }
@@ -147,7 +147,7 @@ impl RedisStore {
     /// # Errors
     /// Those of the client.
     pub(crate) async fn read_heads_atomically(&self, heads: &BTreeSet<StoreKey>) -> Result<ReadCache, Error> {
-        let (mut transaction, mut db) = (self.database(0).transaction(), 0);
+        let (mut transaction, mut db) = (self.database_client(0).transaction(), 0);
         for at in heads {
             transaction = self.switch_database(transaction, &mut db, at.0).get(&at.1);
         }

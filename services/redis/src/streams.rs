@@ -1,6 +1,6 @@
 //! Stream commands: append-only entries, each with a time-based id.
 
-use crate::error::{CommandError, CommandResult, reject, syntax_error};
+use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::head::CollectionType;
 use crate::lists::parse_count;
 use crate::reply::Reply;
@@ -44,7 +44,7 @@ impl StreamId {
         }
     }
 
-    fn previous(self) -> Option<Self> {
+    fn previous_id(self) -> Option<Self> {
         match self.1.checked_sub(1) {
             Some(number) => Some(Self(self.0, number)),
             None => Some(Self(self.0.checked_sub(1)?, u64::MAX)),
@@ -52,9 +52,9 @@ impl StreamId {
     }
 
     /// Parses an id; `number` is the sequence number if the id has only a time.
-    pub(crate) fn parse(argument: &[u8], number: u64) -> Result<Self, CommandError> {
-        let part = |text: &str| text.parse::<u64>().or_else(|_| reject(BAD_ID));
-        let Ok(text) = std::str::from_utf8(argument) else { return reject(BAD_ID) };
+    pub(crate) fn parse_stream_id(argument: &[u8], number: u64) -> Result<Self, CommandError> {
+        let part = |text: &str| text.parse::<u64>().or_else(|_| reject_command(BAD_ID));
+        let Ok(text) = std::str::from_utf8(argument) else { return reject_command(BAD_ID) };
         match text.split_once('-') {
             Some((time, number)) => Ok(Self(part(time)?, part(number)?)),
             None => Ok(Self(part(text)?, number)),
@@ -62,7 +62,7 @@ impl StreamId {
     }
 
     pub(crate) fn to_reply(self) -> Reply {
-        Reply::text(self.to_string())
+        Reply::bulk_from_text(self.to_string())
     }
 }
 
@@ -70,15 +70,18 @@ impl StreamId {
 pub(crate) fn parse_id_bound(argument: &[u8], is_first: bool) -> Result<StreamId, CommandError> {
     let open = |id: Option<StreamId>| match id {
         Some(id) => Ok(id),
-        None => reject(format!("ERR invalid {} ID for the interval", if is_first { "start" } else { "end" })),
+        None => reject_command(format!(
+            "ERR invalid {} ID for the interval",
+            if is_first { "start" } else { "end" }
+        )),
     };
     let number = if is_first { 0 } else { u64::MAX };
     match argument {
         b"-" => Ok(StreamId::default()),
         b"+" => Ok(StreamId::LAST),
-        [b'(', id @ ..] if is_first => open(StreamId::parse(id, number)?.next()),
-        [b'(', id @ ..] => open(StreamId::parse(id, number)?.previous()),
-        id => StreamId::parse(id, number),
+        [b'(', id @ ..] if is_first => open(StreamId::parse_stream_id(id, number)?.next()),
+        [b'(', id @ ..] => open(StreamId::parse_stream_id(id, number)?.previous_id()),
+        id => StreamId::parse_stream_id(id, number),
     }
 }
 
@@ -160,20 +163,20 @@ fn parse_trim_options(arguments: &[Bytes]) -> Result<(Option<TrimOptions>, &[Byt
     let to = match is_length {
         true => match usize::try_from(parse_integer(threshold)?) {
             Ok(length) => TrimThreshold::MaxLen(length),
-            Err(_) => return reject("ERR The MAXLEN argument must be >= 0."),
+            Err(_) => return reject_command("ERR The MAXLEN argument must be >= 0."),
         },
-        false => TrimThreshold::MinId(StreamId::parse(threshold, 0)?),
+        false => TrimThreshold::MinId(StreamId::parse_stream_id(threshold, 0)?),
     };
     let all = TrimOptions { to, is_approximate: is_about, limit: usize::MAX };
     match rest {
         [word, _, ..] if is_keyword(word, "LIMIT") && !is_about => {
-            reject("ERR syntax error, LIMIT cannot be used without the special ~ option")
+            reject_command("ERR syntax error, LIMIT cannot be used without the special ~ option")
         }
         [word, limit, rest @ ..] if is_keyword(word, "LIMIT") => match usize::try_from(parse_integer(limit)?)
         {
             Ok(0) => Ok((Some(all), rest)),
             Ok(most) => Ok((Some(TrimOptions { limit: most, ..all }), rest)),
-            Err(_) => reject("ERR The LIMIT argument must be >= 0."),
+            Err(_) => reject_command("ERR The LIMIT argument must be >= 0."),
         },
         _ if is_about => Ok((Some(TrimOptions { limit: APPROXIMATE_LIMIT_DEFAULT, ..all }), rest)),
         _ => Ok((Some(all), rest)),
@@ -185,7 +188,7 @@ fn trim_stream(
     stream: &mut CollectionHandle,
     trim: TrimOptions,
 ) -> Result<usize, CommandError> {
-    let length = stream.count();
+    let length = stream.item_count();
     // Removing all entries needs no rounding.
     let rounded = |count: usize| {
         if trim.is_approximate && count < length {
@@ -223,9 +226,11 @@ pub(crate) fn xadd(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
         rest => (true, rest),
     };
     let (trim, rest) = parse_trim_options(rest)?;
-    let [id, fields @ ..] = rest else { return reject("ERR wrong number of arguments for 'xadd' command") };
+    let [id, fields @ ..] = rest else {
+        return reject_command("ERR wrong number of arguments for 'xadd' command");
+    };
     if fields.is_empty() || !fields.len().is_multiple_of(2) {
-        return reject("ERR wrong number of arguments for 'xadd' command");
+        return reject_command("ERR wrong number of arguments for 'xadd' command");
     }
     let mut stream = match (view.open_for_write(&arguments[0], CollectionType::Stream)?, begins) {
         (Some(stream), _) => stream,
@@ -244,16 +249,16 @@ pub(crate) fn xadd(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
             false => last.next(),
         },
         id => match id.strip_suffix(b"-*") {
-            Some(time) => next(StreamId::parse(time, 0)?.0),
-            None => Some(StreamId::parse(id, 0)?),
+            Some(time) => next(StreamId::parse_stream_id(time, 0)?.0),
+            None => Some(StreamId::parse_stream_id(id, 0)?),
         },
     };
-    let Some(id) = id else { return reject(too_low) };
+    let Some(id) = id else { return reject_command(too_low) };
     if id == StreamId::default() {
-        return reject("ERR The ID specified in XADD must be greater than 0-0");
+        return reject_command("ERR The ID specified in XADD must be greater than 0-0");
     }
     if id <= last {
-        return reject(too_low);
+        return reject_command(too_low);
     }
     view.put_item(&stream, ENTRIES, &id.to_key(), encode_fields(fields));
     stream.meta.count += 1;
@@ -273,17 +278,18 @@ pub(crate) fn xtrim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
     };
     let count = trim_stream(view, &mut stream, trim)?;
     view.save_head(&stream);
-    Ok(Reply::count(count))
+    Ok(Reply::integer_from_count(count))
 }
 
 pub(crate) fn xlen(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    Ok(Reply::count(
-        view.open_collection(&arguments[0], CollectionType::Stream)?.map_or(0, |stream| stream.count()),
+    Ok(Reply::integer_from_count(
+        view.open_collection(&arguments[0], CollectionType::Stream)?.map_or(0, |stream| stream.item_count()),
     ))
 }
 
 pub(crate) fn xdel(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let ids = arguments[1..].iter().map(|id| StreamId::parse(id, 0)).collect::<Result<Vec<_>, _>>()?;
+    let ids =
+        arguments[1..].iter().map(|id| StreamId::parse_stream_id(id, 0)).collect::<Result<Vec<_>, _>>()?;
     let Some(mut stream) = view.open_for_write(&arguments[0], CollectionType::Stream)? else {
         return Ok(Reply::Integer(0));
     };
@@ -299,7 +305,7 @@ pub(crate) fn xdel(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
     }
     stream.meta.count = stream.meta.count.saturating_sub(count as u64);
     view.save_head(&stream);
-    Ok(Reply::count(count))
+    Ok(Reply::integer_from_count(count))
 }
 
 /// Reads at most `count` entries in a range of ids, with their keys.
@@ -312,9 +318,9 @@ pub(crate) fn read_entries(
 ) -> Result<NamedItems, CommandError> {
     let end = to.min(stream.last_id()).next().map(StreamId::to_key);
     // Start right after the previous id, so that the view detects a sequential scan and reads further ahead.
-    let start = from.previous().map(|before| [&before.to_key()[..], &[0]].concat()).unwrap_or_default();
+    let start = from.previous_id().map(|before| [&before.to_key()[..], &[0]].concat()).unwrap_or_default();
     let names = (&start[..], end.as_ref().map(|end| &end[..]));
-    view.items_in_range(stream, ENTRIES, names, count.min(stream.count()), direction)
+    view.items_in_range(stream, ENTRIES, names, count.min(stream.item_count()), direction)
 }
 
 /// Parses the `COUNT` option of a range.
@@ -369,7 +375,7 @@ pub(crate) struct XReadRequest {
 }
 
 impl XReadRequest {
-    pub(crate) fn parse(arguments: &[Bytes]) -> Result<Self, CommandError> {
+    pub(crate) fn parse_xread_arguments(arguments: &[Bytes]) -> Result<Self, CommandError> {
         let (mut read, mut rest) = (Self::default(), arguments);
         loop {
             rest = match rest {
@@ -380,8 +386,8 @@ impl XReadRequest {
                 }
                 [word, time, rest @ ..] if is_keyword(word, "BLOCK") => {
                     let time = parse_integer(time)
-                        .or_else(|_| reject("ERR timeout is not an integer or out of range"))?;
-                    let time = u64::try_from(time).or_else(|_| reject("ERR timeout is negative"))?;
+                        .or_else(|_| reject_command("ERR timeout is not an integer or out of range"))?;
+                    let time = u64::try_from(time).or_else(|_| reject_command("ERR timeout is negative"))?;
                     read.block_ms = Some(time);
                     rest
                 }
@@ -395,7 +401,7 @@ impl XReadRequest {
                 }
                 [word, rest @ ..] if is_keyword(word, "STREAMS") => {
                     if rest.is_empty() || !rest.len().is_multiple_of(2) {
-                        return reject(
+                        return reject_command(
                             "ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified.",
                         );
                     }
@@ -410,7 +416,7 @@ impl XReadRequest {
 }
 
 pub(crate) fn xread(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let read = XReadRequest::parse(arguments)?;
+    let read = XReadRequest::parse_xread_arguments(arguments)?;
     let streams: Vec<_> =
         read.streams.iter().map(|(key, _)| view.open_collection(key, CollectionType::Stream)).collect();
     let mut told = Vec::new();
@@ -420,7 +426,7 @@ pub(crate) fn xread(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
         if &**after == b"$" {
             continue;
         }
-        let after = StreamId::parse(after, 0)?;
+        let after = StreamId::parse_stream_id(after, 0)?;
         let (Some(stream), Some(from)) = (stream, after.next()) else { continue };
         let found = read_entries(
             view,
@@ -438,7 +444,7 @@ pub(crate) fn xread(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
 
 /// The arguments of a blocking `XREAD`, with each `$` replaced by the stream's last id.
 pub(crate) fn resolve_last_ids(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let read = XReadRequest::parse(arguments)?;
+    let read = XReadRequest::parse_xread_arguments(arguments)?;
     let keys = read.streams.len();
     let mut now = arguments.to_vec();
     let ids = now.len() - keys;
@@ -454,14 +460,14 @@ pub(crate) fn resolve_last_ids(view: &mut TxnView<'_>, arguments: &[Bytes]) -> C
 }
 
 pub(crate) fn xsetid(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let id = StreamId::parse(&arguments[1], 0)?;
+    let id = StreamId::parse_stream_id(&arguments[1], 0)?;
     let Some(mut stream) = view.open_for_write(&arguments[0], CollectionType::Stream)? else {
-        return reject("ERR no such key");
+        return reject_command("ERR no such key");
     };
     let last =
         view.last_items(&stream, ENTRIES, None, 1)?.first().map(|(place, _)| StreamId::from_key(place));
     if last.is_some_and(|last| id < last) {
-        return reject("ERR The ID specified in XSETID is smaller than the target stream top item");
+        return reject_command("ERR The ID specified in XSETID is smaller than the target stream top item");
     }
     let (options, []) = arguments[2..].as_chunks::<2>() else { return syntax_error() };
     for [option, value] in options {
@@ -470,7 +476,7 @@ pub(crate) fn xsetid(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
                 *stream.entries_added_mut() = parse_count(value)? as u64
             }
             () if is_keyword(option, "MAXDELETEDID") => {
-                let removed = StreamId::parse(value, 0)?;
+                let removed = StreamId::parse_stream_id(value, 0)?;
                 (stream.meta.extra[3], stream.meta.extra[4]) = (removed.0, removed.1);
             }
             () => return syntax_error(),
@@ -487,7 +493,7 @@ mod tests {
 
     #[test]
     fn ids_are_read() {
-        assert_eq!(StreamId::parse(b"5-3", 0).ok(), Some(StreamId(5, 3)));
+        assert_eq!(StreamId::parse_stream_id(b"5-3", 0).ok(), Some(StreamId(5, 3)));
         assert_eq!(
             (parse_id_bound(b"5", true).ok(), parse_id_bound(b"5", false).ok()),
             (Some(StreamId(5, 0)), Some(StreamId(5, u64::MAX)))
@@ -496,7 +502,9 @@ mod tests {
             (parse_id_bound(b"(5-0", true).ok(), parse_id_bound(b"(5-0", false).ok()),
             (Some(StreamId(5, 1)), Some(StreamId(4, u64::MAX)))
         );
-        assert!(StreamId::parse(b"a", 0).is_err() && StreamId::parse(b"1-2-3", 0).is_err());
+        assert!(
+            StreamId::parse_stream_id(b"a", 0).is_err() && StreamId::parse_stream_id(b"1-2-3", 0).is_err()
+        );
         assert_eq!(StreamId::from_key(&StreamId(7, 9).to_key()), StreamId(7, 9));
     }
 }

@@ -1,7 +1,7 @@
 //! String, counter and bit commands.
 
 use crate::deadline;
-use crate::error::{CommandError, CommandResult, reject, syntax_error};
+use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::head::{KeyHeadRecord, StringOrCollection};
 use crate::reply::{Reply, format_double};
 use crate::request::{is_keyword, parse_float, parse_integer};
@@ -15,7 +15,7 @@ pub(crate) const TEXT_BYTES_MAX: usize = (1 << 20) - 16;
 fn check_string_length(length: usize) -> Result<usize, CommandError> {
     match length {
         ..=TEXT_BYTES_MAX => Ok(length),
-        _ => reject(format!(
+        _ => reject_command(format!(
             "ERR string exceeds maximum allowed size: {length} bytes, limit is {TEXT_BYTES_MAX}"
         )),
     }
@@ -40,7 +40,7 @@ pub(crate) fn parse_expiry_option(
     view.starts_duration |= is_span;
     match ms.and_then(|ms| deadline::deadline_from_client_time(view.time, ms, is_span)) {
         Some(until) => Ok(Some(until)),
-        None => reject(format!("ERR invalid expire time in '{command}' command")),
+        None => reject_command(format!("ERR invalid expire time in '{command}' command")),
     }
 }
 
@@ -167,7 +167,7 @@ pub(crate) fn mget(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
 
 pub(crate) fn mset(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let (pairs, []) = arguments.as_chunks::<2>() else {
-        return reject("ERR wrong number of arguments for 'mset' command");
+        return reject_command("ERR wrong number of arguments for 'mset' command");
     };
     check_key_count(pairs.len())?;
     for [key, text] in pairs {
@@ -179,7 +179,7 @@ pub(crate) fn mset(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
 
 pub(crate) fn msetnx(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let (pairs, []) = arguments.as_chunks::<2>() else {
-        return reject("ERR wrong number of arguments for 'msetnx' command");
+        return reject_command("ERR wrong number of arguments for 'msetnx' command");
     };
     check_key_count(pairs.len())?;
     let heads: Vec<_> = pairs.iter().map(|[key, _]| view.read_head(key)).collect();
@@ -212,11 +212,11 @@ pub(crate) fn append(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
         let length = text.len();
         Ok((text.into(), length))
     })?;
-    Ok(Reply::count(length))
+    Ok(Reply::integer_from_count(length))
 }
 
 pub(crate) fn strlen(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    Ok(Reply::count(view.read_string(&arguments[0])?.map_or(0, |(text, _)| text.len())))
+    Ok(Reply::integer_from_count(view.read_string(&arguments[0])?.map_or(0, |(text, _)| text.len())))
 }
 
 /// Resolves an inclusive range whose indexes may count from the end; `None` if it is empty.
@@ -238,7 +238,7 @@ pub(crate) fn getrange(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRe
 pub(crate) fn setrange(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let (key, part) = (&arguments[0], &arguments[2]);
     let Ok(at) = usize::try_from(parse_integer(&arguments[1])?) else {
-        return reject("ERR offset is out of range");
+        return reject_command("ERR offset is out of range");
     };
     if part.is_empty() {
         return strlen(view, arguments);
@@ -251,7 +251,7 @@ pub(crate) fn setrange(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRe
         let length = text.len();
         Ok((text.into(), length))
     })?;
-    Ok(Reply::count(length))
+    Ok(Reply::integer_from_count(length))
 }
 
 fn increment_by(view: &mut TxnView<'_>, key: &[u8], by: i64) -> CommandResult {
@@ -259,7 +259,7 @@ fn increment_by(view: &mut TxnView<'_>, key: &[u8], by: i64) -> CommandResult {
         let before = before.map_or(Ok(0), |before| parse_integer(before))?;
         match before.checked_add(by) {
             Some(number) => Ok((number.to_string().into(), number)),
-            None => reject("ERR increment or decrement would overflow"),
+            None => reject_command("ERR increment or decrement would overflow"),
         }
     })?;
     Ok(Reply::Integer(number))
@@ -280,7 +280,7 @@ pub(crate) fn incrby(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
 pub(crate) fn decrby(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     match parse_integer(&arguments[1])?.checked_neg() {
         Some(by) => increment_by(view, &arguments[0], by),
-        None => reject("ERR decrement would overflow"),
+        None => reject_command("ERR decrement would overflow"),
     }
 }
 
@@ -291,10 +291,10 @@ pub(crate) fn add_float(
     what: &'static str,
 ) -> Result<String, CommandError> {
     let by = parse_float(by)?;
-    let before = before.map_or(Ok(0.0), |before| parse_float(before)).or_else(|_| reject(what))?;
+    let before = before.map_or(Ok(0.0), |before| parse_float(before)).or_else(|_| reject_command(what))?;
     let sum = before + by;
     if !sum.is_finite() {
-        return reject("ERR increment would produce NaN or Infinity");
+        return reject_command("ERR increment would produce NaN or Infinity");
     }
     let rounded: f64 = format!("{sum:.15e}").parse().unwrap_or(sum);
     Ok(if rounded.abs() < 1e21 { rounded.to_string() } else { format_double(rounded) })
@@ -312,7 +312,7 @@ fn parse_bit_offset(argument: &[u8]) -> Result<(usize, u8), CommandError> {
     let at = parse_integer(argument).ok().and_then(|at| usize::try_from(at).ok());
     match at.filter(|at| *at < 8 * TEXT_BYTES_MAX) {
         Some(at) => Ok((at / 8, 0x80 >> (at % 8))),
-        None => reject("ERR bit offset is not an integer or out of range"),
+        None => reject_command("ERR bit offset is not an integer or out of range"),
     }
 }
 
@@ -328,7 +328,7 @@ pub(crate) fn setbit(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
     let is_set = match &*arguments[2] {
         b"0" => false,
         b"1" => true,
-        _ => return reject("ERR bit is not an integer or out of range"),
+        _ => return reject_command("ERR bit is not an integer or out of range"),
     };
     let before = update_string(view, &arguments[0], |before| {
         let mut text = before.map_or_else(Vec::new, |before| before.to_vec());
@@ -378,23 +378,23 @@ pub(crate) fn bitcount(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRe
             .count(),
         false => (from..to).filter(|bit| is_bit_set(&text, *bit)).count(),
     };
-    Ok(Reply::count(whole + edges))
+    Ok(Reply::integer_from_count(whole + edges))
 }
 
 pub(crate) fn bitpos(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let wanted = match &*arguments[1] {
         b"0" => false,
         b"1" => true,
-        _ => return reject("ERR The bit argument must be 1 or 0."),
+        _ => return reject_command("ERR The bit argument must be 1 or 0."),
     };
     let Some((text, _)) = view.read_string(&arguments[0])? else {
         return Ok(Reply::Integer(if wanted { -1 } else { 0 }));
     };
     let Some((from, to)) = parse_bit_range(&text, &arguments[2..])? else { return Ok(Reply::Integer(-1)) };
     match (from..to).find(|bit| is_bit_set(&text, *bit) == wanted) {
-        Some(bit) => Ok(Reply::count(bit)),
+        Some(bit) => Ok(Reply::integer_from_count(bit)),
         // A string counts as padded with zeros, unless the range has an explicit end.
-        None if !wanted && arguments.len() < 4 => Ok(Reply::count(to)),
+        None if !wanted && arguments.len() < 4 => Ok(Reply::integer_from_count(to)),
         None => Ok(Reply::Integer(-1)),
     }
 }
@@ -417,7 +417,7 @@ pub(crate) fn bitop(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
         () if is_keyword(operation, "XOR") => all(|one, other| one ^ other),
         () if is_keyword(operation, "NOT") && texts.len() == 1 => texts[0].iter().map(|byte| !byte).collect(),
         () if is_keyword(operation, "NOT") => {
-            return reject("ERR BITOP NOT must be called with a single source key.");
+            return reject_command("ERR BITOP NOT must be called with a single source key.");
         }
         () => return syntax_error(),
     };
@@ -426,5 +426,5 @@ pub(crate) fn bitop(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
     } else {
         view.put_string(into, made, 0);
     }
-    Ok(Reply::count(length))
+    Ok(Reply::integer_from_count(length))
 }

@@ -2,7 +2,7 @@
 
 use crate::channels::{SHARDED, sharded_topic};
 use crate::context::ConnectionContext;
-use crate::error::{CommandResult, invalid_subcommand_error, reject};
+use crate::error::{CommandResult, invalid_subcommand_error, reject_command};
 use crate::reply::Reply;
 use crate::request::is_keyword;
 use crate::scan::check_pattern;
@@ -60,7 +60,7 @@ impl ChannelSubscriptions {
     }
 
     /// The numbers of subscribed channels and patterns.
-    pub(crate) fn counts(&self) -> (usize, usize) {
+    pub(crate) fn channel_and_pattern_counts(&self) -> (usize, usize) {
         (self.channels.len() + self.sharded.len(), self.patterns.len())
     }
 
@@ -127,7 +127,7 @@ impl ChannelSubscriptions {
             true => self.sharded.len(),
             false => self.channels.len() + self.patterns.len(),
         };
-        Reply::Push(vec![Reply::text(name), channel, Reply::count(count)])
+        Reply::Push(vec![Reply::bulk_from_text(name), channel, Reply::integer_from_count(count)])
     }
 
     /// Writes the next message and those queued behind it. Returns false if messages were lost: the connection then closes,
@@ -154,12 +154,12 @@ impl ChannelSubscriptions {
 fn message_to_push_reply(interest: &TopicFilter, Message { topic, payload, .. }: &Message) -> Reply {
     let payload = Reply::Bulk(payload.clone());
     if let Some(channel) = topic.strip_prefix(SHARDED) {
-        return Reply::Push(vec![Reply::text("smessage"), Reply::text(channel), payload]);
+        return Reply::Push(vec![Reply::bulk_from_text("smessage"), Reply::bulk_from_text(channel), payload]);
     }
     let topic = Reply::Bulk(topic.clone());
     Reply::Push(match interest {
-        TopicFilter::Topic(_) => vec![Reply::text("message"), topic, payload],
-        other => vec![Reply::text("pmessage"), Reply::Bulk(other.text().clone()), topic, payload],
+        TopicFilter::Topic(_) => vec![Reply::bulk_from_text("message"), topic, payload],
+        other => vec![Reply::bulk_from_text("pmessage"), Reply::Bulk(other.text().clone()), topic, payload],
     })
 }
 
@@ -172,7 +172,7 @@ pub(crate) fn publish(
 ) -> Reply {
     let topic = if is_sharded { sharded_topic(channel) } else { channel.clone() };
     let message = Message { topic, payload: payload.clone(), ..Message::default() };
-    Reply::count(caller.node.bus.say(message))
+    Reply::integer_from_count(caller.node.bus.say(message))
 }
 
 /// `PUBSUB`: the subscriptions at all nodes.
@@ -191,17 +191,18 @@ pub(crate) fn pubsub_command(bus: &Bus, arguments: &[Bytes]) -> CommandResult {
         [what, pattern @ ..] if is_about(what, "CHANNELS") && pattern.len() < 2 => {
             pattern.iter().try_for_each(|pattern| check_pattern(pattern))?;
             let is_wanted = |channel: &&[u8]| pattern.first().is_none_or(|pattern| matches(pattern, channel));
-            Ok(Reply::Array(channels.into_keys().filter(is_wanted).map(Reply::text).collect()))
+            Ok(Reply::Array(channels.into_keys().filter(is_wanted).map(Reply::bulk_from_text).collect()))
         }
         [what, names @ ..] if is_about(what, "NUMSUB") => {
-            let count = |name: &[u8]| Reply::count(channels.get(name).copied().unwrap_or_default());
+            let count =
+                |name: &[u8]| Reply::integer_from_count(channels.get(name).copied().unwrap_or_default());
             Ok(Reply::Array(names.iter().flat_map(|name| [Reply::Bulk(name.clone()), count(name)]).collect()))
         }
-        [what] if is_keyword(what, "NUMPAT") => Ok(Reply::count(
+        [what] if is_keyword(what, "NUMPAT") => Ok(Reply::integer_from_count(
             subscriptions.keys().filter(|interest| matches!(interest, TopicFilter::Glob(_))).count(),
         )),
         [what, ..] => invalid_subcommand_error("PUBSUB", what),
-        [] => reject("ERR wrong number of arguments for 'pubsub' command"),
+        [] => reject_command("ERR wrong number of arguments for 'pubsub' command"),
     }
 }
 
@@ -217,10 +218,11 @@ mod tests {
         let mut listening = ChannelSubscriptions::new(&bus);
         listening.update_subscriptions("subscribe", std::slice::from_ref(&channel)).await;
         bus.say(Message { topic: channel, payload: "late".into(), ..Message::default() });
-        let push = |kind, last| Reply::Push(vec![Reply::text(kind), Reply::text("news"), last]);
+        let push =
+            |kind, last| Reply::Push(vec![Reply::bulk_from_text(kind), Reply::bulk_from_text("news"), last]);
         assert_eq!(
             listening.update_subscriptions("unsubscribe", &[]).await,
-            [push("message", Reply::text("late")), push("unsubscribe", Reply::Integer(0))]
+            [push("message", Reply::bulk_from_text("late")), push("unsubscribe", Reply::Integer(0))]
         );
         assert!(listening.subscriber.try_next().is_none());
     }

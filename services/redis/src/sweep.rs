@@ -56,7 +56,7 @@ async fn run_sweep(host: Host, databases: u16, last_round: &mut Instant) -> Resu
     loop {
         // Read before the markers, so that a full scan removes nothing whose marker was not claimed.
         let round_time =
-            if last_round.elapsed() > FULL_SCAN_INTERVAL { Some(host.time().await?) } else { None };
+            if last_round.elapsed() > FULL_SCAN_INTERVAL { Some(host.cluster_time().await?) } else { None };
         for keys in &databases {
             let is_complete = match process_due_markers(keys).await {
                 // The database has not been used yet.

@@ -53,15 +53,15 @@ impl AtomicWriteRequest {
             || self.has_departed.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn reply(self, told: UnitReplies, not_before: Option<Instant>) {
+    pub(crate) fn send_replies(self, told: UnitReplies, not_before: Option<Instant>) {
         // The caller may have stopped waiting.
         drop(self.reply_sender.send((told, not_before)));
     }
 
     /// Answers each command with `error`.
-    pub(crate) fn fail(self, error: Reply) {
+    pub(crate) fn fail_all_commands(self, error: Reply) {
         let replies = vec![error; self.commands.requests.len()];
-        self.reply(Some(replies), None);
+        self.send_replies(Some(replies), None);
     }
 }
 

@@ -10,7 +10,7 @@ mod item_ranges;
 
 pub(crate) use item_ranges::{NamedItems, ScanDirection};
 
-use crate::error::{CommandError, CommandResult, WRONG_TYPE, reject};
+use crate::error::{CommandError, CommandResult, WRONG_TYPE, reject_command};
 use crate::gc_marker::encode_marker;
 use crate::head::{CollectionMeta, CollectionType, KeyHeadRecord, StringOrCollection};
 use crate::key_layout::encode_head_key;
@@ -59,7 +59,7 @@ pub(crate) struct CollectionHandle {
 }
 
 impl CollectionHandle {
-    pub(crate) fn count(&self) -> usize {
+    pub(crate) fn item_count(&self) -> usize {
         usize::try_from(self.meta.count).unwrap_or(usize::MAX)
     }
 
@@ -129,7 +129,7 @@ pub(crate) struct TxnView<'a> {
 }
 
 /// The changes, dependencies and missing reads that a view has accumulated.
-pub(crate) struct ViewEffects {
+pub(crate) struct ViewChangesAndReads {
     pub(crate) changes: BTreeMap<StoreKey, PendingWrite>,
     pub(crate) created: BTreeSet<StoreKey>,
     pub(crate) heads: BTreeSet<StoreKey>,
@@ -179,18 +179,18 @@ impl<'a> TxnView<'a> {
             created: begun,
             heads,
             needs,
-            commands: |_, _| reject("ERR Unknown Redis command called from script"),
+            commands: |_, _| reject_command("ERR Unknown Redis command called from script"),
             random_seed: 0,
             rewrites: BTreeSet::new(),
         }
     }
 
-    pub(crate) fn into_effects(self) -> ViewEffects {
+    pub(crate) fn into_effects(self) -> ViewChangesAndReads {
         let Self { changes, created: begun, heads, needs, starts_duration, script, undo, .. } = self;
-        ViewEffects { changes, created: begun, heads, needs, starts_duration, script, undo }
+        ViewChangesAndReads { changes, created: begun, heads, needs, starts_duration, script, undo }
     }
 
-    pub(crate) fn workload(&self) -> ViewWorkCounters {
+    pub(crate) fn work_counters(&self) -> ViewWorkCounters {
         let reads = self.needs.len().saturating_add(self.needed_rows);
         ViewWorkCounters { reads, changes: self.undo.len(), written_bytes: self.written_bytes }
     }
@@ -257,7 +257,7 @@ impl<'a> TxnView<'a> {
     /// Whether a watched head is unchanged. If it has not been read yet, this requests it.
     pub(crate) fn is_watched_head_unchanged(&mut self, at: &StoreKey, expect: WritePrecondition) -> bool {
         self.heads.insert(at.clone());
-        match self.cache.get(at) {
+        match self.cache.cached_value(at) {
             Some(found) => !self.changes.contains_key(at) && Value::unchanged(found) == expect,
             None => {
                 self.needs.insert(ReadRequest::Key(at.clone()));
@@ -270,7 +270,7 @@ impl<'a> TxnView<'a> {
         if let Some(change) = self.changes.get(at) {
             return Ok(change.value.clone());
         }
-        match self.cache.get(at) {
+        match self.cache.cached_value(at) {
             Some(found) => Ok(found.map(|value| value.bytes.clone())),
             None => {
                 self.needs.insert(ReadRequest::Key(at.clone()));
@@ -289,7 +289,7 @@ impl<'a> TxnView<'a> {
         let Some(bytes) = self.read_raw(at)? else { return Ok(None) };
         match KeyHeadRecord::decode(&bytes) {
             Some(head) => Ok(Some(head).filter(|head| head.is_live(self.time))),
-            None => reject("ERR this key holds what was not written by way of Redis' protocol"),
+            None => reject_command("ERR this key holds what was not written by way of Redis' protocol"),
         }
     }
 
@@ -298,7 +298,7 @@ impl<'a> TxnView<'a> {
         matches!(self.cache, ViewReadSource::Blocking { reads: READS_BEFORE_READ_AHEAD.., .. })
             && self.needs.is_empty()
             && !self.changes.contains_key(at)
-            && self.cache.get(at).is_none()
+            && self.cache.cached_value(at).is_none()
     }
 
     /// Requests the heads that follow one in the listings of `KEYS` and `SCAN`: the script probably iterates over them.
@@ -331,7 +331,7 @@ impl<'a> TxnView<'a> {
             Some(KeyHeadRecord { value: StringOrCollection::Text(text), expires_at_ms: until }) => {
                 Ok(Some((text, until)))
             }
-            Some(_) => reject(WRONG_TYPE),
+            Some(_) => reject_command(WRONG_TYPE),
         }
     }
 
@@ -355,7 +355,7 @@ impl<'a> TxnView<'a> {
             {
                 Ok(Some(new_collection_handle(at, until, many)))
             }
-            Some(_) => reject(WRONG_TYPE),
+            Some(_) => reject_command(WRONG_TYPE),
         }
     }
 
@@ -437,7 +437,7 @@ impl<'a> TxnView<'a> {
     /// Empties a collection other than a stream in one step, if `count` is all of its items and large; returns whether it
     /// did.
     pub(crate) fn try_bulk_clear(&mut self, of: &mut CollectionHandle, count: usize) -> bool {
-        let pays = count == of.count() && count >= SWEPT_ITEMS_MIN && !self.is_newly_created(of);
+        let pays = count == of.item_count() && count >= SWEPT_ITEMS_MIN && !self.is_newly_created(of);
         if pays {
             self.schedule_removal(of, self.time.earliest_ms());
             of.meta.count = 0;

@@ -71,12 +71,12 @@ impl KeyWakeupHub {
             let (host, space) = (host.clone(), space.to_owned());
             SharedDatabaseWatch::new(Box::new(move |scope| change_feed::watch_changes(&host, &space, &scope)))
         };
-        Self { databases: store.spaces().map(database).collect() }
+        Self { databases: store.space_names().map(database).collect() }
     }
 
     /// Registers a waiter for a key, and returns the state that all its waiters share.
     pub(crate) fn register_key(&self, (db, place): StoreKey) -> Arc<KeyWaitQueue> {
-        self.databases[usize::from(db)].register(place)
+        self.databases[usize::from(db)].register_key_waiter(place)
     }
 }
 
@@ -106,7 +106,7 @@ impl SharedDatabaseWatch {
         Arc::new(Self { open_feed, registry: Mutex::default(), widened: Notify::new() })
     }
 
-    fn register(self: &Arc<Self>, place: Vec<u8>) -> Arc<KeyWaitQueue> {
+    fn register_key_waiter(self: &Arc<Self>, place: Vec<u8>) -> Arc<KeyWaitQueue> {
         let mut registry = self.registry.lock();
         if let Some(key) = registry.keys.get(&place).and_then(|(key, _)| key.upgrade()) {
             return key;
@@ -114,7 +114,7 @@ impl SharedDatabaseWatch {
         let scope = WatchScope::Key(place.clone());
         if registry.scopes.is_empty() {
             registry.scopes.push(scope);
-            tokio::spawn(self.clone().run(registry.scopes.clone()));
+            tokio::spawn(self.clone().run_watch_loop(registry.scopes.clone()));
         } else if registry.scopes != [WatchScope::Database] && !registry.scopes.contains(&scope) {
             registry.scopes = vec![WatchScope::Database];
             self.widened.notify_one();
@@ -123,18 +123,13 @@ impl SharedDatabaseWatch {
             registry.recent_keys.insert(place.clone());
         }
         let changes = watch::Sender::new(());
-        let key = Arc::new(KeyWaitQueue {
-            place,
-            watch: self.clone(),
-            changes,
-            turn: Arc::default(),
-        });
+        let key = Arc::new(KeyWaitQueue { place, watch: self.clone(), changes, turn: Arc::default() });
         registry.keys.insert(key.place.clone(), (Arc::downgrade(&key), key.changes.clone()));
         key
     }
 
     /// Runs until no key has waiters. It survives pauses: a stale wake-up only makes a waiter read again.
-    async fn run(self: Arc<Self>, mut scopes: Vec<WatchScope>) {
+    async fn run_watch_loop(self: Arc<Self>, mut scopes: Vec<WatchScope>) {
         while !scopes.is_empty() {
             scopes = tokio::select! {
                 biased;
@@ -148,7 +143,7 @@ impl SharedDatabaseWatch {
     async fn deliver_wakeups(&self, scopes: &[WatchScope]) -> Infallible {
         let mut feeds = select_all(scopes.iter().cloned().map(&self.open_feed));
         while let Some(wakeup) = feeds.next().await {
-            self.registry.lock().wake(&wakeup);
+            self.registry.lock().wake_waiters(&wakeup);
         }
         // The service is stopping.
         std::future::pending().await
@@ -176,7 +171,7 @@ impl SharedDatabaseWatch {
 }
 
 impl DatabaseWaiterTable {
-    fn wake(&mut self, wakeup: &WakeupScope) {
+    fn wake_waiters(&mut self, wakeup: &WakeupScope) {
         let woken: Vec<_> = match wakeup {
             WakeupScope::All => self.keys.values().collect(),
             WakeupScope::Keys(changed) => changed.iter().filter_map(|place| self.keys.get(place)).collect(),
@@ -225,11 +220,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn one_watch_follows_the_waiters() {
         let (watch, mut feeds) = shared_watch();
-        let first = watch.register(b"first".to_vec());
+        let first = watch.register_key_waiter(b"first".to_vec());
         let (scope, narrow) = feeds.recv().await.unwrap();
         assert_eq!(scope, WatchScope::Key(b"first".to_vec()));
 
-        let keys: Vec<_> = (0..50_000).map(|n| watch.register(n.to_string().into_bytes())).collect();
+        let keys: Vec<_> =
+            (0..50_000).map(|n| watch.register_key_waiter(n.to_string().into_bytes())).collect();
         let mut changes: Vec<_> = keys.iter().map(|key| key.subscribe_changes()).collect();
         let (scope, wide) = feeds.recv().await.unwrap();
         assert!(scope == WatchScope::Database && narrow.is_closed());
@@ -250,7 +246,7 @@ mod tests {
         narrow.closed().await;
         assert!(watch.registry.lock().keys.is_empty() && feeds.is_empty());
 
-        let _again = watch.register(b"again".to_vec());
+        let _again = watch.register_key_waiter(b"again".to_vec());
         assert_eq!(feeds.recv().await.unwrap().0, WatchScope::Key(b"again".to_vec()));
     }
 
@@ -258,7 +254,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_few_keys_leave_a_busy_database() {
         let (watch, mut feeds) = shared_watch();
-        let keys = [b"a", b"b"].map(|place| watch.register(place.to_vec()));
+        let keys = [b"a", b"b"].map(|place| watch.register_key_waiter(place.to_vec()));
         sleep(5 * SHRINK_INTERVAL).await;
         let (scope, wide) = std::iter::from_fn(|| feeds.try_recv().ok()).last().unwrap();
         assert_eq!(scope, WatchScope::Database);
@@ -273,7 +269,7 @@ mod tests {
         feed.send(WakeupScope::Keys(vec![b"b".to_vec()])).unwrap();
         changes.changed().await.unwrap();
 
-        let _third = watch.register(b"c".to_vec());
+        let _third = watch.register_key_waiter(b"c".to_vec());
         assert_eq!(feeds.recv().await.unwrap().0, WatchScope::Database);
         assert!(feed.is_closed());
     }

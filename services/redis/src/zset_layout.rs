@@ -108,7 +108,7 @@ pub(crate) fn replace_sorted_set(
         put_member(view, &mut set, name, None, *score)?;
     }
     view.save_head(&set);
-    Ok(Reply::count(all.len()))
+    Ok(Reply::integer_from_count(all.len()))
 }
 
 #[cfg(test)]

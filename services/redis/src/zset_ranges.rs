@@ -1,6 +1,6 @@
 //! Ranges of sorted sets: by rank, by score, or lexicographic if all members have the same score.
 
-use crate::error::{CommandError, CommandResult, reject, syntax_error};
+use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::head::CollectionType;
 use crate::member_key::NAME_BYTES_MAX;
 use crate::reply::Reply;
@@ -65,7 +65,7 @@ fn parse_score_bound(argument: &[u8]) -> Result<RangeBound<f64>, CommandError> {
         Some(rest) => (rest, true),
         None => (argument, false),
     };
-    let at = parse_float(text).or_else(|_| reject("ERR min or max is not a float"))?;
+    let at = parse_float(text).or_else(|_| reject_command("ERR min or max is not a float"))?;
     Ok(RangeBound { at, is_open })
 }
 
@@ -76,7 +76,7 @@ fn parse_lex_bound(argument: &Bytes) -> Result<RangeBound<LexPosition>, CommandE
         Some(first @ (b'(' | b'[')) => {
             Ok(RangeBound { at: LexPosition::At(argument.slice(1..)), is_open: *first == b'(' })
         }
-        _ => reject("ERR min or max not valid string range item"),
+        _ => reject_command("ERR min or max not valid string range item"),
     }
 }
 
@@ -99,7 +99,7 @@ pub(crate) fn read_range(
     let enough = if *most == 0 { 0 } else { skipped.saturating_add(*most) };
     let direction = if *is_backwards { ScanDirection::Descending } else { ScanDirection::Ascending };
     let found = match by {
-        RangeSelector::Rank(from, to) => match resolve_index_range(*from, *to, set.count()) {
+        RangeSelector::Rank(from, to) => match resolve_index_range(*from, *to, set.item_count()) {
             Some(ranks) => read_by_rank(view, &set, ranks, *is_backwards)?,
             None => Vec::new(),
         },
@@ -131,7 +131,7 @@ fn read_by_rank(
     (from, to): (usize, usize),
     is_backwards: bool,
 ) -> Result<NamedItems, CommandError> {
-    let behind = set.count() - 1 - to;
+    let behind = set.item_count() - 1 - to;
     let (is_from_far_end, skipped) = (behind < from, from.min(behind));
     let count = skipped + to + 1 - from;
     let mut part = match is_backwards == is_from_far_end {
@@ -238,12 +238,12 @@ fn parse_zrange_arguments(
     range.is_backwards = is_backwards;
     let has_scores = parse_range_options(&rest, &mut range, may_have_scores)?;
     if by.is_none() && range.limit != usize::MAX {
-        return reject(
+        return reject_command(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
         );
     }
     if by == Some(false) && has_scores {
-        return reject("ERR syntax error, WITHSCORES not supported in combination with BYLEX");
+        return reject_command("ERR syntax error, WITHSCORES not supported in combination with BYLEX");
     }
     Ok((range, has_scores))
 }
@@ -313,8 +313,8 @@ fn count_in_range(view: &mut TxnView<'_>, key: &[u8], by: RangeSelector) -> Comm
         RangeSelector::Lex(from, to) => from.at == LexPosition::First && to.at == LexPosition::Last,
         RangeSelector::Rank(..) => false,
     };
-    Ok(Reply::count(match is_all {
-        true => view.open_collection(key, CollectionType::Sorted)?.map_or(0, |set| set.count()),
+    Ok(Reply::integer_from_count(match is_all {
+        true => view.open_collection(key, CollectionType::Sorted)?.map_or(0, |set| set.item_count()),
         false => read_range(view, key, &ZRangeQuery::new(by))?.len(),
     }))
 }
@@ -324,7 +324,7 @@ fn remove_range(view: &mut TxnView<'_>, arguments: &[Bytes], by: RangeSelector) 
     if let Some(set) = view.open_for_write(&arguments[0], CollectionType::Sorted)? {
         remove_scored_members(view, set, &found)?;
     }
-    Ok(Reply::count(found.len()))
+    Ok(Reply::integer_from_count(found.len()))
 }
 
 pub(crate) fn zremrangebyrank(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {

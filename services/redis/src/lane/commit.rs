@@ -15,7 +15,7 @@ use crate::reservation;
 use crate::size::{CHUNK_CHANGES_MAX, TAG_BYTES_MAX, change_size, is_in_collections};
 use crate::store::RedisStore;
 use crate::unit::AtomicWriteRequest;
-use crate::view::{PendingWrite, ViewEffects};
+use crate::view::{PendingWrite, ViewChangesAndReads};
 use client::{ClusterTime, Error, Value, Version, WritePrecondition};
 use service_host::Host;
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,7 +62,7 @@ impl BatchCommitter {
 
     /// Commits the changes of `units`, after writing the items of the new collections `ahead`. If it `yields`, a reserved
     /// head is a conflict.
-    pub(super) async fn commit(
+    pub(super) async fn commit_batch(
         &mut self,
         tried: &UncommittedBatch,
         ahead: &BTreeSet<StoreKey>,
@@ -74,7 +74,7 @@ impl BatchCommitter {
             // A read creates a database's space, but a transaction that enters it from another space does not.
             Err(Error::Rejected { code: client::Code::UnknownSpace, .. }) => {
                 for db in tried.effects.changes.keys().map(|at| at.0).collect::<BTreeSet<_>>() {
-                    self.store.database(db).get(&self.stamp).await?;
+                    self.store.database_client(db).get(&self.stamp).await?;
                 }
                 self.try_commit(tried, ahead, units, recomputes, yields).await
             }
@@ -90,7 +90,9 @@ impl BatchCommitter {
         recomputes: u32,
         yields: bool,
     ) -> Result<CommitOutcome, Error> {
-        let UncommittedBatch { effects: ViewEffects { changes, heads, .. }, cache: known, time, .. } = tried;
+        let UncommittedBatch {
+            effects: ViewChangesAndReads { changes, heads, .. }, cache: known, time, ..
+        } = tried;
         if changes.is_empty() {
             let is_so =
                 known.read_count <= 1 || self.store.find_changed_heads(heads, known).await?.is_empty();
@@ -104,7 +106,7 @@ impl BatchCommitter {
         }
         let now = match tried.effects.starts_duration {
             true => self.host.fresh_time().await?,
-            false => self.host.time().await?,
+            false => self.host.cluster_time().await?,
         };
         if tried.must_be_recomputed(now, self.host.pause_count(), recomputes)? {
             return Ok(CommitOutcome::Outdated);
@@ -116,7 +118,7 @@ impl BatchCommitter {
             *self = Self::new(self.host.clone(), self.store.clone());
         }
         let mut db = 0;
-        let mut transaction = self.store.database(0).transaction();
+        let mut transaction = self.store.database_client(0).transaction();
         let expected = if self.version == 0 {
             WritePrecondition::Absent
         } else {
@@ -128,7 +130,7 @@ impl BatchCommitter {
         }
         for at in heads {
             transaction = self.store.switch_database(transaction, &mut db, at.0);
-            transaction = transaction.when(&at.1, Value::unchanged(known.get(at).flatten()));
+            transaction = transaction.when(&at.1, Value::unchanged(known.cached_value(at).flatten()));
         }
         for at in if yields { tried.reservation_checked_heads() } else { Vec::new() } {
             transaction = self
@@ -160,7 +162,7 @@ impl BatchCommitter {
     ) -> Result<BTreeMap<u16, Vec<u8>>, Error> {
         const HOUR_MS: u64 = 3_600_000;
         let (mut db, mut first_markers) = (0, BTreeMap::<u16, Vec<u8>>::new());
-        let mut marking = self.store.database(0).transaction();
+        let mut marking = self.store.database_client(0).transaction();
         for (of, base) in begun {
             let (place, id) = base.split_at(base.len() - 9);
             let id = id.last_chunk::<8>().map_or(0, |id| u64::from_be_bytes(*id));
@@ -189,7 +191,7 @@ impl BatchCommitter {
             }
             let (part, others) = rest.split_at(count);
             let mut db = 0;
-            let writing = part.iter().fold(self.store.database(0).transaction(), |writing, change| {
+            let writing = part.iter().fold(self.store.database_client(0).transaction(), |writing, change| {
                 self.store.add_change(writing, &mut db, *change, time)
             });
             writing.commit().await?;
@@ -221,7 +223,7 @@ impl BatchCommitter {
 
     /// Reads the last transaction's outcome from the lane's key. If it has none yet, voids the transaction.
     async fn read_outcome_or_void(&self) -> Result<Option<bool>, Error> {
-        let keys = self.store.database(0);
+        let keys = self.store.database_client(0);
         let found = keys.get(&self.stamp).await?;
         if let Some(found) = found.filter(|found| found.version.0 == self.version + 1) {
             return Ok(Some(found.bytes == DONE));

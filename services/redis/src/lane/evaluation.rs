@@ -10,7 +10,7 @@ use crate::script_host::SharedScriptState;
 use crate::size::{KEYS_MAX, TAG_BYTES_MAX, is_head_key};
 use crate::store::RedisStore;
 use crate::unit::{AtomicCommandBatch, AtomicWriteRequest, UnitReplies, execute_command};
-use crate::view::{TxnView, ViewEffects, ViewWorkCounters};
+use crate::view::{TxnView, ViewChangesAndReads, ViewWorkCounters};
 use client::{ClusterTime, Error};
 use service_host::Host;
 use std::collections::BTreeSet;
@@ -38,7 +38,7 @@ pub(super) struct BatchEvaluator {
 /// The replies and changes of evaluated units, before their commit.
 pub(super) struct UncommittedBatch {
     pub(super) replies: Vec<UnitReplies>,
-    pub(super) effects: ViewEffects,
+    pub(super) effects: ViewChangesAndReads,
     /// For each unit, where its changes end in `viewed.undo`.
     unit_ends: Vec<usize>,
     pub(super) cache: ReadCache,
@@ -62,12 +62,12 @@ struct EvaluationContext {
 /// The result of one evaluation.
 struct EvaluationResult {
     replies: Vec<UnitReplies>,
-    effects: ViewEffects,
+    effects: ViewChangesAndReads,
     unit_ends: Vec<usize>,
 }
 
 /// The unit at this index would hold up the others of its batch.
-struct SlowUnitIndex(usize);
+struct SlowUnitPosition(usize);
 
 impl BatchEvaluator {
     pub(super) fn new(host: Host, store: RedisStore, schedule: LaneExecutionMode) -> Self {
@@ -92,13 +92,13 @@ impl BatchEvaluator {
         }
         loop {
             let pause_count = self.host.pause_count();
-            let (time, time_read_at) = (self.host.time().await?, Instant::now());
+            let (time, time_read_at) = (self.host.cluster_time().await?, Instant::now());
             self.scripts.prepare_inputs(&self.host, &mut known.script_inputs, time, pause_count);
             let context =
                 EvaluationContext { time, rewrites: renews.clone(), random_seed: luck, schedule, round };
             let evaluated = match &mut isolated {
                 Some(unit) => self.evaluate_off_runtime(unit, &mut known, context).await?,
-                None => evaluate(
+                None => evaluate_units(
                     units.iter_mut().map(|unit| &mut unit.commands),
                     TxnView::new(&known, time),
                     context,
@@ -106,7 +106,7 @@ impl BatchEvaluator {
             };
             let EvaluationResult { replies: told, effects: mut viewed, unit_ends } = match evaluated {
                 Ok(evaluated) => evaluated,
-                Err(SlowUnitIndex(index)) => return Ok(Err((index, known))),
+                Err(SlowUnitPosition(index)) => return Ok(Err((index, known))),
             };
             let needs = std::mem::take(&mut viewed.needs);
             let queries = std::mem::take(&mut viewed.script.queries);
@@ -128,13 +128,13 @@ impl BatchEvaluator {
         }
     }
 
-    /// [`evaluate`] for one unit, on a blocking thread. Meanwhile this serves the reads of the unit's scripts.
+    /// [`evaluate_units`] for one unit, on a blocking thread. Meanwhile this serves the reads of the unit's scripts.
     async fn evaluate_off_runtime(
         &self,
         unit: &mut AtomicCommandBatch,
         known: &mut ReadCache,
         context: EvaluationContext,
-    ) -> Result<Result<EvaluationResult, SlowUnitIndex>, Error> {
+    ) -> Result<Result<EvaluationResult, SlowUnitPosition>, Error> {
         let (requests, mut requested) =
             mpsc::channel::<(BTreeSet<ReadRequest>, oneshot::Sender<Vec<ReadResult>>)>(1);
         let (mut moved_unit, mut moved_known) = (unit.clone(), std::mem::take(known));
@@ -145,12 +145,12 @@ impl BatchEvaluator {
                 readings.blocking_recv().ok()
             };
             let view = TxnView::new_blocking(&mut moved_known, &read, context.time);
-            let evaluation = evaluate([&mut moved_unit].into_iter(), view, context);
+            let evaluation = evaluate_units([&mut moved_unit].into_iter(), view, context);
             (evaluation, moved_unit, moved_known)
         });
         while let Some((needs, reply)) = requested.recv().await {
             // The thread waits for this unless it has panicked, which its handle reports.
-            drop(reply.send(self.store.fetch(needs).await?));
+            drop(reply.send(self.store.fetch_reads(needs).await?));
         }
         let evaluation;
         (evaluation, *unit, *known) =
@@ -165,27 +165,27 @@ fn unread_script_keys(unit: &AtomicCommandBatch, known: &ReadCache) -> BTreeSet<
     let heads = scripts.flat_map(|asked| {
         asked.spec.key_arguments(asked.arguments()).into_iter().map(|key| (asked.db, encode_head_key(key)))
     });
-    heads.filter(|at| known.get(at).is_none()).take(KEYS_MAX).map(ReadRequest::Key).collect()
+    heads.filter(|at| known.cached_value(at).is_none()).take(KEYS_MAX).map(ReadRequest::Key).collect()
 }
 
 /// Executes units once in `view`.
-fn evaluate<'a>(
+fn evaluate_units<'a>(
     units: impl Iterator<Item = &'a mut AtomicCommandBatch>,
     mut view: TxnView<'_>,
     context: EvaluationContext,
-) -> Result<EvaluationResult, SlowUnitIndex> {
+) -> Result<EvaluationResult, SlowUnitPosition> {
     (view.rewrites, view.random_seed) = (context.rewrites, context.random_seed);
     let (mut replies, mut unit_ends) = (Vec::new(), Vec::new());
     for (index, unit) in units.enumerate() {
-        let before = view.workload();
+        let before = view.work_counters();
         view.script_time_left = unit.script_time_left;
         replies.push(execute_unit(&mut view, unit));
         unit.script_time_left = view.script_time_left;
-        let after = view.workload();
+        let after = view.work_counters();
         unit_ends.push(after.changes);
         let is_slow = unit.script_time_left.is_zero() || is_too_large_for_batch(before, after, context.round);
         if context.schedule == LaneExecutionMode::Batched && is_slow {
-            return Err(SlowUnitIndex(index));
+            return Err(SlowUnitPosition(index));
         }
     }
     Ok(EvaluationResult { replies, effects: view.into_effects(), unit_ends })
@@ -212,7 +212,7 @@ fn execute_unit(view: &mut TxnView<'_>, unit: &AtomicCommandBatch) -> UnitReplie
     let mut reply_bytes = 0;
     let reply = |asked| {
         let reply = execute_command(view, asked).unwrap_or(Reply::Nothing);
-        reply_bytes += reply.size();
+        reply_bytes += reply.approximate_bytes();
         if reply_bytes > REPLY_BYTES_MAX { Reply::TOO_LARGE } else { reply }
     };
     Some(unit.requests.iter().map(reply).collect())
@@ -291,11 +291,11 @@ mod tests {
         units: &mut [AtomicCommandBatch],
         known: &ReadCache,
         schedule: LaneExecutionMode,
-    ) -> Result<EvaluationResult, SlowUnitIndex> {
+    ) -> Result<EvaluationResult, SlowUnitPosition> {
         let time = ClusterTime::exactly(NOW);
         let context =
             EvaluationContext { time, rewrites: BTreeSet::new(), random_seed: 0, schedule, round: 0 };
-        evaluate(units.iter_mut(), TxnView::new(known, time), context)
+        evaluate_units(units.iter_mut(), TxnView::new(known, time), context)
     }
 
     fn tried(units: &mut [AtomicCommandBatch]) -> UncommittedBatch {
@@ -340,7 +340,7 @@ mod tests {
             let mut units =
                 [&["set", "a", "b"], &["rpop", "l", "10000"]].map(|words| unit(words, Duration::MAX));
             assert_eq!(
-                matches!(evaluated(&mut units, &known, LaneExecutionMode::Batched), Err(SlowUnitIndex(1))),
+                matches!(evaluated(&mut units, &known, LaneExecutionMode::Batched), Err(SlowUnitPosition(1))),
                 is_slow
             );
         }
@@ -372,7 +372,10 @@ mod tests {
         let script = ["eval", "redis.call('set', 'k', 'v') while true do end", "0"];
         let slow = || unit(&script, Duration::from_millis(5));
         let (known, mut units) = (ReadCache::default(), [unit(&["set", "a", "b"], Duration::MAX), slow()]);
-        assert!(matches!(evaluated(&mut units, &known, LaneExecutionMode::Batched), Err(SlowUnitIndex(1))));
+        assert!(matches!(
+            evaluated(&mut units, &known, LaneExecutionMode::Batched),
+            Err(SlowUnitPosition(1))
+        ));
         let Ok(EvaluationResult { replies: told, effects: viewed, .. }) =
             evaluated(&mut [slow()], &known, LaneExecutionMode::Isolated)
         else {

@@ -4,7 +4,7 @@ use super::failure::{RaisedRedisError, error_table};
 use super::meter::{AbortReason, ScriptMeter};
 use super::native::{NativeCallContext, create_native_function};
 use super::number::truncate_to_i64;
-use super::values::{LuaValueReader, RespVersion, reply_to_lua};
+use super::values::{BoundedLuaValueReader, RespVersion, reply_to_lua};
 use crate::error::CommandError;
 use crate::reply::Reply;
 use crate::script_context::{LOG_LINE_BYTES_MAX, MESSAGE_BYTES_MAX, TOO_SLOW};
@@ -55,7 +55,7 @@ impl<'a, 'v> RedisCallBridge<'a, 'v> {
         Self { view: RefCell::new(view), meter, protocol: Cell::new(RespVersion::Resp2), written_bytes_max }
     }
 
-    pub(super) fn protocol(&self) -> RespVersion {
+    pub(super) fn resp_version(&self) -> RespVersion {
         self.protocol.get()
     }
 
@@ -65,14 +65,16 @@ impl<'a, 'v> RedisCallBridge<'a, 'v> {
         scope: &'s Scope<'s, '_>,
     ) -> mlua::Result<Table> {
         let meter = self.meter;
-        let call =
-            |lua: &Lua, words| self.execute(lua, words)?.map_err(|why| RaisedRedisError::to_lua_error(&why));
-        let pcall = |lua: &Lua, words| self.execute(lua, words)?.or_else(|why| error_table(lua, &why));
+        let call = |lua: &Lua, words| {
+            self.execute_redis_call(lua, words)?.map_err(|why| RaisedRedisError::to_lua_error(&why))
+        };
+        let pcall =
+            |lua: &Lua, words| self.execute_redis_call(lua, words)?.or_else(|why| error_table(lua, &why));
         let redis = lua.create_table_from([
             ("call", scope.create_function(call)?),
             ("pcall", scope.create_function(pcall)?),
             ("acl_check_cmd", scope.create_function(|_, words| self.is_permitted(words))?),
-            ("log", scope.create_function(|lua, arguments| self.log(lua, arguments))?),
+            ("log", scope.create_function(|lua, arguments| self.redis_log(lua, arguments))?),
             ("setresp", scope.create_function(|lua, arguments| self.set_protocol(lua, arguments))?),
             ("error_reply", create_native_function(lua, meter, error_reply)?),
             ("status_reply", create_native_function(lua, meter, status_reply)?),
@@ -90,8 +92,8 @@ impl<'a, 'v> RedisCallBridge<'a, 'v> {
     }
 
     /// A command's reply, or its error.
-    fn execute(&self, lua: &Lua, words: MultiValue) -> mlua::Result<Result<Value, String>> {
-        let words = match LuaValueReader::new(self.meter).read_command(words)? {
+    fn execute_redis_call(&self, lua: &Lua, words: MultiValue) -> mlua::Result<Result<Value, String>> {
+        let words = match BoundedLuaValueReader::new(self.meter).read_command(words)? {
             Ok(words) => words,
             Err(why) => return Ok(Err(why.to_owned())),
         };
@@ -101,30 +103,31 @@ impl<'a, 'v> RedisCallBridge<'a, 'v> {
         view.script.deadline = Some(self.meter.deadline());
         match done {
             _ if view.written_bytes > self.written_bytes_max => {
-                Err(self.meter.abort(AbortReason::Limit("ERR this script writes too much")))
+                Err(self.meter.abort_script(AbortReason::Limit("ERR this script writes too much")))
             }
             _ if view.script.message_bytes() > MESSAGE_BYTES_MAX => {
-                Err(self.meter.abort(AbortReason::Limit("ERR this script publishes too much")))
+                Err(self.meter.abort_script(AbortReason::Limit("ERR this script publishes too much")))
             }
             Err(CommandError::Rejected(why)) if why == TOO_SLOW => {
-                Err(self.meter.abort(AbortReason::Limit(TOO_SLOW)))
+                Err(self.meter.abort_script(AbortReason::Limit(TOO_SLOW)))
             }
             Ok(Reply::Error(why)) | Err(CommandError::Rejected(why)) => Ok(Err(why.into_owned())),
-            Ok(reply) => Ok(Ok(reply_to_lua(lua, reply, self.protocol())?)),
-            Err(CommandError::MissingData) => Err(self.meter.abort(AbortReason::MissingData)),
+            Ok(reply) => Ok(Ok(reply_to_lua(lua, reply, self.resp_version())?)),
+            Err(CommandError::MissingData) => Err(self.meter.abort_script(AbortReason::MissingData)),
         }
     }
 
     fn is_permitted(&self, words: MultiValue) -> mlua::Result<bool> {
-        let words =
-            LuaValueReader::new(self.meter).read_command(words)?.map_err(RaisedRedisError::to_lua_error)?;
+        let words = BoundedLuaValueReader::new(self.meter)
+            .read_command(words)?
+            .map_err(RaisedRedisError::to_lua_error)?;
         let is_permitted = self.view.borrow().script.check_permission.and_then(|check| check(&words));
         is_permitted.ok_or_else(|| {
             RaisedRedisError::to_lua_error("ERR Invalid command passed to redis.acl_check_cmd()")
         })
     }
 
-    fn log(&self, lua: &Lua, mut arguments: MultiValue) -> mlua::Result<()> {
+    fn redis_log(&self, lua: &Lua, mut arguments: MultiValue) -> mlua::Result<()> {
         let Some(level) = arguments.pop_front().filter(|_| !arguments.is_empty()) else {
             return Err(RaisedRedisError::to_lua_error("ERR redis.log() requires two arguments or more."));
         };
@@ -145,7 +148,7 @@ impl<'a, 'v> RedisCallBridge<'a, 'v> {
             let (separator, room) = ((!line.is_empty()).then_some(b' '), LOG_LINE_BYTES_MAX - line.len());
             line.extend(separator.iter().chain(text.as_bytes().iter()).take(room));
         }
-        self.view.borrow_mut().script.log(level, line);
+        self.view.borrow_mut().script.buffer_log_line(level, line);
         Ok(())
     }
 

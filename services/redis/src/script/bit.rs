@@ -33,7 +33,7 @@ pub(super) fn create_library(lua: &Lua, meter: &Rc<ScriptMeter>) -> mlua::Result
     }
     for (name, apply) in FOLDS {
         let fold = move |call: &NativeCallContext<'_>| {
-            call.meter.charge(call.arguments.len())?;
+            call.meter.charge_steps(call.arguments.len())?;
             let mut others = (2..=call.arguments.len()).rev();
             others
                 .try_fold(read_operand(call, 1)?, |bits, at| Ok(apply(bits, read_operand(call, at)?)))

@@ -134,7 +134,7 @@ fn apply_setter(
     for (position, (field, domain)) in (1..).zip(parameters) {
         let field = field(&mut settings);
         if call.has_argument(position) {
-            *field = domain.parse(call, position)?;
+            *field = domain.parse_setting_value(call, position)?;
         }
         values.push_back(match (domain, *field) {
             (SettingValueRange::Integer(..), number) => Value::Number(number as f64),
@@ -149,7 +149,7 @@ fn apply_setter(
 }
 
 impl SettingValueRange {
-    fn parse(self, call: &NativeCallContext<'_>, position: usize) -> mlua::Result<usize> {
+    fn parse_setting_value(self, call: &NativeCallContext<'_>, position: usize) -> mlua::Result<usize> {
         match (self, call.argument(position)) {
             (Self::Switch(_), Some(Value::Boolean(is_on))) => Ok(usize::from(*is_on)),
             (Self::Switch(count), _) => {

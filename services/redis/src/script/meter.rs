@@ -55,21 +55,21 @@ impl ScriptMeter {
         let triggers = HookTriggers::new().on_calls().every_nth_instruction(HOOK_INSTRUCTIONS);
         lua.set_global_hook(triggers, move |_, debug| {
             let steps = if debug.event() == DebugEvent::Count { HOOK_INSTRUCTIONS as usize } else { 1 };
-            meter.charge(steps).map(|()| VmState::Continue)
+            meter.charge_steps(steps).map(|()| VmState::Continue)
         })
     }
 
     /// Counts `steps`, and fails if the run is aborted.
-    pub(super) fn charge(&self, steps: usize) -> mlua::Result<()> {
+    pub(super) fn charge_steps(&self, steps: usize) -> mlua::Result<()> {
         self.steps.set(self.steps.get().saturating_add(steps));
         if self.abort.get().is_some() || self.steps.get() > STEPS_MAX || self.time_left().is_zero() {
-            return Err(self.abort(AbortReason::Limit(TOO_SLOW)));
+            return Err(self.abort_script(AbortReason::Limit(TOO_SLOW)));
         }
         Ok(())
     }
 
     /// Aborts the run; the first reason holds. Returns the error that unwinds Lua.
-    pub(super) fn abort(&self, reason: AbortReason) -> mlua::Error {
+    pub(super) fn abort_script(&self, reason: AbortReason) -> mlua::Error {
         self.abort.set(self.abort.get().or(Some(reason)));
         mlua::Error::runtime("the script is aborted")
     }

@@ -67,7 +67,7 @@ fn pack(call: &NativeCallContext<'_>) -> mlua::Result<LuaString> {
     }
     let mut packer = Packer { call, output: OutputBuffer::new(call) };
     call.arguments.iter().try_for_each(|value| packer.write_value(value, 0))?;
-    packer.output.finish()
+    packer.output.into_lua_string()
 }
 
 /// All values where `limit` and `offset` are 0. Otherwise the offset of the next value or -1, then `limit` values at most.
@@ -76,12 +76,14 @@ fn unpack(call: &NativeCallContext<'_>, limit: i64, offset: i64) -> mlua::Result
     let length = input.len();
     let (Ok(limit), Ok(offset)) = (usize::try_from(limit), usize::try_from(offset)) else {
         // Redis' message shows the input's length in place of the limit.
-        return Err(
-            call.error(format!("Invalid request to unpack with offset of {offset} and limit of {length}."))
-        );
+        return Err(call.error_at_caller_line(format!(
+            "Invalid request to unpack with offset of {offset} and limit of {length}."
+        )));
     };
     let Some(rest) = input.get(offset..) else {
-        return Err(call.error(format!("Start offset {offset} greater than input length {length}.")));
+        return Err(
+            call.error_at_caller_line(format!("Start offset {offset} greater than input length {length}."))
+        );
     };
     let takes_all = limit == 0 && offset == 0;
     let (mut unpacker, mut values) = (Unpacker { call, rest }, MultiValue::new());
@@ -89,7 +91,7 @@ fn unpack(call: &NativeCallContext<'_>, limit: i64, offset: i64) -> mlua::Result
         if values.len() >= RESULTS_MAX {
             let why =
                 "stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)";
-            return Err(call.error(why));
+            return Err(call.error_at_caller_line(why));
         }
         values.push_back(unpacker.read_value()?);
     }
@@ -105,17 +107,17 @@ impl Packer<'_> {
         self.call.charge_value(0)?;
         match (value, as_number(value)) {
             (_, Some(number)) => self.write_number(number),
-            (Value::Boolean(is_true), _) => self.output.push(&[0xc2 + u8::from(*is_true)]),
+            (Value::Boolean(is_true), _) => self.output.append_output(&[0xc2 + u8::from(*is_true)]),
             (Value::String(text), _) => self.write_string(&text.as_bytes()),
             (Value::Table(table), _) if depth < PACKED_DEPTH_MAX => self.write_table(table, depth + 1),
-            _ => self.output.push(&[NIL]),
+            _ => self.output.append_output(&[NIL]),
         }
     }
 
     /// Writes a type byte and the low `size` bytes of `bits`.
     fn write_header(&mut self, marker: u8, bits: u64, size: usize) -> mlua::Result<()> {
-        self.output.push(&[marker])?;
-        self.output.push(&bits.to_be_bytes()[8 - size..])
+        self.output.append_output(&[marker])?;
+        self.output.append_output(&bits.to_be_bytes()[8 - size..])
     }
 
     fn write_number(&mut self, number: f64) -> mlua::Result<()> {
@@ -149,7 +151,7 @@ impl Packer<'_> {
             _ => (0xdb, 4),
         };
         self.write_header(marker, text.len() as u64, size)?;
-        self.output.push(text)
+        self.output.append_output(text)
     }
 
     /// A table is an array if its keys are 1 to some number, or it has none.
@@ -158,7 +160,7 @@ impl Packer<'_> {
         table.for_each(|key: Value, _: Value| {
             let index = key.as_u64().filter(|index| *index > 0).unwrap_or(u64::MAX);
             (count, highest_index) = (count + 1, highest_index.max(index));
-            self.call.meter.charge(1)
+            self.call.meter.charge_steps(1)
         })?;
         let is_array = highest_index == count;
         let (short_marker, marker) = if is_array { (0x90, 0xdc) } else { (0x80, 0xde) };
@@ -205,7 +207,9 @@ impl<'a> Unpacker<'a> {
     /// The count comes from the input, so no capacity is reserved for it.
     fn open_table(&self, is_map: bool, items: u64, depth: usize) -> mlua::Result<MsgpackDecodeFrame> {
         if depth >= DEPTH_MAX {
-            return Err(self.call.error(format!("Input is nested deeper than {DEPTH_MAX} levels.")));
+            return Err(self
+                .call
+                .error_at_caller_line(format!("Input is nested deeper than {DEPTH_MAX} levels.")));
         }
         Ok(MsgpackDecodeFrame {
             table: self.call.lua.create_table()?,
@@ -241,7 +245,7 @@ impl<'a> Unpacker<'a> {
                 let length = self.read_unsigned(1 << (marker - 0xd9))?;
                 self.read_string(length as usize)?
             }
-            _ => return Err(self.call.error("Bad data format in input.")),
+            _ => return Err(self.call.error_at_caller_line("Bad data format in input.")),
         }))
     }
 
@@ -256,7 +260,7 @@ impl<'a> Unpacker<'a> {
     }
 
     fn take_bytes(&mut self, length: usize) -> mlua::Result<&'a [u8]> {
-        self.rest.split_off(..length).ok_or_else(|| self.call.error("Missing bytes in input."))
+        self.rest.split_off(..length).ok_or_else(|| self.call.error_at_caller_line("Missing bytes in input."))
     }
 }
 

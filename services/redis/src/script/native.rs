@@ -100,11 +100,11 @@ impl NativeCallContext<'_> {
 
     /// Charges the meter for one value of the given size in bytes.
     pub(super) fn charge_value(&self, bytes: usize) -> mlua::Result<()> {
-        self.meter.charge(VALUE_STEPS + bytes / BYTES_PER_STEP)
+        self.meter.charge_steps(VALUE_STEPS + bytes / BYTES_PER_STEP)
     }
 
     /// An error that starts with the caller's line.
-    pub(super) fn error(&self, message: impl Display) -> mlua::Error {
+    pub(super) fn error_at_caller_line(&self, message: impl Display) -> mlua::Error {
         match script_line(self.lua, 1) {
             Some(line) => mlua::Error::runtime(format!("user_script:{line}: {message}")),
             None => mlua::Error::runtime(message),
@@ -113,7 +113,10 @@ impl NativeCallContext<'_> {
 
     pub(super) fn bad_argument_error(&self, position: usize, why: impl Display) -> mlua::Error {
         let name = self.lua.inspect_stack(0, |frame| frame.names().name.map(String::from)).flatten();
-        self.error(format_args!("bad argument #{position} to '{}' ({why})", name.as_deref().unwrap_or("?")))
+        self.error_at_caller_line(format_args!(
+            "bad argument #{position} to '{}' ({why})",
+            name.as_deref().unwrap_or("?")
+        ))
     }
 
     fn wrong_type_error(&self, position: usize, expected: &str) -> mlua::Error {
@@ -131,26 +134,26 @@ impl<'a> OutputBuffer<'a> {
         self.bytes.len()
     }
 
-    pub(super) fn push(&mut self, bytes: &[u8]) -> mlua::Result<()> {
-        self.reserve(bytes.len())?;
+    pub(super) fn append_output(&mut self, bytes: &[u8]) -> mlua::Result<()> {
+        self.check_output_limit(bytes.len())?;
         self.bytes.extend_from_slice(bytes);
         Ok(())
     }
 
     pub(super) fn push_zeros(&mut self, count: usize) -> mlua::Result<()> {
-        self.reserve(count)?;
+        self.check_output_limit(count)?;
         self.bytes.resize(self.bytes.len() + count, 0);
         Ok(())
     }
 
-    pub(super) fn finish(self) -> mlua::Result<LuaString> {
+    pub(super) fn into_lua_string(self) -> mlua::Result<LuaString> {
         self.call.lua.create_string(self.bytes)
     }
 
-    fn reserve(&self, count: usize) -> mlua::Result<()> {
+    fn check_output_limit(&self, count: usize) -> mlua::Result<()> {
         match self.bytes.len() + count {
             ..=OUTPUT_BYTES_MAX => Ok(()),
-            _ => Err(self.call.meter.abort(AbortReason::OUT_OF_MEMORY)),
+            _ => Err(self.call.meter.abort_script(AbortReason::OUT_OF_MEMORY)),
         }
     }
 }

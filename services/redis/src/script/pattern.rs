@@ -38,7 +38,7 @@ enum CaptureState {
     Position,
 }
 
-struct PatternMatcher<'a> {
+struct PatternDryRunMatcher<'a> {
     text: &'a [u8],
     /// Up to the first zero byte, where a pattern ends in Lua 5.1.
     pattern: &'a [u8],
@@ -59,13 +59,13 @@ pub(super) fn create_pattern_checks(
                 let start = matcher.position_to_offset(start);
                 match is_plain || !matcher.pattern.iter().any(|byte| b"^$*+?.([%-".contains(byte)) {
                     true => matcher.find_plain(start, whole_pattern),
-                    false => matcher.find(start).map(drop),
+                    false => matcher.find_match_end(start).map(drop),
                 }
             })
         })?,
         lua.create_function(move |lua, (text, pattern, start): (Value, Value, i64)| {
             dry_run_pattern(lua, &for_match, (text, pattern), |matcher, _| {
-                matcher.find(matcher.position_to_offset(start)).map(drop)
+                matcher.find_match_end(matcher.position_to_offset(start)).map(drop)
             })
         })?,
         lua.create_function(move |lua, arguments| {
@@ -87,21 +87,21 @@ fn dry_run_pattern(
     lua: &Lua,
     meter: &ScriptMeter,
     (text, pattern): (Value, Value),
-    run: impl FnOnce(&mut PatternMatcher<'_>, &[u8]) -> Result<(), PatternDryRunError>,
+    run: impl FnOnce(&mut PatternDryRunMatcher<'_>, &[u8]) -> Result<(), PatternDryRunError>,
 ) -> mlua::Result<()> {
     // C rejects arguments of other types.
     let (Some(text), Some(pattern)) = (lua.coerce_string(text)?, lua.coerce_string(pattern)?) else {
         return Ok(());
     };
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
-    let mut matcher = PatternMatcher::new(&text, &pattern, meter);
+    let mut matcher = PatternDryRunMatcher::new(&text, &pattern, meter);
     match run(&mut matcher, &pattern) {
-        Ok(()) | Err(PatternDryRunError::Malformed) => meter.charge(matcher.uncharged_steps),
+        Ok(()) | Err(PatternDryRunError::Malformed) => meter.charge_steps(matcher.uncharged_steps),
         Err(PatternDryRunError::Limit(error)) => Err(error),
     }
 }
 
-impl<'a> PatternMatcher<'a> {
+impl<'a> PatternDryRunMatcher<'a> {
     fn new(text: &'a [u8], pattern: &'a [u8], meter: &'a ScriptMeter) -> Self {
         let length = pattern.iter().position(|byte| *byte == 0).unwrap_or(pattern.len());
         let uncharged_steps = length / BYTES_PER_STEP;
@@ -121,11 +121,11 @@ impl<'a> PatternMatcher<'a> {
         self.pattern.first() == Some(&b'^')
     }
 
-    fn charge(&mut self, steps: usize) -> Result<(), PatternDryRunError> {
+    fn charge_steps(&mut self, steps: usize) -> Result<(), PatternDryRunError> {
         self.uncharged_steps += steps;
         if self.uncharged_steps >= CHARGE_STEPS {
             self.meter
-                .charge(std::mem::take(&mut self.uncharged_steps))
+                .charge_steps(std::mem::take(&mut self.uncharged_steps))
                 .map_err(PatternDryRunError::Limit)?;
         }
         Ok(())
@@ -135,7 +135,7 @@ impl<'a> PatternMatcher<'a> {
         let Some(first) = needle.first() else { return Ok(()) };
         loop {
             let skipped = self.text[at..].iter().position(|byte| byte == first);
-            self.charge(1 + (skipped.unwrap_or(self.text.len() - at) + needle.len()) / BYTES_PER_STEP)?;
+            self.charge_steps(1 + (skipped.unwrap_or(self.text.len() - at) + needle.len()) / BYTES_PER_STEP)?;
             match skipped {
                 Some(skipped) if !self.text[at + skipped..].starts_with(needle) => at += skipped + 1,
                 _ => return Ok(()),
@@ -144,7 +144,7 @@ impl<'a> PatternMatcher<'a> {
     }
 
     /// The end of the first match from `start` on.
-    fn find(&mut self, start: usize) -> MatchResult {
+    fn find_match_end(&mut self, start: usize) -> MatchResult {
         let is_anchored = self.is_anchored();
         for at in start..=if is_anchored { start } else { self.text.len() } {
             self.captures.clear();
@@ -168,7 +168,7 @@ impl<'a> PatternMatcher<'a> {
             let end = self.match_at(at, usize::from(is_anchored), 0)?;
             if end.is_some() {
                 count += 1;
-                self.charge(match_steps)?;
+                self.charge_steps(match_steps)?;
             }
             if is_anchored {
                 break;
@@ -182,11 +182,11 @@ impl<'a> PatternMatcher<'a> {
     fn match_at(&mut self, mut at: usize, mut item: usize, depth: usize) -> MatchResult {
         if depth > DEPTH_MAX {
             return Err(PatternDryRunError::Limit(
-                self.meter.abort(AbortReason::Limit("ERR pattern too complex")),
+                self.meter.abort_script(AbortReason::Limit("ERR pattern too complex")),
             ));
         }
         loop {
-            self.charge(1)?;
+            self.charge_steps(1)?;
             let (next_at, next_item) = match self.pattern[item..] {
                 [] => return Ok(Some(at)),
                 [b'$'] => return Ok((at == self.text.len()).then_some(at)),
@@ -277,7 +277,7 @@ impl<'a> PatternMatcher<'a> {
             None | Some(CaptureState::Open(_)) => Err(PatternDryRunError::Malformed),
             Some(CaptureState::Position) => Ok(None),
             Some(CaptureState::Closed(start, end)) => {
-                self.charge((end - start) / BYTES_PER_STEP)?;
+                self.charge_steps((end - start) / BYTES_PER_STEP)?;
                 Ok(self.text[at..].starts_with(&self.text[start..end]).then_some(at + end - start))
             }
         }
@@ -289,7 +289,7 @@ impl<'a> PatternMatcher<'a> {
         }
         let mut unclosed = 1;
         for at in start + 1..self.text.len() {
-            self.charge(1)?;
+            self.charge_steps(1)?;
             match self.text[at] {
                 byte if byte == close && unclosed == 1 => return Ok(Some(at + 1)),
                 byte if byte == close => unclosed -= 1,
@@ -307,7 +307,7 @@ impl<'a> PatternMatcher<'a> {
         item: usize,
     ) -> Result<(Option<usize>, usize), PatternDryRunError> {
         let set = self.parse_class(item)?;
-        self.charge(set.len())?;
+        self.charge_steps(set.len())?;
         let byte = |at: Option<usize>| at.and_then(|at| self.text.get(at)).copied().unwrap_or(0);
         let is_frontier = !is_in_set(set, byte(at.checked_sub(1))) && is_in_set(set, byte(Some(at)));
         Ok((is_frontier.then_some(at), item + set.len()))
@@ -333,7 +333,7 @@ impl<'a> PatternMatcher<'a> {
     }
 
     fn is_match(&mut self, class: &[u8], at: usize) -> Result<bool, PatternDryRunError> {
-        self.charge(class.len())?;
+        self.charge_steps(class.len())?;
         Ok(self.text.get(at).is_some_and(|byte| match class {
             [b'.'] => true,
             [literal] => literal == byte,
@@ -403,7 +403,7 @@ mod tests {
             start in -9..9_i64,
         ) {
             let (lua, meter, pattern) = (Lua::new(), ScriptMeter::new(Duration::from_secs(3_600)), pattern.concat());
-            let mut matcher = PatternMatcher::new(&text, pattern.as_bytes(), &meter);
+            let mut matcher = PatternDryRunMatcher::new(&text, pattern.as_bytes(), &meter);
             let native = |call: &str| {
                 let arguments = (lua.create_string(&text).unwrap(), pattern.as_str(), start);
                 let source = format!("local text, pattern, start = ... return (select(2, {call}))");
@@ -415,7 +415,7 @@ mod tests {
             let is_plain = !matcher.pattern.iter().any(|byte| b"^$*+?.([%-".contains(byte));
             // C notices an unfinished capture only after the match.
             if !is_plain && !end.as_ref().is_err_and(|error| error.contains("unfinished capture")) {
-                let found = matcher.find(matcher.position_to_offset(start));
+                let found = matcher.find_match_end(matcher.position_to_offset(start));
                 prop_assert_eq!(found.ok().map(|end| end.map(|end| end as i64)), end.ok());
             }
         }

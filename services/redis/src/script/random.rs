@@ -37,7 +37,7 @@ fn random(call: &NativeCallContext<'_>, state: &Cell<u64>) -> mlua::Result<f64> 
         0 => return Ok(fraction),
         1 => (1.0, bound(1)?),
         2 => (bound(1)?, bound(2)?),
-        _ => return Err(call.error("wrong number of arguments")),
+        _ => return Err(call.error_at_caller_line("wrong number of arguments")),
     };
     if low > high {
         return Err(call.bad_argument_error(call.arguments.len(), "interval is empty"));

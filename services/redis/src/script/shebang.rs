@@ -1,6 +1,6 @@
 //! A script's optional first line: `#!lua flags=no-writes,allow-oom`.
 
-use crate::error::{CommandError, reject};
+use crate::error::{CommandError, reject_command};
 
 /// Flags that are accepted and ignored: they concern Redis' memory limit, replicas and slots.
 const OTHER_FLAGS: [&str; 4] = ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
@@ -18,23 +18,23 @@ pub(super) fn strip_shebang(script: &[u8]) -> Result<ShebangStrippedScript<'_>, 
         return Ok(ShebangStrippedScript { code: script, declares_writes: None });
     }
     let Some(end) = script.iter().position(|byte| *byte == b'\n') else {
-        return reject("ERR Invalid script shebang");
+        return reject_command("ERR Invalid script shebang");
     };
     let line = String::from_utf8_lossy(&script[..end]);
     let mut words = line.split_ascii_whitespace();
     if let Some(engine) = words.next().filter(|engine| *engine != "#!lua") {
-        return reject(format!("ERR Unexpected engine in script shebang: {engine}"));
+        return reject_command(format!("ERR Unexpected engine in script shebang: {engine}"));
     }
     let mut declares_writes = true;
     for option in words {
         let Some(flags) = option.strip_prefix("flags=") else {
-            return reject(format!("ERR Unknown lua shebang option: {option}"));
+            return reject_command(format!("ERR Unknown lua shebang option: {option}"));
         };
         for flag in flags.split(',').filter(|_| !flags.is_empty()) {
             match flag {
                 "no-writes" => declares_writes = false,
                 _ if OTHER_FLAGS.contains(&flag) => {}
-                _ => return reject(format!("ERR Unexpected flag in script shebang: {flag}")),
+                _ => return reject_command(format!("ERR Unexpected flag in script shebang: {flag}")),
             }
         }
     }

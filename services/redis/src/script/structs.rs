@@ -47,7 +47,7 @@ pub(super) fn create_library(lua: &Lua, meter: &Rc<ScriptMeter>) -> mlua::Result
     lua.create_table_from([
         ("pack", create_native_function(lua, meter, pack)?),
         ("unpack", create_native_function(lua, meter, unpack)?),
-        ("size", create_native_function(lua, meter, size)?),
+        ("size", create_native_function(lua, meter, packed_size)?),
     ])
 }
 
@@ -72,7 +72,7 @@ fn pack(call: &NativeCallContext<'_>) -> mlua::Result<LuaString> {
                 // Redis names the next argument.
                 let text = text.ok_or_else(|| call.bad_argument_error(position + 1, "string too short"))?;
                 call.charge_value(text.len())?;
-                output.push(text)?;
+                output.append_output(text)?;
                 output.push_zeros(usize::from(kind == FieldKind::Terminated))?;
                 continue;
             }
@@ -82,9 +82,9 @@ fn pack(call: &NativeCallContext<'_>) -> mlua::Result<LuaString> {
         if format.is_big_endian {
             bytes[..size].reverse();
         }
-        output.push(&bytes[..size])?;
+        output.append_output(&bytes[..size])?;
     }
-    output.finish()
+    output.into_lua_string()
 }
 
 /// The values, and the position of the first byte that was not read.
@@ -101,19 +101,20 @@ fn unpack(call: &NativeCallContext<'_>) -> mlua::Result<MultiValue> {
         let rest = data.get(offset..).ok_or_else(too_short)?;
         if kind == FieldKind::Characters && size == 0 {
             let previous = call.lua.coerce_number(values.pop_back().unwrap_or_default())?;
-            let previous = previous.ok_or_else(|| call.error("format 'c0' needs a previous size"))?;
+            let previous =
+                previous.ok_or_else(|| call.error_at_caller_line("format 'c0' needs a previous size"))?;
             size = usize::try_from(truncate_to_i64(previous)).map_err(|_| too_short())?;
         } else if kind == FieldKind::Terminated {
             size = rest
                 .iter()
                 .position(|byte| *byte == 0)
-                .ok_or_else(|| call.error("unfinished string in data"))?;
+                .ok_or_else(|| call.error_at_caller_line("unfinished string in data"))?;
         }
         let bytes = rest.get(..size).ok_or_else(too_short)?;
         call.charge_value(size)?;
         offset += size + usize::from(kind == FieldKind::Terminated);
         if values.len() >= RESULTS_MAX {
-            return Err(call.error("stack overflow (too many results)"));
+            return Err(call.error_at_caller_line("stack overflow (too many results)"));
         }
         values.push_back(match kind {
             FieldKind::Padding => continue,
@@ -131,7 +132,7 @@ fn unpack(call: &NativeCallContext<'_>) -> mlua::Result<MultiValue> {
     Ok(values)
 }
 
-fn size(call: &NativeCallContext<'_>) -> mlua::Result<usize> {
+fn packed_size(call: &NativeCallContext<'_>) -> mlua::Result<usize> {
     let format = call.string_argument(1)?.as_bytes();
     let (mut format, mut total) =
         (FormatParser { skips_unknown: true, ..FormatParser::new(call, &format) }, 0);
@@ -157,7 +158,7 @@ impl<'a> FormatParser<'a> {
     /// The next field, which follows `offset` bytes of data.
     fn next_field(&mut self, offset: usize) -> mlua::Result<Option<FormatField>> {
         let (kind, size) = loop {
-            self.call.meter.charge(1)?;
+            self.call.meter.charge_steps(1)?;
             let Some(&letter @ 1..) = self.rest.split_off_first() else { return Ok(None) };
             let integer = if letter.is_ascii_lowercase() { FieldKind::Signed } else { FieldKind::Unsigned };
             match letter {
@@ -183,7 +184,11 @@ impl<'a> FormatParser<'a> {
             b'<' | b'>' => self.is_big_endian = option == b'>',
             b'!' => match self.parse_count(DEFAULT_ALIGNMENT)? {
                 alignment if alignment.is_power_of_two() => self.alignment = alignment,
-                other => return Err(self.call.error(format_args!("alignment {other} is not a power of 2"))),
+                other => {
+                    return Err(self
+                        .call
+                        .error_at_caller_line(format_args!("alignment {other} is not a power of 2")));
+                }
             },
             _ if self.skips_unknown && option.is_ascii_alphanumeric() => {}
             _ => {
@@ -197,9 +202,9 @@ impl<'a> FormatParser<'a> {
     fn parse_integer_size(&mut self) -> mlua::Result<usize> {
         match self.parse_count(4)? {
             size @ ..=INTEGER_BYTES_MAX => Ok(size),
-            size => Err(self
-                .call
-                .error(format!("integral size {size} is larger than limit of {INTEGER_BYTES_MAX}"))),
+            size => Err(self.call.error_at_caller_line(format!(
+                "integral size {size} is larger than limit of {INTEGER_BYTES_MAX}"
+            ))),
         }
     }
 
@@ -212,7 +217,9 @@ impl<'a> FormatParser<'a> {
             return Ok(default);
         }
         let count = String::from_utf8_lossy(digits).parse::<i32>();
-        count.map(|count| count as usize).map_err(|_| self.call.error("integral size overflow"))
+        count
+            .map(|count| count as usize)
+            .map_err(|_| self.call.error_at_caller_line("integral size overflow"))
     }
 
     /// The low 64 bits of an integer.

@@ -93,7 +93,7 @@ fn format_reply(reply: &Reply) -> String {
             }
         }
         Reply::Double(number) => format!("\"{}\"", crate::reply::format_double(*number)),
-        Reply::Text(text) => format_reply(&Reply::text(text)),
+        Reply::Text(text) => format_reply(&Reply::bulk_from_text(text)),
         Reply::Bulk(bytes) => {
             let mut text = String::new();
             for byte in bytes {
@@ -294,7 +294,7 @@ fn wrapped_functions_keep_their_results() {
              return table.concat(all, ' ')"
         );
         let plain: String = Lua::new().load(&script).eval().unwrap();
-        assert_eq!(run(&script), Reply::text(plain), "{body}");
+        assert_eq!(run(&script), Reply::bulk_from_text(plain), "{body}");
     }
 }
 

@@ -27,12 +27,12 @@ pub(super) enum RespVersion {
 }
 
 /// Copies values out of Lua, up to [`STRING_BYTES_MAX`].
-pub(super) struct LuaValueReader<'a> {
+pub(super) struct BoundedLuaValueReader<'a> {
     meter: &'a ScriptMeter,
     bytes: usize,
 }
 
-impl<'a> LuaValueReader<'a> {
+impl<'a> BoundedLuaValueReader<'a> {
     pub(super) fn new(meter: &'a ScriptMeter) -> Self {
         Self { meter, bytes: 0 }
     }
@@ -66,7 +66,7 @@ impl<'a> LuaValueReader<'a> {
         protocol: RespVersion,
         depth: usize,
     ) -> mlua::Result<Reply> {
-        self.meter.charge(VALUE_STEPS)?;
+        self.meter.charge_steps(VALUE_STEPS)?;
         Ok(match value {
             Value::Integer(number) => Reply::Integer(number),
             Value::Number(number) => Reply::Integer(truncate_to_i64(number)),
@@ -76,7 +76,7 @@ impl<'a> LuaValueReader<'a> {
             Value::Table(_) if depth >= REPLY_DEPTH_MAX => {
                 return Err(self
                     .meter
-                    .abort(AbortReason::Limit("ERR the script's reply is nested too deeply")));
+                    .abort_script(AbortReason::Limit("ERR the script's reply is nested too deeply")));
             }
             Value::Table(table) => match self.read_scalar(&table)? {
                 Some(scalar) => scalar,
@@ -98,7 +98,7 @@ impl<'a> LuaValueReader<'a> {
             return Ok(Some(Reply::Double(number)));
         }
         if let Some(digits) = self.read_text_field(table, "big_number")? {
-            return Ok(Some(Reply::text(digits.replace(['\r', '\n'], " "))));
+            return Ok(Some(Reply::bulk_from_text(digits.replace(['\r', '\n'], " "))));
         }
         let Value::Table(verbatim) = table.raw_get("verbatim_string")? else { return Ok(None) };
         let (Some(format), Value::String(text)) =
@@ -139,7 +139,7 @@ impl<'a> LuaValueReader<'a> {
         if self.bytes > STRING_BYTES_MAX {
             return Err(self
                 .meter
-                .abort(AbortReason::Limit("ERR the script's reply or command is too large")));
+                .abort_script(AbortReason::Limit("ERR the script's reply or command is too large")));
         }
         Ok(Bytes::copy_from_slice(&text))
     }

@@ -192,7 +192,7 @@ impl TxnView<'_> {
             ScanDirection::Descending => ReadRequest::Before { db, prefix, before: Some(from), count },
         };
         if self.needs.insert(need) {
-            self.needed_rows += count.min(missing).min(of.count());
+            self.needed_rows += count.min(missing).min(of.item_count());
         }
         Err(CommandError::MissingData)
     }

@@ -37,7 +37,7 @@ pub(super) fn decode(
     settings: CjsonSettings,
 ) -> mlua::Result<Value> {
     if matches!(input, [0, _, ..] | [_, 0, ..]) {
-        return Err(call.error("JSON parser does not support UTF-16 or UTF-32"));
+        return Err(call.error_at_caller_line("JSON parser does not support UTF-16 or UTF-32"));
     }
     call.charge_value(input.len())?;
     let mut decoder = JsonDecoder { call, settings, input, offset: 0, token_offset: 0 };
@@ -87,7 +87,7 @@ impl JsonDecoder<'_> {
     fn new_table(&self, depth: usize) -> mlua::Result<Table> {
         if depth > self.settings.decode_max_depth.min(DEPTH_MAX) {
             let why = format!("Found too many nested data structures ({depth}) at character {}", self.offset);
-            return Err(self.call.error(why));
+            return Err(self.call.error_at_caller_line(why));
         }
         self.call.lua.create_table()
     }
@@ -234,7 +234,9 @@ impl JsonDecoder<'_> {
             JsonToken::End => "T_END",
             JsonToken::Invalid(why) => why,
         };
-        self.call
-            .error(format!("Expected {expected} but found {found} at character {}", self.token_offset + 1))
+        self.call.error_at_caller_line(format!(
+            "Expected {expected} but found {found} at character {}",
+            self.token_offset + 1
+        ))
     }
 }

@@ -30,12 +30,12 @@ pub(super) fn encode(
     encoder.write_value(value)?;
     while let Some(table) = encoder.open.last_mut() {
         if table.written == table.length {
-            encoder.output.push(if table.is_object { b"}" } else { b"]" })?;
+            encoder.output.append_output(if table.is_object { b"}" } else { b"]" })?;
             encoder.open.pop();
             continue;
         }
         if table.written > 0 {
-            encoder.output.push(b",")?;
+            encoder.output.append_output(b",")?;
         }
         let key = if table.is_object { Some(table.next_item()?) } else { None };
         let value = table.next_item()?;
@@ -44,7 +44,7 @@ pub(super) fn encode(
         }
         encoder.write_value(&value)?;
     }
-    encoder.output.finish()
+    encoder.output.into_lua_string()
 }
 
 impl TableEncodeFrame {
@@ -61,10 +61,10 @@ impl JsonEncoder<'_> {
         match (value, as_number(value)) {
             (_, Some(number)) => self.write_number(number),
             (Value::String(text), _) => self.write_string(&text.as_bytes()),
-            (Value::Boolean(true), _) => self.output.push(b"true"),
-            (Value::Boolean(false), _) => self.output.push(b"false"),
+            (Value::Boolean(true), _) => self.output.append_output(b"true"),
+            (Value::Boolean(false), _) => self.output.append_output(b"false"),
             (Value::Table(table), _) => self.open_table(table),
-            _ if value.is_nil() || value.is_null() => self.output.push(b"null"),
+            _ if value.is_nil() || value.is_null() => self.output.append_output(b"null"),
             _ => Err(self.serialise_error(type_name(value), "type not supported")),
         }
     }
@@ -73,57 +73,59 @@ impl JsonEncoder<'_> {
         match (key, as_number(key)) {
             (Value::String(text), _) => self.write_string(&text.as_bytes())?,
             (_, Some(number)) => {
-                self.output.push(b"\"")?;
+                self.output.append_output(b"\"")?;
                 self.write_number(number)?;
-                self.output.push(b"\"")?;
+                self.output.append_output(b"\"")?;
             }
             _ => return Err(self.serialise_error(type_name(key), "table key must be a number or string")),
         }
-        self.output.push(b":")
+        self.output.append_output(b":")
     }
 
     fn write_number(&mut self, number: f64) -> mlua::Result<()> {
         match self.settings.encode_invalid_numbers {
             OFF if !number.is_finite() => Err(self.serialise_error("number", "must not be NaN or Inf")),
-            ON if number.is_nan() => self.output.push(b"nan"),
+            ON if number.is_nan() => self.output.append_output(b"nan"),
             mode if mode == ON || number.is_finite() => {
-                self.output.push(format_general(number, self.settings.number_precision).as_bytes())
+                self.output.append_output(format_general(number, self.settings.number_precision).as_bytes())
             }
-            _ => self.output.push(b"null"),
+            _ => self.output.append_output(b"null"),
         }
     }
 
     /// Bytes above 127 are written as they are, valid UTF-8 or not.
     fn write_string(&mut self, mut text: &[u8]) -> mlua::Result<()> {
-        self.output.push(b"\"")?;
+        self.output.append_output(b"\"")?;
         while let Some(at) = text.iter().position(|byte| matches!(byte, ..b' ' | b'"' | b'/' | b'\\' | 0x7f))
         {
             self.call.charge_value(at)?;
-            self.output.push(&text[..at])?;
+            self.output.append_output(&text[..at])?;
             match text[at] {
-                byte @ (b'"' | b'/' | b'\\') => self.output.push(&[b'\\', byte])?,
-                0x08 => self.output.push(b"\\b")?,
-                0x0c => self.output.push(b"\\f")?,
-                b'\t' => self.output.push(b"\\t")?,
-                b'\n' => self.output.push(b"\\n")?,
-                b'\r' => self.output.push(b"\\r")?,
-                byte => self.output.push(format!("\\u{byte:04x}").as_bytes())?,
+                byte @ (b'"' | b'/' | b'\\') => self.output.append_output(&[b'\\', byte])?,
+                0x08 => self.output.append_output(b"\\b")?,
+                0x0c => self.output.append_output(b"\\f")?,
+                b'\t' => self.output.append_output(b"\\t")?,
+                b'\n' => self.output.append_output(b"\\n")?,
+                b'\r' => self.output.append_output(b"\\r")?,
+                byte => self.output.append_output(format!("\\u{byte:04x}").as_bytes())?,
             }
             text = &text[at + 1..];
         }
         self.call.charge_value(text.len())?;
-        self.output.push(text)?;
-        self.output.push(b"\"")
+        self.output.append_output(text)?;
+        self.output.append_output(b"\"")
     }
 
     fn open_table(&mut self, table: &Table) -> mlua::Result<()> {
         let depth = self.open.len() + 1;
         if depth > self.settings.encode_max_depth.min(DEPTH_MAX) {
-            return Err(self.call.error(format!("Cannot serialise, excessive nesting ({depth})")));
+            return Err(self
+                .call
+                .error_at_caller_line(format!("Cannot serialise, excessive nesting ({depth})")));
         }
         if let Some(length) = self.array_length(table)? {
             self.open.push(TableEncodeFrame { items: table.clone(), is_object: false, length, written: 0 });
-            return self.output.push(b"[");
+            return self.output.append_output(b"[");
         }
         let (items, mut length) = (self.call.lua.create_table()?, 0);
         table.for_each(|key: Value, value: Value| {
@@ -132,7 +134,7 @@ impl JsonEncoder<'_> {
             items.raw_set(length, value)
         })?;
         self.open.push(TableEncodeFrame { items, is_object: true, length, written: 0 });
-        self.output.push(b"{")
+        self.output.append_output(b"{")
     }
 
     /// The highest index of a table that is written as an array. An empty table is an object.
@@ -143,7 +145,7 @@ impl JsonEncoder<'_> {
                 Some(index @ 1..) => (count, highest) = (count + 1, highest.max(index)),
                 _ => has_other_keys = true,
             }
-            self.call.meter.charge(1)
+            self.call.meter.charge_steps(1)
         })?;
         if has_other_keys || count == 0 {
             return Ok(None);
@@ -157,6 +159,6 @@ impl JsonEncoder<'_> {
     }
 
     fn serialise_error(&self, type_name: &str, why: &str) -> mlua::Error {
-        self.call.error(format!("Cannot serialise {type_name}: {why}"))
+        self.call.error_at_caller_line(format!("Cannot serialise {type_name}: {why}"))
     }
 }
