@@ -21,14 +21,14 @@ impl<H> AssignedCheckRunners<H> {
     }
 
     /// Starts and stops runners to match the catalogue.
-    pub(crate) fn reconcile(
+    pub(crate) fn reconcile_runners(
         &mut self,
         catalogue: &RegistryCache,
         mut start: impl FnMut(&CheckId, &CheckDefinition) -> H,
     ) {
         for id in self.outdated_checks(catalogue) {
             let is_own = check_owner_node(&id, &self.checkers) == Some(self.node);
-            let wanted = is_own.then(|| catalogue.definition(&id)).flatten().filter(needs_runner);
+            let wanted = is_own.then(|| catalogue.check_definition(&id)).flatten().filter(needs_runner);
             if self.running.get(&id).map(|(check, _)| check) == wanted.as_ref() {
                 continue;
             }
@@ -43,7 +43,7 @@ impl<H> AssignedCheckRunners<H> {
     /// The checks whose owner or definition may have changed since the last call.
     fn outdated_checks(&mut self, catalogue: &RegistryCache) -> BTreeSet<CheckId> {
         let changed = catalogue.changed_checks(&mut self.cursor);
-        let checkers_before = std::mem::replace(&mut self.checkers, catalogue.checkers());
+        let checkers_before = std::mem::replace(&mut self.checkers, catalogue.checker_nodes());
         match changed {
             Some(changed) if checkers_before == self.checkers => changed,
             _ => catalogue.check_ids().into_iter().chain(self.running.keys().cloned()).collect(),
@@ -65,7 +65,7 @@ fn check_owner_node(id: &CheckId, checkers: &BTreeSet<NodeId>) -> Option<NodeId>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalogue::tests::Fixture;
+    use crate::catalogue::tests::RegistryCacheFixture;
     use crate::check_id::CheckSubject;
 
     /// Checks are spread over the nodes, and only a lost node's go to others.
@@ -89,12 +89,13 @@ mod tests {
     #[test]
     fn a_registration_costs_the_same_with_ten_times_as_many() {
         for count in [50, 500] {
-            let (mut fixture, mut assignment) = (Fixture::default(), AssignedCheckRunners::new(NodeId(1)));
-            fixture.put("checkers/1", "");
-            (0..count).for_each(|n| fixture.register("web", &n.to_string()));
-            assignment.reconcile(&fixture.catalogue, |_, _| ());
+            let (mut fixture, mut assignment) =
+                (RegistryCacheFixture::default(), AssignedCheckRunners::new(NodeId(1)));
+            fixture.put_key("checkers/1", "");
+            (0..count).for_each(|n| fixture.register_checked_instance("web", &n.to_string()));
+            assignment.reconcile_runners(&fixture.catalogue, |_, _| ());
             assert_eq!(assignment.running.len(), count);
-            fixture.register("web", "new");
+            fixture.register_checked_instance("web", "new");
             assert_eq!(assignment.outdated_checks(&fixture.catalogue).len(), 1);
         }
     }
@@ -102,24 +103,25 @@ mod tests {
     /// Runners stop with their instance and move with the checkers; a new result restarts none.
     #[test]
     fn runners_follow_the_catalogue() {
-        let (mut fixture, mut assignment) = (Fixture::default(), AssignedCheckRunners::new(NodeId(1)));
-        let mut update = |fixture: &Fixture| {
+        let (mut fixture, mut assignment) =
+            (RegistryCacheFixture::default(), AssignedCheckRunners::new(NodeId(1)));
+        let mut update = |fixture: &RegistryCacheFixture| {
             let mut started = 0;
-            assignment.reconcile(&fixture.catalogue, |_, _| started += 1);
+            assignment.reconcile_runners(&fixture.catalogue, |_, _| started += 1);
             (started, assignment.running.len())
         };
-        (0..20).for_each(|n| fixture.register("web", &n.to_string()));
+        (0..20).for_each(|n| fixture.register_checked_instance("web", &n.to_string()));
         assert_eq!(update(&fixture), (0, 0));
-        fixture.put("checkers/1", "");
+        fixture.put_key("checkers/1", "");
         assert_eq!(update(&fixture), (20, 20));
-        fixture.register("web", "3");
+        fixture.register_checked_instance("web", "3");
         assert_eq!(update(&fixture), (0, 20));
-        fixture.delete("services/{web}/3");
+        fixture.delete_key("services/{web}/3");
         assert_eq!(update(&fixture), (0, 19));
-        fixture.put("checkers/2", "");
+        fixture.put_key("checkers/2", "");
         let (started, shared) = update(&fixture);
         assert!(started == 0 && (1..19).contains(&shared), "{started} {shared}");
-        fixture.delete("checkers/2");
+        fixture.delete_key("checkers/2");
         assert_eq!(update(&fixture), (19 - shared, 19));
     }
 }

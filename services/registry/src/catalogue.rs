@@ -7,7 +7,7 @@ use crate::keys::{
     CHECKERS, CHECKS, MACHINES, OF_MACHINE, PREFIX, REPORTS, escape, parse_instance_key, section_prefix,
     service_prefixes, split_key,
 };
-use crate::name_index::{IndexedNameKind, InstanceOrMachineName, NameIndex};
+use crate::name_index::{IndexedItemKind, InstanceAndCheckIndex, InstanceOrMachineName};
 use crate::snapshot::{
     DecodedRegistryValue, InstanceWithHealth, RegisteredMachine, RegistrySnapshot, RegistrySnapshotBuilder,
 };
@@ -21,12 +21,12 @@ use tokio::sync::watch;
 #[derive(Debug)]
 pub struct RegistryCache {
     mirror: Mirror<DecodedRegistryValue>,
-    index: Mutex<NameIndex>,
+    index: Mutex<InstanceAndCheckIndex>,
 }
 
 impl Default for RegistryCache {
     fn default() -> Self {
-        Self { mirror: Mirror::new(DecodedRegistryValue::decode), index: Mutex::default() }
+        Self { mirror: Mirror::new(DecodedRegistryValue::decode_record), index: Mutex::default() }
     }
 }
 
@@ -67,7 +67,7 @@ impl RegistryCache {
         for section in [MACHINES, CHECKS, REPORTS] {
             self.add_keys_under(&section_prefix(section, None), &mut gathering);
         }
-        gathering.finish().machines
+        gathering.build_snapshot().machines
     }
 
     /// The instances and machines that `is_meant` selects by their names and their checks' names. On a large registry this
@@ -79,7 +79,7 @@ impl RegistryCache {
             places.extend(found.map(|(service, instance)| (Some(service), instance)));
         });
         self.mirror.each(CHECKS, |key, _| {
-            let found = CheckId::parse(key).filter(|id| is_meant(&id.target, Some(&id.name)));
+            let found = CheckId::from_store_key(key).filter(|id| is_meant(&id.target, Some(&id.name)));
             places.extend(found.map(|id| (id.service, id.target)));
         });
         self.snapshot_of(places)
@@ -87,16 +87,16 @@ impl RegistryCache {
 
     /// The instances of that name, in any service. The cost does not depend on how many others there are.
     pub fn instances_named(&self, name: &str) -> RegistrySnapshot {
-        self.snapshot_by_name(IndexedNameKind::Instance, name)
+        self.snapshot_by_name(IndexedItemKind::Instance, name)
     }
 
     /// The instances and machines that have a check of that name. The cost does not depend on how many others there are.
     pub fn snapshot_by_check_name(&self, name: &str) -> RegistrySnapshot {
-        self.snapshot_by_name(IndexedNameKind::Check, name)
+        self.snapshot_by_name(IndexedItemKind::Check, name)
     }
 
-    fn snapshot_by_name(&self, kind: IndexedNameKind, name: &str) -> RegistrySnapshot {
-        let targets = self.index.lock().find(&self.mirror, kind, name);
+    fn snapshot_by_name(&self, kind: IndexedItemKind, name: &str) -> RegistrySnapshot {
+        let targets = self.index.lock().find_by_name(&self.mirror, kind, name);
         self.snapshot_of(targets)
     }
 
@@ -106,9 +106,9 @@ impl RegistryCache {
             let subject = service
                 .as_ref()
                 .map_or(CheckSubject::Machine(&of), |service| CheckSubject::Program(service, &of));
-            let key = subject.key();
+            let key = subject.subject_key();
             if let Some(item) = self.mirror.get_with_revision(&key) {
-                gathering.add(key.as_bytes(), &item.value, item.revision);
+                gathering.add_record(key.as_bytes(), &item.value, item.revision);
             }
             subject.check_prefixes().iter().for_each(|prefix| self.add_keys_under(prefix, &mut gathering));
         }
@@ -123,18 +123,18 @@ impl RegistryCache {
                 .iter()
                 .for_each(|prefix| self.add_keys_under(prefix, &mut gathering));
         }
-        gathering.finish()
+        gathering.build_snapshot()
     }
 
     fn add_keys_under(&self, prefix: &str, gathering: &mut RegistrySnapshotBuilder) {
-        self.mirror.each(prefix, |key, item| gathering.add(key, &item.value, item.revision));
+        self.mirror.each(prefix, |key, item| gathering.add_record(key, &item.value, item.revision));
     }
 
     /// The whole cached registry.
     pub fn snapshot(&self) -> RegistrySnapshot {
         let mut gathering = RegistrySnapshotBuilder::default();
         self.add_keys_under("", &mut gathering);
-        gathering.finish()
+        gathering.build_snapshot()
     }
 
     /// The checks whose definition, result or instance changed after `cursor`, which moves past the changes. `None` means that
@@ -147,7 +147,7 @@ impl RegistryCache {
                     let [checks, _] = CheckSubject::Program(&service, &instance).check_prefixes();
                     changed.extend(self.check_ids_under(&checks));
                 }
-                None => changed.extend(CheckId::parse(&key)),
+                None => changed.extend(CheckId::from_store_key(&key)),
             }
         }
         Some(changed)
@@ -165,10 +165,10 @@ impl RegistryCache {
     }
 
     /// The nodes that run checks.
-    pub(crate) fn checkers(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn checker_nodes(&self) -> BTreeSet<NodeId> {
         let mut gathering = RegistrySnapshotBuilder::default();
         self.add_keys_under(CHECKERS, &mut gathering);
-        gathering.finish().checkers
+        gathering.build_snapshot().checkers
     }
 
     pub(crate) fn check_ids(&self) -> Vec<CheckId> {
@@ -177,13 +177,13 @@ impl RegistryCache {
 
     fn check_ids_under(&self, prefix: &str) -> Vec<CheckId> {
         let mut ids = Vec::new();
-        self.mirror.each(prefix, |key, _| ids.extend(CheckId::parse(key)));
+        self.mirror.each(prefix, |key, _| ids.extend(CheckId::from_store_key(key)));
         ids
     }
 
     /// `None` if the check or its instance does not exist.
-    pub(crate) fn definition(&self, id: &CheckId) -> Option<CheckDefinition> {
-        let DecodedRegistryValue::Check(stored) = self.mirror.get(&id.key())? else { return None };
+    pub(crate) fn check_definition(&self, id: &CheckId) -> Option<CheckDefinition> {
+        let DecodedRegistryValue::Check(stored) = self.mirror.get(&id.check_key())? else { return None };
         id.instance_key()
             .is_none_or(|key| self.mirror.get(&key).is_some())
             .then(|| CheckDefinition::from_stored(&stored))
@@ -192,7 +192,7 @@ impl RegistryCache {
     /// The result of a check, and the revision of its key.
     pub(crate) fn check_result(&self, id: &CheckId) -> Option<(CheckResult, Revision)> {
         let MirrorEntry { value: DecodedRegistryValue::Check(stored), revision } =
-            self.mirror.get_with_revision(&id.key())?
+            self.mirror.get_with_revision(&id.check_key())?
         else {
             return None;
         };
@@ -207,29 +207,29 @@ pub(crate) mod tests {
 
     /// A catalogue that a test writes to in place of the cluster.
     #[derive(Default)]
-    pub(crate) struct Fixture {
+    pub(crate) struct RegistryCacheFixture {
         pub(crate) catalogue: RegistryCache,
         revision: u64,
     }
 
-    impl Fixture {
+    impl RegistryCacheFixture {
         /// Registers an instance with a TCP check called `service:<instance>`.
-        pub(crate) fn register(&mut self, service: &str, instance: &str) {
+        pub(crate) fn register_checked_instance(&mut self, service: &str, instance: &str) {
             let entry = r#"{"registration":{"address":"a","port":1},"lease":0}"#;
             let check = r#"{"check":{"tcp":"a:1"},"finding":{"status":"passing"},"tie":0}"#;
-            self.put(&format!("services/{{{service}}}/{instance}"), entry);
-            self.put(&format!("checks/{{{service}}}/{instance}/service:{instance}"), check);
+            self.put_key(&format!("services/{{{service}}}/{instance}"), entry);
+            self.put_key(&format!("checks/{{{service}}}/{instance}/service:{instance}"), check);
         }
 
-        pub(crate) fn put(&mut self, key: &str, value: &'static str) {
-            self.apply(ChangeKind::Put, key, value);
+        pub(crate) fn put_key(&mut self, key: &str, value: &'static str) {
+            self.apply_change(ChangeKind::Put, key, value);
         }
 
-        pub(crate) fn delete(&mut self, key: &str) {
-            self.apply(ChangeKind::Delete, key, "");
+        pub(crate) fn delete_key(&mut self, key: &str) {
+            self.apply_change(ChangeKind::Delete, key, "");
         }
 
-        fn apply(&mut self, kind: ChangeKind, key: &str, value: &'static str) {
+        fn apply_change(&mut self, kind: ChangeKind, key: &str, value: &'static str) {
             self.revision += 1;
             let (shard, revision, version) = (ShardId(0), Revision(self.revision), Some(Version(1)));
             let change = Change {
@@ -240,14 +240,14 @@ pub(crate) mod tests {
                 version,
                 value: Some(value.into()),
             };
-            self.catalogue.mirror.apply(Changes { changes: vec![change], compacted: false });
+            self.catalogue.mirror.apply_changes(Changes { changes: vec![change], compacted: false });
         }
     }
 
     /// The index finds what a scan finds: after registrations, removals, and more changes than the mirror's journal holds.
     #[test]
     fn lookups_by_name_agree_with_a_scan() {
-        let agree = |Fixture { catalogue, .. }: &Fixture, count: usize| {
+        let agree = |RegistryCacheFixture { catalogue, .. }: &RegistryCacheFixture, count: usize| {
             assert_eq!(catalogue.instances_named("1"), catalogue.some(|of, _| of == "1"));
             assert_eq!(
                 catalogue.snapshot_by_check_name("service:1"),
@@ -255,29 +255,29 @@ pub(crate) mod tests {
             );
             assert_eq!(catalogue.instances_named("1").programs.len(), count);
         };
-        let mut fixture = Fixture::default();
+        let mut fixture = RegistryCacheFixture::default();
         [("web", "1"), ("web", "10"), ("db", "1")]
             .iter()
-            .for_each(|(service, id)| fixture.register(service, id));
+            .for_each(|(service, id)| fixture.register_checked_instance(service, id));
         agree(&fixture, 2);
-        fixture.delete("services/{db}/1");
+        fixture.delete_key("services/{db}/1");
         agree(&fixture, 1);
-        fixture.register("mail", "1");
-        (0..5_000).for_each(|_| fixture.put("checkers/1", ""));
+        fixture.register_checked_instance("mail", "1");
+        (0..5_000).for_each(|_| fixture.put_key("checkers/1", ""));
         agree(&fixture, 2);
     }
 
     /// A service is found in any letter case while it has an instance, and a name with a slash by its plain name.
     #[test]
     fn services_are_found_in_any_case() {
-        let mut fixture = Fixture::default();
+        let mut fixture = RegistryCacheFixture::default();
         for (service, instance) in [("Web", "1"), ("Web", "2"), ("web", "1"), ("web2", "1")] {
-            fixture.register(service, instance);
+            fixture.register_checked_instance(service, instance);
         }
         assert_eq!(fixture.catalogue.service_spellings("WEB"), ["Web".to_owned(), "web".to_owned()].into());
-        fixture.delete("services/{web}/1");
+        fixture.delete_key("services/{web}/1");
         assert_eq!(fixture.catalogue.service_spellings("web"), ["Web".to_owned()].into());
-        fixture.register(&escape("/"), &escape("a/b"));
+        fixture.register_checked_instance(&escape("/"), &escape("a/b"));
         let found = fixture.catalogue.snapshot_by_check_name("service:a/b");
         assert_eq!((found.programs, found.machines.len()), (fixture.catalogue.programs("/").unwrap(), 0));
         assert_eq!(fixture.catalogue.instances_named("a/b").programs.len(), 1);
@@ -286,11 +286,11 @@ pub(crate) mod tests {
     /// A watcher of one service has no work when another service changes.
     #[test]
     fn changes_concern_their_own_service() {
-        let (mut fixture, mut cursor) = (Fixture::default(), MirrorCursor::default());
-        fixture.register("db", "1");
+        let (mut fixture, mut cursor) = (RegistryCacheFixture::default(), MirrorCursor::default());
+        fixture.register_checked_instance("db", "1");
         assert!(!fixture.catalogue.has_changed("web", &mut cursor));
         for key in ["reports/{web}/1/alive", "checks/{/}/n1/disk", "machines/{/}/n1"] {
-            fixture.delete(key);
+            fixture.delete_key(key);
             assert!(fixture.catalogue.has_changed("web", &mut cursor), "{key}");
         }
     }

@@ -16,7 +16,7 @@ pub enum CheckSubject<'a> {
 
 impl CheckSubject<'_> {
     /// Rejects names that are invalid in a key.
-    pub(crate) fn validate(self) -> Result<(), Error> {
+    pub(crate) fn validate_subject_names(self) -> Result<(), Error> {
         match self {
             Self::Program(service, instance) => {
                 validate_name("service", service).and_then(|()| validate_name("instance", instance))
@@ -27,13 +27,13 @@ impl CheckSubject<'_> {
 
     /// The keys of a check, and of its last report.
     pub(crate) fn check_and_report_keys(self, check: &str) -> Result<(String, String), Error> {
-        self.validate()?;
+        self.validate_subject_names()?;
         validate_name("check", check)?;
         Ok(self.check_prefixes().map(|prefix| prefix + &escape(check)).into())
     }
 
     /// The key of the instance or machine itself.
-    pub(crate) fn key(self) -> String {
+    pub(crate) fn subject_key(self) -> String {
         self.key_in(if matches!(self, Self::Program(..)) { PREFIX } else { MACHINES })
     }
 
@@ -81,14 +81,14 @@ impl CheckId {
     }
 
     /// The check that a check key or a report key belongs to.
-    pub(crate) fn parse(key: &[u8]) -> Option<Self> {
+    pub(crate) fn from_store_key(key: &[u8]) -> Option<Self> {
         let (service, rest) = split_key(CHECKS, key).or_else(|| split_key(REPORTS, key))?;
         let (target, name) = rest.split_once('/')?;
         let service = (service != OF_MACHINE).then(|| unescape(service));
         Some(Self { service, target: unescape(target), name: unescape(name) })
     }
 
-    pub(crate) fn key(&self) -> String {
+    pub(crate) fn check_key(&self) -> String {
         format!("{}/{}", self.subject().key_in(CHECKS), escape(&self.name))
     }
 
@@ -99,6 +99,6 @@ impl CheckId {
 
     /// The key of the checked instance; `None` for a machine.
     pub(crate) fn instance_key(&self) -> Option<String> {
-        self.service.as_ref().map(|_| self.subject().key())
+        self.service.as_ref().map(|_| self.subject().subject_key())
     }
 }

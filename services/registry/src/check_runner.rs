@@ -49,7 +49,7 @@ impl CheckRunner {
     }
 
     /// Runs until this node stops being a checker.
-    pub(crate) async fn run(mut self) {
+    pub(crate) async fn run_check_loop(mut self) {
         while let Ok(Some(fence)) = self.context.lease.wait_for(Option::is_some).await.map(|lease| *lease) {
             let is_complete = self.run_round(fence).await.unwrap_or_else(|error| {
                 let (service, target, check) = (self.id.service.as_deref(), &self.id.target, &self.id.name);
@@ -70,7 +70,7 @@ impl CheckRunner {
             self.known = cached;
         }
         let CheckDefinition { check, options } = &self.definition;
-        let probed = self.context.prober.probe(check, options).await;
+        let probed = self.context.prober.probe_with_options(check, options).await;
         let probed = probed.and_then(|probed| self.streak.record_probe(probed, self.known.0.status, options));
         let probed = probed.map(|finding| options.truncate_output(finding));
         let status = probed.as_ref().map_or(cached_status, |finding| finding.status);

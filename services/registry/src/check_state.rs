@@ -70,7 +70,7 @@ impl Registry {
             None => None,
         };
         let stored: Option<(StoredCheck, _)> =
-            parse_with_revision(self.read_with_precondition(id.key(), &mut conditions).await?);
+            parse_with_revision(self.read_with_precondition(id.check_key(), &mut conditions).await?);
         // The report is read last, so that one which arrives meanwhile counts.
         let has_ttl = stored.as_ref().is_some_and(|(stored, _)| stored.check.ttl_ms.is_some());
         let is_reported =
@@ -126,7 +126,7 @@ impl Registry {
             state.current_result().is_some_and(|finding| finding.status == HealthStatus::Critical);
         assert!(is_critical, "only a critical check removes its instance");
         let removal = self.client.transaction().delete(crate::keys::instance_key(service, target)?);
-        let is_removed = commit_fenced(state, removal.delete(state.id.key()), fence).await?;
+        let is_removed = commit_fenced(state, removal.delete(state.id.check_key()), fence).await?;
         if is_removed {
             self.remove_checks(state.id.subject()).await?;
         }
@@ -143,7 +143,7 @@ impl Registry {
         change(&mut stored);
         commit_fenced(
             state,
-            stored.put_with_instance_lease(self.client.transaction(), state.id.key().as_bytes()),
+            stored.put_with_instance_lease(self.client.transaction(), state.id.check_key().as_bytes()),
             fence,
         )
         .await

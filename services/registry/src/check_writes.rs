@@ -24,7 +24,7 @@ const REMOVAL_KEYS_MAX: usize = 512;
 /// A check to register together with its instance.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
-pub struct CheckRegistration {
+pub struct CheckWithInitialResult {
     /// Its name among the instance's checks.
     pub name: String,
     /// Its definition.
@@ -35,7 +35,7 @@ pub struct CheckRegistration {
     pub more: Map<String, serde_json::Value>,
 }
 
-impl CheckRegistration {
+impl CheckWithInitialResult {
     /// A check with these fields.
     pub fn new(
         name: String,
@@ -50,19 +50,22 @@ impl CheckRegistration {
     ///
     /// # Errors
     /// [`Error::Rejected`], with the field and its value.
-    pub fn validate(&self, subject: CheckSubject<'_>) -> Result<(), Error> {
+    pub fn validate_check(&self, subject: CheckSubject<'_>) -> Result<(), Error> {
         subject.check_and_report_keys(&self.name)?;
         self.check.validate()?;
         CheckOptions::from_fields(&self.more).validate(&self.check)
     }
 }
 
-pub(crate) fn validate_checks(subject: CheckSubject<'_>, checks: &[CheckRegistration]) -> Result<(), Error> {
+pub(crate) fn validate_checks(
+    subject: CheckSubject<'_>,
+    checks: &[CheckWithInitialResult],
+) -> Result<(), Error> {
     if checks.len() > CHECKS_MAX {
         return Err(too_many_checks_error());
     }
     for (at, spec) in checks.iter().enumerate() {
-        spec.validate(subject)?;
+        spec.validate_check(subject)?;
         if checks[..at].iter().any(|earlier| earlier.name == spec.name) {
             return Err(bad_request(format!("two checks have the same ID: {:?}", spec.name)));
         }
@@ -88,7 +91,7 @@ impl Registry {
         finding: CheckResult,
         more: Map<String, serde_json::Value>,
     ) -> Result<bool, Error> {
-        let spec = CheckRegistration::new(name.to_owned(), check.clone(), finding, more);
+        let spec = CheckWithInitialResult::new(name.to_owned(), check.clone(), finding, more);
         self.put_check(subject, &spec, |stored| stored.check == *check).await
     }
 
@@ -107,7 +110,7 @@ impl Registry {
     ) -> Result<bool, Error> {
         self.put_check(
             subject,
-            &CheckRegistration::new(name.to_owned(), check.clone(), finding, more),
+            &CheckWithInitialResult::new(name.to_owned(), check.clone(), finding, more),
             |_| true,
         )
         .await
@@ -116,10 +119,10 @@ impl Registry {
     async fn put_check(
         &self,
         subject: CheckSubject<'_>,
-        spec: &CheckRegistration,
+        spec: &CheckWithInitialResult,
         keeps_result: impl Fn(&StoredCheck) -> bool,
     ) -> Result<bool, Error> {
-        spec.validate(subject)?;
+        spec.validate_check(subject)?;
         let (key, report) = subject.check_and_report_keys(&spec.name)?;
         if let CheckSubject::Machine(_) = subject {
             self.ensure_space(&key).await?;
@@ -155,7 +158,7 @@ impl Registry {
         &self,
         mut write: Transaction,
         subject: CheckSubject<'_>,
-        checks: &[CheckRegistration],
+        checks: &[CheckWithInitialResult],
         tie: u64,
     ) -> Result<Transaction, Error> {
         for spec in checks {
@@ -172,7 +175,7 @@ impl Registry {
     async fn build_stored_check(
         &self,
         key: &str,
-        CheckRegistration { check, finding, more, .. }: &CheckRegistration,
+        CheckWithInitialResult { check, finding, more, .. }: &CheckWithInitialResult,
         kept: Option<CheckResult>,
         tie: u64,
         report_before: u64,
@@ -200,9 +203,9 @@ impl Registry {
         if self.owner.is_none() || matches!(subject, CheckSubject::Machine(_)) {
             return Ok(write);
         }
-        let found = self.get(&subject.key()).await?;
+        let found = self.get_key_value(&subject.subject_key()).await?;
         self.require_owner(found.as_ref())?;
-        Ok(write.when(subject.key(), Value::unchanged(found.as_ref())))
+        Ok(write.when(subject.subject_key(), Value::unchanged(found.as_ref())))
     }
 
     /// Creates the registry's space if a machine is the first thing to be written.
@@ -288,7 +291,8 @@ impl Registry {
     pub(crate) async fn remove_checks(&self, subject: CheckSubject<'_>) -> Result<(), Error> {
         for prefix in subject.check_prefixes() {
             for records in self.scan_records(&prefix).await?.chunks(REMOVAL_KEYS_MAX) {
-                let removal = self.client.transaction().when(subject.key(), WritePrecondition::Absent);
+                let removal =
+                    self.client.transaction().when(subject.subject_key(), WritePrecondition::Absent);
                 let removal = records.iter().fold(removal, |removal, record| removal.delete(&record.key));
                 while let Err(error) = removal.clone().commit().await {
                     let Error::Indeterminate { .. } = error else { return Err(error) };
@@ -303,7 +307,7 @@ impl Registry {
     pub(crate) async fn attach_checks_to_lease(&self, subject: CheckSubject<'_>) -> Result<(), Error> {
         let [checks, _] = subject.check_prefixes();
         let records = self.scan_records(&checks).await?;
-        for id in records.iter().filter_map(|record| CheckId::parse(&record.key)) {
+        for id in records.iter().filter_map(|record| CheckId::from_store_key(&record.key)) {
             loop {
                 let state = self.read_check_state(&id).await?;
                 let (Some((StoredInstance { lease, .. }, _)), Some((stored, _))) =
@@ -317,7 +321,7 @@ impl Registry {
                 let (stored, write) =
                     (StoredCheck { tie: *lease, ..stored.clone() }, self.client.transaction());
                 if stored
-                    .put_with_instance_lease(state.add_preconditions(write), id.key().as_bytes())
+                    .put_with_instance_lease(state.add_preconditions(write), id.check_key().as_bytes())
                     .commit()
                     .await?
                     .held
@@ -345,7 +349,7 @@ impl Registry {
     /// # Errors
     /// As [`Client::get`].
     pub async fn machine_fields(&self, name: &str) -> Result<Option<Map<String, serde_json::Value>>, Error> {
-        let found = self.get(&CheckSubject::Machine(name).key()).await?;
+        let found = self.get_key_value(&CheckSubject::Machine(name).subject_key()).await?;
         Ok(found.and_then(|found| serde_json::from_slice(&found.bytes).ok()))
     }
 
@@ -362,8 +366,8 @@ impl Registry {
 }
 
 fn machine_key(name: &str) -> Result<String, Error> {
-    CheckSubject::Machine(name).validate()?;
-    Ok(CheckSubject::Machine(name).key())
+    CheckSubject::Machine(name).validate_subject_names()?;
+    Ok(CheckSubject::Machine(name).subject_key())
 }
 
 impl StoredCheck {

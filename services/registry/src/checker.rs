@@ -62,10 +62,10 @@ async fn run_assigned_checks(host: &Host, context: &CheckRunnerContext) -> Resul
     let (mut assignment, mut tasks) = (AssignedCheckRunners::new(host.node()), JoinSet::new());
     let mut changes = context.catalogue.changes();
     loop {
-        assignment.reconcile(&context.catalogue, |id, check| {
+        assignment.reconcile_runners(&context.catalogue, |id, check| {
             let runner = CheckRunner::new(context.clone(), id.clone(), check.clone());
             // After a pause the host starts this task again, but a runner could be polled before that.
-            CheckRunnerGuard(tasks.spawn(host.run_unless_paused(runner.run())))
+            CheckRunnerGuard(tasks.spawn(host.run_unless_paused(runner.run_check_loop())))
         });
         while tasks.try_join_next().is_some() {}
         changes.changed().await?;

@@ -15,7 +15,9 @@ use service_host::{Command, Failure};
 use std::fmt::Write as _;
 
 pub(crate) fn cli_commands() -> Vec<CliCommand> {
-    let run = async |args| run::run(args).await.map_err(|failure| failure.or_exit_code(EXIT_CLUSTER));
+    let run = async |args| {
+        run::run_registered_program(args).await.map_err(|failure| failure.or_exit_code(EXIT_CLUSTER))
+    };
     vec![
         CliCommand::new("run", CommandHelpGroup::Services, "Run a server and register it", run),
         list_command().into_cli(SPACE),

@@ -60,7 +60,7 @@ pub(crate) struct StoredInstance {
 
 impl StoredInstance {
     /// `None` for a key that holds something else.
-    pub(crate) fn parse(found: &client::Value) -> Option<Self> {
+    pub(crate) fn from_stored_value(found: &client::Value) -> Option<Self> {
         serde_json::from_slice(&found.bytes).ok()
     }
 }
@@ -70,7 +70,7 @@ impl Registration {
     ///
     /// # Errors
     /// [`Code::BadRequest`], with the field and its value.
-    pub(crate) fn validate(&self) -> Result<(), Error> {
+    pub(crate) fn validate_registration(&self) -> Result<(), Error> {
         if self.port == 0 {
             return Err(bad_request("port must be 1 to 65535: 0".to_owned()));
         }
@@ -89,7 +89,7 @@ impl Registration {
     }
 
     /// Strips the brackets from an IPv6 address.
-    pub(crate) fn normalized(self) -> Self {
+    pub(crate) fn without_ipv6_brackets(self) -> Self {
         Self { address: without_brackets(&self.address).to_owned(), ..self }
     }
 
@@ -131,7 +131,7 @@ impl Instance {
     ) -> Option<(Self, Map<String, Value>)> {
         let (service, instance) = parse_instance_key(key)?;
         let StoredInstance { registration, lease, more, .. } = entry;
-        Some((Self { service, instance, registration: registration.normalized(), lease }, more))
+        Some((Self { service, instance, registration: registration.without_ipv6_brackets(), lease }, more))
     }
 }
 
@@ -160,13 +160,13 @@ mod tests {
         assert_eq!((plain.ttl_ms, plain.tags.len(), plain.meta.len()), (30_000, 0, 0));
         let bad = serde_json::from_str::<Registration>(r#"{"address":"10.0.0.7","port":80,"tag":"v2"}"#);
         assert!(bad.unwrap_err().to_string().contains("`tag`"));
-        plain.validate().unwrap();
+        plain.validate_registration().unwrap();
         for (field, bad) in [
             ("address", Registration { address: "a b".into(), ..plain.clone() }),
             ("port", Registration { port: 0, ..plain.clone() }),
             ("tag", Registration { tags: ["v2\n".to_owned()].into(), ..plain.clone() }),
         ] {
-            assert!(bad.validate().unwrap_err().to_string().contains(field), "{bad:?}");
+            assert!(bad.validate_registration().unwrap_err().to_string().contains(field), "{bad:?}");
         }
     }
 }

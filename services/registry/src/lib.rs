@@ -29,7 +29,7 @@ pub use check::{Check, CheckResult, CheckWithResult, HealthStatus};
 pub use check_id::{CheckId, CheckSubject};
 pub use check_options::CheckOptions;
 pub use check_state::GuardedCheckSnapshot;
-pub use check_writes::CheckRegistration;
+pub use check_writes::CheckWithInitialResult;
 pub use instance::{Instance, Registration};
 pub use machine::{MACHINE_FIELD, machine_host, machine_name_for_host, without_brackets};
 pub use probe::HealthProber;
@@ -40,7 +40,9 @@ pub use snapshot::{InstanceWithHealth, RegisteredMachine, RegistrySnapshot};
 use maud::html;
 use service_cli::CliCommand;
 use service_host::html::render_table;
-use service_host::{Command, Failure, Host, Markup, Page, PageRequest, Parts, Service, Task, with_state};
+use service_host::{
+    Command, ConsolePage, ConsolePageRequest, Failure, Host, Markup, Parts, Service, Task, with_state,
+};
 use std::sync::Arc;
 
 // Names from the last release, which programs may still use.
@@ -90,12 +92,12 @@ impl Service for RegistryService {
             .routes(routes::routes(&catalogue))
             .task(Task::on_every_node("follow", follow))
             .task(Task::on_every_node("checks", move |host| checker::run_checker(host, catalogue.clone())))
-            .page(Page::new("Registry", render_registry_page))
+            .page(ConsolePage::new("Registry", render_registry_page))
     }
 }
 
 /// `/registry` in the console.
-async fn render_registry_page(host: Host, _request: PageRequest) -> Result<Markup, Failure> {
+async fn render_registry_page(host: Host, _request: ConsolePageRequest) -> Result<Markup, Failure> {
     let found = routes::registry_client(&host).snapshot().await?.programs;
     Ok(html! {
         @if found.is_empty() {

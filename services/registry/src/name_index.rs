@@ -11,7 +11,7 @@ pub(crate) type InstanceOrMachineName = (Option<String>, String);
 
 /// The kind of item that an indexed name identifies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum IndexedNameKind {
+pub(crate) enum IndexedItemKind {
     Instance,
     Check,
     /// A service, by its name in lower case.
@@ -20,17 +20,17 @@ pub(crate) enum IndexedNameKind {
 
 /// An index of instances and checks by name. Each lookup first applies the mirror's new changes.
 #[derive(Debug, Default)]
-pub(crate) struct NameIndex {
+pub(crate) struct InstanceAndCheckIndex {
     cursor: MirrorCursor,
-    entries: BTreeSet<(IndexedNameKind, String, InstanceOrMachineName)>,
+    entries: BTreeSet<(IndexedItemKind, String, InstanceOrMachineName)>,
 }
 
-impl NameIndex {
+impl InstanceAndCheckIndex {
     /// The instances of that name, or the instances and machines that have a check of that name.
-    pub(crate) fn find(
+    pub(crate) fn find_by_name(
         &mut self,
         mirror: &Mirror<DecodedRegistryValue>,
-        kind: IndexedNameKind,
+        kind: IndexedItemKind,
         name: &str,
     ) -> Vec<InstanceOrMachineName> {
         self.catch_up(mirror);
@@ -46,7 +46,7 @@ impl NameIndex {
     ) -> BTreeSet<String> {
         self.catch_up(mirror);
         let mut spellings = BTreeSet::new();
-        let mut from = (IndexedNameKind::Service, name.to_lowercase(), InstanceOrMachineName::default());
+        let mut from = (IndexedItemKind::Service, name.to_lowercase(), InstanceOrMachineName::default());
         while let Some((kind, name, (Some(service), _))) = self.entries.range(&from..).next()
             && (*kind, name) == (from.0, &from.1)
         {
@@ -73,14 +73,14 @@ impl NameIndex {
     }
 }
 
-fn index_entries(key: &[u8]) -> Vec<(IndexedNameKind, String, InstanceOrMachineName)> {
+fn index_entries(key: &[u8]) -> Vec<(IndexedItemKind, String, InstanceOrMachineName)> {
     if let Some((service, instance)) = parse_instance_key(key) {
         let (lower_case, target) = (service.to_lowercase(), (Some(service), instance.clone()));
         return vec![
-            (IndexedNameKind::Instance, instance, target.clone()),
-            (IndexedNameKind::Service, lower_case, target),
+            (IndexedItemKind::Instance, instance, target.clone()),
+            (IndexedItemKind::Service, lower_case, target),
         ];
     }
-    let check = CheckId::parse(key).filter(|_| key.starts_with(CHECKS.as_bytes()));
-    Vec::from_iter(check.map(|id| (IndexedNameKind::Check, id.name, (id.service, id.target))))
+    let check = CheckId::from_store_key(key).filter(|_| key.starts_with(CHECKS.as_bytes()));
+    Vec::from_iter(check.map(|id| (IndexedItemKind::Check, id.name, (id.service, id.target))))
 }

@@ -45,11 +45,15 @@ impl HealthProber {
     /// Probes once; `None` for a TTL check. Time in which this process does not run does not count towards the check's
     /// timeout.
     pub async fn ask(&self, check: &Check) -> Option<CheckResult> {
-        self.probe(check, &CheckOptions::default()).await
+        self.probe_with_options(check, &CheckOptions::default()).await
     }
 
     /// Like [`ask`](Self::ask), with a check's options.
-    pub(crate) async fn probe(&self, check: &Check, options: &CheckOptions) -> Option<CheckResult> {
+    pub(crate) async fn probe_with_options(
+        &self,
+        check: &Check,
+        options: &CheckOptions,
+    ) -> Option<CheckResult> {
         let limit = Duration::from_millis(check.timeout_ms);
         let (what, outcome) = match (&check.tcp, &check.http) {
             (Some(address), _) => {

@@ -5,7 +5,7 @@
 
 use crate::SPACE;
 use crate::check_id::CheckSubject;
-use crate::check_writes::{CheckRegistration, put_record, validate_checks};
+use crate::check_writes::{CheckWithInitialResult, put_record, validate_checks};
 use crate::instance::{Instance, Registration, StoredInstance, validate_printable};
 use crate::keys::instance_key;
 use crate::registry::{Registry, did_commit};
@@ -31,7 +31,7 @@ impl Registry {
     ) -> Result<Instance, Error> {
         validate_printable("service", service)?;
         validate_printable("instance", instance)?;
-        registration.validate()?;
+        registration.validate_registration()?;
         self.register_beside(service, instance, registration, Map::new()).await
     }
 
@@ -62,11 +62,11 @@ impl Registry {
         service: &str,
         instance: &str,
         registration: &Registration,
-        checks: &[CheckRegistration],
+        checks: &[CheckWithInitialResult],
         fields: impl Fn(Option<(&Registration, &ExtraInstanceFields)>) -> Option<ExtraInstanceFields>,
     ) -> Result<Option<Instance>, Error> {
         let (key, subject) = (instance_key(service, instance)?, CheckSubject::Program(service, instance));
-        let registration = registration.clone().normalized();
+        let registration = registration.clone().without_ipv6_brackets();
         registration.validate_address()?;
         validate_checks(subject, checks)?;
         loop {
@@ -77,7 +77,7 @@ impl Registry {
                 }
                 found => found?,
             };
-            let before = found.as_ref().and_then(StoredInstance::parse);
+            let before = found.as_ref().and_then(StoredInstance::from_stored_value);
             let Some(more) = fields(before.as_ref().map(|before| (&before.registration, &before.more)))
             else {
                 return Ok(None);
@@ -102,7 +102,7 @@ impl Registry {
                 if before.lease != lease {
                     self.attach_checks_to_lease(subject).await?;
                 }
-                for CheckRegistration { name, check, finding, more } in checks {
+                for CheckWithInitialResult { name, check, finding, more } in checks {
                     self.ensure_check(subject, name, check, finding.clone(), more.clone()).await?;
                 }
             }
@@ -123,8 +123,10 @@ impl Registry {
     ) -> Result<(), Error> {
         let key = instance_key(service, instance)?;
         loop {
-            let found = self.get(&key).await?;
-            let Some(mut entry) = found.as_ref().and_then(StoredInstance::parse) else { return Ok(()) };
+            let found = self.get_key_value(&key).await?;
+            let Some(mut entry) = found.as_ref().and_then(StoredInstance::from_stored_value) else {
+                return Ok(());
+            };
             if entry.more.insert(name.to_owned(), value.clone()).as_ref() == Some(&value)
                 || did_commit(self.put_entry(&key, found.as_ref(), &entry)).await?
             {
@@ -168,7 +170,8 @@ impl Registry {
     pub async fn heartbeat(&self, service: &str, instance: &str) -> Result<Option<Duration>, Error> {
         let found = self.client.get(instance_key(service, instance)?).await?;
         self.require_owner(found.as_ref())?;
-        let Some(StoredInstance { lease, .. }) = found.as_ref().and_then(StoredInstance::parse) else {
+        let Some(StoredInstance { lease, .. }) = found.as_ref().and_then(StoredInstance::from_stored_value)
+        else {
             return Ok(None);
         };
         if lease == 0 {
@@ -202,7 +205,7 @@ impl Registry {
     ) -> Result<bool, Error> {
         self.remove_instance(service, instance, |found| {
             self.require_owner(Some(found))?;
-            Ok(StoredInstance::parse(found).is_none_or(|entry| is_meant(&entry.more)))
+            Ok(StoredInstance::from_stored_value(found).is_none_or(|entry| is_meant(&entry.more)))
         })
         .await
     }
@@ -211,7 +214,7 @@ impl Registry {
     ///
     /// # Errors
     /// As [`Client::delete`](client::Client::delete).
-    pub async fn evict(&self, service: &str, instance: &str) -> Result<bool, Error> {
+    pub async fn force_deregister(&self, service: &str, instance: &str) -> Result<bool, Error> {
         self.remove_instance(service, instance, |_| Ok(true)).await
     }
 
@@ -223,7 +226,7 @@ impl Registry {
     ) -> Result<bool, Error> {
         let key = instance_key(service, instance)?;
         let is_removed = loop {
-            let Some(found) = self.get(&key).await? else { break false };
+            let Some(found) = self.get_key_value(&key).await? else { break false };
             if !may_remove(&found)? {
                 return Ok(false);
             }

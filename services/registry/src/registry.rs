@@ -57,9 +57,9 @@ impl Registry {
 
     /// Fails if an instance's key holds an entry whose owner is not this handle's.
     pub(crate) fn require_owner(&self, found: Option<&Value>) -> Result<(), Error> {
-        match found
-            .filter(|found| StoredInstance::parse(found).is_some_and(|entry| entry.owner != self.owner))
-        {
+        match found.filter(|found| {
+            StoredInstance::from_stored_value(found).is_some_and(|entry| entry.owner != self.owner)
+        }) {
             Some(found) => Err(Error::Rejected {
                 code: Code::VersionMismatch { current: found.version },
                 message:
@@ -72,7 +72,7 @@ impl Registry {
     }
 
     /// A key's value; `None` also before the first registration has created the space.
-    pub(crate) async fn get(&self, key: &str) -> Result<Option<Value>, Error> {
+    pub(crate) async fn get_key_value(&self, key: &str) -> Result<Option<Value>, Error> {
         missing_space_as_empty(self.client.get(key).await)
     }
 
@@ -124,7 +124,7 @@ impl Registry {
     /// # Errors
     /// As [`Client::scan`].
     pub async fn programs(&self, service: &str) -> Result<Vec<InstanceWithHealth>, Error> {
-        Ok(self.gather_service(service).await?.finish().programs)
+        Ok(self.gather_service(service).await?.build_snapshot().programs)
     }
 
     /// The instances of `service` with the machines that they run on. Other machines may be included.
@@ -135,13 +135,13 @@ impl Registry {
         let mut gathering = self.gather_service(service).await?;
         let nodes = gathering.catalog_nodes();
         let prefixes = match nodes.len() <= MACHINE_SCANS_MAX {
-            true => nodes.iter().map(|node| CheckSubject::Machine(node).key()).collect(),
+            true => nodes.iter().map(|node| CheckSubject::Machine(node).subject_key()).collect(),
             false => vec![MACHINES.to_owned()],
         };
         for prefix in prefixes {
             self.scan_into(&prefix, &mut gathering).await?;
         }
-        Ok(gathering.finish())
+        Ok(gathering.build_snapshot())
     }
 
     async fn gather_service(&self, service: &str) -> Result<RegistrySnapshotBuilder, Error> {
@@ -178,14 +178,14 @@ impl Registry {
         instance: &str,
     ) -> Result<Option<InstanceWithHealth>, Error> {
         let (key, mut gathering) = (instance_key(service, instance)?, RegistrySnapshotBuilder::default());
-        let Some(found) = self.get(&key).await? else { return Ok(None) };
-        let Some(entry) = StoredInstance::parse(&found) else { return Ok(None) };
-        gathering.add(key.as_bytes(), &DecodedRegistryValue::Instance(entry), found.revision);
+        let Some(found) = self.get_key_value(&key).await? else { return Ok(None) };
+        let Some(entry) = StoredInstance::from_stored_value(&found) else { return Ok(None) };
+        gathering.add_record(key.as_bytes(), &DecodedRegistryValue::Instance(entry), found.revision);
         for prefix in CheckSubject::Program(service, instance).check_prefixes() {
             self.scan_into(&prefix, &mut gathering).await?;
         }
         self.gather_machine_checks(&mut gathering).await?;
-        Ok(gathering.finish().programs.pop())
+        Ok(gathering.build_snapshot().programs.pop())
     }
 
     /// Reads the whole registry.
@@ -195,15 +195,15 @@ impl Registry {
     pub async fn snapshot(&self) -> Result<RegistrySnapshot, Error> {
         let mut gathering = RegistrySnapshotBuilder::default();
         self.scan_into("", &mut gathering).await?;
-        Ok(gathering.finish())
+        Ok(gathering.build_snapshot())
     }
 
     /// Adds the keys below `prefix`, and returns their number.
     async fn scan_into(&self, prefix: &str, into: &mut RegistrySnapshotBuilder) -> Result<usize, Error> {
         let records = self.scan_records(prefix).await?;
         for record in &records {
-            if let Some(item) = DecodedRegistryValue::decode(record) {
-                into.add(&record.key, &item, record.revision);
+            if let Some(item) = DecodedRegistryValue::decode_record(record) {
+                into.add_record(&record.key, &item, record.revision);
             }
         }
         Ok(records.len())

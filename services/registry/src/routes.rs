@@ -68,7 +68,7 @@ struct DeregisterParams {
 }
 
 impl OwnerQueryParams {
-    fn registry(&self, host: &Host) -> Result<Registry, Error> {
+    fn client_for_owner(&self, host: &Host) -> Result<Registry, Error> {
         match &self.owner {
             Some(owner) => registry_client(host).with_owner(owner),
             None => Ok(registry_client(host)),
@@ -80,12 +80,24 @@ pub(crate) fn routes(catalogue: &Arc<RegistryCache>) -> Routes {
     Routes::new()
         .route("GET /", Read, list_services, "listServices", "List the services with their tags")
         .route("GET /{service}", Read, list_instances, "listInstances", "List or watch a service's instances")
-        .returns(BodyContentDoc::response::<Vec<InstanceWithHealth>>())
+        .with_response_doc(BodyContentDoc::json_response_body::<Vec<InstanceWithHealth>>())
         .route("GET /{service}/{instance}", Read, get_instance, "getInstance", "Show an instance")
-        .route("PUT /{service}/{instance}", Write, register, "register", "Register an instance")
+        .route("PUT /{service}/{instance}", Write, register_instance, "register", "Register an instance")
         .body_bytes_max(BODY_BYTES_MAX)
-        .route("DELETE /{service}/{instance}", Write, deregister, "deregister", "Deregister an instance")
-        .route("POST /{service}/{instance}/heartbeat", Write, heartbeat, "heartbeat", "Renew the TTL")
+        .route(
+            "DELETE /{service}/{instance}",
+            Write,
+            deregister_instance,
+            "deregister",
+            "Deregister an instance",
+        )
+        .route(
+            "POST /{service}/{instance}/heartbeat",
+            Write,
+            heartbeat_instance,
+            "heartbeat",
+            "Renew the TTL",
+        )
         .route(&format!("PUT {CHECK}"), Write, put_check, "putCheck", "Add or replace a health check")
         .json_body::<PutCheckBody>()
         .body_bytes_max(BODY_BYTES_MAX)
@@ -98,7 +110,7 @@ pub(crate) fn routes(catalogue: &Arc<RegistryCache>) -> Routes {
             "Report a check's result",
         )
         .body_bytes_max(BODY_BYTES_MAX)
-        .extension(catalogue)
+        .with_handler_extension(catalogue)
 }
 
 pub(crate) fn registry_client(host: &Host) -> Registry {
@@ -187,33 +199,33 @@ async fn get_instance(
     found.map(Json).ok_or_else(|| unknown_instance_error(&service, &instance))
 }
 
-async fn register(
+async fn register_instance(
     State(host): State<Host>,
     Path((service, instance)): Path<(String, String)>,
     Query(params): Query<OwnerQueryParams>,
     JsonBody(registration): JsonBody<Registration>,
 ) -> Result<NoContent, Problem> {
-    params.registry(&host)?.register(&service, &instance, &registration).await?;
+    params.client_for_owner(&host)?.register(&service, &instance, &registration).await?;
     Ok(NoContent)
 }
 
-async fn heartbeat(
+async fn heartbeat_instance(
     State(host): State<Host>,
     Path((service, instance)): Path<(String, String)>,
     Query(params): Query<OwnerQueryParams>,
 ) -> Result<NoContent, Problem> {
-    let renewed = params.registry(&host)?.heartbeat(&service, &instance).await?;
+    let renewed = params.client_for_owner(&host)?.heartbeat(&service, &instance).await?;
     renewed.map(|_| NoContent).ok_or_else(|| unknown_instance_error(&service, &instance))
 }
 
-async fn deregister(
+async fn deregister_instance(
     State(host): State<Host>,
     Path((service, instance)): Path<(String, String)>,
     Query(DeregisterParams { owner, force }): Query<DeregisterParams>,
 ) -> Result<NoContent, Problem> {
-    let registry = OwnerQueryParams { owner }.registry(&host)?;
+    let registry = OwnerQueryParams { owner }.client_for_owner(&host)?;
     let is_removed = match force {
-        true => registry.evict(&service, &instance).await?,
+        true => registry.force_deregister(&service, &instance).await?,
         false => registry.deregister(&service, &instance).await?,
     };
     is_removed.then_some(NoContent).ok_or_else(|| unknown_instance_error(&service, &instance))
@@ -230,7 +242,7 @@ async fn put_check(
         parse_check(&body).map_err(|error| Problem::bad_request(format!("no check: {error}")))?;
     let nothing_yet = CheckResult::new(HealthStatus::Critical, "not checked yet");
     let subject = CheckSubject::Program(&service, &instance);
-    let registry = params.registry(&host)?;
+    let registry = params.client_for_owner(&host)?;
     let exists = registry.ensure_check(subject, &name, &check, nothing_yet, options.to_fields()).await?;
     exists.then_some(NoContent).ok_or_else(|| unknown_instance_error(&service, &instance))
 }
@@ -258,8 +270,10 @@ async fn remove_check(
     Path((service, instance, name)): Path<(String, String, String)>,
     Query(params): Query<OwnerQueryParams>,
 ) -> Result<NoContent, Problem> {
-    let exists =
-        params.registry(&host)?.remove_check(CheckSubject::Program(&service, &instance), &name).await?;
+    let exists = params
+        .client_for_owner(&host)?
+        .remove_check(CheckSubject::Program(&service, &instance), &name)
+        .await?;
     exists.then_some(NoContent).ok_or_else(|| unknown_check_error(&name))
 }
 
@@ -270,7 +284,7 @@ async fn report_check(
     output: String,
 ) -> Result<NoContent, Problem> {
     let (subject, finding) = (CheckSubject::Program(&service, &instance), CheckResult::new(status, output));
-    let exists = params.registry(&host)?.report(subject, &name, &finding).await?;
+    let exists = params.client_for_owner(&host)?.report(subject, &name, &finding).await?;
     exists.then_some(NoContent).ok_or_else(|| unknown_check_error(&name))
 }
 

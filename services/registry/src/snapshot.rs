@@ -18,7 +18,7 @@ pub struct InstanceWithHealth {
     /// Its names and registration.
     #[serde(flatten)]
     pub instance: Instance,
-    /// The worst status of its checks and those of its [machine](Self::machine); passing if there are none.
+    /// The worst status of its checks and those of its [machine](Self::machine_name); passing if there are none.
     pub health: HealthStatus,
     /// Its checks, by their names.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -34,7 +34,7 @@ pub struct InstanceWithHealth {
 impl InstanceWithHealth {
     /// The name of the machine that it runs on: the one in its extra fields, or else the [one at its
     /// address](crate::machine_name_for_host).
-    pub fn machine(&self) -> String {
+    pub fn machine_name(&self) -> String {
         instance_machine_name(&self.instance.registration.address, &self.more)
     }
 }
@@ -72,7 +72,7 @@ pub(crate) enum DecodedRegistryValue {
 
 impl DecodedRegistryValue {
     /// `None` for foreign keys and malformed values.
-    pub(crate) fn decode(record: &Record) -> Option<Self> {
+    pub(crate) fn decode_record(record: &Record) -> Option<Self> {
         let key = std::str::from_utf8(&record.key).ok()?;
         let item = if key.starts_with(PREFIX) {
             serde_json::from_slice(&record.value).map(Self::Instance)
@@ -102,7 +102,7 @@ pub(crate) struct RegistrySnapshotBuilder {
 }
 
 impl RegistrySnapshotBuilder {
-    pub(crate) fn add(&mut self, key: &[u8], item: &DecodedRegistryValue, revision: Revision) {
+    pub(crate) fn add_record(&mut self, key: &[u8], item: &DecodedRegistryValue, revision: Revision) {
         match item {
             DecodedRegistryValue::Instance(entry) => {
                 let Some((instance, more)) = Instance::from_key_and_entry(key, entry.clone()) else { return };
@@ -111,9 +111,9 @@ impl RegistrySnapshotBuilder {
                 self.programs.insert(name, InstanceWithHealth { instance, health, checks, more, revision });
             }
             DecodedRegistryValue::Check(stored) => {
-                self.checks.extend(CheckId::parse(key).map(|id| (id, stored.clone())))
+                self.checks.extend(CheckId::from_store_key(key).map(|id| (id, stored.clone())))
             }
-            DecodedRegistryValue::Reported => self.reported.extend(CheckId::parse(key)),
+            DecodedRegistryValue::Reported => self.reported.extend(CheckId::from_store_key(key)),
             DecodedRegistryValue::Machine(more) => {
                 let Some((_, name)) = split_key(MACHINES, key) else { return };
                 self.machines.entry(unescape(name)).or_default().more = more.clone();
@@ -126,7 +126,7 @@ impl RegistrySnapshotBuilder {
 
     /// The machines that the gathered instances run on.
     pub(crate) fn machines_in_use(&self) -> BTreeSet<String> {
-        self.programs.values().map(InstanceWithHealth::machine).collect()
+        self.programs.values().map(InstanceWithHealth::machine_name).collect()
     }
 
     /// The nodes that the gathered instances name in Consul's catalog.
@@ -135,7 +135,7 @@ impl RegistrySnapshotBuilder {
         nodes.map(str::to_owned).collect()
     }
 
-    pub(crate) fn finish(mut self) -> RegistrySnapshot {
+    pub(crate) fn build_snapshot(mut self) -> RegistrySnapshot {
         for (id, stored) in std::mem::take(&mut self.checks) {
             let finding = stored.current_result(self.reported.contains(&id));
             let checked = CheckWithResult { check: stored.check, finding, more: stored.more };
@@ -148,7 +148,8 @@ impl RegistrySnapshotBuilder {
             }
         }
         for program in self.programs.values_mut() {
-            let machine = if self.machines.is_empty() { None } else { self.machines.get(&program.machine()) };
+            let machine =
+                if self.machines.is_empty() { None } else { self.machines.get(&program.machine_name()) };
             let checks = program.checks.values().chain(machine.into_iter().flat_map(|on| on.checks.values()));
             program.health = checks.map(|checked| checked.finding.status).max().unwrap_or_default();
         }
@@ -170,11 +171,11 @@ mod tests {
             let (version, revision) = (client::Version(1), Revision(1));
             let record =
                 Record { key: key.as_bytes().to_vec().into(), value: value.into(), version, revision };
-            if let Some(item) = DecodedRegistryValue::decode(&record) {
-                gathering.add(&record.key, &item, record.revision);
+            if let Some(item) = DecodedRegistryValue::decode_record(&record) {
+                gathering.add_record(&record.key, &item, record.revision);
             }
         }
-        gathering.finish()
+        gathering.build_snapshot()
     }
 
     /// An instance's health is that of its worst check, TTL reports expire, and leftovers of a removed instance are hidden.

@@ -25,7 +25,7 @@ impl OwnerLockFile {
     ///
     /// # Errors
     /// If the file cannot be written, or is not this user's.
-    pub(super) fn lock(folder: &Path, identity: impl Hash) -> io::Result<Option<Self>> {
+    pub(super) fn try_lock_owner_file(folder: &Path, identity: impl Hash) -> io::Result<Option<Self>> {
         let mut hasher = DefaultHasher::new();
         (geteuid().as_raw(), identity).hash(&mut hasher);
         let path = folder.join(format!("flotilla-run-{:016x}.owner", hasher.finish()));

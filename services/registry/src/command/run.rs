@@ -102,7 +102,7 @@ impl RunArgs {
         // A restart inherits the script's check, which is valid only if the restart has a script and the same TTL.
         let identity =
             (self.nodes.explicit_list(), &self.service, instance, self.check.as_ref().map(|_| self.ttl));
-        let file = match OwnerLockFile::lock(&std::env::temp_dir(), identity) {
+        let file = match OwnerLockFile::try_lock_owner_file(&std::env::temp_dir(), identity) {
             Ok(None) => return (Some(random_owner()), None),
             Ok(file) => file,
             Err(error) => {
@@ -146,15 +146,16 @@ impl RunArgs {
     }
 }
 
-pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
-    let mut signals = ForwardedSignalReceiver::catch()?;
+pub(super) async fn run_registered_program(args: RunArgs) -> Result<ExitCode, Failure> {
+    let mut signals = ForwardedSignalReceiver::install_handlers()?;
     let registrar = tokio::select! {
         registrar = args.build_registrar() => registrar?,
         code = signals.wait_for_termination() => return Ok(code),
     };
     let variables =
         [("FLOTILLA_SERVICE", registrar.service.clone()), ("FLOTILLA_INSTANCE", registrar.instance.clone())];
-    let mut program = SupervisedProcess::start(&args.command, &variables, DaemonizedChildPolicy::Terminate)?;
+    let mut program =
+        SupervisedProcess::start_program(&args.command, &variables, DaemonizedChildPolicy::Terminate)?;
     let ended = supervise_program(&registrar, &mut program, &mut signals).await;
     program.terminate(Instant::now() + END_TIME_MIN).await;
     ended
@@ -169,14 +170,14 @@ async fn supervise_program(
     let signal = tokio::select! {
         event = next_event(program, signals) => match event {
             ProgramStopEvent::Exited(code) => {
-                registrar.deregister().await;
+                registrar.deregister_instance().await;
                 return code;
             }
             ProgramStopEvent::Shutdown(signal) => signal,
         },
         refused = registrar.keep_registered() => return Err(refused.into()),
     };
-    registrar.deregister().await;
+    registrar.deregister_instance().await;
     // A second request ends the wait early.
     if let Ok(ProgramStopEvent::Exited(code)) = timeout(registrar.drain, next_event(program, signals)).await {
         return code;
@@ -224,7 +225,7 @@ impl InstanceRegistrar {
         }
         let mut was_conflict = false;
         loop {
-            let result = self.renew().await;
+            let result = self.renew_and_report_health().await;
             let is_conflict = result.as_ref().is_err_and(is_owner_conflict);
             if is_conflict && !was_conflict {
                 let Self { service, instance, .. } = self;
@@ -248,7 +249,7 @@ impl InstanceRegistrar {
     }
 
     /// Renews the registration and reports the check's result.
-    async fn renew(&self) -> Result<(), Error> {
+    async fn renew_and_report_health(&self) -> Result<(), Error> {
         self.registry.register(&self.service, &self.instance, &self.registration).await?;
         let Some(found) = self.run_check_script().await else { return Ok(()) };
         let subject = CheckSubject::Program(&self.service, &self.instance);
@@ -261,7 +262,7 @@ impl InstanceRegistrar {
 
     /// Runs the check, if there is one.
     async fn run_check_script(&self) -> Option<CheckResult> {
-        Some(self.script.as_ref()?.check(self.renewal_interval()).await)
+        Some(self.script.as_ref()?.run_health_check(self.renewal_interval()).await)
     }
 
     fn renewal_interval(&self) -> Duration {
@@ -271,7 +272,7 @@ impl InstanceRegistrar {
         }
     }
 
-    async fn deregister(&self) {
+    async fn deregister_instance(&self) {
         let left = timeout(DEREGISTER_TIMEOUT, self.registry.deregister(&self.service, &self.instance)).await;
         let why = match left {
             Ok(Err(error)) if !is_owner_conflict(&error) => error.to_string(),

@@ -14,8 +14,8 @@ pub(super) struct HealthCheckScript(pub(super) String);
 
 impl HealthCheckScript {
     /// Runs the script: exit code 0 is passing, 1 warning, and any other critical. Its output is the reason.
-    pub(super) async fn check(&self, within: Duration) -> CheckResult {
-        match timeout(within, self.run()).await {
+    pub(super) async fn run_health_check(&self, within: Duration) -> CheckResult {
+        match timeout(within, self.capture_script_output()).await {
             Ok(Ok(ended)) => {
                 let status = match ended.status.code() {
                     Some(0) => HealthStatus::Passing,
@@ -34,7 +34,7 @@ impl HealthCheckScript {
         }
     }
 
-    async fn run(&self) -> io::Result<Output> {
+    async fn capture_script_output(&self) -> io::Result<Output> {
         let mut command = Command::new("sh");
         command.args(["-c", &self.0]).process_group(0).kill_on_drop(true);
         let shell = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
@@ -59,10 +59,10 @@ mod tests {
             ("exit 2", HealthStatus::Critical, ""),
             ("kill -9 $$", HealthStatus::Critical, ""),
         ] {
-            let found = HealthCheckScript(script.to_owned()).check(Duration::from_secs(60)).await;
+            let found = HealthCheckScript(script.to_owned()).run_health_check(Duration::from_secs(60)).await;
             assert_eq!(found, CheckResult::new(status, output), "{script}");
         }
-        let late = HealthCheckScript("sleep 60".to_owned()).check(Duration::from_millis(10)).await;
+        let late = HealthCheckScript("sleep 60".to_owned()).run_health_check(Duration::from_millis(10)).await;
         assert_eq!(late.status, HealthStatus::Critical);
     }
 }

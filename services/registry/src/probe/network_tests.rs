@@ -9,14 +9,14 @@ use tokio::sync::mpsc;
 use tokio_rustls::TlsAcceptor;
 
 /// Answers one request per connection as if it kept the connection, and drops it when more arrives. `/moved` redirects to `/`.
-struct Server {
+struct FakeHttpServer {
     address: SocketAddr,
     /// Each request in lower case, after the TLS server name if there was one.
     requests: mpsc::UnboundedReceiver<String>,
 }
 
-impl Server {
-    async fn start(tls: Option<TlsAcceptor>) -> Self {
+impl FakeHttpServer {
+    async fn start_server(tls: Option<TlsAcceptor>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("it has an address");
         let (sender, requests) = mpsc::unbounded_channel();
@@ -24,10 +24,10 @@ impl Server {
             while let Ok((stream, _)) = listener.accept().await {
                 let (tls, sender) = (tls.clone(), sender.clone());
                 tokio::spawn(async move {
-                    let Some(tls) = tls else { return serve(stream, String::new(), sender).await };
+                    let Some(tls) = tls else { return serve_connection(stream, String::new(), sender).await };
                     let stream = tls.accept(stream).await?;
                     let name = stream.get_ref().1.server_name().unwrap_or_default().to_owned();
-                    serve(stream, name + " ", sender).await
+                    serve_connection(stream, name + " ", sender).await
                 });
             }
         });
@@ -35,7 +35,7 @@ impl Server {
     }
 }
 
-async fn serve(
+async fn serve_connection(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     mut request: String,
     requests: mpsc::UnboundedSender<String>,
@@ -58,20 +58,24 @@ fn self_signed() -> TlsAcceptor {
     Arc::new(builder.with_single_cert(vec![made.cert.der().clone()], key).expect("a pair")).into()
 }
 
-fn http(url: String) -> Check {
+fn http_check(url: String) -> Check {
     Check { http: Some(url), timeout_ms: 60_000, ..Check::default() }
 }
 
-async fn probe(check: &Check, options: &CheckOptions) -> CheckResult {
-    HealthProber::new().expect("a client").probe(check, options).await.expect("it is no TTL check")
+async fn probe_once(check: &Check, options: &CheckOptions) -> CheckResult {
+    HealthProber::new()
+        .expect("a client")
+        .probe_with_options(check, options)
+        .await
+        .expect("it is no TTL check")
 }
 
 /// A server that closes each kept connection as the next request arrives passes every probe.
 #[tokio::test]
 async fn a_closed_idle_connection_is_no_failure() {
-    let (server, prober) = (Server::start(None).await, HealthProber::new().unwrap());
+    let (server, prober) = (FakeHttpServer::start_server(None).await, HealthProber::new().unwrap());
     for path in ["", "", "moved", ""] {
-        let finding = prober.ask(&http(format!("http://{}/{path}", server.address))).await.unwrap();
+        let finding = prober.ask(&http_check(format!("http://{}/{path}", server.address))).await.unwrap();
         assert_eq!(finding.status, HealthStatus::Passing, "{finding:?}");
     }
 }
@@ -79,31 +83,32 @@ async fn a_closed_idle_connection_is_no_failure() {
 /// A probe sends its method, headers and body, and does not follow redirects if its options disable them.
 #[tokio::test]
 async fn http_options_reach_the_server() {
-    let mut server = Server::start(None).await;
+    let mut server = FakeHttpServer::start_server(None).await;
     let headers = [("Host".into(), vec!["shop".into()]), ("X-A".into(), vec!["1".into(), "2".into()])].into();
-    let check = Check { method: Some("POST".into()), headers, ..http(format!("http://{}/", server.address)) };
+    let check =
+        Check { method: Some("POST".into()), headers, ..http_check(format!("http://{}/", server.address)) };
     let options = CheckOptions { body: Some("ping".into()), ..CheckOptions::default() };
-    assert_eq!(probe(&check, &options).await.status, HealthStatus::Passing);
+    assert_eq!(probe_once(&check, &options).await.status, HealthStatus::Passing);
     let request = server.requests.recv().await.unwrap();
     for part in ["post / ", "host: shop\r\n", "x-a: 1\r\nx-a: 2\r\n", "\r\n\r\nping"] {
         assert!(request.contains(part), "{part:?} in {request:?}");
     }
     let options = CheckOptions { disable_redirects: true, ..CheckOptions::default() };
-    let finding = probe(&http(format!("http://{}/moved", server.address)), &options).await;
+    let finding = probe_once(&http_check(format!("http://{}/moved", server.address)), &options).await;
     assert!(finding.status == HealthStatus::Critical && finding.output.ends_with("302 Found"), "{finding:?}");
 }
 
 /// A self-signed certificate passes only without verification, and the server name changes SNI but not `Host`.
 #[tokio::test]
 async fn tls_options_are_honoured() {
-    let mut server = Server::start(Some(self_signed())).await;
-    let https = http(format!("https://{}/", server.address));
+    let mut server = FakeHttpServer::start_server(Some(self_signed())).await;
+    let https = http_check(format!("https://{}/", server.address));
     let tcp = Check { http: None, tcp: Some(server.address.to_string()), ..https.clone() };
     let name = Some("db.internal".to_owned());
     let verifying = CheckOptions { tcp_use_tls: true, tls_server_name: name, ..CheckOptions::default() };
     let skipping = CheckOptions { tls_skip_verify: true, ..verifying.clone() };
     for check in [&https, &tcp] {
-        let (refused, accepted) = (probe(check, &verifying).await, probe(check, &skipping).await);
+        let (refused, accepted) = (probe_once(check, &verifying).await, probe_once(check, &skipping).await);
         assert_eq!(
             (refused.status, accepted.status),
             (HealthStatus::Critical, HealthStatus::Passing),
@@ -113,5 +118,5 @@ async fn tls_options_are_honoured() {
     let request = server.requests.recv().await.unwrap();
     assert!(request.starts_with("db.internal get / "), "{request}");
     assert!(request.contains(&format!("host: {}\r\n", server.address)), "{request}");
-    assert_eq!(probe(&tcp, &CheckOptions::default()).await.status, HealthStatus::Passing);
+    assert_eq!(probe_once(&tcp, &CheckOptions::default()).await.status, HealthStatus::Passing);
 }
