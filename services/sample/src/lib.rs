@@ -6,7 +6,9 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use client::{Client, Error, Version};
 use futures_util::{Stream, stream};
 use maud::html;
-use service_host::{Command, Connection, Failure, Host, Listener, Markup, Page, PageRequest, Parts, Problem};
+use service_host::{
+    Command, Connection, ConsolePage, ConsolePageRequest, Failure, Host, Listener, Markup, Parts, Problem,
+};
 use service_host::{Right, Routes, Service, Settings, Task};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -56,13 +58,13 @@ impl Service for Sample {
                 "addNotice",
                 "Pin a notice, which is one line of text",
             )
-            .status(201)
+            .with_success_status(201)
             .route("GET /events", Right::Read, stream_board, "watch", "Stream the board after each change");
         Parts::new()
             .routes(routes)
             .door(Listener::tcp("lines", Right::Write, serve_connection))
             .task(Task::on_one_node("trim", trim_board))
-            .page(Page::new("Notices", render_page))
+            .page(ConsolePage::new("Notices", render_page))
     }
 }
 
@@ -148,7 +150,7 @@ async fn trim_board(host: Host) -> Result<(), Failure> {
 }
 
 /// `/sample` in the console.
-async fn render_page(host: Host, _request: PageRequest) -> Result<Markup, Failure> {
+async fn render_page(host: Host, _request: ConsolePageRequest) -> Result<Markup, Failure> {
     let (text, _) = read_board(&host.space()).await?;
     Ok(html! {
         ul { @for notice in text.lines().rev() { li { (notice) } } }
