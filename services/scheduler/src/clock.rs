@@ -16,13 +16,13 @@ pub(crate) const STEP_MS_MIN: u64 = 1_000;
 
 /// Cluster time, with the last wall-clock step that the reader observed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ClusterTimeReading {
+pub(crate) struct TimeWithLastStep {
     pub(crate) time: ClusterTime,
     /// The cluster time at which the reader last saw wall time step forward.
     pub(crate) stepped_at_ms: Option<u64>,
 }
 
-impl From<ClusterTime> for ClusterTimeReading {
+impl From<ClusterTime> for TimeWithLastStep {
     fn from(time: ClusterTime) -> Self {
         Self { time, stepped_at_ms: None }
     }
@@ -30,19 +30,19 @@ impl From<ClusterTime> for ClusterTimeReading {
 
 /// Reads cluster time and notices forward steps of wall time. It stays valid across pauses of the process.
 #[derive(Debug, Default)]
-pub(crate) struct ClockStepDetector(Mutex<Option<(ClusterTimeReading, Instant)>>);
+pub(crate) struct ClockStepDetector(Mutex<Option<(TimeWithLastStep, Instant)>>);
 
 impl ClockStepDetector {
-    pub(crate) async fn read(&self, client: &Client) -> Result<ClusterTimeReading, Error> {
-        Ok(self.observe(client.time().await?))
+    pub(crate) async fn read_cluster_time(&self, client: &Client) -> Result<TimeWithLastStep, Error> {
+        Ok(self.detect_step(client.time().await?))
     }
 
     /// Like `read`, but bypasses the node's cache, which lags after a pause that no local clock shows.
-    pub(crate) async fn read_fresh(&self, client: &Client) -> Result<ClusterTimeReading, Error> {
-        Ok(self.observe(client.fresh_time().await?))
+    pub(crate) async fn read_fresh(&self, client: &Client) -> Result<TimeWithLastStep, Error> {
+        Ok(self.detect_step(client.fresh_time().await?))
     }
 
-    fn observe(&self, time: ClusterTime) -> ClusterTimeReading {
+    fn detect_step(&self, time: ClusterTime) -> TimeWithLastStep {
         let mut last = self.0.lock();
         let stepped_at_ms = last.and_then(|(before, read_at)| {
             // Use the upper bound: it does not fall behind when a failover briefly stalls cluster time, which the offset
@@ -53,7 +53,7 @@ impl ClockStepDetector {
                 && time.wall_offset_ms() >= before.time.wall_offset_ms().saturating_add_unsigned(STEP_MS_MIN);
             if has_stepped { Some(time.earliest_ms()) } else { before.stepped_at_ms }
         });
-        let reading = ClusterTimeReading { time, stepped_at_ms };
+        let reading = TimeWithLastStep { time, stepped_at_ms };
         *last = Some((reading, Instant::now()));
         reading
     }
@@ -70,7 +70,7 @@ mod tests {
     async fn steps_differ_from_outages_and_pauses() {
         let detector = ClockStepDetector::default();
         let stepped_at = |cluster_ms, offset_ms| {
-            detector.observe(ClusterTime::new(cluster_ms, cluster_ms, offset_ms)).stepped_at_ms
+            detector.detect_step(ClusterTime::new(cluster_ms, cluster_ms, offset_ms)).stepped_at_ms
         };
         assert_eq!(stepped_at(1_000, 0), None);
         advance(Duration::from_secs(100)).await;
@@ -84,7 +84,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_failover_is_no_step() {
         let detector = ClockStepDetector::default();
-        detector.observe(ClusterTime::new(1_000, 2_400, 0));
-        assert_eq!(detector.observe(ClusterTime::new(1_000, 2_400, 1_400)).stepped_at_ms, None);
+        detector.detect_step(ClusterTime::new(1_000, 2_400, 0));
+        assert_eq!(detector.detect_step(ClusterTime::new(1_000, 2_400, 1_400)).stepped_at_ms, None);
     }
 }

@@ -95,14 +95,22 @@ pub(crate) async fn run(args: ScheduleArgs) -> Result<(), Failure> {
         return Err(Failure::Usage("only list and history have --output json".to_owned()));
     }
     let client = args.nodes.connect().await.map_err(|failure| failure.or_exit_code(EXIT_CLUSTER))?;
-    execute(&client, command, args.output.unwrap_or_default()).await.map_err(|failure| match failure {
-        // Only a schedule can be missing here.
-        Failure::NotFound => Failure::failed("there is no such schedule; `flotilla schedule` lists them"),
-        other => Failure::Failed(other.to_string()),
+    execute_subcommand(&client, command, args.output.unwrap_or_default()).await.map_err(|failure| {
+        match failure {
+            // Only a schedule can be missing here.
+            Failure::NotFound => {
+                Failure::from_error("there is no such schedule; `flotilla schedule` lists them")
+            }
+            other => Failure::Failed(other.to_string()),
+        }
     })
 }
 
-async fn execute(client: &Client, command: ScheduleCommand, output: OutputFormat) -> Result<(), Failure> {
+async fn execute_subcommand(
+    client: &Client,
+    command: ScheduleCommand,
+    output: OutputFormat,
+) -> Result<(), Failure> {
     let schedules = SchedulerClient::new(client);
     match command {
         ScheduleCommand::Add(args) => args.add_schedule(client).await,
@@ -131,7 +139,7 @@ async fn execute(client: &Client, command: ScheduleCommand, output: OutputFormat
         ScheduleCommand::Pause(ScheduleNameArgs { name }) => Ok(schedules.pause(&name, true).await?),
         ScheduleCommand::Resume(ScheduleNameArgs { name }) => Ok(schedules.pause(&name, false).await?),
         ScheduleCommand::Remove { of: ScheduleNameArgs { name }, force } => {
-            report::print_removal(&name, &schedules.delete(&name, force).await?)
+            report::print_removal(&name, &schedules.delete_schedule(&name, force).await?)
         }
     }
 }

@@ -111,10 +111,10 @@ impl CrontabParser<'_> {
         }
         // An invalid zone is kept too, so that the jobs below it are rejected instead of running at the wrong times.
         self.variables.insert(name.to_owned(), value.to_owned());
-        if name == "CRON_TZ" { parse_zone(self.zone()).map(drop) } else { Ok(()) }
+        if name == "CRON_TZ" { parse_zone(self.current_time_zone()).map(drop) } else { Ok(()) }
     }
 
-    fn zone(&self) -> &str {
+    fn current_time_zone(&self) -> &str {
         self.variables.get("CRON_TZ").map(String::as_str).filter(|zone| !zone.is_empty()).unwrap_or(self.zone)
     }
 
@@ -128,7 +128,7 @@ impl CrontabParser<'_> {
             "RANDOM_DELAY" | "DELAY" | "START_HOURS_RANGE" | "PERSISTENT" | "BATCH" => {
                 "jobs start at their time, and the variable only reaches their environment"
             }
-            "TZ" if value != self.zone() => {
+            "TZ" if value != self.current_time_zone() => {
                 "as in cron, TZ only reaches the environment; CRON_TZ or --zone sets the zone of the run times"
             }
             _ => return None,
@@ -147,7 +147,7 @@ impl CrontabParser<'_> {
                 split_user_field(rest).map(|(user, command)| (Some(user.to_owned()), command))?
             }
         };
-        let when = ScheduleTrigger::Cron { cron, zone: self.zone().to_owned() }.normalized();
+        let when = ScheduleTrigger::Cron { cron, zone: self.current_time_zone().to_owned() }.normalized();
         if ParsedTrigger::new(&when, 0)?.next_due_ms(0).is_none() {
             return Err("the job would never be due".to_owned());
         }

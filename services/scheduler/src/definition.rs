@@ -21,7 +21,7 @@ use service_work::{UploadedFile, WorkClient};
 /// The maximum length of a chain of schedules.
 const CHAIN_MAX: usize = 16;
 
-/// The outcome of [`SchedulerClient::apply`].
+/// The outcome of [`SchedulerClient::apply_schedule`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ApplyOutcome {
@@ -34,19 +34,19 @@ pub enum ApplyOutcome {
 }
 
 impl SchedulerClient {
-    /// As [`apply`](Self::apply), without the outcome.
+    /// As [`apply`](Self::apply_schedule), without the outcome.
     ///
     /// # Errors
     /// [`Error::Rejected`] with the reason if the schedule is invalid.
     pub async fn put(&self, name: &str, schedule: &Schedule) -> Result<(), Error> {
-        self.apply(name, schedule).await.map(drop)
+        self.apply_schedule(name, schedule).await.map(drop)
     }
 
     /// Creates or changes a schedule. Runs in progress continue; if the times change, there is no catch-up for earlier ones.
     ///
     /// # Errors
     /// [`Error::Rejected`] with the reason if the schedule is invalid or refers to something that does not exist.
-    pub async fn apply(&self, name: &str, schedule: &Schedule) -> Result<ApplyOutcome, Error> {
+    pub async fn apply_schedule(&self, name: &str, schedule: &Schedule) -> Result<ApplyOutcome, Error> {
         check_name(name)?;
         let schedule = &Schedule { when: schedule.when.normalized(), ..schedule.clone() };
         let (holder, files) = (file_holder_name(name), schedule.target.files());
@@ -58,9 +58,9 @@ impl SchedulerClient {
             let time = self.root.fresh_time().await?;
             // Unchanged times may be in the past.
             let has_same_times = found.as_ref().is_some_and(|found| found.schedule.when == schedule.when);
-            schedule.check(name, if has_same_times { 0 } else { time.wall_ms() })?;
+            schedule.validate_and_parse_trigger(name, if has_same_times { 0 } else { time.wall_ms() })?;
             self.check_inputs(&schedule.target).await?;
-            let predecessors = self.predecessors(name, &schedule.when).await?;
+            let predecessors = self.transitive_predecessors(name, &schedule.when).await?;
             if found.is_none() {
                 self.create_spaces().await?;
             }
@@ -88,19 +88,23 @@ impl SchedulerClient {
         }
     }
 
-    /// Checks a schedule as [`apply`](Self::apply) checks a new one, and writes nothing.
+    /// Checks a schedule as [`apply`](Self::apply_schedule) checks a new one, and writes nothing.
     ///
     /// # Errors
-    /// As [`apply`](Self::apply).
-    pub async fn validate(&self, name: &str, schedule: &Schedule) -> Result<(), Error> {
+    /// As [`apply`](Self::apply_schedule).
+    pub async fn validate_schedule(&self, name: &str, schedule: &Schedule) -> Result<(), Error> {
         let schedule = Schedule { when: schedule.when.normalized(), ..schedule.clone() };
-        schedule.check(name, self.now_ms().await?)?;
+        schedule.validate_and_parse_trigger(name, self.now_ms().await?)?;
         self.check_inputs(&schedule.target).await?;
-        self.predecessors(name, &schedule.when).await.map(drop)
+        self.transitive_predecessors(name, &schedule.when).await.map(drop)
     }
 
     /// The keys and values of this schedule's direct and indirect predecessors.
-    async fn predecessors(&self, name: &str, when: &ScheduleTrigger) -> Result<Vec<(String, Value)>, Error> {
+    async fn transitive_predecessors(
+        &self,
+        name: &str,
+        when: &ScheduleTrigger,
+    ) -> Result<Vec<(String, Value)>, Error> {
         let (mut chain, mut path, mut when) = (Vec::new(), name.to_owned(), when.clone());
         while let ScheduleTrigger::After { after } = when {
             path = format!("{path} after {after}");
@@ -164,19 +168,19 @@ impl SchedulerClient {
         Ok(())
     }
 
-    /// As [`delete`](Self::delete) without `force`.
+    /// As [`delete`](Self::delete_schedule) without `force`.
     ///
     /// # Errors
     /// As `delete`.
     pub async fn remove(&self, name: &str) -> Result<(), Error> {
-        self.delete(name, false).await.map(drop)
+        self.delete_schedule(name, false).await.map(drop)
     }
 
     /// Removes a schedule with its history and logs, cancels its runs in progress, and returns those as they were.
     ///
     /// # Errors
     /// [`Error::NotFound`] if there is no such schedule; without `force`, [`Error::Rejected`] if others follow it.
-    pub async fn delete(&self, name: &str, force: bool) -> Result<Vec<ActiveRunStatus>, Error> {
+    pub async fn delete_schedule(&self, name: &str, force: bool) -> Result<Vec<ActiveRunStatus>, Error> {
         check_name(name)?;
         // Set once a transaction was sent: if its reply is lost, the schedule may be gone while its runs still need cleanup.
         let mut active = None;
@@ -184,7 +188,8 @@ impl SchedulerClient {
             if !force {
                 self.reject_if_followed(name).await?;
             }
-            active = Some(self.active_runs(name, &found.state, &self.orders.roster().await?).await?);
+            active =
+                Some(self.active_runs(name, &found.state, &self.orders.fetch_worker_roster().await?).await?);
             let unchanged = (self.space.transaction())
                 .when(state_key(name), Value::unchanged(Some(&found.state_value)))
                 .when(schedule_key(name), Value::unchanged(Some(&found.schedule_value)));

@@ -7,7 +7,7 @@
 //!   schedules ────────────────┴─▶ ownership ──▶ decide, commit, execute ──▶ wait for its time, its runs, or a change
 //! ```
 
-use crate::clock::{ClockStepDetector, ClusterTimeReading};
+use crate::clock::{ClockStepDetector, TimeWithLastStep};
 use crate::executors::{HttpRequestExecutor, MapReduceJobExecutor, PublishExecutor, WAITERS_MAX};
 use crate::model::{EndedRun, RunOutcome, RunTaskResult, ScheduleDecision, UnfinishedRun};
 use crate::peers;
@@ -180,8 +180,8 @@ impl ScheduleDriver {
         self.jobs.watch_jobs(self.host.client(), &format!("{}/", crate::SPACE)).await
     }
 
-    async fn read_clock(&self) -> Result<ClusterTimeReading, Error> {
-        self.shared.clock.read(self.host.client()).await
+    async fn read_clock(&self) -> Result<TimeWithLastStep, Error> {
+        self.shared.clock.read_cluster_time(self.host.client()).await
     }
 
     /// Runs one task for each schedule that this node owns.
@@ -294,7 +294,7 @@ impl ScheduleDriver {
         };
         let is_unstarted =
             |run: &UnfinishedRun| matches!(tasks.get(&run.id), Some(Some(task)) if task.attempt == 0);
-        let decided = state.decide(schedule, &times, now_ms, fate);
+        let decided = state.decide_next_state(schedule, &times, now_ms, fate);
         let decided = decided.account_for_unstarted(schedule, state, is_unstarted, now_ms);
         if decided.state != *state || !decided.ended.is_empty() {
             self.commit_decision(name, &found, (&decided, &timeline), ended).await?;
@@ -305,7 +305,11 @@ impl ScheduleDriver {
             let (job, task) = (run_job_name(name, &run.id), tasks.remove(&run.id).flatten());
             let is_over = task.as_ref().is_some_and(|task| task.state.is_over());
             if run.ending.is_some() && !is_over {
-                self.schedules.orders.with_fence(found.fence(name)).cancel(&job, None).await?;
+                self.schedules
+                    .orders
+                    .with_fence(found.state_unchanged_fence(name))
+                    .cancel(&job, None)
+                    .await?;
                 return Ok(true);
             }
             going.push(job);
@@ -416,7 +420,11 @@ impl ScheduleDriver {
                 });
                 for follower in followers {
                     let id = format!("{}-after", ended.id);
-                    match self.schedules.add_run(&follower, &id, Some(&found.fence(name))).await {
+                    match self
+                        .schedules
+                        .add_run(&follower, &id, Some(&found.state_unchanged_fence(name)))
+                        .await
+                    {
                         Ok(()) | Err(Error::NotFound) => {}
                         Err(Error::VersionMismatch { .. }) => return Ok(false),
                         Err(error) => return Err(error),
@@ -457,7 +465,7 @@ impl ScheduleDriver {
             // Wake up even without a next due time: a backward clock step may create one.
             let next_ms = found.state.next_decision_ms(&found.schedule, times).unwrap_or(u64::MAX);
             loop {
-                let ClusterTimeReading { time, .. } = self.read_clock().await?;
+                let TimeWithLastStep { time, .. } = self.read_clock().await?;
                 if next_ms <= time.wall_ms() || timeline.is_outdated(time) {
                     return Ok(());
                 }

@@ -52,7 +52,7 @@ pub use store::{SPACE, ScheduleWithState, SchedulerClient};
 pub use times::ScheduleTrigger;
 
 use service_cli::{CliCommand, CommandHelpGroup};
-use service_host::{Host, Page, Parts, Service, Task};
+use service_host::{ConsolePage, Host, Parts, Service, Task};
 use std::sync::Arc;
 
 // Names from the last release, which programs may still use.
@@ -84,7 +84,7 @@ impl Service for SchedulerService {
         "Starts scheduled jobs, which workers run."
     }
 
-    fn requires(&self) -> &'static [&'static str] {
+    fn required_services(&self) -> &'static [&'static str] {
         &[service_work::SPACE, service_mapreduce::SPACE]
     }
 
@@ -111,6 +111,6 @@ impl Service for SchedulerService {
             .task(Task::on_every_node("runs", runs))
             // A restart would fail the requests in flight. The worker's leases decide whether it keeps them after a pause.
             .task(Task::on_every_node("requests", requests).survive_pauses())
-            .page(Page::new("Schedule", page::render_page))
+            .page(ConsolePage::new("Schedule", page::render_page))
     }
 }

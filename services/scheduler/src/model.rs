@@ -149,12 +149,12 @@ impl UnfinishedRun {
     }
 
     /// The run's deadline, if the schedule sets one.
-    fn deadline(&self, schedule: &Schedule) -> Option<u64> {
+    fn run_deadline_ms(&self, schedule: &Schedule) -> Option<u64> {
         self.at_ms.checked_add(schedule.deadline_ms?)
     }
 
     pub(crate) fn is_late(&self, schedule: &Schedule, now_ms: u64) -> bool {
-        self.deadline(schedule).is_some_and(|deadline| deadline <= now_ms)
+        self.run_deadline_ms(schedule).is_some_and(|deadline| deadline <= now_ms)
     }
 
     fn into_skipped(self, outcome: RunOutcome, why: String, now_ms: u64) -> EndedRun {
@@ -201,12 +201,12 @@ impl ScheduleState {
     pub(crate) fn next_decision_ms(&self, schedule: &Schedule, times: &impl DueTimes) -> Option<u64> {
         let due = if self.is_paused { None } else { times.next_due_ms(self.decided_ms) };
         let going = self.runs.iter().filter(|run| run.ending.is_none());
-        let late = going.filter_map(|run| run.deadline(schedule)).min();
+        let late = going.filter_map(|run| run.run_deadline_ms(schedule)).min();
         due.into_iter().chain(late).min()
     }
 
     /// Computes the next decision. `fate` returns the result of a submitted run that has ended.
-    pub(crate) fn decide(
+    pub(crate) fn decide_next_state(
         &self,
         schedule: &Schedule,
         times: &impl DueTimes,
@@ -428,7 +428,8 @@ mod tests {
         let times = timetable(schedule, state);
         let mut all = ScheduleDecision { state: state.clone(), ended: Vec::new() };
         loop {
-            let next = all.state.decide(schedule, &times, now_ms, |run| fates.get(&run.id).cloned());
+            let next =
+                all.state.decide_next_state(schedule, &times, now_ms, |run| fates.get(&run.id).cloned());
             if next.state == all.state && next.ended.is_empty() {
                 return all;
             }

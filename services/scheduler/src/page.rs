@@ -9,7 +9,7 @@ use crate::times::{ParsedTrigger, ScheduleTrigger};
 use maud::html;
 use service_cli::escape::shell_quote;
 use service_host::html::{render_table, url_encode};
-use service_host::{Failure, Host, Markup, PageRequest};
+use service_host::{ConsolePageRequest, Failure, Host, Markup};
 use service_work::WORKDIR_VARIABLE;
 use service_work::html::{live_view, post_button};
 
@@ -68,11 +68,11 @@ fn action_button(path: &str, word: &str) -> Markup {
 }
 
 /// Renders `/schedule` in the console, or one schedule with `?name=…`.
-pub(crate) async fn render_page(host: Host, request: PageRequest) -> Result<Markup, Failure> {
+pub(crate) async fn render_page(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
     let schedules = SchedulerClient::new(host.client());
     let fresh = match request.query.get("name") {
-        None => render_schedule_list(&schedules.statuses().await?),
-        Some(asked) => match schedules.status(asked).await {
+        None => render_schedule_list(&schedules.list_schedule_statuses().await?),
+        Some(asked) => match schedules.fetch_schedule_status(asked).await {
             Ok(status) => render_schedule(&status, schedules.now_ms().await?, &schedules.ended(asked).await?),
             Err(client::Error::NotFound) => {
                 html! { p.soft { "There is no such schedule." } p { a href="/schedule" { "All schedules" } } }

@@ -34,7 +34,7 @@ pub struct ClockChangePreview {
 }
 
 pub(crate) fn format_local_time(ms: u64, times: &ParsedTrigger) -> String {
-    to_zoned(ms, &times.zone()).strftime("%a %Y-%m-%d %H:%M:%S %:z").to_string()
+    to_zoned(ms, &times.display_time_zone()).strftime("%a %Y-%m-%d %H:%M:%S %:z").to_string()
 }
 
 fn format_due_times(times: &ParsedTrigger, after_ms: u64, until_ms: u64, most: usize) -> Vec<String> {

@@ -75,7 +75,7 @@ pub(crate) fn routes() -> Routes {
             "getOutput",
             "Download a run's exact output",
         )
-        .describe(|doc| doc.responses(&[ResponseDoc::new(204, "The run has not started.")]))
+        .extend_route_doc(|doc| doc.with_responses(&[ResponseDoc::new(204, "The run has not started.")]))
         .route("POST /{name}/runs/{run}/cancel", Write, cancel_run, "cancelRun", "Cancel a run")
         .route("POST /{name}/pause", Write, pause_schedule, "pause", "Pause a schedule")
         .route("POST /{name}/resume", Write, resume_schedule, "resume", "Resume a paused schedule")
@@ -104,20 +104,20 @@ fn into_no_content(result: Result<(), client::Error>, name: &str) -> Result<NoCo
 
 /// Clients of older releases ask every node for the time.
 async fn get_time(State(host): State<Host>) -> Result<String, Problem> {
-    Ok(host.time().await?.wall_ms().to_string())
+    Ok(host.cluster_time().await?.wall_ms().to_string())
 }
 
 /// Also creates the service's space, if it is missing.
 async fn list_schedules(State(host): State<Host>) -> Result<Json<Vec<ScheduleStatus>>, Problem> {
     host.space().get(crate::store::SCHEDULES).await?;
-    Ok(Json(scheduler_client(&host).statuses().await?))
+    Ok(Json(scheduler_client(&host).list_schedule_statuses().await?))
 }
 
 async fn get_schedule(
     State(host): State<Host>,
     Path(name): Path<String>,
 ) -> Result<Json<ScheduleStatus>, Problem> {
-    map_not_found(scheduler_client(&host).status(&name).await, &name).map(Json)
+    map_not_found(scheduler_client(&host).fetch_schedule_status(&name).await, &name).map(Json)
 }
 
 async fn put_schedule(
@@ -134,7 +134,7 @@ async fn remove_schedule(
     Path(name): Path<String>,
     Query(RemoveQuery { force }): Query<RemoveQuery>,
 ) -> Result<NoContent, Problem> {
-    into_no_content(scheduler_client(&host).delete(&name, force).await.map(drop), &name)
+    into_no_content(scheduler_client(&host).delete_schedule(&name, force).await.map(drop), &name)
 }
 
 async fn preview_schedule(

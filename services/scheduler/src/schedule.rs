@@ -198,21 +198,21 @@ impl RunTarget {
         }
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn validate_run_target(&self) -> Result<(), String> {
         match self {
-            Self::Program(program) => program.check(),
-            Self::MapReduce(job) => job.check().map_err(|error| match error {
+            Self::Program(program) => program.validate_program_target(),
+            Self::MapReduce(job) => job.validate().map_err(|error| match error {
                 Error::Rejected { message, .. } => message,
                 error => error.to_string(),
             }),
-            Self::Request(request) => request.check(),
+            Self::Request(request) => request.validate_http_target(),
             Self::Message(MessageTarget { topic, .. }) => check_topic(topic),
         }
     }
 }
 
 impl ProgramTarget {
-    fn check(&self) -> Result<(), String> {
+    fn validate_program_target(&self) -> Result<(), String> {
         if self.command.first().is_none_or(String::is_empty) {
             return Err("the command is empty".to_owned());
         }
@@ -230,7 +230,7 @@ impl ProgramTarget {
 }
 
 impl HttpTarget {
-    fn check(&self) -> Result<(), String> {
+    fn validate_http_target(&self) -> Result<(), String> {
         let Self { url, method, headers, .. } = self;
         if !Url::parse(url).is_ok_and(|url| matches!(url.scheme(), "http" | "https") && url.has_host()) {
             return Err(format!("url must begin with http:// or https:// and have a host: {url:?}"));
@@ -273,7 +273,11 @@ impl Schedule {
     }
 
     /// Validates the schedule and returns its due times.
-    pub(crate) fn check(&self, name: &str, since_ms: u64) -> Result<ParsedTrigger, Error> {
+    pub(crate) fn validate_and_parse_trigger(
+        &self,
+        name: &str,
+        since_ms: u64,
+    ) -> Result<ParsedTrigger, Error> {
         check_name(name)?;
         self.check_fields(name, since_ms).map_err(bad_request)
     }
@@ -283,12 +287,12 @@ impl Schedule {
         if matches!(name, "." | "..") {
             return Err(format!("a schedule's name needs more than dots: {name:?}"));
         }
-        self.target.check()?;
+        self.target.validate_run_target()?;
         match &self.on_failure {
             Some(RunTarget::Program(_) | RunTarget::MapReduce(_)) => {
                 return Err("on_failure is a request or a message".to_owned());
             }
-            Some(told) => told.check()?,
+            Some(told) => told.validate_run_target()?,
             None => {}
         }
         match &self.when {
@@ -346,7 +350,7 @@ mod tests {
     fn schedules_are_read() {
         let program = json!({"program": {"command": ["true"]}});
         let good = read(json!({"cron": "0 3 * * *", "zone": "Europe/Oslo"}), program.clone()).unwrap();
-        good.check("backup", 5).unwrap();
+        good.validate_and_parse_trigger("backup", 5).unwrap();
         assert_eq!(
             (good.overlap, good.missed, good.keep),
             (OverlapPolicy::Skip, MissedRunPolicy::Once, KEEP_DEFAULT)
@@ -379,10 +383,18 @@ mod tests {
                 "absolute",
             ),
         ] {
-            let why = read(when, target).unwrap().check("backup", 5).map(drop).unwrap_err().to_string();
+            let why = read(when, target)
+                .unwrap()
+                .validate_and_parse_trigger("backup", 5)
+                .map(drop)
+                .unwrap_err()
+                .to_string();
             assert!(why.contains(word), "{word}: {why}");
         }
         assert!(read(json!({"every_ms": 5000}), json!({"shell": "rm"})).is_err());
-        assert!(good.check("a b", 5).is_err() && good.check("", 5).is_err());
+        assert!(
+            good.validate_and_parse_trigger("a b", 5).is_err()
+                && good.validate_and_parse_trigger("", 5).is_err()
+        );
     }
 }

@@ -87,10 +87,10 @@ impl SchedulerClient {
     ///
     /// # Errors
     /// As any read.
-    pub async fn statuses(&self) -> Result<Vec<ScheduleStatus>, Error> {
+    pub async fn list_schedule_statuses(&self) -> Result<Vec<ScheduleStatus>, Error> {
         let all = self.all().await?;
         let names: HashSet<String> = all.iter().map(|known| known.name.clone()).collect();
-        let (last, roster) = (self.last_results(RUNS).await?, self.orders.roster().await?);
+        let (last, roster) = (self.last_results(RUNS).await?, self.orders.fetch_worker_roster().await?);
         let statuses: Vec<_> = (all.into_iter())
             .map(|known| {
                 let is_orphan =
@@ -106,14 +106,14 @@ impl SchedulerClient {
     ///
     /// # Errors
     /// [`Error::NotFound`] if there is no such schedule.
-    pub async fn status(&self, name: &str) -> Result<ScheduleStatus, Error> {
+    pub async fn fetch_schedule_status(&self, name: &str) -> Result<ScheduleStatus, Error> {
         let known = self.get(name).await?.ok_or(Error::NotFound)?;
         let last = self.last_results(&runs_key_prefix(name)).await?.remove(name);
         let is_orphan = match &known.schedule.when {
             ScheduleTrigger::After { after } => self.load_schedule(after).await?.is_none(),
             _ => false,
         };
-        self.build_status(known, last, is_orphan, &self.orders.roster().await?).await
+        self.build_status(known, last, is_orphan, &self.orders.fetch_worker_roster().await?).await
     }
 
     /// The run of that name. Without a name, the latest that has started, or else the latest.
@@ -122,7 +122,7 @@ impl SchedulerClient {
     /// [`Error::NotFound`] if there is no such schedule; [`Error::Rejected`] with [`Code::NotFound`] if it has no such run.
     pub async fn run_status(&self, name: &str, id: Option<&str>) -> Result<RunStatus, Error> {
         let known = self.get(name).await?.ok_or(Error::NotFound)?;
-        let active = self.active_runs(name, &known.state, &self.orders.roster().await?).await?;
+        let active = self.active_runs(name, &known.state, &self.orders.fetch_worker_roster().await?).await?;
         // Read second, so that a run that ends meanwhile is not missed.
         let ended = self.ended(name).await?;
         let runs =
@@ -145,15 +145,15 @@ impl SchedulerClient {
     ///
     /// # Errors
     /// As any read.
-    pub async fn task(&self, name: &str, id: &str) -> Result<Option<Task>, Error> {
+    pub async fn fetch_run_task(&self, name: &str, id: &str) -> Result<Option<Task>, Error> {
         check_name(name)?;
         self.orders.one(&run_job_name(name, id), TASK).await
     }
 
     /// The output of a run's last attempt.
     pub(crate) async fn run_output(&self, name: &str, id: &str) -> Result<Option<AttemptOutput>, Error> {
-        let Some(task) = self.task(name, id).await? else { return Ok(None) };
-        self.orders.output(&task, task.attempt).await.map(Some)
+        let Some(task) = self.fetch_run_task(name, id).await? else { return Ok(None) };
+        self.orders.read_attempt_output(&task, task.attempt).await.map(Some)
     }
 
     async fn build_status(
@@ -216,7 +216,7 @@ impl SchedulerClient {
             Some(StopReason::Cancelled) => (RunPhase::Ending, "stopping: cancelled".to_owned()),
             Some(StopReason::Replaced) => (RunPhase::Ending, "stopping: the next run replaces it".to_owned()),
             Some(StopReason::Late) => (RunPhase::Ending, "stopping: timed out".to_owned()),
-            None => match self.task(name, &run.id).await? {
+            None => match self.fetch_run_task(name, &run.id).await? {
                 Some(task) => self.task_status(&task, roster).await?,
                 None => (RunPhase::Waiting, "waiting for a node to hand it to a worker".to_owned()),
             },

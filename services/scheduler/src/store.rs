@@ -10,7 +10,7 @@
 //!
 //! A run is a job of `service_work`, named after its schedule and id. That job holds its program, attempts and output.
 
-use crate::clock::ClusterTimeReading;
+use crate::clock::TimeWithLastStep;
 use crate::model::{DueTimes, EndedRun, ScheduleDecision, ScheduleState, StopReason};
 use crate::preview::SchedulePreview;
 use crate::schedule::{Schedule, check_name};
@@ -129,7 +129,7 @@ impl VersionedSchedule {
     /// The state and the timeline, in line with the current wall time. Every change starts from these.
     pub(crate) fn clock_adjusted_state(
         &self,
-        reading: ClusterTimeReading,
+        reading: TimeWithLastStep,
     ) -> (ScheduleState, WallClockHistory) {
         let mut state = self.state.clone();
         let mut timeline =
@@ -139,14 +139,14 @@ impl VersionedSchedule {
     }
 
     /// Like `adjusted`, and also [repaired](WallClockHistory::rewind_if_far_ahead).
-    pub(crate) fn repaired_state(&self, reading: ClusterTimeReading) -> (ScheduleState, WallClockHistory) {
+    pub(crate) fn repaired_state(&self, reading: TimeWithLastStep) -> (ScheduleState, WallClockHistory) {
         let (mut state, mut timeline) = self.clock_adjusted_state(reading);
         timeline.rewind_if_far_ahead(&mut state, &self.schedule.when, reading.time.wall_ms());
         (state, timeline)
     }
 
     /// A fence that holds while the schedule's state is unchanged.
-    pub(crate) fn fence(&self, name: &str) -> WriteFence {
+    pub(crate) fn state_unchanged_fence(&self, name: &str) -> WriteFence {
         WriteFence::new(SPACE, state_key(name), &self.state_value)
     }
 }
@@ -251,11 +251,11 @@ impl SchedulerClient {
     /// As any read.
     pub async fn ended(&self, name: &str) -> Result<Vec<EndedRun>, Error> {
         check_name(name)?;
-        Ok(self.history(name).await?.iter().filter_map(|found| from_json(&found.value)).collect())
+        Ok(self.list_ended_runs(name).await?.iter().filter_map(|found| from_json(&found.value)).collect())
     }
 
     /// The records of runs that have ended, the latest first.
-    async fn history(&self, name: &str) -> Result<Vec<client::Record>, Error> {
+    async fn list_ended_runs(&self, name: &str) -> Result<Vec<client::Record>, Error> {
         let mut records = self.scan_records(&runs_key_prefix(name)).await?;
         if records.len() > 1 {
             let timeline = self.space.get(timeline_key(name)).await?;
@@ -276,7 +276,7 @@ impl SchedulerClient {
     /// # Errors
     /// As any read.
     pub async fn log(&self, name: &str, id: &str) -> Result<Vec<LogLine>, Error> {
-        match self.task(name, id).await? {
+        match self.fetch_run_task(name, id).await? {
             Some(task) => self.orders.log(&run_job_name(name, id), TASK, task.attempt, 0).await,
             None => Ok(Vec::new()),
         }
@@ -385,7 +385,7 @@ impl SchedulerClient {
     /// Prunes the history to the latest `keep` runs that started and `keep` that did not, because one long run can cause
     /// many skips.
     pub(crate) async fn prune_history(&self, name: &str, keep: usize) -> Result<(), Error> {
-        let ended = self.history(name).await?;
+        let ended = self.list_ended_runs(name).await?;
         let (mut kept, mut jobs, mut runs) = ([0, 0], Vec::new(), Vec::new());
         for found in &ended {
             let run = from_json::<EndedRun>(&found.value);

@@ -12,7 +12,7 @@
 //! covered until the new clock has lasted for [`PROBATION_MS`]. Times that a forward step jumped over are not skipped: they
 //! were never reached.
 
-use crate::clock::{ClusterTimeReading, STEP_MS_MIN};
+use crate::clock::{STEP_MS_MIN, TimeWithLastStep};
 use crate::model::{DueTimes, LATE_MS, ScheduleState};
 use crate::times::{ParsedTrigger, ScheduleTrigger, format_run_id};
 use client::ClusterTime;
@@ -95,7 +95,7 @@ impl WallClockHistory {
         &mut self,
         state: &mut ScheduleState,
         when: &ScheduleTrigger,
-        reading: ClusterTimeReading,
+        reading: TimeWithLastStep,
     ) {
         if self.is_outdated(reading.time) {
             self.apply_offset_change(state, matches!(when, ScheduleTrigger::Every { .. }), reading);
@@ -115,7 +115,7 @@ impl WallClockHistory {
             let until_ms = if now_ms <= self.probation_until_ms { state.decided_ms } else { now_ms };
             self.end_period(until_ms, now_ms);
             self.probation_until_ms = now_ms.saturating_add(PROBATION_MS);
-            self.rewind(state, matches!(when, ScheduleTrigger::Every { .. }), now_ms);
+            self.reopen_future_due_times(state, matches!(when, ScheduleTrigger::Every { .. }), now_ms);
         }
     }
 
@@ -123,7 +123,7 @@ impl WallClockHistory {
         &mut self,
         state: &mut ScheduleState,
         is_interval: bool,
-        ClusterTimeReading { time, stepped_at_ms }: ClusterTimeReading,
+        TimeWithLastStep { time, stepped_at_ms }: TimeWithLastStep,
     ) {
         let (now_ms, new_offset_ms) = (time.wall_ms(), time.wall_offset_ms());
         let shift_ms = new_offset_ms.saturating_sub(self.offset_ms);
@@ -149,7 +149,7 @@ impl WallClockHistory {
         } else if let Some(resumed_ms) = resumed_ms {
             state.decided_ms = state.decided_ms.max(resumed_ms.min(now_ms));
         } else if is_large && state.decided_ms > now_ms {
-            self.rewind(state, is_interval, now_ms);
+            self.reopen_future_due_times(state, is_interval, now_ms);
         }
         (self.offset_ms, self.offset_since_ms) = (new_offset_ms, time.latest_ms());
     }
@@ -171,7 +171,7 @@ impl WallClockHistory {
     }
 
     /// Makes the times after `now_ms` undecided again.
-    fn rewind(&mut self, state: &mut ScheduleState, is_interval: bool, now_ms: u64) {
+    fn reopen_future_due_times(&mut self, state: &mut ScheduleState, is_interval: bool, now_ms: u64) {
         if is_interval {
             self.shift_interval(state, now_ms.checked_signed_diff(state.decided_ms).unwrap_or(i64::MIN));
         } else {

@@ -138,7 +138,7 @@ impl ParsedTrigger {
     }
 
     /// The zone for display; UTC if the times have none.
-    pub(crate) fn zone(&self) -> TimeZone {
+    pub(crate) fn display_time_zone(&self) -> TimeZone {
         match self {
             Self::Cron(_, zone) => zone.clone(),
             _ => TimeZone::UTC,
@@ -147,7 +147,7 @@ impl ParsedTrigger {
 
     /// The zone's next clock change.
     pub(crate) fn next_clock_change(&self, after_ms: u64) -> Option<ClockChange> {
-        let zone = self.zone();
+        let zone = self.display_time_zone();
         let changed = zone.following(to_zoned(after_ms, &zone).timestamp()).next()?;
         let (moment, now) = (changed.timestamp(), changed.offset());
         let a_moment_ago = moment.checked_sub(jiff::SignedDuration::from_secs(1)).ok()?;
@@ -195,8 +195,9 @@ mod tests {
         let next = std::iter::successors(times.next_due_ms(parse_timestamp(after).unwrap()), |last| {
             times.next_due_ms(*last)
         });
-        let next =
-            next.take(count).map(|ms| to_zoned(ms, &times.zone()).strftime("%m-%d %H:%M %:z").to_string());
+        let next = next
+            .take(count)
+            .map(|ms| to_zoned(ms, &times.display_time_zone()).strftime("%m-%d %H:%M %:z").to_string());
         next.collect::<Vec<_>>().join(", ")
     }
 

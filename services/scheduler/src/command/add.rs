@@ -87,7 +87,7 @@ impl ScheduleAddArgs {
             missed: self.missed,
             ..Schedule::new(self.build_trigger(), self.build_target(&WorkClient::new(client)).await?)
         });
-        match schedules.apply(name, &schedule).await? {
+        match schedules.apply_schedule(name, &schedule).await? {
             ApplyOutcome::Unchanged => print_note(&format!("the schedule {name} exists and is unchanged")),
             ApplyOutcome::Changed => print_note(&format!("the schedule {name} existed and was changed")),
             _ => {}

@@ -16,11 +16,13 @@ pub(super) struct HomeDirectories(BTreeMap<String, String>);
 
 impl HomeDirectories {
     /// Reads `/etc/passwd`. A machine without one still has root.
-    pub(super) fn load() -> Self {
-        Self::parse(&std::fs::read_to_string("/etc/passwd").unwrap_or_else(|_| "root:::::/root".to_owned()))
+    pub(super) fn read_etc_passwd() -> Self {
+        Self::parse_passwd(
+            &std::fs::read_to_string("/etc/passwd").unwrap_or_else(|_| "root:::::/root".to_owned()),
+        )
     }
 
-    fn parse(passwd: &str) -> Self {
+    fn parse_passwd(passwd: &str) -> Self {
         let account = |line: &str| {
             let mut fields = line.split(':').map(str::to_owned);
             fields.next().zip(fields.nth(4))
@@ -28,7 +30,7 @@ impl HomeDirectories {
         Self(passwd.lines().filter_map(account).collect())
     }
 
-    pub(super) fn home(&self, user: &str) -> Option<&str> {
+    pub(super) fn home_directory(&self, user: &str) -> Option<&str> {
         self.0.get(user).map(String::as_str)
     }
 }
@@ -44,7 +46,7 @@ pub(super) fn detect_format(file: Option<&Path>, text: &str, accounts: &HomeDire
     }
     let [user, system] =
         [CrontabFormat::User, CrontabFormat::System].map(|format| Crontab::parse(text, format, "UTC").jobs);
-    let is_account = |name: &str| accounts.home(name).is_some() && !is_on_path(name);
+    let is_account = |name: &str| accounts.home_directory(name).is_some() && !is_on_path(name);
     let has_account = system.iter().filter_map(|job| job.user.as_deref()).any(is_account);
     let starts_with_root = |job: &CronJob| job.command.split_whitespace().next() == Some("root");
     // If one line lacks its user field, `root` in the other lines must not be parsed as their command.
@@ -71,7 +73,7 @@ mod tests {
     #[test]
     fn formats_are_detected() {
         let accounts =
-            HomeDirectories::parse("root:x:0:0::/root:/bin/sh\nweb-user:x:1:1::/srv:\nsh:x:2:2::/:\n");
+            HomeDirectories::parse_passwd("root:x:0:0::/root:/bin/sh\nweb-user:x:1:1::/srv:\nsh:x:2:2::/:\n");
         for (file, text, format) in [
             (Some("/etc/cron.d/a"), "@daily unknown true", CrontabFormat::System),
             (Some("/etc/crontab"), "", CrontabFormat::System),

@@ -75,7 +75,7 @@ pub(super) struct CrontabImportArgs {
 impl CrontabImportArgs {
     pub(super) async fn import_crontab(&self, client: &Client) -> Result<(), Failure> {
         let (schedules, accounts, prefix) =
-            (SchedulerClient::new(client), HomeDirectories::load(), self.prefix());
+            (SchedulerClient::new(client), HomeDirectories::read_etc_passwd(), self.schedule_name_prefix());
         let crontab = self.read_crontab(&accounts)?;
         self.report_diagnostics(&crontab);
         let existing: BTreeMap<_, _> =
@@ -127,7 +127,7 @@ impl CrontabImportArgs {
         self.file.as_deref().filter(|file| *file != Path::new("-"))
     }
 
-    fn prefix(&self) -> String {
+    fn schedule_name_prefix(&self) -> String {
         let file_name = self.file().and_then(Path::file_name).map(|name| name.to_string_lossy());
         sanitize_name_part(self.prefix.as_deref().or(file_name.as_deref()).unwrap_or_default(), "crontab")
     }
@@ -138,13 +138,13 @@ impl CrontabImportArgs {
                 "name a crontab, or pipe one in: crontab -l | flotilla schedule import".to_owned(),
             ));
         }
-        let (zone, text) = (self.zone()?, read_text(self.file())?);
+        let (zone, text) = (self.time_zone()?, read_text(self.file())?);
         let format = self.format.unwrap_or_else(|| detect_format(self.file(), &text, accounts));
         Ok(Crontab::parse(&text, format, &zone))
     }
 
     /// Defaults to the machine's zone, as cron does.
-    fn zone(&self) -> Result<String, Failure> {
+    fn time_zone(&self) -> Result<String, Failure> {
         if let Some(zone) = &self.zone {
             TimeZone::get(zone)
                 .map_err(|_| Failure::Failed(format!("there is no such time zone: {zone:?}")))?;
@@ -183,7 +183,7 @@ impl CrontabImportArgs {
         schedule.overlap = self.overlap.unwrap_or(schedule.overlap);
         schedule.missed = self.missed.unwrap_or(schedule.missed);
         if let RunTarget::Program(program) = &mut schedule.target {
-            let users_home = job.user.as_deref().and_then(|user| accounts.home(user));
+            let users_home = job.user.as_deref().and_then(|user| accounts.home_directory(user));
             let home = program.env.get("HOME").map(String::as_str).or(users_home).map(PathBuf::from);
             let given = self.directory.clone().or(home).or_else(std::env::home_dir);
             program
@@ -204,7 +204,7 @@ impl CrontabImportArgs {
         taken: &BTreeSet<String>,
     ) -> String {
         let stem = name_stem(job, self.on.as_deref());
-        let first = format!("{}.{stem}", self.prefix());
+        let first = format!("{}.{stem}", self.schedule_name_prefix());
         let mut candidates =
             std::iter::once(first.clone()).chain((2..).map(|number| format!("{first}.{number}")));
         let own = candidates.find(|name| !taken.contains(name)).expect("only finitely many names are taken");
@@ -229,10 +229,10 @@ impl CrontabImportArgs {
             return Ok("unchanged");
         }
         if self.dry_run {
-            schedules.validate(name, schedule).await?;
+            schedules.validate_schedule(name, schedule).await?;
             return Ok(if existing.is_some() { "would change" } else { "would create" });
         }
-        Ok(match schedules.apply(name, schedule).await? {
+        Ok(match schedules.apply_schedule(name, schedule).await? {
             ApplyOutcome::Created => "created",
             ApplyOutcome::Unchanged => "unchanged",
             _ => "changed",
@@ -248,7 +248,7 @@ impl CrontabImportArgs {
     ) -> Result<(), Failure> {
         match (prunes, self.dry_run) {
             (true, true) => print_text(&format!("would remove {name}\n"))?,
-            (true, false) => report::print_removal(name, &schedules.delete(name, false).await?)?,
+            (true, false) => report::print_removal(name, &schedules.delete_schedule(name, false).await?)?,
             (false, _) => print_note(&format!(
                 "warning: {name} was imported before, is not in this crontab and still runs; --prune removes it if the crontab has \
                  jobs and no rejected line"

@@ -19,7 +19,7 @@ const COLUMN_CHARS_MAX: usize = 40;
 
 /// One line for each definition. Scripts read this format, which is that of the last release.
 pub(super) async fn print_definitions(schedules: &SchedulerClient) -> Result<(), Failure> {
-    let all = schedules.statuses().await?;
+    let all = schedules.list_schedule_statuses().await?;
     print_text(&format_lines(all.iter().map(|ScheduleStatus { known, .. }| {
         let paused = if known.state.is_paused { "  paused" } else { "" };
         format!(
@@ -35,7 +35,7 @@ pub(super) async fn print_definitions(schedules: &SchedulerClient) -> Result<(),
 
 /// The schedules with their next time and last result.
 pub(super) async fn print_overview(schedules: &SchedulerClient, output: OutputFormat) -> Result<(), Failure> {
-    let all = schedules.statuses().await?;
+    let all = schedules.list_schedule_statuses().await?;
     if output == OutputFormat::Json {
         return print_text(&json_lines(&all));
     }
@@ -100,7 +100,7 @@ pub(super) async fn print_history(
     name: &str,
     output: OutputFormat,
 ) -> Result<(), Failure> {
-    let mut active = schedules.status(name).await?.active;
+    let mut active = schedules.fetch_schedule_status(name).await?.active;
     let ended = schedules.ended(name).await?;
     // A run may have ended between the two reads.
     active.retain(|run| ended.iter().all(|ended| ended.id != run.id));
@@ -117,8 +117,8 @@ pub(super) async fn print_history(
 pub(super) async fn print_run_log(client: &Client, name: &str, id: Option<&str>) -> Result<(), Failure> {
     let schedules = SchedulerClient::new(client);
     let run = schedules.run_status(name, id).await?;
-    if let Some(task) = schedules.task(name, run.id()).await?.filter(|task| task.attempt > 0) {
-        print_log(&WorkClient::new(client), &task, task.attempt).await.map_err(Failure::failed)?;
+    if let Some(task) = schedules.fetch_run_task(name, run.id()).await?.filter(|task| task.attempt > 0) {
+        print_log(&WorkClient::new(client), &task, task.attempt).await.map_err(Failure::from_error)?;
     }
     match &run {
         RunStatus::Active(run) => print_note(&format!("run {}: {}", run.id, run.status)),
@@ -152,7 +152,7 @@ pub(super) async fn warn_if_no_worker(client: &Client, target: &RunTarget) -> Re
         RunTarget::MapReduce(_) => ("map", None),
         RunTarget::Request(_) | RunTarget::Message(_) => return Ok(()),
     };
-    match WorkClient::new(client).roster().await?.blocking_reason(kind, on) {
+    match WorkClient::new(client).fetch_worker_roster().await?.blocking_reason(kind, on) {
         None | Some(WaitReason::Busy) => {}
         Some(reason) => print_note(&format!("warning: a run would be {reason}")),
     }

@@ -71,7 +71,7 @@ impl ScheduleSimulation {
         self.timeline.adjust_to_wall_time(
             &mut self.state,
             when,
-            ClusterTimeReading { time, stepped_at_ms: self.stepped_at_ms },
+            TimeWithLastStep { time, stepped_at_ms: self.stepped_at_ms },
         );
         self.timeline.rewind_if_far_ahead(&mut self.state, when, time.wall_ms());
         let times = AdjustedDueTimes::new(
@@ -80,7 +80,7 @@ impl ScheduleSimulation {
         );
         let done = RunTaskResult { is_done: true, code: None, attempts: 1, why: String::new() };
         let fate = |_: &_| self.runs_end.then(|| done.clone());
-        self.state = self.state.decide(&self.schedule, &times, time.wall_ms(), fate).state;
+        self.state = self.state.decide_next_state(&self.schedule, &times, time.wall_ms(), fate).state;
         let begun = self
             .state
             .runs
