@@ -108,24 +108,25 @@ impl AggregateFunction {
         fields: &RecordFields,
         time: i64,
     ) -> Result<PartialAggregate, String> {
-        let amount = |field: &str| match fields.find(field) {
+        let amount = |field: &str| match fields.find_field(field) {
             None | Some(Value::Null) => Ok(None),
             Some(value) => FixedDecimal::from_json(value)
                 .map(Some)
                 .ok_or_else(|| format!("{field} is no number: {}", truncate_for_error(value))),
         };
-        let compared =
-            |field: &str| with_field_context(field, FieldValue::from_json_comparable(fields.find(field)));
+        let compared = |field: &str| {
+            with_field_context(field, FieldValue::from_json_comparable(fields.find_field(field)))
+        };
         let dated = |field: &str| {
             Ok::<_, String>(
-                with_field_context(field, FieldValue::from_json(fields.find(field)))?
+                with_field_context(field, FieldValue::from_json(fields.find_field(field)))?
                     .map(|datum| (time, datum)),
             )
         };
         Ok(match self {
             Self::Count(None) => PartialAggregate::Count(1),
             Self::Count(Some(field)) => {
-                let is_there = fields.find(field).is_some_and(|value| !value.is_null());
+                let is_there = fields.find_field(field).is_some_and(|value| !value.is_null());
                 PartialAggregate::Count(u64::from(is_there))
             }
             Self::Sum(field) => PartialAggregate::Sum(amount(field)?.unwrap_or_default()),
@@ -136,14 +137,16 @@ impl AggregateFunction {
             Self::Min(field) => PartialAggregate::Min(compared(field)?),
             Self::Max(field) => PartialAggregate::Max(compared(field)?),
             Self::Distinct(field) => {
-                let value = fields.find(field).filter(|value| !value.is_null());
+                let value = fields.find_field(field).filter(|value| !value.is_null());
                 PartialAggregate::Distinct(value.map(distinct_key).into_iter().collect(), false)
             }
             Self::First(field) => PartialAggregate::First(dated(field)?),
             Self::Last(field) => PartialAggregate::Last(dated(field)?),
             Self::Top { count, field, beside } => {
                 let beside = match beside {
-                    Some(beside) => with_field_context(beside, FieldValue::from_json(fields.find(beside)))?,
+                    Some(beside) => {
+                        with_field_context(beside, FieldValue::from_json(fields.find_field(beside)))?
+                    }
                     None => None,
                 };
                 PartialAggregate::Top(

@@ -164,7 +164,7 @@ async fn start_stream(client: &Client, file: &Path, pace: ProcessingMode) -> Res
     // In a new cluster, workers register once the first task is there.
     jobs.has_worker(NOTICE_TIME).await?;
     if let Some(reason) =
-        WorkClient::new(client).roster().await?.blocking_reason(KIND, description.on.as_deref())
+        WorkClient::new(client).fetch_worker_roster().await?.blocking_reason(KIND, description.on.as_deref())
     {
         print_note(&format!("{name}: {reason}"));
     }
@@ -188,7 +188,7 @@ async fn run_batch(
         }
     }
     let files = upload_job_files(jobs, &description, file).await?;
-    let signals = ShutdownSignalReceiver::catch()?;
+    let signals = ShutdownSignalReceiver::install_handlers()?;
     batch::wait_for_batch(jobs, &jobs.begin(&description, ProcessingMode::Batch, &files).await?, signals)
         .await?;
     let skipped = jobs.describe_skipped(name).await?;

@@ -1,6 +1,6 @@
 //! Counts of a job's processed and skipped records, and the report of the skipped ones.
 
-use crate::skipped::{SkipReasonCounts, pluralize};
+use crate::skipped::{SkipReasonCounts, format_count_with_noun};
 use serde::{Deserialize, Serialize};
 
 /// Record counts by outcome. Older releases neither write nor keep the counts by reason.
@@ -46,11 +46,15 @@ impl RecordCounts {
             (self.late, "too late for their window; see window.disorder and window.lateness"),
             (self.missing, "retention removed them from the topic before they were read"),
         ];
-        let records = self.unread_by_reason.iter().chain(others).filter(|(count, _)| *count > 0);
         let records =
-            records.map(|(count, reason)| format!("skipped {}: {reason}", pluralize(count, "record")));
-        let values = self.incomplete.iter().map(|(count, field)| {
-            format!("skipped {} in aggregates: the record has no {field}", pluralize(count, "value"))
+            self.unread_by_reason.counts_with_examples().chain(others).filter(|(count, _)| *count > 0);
+        let records = records
+            .map(|(count, reason)| format!("skipped {}: {reason}", format_count_with_noun(count, "record")));
+        let values = self.incomplete.counts_with_examples().map(|(count, field)| {
+            format!(
+                "skipped {} in aggregates: the record has no {field}",
+                format_count_with_noun(count, "value")
+            )
         });
         records.chain(values).chain(self.file_notes.iter().cloned()).collect()
     }

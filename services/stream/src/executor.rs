@@ -2,7 +2,7 @@
 
 use crate::description::StreamJobDescription;
 use crate::idle::IdleTimer;
-use crate::keys::{LayerKeyBuilder, ResultLayer};
+use crate::keys::{LayerKeyBuilder, SourcePassLayer};
 use crate::map::{MapProgramContext, map_source_batch};
 use crate::plan::StreamJobPlan;
 use crate::run::{StreamCheckpoint, StreamProcessor};
@@ -175,7 +175,7 @@ async fn process_from_checkpoint(
             (false, Some(every)) => is_idle || round.elapsed() >= every,
         };
         if is_due && reading.run.has_changes() {
-            reading.commit().await?;
+            reading.commit_checkpoint().await?;
         }
         if is_idle {
             lag = Some(0);
@@ -205,7 +205,7 @@ async fn initial_checkpoint(
         let place = LayerKeyBuilder {
             job: what.description.name.clone(),
             part: what.part,
-            layer: ResultLayer::Batch(base),
+            layer: SourcePassLayer::Batch(base),
         };
         let head = read_checkpoint(&client.space(crate::SPACE), &place).await?;
         let head = head.ok_or_else(|| AttemptError::Again("the batch before has gone".to_owned()))?;
@@ -228,7 +228,7 @@ impl StreamAttemptState<'_> {
             ))
         };
         while self.run.apply_entries(entries).map_err(too_many)? {
-            self.commit().await?;
+            self.commit_checkpoint().await?;
         }
         Ok(())
     }
@@ -254,7 +254,7 @@ impl StreamAttemptState<'_> {
         Ok(())
     }
 
-    async fn commit(&mut self) -> Result<(), AttemptError> {
+    async fn commit_checkpoint(&mut self) -> Result<(), AttemptError> {
         let commit = self.run.take_commit();
         self.store.write_commit(commit, &mut self.run.checkpoint).await?;
         self.flush_to_sink().await?;
@@ -270,7 +270,7 @@ impl StreamAttemptState<'_> {
     async fn finish_batch(mut self) -> Result<Value, AttemptError> {
         self.run.end_input();
         self.process_entries(&mut VecDeque::new()).await?;
-        self.commit().await?;
+        self.commit_checkpoint().await?;
         self.store.promote_to_base().await?;
         self.report_progress(Some(0));
         let counts = &self.run.checkpoint.counts;

@@ -48,7 +48,7 @@ impl RecordFields {
     }
 
     /// Looks a field up by name, or else by path.
-    pub(crate) fn find(&self, name: &str) -> Option<&Value> {
+    pub(crate) fn find_field(&self, name: &str) -> Option<&Value> {
         self.0.get(name).or_else(|| {
             let (first, rest) = name.split_once('.')?;
             rest.split('.').try_fold(self.0.get(first)?, |value, part| match value {
@@ -65,7 +65,7 @@ impl RecordFields {
     pub(crate) fn group_key(&self, names: &[String]) -> Result<String, String> {
         let mut values = Vec::with_capacity(names.len());
         for name in names {
-            values.push(match self.find(name) {
+            values.push(match self.find_field(name) {
                 None | Some(Value::Null) => {
                     return Err(format!("record has no {name}, which it is grouped by"));
                 }
@@ -117,7 +117,7 @@ impl RecordFormat {
             return Ok(false);
         };
         let found: Vec<&str> =
-            names.iter().filter_map(|name| Some(fields.find(name)?.as_str()?.trim())).collect();
+            names.iter().filter_map(|name| Some(fields.find_field(name)?.as_str()?.trim())).collect();
         let is_same = |name: &str, found: &str| name.to_lowercase() == found.to_lowercase();
         if names.iter().zip(&found).all(|(name, found)| is_same(name, found)) {
             return Ok(true);
@@ -204,9 +204,9 @@ mod tests {
     #[test]
     fn paths_lead_to_fields() {
         let fields = RecordFields::from_json(json!({"a.b": 1, "a": {"b": 2, "c": [{"d": 3}]}}));
-        assert_eq!(fields.find("a.b"), Some(&json!(1)));
-        assert_eq!(fields.find("a.c.0.d"), Some(&json!(3)));
-        assert_eq!(fields.find("a.x"), None);
+        assert_eq!(fields.find_field("a.b"), Some(&json!(1)));
+        assert_eq!(fields.find_field("a.c.0.d"), Some(&json!(3)));
+        assert_eq!(fields.find_field("a.x"), None);
         assert_eq!(fields.group_key(&["a.b".into(), "a.c".into()]).unwrap(), r#"["1","[{\"d\":3}]"]"#);
         assert!(fields.group_key(&["x".into()]).unwrap_err().contains("has no x"));
     }

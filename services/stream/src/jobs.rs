@@ -3,7 +3,7 @@
 use crate::counts::RecordCounts;
 use crate::description::StreamJobDescription;
 use crate::executor::StreamTaskSpec;
-use crate::keys::{self, JOBS, LayerKeyBuilder, ResultLayer};
+use crate::keys::{self, JOBS, LayerKeyBuilder, SourcePassLayer};
 use crate::machine::{GroupWindowKey, WindowAggregateCell, WindowLifecycleStage};
 use crate::plan::{SinkPlan, SourcePlan, StreamJobPlan, validate_job_name};
 use crate::run::{LateRecord, StreamCheckpoint};
@@ -384,7 +384,7 @@ impl StreamJobClient {
     pub async fn list(&self) -> Result<Vec<StreamJobSummary>, StreamJobError> {
         let mut all = Vec::new();
         for job in self.list_job_records().await? {
-            all.push(self.summarize(&job).await?);
+            all.push(self.summarize_job(&job).await?);
         }
         Ok(all)
     }
@@ -402,7 +402,7 @@ impl StreamJobClient {
             .map_err(|error| invalid_request(format!("{name} is no job: {error}")))
     }
 
-    async fn summarize(
+    async fn summarize_job(
         &self,
         StreamJobRecord { description, .. }: &StreamJobRecord,
     ) -> Result<StreamJobSummary, Error> {
@@ -415,8 +415,8 @@ impl StreamJobClient {
         for part in 0..description.parts {
             let base = view::read_base_batch(&self.space, name, part).await?;
             let layer = match last {
-                Some((true, number)) => ResultLayer::Batch(number),
-                _ => ResultLayer::Since(base),
+                Some((true, number)) => SourcePassLayer::Batch(number),
+                _ => SourcePassLayer::Since(base),
             };
             let head =
                 view::read_checkpoint(&self.space, &LayerKeyBuilder { job: name.clone(), part, layer })
@@ -437,7 +437,7 @@ impl StreamJobClient {
     /// As any read.
     pub async fn delay_reason(&self, tasks: &[&TaskInfo]) -> Result<Option<String>, Error> {
         if let Some(task) = tasks.iter().find(|task| task.state == TaskState::Waiting) {
-            return Ok(Some(self.orders.roster().await?.describe_task(task)));
+            return Ok(Some(self.orders.fetch_worker_roster().await?.describe_task(task)));
         }
         let mut running = tasks.iter().filter(|task| !task.state.is_over());
         Ok(running.find_map(|task| task.progress["retrying"].as_str()).map(|why| format!("retrying: {why}")))
@@ -505,7 +505,13 @@ impl StreamJobClient {
         });
         let results = results.collect();
         let (columns, description) = (result::result_columns(&plan), json!(job.description));
-        Ok(StreamJobResults { glance: self.summarize(&job).await?, description, columns, results, has_more })
+        Ok(StreamJobResults {
+            glance: self.summarize_job(&job).await?,
+            description,
+            columns,
+            results,
+            has_more,
+        })
     }
 
     /// The most recent late records that each part has set aside.
@@ -516,7 +522,7 @@ impl StreamJobClient {
         let job = self.get_job_record(name).await?;
         let mut all = Vec::new();
         for part in 0..job.description.parts {
-            let layer = ResultLayer::Since(view::read_base_batch(&self.space, name, part).await?);
+            let layer = SourcePassLayer::Since(view::read_base_batch(&self.space, name, part).await?);
             let place = LayerKeyBuilder { job: name.to_owned(), part, layer };
             for record in
                 self.space.scan(Range::prefix(place.late_records_prefix())).collect(usize::MAX).await?

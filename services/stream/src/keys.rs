@@ -18,14 +18,14 @@ pub(crate) const JOBS: &str = "jobs/";
 
 /// The results of one pass over a source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum ResultLayer {
+pub(crate) enum SourcePassLayer {
     /// All records that existed when this batch started.
     Batch(u64),
     /// The records since that batch; all records if it is 0.
     Since(u64),
 }
 
-impl fmt::Display for ResultLayer {
+impl fmt::Display for SourcePassLayer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Batch(number) => write!(f, "batch-{number}"),
@@ -34,7 +34,7 @@ impl fmt::Display for ResultLayer {
     }
 }
 
-impl FromStr for ResultLayer {
+impl FromStr for SourcePassLayer {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
@@ -76,11 +76,11 @@ pub(crate) fn job_prefixes(job: &str) -> [String; 5] {
 pub(crate) struct LayerKeyBuilder {
     pub(crate) job: String,
     pub(crate) part: u32,
-    pub(crate) layer: ResultLayer,
+    pub(crate) layer: SourcePassLayer,
 }
 
 impl LayerKeyBuilder {
-    fn prefix(&self, kind: &str) -> String {
+    fn prefix_for_kind(&self, kind: &str) -> String {
         let Self { job, part, layer } = self;
         format!("{kind}/{{stream/{job}}}/{part}/{layer}/")
     }
@@ -90,15 +90,15 @@ impl LayerKeyBuilder {
     }
 
     pub(crate) fn cells_prefix(&self) -> String {
-        self.prefix("cells")
+        self.prefix_for_kind("cells")
     }
 
     pub(crate) fn late_records_prefix(&self) -> String {
-        self.prefix("asides")
+        self.prefix_for_kind("asides")
     }
 
     pub(crate) fn outbox_prefix(&self) -> String {
-        self.prefix("outbox")
+        self.prefix_for_kind("outbox")
     }
 
     pub(crate) fn cell_key(&self, (group, start): &GroupWindowKey, place: bool) -> String {
@@ -128,14 +128,14 @@ mod tests {
     /// Keys round-trip, whatever a group contains.
     #[test]
     fn keys_lead_back() {
-        let place = LayerKeyBuilder { job: "sales".into(), part: 3, layer: ResultLayer::Since(7) };
+        let place = LayerKeyBuilder { job: "sales".into(), part: 3, layer: SourcePassLayer::Since(7) };
         for (group, start) in [("[]", 0), (r#"["a/1]","{b}"]"#, -5), (r#"["größe"]"#, i64::MAX)] {
             let key = (Arc::from(group), start);
             let whole = place.cell_key(&key, true);
             let rest = whole.strip_prefix(&place.cells_prefix()).unwrap();
             assert_eq!(parse_cell_key(rest.as_bytes()), Some((key, true)));
         }
-        assert_eq!("since-7".parse(), Ok(ResultLayer::Since(7)));
-        assert_eq!("x-7".parse::<ResultLayer>(), Err(()));
+        assert_eq!("since-7".parse(), Ok(SourcePassLayer::Since(7)));
+        assert_eq!("x-7".parse::<SourcePassLayer>(), Err(()));
     }
 }

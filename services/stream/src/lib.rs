@@ -80,7 +80,7 @@ pub use jobs::{
 pub use routes::parse_interval_mode;
 
 use service_cli::{CliCommand, CommandHelpGroup};
-use service_host::{Host, Page, Parts, Service, Task};
+use service_host::{ConsolePage, Host, Parts, Service, Task};
 use service_work::ExecutorFactory;
 use std::any::Any;
 use std::sync::Arc;
@@ -119,7 +119,7 @@ impl Service for StreamService {
         "Coordinates stream processing jobs, which workers run."
     }
 
-    fn requires(&self) -> &'static [&'static str] {
+    fn required_services(&self) -> &'static [&'static str] {
         &[service_work::SPACE]
     }
 
@@ -137,7 +137,7 @@ impl Service for StreamService {
         )]
     }
 
-    fn extension(&self) -> Option<Box<dyn Any>> {
+    fn extension_for_dependency(&self) -> Option<Box<dyn Any>> {
         Some(Box::<ExecutorFactory>::new(|_| vec![Arc::new(StreamExecutor)]))
     }
 
@@ -148,6 +148,6 @@ impl Service for StreamService {
         Parts::new()
             .routes(routes::routes())
             .task(Task::on_every_node("keep", keep))
-            .page(Page::new("Streams", page::render_page))
+            .page(ConsolePage::new("Streams", page::render_page))
     }
 }

@@ -105,7 +105,7 @@ pub(crate) struct TooManyGroupsError;
 
 /// How far a record was applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ApplyEventOutcome {
+pub(crate) struct RecordApplyProgress {
     /// The window to continue with after the next commit; `None` if the record is in all of its windows.
     pub(crate) next: Option<usize>,
     /// The starts of the windows that were already over.
@@ -181,8 +181,8 @@ impl WindowAggregator {
         &mut self,
         event: &ReducedRecord,
         from: usize,
-    ) -> Result<ApplyEventOutcome, TooManyGroupsError> {
-        let mut taken = ApplyEventOutcome::default();
+    ) -> Result<RecordApplyProgress, TooManyGroupsError> {
+        let mut taken = RecordApplyProgress::default();
         let spans = self.rules.window.windows_containing(event.time);
         for (place, span) in spans.into_iter().enumerate().skip(from) {
             if self.is_commit_full() {
@@ -212,7 +212,7 @@ impl WindowAggregator {
         let key = (event.group.clone(), start);
         match self.cells.get_mut(&key) {
             Some(cell) => {
-                cell.merge(&event.partials);
+                cell.merge_partials(&event.partials);
                 let tells = self.rules.emits_changes || cell.stage == WindowLifecycleStage::Complete;
                 self.mark_dirty(&key, tells, partials_bytes(&event.partials));
             }
@@ -237,7 +237,7 @@ impl WindowAggregator {
             Some(key) => {
                 let Some(mut cell) = self.cells.remove(&key) else { return false };
                 self.due.remove(&self.next_stage_deadline(&key, &cell));
-                cell.merge(&event.partials);
+                cell.merge_partials(&event.partials);
                 (key, cell)
             }
             None => ((event.group.clone(), start), WindowAggregateCell::new(until, event.partials.clone())),
@@ -246,7 +246,7 @@ impl WindowAggregator {
         for key in touching {
             let Some(cell) = self.cells.remove(&key) else { continue };
             self.due.remove(&self.next_stage_deadline(&key, &cell));
-            joined.merge(&cell.partials);
+            joined.merge_partials(&cell.partials);
             end = end.max(cell.until);
             self.withdraw_merged_cell(key, cell);
         }
@@ -431,7 +431,7 @@ impl WindowAggregateCell {
     }
 
     /// Merges other partial aggregates into this cell.
-    pub(crate) fn merge(&mut self, partials: &[PartialAggregate]) {
+    pub(crate) fn merge_partials(&mut self, partials: &[PartialAggregate]) {
         assert_eq!(self.partials.len(), partials.len(), "a job's results are always the same");
         self.partials.iter_mut().zip(partials).for_each(|(mine, other)| mine.merge(other));
     }

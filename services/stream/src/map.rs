@@ -91,7 +91,7 @@ fn apply_steps<'s>(
     for step in steps {
         let mut next = Vec::with_capacity(records.len());
         for record in records {
-            next.extend(step.apply(record)?);
+            next.extend(step.apply_to_record(record)?);
         }
         records = next;
     }
@@ -141,7 +141,7 @@ async fn map_with_programs(
         match step {
             CompiledMapStep::Step(step) => {
                 for record in records {
-                    match step.apply(record) {
+                    match step.apply_to_record(record) {
                         Ok(all) => next.extend(all),
                         Err(why) => entries.extend(unreadable_entry(part, why)),
                     }
@@ -241,7 +241,7 @@ async fn run_map_program(
 
 /// Appends a record as one line.
 fn write_record_line(format: &RecordFormat, record: &RecordFields, text: &mut Vec<u8>) {
-    match (format, record.find(TEXT)) {
+    match (format, record.find_field(TEXT)) {
         (RecordFormat::Text, Some(Value::String(line))) => text.extend(line.bytes().map(|byte| match byte {
             b'\n' => b' ',
             byte => byte,

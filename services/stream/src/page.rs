@@ -5,7 +5,7 @@ use crate::jobs::{JobPartProgress, StreamJobClient, StreamJobResults, StreamJobS
 use maud::html;
 use serde_json::Value;
 use service_host::html::{render_table, url_encode};
-use service_host::{Failure, Host, Markup, PageRequest};
+use service_host::{ConsolePageRequest, Failure, Host, Markup};
 use service_work::html::{live_view, post_button};
 
 /// How many of the latest results and late records are shown.
@@ -17,7 +17,7 @@ fn display_value(value: &Value) -> String {
 }
 
 /// `/stream` in the console, and one job with `?job=…`.
-pub(crate) async fn render_page(host: Host, request: PageRequest) -> Result<Markup, Failure> {
+pub(crate) async fn render_page(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
     let jobs = StreamJobClient::new(host.client());
     let fresh = match request.query.get("job") {
         None => render_job_list(&jobs.list().await?),

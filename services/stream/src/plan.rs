@@ -91,11 +91,10 @@ impl StreamJobPlan {
         if *parts > 1 && key.all().is_empty() {
             return Err("parts: only groups can be shared, and there is no key that makes them".to_owned());
         }
-        let (origin, format) = source.compile()?;
-        let steps = map
-            .iter()
-            .enumerate()
-            .map(|(number, step)| with_field_context(&format!("map[{}]", number + 1), step.compile()));
+        let (origin, format) = source.compile_source()?;
+        let steps = map.iter().enumerate().map(|(number, step)| {
+            with_field_context(&format!("map[{}]", number + 1), step.compile_map_step())
+        });
         let steps = steps.collect::<Result<Vec<_>, _>>()?;
         let results = aggregate.iter().map(|(name, text)| {
             let field = format!("aggregate.{name}");
@@ -123,7 +122,7 @@ impl StreamJobPlan {
                 "aggregate: all of these may need {bytes} bytes for each group, limit is {CELL_BYTES_MAX}: make it several jobs"
             ));
         }
-        let (drain, tells_changes) = sink.compile()?;
+        let (drain, tells_changes) = sink.compile_sink()?;
         if reads_own_output(&origin, &drain) {
             return Err("sink: the source would read the results again".to_owned());
         }
@@ -137,7 +136,7 @@ impl StreamJobPlan {
             Some("drop") => false,
             Some(other) => return Err(format!("window.late: must be aside or drop, not {other:?}")),
         };
-        let kind = window.compile()?;
+        let kind = window.compile_window()?;
         Ok(Self {
             source: origin,
             format,
@@ -201,7 +200,8 @@ impl StreamJobPlan {
         let time = match &self.time {
             None => order,
             Some((field, format)) => {
-                let value = fields.find(field).ok_or_else(|| format!("record has no {field}, its time"))?;
+                let value =
+                    fields.find_field(field).ok_or_else(|| format!("record has no {field}, its time"))?;
                 with_field_context(field, event_time::parse_timestamp(value, format.as_deref()))?
             }
         };
@@ -209,7 +209,7 @@ impl StreamJobPlan {
         let partials = partials.collect::<Result<Vec<_>, _>>()?;
         let needed = self.results.iter().filter_map(|(_, aggregate)| aggregate.field());
         let mut absent: Vec<String> =
-            needed.filter(|field| fields.find(field).is_none()).map(str::to_owned).collect();
+            needed.filter(|field| fields.find_field(field).is_none()).map(str::to_owned).collect();
         absent.sort_unstable();
         absent.dedup();
         Ok(ParsedRecord {
@@ -276,7 +276,7 @@ fn parse_plain_format(format: Option<&str>) -> Result<RecordFormat, String> {
 }
 
 impl SourceConfig {
-    fn compile(&self) -> Result<(SourcePlan, RecordFormat), String> {
+    fn compile_source(&self) -> Result<(SourcePlan, RecordFormat), String> {
         let Self { topic, keys, space, files, format, fields, separator, pattern } = self;
         if space.is_some() && keys.is_none() {
             return Err("source.space: requires source.keys".to_owned());
@@ -317,7 +317,7 @@ impl SourceConfig {
 }
 
 impl MapStep {
-    fn compile(&self) -> Result<CompiledMapStep, String> {
+    fn compile_map_step(&self) -> Result<CompiledMapStep, String> {
         let Self { filter, fields, split, by, to, program, files, format } = self;
         if split.is_none() && (by.is_some() || to.is_some()) {
             return Err("by and to go with split".to_owned());
@@ -327,7 +327,7 @@ impl MapStep {
         }
         match (filter, fields.is_empty(), split, program.as_slice()) {
             (Some(filter), true, None, []) => Ok(CompiledMapStep::Step(BuiltinMapStep::Filter(
-                with_field_context("filter", RecordFilter::parse(filter))?,
+                with_field_context("filter", RecordFilter::parse_filter(filter))?,
             ))),
             (None, false, None, []) => {
                 let fields = fields.iter().map(|(name, from)| (name.clone(), from.clone())).collect();
@@ -350,7 +350,7 @@ impl MapStep {
 }
 
 impl WindowConfig {
-    fn compile(&self) -> Result<WindowKind, String> {
+    fn compile_window(&self) -> Result<WindowKind, String> {
         let length = |field: &str, text: &str| {
             let ms =
                 with_field_context(&format!("window.{field}"), event_time::parse_duration_ms(text))? as i64;
@@ -394,7 +394,7 @@ impl WindowConfig {
 }
 
 impl SinkConfig {
-    fn compile(&self) -> Result<(SinkPlan, bool), String> {
+    fn compile_sink(&self) -> Result<(SinkPlan, bool), String> {
         let Self { keys, space, topic, file, when } = self;
         if space.is_some() && keys.is_none() {
             return Err("sink.space: requires sink.keys".to_owned());

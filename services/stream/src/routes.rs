@@ -44,7 +44,7 @@ pub(crate) fn routes() -> Routes {
         .route("GET /", Read, list_jobs, "listJobs", "List the jobs")
         .route("POST /jobs", Write, start_job, "startJob", "Start a job, described in JSON or TOML")
         .json_body::<StreamJobDescription>()
-        .status(201)
+        .with_success_status(201)
         .route("GET /jobs/{job}", Read, get_job, "getJob", "Show a job and its results")
         .route("DELETE /jobs/{job}", Write, remove_job, "deleteJob", "Remove a job")
         .route(

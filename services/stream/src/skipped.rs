@@ -51,13 +51,13 @@ impl SkipReasonCounts {
     }
 
     /// Each count with its example.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &str)> {
+    pub(crate) fn counts_with_examples(&self) -> impl Iterator<Item = (u64, &str)> {
         self.0.values().map(|reason| (reason.count, reason.example.as_str()))
     }
 }
 
 /// A count with its noun, as `1 record` or `2 records`.
-pub(crate) fn pluralize(count: u64, noun: &str) -> String {
+pub(crate) fn format_count_with_noun(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
@@ -72,8 +72,11 @@ mod tests {
         for reason in ["n is no number: a", "line has 3 fields", "n is no number: b", "line has 14 fields"] {
             counts.add(reason);
         }
-        assert_eq!(counts.iter().collect::<Vec<_>>(), [(2, "line has 3 fields"), (2, "n is no number: a")]);
+        assert_eq!(
+            counts.counts_with_examples().collect::<Vec<_>>(),
+            [(2, "line has 3 fields"), (2, "n is no number: a")]
+        );
         (1..100).for_each(|length| counts.add(&"x".repeat(length)));
-        assert_eq!(counts.iter().count(), REASONS_MAX);
+        assert_eq!(counts.counts_with_examples().count(), REASONS_MAX);
     }
 }

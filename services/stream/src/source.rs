@@ -63,7 +63,7 @@ impl SourceReadResult {
         self.items.iter().all(|item| matches!(item, SourceItem::HasMore(..)))
     }
 
-    fn push(&mut self, record: SourceRecord, mark: PositionUpdate) {
+    fn push_record_and_position(&mut self, record: SourceRecord, mark: PositionUpdate) {
         self.items.push(SourceItem::Record(record));
         self.items.push(SourceItem::Position(mark));
     }

@@ -42,7 +42,7 @@ enum FilterPredicate {
 
 impl RecordFilter {
     /// Parses `state = paid`, `amount >= 10`, `page ~ ^/shop` or `user exists`; the negations are `!=`, `!~` and `missing`.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse_filter(text: &str) -> Result<Self, String> {
         let wrong = || {
             format!(
                 "must be a field, one of = != < <= > >= ~ !~ exists missing, and a value, as in \"amount > 10\", not {text:?}"
@@ -74,7 +74,7 @@ impl RecordFilter {
     }
 
     fn matches(&self, fields: &RecordFields) -> bool {
-        let found = fields.find(&self.field).filter(|value| !value.is_null());
+        let found = fields.find_field(&self.field).filter(|value| !value.is_null());
         // A value that is too long to compare is not a number and equals no literal.
         let datum = || FieldValue::from_json_comparable(found).ok().flatten();
         match &self.test {
@@ -103,16 +103,16 @@ impl BuiltinMapStep {
     ///
     /// # Errors
     /// If a split produces too many.
-    pub(crate) fn apply(&self, fields: RecordFields) -> Result<Vec<RecordFields>, String> {
+    pub(crate) fn apply_to_record(&self, fields: RecordFields) -> Result<Vec<RecordFields>, String> {
         match self {
             Self::Filter(filter) => Ok(if filter.matches(&fields) { vec![fields] } else { Vec::new() }),
             Self::Fields(wanted) => {
                 let found =
-                    |(name, from): &(String, String)| Some((name.clone(), fields.find(from)?.clone()));
+                    |(name, from): &(String, String)| Some((name.clone(), fields.find_field(from)?.clone()));
                 Ok(vec![RecordFields(wanted.iter().filter_map(found).collect())])
             }
             Self::Split { field, by, to } => {
-                let parts = match fields.find(field).cloned().unwrap_or_default() {
+                let parts = match fields.find_field(field).cloned().unwrap_or_default() {
                     Value::Null => Vec::new(),
                     Value::Array(parts) => parts,
                     Value::String(text) => match by {
@@ -167,10 +167,10 @@ mod tests {
             ("user missing", true),
             ("user != ada", true),
         ] {
-            assert_eq!(RecordFilter::parse(text).unwrap().matches(&order), keeps, "{text}");
+            assert_eq!(RecordFilter::parse_filter(text).unwrap().matches(&order), keeps, "{text}");
         }
         for text in ["", "state", "state is paid", "state =", "page ~ (", "user exists now"] {
-            assert!(RecordFilter::parse(text).is_err(), "{text}");
+            assert!(RecordFilter::parse_filter(text).is_err(), "{text}");
         }
     }
 
@@ -179,7 +179,7 @@ mod tests {
     fn records_are_split() {
         let split = |field: &str, by: Option<&str>, to: &str, record: Value| {
             let step = BuiltinMapStep::Split { field: field.into(), by: by.map(Into::into), to: to.into() };
-            let parts = step.apply(RecordFields::from_json(record)).unwrap();
+            let parts = step.apply_to_record(RecordFields::from_json(record)).unwrap();
             Value::Array(parts.into_iter().map(|part| Value::Object(part.0)).collect())
         };
         let order = json!({"id": 7, "items": [{"sku": "a"}, {"sku": "b", "id": 8}]});
@@ -204,8 +204,9 @@ mod tests {
             ("city".into(), "address.city".into()),
             ("x".into(), "absent".into()),
         ]);
-        let picked =
-            step.apply(RecordFields::from_json(json!({"address": {"city": "Oslo"}, "id": 7}))).unwrap();
+        let picked = step
+            .apply_to_record(RecordFields::from_json(json!({"address": {"city": "Oslo"}, "id": 7})))
+            .unwrap();
         assert_eq!(picked, [RecordFields::from_json(json!({"city": "Oslo"}))]);
     }
 }

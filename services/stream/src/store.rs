@@ -1,7 +1,7 @@
 //! Commits an attempt's position, cells and results in one transaction, which takes effect only while the attempt holds its
 //! task and no other attempt has committed since.
 
-use crate::keys::{self, LayerKeyBuilder, ResultLayer};
+use crate::keys::{self, LayerKeyBuilder, SourcePassLayer};
 use crate::machine::{EmittedWindowResult, GroupWindowKey, WindowAggregateCell, WindowStateChanges};
 use crate::plan::{SinkPlan, StreamJobPlan};
 use crate::result;
@@ -61,7 +61,7 @@ impl<'t> CheckpointStore<'t> {
         let found = space.get(keys::base_batch_key(job, part)).await?;
         let base = found.as_ref().and_then(|found| std::str::from_utf8(&found.bytes).ok()?.parse().ok());
         let base = (base.unwrap_or_default(), Value::unchanged(found.as_ref()));
-        let layer = batch.map_or(ResultLayer::Since(base.0), ResultLayer::Batch);
+        let layer = batch.map_or(SourcePassLayer::Since(base.0), SourcePassLayer::Batch);
         let place = LayerKeyBuilder { job: job.to_owned(), part, layer };
         let found = space.get(place.checkpoint_key()).await?;
         let head = found.as_ref().map(|found| serde_json::from_slice(&found.bytes)).transpose();
@@ -91,10 +91,10 @@ impl<'t> CheckpointStore<'t> {
     fn claim_guarded_txn(&self) -> Transaction {
         let held = self.attempt.transaction().space(crate::SPACE);
         match self.keys.layer {
-            ResultLayer::Since(_) => {
+            SourcePassLayer::Since(_) => {
                 held.when(keys::base_batch_key(&self.keys.job, self.keys.part), self.base_batch.1)
             }
-            ResultLayer::Batch(_) => held,
+            SourcePassLayer::Batch(_) => held,
         }
     }
 
@@ -218,11 +218,11 @@ impl<'t> CheckpointStore<'t> {
         &self,
         changes: &WindowStateChanges,
     ) -> Result<Vec<EmittedWindowResult>, AttemptError> {
-        let is_based = matches!(self.keys.layer, ResultLayer::Since(1..));
+        let is_based = matches!(self.keys.layer, SourcePassLayer::Since(1..));
         if !is_based || changes.results.is_empty() || self.plan.sink == SinkPlan::Nowhere {
             return Ok(changes.results.clone());
         }
-        let below = LayerKeyBuilder { layer: ResultLayer::Batch(self.base_batch.0), ..self.keys.clone() };
+        let below = LayerKeyBuilder { layer: SourcePassLayer::Batch(self.base_batch.0), ..self.keys.clone() };
         if !matches!(self.plan.window, WindowKind::Session { .. }) {
             return self.merge_base_windows(&below, changes.results.clone()).await;
         }
@@ -375,7 +375,7 @@ impl<'t> CheckpointStore<'t> {
 
     /// Makes this batch the base, replacing the previous batch and the layer on top of it.
     pub(crate) async fn promote_to_base(&self) -> Result<(), AttemptError> {
-        let ResultLayer::Batch(number) = self.keys.layer else { return Ok(()) };
+        let SourcePassLayer::Batch(number) = self.keys.layer else { return Ok(()) };
         let LayerKeyBuilder { job, part, .. } = &self.keys;
         if self.base_batch.0 < number {
             let base = keys::base_batch_key(job, *part);
@@ -388,7 +388,7 @@ impl<'t> CheckpointStore<'t> {
         for record in self.space.scan(Range::prefix(&heads)).collect(usize::MAX).await? {
             let layer =
                 std::str::from_utf8(&record.key[heads.len()..]).ok().and_then(|layer| layer.parse().ok());
-            if let Some(layer @ (ResultLayer::Batch(old) | ResultLayer::Since(old))) = layer
+            if let Some(layer @ (SourcePassLayer::Batch(old) | SourcePassLayer::Since(old))) = layer
                 && old < number
             {
                 let place = LayerKeyBuilder { layer, ..self.keys.clone() };

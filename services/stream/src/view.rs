@@ -1,6 +1,6 @@
 //! The merged view of a batch's results and those of later records, computed on read.
 
-use crate::keys::{LayerKeyBuilder, ResultLayer, base_batch_key, parse_cell_key};
+use crate::keys::{LayerKeyBuilder, SourcePassLayer, base_batch_key, parse_cell_key};
 use crate::machine::{GroupWindowKey, WindowAggregateCell, WindowLifecycleStage};
 use crate::run::StreamCheckpoint;
 use crate::window::WindowKind;
@@ -75,7 +75,7 @@ pub(crate) fn merge_layers(
             Some((last, before))
                 if last.0 == key.0 && (last.1 == key.1 || is_session && key.1 <= before.until) =>
             {
-                before.merge(&cell.partials);
+                before.merge_partials(&cell.partials);
                 before.until = before.until.max(cell.until);
                 if cell.stage == WindowLifecycleStage::Open {
                     before.stage = WindowLifecycleStage::Open;
@@ -88,9 +88,9 @@ pub(crate) fn merge_layers(
 }
 
 /// The layers that make up a part's view.
-pub(crate) fn view_layers(base: u64) -> impl Iterator<Item = ResultLayer> {
-    let batch = (base > 0).then_some(ResultLayer::Batch(base));
-    batch.into_iter().chain([ResultLayer::Since(base)])
+pub(crate) fn view_layers(base: u64) -> impl Iterator<Item = SourcePassLayer> {
+    let batch = (base > 0).then_some(SourcePassLayer::Batch(base));
+    batch.into_iter().chain([SourcePassLayer::Since(base)])
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ async fn follow_batch_tasks(
         if own.iter().all(|task| task.state.is_over()) {
             return Ok(None);
         }
-        notice.update(&begun.name, jobs.delay_reason(&own).await?.as_deref());
+        notice.report_delay_reason(&begun.name, jobs.delay_reason(&own).await?.as_deref());
         if let Ok(changed) = timeout(POLL_INTERVAL, jobs.changed(&begun.name, &tasks)).await {
             changed?;
         }

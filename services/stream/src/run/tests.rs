@@ -273,7 +273,7 @@ fn late_records_are_accounted_for() {
         let mut sums: BTreeMap<GroupWindowKey, WindowAggregateCell> = kept.cells();
         for LateRecord { windows, record, .. } in &kept.asides {
             let id = serde_json::from_str::<serde_json::Value>(record).unwrap()["id"].clone();
-            let event = &records.iter().find(|read| read.fields.find("id") == Some(&id)).unwrap().event;
+            let event = &records.iter().find(|read| read.fields.find_field("id") == Some(&id)).unwrap().event;
             let missing: Vec<WindowBounds> = window
                 .windows_containing(event.time)
                 .into_iter()
@@ -283,7 +283,7 @@ fn late_records_are_accounted_for() {
             late += windows.len();
             for (start, until) in missing {
                 match sums.get_mut(&(event.group.clone(), start)) {
-                    Some(cell) => cell.merge(&event.partials),
+                    Some(cell) => cell.merge_partials(&event.partials),
                     None => {
                         let cell = WindowAggregateCell::new(until, event.partials.clone());
                         sums.insert((event.group.clone(), start), cell);

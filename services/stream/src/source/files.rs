@@ -7,7 +7,7 @@ mod listing;
 
 use super::{READ_BYTES_MAX, SourceItem, SourceReadResult, SourceRecord};
 use crate::position::{FileReadPosition, FileSourcePosition, PositionUpdate};
-use crate::skipped::{SkipReasonCounts, pluralize};
+use crate::skipped::{SkipReasonCounts, format_count_with_noun};
 use bytes::Bytes;
 use listing::{MatchedFile, file_error, list_matching_files};
 use service_work::{AttemptError, TextEncoding};
@@ -88,7 +88,7 @@ pub(super) async fn bounded_file_positions(patterns: &[String]) -> Result<FileSo
     let (mut files, mut skipped) = (BTreeMap::new(), SkipReasonCounts::default());
     let all = list_matching_files(patterns, &mut skipped).await?;
     if all.is_empty() {
-        let reasons: Vec<&str> = skipped.iter().map(|(_, reason)| reason).collect();
+        let reasons: Vec<&str> = skipped.counts_with_examples().map(|(_, reason)| reason).collect();
         return Err(AttemptError::Never(format!("the batch has no file to read: {}", reasons.join("; "))));
     }
     for (number, found) in (0..).zip(all) {
@@ -212,8 +212,8 @@ impl FileSourceReader {
         }
         let describe = |counts: &SkipReasonCounts, noun: &str| -> Vec<String> {
             counts
-                .iter()
-                .map(|(count, reason)| format!("skipped {}: {reason}", pluralize(count, noun)))
+                .counts_with_examples()
+                .map(|(count, reason)| format!("skipped {}: {reason}", format_count_with_noun(count, noun)))
                 .collect()
         };
         Ok([describe(&lines, "record"), describe(&files, "file")].concat())

@@ -141,8 +141,10 @@ impl KeySourceReader {
                 continue;
             }
             let key = STANDARD.encode(&record.key);
-            portion
-                .push(record_from_value(&record.key, record.value, revision), PositionUpdate::Listed { key });
+            portion.push_record_and_position(
+                record_from_value(&record.key, record.value, revision),
+                PositionUpdate::Listed { key },
+            );
         }
         match cursor {
             Some(cursor) => {
@@ -177,7 +179,7 @@ impl KeySourceReader {
             match told {
                 // The watch omits a value that was replaced at once; it delivers the replacement.
                 Some(told) if kind == ChangeKind::Put => {
-                    portion.push(record_from_value(&key, told, revision.0), mark);
+                    portion.push_record_and_position(record_from_value(&key, told, revision.0), mark);
                 }
                 _ => portion.items.push(SourceItem::Position(mark)),
             }

@@ -119,7 +119,7 @@ impl TopicSourceReader {
             bytes += message.payload.len();
             let order = i64::try_from(number).unwrap_or(i64::MAX);
             let record = SourceRecord { bytes: message.payload, key: None, split: 0, order };
-            portion.push(record, PositionUpdate::Number(number));
+            portion.push_record_and_position(record, PositionUpdate::Number(number));
         }
         if portion.items.is_empty() {
             portion.items.push(SourceItem::HasMore(0, false));
