@@ -57,7 +57,7 @@ struct ChunkCache {
 const NOTED_TURNS: u64 = 1_000;
 
 impl ChunkCache {
-    fn get(&mut self, hash: &str, piece: u64) -> Option<Bytes> {
+    fn get_chunk(&mut self, hash: &str, piece: u64) -> Option<Bytes> {
         self.turn += 1;
         let (bytes, noted) = self.pieces.get_mut(hash)?.get_mut(&piece)?;
         if self.turn - *noted > NOTED_TURNS {
@@ -68,7 +68,7 @@ impl ChunkCache {
         Some(bytes.clone())
     }
 
-    fn add(&mut self, hash: &str, piece: u64, bytes: Bytes, bytes_max: usize) {
+    fn insert_chunk(&mut self, hash: &str, piece: u64, bytes: Bytes, bytes_max: usize) {
         let pieces = self.pieces.entry(hash.to_owned()).or_default();
         if pieces.contains_key(&piece) {
             return;
@@ -103,7 +103,7 @@ impl CachedBlobReader {
 
     /// Reads a chunk; `None` if it does not exist.
     pub(crate) async fn read_chunk(&self, hash: &str, piece: u64) -> Result<Option<Bytes>, Error> {
-        if let Some(bytes) = self.cache.lock().get(hash, piece) {
+        if let Some(bytes) = self.cache.lock().get_chunk(hash, piece) {
             return Ok(Some(bytes));
         }
         let key = chunk_key(hash, piece);
@@ -115,7 +115,7 @@ impl CachedBlobReader {
         };
         let Some(found) = found else { return Ok(None) };
         let mut kept = self.cache.lock();
-        kept.add(hash, piece, found.bytes.clone(), CACHE_BYTES_MAX);
+        kept.insert_chunk(hash, piece, found.bytes.clone(), CACHE_BYTES_MAX);
         Ok(Some(found.bytes))
     }
 
@@ -142,12 +142,12 @@ mod tests {
     fn the_oldest_goes() {
         let mut kept = ChunkCache::default();
         for piece in 0..4 {
-            kept.add("h", piece, Bytes::from(vec![0; 10]), 30);
-            (0..=NOTED_TURNS).for_each(|_| drop(kept.get("h", 0)));
+            kept.insert_chunk("h", piece, Bytes::from(vec![0; 10]), 30);
+            (0..=NOTED_TURNS).for_each(|_| drop(kept.get_chunk("h", 0)));
         }
-        let there: Vec<u64> = (0..4).filter(|piece| kept.get("h", *piece).is_some()).collect();
+        let there: Vec<u64> = (0..4).filter(|piece| kept.get_chunk("h", *piece).is_some()).collect();
         assert_eq!((there, kept.bytes, kept.order.len()), (vec![0, 2, 3], 30, 3));
-        kept.add("i", 0, Bytes::from(vec![0; 40]), 30);
+        kept.insert_chunk("i", 0, Bytes::from(vec![0; 40]), 30);
         assert_eq!((kept.bytes, kept.pieces.len()), (0, 0));
     }
 

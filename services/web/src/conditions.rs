@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// The result of evaluating a request's conditions and range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PreconditionOutcome {
+pub(crate) enum ConditionalRangeOutcome {
     Whole,
     /// A byte range.
     Part {
@@ -41,7 +41,7 @@ pub(crate) fn to_gzip_etag(etag: &str) -> String {
     format!("{}-gzip\"", etag.trim_end_matches('"'))
 }
 
-impl PreconditionOutcome {
+impl ConditionalRangeOutcome {
     /// Evaluates the request's conditions and range against the file.
     pub(crate) fn evaluate(request: &Request<'_, '_>, file: &SiteFile) -> Self {
         let is_same = |tag: &str| {
@@ -133,39 +133,42 @@ mod tests {
 
     #[test]
     fn parts_and_conditions() {
-        let part = |from, bytes| PreconditionOutcome::Part { from, bytes };
+        let part = |from, bytes| ConditionalRangeOutcome::Part { from, bytes };
         for (headers, wanted) in [
-            ("X: y", PreconditionOutcome::Whole),
+            ("X: y", ConditionalRangeOutcome::Whole),
             ("Range: bytes=0-9", part(0, 10)),
             ("Range: bytes=90-", part(90, 10)),
             ("Range: bytes=90-1000", part(90, 10)),
             ("Range: bytes=-10", part(90, 10)),
             ("Range: bytes=-1000", part(0, 100)),
-            ("Range: bytes=100-", PreconditionOutcome::OutOfRange),
-            ("Range: bytes=-0", PreconditionOutcome::OutOfRange),
-            ("Range: bytes=9-1", PreconditionOutcome::Whole),
-            ("Range: bytes=0-1,5-6", PreconditionOutcome::Whole),
-            ("Range: lines=0-1", PreconditionOutcome::Whole),
-            ("Range: bytes=+1-2", PreconditionOutcome::Whole),
-            ("If-None-Match: \"x\", W/\"abc\"", PreconditionOutcome::Unchanged),
-            ("If-None-Match: \"abc-gzip\"", PreconditionOutcome::Unchanged),
-            ("If-None-Match: *", PreconditionOutcome::Unchanged),
+            ("Range: bytes=100-", ConditionalRangeOutcome::OutOfRange),
+            ("Range: bytes=-0", ConditionalRangeOutcome::OutOfRange),
+            ("Range: bytes=9-1", ConditionalRangeOutcome::Whole),
+            ("Range: bytes=0-1,5-6", ConditionalRangeOutcome::Whole),
+            ("Range: lines=0-1", ConditionalRangeOutcome::Whole),
+            ("Range: bytes=+1-2", ConditionalRangeOutcome::Whole),
+            ("If-None-Match: \"x\", W/\"abc\"", ConditionalRangeOutcome::Unchanged),
+            ("If-None-Match: \"abc-gzip\"", ConditionalRangeOutcome::Unchanged),
+            ("If-None-Match: *", ConditionalRangeOutcome::Unchanged),
             (
                 "If-None-Match: \"x\"\r\nIf-Modified-Since: Sun, 09 Sep 2001 01:46:40 GMT",
-                PreconditionOutcome::Whole,
+                ConditionalRangeOutcome::Whole,
             ),
-            ("If-Modified-Since: Sun, 09 Sep 2001 01:46:40 GMT", PreconditionOutcome::Unchanged),
-            ("If-Modified-Since: Sun, 09 Sep 2001 01:46:39 GMT", PreconditionOutcome::Whole),
-            ("If-Match: \"x\", \"abc\"", PreconditionOutcome::Whole),
-            ("If-Match: W/\"abc\"", PreconditionOutcome::PreconditionFailed),
-            ("If-Unmodified-Since: Sun, 09 Sep 2001 01:46:40 GMT", PreconditionOutcome::Whole),
-            ("If-Unmodified-Since: Sun, 09 Sep 2001 01:46:39 GMT", PreconditionOutcome::PreconditionFailed),
-            ("If-Modified-Since: nonsense", PreconditionOutcome::Whole),
+            ("If-Modified-Since: Sun, 09 Sep 2001 01:46:40 GMT", ConditionalRangeOutcome::Unchanged),
+            ("If-Modified-Since: Sun, 09 Sep 2001 01:46:39 GMT", ConditionalRangeOutcome::Whole),
+            ("If-Match: \"x\", \"abc\"", ConditionalRangeOutcome::Whole),
+            ("If-Match: W/\"abc\"", ConditionalRangeOutcome::PreconditionFailed),
+            ("If-Unmodified-Since: Sun, 09 Sep 2001 01:46:40 GMT", ConditionalRangeOutcome::Whole),
+            (
+                "If-Unmodified-Since: Sun, 09 Sep 2001 01:46:39 GMT",
+                ConditionalRangeOutcome::PreconditionFailed,
+            ),
+            ("If-Modified-Since: nonsense", ConditionalRangeOutcome::Whole),
             ("Range: bytes=0-9\r\nIf-Range: \"abc\"", part(0, 10)),
-            ("Range: bytes=0-9\r\nIf-Range: \"x\"", PreconditionOutcome::Whole),
+            ("Range: bytes=0-9\r\nIf-Range: \"x\"", ConditionalRangeOutcome::Whole),
             ("Range: bytes=0-9\r\nIf-Range: Sun, 09 Sep 2001 01:46:40 GMT", part(0, 10)),
         ] {
-            assert_eq!(ask(headers, PreconditionOutcome::evaluate), wanted, "{headers}");
+            assert_eq!(ask(headers, ConditionalRangeOutcome::evaluate), wanted, "{headers}");
         }
         for (headers, takes) in [
             ("Accept-Encoding: br, GZIP", true),
@@ -182,7 +185,7 @@ mod tests {
         /// A resolved range is always within the file, and never empty.
         #[test]
         fn any_range(range in "bytes=[0-9]{0,20}-[0-9]{0,20}", bytes in 0..1000_u64) {
-            if let PreconditionOutcome::Part { from, bytes: count } = PreconditionOutcome::from_range(&range, bytes) {
+            if let ConditionalRangeOutcome::Part { from, bytes: count } = ConditionalRangeOutcome::from_range(&range, bytes) {
                 prop_assert!(count > 0 && from + count <= bytes);
             }
         }

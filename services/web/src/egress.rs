@@ -33,10 +33,10 @@ static NOT_PUBLIC: LazyLock<Vec<IpNet>> = LazyLock::new(|| {
 ///
 /// It is written as addresses, `address:port` pairs and CIDR ranges, separated by commas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ProxyAllowlist(Vec<(IpNet, Option<u16>)>);
+pub(crate) struct PrivateOriginAllowlist(Vec<(IpNet, Option<u16>)>);
 
-impl ProxyAllowlist {
-    pub(crate) fn loopback() -> Self {
+impl PrivateOriginAllowlist {
+    pub(crate) fn loopback_allowlist() -> Self {
         "127.0.0.0/8,::1".parse().expect("these are a range and an address")
     }
 
@@ -48,7 +48,7 @@ impl ProxyAllowlist {
     }
 }
 
-impl FromStr for ProxyAllowlist {
+impl FromStr for PrivateOriginAllowlist {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -73,7 +73,7 @@ const FORBIDDEN: HttpRejection = HttpRejection {
 
 /// Resolves origins and filters their addresses.
 pub(crate) struct EgressPolicy {
-    allow: ProxyAllowlist,
+    allow: PrivateOriginAllowlist,
     /// `None` without a cluster.
     client: Option<Client>,
     /// The addresses of the cluster's nodes, and the time of the last refresh attempt.
@@ -81,7 +81,7 @@ pub(crate) struct EgressPolicy {
 }
 
 impl EgressPolicy {
-    pub(crate) fn new(allow: ProxyAllowlist, client: Option<Client>) -> Self {
+    pub(crate) fn new(allow: PrivateOriginAllowlist, client: Option<Client>) -> Self {
         Self { allow, client, members: Mutex::default() }
     }
 
@@ -89,7 +89,11 @@ impl EgressPolicy {
     ///
     /// # Errors
     /// If there is none.
-    pub(crate) async fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, HttpRejection> {
+    pub(crate) async fn resolve_allowed_addresses(
+        &self,
+        host: &str,
+        port: u16,
+    ) -> Result<Vec<SocketAddr>, HttpRejection> {
         let resolved =
             lookup_host((host, port)).await.map_err(|error| resolution_error(format!("{host}: {error}")));
         let resolved: Vec<SocketAddr> = resolved?.collect();
@@ -136,7 +140,11 @@ fn resolution_error(error: impl fmt::Display) -> HttpRejection {
 }
 
 /// `is_own` says whether a public address belongs to this machine or another node.
-fn is_permitted(address: SocketAddr, allow: &ProxyAllowlist, is_own: impl Fn(IpAddr) -> bool) -> bool {
+fn is_permitted(
+    address: SocketAddr,
+    allow: &PrivateOriginAllowlist,
+    is_own: impl Fn(IpAddr) -> bool,
+) -> bool {
     let ip = unmap_ipv4(address);
     allow.contains(address) || (is_public(ip) && !is_own(ip))
 }
@@ -198,6 +206,6 @@ mod tests {
         ] {
             assert_eq!(permits(allow, address, true), expected, "{address}");
         }
-        assert!("localhost".parse::<ProxyAllowlist>().unwrap_err().contains("\"localhost\""));
+        assert!("localhost".parse::<PrivateOriginAllowlist>().unwrap_err().contains("\"localhost\""));
     }
 }

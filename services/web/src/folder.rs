@@ -1,6 +1,6 @@
 //! Serves a site directly from a local folder.
 
-use crate::routing::{RoutingDecision, resolve};
+use crate::routing::{RoutingDecision, route_request};
 use crate::rule_file::is_rule_file;
 use crate::rules::SiteRules;
 use crate::site::{ContentLocation, SiteFile};
@@ -36,12 +36,12 @@ impl FolderSite {
         if !root.is_dir() {
             return Err(format!("{} is not a folder", root.display()));
         }
-        Ok(Self { rules: SiteRules::read(&root, warnings)?, root })
+        Ok(Self { rules: SiteRules::read_from_folder(&root, warnings)?, root })
     }
 
     /// Resolves a request. Reads the disk.
     pub(crate) fn resolve_request(&self, visitor: &SiteRequest<'_>) -> RoutingDecision {
-        resolve(&self.rules, visitor, &|path| self.lookup_file(path).map(Arc::new))
+        route_request(&self.rules, visitor, &|path| self.lookup_file(path).map(Arc::new))
     }
 
     fn lookup_file(&self, path: &str) -> Option<SiteFile> {

@@ -55,8 +55,8 @@ pub(crate) fn origin_request(
         _ if name.starts_with("x-forwarded-") && name != FORWARDED_FOR => None,
         _ => (!has_token(value)).then(|| value.to_vec()),
     });
-    headers.push("x-forwarded-host", request.host);
-    headers.push("via", format!("1.1 {PSEUDONYM}"));
+    headers.push_header("x-forwarded-host", request.host);
+    headers.push_header("via", format!("1.1 {PSEUDONYM}"));
     headers.push_default("accept", "*/*");
     headers.push_default("user-agent", "flotilla");
     if !url.username().is_empty() || url.password().is_some() {
@@ -97,7 +97,7 @@ impl<W: AsyncWrite + Unpin + Send> Responder for OriginResponseWriter<'_, W> {
             (name != "set-cookie" || cookie_name(value) != COOKIE.as_bytes()).then(|| value.to_vec())
         });
         if !self.vary.0.is_empty() && response.status >= 200 {
-            headers.push("vary", self.vary.0.join(", "));
+            headers.push_header("vary", self.vary.0.join(", "));
         }
         // Chunked framing lets the browser keep its connection.
         let framing =
@@ -121,13 +121,13 @@ impl OwnedHeaders {
         Self(kept.filter_map(|(name, value)| rewrite(&name, value).map(|value| (name, value))).collect())
     }
 
-    fn push(&mut self, name: &str, value: impl Into<Vec<u8>>) {
+    fn push_header(&mut self, name: &str, value: impl Into<Vec<u8>>) {
         self.0.push((name.to_owned(), value.into()));
     }
 
     fn push_default(&mut self, name: &str, value: impl Into<Vec<u8>>) {
         if self.0.iter().all(|(known, _)| known != name) {
-            self.push(name, value);
+            self.push_header(name, value);
         }
     }
 

@@ -39,14 +39,14 @@ pub(crate) struct HeaderOverrides(Vec<(String, Option<String>)>);
 
 impl HeaderRules {
     /// Reads the file's text, and skips the lines that it cannot apply.
-    pub(crate) fn parse(text: &str, warnings: &mut BoundedWarnings) -> Self {
+    pub(crate) fn parse_headers_file(text: &str, warnings: &mut BoundedWarnings) -> Self {
         let lines: Vec<(usize, &str)> = content_lines(text).collect();
         let mut blocks = Vec::new();
         for group in lines.chunk_by(|_, (_, line)| !is_url_pattern_line(line)) {
             let ((number, first), has_source) = (group[0], is_url_pattern_line(group[0].1));
             let fields = if has_source { &group[1..] } else { group };
             let mut block = match blocks.len() < RULES_MAX {
-                true if has_source => HeaderRule::parse(first, fields),
+                true if has_source => HeaderRule::parse_rule(first, fields),
                 true => Err("a path must come first".to_owned()),
                 false => Err(format!("a site has at most {RULES_MAX} paths with headers")),
             };
@@ -90,7 +90,7 @@ impl HeaderRules {
         Self { index: PatternIndex::new(blocks.iter().map(|block| &block.source)), blocks, is_legacy }
     }
 
-    /// The text that [`parse`](Self::parse) reads as the same rules.
+    /// The text that [`parse`](Self::parse_headers_file) reads as the same rules.
     pub(crate) fn to_text(&self) -> String {
         let mut text = String::new();
         for block in &self.blocks {
@@ -115,7 +115,7 @@ impl HeaderRules {
     ///
     /// A block applies if it matches the request's path, the file's path or the file's address. An error page does not get the
     /// headers of the request's path, or a missing asset would be cached as long as the asset.
-    pub(crate) fn resolve(
+    pub(crate) fn overrides_for_response(
         &self,
         visitor: &SiteRequest<'_>,
         file: &str,
@@ -137,14 +137,15 @@ impl HeaderRules {
             else {
                 continue;
             };
-            let values = attached.iter().map(|(name, _, template)| (name, Some(template.render(&captures))));
+            let values =
+                attached.iter().map(|(name, _, template)| (name, Some(template.render_template(&captures))));
             for (name, value) in detached.iter().map(|name| (name, None)).chain(values) {
                 bytes += name.len() + value.as_ref().map_or(0, String::len);
                 if bytes > HEAD_BYTES_MAX {
                     return None;
                 }
                 // Cookies contain commas, and cannot be joined (RFC 9110, section 5.3).
-                headers.apply(name, value, !self.is_legacy && name != "set-cookie");
+                headers.set_or_remove_header(name, value, !self.is_legacy && name != "set-cookie");
             }
         }
         Some(headers)
@@ -152,7 +153,7 @@ impl HeaderRules {
 }
 
 impl HeaderRule {
-    fn parse(line: &str, fields: &[(usize, &str)]) -> Result<Self, String> {
+    fn parse_rule(line: &str, fields: &[(usize, &str)]) -> Result<Self, String> {
         check_line(line)?;
         let [source_text] = split_words(line)[..] else {
             return Err("a path stands alone on its line, and a comment starts with #".to_owned());
@@ -169,7 +170,11 @@ impl HeaderRule {
         let mut attached = Vec::new();
         for (name, value) in stored.headers.iter().filter(|(name, _)| name != BASIC_AUTH) {
             check_line(value)?;
-            attached.push((parse_header_name(name)?, value.clone(), CaptureTemplate::parse(value, &[])?));
+            attached.push((
+                parse_header_name(name)?,
+                value.clone(),
+                CaptureTemplate::parse_template(value, &[])?,
+            ));
         }
         let source = UrlPattern::parse_legacy(&stored.on)?;
         Ok(Self { source_text: stored.on.clone(), source, detached: Vec::new(), attached })
@@ -192,7 +197,7 @@ impl HeaderRule {
         self.attached.push((
             name,
             value.to_owned(),
-            CaptureTemplate::parse(value, &self.source.capture_names())?,
+            CaptureTemplate::parse_template(value, &self.source.capture_names())?,
         ));
         Ok(())
     }
@@ -205,11 +210,11 @@ impl HeaderOverrides {
     }
 
     /// The names and values to send.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub(crate) fn headers_to_send(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().filter_map(|(name, value)| Some((name.as_str(), value.as_deref()?)))
     }
 
-    fn apply(&mut self, name: &str, value: Option<String>, joins: bool) {
+    fn set_or_remove_header(&mut self, name: &str, value: Option<String>, joins: bool) {
         let earlier =
             self.0.iter_mut().filter(|(earlier, _)| earlier == name).find_map(|(_, value)| value.as_mut());
         match (earlier, value) {

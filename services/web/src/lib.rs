@@ -41,12 +41,12 @@ mod warnings;
 
 use axum::Json;
 use axum::extract::State;
-use egress::{EgressPolicy, ProxyAllowlist};
+use egress::{EgressPolicy, PrivateOriginAllowlist};
 use proxy::Proxy;
 use publish::SitePublisher;
 use serve::{ConnectionPeer, SiteSource, WebConnection};
 use service_host::{
-    Command, Connection, CustomSetting, Failure, Host, Listener, Page, Parts, Problem, Right, Routes,
+    Command, Connection, ConsolePage, CustomSetting, Failure, Host, Listener, Parts, Problem, Right, Routes,
     Service, Settings, Task, with_state,
 };
 use sites::SiteCache;
@@ -71,7 +71,7 @@ pub struct WebService;
 /// The service's name, and the space that stores sites.
 pub const SPACE: &str = "web";
 
-const PROXY_ALLOW: CustomSetting = CustomSetting::new::<ProxyAllowlist>(
+const PROXY_ALLOW: CustomSetting = CustomSetting::new::<PrivateOriginAllowlist>(
     "proxy_allow",
     "",
     "Addresses, address:port pairs and CIDR ranges that the proxy rules of sites may reach beside public addresses, as
@@ -106,8 +106,10 @@ impl Service for WebService {
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        let proxy =
-            Arc::new(Proxy::new(EgressPolicy::new(host.setting(&PROXY_ALLOW), Some(host.client().clone()))));
+        let proxy = Arc::new(Proxy::new(EgressPolicy::new(
+            host.custom_setting(&PROXY_ALLOW),
+            Some(host.client().clone()),
+        )));
         let sites = Arc::new(SiteCache::new(host.space()));
         let answered = Arc::new(AtomicU64::new(0));
         let loading = sites.clone();
@@ -131,7 +133,7 @@ impl Service for WebService {
             .task(Task::on_one_node("garbage", garbage::run_gc_loop))
             .door(door.for_the_public())
             .ready_when(move || loading.is_loaded())
-            .page(Page::new("Web", move |_, _| page::render_page(sites.clone(), answered.clone())))
+            .page(ConsolePage::new("Web", move |_, _| page::render_page(sites.clone(), answered.clone())))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The console page and the `flotilla web` command.
 
-use crate::egress::{EgressPolicy, ProxyAllowlist};
+use crate::egress::{EgressPolicy, PrivateOriginAllowlist};
 use crate::folder::FolderSite;
 use crate::proxy::Proxy;
 use crate::publish::{SitePublisher, SiteSummary};
@@ -56,7 +56,7 @@ pub(crate) async fn run_command(client: Client, words: Vec<String>) -> Result<St
             let version = version.parse().map_err(|_| format!("a version is a number, not {version}"))?;
             publisher.roll_back(host, Some(version)).await
         }
-        ["remove", host] => publisher.remove(host).await,
+        ["remove", host] => publisher.remove_site(host).await,
         _ => {
             Err("say nothing, publish FOLDER, back HOST [VERSION], remove HOST, or serve FOLDER [ADDRESS]"
                 .into())
@@ -84,7 +84,11 @@ pub(crate) fn serve_folder(
         tell(&format!("{folder} is at http://{}/", listener.local_addr()?));
         // On loopback only local users can connect, and they can reach this machine's other ports anyway.
         let is_local = listener.local_addr()?.ip().is_loopback();
-        let allow = if is_local { ProxyAllowlist::loopback() } else { ProxyAllowlist::default() };
+        let allow = if is_local {
+            PrivateOriginAllowlist::loopback_allowlist()
+        } else {
+            PrivateOriginAllowlist::default()
+        };
         let proxy = Arc::new(Proxy::new(EgressPolicy::new(allow, None)));
         let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
@@ -117,7 +121,7 @@ pub(crate) fn serve_folder(
 
 /// `/web` in the console.
 pub(crate) async fn render_page(sites: Arc<SiteCache>, answered: Arc<AtomicU64>) -> Result<Markup, Failure> {
-    let hosts = sites.hosts();
+    let hosts = sites.hosts_with_versions();
     Ok(html! {
         @if hosts.is_empty() {
             p.soft { "No site is published. " code { "flotilla web publish ./site" } " publishes one." }

@@ -12,8 +12,8 @@ use futures_util::stream::FuturesUnordered;
 use reqwest::Url;
 use service_host::ConnectionKind;
 use service_http1::proxy::{
-    BodySource, ClientCapabilities, ExchangeError, Http1BodyReader, Http1Responder, ProxyExchange,
-    ProxyRequest, Responder, UploadProgress,
+    BodySource, ClientCapabilities, ExchangeError, Http1BodyReader, Http1Responder, LastUploadActivity,
+    ProxyExchange, ProxyRequest, Responder,
 };
 use service_http1::{BufferedStream, HttpRejection};
 use std::io;
@@ -104,7 +104,7 @@ impl Proxy {
         let mut source = Http1BodyReader::new(reader, request.forwarded.framing);
         let browser = Http1Responder::new(&mut *writer, request.browser);
         let mut responder = OriginResponseWriter { browser, vary: &request.vary };
-        let Err(refusal) = self.exchange(request, &mut source, &mut responder).await? else {
+        let Err(refusal) = self.exchange_with_origin(request, &mut source, &mut responder).await? else {
             return Ok(responder.browser.keeps_alive && source.discard_rest().await);
         };
         // The connection ends, because a part of the body may be unread.
@@ -115,7 +115,7 @@ impl Proxy {
     }
 
     /// The inner error is the answer for a browser that has received no final response.
-    async fn exchange(
+    async fn exchange_with_origin(
         &self,
         OriginRequestHead { url, forwarded, .. }: &OriginRequestHead,
         source: &mut impl BodySource,
@@ -131,7 +131,7 @@ impl Proxy {
         if forwarded.expects_continue {
             responder.send_continue().await?;
         }
-        let (progress, timer) = (UploadProgress::default(), pin!(sleep(Duration::ZERO)));
+        let (progress, timer) = (LastUploadActivity::default(), pin!(sleep(Duration::ZERO)));
         let Ok(mut exchange) = ProxyExchange::new(forwarded, source, responder, &progress, timer) else {
             return Ok(Err(BROKEN_BODY));
         };
@@ -155,7 +155,8 @@ impl Proxy {
     /// Connects to a permitted address of the URL's host, and to no other.
     async fn connect(&self, url: &Url) -> Result<Box<dyn OriginStream>, HttpRejection> {
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-        let resolving = self.egress.resolve(host, url.port_or_known_default().unwrap_or_default());
+        let resolving =
+            self.egress.resolve_allowed_addresses(host, url.port_or_known_default().unwrap_or_default());
         let addresses = timeout(CONNECT_TIMEOUT, resolving).await.map_err(|_| TIMED_OUT)??;
         let connecting = async {
             let stream = connect_to_any(addresses).await?;

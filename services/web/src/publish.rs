@@ -57,7 +57,7 @@ struct BlobUploader<'a> {
 }
 
 impl BlobUploader<'_> {
-    async fn upload(&mut self, bytes: &[u8]) -> Result<String, Error> {
+    async fn upload_blob(&mut self, bytes: &[u8]) -> Result<String, Error> {
         let hash = hex_digest(Sha256::new_with_prefix(bytes));
         if self.known.contains(&hash) {
             return Ok(hash);
@@ -99,13 +99,15 @@ impl BlobUploader<'_> {
             return Ok(ManifestEntry { hash, bytes: metadata.len(), modified, gzip: None });
         }
         let bytes = fs::read(place)?;
-        let hash = self.upload(&bytes).await?;
+        let hash = self.upload_blob(&bytes).await?;
         let gzip = match is_compressible(&content_type_of(path)) && bytes.len() >= COMPRESSED_MIN {
             true => Some(gzip_compress(&bytes)?).filter(|smaller| smaller.len() < bytes.len() / 10 * 9),
             false => None,
         };
         let gzip = match gzip {
-            Some(gzip) => Some(CompressedBlob { hash: self.upload(&gzip).await?, bytes: gzip.len() as u64 }),
+            Some(gzip) => {
+                Some(CompressedBlob { hash: self.upload_blob(&gzip).await?, bytes: gzip.len() as u64 })
+            }
             None => None,
         };
         Ok(ManifestEntry { hash, bytes: bytes.len() as u64, modified, gzip })
@@ -139,7 +141,7 @@ impl SitePublisher {
         let hosts =
             hosts.iter().map(|name| normalize_host(name)).collect::<Result<BTreeSet<String>, Failure>>()?;
         let mut warnings = BoundedWarnings::default();
-        let rules = SiteRules::read(root, &mut warnings)?;
+        let rules = SiteRules::read_from_folder(root, &mut warnings)?;
         let files = list_site_files(root, &mut warnings)?;
         if files.is_empty() && rules.redirects.to_text().is_empty() {
             return Err(format!("{} has no files to publish", root.display()).into());
@@ -198,7 +200,7 @@ impl SitePublisher {
     }
 
     /// Removes a host's site.
-    pub(crate) async fn remove(&self, name: &str) -> Result<String, Failure> {
+    pub(crate) async fn remove_site(&self, name: &str) -> Result<String, Failure> {
         let host = normalize_host(name)?;
         match self.client.delete(format!("{SITES}{host}")).await {
             Ok(_) => Ok(format!("{host} has no site any more\n")),

@@ -52,12 +52,12 @@ pub(crate) struct RedirectLookupResult<'a> {
 
 impl RedirectRules {
     /// Reads the file's text, and skips the lines that it cannot apply.
-    pub(crate) fn parse(text: &str, warnings: &mut BoundedWarnings) -> Self {
+    pub(crate) fn parse_redirects_file(text: &str, warnings: &mut BoundedWarnings) -> Self {
         let mut rules = Vec::new();
         for (number, line) in content_lines(text) {
             let words = split_words(line);
             let parsed = match rules.len() < RULES_MAX {
-                true => check_line(line).and_then(|()| RedirectRule::parse(&words)),
+                true => check_line(line).and_then(|()| RedirectRule::parse_rule(&words)),
                 false => Err(format!("a site has at most {RULES_MAX} redirects")),
             };
             match parsed {
@@ -88,7 +88,7 @@ impl RedirectRules {
         Self { has_forced: rules.iter().any(|rule| rule.is_forced), rules, index }
     }
 
-    /// The text that [`parse`](Self::parse) reads as the same rules.
+    /// The text that [`parse`](Self::parse_redirects_file) reads as the same rules.
     pub(crate) fn to_text(&self) -> String {
         self.rules.iter().flat_map(|rule| [rule.line.as_str(), "\n"]).collect()
     }
@@ -111,12 +111,13 @@ impl RedirectRules {
                 rule.source.captures(&visitor.host, &path.decoded, |range| path.encoded_range(range));
             let Some(mut captures) = captures else { continue };
             if !rule.parameters.is_empty() {
-                let parameters = parameters.get_or_insert_with(|| path.parameters().collect::<Vec<_>>());
+                let parameters =
+                    parameters.get_or_insert_with(|| path.query_parameters().collect::<Vec<_>>());
                 let Some(values) = rule.parameter_captures(parameters) else { continue };
                 captures.extend(values);
             }
             lookup.may_be_forced |= rule.is_forced;
-            rule.conditions.iter().for_each(|condition| lookup.vary.add(condition));
+            rule.conditions.iter().for_each(|condition| lookup.vary.add_condition_headers(condition));
             if !rule.conditions.iter().all(|condition| condition.is_satisfied(visitor)) {
                 continue;
             }
@@ -140,7 +141,7 @@ impl RedirectRule {
         self.status / 100 == 3
     }
 
-    fn parse(words: &[&str]) -> Result<Self, String> {
+    fn parse_rule(words: &[&str]) -> Result<Self, String> {
         let (source, rest) = words.split_first().ok_or("the line has no rule")?;
         let count = rest
             .iter()
@@ -149,8 +150,10 @@ impl RedirectRule {
         let (parameters, rest) = rest.split_at(count);
         let (target, rest) = split_target(source, rest)?;
         let (status, is_forced, conditions) = split_status(rest)?;
-        let mut conditions =
-            conditions.iter().map(|word| RedirectCondition::parse(word)).collect::<Result<Vec<_>, _>>()?;
+        let mut conditions = conditions
+            .iter()
+            .map(|word| RedirectCondition::parse_condition(word))
+            .collect::<Result<Vec<_>, _>>()?;
         // Cloudflare ignores the fragment. On Netlify, the source of `!`, the rule never matches and must not replace the page.
         if is_forced && source.contains('#') {
             return Err("browsers do not send the fragment of a source".to_owned());

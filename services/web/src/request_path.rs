@@ -49,7 +49,7 @@ impl<'a> RequestPath<'a> {
     }
 
     /// The query's decoded names and values.
-    pub(crate) fn parameters(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+    pub(crate) fn query_parameters(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
         let pairs = self.query.split('&').filter(|pair| !pair.is_empty());
         pairs.map(|pair| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));

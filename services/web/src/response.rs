@@ -1,6 +1,6 @@
 //! Writes the heads of responses.
 
-use crate::conditions::{PreconditionOutcome, accepts_gzip, to_gzip_etag};
+use crate::conditions::{ConditionalRangeOutcome, accepts_gzip, to_gzip_etag};
 use crate::headers::HeaderOverrides;
 use crate::routing::{ResponseSource, RoutingDecision};
 use crate::site::{ContentLocation, SiteFile};
@@ -20,7 +20,7 @@ pub(crate) struct ResponseBodyRange {
 
 /// Writes a whole response that ends the connection. `has_body` is false for a `HEAD`.
 pub(crate) fn write_rejection(refusal: HttpRejection, has_body: bool, out: &mut Vec<u8>) {
-    let mut head = HeadWriter::response(refusal.status, reason_phrase(refusal.status), out);
+    let mut head = HeadWriter::start_response(refusal.status, reason_phrase(refusal.status), out);
     if refusal.status == 405 {
         head.header("allow", "GET, HEAD");
     }
@@ -56,7 +56,7 @@ pub(crate) fn write_head(
     let start = move |status| {
         // Moves the borrow into the head.
         let out = out;
-        let mut head = HeadWriter::response(status, reason_phrase(status), out);
+        let mut head = HeadWriter::start_response(status, reason_phrase(status), out);
         head.header("date", date);
         head.write_connection_header(keeps_alive, request.is_modern);
         head
@@ -89,21 +89,25 @@ fn write_file<'a>(
     vary: &VaryHeaders,
     start: impl FnOnce(u16) -> HeadWriter<'a>,
 ) -> Option<ResponseBodyRange> {
-    let answer =
-        if status == 200 { PreconditionOutcome::evaluate(request, file) } else { PreconditionOutcome::Whole };
+    let answer = if status == 200 {
+        ConditionalRangeOutcome::evaluate(request, file)
+    } else {
+        ConditionalRangeOutcome::Whole
+    };
     let gzip = file.gzip.as_ref().filter(|_| {
-        matches!(answer, PreconditionOutcome::Whole | PreconditionOutcome::Unchanged) && accepts_gzip(request)
+        matches!(answer, ConditionalRangeOutcome::Whole | ConditionalRangeOutcome::Unchanged)
+            && accepts_gzip(request)
     });
     let part = |content: &ContentLocation, from, bytes| {
         Some(ResponseBodyRange { content: content.clone(), from, bytes })
     };
     let (status, part) = match (answer, gzip) {
-        (PreconditionOutcome::Whole, Some((gzip, bytes))) => (status, part(gzip, 0, *bytes)),
-        (PreconditionOutcome::Whole, None) => (status, part(&file.content, 0, file.bytes)),
-        (PreconditionOutcome::Part { from, bytes }, _) => (206, part(&file.content, from, bytes)),
-        (PreconditionOutcome::Unchanged, _) => (304, None),
-        (PreconditionOutcome::PreconditionFailed, _) => (412, None),
-        (PreconditionOutcome::OutOfRange, _) => (416, None),
+        (ConditionalRangeOutcome::Whole, Some((gzip, bytes))) => (status, part(gzip, 0, *bytes)),
+        (ConditionalRangeOutcome::Whole, None) => (status, part(&file.content, 0, file.bytes)),
+        (ConditionalRangeOutcome::Part { from, bytes }, _) => (206, part(&file.content, from, bytes)),
+        (ConditionalRangeOutcome::Unchanged, _) => (304, None),
+        (ConditionalRangeOutcome::PreconditionFailed, _) => (412, None),
+        (ConditionalRangeOutcome::OutOfRange, _) => (416, None),
     };
     let (mut head, gzip_etag) = (start(status), gzip.map(|_| to_gzip_etag(&file.etag)));
     let defaults = [
@@ -115,7 +119,7 @@ fn write_file<'a>(
         ("accept-ranges", "bytes"),
     ];
     for (name, value) in
-        defaults.into_iter().filter(|(name, _)| !custom.is_overridden(name)).chain(custom.iter())
+        defaults.into_iter().filter(|(name, _)| !custom.is_overridden(name)).chain(custom.headers_to_send())
     {
         head.header(name, value);
     }
@@ -129,13 +133,15 @@ fn write_file<'a>(
         head.header("content-encoding", "gzip");
     }
     match answer {
-        PreconditionOutcome::Part { from, bytes } => {
+        ConditionalRangeOutcome::Part { from, bytes } => {
             head.header("content-range", format!("bytes {from}-{}/{}", from + bytes - 1, file.bytes));
         }
-        PreconditionOutcome::OutOfRange => head.header("content-range", format!("bytes */{}", file.bytes)),
+        ConditionalRangeOutcome::OutOfRange => {
+            head.header("content-range", format!("bytes */{}", file.bytes))
+        }
         _ => {}
     }
-    if answer != PreconditionOutcome::Unchanged {
+    if answer != ConditionalRangeOutcome::Unchanged {
         head.header("content-length", part.as_ref().map_or(0, |part| part.bytes).to_string());
     }
     head.end();

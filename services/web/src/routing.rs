@@ -42,7 +42,7 @@ impl From<ResponseSource> for RoutingDecision {
 }
 
 /// Resolves a request in a site with `rules`, whose files `file` finds by their decoded paths.
-pub(crate) fn resolve(
+pub(crate) fn route_request(
     rules: &SiteRules,
     visitor: &SiteRequest<'_>,
     file: &dyn Fn(&str) -> Option<Arc<SiteFile>>,
@@ -141,7 +141,7 @@ impl SiteRouter<'_> {
     }
 
     fn file_response(&self, file: Arc<SiteFile>, status: u16) -> ResponseSource {
-        match self.rules.headers.resolve(self.visitor, &file.path, status) {
+        match self.rules.headers.overrides_for_response(self.visitor, &file.path, status) {
             Some(headers) => ResponseSource::File(file, status, headers),
             None => ResponseSource::Refused(HttpRejection {
                 status: 500,

@@ -24,13 +24,13 @@ pub(crate) struct StoredRules {
     pub(crate) headers: Vec<LegacyHeaders>,
     /// Replaces the two lists. Older releases neither write nor read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) rule_files: Option<RuleFileTexts>,
+    pub(crate) rule_files: Option<AcceptedRuleLines>,
 }
 
 /// The lines that were accepted, in UTF-8 and without comments. A node parses them again, since any token that may publish can
 /// store any text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RuleFileTexts {
+pub(crate) struct AcceptedRuleLines {
     redirects: String,
     headers: String,
 }
@@ -40,12 +40,12 @@ impl SiteRules {
     ///
     /// # Errors
     /// If a rule file cannot be read.
-    pub(crate) fn read(root: &Path, warnings: &mut BoundedWarnings) -> Result<Self, String> {
+    pub(crate) fn read_from_folder(root: &Path, warnings: &mut BoundedWarnings) -> Result<Self, String> {
         let mut read = |name| {
             let text = rule_file::read(root, name, warnings);
             text.map_err(|error| format!("cannot read {}: {error}", root.join(name).display()))
         };
-        let files = RuleFileTexts { redirects: read(REDIRECTS)?, headers: read(HEADERS)? };
+        let files = AcceptedRuleLines { redirects: read(REDIRECTS)?, headers: read(HEADERS)? };
         Ok(Self::parse(&files, warnings))
     }
 
@@ -61,16 +61,21 @@ impl SiteRules {
     }
 
     pub(crate) fn to_stored(&self) -> StoredRules {
-        let files = RuleFileTexts { redirects: self.redirects.to_text(), headers: self.headers.to_text() };
+        let files =
+            AcceptedRuleLines { redirects: self.redirects.to_text(), headers: self.headers.to_text() };
         StoredRules {
             redirects: self.redirects.to_legacy(),
             headers: self.headers.to_legacy(),
-            rule_files: (files != RuleFileTexts::default()).then_some(files),
+            rule_files: (files != AcceptedRuleLines::default()).then_some(files),
         }
     }
 
-    fn parse(files: &RuleFileTexts, warnings: &mut BoundedWarnings) -> Self {
-        let redirects = RedirectRules::parse(&files.redirects, warnings);
-        Self { redirects, headers: HeaderRules::parse(&files.headers, warnings), is_legacy: false }
+    fn parse(files: &AcceptedRuleLines, warnings: &mut BoundedWarnings) -> Self {
+        let redirects = RedirectRules::parse_redirects_file(&files.redirects, warnings);
+        Self {
+            redirects,
+            headers: HeaderRules::parse_headers_file(&files.headers, warnings),
+            is_legacy: false,
+        }
     }
 }

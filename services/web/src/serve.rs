@@ -42,7 +42,7 @@ pub(crate) struct ConnectionPeer {
 }
 
 /// What the connection does next.
-enum ConnectionAction {
+enum NextConnectionStep {
     /// The head is in the buffer; a part of a file may follow, and then another request.
     Respond(Option<ResponseBodyRange>, bool),
     /// The request with this head must be resolved in the folder first.
@@ -112,18 +112,18 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
         let (mut resolved, mut since) = (None, None);
         loop {
             let goes_on = match self.next_action(resolved.take()) {
-                ConnectionAction::ReadMore if self.reader.read_head(&mut since).await? => continue,
-                ConnectionAction::ReadMore => return Ok(()),
-                ConnectionAction::ResolveInFolder(folder, head) => {
+                NextConnectionStep::ReadMore if self.reader.read_head(&mut since).await? => continue,
+                NextConnectionStep::ReadMore => return Ok(()),
+                NextConnectionStep::ResolveInFolder(folder, head) => {
                     resolved = Some(resolve_in_folder(folder, head, self.peer).await?);
                     continue;
                 }
-                ConnectionAction::Respond(part, goes_on) => {
+                NextConnectionStep::Respond(part, goes_on) => {
                     self.answered.fetch_add(1, Relaxed);
                     self.send_response(part).await?;
                     goes_on
                 }
-                ConnectionAction::Proxy(request) => {
+                NextConnectionStep::Proxy(request) => {
                     self.answered.fetch_add(1, Relaxed);
                     // Boxed, or its state would enlarge the task of every connection.
                     Box::pin(self.proxy.forward(&request, &mut self.reader, &mut self.writer)).await?
@@ -138,12 +138,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
 
     /// Parses buffered input and, for a complete request, writes the response head. `resolved` is the folder's result for
     /// it.
-    fn next_action(&mut self, resolved: Option<RoutingDecision>) -> ConnectionAction {
+    fn next_action(&mut self, resolved: Option<RoutingDecision>) -> NextConnectionStep {
         self.out.clear();
         let mut room = empty_header_slots();
         let (request, end) = match Request::read(self.reader.arrived(), &mut room) {
             Ok(Some(read)) => read,
-            Ok(None) => return ConnectionAction::ReadMore,
+            Ok(None) => return NextConnectionStep::ReadMore,
             Err(refusal) => return reject_request(&mut self.out, refusal),
         };
         let visitor = match SiteRequest::new(&request, self.peer.is_encrypted) {
@@ -156,7 +156,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
             (Some(resolved), _) => resolved,
             (None, SiteSource::Cluster(sites)) => sites.resolve_request(&visitor),
             (None, SiteSource::Folder(folder)) => {
-                return ConnectionAction::ResolveInFolder(
+                return NextConnectionStep::ResolveInFolder(
                     folder.clone(),
                     self.reader.arrived()[..end].to_vec(),
                 );
@@ -165,7 +165,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
         let step = match (&resolved.found, require_get_or_head(&request)) {
             (ResponseSource::Proxy(url), _) => {
                 match OriginRequestHead::new(&visitor, self.peer.address, url, resolved.vary) {
-                    Ok(request) => ConnectionAction::Proxy(Box::new(request)),
+                    Ok(request) => NextConnectionStep::Proxy(Box::new(request)),
                     Err(refusal) => reject_request(&mut self.out, refusal),
                 }
             }
@@ -175,7 +175,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
             _ => {
                 // An unread body is indistinguishable from the next request.
                 let goes_on = request.keeps_alive && request.framing == Framing::Empty;
-                ConnectionAction::Respond(
+                NextConnectionStep::Respond(
                     write_head(&request, &resolved, self.clock.date(), goes_on, &mut self.out),
                     goes_on,
                 )
@@ -270,7 +270,7 @@ fn require_get_or_head(request: &Request<'_, '_>) -> Result<(), HttpRejection> {
 }
 
 /// Rejects a request and closes the connection, since the next request's start is unknown.
-fn reject_request(out: &mut Vec<u8>, refusal: HttpRejection) -> ConnectionAction {
+fn reject_request(out: &mut Vec<u8>, refusal: HttpRejection) -> NextConnectionStep {
     write_rejection(refusal, true, out);
-    ConnectionAction::Respond(None, false)
+    NextConnectionStep::Respond(None, false)
 }

@@ -90,7 +90,7 @@ impl RedirectCondition {
     ///
     /// # Errors
     /// The cause, for a warning.
-    pub(crate) fn parse(word: &str) -> Result<Self, String> {
+    pub(crate) fn parse_condition(word: &str) -> Result<Self, String> {
         let (name, values) =
             word.split_once('=').ok_or_else(|| format!("{word} is neither a status nor a condition"))?;
         let values: Vec<String> = values.split(',').map(str::to_ascii_lowercase).collect();
@@ -131,7 +131,7 @@ fn matches_language_range(language: &str, range: &str) -> bool {
 
 impl VaryHeaders {
     /// Adds the headers that `condition` reads.
-    pub(crate) fn add(&mut self, condition: &RedirectCondition) {
+    pub(crate) fn add_condition_headers(&mut self, condition: &RedirectCondition) {
         let names: &[&[&'static str]] = match condition {
             RedirectCondition::Country(_) => &[&COUNTRY_HEADERS, &["cookie"]],
             RedirectCondition::Language(_) => &[&["accept-language", "cookie"]],

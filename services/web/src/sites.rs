@@ -1,7 +1,7 @@
 //! The sites that are published, as a node serves them.
 
 use crate::blobs::CachedBlobReader;
-use crate::routing::{ResponseSource, RoutingDecision, resolve};
+use crate::routing::{ResponseSource, RoutingDecision, route_request};
 use crate::rules::SiteRules;
 use crate::site::{ContentLocation, SiteFile, SiteManifest};
 use crate::site_request::SiteRequest;
@@ -79,11 +79,11 @@ impl SiteCache {
     /// Whether every published host has a site to serve.
     pub(crate) fn is_loaded(&self) -> bool {
         let sites = self.sites.read().clone();
-        self.published.is_known() && self.hosts().keys().all(|host| sites.contains_key(host))
+        self.published.is_known() && self.hosts_with_versions().keys().all(|host| sites.contains_key(host))
     }
 
     /// The hosts with their versions.
-    pub(crate) fn hosts(&self) -> BTreeMap<String, (u64, SiteRecord)> {
+    pub(crate) fn hosts_with_versions(&self) -> BTreeMap<String, (u64, SiteRecord)> {
         let mut hosts = BTreeMap::new();
         self.published.each(SITES, |key, site| {
             hosts.insert(String::from_utf8_lossy(&key[SITES.len()..]).into_owned(), site.value.clone());
@@ -98,7 +98,7 @@ impl SiteCache {
             changes.borrow_and_update();
             let before = self.sites.read().clone();
             let (mut sites, mut is_whole) = (HashMap::new(), true);
-            for (host, (version, published)) in self.hosts() {
+            for (host, (version, published)) in self.hosts_with_versions() {
                 let known = before.values().find(|site| site.published == published);
                 let site = match known {
                     Some(site) => Some(site.clone()),
@@ -148,7 +148,7 @@ impl SiteCache {
         let sites = self.sites.read().clone();
         let named = sites.get(strip_port(visitor.request.host)).or_else(|| sites.get(&*visitor.host));
         match named.or_else(|| sites.get(ANY)) {
-            Some(site) => resolve(&site.rules, visitor, &|path| site.files.get(path).cloned()),
+            Some(site) => route_request(&site.rules, visitor, &|path| site.files.get(path).cloned()),
             None => ResponseSource::StatusOnly(404).into(),
         }
     }

@@ -42,7 +42,7 @@ impl CaptureTemplate {
     ///
     /// # Errors
     /// The cause, for a warning.
-    pub(crate) fn parse(text: &str, names: &[(String, usize)]) -> Result<Self, String> {
+    pub(crate) fn parse_template(text: &str, names: &[(String, usize)]) -> Result<Self, String> {
         let (mut template, mut text_start) = (Self::default(), 0);
         for (at, _) in text.match_indices(':') {
             let fitting = names.iter().rev().filter(|(name, _)| text[at + 1..].starts_with(name));
@@ -65,7 +65,7 @@ impl CaptureTemplate {
         self.0.iter().filter(|part| matches!(part, TemplatePart::Capture(_))).count()
     }
 
-    pub(crate) fn render(&self, captures: &[String]) -> String {
+    pub(crate) fn render_template(&self, captures: &[String]) -> String {
         self.rendered_pieces(captures).collect()
     }
 
@@ -94,7 +94,7 @@ impl CaptureTemplate {
         let escape = |capture: &String| {
             capture.replace('&', "%26").replace('+', "%2B").replace(';', "%3B").replace('=', "%3D")
         };
-        self.render(&captures.iter().map(escape).collect::<Vec<_>>())
+        self.render_template(&captures.iter().map(escape).collect::<Vec<_>>())
     }
 
     /// `None` if a capture is more than a part of one label.
@@ -102,7 +102,7 @@ impl CaptureTemplate {
         let is_label = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         let is_safe =
             |part: &TemplatePart| !matches!(part, TemplatePart::Capture(at) if !is_label(&captures[*at]));
-        self.0.iter().all(is_safe).then(|| self.render(captures))
+        self.0.iter().all(is_safe).then(|| self.render_template(captures))
     }
 }
 
@@ -124,9 +124,9 @@ impl RedirectTarget {
         let (origin, rest) = text.split_at(authority.or(scheme_length(text)).unwrap_or(0));
         let (rest, fragment) = rest.split_once('#').map_or((rest, None), |(rest, end)| (rest, Some(end)));
         let (path, query) = rest.split_once('?').map_or((rest, None), |(path, end)| (path, Some(end)));
-        let template = |text: &str| CaptureTemplate::parse(&escape_url(text), names);
+        let template = |text: &str| CaptureTemplate::parse_template(&escape_url(text), names);
         let mut target = Self {
-            origin: CaptureTemplate::parse(origin, names)?,
+            origin: CaptureTemplate::parse_template(origin, names)?,
             path: template(path)?,
             query: query.map(template).transpose()?,
             fragment: fragment.map(template).transpose()?,
@@ -152,7 +152,7 @@ impl RedirectTarget {
             origin: self.origin.render_origin(captures)?,
             path,
             query: self.query.as_ref().map_or_else(|| escape_url(query), |own| own.render_query(captures)),
-            fragment: self.fragment.as_ref().map(|fragment| fragment.render(captures)),
+            fragment: self.fragment.as_ref().map(|fragment| fragment.render_template(captures)),
         })
     }
 
@@ -170,7 +170,7 @@ impl RedirectTarget {
         {
             return Err("lets the visitor choose the domain; a placeholder may only name a subdomain");
         }
-        let sample = self.origin.render(&vec!["x".to_owned(); 2 * WILDCARDS_MAX]);
+        let sample = self.origin.render_template(&vec!["x".to_owned(); 2 * WILDCARDS_MAX]);
         let url =
             Url::parse(&if sample.starts_with("//") { format!("http:{sample}") } else { sample.clone() });
         match url {

@@ -6,7 +6,7 @@ mod redirects;
 mod rule_files;
 
 use crate::response::write_head;
-use crate::routing::{ResponseSource, resolve};
+use crate::routing::{ResponseSource, route_request};
 use crate::rules::{SiteRules, StoredRules};
 use crate::site::{ContentLocation, SiteFile};
 use crate::site_request::SiteRequest;
@@ -41,7 +41,7 @@ impl TestSite {
         for (name, bytes) in files {
             fs::write(folder.path().join(name), bytes).expect("written");
         }
-        let stored = SiteRules::read(folder.path(), &mut warnings).expect("readable").to_stored();
+        let stored = SiteRules::read_from_folder(folder.path(), &mut warnings).expect("readable").to_stored();
         let site = Self::stored(&serde_json::to_string(&stored).expect("JSON"));
         assert_eq!(site.warnings, "", "a node applies all that the publisher accepted");
         Self { warnings: warnings.to_string(), ..site }
@@ -69,7 +69,7 @@ impl TestSite {
             let content = (ContentLocation::Stored("x".to_owned()), 1);
             FILES.contains(&path).then(|| Arc::new(SiteFile::new(path, content, None, ("x", 0))))
         };
-        let (resolved, mut out) = (resolve(&self.rules, &visitor, &file), Vec::new());
+        let (resolved, mut out) = (route_request(&self.rules, &visitor, &file), Vec::new());
         let outcome = match &resolved.found {
             ResponseSource::Proxy(url) => return (format!("proxy {url}"), String::new()),
             ResponseSource::File(file, status, _) => format!("{status} {}", file.path),

@@ -31,7 +31,7 @@ pub(crate) struct SiteVersionStore<'a> {
 
 /// The version that a host shows after [`SiteVersionStore::publish`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PublishedVersion {
+pub(crate) struct HostPublishResult {
     pub(crate) number: u64,
     /// False if the host showed this content already.
     pub(crate) is_new: bool,
@@ -48,7 +48,7 @@ impl<'a> SiteVersionStore<'a> {
         hosts: &BTreeSet<String>,
         manifest: &SiteManifest,
         lease: LeaseId,
-    ) -> Result<Vec<PublishedVersion>, Failure> {
+    ) -> Result<Vec<HostPublishResult>, Failure> {
         let mut stored = HashSet::new();
         loop {
             let (mut write, mut versions) = (self.client.transaction().while_alive(lease), Vec::new());
@@ -60,7 +60,7 @@ impl<'a> SiteVersionStore<'a> {
                 write = write.when(&key, Value::unchanged(found.as_ref()));
                 let next =
                     self.prepare_next_version(host, found.as_ref(), manifest, &mut now, &mut stored).await?;
-                versions.push(PublishedVersion {
+                versions.push(HostPublishResult {
                     number: before + u64::from(next.is_some()),
                     is_new: next.is_some(),
                 });
@@ -91,10 +91,10 @@ impl<'a> SiteVersionStore<'a> {
     ) -> Result<(u64, SiteManifest), Failure> {
         let (current, shown) =
             self.current_version(host).await?.ok_or_else(|| format!("{host} has no site"))?;
-        let shown = self.manifest(&shown).await?;
+        let shown = self.load_manifest(&shown).await?;
         for (number, published) in self.retained_versions(host).await?.into_iter().rev() {
             if version.map_or(number < current, |version| number == version)
-                && let Some(manifest) = self.manifest(&published).await?
+                && let Some(manifest) = self.load_manifest(&published).await?
                 && (version.is_some()
                     || !shown.as_ref().is_some_and(|shown| has_same_content(shown, &manifest)))
             {
@@ -119,7 +119,7 @@ impl<'a> SiteVersionStore<'a> {
     ) -> Result<Option<SiteRecord>, Failure> {
         let current = current.and_then(|current| serde_json::from_slice::<SiteRecord>(&current.bytes).ok());
         let replaced = match &current {
-            Some(current) => self.manifest(current).await?,
+            Some(current) => self.load_manifest(current).await?,
             None => None,
         };
         if replaced.as_ref().is_some_and(|old| old.rules == manifest.rules && old.has_same_files(manifest)) {
@@ -186,7 +186,7 @@ impl<'a> SiteVersionStore<'a> {
     }
 
     /// `None` if it is missing, which must not keep a host from getting a new site.
-    async fn manifest(&self, published: &SiteRecord) -> Result<Option<SiteManifest>, Failure> {
+    async fn load_manifest(&self, published: &SiteRecord) -> Result<Option<SiteManifest>, Failure> {
         let bytes = self.blobs.read_blob(&published.manifest).await?;
         Ok(bytes.map(|bytes| serde_json::from_slice(&bytes)).transpose()?)
     }

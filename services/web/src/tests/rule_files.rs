@@ -121,8 +121,8 @@ proptest! {
         path in "(/|b|ü|:|\\?|=){0,8}",
     ) {
         let warnings = &mut BoundedWarnings::default();
-        let redirects = RedirectRules::parse(&text, warnings).to_text();
-        let headers = HeaderRules::parse(&text, warnings).to_text();
+        let redirects = RedirectRules::parse_redirects_file(&text, warnings).to_text();
+        let headers = HeaderRules::parse_headers_file(&text, warnings).to_text();
         let files = json!({"redirects": redirects, "headers": headers});
         let site = TestSite::stored(&json!({"redirects": [], "headers": [], "rule_files": files}).to_string());
         prop_assert_eq!(&site.warnings, "");
