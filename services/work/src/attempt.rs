@@ -6,7 +6,7 @@ use crate::clock::ClusterTimeCache;
 use crate::environment::ProgramEnvironment;
 use crate::executor::{AttemptError, TaskExecutor};
 use crate::full_disk::add_full_disk_path;
-use crate::job_lease::{JobLease, JobLeaseCache};
+use crate::job_lease::{JobLeaseCache, WorkerJobLease};
 use crate::log_buffer::{AttemptLogBuffer, LogWriteBatch};
 use crate::queue::{ClaimCandidate, TaskQueueMirror};
 use crate::task::{TIMED_OUT, TaskState};
@@ -67,10 +67,10 @@ impl WorkerContext {
     }
 
     /// The worker's clock, with a recent reading.
-    async fn clock(&self) -> Result<Arc<ClusterTimeCache>, Error> {
+    async fn refreshed_cluster_clock(&self) -> Result<Arc<ClusterTimeCache>, Error> {
         let start = || async { Ok::<_, Error>(Arc::new(ClusterTimeCache::new(self.client.time().await?))) };
         let clock = self.clock.get_or_try_init(start).await?;
-        clock.refresh(&self.client).await?;
+        clock.refresh_if_stale(&self.client).await?;
         Ok(clock.clone())
     }
 }
@@ -89,7 +89,7 @@ impl Drop for AbortOnDrop {
 /// # Errors
 /// If the outcome could not be stored; another worker will then get the task.
 pub(crate) async fn run_attempt(bench: &WorkerContext, free: &ClaimCandidate) -> Result<(), Error> {
-    let (journal, clock) = (bench.new_log_buffer().await?, bench.clock().await?);
+    let (journal, clock) = (bench.new_log_buffer().await?, bench.refreshed_cluster_clock().await?);
     let near = free.task_id.open_key();
     let tenure = bench.leases.get_or_grant(&bench.space, &free.task_id.job, &near).await?;
     let Some(claim) = claim::claim_task(&bench.space, free, &bench.name, tenure.lease_id(), clock).await?
@@ -104,7 +104,7 @@ pub(crate) async fn run_attempt(bench: &WorkerContext, free: &ClaimCandidate) ->
                 format!("the worker cannot create the attempt's folder: {error}"),
                 BACKOFF_MAX,
             );
-            return claim.finish(&bench.space, &ending, &Value::Null, None).await;
+            return claim.record_attempt_outcome(&bench.space, &ending, &Value::Null, None).await;
         }
     };
     let folder = room.as_ref().map(|room| room.path().to_owned()).unwrap_or_default();
@@ -171,7 +171,7 @@ pub(crate) async fn run_attempt(bench: &WorkerContext, free: &ClaimCandidate) ->
 async fn finish_attempt(
     bench: &WorkerContext,
     turn: &AttemptContext,
-    tenure: &JobLease,
+    tenure: &WorkerJobLease,
     ending: Option<AttemptOutcome>,
 ) -> Result<(), Error> {
     let (claim, space) = (turn.claim(), &bench.space);
@@ -196,7 +196,8 @@ async fn finish_attempt(
         Err(error) => return Err(error),
     };
     let progress = turn.last_progress();
-    retry_while_leased(tenure, || claim.finish(space, &ending, &progress, last.as_ref())).await
+    retry_while_leased(tenure, || claim.record_attempt_outcome(space, &ending, &progress, last.as_ref()))
+        .await
 }
 
 /// Sends all prepared writes of output but the last, which it returns for the caller's own transaction.
@@ -216,7 +217,7 @@ async fn flush_output_backlog(
 
 /// Retries a request until it succeeds, fails permanently, or the lease is lost, which itself releases the task.
 async fn retry_while_leased<T, F: Future<Output = Result<T, Error>>>(
-    tenure: &JobLease,
+    tenure: &WorkerJobLease,
     tell: impl Fn() -> F,
 ) -> Result<T, Error> {
     loop {
@@ -235,7 +236,7 @@ async fn retry_while_leased<T, F: Future<Output = Result<T, Error>>>(
 fn spawn_executor(
     bench: &WorkerContext,
     turn: &AttemptContext,
-    tenure: Arc<JobLease>,
+    tenure: Arc<WorkerJobLease>,
 ) -> JoinHandle<Result<Value, AttemptError>> {
     let hand = bench.executors.get(&*turn.order().kind).cloned();
     let (turn, space) = (turn.clone(), bench.space.clone());
@@ -320,7 +321,7 @@ async fn publish_progress(bench: &WorkerContext, turn: &AttemptContext) -> Resul
     if progress.is_none() && last.is_none() {
         return Ok(());
     }
-    if let Err(error) = turn.claim().clock.refresh(&bench.client).await {
+    if let Err(error) = turn.claim().clock.refresh_if_stale(&bench.client).await {
         tracing::debug!(%error, "cannot read cluster time; log lines use the last reading");
     }
     match turn.claim().write_progress(&bench.space, progress.as_ref(), last.as_ref()).await {

@@ -141,7 +141,7 @@ impl AttemptContext {
     /// [confirmed](Self::confirm_progress).
     pub(crate) fn checkpoint_output(&self) -> Option<Value> {
         let mut told = self.0.report.lock();
-        told.journal.checkpoint();
+        told.journal.flush_to_outbox();
         (told.progress != told.stored_progress).then(|| told.progress.clone())
     }
 

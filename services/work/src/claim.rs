@@ -222,7 +222,7 @@ impl TaskClaim {
 
     /// Records the attempt's outcome if the claim still holds, and the rest of its log in any case. If the cluster rejects
     /// the result, for example as too large, the task fails with that reason.
-    pub(crate) async fn finish(
+    pub(crate) async fn record_attempt_outcome(
         &self,
         client: &Client,
         ending: &AttemptOutcome,

@@ -24,7 +24,7 @@ impl ClusterTimeCache {
     }
 
     /// Asks the cluster unless the last reading is recent.
-    pub(crate) async fn refresh(&self, client: &Client) -> Result<(), Error> {
+    pub(crate) async fn refresh_if_stale(&self, client: &Client) -> Result<(), Error> {
         let (_, read_at) = *self.0.lock();
         if read_at.elapsed() >= READING_AGE_MAX {
             let time = client.time().await?;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// Where a worker serves its files to other workers by default: only workers on the same machine reach it.
 pub const LOOPBACK: &str = "127.0.0.1:0";
 
-/// The [extension](service_host::Service::extension) by which a service adds kinds of tasks to every worker. It creates the
+/// The [extension](service_host::Service::extension_for_dependency) by which a service adds kinds of tasks to every worker. It creates the
 /// executors of one worker, which other workers reach at the given address.
 pub type ExecutorFactory = fn(&str) -> Vec<Arc<dyn TaskExecutor>>;
 

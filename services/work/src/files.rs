@@ -95,7 +95,7 @@ pub(crate) async fn upload_file(
         bytes: bytes.len() as u64,
         is_executable,
     };
-    sent.check()?;
+    sent.validate_uploaded_file()?;
     let key = metadata_key(&digest);
     let length = client.cluster().await?.limits.value_bytes_max.clamp(1, CHUNK_BYTES);
     let pieces: Vec<Bytes> =

@@ -25,7 +25,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A lease that is renewed until it is dropped or lost.
 #[derive(Debug)]
-pub(crate) struct JobLease {
+pub(crate) struct WorkerJobLease {
     lease_id: LeaseId,
     /// When the worker abandons its tasks unless the lease is renewed; `None` once it has.
     deadline: watch::Receiver<Option<Instant>>,
@@ -33,7 +33,7 @@ pub(crate) struct JobLease {
     _end: oneshot::Sender<()>,
 }
 
-impl JobLease {
+impl WorkerJobLease {
     async fn grant(client: &Client, near: &str) -> Result<Self, Error> {
         let lease = client.lease_near(near, LEASE_TTL).await?;
         let (id, (tell, deadline)) = (lease.id(), watch::channel(Some(renewal_deadline(&lease))));
@@ -103,13 +103,13 @@ async fn renew_until_lost(lease: &mut Lease, deadline: &watch::Sender<Option<Ins
     }
 }
 
-fn is_lease_needed(tenure: &Arc<JobLease>, used: Instant, now: Instant) -> bool {
+fn is_lease_needed(tenure: &Arc<WorkerJobLease>, used: Instant, now: Instant) -> bool {
     !tenure.is_lost() && (Arc::strong_count(tenure) > 1 || used + LINGER > now)
 }
 
 /// The worker's leases by job, each with the time of its last use.
 #[derive(Debug, Default)]
-pub(crate) struct JobLeaseCache(Mutex<HashMap<String, (Arc<JobLease>, Instant)>>);
+pub(crate) struct JobLeaseCache(Mutex<HashMap<String, (Arc<WorkerJobLease>, Instant)>>);
 
 impl JobLeaseCache {
     /// Periodically releases idle leases, even if no further task arrives.
@@ -127,7 +127,7 @@ impl JobLeaseCache {
         client: &Client,
         job: &str,
         near: &str,
-    ) -> Result<Arc<JobLease>, Error> {
+    ) -> Result<Arc<WorkerJobLease>, Error> {
         let mut jobs = self.0.lock().await;
         let now = Instant::now();
         jobs.retain(|_, (tenure, used)| is_lease_needed(tenure, *used, now));
@@ -135,7 +135,7 @@ impl JobLeaseCache {
             *used = now;
             return Ok(tenure.clone());
         }
-        let tenure = Arc::new(JobLease::grant(client, near).await?);
+        let tenure = Arc::new(WorkerJobLease::grant(client, near).await?);
         jobs.insert(job.to_owned(), (tenure.clone(), now));
         Ok(tenure)
     }
@@ -149,7 +149,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_pause_past_the_deadline_loses_the_lease() {
         let (_renewals, deadline) = watch::channel(Some(Instant::now() + LEASE_TTL));
-        let tenure = JobLease { lease_id: LeaseId(1), deadline, _end: oneshot::channel().0 };
+        let tenure = WorkerJobLease { lease_id: LeaseId(1), deadline, _end: oneshot::channel().0 };
         assert!(!tenure.is_lost());
         tokio::time::advance(LEASE_TTL).await;
         assert!(tenure.is_lost());

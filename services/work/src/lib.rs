@@ -81,7 +81,7 @@ pub use fence::WriteFence;
 pub use full_disk::add_full_disk_path;
 pub use job_watch::{JobChangeNotifier, JobSubscription};
 pub use log_chunk::OutputStream;
-pub use output::{AttemptOutput, LogLine, OutputPosition, OutputTruncation};
+pub use output::{AttemptOutput, LogLine, MissingOutputPart, OutputPosition};
 pub use page::render_output;
 pub use preferred_dir::WORKDIR_VARIABLE;
 pub use program::ProgramExecutor;

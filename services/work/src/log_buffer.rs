@@ -101,7 +101,7 @@ impl AttemptLogBuffer {
     }
 
     /// Moves new output into the outbox, unless the cluster has yet to confirm the last checkpoint's.
-    pub(crate) fn checkpoint(&mut self) {
+    pub(crate) fn flush_to_outbox(&mut self) {
         if !self.outbox.is_empty() {
             return;
         }
@@ -146,8 +146,8 @@ impl AttemptLogBuffer {
             let line = part.strip_suffix(b"\n");
             let entry =
                 OutputFragment { at_ms, stream, bytes: line.unwrap_or(part), ends_line: line.is_some() };
-            self.open.push(&entry, self.totals);
-            self.totals.add(&entry);
+            self.open.push_fragment(&entry, self.totals);
+            self.totals.count_fragment(&entry);
             self.entries += 1;
         }
     }

@@ -49,7 +49,7 @@ pub(crate) struct OutputFragment<'a> {
 }
 
 impl OutputSize {
-    pub(crate) fn add(&mut self, entry: &OutputFragment<'_>) {
+    pub(crate) fn count_fragment(&mut self, entry: &OutputFragment<'_>) {
         self.bytes = self.bytes.saturating_add(entry.bytes.len() as u64 + u64::from(entry.ends_line));
         self.lines = self.lines.saturating_add(entry.ends_line.into());
     }
@@ -64,7 +64,7 @@ pub(crate) struct ChunkEncoder {
 
 impl ChunkEncoder {
     /// Appends an entry; `before` is all output that precedes it.
-    pub(crate) fn push(&mut self, entry: &OutputFragment<'_>, before: OutputSize) {
+    pub(crate) fn push_fragment(&mut self, entry: &OutputFragment<'_>, before: OutputSize) {
         let previous_ms = self.at_ms.replace(entry.at_ms);
         if previous_ms != Some(entry.at_ms) {
             self.value.extend_from_slice(entry.at_ms.to_string().as_bytes());
@@ -124,7 +124,7 @@ mod tests {
             OutputFragment { at_ms: 8, stream: OutputStream::Stderr, bytes: b"\xff", ends_line: false },
         ];
         let (mut encoder, before) = (ChunkEncoder::default(), OutputSize { bytes: 40, lines: 3 });
-        written.iter().for_each(|entry| encoder.push(entry, before));
+        written.iter().for_each(|entry| encoder.push_fragment(entry, before));
         assert_eq!(encoder.value, b"7;2;40;3 a; b\r\n \n8ec \xff\n");
         assert_eq!(decode_entries(&encoder.value).collect::<Vec<_>>(), written);
         assert_eq!(preceding_output_size(&encoder.value), Some(before));
@@ -140,7 +140,7 @@ mod tests {
         let entry =
             OutputFragment { at_ms: u64::MAX, stream: OutputStream::Stderr, bytes: b"", ends_line: false };
         let mut encoder = ChunkEncoder::default();
-        encoder.push(&entry, OutputSize { bytes: u64::MAX, lines: u64::MAX });
+        encoder.push_fragment(&entry, OutputSize { bytes: u64::MAX, lines: u64::MAX });
         assert!(encoder.value.len() <= ENTRY_OVERHEAD_BYTES_MAX);
     }
 }

@@ -33,7 +33,7 @@ pub struct AttemptOutput {
     /// The bytes, in the order in which the worker read them.
     pub chunks: Vec<(OutputStream, Vec<u8>)>,
     /// The parts that the cluster no longer keeps.
-    pub truncations: Vec<OutputTruncation>,
+    pub truncations: Vec<MissingOutputPart>,
     /// Whether the attempt is over and its worker did not store the end of the output.
     pub is_end_missing: bool,
     /// Where the next read continues.
@@ -63,7 +63,7 @@ enum EndMarkerState {
 /// A part of the output that the cluster does not keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum OutputTruncation {
+pub enum MissingOutputPart {
     /// Bytes of both streams together.
     Bytes {
         /// How many precede the missing ones.
@@ -80,7 +80,7 @@ pub enum OutputTruncation {
     },
 }
 
-impl fmt::Display for OutputTruncation {
+impl fmt::Display for MissingOutputPart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (unit, offset, count) = match *self {
             Self::Bytes { offset, count } => ("bytes", offset, count),
@@ -109,10 +109,14 @@ impl AttemptOutput {
     }
 
     /// The output in `pieces` from `from` on. `attempt` must have been read before the pieces.
-    pub(crate) fn decode(pieces: &[(u64, Bytes)], from: OutputPosition, attempt: AttemptOutputState) -> Self {
+    pub(crate) fn decode_chunks(
+        pieces: &[(u64, Bytes)],
+        from: OutputPosition,
+        attempt: AttemptOutputState,
+    ) -> Self {
         let mut output = Self { next: from, ..Self::default() };
         for (first_entry, value) in pieces {
-            output.append(*first_entry, value);
+            output.append_chunk(*first_entry, value);
         }
         output.is_end_missing = match output.next.end {
             EndMarkerState::NotExpected => attempt == AttemptOutputState::Lost,
@@ -122,7 +126,7 @@ impl AttemptOutput {
         output
     }
 
-    fn append(&mut self, first_entry: u64, value: &[u8]) {
+    fn append_chunk(&mut self, first_entry: u64, value: &[u8]) {
         let next = &mut self.next;
         if value.is_empty() {
             next.end = EndMarkerState::Seen;
@@ -133,10 +137,10 @@ impl AttemptOutput {
         if entries_before > next.entries {
             self.truncations.push(match preceding {
                 Some(OutputSize { bytes, .. }) => {
-                    OutputTruncation::Bytes { offset: next.bytes, count: bytes.saturating_sub(next.bytes) }
+                    MissingOutputPart::Bytes { offset: next.bytes, count: bytes.saturating_sub(next.bytes) }
                 }
                 None => {
-                    OutputTruncation::Lines { offset: next.entries, count: entries_before - next.entries }
+                    MissingOutputPart::Lines { offset: next.entries, count: entries_before - next.entries }
                 }
             });
             next.entries = entries_before;
@@ -150,7 +154,7 @@ impl AttemptOutput {
             let (_, chunk) = self.chunks.last_mut().expect("the entry's stream has a chunk");
             chunk.extend_from_slice(entry.bytes);
             chunk.extend(entry.ends_line.then_some(b'\n'));
-            totals.add(&entry);
+            totals.count_fragment(&entry);
             next.entries = next.entries.saturating_add(1);
         }
         next.piece = first_entry;

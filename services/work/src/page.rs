@@ -8,7 +8,7 @@ use crate::work_client::{JobSummary, WorkClient};
 use crate::{SPACE, summary};
 use maud::html;
 use service_host::html::{render_table, url_encode};
-use service_host::{Failure, Host, Markup, PageRequest};
+use service_host::{ConsolePageRequest, Failure, Host, Markup};
 
 /// A page shows only the latest jobs and lines.
 const JOBS_SHOWN: usize = 20;
@@ -36,9 +36,9 @@ fn action_buttons(job: &str, task: Option<&str>, deeds: &[(&str, &str)]) -> Mark
 }
 
 /// Renders `/work` in the console: one job with `?job=…`, and one task with `&task=…`.
-pub(crate) async fn render_page(host: Host, request: PageRequest) -> Result<Markup, Failure> {
+pub(crate) async fn render_page(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
     let orders = WorkClient::new(host.client());
-    let roster = orders.roster().await?;
+    let roster = orders.fetch_worker_roster().await?;
     let fresh = match (request.query.get("job"), request.query.get("task")) {
         (None, _) => render_overview(&orders, &roster).await?,
         (Some(job), None) => render_job(job, &orders.look(job).await?, &roster),
@@ -47,7 +47,7 @@ pub(crate) async fn render_page(host: Host, request: PageRequest) -> Result<Mark
             let attempt = request.query.get("attempt").and_then(|attempt| attempt.parse().ok());
             let attempt = attempt.or(known.as_ref().map(|known| known.attempt)).unwrap_or_default();
             let output = match &known {
-                Some(known) => orders.output(known, attempt).await?,
+                Some(known) => orders.read_attempt_output(known, attempt).await?,
                 None => AttemptOutput::default(),
             };
             render_task(job, task, known.as_ref(), attempt, &output, &roster)

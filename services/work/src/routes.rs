@@ -2,7 +2,7 @@
 
 use crate::files::FILE_BYTES_MAX;
 use crate::log_chunk::OutputStream;
-use crate::output::{AttemptOutput, LogLine, OutputTruncation};
+use crate::output::{AttemptOutput, LogLine, MissingOutputPart};
 use crate::roster::{WaitReason, WorkerRoster, WorkerStatus};
 use crate::task::{TaskInfo, TaskSpec, UploadedFile};
 use crate::work_client::{JobSummary, WorkClient};
@@ -96,7 +96,7 @@ pub(crate) fn routes() -> Routes {
             "getScript",
             "The script that refreshes the console's job pages",
         )
-        .returns(BodyContentDoc::text("text/javascript"))
+        .with_response_doc(BodyContentDoc::text("text/javascript"))
         .route("GET /workers/{worker}", Read, get_worker, "getWorker", "Show a worker")
         .route("POST /files/{*name}", Write, upload_file, "uploadFile", "Upload a file for tasks")
         .body_bytes_max(FILE_BYTES_MAX)
@@ -125,8 +125,8 @@ pub fn output_response(output: &AttemptOutput, stream: Option<OutputStream>) -> 
     let (mut bytes, mut lines) = (0_u64, 0_u64);
     for truncation in &output.truncations {
         match truncation {
-            OutputTruncation::Bytes { count, .. } => bytes = bytes.saturating_add(*count),
-            OutputTruncation::Lines { count, .. } => lines = lines.saturating_add(*count),
+            MissingOutputPart::Bytes { count, .. } => bytes = bytes.saturating_add(*count),
+            MissingOutputPart::Lines { count, .. } => lines = lines.saturating_add(*count),
         }
     }
     let missing = [
@@ -148,7 +148,7 @@ async fn get_overview(State(host): State<Host>) -> Result<Json<WorkOverviewRespo
     let orders = WorkClient::new(host.client());
     Ok(Json(WorkOverviewResponse {
         jobs: orders.jobs().await?,
-        workers: orders.roster().await?.workers().to_vec(),
+        workers: orders.fetch_worker_roster().await?.workers().to_vec(),
     }))
 }
 
@@ -156,7 +156,7 @@ async fn get_worker(
     State(host): State<Host>,
     Path(name): Path<String>,
 ) -> Result<Json<WorkerStatus>, Problem> {
-    let roster = WorkClient::new(host.client()).roster().await?;
+    let roster = WorkClient::new(host.client()).fetch_worker_roster().await?;
     let found = roster.workers().iter().find(|worker| worker.name == name).cloned();
     found.map(Json).ok_or_else(|| Problem::not_found(format!("there is no worker {name}")))
 }
@@ -166,7 +166,7 @@ async fn list_tasks(
     Path(job): Path<String>,
 ) -> Result<Json<Vec<TaskStatusResponse>>, Problem> {
     let orders = WorkClient::new(host.client());
-    let (tasks, roster) = (orders.look(&job).await?, orders.roster().await?);
+    let (tasks, roster) = (orders.look(&job).await?, orders.fetch_worker_roster().await?);
     if tasks.is_empty() && !orders.has_job(&job).await? {
         return Err(Problem::not_found(format!("there is no job {job}")));
     }
@@ -211,7 +211,10 @@ async fn get_task(
     Path((job, task)): Path<(String, String)>,
 ) -> Result<Json<TaskStatusResponse>, Problem> {
     let orders = WorkClient::new(host.client());
-    Ok(Json(TaskStatusResponse::new(require_task(&orders, &job, &task).await?, &orders.roster().await?)))
+    Ok(Json(TaskStatusResponse::new(
+        require_task(&orders, &job, &task).await?,
+        &orders.fetch_worker_roster().await?,
+    )))
 }
 
 async fn require_task(orders: &WorkClient, job: &str, task: &str) -> Result<TaskInfo, Problem> {
@@ -228,7 +231,7 @@ async fn get_output(
 ) -> Result<Response, Problem> {
     let orders = WorkClient::new(host.client());
     let task = require_task(&orders, &job, &task).await?;
-    Ok(output_response(&orders.output(&task, attempt.unwrap_or(task.attempt)).await?, stream))
+    Ok(output_response(&orders.read_attempt_output(&task, attempt.unwrap_or(task.attempt)).await?, stream))
 }
 
 async fn get_log(

@@ -6,7 +6,7 @@ use crate::program::ProgramExecutor;
 use crate::worker::{Worker, WorkerConfig};
 use crate::{SPACE, command, page, routes};
 use service_cli::CliCommand;
-use service_host::{Failure, Host, Page, Parts, Service, Task};
+use service_host::{ConsolePage, Failure, Host, Parts, Service, Task};
 use std::sync::Arc;
 
 /// The number of slots of a node's worker in `flotilla dev`.
@@ -31,7 +31,8 @@ impl WorkService {
     }
 
     fn build_executors(self, listen: &str) -> Vec<Arc<dyn TaskExecutor>> {
-        let extensions = (self.services)().into_iter().filter_map(|service| service.extension());
+        let extensions =
+            (self.services)().into_iter().filter_map(|service| service.extension_for_dependency());
         let factories = extensions.filter_map(|extension| extension.downcast::<ExecutorFactory>().ok());
         (self.hands)().into_iter().chain(factories.flat_map(|factory| factory(listen))).collect()
     }
@@ -55,12 +56,12 @@ impl Service for WorkService {
         command::cli_commands(move |listen| this.build_executors(listen))
     }
 
-    fn link(&mut self, services: fn() -> Vec<Box<dyn Service>>) {
+    fn receive_service_list(&mut self, services: fn() -> Vec<Box<dyn Service>>) {
         self.services = services;
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        let parts = Parts::new().routes(routes::routes()).page(Page::new("Work", page::render_page));
+        let parts = Parts::new().routes(routes::routes()).page(ConsolePage::new("Work", page::render_page));
         // Users' programs run only on machines that were started for that purpose.
         if host.playground().is_none() {
             return parts;

@@ -199,7 +199,7 @@ impl TaskSpec {
     }
 
     /// Validates the specification.
-    pub(crate) fn check(&self) -> Result<(), Error> {
+    pub(crate) fn validate_spec(&self) -> Result<(), Error> {
         check_name("job", &self.job)?;
         check_name("task", &self.name)?;
         check_name("kind", &self.kind)?;
@@ -212,7 +212,7 @@ impl TaskSpec {
         if self.time_max_ms == Some(0) {
             return Err(bad_request("time_max_ms must be above 0".to_owned()));
         }
-        self.files.iter().try_for_each(UploadedFile::check)?;
+        self.files.iter().try_for_each(UploadedFile::validate_uploaded_file)?;
         let bytes = serde_json::to_vec(self).map_or(usize::MAX, |text| text.len());
         if bytes > ORDER_BYTES_MAX {
             return Err(bad_request(format!("order is longer than {ORDER_BYTES_MAX} bytes: {bytes}")));
@@ -223,7 +223,7 @@ impl TaskSpec {
 
 impl UploadedFile {
     /// Rejects a name that escapes the attempt's folder, and an invalid digest.
-    pub(crate) fn check(&self) -> Result<(), Error> {
+    pub(crate) fn validate_uploaded_file(&self) -> Result<(), Error> {
         let is_plain = |part: Component<'_>| matches!(part, Component::Normal(_));
         let (path, name) = (Path::new(&self.name), &self.name);
         if name.is_empty() || name.contains('\0') || name.ends_with('/') || !path.components().all(is_plain) {
@@ -260,7 +260,7 @@ mod tests {
     #[test]
     fn invalid_specs_are_rejected() {
         let good = TaskSpec::new("words", "map/1", "program", json!({}));
-        good.check().unwrap();
+        good.validate_spec().unwrap();
         for bad in [
             TaskSpec { job: String::new(), ..good.clone() },
             TaskSpec { job: "a}b".into(), ..good.clone() },
@@ -271,12 +271,12 @@ mod tests {
             TaskSpec { what: json!("a".repeat(ORDER_BYTES_MAX)), ..good.clone() },
             TaskSpec { files: vec![UploadedFile { digest: "A".repeat(64), ..sent("a") }], ..good.clone() },
         ] {
-            assert!(bad.check().is_err(), "{bad:?}");
+            assert!(bad.validate_spec().is_err(), "{bad:?}");
         }
         for bad in ["", "/etc/passwd", "../a", "a/../b", "a/", "a\0b", "."] {
-            assert!(sent(bad).check().is_err(), "{bad:?}");
+            assert!(sent(bad).validate_uploaded_file().is_err(), "{bad:?}");
         }
-        sent("lib/words.py").check().unwrap();
+        sent("lib/words.py").validate_uploaded_file().unwrap();
     }
 
     /// A task submitted over HTTP needs only a name, a kind and its parameters.

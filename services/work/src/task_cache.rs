@@ -48,7 +48,7 @@ struct CachedTaskKeys {
 }
 
 impl CachedTaskKeys {
-    fn revision(&self, part: TaskKeyKind) -> Option<u64> {
+    fn key_revision(&self, part: TaskKeyKind) -> Option<u64> {
         match part {
             TaskKeyKind::Record => self.record.as_ref().map(|(revision, _)| *revision),
             TaskKeyKind::Begun => self.begun.as_ref().map(|(revision, _)| *revision),
@@ -57,7 +57,7 @@ impl CachedTaskKeys {
         }
     }
 
-    fn put(&mut self, part: TaskKeyKind, revision: u64, value: &[u8]) {
+    fn apply_key_put(&mut self, part: TaskKeyKind, revision: u64, value: &[u8]) {
         match part {
             TaskKeyKind::Record => self.record = from_json(value).map(|record| (revision, record)),
             TaskKeyKind::Begun => self.begun = from_json(value).map(|begun| (revision, begun)),
@@ -66,7 +66,7 @@ impl CachedTaskKeys {
         }
     }
 
-    fn delete(&mut self, part: TaskKeyKind) {
+    fn apply_key_delete(&mut self, part: TaskKeyKind) {
         match part {
             TaskKeyKind::Record => self.record = None,
             TaskKeyKind::Begun => self.begun = None,
@@ -80,7 +80,7 @@ impl CachedTaskKeys {
         let begun = self.begun.clone().map(|(_, begun)| begun);
         let progress = self.progress.clone().map(|(_, progress)| progress);
         let parts = [TaskKeyKind::Record, TaskKeyKind::Begun, TaskKeyKind::Progress, TaskKeyKind::Running];
-        let revision = parts.into_iter().filter_map(|part| self.revision(part)).max().unwrap_or_default();
+        let revision = parts.into_iter().filter_map(|part| self.key_revision(part)).max().unwrap_or_default();
         Some(TaskInfo { revision, ..record.into_info(begun, progress, self.running.is_some()) })
     }
 }
@@ -90,15 +90,15 @@ impl CachedJobTasks {
     pub(crate) fn from_scan(job: &str, found: &[Found]) -> Self {
         let mut tasks = Self::default();
         for Found { key, value, revision, .. } in found {
-            tasks.put(job, key, revision.0, value);
+            tasks.apply_job_key_put(job, key, revision.0, value);
         }
         tasks
     }
 
-    fn put(&mut self, job: &str, key: &[u8], revision: u64, value: &[u8]) {
+    fn apply_job_key_put(&mut self, job: &str, key: &[u8], revision: u64, value: &[u8]) {
         self.revision = self.revision.max(revision);
         if let Some((part, name)) = parse_task_key(job, key) {
-            self.tasks.entry(name).or_default().put(part, revision, value);
+            self.tasks.entry(name).or_default().apply_key_put(part, revision, value);
         }
     }
 
@@ -106,18 +106,18 @@ impl CachedJobTasks {
     fn apply_changes(&mut self, job: &str, changes: &[Change]) {
         for Change { kind, key, revision, value, .. } in changes {
             let Some((part, name)) = parse_task_key(job, key) else { continue };
-            let known = self.tasks.get(&name).and_then(|parts| parts.revision(part));
+            let known = self.tasks.get(&name).and_then(|parts| parts.key_revision(part));
             if known.is_some_and(|known| known >= revision.0) {
                 continue;
             }
             match (kind, value) {
-                (ChangeKind::Put, Some(value)) => self.put(job, key, revision.0, value),
+                (ChangeKind::Put, Some(value)) => self.apply_job_key_put(job, key, revision.0, value),
                 // Overwritten since; that change follows.
                 (ChangeKind::Put, None) => {}
                 (ChangeKind::Delete, _) => {
                     self.revision = self.revision.max(revision.0);
                     if let Some(parts) = self.tasks.get_mut(&name) {
-                        parts.delete(part);
+                        parts.apply_key_delete(part);
                         if *parts == CachedTaskKeys::default() {
                             self.tasks.remove(&name);
                         }

@@ -86,13 +86,13 @@ impl WorkClient {
     }
 
     /// Begins a transaction in the space of tasks that carries the fence.
-    fn transaction(&self) -> Transaction {
+    fn begin_fenced_transaction(&self) -> Transaction {
         let fenced = self.fence.as_ref().map(|fence| fence.transaction(&self.space, SPACE));
         fenced.unwrap_or_else(|| self.space.transaction())
     }
 
     /// Commits a transaction; fails if the fence is among the conditions that did not hold.
-    async fn commit(&self, transaction: Transaction) -> Result<Transacted, Error> {
+    async fn commit_fenced_transaction(&self, transaction: Transaction) -> Result<Transacted, Error> {
         let transacted = transaction.commit().await?;
         if let Some(fence) = self.fence.as_ref().filter(|_| !transacted.held) {
             fence.check(&self.space).await?;
@@ -103,7 +103,7 @@ impl WorkClient {
     /// Commits a transaction that may be applied twice, and repeats it while its outcome is unknown.
     async fn commit_idempotent(&self, transaction: Transaction) -> Result<(), Error> {
         loop {
-            match self.commit(transaction.clone()).await {
+            match self.commit_fenced_transaction(transaction.clone()).await {
                 Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
                 result => return result.map(drop),
             }
@@ -116,7 +116,7 @@ impl WorkClient {
     /// [`Error::Rejected`] if a task is invalid or names a file that was not uploaded; after other errors some may have been
     /// submitted, so retry.
     pub async fn hand_in(&self, orders: &[TaskSpec]) -> Result<(), Error> {
-        orders.iter().try_for_each(TaskSpec::check)?;
+        orders.iter().try_for_each(TaskSpec::validate_spec)?;
         match self.submit_once(orders).await {
             Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
                 ensure_service_space(&self.root, SPACE).await?;
@@ -133,7 +133,8 @@ impl WorkClient {
         let time = self.root.time().await?;
         // Create the job's key first, so that its files do not look unreferenced.
         for job in orders.iter().map(|order| &*order.job).collect::<BTreeSet<_>>() {
-            let absent = self.transaction().when(key_layout::job_key(job), WritePrecondition::Absent);
+            let absent =
+                self.begin_fenced_transaction().when(key_layout::job_key(job), WritePrecondition::Absent);
             self.commit_idempotent(absent.put(key_layout::job_key(job), time.wall_ms().to_string())).await?;
         }
         files::retain_task_files(&self.space, orders).await?;
@@ -165,7 +166,7 @@ impl WorkClient {
         order: &TaskSpec,
         (space, key, expect): (&str, &str, WritePrecondition),
     ) -> Result<bool, Error> {
-        order.check()?;
+        order.validate_spec()?;
         if !order.files.is_empty() {
             files::retain_task_files(&self.space, std::slice::from_ref(order)).await?;
         }
@@ -174,7 +175,7 @@ impl WorkClient {
             (TaskRecord::new(order.clone(), time), place.state_key(TaskKeyKind::Record));
         loop {
             let held = self
-                .transaction()
+                .begin_fenced_transaction()
                 .when(&key_of_record, WritePrecondition::Absent)
                 .space(space)
                 .when(key, expect);
@@ -183,7 +184,7 @@ impl WorkClient {
                 .put(key_layout::job_key(&order.job), record.since_ms.to_string())
                 .put(&key_of_record, to_json(&record))
                 .put(place.open_key(), to_json(&record.queue_entry()));
-            match self.commit(held.otherwise().get(&key_of_record)).await {
+            match self.commit_fenced_transaction(held.otherwise().get(&key_of_record)).await {
                 Ok(done) => return Ok(done.held || done.results.iter().any(Option::is_some)),
                 Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
                 Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
@@ -200,7 +201,7 @@ impl WorkClient {
         let mut seen = BTreeSet::new();
         tasks.retain(|(place, ..)| seen.insert(place.clone()));
         while !tasks.is_empty() {
-            let mut all = self.transaction();
+            let mut all = self.begin_fenced_transaction();
             for (place, record, open) in &tasks {
                 let key = place.state_key(TaskKeyKind::Record);
                 all = all.when(&key, WritePrecondition::Absent).put(&key, record).put(place.open_key(), open);
@@ -209,7 +210,7 @@ impl WorkClient {
             for (place, ..) in &tasks {
                 all = all.get(place.state_key(TaskKeyKind::Record));
             }
-            match self.commit(all).await {
+            match self.commit_fenced_transaction(all).await {
                 Ok(added) if added.held => return Ok(()),
                 Ok(found) => {
                     let mut found = found.results.iter();
@@ -373,7 +374,7 @@ impl WorkClient {
             let attempt = attempt.map_or(0, |begun| begun.attempt).max(record.attempt);
             let Some(next) = change(&TaskRecord { attempt, ..record }) else { return Ok(()) };
             let unchanged = self
-                .transaction()
+                .begin_fenced_transaction()
                 .when(key, Value::unchanged(found.as_ref()))
                 .when(running_key, Value::unchanged(running.as_ref()));
             let transaction = match next.end {
@@ -382,7 +383,7 @@ impl WorkClient {
                     unchanged.put(key, to_json(&next)).put(place.open_key(), to_json(&next.queue_entry()))
                 }
             };
-            match self.commit(transaction).await {
+            match self.commit_fenced_transaction(transaction).await {
                 Ok(changed) if changed.held => return Ok(()),
                 Ok(_) => {}
                 // The worker's lease has just expired, so its claim is about to disappear.
@@ -405,7 +406,9 @@ impl WorkClient {
         }
         // Delete the job's key last, so that an interrupted deletion can be repeated.
         missing_space_as_empty(
-            self.commit(self.transaction().delete(key_layout::job_key(job))).await.map(drop),
+            self.commit_fenced_transaction(self.begin_fenced_transaction().delete(key_layout::job_key(job)))
+                .await
+                .map(drop),
         )
     }
 
@@ -424,7 +427,7 @@ impl WorkClient {
         }
         self.delete_prefix(&place.logs_prefix()).await?;
         // Delete the record last, so that an interrupted deletion can be repeated. The other keys went when the task ended.
-        let unchanged = self.transaction().when(&keys[0], Value::unchanged(found.as_ref()));
+        let unchanged = self.begin_fenced_transaction().when(&keys[0], Value::unchanged(found.as_ref()));
         self.commit_idempotent(unchanged.delete(&keys[0])).await
     }
 
@@ -435,8 +438,11 @@ impl WorkClient {
         });
         while let Some(page) = missing_space_as_empty(pages.next_page().await)? {
             if !page.records.is_empty() {
-                let all = page.records.iter().fold(self.transaction(), |all, found| all.delete(&found.key));
-                self.commit(all).await?;
+                let all = page
+                    .records
+                    .iter()
+                    .fold(self.begin_fenced_transaction(), |all, found| all.delete(&found.key));
+                self.commit_fenced_transaction(all).await?;
             }
         }
         Ok(())
@@ -458,7 +464,7 @@ impl WorkClient {
     ///
     /// # Errors
     /// As any read.
-    pub async fn output(&self, task: &TaskInfo, attempt: u32) -> Result<AttemptOutput, Error> {
+    pub async fn read_attempt_output(&self, task: &TaskInfo, attempt: u32) -> Result<AttemptOutput, Error> {
         self.output_from(task, attempt, OutputPosition::default()).await
     }
 
@@ -474,7 +480,7 @@ impl WorkClient {
     ) -> Result<AttemptOutput, Error> {
         let place = TaskId::new(&task.order.job, &task.order.name);
         let pieces = output::fetch_chunks(&self.space, &place, attempt, from).await?;
-        Ok(AttemptOutput::decode(&pieces, from, attempt_state(task, attempt)))
+        Ok(AttemptOutput::decode_chunks(&pieces, from, attempt_state(task, attempt)))
     }
 
     /// Uploads a file for tasks that are submitted within ten minutes. Identical content is stored once.
@@ -553,14 +559,14 @@ impl WorkClient {
     /// As any read.
     pub async fn workers(&self) -> Result<Vec<RegisteredWorker>, Error> {
         let present = |WorkerStatus { name, slots, kinds, .. }| RegisteredWorker { name, slots, kinds };
-        Ok(self.roster().await?.workers().iter().cloned().map(present).collect())
+        Ok(self.fetch_worker_roster().await?.workers().iter().cloned().map(present).collect())
     }
 
     /// The workers with their load, which explain why tasks wait.
     ///
     /// # Errors
     /// As any read.
-    pub async fn roster(&self) -> Result<WorkerRoster, Error> {
+    pub async fn fetch_worker_roster(&self) -> Result<WorkerRoster, Error> {
         Ok(WorkerRoster::from_records(&scan_prefix(&self.space, WORKERS).await?))
     }
 }

@@ -49,7 +49,7 @@ pub(crate) struct FileCache {
 
 impl WorkerDir {
     /// Creates a worker's folder in `among`.
-    pub(crate) fn open(among: &Path) -> io::Result<Self> {
+    pub(crate) fn create_worker_dir(among: &Path) -> io::Result<Self> {
         std::fs::create_dir_all(among)?;
         // Serialise workers' starts, so that a folder that has no lock yet is not mistaken for an abandoned one.
         let door = File::create(among.join(format!("{PREFIX}door")))?;
@@ -117,7 +117,7 @@ impl FileCache {
         into: &Path,
     ) -> Result<(), AttemptError> {
         let UploadedFile { name, digest, is_executable, .. } = file;
-        file.check().map_err(|error| AttemptError::Never(error.to_string()))?;
+        file.validate_uploaded_file().map_err(|error| AttemptError::Never(error.to_string()))?;
         let to = into.join(name);
         if let Some(folder) = to.parent() {
             fs::create_dir_all(folder).await?;
@@ -149,15 +149,18 @@ mod tests {
     #[test]
     fn abandoned_folders_are_removed() {
         let among = tempfile::tempdir().unwrap();
-        let (one, killed) = (WorkerDir::open(among.path()).unwrap(), WorkerDir::open(among.path()).unwrap());
+        let (one, killed) = (
+            WorkerDir::create_worker_dir(among.path()).unwrap(),
+            WorkerDir::create_worker_dir(among.path()).unwrap(),
+        );
         let left = killed.folder.path().to_owned();
         let WorkerDir { folder, _lock, .. } = killed;
         let (_, room) = (folder.keep(), one.create_attempt_dir().unwrap());
         std::fs::write(room.path().join("a"), "b").unwrap();
-        WorkerDir::open(among.path()).unwrap();
+        WorkerDir::create_worker_dir(among.path()).unwrap();
         assert!(left.exists() && room.path().exists(), "its lock is still held");
         drop(_lock);
-        let two = WorkerDir::open(among.path()).unwrap();
+        let two = WorkerDir::create_worker_dir(among.path()).unwrap();
         assert!(!left.exists() && room.path().exists());
         drop((room, one, two));
         let names = std::fs::read_dir(among.path()).unwrap().map(|entry| entry.unwrap().file_name());

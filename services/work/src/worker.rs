@@ -58,7 +58,7 @@ impl WorkerConfig {
 }
 
 fn open_worker_dir(folder: &Path) -> Result<WorkerDir, Failure> {
-    let opened = WorkerDir::open(folder);
+    let opened = WorkerDir::create_worker_dir(folder);
     opened.map_err(|error| format!("cannot make a folder in {}: {error}", folder.display()).into())
 }
 

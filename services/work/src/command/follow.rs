@@ -84,7 +84,7 @@ impl<'a> OutputFollower<'a> {
                     if !matches!(task.state, TaskState::Done { .. }) {
                         self.printer.end_line();
                     }
-                    self.printer.finish();
+                    self.printer.end_terminal_line();
                     return Ok(task);
                 }
                 Ok(None) if self.printer.is_stdout_closed && !self.is_owner => {
@@ -108,7 +108,7 @@ impl<'a> OutputFollower<'a> {
             interval = POLL_INTERVAL_MAX.min(interval * 2);
         };
         self.printer.end_line();
-        Err(Failure::failed(why))
+        Err(Failure::from_error(why))
     }
 
     /// Prints what is new. The task is read before its output: a worker stores all output before it ends an attempt.
@@ -134,7 +134,9 @@ impl<'a> OutputFollower<'a> {
         if task.state == TaskState::Waiting {
             self.explain_wait(&task).await?;
         } else if self.is_owner && self.printer.is_stdout_closed && !is_over {
-            self.announce("stdout is closed; waiting for the program to end, or for Ctrl-C".to_owned());
+            self.print_notice_if_new(
+                "stdout is closed; waiting for the program to end, or for Ctrl-C".to_owned(),
+            );
         }
         Ok(is_over.then_some(task))
     }
@@ -145,9 +147,9 @@ impl<'a> OutputFollower<'a> {
         }
         let waited = self.waiting_since.get_or_insert_with(Instant::now).elapsed();
         if waited >= WAIT_NOTICE_DELAY {
-            let roster = self.work.roster().await?;
+            let roster = self.work.fetch_worker_roster().await?;
             if waited >= UNCLAIMED_NOTICE_DELAY || roster.wait_reason(task) != Some(WaitReason::Unclaimed) {
-                self.announce(roster.describe_task(task));
+                self.print_notice_if_new(roster.describe_task(task));
             }
         }
         Ok(())
@@ -161,7 +163,7 @@ impl<'a> OutputFollower<'a> {
     }
 
     /// Prints a notice unless it repeats the last one.
-    fn announce(&mut self, notice: String) {
+    fn print_notice_if_new(&mut self, notice: String) {
         if self.announced.as_ref() != Some(&notice) {
             self.printer.print_notice_line(&notice);
             self.announced = Some(notice);

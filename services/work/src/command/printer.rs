@@ -50,7 +50,7 @@ impl OutputPrinter {
     }
 
     /// Leaves a terminal's prompt at the start of a line. Files and pipes get nothing added.
-    pub(super) fn finish(&mut self) {
+    pub(super) fn end_terminal_line(&mut self) {
         if io::stderr().is_terminal() {
             self.end_line();
         }
@@ -77,8 +77,8 @@ impl OutputPrinter {
 /// Prints an attempt's stdout and stderr to the matching streams, and reports missing output on stderr.
 pub async fn print_log(orders: &WorkClient, task: &TaskInfo, attempt: u32) -> Result<(), Failure> {
     let mut printer = OutputPrinter::default();
-    printer.print(orders.output(task, attempt).await?).await?;
-    printer.finish();
+    printer.print(orders.read_attempt_output(task, attempt).await?).await?;
+    printer.end_terminal_line();
     Ok(())
 }
 

@@ -89,7 +89,7 @@ fn escape_line(text: &str) -> String {
 }
 
 async fn list_jobs(orders: &WorkClient, with_services: bool) -> Result<String, Failure> {
-    let (roster, mut text) = (orders.roster().await?, String::new());
+    let (roster, mut text) = (orders.fetch_worker_roster().await?, String::new());
     let mut jobs = orders.jobs().await?;
     jobs.retain(|job| with_services || !summary::is_service_job(job));
     for job in jobs {
@@ -104,7 +104,7 @@ async fn list_jobs(orders: &WorkClient, with_services: bool) -> Result<String, F
 
 /// The tasks of the job with this name; failing that, the worker with this name, or all for `workers`.
 async fn show_job_or_worker(orders: &WorkClient, name: &str) -> Result<String, Failure> {
-    let roster = orders.roster().await?;
+    let roster = orders.fetch_worker_roster().await?;
     let worker_line = |worker: &WorkerStatus| {
         escape_line(&format!("{}  {}", worker.name, summary::summarize_worker(worker)))
     };
@@ -133,7 +133,7 @@ async fn show_task(orders: &WorkClient, task: &TaskInfo) -> Result<String, Failu
     let mut fields = vec![
         ("job", job.clone()),
         ("task", name.clone()),
-        ("status", orders.roster().await?.describe_task(task)),
+        ("status", orders.fetch_worker_roster().await?.describe_task(task)),
         ("attempt", format!("{} (limit {attempts_max})", task.attempt)),
         ("kind", kind.clone()),
         ("what", what.to_string()),

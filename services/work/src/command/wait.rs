@@ -2,7 +2,7 @@
 
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_note;
-use service_cli::{Failure, Signal};
+use service_cli::{Failure, ShutdownSignal};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -20,7 +20,7 @@ pub struct DelayNoticePrinter {
 
 impl DelayNoticePrinter {
     /// Takes the job's current reason for a delay. Prints it unless it is brief or the same as the last.
-    pub fn update(&mut self, job: &str, reason: Option<&str>) {
+    pub fn report_delay_reason(&mut self, job: &str, reason: Option<&str>) {
         let Some(reason) = reason else {
             self.since = None;
             return;
@@ -48,7 +48,7 @@ pub async fn wait_or_cancel<T>(
         cancelled = cancel => cancelled.unwrap_or_else(|error| format!("{error}; {advice}")),
         _ = signals.recv_force_quit() => format!("interrupted again; {advice}"),
     };
-    Err(Failure::Interrupted(Signal::Interrupt, message))
+    Err(Failure::Interrupted(ShutdownSignal::Interrupt, message))
 }
 
 /// Prints what a finished job has skipped. With `is_strict`, that is a failure.

@@ -13,7 +13,7 @@ use serde_json::json;
 use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::{print_data, print_text};
-use service_cli::{Failure, NodesFlag, Signal, escape};
+use service_cli::{Failure, NodesFlag, ShutdownSignal, escape};
 use service_host::ensure_service_space;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -86,7 +86,7 @@ pub(super) async fn run(args: WorkArgs) -> Result<(), Failure> {
         }
         _ => {
             let words = if args.all { &["--all"] } else { &words[..] };
-            print_text(&tasks::execute(&WorkClient::new(&client), words).await.map_err(Failure::failed)?)
+            print_text(&tasks::execute(&WorkClient::new(&client), words).await.map_err(Failure::from_error)?)
         }
     }
 }
@@ -139,13 +139,13 @@ impl WorkArgs {
     async fn run_program(&self, client: &Client, job: &str, command: &[&str]) -> Result<(), Failure> {
         let (orders, order) = (
             WorkClient::new(client),
-            self.build_task_spec(client, job, command).await.map_err(Failure::failed)?,
+            self.build_task_spec(client, job, command).await.map_err(Failure::from_error)?,
         );
         if !self.detach {
             return run_attached(&orders, &order).await;
         }
-        let obstacle = orders.roster().await?.blocking_reason(&order.kind, order.on.as_deref());
-        orders.hand_in(std::slice::from_ref(&order)).await.map_err(Failure::failed)?;
+        let obstacle = orders.fetch_worker_roster().await?.blocking_reason(&order.kind, order.on.as_deref());
+        orders.hand_in(std::slice::from_ref(&order)).await.map_err(Failure::from_error)?;
         if let Some(reason) = obstacle {
             print_notice(&reason.to_string());
         }
@@ -158,10 +158,10 @@ impl WorkArgs {
         job: &str,
         name: Option<&str>,
     ) -> Result<(), Failure> {
-        let mut task = tasks::find_task(orders, job, name).await.map_err(Failure::failed)?;
+        let mut task = tasks::find_task(orders, job, name).await.map_err(Failure::from_error)?;
         let attempt = self.attempt.unwrap_or(task.attempt);
         if attempt > task.attempt {
-            return Err(Failure::failed(format!(
+            return Err(Failure::from_error(format!(
                 "task {} has had {} attempts, not {attempt}",
                 task.order.name, task.attempt
             )));
@@ -169,14 +169,14 @@ impl WorkArgs {
         if self.follow {
             task = OutputFollower::for_observer(orders, &task.order, attempt).follow().await?;
         } else {
-            print_log(orders, &task, attempt).await.map_err(Failure::failed)?;
+            print_log(orders, &task, attempt).await.map_err(Failure::from_error)?;
         }
         if task.state == TaskState::Waiting || (self.follow && !matches!(task.state, TaskState::Done { .. }))
         {
             print_notice(&format!(
                 "task {}: {}",
                 task.order.name,
-                orders.roster().await?.describe_task(&task)
+                orders.fetch_worker_roster().await?.describe_task(&task)
             ));
         }
         Ok(())
@@ -185,13 +185,13 @@ impl WorkArgs {
 
 /// Submits the task and follows it. A signal cancels the task; a second one ends the wait for that.
 async fn run_attached(orders: &WorkClient, order: &TaskSpec) -> Result<(), Failure> {
-    let mut signals = ShutdownSignalReceiver::catch()?;
+    let mut signals = ShutdownSignalReceiver::install_handlers()?;
     let mut submitted = pin!(orders.hand_in(std::slice::from_ref(order)));
     let mut followed = pin!(OutputFollower::for_owner(orders, order).follow());
     let (signal, is_submitted) = tokio::select! {
         signal = signals.recv() => (signal, false),
         result = &mut submitted => {
-            result.map_err(Failure::failed)?;
+            result.map_err(Failure::from_error)?;
             tokio::select! {
                 // A terminal that closes also makes writes fail.
                 biased;
@@ -220,12 +220,15 @@ fn task_exit_result(task: &TaskInfo) -> Result<(), Failure> {
         TaskState::Cancelled => "was cancelled".to_owned(),
         _ => WorkerRoster::default().describe_task(task),
     };
-    Err(Failure::failed(format!("the program {status} (job {}, task {})", task.order.job, task.order.name)))
+    Err(Failure::from_error(format!(
+        "the program {status} (job {}, task {})",
+        task.order.job, task.order.name
+    )))
 }
 
 /// The error of an interrupted `run`. `stopped` is the task if its end was seen, or the reason why it may not be cancelled.
 fn interruption_failure(
-    signal: Signal,
+    signal: ShutdownSignal,
     order: &TaskSpec,
     stopped: Result<Option<TaskInfo>, String>,
 ) -> Failure {

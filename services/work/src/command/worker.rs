@@ -76,14 +76,14 @@ impl WorkerArgs {
         let slots = self.slots.map_or_else(processors, usize::from);
         let config = WorkerConfig { name, slots, folder: self.folder };
         // Checked first: waiting for the cluster would not fix it.
-        config.check().map_err(Failure::failed)?;
+        config.check().map_err(Failure::from_error)?;
         let client = tokio::select! {
             client = await_cluster(&cluster) => client?,
             () = &mut stopping => return Ok(()),
         };
         tracing::info!(name = config.name, slots, folder = %config.folder.display(), "worker begins");
         let worker = Worker::new(&client, config, hands);
-        worker.drain(self.drain).environment(environment).run(stopping).await.map_err(Failure::failed)
+        worker.drain(self.drain).environment(environment).run(stopping).await.map_err(Failure::from_error)
     }
 }
 
@@ -158,7 +158,7 @@ pub(super) async fn run(
     hands: impl FnOnce(&str) -> Vec<Arc<dyn TaskExecutor>>,
 ) -> Result<ExitCode, Failure> {
     let mut signals =
-        ShutdownSignalReceiver::catch().map_err(|failure| failure.or_exit_code(EXIT_CLUSTER))?;
+        ShutdownSignalReceiver::install_handlers().map_err(|failure| failure.or_exit_code(EXIT_CLUSTER))?;
     // Dropping the sender stops the worker.
     let (stop, stopping) = tokio::sync::oneshot::channel::<()>();
     let hands = hands(&args.lend);

@@ -29,7 +29,7 @@ impl StoredLog {
     }
 
     fn checkpoint(&mut self) {
-        self.journal.checkpoint();
+        self.journal.flush_to_outbox();
         while self.apply(false) {}
     }
 
@@ -43,7 +43,7 @@ impl StoredLog {
     }
 
     fn read(&self, from: OutputPosition, attempt: AttemptOutputState) -> AttemptOutput {
-        AttemptOutput::decode(&self.fetch(from), from, attempt)
+        AttemptOutput::decode_chunks(&self.fetch(from), from, attempt)
     }
 
     fn lines(&self, after: u64, attempt: AttemptOutputState) -> Vec<(u64, String)> {
@@ -76,13 +76,13 @@ fn any_bytes_come_back() {
             log.journal.write(at_ms / 3, stream, &bytes);
             written[stream as usize].extend_from_slice(&bytes);
             match random.random_range(0..4) {
-                0 => log.journal.checkpoint(),
+                0 => log.journal.flush_to_outbox(),
                 1 => _ = log.apply(random.random()),
                 2 => follow(&log, &mut followed),
                 _ => {}
             }
             let garbage = [(random.random(), Bytes::from(bytes))];
-            AttemptOutput::decode(&garbage, followed.next, AttemptOutputState::Ended);
+            AttemptOutput::decode_chunks(&garbage, followed.next, AttemptOutputState::Ended);
             decode_lines(&garbage, 0, AttemptOutputState::Ended);
         }
         log.close();
@@ -113,7 +113,7 @@ fn truncation_is_counted() {
         let output = log.read(from, AttemptOutputState::Ended);
         let kept = output.bytes(None).len() as u64;
         assert!((OUTPUT_BYTES_MAX..OUTPUT_BYTES_MAX * 5 / 4).contains(&kept), "{kept}");
-        assert_eq!(output.truncations, [OutputTruncation::Bytes { offset, count: total - kept - offset }]);
+        assert_eq!(output.truncations, [MissingOutputPart::Bytes { offset, count: total - kept - offset }]);
     }
     assert_eq!(log.lines(0, AttemptOutputState::Ended).pop(), Some((total / 128 + 1, "end".to_owned())));
 }
@@ -144,7 +144,7 @@ fn version_1_is_readable() {
     log.pieces.insert(4, Bytes::from_static(b"7 four\n"));
     let first = log.read(OutputPosition::default(), AttemptOutputState::Ended);
     assert_eq!(first.bytes(Some(OutputStream::Stdout)), b"four\n");
-    assert_eq!(first.truncations, [OutputTruncation::Lines { offset: 0, count: 3 }]);
+    assert_eq!(first.truncations, [MissingOutputPart::Lines { offset: 0, count: 3 }]);
     assert!(!first.is_end_missing);
     log.pieces.insert(4, Bytes::from_static(b"7 four\n8 five e\n"));
     log.pieces.insert(5, Bytes::from_static(b"8 five e\n9 \n"));
