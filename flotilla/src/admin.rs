@@ -114,16 +114,16 @@ pub(crate) async fn request_and_print<T: DeserializeOwned>(
     asking: AdminRequest,
     text: impl FnOnce(&T) -> String,
 ) -> Result<(), Failure> {
-    let answer = send(args, &asking).await?;
+    let answer = send_admin_request(args, &asking).await?;
     print_response(args, &answer, || Ok(text(&parse_response(&asking, &answer)?)))
 }
 
 /// Returns the response of the first reachable node.
-pub(crate) async fn fetch<T: DeserializeOwned>(
+pub(crate) async fn get_from_any_node<T: DeserializeOwned>(
     args: &AdminConnectionArgs,
     asking: AdminRequest,
 ) -> Result<T, Failure> {
-    parse_response(&asking, &send(args, &asking).await?)
+    parse_response(&asking, &send_admin_request(args, &asking).await?)
 }
 
 /// Sends a request whose response is empty, and prints `done`.
@@ -132,7 +132,7 @@ pub(crate) async fn request_and_confirm(
     asking: AdminRequest,
     done: &str,
 ) -> Result<(), Failure> {
-    send(args, &asking).await?;
+    send_admin_request(args, &asking).await?;
     print_response(args, "{}", || Ok(format!("{done}\n")))
 }
 
@@ -181,7 +181,8 @@ pub(crate) async fn wait_for_map_or(
     let until = Instant::now() + time_max;
     loop {
         let check = async {
-            let map: ControllerMapJson = fetch(args, AdminRequest::get("/v1/cluster/map")).await?;
+            let map: ControllerMapJson =
+                get_from_any_node(args, AdminRequest::get("/v1/cluster/map")).await?;
             let why = match missing(&map) {
                 None if !has_later_map(args, map.shard_map.epoch).await? => return Ok(map),
                 None => "the node is behind the controller's map".to_owned(),
@@ -215,7 +216,7 @@ fn parse_response<T: DeserializeOwned>(asking: &AdminRequest, answer: &str) -> R
         .map_err(|error| unknown_outcome_failure(asking, format!("invalid response: {error}")))
 }
 
-async fn send(args: &AdminConnectionArgs, asking: &AdminRequest) -> Result<String, Failure> {
+async fn send_admin_request(args: &AdminConnectionArgs, asking: &AdminRequest) -> Result<String, Failure> {
     match send_to_first_reachable(args, asking).await? {
         AdminResponse::Success(body) => Ok(body),
         AdminResponse::Rejection { failure, .. } => Err(failure),
@@ -242,7 +243,7 @@ async fn send_to_first_reachable(
         .build()
         .map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))?;
     let mut unreached = Vec::new();
-    for node in args.nodes.seeds()? {
+    for node in args.nodes.seed_addresses()? {
         let target = format!("{}?timeout={}{}", asking.path, args.timeout.as_millis(), asking.query);
         let mut request = http.request(asking.method.clone(), credentials.url(&node, &target));
         if let Some(epoch) = args.expect {
@@ -346,8 +347,9 @@ mod tests {
         let timeout = Duration::from_secs(60);
         let args =
             AdminConnectionArgs { nodes: node.into(), output: OutputFormat::Text, timeout, expect: None };
-        let failure =
-            send(&args, &AdminRequest::delete("/v1/cluster/groups/1")).await.expect_err("it is refused");
+        let failure = send_admin_request(&args, &AdminRequest::delete("/v1/cluster/groups/1"))
+            .await
+            .expect_err("it is refused");
         assert!(answering.await.expect("it answers") > 0);
         assert_eq!(failure.to_string(), "it will not do");
         failure

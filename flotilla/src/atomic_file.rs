@@ -57,7 +57,7 @@ impl AtomicFile {
     }
 
     /// Appends `text` and durably moves the file into place.
-    pub(crate) fn commit(mut self, text: &str) -> io::Result<()> {
+    pub(crate) fn append_and_commit(mut self, text: &str) -> io::Result<()> {
         self.file.write_all(text.as_bytes())?;
         let (file, folder) = (self.file.into_inner()?, parent_folder(&self.place));
         file.sync_all()?;
@@ -110,7 +110,7 @@ mod tests {
         drop(AtomicFile::create_replacement(&place, SECRET).expect("a file beside it"));
         let fresh = AtomicFile::create_replacement(&link, SECRET).expect("a file beside it");
         assert_eq!(fs::read_to_string(&place).expect("read"), "old");
-        fresh.commit("new").expect("put");
+        fresh.append_and_commit("new").expect("put");
         assert_eq!(fs::read_to_string(&link).expect("read"), "new");
         assert_eq!(fs::metadata(&place).expect("it is there").permissions().mode() & 0o777, SECRET);
         assert_eq!(fs::read_dir(&folder).expect("listed").count(), 2);

@@ -28,7 +28,7 @@ use base::BaseBackup;
 use clap::{Args, Subcommand};
 use client::{Client, ClusterTopology};
 use cluster_copy::{ClusterCopier, ClusterSnapshot, SnapshotMetadata};
-pub(crate) use entry::{BackupEntry, BackupKeyExpiry, BackupValue, EntrySortKey};
+pub(crate) use entry::{BackupEntry, BackupKeyExpiry, EntrySortKey, KeyOrSequenceValue};
 pub(crate) use group::random_u64;
 use kvserver::service::SpaceJson;
 pub(crate) use manifest::StoredBackup;
@@ -137,7 +137,7 @@ pub(crate) fn lower_priority() {
 
 /// Runs the command.
 pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
-    let mut signals = ShutdownSignalReceiver::catch()?;
+    let mut signals = ShutdownSignalReceiver::install_handlers()?;
     let work = async {
         match (&args.command, &args.folder) {
             (Some(BackupCommand::Check { folder }), _) => check_backup(folder, args.output).await,
@@ -161,7 +161,7 @@ struct SourceCluster {
 }
 
 impl SourceCluster {
-    async fn connect(nodes: &NodesFlag) -> Result<Self, Failure> {
+    async fn connect_to_source(nodes: &NodesFlag) -> Result<Self, Failure> {
         let client = nodes.connect().await?;
         let cluster = client.cluster().await?;
         let clock_offset_ms = clock::cluster_clock_offset_ms(&client, &cluster.nodes).await?;
@@ -178,7 +178,7 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
     // Before contacting the cluster, so that an existing folder is reported at once.
     let undated = (!args.dated).then(|| PartialBackupGuard::new(folder)).transpose()?;
     let (source, shelf) =
-        (SourceCluster::connect(&args.nodes).await?, DatedBackupsFolder::new(folder, args.keep));
+        (SourceCluster::connect_to_source(&args.nodes).await?, DatedBackupsFolder::new(folder, args.keep));
     let (draft, position, base) = match undated {
         Some(draft) => (draft, None, named),
         None => {
@@ -192,11 +192,13 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
     let place = draft.final_path().to_owned();
     let manifest = create_backup(args, source, draft, position, base).await?;
     if args.dated {
-        shelf.prune(&place)?;
+        shelf.prune_old_backups(&place)?;
     }
     let Manifest { keys, bytes, .. } = manifest;
     let text = format!("{keys} keys, {}: {}", format_bytes(bytes), place.display());
-    Ok(args.output.write(text, json!({"folder": place.to_string_lossy(), "keys": keys, "bytes": bytes}))?)
+    Ok(args
+        .output
+        .write_text_or_json(text, json!({"folder": place.to_string_lossy(), "keys": keys, "bytes": bytes}))?)
 }
 
 /// Writes everything that `base` lacks to `draft`, and completes it.
@@ -217,17 +219,17 @@ async fn create_backup(
         client: &client.with_deadline(REQUEST_TIMEOUT)?,
         nodes: &args.nodes,
         shards: cluster.shards,
-        folder: draft.folder(),
+        folder: draft.temporary_folder(),
         rate: args.rate,
         progress: &progress,
     };
-    let mut copied = copying.run().await?;
+    let mut copied = copying.take_cluster_snapshot().await?;
     copied.moment.taken_ms = copied.moment.taken_ms.saturating_add_signed(clock_offset_ms);
     progress.set_message("writing");
     let mut pace = ByteThrottle::new(args.rate.unwrap_or(throttle::PER_SECOND));
     let step = async |written: u64| {
         progress.tick();
-        pace.throttle(written).await;
+        pace.charge_and_wait(written).await;
     };
     let (BackupTotals { keys, bytes }, parts) =
         write_backup(&mut copied, &mut base, &mut draft, step).await?;
@@ -246,7 +248,7 @@ async fn create_backup(
         parts: parts.iter().map(|part| part.name.clone()).collect(),
         position,
     };
-    draft.complete(&manifest, parts)?;
+    draft.commit_backup(&manifest, parts)?;
     progress.finish_and_clear();
     Ok(manifest)
 }
@@ -261,7 +263,8 @@ async fn write_backup(
 ) -> Result<(BackupTotals, Vec<PartChecksum>), Failure> {
     loop {
         let chain = base.as_ref().map_or(&[][..], BaseBackup::chain);
-        let failure = match assembly::write_entries(copied, chain, draft.folder(), &mut step).await {
+        let failure = match assembly::write_entries(copied, chain, draft.temporary_folder(), &mut step).await
+        {
             Ok(written) => return Ok(written),
             Err(failure) => failure,
         };
@@ -305,11 +308,11 @@ pub(crate) async fn verify_backups(backups: &[StoredBackup]) -> Result<(), Failu
 }
 
 async fn check_backup(folder: &Path, output: OutputFormat) -> Result<(), Failure> {
-    let chain = StoredBackup::open(folder)?.locked_chain()?;
+    let chain = StoredBackup::open_backup(folder)?.locked_chain()?;
     verify_backups(&chain).await?;
     let (mut entries, mut keys, mut count) = (merge_chain(&chain)?, 0_u64, 0_u64);
     while let Some(entry) = entries.next()? {
-        keys += u64::from(matches!(entry.held, Some(BackupValue::Key { .. })));
+        keys += u64::from(matches!(entry.held, Some(KeyOrSequenceValue::Key { .. })));
         count += 1;
         if count.is_multiple_of(1 << 10) {
             tokio::task::yield_now().await;
@@ -320,5 +323,5 @@ async fn check_backup(folder: &Path, output: OutputFormat) -> Result<(), Failure
         return Err(Failure::Failed(format!("{} holds {keys} keys, not {told}", folder.display())));
     }
     let text = format!("{keys} keys as of {taken}, in {} good backups", chain.len());
-    Ok(output.write(text, json!({"keys": keys, "taken": taken, "backups": chain.len()}))?)
+    Ok(output.write_text_or_json(text, json!({"keys": keys, "taken": taken, "backups": chain.len()}))?)
 }

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use service_cli::signals::ShutdownSignalReceiver;
-use service_cli::{Failure, NodesFlag, Signal, credentials};
+use service_cli::{Failure, NodesFlag, ShutdownSignal, credentials};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -84,7 +84,7 @@ pub(crate) async fn run(args: BenchArgs) -> Result<(), Failure> {
     let starts_servers =
         matches!(args.command, BenchCommand::Peers(_) | BenchCommand::Growth(_) | BenchCommand::Rolling(_));
     let nodes = if starts_servers { Vec::new() } else { connect_to_cluster(&args).await? };
-    let mut signals = ShutdownSignalReceiver::catch()?;
+    let mut signals = ShutdownSignalReceiver::install_handlers()?;
     let mut signal = async || signals.recv().await;
     let run = match &args.command {
         BenchCommand::Load(load) => bench::load(&nodes, load, signal).await,
@@ -100,8 +100,12 @@ pub(crate) async fn run(args: BenchArgs) -> Result<(), Failure> {
 
 /// The nodes of the cluster to measure. Fails with the usual error if none responds.
 async fn connect_to_cluster(args: &BenchArgs) -> Result<Vec<String>, Failure> {
-    let nodes =
-        args.nodes.seeds()?.iter().map(|node| credentials::process_credentials().url(node, "")).collect();
+    let nodes = args
+        .nodes
+        .seed_addresses()?
+        .iter()
+        .map(|node| credentials::process_credentials().url(node, ""))
+        .collect();
     drop(args.nodes.connect_with_timeout(CONNECT_TIME).await?);
     bench::set_credentials(credentials::process_credentials());
     Ok(nodes)
@@ -114,7 +118,10 @@ fn current_executable() -> Result<PathBuf, Failure> {
 }
 
 /// Converts a run's outcome. A closed pipe exits quietly.
-fn to_command_result(run: anyhow::Result<bench::BenchOutcome<Signal>>, tidied: &str) -> Result<(), Failure> {
+fn to_command_result(
+    run: anyhow::Result<bench::BenchOutcome<ShutdownSignal>>,
+    tidied: &str,
+) -> Result<(), Failure> {
     match run {
         Ok(bench::BenchOutcome::Measured) => Ok(()),
         Ok(bench::BenchOutcome::Stopped(signal)) => {

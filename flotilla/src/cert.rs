@@ -174,7 +174,7 @@ fn set_validity(params: &mut CertificateParams, lasts: Duration) {
 }
 
 fn write_pem(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
-    let written = AtomicFile::create_replacement(path, mode).and_then(|file| file.commit(text));
+    let written = AtomicFile::create_replacement(path, mode).and_then(|file| file.append_and_commit(text));
     written.map_err(|error| Failure::on_path("write", path, error))
 }
 

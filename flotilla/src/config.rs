@@ -122,22 +122,22 @@ proto::settings! {
 impl Config {
     /// Validates the settings. The message starts with the path of the offending field.
     pub(crate) fn validate(&self) -> Result<(), Failure> {
-        self.check().map_err(Failure::Usage)
+        self.check_values().map_err(Failure::Usage)
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check_values(&self) -> Result<(), String> {
         let name_fits = (1..=64).contains(&self.cluster.len())
             && self.cluster.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b));
-        ensure(name_fits, "cluster", || {
+        ensure_field(name_fits, "cluster", || {
             format!("must be 1 to 64 letters, digits, '-', '_' or '.', not \"{}\"", self.cluster)
         })?;
         self.check_ranges()?;
-        ensure(!self.data.as_os_str().is_empty(), "data", || "must name a directory, not \"\"".into())?;
-        ensure(self.shards >= self.groups, "shards", || {
+        ensure_field(!self.data.as_os_str().is_empty(), "data", || "must name a directory, not \"\"".into())?;
+        ensure_field(self.shards >= self.groups, "shards", || {
             format!("must be at least groups, which is {}, not {}", self.groups, self.shards)
         })?;
         logging::normalize_filter(&self.log).map_err(|why| format!("log {why}"))?;
-        ensure(self.zone.len() <= ZONE_BYTES_MAX, "zone", || {
+        ensure_field(self.zone.len() <= ZONE_BYTES_MAX, "zone", || {
             format!("must have at most {ZONE_BYTES_MAX} bytes, not {}", self.zone.len())
         })?;
         self.traces.validate().map_err(|what| format!("traces.{what}"))?;
@@ -155,12 +155,12 @@ impl Config {
             self.tls.mode == ::tls::TlsMode::Required && self.access.tokens == ::access::TokenMode::Required;
         let nodes = [("peer_listen", &self.peer_listen), ("http_listen", &self.http_listen)];
         let nodes = nodes.map(|(field, address)| (field.to_owned(), address.as_str()));
-        let services = self.services.addresses();
+        let services = self.services.listen_addresses();
         let services = services.map(|(name, address)| (format!("services.{name}.listen"), address));
         for (field, address) in nodes.into_iter().chain(services) {
             let (host, port) = split_host_port(address).map_err(|why| format!("{field} {why}"))?;
-            ensure(port > 0, &field, || "needs a port that others know, not 0".into())?;
-            ensure(self.insecure || is_safe || is_loopback(host), &field, || {
+            ensure_field(port > 0, &field, || "needs a port that others know, not 0".into())?;
+            ensure_field(self.insecure || is_safe || is_loopback(host), &field, || {
                 format!(
                     "is {address}, which other machines may reach: say tls.mode = \"required\" and access.tokens = \
                      \"required\", to encrypt and authenticate connections. Or listen on 127.0.0.1, or say \
@@ -173,14 +173,14 @@ impl Config {
             for (field, address) in [("peer", peer), ("http", http)] {
                 let path = format!("members.{}.{field}", id.0);
                 let (_, port) = split_host_port(address).map_err(|why| format!("{path} {why}"))?;
-                ensure(port > 0, &path, || "needs a port that others can connect to, not 0".into())?;
+                ensure_field(port > 0, &path, || "needs a port that others can connect to, not 0".into())?;
                 if let Some(other) = seen.insert(address, *id) {
                     return Err(format!("{path} is {address}, which is already an address of {other}"));
                 }
             }
         }
         let named = self.members.0.is_empty() || self.members.0.contains_key(&NodeId(self.node));
-        ensure(named, "members", || {
+        ensure_field(named, "members", || {
             format!(
                 "must name this node too, which is node {}: those are the nodes that the cluster is born with. One that comes later \
                  joins them: --join and the peer address of any of them, in place of members",
@@ -201,26 +201,26 @@ impl Config {
     /// A node is either a founding member or joins later; either way it must be reachable.
     fn check_join(&self) -> Result<(), String> {
         let (joins, is_first) = (!self.join.is_empty(), !self.members.0.is_empty());
-        ensure(!(joins && is_first), "join", || {
+        ensure_field(!(joins && is_first), "join", || {
             "and members exclude each other: members are those that the cluster is born with, join is for a node that \
              comes later"
                 .into()
         })?;
         for seed in &self.join {
             let (_, port) = split_host_port(seed).map_err(|why| format!("join {why}"))?;
-            ensure(port > 0, "join", || format!("needs a port to connect to, not 0: \"{seed}\""))?;
+            ensure_field(port > 0, "join", || format!("needs a port to connect to, not 0: \"{seed}\""))?;
         }
         for (field, told, listen) in [
             ("peer_advertise", &self.peer_advertise, &self.peer_listen),
             ("http_advertise", &self.http_advertise, &self.http_listen),
         ] {
             if !told.is_empty() {
-                ensure(!is_first, field, || "must be left out when members lists this node".into())?;
+                ensure_field(!is_first, field, || "must be left out when members lists this node".into())?;
                 let (_, port) = split_host_port(told).map_err(|why| format!("{field} {why}"))?;
-                ensure(port > 0, field, || "needs a port that others can connect to, not 0".into())?;
+                ensure_field(port > 0, field, || "needs a port that others can connect to, not 0".into())?;
             } else if !is_first {
                 let (host, _) = split_host_port(listen)?;
-                ensure(!is_unspecified(host), field, || {
+                ensure_field(!is_unspecified(host), field, || {
                     format!("must be set: others cannot reach this node at {listen}, where it listens")
                 })?;
             }
@@ -242,7 +242,7 @@ impl Config {
         };
         for (field, address, listen) in [(peer, &own.peer, "peer_listen"), (http, &own.http, "http_listen")] {
             let (host, _) = split_host_port(address)?;
-            ensure(!is_loopback(host) && !is_unspecified(host), &field, || {
+            ensure_field(!is_loopback(host) && !is_unspecified(host), &field, || {
                 format!(
                     "must be an address of this node that others reach, not {address}: they are on other machines, \
                      as {other} is. Listen where they can connect to ({listen}), and set that address here"
@@ -299,7 +299,7 @@ impl From<&Config> for NodeConfig {
 }
 
 /// Returns an error with `field` and `what` if `holds` is false.
-fn ensure(holds: bool, field: &str, what: impl FnOnce() -> String) -> Result<(), String> {
+fn ensure_field(holds: bool, field: &str, what: impl FnOnce() -> String) -> Result<(), String> {
     if holds { Ok(()) } else { Err(format!("{field} {}", what())) }
 }
 

@@ -29,7 +29,7 @@ use raftstore::Address;
 use service_cli::Failure;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_text;
-use service_host::{Access, LogTail, Playground};
+use service_host::{LogTail, NodeAccessConfig, Playground};
 use services::PEER_PORTS_ABOVE;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -101,7 +101,7 @@ impl DevArgs {
     pub(crate) fn check_ports(&self) -> Result<(), Failure> {
         let of_node = |node| {
             let services = self.node_services(node);
-            let services = services.addresses().map(|(_, address)| (node, address.to_owned()));
+            let services = services.listen_addresses().map(|(_, address)| (node, address.to_owned()));
             [(node, self.http_address(node)), (node, self.peer_address(node))]
                 .into_iter()
                 .chain(services)
@@ -142,8 +142,8 @@ pub(crate) async fn run(
     log: Arc<LogTail>,
 ) -> Result<ExitCode, Failure> {
     // Runs before anything exists that would need cleanup.
-    let mut signals = ShutdownSignalReceiver::catch()?;
-    let place = place.insert(DevDirectory::prepare(&args)?);
+    let mut signals = ShutdownSignalReceiver::install_handlers()?;
+    let place = place.insert(DevDirectory::create_or_reuse(&args)?);
     let (_, drivers) = create_drivers(&args, place.path(), files, &log)?;
     let greeting = ready_message(&args, place.path());
     let nodes = tokio::select! {
@@ -198,7 +198,7 @@ fn create_drivers(
     let driver = |(node, seat)| {
         let config = args.node_config(node, data);
         config.validate()?;
-        let traces = config.traces.destination().map_err(Failure::Usage)?;
+        let traces = config.traces.export_config().map_err(Failure::Usage)?;
         let mut node_config: NodeConfig = (&config).into();
         descriptors::cap_connections(files, &mut node_config);
         let surroundings = ServiceDependencies {
@@ -206,7 +206,7 @@ fn create_drivers(
             settings: config.services.0,
             log: log.clone(),
             playground: Some(playground.clone()),
-            access: Access::default(),
+            access: NodeAccessConfig::default(),
             tls: Arc::default(),
             traces,
         };
@@ -225,7 +225,7 @@ async fn start_cluster(
     let mut nodes = Vec::new();
     let outcome = start_nodes(drivers, &mut nodes).await.and_then(|()| print_text(greeting));
     if let Err(error) = outcome {
-        let stops = nodes.into_iter().map(|(_, node)| node.shutdown(Duration::ZERO));
+        let stops = nodes.into_iter().map(|(_, node)| node.shutdown_node(Duration::ZERO));
         let mut stopping: JoinSet<_> = stops.collect();
         while let Some(stopped) = stopping.join_next().await {
             tracing::debug!(?stopped, "node stopped, since another could not start");
@@ -240,7 +240,7 @@ async fn start_nodes(
     nodes: &mut Vec<(DevNodeDriver, RunningNode)>,
 ) -> Result<(), Failure> {
     for driver in drivers {
-        let node = driver.start().await?;
+        let node = driver.start_node().await?;
         nodes.push((driver, node));
     }
     for (driver, node) in &*nodes {
@@ -256,8 +256,9 @@ fn ready_message(args: &DevArgs, data: &Path) -> String {
     let kept = if args.data.is_some() { "kept" } else { "removed at the end" };
     let mut text = format!("ready: {}  (data in {}, {kept}; Ctrl-C stops)\n", urls.join(" "), data.display());
     let services: Vec<ServicesConfig> = nodes.map(|node| args.node_services(node)).collect();
-    for (index, (name, _)) in services[0].addresses().enumerate() {
-        let addresses = services.iter().filter_map(|services| Some(services.addresses().nth(index)?.1));
+    for (index, (name, _)) in services[0].listen_addresses().enumerate() {
+        let addresses =
+            services.iter().filter_map(|services| Some(services.listen_addresses().nth(index)?.1));
         text.push_str(&format!("{name}: {}\n", addresses.collect::<Vec<_>>().join(" ")));
     }
     let settings = &services[0].0;

@@ -10,7 +10,7 @@ mod machine;
 mod service_user;
 
 use crate::config::LoadedConfig;
-use crate::status::survey::{ClusterStatusCollector, HttpNodeReader};
+use crate::status::survey::{ClusterStatusCollector, ReqwestNodeFetcher};
 use cluster::{MeasuredClockOffset, NodeProbeResult};
 use cluster_health::NodeHttpFetcher;
 use finding::{DoctorFinding, FindingSeverity};
@@ -80,7 +80,7 @@ pub(crate) async fn check_cluster(args: DoctorArgs) -> Result<ExitCode, Failure>
     };
     let answers =
         survey.query_each_node(|address| async move { Some(probe_node(reader, address).await) }).await;
-    let map = reader.fetch_first_map(survey.addresses()).await;
+    let map = reader.fetch_first_map(survey.answering_addresses()).await;
     // A cluster that has not formed has no groups that could be served.
     let has_groups = survey.cluster.epoch > 0 || findings.is_empty();
     let examined = cluster::evaluate_cluster(&survey, map.as_ref(), &answers);
@@ -98,7 +98,7 @@ pub(crate) async fn check_machine(
     let address = config.http_listen.replace("0.0.0.0:", "127.0.0.1:").replace("[::]:", "[::1]:");
     let running = ClusterStatusCollector::new(&address.clone().into(), LOCAL_NODE_TIMEOUT)?
         .reader
-        .status(&address)
+        .fetch_status(&address)
         .await
         .ok();
     let mut findings: Vec<DoctorFinding> = warnings
@@ -134,13 +134,13 @@ fn print_findings(findings: &[DoctorFinding], output: OutputFormat) -> Result<Ex
 }
 
 /// Reads a node's metrics, limits and clock offset.
-async fn probe_node(reader: &HttpNodeReader, address: &str) -> NodeProbeResult {
-    let metrics = reader.metrics(address).await.unwrap_or_default();
-    let limits = reader.get::<ClusterView>(address, "/v1/cluster").await.ok().map(|view| view.limits);
+async fn probe_node(reader: &ReqwestNodeFetcher, address: &str) -> NodeProbeResult {
+    let metrics = reader.fetch_metrics(address).await.unwrap_or_default();
+    let limits = reader.get_json::<ClusterView>(address, "/v1/cluster").await.ok().map(|view| view.limits);
     let mut clock: Option<MeasuredClockOffset> = None;
     for _ in 0..CLOCK_SAMPLES {
         let before = SystemClock.now_ms();
-        let Ok(status) = reader.status(address).await else { continue };
+        let Ok(status) = reader.fetch_status(address).await else { continue };
         let looked = estimate_clock_offset(before, status.clock_ms, SystemClock.now_ms());
         clock = clock.into_iter().chain(looked).min_by_key(|ahead| ahead.within_ms);
     }

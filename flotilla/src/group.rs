@@ -2,7 +2,7 @@
 
 use crate::admin::{self, AdminCommandArgs, AdminRequest};
 use clap::Subcommand;
-use kvserver::service::{LeaderJson, MapChangeResponseJson};
+use kvserver::service::{LeaderTransferResultJson, MapChangeResponseJson};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::{parse_group, parse_node};
@@ -82,8 +82,9 @@ pub(crate) async fn run(asked: AdminCommandArgs<GroupCommand>) -> Result<(), Fai
         GroupCommand::Lead { group, node } => {
             let request =
                 AdminRequest::post(format!("/v1/cluster/groups/{group}/lead"), json!({ "node": node }));
-            let text =
-                |led: &LeaderJson| format!("n{} leads g{} (term {})\n", led.leader, led.group, led.term);
+            let text = |led: &LeaderTransferResultJson| {
+                format!("n{} leads g{} (term {})\n", led.leader, led.group, led.term)
+            };
             admin::request_and_print(&admin, request, text).await.map_err(explain_unknown_route)
         }
         GroupCommand::Remove { group } => {

@@ -15,7 +15,7 @@ mod who;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
-pub(crate) use delete::{check_terminal, confirm};
+pub(crate) use delete::{ask_confirmation, check_terminal};
 use service_cli::arguments::parse_duration;
 use service_cli::output::OutputFormat;
 use service_cli::{Failure, NodesFlag};
@@ -185,7 +185,9 @@ pub(crate) async fn run(args: KvArgs) -> Result<(), Failure> {
             single::scan(&client, output, range, limit, keys_only).await
         }
         KvCommand::Watch(args) => watch::run(&client, output, args).await,
-        KvCommand::Who { key } => who::run(&client, output, &space, &argument_bytes(key)).await,
+        KvCommand::Who { key } => {
+            who::show_last_change_author(&client, output, &space, &argument_bytes(key)).await
+        }
         KvCommand::Import(args) => import::run(&client, output, args).await,
         KvCommand::Export(args) => export::run(&client, output, args).await,
     }

@@ -63,23 +63,23 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn all_commands() -> Vec<CliCommand> {
     use CommandHelpGroup::{Benchmarks, Cluster, GettingStarted, Keys};
     let mut commands = vec![
-        CliCommand::standalone("dev", GettingStarted, "Run a cluster on this machine", run_dev),
+        CliCommand::new_standalone("dev", GettingStarted, "Run a cluster on this machine", run_dev),
         CliCommand::new("status", GettingStarted, "Show nodes, groups and leaders", status::run),
-        CliCommand::standalone("doctor", GettingStarted, "Find problems and how to fix them", run_doctor),
-        CliCommand::standalone("completions", GettingStarted, "Print shell completions", |args, _| {
+        CliCommand::new_standalone("doctor", GettingStarted, "Find problems and how to fix them", run_doctor),
+        CliCommand::new_standalone("completions", GettingStarted, "Print shell completions", |args, _| {
             manual::print_completions(&args, help::root_command(&all_commands()))
         }),
-        CliCommand::standalone("man", GettingStarted, "Write the man pages", |args, _| {
+        CliCommand::new_standalone("man", GettingStarted, "Write the man pages", |args, _| {
             manual::write_man_pages(&args, help::root_command(&all_commands()))
         }),
-        CliCommand::standalone("server", Cluster, "Run one node", run_server),
+        CliCommand::new_standalone("server", Cluster, "Run one node", run_server),
         CliCommand::new("ready", Cluster, "Wait until nodes are ready", ready::run),
         CliCommand::new("top", Cluster, "Watch requests and latencies live", top::run),
         CliCommand::new("node", Cluster, "List, drain and remove nodes", node_command::run),
         CliCommand::new("group", Cluster, "Add and remove Raft groups", group::run),
         CliCommand::new("shard", Cluster, "Show and move shards", shard::run),
         CliCommand::new("upgrade", Cluster, "Guide a rolling upgrade", upgrade::run),
-        CliCommand::standalone("cert", Cluster, "Create TLS certificates", |args, invocation| {
+        CliCommand::new_standalone("cert", Cluster, "Create TLS certificates", |args, invocation| {
             start_log(&invocation, logging::COMMAND_FILTER)?;
             cert::run(&args)
         }),
@@ -87,7 +87,7 @@ fn all_commands() -> Vec<CliCommand> {
         CliCommand::new("audit", Cluster, "Show what admins did", token::run_audit),
         CliCommand::new("kv", Keys, "Read and write keys", kv::run),
         CliCommand::new("space", Keys, "Create, limit and remove key spaces", space::run),
-        CliCommand::standalone("backup", Keys, "Back up a running cluster", |args, invocation| {
+        CliCommand::new_standalone("backup", Keys, "Back up a running cluster", |args, invocation| {
             start_client(&invocation)?;
             backup::lower_priority();
             block_on(1, backup::run(args))?
@@ -117,7 +117,7 @@ fn read_environment() -> Result<Vec<(String, String)>, Failure> {
 }
 
 fn main() -> ExitCode {
-    match dispatch() {
+    match parse_and_run_command() {
         Ok(code) => code,
         Err(Failure::ClosedPipe) => ExitCode::SUCCESS,
         Err(failure) => {
@@ -128,7 +128,7 @@ fn main() -> ExitCode {
 }
 
 /// Parses the command line and runs its command.
-fn dispatch() -> Result<ExitCode, Failure> {
+fn parse_and_run_command() -> Result<ExitCode, Failure> {
     let commands = all_commands();
     let mut matches =
         synonyms::parse_command_line(help::root_command(&commands), std::env::args_os().collect());
@@ -194,7 +194,7 @@ fn run_server(args: server::ServerArgs, invocation: GlobalFlagsAndEnv) -> Result
     let Some(origin) = server::config_sources(&args, log, environment)? else { return Ok(ExitCode::SUCCESS) };
     // Standard input has been consumed, so a re-executed process would find no settings.
     let can_begin_anew = origin.file.as_deref().is_none_or(|file| file.as_os_str() != "-");
-    let (config, warnings) = origin.load()?;
+    let (config, warnings) = origin.load_config()?;
     let log = logging::init_logging(&config.log, logging::NODE_FILTER, should_use_colours())?;
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     for (file, flag, field) in
@@ -211,7 +211,7 @@ fn run_server(args: server::ServerArgs, invocation: GlobalFlagsAndEnv) -> Result
     let threads = config.worker_threads;
     match block_on(
         threads,
-        server::serve(config, reload, descriptors::raise_open_file_limit(), tail, supervisor),
+        server::run_node(config, reload, descriptors::raise_open_file_limit(), tail, supervisor),
     )? {
         Err(Failure::Full(why) | Failure::Outdated(why)) if can_begin_anew => Err(reexec(&why)),
         ended => ended,

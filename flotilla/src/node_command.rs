@@ -68,7 +68,7 @@ pub(crate) async fn run(asked: AdminCommandArgs<NodeCommand>) -> Result<(), Fail
         NodeCommand::Drain { node, wait, time_max } => {
             let asking = AdminRequest::post(format!("/v1/cluster/nodes/{node}/drain"), None);
             if wait {
-                let changed: MapChangeResponseJson = admin::fetch(&admin, asking).await?;
+                let changed: MapChangeResponseJson = admin::get_from_any_node(&admin, asking).await?;
                 return drain::wait_until_drained(&admin, node, changed.epoch, time_max).await;
             }
             (asking, format!("n{node} gives its replicas away"))

@@ -50,7 +50,7 @@ pub(crate) fn restrict_umask() {
 }
 
 /// Fails with `advice` if an address cannot be bound, before a data directory is created for a node that cannot start.
-/// [`start`] handles an address taken in between.
+/// [`start_node`] handles an address taken in between.
 pub(crate) fn check_addresses(addresses: &[(NodeId, &str)], advice: &str) -> Result<(), Failure> {
     let mut listeners = Vec::new();
     for (node, address) in addresses {
@@ -90,7 +90,7 @@ impl RunningNode {
     pub(crate) async fn wait_ready(&self, deadline: Duration) -> Result<(), String> {
         let until = Instant::now() + deadline;
         self.node.ready(deadline).await?;
-        timeout_at(until, self.open_endpoints()).await.or_else(|_| self.readiness.check(Ok(())))
+        timeout_at(until, self.open_endpoints()).await.or_else(|_| self.readiness.check_ready(Ok(())))
     }
 
     /// Starts the services, waits for them and the tokens, and updates `/readyz`. Services stay off while nodes of the first
@@ -103,7 +103,7 @@ impl RunningNode {
                 self.services.start().await;
                 missing = missing.or_else(|| waits.endpoint_wait_reason(&self.services));
             }
-            if self.readiness.update(missing) {
+            if self.readiness.set_unmet_condition(missing) {
                 return;
             }
             sleep(READY_POLL_INTERVAL).await;
@@ -111,16 +111,16 @@ impl RunningNode {
     }
 
     /// Stops the services, then the node, each within about `deadline`, then flushes traces.
-    pub(crate) async fn shutdown(self, deadline: Duration) -> Result<(), Fatal> {
+    pub(crate) async fn shutdown_node(self, deadline: Duration) -> Result<(), Fatal> {
         self.services.stop(deadline.min(SERVICES_STOP_DEADLINE)).await;
         let stopped = self.node.shutdown(deadline).await;
-        self.exporting.stop().await;
+        self.exporting.flush_and_stop().await;
         stopped
     }
 }
 
 /// Starts a node from `parts` with its services. `advice` goes into the error if an address is in use.
-pub(crate) async fn start(
+pub(crate) async fn start_node(
     config: NodeConfig,
     parts: NodeDependencies,
     surroundings: ServiceDependencies,
@@ -130,7 +130,7 @@ pub(crate) async fn start(
     raftstore::detect_pauses()
         .map_err(|error| Failure::Failed(format!("{node} cannot start a thread: {error}")))?;
     let (authenticator, tls) = (surroundings.access.authenticator.clone(), surroundings.tls.clone());
-    let (tracer, exporting) = TraceExportHandle::start(surroundings.traces.clone(), &config)?;
+    let (tracer, exporting) = TraceExportHandle::start_exporter(surroundings.traces.clone(), &config)?;
     let clock_skew = SharedClockSkew::default();
     let (hooks, services) =
         services::mount_services(&config, surroundings, tracer.clone(), clock_skew.clone())?;
@@ -143,7 +143,12 @@ pub(crate) async fn start(
     let metrics: ExtraMetricsHook = Box::new(move |into| {
         tls_network::write_certificate_metrics(&measured_tls, into);
         let help = "By how much the node's clock is at least ahead of most nodes', in seconds; negative if it is behind.";
-        into.single("flotilla_clock_skew_seconds", MetricKind::Gauge, help, clock_skew.ms() as f64 / 1e3);
+        into.single(
+            "flotilla_clock_skew_seconds",
+            MetricKind::Gauge,
+            help,
+            clock_skew.skew_ms() as f64 / 1e3,
+        );
     });
     let clients = Arc::new(FdLimitedNetwork(parts.clients));
     let parts = NodeDependencies {
@@ -155,7 +160,7 @@ pub(crate) async fn start(
     };
     let readiness = Arc::new(NodeReadiness::new());
     let checked = readiness.clone();
-    let hooks = hooks.with_readiness(Arc::new(move |replicas| checked.check(replicas)));
+    let hooks = hooks.with_readiness(Arc::new(move |replicas| checked.check_ready(replicas)));
     let started = Node::start_with_services(config, parts, hooks).await;
     let node = started.map_err(|error| start_failure(node, error, &data, advice))?;
     let services = services.await.expect("a node that has started has asked for its services");
@@ -207,12 +212,12 @@ pub(crate) async fn run_until_stopped(
         _ = stop.wait_for(|stop| *stop) => None,
     };
     let Some(failure) = failure else {
-        let stopped = node.shutdown(deadline).await;
+        let stopped = node.shutdown_node(deadline).await;
         return stopped.map_err(|error| Failure::Failed(format!("{id} did not stop cleanly: {error}")));
     };
     tracing::error!(node = %id, reason = %failure, "node must stop");
     let is_permanent = node.has_failed_permanently();
-    match timeout(FAILED_STOP_DEADLINE, node.shutdown(FAILED_STOP_DEADLINE)).await {
+    match timeout(FAILED_STOP_DEADLINE, node.shutdown_node(FAILED_STOP_DEADLINE)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::warn!(node = %id, %error, "failed node did not close cleanly"),
         Err(_) => tracing::warn!(node = %id, "failed node did not close in time"),

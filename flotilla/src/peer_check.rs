@@ -26,7 +26,7 @@ pub(crate) struct PeerProber {
 
 /// The circumstances of one check.
 #[derive(Clone, Copy)]
-pub(crate) struct PeerProbeConditions {
+pub(crate) struct ProbingNodeState {
     /// Whether the node listens, and so should answer at its own address.
     pub(crate) is_running: bool,
     /// Whether it connects to other nodes with TLS.
@@ -80,10 +80,10 @@ impl PeerProber {
     }
 
     /// Derives absent peers and likely mistakes from `observations`.
-    pub(crate) fn diagnose(
+    pub(crate) fn diagnose_peers(
         &self,
         observations: &[PeerProbeResult],
-        situation: PeerProbeConditions,
+        situation: ProbingNodeState,
     ) -> PeerDiagnosis {
         let mut diagnosis = PeerDiagnosis::default();
         for observation in observations {
@@ -101,7 +101,7 @@ impl PeerProber {
     fn find_own_mistake(
         &self,
         PeerProbeResult { address, answer, .. }: &PeerProbeResult,
-        situation: PeerProbeConditions,
+        situation: ProbingNodeState,
     ) -> Option<String> {
         let NodeConfig { node, peer_listen, .. } = &self.config;
         let setting = if self.config.join.is_some() { "peer_advertise" } else { "members" };
@@ -129,7 +129,7 @@ impl PeerProber {
     fn find_peer_mistake(
         &self,
         observation: &PeerProbeResult,
-        situation: PeerProbeConditions,
+        situation: ProbingNodeState,
     ) -> Option<String> {
         let (NodeConfig { node, members, peer_listen, .. }, address) = (&self.config, &observation.address);
         match (&observation.answer, observation.expected) {
@@ -169,7 +169,7 @@ impl PeerProber {
 
 impl PeerDiagnosis {
     /// `state`, followed by the nodes that are waited for and the mistakes.
-    pub(crate) fn describe(&self, state: &str) -> String {
+    pub(crate) fn describe_with_state(&self, state: &str) -> String {
         let mut text = state.to_owned();
         if !self.absent.is_empty() {
             text += &format!("; waiting for {}", self.absent.join(", "));
@@ -209,7 +209,7 @@ fn describe_http_port_mistake(address: &str) -> String {
 fn describe_tls_mistake(
     address: &str,
     error: &HandshakeError,
-    situation: PeerProbeConditions,
+    situation: ProbingNodeState,
 ) -> Option<String> {
     let why = error.to_string();
     let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| why.contains(phrase));
@@ -257,7 +257,9 @@ mod tests {
             answer: answer.map(NodeId),
             members: (!members.is_empty()).then(|| members.iter().copied().map(NodeId).collect()),
         };
-        check.diagnose(&[observation], PeerProbeConditions { is_running, uses_tls: false }).describe("")
+        check
+            .diagnose_peers(&[observation], ProbingNodeState { is_running, uses_tls: false })
+            .describe_with_state("")
     }
 
     /// A node that is merely down counts as absent, not as a mistake; each mistake includes its address.

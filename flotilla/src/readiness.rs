@@ -33,7 +33,7 @@ impl NodeReadiness {
     }
 
     /// Adds the conditions of this module to the readiness of the node's `replicas`.
-    pub(crate) fn check(&self, replicas: Result<(), String>) -> Result<(), String> {
+    pub(crate) fn check_ready(&self, replicas: Result<(), String>) -> Result<(), String> {
         replicas.map_err(|missing| lock(&self.explanation).clone().unwrap_or(missing))?;
         lock(&self.missing).clone().map_or(Ok(()), Err)
     }
@@ -44,7 +44,7 @@ impl NodeReadiness {
     }
 
     /// Records the unmet condition; returns whether all have been met, now or earlier.
-    pub(crate) fn update(&self, missing: Option<String>) -> bool {
+    pub(crate) fn set_unmet_condition(&self, missing: Option<String>) -> bool {
         let mut known = lock(&self.missing);
         if known.is_some() {
             *known = missing;
@@ -105,12 +105,14 @@ mod tests {
     #[test]
     fn only_the_start_is_held_back() {
         let readiness = NodeReadiness::new();
-        assert!(readiness.check(Ok(())).is_err());
-        assert!(!readiness.update(Some("no tokens".into())));
-        assert_eq!(readiness.check(Ok(())), Err("no tokens".into()));
-        assert!(readiness.update(None) && readiness.update(Some("no tokens".into())));
-        assert_eq!(readiness.check(Ok(())), Ok(()));
-        assert_eq!(readiness.check(Err("no leader".into())), Err("no leader".into()));
+        assert!(readiness.check_ready(Ok(())).is_err());
+        assert!(!readiness.set_unmet_condition(Some("no tokens".into())));
+        assert_eq!(readiness.check_ready(Ok(())), Err("no tokens".into()));
+        assert!(
+            readiness.set_unmet_condition(None) && readiness.set_unmet_condition(Some("no tokens".into()))
+        );
+        assert_eq!(readiness.check_ready(Ok(())), Ok(()));
+        assert_eq!(readiness.check_ready(Err("no leader".into())), Err("no leader".into()));
     }
 
     /// A node waits for the tokens indefinitely, and for a first admin token only until a timeout.

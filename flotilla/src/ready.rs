@@ -35,7 +35,7 @@ pub(crate) struct ReadyArgs {
 pub(crate) async fn run(args: ReadyArgs) -> Result<ExitCode, Failure> {
     let until = Instant::now() + args.timeout;
     let http = http_client()?;
-    let nodes = args.nodes.seeds()?;
+    let nodes = args.nodes.seed_addresses()?;
     let mut waiting = JoinSet::new();
     for node in &nodes {
         let (http, node) = (http.clone(), node.clone());

@@ -8,7 +8,7 @@ use access::AuditedSpaces;
 use raftstore::{Clock, SystemClock};
 use service_cli::Failure;
 use service_cli::credentials::permission_hint;
-use service_cli::signals::catch;
+use service_cli::signals::install_handler;
 use service_cli::terminal::format_duration_ms;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub(crate) struct ConfigSources {
 
 impl ConfigSources {
     /// Loads the current configuration, with warnings.
-    pub(crate) fn load(&self) -> Result<(Config, Vec<String>), Failure> {
+    pub(crate) fn load_config(&self) -> Result<(Config, Vec<String>), Failure> {
         let layers = ConfigOverrides { environment: self.environment.clone(), flags: &self.flags };
         config::load_config(self.file.as_deref(), &layers)
     }
@@ -66,7 +66,7 @@ impl ConfigReloader {
     /// # Errors
     /// If a certificate or key is unusable.
     pub(crate) fn new(origin: ConfigSources, running: Config, log: LogHandle) -> Result<Self, Failure> {
-        let tls = Tls::new(running.tls.mode, running.tls.settings());
+        let tls = Tls::new(running.tls.mode, running.tls.to_tls_settings());
         let refused =
             |error: tls::Error| Failure::Usage(format!("tls: {error}{}", permission_hint(&error.path)));
         let tls = Arc::new(tls.map_err(refused)?);
@@ -90,9 +90,9 @@ impl ConfigReloader {
     /// Reloads on each SIGHUP. SIGUSR1 and SIGUSR2, which other programs use for this, are caught so that they do not kill
     /// the node.
     pub(crate) fn reload_on_sighup(mut self) -> Result<impl Future<Output = ()>, Failure> {
-        let mut hangup = catch(SignalKind::hangup())?;
+        let mut hangup = install_handler(SignalKind::hangup())?;
         let (mut first, mut second) =
-            (catch(SignalKind::user_defined1())?, catch(SignalKind::user_defined2())?);
+            (install_handler(SignalKind::user_defined1())?, install_handler(SignalKind::user_defined2())?);
         Ok(async move {
             loop {
                 let stray = tokio::select! {
@@ -105,7 +105,7 @@ impl ConfigReloader {
                     _ = second.recv() => Some("SIGUSR2"),
                 };
                 match stray {
-                    None => self.reload(),
+                    None => self.reload_config(),
                     Some(signal) => tracing::info!(
                         signal,
                         "signal means nothing here; SIGHUP reads the configuration again"
@@ -149,7 +149,7 @@ impl ConfigReloader {
         }
     }
 
-    fn reload(&mut self) {
+    fn reload_config(&mut self) {
         let Some(file) = &self.origin.file else {
             tracing::info!("SIGHUP: there is no configuration file to read again, nothing changes");
             return;
@@ -158,7 +158,7 @@ impl ConfigReloader {
             tracing::info!("SIGHUP: the configuration came from standard input, nothing changes");
             return;
         }
-        match self.origin.load() {
+        match self.origin.load_config() {
             Ok((config, _)) => self.apply_config(config),
             Err(error) => {
                 tracing::error!("SIGHUP: the configuration was not taken, keeping the previous one: {error}");
@@ -184,7 +184,7 @@ impl ConfigReloader {
         if !speaks {
             self.log_changes(&config);
         }
-        match self.tls.reload(config.tls.mode, config.tls.settings()) {
+        match self.tls.reload(config.tls.mode, config.tls.to_tls_settings()) {
             Ok(true) => {
                 let mode = format!("{:?}", config.tls.mode).to_lowercase();
                 tracing::info!(%mode, "SIGHUP: tls has changed, for new connections")

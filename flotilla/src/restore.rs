@@ -12,7 +12,7 @@ mod sequences;
 mod spaces;
 
 use crate::admin::AdminConnectionArgs;
-use crate::backup::{self, BackupEntry, BackupValue, SortedEntrySource, StoredBackup};
+use crate::backup::{self, BackupEntry, KeyOrSequenceValue, SortedEntrySource, StoredBackup};
 use crate::kv::progress::progress_bar;
 use checkpoint::{PreRestoreState, RestoreCheckpoint, RestoreRunClaim};
 use clap::Args;
@@ -81,10 +81,10 @@ pub(crate) struct RestoreArgs {
 
 /// Runs the command.
 pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
-    let mut signals = ShutdownSignalReceiver::catch()?;
+    let mut signals = ShutdownSignalReceiver::install_handlers()?;
     let mut opened = None;
     let restored = tokio::select! {
-        restored = restore(&args, &mut opened) => restored,
+        restored = restore_until_last_step(&args, &mut opened) => restored,
         signal = signals.recv() => {
             let why = format!("ended by {signal}: the same command goes on where it was");
             Err(Failure::Interrupted(signal, why))
@@ -145,8 +145,11 @@ async fn reinstate_space_rules(spaces: &mut SpaceRuleLifter, signals: &mut Shutd
 }
 
 /// Runs the restore except for its last step, and returns the summary.
-async fn restore(args: &RestoreArgs, opened: &mut Option<SpaceRuleLifter>) -> Result<String, Failure> {
-    let chain = StoredBackup::open(&args.folder)?.locked_chain()?;
+async fn restore_until_last_step(
+    args: &RestoreArgs,
+    opened: &mut Option<SpaceRuleLifter>,
+) -> Result<String, Failure> {
+    let chain = StoredBackup::open_backup(&args.folder)?.locked_chain()?;
     let manifest = &chain[0].manifest;
     let selection = SpaceSelection::new(&manifest.spaces, &args.space, args.new_name.as_deref())?;
     let selection = selection.as_ref();
@@ -273,20 +276,20 @@ async fn put_keys(
     let mut keys = 0;
     while let Some(BackupEntry { place, held }) = entries.next()? {
         consume_budget().await;
-        let Some(BackupValue::Key { value, stay, .. }) = held else { continue };
+        let Some(KeyOrSequenceValue::Key { value, stay, .. }) = held else { continue };
         progress.inc(1);
         let Some((space, home)) = homes.get(&place.space) else { continue };
         keys += 1;
         if after.as_ref().is_some_and(|after| place <= *after) || own.is_node_key(space, &place.key) {
             continue;
         }
-        puts.put(home, place, (value, stay), expect).await?;
+        puts.start_put(home, place, (value, stay), expect).await?;
         if let Some(place) = puts.flush_if_due().await? {
-            note.write(run, Some(place)).await?;
+            note.save_checkpoint(run, Some(place)).await?;
         }
     }
     let last = puts.flush().await?;
-    note.write(run, last).await?;
+    note.save_checkpoint(run, last).await?;
     progress.finish_and_clear();
     Ok(keys)
 }

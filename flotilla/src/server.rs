@@ -5,10 +5,10 @@ use crate::descriptors;
 use crate::dev::is_dev_directory;
 use crate::node_lifecycle;
 use crate::ownership;
-use crate::peer_check::{PeerDiagnosis, PeerProbeConditions, PeerProber};
+use crate::peer_check::{PeerDiagnosis, PeerProber, ProbingNodeState};
 use crate::reload::{ConfigReloader, ConfigSources};
 use crate::services::ServiceDependencies;
-use crate::status::survey::HttpNodeReader;
+use crate::status::survey::ReqwestNodeFetcher;
 use crate::supervisor::SystemdNotifier;
 use crate::tls_network::TlsNetwork;
 use access::{AuditedSpaces, Authenticator, NODE_PREFIX, Token, TokenMode};
@@ -19,12 +19,12 @@ use raftstore::{SledDisk, TcpNetwork};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_text;
 use service_cli::{Failure, credentials};
-use service_host::{Access, LogTail};
+use service_host::{LogTail, NodeAccessConfig};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
-use tls::TlsClientKind;
+use tls::TlsListenerAudience;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -92,7 +92,7 @@ pub(crate) struct ServerArgs {
 
 impl ServerArgs {
     /// The flags as `field=value`; dedicated flags come last, so that they override `--set`.
-    fn settings(&self) -> Vec<String> {
+    fn setting_overrides(&self) -> Vec<String> {
         let named = [
             ("node", &self.node),
             ("data", &self.data),
@@ -119,13 +119,13 @@ pub(crate) fn config_sources(
         return Ok(None);
     }
     let log = log.map(|filter| format!("log={filter}"));
-    let flags = args.settings().into_iter().chain(log).collect();
+    let flags = args.setting_overrides().into_iter().chain(log).collect();
     Ok(Some(ConfigSources { file: args.config.clone(), environment, flags }))
 }
 
 /// Runs the node until a signal or a failure; `files` is the open-file limit. After a full disk, returns [`Failure::Full`]
 /// once there is space to restart.
-pub(crate) async fn serve(
+pub(crate) async fn run_node(
     config: Config,
     reload: ConfigReloader,
     files: usize,
@@ -162,7 +162,7 @@ async fn serve_once(
     }
     let id = NodeId(config.node);
     let nodes = [config.peer_listen.as_str(), &config.http_listen];
-    let addresses = nodes.into_iter().chain(config.services.addresses().map(|(_, address)| address));
+    let addresses = nodes.into_iter().chain(config.services.listen_addresses().map(|(_, address)| address));
     let addresses: Vec<_> = addresses.map(|address| (id, address)).collect();
     node_lifecycle::check_addresses(&addresses, TAKEN_ADDRESS_ADVICE)?;
     ownership::check_data_writable(id, &config.data)
@@ -173,19 +173,19 @@ async fn serve_once(
     let access = build_access(&config, id, audited_spaces);
     let first_token = read_first_token(&config)?;
     let secured = |audience| Arc::new(TlsNetwork { tcp: TcpNetwork::default(), tls: tls.clone(), audience });
-    let (network, clients) = (secured(TlsClientKind::Nodes), secured(TlsClientKind::Clients));
+    let (network, clients) = (secured(TlsListenerAudience::Nodes), secured(TlsListenerAudience::Clients));
     let peer_check = PeerProber { config: node_config.clone(), network: network.clone() };
     let parts = NodeDependencies { first_token, network, clients, ..NodeDependencies::default() };
-    let traces = config.traces.destination().map_err(|what| Failure::Usage(format!("traces.{what}")))?;
+    let traces = config.traces.export_config().map_err(|what| Failure::Usage(format!("traces.{what}")))?;
     let surroundings =
         ServiceDependencies { settings, custom_settings, log, playground: None, access, tls, traces };
     let node = tokio::select! {
-        node = node_lifecycle::start(node_config, parts, surroundings, TAKEN_ADDRESS_ADVICE) => match node {
+        node = node_lifecycle::start_node(node_config, parts, surroundings, TAKEN_ADDRESS_ADVICE) => match node {
             Ok(node) => node,
             Err(Failure::Failed(why)) if !config.join.is_empty() => {
-                let situation = PeerProbeConditions { is_running: false, uses_tls: config.tls.mode.connects_securely() };
-                let found = peer_check.diagnose(&peer_check.probe_peers(None).await, situation);
-                let why = PeerDiagnosis { absent: Vec::new(), ..found }.describe(&why);
+                let situation = ProbingNodeState { is_running: false, uses_tls: config.tls.mode.connects_securely() };
+                let found = peer_check.diagnose_peers(&peer_check.probe_peers(None).await, situation);
+                let why = PeerDiagnosis { absent: Vec::new(), ..found }.describe_with_state(&why);
                 return Err(add_join_hint(Failure::Failed(why), &config.join).await);
             }
             Err(Failure::Permanent(why)) if why.contains(FOREIGN_DATA) => {
@@ -220,10 +220,10 @@ async fn serve_once(
 }
 
 /// The node's authentication settings.
-fn build_access(config: &Config, id: NodeId, audited_spaces: Arc<AuditedSpaces>) -> Access {
+fn build_access(config: &Config, id: NodeId, audited_spaces: Arc<AuditedSpaces>) -> NodeAccessConfig {
     let mode = config.access.tokens;
     let own = (mode != TokenMode::Off).then(|| fresh_token(&format!("{NODE_PREFIX}{}", id.0)));
-    Access {
+    NodeAccessConfig {
         authenticator: Arc::new(
             Authenticator::new(mode, own)
                 .with_services(config.services.0.keys().cloned())
@@ -261,7 +261,7 @@ async fn add_join_hint(error: Failure, seeds: &[String]) -> Failure {
         error => return error,
     };
     let asking = async {
-        let map = HttpNodeReader(credentials::process_credentials().http().build().ok()?)
+        let map = ReqwestNodeFetcher(credentials::process_credentials().http().build().ok()?)
             .fetch_first_map(seeds.to_vec())
             .await?;
         let seed = seeds.iter().find_map(|seed| map.nodes.iter().find(|node| node.http == *seed));

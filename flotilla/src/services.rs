@@ -10,7 +10,7 @@ use in_process::InProcessTransport;
 use kvserver::{NodeConfig, ServiceHttpHooks};
 use service_cli::Failure;
 use service_host::{
-    Access, CustomSetting, HostEnvironment, LogTail, NodeContext, Playground, Services, Settings,
+    CustomSetting, HostEnvironment, LogTail, NodeAccessConfig, NodeContext, Playground, Services, Settings,
     SharedClockSkew,
 };
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ pub(crate) struct ServiceDependencies {
     /// In `flotilla dev`.
     pub(crate) playground: Option<Arc<dyn Playground>>,
     /// Authentication.
-    pub(crate) access: Access,
+    pub(crate) access: NodeAccessConfig,
     /// The node's TLS state.
     pub(crate) tls: Arc<Tls>,
     /// Where traces go, if anywhere.
@@ -58,7 +58,7 @@ pub(crate) fn mount_services(
         None => Credentials::default(),
     };
     // Even if TLS is off now: SIGHUP may turn it on.
-    let credentials = credentials.with_tls(tls.clone()).for_node();
+    let credentials = credentials.with_tls(tls.clone()).mark_as_node_service();
     let client = client::Config { seeds: own_addresses(config), credentials, ..client::Config::default() };
     let http = client::Http::new(&client).map_err(refused)?;
     let http_config = config.http.clone();

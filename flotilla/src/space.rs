@@ -1,7 +1,7 @@
 //! `flotilla space …`: manages named keyspaces with their own limits and permissions.
 
 use crate::admin::{self, AdminCommandArgs, AdminRequest};
-use crate::kv::{check_terminal, confirm};
+use crate::kv::{ask_confirmation, check_terminal};
 use clap::{Subcommand, ValueEnum};
 use kvserver::service::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
 use serde_json::json;
@@ -137,7 +137,7 @@ pub(crate) async fn run(asked: AdminCommandArgs<SpaceCommand>) -> Result<(), Fai
             let asking = AdminRequest::delete(space_path(&name)?);
             if !yes {
                 check_terminal(format!("every key in {name}"))?;
-                confirm(format!("Remove the space {name} with all its keys? [y/N] ")).await?;
+                ask_confirmation(format!("Remove the space {name} with all its keys? [y/N] ")).await?;
             }
             admin::request_map_change(&admin, asking, &format!("{name} is gone, its keys are being freed"))
                 .await

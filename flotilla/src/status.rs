@@ -44,13 +44,13 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
     let surveyor = ClusterStatusCollector::new(&args.nodes, args.timeout)?;
     let (reader, survey) = (&surveyor.reader, surveyor.collect_reports().await?);
     // A survey has at least one answer.
-    let first = survey.addresses().swap_remove(0);
+    let first = survey.answering_addresses().swap_remove(0);
     let (spaces, map, clock_skew_ms) = tokio::join!(
-        reader.get::<SpacesJson>(&first, "/v1/spaces"),
+        reader.get_json::<SpacesJson>(&first, "/v1/spaces"),
         reader.fetch_first_map(vec![first.clone()]),
         // Earlier builds do not report their skew.
         survey.query_each_node(|at| async move {
-            Some(reader.get::<NodeClockResponse>(at, CLOCK_PATH).await.ok()?.skew_ms)
+            Some(reader.get_json::<NodeClockResponse>(at, CLOCK_PATH).await.ok()?.skew_ms)
         })
     );
     let summary = ClusterStatusSummary {

@@ -8,7 +8,7 @@ use raftstore::{Listener, Network, Stream, TcpNetwork};
 use rustls::pki_types::ServerName;
 use std::io;
 use std::sync::Arc;
-use tls::{ErrorExplainingStream, MaybeTlsStream, Tls, TlsClientKind, explain_tls_error};
+use tls::{ErrorExplainingStream, MaybeTlsStream, Tls, TlsListenerAudience, explain_tls_error};
 
 /// Separates a resolved address from its host name.
 const HOST_SEPARATOR: char = '@';
@@ -18,7 +18,7 @@ const HOST_SEPARATOR: char = '@';
 pub(crate) struct TlsNetwork {
     pub(crate) tcp: TcpNetwork,
     pub(crate) tls: Arc<Tls>,
-    pub(crate) audience: TlsClientKind,
+    pub(crate) audience: TlsListenerAudience,
 }
 
 /// Writes the metrics for the validity period of the node's certificates.
@@ -36,7 +36,7 @@ pub(crate) fn write_certificate_metrics(tls: &Tls, into: &mut MetricsText) {
 struct TlsListener {
     inner: Box<dyn Listener>,
     tls: Arc<Tls>,
-    audience: TlsClientKind,
+    audience: TlsListenerAudience,
 }
 
 impl Network for TlsNetwork {

@@ -3,7 +3,7 @@
 use crate::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest, EXIT_CODES};
 use crate::atomic_file::{AtomicFile, SECRET};
 use crate::ownership::print_required_owner;
-use access::{Grant, KeyScope, NODE_PREFIX, TokenRole, is_token_name};
+use access::{AssignableTokenRole, Grant, KeyScope, NODE_PREFIX, is_token_name};
 use clap::Subcommand;
 use kvserver::fresh_token;
 use kvserver::service::{AuditEntryJson, AuditJson, IssuedTokenJson, TokenJson, TokensJson};
@@ -34,7 +34,7 @@ pub(crate) enum TokenCommand {
         name: String,
         /// The role: read, write, admin, or backup (take backups, change nothing)
         #[arg(long, value_name = "ROLE")]
-        role: TokenRole,
+        role: AssignableTokenRole,
         /// Restrict it to these keys: a space, a space and key prefix such as default/users/, or *; may be repeated
         #[arg(long, value_name = "KEYS")]
         keys: Vec<KeyScope>,
@@ -143,8 +143,8 @@ pub(crate) async fn run(asked: AdminCommandArgs<TokenCommand>) -> Result<(), Fai
             match goal.to {
                 None => print_text(&token),
                 Some(file) => {
-                    let written =
-                        AtomicFile::create_replacement(&file, SECRET).and_then(|place| place.commit(&token));
+                    let written = AtomicFile::create_replacement(&file, SECRET)
+                        .and_then(|place| place.append_and_commit(&token));
                     written.map_err(|error| write_failure(&file, &error))?;
                     print_text(&format!("{name} is in {}\n", file.display()))?;
                     print_required_owner("this file", &file)
@@ -167,9 +167,9 @@ async fn issue_token(
     };
     let place =
         AtomicFile::create_replacement(&file, SECRET).map_err(|error| write_failure(&file, &error))?;
-    let IssuedTokenJson { token, about } = admin::fetch(admin, asking).await?;
+    let IssuedTokenJson { token, about } = admin::get_from_any_node(admin, asking).await?;
     let token = format!("{token}\n");
-    if let Err(error) = place.commit(&token) {
+    if let Err(error) = place.append_and_commit(&token) {
         // The cluster reveals it only once.
         print_text(&token)?;
         return Err(Failure::Failed(format!("{}, and so was printed", write_failure(&file, &error))));
@@ -199,7 +199,9 @@ fn format_tokens(tokens: &[TokenJson]) -> String {
         let until = token.until_ms.iter().map(|until| until.map_or("for ever".to_owned(), format_timestamp));
         let until: Vec<String> = until.collect();
         let (role, keys, services) = match role_of(token) {
-            TokenRole::Backup => (TokenRole::Backup, "none".to_owned(), "cluster".to_owned()),
+            AssignableTokenRole::Backup => {
+                (AssignableTokenRole::Backup, "none".to_owned(), "cluster".to_owned())
+            }
             role => (role, named(&token.keys), named(&token.services)),
         };
         vec![token.name.clone(), role.to_string(), keys, services, until.join(", ")]
@@ -208,7 +210,7 @@ fn format_tokens(tokens: &[TokenJson]) -> String {
 }
 
 /// The role that a listed token was created with.
-fn role_of(token: &TokenJson) -> TokenRole {
+fn role_of(token: &TokenJson) -> AssignableTokenRole {
     let keys = token.keys.iter().filter_map(|keys| keys.parse().ok()).collect();
     Grant { role: token.role, keys, services: token.services.clone() }.token_role()
 }

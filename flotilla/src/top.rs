@@ -65,7 +65,7 @@ pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Failure> {
         })?;
         return Ok(ExitCode::SUCCESS);
     }
-    let mut signals = ShutdownSignalReceiver::catch()?;
+    let mut signals = ShutdownSignalReceiver::install_handlers()?;
     draw_screen(ENTER_ALTERNATE_SCREEN, "")?;
     let shown = async {
         draw_screen(
@@ -98,6 +98,6 @@ pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Failure> {
 /// Samples all nodes.
 async fn sample_cluster(surveyor: &ClusterStatusCollector) -> Result<ClusterMetricsSample, Failure> {
     let (survey, at) = (surveyor.collect_reports().await?, Instant::now());
-    let metrics = survey.query_each_node(|address| surveyor.reader.metrics(address)).await;
+    let metrics = survey.query_each_node(|address| surveyor.reader.fetch_metrics(address)).await;
     Ok(ClusterMetricsSample { at, survey, metrics })
 }

@@ -34,7 +34,7 @@ impl TraceExportHandle {
     ///
     /// # Errors
     /// If the HTTP client cannot be created.
-    pub(crate) fn start(
+    pub(crate) fn start_exporter(
         destination: Option<TraceExportConfig>,
         config: &NodeConfig,
     ) -> Result<(Tracer, Self), Failure> {
@@ -50,7 +50,7 @@ impl TraceExportHandle {
     }
 
     /// Flushes the last traces, within a short timeout.
-    pub(crate) async fn stop(self) {
+    pub(crate) async fn flush_and_stop(self) {
         if let Some(exporter) = self.0 {
             exporter.stop(FLUSH_TIMEOUT).await;
         }

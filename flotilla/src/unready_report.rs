@@ -1,6 +1,6 @@
 //! Reports why a node is not ready: continuously at `/readyz`, and in the log once a minute.
 
-use crate::peer_check::{NOT_FORMED, PeerDiagnosis, PeerProbeConditions, PeerProber};
+use crate::peer_check::{NOT_FORMED, PeerDiagnosis, PeerProber, ProbingNodeState};
 use crate::readiness::NodeReadiness;
 use kvserver::Node;
 use std::convert::Infallible;
@@ -35,20 +35,19 @@ pub(crate) async fn report_unreadiness(
         sleep(CHECK_INTERVAL).await;
         let mut diagnosis = PeerDiagnosis::default();
         if node.replica_readiness().is_err() {
-            let situation =
-                PeerProbeConditions { is_running: true, uses_tls: tls.mode().connects_securely() };
-            diagnosis = check.diagnose(&check.probe_peers(node.peer_addresses()).await, situation);
+            let situation = ProbingNodeState { is_running: true, uses_tls: tls.mode().connects_securely() };
+            diagnosis = check.diagnose_peers(&check.probe_peers(node.peer_addresses()).await, situation);
         }
         // Read again: the state may have changed during the probes.
         let explanation = node.replica_readiness().err().map(|missing| match node.peer_addresses() {
-            Some(_) => diagnosis.describe(&missing),
-            None if diagnosis.absent.is_empty() => diagnosis.describe(&format!(
+            Some(_) => diagnosis.describe_with_state(&missing),
+            None if diagnosis.absent.is_empty() => diagnosis.describe_with_state(&format!(
                 "{NOT_FORMED}: all members answer here, and the one with the lowest id must reach all of its own; see its log"
             )),
-            None => diagnosis.describe(NOT_FORMED),
+            None => diagnosis.describe_with_state(NOT_FORMED),
         });
         readiness.set_explanation(explanation);
-        match readiness.check(node.replica_readiness()) {
+        match readiness.check_ready(node.replica_readiness()) {
             Ok(()) => schedule = UnreadyLogSchedule::default(),
             Err(missing) if schedule.is_due(&diagnosis.mistakes) => {
                 tracing::warn!(node = %node.node(), "node is not ready: {missing}");

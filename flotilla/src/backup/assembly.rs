@@ -1,14 +1,16 @@
 //! Turns the group copies into sorted backup entries with expiries; for an incremental backup, only the changes.
 
 use super::cluster_copy::{ClusterSnapshot, SnapshotMetadata};
-use super::entry::{BackupEntry, BackupEntryKind, BackupKeyExpiry, BackupValue, Encodable, EntrySortKey};
+use super::entry::{
+    BackupEntry, BackupKeyExpiry, Encodable, EntrySortKey, KeyOrSequenceKind, KeyOrSequenceValue,
+};
 use super::group::KeyExpiryCause;
 use super::manifest::StoredBackup;
 use super::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
 use super::merge_chain;
 use super::parts::{BackupPartReader, BackupPartWriter, PartChecksum};
 use super::spool::SpoolRunReader;
-use proto::{KnownSpaces, LeaseId, SpaceId, SpaceStatus};
+use proto::{KnownSpaces, LeaseId, SpaceId, SpaceLookupStatus};
 use service_cli::Failure;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -46,7 +48,7 @@ struct SnapshotEntryIter<'a> {
     taken_ms: u64,
     spaces: &'a KnownSpaces,
     /// The position at which the search for the next entry starts.
-    at: (BackupEntryKind, usize),
+    at: (KeyOrSequenceKind, usize),
     total: BackupTotals,
 }
 
@@ -58,9 +60,9 @@ impl<'a> SnapshotEntryIter<'a> {
         let groups = groups.iter_mut().map(|told| {
             Ok(GroupSnapshotReader {
                 time_ms: told.time_ms,
-                keys: told.keys.read()?,
-                stays: told.stays.read()?,
-                sequences: told.sequences.read()?,
+                keys: told.keys.read_sorted()?,
+                stays: told.stays.read_sorted()?,
+                sequences: told.sequences.read_sorted()?,
                 leases: &told.leases,
             })
         });
@@ -70,7 +72,7 @@ impl<'a> SnapshotEntryIter<'a> {
             owners,
             taken_ms: *taken_ms,
             spaces,
-            at: (BackupEntryKind::Key, 0),
+            at: (KeyOrSequenceKind::Key, 0),
             total: BackupTotals::default(),
         })
     }
@@ -78,9 +80,9 @@ impl<'a> SnapshotEntryIter<'a> {
     /// Whether the space exists. A removed space may still have keys, since groups free them gradually.
     fn space_exists(&self, space: u32) -> Result<bool, Failure> {
         match self.spaces.standing(SpaceId(space)) {
-            SpaceStatus::Live => Ok(true),
-            SpaceStatus::Dropped => Ok(false),
-            SpaceStatus::Unheard => {
+            SpaceLookupStatus::Live => Ok(true),
+            SpaceLookupStatus::Dropped => Ok(false),
+            SpaceLookupStatus::Unheard => {
                 let why = format!("there are keys in {}, which no group knows", SpaceId(space));
                 Err(Failure::Failed(why))
             }
@@ -88,12 +90,12 @@ impl<'a> SnapshotEntryIter<'a> {
     }
 
     /// The next key of a shard, at the group that served it.
-    fn next_key_entry(&mut self, shard: u32) -> Result<Option<BackupEntry<BackupValue>>, Failure> {
+    fn next_key_entry(&mut self, shard: u32) -> Result<Option<BackupEntry<KeyOrSequenceValue>>, Failure> {
         let owner = self.owners[shard as usize];
         while let Some((place, (version, value))) = next_in_shard(&mut self.groups[owner].keys, shard)? {
             let group = &mut self.groups[owner];
             let time_ms = group.time_ms;
-            let stay = match group.stays.seek(&place)? {
+            let stay = match group.stays.seek_and_take(&place)? {
                 None => Some(BackupKeyExpiry::Forever),
                 Some(KeyExpiryCause::At(until_ms)) => Some(BackupKeyExpiry::Until(
                     self.taken_ms.saturating_add(until_ms.saturating_sub(time_ms)),
@@ -106,18 +108,21 @@ impl<'a> SnapshotEntryIter<'a> {
                 self.total.bytes += (place.key.len() + value.len()) as u64;
                 return Ok(Some(BackupEntry {
                     place,
-                    held: Some(BackupValue::Key { value, version, stay }),
+                    held: Some(KeyOrSequenceValue::Key { value, version, stay }),
                 }));
             }
         }
         Ok(None)
     }
 
-    fn next_sequence_entry(&mut self, shard: u32) -> Result<Option<BackupEntry<BackupValue>>, Failure> {
+    fn next_sequence_entry(
+        &mut self,
+        shard: u32,
+    ) -> Result<Option<BackupEntry<KeyOrSequenceValue>>, Failure> {
         let owner = self.owners[shard as usize];
         while let Some((place, last)) = next_in_shard(&mut self.groups[owner].sequences, shard)? {
             if self.space_exists(place.space)? {
-                return Ok(Some(BackupEntry { place, held: Some(BackupValue::Sequence(last)) }));
+                return Ok(Some(BackupEntry { place, held: Some(KeyOrSequenceValue::Sequence(last)) }));
             }
         }
         Ok(None)
@@ -139,22 +144,22 @@ fn next_in_shard<T: Encodable>(
 }
 
 impl SortedEntrySource for SnapshotEntryIter<'_> {
-    type Held = BackupValue;
+    type Held = KeyOrSequenceValue;
 
-    fn next(&mut self) -> Result<Option<BackupEntry<BackupValue>>, Failure> {
+    fn next(&mut self) -> Result<Option<BackupEntry<KeyOrSequenceValue>>, Failure> {
         loop {
             let (kind, at) = self.at;
             let Ok(shard) = u32::try_from(at) else { return Ok(None) };
             if at >= self.owners.len() {
-                if kind == BackupEntryKind::Sequence {
+                if kind == KeyOrSequenceKind::Sequence {
                     return Ok(None);
                 }
-                self.at = (BackupEntryKind::Sequence, 0);
+                self.at = (KeyOrSequenceKind::Sequence, 0);
                 continue;
             }
             let next = match kind {
-                BackupEntryKind::Key => self.next_key_entry(shard)?,
-                BackupEntryKind::Sequence => self.next_sequence_entry(shard)?,
+                KeyOrSequenceKind::Key => self.next_key_entry(shard)?,
+                KeyOrSequenceKind::Sequence => self.next_sequence_entry(shard)?,
             };
             if next.is_some() {
                 return Ok(next);
@@ -183,16 +188,19 @@ pub(crate) async fn write_entries(
         let before =
             write_tombstones_before(&mut earlier, entry.as_ref().map(|entry| &entry.place), &mut parts)
                 .await?;
-        let Some(entry) = entry else { return Ok((now.total, parts.finish()?)) };
+        let Some(entry) = entry else { return Ok((now.total, parts.finish_parts()?)) };
         let is_known =
             before.is_some_and(|before| entry.held.as_ref().is_some_and(|held| held.is_unchanged(&before)));
         if !is_known {
-            parts.add(&entry)?;
+            parts.append_entry(&entry)?;
         }
         count += 1;
         if count.is_multiple_of(STRIDE) || now.total.bytes >= told_bytes + STRIDE_BYTES {
             told_bytes = now.total.bytes;
-            progress(parts.bytes() - std::mem::replace(&mut written, parts.bytes())).await;
+            progress(
+                parts.uncompressed_bytes() - std::mem::replace(&mut written, parts.uncompressed_bytes()),
+            )
+            .await;
             yield_now().await;
         }
     }
@@ -203,17 +211,17 @@ async fn write_tombstones_before(
     earlier: &mut Earlier,
     place: Option<&EntrySortKey>,
     parts: &mut BackupPartWriter,
-) -> Result<Option<BackupValue>, Failure> {
+) -> Result<Option<KeyOrSequenceValue>, Failure> {
     let mut count = 0_u64;
     while let Some((gone, _)) = earlier.next_if(|next| place.is_none_or(|place| next < place))? {
-        parts.add(&BackupEntry { place: gone, held: None })?;
+        parts.append_entry(&BackupEntry { place: gone, held: None })?;
         count += 1;
         if count.is_multiple_of(STRIDE) {
             yield_now().await;
         }
     }
     match place {
-        Some(place) => earlier.seek(place),
+        Some(place) => earlier.seek_and_take(place),
         None => Ok(None),
     }
 }

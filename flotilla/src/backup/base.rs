@@ -20,7 +20,7 @@ impl BaseBackup {
     /// # Errors
     /// If it or an ancestor is missing.
     pub(super) fn open_named(folder: &Path) -> Result<Self, Failure> {
-        Ok(Self { chain: StoredBackup::open(folder)?.locked_chain()?, is_latest: false })
+        Ok(Self { chain: StoredBackup::open_backup(folder)?.locked_chain()?, is_latest: false })
     }
 
     pub(super) fn from_latest_chain(chain: Vec<StoredBackup>) -> Self {

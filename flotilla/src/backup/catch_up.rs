@@ -27,7 +27,7 @@ const MORE_BYTES: u64 = 1 << 30;
 /// A copy that is fetched in chunks.
 pub(super) trait ChunkedCopy {
     /// Approximate bytes remaining.
-    fn remaining(&self) -> u64;
+    fn remaining_bytes(&self) -> u64;
 
     /// When the last chunk was requested.
     fn last_request_at(&self) -> Instant;
@@ -37,7 +37,7 @@ pub(super) trait ChunkedCopy {
 }
 
 fn is_far_behind<C: ChunkedCopy>(copy: &C) -> bool {
-    copy.remaining() > CAUGHT_UP_BYTES
+    copy.remaining_bytes() > CAUGHT_UP_BYTES
 }
 
 fn needs_keepalive<C: ChunkedCopy>(copy: &C) -> bool {
@@ -77,7 +77,7 @@ impl CatchUpProgress {
     }
 
     /// Starts with `total` bytes to copy.
-    fn begin(&mut self, total: u64) {
+    fn start_with_total(&mut self, total: u64) {
         self.bytes_max = self.bytes_max.max(TIMES_MAX * total + MORE_BYTES);
         self.pass = CatchUpPass { initial_bytes: total, end: self.bytes + total };
         self.progress.set_length(self.progress.position() + total);
@@ -130,8 +130,8 @@ impl CatchUpProgress {
     /// # Errors
     /// If a chunk is not received, or the copy exceeds its limit.
     pub(super) async fn catch_up<C: ChunkedCopy>(&mut self, copies: &mut [C]) -> Result<(), BackupCopyError> {
-        let left = |copies: &[C]| copies.iter().map(C::remaining).sum::<u64>();
-        self.begin(left(copies));
+        let left = |copies: &[C]| copies.iter().map(C::remaining_bytes).sum::<u64>();
+        self.start_with_total(left(copies));
         loop {
             // Nearly complete copies wait for the others, to avoid a request per change.
             let all_near = !copies.iter().any(is_far_behind);
@@ -170,7 +170,7 @@ mod tests {
     }
 
     impl ChunkedCopy for Replica {
-        fn remaining(&self) -> u64 {
+        fn remaining_bytes(&self) -> u64 {
             self.remaining
         }
 

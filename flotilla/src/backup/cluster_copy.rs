@@ -10,7 +10,7 @@
 use super::catch_up::CatchUpProgress;
 use super::error::BackupCopyError;
 use super::group::{
-    GroupCopySession, PartialGroupSnapshot, random_u64, rejection_error, send_backup_request,
+    GroupCopyDownload, PartialGroupSnapshot, random_u64, rejection_error, send_backup_request,
 };
 use super::space_list::{self, RESTORE_SPACE};
 use client::Client;
@@ -76,17 +76,17 @@ impl ClusterCopier<'_> {
     ///
     /// # Errors
     /// If the copy cannot be completed.
-    pub(crate) async fn run(&self) -> Result<ClusterSnapshot, Failure> {
+    pub(crate) async fn take_cluster_snapshot(&self) -> Result<ClusterSnapshot, Failure> {
         let mut groups = Vec::new();
-        let moment = self.copy(&mut groups).await;
-        join_all(groups.iter().map(GroupCopySession::release)).await;
+        let moment = self.copy_groups(&mut groups).await;
+        join_all(groups.iter().map(GroupCopyDownload::release_replica_copy)).await;
         Ok(ClusterSnapshot {
             moment: moment?,
             groups: groups.into_iter().map(|copy| copy.snapshot).collect(),
         })
     }
 
-    async fn copy(&self, groups: &mut Vec<GroupCopySession>) -> Result<SnapshotMetadata, Failure> {
+    async fn copy_groups(&self, groups: &mut Vec<GroupCopyDownload>) -> Result<SnapshotMetadata, Failure> {
         let mut way = CatchUpProgress::new(self.rate, self.progress.clone());
         let mut tries = 0;
         loop {
@@ -106,7 +106,7 @@ impl ClusterCopier<'_> {
 
     async fn try_copy(
         &self,
-        groups: &mut Vec<GroupCopySession>,
+        groups: &mut Vec<GroupCopyDownload>,
         way: &mut CatchUpProgress,
     ) -> Result<SnapshotMetadata, BackupCopyError> {
         self.catch_up_groups(groups, way).await?;
@@ -116,7 +116,7 @@ impl ClusterCopier<'_> {
     /// Copies until little remains of each group. A group whose copy is lost begins again.
     async fn catch_up_groups(
         &self,
-        groups: &mut Vec<GroupCopySession>,
+        groups: &mut Vec<GroupCopyDownload>,
         way: &mut CatchUpProgress,
     ) -> Result<(), BackupCopyError> {
         groups.retain(|copy| !copy.is_lost());
@@ -156,10 +156,10 @@ impl ClusterCopier<'_> {
     async fn begin_group_copy(
         &self,
         (group, nodes): &PossibleLeaders,
-    ) -> Result<GroupCopySession, BackupCopyError> {
+    ) -> Result<GroupCopyDownload, BackupCopyError> {
         let mut why = no_leader_error(*group);
         for node in nodes {
-            match GroupCopySession::begin(self.client, (*node, *group), self.folder).await {
+            match GroupCopyDownload::begin_copy(self.client, (*node, *group), self.folder).await {
                 Err(setback @ BackupCopyError::Transient(_)) => why = setback,
                 begun => return begun,
             }
@@ -207,7 +207,7 @@ impl ClusterCopier<'_> {
     /// Pauses writes in all groups and copies the remainder.
     async fn pause_and_finish(
         &self,
-        groups: &mut [GroupCopySession],
+        groups: &mut [GroupCopyDownload],
     ) -> Result<SnapshotMetadata, BackupCopyError> {
         let (possible, hold) = (self.possible_leaders().await?, random_u64());
         let held = join_all(possible.iter().map(|group| self.pause_writes(group, hold))).await;
@@ -225,7 +225,10 @@ impl ClusterCopier<'_> {
         let taken_ms = SystemClock.now_ms();
         let finished: Result<(), BackupCopyError> = match refusal {
             Some(setback) => Err(setback),
-            None => join_all(groups.iter_mut().map(GroupCopySession::finish)).await.into_iter().collect(),
+            None => join_all(groups.iter_mut().map(GroupCopyDownload::fetch_remainder))
+                .await
+                .into_iter()
+                .collect(),
         };
         let release = |leader: &_| send_backup_request(self.client, *leader, BackupOperation::Release(hold));
         let released = join_all(leaders.iter().map(release)).await;

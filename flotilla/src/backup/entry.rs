@@ -16,7 +16,7 @@ const EXPIRY_TOLERANCE_MS: u64 = 5_000;
 /// An entry's position in the sort order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) struct EntrySortKey {
-    pub(crate) kind: BackupEntryKind,
+    pub(crate) kind: KeyOrSequenceKind,
     pub(crate) shard: u32,
     /// The space's number at the time of the backup, whose list of spaces has its name.
     pub(crate) space: u32,
@@ -26,7 +26,7 @@ pub(crate) struct EntrySortKey {
 
 /// Keys sort before sequences, which depend on the existing keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(crate) enum BackupEntryKind {
+pub(crate) enum KeyOrSequenceKind {
     #[default]
     Key,
     Sequence,
@@ -41,7 +41,7 @@ pub(crate) struct BackupEntry<T> {
 
 /// The value of an entry in a finished backup.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum BackupValue {
+pub(crate) enum KeyOrSequenceValue {
     Key {
         value: Vec<u8>,
         version: u64,
@@ -61,7 +61,7 @@ pub(crate) enum BackupKeyExpiry {
     Lease(u64),
 }
 
-impl BackupValue {
+impl KeyOrSequenceValue {
     /// Whether it equals another backup's entry. An expired key may have been recreated with the same value and version; the
     /// expiry distinguishes the two.
     pub(crate) fn is_unchanged(&self, other: &Self) -> bool {
@@ -87,7 +87,7 @@ impl<T: Encode + for<'a> BorrowDecode<'a, ()>> Encodable for T {}
 
 impl<T: Encodable> BackupEntry<T> {
     /// Writes the entry with a length prefix and returns the bytes written.
-    pub(crate) fn write(&self, to: &mut impl Write) -> std::io::Result<u64> {
+    pub(crate) fn write_entry(&self, to: &mut impl Write) -> std::io::Result<u64> {
         let bytes = proto::encode(self);
         let length = u32::try_from(bytes.len()).map_err(|_| std::io::Error::other("an entry is too long"))?;
         to.write_all(&length.to_le_bytes())?;
@@ -99,7 +99,7 @@ impl<T: Encodable> BackupEntry<T> {
     ///
     /// # Errors
     /// If the bytes are not a valid entry.
-    pub(crate) fn read(from: &mut impl Read) -> Result<Option<Self>, String> {
+    pub(crate) fn read_entry(from: &mut impl Read) -> Result<Option<Self>, String> {
         let cut_off = || "it is cut off".to_owned();
         let length = read_up_to(from, 4)?;
         if length.is_empty() {

@@ -1,7 +1,7 @@
 //! Fetches a group's copy from one replica in chunks and spools the records to disk by type.
 
 use super::catch_up::{CHUNK_BYTES, ChunkedCopy};
-use super::entry::{BackupEntryKind, EntrySortKey};
+use super::entry::{EntrySortKey, KeyOrSequenceKind};
 use super::error::BackupCopyError;
 use super::spool::EntrySpool;
 use bytes::Bytes;
@@ -86,19 +86,20 @@ impl PartialGroupSnapshot {
                 }
                 BackupRecord::Key { shard, space, key, held } => {
                     let held = held.map(|(version, value)| (version.0, value.to_vec()));
-                    self.keys.add(place(BackupEntryKind::Key, shard, space, key), held)?;
+                    self.keys.add_entry(place(KeyOrSequenceKind::Key, shard, space, key), held)?;
                 }
                 BackupRecord::Stay { shard, space, key, stay } => {
                     let going = stay.map(|stay| match stay {
                         KeyExpiry::Lease(lease) => KeyExpiryCause::WithLease(lease),
                         KeyExpiry::Until(until_ms) => KeyExpiryCause::At(until_ms),
                     });
-                    self.stays.add(place(BackupEntryKind::Key, shard, space, key), going)?;
+                    self.stays.add_entry(place(KeyOrSequenceKind::Key, shard, space, key), going)?;
                 }
                 BackupRecord::Lease(lease, Some(ttl_ms)) => drop(self.leases.insert(lease, ttl_ms)),
                 BackupRecord::Lease(lease, None) => drop(self.leases.remove(&lease)),
                 BackupRecord::Sequence { shard, space, prefix, last } => {
-                    self.sequences.add(place(BackupEntryKind::Sequence, shard, space, prefix), last)?;
+                    self.sequences
+                        .add_entry(place(KeyOrSequenceKind::Sequence, shard, space, prefix), last)?;
                 }
             }
         }
@@ -137,7 +138,7 @@ impl GroupCopyHealth {
 }
 
 /// A group's copy in progress.
-pub(crate) struct GroupCopySession {
+pub(crate) struct GroupCopyDownload {
     client: Client,
     pub(crate) group: GroupId,
     /// The node whose replica serves the copy.
@@ -172,12 +173,12 @@ pub(super) async fn send_backup_request(
     Ok(proto::decode(&answer).map_err(unread)?)
 }
 
-impl GroupCopySession {
+impl GroupCopyDownload {
     /// Begins the copy of a group at `node`.
     ///
     /// # Errors
     /// If the copy does not start.
-    pub(super) async fn begin(
+    pub(super) async fn begin_copy(
         client: &Client,
         (node, group): (NodeId, GroupId),
         folder: &Path,
@@ -225,7 +226,7 @@ impl GroupCopySession {
     ///
     /// # Errors
     /// If a chunk is not received.
-    pub(super) async fn finish(&mut self) -> Result<(), BackupCopyError> {
+    pub(super) async fn fetch_remainder(&mut self) -> Result<(), BackupCopyError> {
         loop {
             self.fetch_next_chunk(CHUNK_BYTES, true).await?;
             if self.remaining == 0 {
@@ -235,7 +236,7 @@ impl GroupCopySession {
     }
 
     /// Tells the replica to drop the copy. If the request is lost, the copy times out.
-    pub(super) async fn release(&self) {
+    pub(super) async fn release_replica_copy(&self) {
         if let Err(error) =
             send_backup_request(&self.client, (self.node, self.group), BackupOperation::End(self.copy)).await
         {
@@ -244,8 +245,8 @@ impl GroupCopySession {
     }
 }
 
-impl ChunkedCopy for GroupCopySession {
-    fn remaining(&self) -> u64 {
+impl ChunkedCopy for GroupCopyDownload {
+    fn remaining_bytes(&self) -> u64 {
         self.remaining
     }
 

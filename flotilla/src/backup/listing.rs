@@ -18,7 +18,7 @@ pub(super) fn print_backups(folder: &Path, output: OutputFormat) -> Result<(), F
         &["BACKUP", "NUMBER", "KEYS", "BYTES", "BUILDS ON"],
         backups.iter().copied().map(backup_row),
     );
-    Ok(output.write(
+    Ok(output.write_text_or_json(
         text.trim_end(),
         json!({"backups": backups.into_iter().map(backup_json).collect::<Vec<_>>()}),
     )?)

@@ -105,7 +105,7 @@ impl PartialBackupGuard {
         Ok(Self { folder, final_path: place.to_owned() })
     }
 
-    pub(crate) fn folder(&self) -> &Path {
+    pub(crate) fn temporary_folder(&self) -> &Path {
         self.folder.path()
     }
 
@@ -127,7 +127,7 @@ impl PartialBackupGuard {
     ///
     /// # Errors
     /// If the write fails, or the path has been taken meanwhile.
-    pub(crate) fn complete(self, manifest: &Manifest, parts: Vec<PartChecksum>) -> Result<(), Failure> {
+    pub(crate) fn commit_backup(self, manifest: &Manifest, parts: Vec<PartChecksum>) -> Result<(), Failure> {
         let (folder, place) = (self.folder.path(), &self.final_path);
         let put = || -> io::Result<()> {
             let path = folder.join(MANIFEST);
@@ -164,7 +164,7 @@ impl StoredBackup {
     ///
     /// # Errors
     /// If it is missing or damaged.
-    pub(crate) fn open(folder: &Path) -> Result<Self, Failure> {
+    pub(crate) fn open_backup(folder: &Path) -> Result<Self, Failure> {
         let path = folder.join(MANIFEST);
         let text = std::fs::read(&path).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => Failure::Failed(format!("there is no backup in {}", folder.display())),
@@ -186,7 +186,7 @@ impl StoredBackup {
     }
 
     /// The name of its folder.
-    pub(super) fn name(&self) -> String {
+    pub(super) fn folder_name(&self) -> String {
         self.folder.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
@@ -257,7 +257,7 @@ impl StoredBackup {
         let missing = |why: &dyn std::fmt::Display| {
             Failure::Failed(format!("{} builds on {}: {why}", self.folder.display(), folder.display()))
         };
-        Some(match Self::open(&folder) {
+        Some(match Self::open_backup(&folder) {
             Ok(earlier) if earlier.manifest.id == since.id => Ok(earlier),
             Ok(_) => Err(missing(&"another backup is there by now")),
             Err(failure) => Err(missing(&failure)),

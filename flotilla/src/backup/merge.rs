@@ -69,7 +69,7 @@ impl<R: SortedEntrySource> EntryMerger<R> {
     }
 
     /// Pops the first head and replaces it with its run's next entry.
-    fn pop(&mut self) -> Result<Option<BackupEntry<R::Held>>, Failure> {
+    fn pop_smallest(&mut self) -> Result<Option<BackupEntry<R::Held>>, Failure> {
         let Some(mut head) = self.heads.peek_mut() else { return Ok(None) };
         Ok(Some(match self.runs[head.run].next()? {
             Some(next) => std::mem::replace(&mut head.entry, next),
@@ -82,9 +82,9 @@ impl<R: SortedEntrySource> SortedEntrySource for EntryMerger<R> {
     type Held = R::Held;
 
     fn next(&mut self) -> Result<Option<BackupEntry<R::Held>>, Failure> {
-        let Some(entry) = self.pop()? else { return Ok(None) };
+        let Some(entry) = self.pop_smallest()? else { return Ok(None) };
         while self.heads.peek().is_some_and(|head| head.entry.place == entry.place) {
-            drop(self.pop()?);
+            drop(self.pop_smallest()?);
         }
         Ok(Some(entry))
     }
@@ -117,7 +117,7 @@ impl<E: SortedEntrySource> PeekableEntries<E> {
     }
 
     /// The next entry's sort key.
-    pub(crate) fn peek(&self) -> Option<&EntrySortKey> {
+    pub(crate) fn peek_sort_key(&self) -> Option<&EntrySortKey> {
         self.next.as_ref().map(|(place, _)| place)
     }
 
@@ -129,7 +129,7 @@ impl<E: SortedEntrySource> PeekableEntries<E> {
         &mut self,
         wanted: impl FnOnce(&EntrySortKey) -> bool,
     ) -> Result<Option<(EntrySortKey, E::Held)>, Failure> {
-        if !self.peek().is_some_and(wanted) {
+        if !self.peek_sort_key().is_some_and(wanted) {
             return Ok(None);
         }
         let next = self.next.take();
@@ -141,7 +141,7 @@ impl<E: SortedEntrySource> PeekableEntries<E> {
     ///
     /// # Errors
     /// If the entries cannot be read.
-    pub(crate) fn seek(&mut self, place: &EntrySortKey) -> Result<Option<E::Held>, Failure> {
+    pub(crate) fn seek_and_take(&mut self, place: &EntrySortKey) -> Result<Option<E::Held>, Failure> {
         while self.next_if(|next| next < place)?.is_some() {}
         Ok(self.next_if(|next| next == place)?.map(|(_, held)| held))
     }

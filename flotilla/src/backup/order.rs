@@ -58,20 +58,20 @@ impl SortedBackupList {
 }
 
 fn rank_backup(backup: &StoredBackup, all: &[StoredBackup], now: &str) -> RankedBackup {
-    let name = backup.name();
+    let name = backup.folder_name();
     if let Some(number) = backup.number() {
         let rank = BackupSortKey { number, is_numbered: true, date: name, chain_length: 0 };
         return RankedBackup { backup: backup.clone(), is_order_unknown: false, rank };
     }
     let successors = all.iter().filter_map(|other| {
         let position = other.manifest.position.as_ref()?;
-        position.unnumbered.contains(&backup.manifest.id).then(|| (position.number, other.name()))
+        position.unnumbered.contains(&backup.manifest.id).then(|| (position.number, other.folder_name()))
     });
     let (number, date_max) = successors.min().unwrap_or_else(|| (u64::MAX, now.to_owned()));
     let (chain, _) = backup.clone().available_chain();
     let is_order_unknown = name > date_max;
     let base_dates =
-        chain.iter().map(StoredBackup::name).filter(|date| is_dated_name(date) && *date <= date_max);
+        chain.iter().map(StoredBackup::folder_name).filter(|date| is_dated_name(date) && *date <= date_max);
     let rank = BackupSortKey {
         number,
         is_numbered: false,

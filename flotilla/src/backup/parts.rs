@@ -6,7 +6,7 @@
 //!
 //! Sort keys must be strictly increasing: merging relies on it.
 
-use super::entry::{BackupEntry, BackupValue, EntrySortKey};
+use super::entry::{BackupEntry, EntrySortKey, KeyOrSequenceValue};
 use super::merge::SortedEntrySource;
 use flate2::Compression;
 use flate2::bufread::GzDecoder;
@@ -88,7 +88,7 @@ impl BackupPartWriter {
     }
 
     /// Uncompressed bytes added so far.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(crate) fn uncompressed_bytes(&self) -> u64 {
         self.bytes
     }
 
@@ -96,13 +96,14 @@ impl BackupPartWriter {
     ///
     /// # Errors
     /// If the write fails.
-    pub(crate) fn add(&mut self, entry: &BackupEntry<BackupValue>) -> Result<(), Failure> {
+    pub(crate) fn append_entry(&mut self, entry: &BackupEntry<KeyOrSequenceValue>) -> Result<(), Failure> {
         let mut open = match self.open.take() {
             Some(open) => open,
             None => self.start_part()?,
         };
-        let bytes =
-            entry.write(&mut open.file).map_err(|error| Failure::on_path("write", &open.path, error))?;
+        let bytes = entry
+            .write_entry(&mut open.file)
+            .map_err(|error| Failure::on_path("write", &open.path, error))?;
         open.bytes += bytes;
         self.bytes += bytes;
         let is_full = open.bytes >= PART_BYTES;
@@ -140,7 +141,7 @@ impl BackupPartWriter {
     ///
     /// # Errors
     /// If the write fails.
-    pub(crate) fn finish(mut self) -> Result<Vec<PartChecksum>, Failure> {
+    pub(crate) fn finish_parts(mut self) -> Result<Vec<PartChecksum>, Failure> {
         self.close_part()?;
         Ok(self.written)
     }
@@ -181,9 +182,9 @@ fn open_part(path: &Path) -> Result<GzDecoder<BufReader<File>>, Failure> {
 }
 
 impl SortedEntrySource for BackupPartReader {
-    type Held = BackupValue;
+    type Held = KeyOrSequenceValue;
 
-    fn next(&mut self) -> Result<Option<BackupEntry<BackupValue>>, Failure> {
+    fn next(&mut self) -> Result<Option<BackupEntry<KeyOrSequenceValue>>, Failure> {
         loop {
             let (path, file) = match &mut self.open {
                 Some(open) => open,
@@ -193,8 +194,8 @@ impl SortedEntrySource for BackupPartReader {
                     self.open.insert((path, file))
                 }
             };
-            let entry: Option<BackupEntry<BackupValue>> =
-                BackupEntry::read(file).map_err(|why| corruption_error(path, why))?;
+            let entry: Option<BackupEntry<KeyOrSequenceValue>> =
+                BackupEntry::read_entry(file).map_err(|why| corruption_error(path, why))?;
             let Some(entry) = entry else {
                 self.open = None;
                 continue;

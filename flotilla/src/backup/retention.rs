@@ -85,7 +85,7 @@ impl DatedBackupsFolder {
     }
 
     /// Removes dated backups except the one just `made`, the latest others, and the ancestors of any backup that stays.
-    pub(super) fn prune(&self, made: &Path) -> Result<(), Failure> {
+    pub(super) fn prune_old_backups(&self, made: &Path) -> Result<(), Failure> {
         let Some(keep) = self.keep else { return Ok(()) };
         let names = self.list_names()?;
         let is_removed = |name: &&String| {
@@ -95,16 +95,16 @@ impl DatedBackupsFolder {
         for name in names.iter().filter(is_removed) {
             std::fs::remove_dir_all(self.folder.join(name)).map_err(|error| self.io_failure(&error))?;
         }
-        let made = StoredBackup::open(made)?;
+        let made = StoredBackup::open_backup(made)?;
         // `timeline` has already warned of those that cannot be read.
         let readable = names
             .iter()
             .filter(|name| !name.starts_with('.'))
-            .filter_map(|name| StoredBackup::open(&self.folder.join(name)).ok());
+            .filter_map(|name| StoredBackup::open_backup(&self.folder.join(name)).ok());
         let (dated, mut staying): (Vec<_>, Vec<_>) =
-            readable.partition(|backup| is_dated_name(&backup.name()));
+            readable.partition(|backup| is_dated_name(&backup.folder_name()));
         let (mut old, mut left) = (Vec::new(), keep - 1);
-        let timeline = SortedBackupList::new(&dated, &made.name());
+        let timeline = SortedBackupList::new(&dated, &made.folder_name());
         for RankedBackup { backup, is_order_unknown, .. } in timeline.iter() {
             // Two commands that run at the same time must not remove each other's backups.
             let is_concurrent = made.number().is_some() && backup.number() >= made.number();
@@ -120,20 +120,21 @@ impl DatedBackupsFolder {
         let chains = staying.into_iter().flat_map(|backup| backup.available_chain().0);
         let needed: BTreeSet<String> = chains.map(|backup| backup.manifest.id).collect();
         old.retain(|backup| !needed.contains(&backup.manifest.id));
-        old.iter().try_for_each(|backup| self.remove(backup).map_err(|error| self.io_failure(&error)))
+        old.iter()
+            .try_for_each(|backup| self.remove_unless_in_use(backup).map_err(|error| self.io_failure(&error)))
     }
 
     /// Opens the named backup. An unreadable one is left alone, since its value is unknown.
     fn open_backup(&self, name: &str) -> Option<StoredBackup> {
-        let found = StoredBackup::open(&self.folder.join(name));
+        let found = StoredBackup::open_backup(&self.folder.join(name));
         found
             .inspect_err(|why| tracing::warn!("{name} is skipped, and --keep does not remove it: {why}"))
             .ok()
     }
 
     /// Removes a backup, unless another command is reading it; then the next backup removes it.
-    fn remove(&self, backup: &StoredBackup) -> io::Result<()> {
-        let name = backup.name();
+    fn remove_unless_in_use(&self, backup: &StoredBackup) -> io::Result<()> {
+        let name = backup.folder_name();
         let Some(_lock) = backup.lock_to_remove()? else {
             tracing::info!("{name} is being read and stays until the next backup is made");
             return Ok(());
@@ -193,7 +194,7 @@ mod tests {
     fn take(folder: &Path, name: &str, keep: u32) {
         let shelf = DatedBackupsFolder::new(folder, Some(keep));
         let position = shelf.list_in_order(NOW_MS).expect("a folder").next_position();
-        shelf.prune(&put_at(Some(position), folder, name, None)).expect("tidy");
+        shelf.prune_old_backups(&put_at(Some(position), folder, name, None)).expect("tidy");
     }
 
     fn newest(folder: &Path) -> String {
@@ -202,7 +203,7 @@ mod tests {
             .expect("a folder")
             .newest()
             .expect("a backup")
-            .name()
+            .folder_name()
     }
 
     fn put_at(
@@ -221,7 +222,7 @@ mod tests {
         };
         let place = folder.join(name);
         PartialBackupGuard::new(&place)
-            .and_then(|draft| draft.complete(&manifest, vec![]))
+            .and_then(|draft| draft.commit_backup(&manifest, vec![]))
             .expect("there is room");
         place
     }
@@ -269,7 +270,7 @@ mod tests {
         put(path, &day(4), Some(&day(3)));
         std::fs::create_dir_all(path.join(format!(".{}.removed/x", day(0)))).expect("there is room");
         let made = put(path, &day(5), Some(&day(4)));
-        DatedBackupsFolder::new(path, Some(1)).prune(&made).expect("tidy");
+        DatedBackupsFolder::new(path, Some(1)).prune_old_backups(&made).expect("tidy");
         assert_eq!(names(path), [&day(2), &day(3), &day(4), &day(5), "before-the-move"]);
     }
 
@@ -282,12 +283,13 @@ mod tests {
         put(path, &day(1), None);
         let read = put(path, &day(2), Some(&day(1)));
         let made = put(path, &day(3), None);
-        let reading = StoredBackup::open(&read).and_then(StoredBackup::locked_chain).expect("a good backup");
+        let reading =
+            StoredBackup::open_backup(&read).and_then(StoredBackup::locked_chain).expect("a good backup");
         let shelf = DatedBackupsFolder::new(path, Some(1));
-        shelf.prune(&made).expect("tidy");
+        shelf.prune_old_backups(&made).expect("tidy");
         assert_eq!(names(path), [day(1), day(2), day(3)]);
         drop(reading);
-        shelf.prune(&made).expect("tidy");
+        shelf.prune_old_backups(&made).expect("tidy");
         assert_eq!(names(path), [day(3)]);
     }
 
@@ -298,12 +300,12 @@ mod tests {
         let path = folder.path();
         put(path, "2036-01-01T03-00-00Z", None);
         let made = put(path, &day(4), None);
-        DatedBackupsFolder::new(path, Some(1)).prune(&made).expect("tidy");
+        DatedBackupsFolder::new(path, Some(1)).prune_old_backups(&made).expect("tidy");
         assert_eq!(names(path), [day(4)]);
         put(path, &day(1), None);
         put(path, &day(2), Some("lost"));
         std::fs::create_dir(path.join(day(3))).expect("there is room");
-        DatedBackupsFolder::new(path, Some(2)).prune(&made).expect("damage is no failure");
+        DatedBackupsFolder::new(path, Some(2)).prune_old_backups(&made).expect("damage is no failure");
         assert_eq!(names(path), [day(1), day(2), day(3), day(4)]);
     }
 
@@ -374,7 +376,7 @@ mod tests {
             let place = shelf.new_backup_path(NOW_MS).unwrap();
             put_at(Some(position.clone()), path, place.file_name().unwrap().to_str().unwrap(), None)
         });
-        made.iter().for_each(|made| shelf.prune(made).unwrap());
+        made.iter().for_each(|made| shelf.prune_old_backups(made).unwrap());
         assert_eq!(names(path), ["2026-12-23T04-26-40Z", "2026-12-23T04-26-41Z"]);
     }
 }

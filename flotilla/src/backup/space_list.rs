@@ -27,7 +27,7 @@ pub(super) async fn fetch_latest_spaces(
     client: &Client,
     named: &NodesFlag,
 ) -> Result<Vec<SpaceJson>, BackupCopyError> {
-    let mut nodes = named.seeds()?;
+    let mut nodes = named.seed_addresses()?;
     let others = client.cluster().await?.nodes.into_iter().map(|node| node.http);
     nodes.extend(others.filter(|node| !nodes.contains(node)).collect::<Vec<_>>());
     let mut why = String::new();
@@ -45,7 +45,8 @@ pub(super) async fn fetch_latest_spaces(
 async fn fetch_spaces_from(nodes: String) -> Result<Vec<SpaceJson>, Failure> {
     let asking = AdminConnectionArgs::for_nodes(nodes.into(), NODE_TIMEOUT);
     let latest = admin::wait_for_map(&asking, NODE_TIMEOUT, |_| None).await?.shard_map.epoch;
-    let SpacesJson { epoch, spaces } = admin::fetch(&asking, AdminRequest::get("/v1/spaces")).await?;
+    let SpacesJson { epoch, spaces } =
+        admin::get_from_any_node(&asking, AdminRequest::get("/v1/spaces")).await?;
     match epoch >= latest {
         true => Ok(spaces),
         false => Err(Failure::Failed(format!("a node reports epoch {epoch}, the controller is at {latest}"))),

@@ -65,12 +65,13 @@ impl<T: Encodable> EntrySpool<T> {
     ///
     /// # Errors
     /// If the write fails.
-    pub(crate) fn add(&mut self, place: EntrySortKey, held: Option<T>) -> Result<(), Failure> {
+    pub(crate) fn add_entry(&mut self, place: EntrySortKey, held: Option<T>) -> Result<(), Failure> {
         if self.last.as_ref().is_none_or(|last| *last >= place) {
             self.runs.push(self.bytes);
         }
         let entry = BackupEntry { place, held };
-        self.bytes += entry.write(&mut self.file).map_err(|error| spool_failure(&self.folder, &error))?;
+        self.bytes +=
+            entry.write_entry(&mut self.file).map_err(|error| spool_failure(&self.folder, &error))?;
         self.last = Some(entry.place);
         Ok(())
     }
@@ -85,7 +86,7 @@ impl<T: Encodable> EntrySpool<T> {
     ///
     /// # Errors
     /// If the disk fails.
-    pub(crate) fn read(&mut self) -> Result<PeekableEntries<EntryMerger<SpoolRunReader<T>>>, Failure> {
+    pub(crate) fn read_sorted(&mut self) -> Result<PeekableEntries<EntryMerger<SpoolRunReader<T>>>, Failure> {
         let file = self.file.flush().and_then(|()| self.file.get_ref().try_clone());
         let (file, cleared) = (
             Arc::new(file.map_err(|error| spool_failure(&self.folder, &error))?),
@@ -136,7 +137,7 @@ impl<T: Encodable> SortedEntrySource for SpoolRunReader<T> {
 
     fn next(&mut self) -> Result<Option<BackupEntry<T>>, Failure> {
         loop {
-            let entry: Option<BackupEntry<T>> = BackupEntry::read(&mut self.bytes)
+            let entry: Option<BackupEntry<T>> = BackupEntry::read_entry(&mut self.bytes)
                 .map_err(|why| spool_failure(&self.folder, &io::Error::other(why)))?;
             let is_void = |entry: &BackupEntry<T>| {
                 self.cleared.get(&entry.place.shard).is_some_and(|since| self.number < *since)

@@ -38,7 +38,7 @@ impl ByteThrottle {
     }
 
     /// Charges `bytes` and waits until the next are due.
-    pub(super) async fn throttle(&mut self, bytes: u64) {
+    pub(super) async fn charge_and_wait(&mut self, bytes: u64) {
         self.charge(bytes);
         sleep_until(self.due).await;
     }
@@ -55,12 +55,12 @@ mod tests {
         let mut pace = ByteThrottle::new(1_000);
         // Timers are exact to a millisecond.
         let is_after = |ms: u128| (ms..ms + 5).contains(&began.elapsed().as_millis());
-        pace.throttle(500).await;
+        pace.charge_and_wait(500).await;
         assert!(is_after(500));
         tokio::time::sleep(Duration::from_secs(9)).await;
-        pace.throttle(500).await;
+        pace.charge_and_wait(500).await;
         assert!(is_after(9_500));
-        pace.throttle(2_000).await;
+        pace.charge_and_wait(2_000).await;
         assert!(is_after(11_500));
     }
 }

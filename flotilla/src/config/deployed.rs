@@ -62,7 +62,8 @@ fn compose_runs_a_cluster() {
             config_from_environment(variables.iter().map(of).filter(|(_, value)| !value.is_empty()).collect())
         };
         let config = with(false);
-        let collector = with(true).traces.url().expect("a URL").expect("traces go with the profile");
+        let collector =
+            with(true).traces.collector_url().expect("a URL").expect("traces go with the profile");
         assert!(
             config.traces.endpoint.is_empty() && services.contains_key(collector.host_str().expect("a host"))
         );
@@ -86,7 +87,7 @@ fn ports_as_in_dev(config: &Config) -> BTreeSet<String> {
     );
     let mut ports = BTreeSet::from([format!("127.0.0.1:710{}:7101", config.node)]);
     assert!(config.services.0.values().all(|service| service.is_enabled));
-    for ((name, outside), (_, inside)) in dev.addresses().zip(config.services.addresses()) {
+    for ((name, outside), (_, inside)) in dev.listen_addresses().zip(config.services.listen_addresses()) {
         let port =
             inside.strip_prefix("0.0.0.0:").expect("published ports arrive at the container's address");
         let protocols: &[&str] = match name {

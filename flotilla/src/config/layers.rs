@@ -39,7 +39,7 @@ pub(crate) fn load_config(
     let mut fields = list_fields(Config::default());
     fields.sort_by(|one, other| one.path.cmp(&other.path));
     let mut loader = ConfigLoader { fields: &fields, config: Config::default(), origins: BTreeMap::new() };
-    let loaded = loader.apply(&text, layers).map(|warnings| (loader.config, warnings));
+    let loaded = loader.apply_layers(&text, layers).map(|warnings| (loader.config, warnings));
     loaded.map_err(|(origin, message)| {
         let place = match (origin, file) {
             (Some(SettingOrigin::Variable(name)), _) => format!("{name}: "),
@@ -88,7 +88,7 @@ struct ConfigLoader<'a> {
 
 impl<'a> ConfigLoader<'a> {
     /// Applies the `text` of the file and the other `layers`, validates the result, and returns the warnings.
-    fn apply(
+    fn apply_layers(
         &mut self,
         text: &str,
         layers: &'a ConfigOverrides<'_>,
@@ -100,11 +100,11 @@ impl<'a> ConfigLoader<'a> {
             let malformed = || (Some(origin), "a setting is written field=value".to_owned());
             let (path, text) = flag.split_once('=').ok_or_else(malformed)?;
             let field = self.find_field(path.trim(), origin)?;
-            self.set_field(field, field.parse(text), origin)?;
+            self.set_field(field, field.parse_value(text), origin)?;
         }
         let layer_of = |path: &str| self.origins.get(path).map_or(SettingLayer::Default, |it| it.layer());
         warnings.extend(precedence::resolve_overlaps(&mut self.config, &layer_of));
-        self.config.check().map_err(|message| (self.origin_of(&message), message))?;
+        self.config.check_values().map_err(|message| (self.origin_of(&message), message))?;
         Ok(warnings)
     }
 
@@ -157,7 +157,9 @@ impl<'a> ConfigLoader<'a> {
         }
         for (name, text) in variables.iter().filter(|(name, _)| name.starts_with("FLOTILLA_")) {
             match self.fields.iter().find(|field| field.variable_name() == *name) {
-                Some(field) => self.set_field(field, field.parse(text), SettingOrigin::Variable(name))?,
+                Some(field) => {
+                    self.set_field(field, field.parse_value(text), SettingOrigin::Variable(name))?
+                }
                 None if OTHER_VARIABLES.contains(&name.as_str()) => {}
                 None => warnings.push(unknown_variable_warning(name, self.fields)),
             }
@@ -181,7 +183,7 @@ impl<'a> ConfigLoader<'a> {
         origin: SettingOrigin<'a>,
     ) -> Result<(), LocatedConfigError<'a>> {
         self.origins.insert(field.path.clone(), origin);
-        field.set(&mut self.config, value).map_err(|why| (Some(origin), why))
+        field.store_in_config(&mut self.config, value).map_err(|why| (Some(origin), why))
     }
 
     /// The origin of the path that starts `message`: the last layer that sets the path or an enclosing table. Within that

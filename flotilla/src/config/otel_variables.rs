@@ -31,7 +31,7 @@ pub(crate) const VARIABLES: [&str; 9] = [
 /// The valid `[traces]` settings in `environment`, and warnings about ignored values.
 pub(super) fn read_trace_settings(environment: &[(String, String)]) -> (Table, Vec<String>) {
     let mut reading = OtelVariableReader { environment, warnings: Vec::new() };
-    let endpoint = if reading.is_off() { Some(String::new()) } else { reading.endpoint() };
+    let endpoint = if reading.is_off() { Some(String::new()) } else { reading.collector_url() };
     let settings = [
         ("endpoint", endpoint.map(Value::String)),
         ("service", reading.service_name().map(Value::String)),
@@ -78,7 +78,7 @@ impl<'e> OtelVariableReader<'e> {
     }
 
     /// The collector's URL from the first usable variable.
-    fn endpoint(&mut self) -> Option<String> {
+    fn collector_url(&mut self) -> Option<String> {
         let protocol =
             [TRACES_PROTOCOL, PROTOCOL].into_iter().find_map(|name| Some((name, self.variable(name)?)));
         let said = [

@@ -52,7 +52,7 @@ pub(super) fn resolve_overlaps(config: &mut Config, layer_of: LayerOf<'_>) -> Ve
         config.join.clear();
     }
     let mut warnings: Vec<String> =
-        ENDPOINTS.iter().filter_map(|endpoint| endpoint.resolve(config, layer_of)).collect();
+        ENDPOINTS.iter().filter_map(|endpoint| endpoint.resolve_address_conflict(config, layer_of)).collect();
     if has_both && layer_of("join") > layer_of("members") {
         // A joining node may reuse the founding members' file, which may list its address.
         if let Some(own) = std::mem::take(&mut config.members.0).remove(&NodeId(config.node)) {
@@ -70,7 +70,7 @@ pub(super) fn resolve_overlaps(config: &mut Config, layer_of: LayerOf<'_>) -> Ve
 }
 
 impl AddressSettingPair {
-    fn resolve(&self, config: &mut Config, layer_of: LayerOf<'_>) -> Option<String> {
+    fn resolve_address_conflict(&self, config: &mut Config, layer_of: LayerOf<'_>) -> Option<String> {
         let (node, joins) = (NodeId(config.node), !config.join.is_empty());
         let (listen, advertise) = (self.settings)(config);
         let (listen, advertise) = (listen.clone(), advertise.clone());

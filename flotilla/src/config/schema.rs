@@ -32,8 +32,8 @@ impl ConfigField {
         section_of(&self.path)
     }
 
-    /// Converts the `text` of a variable or flag to this field's type if it can; [`set`](Self::set) refuses the rest.
-    pub(super) fn parse(&self, text: &str) -> Value {
+    /// Converts the `text` of a variable or flag to this field's type if it can; [`set`](Self::store_in_config) refuses the rest.
+    pub(super) fn parse_value(&self, text: &str) -> Value {
         let parsed = match &self.value {
             Value::Integer(_) => text.replace('_', "").parse().ok().map(Value::Integer),
             Value::Boolean(_) => text.parse().ok().map(Value::Boolean),
@@ -44,7 +44,7 @@ impl ConfigField {
     }
 
     /// Stores `value` in `config` if it has this field's type. Ranges are checked once all layers are applied.
-    pub(super) fn set(&self, config: &mut Config, value: Value) -> Result<(), String> {
+    pub(super) fn store_in_config(&self, config: &mut Config, value: Value) -> Result<(), String> {
         // A node's id may be written as it is shown: `n7`.
         if let ("node", Some(Ok(id))) = (self.path.as_str(), value.as_str().map(parse_node)) {
             config.node = id;
@@ -157,9 +157,9 @@ impl SettingSlot for List {
 }
 
 /// The text of a service's custom setting, which the service parses. The file may also give a list, a number or a flag.
-struct CustomSettingSlot<'a>(&'a mut String);
+struct ServiceSettingSlot<'a>(&'a mut String);
 
-impl SettingSlot for CustomSettingSlot<'_> {
+impl SettingSlot for ServiceSettingSlot<'_> {
     fn get(&self) -> Value {
         self.0.get()
     }
@@ -203,7 +203,7 @@ impl SettingVisitor<ServicesConfig> for SettingsWalker<'_> {
                 doors.visit(&mut SettingsWalker { section, callback: self.callback });
             }
             for custom in custom.get_mut(name).into_iter().flatten() {
-                (self.callback)(section, custom.setting, &mut CustomSettingSlot(custom.value.to_mut()));
+                (self.callback)(section, custom.setting, &mut ServiceSettingSlot(custom.value.to_mut()));
             }
         }
     }
@@ -219,7 +219,7 @@ mod tests {
         let mut config = Config::default();
         let field =
             list_fields(config.clone()).into_iter().find(|field| field.path == path).expect("a field");
-        field.set(&mut config, value.into()).map(|()| config)
+        field.store_in_config(&mut config, value.into()).map(|()| config)
     }
 
     /// No two fields share an environment variable, though sections and fields are joined by one underscore.

@@ -24,7 +24,7 @@ impl Default for ServicesConfig {
 
 impl ServicesConfig {
     /// The names and listen addresses of the enabled services.
-    pub(crate) fn addresses(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub(crate) fn listen_addresses(&self) -> impl Iterator<Item = (&str, &str)> {
         let on = self.0.iter().filter(|(_, settings)| settings.is_enabled);
         on.flat_map(|(name, settings)| {
             let doors = settings.doors.iter().flat_map(ListenerSettings::addresses);
@@ -61,7 +61,7 @@ mod tests {
         let (sample, default) = (&config.services.0["sample"], &ServicesConfig::default().0["sample"]);
         let doors = default.doors.clone().map(|doors| ListenerSettings { connections_max: 7, ..doors });
         assert_eq!(*sample, Settings { is_enabled: true, doors });
-        assert_eq!(config.services.addresses().collect::<Vec<_>>(), [("sample", "127.0.0.1:7301")]);
+        assert_eq!(config.services.listen_addresses().collect::<Vec<_>>(), [("sample", "127.0.0.1:7301")]);
     }
 
     /// Unknown services and settings and invalid values are rejected by name.

@@ -42,7 +42,7 @@ impl TlsConfig {
         }
     }
 
-    pub(crate) fn settings(&self) -> TlsSettings {
+    pub(crate) fn to_tls_settings(&self) -> TlsSettings {
         let Self { certificate, key, authority, peer_allowed_hostnames, .. } = self.clone();
         let files = CertificateFiles { certificate, key, authority };
         TlsSettings { files, peer_hostnames: peer_allowed_hostnames }
@@ -61,12 +61,12 @@ mod tests {
             let mut config = Config::default();
             let is_wanted = |field: &ConfigField| field.path == "tls.peer_allowed_hostnames";
             let field = list_fields(config.clone()).into_iter().find(is_wanted).unwrap();
-            field.set(&mut config, text.parse().unwrap()).unwrap();
+            field.store_in_config(&mut config, text.parse().unwrap()).unwrap();
             config.tls
         };
         let line = read("'n1.example.com, *.nodes.example.com'");
         assert_eq!(line, read("['n1.example.com', '*.nodes.example.com']"));
-        assert_eq!(line.settings().peer_hostnames, ["n1.example.com", "*.nodes.example.com"]);
+        assert_eq!(line.to_tls_settings().peer_hostnames, ["n1.example.com", "*.nodes.example.com"]);
         assert_eq!(line.validate(), Ok(()));
         let refused = read("'n1,n*.example.com'").validate().expect_err("no such pattern");
         assert!(

@@ -25,7 +25,7 @@ proto::settings! {
 impl TracesConfig {
     /// Checks the values alone; the message starts with the name of the offending field.
     pub(crate) fn validate(&self) -> Result<(), String> {
-        self.url()?;
+        self.collector_url()?;
         if !(1..=SERVICE_BYTES_MAX).contains(&self.service.len()) {
             return Err(format!(
                 "service must have 1 to {SERVICE_BYTES_MAX} bytes, not {}",
@@ -42,13 +42,13 @@ impl TracesConfig {
     ///
     /// # Errors
     /// As [`validate`](Self::validate).
-    pub(crate) fn destination(&self) -> Result<Option<TraceExportConfig>, String> {
+    pub(crate) fn export_config(&self) -> Result<Option<TraceExportConfig>, String> {
         let Self { service, share, .. } = self.clone();
-        Ok(self.url()?.map(|url| TraceExportConfig { url, service, share }))
+        Ok(self.collector_url()?.map(|url| TraceExportConfig { url, service, share }))
     }
 
     /// Where traces are posted. A URL without a path gets the usual one.
-    pub(crate) fn url(&self) -> Result<Option<Url>, String> {
+    pub(crate) fn collector_url(&self) -> Result<Option<Url>, String> {
         if self.endpoint.is_empty() {
             return Ok(None);
         }
@@ -82,9 +82,9 @@ mod tests {
             ("http://c/api/traces", "http://c/api/traces"),
             ("http://u:p@c", "http://u:p@c/v1/traces"),
         ] {
-            assert_eq!(of(endpoint).url().unwrap().unwrap().as_str(), url);
+            assert_eq!(of(endpoint).collector_url().unwrap().unwrap().as_str(), url);
         }
-        assert_eq!(of("").url(), Ok(None));
+        assert_eq!(of("").collector_url(), Ok(None));
     }
 
     /// Invalid values are rejected by name.

@@ -22,7 +22,7 @@ struct DevNodeHandle {
 }
 
 /// The driver's end of a node's channels.
-pub(super) struct DriverChannelEnds {
+pub(super) struct NodeDriverChannels {
     pub(super) state: watch::Sender<NodeState>,
     orders: mpsc::Receiver<DevNodeCommand>,
 }
@@ -35,18 +35,18 @@ pub(super) struct DevNodeCommand {
 
 impl DevClusterControl {
     /// Creates handles for these ids and HTTP addresses, and the drivers' ends.
-    pub(super) fn new(nodes: impl IntoIterator<Item = (NodeId, String)>) -> (Self, Vec<DriverChannelEnds>) {
+    pub(super) fn new(nodes: impl IntoIterator<Item = (NodeId, String)>) -> (Self, Vec<NodeDriverChannels>) {
         let join = |(id, http)| {
             let (state, told) = watch::channel(NodeState::Running);
             let (order, orders) = mpsc::channel(COMMANDS_MAX);
-            (DevNodeHandle { id, http, state: told, orders: order }, DriverChannelEnds { state, orders })
+            (DevNodeHandle { id, http, state: told, orders: order }, NodeDriverChannels { state, orders })
         };
         let (members, seats) = nodes.into_iter().map(join).unzip();
         (Self { members }, seats)
     }
 }
 
-impl DriverChannelEnds {
+impl NodeDriverChannels {
     /// Waits for the next command.
     pub(super) async fn next_command(&mut self) -> DevNodeCommand {
         match self.orders.recv().await {

@@ -51,7 +51,7 @@ pub(crate) fn is_dev_directory(path: &Path) -> bool {
 
 impl DevDirectory {
     /// Makes the directory, or checks that it was made for the same cluster.
-    pub(crate) fn prepare(args: &DevArgs) -> Result<Self, Failure> {
+    pub(crate) fn create_or_reuse(args: &DevArgs) -> Result<Self, Failure> {
         match &args.data {
             None => {
                 // An empty TMPDIR counts as unset, not as the working directory.
@@ -147,7 +147,7 @@ mod tests {
     /// A temporary directory is removed on drop, with its contents.
     #[test]
     fn a_temporary_directory_is_removed() {
-        let place = DevDirectory::prepare(&args(None, 3)).expect("a place");
+        let place = DevDirectory::create_or_reuse(&args(None, 3)).expect("a place");
         let path = place.path().to_owned();
         std::fs::write(path.join("data"), "x").expect("written");
         drop(place);
@@ -159,17 +159,17 @@ mod tests {
     fn a_kept_directory_records_its_layout() {
         let outer = tempfile::tempdir().expect("a directory");
         let path = outer.path().join("kept");
-        drop(DevDirectory::prepare(&args(Some(path.clone()), 3)).expect("made"));
+        drop(DevDirectory::create_or_reuse(&args(Some(path.clone()), 3)).expect("made"));
         assert!(path.exists());
-        DevDirectory::prepare(&args(Some(path.clone()), 3)).expect("the same again");
-        let error = DevDirectory::prepare(&args(Some(path), 5)).expect_err("another shape");
+        DevDirectory::create_or_reuse(&args(Some(path.clone()), 3)).expect("the same again");
+        let error = DevDirectory::create_or_reuse(&args(Some(path), 5)).expect_err("another shape");
         assert!(error.to_string().contains("--nodes 3 --groups 1 --port 7100"), "{error}");
     }
     /// A directory with other contents is rejected and left unchanged; a server's is recognised, and leftovers of an
     /// interrupted first start are ignored.
     #[test]
     fn other_directories_are_refused() {
-        let refused = |path: &Path| match DevDirectory::prepare(&args(Some(path.to_owned()), 3)) {
+        let refused = |path: &Path| match DevDirectory::create_or_reuse(&args(Some(path.to_owned()), 3)) {
             Err(Failure::Usage(why)) => why,
             other => panic!("expected a refusal, got {other:?}"),
         };
@@ -186,6 +186,6 @@ mod tests {
         let cut_short = outer.path().join("cut-short");
         std::fs::create_dir(&cut_short).expect("made");
         std::fs::write(cut_short.join(LAYOUT_DRAFT), "nodes = ").expect("written");
-        DevDirectory::prepare(&args(Some(cut_short), 3)).expect("nothing is lost there");
+        DevDirectory::create_or_reuse(&args(Some(cut_short), 3)).expect("nothing is lost there");
     }
 }

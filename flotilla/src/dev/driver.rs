@@ -8,7 +8,7 @@
 //! A paused node receives nothing from peers or clients. A node that is cut off still answers clients, which shows how it
 //! behaves in a partition.
 
-use super::control::{DevNodeCommand, DriverChannelEnds};
+use super::control::{DevNodeCommand, NodeDriverChannels};
 use super::switch::{FaultInjectingNetwork, LinkState};
 use crate::node_lifecycle::{self, RunningNode};
 use crate::services::ServiceDependencies;
@@ -43,7 +43,7 @@ const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) struct DevNodeDriver {
     config: NodeConfig,
     surroundings: ServiceDependencies,
-    seat: DriverChannelEnds,
+    seat: NodeDriverChannels,
     peers: FaultInjectingNetwork,
     clients: FaultInjectingNetwork,
 }
@@ -53,7 +53,7 @@ impl DevNodeDriver {
     pub(super) fn new(
         config: NodeConfig,
         surroundings: ServiceDependencies,
-        seat: DriverChannelEnds,
+        seat: NodeDriverChannels,
     ) -> Self {
         let network = Arc::new(TcpNetwork::default());
         let (peers, clients) =
@@ -62,7 +62,7 @@ impl DevNodeDriver {
     }
 
     /// Starts the node on its data.
-    pub(super) async fn start(&self) -> Result<RunningNode, Failure> {
+    pub(super) async fn start_node(&self) -> Result<RunningNode, Failure> {
         self.peers.set_link_state(LinkState::Open);
         self.clients.set_link_state(LinkState::Open);
         let parts = NodeDependencies {
@@ -70,7 +70,8 @@ impl DevNodeDriver {
             clients: Arc::new(self.clients.clone()),
             ..NodeDependencies::default()
         };
-        node_lifecycle::start(self.config.clone(), parts, self.surroundings.clone(), TAKEN_PORT_ADVICE).await
+        node_lifecycle::start_node(self.config.clone(), parts, self.surroundings.clone(), TAKEN_PORT_ADVICE)
+            .await
     }
 
     /// Waits until `node` serves, unless its data is outdated: then the others serve without it, and [`supervise_node`](Self::supervise_node)
@@ -97,7 +98,7 @@ impl DevNodeDriver {
         mut ending: watch::Receiver<bool>,
     ) -> Result<(), Failure> {
         loop {
-            let outcome = self.run(node, &mut ending).await;
+            let outcome = self.run_until_stopped(node, &mut ending).await;
             let (id, is_told) = (self.config.node, self.is_stopped());
             match outcome {
                 outcome if *ending.borrow() => return outcome,
@@ -115,7 +116,11 @@ impl DevNodeDriver {
     }
 
     /// Runs `node` until a command or `ending` stops it, or it exits.
-    async fn run(&mut self, node: RunningNode, ending: &mut watch::Receiver<bool>) -> Result<(), Failure> {
+    async fn run_until_stopped(
+        &mut self,
+        node: RunningNode,
+        ending: &mut watch::Receiver<bool>,
+    ) -> Result<(), Failure> {
         let (stop, stopped) = watch::channel(false);
         let mut running = pin!(node_lifecycle::run_until_stopped(node, stopped, STOP_DEADLINE));
         tokio::select! {
@@ -124,8 +129,8 @@ impl DevNodeDriver {
             () = wait_for_shutdown(ending) => {}
         }
         // A paused network would block a graceful shutdown.
-        self.peers.release();
-        self.clients.release();
+        self.peers.resume_if_held();
+        self.clients.resume_if_held();
         stop.send_replace(true);
         running.await
     }
@@ -169,12 +174,12 @@ impl DevNodeDriver {
     /// stopped and the caller gets the error.
     async fn restart_when_requested(&mut self) -> Result<RunningNode, Failure> {
         if !self.is_stopped() {
-            return self.restart().await;
+            return self.restart_node().await;
         }
         loop {
             let DevNodeCommand { action, answer } = self.seat.next_command().await;
             let outcome = match self.next_state(action) {
-                Ok(NodeState::Running) => match self.restart().await {
+                Ok(NodeState::Running) => match self.restart_node().await {
                     Ok(node) => {
                         send_reply(answer, Ok(()));
                         return Ok(node);
@@ -187,9 +192,9 @@ impl DevNodeDriver {
         }
     }
 
-    async fn restart(&self) -> Result<RunningNode, Failure> {
+    async fn restart_node(&self) -> Result<RunningNode, Failure> {
         wait_for_data_release(&self.config.data).await;
-        let node = self.start().await?;
+        let node = self.start_node().await?;
         self.seat.state.send_replace(NodeState::Running);
         Ok(node)
     }
@@ -200,12 +205,13 @@ impl DevNodeDriver {
 
     /// The node's state after `action`, or why it is not allowed.
     fn next_state(&self, action: Action) -> Result<NodeState, String> {
-        transition(*self.seat.state.borrow(), action).map_err(|why| format!("{} is {why}", self.config.node))
+        next_node_state(*self.seat.state.borrow(), action)
+            .map_err(|why| format!("{} is {why}", self.config.node))
     }
 }
 
 /// The state transition for `action`, or why it is not allowed. Actions are idempotent.
-fn transition(state: NodeState, action: Action) -> Result<NodeState, &'static str> {
+fn next_node_state(state: NodeState, action: Action) -> Result<NodeState, &'static str> {
     use NodeState::{CutOff, Paused, Running, Stopped};
     match (action, state) {
         (Action::Stop, _) => Ok(Stopped),
@@ -259,9 +265,9 @@ mod tests {
             (NodeState::Stopped, &[Stop, Start]),
         ] {
             for action in [Stop, Start, Pause, Resume, CutOff, Rejoin] {
-                let next = transition(state, action);
+                let next = next_node_state(state, action);
                 assert_eq!(next.is_ok(), ways.contains(&action), "{state:?}, {action:?}: {next:?}");
-                let again = next.map(|next| transition(next, action));
+                let again = next.map(|next| next_node_state(next, action));
                 assert_eq!(again.unwrap_or(next), next, "{state:?}, {action:?} twice");
             }
         }

@@ -44,7 +44,7 @@ fn with_dependencies(names: &[String]) -> BTreeSet<&str> {
     while let Some(name) = pending.pop() {
         if selected.insert(name) {
             let service = services.iter().filter(|service| service.name() == name);
-            pending.extend(service.flat_map(|service| service.requires()));
+            pending.extend(service.flat_map(|service| service.required_services()));
         }
     }
     selected
@@ -61,7 +61,7 @@ mod tests {
         for node in 1..=9 {
             let services = service_settings(7100 + node, &[]);
             assert!(services.0.values().all(|settings| settings.is_enabled));
-            for (name, address) in services.addresses() {
+            for (name, address) in services.listen_addresses() {
                 let (_, port) = proto::split_address(address).unwrap();
                 assert!(ports.insert(port) && port > 7110 && port % 10 == node, "{name} at {address}");
             }
@@ -75,7 +75,7 @@ mod tests {
         let enabled = services.0.iter().filter(|(_, settings)| settings.is_enabled);
         let enabled: Vec<&String> = enabled.map(|(name, _)| name).collect();
         assert_eq!(enabled, ["bus", "mapreduce", "redis", "schedule", "work"]);
-        assert_eq!(services.addresses().collect::<Vec<_>>(), [("redis", "127.0.0.1:7171")]);
+        assert_eq!(services.listen_addresses().collect::<Vec<_>>(), [("redis", "127.0.0.1:7171")]);
     }
 
     /// A service requires only services that exist.
@@ -83,7 +83,11 @@ mod tests {
     fn required_services_exist() {
         let known = ServicesConfig::default().0;
         for service in all_services() {
-            assert!(service.requires().iter().all(|name| known.contains_key(*name)), "{}", service.name());
+            assert!(
+                service.required_services().iter().all(|name| known.contains_key(*name)),
+                "{}",
+                service.name()
+            );
         }
     }
 }

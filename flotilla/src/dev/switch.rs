@@ -72,7 +72,7 @@ impl FaultInjectingNetwork {
     }
 
     /// Opens the switch if it is held.
-    pub(super) fn release(&self) {
+    pub(super) fn resume_if_held(&self) {
         let is_held = *self.switch.position.borrow() == LinkState::Held;
         if is_held {
             self.set_link_state(LinkState::Open);

@@ -1,7 +1,7 @@
 //! Tests that inject faults into the nodes of a `flotilla dev` cluster.
 
 use super::*;
-use crate::status::survey::HttpNodeReader;
+use crate::status::survey::ReqwestNodeFetcher;
 use cluster_health::NodeHttpFetcher;
 use kvserver::service::{GroupReplicaStatus, NodeStatus, Role};
 use service_host::{Action, NodeState};
@@ -53,7 +53,7 @@ impl TestDevCluster {
             |port| DevArgs { nodes: 3, groups: 1, port, data: None, traces: None, only: Vec::new() };
         let mut candidates = (first..20_000).chain(12_000..first).step_by(200).map(on_port);
         let args = candidates.find(|args| args.check_ports().is_ok()).expect("there are free ports");
-        let place = DevDirectory::prepare(&args).expect("a temporary directory can be made");
+        let place = DevDirectory::create_or_reuse(&args).expect("a temporary directory can be made");
         let log = Arc::new(LogTail::new(1));
         let (playground, drivers) =
             create_drivers(&args, place.path(), 3 * FILES, &log).expect("a good configuration");
@@ -70,7 +70,7 @@ impl TestDevCluster {
     /// The group of data as node `node` sees it.
     async fn group(&self, node: u16) -> Option<GroupReplicaStatus> {
         let status: NodeStatus =
-            HttpNodeReader(self.http.clone()).status(&self.args.http_address(node)).await.ok()?;
+            ReqwestNodeFetcher(self.http.clone()).fetch_status(&self.args.http_address(node)).await.ok()?;
         status.groups.into_iter().find(|group| group.id == 1)
     }
 

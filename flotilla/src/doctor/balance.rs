@@ -25,7 +25,7 @@ impl NodeLatency {
     /// `None` for a node that has just started or runs an earlier build.
     fn from_metrics(metrics: &ScrapedMetrics) -> Option<Self> {
         let ms = |resource| {
-            let mut samples = metrics.samples("flotilla_node_latency_seconds");
+            let mut samples = metrics.samples_named("flotilla_node_latency_seconds");
             samples.find(|sample| sample.label("resource") == resource).map(|sample| sample.value * 1e3)
         };
         let (disk_ms, cpu_ms, network_ms) = (ms("disk")?, ms("cpu")?, ms("network")?);
@@ -115,7 +115,7 @@ mod tests {
             let line = |(resource, ms): (&str, f64)| {
                 format!("flotilla_node_latency_seconds{{resource=\"{resource}\"}} {}\n", ms / 1e3)
             };
-            ScrapedMetrics::parse(
+            ScrapedMetrics::parse_page(
                 &["disk", "cpu", "network"].into_iter().zip(ms).map(line).collect::<String>(),
             )
         };

@@ -5,7 +5,7 @@ use super::{balance, certificates};
 use crate::status::summary::describe_lagging_replicas;
 use crate::status::survey::{ClusterStatusReports, NodeStatusReport};
 use cluster_health::{ClusterHealth, ResourceShortage, ScrapedMetrics};
-use kvserver::service::{ClusterSizeLimits, ControllerMapJson, NodeStatus};
+use kvserver::service::{ControllerMapJson, NodeStatus, RequestByteLimits};
 use service_cli::ConnectionAdvice;
 use service_cli::terminal::format_bytes;
 use service_host::{CLOCK_SKEW_MS_MAX, SharedClockSkew};
@@ -31,7 +31,7 @@ pub(crate) struct NodeProbeResult {
     /// `None` if the node reports no time.
     pub(crate) clock: Option<MeasuredClockOffset>,
     pub(crate) metrics: ScrapedMetrics,
-    pub(crate) limits: Option<ClusterSizeLimits>,
+    pub(crate) limits: Option<RequestByteLimits>,
 }
 
 /// All findings for a cluster; `answers` is keyed by node.
@@ -145,12 +145,12 @@ fn check_clocks(answers: &BTreeMap<u64, NodeProbeResult>, node_count: usize) -> 
     let clocks: Vec<(u64, MeasuredClockOffset)> = clocks.collect();
     let skews = clock_outliers(&clocks, node_count).unwrap_or_else(|| {
         let own_skew_ms = |answers: &NodeProbeResult| {
-            Some((answers.metrics.sum("flotilla_clock_skew_seconds")? * 1e3) as i64)
+            Some((answers.metrics.sum_series("flotilla_clock_skew_seconds")? * 1e3) as i64)
         };
         answers.iter().filter_map(|(node, answers)| Some((*node, own_skew_ms(answers)?))).collect()
     });
     let describe =
-        |(node, skew_ms)| Some(format!("n{node}'s clock is {}", SharedClockSkew::describe(skew_ms)?));
+        |(node, skew_ms)| Some(format!("n{node}'s clock is {}", SharedClockSkew::describe_skew(skew_ms)?));
     let skewed: Vec<String> = skews.into_iter().filter_map(describe).collect();
     if !skewed.is_empty() {
         return DoctorFinding::warning("clocks", skewed.join("; "), advice);
@@ -191,7 +191,7 @@ fn check_memory_and_disk(status: &NodeStatus) -> DoctorFinding {
 
 /// Checks the log's sync latency since the node started.
 fn check_sync_latency(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
-    let times = metrics.histogram("flotilla_log_sync_seconds", |_| true);
+    let times = metrics.merged_histogram("flotilla_log_sync_seconds", |_| true);
     let (usual, slowest) = (times.quantile(0.5)?, times.quantile(0.99)?);
     let saw = format!("n{node}'s syncs take {usual:.1?}, 1 of 100 more than {slowest:.1?}");
     Some(match slowest > SYNC_TIME_MAX {
@@ -204,7 +204,7 @@ fn check_sync_latency(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFindi
 }
 
 fn check_open_files(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
-    let (open, max) = (metrics.sum("process_open_fds")?, metrics.sum("process_max_fds")?);
+    let (open, max) = (metrics.sum_series("process_open_fds")?, metrics.sum_series("process_max_fds")?);
     let saw = format!("n{node} has {open} of {max} files and sockets open");
     Some(match open > max * FILES_SHARE_MAX {
         true => DoctorFinding::warning(
@@ -218,10 +218,10 @@ fn check_open_files(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding
 
 /// Checks certificate expiry by the node's own clock; `None` if it has no certificate.
 fn check_certificate(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
-    let expires = metrics.sum("flotilla_certificate_expires_timestamp_seconds")?;
-    let left = expires - metrics.sum("flotilla_clock_seconds")?;
+    let expires = metrics.sum_series("flotilla_certificate_expires_timestamp_seconds")?;
+    let left = expires - metrics.sum_series("flotilla_clock_seconds")?;
     // Older builds do not report this.
-    let not_before = metrics.sum("flotilla_certificate_not_before_timestamp_seconds");
+    let not_before = metrics.sum_series("flotilla_certificate_not_before_timestamp_seconds");
     let lifetime = expires - not_before.unwrap_or(f64::NEG_INFINITY);
     left.is_finite().then(|| certificates::check_expiry(&format!("n{node}"), left, lifetime))
 }
@@ -238,7 +238,7 @@ fn check_settings_match(
         findings.push(DoctorFinding::warning("settings", saw, "finish the upgrade"));
     }
     let limits = answers.iter().filter_map(|(node, answers)| {
-        let ClusterSizeLimits { key_bytes_max, value_bytes_max, batch_bytes_max } = answers.limits?;
+        let RequestByteLimits { key_bytes_max, value_bytes_max, batch_bytes_max } = answers.limits?;
         Some((*node, format!("{key_bytes_max}/{value_bytes_max}/{batch_bytes_max}")))
     });
     let limits = group_nodes_by_value(limits);
@@ -280,8 +280,8 @@ mod tests {
         let clock = Some(MeasuredClockOffset { ms, within_ms: 5 });
         NodeProbeResult {
             clock,
-            metrics: ScrapedMetrics::parse(page),
-            limits: Some(ClusterSizeLimits::default()),
+            metrics: ScrapedMetrics::parse_page(page),
+            limits: Some(RequestByteLimits::default()),
         }
     }
 
@@ -323,7 +323,7 @@ mod tests {
         );
         let page = "process_open_fds 95\nprocess_max_fds 100\nflotilla_log_sync_seconds_bucket{le=\"0.5\"} 9\n\
                     flotilla_log_sync_seconds_bucket{le=\"+Inf\"} 9\n";
-        let metrics = ScrapedMetrics::parse(page);
+        let metrics = ScrapedMetrics::parse_page(page);
         for finding in [check_sync_latency(1, &metrics), check_open_files(1, &metrics)] {
             let finding = finding.expect("the page tells");
             assert!(finding.level == FindingSeverity::Warning && finding.advice.is_some(), "{finding:?}");
@@ -344,7 +344,7 @@ mod tests {
             let page = format!(
                 "flotilla_clock_seconds 1000000.5\nflotilla_certificate_expires_timestamp_seconds {expires}\n"
             );
-            check_certificate(1, &ScrapedMetrics::parse(&page)).map(|finding| finding.level)
+            check_certificate(1, &ScrapedMetrics::parse_page(&page)).map(|finding| finding.level)
         };
         assert_eq!(
             (level("9000000"), level("1600000"), level("+Inf")),
@@ -393,7 +393,7 @@ mod tests {
     fn settings_are_compared() {
         let status = |id, version: &str| NodeStatus { id, version: version.into(), ..NodeStatus::default() };
         let statuses = [status(1, "0.1.0"), status(2, "0.2.0"), status(3, "0.1.0")];
-        let larger = ClusterSizeLimits { value_bytes_max: 7, ..ClusterSizeLimits::default() };
+        let larger = RequestByteLimits { value_bytes_max: 7, ..RequestByteLimits::default() };
         let answers =
             [(1, answers(0, "")), (2, NodeProbeResult { limits: Some(larger), ..answers(0, "") })].into();
         let found = check_settings_match(&statuses, &answers);

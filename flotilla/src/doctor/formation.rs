@@ -4,14 +4,14 @@
 use super::finding::{DoctorFinding, FindingSeverity};
 use crate::config::Config;
 use crate::ownership::NEW_ID_ADVICE;
-use crate::peer_check::{LIKELY_MISTAKE, NOT_FORMED, PeerProbeConditions, PeerProber};
+use crate::peer_check::{LIKELY_MISTAKE, NOT_FORMED, PeerProber, ProbingNodeState};
 use crate::tls_network::TlsNetwork;
 use proto::{NodeId, split_address};
 use raftstore::{SledDisk, TcpNetwork};
 use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::sync::Arc;
-use tls::{Tls, TlsClientKind};
+use tls::{Tls, TlsListenerAudience};
 
 const CHECK: &str = "members";
 
@@ -55,19 +55,20 @@ pub(super) fn unready_node_findings(unready: &[(String, String)]) -> Vec<DoctorF
 pub(super) async fn probe_peers(config: &Config) -> PeerProbeFindings {
     let is_alone = config.members.0.len() <= 1 && config.join.is_empty();
     // The check of the certificates reports files that cannot be used.
-    let (false, Ok(tls)) = (is_alone, Tls::new(config.tls.mode, config.tls.settings())) else {
+    let (false, Ok(tls)) = (is_alone, Tls::new(config.tls.mode, config.tls.to_tls_settings())) else {
         return PeerProbeFindings::default();
     };
     let (node, uses_tls) = (NodeId(config.node), config.tls.mode.connects_securely());
     let own_peer = config.own_address().peer;
     let is_certified = !uses_tls || tls.unnamed(split_address(&own_peer).map(|(host, _)| host)).is_empty();
     let network =
-        TlsNetwork { tcp: TcpNetwork::default(), tls: Arc::new(tls), audience: TlsClientKind::Nodes };
+        TlsNetwork { tcp: TcpNetwork::default(), tls: Arc::new(tls), audience: TlsListenerAudience::Nodes };
     let check = PeerProber { config: config.into(), network: Arc::new(network) };
     let is_listening =
         TcpListener::bind(&config.peer_listen).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
     let observations = check.probe_peers(None).await;
-    let diagnosis = check.diagnose(&observations, PeerProbeConditions { is_running: is_listening, uses_tls });
+    let diagnosis =
+        check.diagnose_peers(&observations, ProbingNodeState { is_running: is_listening, uses_tls });
     let own =
         observations.iter().find(|own| own.expected == Some(node) && own.answer == Ok(node) && is_listening);
     // Once a node knows its cluster, its `members` may be out of date without harm.

@@ -77,7 +77,7 @@ fn check_token_file(config: &Config) -> Option<DoctorFinding> {
 
 /// Checks that the trace collector accepts traces, if one is configured.
 async fn check_trace_collector(config: &Config) -> Option<DoctorFinding> {
-    let url = config.traces.url().ok()??;
+    let url = config.traces.collector_url().ok()??;
     let host = url.host_str().unwrap_or_default().to_owned();
     Some(match trace_export::probe_collector(url).await {
         Ok(()) => DoctorFinding::ok("traces", format!("{host} takes them")),
@@ -93,7 +93,7 @@ async fn check_trace_collector(config: &Config) -> Option<DoctorFinding> {
 fn check_ports(config: &Config, running: Option<&NodeStatus>) -> DoctorFinding {
     let nodes = [config.peer_listen.as_str(), &config.http_listen];
     let addresses: Vec<&str> =
-        nodes.into_iter().chain(config.services.addresses().map(|(_, address)| address)).collect();
+        nodes.into_iter().chain(config.services.listen_addresses().map(|(_, address)| address)).collect();
     if let Some(status) = running.filter(|status| status.id == config.node) {
         return DoctorFinding::ok(
             "ports",
@@ -211,7 +211,7 @@ fn check_memory(config: &Config) -> Option<DoctorFinding> {
 /// Checks that the TLS files are usable, and that the certificate is acceptable to others and not expiring; `None` without
 /// TLS.
 fn check_certificate(config: &Config, own_address: OwnAddressValidity) -> Option<DoctorFinding> {
-    match Tls::new(config.tls.mode, config.tls.settings()) {
+    match Tls::new(config.tls.mode, config.tls.to_tls_settings()) {
         Ok(tls) if !tls.is_peer() => Some(DoctorFinding::warning(
             "certificates",
             "the node's certificate has no name that tls.peer_allowed_hostnames allows",

@@ -30,7 +30,7 @@ pub(super) async fn check_permissions(
     unit: &SystemdUnitPaths<'_>,
 ) -> Result<Vec<DoctorFinding>, Failure> {
     let name = unit.user;
-    let Some(user) = SystemdServiceAccount::find(name).await else {
+    let Some(user) = SystemdServiceAccount::look_up_account(name).await else {
         let saw = format!("not checked: `id {name}` does not find the user of the systemd unit");
         return Ok(vec![DoctorFinding::warning(CHECK, saw, format!("useradd --system --user-group {name}"))]);
     };
@@ -60,7 +60,7 @@ pub(super) async fn check_permissions(
 
 impl<'a> SystemdServiceAccount<'a> {
     /// Asks `id`, which also knows users that are not in `/etc/passwd`.
-    async fn find(name: &'a str) -> Option<Self> {
+    async fn look_up_account(name: &'a str) -> Option<Self> {
         let ids = async |flag: &str| -> Option<Vec<u32>> {
             let output = Command::new("id").args([flag, name]).output().await.ok()?;
             String::from_utf8_lossy(&output.stdout).split_whitespace().map(|id| id.parse().ok()).collect()
@@ -84,7 +84,7 @@ impl<'a> SystemdServiceAccount<'a> {
         (metadata.mode() >> shift) & rights != rights
     }
 
-    fn owns(&self, path: &Path) -> bool {
+    fn owns_path(&self, path: &Path) -> bool {
         path.metadata().is_ok_and(|metadata| metadata.uid() == self.uid)
     }
 
@@ -101,7 +101,7 @@ impl<'a> SystemdServiceAccount<'a> {
         }
         let (name, path) = (self.name, file.display());
         let advice =
-            if self.owns(file) { format!("chmod u+r {path}") } else { format!("chown {name} {path}") };
+            if self.owns_path(file) { format!("chmod u+r {path}") } else { format!("chown {name} {path}") };
         Some(DoctorFinding::bad(
             CHECK,
             format!("user {name}, who runs the node, may not read {path}"),
@@ -111,7 +111,7 @@ impl<'a> SystemdServiceAccount<'a> {
 
     fn check_writable(&self, data: &Path, state_directory: &Path) -> Option<DoctorFinding> {
         // systemd creates the state directory, or gives all of it to the user if another one owns it.
-        if data.starts_with(state_directory) && !self.owns(state_directory) {
+        if data.starts_with(state_directory) && !self.owns_path(state_directory) {
             return None;
         }
         let (name, path) = (self.name, data.display());
@@ -127,7 +127,7 @@ impl<'a> SystemdServiceAccount<'a> {
             return self.check_parents_searchable(data);
         };
         let command =
-            if self.owns(&denied) { "chmod -R u+rwX".to_owned() } else { format!("chown -R {name}:") };
+            if self.owns_path(&denied) { "chmod -R u+rwX".to_owned() } else { format!("chown -R {name}:") };
         let saw = format!("user {name}, who runs the node, may not write to {}", denied.display());
         Some(DoctorFinding::bad(CHECK, saw, format!("{command} {path}")))
     }

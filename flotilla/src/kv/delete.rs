@@ -10,7 +10,7 @@ use client::{Client, Error, FailureOutcome, Operation, Page, Range, WritePrecond
 use serde_json::json;
 use service_cli::output::{OutputFormat, write_stderr};
 use service_cli::signals::ShutdownSignalReceiver;
-use service_cli::{Failure, Signal};
+use service_cli::{Failure, ShutdownSignal};
 use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::pin::pin;
@@ -71,23 +71,23 @@ fn prefix_parser() -> impl TypedValueParser<Value = OsString> {
 impl DeleteArgs {
     /// Fails early if confirmation is needed and there is no terminal.
     pub(crate) fn check_can_confirm(&self) -> Result<(), Failure> {
-        if self.key.is_some() || self.yes { Ok(()) } else { check_terminal(DeletePrefix::from_args(self)) }
+        if self.key.is_some() || self.yes { Ok(()) } else { check_terminal(PrefixToDelete::from_args(self)) }
     }
 }
 
 /// The keys to delete.
-struct DeletePrefix {
+struct PrefixToDelete {
     /// Empty for all.
     prefix: Vec<u8>,
 }
 
-impl DeletePrefix {
+impl PrefixToDelete {
     fn from_args(args: &DeleteArgs) -> Self {
         Self { prefix: args.prefix.clone().map_or_else(Vec::new, argument_bytes) }
     }
 }
 
-impl std::fmt::Display for DeletePrefix {
+impl std::fmt::Display for PrefixToDelete {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.prefix.is_empty() {
             true => f.write_str("every key of the cluster"),
@@ -97,24 +97,26 @@ impl std::fmt::Display for DeletePrefix {
 }
 
 pub(super) async fn run(client: &Client, output: OutputFormat, args: DeleteArgs) -> Result<(), Failure> {
-    let what = DeletePrefix::from_args(&args);
+    let what = PrefixToDelete::from_args(&args);
     if let Some(key) = args.key {
         return single::delete(client, output, &argument_bytes(key), args.version).await;
     }
     if !args.yes {
         let range = Range { page_records: PREVIEW_KEYS, ..Range::prefix(&what.prefix) };
         match client.scan(range).next_page().await? {
-            Some(page) if !page.records.is_empty() => confirm(confirmation_prompt(&what, &page)).await?,
+            Some(page) if !page.records.is_empty() => {
+                ask_confirmation(confirmation_prompt(&what, &page)).await?
+            }
             _ => {}
         }
     }
     // Until here nothing has changed, so signals keep their default action.
-    let removed = delete_keys(client, &what, ShutdownSignalReceiver::catch()?).await?;
-    Ok(output.write(format!("{removed} keys deleted"), json!({ "deleted": removed }))?)
+    let removed = delete_keys(client, &what, ShutdownSignalReceiver::install_handlers()?).await?;
+    Ok(output.write_text_or_json(format!("{removed} keys deleted"), json!({ "deleted": removed }))?)
 }
 
 /// The confirmation prompt, based on the first page.
-fn confirmation_prompt(what: &DeletePrefix, page: &Page) -> String {
+fn confirmation_prompt(what: &PrefixToDelete, page: &Page) -> String {
     let count = page.records.len();
     let keys: Vec<String> =
         page.records.iter().take(SHOWN_KEYS).map(|record| format_key(&record.key)).collect();
@@ -130,7 +132,7 @@ fn format_key(key: &[u8]) -> String {
     format!("\"{}{cut}\"", text.chars().take(SHOWN_CHARS).collect::<String>().escape_debug())
 }
 
-/// Refuses to remove `what` if there is no terminal on which to [`confirm`] it.
+/// Refuses to remove `what` if there is no terminal on which to [`ask_confirmation`] it.
 pub(crate) fn check_terminal(what: impl std::fmt::Display) -> Result<(), Failure> {
     if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
         return Ok(());
@@ -139,7 +141,7 @@ pub(crate) fn check_terminal(what: impl std::fmt::Display) -> Result<(), Failure
 }
 
 /// Asks for confirmation on the terminal.
-pub(crate) async fn confirm(question: String) -> Result<(), Failure> {
+pub(crate) async fn ask_confirmation(question: String) -> Result<(), Failure> {
     let asked = tokio::task::spawn_blocking(move || {
         write_stderr(&question)?;
         let mut answer = String::new();
@@ -156,7 +158,7 @@ pub(crate) async fn confirm(question: String) -> Result<(), Failure> {
 /// Deletes page by page and returns the number of keys deleted.
 async fn delete_keys(
     client: &Client,
-    what: &DeletePrefix,
+    what: &PrefixToDelete,
     mut signals: ShutdownSignalReceiver,
 ) -> Result<u64, Failure> {
     let progress = progress_bar(None, "keys");
@@ -202,7 +204,7 @@ async fn delete_keys(
     Err(failure)
 }
 
-fn interrupted_failure(signal: Signal, what: &DeletePrefix, removed: u64) -> Failure {
+fn interrupted_failure(signal: ShutdownSignal, what: &PrefixToDelete, removed: u64) -> Failure {
     let why =
         format!("{signal} ended it: {removed} keys were deleted, not yet {what}; the same command goes on");
     Failure::Interrupted(signal, why)
@@ -232,13 +234,13 @@ mod tests {
             let cursor = records.last().filter(|_| more).map(|record| record.key.clone());
             Page { records, cursor }
         };
-        let what = DeletePrefix { prefix: b"a/".to_vec() };
+        let what = PrefixToDelete { prefix: b"a/".to_vec() };
         let few = confirmation_prompt(&what, &page(2, false));
         assert!(
             few.starts_with(r#"This removes all keys that start with "a/", 2: "a/0\u{1b}", "a/1\u{1b}""#),
             "{few}"
         );
-        let many = confirmation_prompt(&DeletePrefix { prefix: vec![] }, &page(1_000, true));
+        let many = confirmation_prompt(&PrefixToDelete { prefix: vec![] }, &page(1_000, true));
         assert!(many.starts_with("This removes every key of the cluster, more than 1000: "), "{many}");
         assert!(many.contains(", …\n") && !many.contains('\u{1b}'), "{many}");
     }

@@ -55,7 +55,7 @@ pub(crate) async fn run(client: &Client, output: OutputFormat, args: ExportArgs)
         return export_keys(client, ExportSink::stdout(), &prefix, format, rendering).await.map(drop);
     }
     // Only a file needs cleanup. Catch signals before creating it.
-    let mut signals = ShutdownSignalReceiver::catch()?;
+    let mut signals = ShutdownSignalReceiver::install_handlers()?;
     let target = ExportSink::file(&file)?;
     let keys = tokio::select! {
         keys = export_keys(client, target, &prefix, format, rendering) => keys?,
@@ -64,7 +64,7 @@ pub(crate) async fn run(client: &Client, output: OutputFormat, args: ExportArgs)
             return Err(Failure::Interrupted(signal, message));
         }
     };
-    Ok(output.write(format!("{keys} keys exported"), json!({"keys": keys}))?)
+    Ok(output.write_text_or_json(format!("{keys} keys exported"), json!({"keys": keys}))?)
 }
 
 /// The format that the file's extension implies.
@@ -90,7 +90,7 @@ async fn export_keys(
 ) -> Result<u64, Failure> {
     let progress = progress_bar(None, "keys");
     let range = Range { page_bytes: 1 << 20, page_records: 10_000, ..Range::prefix(prefix) };
-    target.write(rendering.header())?;
+    target.write(rendering.header_line())?;
     let mut line = Vec::new();
     let mut write_record = |key: &[u8], value: &[u8]| {
         line.clear();
@@ -113,7 +113,7 @@ async fn export_keys(
     }
     numbered.sort_unstable();
     numbered.iter().try_for_each(|(_, key)| write_record(key, &[]))?;
-    target.complete()?;
+    target.flush_and_commit()?;
     progress.finish_and_clear();
     Ok(keys)
 }

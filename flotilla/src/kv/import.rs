@@ -73,14 +73,14 @@ pub(crate) struct ImportArgs {
 
 pub(crate) async fn run(client: &Client, output: OutputFormat, args: ImportArgs) -> Result<(), Failure> {
     let ImportArgs { file, reading, concurrency } = args;
-    let mut signals = ShutdownSignalReceiver::catch()?;
+    let mut signals = ShutdownSignalReceiver::install_handlers()?;
     let (source, bytes) = open_input(&file)?;
     let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
     let progress = progress_bar(bytes, "bytes");
     let first_line = reading.first_line();
     let thread = tokio::task::spawn_blocking({
         let source = Box::new(progress.wrap_read(source));
-        move || match ImportRecordReader::open(source, &file, &reading) {
+        move || match ImportRecordReader::open_import_file(source, &file, &reading) {
             Ok(records) => send_chunks(records, &sender),
             Err(why) => send_rejection(why, &sender),
         }
@@ -94,7 +94,7 @@ pub(crate) async fn run(client: &Client, output: OutputFormat, args: ImportArgs)
         outcome.remarks =
             thread.await.map_err(|error| Failure::Failed(format!("reading stopped: {error}")))?;
     }
-    outcome.report(output)
+    outcome.print_summary(output)
 }
 
 fn open_input(file: &Path) -> Result<(Box<dyn Read + Send>, Option<u64>), Failure> {
@@ -123,7 +123,7 @@ fn send_chunks(mut records: ImportRecordReader, sender: &mpsc::Sender<Vec<Import
         is_first = false;
         let is_heard = chunk.is_empty() || sender.blocking_send(chunk).is_ok();
         if end || !is_heard {
-            return records.remarks();
+            return records.parsing_remarks();
         }
     }
 }
@@ -137,7 +137,9 @@ fn fill_chunk(chunk: &mut Vec<ImportRecord>, records: &mut ImportRecordReader) -
         let record = match records.read_record() {
             Ok(Some(record)) => record,
             Ok(None) => return true,
-            Err(error) => ImportRecord::rejected(records.next_line(), format!("reading stopped: {error}")),
+            Err(error) => {
+                ImportRecord::file_rejection(records.next_line(), format!("reading stopped: {error}"))
+            }
         };
         if let Ok(Some((key, value))) = &record.pair {
             bytes += key.len() + value.len();
@@ -153,7 +155,7 @@ fn fill_chunk(chunk: &mut Vec<ImportRecord>, records: &mut ImportRecordReader) -
 
 /// Sends the reason why the whole file is rejected.
 fn send_rejection(why: String, sender: &mpsc::Sender<Vec<ImportRecord>>) -> Vec<String> {
-    match sender.blocking_send(vec![ImportRecord::rejected(0, why)]) {
+    match sender.blocking_send(vec![ImportRecord::file_rejection(0, why)]) {
         // An interrupted receiver reports that itself.
         Ok(()) | Err(_) => Vec::new(),
     }
@@ -171,7 +173,7 @@ mod tests {
     ) -> (Vec<usize>, Option<ImportReadError>) {
         let (sender, mut receiver) = mpsc::channel(CHUNKS_AHEAD);
         let reading = ImportParseOptions { format: Some(format), ..ImportParseOptions::default() };
-        let records = ImportRecordReader::open(Box::new(reader), Path::new("-"), &reading);
+        let records = ImportRecordReader::open_import_file(Box::new(reader), Path::new("-"), &reading);
         send_chunks(records.expect("it can be read"), &sender);
         let chunks: Vec<Vec<ImportRecord>> = std::iter::from_fn(|| receiver.try_recv().ok()).collect();
         let last = chunks.last().and_then(|chunk| chunk.last()).and_then(|record| record.pair.clone().err());

@@ -60,7 +60,7 @@ pub(super) async fn run(client: &Client, output: OutputFormat, command: LeaseCom
                 None => client.lease(ttl).await?,
             };
             let (number, ttl_ms) = (lease.id(), lease.ttl().as_millis());
-            output.write(number, json!({"lease": number.0, "ttl_ms": ttl_ms}))?;
+            output.write_text_or_json(number, json!({"lease": number.0, "ttl_ms": ttl_ms}))?;
         }
         LeaseCommand::Look { lease } => show_lease(client, output, lease).await?,
         LeaseCommand::Keep { lease, once } => {
@@ -96,7 +96,7 @@ async fn show_lease(client: &Client, output: OutputFormat, lease: u64) -> Result
     let text = String::from_utf8_lossy(&seen).into_owned();
     let LeaseTtlResponse { ttl_ms, left_ms } = serde_json::from_str(&text)
         .map_err(|error| Failure::Failed(format!("answer is none: {error}: {text}")))?;
-    Ok(output.write(format!("{left_ms} ms left of {ttl_ms}"), text)?)
+    Ok(output.write_text_or_json(format!("{left_ms} ms left of {ttl_ms}"), text)?)
 }
 
 fn lease_failure(lease: u64, error: Error) -> Failure {

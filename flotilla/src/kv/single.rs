@@ -25,7 +25,7 @@ pub(crate) struct ValueSourceArgs {
 }
 
 impl ValueSourceArgs {
-    pub(super) async fn read(self) -> Result<Vec<u8>, Failure> {
+    pub(super) async fn read_value(self) -> Result<Vec<u8>, Failure> {
         match (self.value, self.file) {
             (Some(value), _) if value != "-" => Ok(value.into_encoded_bytes()),
             (_, file) => {
@@ -83,7 +83,7 @@ pub(crate) async fn put(
     key: &[u8],
     (value, stay): (ValueSourceArgs, ExpiryArgs),
 ) -> Result<(), Failure> {
-    let (value, transaction) = (value.read().await?, client.transaction());
+    let (value, transaction) = (value.read_value().await?, client.transaction());
     let transaction = match stay {
         ExpiryArgs { ttl: None, lease: None, if_lease: None } => {
             let client = client.following("")?;
@@ -95,7 +95,7 @@ pub(crate) async fn put(
     };
     let demanded = stay.if_lease.map(LeaseId);
     demanded.into_iter().fold(transaction, Transaction::while_alive).commit().await?;
-    Ok(output.write("written", json!({"written": true}))?)
+    Ok(output.write_text_or_json("written", json!({"written": true}))?)
 }
 
 /// Writes a value under the next number, and prints its key.
@@ -105,7 +105,7 @@ pub(crate) async fn put_next(
     prefix: &[u8],
     value: ValueSourceArgs,
 ) -> Result<(), Failure> {
-    let numbered = client.put_next(prefix, value.read().await?).await?;
+    let numbered = client.put_next(prefix, value.read_value().await?).await?;
     match output {
         OutputFormat::Text => write_bytes(&[&escape_field(&numbered.key)[..], b"\n"].concat())?,
         OutputFormat::Json => {
@@ -125,7 +125,7 @@ pub(crate) async fn append(
     value: ValueSourceArgs,
 ) -> Result<(), Failure> {
     let client = client.following("")?;
-    report_written(output, &client, client.append(key, value.read().await?).await?)
+    report_written(output, &client, client.append(key, value.read_value().await?).await?)
 }
 
 pub(crate) async fn compare_and_set(
@@ -136,7 +136,7 @@ pub(crate) async fn compare_and_set(
     value: ValueSourceArgs,
 ) -> Result<(), Failure> {
     let client = client.following("")?;
-    let written = client.compare_and_set(key, Version(version), value.read().await?).await?;
+    let written = client.compare_and_set(key, Version(version), value.read_value().await?).await?;
     report_written(output, &client, written)
 }
 
@@ -145,7 +145,7 @@ fn report_written(output: OutputFormat, client: &Client, written: Written) -> Re
     let Written { version, revision, length } = written;
     let json =
         json!({"version": version.0, "revision": revision.0, "length": length, "token": client.token()});
-    Ok(output.write(format!("version {version}"), json)?)
+    Ok(output.write_text_or_json(format!("version {version}"), json)?)
 }
 
 pub(crate) async fn delete(
@@ -158,7 +158,7 @@ pub(crate) async fn delete(
         version.map_or(WritePrecondition::Any, |version| WritePrecondition::Version(Version(version)));
     let client = client.following("")?;
     let Deleted { revision } = client.delete_if(key, expect).await?;
-    Ok(output.write("deleted", json!({"revision": revision.0, "token": client.token()}))?)
+    Ok(output.write_text_or_json("deleted", json!({"revision": revision.0, "token": client.token()}))?)
 }
 
 /// Lists page by page, so that the first lines come at once and memory stays bounded.

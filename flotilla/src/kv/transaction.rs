@@ -124,7 +124,8 @@ pub(super) async fn run(
     output: OutputFormat,
     (space, text): (&str, ValueSourceArgs),
 ) -> Result<(), Failure> {
-    let asked: TxnInputJson = serde_json::from_slice(&text.read().await?).map_err(invalid_transaction)?;
+    let asked: TxnInputJson =
+        serde_json::from_slice(&text.read_value().await?).map_err(invalid_transaction)?;
     let in_space =
         |transaction: Transaction, of: &Option<String>| transaction.space(of.as_deref().unwrap_or(space));
     let mut transaction =

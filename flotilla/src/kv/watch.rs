@@ -47,7 +47,7 @@ pub(super) async fn run(client: &Client, output: OutputFormat, args: KvWatchArgs
     loop {
         let told = watch.next().await?;
         if told.compacted {
-            output.write("compacted", json!({"type": "compacted", "token": watch.token()}))?;
+            output.write_text_or_json("compacted", json!({"type": "compacted", "token": watch.token()}))?;
         }
         let last = told.changes.len();
         for (change, number) in told.changes.iter().zip(1..) {

@@ -11,7 +11,7 @@ pub(super) const ABOUT: &str = "Show who changed a key last, and when
 The answer is the token's name, the time, and the version that the change produced. Nodes record it only for the spaces in their
 setting audit.writes; for any other change there is no answer, and the command fails with the reason.";
 
-pub(super) async fn run(
+pub(super) async fn show_last_change_author(
     client: &Client,
     output: OutputFormat,
     space: &str,
@@ -20,8 +20,8 @@ pub(super) async fn run(
     if !proto::is_space_name(space) {
         return Err(Failure::Usage(format!("no space can have this name: {space}")));
     }
-    let change = LastChangeJson::from(client.space(space).last_change(key).await?);
-    Ok(output.write(format_last_change(&change), json!(change))?)
+    let change = LastChangeJson::from(client.space(space).last_change_audit_record(key).await?);
+    Ok(output.write_text_or_json(format_last_change(&change), json!(change))?)
 }
 
 fn format_last_change(

@@ -103,7 +103,7 @@ impl RestoreRunClaim {
         Ok(())
     }
 
-    async fn write(&self, key: &str, value: &[u8]) -> Result<(), Failure> {
+    async fn fenced_put(&self, key: &str, value: &[u8]) -> Result<(), Failure> {
         let write = || self.fenced_transaction().put(key, value).commit();
         check_not_superseded(match write().await {
             // A node may have died. The write is idempotent.
@@ -156,21 +156,21 @@ impl RestoreCheckpoint {
     ///
     /// # Errors
     /// Also if another run has taken over.
-    pub(super) async fn write(
+    pub(super) async fn save_checkpoint(
         &mut self,
         run: &RestoreRunClaim,
         place: Option<EntrySortKey>,
     ) -> Result<(), Failure> {
         self.place = place.or(self.place.take());
-        run.write(KEY, &proto::encode(self)).await
+        run.fenced_put(KEY, &proto::encode(self)).await
     }
 }
 
 impl PreRestoreState {
     /// # Errors
-    /// As [`RestoreCheckpoint::write`].
-    pub(super) async fn write(&self, run: &RestoreRunClaim) -> Result<(), Failure> {
-        run.write(BEFORE, self.to_json().as_bytes()).await
+    /// As [`RestoreCheckpoint::save_checkpoint`].
+    pub(super) async fn save_prior_state(&self, run: &RestoreRunClaim) -> Result<(), Failure> {
+        run.fenced_put(BEFORE, self.to_json().as_bytes()).await
     }
 
     fn to_json(&self) -> String {

@@ -40,7 +40,7 @@ impl RestoreWriter {
     ///
     /// # Errors
     /// If an earlier write failed.
-    pub(super) async fn put(
+    pub(super) async fn start_put(
         &mut self,
         client: &Client,
         place: EntrySortKey,

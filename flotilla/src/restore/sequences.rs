@@ -2,7 +2,7 @@
 //!
 //! This must precede restoring keys: otherwise a client could take the number of a key that is yet to be restored.
 
-use crate::backup::{self, BackupEntry, BackupValue, SortedEntrySource, StoredBackup};
+use crate::backup::{self, BackupEntry, KeyOrSequenceValue, SortedEntrySource, StoredBackup};
 use client::{Client, Code, Error};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -32,7 +32,7 @@ pub(super) async fn raise_sequences(
     let (mut entries, mut raising) = (backup::merge_chain(&ends)?, FuturesUnordered::new());
     while let Some(BackupEntry { place, held }) = entries.next()? {
         consume_budget().await;
-        let (Some(BackupValue::Sequence(last)), Some(client)) = (held, homes.get(&place.space)) else {
+        let (Some(KeyOrSequenceValue::Sequence(last)), Some(client)) = (held, homes.get(&place.space)) else {
             continue;
         };
         if raising.len() >= IN_FLIGHT_MAX {
@@ -61,7 +61,9 @@ fn parts_with_sequences(backup: &StoredBackup) -> Result<StoredBackup, Failure> 
     for name in std::mem::take(&mut end.manifest.parts).into_iter().rev() {
         end.manifest.parts.insert(0, name);
         // A tombstone does not show what kind of value it replaced.
-        if let Some(BackupEntry { held: Some(BackupValue::Key { .. }), .. }) = end.read_entries().next()? {
+        if let Some(BackupEntry { held: Some(KeyOrSequenceValue::Key { .. }), .. }) =
+            end.read_entries().next()?
+        {
             break;
         }
     }
@@ -80,8 +82,9 @@ mod tests {
     #[test]
     fn sequences_are_at_the_end() {
         let folder = tempfile::tempdir().expect("a folder");
-        let key = Some(BackupValue::Key { value: b"v".into(), version: 1, stay: BackupKeyExpiry::Forever });
-        let sequence = |last| Some(BackupValue::Sequence(last));
+        let key =
+            Some(KeyOrSequenceValue::Key { value: b"v".into(), version: 1, stay: BackupKeyExpiry::Forever });
+        let sequence = |last| Some(KeyOrSequenceValue::Sequence(last));
         let parts = [
             ("1", vec![("a", key.clone())]),
             ("2", vec![("b", key), ("c", sequence(3))]),
@@ -94,7 +97,7 @@ mod tests {
             file.write_all(b"flotilla backup 1\n").expect("written");
             for (key, held) in entries {
                 let place = EntrySortKey { key: key.as_bytes().into(), ..EntrySortKey::default() };
-                BackupEntry { place, held: held.clone() }.write(&mut file).expect("written");
+                BackupEntry { place, held: held.clone() }.write_entry(&mut file).expect("written");
             }
             file.finish().expect("written");
         }

@@ -53,7 +53,7 @@ impl SpaceRuleLifter {
     pub(super) async fn lift_rules(&mut self, wanted: &[&SpaceJson]) -> Result<(), Failure> {
         self.before.spaces =
             rules_to_reinstate(&self.existing, wanted, std::mem::take(&mut self.before.spaces));
-        self.before.write(&self.run).await?;
+        self.before.save_prior_state(&self.run).await?;
         for space in wanted {
             match find_space(&self.existing, &space.name) {
                 None => create_space(&self.admin, &space.name).await?,
@@ -82,7 +82,8 @@ impl SpaceRuleLifter {
     /// If the removal is not confirmed.
     pub(super) async fn finish_restore(&self) -> Result<(), Failure> {
         let removal = AdminRequest::delete(format!("/v1/spaces/{}", checkpoint::SPACE));
-        let Err(failure) = admin::fetch::<MapChangeResponseJson>(&self.admin, removal).await else {
+        let Err(failure) = admin::get_from_any_node::<MapChangeResponseJson>(&self.admin, removal).await
+        else {
             return Ok(());
         };
         // The removal may have succeeded even if its reply was lost.
@@ -128,7 +129,7 @@ impl SpaceRuleLifter {
                 }
             }
         }
-        if let Err(error) = self.before.write(&self.run).await {
+        if let Err(error) = self.before.save_prior_state(&self.run).await {
             tracing::debug!(%error, "cannot record which spaces have their rules back");
         }
     }
@@ -146,7 +147,12 @@ impl SpaceRuleLifter {
 /// Creates a space without rules.
 pub(super) async fn create_space(admin: &AdminConnectionArgs, name: &str) -> Result<(), Failure> {
     let new = NewSpaceJson { name: name.to_owned(), ..NewSpaceJson::default() };
-    match admin::fetch::<MapChangeResponseJson>(admin, AdminRequest::post("/v1/spaces", json!(new))).await {
+    match admin::get_from_any_node::<MapChangeResponseJson>(
+        admin,
+        AdminRequest::post("/v1/spaces", json!(new)),
+    )
+    .await
+    {
         Ok(_) => Ok(()),
         // A service or another restore may have created it meanwhile.
         Err(_) => set_rules(admin, &unrestricted_space(name)).await,
@@ -156,7 +162,7 @@ pub(super) async fn create_space(admin: &AdminConnectionArgs, name: &str) -> Res
 /// Sets a space's limits and access.
 async fn set_rules(admin: &AdminConnectionArgs, space: &SpaceJson) -> Result<(), Failure> {
     let asking = AdminRequest::put(format!("/v1/spaces/{}", space.name), json!(rules_of(space)));
-    admin::fetch::<MapChangeResponseJson>(admin, asking).await.map(drop)
+    admin::get_from_any_node::<MapChangeResponseJson>(admin, asking).await.map(drop)
 }
 
 fn rules_of(space: &SpaceJson) -> SpaceChangeJson {

@@ -70,7 +70,11 @@ impl InProcessTransport {
     }
 
     /// Sends a request for the caller whom the service is serving, or else for this node.
-    async fn execute(&self, request: Request<'_>, on_keep_alive: &(dyn Fn() + Sync)) -> Result<Reply, Error> {
+    async fn execute_as_caller(
+        &self,
+        request: Request<'_>,
+        on_keep_alive: &(dyn Fn() + Sync),
+    ) -> Result<Reply, Error> {
         let full = |_| Error::new(Code::Overloaded, "the services of this node hold too many watches");
         let is_watch = matches!(request.operation, Operation::Watch(_));
         let _permit = is_watch.then(|| self.watches.try_acquire()).transpose().map_err(full)?;
@@ -118,7 +122,7 @@ impl LocalTransport for InProcessTransport {
     ) -> BoxFuture<'a, Result<Reply, Error>> {
         match request.operation {
             Operation::Cluster => Box::pin(self.execute_offloaded(request)),
-            _ => Box::pin(self.execute(request, on_keep_alive)),
+            _ => Box::pin(self.execute_as_caller(request, on_keep_alive)),
         }
     }
 }

@@ -46,7 +46,7 @@ impl ClusterStatusSummary {
         let nodes = format_table(&header, self.nodes.iter().map(NodeStatusReport::table_row));
         let mut words: String = self.health.shortages.iter().map(shortage_lines).collect();
         words.extend(self.clock_skew_ms.iter().filter_map(|(node, skew_ms)| {
-            Some(format!("n{node}: clock is {}\n", SharedClockSkew::describe(*skew_ms)?))
+            Some(format!("n{node}: clock is {}\n", SharedClockSkew::describe_skew(*skew_ms)?))
         }));
         words.extend(self.idle_nodes.iter().map(|node| format!("n{node} {IDLE}: {IDLE_ADVICE}\n")));
         let mut text = format!("cluster {}\n\n{nodes}{words}\n{}", self.cluster, groups_table(&self.health));

@@ -56,7 +56,7 @@ impl ClusterStatusReports {
     }
 
     /// The addresses that answered.
-    pub(crate) fn addresses(&self) -> Vec<String> {
+    pub(crate) fn answering_addresses(&self) -> Vec<String> {
         self.reports.iter().filter(|it| it.status.is_some()).map(|it| it.address.clone()).collect()
     }
 
@@ -77,7 +77,7 @@ impl ClusterStatusReports {
 
 /// Surveys the cluster that `seeds` belong to.
 pub(crate) struct ClusterStatusCollector {
-    pub(crate) reader: HttpNodeReader,
+    pub(crate) reader: ReqwestNodeFetcher,
     pub(crate) seeds: BTreeSet<String>,
 }
 
@@ -86,9 +86,9 @@ impl ClusterStatusCollector {
     pub(crate) fn new(nodes: &NodesFlag, timeout: Duration) -> Result<Self, Failure> {
         let http = credentials::process_credentials().http().timeout(timeout).build();
         let http = http.map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))?;
-        let seeds = BTreeSet::from_iter(nodes.seeds()?);
+        let seeds = BTreeSet::from_iter(nodes.seed_addresses()?);
         match seeds.len() {
-            ..=NODES_MAX => Ok(Self { reader: HttpNodeReader(http), seeds }),
+            ..=NODES_MAX => Ok(Self { reader: ReqwestNodeFetcher(http), seeds }),
             more => Err(Failure::Usage(format!("--nodes names more than {NODES_MAX} nodes: {more}"))),
         }
     }
@@ -108,7 +108,7 @@ impl ClusterStatusCollector {
     }
 
     async fn fetch_report(&self, address: String, id: Option<u64>) -> NodeStatusReport {
-        match self.reader.status(&address).await {
+        match self.reader.fetch_status(&address).await {
             Ok(status) => {
                 NodeStatusReport { id: Some(status.id), address, status: Some(status), error: None }
             }
@@ -119,9 +119,9 @@ impl ClusterStatusCollector {
 
 /// Reads nodes with this process's credentials.
 #[derive(Clone)]
-pub(crate) struct HttpNodeReader(pub(crate) reqwest::Client);
+pub(crate) struct ReqwestNodeFetcher(pub(crate) reqwest::Client);
 
-impl NodeHttpFetcher for HttpNodeReader {
+impl NodeHttpFetcher for ReqwestNodeFetcher {
     type Error = RequestFailureCause;
 
     async fn get_bytes(&self, address: &str, path: &str) -> Result<Vec<u8>, RequestFailureCause> {
@@ -160,11 +160,11 @@ impl NodeHttpFetcher for HttpNodeReader {
 
 /// The view with the latest map among the seeds that respond promptly; empty if none does. A partitioned or lagging seed
 /// would list outdated members.
-async fn fetch_latest_view(reader: &HttpNodeReader, seeds: &BTreeSet<String>) -> ClusterView {
+async fn fetch_latest_view(reader: &ReqwestNodeFetcher, seeds: &BTreeSet<String>) -> ClusterView {
     let mut asking = JoinSet::new();
     for seed in seeds {
         let (reader, seed) = (reader.clone(), seed.clone());
-        asking.spawn(async move { reader.get::<ClusterView>(&seed, "/v1/cluster").await });
+        asking.spawn(async move { reader.get_json::<ClusterView>(&seed, "/v1/cluster").await });
     }
     let mut latest: Option<ClusterView> = None;
     let mut until = None;
@@ -285,7 +285,7 @@ mod tests {
         }
         assert_eq!(
             fetch_latest_view(
-                &HttpNodeReader(credentials::process_credentials().http().build().expect("a client")),
+                &ReqwestNodeFetcher(credentials::process_credentials().http().build().expect("a client")),
                 &seeds
             )
             .await

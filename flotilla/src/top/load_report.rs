@@ -213,7 +213,7 @@ fn hottest_shards(
 
 /// A node's operations so far, by shard and whether they were reads.
 fn shard_operation_counts(metrics: &ScrapedMetrics) -> BTreeMap<(u32, bool), f64> {
-    let samples = metrics.samples("flotilla_shard_operations_total");
+    let samples = metrics.samples_named("flotilla_shard_operations_total");
     let of = |sample: &MetricSample| {
         Some(((sample.label("shard").parse().ok()?, sample.label("kind") == "read"), sample.value))
     };
@@ -229,8 +229,10 @@ impl NodeLoad {
         seconds: f64,
     ) -> Option<Self> {
         let status = report.status.as_ref()?;
-        let busy = |metrics: &ScrapedMetrics| metrics.sum("process_cpu_seconds_total").unwrap_or_default();
-        let syncs = |metrics: &ScrapedMetrics| metrics.histogram("flotilla_log_sync_seconds", |_| true);
+        let busy =
+            |metrics: &ScrapedMetrics| metrics.sum_series("process_cpu_seconds_total").unwrap_or_default();
+        let syncs =
+            |metrics: &ScrapedMetrics| metrics.merged_histogram("flotilla_log_sync_seconds", |_| true);
         Some(Self {
             id: status.id,
             address: report.address.clone(),
@@ -239,7 +241,7 @@ impl NodeLoad {
             syncs: RateAndLatency::from_histogram(&syncs(metrics).delta_since(&syncs(earlier)), seconds),
             processors: counter_increase(busy(earlier), busy(metrics)) / seconds,
             memory_bytes: status.memory_rss_bytes,
-            connections: metrics.sum("flotilla_http_connections").unwrap_or_default(),
+            connections: metrics.sum_series("flotilla_http_connections").unwrap_or_default(),
         })
     }
 
@@ -290,7 +292,7 @@ mod tests {
         ClusterMetricsSample {
             at,
             survey: ClusterStatusReports { cluster, reports: vec![report] },
-            metrics: [(1, ScrapedMetrics::parse(page))].into(),
+            metrics: [(1, ScrapedMetrics::parse_page(page))].into(),
         }
     }
 

@@ -20,7 +20,7 @@ impl ExportFormatter {
     }
 
     /// The header line, if any.
-    pub(crate) fn header(&self) -> &'static [u8] {
+    pub(crate) fn header_line(&self) -> &'static [u8] {
         if self.format == KvFileFormat::Csv { b"key,value\n" } else { b"" }
     }
 

@@ -33,12 +33,12 @@ impl ExportSink {
     }
 
     /// Flushes the output; a file is durably moved into place.
-    pub(super) fn complete(self) -> Result<(), Failure> {
+    pub(super) fn flush_and_commit(self) -> Result<(), Failure> {
         match self {
             Self::Stdout(mut stdout) => Ok(stdout.flush()?),
             Self::File(new) => {
                 let place = new.place.clone();
-                new.commit("").map_err(|error| io_failure(&place, &error))
+                new.append_and_commit("").map_err(|error| io_failure(&place, &error))
             }
         }
     }
@@ -81,7 +81,7 @@ mod tests {
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
         let mut target = ExportSink::file(&place).unwrap();
         target.write(b"new").unwrap();
-        target.complete().unwrap();
+        target.flush_and_commit().unwrap();
         assert_eq!(std::fs::read(&place).unwrap(), b"new");
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
     }
@@ -95,7 +95,7 @@ mod tests {
         std::os::unix::fs::symlink(&place, &link).unwrap();
         let mut target = ExportSink::file(&link).unwrap();
         target.write(b"new").unwrap();
-        target.complete().unwrap();
+        target.flush_and_commit().unwrap();
         assert!(link.is_symlink());
         assert_eq!(std::fs::read(&place).unwrap(), b"new");
     }

@@ -23,7 +23,7 @@ impl<R: Read> LookaheadReader<R> {
 
     /// Peeks until `is_enough`, the end of input or the lookahead limit. It may return more, depending on how input arrives,
     /// so callers must not rely on the excess.
-    pub(super) fn peek(&mut self, is_enough: impl Fn(&[u8]) -> bool) -> &[u8] {
+    pub(super) fn peek_until(&mut self, is_enough: impl Fn(&[u8]) -> bool) -> &[u8] {
         let mut more = [0; 8 << 10];
         while !self.is_over && self.buffered().len() < BYTES_MAX && !is_enough(self.buffered()) {
             match self.rest.read(&mut more) {
@@ -86,9 +86,9 @@ mod tests {
             }
         }
         let mut ahead = LookaheadReader::new(Pieces(vec!["ab", "cd", "ef"]));
-        assert_eq!(ahead.peek(|seen| seen.len() >= 3), b"abcd");
+        assert_eq!(ahead.peek_until(|seen| seen.len() >= 3), b"abcd");
         ahead.skip(1);
-        assert_eq!(ahead.peek(|_| false), b"bcdef");
+        assert_eq!(ahead.peek_until(|_| false), b"bcdef");
         let mut read = Vec::new();
         assert_eq!(ahead.read_to_end(&mut read).unwrap_err().to_string(), "pulled out");
         assert_eq!(read, b"bcdef");

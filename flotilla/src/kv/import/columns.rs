@@ -49,7 +49,7 @@ impl SampledRow {
     }
 
     /// Without the empty cells at its end.
-    fn width(&self) -> usize {
+    fn width_without_trailing_blanks(&self) -> usize {
         self.cells.iter().rposition(|cell| !cell.trim().is_empty()).map_or(0, |last| last + 1)
     }
 
@@ -92,7 +92,7 @@ pub(super) fn detect_layout(
     let first_line = if hint.is_some() { 2 } else { 1 };
     let is_padded = delimiter != b'\t' && is_padded(&rows);
     if let Some((row, key, value)) = find_header(&rows, is_plain, reading)? {
-        let (width, first_line) = (row.width(), row.next);
+        let (width, first_line) = (row.width_without_trailing_blanks(), row.next);
         let remark = Some(row.header_remark([key, value]));
         return Ok(CsvColumnLayout {
             delimiter,
@@ -111,7 +111,8 @@ pub(super) fn detect_layout(
     if !reading.no_header {
         reject_ambiguous_first_row(&rows, is_plain)?;
     }
-    let (key, value) = columns_by_number(reading, rows.first().map_or(0, SampledRow::width))?;
+    let (key, value) =
+        columns_by_number(reading, rows.first().map_or(0, SampledRow::width_without_trailing_blanks))?;
     let is_asked = reading.key_column.is_some() || reading.value_column.is_some();
     let width = if is_asked { usize::MAX } else { 2 };
     let remark = rows
@@ -156,7 +157,7 @@ fn sample_rows(head: &[u8], ends: LineEnding, delimiter: u8) -> Vec<SampledRow> 
     let mut rows = CsvRowReader::new(LineReader::new(head, ends), delimiter);
     let mut found = Vec::new();
     loop {
-        let number = rows.lines().next_line_number();
+        let number = rows.line_reader().next_line_number();
         match rows.read_row() {
             Ok(Some(Ok(()))) => {
                 let cells: Vec<(&[u8], bool)> =
@@ -166,7 +167,12 @@ fn sample_rows(head: &[u8], ends: LineEnding, delimiter: u8) -> Vec<SampledRow> 
                     bare.map(|(text, _)| text.starts_with(b" ")).reduce(|one, other| one && other);
                 let cells =
                     cells.iter().map(|(text, _)| String::from_utf8_lossy(text).into_owned()).collect();
-                found.push(SampledRow { number, next: rows.lines().next_line_number(), cells, is_padded });
+                found.push(SampledRow {
+                    number,
+                    next: rows.line_reader().next_line_number(),
+                    cells,
+                    is_padded,
+                });
             }
             Ok(Some(Err(_))) => {}
             // Reading from memory cannot fail.
@@ -233,7 +239,7 @@ fn find_header<'r>(
             return Ok(Some((row, key, value)));
         }
         // With `--header`, `,count` and `#word,count` are headers; `Report` and `# made, today` are not.
-        let is_remark = row.width() < 2 || row.cells[0].starts_with("# ");
+        let is_remark = row.width_without_trailing_blanks() < 2 || row.cells[0].starts_with("# ");
         if row.is_title() && (is_remark || !reading.header || columns_in_header(row, asked).is_none()) {
             continue;
         }
@@ -280,7 +286,7 @@ fn columns_in_header(row: &SampledRow, asked: [Option<&str>; 2]) -> Option<(usiz
     let [key, value] = asked;
     match (position(key, "key"), position(value, "value")) {
         (Some(key), Some(value)) => Some((key, value)),
-        _ if row.width() != 2 => None,
+        _ if row.width_without_trailing_blanks() != 2 => None,
         (Some(key @ (0 | 1)), None) if value.is_none() => Some((key, 1 - key)),
         (None, Some(value @ (0 | 1))) if key.is_none() => Some((1 - value, value)),
         (None, None) if key.is_none() && value.is_none() => Some((0, 1)),
@@ -356,7 +362,7 @@ mod tests {
     fn read(text: &str, reading: &ImportParseOptions) -> Result<CsvColumnLayout, String> {
         detect_layout(
             text.as_bytes(),
-            LineEnding::detect(text.as_bytes(), SEPARATORS),
+            LineEnding::detect_line_ending(text.as_bytes(), SEPARATORS),
             KvFileFormat::Csv,
             false,
             reading,

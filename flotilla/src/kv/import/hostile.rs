@@ -13,7 +13,7 @@ use std::path::Path;
 pub(crate) fn import_pairs(file: &[u8], format: KvFileFormat, is_raw: bool) -> (Vec<Pair>, bool) {
     let reading = ImportParseOptions { format: Some(format), raw: is_raw, ..ImportParseOptions::default() };
     let Ok(mut records) =
-        ImportRecordReader::open(Box::new(Cursor::new(file.to_vec())), Path::new("-"), &reading)
+        ImportRecordReader::open_import_file(Box::new(Cursor::new(file.to_vec())), Path::new("-"), &reading)
     else {
         return (Vec::new(), false);
     };
@@ -32,7 +32,7 @@ pub(crate) fn import_pairs(file: &[u8], format: KvFileFormat, is_raw: bool) -> (
 /// The export of `pairs`, or `None` if the format cannot hold them.
 pub(crate) fn export_pairs(pairs: &[Pair], format: KvFileFormat, is_raw: bool) -> Option<Vec<u8>> {
     let mut rendering = ExportFormatter::new(format, is_raw);
-    let mut file = rendering.header().to_vec();
+    let mut file = rendering.header_line().to_vec();
     pairs.iter().try_for_each(|(key, value)| rendering.append_record(key, value, &mut file)).ok()?;
     Some(file)
 }

@@ -46,7 +46,7 @@ impl LineEnding {
     }
 
     /// Detects the line ending when no more than `head` is available.
-    pub(super) fn detect(head: &[u8], separators: &[u8]) -> Self {
+    pub(super) fn detect_line_ending(head: &[u8], separators: &[u8]) -> Self {
         let without_feeds = || if head.contains(&b'\r') { Self::Return } else { Self::LineFeed };
         Self::try_detect(head, separators).unwrap_or_else(without_feeds)
     }
@@ -137,12 +137,12 @@ mod tests {
         ] {
             let found = (
                 LineEnding::try_detect(head.as_bytes(), SEPARATORS),
-                LineEnding::detect(head.as_bytes(), SEPARATORS),
+                LineEnding::detect_line_ending(head.as_bytes(), SEPARATORS),
             );
             assert_eq!(found, (told, ends), "{head:?}");
         }
         assert_eq!(
-            LineEnding::detect(b"a,\"\t\"\r\"\nb\tc\n", b"\t"),
+            LineEnding::detect_line_ending(b"a,\"\t\"\r\"\nb\tc\n", b"\t"),
             LineEnding::LineFeed,
             "a comma separates nothing here"
         );

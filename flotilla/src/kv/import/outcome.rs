@@ -3,7 +3,7 @@
 use client::{Error, Written};
 use serde_json::json;
 use service_cli::output::{OutputFormat, write_line};
-use service_cli::{Failure, Signal};
+use service_cli::{Failure, ShutdownSignal};
 use std::fmt::Write;
 
 /// The import aborts after this many failures.
@@ -23,7 +23,7 @@ pub(super) enum ImportStopReason {
     /// The file is unreadable or ambiguous from this line on; 0 means the whole file.
     Refused(u64, String),
     /// A signal interrupted the import.
-    Interrupted(Signal),
+    Interrupted(ShutdownSignal),
 }
 
 #[derive(Debug, Default)]
@@ -88,8 +88,8 @@ impl ImportOutcome {
     }
 
     /// Prints the summary. The failure is built first, so that a closed pipe does not hide it.
-    pub(super) fn report(self, output: OutputFormat) -> Result<(), Failure> {
-        let failure = self.failure();
+    pub(super) fn print_summary(self, output: OutputFormat) -> Result<(), Failure> {
+        let failure = self.to_failure();
         let said = write_line(&self.summary(output));
         match failure {
             Some(failure) => Err(failure),
@@ -127,7 +127,7 @@ impl ImportOutcome {
         }
     }
 
-    fn failure(&self) -> Option<Failure> {
+    fn to_failure(&self) -> Option<Failure> {
         let from_line = self.resume_line()?;
         let failures = match self.failures {
             0 => String::new(),
@@ -178,7 +178,7 @@ mod tests {
     /// The resume line is the first that failed, or else the first not tried.
     #[test]
     fn the_resume_line_is_reported() {
-        let interrupted = || ImportStopReason::Interrupted(Signal::Interrupt);
+        let interrupted = || ImportStopReason::Interrupted(ShutdownSignal::Interrupt);
         let refused = || ImportStopReason::Refused(9, "is it?".into());
         for (outcome, line, said) in [
             (ended(interrupted(), 5, &[], 6), 6, "SIGINT; all lines before line 6 are done (--from-line 6"),
@@ -206,14 +206,14 @@ mod tests {
             ),
         ] {
             assert_eq!(outcome.resume_line(), Some(line), "{outcome:?}");
-            let failure = outcome.failure().expect("it is incomplete").to_string();
+            let failure = outcome.to_failure().expect("it is incomplete").to_string();
             assert!(failure.contains(said), "{failure}");
             let summary: serde_json::Value =
                 serde_json::from_str(&outcome.summary(OutputFormat::Json)).expect("it is JSON");
             assert_eq!(summary["from_line"], line);
         }
         let mut done = ended(ImportStopReason::Read, 5, &[], 6);
-        assert!(done.failure().is_none());
+        assert!(done.to_failure().is_none());
         done.remarks.push("line 1 named the columns".into());
         assert_eq!(
             done.summary(OutputFormat::Text),

@@ -25,7 +25,7 @@ pub(crate) struct ImportRecord {
 
 impl ImportRecord {
     /// A record that rejects the file from `line` on; 0 means the whole file.
-    pub(crate) fn rejected(line: u64, why: String) -> Self {
+    pub(crate) fn file_rejection(line: u64, why: String) -> Self {
         Self { line, next_line: line, pair: Err(ImportReadError::File(why)) }
     }
 }
@@ -56,7 +56,7 @@ enum LineFormat {
 
 impl ImportRecordReader {
     /// Opens `file`, whose bytes come from `source`. Errors include advice.
-    pub(crate) fn open(
+    pub(crate) fn open_import_file(
         source: Box<dyn Read + Send>,
         file: &Path,
         reading: &ImportParseOptions,
@@ -71,8 +71,8 @@ impl ImportRecordReader {
             RecordSource::Lines { .. } => 1,
         };
         let from_line = reading.first_line().max(first_line);
-        source.lines().skip_to(from_line).map_err(|error| error.to_string())?;
-        if source.lines().next_line_number() < from_line {
+        source.line_reader().skip_to(from_line).map_err(|error| error.to_string())?;
+        if source.line_reader().next_line_number() < from_line {
             return Err(format!("the file ends before line {from_line}"));
         }
         Ok(Self { source, letters: Utf8Validator::default() })
@@ -86,7 +86,7 @@ impl ImportRecordReader {
             RecordSource::Lines { lines, kind, line } => {
                 line.clear();
                 let read = lines.read_line(line)?;
-                read.map(|read| read.and_then(|()| kind.parse(number, line, &mut self.letters)))
+                read.map(|read| read.and_then(|()| kind.parse_line(number, line, &mut self.letters)))
             }
         };
         let Some(pair) = pair else { return Ok(None) };
@@ -99,16 +99,16 @@ impl ImportRecordReader {
 
     /// The number of the line that the next record begins with.
     pub(crate) fn next_line(&mut self) -> u64 {
-        self.source.lines().next_line_number()
+        self.source.line_reader().next_line_number()
     }
 
     /// Whether part of the next record is buffered.
     pub(crate) fn has_buffered_input(&mut self) -> bool {
-        self.source.lines().has_buffered_input()
+        self.source.line_reader().has_buffered_input()
     }
 
     /// Remarks for the user on how the file was parsed.
-    pub(crate) fn remarks(&self) -> Vec<String> {
+    pub(crate) fn parsing_remarks(&self) -> Vec<String> {
         let (columns, blanks) = match &self.source {
             RecordSource::Table(table) => (table.columns.remark.clone(), table.blanks.kept),
             RecordSource::Lines { kind: LineFormat::Word(blanks), .. } => (None, blanks.kept),
@@ -122,9 +122,9 @@ impl ImportRecordReader {
 }
 
 impl RecordSource {
-    fn lines(&mut self) -> &mut LineReader<Text> {
+    fn line_reader(&mut self) -> &mut LineReader<Text> {
         match self {
-            Self::Table(table) => table.rows.lines(),
+            Self::Table(table) => table.rows.line_reader(),
             Self::Lines { lines, .. } => lines,
         }
     }
@@ -132,7 +132,7 @@ impl RecordSource {
 
 impl LineFormat {
     /// Parses line `number`.
-    fn parse(
+    fn parse_line(
         &mut self,
         number: u64,
         line: &[u8],
@@ -141,17 +141,19 @@ impl LineFormat {
         match self {
             Self::Raw(format) => parse_raw(*format, number, line.strip_suffix(b"\n").unwrap_or(line))
                 .map_err(ImportReadError::Line),
-            Self::Json => match letters.validate(line)?.trim() {
+            Self::Json => match letters.validate_line(line)?.trim() {
                 "" => Ok(None),
                 text => parse_json(text).map(Some).map_err(ImportReadError::Line),
             },
-            Self::Word(blanks) => match letters.validate(strip_line_ending(line))? {
+            Self::Word(blanks) => match letters.validate_line(strip_line_ending(line))? {
                 text if text.trim().is_empty() => Ok(None),
                 text if text.contains(['\r', '\n']) => Err(ImportReadError::File(
                     "a carriage return or a line feed stands within the line and may end it; --raw keeps it"
                         .into(),
                 )),
-                text => Ok(Some((blanks.apply(text, false)?.into(), number.to_string().into()))),
+                text => {
+                    Ok(Some((blanks.apply_whitespace_policy(text, false)?.into(), number.to_string().into())))
+                }
             },
         }
     }
@@ -200,9 +202,12 @@ fn open_text(
         Some(KvFileFormat::Tsv) if reading.delimiter.is_none() => &b"\t"[..],
         _ => SEPARATORS,
     };
-    let ends =
-        LineEnding::detect(text.peek(|head| LineEnding::try_detect(head, separators).is_some()), separators);
-    let first = first_line(text.peek(|head| first_line(head, ends).ends_with(&[ends.last_byte()])), ends);
+    let ends = LineEnding::detect_line_ending(
+        text.peek_until(|head| LineEnding::try_detect(head, separators).is_some()),
+        separators,
+    );
+    let first =
+        first_line(text.peek_until(|head| first_line(head, ends).ends_with(&[ends.last_byte()])), ends);
     let first = strip_line_ending(first).to_vec();
     let format = match format {
         Some(format) => format,
@@ -240,7 +245,7 @@ fn open_table(
     let is_enough = |head: &[u8]| {
         columns::first_lines(head, ends).is_some() || is_plain && columns::has_data_line(head, ends)
     };
-    let head = text.peek(is_enough);
+    let head = text.peek_until(is_enough);
     let head = columns::first_lines(head, ends).unwrap_or(head);
     let columns = columns::detect_layout(head, ends, format, is_plain, reading)?;
     let is_plain = is_plain && !columns.has_header;
@@ -277,7 +282,7 @@ fn detect_format(
     if columns::has_data_line(&[first, b"\n"].concat(), LineEnding::LineFeed) {
         return Ok(KvFileFormat::Tsv);
     }
-    let head = text.peek(|head| columns::first_lines(head, ends).is_some());
+    let head = text.peek_until(|head| columns::first_lines(head, ends).is_some());
     let head = columns::first_lines(head, ends).unwrap_or(head);
     if columns::has_known_header(head, ends, reading) {
         return Ok(KvFileFormat::Csv);

@@ -35,12 +35,12 @@ impl<R: Read> CsvRowReader<R> {
         Self { lines, delimiter, parser, raw, text, cells, ends }
     }
 
-    pub(super) fn lines(&mut self) -> &mut LineReader<R> {
+    pub(super) fn line_reader(&mut self) -> &mut LineReader<R> {
         &mut self.lines
     }
 
     /// The raw bytes of the current row.
-    pub(super) fn raw(&self) -> &[u8] {
+    pub(super) fn raw_row(&self) -> &[u8] {
         &self.raw
     }
 
@@ -232,12 +232,12 @@ mod tests {
 
     fn rows(text: &str, delimiter: u8) -> Result<Vec<Row>, ImportReadError> {
         let mut rows = CsvRowReader::new(
-            LineReader::new(text.as_bytes(), LineEnding::detect(text.as_bytes(), SEPARATORS)),
+            LineReader::new(text.as_bytes(), LineEnding::detect_line_ending(text.as_bytes(), SEPARATORS)),
             delimiter,
         );
         let mut all = Vec::new();
         loop {
-            let number = rows.lines().next_line_number();
+            let number = rows.line_reader().next_line_number();
             match rows.read_row().expect("memory can be read") {
                 None => return Ok(all),
                 Some(Err(fault)) => return Err(fault),

@@ -31,7 +31,7 @@ impl<R: Read> TablePairReader<R> {
             None => None,
             Some(Err(fault)) => Some(Err(fault)),
             Some(Ok(())) => {
-                let is_text = letters.validate(self.rows.raw()).map(|_| ());
+                let is_text = letters.validate_line(self.rows.raw_row()).map(|_| ());
                 Some(is_text.and_then(|()| self.current_pair()))
             }
         })
@@ -75,7 +75,7 @@ impl<R: Read> TablePairReader<R> {
         // Already validated as UTF-8.
         let text = String::from_utf8_lossy(text);
         if !is_quoted {
-            let text = self.blanks.apply(&text, self.columns.is_padded)?;
+            let text = self.blanks.apply_whitespace_policy(&text, self.columns.is_padded)?;
             return Ok(if self.is_csv { strip_formula_escape(text) } else { text }.into());
         }
         if self.is_plain && !text.contains(['\t', '\r', '\n', '"']) {
@@ -102,7 +102,11 @@ pub(super) struct WhitespaceTrimmer {
 
 impl WhitespaceTrimmer {
     /// Applies the policy to `text`; with `is_padded`, one leading space belongs to the delimiter.
-    pub(super) fn apply<'t>(&mut self, text: &'t str, is_padded: bool) -> Result<&'t str, ImportReadError> {
+    pub(super) fn apply_whitespace_policy<'t>(
+        &mut self,
+        text: &'t str,
+        is_padded: bool,
+    ) -> Result<&'t str, ImportReadError> {
         let trimmed = text.trim_matches([' ', '\t']);
         if trimmed.len() == text.len() {
             return Ok(text);

@@ -30,9 +30,9 @@ pub(super) fn open_decoded(
 ) -> Result<(Text, bool), String> {
     let mut source = LookaheadReader::new(source);
     // Do not wait for more input after a short typed line.
-    let head = source.peek(|head| head.len() >= 16 || head.contains(&b'\n'));
+    let head = source.peek_until(|head| head.len() >= 16 || head.contains(&b'\n'));
     if head.starts_with(b"PK\x03\x04") {
-        return Err(describe_archive(source.peek(|head| head.len() >= ARCHIVE_BYTES)).into());
+        return Err(describe_archive(source.peek_until(|head| head.len() >= ARCHIVE_BYTES)).into());
     }
     if let Some((_, what)) = BINARY_SIGNATURES.iter().find(|(start, _)| head.starts_with(start)) {
         return Err((*what).into());
@@ -91,7 +91,7 @@ impl<R: Read> Utf8Transcoder<R> {
     }
 
     /// Decodes what comes next into `text`.
-    fn decode(&mut self) -> io::Result<()> {
+    fn decode_next_chunk(&mut self) -> io::Result<()> {
         let read = self.rest.read(&mut self.bytes)?;
         let room = self.decoder.max_utf8_buffer_length_without_replacement(read);
         self.text.resize(room.expect("a buffer's text fits into memory"), 0);
@@ -113,7 +113,7 @@ impl<R: Read> Utf8Transcoder<R> {
 impl<R: Read> Read for Utf8Transcoder<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.read == self.text.len() && self.state == TranscoderState::Decoding {
-            self.decode()?;
+            self.decode_next_chunk()?;
         }
         if self.read == self.text.len() && self.state == TranscoderState::Malformed {
             let name = self.decoder.encoding().name();
@@ -135,7 +135,7 @@ pub(super) struct Utf8Validator {
 
 impl Utf8Validator {
     /// Returns `line` as text, or an error with the likely encoding.
-    pub(super) fn validate<'l>(&mut self, line: &'l [u8]) -> Result<&'l str, ImportReadError> {
+    pub(super) fn validate_line<'l>(&mut self, line: &'l [u8]) -> Result<&'l str, ImportReadError> {
         let text = match std::str::from_utf8(line) {
             Ok(text) if !text.contains('\0') => text,
             Ok(_) => return Err(ImportReadError::File(explain_nul(line))),
@@ -250,8 +250,8 @@ mod tests {
         let why = |lines: &[&[u8]]| {
             let mut letters = Utf8Validator::default();
             let (last, others) = lines.split_last().expect("a line");
-            assert!(others.iter().all(|line| letters.validate(line).is_ok()));
-            match letters.validate(last) {
+            assert!(others.iter().all(|line| letters.validate_line(line).is_ok()));
+            match letters.validate_line(last) {
                 Err(ImportReadError::File(why)) => why,
                 other => panic!("{other:?}"),
             }
