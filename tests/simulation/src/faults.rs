@@ -4,7 +4,7 @@ use crate::fleet::{Fleet, host};
 use crate::http::{Mishaps, SharedMishaps};
 use crate::lock;
 use crate::plan::{Stream, seed_of};
-use raftstore::{DiskFault, LinkConfig, PowerLossEffect};
+use raftstore::{DiskFault, InterruptedOperationOutcome, LinkConfig};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
@@ -137,8 +137,11 @@ impl Faults {
                 }
             }
             Kind::DieAt => {
-                let effect =
-                    if self.rng.random_bool(0.5) { PowerLossEffect::Lost } else { PowerLossEffect::Done };
+                let effect = if self.rng.random_bool(0.5) {
+                    InterruptedOperationOutcome::Lost
+                } else {
+                    InterruptedOperationOutcome::Done
+                };
                 fleet.doom(node);
                 fleet.disk(node).die_at(self.rng.random_range(0..200), effect);
             }

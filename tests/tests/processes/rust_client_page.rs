@@ -188,7 +188,7 @@ async fn run_plain_examples(outside: &OutsideCrate, program: &Path, cluster: &mu
 /// What a token for `stock/`, `orders/` and `locks/` may not do fails with a message that names the key, also in a transaction.
 async fn refusals_name_the_key(outside: &OutsideCrate, secured: &Cluster) {
     let token = std::fs::read_to_string(outside.path("shop.token")).expect("the token");
-    let builder = Client::builder().token(token).authority(outside.path("authority.pem"));
+    let builder = Client::builder().token(token).tls_ca_file(outside.path("authority.pem"));
     let client = builder.seeds(secured.seeds()).connect().await.expect("a client");
     let put = client.try_transact(async |t| {
         t.scan(Range::prefix("stock/")).collect(9).await?;

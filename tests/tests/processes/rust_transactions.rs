@@ -228,7 +228,7 @@ async fn a_false_condition_ends_the_transaction(client: &Client) {
     assert_eq!(write(first.fence(), "first").await, Ok(()));
     first.release().await.expect("a release");
     let second = lock.acquire().await.expect("a free lock");
-    assert_eq!(write(lock.fence(second.token()), "second").await, Ok(()));
+    assert_eq!(write(lock.fence_for_token(second.token()), "second").await, Ok(()));
     assert!(
         !client
             .transaction()

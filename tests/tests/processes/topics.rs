@@ -147,7 +147,10 @@ async fn groups_learn_of_removed_messages() {
     assert_eq!((printed.stdout.as_slice(), printed.stderr.as_str()), (&b"x\n"[..], "LOST bills 18\n"));
 
     let mut events = client(&nodes).await.subscribe("mail").group("g").named("ann");
-    assert_eq!(timeout(PATIENCE, events.receive()).await.expect("in time"), Ok(MessageOrLoss::Lost(20)));
+    assert_eq!(
+        timeout(PATIENCE, events.next_message_or_loss()).await.expect("in time"),
+        Ok(MessageOrLoss::Lost(20))
+    );
     nodes.keep("mail", json!({})).await;
     let mut newcomer = subscribe(&nodes, 1, "mail").await;
     publish(&mut publisher, "mail", 21..=21).await;

@@ -8,7 +8,7 @@ use crate::fleet::host;
 use kvserver::{Node, NodeConfig, NodeDependencies, ServiceHttpHooks};
 use proto::{Level, PROGRAM_HEADER};
 use raftstore::{Clock, Network, SimulatedDisk};
-use service_host::{Access, Failure, Guard, HostEnvironment, LogTail, NodeContext, Services};
+use service_host::{Failure, Guard, HostEnvironment, LogTail, NodeAccessConfig, NodeContext, Services};
 use simulated_http::Http;
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,7 +75,7 @@ fn mount(
             log: Arc::new(LogTail::new(1)),
             playground: None,
             http,
-            access: Access::default(),
+            access: NodeAccessConfig::default(),
             tls: Arc::default(),
         };
         let enabled = catalog::all_services().into_iter().map(|service| {

@@ -72,13 +72,13 @@ impl DatagramNetwork {
 }
 
 impl Sockets for SimulatedSockets {
-    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn StreamListener>>> {
+    fn listen_tcp<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn StreamListener>>> {
         Box::pin(async move {
             Ok(Box::new(DoorListener(self.streams.listen(address).await?)) as Box<dyn StreamListener>)
         })
     }
 
-    fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn DatagramSocket>>> {
+    fn bind_udp<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn DatagramSocket>>> {
         Box::pin(async move {
             Ok(Box::new(self.datagrams.bind(socket_address(address)?)?) as Box<dyn DatagramSocket>)
         })
