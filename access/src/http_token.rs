@@ -6,9 +6,9 @@ pub const COOKIE: &str = "flotilla_token";
 /// Returns the request's bearer token, or the token in the [`COOKIE`]. `header` looks up a header by name.
 pub fn token_from_headers<'a>(header: impl Fn(&'static str) -> Option<&'a [u8]>) -> Option<&'a str> {
     let text = |name| std::str::from_utf8(header(name)?).ok();
-    if let Some(said) = text("authorization") {
+    if let Some(authorization) = text("authorization") {
         // Another scheme, or none, is rejected as an invalid token.
-        let (scheme, token) = said.split_once(' ').unwrap_or(("", said));
+        let (scheme, token) = authorization.split_once(' ').unwrap_or(("", authorization));
         return Some(if scheme.eq_ignore_ascii_case("bearer") { token.trim() } else { "" });
     }
     let mut cookies = text("cookie")?.split(';').filter_map(|cookie| cookie.trim().split_once('='));

@@ -103,7 +103,7 @@ pub(crate) async fn run_with_cleanup<S>(
     mut stop: impl AsyncFnMut() -> S,
 ) -> Result<BenchOutcome<S>> {
     let mut work = pin!(work);
-    let (done, mut told) = tokio::select! {
+    let (done, mut signaled) = tokio::select! {
         // Work that is done counts, even if a signal comes at the same moment.
         biased;
         done = &mut work => (done.map(|()| BenchOutcome::Measured), false),
@@ -120,14 +120,14 @@ pub(crate) async fn run_with_cleanup<S>(
         tokio::select! {
             removed = &mut removing => break removed,
             signal = stop() => {
-                if told {
+                if signaled {
                     return Ok(BenchOutcome::Left(signal, cleanup_hint(own)));
                 }
-                told = true;
+                signaled = true;
                 crate::print_progress("the keys of this run are removed first; again to leave them")?;
             }
-            () = sleep(NOTICE), if !told => {
-                told = true;
+            () = sleep(NOTICE), if !signaled => {
+                signaled = true;
                 crate::print_progress("removes the keys of this run")?;
             }
         }
@@ -156,7 +156,7 @@ mod tests {
         let gate = OperationGate::open();
         let passed = Arc::new(AtomicBool::new(false));
         let (inner, done) = (gate.clone(), passed.clone());
-        let under_way = tokio::spawn(async move {
+        let in_flight = tokio::spawn(async move {
             let pass = inner.acquire_permit().await;
             sleep(Duration::from_secs(3)).await;
             done.store(true, Ordering::Relaxed);
@@ -165,7 +165,7 @@ mod tests {
         sleep(Duration::from_secs(1)).await;
         gate.close().await.expect("it closes in time");
         assert!(passed.load(Ordering::Relaxed));
-        under_way.await.expect("no panic");
+        in_flight.await.expect("no panic");
         timeout(Duration::from_secs(60), gate.acquire_permit()).await.expect_err("it is closed");
         gate.close().await.expect("once more");
     }

@@ -168,12 +168,12 @@ mod tests {
         let dir = Path::new("/data");
         let cluster =
             LocalCluster::new(Path::new("flotilla"), dir, &["groups=4".into()]).expect("free ports");
-        let said: Vec<Vec<&str>> = cluster
+        let node_args: Vec<Vec<&str>> = cluster
             .arguments
             .iter()
             .map(|all| all.iter().map(|argument| argument.to_str().expect("text")).collect())
             .collect();
-        for (arguments, node) in said.iter().zip(1..) {
+        for (arguments, node) in node_args.iter().zip(1..) {
             let after = |flag: &str| {
                 let at = arguments.iter().position(|argument| *argument == flag).expect(flag);
                 arguments[at + 1]
@@ -188,7 +188,7 @@ mod tests {
             assert!(after("--members").contains(&own), "{own}");
             assert_eq!(after("--http-listen"), cluster.http[node - 1]);
         }
-        assert_eq!((said.len(), cluster.pids.len()), (NODES, 0));
+        assert_eq!((node_args.len(), cluster.pids.len()), (NODES, 0));
         let mut cluster = cluster;
         cluster.add_config_file(1, Path::new("/n2.toml"));
         let configured =

@@ -103,7 +103,7 @@ pub struct ClosedOutput;
 fn print_result(line: &str) -> Result<()> {
     match writeln!(std::io::stdout().lock(), "{line}") {
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Err(ClosedOutput.into()),
-        said => said.context("standard output"),
+        result => result.context("standard output"),
     }
 }
 

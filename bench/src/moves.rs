@@ -543,7 +543,8 @@ mod tests {
         let mut seen = IntervalStats::new().expect("a histogram");
         seen.written = VecDeque::from([at(0)]);
         [100, 200, 210, 240].into_iter().for_each(|ms| seen.record_write_time(at(ms)));
-        let switch = |asked, served| ShardCutover { freeze_requested_at: at(asked), served_at: at(served) };
+        let switch =
+            |requested, served| ShardCutover { freeze_requested_at: at(requested), served_at: at(served) };
         assert_eq!(seen.gap_at(&switch(205, 230)), Some(Duration::from_millis(30)));
         assert_eq!(seen.gap_at(&switch(195, 199)), Some(Duration::from_millis(100)));
         assert_eq!(seen.gap_at(&switch(205, 240)), None);

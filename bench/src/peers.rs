@@ -230,10 +230,10 @@ fn print_summary(
         let peak = ProcessUsage::read(peer.pids())?.memory_peak_bytes;
         memory.push((peer.name(), peak));
     }
-    let said: Vec<String> = memory.iter().map(|(name, peak)| format!("{name} {} MiB", peak >> 20)).collect();
-    let said = said.join(", ");
+    let peaks: Vec<String> = memory.iter().map(|(name, peak)| format!("{name} {} MiB", peak >> 20)).collect();
+    let peaks = peaks.join(", ");
     match output {
-        OutputFormat::Table => crate::print_result(&format!("\npeak memory of all processes: {said}"))?,
+        OutputFormat::Table => crate::print_result(&format!("\npeak memory of all processes: {peaks}"))?,
         OutputFormat::Json => {
             for (name, peak) in memory {
                 crate::print_result(
@@ -242,7 +242,7 @@ fn print_summary(
             }
         }
     }
-    facts.push(report_property("peak memory of all processes", said));
+    facts.push(report_property("peak memory of all processes", peaks));
     let plots = comparison.plots();
     let tables = vec![("Ratios of the rounds".to_owned(), ratios), ("Measured".to_owned(), comparison.table)];
     Ok(HtmlReport { title: "flotilla beside its peers".to_owned(), facts, plots, tables })
@@ -267,16 +267,16 @@ async fn start_systems(
 
 /// Writes every key once and returns the system's description.
 async fn fill_system(peer: &RunningSystem, args: &PeersArgs) -> Result<String> {
-    let doors = peer.connect().await?;
-    let door = doors.natives[0].clone();
+    let connections = peer.connect().await?;
+    let client = connections.natives[0].clone();
     let put = move |key: String, value: Vec<u8>| {
-        let mut door = door.clone();
-        async move { door.put(&key, &value).await }
+        let mut client = client.clone();
+        async move { client.put(&key, &value).await }
     };
     let keys = KeyGenerator::new(args.keys, KeyDistribution::Uniform)?;
     let filled = fill_keys(keys, usize::try_from(args.value_bytes)?, FILLERS, put).await;
     filled.with_context(|| format!("cannot fill {}", peer.name()))?;
-    Ok(doors.about)
+    Ok(connections.about)
 }
 
 /// Each system in turn, round by round.
@@ -319,8 +319,8 @@ async fn measure_system(
     workload: ComparisonWorkload,
     in_flight: u32,
 ) -> Result<Option<RoundSample>> {
-    let doors = peer.connect().await?;
-    let natives = &doors.natives;
+    let connections = peer.connect().await?;
+    let natives = &connections.natives;
     if workload.is_coordination() && matches!(peer, RunningSystem::Redis(_)) {
         return Ok(None);
     }
@@ -342,7 +342,7 @@ async fn measure_system(
             let keys = KeyGenerator::new(args.keys, KeyDistribution::Uniform)?;
             let mut workers = Vec::new();
             for index in 0..in_flight {
-                let Some(store) = doors.connection_for_worker(workload.is_http(), index).await? else {
+                let Some(store) = connections.connection_for_worker(workload.is_http(), index).await? else {
                     return Ok(None);
                 };
                 let value_bytes = usize::try_from(args.value_bytes)?;

@@ -137,13 +137,13 @@ fn loopback_pair() -> Result<(BlockingStream, BlockingStream)> {
 
 /// What a client waits for where one thread leads and two follow.
 fn time_replicated_writes(paths: &[PathBuf; 3]) -> Result<Vec<Duration>> {
-    let (client, asked) = loopback_pair()?;
+    let (client, leader_conn) = loopback_pair()?;
     let ((one, far_one), (other, far_other)) = (loopback_pair()?, loopback_pair()?);
     let [leads, first, second] = paths.each_ref().map(|path| SyncProbeFile::create(path));
     let (leads, first, second) = (leads?, first?, second?);
     std::thread::scope(|scope| {
         let replicas = [
-            scope.spawn(|| run_probe_leader(asked, [one, other], leads)),
+            scope.spawn(|| run_probe_leader(leader_conn, [one, other], leads)),
             scope.spawn(|| run_probe_follower(far_one, first)),
             scope.spawn(|| run_probe_follower(far_other, second)),
         ];

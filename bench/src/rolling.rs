@@ -218,14 +218,14 @@ async fn verify_and_print(
     troubles: &mut FailureLog,
 ) -> Result<()> {
     let wrong = check::verify_keys_on_all_nodes(cluster, keys).await?;
-    let said = format!(
+    let summary = format!(
         "{} keys read through each of {NODES} nodes: {} not as acknowledged\n",
         keys.len(),
         wrong.count
     );
     let object =
         json!({"kind": "check", "cluster": name, "keys": keys.len(), "nodes": NODES, "wrong": wrong.count});
-    output.print(&said, Some(&object.to_string()))?;
+    output.print(&summary, Some(&object.to_string()))?;
     troubles.merge(wrong, &format!("{name} cluster, at the end"));
     Ok(())
 }

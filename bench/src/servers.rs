@@ -232,8 +232,8 @@ impl ServerProcesses {
     async fn stop_all(mut self, time: Duration) -> Result<()> {
         let mut result = Ok(());
         for server in &self.running {
-            let told = send_signal(&server.child, Signal::TERM);
-            result = result.and(told.with_context(|| format!("cannot stop {}", server.name)));
+            let signaled = send_signal(&server.child, Signal::TERM);
+            result = result.and(signaled.with_context(|| format!("cannot stop {}", server.name)));
         }
         let until = Instant::now() + time;
         for ServerProcess { name, child, .. } in &mut self.running {

@@ -27,9 +27,9 @@ pub(crate) struct ThreadTimer {
 
 impl ThreadTimer {
     pub(crate) fn start() -> Result<Self> {
-        let (alarms, asked) = mpsc::channel();
+        let (alarms, requests) = mpsc::channel();
         let thread = std::thread::Builder::new().name("bench-timer".to_owned());
-        thread.spawn(move || run_timer_thread(&asked)).context("cannot start the timer's thread")?;
+        thread.spawn(move || run_timer_thread(&requests)).context("cannot start the timer's thread")?;
         Ok(Self { alarms })
     }
 }
@@ -46,7 +46,7 @@ impl Timer for ThreadTimer {
 }
 
 /// Wakes each waiter at its instant. A worker waits for one instant at a time, so alarms never outnumber workers.
-fn run_timer_thread(asked: &Receiver<WakeupRequest>) {
+fn run_timer_thread(requests: &Receiver<WakeupRequest>) {
     // The number distinguishes alarms that are due at the same instant.
     let mut alarms: BTreeMap<(Instant, u64), oneshot::Sender<()>> = BTreeMap::new();
     let mut count = 0;
@@ -62,8 +62,8 @@ fn run_timer_thread(asked: &Receiver<WakeupRequest>) {
         }
         let next = alarms.first_key_value().map(|((moment, _), _)| *moment);
         let alarm = match next {
-            Some(moment) => asked.recv_timeout(moment.saturating_duration_since(now)),
-            None => asked.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            Some(moment) => requests.recv_timeout(moment.saturating_duration_since(now)),
+            None => requests.recv().map_err(|_| RecvTimeoutError::Disconnected),
         };
         match alarm {
             Ok(WakeupRequest { moment, wake }) => {

@@ -91,15 +91,15 @@ async fn measure(nodes: &[String], args: &WatchArgs, client: &Client, gate: &Ope
         put??;
     }
     let mut all = LatencyStats::new()?;
-    let heard = async {
-        while let Some(heard) = hearing.join_next().await {
-            for latency in heard?? {
+    let collected = async {
+        while let Some(collected) = hearing.join_next().await {
+            for latency in collected?? {
                 all.record(latency, 0)?;
             }
         }
         anyhow::Ok(())
     };
-    timeout(LATE, heard).await.context("some changes were never delivered")??;
+    timeout(LATE, collected).await.context("some changes were never delivered")??;
     drop(idle);
     let [median, most, last] = [0.5, 0.99, 1.0].map(|quantile| all.quantile_ms(quantile));
     print_result(&format!(
@@ -150,8 +150,8 @@ async fn collect_latencies(mut stream: Response, sent: SendTimes, count: usize) 
             else {
                 continue;
             };
-            let told: Value = serde_json::from_str(data.1.trim_end())?;
-            for change in told["changes"].as_array().into_iter().flatten() {
+            let notification: Value = serde_json::from_str(data.1.trim_end())?;
+            for change in notification["changes"].as_array().into_iter().flatten() {
                 let key = change["key"].as_str().context("a change has a key")?;
                 let number: usize = key.strip_prefix(PREFIX).context("a key of this run")?.parse()?;
                 let at = *sent

@@ -41,14 +41,14 @@ impl Credentials {
     /// [`Error::Config`] if the token is malformed. The error does not include the token.
     pub fn with_token(self, token: &str) -> Result<Self, Error> {
         let is_plain = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
-        let said = HeaderValue::try_from(format!("Bearer {token}")).ok().filter(|_| is_plain);
-        let mut said = said.ok_or_else(|| Error::Config {
+        let header_value = HeaderValue::try_from(format!("Bearer {token}")).ok().filter(|_| is_plain);
+        let mut header_value = header_value.ok_or_else(|| Error::Config {
             field: "token",
             reason: "expected fl_name_ and hexadecimal digits; this text is empty or has another form"
                 .to_owned(),
         })?;
-        said.set_sensitive(true);
-        Ok(Self { token: Some(said), ..self })
+        header_value.set_sensitive(true);
+        Ok(Self { token: Some(header_value), ..self })
     }
 
     /// Enables TLS and trusts node certificates signed by an authority in this file.

@@ -49,9 +49,9 @@ impl DnsCache {
     }
 
     pub(crate) async fn resolve_host(self, name: String) -> DnsResult {
-        let (before, mut under_way) = self.start_lookup(&name);
+        let (before, mut in_flight) = self.start_lookup(&name);
         let found = async move {
-            match under_way.wait_for(Option::is_some).await {
+            match in_flight.wait_for(Option::is_some).await {
                 Ok(found) => found.clone().expect("it was waited for"),
                 Err(_) => Err("its look-up was lost".to_owned()),
             }
@@ -66,11 +66,11 @@ impl DnsCache {
     fn start_lookup(&self, name: &str) -> (Vec<SocketAddr>, watch::Receiver<Option<DnsResult>>) {
         let mut names = lock_ignoring_poison(&self.known);
         let known = names.entry(name.to_owned()).or_default();
-        if let Some(under_way) = &known.in_flight {
-            return (known.addresses.clone(), under_way.clone());
+        if let Some(in_flight) = &known.in_flight {
+            return (known.addresses.clone(), in_flight.clone());
         }
-        let (tell, told) = watch::channel(None);
-        known.in_flight = Some(told.clone());
+        let (sender, receiver) = watch::channel(None);
+        known.in_flight = Some(receiver.clone());
         let (names, name) = (self.clone(), name.to_owned());
         drop(tokio::task::spawn_blocking(move || {
             let found = (names.look_up)(&name).map_err(|error| error.to_string());
@@ -84,9 +84,9 @@ impl DnsCache {
                     known.addresses.clone_from(addresses);
                 }
             }
-            tell.send_replace(Some(found));
+            sender.send_replace(Some(found));
         }));
-        (known.addresses.clone(), told)
+        (known.addresses.clone(), receiver)
     }
 }
 
@@ -102,8 +102,8 @@ mod tests {
     async fn a_dead_name_server_holds_up_one_name() {
         let at = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
         let (answer, answers) = mpsc::channel::<u16>();
-        let (answers, asked) = (Mutex::new(answers), Arc::new(AtomicUsize::new(0)));
-        let count = asked.clone();
+        let (answers, lookups) = (Mutex::new(answers), Arc::new(AtomicUsize::new(0)));
+        let count = lookups.clone();
         let names = DnsCache::with_resolver(move |name| {
             if name == "other" {
                 return Ok(vec![at(1)]);
@@ -117,7 +117,7 @@ mod tests {
             assert!(timeout(Duration::from_millis(20), find("dead")).await.is_err());
         }
         assert_eq!(find("other").await, Ok(vec![at(1)]));
-        assert_eq!(asked.load(Ordering::SeqCst), 1);
+        assert_eq!(lookups.load(Ordering::SeqCst), 1);
         answer.send(7).unwrap();
         assert_eq!(find("dead").await, Ok(vec![at(7)]));
         // The next look-up hangs again, and the one after the server is gone fails.

@@ -349,8 +349,8 @@ mod tests {
     fn limits_are_the_nodes() {
         let limits = |json: &str| parse(json.as_bytes()).expect("a good description").limits;
         assert_eq!(limits(GOOD), Limits::default());
-        let said = GOOD.replacen("\"shards\"", "\"limits\":{\"value_bytes_max\":7},\"shards\"", 1);
-        assert_eq!(limits(&said), Limits { value_bytes_max: 7, ..Limits::default() });
+        let body = GOOD.replacen("\"shards\"", "\"limits\":{\"value_bytes_max\":7},\"shards\"", 1);
+        assert_eq!(limits(&body), Limits { value_bytes_max: 7, ..Limits::default() });
     }
 
     /// Gaps, overlaps, ranges and counts out of bounds are refused with the reason.

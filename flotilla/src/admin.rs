@@ -273,13 +273,13 @@ async fn send_to_first_reachable(
 }
 
 /// Warns on stderr if the node is slow to respond.
-async fn warn_if_slow<T>(node: &str, time_max: Duration, asked: impl Future<Output = T>) -> T {
-    let mut asked = pin!(asked);
-    match timeout(SLOW_RESPONSE_NOTICE, &mut asked).await {
+async fn warn_if_slow<T>(node: &str, time_max: Duration, request: impl Future<Output = T>) -> T {
+    let mut request = pin!(request);
+    match timeout(SLOW_RESPONSE_NOTICE, &mut request).await {
         Ok(answer) => answer,
         Err(_) => {
             tracing::warn!("{node} has not answered yet, waiting up to {} s", time_max.as_secs());
-            asked.await
+            request.await
         }
     }
 }

@@ -318,9 +318,9 @@ async fn check_backup(folder: &Path, output: OutputFormat) -> Result<(), Failure
             tokio::task::yield_now().await;
         }
     }
-    let Manifest { keys: told, taken, .. } = &chain[0].manifest;
-    if keys != *told {
-        return Err(Failure::Failed(format!("{} holds {keys} keys, not {told}", folder.display())));
+    let Manifest { keys: expected_keys, taken, .. } = &chain[0].manifest;
+    if keys != *expected_keys {
+        return Err(Failure::Failed(format!("{} holds {keys} keys, not {expected_keys}", folder.display())));
     }
     let text = format!("{keys} keys as of {taken}, in {} good backups", chain.len());
     Ok(output.write_text_or_json(text, json!({"keys": keys, "taken": taken, "backups": chain.len()}))?)

@@ -210,8 +210,8 @@ mod tests {
             ("n1=a,,b", "missing"),
             ("n1=a:1", "leave the port out"),
         ] {
-            let said = parse_node(text).expect_err(text);
-            assert!(said.contains(why), "{text}: {said}");
+            let error = parse_node(text).expect_err(text);
+            assert!(error.contains(why), "{text}: {error}");
         }
     }
 

@@ -210,13 +210,13 @@ impl Config {
             let (_, port) = split_host_port(seed).map_err(|why| format!("join {why}"))?;
             ensure_field(port > 0, "join", || format!("needs a port to connect to, not 0: \"{seed}\""))?;
         }
-        for (field, told, listen) in [
+        for (field, advertised, listen) in [
             ("peer_advertise", &self.peer_advertise, &self.peer_listen),
             ("http_advertise", &self.http_advertise, &self.http_listen),
         ] {
-            if !told.is_empty() {
+            if !advertised.is_empty() {
                 ensure_field(!is_first, field, || "must be left out when members lists this node".into())?;
-                let (_, port) = split_host_port(told).map_err(|why| format!("{field} {why}"))?;
+                let (_, port) = split_host_port(advertised).map_err(|why| format!("{field} {why}"))?;
                 ensure_field(port > 0, field, || "needs a port that others can connect to, not 0".into())?;
             } else if !is_first {
                 let (host, _) = split_host_port(listen)?;
@@ -259,7 +259,9 @@ impl Config {
 
     /// This node's address if `members` does not list it.
     fn advertised_address(&self) -> Address {
-        let or = |told: &String, listen: &String| if told.is_empty() { listen } else { told }.clone();
+        let or = |advertised: &String, listen: &String| {
+            if advertised.is_empty() { listen } else { advertised }.clone()
+        };
         Address {
             peer: or(&self.peer_advertise, &self.peer_listen),
             http: or(&self.http_advertise, &self.http_listen),

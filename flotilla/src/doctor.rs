@@ -148,13 +148,14 @@ async fn probe_node(reader: &ReqwestNodeFetcher, address: &str) -> NodeProbeResu
 }
 
 /// The offset of a clock that read `told` between the local times `before` and `after`; `None` if the node reported no time.
-fn estimate_clock_offset(before: u64, told: u64, after: u64) -> Option<MeasuredClockOffset> {
-    let [before, told_ms, after] = [before, told, after].map(|ms| i64::try_from(ms).unwrap_or(i64::MAX));
+fn estimate_clock_offset(before: u64, reported: u64, after: u64) -> Option<MeasuredClockOffset> {
+    let [before, reported_ms, after] =
+        [before, reported, after].map(|ms| i64::try_from(ms).unwrap_or(i64::MAX));
     let took = after.saturating_sub(before).max(0);
     // Both clocks round to milliseconds.
     let within_ms = took / 2 + 1;
-    (told > 0).then(|| MeasuredClockOffset {
-        ms: told_ms.saturating_sub(before).saturating_sub(took / 2),
+    (reported > 0).then(|| MeasuredClockOffset {
+        ms: reported_ms.saturating_sub(before).saturating_sub(took / 2),
         within_ms,
     })
 }

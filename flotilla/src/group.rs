@@ -59,8 +59,8 @@ pub(crate) enum GroupCommand {
 }
 
 /// Runs the command.
-pub(crate) async fn run(asked: AdminCommandArgs<GroupCommand>) -> Result<(), Failure> {
-    let AdminCommandArgs { admin, command } = asked;
+pub(crate) async fn run(args: AdminCommandArgs<GroupCommand>) -> Result<(), Failure> {
+    let AdminCommandArgs { admin, command } = args;
     match command {
         GroupCommand::Add { count, ids, weight } => {
             let body = match ids {

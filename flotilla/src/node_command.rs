@@ -58,8 +58,8 @@ fn parse_dead_after(text: &str) -> Result<Duration, String> {
 }
 
 /// Runs the command.
-pub(crate) async fn run(asked: AdminCommandArgs<NodeCommand>) -> Result<(), Failure> {
-    let AdminCommandArgs { admin, command } = asked;
+pub(crate) async fn run(args: AdminCommandArgs<NodeCommand>) -> Result<(), Failure> {
+    let AdminCommandArgs { admin, command } = args;
     let (asking, done) = match command {
         NodeCommand::List => {
             return admin::request_and_print(&admin, AdminRequest::get("/v1/cluster/map"), format_nodes)
@@ -96,10 +96,10 @@ fn format_dead_after(ms: u64) -> String {
 }
 
 fn format_nodes(map: &ControllerMapJson) -> String {
-    let said = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
+    let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
     let rows = map.nodes.iter().map(|of| {
         let (id, weight) = (format!("n{}", of.id), of.weight.to_string());
-        vec![id, of.state.clone(), said(&of.http), said(&of.peer), said(&of.zone), weight]
+        vec![id, of.state.clone(), or_dash(&of.http), or_dash(&of.peer), or_dash(&of.zone), weight]
     });
     let nodes = format_table(&["NODE", "STATE", "ADDRESS", "PEER ADDRESS", "ZONE", "WEIGHT"], rows);
     let (epoch, dead_after) = (map.shard_map.epoch, format_dead_after(map.settings.dead_after_ms));
@@ -130,9 +130,9 @@ mod tests {
     /// Times are printed as precisely as given, and too short ones are rejected.
     #[test]
     fn silences() {
-        for (text, said) in [("30s", "30s"), ("5500ms", "5500ms"), ("10m", "10m0s")] {
+        for (text, expected) in [("30s", "30s"), ("5500ms", "5500ms"), ("10m", "10m0s")] {
             let ms = parse_dead_after(text).expect(text).as_millis() as u64;
-            assert_eq!(format_dead_after(ms), said);
+            assert_eq!(format_dead_after(ms), expected);
         }
         for bad in ["0", "0ms", "soon", "1s", "4999ms"] {
             parse_dead_after(bad).expect_err(bad);

@@ -88,9 +88,9 @@ impl StartupWaitTimers {
     }
 }
 
-fn describe_closed_listener(door: &PartStatus) -> String {
-    let why = door.last_failure.as_deref().unwrap_or("it has not started yet");
-    format!("the {} endpoint of service {} does not listen: {why}", door.name, door.service)
+fn describe_closed_listener(listener: &PartStatus) -> String {
+    let why = listener.last_failure.as_deref().unwrap_or("it has not started yet");
+    format!("the {} endpoint of service {} does not listen: {why}", listener.name, listener.service)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -57,8 +57,8 @@ pub(crate) async fn run(args: ReadyArgs) -> Result<ExitCode, Failure> {
 /// Why it was not ready at the deadline.
 async fn wait_until_ready(http: &reqwest::Client, node: &str, until: Instant) -> Result<(), String> {
     let mut missing = "did not answer in time".to_owned();
-    while let Ok(asked) = timeout_at(until, probe(http, node)).await {
-        match asked {
+    while let Ok(result) = timeout_at(until, probe(http, node)).await {
+        match result {
             Ok(()) => return Ok(()),
             // Waiting does not fix this.
             Err(cause) if cause.remedy.is_some() => return Err(cause.with_advice()),

@@ -140,10 +140,10 @@ impl ConfigReloader {
         let refused = self.tls.flaw().map(|flaw| format!("others refuse this node's certificate {flaw}"));
         let trouble: Vec<String> = untaken.into_iter().chain(refused).collect();
         let trouble = trouble.join("; ");
-        let is_said = |(said, at): &(String, Instant)| *said == trouble && at.elapsed() < REMINDER;
+        let is_logged = |(logged, at): &(String, Instant)| *logged == trouble && at.elapsed() < REMINDER;
         if trouble.is_empty() {
             self.last_certificate_problem = None;
-        } else if !self.last_certificate_problem.as_ref().is_some_and(is_said) {
+        } else if !self.last_certificate_problem.as_ref().is_some_and(is_logged) {
             tracing::error!("{trouble}");
             self.last_certificate_problem = Some((trouble, Instant::now()));
         }

@@ -91,9 +91,9 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
         }
     };
     match (restored, &mut opened) {
-        (Ok(said), Some(spaces)) => {
+        (Ok(summary), Some(spaces)) => {
             finish_restore(spaces, &mut signals).await?;
-            Ok(write_line(&said)?)
+            Ok(write_line(&summary)?)
         }
         (Err(failure), Some(spaces)) if spaces.has_pending_spaces() => {
             reinstate_space_rules(spaces, &mut signals).await;
@@ -238,12 +238,12 @@ async fn require_empty(
     spaces: &[SpaceJson],
     selection: Option<&SpaceSelection>,
 ) -> Result<(), Failure> {
-    let is_asked = |space: &&SpaceJson| match selection {
+    let is_selected = |space: &&SpaceJson| match selection {
         Some(selection) => selection.writes_to(&space.name),
         // A cluster has tokens from the start.
         None => ![access::SPACE, checkpoint::SPACE].contains(&space.name.as_str()),
     };
-    for SpaceJson { name, .. } in spaces.iter().filter(is_asked) {
+    for SpaceJson { name, .. } in spaces.iter().filter(is_selected) {
         if !own.has_only_node_keys(client, name).await? {
             return Err(Failure::Failed(match selection {
                 Some(_) => format!(

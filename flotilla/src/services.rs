@@ -62,7 +62,7 @@ pub(crate) fn mount_services(
     let client = client::Config { seeds: own_addresses(config), credentials, ..client::Config::default() };
     let http = client::Http::new(&client).map_err(refused)?;
     let http_config = config.http.clone();
-    let (tell, told) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let mount = move |service: Arc<dyn kvserver::Service>| {
         let guard = Arc::new(kvserver::OriginGuard::new(&http_config, service.clone()));
         let (local, remote) = ((service.clone(), tracer.clone()), (Arc::new(http.clone()) as _, client));
@@ -84,10 +84,10 @@ pub(crate) fn mount_services(
             .with_custom_settings(custom_settings);
         let (services, routes) = Services::assemble_with(environment, context, wanted);
         // An aborted start needs no services.
-        drop(tell.send(services));
+        drop(sender.send(services));
         routes
     };
-    Ok((ServiceHttpHooks::new(mount), told))
+    Ok((ServiceHttpHooks::new(mount), receiver))
 }
 
 /// The addresses at which services reach their own node: first the advertised one, which its certificate names, then the

@@ -74,8 +74,8 @@ pub(crate) struct ShardPlanArgs {
 }
 
 /// Runs the command.
-pub(crate) async fn run(asked: AdminCommandArgs<ShardCommand>) -> Result<(), Failure> {
-    let AdminCommandArgs { admin, command } = asked;
+pub(crate) async fn run(args: AdminCommandArgs<ShardCommand>) -> Result<(), Failure> {
+    let AdminCommandArgs { admin, command } = args;
     match command {
         ShardCommand::Map { epoch: None } => {
             admin::request_and_print(&admin, AdminRequest::get("/v1/cluster/map"), format_map).await

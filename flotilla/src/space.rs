@@ -111,12 +111,12 @@ impl SpaceRuleArgs {
 }
 
 /// Runs the command.
-pub(crate) async fn run(asked: AdminCommandArgs<SpaceCommand>) -> Result<(), Failure> {
-    let AdminCommandArgs { admin, command } = asked;
+pub(crate) async fn run(args: AdminCommandArgs<SpaceCommand>) -> Result<(), Failure> {
+    let AdminCommandArgs { admin, command } = args;
     match command {
         SpaceCommand::List => {
-            admin::request_and_print(&admin, AdminRequest::get("/v1/spaces"), |told: &SpacesJson| {
-                format_spaces(&told.spaces)
+            admin::request_and_print(&admin, AdminRequest::get("/v1/spaces"), |response: &SpacesJson| {
+                format_spaces(&response.spaces)
             })
             .await
         }

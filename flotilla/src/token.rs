@@ -110,16 +110,16 @@ fn parse_any_name(name: &str) -> Result<String, String> {
 }
 
 /// Runs the command.
-pub(crate) async fn run(asked: AdminCommandArgs<TokenCommand>) -> Result<(), Failure> {
-    let AdminCommandArgs { admin, command } = asked;
+pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Failure> {
+    let AdminCommandArgs { admin, command } = args;
     match command {
         TokenCommand::Create { name, role, keys, service: services, lasts, goal } => {
             let new = json!({"name": name, "role": role, "keys": keys, "services": services, "lasts_ms": lasts.map(to_millis)});
             issue_token(&admin, AdminRequest::post("/v1/tokens", new), goal).await
         }
         TokenCommand::List => {
-            admin::request_and_print(&admin, AdminRequest::get("/v1/tokens"), |told: &TokensJson| {
-                format_tokens(&told.tokens)
+            admin::request_and_print(&admin, AdminRequest::get("/v1/tokens"), |response: &TokensJson| {
+                format_tokens(&response.tokens)
             })
             .await
         }
@@ -174,8 +174,8 @@ async fn issue_token(
         print_text(&token)?;
         return Err(Failure::Failed(format!("{}, and so was printed", write_failure(&file, &error))));
     }
-    let said = format!("{} is in {}\n", about.name, file.display());
-    admin::print_response(admin, &json!(about).to_string(), || Ok(said))
+    let message = format!("{} is in {}\n", about.name, file.display());
+    admin::print_response(admin, &json!(about).to_string(), || Ok(message))
 }
 
 fn write_failure(file: &Path, error: &io::Error) -> Failure {
@@ -185,7 +185,8 @@ fn write_failure(file: &Path, error: &io::Error) -> Failure {
 /// Runs `flotilla audit`.
 pub(crate) async fn run_audit(args: AuditArgs) -> Result<(), Failure> {
     let asking = AdminRequest::get("/v1/audit").with_param("limit", args.limit);
-    admin::request_and_print(&args.admin, asking, |told: &AuditJson| format_audit_log(&told.deeds)).await
+    admin::request_and_print(&args.admin, asking, |response: &AuditJson| format_audit_log(&response.deeds))
+        .await
 }
 
 fn format_tokens(tokens: &[TokenJson]) -> String {

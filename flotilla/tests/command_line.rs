@@ -28,8 +28,8 @@ fn variables_are_not_repeated() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_flotilla"));
     let refused =
         command.arg("status").env("FLOTILLA_TOKEN", token).output().expect("the binary can be started");
-    let said = String::from_utf8_lossy(&refused.stderr);
-    assert!(said.contains("FLOTILLA_TOKEN is not UTF-8") && !said.contains("secret"), "{said}");
+    let stderr = String::from_utf8_lossy(&refused.stderr);
+    assert!(stderr.contains("FLOTILLA_TOKEN is not UTF-8") && !stderr.contains("secret"), "{stderr}");
 }
 
 /// The help leads from nothing to a first key, and each command's help has examples and its exit codes.
@@ -125,8 +125,9 @@ fn silent_nodes_are_named() {
         let ended = flotilla(&[command, &["--nodes", &node]].concat());
         let stderr = String::from_utf8_lossy(&ended.stderr);
         assert_eq!(ended.status.code(), Some(1), "{command:?}: {stderr}");
-        let said = stderr.lines().next().is_some_and(|line| line.contains(notice) && line.contains(&node));
-        assert!(said && stderr.lines().count() == 2, "{command:?}: {stderr}");
+        let has_notice =
+            stderr.lines().next().is_some_and(|line| line.contains(notice) && line.contains(&node));
+        assert!(has_notice && stderr.lines().count() == 2, "{command:?}: {stderr}");
     }
 }
 

@@ -345,11 +345,11 @@ impl Node {
             stopping: AtomicBool::new(false),
         });
         let leadership = LeaderTransferService::new(host.clone(), controller.clone(), replicas.clone());
-        let (served, asked) = (Arc::downgrade(&router), Arc::downgrade(&controller));
+        let (served, weak_controller) = (Arc::downgrade(&router), Arc::downgrade(&controller));
         let first_members = config.members.keys().copied().filter(|_| is_first).collect();
         let peers = PeerRpcHandler {
             router: served,
-            controller: asked,
+            controller: weak_controller,
             source: source.clone(),
             leadership: Arc::downgrade(&leadership),
             first_members,

@@ -354,7 +354,7 @@ impl Replica {
         // The leader knows at once what the log would report only after a sync.
         let holds_any = self.group.leads() && self.group.read_stale(|machine| machine.usage().held > 0);
         let mut answers: Vec<Option<EncodedReply>> = vec![None; items.len()];
-        let mut under_way = Vec::with_capacity(items.len());
+        let mut in_flight = Vec::with_capacity(items.len());
         let (mut commands, mut ends) = (Vec::new(), Vec::with_capacity(items.len()));
         for (at, item) in items.enumerate() {
             let key = item.operation.key().expect("writes have keys: scans are reads");
@@ -401,7 +401,7 @@ impl Replica {
                 None => proto::encode_into(&command, &mut commands),
             }
             ends.push(commands.len());
-            under_way.push((at, hold, item));
+            in_flight.push((at, hold, item));
         }
         let mut commands = Bytes::from(commands);
         let mut began = 0;
@@ -409,7 +409,7 @@ impl Replica {
         let mut proposed = pin!(self.group.propose_all(commands, record_write_latency));
         let all = async {
             while let Some((place, answer)) = proposed.next().await {
-                let (at, hold, item) = &mut under_way[place];
+                let (at, hold, item) = &mut in_flight[place];
                 drop(hold.take());
                 let answer = match answer {
                     Ok(message) => EncodedReply::from_message(message),

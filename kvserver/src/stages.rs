@@ -301,10 +301,10 @@ mod tests {
         assert!(
             tokio::time::timeout(us(5_000), StageTimings::collect_stage_timings(span, work)).await.is_err()
         );
-        let told = ended.ready(9);
-        let request = told.last().expect("the request has ended").span;
-        let start = told[4].began_ns;
-        let told = told.into_iter().map(|record| {
+        let spans = ended.ready(9);
+        let request = spans.last().expect("the request has ended").span;
+        let start = spans[4].began_ns;
+        let spans = spans.into_iter().map(|record| {
             let below = record.parent.map(|parent| parent.span == request);
             (record.name.into_owned(), below, (record.began_ns.saturating_sub(start)) / 1_000)
         });
@@ -315,7 +315,7 @@ mod tests {
             ("apply", Some(true), 950),
             ("request", None, 0),
         ];
-        assert_eq!(told.collect::<Vec<_>>(), expected.map(|(name, below, us)| (name.to_owned(), below, us)));
+        assert_eq!(spans.collect::<Vec<_>>(), expected.map(|(name, below, us)| (name.to_owned(), below, us)));
         assert!(begin_forward_span(GroupId(3), NodeId(2)).is_none());
     }
 

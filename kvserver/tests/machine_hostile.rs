@@ -114,8 +114,8 @@ fn apply(machine: &mut KvMachine, bytes: &[u8]) {
             let before = machine.digest();
             let stopped = catch_unwind(AssertUnwindSafe(|| machine.apply(at, bytes)));
             let panic = stopped.expect_err("what cannot be read is not passed over");
-            let told = panic.downcast_ref::<String>().expect("a sentence");
-            assert!(told.starts_with("a command in entry 1 cannot be read by this build: "), "{told}");
+            let message = panic.downcast_ref::<String>().expect("a sentence");
+            assert!(message.starts_with("a command in entry 1 cannot be read by this build: "), "{message}");
             assert_eq!(machine.digest(), before, "nothing was done of it");
         }
     }

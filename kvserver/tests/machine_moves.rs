@@ -557,10 +557,10 @@ impl World {
             }
             let events = |machine: &KvMachine| -> Option<Vec<_>> {
                 let events = machine.events_after(shard, Revision(0))?;
-                let told = |event: kvserver::machine::ShardEvent<'_>| {
+                let convert_event = |event: kvserver::machine::ShardEvent<'_>| {
                     (event.revision, event.change, event.space, event.key.to_vec())
                 };
-                Some(events.map(told).collect())
+                Some(events.map(convert_event).collect())
             };
             assert_eq!(events(&self.machines[owner]), events(&self.model));
         }

@@ -622,8 +622,8 @@ mod tests {
             ControllerError::EpochAhead { current },
             ControllerError::EpochForgotten { oldest },
         ] {
-            let told = refusal.to_string();
-            assert!(told.ends_with(" epoch 141"), "{told}");
+            let message = refusal.to_string();
+            assert!(message.ends_with(" epoch 141"), "{message}");
         }
     }
 

@@ -119,9 +119,9 @@ impl ReplicaRegistry {
     }
 
     /// Makes local leaders resume replication at once to nodes that are `heard` from. Ends with the transport.
-    pub(crate) async fn retry_on_reconnect(self: Arc<Self>, mut heard: broadcast::Receiver<NodeId>) {
+    pub(crate) async fn retry_on_reconnect(self: Arc<Self>, mut connects: broadcast::Receiver<NodeId>) {
         loop {
-            match heard.recv().await {
+            match connects.recv().await {
                 Ok(node) => {
                     for replica in self.running_replicas() {
                         replica.retry_replication(node).await;

@@ -227,7 +227,7 @@ impl ControllerHandle {
     pub fn is_in_touch(&self) -> bool {
         self.lock_membership()
             .last_heartbeat_ack
-            .is_some_and(|heard| heard.elapsed() < LEADER_CONTACT_TIMEOUT)
+            .is_some_and(|last_contact| last_contact.elapsed() < LEADER_CONTACT_TIMEOUT)
     }
 
     /// Executes a change on the controller.
@@ -290,9 +290,9 @@ impl ControllerHandle {
     ) -> Option<bool> {
         let until = Instant::now() + deadline;
         let others = self.peer_addresses();
-        for (asked, address) in members.filter_map(|member| others.get_key_value(member)) {
+        for (peer, address) in members.filter_map(|member| others.get_key_value(member)) {
             if let Ok(ControllerRpcResponse::Member(is)) =
-                self.call_node(*asked, address, &ControllerRpcRequest::Member { group, node }, until).await
+                self.call_node(*peer, address, &ControllerRpcRequest::Member { group, node }, until).await
             {
                 return Some(is);
             }

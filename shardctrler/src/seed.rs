@@ -84,8 +84,8 @@ pub async fn fetch_heartbeat_age(
 pub async fn has_leader(host: &Host, map: &ClusterMap, group: GroupId) -> bool {
     let node = host.node();
     let view = map.groups.iter().find(|view| view.group == group);
-    let is_asked = |of: &NodeId| *of != node && view.is_some_and(|view| view.voters.contains_key(of));
-    for other in map.nodes.iter().filter(|other| is_asked(&other.node)) {
+    let is_other_voter = |of: &NodeId| *of != node && view.is_some_and(|view| view.voters.contains_key(of));
+    for other in map.nodes.iter().filter(|other| is_other_voter(&other.node)) {
         // Only a confirmed leader answers membership queries.
         let answer =
             call_node(host, other.node, &other.spec.peer, &ControllerRpcRequest::Member { group, node })

@@ -11,6 +11,6 @@ fn main() {
         println!("cargo::rustc-link-arg-bins={}", object.display());
     }
     let rustc = std::env::var_os("RUSTC").expect("cargo names the compiler");
-    let said = Command::new(rustc).arg("--version").output().expect("the compiler can be started");
-    println!("cargo::rustc-env=GUARD_RUSTC={}", String::from_utf8_lossy(&said.stdout).trim());
+    let output = Command::new(rustc).arg("--version").output().expect("the compiler can be started");
+    println!("cargo::rustc-env=GUARD_RUSTC={}", String::from_utf8_lossy(&output.stdout).trim());
 }

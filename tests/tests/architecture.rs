@@ -149,10 +149,10 @@ fn dependencies_follow_the_layers() {
 #[test]
 fn only_raftstore_depends_on_openraft_and_sled() {
     let dependencies = dependencies();
-    for (behind, door) in ONE_DOOR {
+    for (behind, owner) in ONE_DOOR {
         let users: Vec<&String> =
             dependencies.iter().filter(|(_, on)| on.contains(behind)).map(|(name, _)| name).collect();
-        assert_eq!(users, [door], "who depends on {behind}");
+        assert_eq!(users, [owner], "who depends on {behind}");
     }
 }
 
@@ -163,9 +163,9 @@ fn only_the_simulator_enables_mutations() {
     let asks = |feature: &Value| feature.as_str().is_some_and(|feature| feature.contains("mutations"));
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let asks_for = |on: &[Value]| on.iter().any(|dependency| list(&dependency["features"]).iter().any(asks));
-    let asked_by: Vec<String> =
+    let enabled_by: Vec<String> =
         declared().into_iter().filter(|(_, on)| asks_for(on)).map(|(name, _)| name).collect();
-    assert_eq!(asked_by, ["simulation"]);
+    assert_eq!(enabled_by, ["simulation"]);
     let mut offered_by = BTreeSet::new();
     for package in packages() {
         let name = package["name"].as_str().expect("packages have names").to_owned();

@@ -220,14 +220,14 @@ async fn streams_equal_batches_whoever_dies() {
     let file =
         eventually("the file is written", || async { Some(lines(folder)).filter(|found| all_of(found)) });
     assert_eq!(only(file.await), over);
-    let mut heard = client.subscribe("sales").from(1);
-    let mut said = BTreeMap::new();
-    while !all_of(&said) {
-        let message = tokio::time::timeout(tests::PATIENCE, heard.next()).await.expect("told in time");
+    let mut subscription = client.subscribe("sales").from(1);
+    let mut received = BTreeMap::new();
+    while !all_of(&received) {
+        let message = tokio::time::timeout(tests::PATIENCE, subscription.next()).await.expect("told in time");
         let (key, result) = keyed(&serde_json::from_slice(&message.expect("told").payload).expect("JSON"));
-        assert_eq!(said.insert(key.clone(), result), None, "{key} is told once");
+        assert_eq!(received.insert(key.clone(), result), None, "{key} is told once");
     }
-    assert_eq!(only(said), over);
+    assert_eq!(only(received), over);
 }
 
 /// A time of the test's own day, as results have it.
@@ -285,8 +285,10 @@ async fn a_file_has_one_writer() {
     let begin = ["run", job.to_str().expect("an ASCII path")];
     let counts = || -> Vec<(u64, u64)> {
         let text = std::fs::read_to_string(&results).unwrap_or_default();
-        let told = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        told.filter_map(|told| Some((told["revision"].as_u64()?, told["count"].as_u64()?))).collect()
+        let records = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        records
+            .filter_map(|records| Some((records["revision"].as_u64()?, records["count"].as_u64()?)))
+            .collect()
     };
 
     stream(nodes, &begin).await;

@@ -147,15 +147,15 @@ async fn a_lost_workers_task_is_done_once() {
 async fn a_worker_waits_for_its_cluster() {
     let mut site = Site::with(&[]).await;
     site.cluster.kill_all().await;
-    let said = site.path("said");
+    let stderr_log = site.path("said");
     let mut early = Command::new(binary());
     early.args(["worker", "--name", "early", "--nodes", &site.cluster.seeds().join(",")]);
     early.arg("--folder").arg(site.folder.path()).stdin(Stdio::null()).kill_on_drop(true);
-    early.stderr(std::fs::File::create(&said).expect("the directory can be written"));
+    early.stderr(std::fs::File::create(&stderr_log).expect("the directory can be written"));
     let mut early = early.spawn().expect("the binary can be started");
     eventually("it says what it waits for", || async {
-        let said = std::fs::read_to_string(&said).ok()?;
-        said.contains("waits for the cluster").then_some(())
+        let stderr_log = std::fs::read_to_string(&stderr_log).ok()?;
+        stderr_log.contains("waits for the cluster").then_some(())
     })
     .await;
     site.cluster.start_all().await;
@@ -163,7 +163,7 @@ async fn a_worker_waits_for_its_cluster() {
     site.at("late", "only", "done").await;
     assert_eq!(early.try_wait().expect("it can be waited for"), None, "it goes on");
 
-    let (nodes, file) = (site.cluster.seeds().join(","), said.to_str().expect("an ASCII path"));
+    let (nodes, file) = (site.cluster.seeds().join(","), stderr_log.to_str().expect("an ASCII path"));
     for (wrong, code) in
         [(["--nodes", "nowhere", "--folder", "."], 2), (["--nodes", &nodes, "--folder", file], 1)]
     {

@@ -65,9 +65,9 @@ async fn echo_round_trip(
     let (near, far) = duplex(1 << 16);
     let mut accepted = MaybeTlsStream::new(far, tls, audience);
     let serving = async {
-        let mut heard = [0; 5];
-        accepted.read_exact(&mut heard).await?;
-        accepted.write_all(&heard).await?;
+        let mut received = [0; 5];
+        accepted.read_exact(&mut received).await?;
+        accepted.write_all(&received).await?;
         accepted.shutdown().await
     };
     let asking = async {
@@ -85,8 +85,8 @@ async fn echo_round_trip(
         Ok(text)
     };
     // A rejection may surface on either side.
-    let (served, asked) = tokio::join!(serving, asking);
-    served.and(asked)
+    let (served, client_result) = tokio::join!(serving, asking);
+    served.and(client_result)
 }
 
 async fn send_and_read<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(

@@ -72,13 +72,13 @@ mod tests {
     #[tokio::test]
     async fn requests_are_named() {
         let (tracer, mut ended) = Tracer::new(1.0, || 0, || 1);
-        let mut told = |method: &str, route: Option<&'static str>, status| {
+        let mut trace_request = |method: &str, route: Option<&'static str>, status| {
             let none = |_: &'static str| std::iter::empty();
             tracer.request(method, Instant::now, none).unwrap().answered(route, status);
             let [record] = ended.ready(2).try_into().unwrap();
             (record.name.to_string(), record.failure.is_some(), record.attributes)
         };
-        let (name, failed, attributes) = told("PUT", Some("/v1/kv/{key}"), 201);
+        let (name, failed, attributes) = trace_request("PUT", Some("/v1/kv/{key}"), 201);
         assert_eq!((name.as_str(), failed), ("PUT /v1/kv/{key}", false));
         let expected: [(&str, AttributeValue); 3] = [
             ("http.request.method", "PUT".into()),
@@ -86,7 +86,7 @@ mod tests {
             ("http.response.status_code", AttributeValue::Number(201)),
         ];
         assert_eq!(attributes, expected);
-        let (name, failed, attributes) = told("BREW", None, 503);
+        let (name, failed, attributes) = trace_request("BREW", None, 503);
         assert_eq!((name.as_str(), failed), ("HTTP", true));
         assert_eq!(attributes[0], ("http.request.method", "_OTHER".into()));
         assert_eq!(attributes[2], ("error.type", "503".to_owned().into()));
@@ -100,13 +100,13 @@ mod tests {
             let sampled = &b"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"[..];
             (name == "traceparent").then_some(sampled).into_iter()
         };
-        for (status, told) in [(401, 0), (403, 0), (404, 3)] {
+        for (status, expected_spans) in [(401, 0), (403, 0), (404, 3)] {
             let mut span = tracer.request("GET", Instant::now, header).unwrap();
             span.answered(Some("/v1/kv/{key}"), status);
             span.tell("body", Instant::now(), Instant::now());
             drop(span.child("hop", SpanKind::Client));
             drop(span);
-            assert_eq!(ended.ready(9).len(), told, "{status}");
+            assert_eq!(ended.ready(9).len(), expected_spans, "{status}");
         }
     }
 }

@@ -130,7 +130,7 @@ impl Comparison {
     ) -> Result<Vec<FormattedRow>> {
         let samples: Vec<Vec<RoundSample>> =
             samples.into_iter().map(|rounds| rounds.into_iter().flatten().collect()).collect();
-        let mut said = Vec::new();
+        let mut rows = Vec::new();
         for (system, rounds) in self.systems.iter().zip(&samples) {
             if rounds.is_empty() {
                 continue;
@@ -145,16 +145,16 @@ impl Comparison {
             json.insert("server".to_owned(), json!(system));
             json.insert("disk_bytes_per_byte".to_owned(), json!(disk));
             json.insert("rounds".to_owned(), json!(rounds));
-            said.push(FormattedRow { text: self.table.add(cells), json: Value::Object(json).to_string() });
+            rows.push(FormattedRow { text: self.table.add(cells), json: Value::Object(json).to_string() });
         }
         self.settings.push(WorkloadSamples { workload, in_flight, samples });
-        Ok(said)
+        Ok(rows)
     }
 
     /// The ratios of flotilla's results to each other system's, per round.
     pub(super) fn ratios(&self) -> Result<(Table, Vec<FormattedRow>)> {
         let mut table = Table::new(RATIO_COLUMNS.to_vec());
-        let mut said = Vec::new();
+        let mut rows = Vec::new();
         for line in &self.settings {
             let [ours, others @ ..] = &line.samples[..] else { continue };
             for (system, theirs) in self.systems[1..].iter().zip(others) {
@@ -172,10 +172,10 @@ impl Comparison {
                 cells.extend(ratios.iter().map(|(_, spread, decimals)| format_spread(*spread, *decimals)));
                 let mut json = build_json_row("ratio", line.workload, line.in_flight, &ratios)?;
                 json.insert("of".to_owned(), json!(name));
-                said.push(FormattedRow { text: table.add(cells), json: Value::Object(json).to_string() });
+                rows.push(FormattedRow { text: table.add(cells), json: Value::Object(json).to_string() });
             }
         }
-        Ok((table, said))
+        Ok((table, rows))
     }
 
     /// Throughput and p99 against what is in flight, a pair for each workload, where several concurrencies were measured
@@ -283,10 +283,10 @@ mod tests {
     /// Ratios are taken within rounds; where something is divided by nothing, there is none.
     #[test]
     fn ratios() {
-        let (table, said) = comparison().ratios().expect("figures");
+        let (table, rows) = comparison().ratios().expect("figures");
         assert_eq!(table.rows().len(), 1);
         assert_eq!(table.rows()[0][2..], ["flotilla/etcd", "2.00 (1.00..3.00)", "1.00", "1.00", "-"]);
-        let json: Value = serde_json::from_str(&said[0].json).expect("an object");
+        let json: Value = serde_json::from_str(&rows[0].json).expect("an object");
         assert_eq!((&json["kind"], &json["of"]), (&json!("ratio"), &json!("flotilla/etcd")));
         assert_eq!(json["ops_per_s"], json!({"median": 2.0, "min": 1.0, "max": 3.0}));
         assert!(json["cpu_us_per_op"].is_null());

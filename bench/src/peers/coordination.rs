@@ -84,46 +84,46 @@ impl GrantedLease {
 impl WatcherGroup {
     /// Starts the watchers of the workers' keys, using the system's native clients.
     async fn start(natives: &[NativeClient], workers: u32) -> Result<Arc<Self>> {
-        let heard: Arc<Vec<Semaphore>> = Arc::new((0..workers).map(|_| Semaphore::new(0)).collect());
+        let deliveries: Arc<Vec<Semaphore>> = Arc::new((0..workers).map(|_| Semaphore::new(0)).collect());
         let mut listening = JoinSet::new();
         for native in natives.iter().cycle().take(usize::try_from(WATCHERS)?) {
-            let heard = heard.clone();
+            let deliveries = deliveries.clone();
             match native {
                 NativeClient::Flotilla(client) => {
                     let watch = client.watch(WatchTarget::prefix(PREFIX)).await?;
-                    listening.spawn(async move { consume_flotilla_watch(watch, &heard).await });
+                    listening.spawn(async move { consume_flotilla_watch(watch, &deliveries).await });
                 }
                 NativeClient::Etcd(kv) => {
                     let watch = kv.watch(PREFIX).await?;
-                    listening.spawn(async move { consume_etcd_watch(watch, &heard).await });
+                    listening.spawn(async move { consume_etcd_watch(watch, &deliveries).await });
                 }
                 NativeClient::Redis(_) => bail!("Redis has no watches"),
             }
         }
-        Ok(Arc::new(Self { received: heard, _listening: listening }))
+        Ok(Arc::new(Self { received: deliveries, _listening: listening }))
     }
 }
 
-async fn consume_flotilla_watch(mut watch: client::Watch, heard: &[Semaphore]) {
-    while let Ok(told) = watch.next().await {
-        told.changes.iter().for_each(|change| record_delivery(&change.key, heard));
+async fn consume_flotilla_watch(mut watch: client::Watch, received: &[Semaphore]) {
+    while let Ok(response) = watch.next().await {
+        response.changes.iter().for_each(|change| record_delivery(&change.key, received));
     }
-    heard.iter().for_each(Semaphore::close);
+    received.iter().for_each(Semaphore::close);
 }
 
-async fn consume_etcd_watch(mut watch: etcd_client::EtcdWatch, heard: &[Semaphore]) {
+async fn consume_etcd_watch(mut watch: etcd_client::EtcdWatch, received: &[Semaphore]) {
     while let Ok(keys) = watch.next().await {
-        keys.iter().for_each(|key| record_delivery(key, heard));
+        keys.iter().for_each(|key| record_delivery(key, received));
     }
-    heard.iter().for_each(Semaphore::close);
+    received.iter().for_each(Semaphore::close);
 }
 
 /// Counts one delivery of a key's change.
-fn record_delivery(key: &[u8], heard: &[Semaphore]) {
+fn record_delivery(key: &[u8], received: &[Semaphore]) {
     let worker =
         std::str::from_utf8(key).ok().and_then(|key| key.strip_prefix(PREFIX)?.parse::<usize>().ok());
-    if let Some(heard) = worker.and_then(|worker| heard.get(worker)) {
-        heard.add_permits(1);
+    if let Some(received) = worker.and_then(|worker| received.get(worker)) {
+        received.add_permits(1);
     }
 }
 
@@ -139,8 +139,8 @@ impl BenchWorker for CoordinationWorker {
             Self::KeepAlive(GrantedLease::Etcd(lease)) => lease.keep_alive().await?,
             Self::Notify(native, worker, audience) => {
                 native.put(&format!("{PREFIX}{worker}"), b"x").await?;
-                let heard = &audience.received[*worker];
-                heard.acquire_many(WATCHERS).await.context("a watch has failed")?.forget();
+                let received = &audience.received[*worker];
+                received.acquire_many(WATCHERS).await.context("a watch has failed")?.forget();
             }
         }
         Ok(0)

@@ -62,13 +62,13 @@ impl HttpConnection {
         Ok(dialect.has_value(&answer))
     }
 
-    async fn send_request(&mut self, asked: HttpRequestSpec) -> Result<Bytes> {
+    async fn send_request(&mut self, spec: HttpRequestSpec) -> Result<Bytes> {
         let request = Request::builder()
-            .method(asked.method)
-            .uri(asked.path)
+            .method(spec.method)
+            .uri(spec.path)
             .header(HOST, &self.gateway.address)
-            .header(CONTENT_TYPE, asked.content_type)
-            .body(Full::new(asked.body))?;
+            .header(CONTENT_TYPE, spec.content_type)
+            .body(Full::new(spec.body))?;
         let (status, body) = self.exchange(request).await?;
         ensure!(status.is_success(), "{status}: {}", String::from_utf8_lossy(&body));
         Ok(body)

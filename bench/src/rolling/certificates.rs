@@ -113,6 +113,6 @@ impl Certificates {
 
 /// Counts the certificate reloads in a node's log.
 fn count_reloads(log: &Path) -> Result<usize> {
-    let said = std::fs::read_to_string(log).with_context(|| log.display().to_string())?;
-    Ok(said.lines().filter(|line| RELOAD_MESSAGES.iter().any(|taken| line.contains(taken))).count())
+    let contents = std::fs::read_to_string(log).with_context(|| log.display().to_string())?;
+    Ok(contents.lines().filter(|line| RELOAD_MESSAGES.iter().any(|taken| line.contains(taken))).count())
 }

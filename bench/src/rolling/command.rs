@@ -18,13 +18,13 @@ const TIME_MAX: Duration = Duration::from_secs(60);
 pub(super) async fn run(program: &Path, arguments: impl IntoIterator<Item: AsRef<OsStr>>) -> Result<()> {
     let mut command = Command::new(program);
     command.args(arguments).env_clear().stdin(Stdio::null()).process_group(0).kill_on_drop(true);
-    let said: Vec<_> = command.as_std().get_args().map(OsStr::to_string_lossy).collect();
-    let said = said.join(" ");
+    let command_line: Vec<_> = command.as_std().get_args().map(OsStr::to_string_lossy).collect();
+    let command_line = command_line.join(" ");
     let ended = timeout(TIME_MAX, command.output()).await;
-    let ended = ended.with_context(|| format!("{said}: not done within {} s", TIME_MAX.as_secs()))?;
+    let ended = ended.with_context(|| format!("{command_line}: not done within {} s", TIME_MAX.as_secs()))?;
     let ended = ended.with_context(|| format!("cannot start {}", program.display()))?;
     let complaint = String::from_utf8_lossy(&ended.stderr);
-    ensure!(ended.status.success(), "{said}: {}: {}", ended.status, complaint.trim());
+    ensure!(ended.status.success(), "{command_line}: {}: {}", ended.status, complaint.trim());
     Ok(())
 }
 

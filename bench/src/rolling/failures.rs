@@ -34,11 +34,11 @@ impl FailureLog {
     /// # Errors
     /// Fails if any failure was recorded.
     pub(super) fn ensure_empty(self) -> Result<()> {
-        let Self { count, messages: told } = self;
+        let Self { count, messages: reported } = self;
         ensure!(
             count == 0,
             "operations that failed or found a write lost: {count}, first:\n  {}",
-            told.join("\n  ")
+            reported.join("\n  ")
         );
         Ok(())
     }

@@ -60,10 +60,10 @@ impl LeaseRenewalGuard {
         ttl: Duration,
     ) -> Result<Self, Error> {
         let lease = client.lease_near(key, ttl).await?;
-        let (tell, outlook) = watch::channel(LeaseValidity::from_lease(&lease));
+        let (validity_tx, outlook) = watch::channel(LeaseValidity::from_lease(&lease));
         let (end, ended) = oneshot::channel();
         let (id, rests) = (lease.id(), GuardedKey::default());
-        tokio::spawn(run_renewal_loop(client.clone(), lease, rests.clone(), tell, ended));
+        tokio::spawn(run_renewal_loop(client.clone(), lease, rests.clone(), validity_tx, ended));
         Ok(Self { lease: id, outlook, rests, revoke: end })
     }
 
@@ -99,9 +99,9 @@ impl LeaseRenewalGuard {
 
     /// Ends the lease.
     pub(super) async fn revoke_lease(self) -> Result<(), Error> {
-        let (tell, ended) = oneshot::channel();
+        let (reply_tx, ended) = oneshot::channel();
         // If the renewal task has exited, the lease was lost and expires by itself.
-        match self.revoke.send(tell) {
+        match self.revoke.send(reply_tx) {
             Ok(()) => ended.await.unwrap_or(Ok(())),
             Err(_) => Ok(()),
         }
@@ -113,7 +113,7 @@ async fn run_renewal_loop(
     client: Client,
     mut lease: Lease,
     rests: GuardedKey,
-    tell: watch::Sender<LeaseValidity>,
+    sender: watch::Sender<LeaseValidity>,
     mut end: oneshot::Receiver<RevokeReplySender>,
 ) {
     let wanted = loop {
@@ -127,7 +127,7 @@ async fn run_renewal_loop(
             renewed = renewal => {
                 if !renewed {
                     // The lease has expired or its guarded key is gone.
-                    tell.send_replace(LeaseValidity { lost: true, until: Instant::now(), ..outlook });
+                    sender.send_replace(LeaseValidity { lost: true, until: Instant::now(), ..outlook });
                     end.close();
                     break end.await;
                 }
@@ -136,15 +136,15 @@ async fn run_renewal_loop(
         }
         // A renewal that ends this late does not count: the holder may have stopped already.
         if outlook.is_lost() {
-            tell.send_replace(LeaseValidity { lost: true, ..outlook });
+            sender.send_replace(LeaseValidity { lost: true, ..outlook });
             break end.await;
         }
-        tell.send_replace(LeaseValidity::from_lease(&lease));
+        sender.send_replace(LeaseValidity::from_lease(&lease));
     };
     let id = lease.id();
     match (wanted, lease.revoke().await) {
         // The caller may have gone away.
-        (Ok(tell), ended) => drop(tell.send(ended)),
+        (Ok(sender), ended) => drop(sender.send(ended)),
         (Err(_), Err(error)) => {
             tracing::debug!(lease = %id, %error, "cannot revoke the lease; it will expire");
         }

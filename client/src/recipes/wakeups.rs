@@ -54,10 +54,10 @@ impl WakeupStream {
 pub(super) async fn retry_on_change<'a, T>(
     client: &Client,
     prefix: &str,
-    patience: Duration,
+    poll_interval: Duration,
     mut attempt: impl FnMut() -> BoxFuture<'a, Result<Option<T>, Error>>,
 ) -> Result<T, Error> {
-    let mut wakeups = WakeupStream::watching(client, WatchTarget::prefix(prefix), patience);
+    let mut wakeups = WakeupStream::watching(client, WatchTarget::prefix(prefix), poll_interval);
     loop {
         if let Some(taken) = attempt().await? {
             return Ok(taken);

@@ -48,18 +48,18 @@ async fn append_tokens(
     writer: usize,
     count: usize,
 ) -> Vec<(String, Option<FailureOutcome>)> {
-    let mut said = Vec::new();
+    let mut outcomes = Vec::new();
     for number in 0..count {
         let token = format!("<{writer}:{number}>");
         let result = client.append(key, &token).await;
-        said.push((token, result.err().map(|error| error.outcome())));
+        outcomes.push((token, result.err().map(|error| error.outcome())));
     }
-    said
+    outcomes
 }
 
 /// Compares the outcomes reported to writers with the stored value.
-fn check(seed: u64, value: &str, said: &[(String, Option<FailureOutcome>)], tally: &mut Tally) {
-    for (token, outcome) in said {
+fn check(seed: u64, value: &str, outcomes: &[(String, Option<FailureOutcome>)], tally: &mut Tally) {
+    for (token, outcome) in outcomes {
         let times = value.matches(token.as_str()).count();
         let (counter, allowed) = match outcome {
             None => (&mut tally.done, 1..=1),
@@ -69,7 +69,7 @@ fn check(seed: u64, value: &str, said: &[(String, Option<FailureOutcome>)], tall
         *counter += 1;
         assert!(allowed.contains(&times), "seed {seed}: {token} said {outcome:?}, found {times} times");
     }
-    let places: Vec<usize> = said
+    let places: Vec<usize> = outcomes
         .iter()
         .filter(|(_, outcome)| outcome.is_none())
         .map(|(token, _)| value.find(token.as_str()).expect("just counted"))
@@ -91,10 +91,10 @@ fn storms_do_not_repeat_or_lose_writes() {
                 let client = client.clone();
                 async move { append_tokens(&client, ["a", "b", "c"][writer % 3], writer, 6).await }
             });
-            let said = join_all(writers).await;
+            let outcomes = join_all(writers).await;
             tokio::time::sleep(LATE_MAX * 2).await;
-            for (writer, said) in said.iter().enumerate() {
-                check(seed, &network.value(["a", "b", "c"][writer % 3]), said, &mut tally);
+            for (writer, outcomes) in outcomes.iter().enumerate() {
+                check(seed, &network.value(["a", "b", "c"][writer % 3]), outcomes, &mut tally);
             }
         });
     }
@@ -119,12 +119,12 @@ fn writes_apply_once_across_expired_sessions() {
                     let client = client.clone();
                     async move { append_tokens(&client, "k", round * 10 + writer, 4).await }
                 });
-                let said = join_all(writers).await;
+                let outcomes = join_all(writers).await;
                 // All late copies have arrived by then. Every other pause is a long one.
                 tokio::time::sleep(if round % 2 == 0 { LATE_MAX * 2 } else { SESSION_TTL }).await;
                 network.state().machine.forget_sessions();
                 let value = network.value("k");
-                said.iter().for_each(|said| check(seed, &value, said, &mut tally));
+                outcomes.iter().for_each(|outcomes| check(seed, &value, outcomes, &mut tally));
             }
             sessions.extend(network.state().machine.applied.iter().map(|stamp| stamp.client));
         });
@@ -146,8 +146,8 @@ fn dropped_calls_take_effect_at_most_once() {
                 let client = client.clone();
                 async move {
                     let token = format!("<{writer}>");
-                    let patience = Duration::from_millis(writer * (seed % 7));
-                    let ended = tokio::time::timeout(patience, client.append("k", &token)).await;
+                    let call_timeout = Duration::from_millis(writer * (seed % 7));
+                    let ended = tokio::time::timeout(call_timeout, client.append("k", &token)).await;
                     (token, ended.is_err())
                 }
             });

@@ -31,8 +31,8 @@ async fn batch(headers: HeaderMap, body: Bytes) -> impl IntoResponse {
             Err(proto::Error::new(proto::Code::ValueTooLarge, "value is longer than 3 bytes: 4"))
         }
         Operation::Put { key, value, .. } => {
-            let said = ["traceparent", "tracestate"].map(|name| headers.get(name).is_some());
-            assert_eq!(said, [key == b"traced"; 2]);
+            let present = ["traceparent", "tracestate"].map(|name| headers.get(name).is_some());
+            assert_eq!(present, [key == b"traced"; 2]);
             Ok(Reply::Written { version: Version(1), revision: Revision(1), length: value.len() as u64 })
         }
         ref other => panic!("unexpected {other:?}"),
@@ -143,15 +143,15 @@ async fn connect_fails_fast_if_all_seeds_refuse() {
         let config = Config { seeds, deadline, awaits_seeds: false, ..Config::default() };
         Client::builder().config(config).connect()
     };
-    let told = async |seeds, deadline| match connect(seeds, deadline).await.unwrap_err() {
+    let connect_failure = async |seeds, deadline| match connect(seeds, deadline).await.unwrap_err() {
         Error::Unavailable { attempts, last } => (attempts, last),
         error => panic!("{error}"),
     };
-    let (attempts, last) = told(vec![closed.clone()], DEADLINE_MAX).await;
+    let (attempts, last) = connect_failure(vec![closed.clone()], DEADLINE_MAX).await;
     assert_eq!(attempts, 1, "{last}");
     assert!(last.contains("Connection refused"), "{last}");
     let silent = listens.local_addr().unwrap().to_string();
-    let (_, last) = told(vec![closed, silent.clone()], Duration::from_millis(300)).await;
+    let (_, last) = connect_failure(vec![closed, silent.clone()], Duration::from_millis(300)).await;
     assert!(
         last.contains("Connection refused") && last.contains(&format!("{silent}: no answer yet")),
         "{last}"

@@ -335,7 +335,7 @@ impl Transport for Network {
     fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Response, TransportError>> {
         Box::pin(async move {
             let node = request.address[1..].split(':').next().and_then(|id| id.parse().ok()).expect("nN:1");
-            let _under_way = request.body.as_ref().map(|body| UnderWay::enter(self, node, item_count(body)));
+            let _in_flight = request.body.as_ref().map(|body| UnderWay::enter(self, node, item_count(body)));
             self.exchange(node, request).await
         })
     }

@@ -54,17 +54,17 @@ async fn calls_are_parts_of_traces() {
     let (client, noting) = Noting::connect().await;
     client.put("k", "v").await.unwrap();
     assert_eq!(noting.heard(), []);
-    let (said, of_task) = (trace(1, "01").with_state("a=1"), trace(2, "01"));
-    let traced = client.with_trace(said.clone());
+    let (explicit, of_task) = (trace(1, "01").with_state("a=1"), trace(2, "01"));
+    let traced = client.with_trace(explicit.clone());
     traced.put("k", "v").await.unwrap();
     traced.space("other").get("k").await.unwrap();
-    assert_eq!(noting.heard(), [said.clone(), said.clone()]);
+    assert_eq!(noting.heard(), [explicit.clone(), explicit.clone()]);
     traces::with_trace_context(of_task.clone(), async {
         client.get("k").await.unwrap();
         traced.get("k").await.unwrap();
     })
     .await;
-    assert_eq!(noting.heard(), [of_task, said]);
+    assert_eq!(noting.heard(), [of_task, explicit]);
 }
 
 /// A client's trace covers a lease's grant, but no later request for the lease.

@@ -36,21 +36,21 @@ fn samples() -> Vec<Vec<u8>> {
 
 /// Connects to a server that answers every connection with `said`, and reads a key if that succeeds. The caller checks the
 /// result; nothing may panic.
-fn talk(said: &[u8]) -> bool {
+fn talk(response: &[u8]) -> bool {
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be had");
-    panics::none_in(|| runtime.block_on(converse(said)))
+    panics::none_in(|| runtime.block_on(converse(response)))
 }
 
-async fn converse(said: &[u8]) -> bool {
+async fn converse(response: &[u8]) -> bool {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
     let address = listener.local_addr().expect("a bound socket has an address").to_string();
     let serve = async {
         loop {
             let (mut stream, _) = listener.accept().await.expect("a listener accepts");
-            let mut asked = [0; 1 << 10];
+            let mut request = [0; 1 << 10];
             // The client may disconnect before the end of the response.
-            if let Ok(1..) = stream.read(&mut asked).await
-                && stream.write_all(said).await.is_ok()
+            if let Ok(1..) = stream.read(&mut request).await
+                && stream.write_all(response).await.is_ok()
             {
                 drop(stream.shutdown().await);
             }
@@ -82,10 +82,10 @@ proptest! {
 
     /// The client gives up in time on a server that responds with arbitrary or corrupted bytes.
     #[test]
-    fn damaged_responses(said in prop_oneof![
+    fn damaged_responses(response in prop_oneof![
         1 => prop::collection::vec(any::<u8>(), 0..200),
         4 => damaged(samples()),
     ]) {
-        BOUND.hold(&said, || talk(&said));
+        BOUND.hold(&response, || talk(&response));
     }
 }

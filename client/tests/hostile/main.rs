@@ -24,8 +24,8 @@ const BOUND: Bound = Bound { own: 8 << 20, each: 256 };
 
 /// Runs client calls against `liar` within the memory bound.
 fn bounded(liar: &Liar) {
-    let said = [&liar.view.body[..], &liar.batch.body].concat();
-    let results = BOUND.hold(&said, || call(liar));
+    let bodies = [&liar.view.body[..], &liar.batch.body].concat();
+    let results = BOUND.hold(&bodies, || call(liar));
     let Ok(results) = results else { return };
     let done = results.replies.iter().any(Result::is_ok) || results.page.is_ok();
     // Statuses of batches say whether anything in them is an answer; what answers a key that is not there is

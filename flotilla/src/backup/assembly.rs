@@ -57,13 +57,13 @@ impl<'a> SnapshotEntryIter<'a> {
     /// If the temporary files cannot be read.
     fn new(copied: &'a mut ClusterSnapshot) -> Result<Self, Failure> {
         let ClusterSnapshot { groups, moment: SnapshotMetadata { owners, taken_ms, spaces, .. } } = copied;
-        let groups = groups.iter_mut().map(|told| {
+        let groups = groups.iter_mut().map(|snapshot| {
             Ok(GroupSnapshotReader {
-                time_ms: told.time_ms,
-                keys: told.keys.read_sorted()?,
-                stays: told.stays.read_sorted()?,
-                sequences: told.sequences.read_sorted()?,
-                leases: &told.leases,
+                time_ms: snapshot.time_ms,
+                keys: snapshot.keys.read_sorted()?,
+                stays: snapshot.stays.read_sorted()?,
+                sequences: snapshot.sequences.read_sorted()?,
+                leases: &snapshot.leases,
             })
         });
         let groups = groups.collect::<Result<_, Failure>>()?;
@@ -182,7 +182,7 @@ pub(crate) async fn write_entries(
 ) -> Result<(BackupTotals, Vec<PartChecksum>), Failure> {
     let (mut now, mut parts) = (SnapshotEntryIter::new(copied)?, BackupPartWriter::new(folder));
     let mut earlier = PeekableEntries::new(merge_chain(earlier)?)?;
-    let (mut count, mut told_bytes, mut written) = (0_u64, 0, 0);
+    let (mut count, mut reported_bytes, mut written) = (0_u64, 0, 0);
     loop {
         let entry = now.next()?;
         let before =
@@ -195,8 +195,8 @@ pub(crate) async fn write_entries(
             parts.append_entry(&entry)?;
         }
         count += 1;
-        if count.is_multiple_of(STRIDE) || now.total.bytes >= told_bytes + STRIDE_BYTES {
-            told_bytes = now.total.bytes;
+        if count.is_multiple_of(STRIDE) || now.total.bytes >= reported_bytes + STRIDE_BYTES {
+            reported_bytes = now.total.bytes;
             progress(
                 parts.uncompressed_bytes() - std::mem::replace(&mut written, parts.uncompressed_bytes()),
             )

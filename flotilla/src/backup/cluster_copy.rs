@@ -174,11 +174,11 @@ impl ClusterCopier<'_> {
         hold: u64,
     ) -> Result<NodeId, BackupCopyError> {
         let word = BackupOperation::Hold { hold, time_ms: HOLD_MS };
-        let asked = nodes
+        let requests = nodes
             .iter()
             .map(|&node| async move { (node, send_backup_request(self.client, (node, *group), word).await) });
-        let (mut asked, mut why) = (asked.collect::<FuturesUnordered<_>>(), no_leader_error(*group));
-        while let Some((node, held)) = asked.next().await {
+        let (mut requests, mut why) = (requests.collect::<FuturesUnordered<_>>(), no_leader_error(*group));
+        while let Some((node, held)) = requests.next().await {
             why = match held {
                 Ok(BackupReply::Held) => return Ok(node),
                 Ok(other) => rejection_error(*group, &other),
@@ -260,13 +260,13 @@ pub(super) fn shard_owners(
     groups: &[&PartialGroupSnapshot],
     shards: u32,
 ) -> Result<Vec<usize>, BackupCopyError> {
-    let rank = |told: &PartialGroupSnapshot, shard| match told.shards.get(&shard) {
+    let rank = |snapshot: &PartialGroupSnapshot, shard| match snapshot.shards.get(&shard) {
         Some(ShardState::Serving { epoch, .. }) => (2, *epoch),
         Some(ShardState::Frozen { epoch, .. }) => (1, *epoch),
         _ => (0, Epoch::default()),
     };
     let owner = |shard| {
-        let ranks = groups.iter().enumerate().map(|(at, told)| (rank(told, ShardId(shard)), at));
+        let ranks = groups.iter().enumerate().map(|(at, snapshot)| (rank(snapshot, ShardId(shard)), at));
         match ranks.max() {
             Some(((1.., _), at)) => Ok(at),
             _ => {

@@ -98,8 +98,8 @@ mod tests {
             ("*", "names have"),
             ("knoten.bücher.example", "names have"),
         ] {
-            let said = parse_host(text).expect_err(text);
-            assert!(said.contains(why), "{text}: {said}");
+            let error = parse_host(text).expect_err(text);
+            assert!(error.contains(why), "{text}: {error}");
         }
     }
 }

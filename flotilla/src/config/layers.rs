@@ -424,12 +424,12 @@ mod tests {
     #[test]
     fn standard_variables_are_a_layer() {
         let file = file("[traces]\nendpoint = 'http://file'\nservice = 'file'\nshare = 1");
-        let said = [
+        let variables = [
             ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://all:4318"),
             ("OTEL_SERVICE_NAME", "all"),
             ("FLOTILLA_TRACES_SERVICE", "own"),
         ];
-        let environment = said.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
+        let environment = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
         let (config, warnings) = load_config(Some(file.path()), &ConfigOverrides { environment, flags: &[] })
             .expect("good settings");
         let TracesConfig { endpoint, service, share } = config.traces;

@@ -37,8 +37,8 @@ pub(super) fn read_trace_settings(environment: &[(String, String)]) -> (Table, V
         ("service", reading.service_name().map(Value::String)),
         ("share", reading.sampling_ratio().map(Value::Float)),
     ];
-    let said = settings.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
-    (said.collect(), reading.warnings)
+    let configured = settings.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+    (configured.collect(), reading.warnings)
 }
 
 /// Reads the variables and collects warnings.
@@ -59,17 +59,17 @@ impl<'e> OtelVariableReader<'e> {
     /// Whether any variable turns traces off.
     fn is_off(&mut self) -> bool {
         let is_disabled = match self.variable(DISABLED) {
-            Some(said) if said.eq_ignore_ascii_case("true") => true,
-            Some(said) if !said.eq_ignore_ascii_case("false") => {
-                self.warn_ignored(DISABLED, format!("it is true or false, not {said}"));
+            Some(value) if value.eq_ignore_ascii_case("true") => true,
+            Some(value) if !value.eq_ignore_ascii_case("false") => {
+                self.warn_ignored(DISABLED, format!("it is true or false, not {value}"));
                 false
             }
             _ => false,
         };
         let exports_none = match self.variable(EXPORTER) {
             Some("none") => true,
-            Some(said) if said.split(',').all(|exporter| exporter.trim() != "otlp") => {
-                self.warn_ignored(EXPORTER, format!("{said} is not known here"));
+            Some(value) if value.split(',').all(|exporter| exporter.trim() != "otlp") => {
+                self.warn_ignored(EXPORTER, format!("{value} is not known here"));
                 false
             }
             _ => false,
@@ -81,11 +81,11 @@ impl<'e> OtelVariableReader<'e> {
     fn collector_url(&mut self) -> Option<String> {
         let protocol =
             [TRACES_PROTOCOL, PROTOCOL].into_iter().find_map(|name| Some((name, self.variable(name)?)));
-        let said = [
+        let endpoints = [
             (TRACES_ENDPOINT, self.variable(TRACES_ENDPOINT).map(signal_endpoint)),
             (ENDPOINT, self.variable(ENDPOINT).map(append_traces_path)),
         ];
-        for (name, endpoint) in said {
+        for (name, endpoint) in endpoints {
             let Some(endpoint) = endpoint else { continue };
             let checked = match protocol {
                 Some((by, "grpc")) => Err(format!("{by} is grpc, and traces are sent by HTTP")),
@@ -125,10 +125,10 @@ impl<'e> OtelVariableReader<'e> {
     }
 
     fn parse_ratio(&mut self) -> Option<f64> {
-        let said = self.variable(SAMPLER_ARGUMENT)?;
-        let ratio = said.parse().ok().filter(|ratio| (0.0..=1.0).contains(ratio));
+        let value = self.variable(SAMPLER_ARGUMENT)?;
+        let ratio = value.parse().ok().filter(|ratio| (0.0..=1.0).contains(ratio));
         if ratio.is_none() {
-            self.warn_ignored(SAMPLER_ARGUMENT, format!("it is a number from 0 to 1, not {said}"));
+            self.warn_ignored(SAMPLER_ARGUMENT, format!("it is a number from 0 to 1, not {value}"));
         }
         ratio
     }
@@ -149,9 +149,9 @@ fn append_traces_path(endpoint: &str) -> String {
 mod tests {
     use super::*;
 
-    fn read(said: &[(&str, &str)]) -> (String, usize) {
+    fn read(variables: &[(&str, &str)]) -> (String, usize) {
         let environment: Vec<_> =
-            said.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
+            variables.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
         let (traces, warnings) = read_trace_settings(&environment);
         (traces.to_string().replace('\n', " ").trim().to_owned(), warnings.len())
     }
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn what_is_for_others_is_ignored() {
         let long = "s".repeat(256);
-        for said in [
+        for variables in [
             &[(ENDPOINT, "collector:4317")][..],
             &[(TRACES_ENDPOINT, "collector")],
             &[(ENDPOINT, "http://c:4317"), (PROTOCOL, "grpc")],
@@ -184,7 +184,7 @@ mod tests {
             &[(EXPORTER, "zipkin")],
             &[(DISABLED, "maybe")],
         ] {
-            assert_eq!(read(said), (String::new(), 1), "{said:?}");
+            assert_eq!(read(variables), (String::new(), 1), "{variables:?}");
         }
         let (good, wrong) = ((ENDPOINT, "http://c"), (TRACES_ENDPOINT, "c:4317"));
         assert_eq!(read(&[good, wrong]), ("endpoint = \"http://c/v1/traces\"".to_owned(), 1));

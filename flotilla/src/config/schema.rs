@@ -199,8 +199,8 @@ impl SettingVisitor<ServicesConfig> for SettingsWalker<'_> {
         for (name, settings) in common {
             let section = &format!("services.{name}");
             (self.callback)(section, ENABLED, &mut settings.is_enabled);
-            if let Some(doors) = &mut settings.doors {
-                doors.visit(&mut SettingsWalker { section, callback: self.callback });
+            if let Some(listeners) = &mut settings.doors {
+                listeners.visit(&mut SettingsWalker { section, callback: self.callback });
             }
             for custom in custom.get_mut(name).into_iter().flatten() {
                 (self.callback)(section, custom.setting, &mut ServiceSettingSlot(custom.value.to_mut()));

@@ -27,17 +27,17 @@ impl ServicesConfig {
     pub(crate) fn listen_addresses(&self) -> impl Iterator<Item = (&str, &str)> {
         let on = self.0.iter().filter(|(_, settings)| settings.is_enabled);
         on.flat_map(|(name, settings)| {
-            let doors = settings.doors.iter().flat_map(ListenerSettings::addresses);
-            doors.map(|(_, address)| (name.as_str(), address))
+            let listeners = settings.doors.iter().flat_map(ListenerSettings::addresses);
+            listeners.map(|(_, address)| (name.as_str(), address))
         })
     }
 
     /// Checks the values alone; the message starts with the path of the offending field.
     pub(super) fn validate(&self) -> Result<(), String> {
         for (name, settings) in &self.0 {
-            let doors = settings.doors.iter().map(ListenerSettings::validate);
+            let listeners = settings.doors.iter().map(ListenerSettings::validate);
             let custom = self.1.get(name).into_iter().flatten().map(CustomSetting::validate);
-            doors
+            listeners
                 .chain(custom)
                 .collect::<Result<(), _>>()
                 .map_err(|what| format!("services.{name}.{what}"))?;

@@ -37,9 +37,9 @@ impl DevClusterControl {
     /// Creates handles for these ids and HTTP addresses, and the drivers' ends.
     pub(super) fn new(nodes: impl IntoIterator<Item = (NodeId, String)>) -> (Self, Vec<NodeDriverChannels>) {
         let join = |(id, http)| {
-            let (state, told) = watch::channel(NodeState::Running);
+            let (state, state_rx) = watch::channel(NodeState::Running);
             let (order, orders) = mpsc::channel(COMMANDS_MAX);
-            (DevNodeHandle { id, http, state: told, orders: order }, NodeDriverChannels { state, orders })
+            (DevNodeHandle { id, http, state: state_rx, orders: order }, NodeDriverChannels { state, orders })
         };
         let (members, seats) = nodes.into_iter().map(join).unzip();
         (Self { members }, seats)
@@ -59,12 +59,12 @@ impl NodeDriverChannels {
 
 impl Playground for DevClusterControl {
     fn nodes(&self) -> Vec<PlaygroundNode> {
-        let tell = |member: &DevNodeHandle| PlaygroundNode {
+        let describe = |member: &DevNodeHandle| PlaygroundNode {
             id: member.id,
             http: member.http.clone(),
             state: *member.state.borrow(),
         };
-        self.members.iter().map(tell).collect()
+        self.members.iter().map(describe).collect()
     }
 
     fn act(&self, node: NodeId, action: Action) -> BoxFuture<'_, Result<(), String>> {

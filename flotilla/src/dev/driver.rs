@@ -99,13 +99,13 @@ impl DevNodeDriver {
     ) -> Result<(), Failure> {
         loop {
             let outcome = self.run_until_stopped(node, &mut ending).await;
-            let (id, is_told) = (self.config.node, self.is_stopped());
+            let (id, stop_requested) = (self.config.node, self.is_stopped());
             match outcome {
                 outcome if *ending.borrow() => return outcome,
                 Err(Failure::Outdated(_)) => {
                     tracing::warn!(node = %id, "node starts again, without its old data")
                 }
-                Err(error) if is_told => tracing::warn!(node = %id, %error, "node was stopped"),
+                Err(error) if stop_requested => tracing::warn!(node = %id, %error, "node was stopped"),
                 outcome => outcome?,
             }
             node = tokio::select! {

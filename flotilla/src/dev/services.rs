@@ -27,12 +27,12 @@ pub(crate) fn service_settings(http_port: u16, only: &[String]) -> ServicesConfi
     for service in all_services() {
         let settings = services.0.get_mut(service.name()).expect("every service has settings");
         settings.is_enabled = only.is_empty() || selected.contains(service.name());
-        let Some(doors) = &mut settings.doors else { continue };
-        let addresses = doors.addresses().zip(&mut offsets).map(|((door, _), offset)| {
-            let prefix = door.map(|door| format!("{door}=")).unwrap_or_default();
+        let Some(listeners) = &mut settings.doors else { continue };
+        let addresses = listeners.addresses().zip(&mut offsets).map(|((listener, _), offset)| {
+            let prefix = listener.map(|listener| format!("{listener}=")).unwrap_or_default();
             format!("{prefix}127.0.0.1:{}", http_port.saturating_add(offset))
         });
-        doors.listen = addresses.collect::<Vec<_>>().join(",");
+        listeners.listen = addresses.collect::<Vec<_>>().join(",");
     }
     services
 }

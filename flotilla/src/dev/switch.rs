@@ -263,9 +263,9 @@ mod tests {
 
     async fn assert_delivers(from: &mut Box<dyn Stream>, to: &mut Box<dyn Stream>) {
         from.write_all(b"word").await.unwrap();
-        let mut heard = [0; 4];
-        to.read_exact(&mut heard).await.unwrap();
-        assert_eq!(&heard, b"word");
+        let mut received = [0; 4];
+        to.read_exact(&mut received).await.unwrap();
+        assert_eq!(&received, b"word");
     }
 
     /// Bytes sent while the switch is held arrive when it opens, in both directions; new connections wait too.
@@ -274,10 +274,10 @@ mod tests {
         let mut pair = HostPair::new().await;
         for (mut near, mut far) in pair.connect().await {
             assert_delivers(&mut near, &mut far).await;
-            let (mut heard_near, mut heard_far) = ([0; 2], [0; 2]);
+            let (mut received_near, mut received_far) = ([0; 2], [0; 2]);
             // The reader is already blocked when the switch changes.
             let reading = async {
-                let read = near.read_exact(&mut heard_near);
+                let read = near.read_exact(&mut received_near);
                 assert!(timeout(LONG, read).await.is_err(), "read while held");
                 assert!(timeout(LONG, near.write_all(b"up")).await.is_err(), "written while held");
             };
@@ -289,12 +289,12 @@ mod tests {
             assert!(timeout(LONG, pair.near.connect("far:1")).await.is_err(), "connected while held");
             let opening = async { pair.near.set_link_state(LinkState::Open) };
             let going_on = async {
-                near.read_exact(&mut heard_near).await.unwrap();
+                near.read_exact(&mut received_near).await.unwrap();
                 near.write_all(b"up").await.unwrap();
             };
             tokio::join!(going_on, opening);
-            far.read_exact(&mut heard_far).await.unwrap();
-            assert_eq!((&heard_near, &heard_far), (b"in", b"up"));
+            far.read_exact(&mut received_far).await.unwrap();
+            assert_eq!((&received_near, &received_far), (b"in", b"up"));
         }
         pair.connect().await;
     }

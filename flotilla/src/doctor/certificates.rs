@@ -14,11 +14,11 @@ const VERY_SOON_PART: f64 = 0.1;
 const ADVICE: &str = "make new ones, as by flotilla cert, and put them in the place of the old: they hold within seconds, without a restart";
 
 /// The finding for `whom`'s first certificate to expire, with `left` seconds of its `lifetime` (infinite if unknown).
-pub(super) fn check_expiry(whom: &str, left: f64, lifetime: f64) -> DoctorFinding {
+pub(super) fn check_expiry(subject: &str, left: f64, lifetime: f64) -> DoctorFinding {
     let time = format_duration_ms((left.abs() * 1e3) as u64);
     let saw = match left > 0.0 {
-        true => format!("{whom} shows a certificate that is good for {time}"),
-        false => format!("{whom} shows a certificate that ended {time} ago"),
+        true => format!("{subject} shows a certificate that is good for {time}"),
+        false => format!("{subject} shows a certificate that ended {time} ago"),
     };
     match left {
         _ if left < VERY_SOON.min(lifetime * VERY_SOON_PART) => {

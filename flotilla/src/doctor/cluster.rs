@@ -373,17 +373,17 @@ mod tests {
         let reports: Vec<NodeStatusReport> =
             (1..).zip(remedies).map(|(id, remedy)| report(id, remedy)).collect();
         let found = check_reachability(&reports, None);
-        let told: Vec<(&str, &str)> = found
+        let advice: Vec<(&str, &str)> = found
             .iter()
             .map(|finding| (finding.check, finding.advice.as_deref().unwrap_or_default()))
             .collect();
         assert!(found.iter().all(|finding| finding.level == FindingSeverity::Bad));
-        assert!(told[0].0 == "ports" && told[0].1.contains("firewall"), "{told:?}");
+        assert!(advice[0].0 == "ports" && advice[0].1.contains("firewall"), "{advice:?}");
         assert!(found[0].saw.contains("n1 at h1:1") && found[0].saw.contains("n5 at h5:1"), "{found:?}");
         let others = [ConnectionAdvice::Authority, ConnectionAdvice::Certificate, ConnectionAdvice::Token]
             .map(ConnectionAdvice::advice);
         assert_eq!(
-            told[1..],
+            advice[1..],
             [("certificates", others[0]), ("certificates", others[1]), ("access", others[2])]
         );
     }

@@ -262,9 +262,9 @@ fn check_certificate_accepted(
 
 /// Asks systemd whether the clock is synchronised.
 async fn check_clock_sync() -> DoctorFinding {
-    let asked =
+    let output =
         Command::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]).output().await;
-    match asked.as_ref().map(|asked| asked.stdout.trim_ascii()) {
+    match output.as_ref().map(|output| output.stdout.trim_ascii()) {
         Ok(b"yes") => DoctorFinding::ok("clocks", "the clock is synchronised by NTP"),
         Ok(b"no") => DoctorFinding::warning(
             "clocks",

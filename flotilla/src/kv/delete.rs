@@ -142,12 +142,12 @@ pub(crate) fn check_terminal(what: impl std::fmt::Display) -> Result<(), Failure
 
 /// Asks for confirmation on the terminal.
 pub(crate) async fn ask_confirmation(question: String) -> Result<(), Failure> {
-    let asked = tokio::task::spawn_blocking(move || {
+    let prompt_task = tokio::task::spawn_blocking(move || {
         write_stderr(&question)?;
         let mut answer = String::new();
         std::io::stdin().read_line(&mut answer).map(|_| answer)
     });
-    let answer = asked.await.map_err(std::io::Error::other).and_then(|answer| answer);
+    let answer = prompt_task.await.map_err(std::io::Error::other).and_then(|answer| answer);
     let answer = answer.map_err(|error| Failure::Failed(format!("cannot ask: {error}")))?;
     match answer.trim().to_lowercase().as_str() {
         "y" | "yes" => Ok(()),

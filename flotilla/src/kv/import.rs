@@ -121,8 +121,8 @@ fn send_chunks(mut records: ImportRecordReader, sender: &mpsc::Sender<Vec<Import
             chunk.drain(..chunk.len() - 1);
         }
         is_first = false;
-        let is_heard = chunk.is_empty() || sender.blocking_send(chunk).is_ok();
-        if end || !is_heard {
+        let is_sent = chunk.is_empty() || sender.blocking_send(chunk).is_ok();
+        if end || !is_sent {
             return records.parsing_remarks();
         }
     }

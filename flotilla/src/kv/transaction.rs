@@ -124,25 +124,25 @@ pub(super) async fn run(
     output: OutputFormat,
     (space, text): (&str, ValueSourceArgs),
 ) -> Result<(), Failure> {
-    let asked: TxnInputJson =
+    let input: TxnInputJson =
         serde_json::from_slice(&text.read_value().await?).map_err(invalid_transaction)?;
     let in_space =
         |transaction: Transaction, of: &Option<String>| transaction.space(of.as_deref().unwrap_or(space));
     let mut transaction =
-        asked.leases.iter().fold(client.transaction(), |all, lease| all.while_alive(LeaseId(*lease)));
-    for condition in &asked.conditions {
+        input.leases.iter().fold(client.transaction(), |all, lease| all.while_alive(LeaseId(*lease)));
+    for condition in &input.conditions {
         transaction = condition.add_to(in_space(transaction, &condition.space))?;
     }
-    for action in &asked.then {
+    for action in &input.then {
         transaction = action.add_to(in_space(transaction, &action.space))?;
     }
     transaction = transaction.otherwise();
-    for action in asked.otherwise.iter().flatten() {
+    for action in input.otherwise.iter().flatten() {
         transaction = action.add_to(in_space(transaction, &action.space))?;
     }
     let done = transaction.commit().await?;
     let none = Vec::new();
-    let actions = if done.held { &asked.then } else { asked.otherwise.as_ref().unwrap_or(&none) };
+    let actions = if done.held { &input.then } else { input.otherwise.as_ref().unwrap_or(&none) };
     if output == OutputFormat::Json {
         write_line(&json!({"held": done.held}).to_string())?;
     }
@@ -164,5 +164,5 @@ pub(super) async fn run(
             }
         }
     }
-    if done.held || asked.otherwise.is_some() { Ok(()) } else { Err(Failure::NotHeld) }
+    if done.held || input.otherwise.is_some() { Ok(()) } else { Err(Failure::NotHeld) }
 }

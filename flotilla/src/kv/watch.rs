@@ -45,12 +45,12 @@ pub(super) async fn run(client: &Client, output: OutputFormat, args: KvWatchArgs
         None => client.watch(watched).await?,
     };
     loop {
-        let told = watch.next().await?;
-        if told.compacted {
+        let response = watch.next().await?;
+        if response.compacted {
             output.write_text_or_json("compacted", json!({"type": "compacted", "token": watch.token()}))?;
         }
-        let last = told.changes.len();
-        for (change, number) in told.changes.iter().zip(1..) {
+        let last = response.changes.len();
+        for (change, number) in response.changes.iter().zip(1..) {
             match output {
                 OutputFormat::Text => write_bytes(&format_change_line(change))?,
                 OutputFormat::Json => {

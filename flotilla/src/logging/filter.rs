@@ -124,12 +124,13 @@ fn normalize_directive(part: &str) -> Result<String, String> {
 }
 
 fn parse_level(text: &str) -> Result<&'static str, String> {
-    let said = text.to_lowercase();
-    let known = LEVELS.iter().find(|(level, others)| *level == said || others.contains(&said.as_str()));
+    let lowercase = text.to_lowercase();
+    let known =
+        LEVELS.iter().find(|(level, others)| *level == lowercase || others.contains(&lowercase.as_str()));
     known.map(|(level, _)| *level).ok_or_else(|| {
         // Very short words are all close to each other.
         let spellings = LEVELS.iter().flat_map(|(level, others)| std::iter::once(level).chain(*others));
-        let near = closest_match(&said, spellings.copied().filter(|spelling| spelling.len() > 3));
+        let near = closest_match(&lowercase, spellings.copied().filter(|spelling| spelling.len() > 3));
         let hint = near.map_or_else(String::new, |near| format!(", did you mean {near}?"));
         format!("\"{text}\" is no level{hint}")
     })

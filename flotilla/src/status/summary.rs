@@ -323,10 +323,10 @@ mod tests {
             report.status.as_mut().expect("it answers").groups[0].lag_ms = lag_ms;
             report
         };
-        let heard = summary(vec![unreachable(1), follower(Some(200)), unreachable(3)]);
+        let with_contact = summary(vec![unreachable(1), follower(Some(200)), unreachable(3)]);
         assert!(
-            heard.health.are_all_groups_serving() && heard.to_text().contains("serving  n1"),
-            "{heard:?}"
+            with_contact.health.are_all_groups_serving() && with_contact.to_text().contains("serving  n1"),
+            "{with_contact:?}"
         );
         for lag_ms in [None, Some(GroupHealth::INDIRECT_LEADER_AGE_MS_MAX + 1)] {
             assert!(!summary(vec![unreachable(1), follower(lag_ms)]).health.are_all_groups_serving());

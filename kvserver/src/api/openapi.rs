@@ -60,7 +60,8 @@ mod tests {
         assert_eq!(referred, parts.collect());
         let operations =
             page["paths"].as_object().unwrap().values().flat_map(|path| path.as_object().unwrap());
-        let ids: Vec<&str> = operations.map(|(_, told)| told["operationId"].as_str().unwrap()).collect();
+        let ids: Vec<&str> =
+            operations.map(|(_, operation)| operation["operationId"].as_str().unwrap()).collect();
         assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), ids.len(), "{ids:?}");
     }
 

@@ -235,12 +235,12 @@ pub(super) async fn revoke_node_token(server: &ServerState, node: NodeId) {
 /// Describes a new token for the audit log, in command-line syntax.
 fn format_grant_flags(name: &str, grant: &Grant, lasts: Option<Duration>) -> String {
     let role = grant.token_role();
-    let mut said = format!(" {name} --role {role}");
+    let mut flags = format!(" {name} --role {role}");
     if role != AssignableTokenRole::Backup {
-        grant.keys.iter().for_each(|keys| said += &format!(" --keys {keys}"));
-        grant.services.iter().for_each(|service| said += &format!(" --service {service}"));
+        grant.keys.iter().for_each(|keys| flags += &format!(" --keys {keys}"));
+        grant.services.iter().for_each(|service| flags += &format!(" --service {service}"));
     }
-    said + &format_lifetime_flag(lasts)
+    flags + &format_lifetime_flag(lasts)
 }
 
 fn format_lifetime_flag(lasts: Option<Duration>) -> String {

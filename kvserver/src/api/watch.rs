@@ -212,17 +212,17 @@ fn parse_watch_target(query: &QueryParams<'_>) -> Result<WatchTarget, Problem> {
 /// The watch as server-sent events. The first event carries the starting token.
 fn event_stream(watch: Box<dyn Watch>, values: bool) -> Body {
     let begin = format_sse_event("progress", &watch.token(), b"{}");
-    let told = unfold(Some(watch), move |watch| async move {
+    let events = unfold(Some(watch), move |watch| async move {
         let mut watch = watch?;
         let (text, watch) = match watch.next().await {
-            Ok(told) => (encode_watch_event(&told, &watch.token(), values), Some(watch)),
+            Ok(events) => (encode_watch_event(&events, &watch.token(), values), Some(watch)),
             // The stream ends, and the caller resumes from its last id on any node.
             Err(error) if error.retryable() => return None,
             Err(error) => (format_sse_event("refused", "", error_json(&error).as_bytes()), None),
         };
         Some((Ok(text), watch))
     });
-    Body::from_stream(iter([Ok::<_, Infallible>(begin)]).chain(told))
+    Body::from_stream(iter([Ok::<_, Infallible>(begin)]).chain(events))
 }
 
 /// The data of a message.
@@ -231,8 +231,8 @@ struct SseChangesJson<'a> {
     changes: Vec<KeyChangeJson<'a>>,
 }
 
-fn encode_watch_event(told: &WatchNotification, token: &str, values: bool) -> Vec<u8> {
-    match told {
+fn encode_watch_event(notification: &WatchNotification, token: &str, values: bool) -> Vec<u8> {
+    match notification {
         WatchNotification::Progress => format_sse_event("progress", token, b"{}"),
         WatchNotification::Compacted => format_sse_event("compacted", token, b"{}"),
         // One message for all changes: a disconnected caller has read all or none, and receives none twice.

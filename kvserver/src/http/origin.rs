@@ -63,21 +63,21 @@ struct OriginHeaders<'a> {
 
 impl<'a> OriginHeaders<'a> {
     fn from_head(head: &'a Parts) -> Self {
-        let mut told = Self::default();
+        let mut headers = Self::default();
         for (name, value) in &head.headers {
             if *name == HOST {
-                (told.host, told.hosts) = (Some(value), told.hosts + 1);
+                (headers.host, headers.hosts) = (Some(value), headers.hosts + 1);
             } else if *name == ORIGIN {
-                told.origin = Some(value);
+                headers.origin = Some(value);
             } else if let Some(what) = name.as_str().strip_prefix("sec-fetch-") {
                 match what {
-                    "site" => told.site = Some(value),
-                    "dest" => told.destination = Some(value),
+                    "site" => headers.site = Some(value),
+                    "dest" => headers.destination = Some(value),
                     _ => {}
                 }
             }
         }
-        told
+        headers
     }
 
     /// The requested `host` or `host:port`. An absolute URL as the target overrides the header (RFC 9112, section 3.2.2).
@@ -109,39 +109,39 @@ impl HostAllowlist {
 
     /// Whether a request with this head may be answered.
     pub(crate) fn check_request<'a>(&self, head: &'a Parts) -> Result<(), OriginRejection<'a>> {
-        let told = OriginHeaders::from_head(head);
-        if told.hosts == 0 && head.version == Version::HTTP_10 && is_health_probe(head) {
+        let headers = OriginHeaders::from_head(head);
+        if headers.hosts == 0 && head.version == Version::HTTP_10 && is_health_probe(head) {
             return Ok(());
         }
-        let authority = told.authority(head)?;
+        let authority = headers.authority(head)?;
         let host =
             parse_host(authority).ok_or(OriginRejection::NoHost("is not a host, with or without a port"))?;
         let is_known = is_rebinding_safe(host) || self.is_node_host(host) || self.is_allowed(host, true);
         if !(is_known || is_health_probe(head) || head.headers.contains_key(PROGRAM_HEADER)) {
             return Err(OriginRejection::OtherHost(host));
         }
-        if told.site.is_none() && told.origin.is_none() {
+        if headers.site.is_none() && headers.origin.is_none() {
             return Ok(());
         }
-        self.check_browser_origin(&told, head, authority)
+        self.check_browser_origin(&headers, head, authority)
     }
 
     /// Accepts requests from this node's own pages and those that the user initiated.
     fn check_browser_origin<'a>(
         &self,
-        told: &OriginHeaders<'a>,
+        headers: &OriginHeaders<'a>,
         head: &Parts,
         authority: &str,
     ) -> Result<(), OriginRejection<'a>> {
-        let origin = told.origin.map(|origin| origin.to_str().unwrap_or("null"));
-        let own = match told.site {
+        let origin = headers.origin.map(|origin| origin.to_str().unwrap_or("null"));
+        let own = match headers.site {
             Some(site) => site == "same-origin" || site == "none",
             None => origin.is_none_or(|origin| is_same_origin(origin, authority)),
         };
         // Any site may link to this node: the browser shows the response to the user, not to the linking page.
         let is_link = || {
             let is_read = matches!(head.method, Method::GET | Method::HEAD);
-            is_read && told.destination.is_some_and(|destination| destination == "document")
+            is_read && headers.destination.is_some_and(|destination| destination == "document")
         };
         let is_allowed = || {
             let page = origin.and_then(|origin| parse_host(origin.split_once("://")?.1));
@@ -304,13 +304,13 @@ mod tests {
             "1.2.3.4x",
         ] {
             for method in ["GET", "PUT"] {
-                let asked = head(method, "/v1/kv/k", &[("host", other)]);
-                assert_eq!(refused(&origins, &asked), Some("host_not_allowed"), "{other}");
+                let request = head(method, "/v1/kv/k", &[("host", other)]);
+                assert_eq!(refused(&origins, &request), Some("host_not_allowed"), "{other}");
             }
         }
         for bad in ["", ":7101", "a b", "a@b", "http://a", "a:b", "a..", "[::1", "[x]:1", "a/b", "<a>"] {
-            let asked = head("GET", "/v1/kv/k", &[("host", bad)]);
-            assert_eq!(refused(&origins, &asked), Some("bad_request"), "{bad}");
+            let request = head("GET", "/v1/kv/k", &[("host", bad)]);
+            assert_eq!(refused(&origins, &request), Some("bad_request"), "{bad}");
         }
     }
 

@@ -315,8 +315,8 @@ impl ConnectionAcceptor {
 
 /// Sends 503 once the client has begun a request, so that it can match the response to it.
 async fn reject_connection(mut stream: Box<dyn Stream>, connections_max: usize) {
-    let asked = timeout(LINGER_TIMEOUT, stream.read(&mut [0; 1])).await;
-    if let Ok(Ok(1..)) = asked {
+    let read = timeout(LINGER_TIMEOUT, stream.read(&mut [0; 1])).await;
+    if let Ok(Ok(1..)) = read {
         let message =
             format!("connections have reached their limit of {connections_max}, and all of them are in use");
         let problem = Problem::from(Error::new(Code::Unavailable, message));

@@ -239,9 +239,9 @@ mod tests {
         let last = events.shard_revision().0;
         assert_eq!(events.events_after(Revision(0)).count(), EVENTS_MAX);
         for after in [50, 51, last - EVENTS_MAX as u64, last - 3, last, last + 9] {
-            let told = events.history_after(Revision(after)).expect("it is remembered");
-            let told: Vec<_> = told.map(|event| (event.revision.0, event.key.to_vec())).collect();
-            assert_eq!(told, (after + 1..=last).map(|at| (at, key(at).to_vec())).collect::<Vec<_>>());
+            let history = events.history_after(Revision(after)).expect("it is remembered");
+            let history: Vec<_> = history.map(|event| (event.revision.0, event.key.to_vec())).collect();
+            assert_eq!(history, (after + 1..=last).map(|at| (at, key(at).to_vec())).collect::<Vec<_>>());
         }
         assert!(events.history_after(Revision(49)).is_none());
     }

@@ -122,7 +122,7 @@ pub(super) fn execute_lease_operation(
     word: LeaseCommand,
     (now_ms, copies): (u64, &mut CopyTracker),
 ) -> WriteOutcome {
-    let told = |lease, term: LeaseTimer| WriteOutcome::Lease {
+    let lease_outcome = |lease, term: LeaseTimer| WriteOutcome::Lease {
         lease,
         ttl_ms: term.ttl_ms,
         left_ms: term.expires_ms.saturating_sub(now_ms),
@@ -135,23 +135,23 @@ pub(super) fn execute_lease_operation(
             let (lease, term) = (LeaseId::new(id, number), renewed(ttl_ms.clamp(1, LEASE_TTL_MS_MAX)));
             set_system_record(id, shard, &[COUNTER], Some(&number.to_be_bytes()), copies);
             set_system_record(id, shard, &lease_key(ALIVE, lease), Some(&proto::encode(&term)), copies);
-            told(lease, term)
+            lease_outcome(lease, term)
         }
         LeaseCommand::Look(lease) => {
-            load_lease_timer(shard, lease).map_or(WriteOutcome::NotFound, |term| told(lease, term))
+            load_lease_timer(shard, lease).map_or(WriteOutcome::NotFound, |term| lease_outcome(lease, term))
         }
         LeaseCommand::KeepAlive(lease) => match load_lease_timer(shard, lease) {
             Some(LeaseTimer { ttl_ms, .. }) => {
                 let term = renewed(ttl_ms);
                 set_system_record(id, shard, &lease_key(ALIVE, lease), Some(&proto::encode(&term)), copies);
-                told(lease, term)
+                lease_outcome(lease, term)
             }
             None => WriteOutcome::NotFound,
         },
         LeaseCommand::End(lease) => match load_lease_timer(shard, lease) {
             Some(term) => {
                 end_lease(id, shard, lease, &mut left, (now_ms, copies));
-                told(lease, LeaseTimer { expires_ms: 0, ..term })
+                lease_outcome(lease, LeaseTimer { expires_ms: 0, ..term })
             }
             None => WriteOutcome::NotFound,
         },

@@ -115,7 +115,7 @@ impl KvMachine {
             }
             _ => return Vec::new(),
         };
-        let is_asked = |other: &[u8]| match *operation {
+        let is_requested = |other: &[u8]| match *operation {
             Operation::Get { key } => other == key,
             Operation::Scan { prefix, .. } | Operation::Last { prefix, .. } => other.starts_with(prefix),
             _ => false,
@@ -131,7 +131,7 @@ impl KvMachine {
         let concerned =
             self.serving_shards().filter(|(id, shard)| of.is_none_or(|of| of == *id) && is_held(shard));
         let changes = &|part: &ShardTransactionPart<'_>| {
-            part.effects.iter().any(|effect| effect.space == space && is_asked(effect.key))
+            part.effects.iter().any(|effect| effect.space == space && is_requested(effect.key))
         };
         let holders = concerned.flat_map(|(id, shard)| {
             shard.system_records_under(&[PREPARED]).filter_map(move |(key, record)| {

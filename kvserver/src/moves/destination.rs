@@ -180,7 +180,7 @@ impl IncomingMoveDriver {
         self.hit_failpoint(Failpoint::Started).await;
         self.wait_for_backoff().await;
         let end = self.import_shard().await;
-        let (change, aborted, told) = match end {
+        let (change, aborted, failpoint) = match end {
             MoveDriverOutcome::Active => {
                 tracing::info!(
                     step = "active", %shard, %from, %to, %id,
@@ -217,7 +217,7 @@ impl IncomingMoveDriver {
             sleep(RETRY_DELAY).await;
         }
         self.tracked.record_result(aborted, self.freeze);
-        self.hit_failpoint(told).await;
+        self.hit_failpoint(failpoint).await;
         // This node's map lags behind the controller: if the driver exited earlier, another would start.
         while self.is_on_map() && self.is_leader() {
             sleep(RETRY_DELAY).await;

@@ -103,8 +103,8 @@ mod enabled {
             change: &ControllerChange,
             point: controller::Failpoint,
         ) -> Option<(ShardId, Self)> {
-            let asked = point == controller::Failpoint::Asked;
-            let either = |before, after| if asked { before } else { after };
+            let is_before = point == controller::Failpoint::Asked;
+            let either = |before, after| if is_before { before } else { after };
             match change {
                 ControllerChange::ShardMove { shard, .. } => {
                     Some((*shard, either(Self::BeforeStart, Self::StartCommitted)))

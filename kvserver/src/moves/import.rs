@@ -300,9 +300,10 @@ impl IncomingMoveDriver {
             copying.due = copying.due.max(Instant::now()) + time;
         }
         // While no group serves the shard, a new copy is better than waiting for the node to return.
-        let patience = if copying.frozen { Duration::ZERO } else { REQUEST_TIMEOUT };
+        let retry_timeout = if copying.frozen { Duration::ZERO } else { REQUEST_TIMEOUT };
         let (link, holder, copy) = (self.link.clone(), self.holder, copying.copy);
-        pipeline.fetch_chunk(|number| link.fetch_chunk(holder, (copy, number, bytes_max), patience).boxed());
+        pipeline
+            .fetch_chunk(|number| link.fetch_chunk(holder, (copy, number, bytes_max), retry_timeout).boxed());
     }
 
     /// Proposes a chunk received from the source; returns whether it is the last.
@@ -375,13 +376,13 @@ impl IncomingMoveDriver {
             return Err(CopyAttemptError::Abort("it was cancelled".to_owned()));
         }
         self.tracked.set_phase(MovePhase::Freezing);
-        let asked = *self.freezing_since.get_or_insert_with(Instant::now);
+        let requested_at = *self.freezing_since.get_or_insert_with(Instant::now);
         tracing::info!(step = "freeze", %shard, %from, %to, %id, "asks the source to freeze");
         let question = MoveSourceRequest::Freeze { group: from, shard, to, epoch: id };
         match self.link.call_leader(&question).await.map_err(CopyAttemptError::Retry)?.1 {
             MoveSourceReply::Taken(Ok(())) => {
                 tracing::info!(
-                    step = "frozen", %shard, %from, %to, %id, took = ?asked.elapsed(),
+                    step = "frozen", %shard, %from, %to, %id, took = ?requested_at.elapsed(),
                     "source is frozen"
                 );
                 self.hit_failpoint(Failpoint::FreezeAnswered).await;
@@ -455,9 +456,9 @@ impl IncomingMoveDriver {
     /// Corrects the throttle, which was charged for the requested size, by the chunk's actual size. An operator may also
     /// have raised the rate since.
     fn correct_throttle(&self, copying: &mut ShardImportProgress, bytes: u64) {
-        let (asked_for, now) = (u64::from(self.throttled_chunk_bytes()), Instant::now());
-        if let Some(time) = self.throttle_delay(bytes.abs_diff(asked_for)) {
-            copying.due = match bytes > asked_for {
+        let (requested_bytes, now) = (u64::from(self.throttled_chunk_bytes()), Instant::now());
+        if let Some(time) = self.throttle_delay(bytes.abs_diff(requested_bytes)) {
+            copying.due = match bytes > requested_bytes {
                 true => copying.due.max(now) + time,
                 false => copying.due.checked_sub(time).unwrap_or(now),
             };

@@ -70,8 +70,17 @@ impl ChunkImportPipeline {
         copy: ShardCopyId,
         next: u64,
     ) -> Self {
-        let (asked, proposed) = (FuturesOrdered::new(), FuturesOrdered::new());
-        Self { replica, shard, epoch, copy, next_event: next, fetching: asked, proposed, proposed_bytes: 0 }
+        let (in_flight, proposed) = (FuturesOrdered::new(), FuturesOrdered::new());
+        Self {
+            replica,
+            shard,
+            epoch,
+            copy,
+            next_event: next,
+            fetching: in_flight,
+            proposed,
+            proposed_bytes: 0,
+        }
     }
 
     /// Whether nothing is in flight.
@@ -82,10 +91,10 @@ impl ChunkImportPipeline {
     /// Whether the window allows another fetch and some of the `remaining` bytes are not yet requested. If the remainder is
     /// unknown, one fetch at a time.
     pub(super) fn can_fetch(&self, remaining: Option<u64>) -> bool {
-        let (asked, proposed) = (self.fetching.len() as u64, self.proposed.len() as u64);
-        let asked_bytes = asked * u64::from(CHUNK_BYTES);
-        let fits = asked + proposed < WINDOW_CHUNKS && asked_bytes + self.proposed_bytes < WINDOW_BYTES;
-        (asked == 0 || remaining.is_some_and(|remaining| asked_bytes < remaining)) && fits
+        let (fetching, proposed) = (self.fetching.len() as u64, self.proposed.len() as u64);
+        let fetching_bytes = fetching * u64::from(CHUNK_BYTES);
+        let fits = fetching + proposed < WINDOW_CHUNKS && fetching_bytes + self.proposed_bytes < WINDOW_BYTES;
+        (fetching == 0 || remaining.is_some_and(|remaining| fetching_bytes < remaining)) && fits
     }
 
     /// Requests the next chunk.

@@ -282,8 +282,8 @@ fn final_source_step(
     state: ShardState,
 ) -> Option<MoveCommand<'static>> {
     let ShardState::Frozen { epoch, .. } = state else { return None };
-    let under_way = map.moves.iter().any(|moving| moving.shard == shard && moving.id == epoch);
-    if (map.shard_map.epoch < epoch && !is_on(Mutation::IgnoreEpoch)) || under_way {
+    let in_progress = map.moves.iter().any(|moving| moving.shard == shard && moving.id == epoch);
+    if (map.shard_map.epoch < epoch && !is_on(Mutation::IgnoreEpoch)) || in_progress {
         return None;
     }
     let step = match map.shard_map.owner_of(shard)? == group {

@@ -125,10 +125,10 @@ impl MoveSourceClient {
         self,
         holder: Option<NodeId>,
         (copy, number, bytes_max): (ShardCopyId, u64, u32),
-        patience: Duration,
+        retry_timeout: Duration,
     ) -> Option<FetchedChunk> {
         let question = MoveSourceRequest::Next { copy, number, bytes_max };
-        let until = Instant::now() + patience;
+        let until = Instant::now() + retry_timeout;
         loop {
             let mut unheard = false;
             for (node, address) in self.candidate_nodes(holder) {
@@ -219,10 +219,10 @@ mod tests {
             classify_chunk_reply(NodeId(2), Ok(Bytes::from(proto::encode(&word))))
         };
         for good in [&b""[..], b"\x02", b"\x02\x00\x07", b"\x03\x0a\x05", b"\x04\x0a\x05"] {
-            let said = answered(good);
+            let result = answered(good);
             assert!(
-                matches!(&said, ChunkFetchResult::Chunk(piece) if piece.bytes == good),
-                "{said:?} of {good:?}"
+                matches!(&result, ChunkFetchResult::Chunk(piece) if piece.bytes == good),
+                "{result:?} of {good:?}"
             );
         }
         for (bad, why) in [
@@ -230,10 +230,10 @@ mod tests {
             (b"\x02\xfa", ""),
             (b"\x02\x00", ""),
         ] {
-            let said = answered(bad);
+            let result = answered(bad);
             assert!(
-                matches!(&said, ChunkFetchResult::Unreadable(told) if told.contains(why)),
-                "{said:?} of {bad:?}"
+                matches!(&result, ChunkFetchResult::Unreadable(message) if message.contains(why)),
+                "{result:?} of {bad:?}"
             );
         }
         let ended = Ok(Bytes::from(proto::encode(&MoveSourceReply::Ended)));

@@ -34,8 +34,8 @@ const POLL_INTERVAL_RANGE: (Duration, Duration) = (Duration::from_millis(50), Du
 
 /// The memory limit in bytes of a node started like this process, and its source: `container`, `machine` or
 /// `memory_bytes_max`. `told` is the configured limit, 0 for none. `None` if the system reports no limit.
-pub fn memory_bound(told: u64) -> Option<(u64, &'static str)> {
-    MemoryMonitor::for_process(told).smallest_limit()
+pub fn memory_bound(configured_limit: u64) -> Option<(u64, &'static str)> {
+    MemoryMonitor::for_process(configured_limit).smallest_limit()
 }
 
 /// Reads a process's memory limits and usage.
@@ -48,12 +48,12 @@ pub(crate) struct MemoryMonitor {
 
 impl MemoryMonitor {
     /// Creates a monitor for this process's limits; `told` is the configured limit.
-    pub(crate) fn for_process(told: u64) -> Self {
-        Self::with_root(Path::new("/"), told)
+    pub(crate) fn for_process(configured_limit: u64) -> Self {
+        Self::with_root(Path::new("/"), configured_limit)
     }
 
-    fn with_root(root: &Path, told: u64) -> Self {
-        Self { configured_limit: told, groups: Cgroup::find_for_process(root), root: root.to_owned() }
+    fn with_root(root: &Path, configured: u64) -> Self {
+        Self { configured_limit: configured, groups: Cgroup::find_for_process(root), root: root.to_owned() }
     }
 
     /// The limit with the least headroom; `None` if the system reports no limit.
@@ -185,9 +185,9 @@ mod tests {
         fs::write(root.path().join("proc/meminfo"), page).unwrap();
         let machine = MemoryMonitor::with_root(root.path(), 0).tightest_limit().unwrap();
         assert_eq!((machine.what, machine.limit, machine.taken), ("machine", 10 * MIB, 5 * MIB));
-        let told = MemoryMonitor::with_root(root.path(), MIB).tightest_limit().unwrap();
-        assert_eq!((told.what, told.limit, told.taken), ("memory_bytes_max", MIB, 2 * MIB));
-        let smallest = |told| MemoryMonitor::with_root(root.path(), told).smallest_limit();
+        let configured = MemoryMonitor::with_root(root.path(), MIB).tightest_limit().unwrap();
+        assert_eq!((configured.what, configured.limit, configured.taken), ("memory_bytes_max", MIB, 2 * MIB));
+        let smallest = |configured| MemoryMonitor::with_root(root.path(), configured).smallest_limit();
         assert_eq!(
             (smallest(0), smallest(MIB)),
             (Some((10 * MIB, "machine")), Some((MIB, "memory_bytes_max")))

@@ -38,9 +38,9 @@ impl NodeService {
             }
             let (map, builds) =
                 self.fetch_builds(deadline).await.map_err(|error| ExecuteError::Unreached(error.message))?;
-            let asked = check_queried_epoch(map.shard_map.epoch, expect)?;
+            let queried_epoch = check_queried_epoch(map.shard_map.epoch, expect)?;
             check_all_support_level(&builds, *level)?;
-            return Ok(Some(asked));
+            return Ok(Some(queried_epoch));
         }
         // Read the map before the level, which is known no later: without a map, a retry may soon succeed.
         let map = self.router.routes.cluster_map();
@@ -55,10 +55,10 @@ impl NodeService {
 
 /// The epoch of the map whose nodes were queried. The level is raised only at that epoch, because later joiners were not
 /// queried.
-fn check_queried_epoch(asked: Epoch, expect: Option<Epoch>) -> Result<Epoch, ControllerError> {
+fn check_queried_epoch(queried: Epoch, expect: Option<Epoch>) -> Result<Epoch, ControllerError> {
     match expect {
-        Some(expect) if expect != asked => Err(ControllerError::EpochMismatch { current: asked }),
-        _ => Ok(asked),
+        Some(expect) if expect != queried => Err(ControllerError::EpochMismatch { current: queried }),
+        _ => Ok(queried),
     }
 }
 
@@ -69,14 +69,14 @@ mod tests {
     /// The caller's expected epoch does not replace the epoch at which the nodes were queried.
     #[test]
     fn the_nodes_that_were_asked_count() {
-        let asked = Epoch(7);
+        let queried = Epoch(7);
         assert_eq!(
-            [None, Some(asked)].map(|expect| check_queried_epoch(asked, expect)),
-            [Ok(asked), Ok(asked)]
+            [None, Some(queried)].map(|expect| check_queried_epoch(queried, expect)),
+            [Ok(queried), Ok(queried)]
         );
         for expect in [Epoch(6), Epoch(8)] {
-            let refused = ControllerError::EpochMismatch { current: asked };
-            assert_eq!(check_queried_epoch(asked, Some(expect)), Err(refused));
+            let refused = ControllerError::EpochMismatch { current: queried };
+            assert_eq!(check_queried_epoch(queried, Some(expect)), Err(refused));
         }
     }
 }

@@ -65,24 +65,24 @@ impl MembershipDriver {
     /// Runs until it is dropped, which also cancels its steps.
     pub(crate) async fn run(self) {
         let map = self.controller.map();
-        let mut under_way = InflightMembershipSteps::default();
+        let mut in_flight = InflightMembershipSteps::default();
         let mut led_since: BTreeMap<GroupId, (u64, Instant)> = BTreeMap::new();
         // The map's leaders are hints that do not raise its epoch: a driver that waited to see them there would report
         // forever.
-        let mut heard: BTreeMap<GroupId, MembersReport> = BTreeMap::new();
+        let mut reported: BTreeMap<GroupId, MembersReport> = BTreeMap::new();
         let mut lost: BTreeMap<GroupId, LostMembersProbeResult> = BTreeMap::new();
         // Why each group's last step failed, so that the same reason is logged once.
-        let mut told: BTreeMap<GroupId, String> = BTreeMap::new();
+        let mut logged_refusals: BTreeMap<GroupId, String> = BTreeMap::new();
         loop {
-            for (group, outcome) in under_way.take_finished() {
+            for (group, outcome) in in_flight.take_finished() {
                 match outcome {
-                    MembershipActionResult::Reported(report) => drop(heard.insert(group, report)),
-                    MembershipActionResult::Done => drop(told.remove(&group)),
+                    MembershipActionResult::Reported(report) => drop(reported.insert(group, report)),
+                    MembershipActionResult::Done => drop(logged_refusals.remove(&group)),
                     MembershipActionResult::Probed(found) => drop(lost.insert(group, found)),
-                    MembershipActionResult::Refused(why) if told.get(&group) == Some(&why) => {}
+                    MembershipActionResult::Refused(why) if logged_refusals.get(&group) == Some(&why) => {}
                     MembershipActionResult::Refused(why) => {
                         tracing::info!(%group, "{why}");
-                        told.insert(group, why);
+                        logged_refusals.insert(group, why);
                     }
                     MembershipActionResult::Postponed => {}
                 }
@@ -93,7 +93,7 @@ impl MembershipDriver {
                     let group = held.id();
                     if !held.is_leader() {
                         led_since.remove(&group);
-                        heard.remove(&group);
+                        reported.remove(&group);
                         lost.remove(&group);
                         continue;
                     }
@@ -106,7 +106,7 @@ impl MembershipDriver {
                         *since = (status.term, Instant::now());
                     }
                     let rested = since.1.elapsed() >= TRANSFER_DELAY;
-                    if under_way.contains(group) || !status.settled || status.joint {
+                    if in_flight.contains(group) || !status.settled || status.joint {
                         continue;
                     }
                     // A probe's result is void once the membership has changed.
@@ -117,16 +117,16 @@ impl MembershipDriver {
                         && found.is_none_or(|found| found.searched.elapsed() >= PROBE_INTERVAL)
                     {
                         let members_at = status.membership_index;
-                        under_way.spawn_step(group, async move {
+                        in_flight.spawn_step(group, async move {
                             held.probe_lost_members(silent, members_at).await
                         });
                         continue;
                     }
                     let lost = found.map(|found| &found.nodes);
-                    let duty = next_action(&map, &status, heard.get(&group), lost, rested);
+                    let duty = next_action(&map, &status, reported.get(&group), lost, rested);
                     if let Some(duty) = duty.filter(|duty| self.allows_action(duty, &status)) {
                         let controller = self.controller.clone();
-                        under_way.spawn_step(group, async move {
+                        in_flight.spawn_step(group, async move {
                             held.execute_membership_action(&controller, duty).await
                         });
                     }
@@ -196,7 +196,7 @@ impl InflightMembershipSteps {
                 Ok((task, _)) => *task,
                 Err(error) => error.id(),
             };
-            self.groups.retain(|_, under_way| *under_way != task);
+            self.groups.retain(|_, in_flight| *in_flight != task);
             match ended {
                 Ok((_, outcome)) => outcomes.push(outcome),
                 Err(error) => tracing::error!(%error, "a step of a membership change was lost"),
@@ -315,7 +315,7 @@ fn format_node_ids(nodes: &BTreeSet<NodeId>) -> String {
 fn next_action(
     map: &ClusterMap,
     status: &GroupStatus,
-    heard: Option<&MembersReport>,
+    reported: Option<&MembersReport>,
     lost: Option<&BTreeSet<NodeId>>,
     rested: bool,
 ) -> Option<MembershipAction> {
@@ -327,10 +327,10 @@ fn next_action(
     if view.is_none() && status.group != GroupId::CONTROLLER {
         return None;
     }
-    let is_heard = heard.is_some_and(|heard| {
-        heard.term == status.term && heard.voters == voters && heard.learners == learners
+    let is_reported = reported.is_some_and(|reported| {
+        reported.term == status.term && reported.voters == voters && reported.learners == learners
     });
-    if !is_heard {
+    if !is_reported {
         return Some(MembershipAction::Report(MembersReport {
             group: status.group,
             term: status.term,
@@ -512,16 +512,16 @@ mod tests {
     #[test]
     fn members_are_where_the_map_says() {
         let mut controller = Controller::new();
-        let mut tell = |change| {
+        let mut apply = |change| {
             controller.execute(&ControllerCommand { expect: None, change }).unwrap();
             due(&controller)
         };
         let nodes = NODES.map(|node| (NodeId(node), spec(node))).into();
         assert_eq!(
-            tell(ControllerChange::Birth(BootstrapConfig { shards: 8, groups: 1, replicas: 3, nodes })),
+            apply(ControllerChange::Birth(BootstrapConfig { shards: 8, groups: 1, replicas: 3, nodes })),
             None
         );
-        let mut join = |spec: NodeSpec| tell(ControllerChange::NodeJoin { node: NodeId(3), spec });
+        let mut join = |spec: NodeSpec| apply(ControllerChange::NodeJoin { node: NodeId(3), spec });
         assert_eq!(join(NodeSpec { peer: String::new(), ..spec(3) }), None);
         let there = |peer: &str, http: &str| {
             let address = Address { peer: peer.into(), http: http.into() };
@@ -536,18 +536,18 @@ mod tests {
     #[tokio::test]
     async fn a_lost_step_holds_no_group_up() {
         let (lost, slow, quick) = (GroupId(1), GroupId(2), GroupId(3));
-        let mut under_way = InflightMembershipSteps::default();
-        under_way.spawn_step(lost, async { panic!("lost") });
-        under_way.spawn_step(slow, pending());
+        let mut in_flight = InflightMembershipSteps::default();
+        in_flight.spawn_step(lost, async { panic!("lost") });
+        in_flight.spawn_step(slow, pending());
         let (voters, learners) = (BTreeMap::new(), BTreeMap::new());
         let report = MembersReport { group: quick, term: 1, index: 1, voters, learners, leader: None };
-        under_way.spawn_step(quick, ready(MembershipActionResult::Reported(report.clone())));
+        in_flight.spawn_step(quick, ready(MembershipActionResult::Reported(report.clone())));
         let mut outcomes = Vec::new();
-        while under_way.contains(lost) || under_way.contains(quick) {
-            outcomes.extend(under_way.take_finished());
+        while in_flight.contains(lost) || in_flight.contains(quick) {
+            outcomes.extend(in_flight.take_finished());
             tokio::task::yield_now().await;
         }
         assert_eq!(outcomes, [(quick, MembershipActionResult::Reported(report))]);
-        assert!(under_way.contains(slow));
+        assert!(in_flight.contains(slow));
     }
 }

@@ -45,8 +45,8 @@ impl SpaceListPropagator {
                 }
                 continue;
             }
-            let told = join_all(waiting.iter().map(|replica| propose_space_list(replica, &known))).await;
-            sleep(if told.contains(&false) { POLL_INTERVAL } else { STEP_INTERVAL }).await;
+            let results = join_all(waiting.iter().map(|replica| propose_space_list(replica, &known))).await;
+            sleep(if results.contains(&false) { POLL_INTERVAL } else { STEP_INTERVAL }).await;
         }
     }
 }
@@ -64,11 +64,11 @@ fn needs_space_update(replica: &Replica, known: &KnownSpaces) -> bool {
 async fn propose_space_list(replica: &Replica, known: &KnownSpaces) -> bool {
     let command = Bytes::from(proto::encode(&Command::Spaces(known.clone())));
     let group = replica.group.id();
-    let told = timeout(STEP_TIMEOUT, replica.group.propose(command)).await;
-    match &told {
+    let result = timeout(STEP_TIMEOUT, replica.group.propose(command)).await;
+    match &result {
         Ok(Ok(_)) => tracing::debug!(%group, "group applied the list of spaces"),
         Ok(Err(error)) => tracing::debug!(%group, %error, "cannot propose the list of spaces yet"),
         Err(_) => tracing::debug!(%group, "proposed the list of spaces, but the group has not answered yet"),
     }
-    matches!(told, Ok(Ok(_)))
+    matches!(result, Ok(Ok(_)))
 }

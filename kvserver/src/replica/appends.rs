@@ -144,9 +144,9 @@ impl InflightValueSizeLimiter {
             _ => return Ok(None),
         };
         // The lock comes first: an append that is applied in between is counted twice rather than not at all.
-        let mut under_way = lock(&self.in_flight);
+        let mut in_flight_writes = lock(&self.in_flight);
         let nothing = InflightKeyWrites::default();
-        let writes = under_way.writes_to(space, key).unwrap_or(&nothing);
+        let writes = in_flight_writes.writes_to(space, key).unwrap_or(&nothing);
         // A put without concurrent appends need not read the machine.
         if matches!(change, ValueLengthChange::By(_)) || writes.append_bytes > 0 {
             let (present, answered) = group.read_stale(|machine| {
@@ -159,28 +159,28 @@ impl InflightValueSizeLimiter {
             writes.check_fits(present, change, bytes_max)?;
         }
         let key: Arc<[u8]> = key.into();
-        under_way.space_mut(space).entry(key.clone()).or_default().add_write(change);
+        in_flight_writes.space_mut(space).entry(key.clone()).or_default().add_write(change);
         Ok(Some(InflightWriteGuard { in_flight: self.in_flight.clone(), space, key, change }))
     }
 }
 
 impl Drop for InflightWriteGuard {
     fn drop(&mut self) {
-        let mut under_way = lock(&self.in_flight);
-        let of_space = under_way.space_mut(self.space);
+        let mut in_flight = lock(&self.in_flight);
+        let of_space = in_flight.space_mut(self.space);
         let writes = of_space.get_mut(&self.key).expect("a key with an in-flight write is counted");
         writes.remove_write(self.change);
         if writes.append_bytes == 0 && writes.puts.is_empty() {
             of_space.remove(&self.key);
         }
         if of_space.is_empty() && self.space != SpaceId::DEFAULT {
-            under_way.others.remove(&self.space);
+            in_flight.others.remove(&self.space);
         }
     }
 }
 
-fn lock(under_way: &Mutex<InflightWrites>) -> MutexGuard<'_, InflightWrites> {
-    under_way.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(in_flight: &Mutex<InflightWrites>) -> MutexGuard<'_, InflightWrites> {
+    in_flight.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -253,7 +253,7 @@ mod tests {
     async fn writes_wait() {
         let gate = WritePauseGate::default();
         let put = put();
-        let under_way =
+        let in_flight =
             gate.admit_writes([&put].into_iter(), Instant::now()).await.expect("nothing is held up");
         let mut holding = Box::pin(gate.pause_writes(7, 1, 100));
         assert!(holding.as_mut().now_or_never().is_none());
@@ -261,7 +261,7 @@ mod tests {
             gate.admit_writes([&put].into_iter(), Instant::now()).await.err().map(|error| error.code),
             Some(Code::Timeout)
         );
-        drop(under_way);
+        drop(in_flight);
         assert_eq!(holding.await, Ok(()));
         assert_eq!(gate.pause_writes(7, 1, 100).await, Ok(()), "said twice");
         let began = Instant::now();

@@ -20,7 +20,7 @@ fn merge_page<'a>(scan: &Operation<'_>, shares: &'a [EncodedReply], shards: u32)
         return Err(Error::new(Code::BadRequest, "only scans have pages"));
     };
     let mut all: Vec<Record<'a>> = Vec::new();
-    let mut told_of = ShardSet::default();
+    let mut covered = ShardSet::default();
     // The key up to which every group's result is complete; `None` if no group has more.
     let mut complete_to: Option<&[u8]> = None;
     for share in shares {
@@ -28,7 +28,7 @@ fn merge_page<'a>(scan: &Operation<'_>, shares: &'a [EncodedReply], shards: u32)
             let why = "a scan was answered with something else than a share of a page";
             return Err(Error::new(Code::Internal, why));
         };
-        if let Some(twice) = shards.iter().find(|shard| !told_of.insert(*shard)) {
+        if let Some(twice) = shards.iter().find(|shard| !covered.insert(*shard)) {
             return Err(shard_moving_error(twice, "two groups"));
         }
         if more {
@@ -37,21 +37,21 @@ fn merge_page<'a>(scan: &Operation<'_>, shares: &'a [EncodedReply], shards: u32)
         }
         all.extend(records);
     }
-    if let Some(missing) = (0..shards).map(ShardId).find(|shard| !told_of.contains(*shard)) {
+    if let Some(missing) = (0..shards).map(ShardId).find(|shard| !covered.contains(*shard)) {
         return Err(shard_moving_error(missing, "no group"));
     }
     all.sort_unstable_by(|a, b| a.key.cmp(b.key));
-    let told = all.len();
+    let received = all.len();
     all.retain(|record| complete_to.is_none_or(|last| record.key <= last));
     all.truncate(count_fitting_records(&all, limit as usize, bytes_max as usize));
-    let more = complete_to.is_some() || all.len() < told;
+    let more = complete_to.is_some() || all.len() < received;
     Ok(Reply::Page { records: all, more })
 }
 
 /// The error for a shard that is not in exactly one share.
-fn shard_moving_error(shard: ShardId, told_by: &str) -> Error {
+fn shard_moving_error(shard: ShardId, reported_by: &str) -> Error {
     let code = Code::WrongGroup { shard, to: None, epoch: Epoch(0) };
-    Error::new(code, format!("{shard} was reported by {told_by}: it is moving; retry"))
+    Error::new(code, format!("{shard} was reported by {reported_by}: it is moving; retry"))
 }
 
 /// How many of the first records fit; the first always does.

@@ -370,10 +370,10 @@ fn idempotency_stamp(
     };
     let named = named.chain_update((at as u64).to_le_bytes());
     let named = named.chain_update(operation.key().unwrap_or_default()).finalize();
-    let asked = Sha256::digest(proto::encode(&operation));
+    let digest = Sha256::digest(proto::encode(&operation));
     let enough = "a sha256 digest has 32 bytes";
     let client = u128::from_le_bytes(*named.first_chunk().expect(enough));
-    let sequence = Sequence(u64::from_le_bytes(*asked.first_chunk().expect(enough)).max(1));
+    let sequence = Sequence(u64::from_le_bytes(*digest.first_chunk().expect(enough)).max(1));
     SessionStamp { client: ClientId::named(client), sequence, lowest_open: sequence }
 }
 

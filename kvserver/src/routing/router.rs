@@ -146,8 +146,8 @@ impl Router {
                 terms.forward && (self.is_misdirected(answer) || is_blocked_by_lock(&items[*at], answer))
             };
             let at: Vec<usize> = (0..items.len()).filter(comes_again).collect();
-            let patience = if at.len() < items.len() { REROUTE_TIME_SHARED } else { REROUTE_TIME_MAX };
-            if at.is_empty() || terms.time_left() <= pause || began.elapsed() >= patience {
+            let reroute_timeout = if at.len() < items.len() { REROUTE_TIME_SHARED } else { REROUTE_TIME_MAX };
+            if at.is_empty() || terms.time_left() <= pause || began.elapsed() >= reroute_timeout {
                 break;
             }
             tokio::time::sleep(pause.mul_f64(random().random_range(0.5..=1.0))).await;

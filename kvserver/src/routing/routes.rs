@@ -129,7 +129,7 @@ impl RoutingTable {
         &self,
         map: &ClusterMap,
         group: GroupId,
-        asked: &BTreeSet<NodeId>,
+        tried: &BTreeSet<NodeId>,
     ) -> Option<NodeId> {
         let (known, answering, doubted) = {
             let learnt = self.lock_hints();
@@ -141,7 +141,7 @@ impl RoutingTable {
         let members =
             view.into_iter().flat_map(|view| view.voters.keys().chain(view.replicas.keys())).copied();
         let all = known.into_iter().chain(leader).chain(answering).chain(members);
-        let all = all.filter(|node| !asked.contains(node));
+        let all = all.filter(|node| !tried.contains(node));
         all.clone().find(|node| Some(*node) != doubted).or_else(|| all.clone().next())
     }
 
@@ -190,8 +190,8 @@ impl RoutingTable {
 
 /// Whether the map does not yet show how a shard's move ended, so that its former group's hint is newer.
 fn is_hint_newer_than_map(map: &ClusterMap, shard: ShardId, epoch: Epoch) -> bool {
-    let under_way = map.moves.iter().any(|moving| moving.shard == shard && moving.id == epoch);
-    under_way || map.shard_map.epoch < epoch
+    let in_progress = map.moves.iter().any(|moving| moving.shard == shard && moving.id == epoch);
+    in_progress || map.shard_map.epoch < epoch
 }
 
 #[cfg(test)]
@@ -266,9 +266,9 @@ mod tests {
     fn leaders_are_learnt() {
         let routes = RoutingTable::new(watch::Sender::new(None).subscribe());
         let (mut map, group) = (map(1, 1, None), GroupId(1));
-        let ask = |map: &ClusterMap, asked: &[u64]| {
-            let asked = asked.iter().map(|&node| NodeId(node)).collect();
-            routes.next_node_to_try(map, group, &asked).map(|node| node.0)
+        let ask = |map: &ClusterMap, tried: &[u64]| {
+            let tried = tried.iter().map(|&node| NodeId(node)).collect();
+            routes.next_node_to_try(map, group, &tried).map(|node| node.0)
         };
         assert_eq!(ask(&map, &[]), None);
         let members = |nodes: &[u64]| nodes.iter().map(|&node| (NodeId(node), Incarnation(1))).collect();
@@ -315,10 +315,10 @@ mod tests {
             leader: Some(NodeId(1)),
             preferred: None,
         });
-        let mut asked = BTreeSet::new();
+        let mut tried = BTreeSet::new();
         std::iter::from_fn(|| {
-            let next = routes.next_node_to_try(&map, group, &asked)?;
-            asked.insert(next).then_some(next.0)
+            let next = routes.next_node_to_try(&map, group, &tried)?;
+            tried.insert(next).then_some(next.0)
         })
         .collect()
     }

@@ -183,8 +183,8 @@ impl SpaceDirectory {
         standing: SpaceLookupStatus,
         mut groups: impl Iterator<Item = GroupId>,
     ) -> bool {
-        let told = self.lock_usage_reports();
-        groups.all(|group| told.get(&group).is_some_and(|group| group.known.standing(space) == standing))
+        let reports = self.lock_usage_reports();
+        groups.all(|group| reports.get(&group).is_some_and(|group| group.known.standing(space) == standing))
     }
 
     /// Fetches reports from all groups' leaders, once for all concurrent callers. A group whose leader does not answer keeps
@@ -194,40 +194,43 @@ impl SpaceDirectory {
         host: &Host,
         replicas: &LocalReplicas,
         map: &ClusterMap,
-        patience: UsageRefreshWaitScope,
+        wait_scope: UsageRefreshWaitScope,
     ) {
         let wanted = Instant::now();
-        let mut asked = self.last_refresh.lock().await;
-        if patience == UsageRefreshWaitScope::ResponsiveNodes && asked.at.is_some_and(|at| at > wanted) {
+        let mut last_refresh = self.last_refresh.lock().await;
+        if wait_scope == UsageRefreshWaitScope::ResponsiveNodes
+            && last_refresh.at.is_some_and(|at| at > wanted)
+        {
             return;
         }
         let began = Instant::now();
-        let spared =
-            |node: NodeId| patience == UsageRefreshWaitScope::ResponsiveNodes && asked.silent.contains(&node);
+        let spared = |node: NodeId| {
+            wait_scope == UsageRefreshWaitScope::ResponsiveNodes && last_refresh.silent.contains(&node)
+        };
         let others = map
             .nodes
             .iter()
             .filter(|view| view.node != host.node() && view.state != NodeState::Dead && !spared(view.node));
-        let told =
+        let reports =
             join_all(others.map(|view| async {
                 (view.node, fetch_space_reports(host, view.node, &view.spec.peer).await)
             }))
             .await;
         let mut groups = self.lock_usage_reports();
-        for (node, told) in told {
-            match told {
-                Some(told) => {
-                    asked.silent.remove(&node);
-                    groups.extend(told);
+        for (node, reports) in reports {
+            match reports {
+                Some(reports) => {
+                    last_refresh.silent.remove(&node);
+                    groups.extend(reports);
                 }
-                None => drop(asked.silent.insert(node)),
+                None => drop(last_refresh.silent.insert(node)),
             }
         }
         groups.extend(local_space_reports(replicas));
         groups.retain(|group, _| map.groups.iter().any(|view| view.group == *group));
-        asked.silent.retain(|node| map.nodes.iter().any(|view| view.node == *node));
+        last_refresh.silent.retain(|node| map.nodes.iter().any(|view| view.node == *node));
         // Set only now, so that a cancelled caller leaves the refresh to the next.
-        asked.at = Some(began);
+        last_refresh.at = Some(began);
     }
 
     /// Whether any space has a key or byte limit.
@@ -248,9 +251,9 @@ async fn fetch_space_reports(
     address: &str,
 ) -> Option<BTreeMap<GroupId, GroupSpaceUsageReport>> {
     let answer = host.call(node, address, SPACE_USAGE_SERVICE, Bytes::new(), REPORT_TIMEOUT).await;
-    let told = answer.map_err(|error| error.to_string());
-    match told.and_then(|told| proto::decode(&told).map_err(|error| error.to_string())) {
-        Ok(told) => Some(told),
+    let response = answer.map_err(|error| error.to_string());
+    match response.and_then(|response| proto::decode(&response).map_err(|error| error.to_string())) {
+        Ok(response) => Some(response),
         Err(why) => {
             tracing::debug!(%node, why, "cannot refresh space usage from the node");
             None
@@ -308,9 +311,9 @@ mod tests {
         let directory = directory(SpaceAccessMode::Full, limits);
         let usage = |keys, bytes| SpaceUsage { keys, bytes };
         let hold = |group, of| {
-            let told =
+            let report =
                 GroupSpaceUsageReport { held: [(SpaceId(2), of)].into(), ..GroupSpaceUsageReport::default() };
-            directory.lock_usage_reports().insert(GroupId(group), told);
+            directory.lock_usage_reports().insert(GroupId(group), report);
         };
         let rules = directory.admission_rules(SpaceId(2)).unwrap();
         let takes = |adds| rules.check_quota(directory.usage_excluding(GroupId(9), SpaceId(2)), adds).is_ok();
@@ -338,8 +341,8 @@ mod tests {
     fn golden_usages() {
         let held = UsageBySpace::from([(SpaceId(2), SpaceUsage { keys: 3, bytes: 4 })]);
         let known = KnownSpaces { last: SpaceId(5), live: [SpaceId(2)].into() };
-        let told = BTreeMap::from([(GroupId(1), GroupSpaceUsageReport { known, held })]);
-        assert_eq!(proto::encode(&told), [1, 1, 1, 5, 1, 2, 1, 2, 3, 4]);
-        assert_eq!(proto::decode(&[1, 1, 1, 5, 1, 2, 1, 2, 3, 4]), Ok(told));
+        let reports = BTreeMap::from([(GroupId(1), GroupSpaceUsageReport { known, held })]);
+        assert_eq!(proto::encode(&reports), [1, 1, 1, 5, 1, 2, 1, 2, 3, 4]);
+        assert_eq!(proto::decode(&[1, 1, 1, 5, 1, 2, 1, 2, 3, 4]), Ok(reports));
     }
 }

@@ -144,11 +144,11 @@ mod tests {
         assert_eq!(serde_json::to_string(&space).unwrap(), golden);
         assert_eq!(serde_json::from_str::<SpaceJson>(golden).unwrap(), space);
         let text = r#"{"access":"closed","keys_max":null,"bytes_max":7}"#;
-        let asked = serde_json::from_str::<SpaceChangeJson>(text).unwrap();
-        assert_eq!(serde_json::to_string(&asked).unwrap(), text);
+        let request = serde_json::from_str::<SpaceChangeJson>(text).unwrap();
+        assert_eq!(serde_json::to_string(&request).unwrap(), text);
         let (access, keys_max) = (Some(SpaceAccessMode::Closed), Some(None));
         let change = SpaceChange { access, keys_max, bytes_max: Some(Some(7)), value_bytes_max: None };
-        assert_eq!(SpaceChange::from(asked), change);
+        assert_eq!(SpaceChange::from(request), change);
         let new = serde_json::from_str::<NewSpaceJson>(r#"{"name":"billing","keys_max":7}"#).unwrap();
         let limits = SpaceLimits { keys_max: Some(7), ..SpaceLimits::default() };
         assert_eq!(Space::from(new), Space { name: "billing".into(), limits, access: SpaceAccessMode::Full });

@@ -40,7 +40,7 @@ pub(crate) async fn wait_for_changes(
         // However short the wait, the poll returns what has changed since the token.
         let until = began + if is_behind { wait.max(WATCH_BEGIN_TIME) } else { wait };
         match timeout_at(until, watch.next()).await {
-            Ok(told) => match told? {
+            Ok(notification) => match notification? {
                 WatchNotification::Progress => is_behind = false,
                 WatchNotification::Changes(changes) => break (changes, false),
                 WatchNotification::Compacted => break (Vec::new(), true),

@@ -29,9 +29,12 @@ pub(crate) struct BootstrapClusterShape {
 /// [`StartError::Config`] naming the field that differs; [`StartError::Host`] if the disk fails.
 pub(crate) async fn check_or_store_shape(
     disk: &Arc<dyn Disk>,
-    told: BootstrapClusterShape,
+    configured: BootstrapClusterShape,
 ) -> Result<(), StartError> {
-    check_shape_unchanged(run_disk_task(disk, move |disk| load_or_store_shape(disk, told)).await?, told)
+    check_shape_unchanged(
+        run_disk_task(disk, move |disk| load_or_store_shape(disk, configured)).await?,
+        configured,
+    )
 }
 
 /// The stored shape, if any.
@@ -46,11 +49,11 @@ pub(crate) async fn load_shape(disk: &Arc<dyn Disk>) -> Result<Option<BootstrapC
 /// initial member but joins another cluster first: see `node::StartupClusterInfo`.
 fn load_or_store_shape(
     disk: &dyn Disk,
-    told: BootstrapClusterShape,
+    configured: BootstrapClusterShape,
 ) -> Result<BootstrapClusterShape, DiskError> {
     let known = disk.read_cell(CELL)?.map(|cell| parse_shape_cell(&cell)).transpose()?;
-    match known.filter(|known| known.groups == 0 || told.groups > 0) {
-        None => disk.write_cell(CELL, &encode(told)).map(|()| told),
+    match known.filter(|known| known.groups == 0 || configured.groups > 0) {
+        None => disk.write_cell(CELL, &encode(configured)).map(|()| configured),
         Some(known) => Ok(known),
     }
 }
@@ -65,11 +68,17 @@ fn parse_shape_cell(cell: &[u8]) -> Result<BootstrapClusterShape, DiskError> {
     }
 }
 
-fn check_shape_unchanged(born: BootstrapClusterShape, told: BootstrapClusterShape) -> Result<(), StartError> {
-    for (field, born, told) in [("shards", born.shards, told.shards), ("groups", born.groups, told.groups)] {
-        if born != told {
-            let why =
-                format!("{field} was fixed at {born} when the cluster was born and cannot become {told}");
+fn check_shape_unchanged(
+    born: BootstrapClusterShape,
+    configured: BootstrapClusterShape,
+) -> Result<(), StartError> {
+    for (field, born, configured) in
+        [("shards", born.shards, configured.shards), ("groups", born.groups, configured.groups)]
+    {
+        if born != configured {
+            let why = format!(
+                "{field} was fixed at {born} when the cluster was born and cannot become {configured}"
+            );
             return Err(StartError::Config(why));
         }
     }
@@ -117,11 +126,11 @@ mod tests {
         let born = BootstrapClusterShape { shards: 16, groups: 2 };
         check_or_store_shape(&disk, born).await.unwrap();
         check_or_store_shape(&disk, born).await.unwrap();
-        for (told, field) in [
+        for (configured, field) in [
             (BootstrapClusterShape { shards: 32, ..born }, "shards"),
             (BootstrapClusterShape { groups: 3, ..born }, "groups"),
         ] {
-            let error = check_or_store_shape(&disk, told).await.unwrap_err().to_string();
+            let error = check_or_store_shape(&disk, configured).await.unwrap_err().to_string();
             assert!(error.contains(field), "{error}");
         }
     }

@@ -116,7 +116,7 @@ async fn wait_until_joinable(
         }
     }
     let began = Instant::now();
-    let mut told = false;
+    let mut logged = false;
     loop {
         // A new disk is never the one in the map.
         let former = map.nodes.iter().find(|view| view.node == node && view.state != NodeState::Dead);
@@ -131,10 +131,10 @@ async fn wait_until_joinable(
                 suggest_free_id(&map)
             )));
         }
-        if !told {
+        if !logged {
             let dead_after_ms = map.settings.dead_after_ms;
             tracing::warn!(%node, dead_after_ms, "the cluster knows this node by another disk; waits until it counts as dead");
-            told = true;
+            logged = true;
         }
         sleep(DEATH_POLL_INTERVAL).await;
         if let Ok(later) = fetch_map_from_seeds(host, join).await {
@@ -195,12 +195,12 @@ async fn find_foreign_seed<'a>(
 /// A node with contact polls until a seed proves to be of the same cluster. The directory may hold a separate cluster of the
 /// same name, which would look healthy while the operator waits for the node elsewhere.
 pub(crate) async fn poll_seeds(host: Arc<Host>, controller: Arc<ControllerHandle>, join: JoinConfig) {
-    let mut told: BTreeMap<&str, SeedError> = BTreeMap::new();
+    let mut logged_errors: BTreeMap<&str, SeedError> = BTreeMap::new();
     let (mut is_known, mut strange) = (false, 0);
     loop {
         sleep(SEED_POLL_INTERVAL).await;
         if controller.is_in_touch() {
-            told.clear();
+            logged_errors.clear();
             if is_known {
                 continue;
             }
@@ -221,10 +221,10 @@ pub(crate) async fn poll_seeds(host: Arc<Host>, controller: Arc<ControllerHandle
         for seed in join.other_seeds() {
             match fetch_extended_map(&host, seed).await {
                 Ok((map, extension)) => controller.learn_extended(map, extension),
-                Err(error) if told.get(seed) == Some(&error) => {}
+                Err(error) if logged_errors.get(seed) == Some(&error) => {}
                 Err(error) => {
                     tracing::info!(node = %host.node(), %error, "cannot fetch the map from the seed");
-                    told.insert(seed, error);
+                    logged_errors.insert(seed, error);
                 }
             }
         }

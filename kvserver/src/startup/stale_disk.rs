@@ -125,16 +125,16 @@ impl StaleDiskWipeScheduler {
     pub(crate) async fn run(self) {
         self.host.disproved().await;
         let node = self.host.node();
-        let mut told = Vec::new();
+        let mut last_logged = Vec::new();
         loop {
             let needing = self.unconfirmed_groups().await;
             if needing.is_empty() {
                 break;
             }
-            if needing != told {
+            if needing != last_logged {
                 let groups = format_group_ids(&needing);
                 tracing::warn!(%node, "the old data stays as long as {groups} has no leader without this node");
-                told = needing;
+                last_logged = needing;
             }
             sleep(POLL_INTERVAL).await;
         }

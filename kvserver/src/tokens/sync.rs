@@ -192,9 +192,9 @@ impl TokenSyncTask {
     /// that an admin can finish the upgrade.
     async fn wait_for_upgrade(&self) {
         let service = &self.store.service;
-        let mut is_told = false;
+        let mut logged = false;
         while service.cluster_map().is_ok() && service.level() < Level::SPACES {
-            if !std::mem::replace(&mut is_told, true) {
+            if !std::mem::replace(&mut logged, true) {
                 let own = self.authenticator.own().map(|own| (own, Role::Write));
                 let given = own.into_iter().chain(self.first.iter().map(|first| (first, Role::Admin)));
                 let records =
@@ -211,8 +211,8 @@ impl TokenSyncTask {
 
 /// Waits for a token change, at most until `until`.
 async fn wait_for_token_change(watch: &mut dyn Watch, until: Instant) -> Result<(), Error> {
-    while let Ok(told) = timeout_at(until, watch.next()).await {
-        if !matches!(told?, WatchNotification::Progress) {
+    while let Ok(notification) = timeout_at(until, watch.next()).await {
+        if !matches!(notification?, WatchNotification::Progress) {
             break;
         }
     }

@@ -121,14 +121,14 @@ impl TransactionCoordinator {
         &self,
         work: impl Future<Output = Result<(T, PendingNotification), Error>> + Send + 'static,
     ) -> Result<T, Error> {
-        let (tell, hear) = oneshot::channel();
+        let (tx, hear) = oneshot::channel();
         let shards = self.shards.clone();
         let task = async move {
             let (answer, rest) = match work.await {
                 Ok((done, rest)) => (Ok(done), rest),
                 Err(error) => (Err(error), None),
             };
-            if tell.send(answer).is_err() {
+            if tx.send(answer).is_err() {
                 tracing::debug!("a transaction has ended, but its caller did not wait for it");
             }
             if let Some((transaction, others, decider)) = rest {
@@ -462,7 +462,7 @@ impl TransactionExecution {
             if answers.iter().all(Result::is_ok) {
                 answers.extend(shards.execute_all(prepares.collect(), until, request_id).await);
             }
-            let asked = &others[..answers.len()];
+            let contacted = &others[..answers.len()];
             let answers: Vec<Result<ShardTransactionStatus, Error>> =
                 answers.into_iter().map(|answer| Ok(transaction_status(answer)?.0)).collect();
             let overtaken = answers.iter().find_map(|answer| match answer {
@@ -471,7 +471,7 @@ impl TransactionExecution {
             });
             let refused = answers.into_iter().find_map(Result::err);
             if overtaken.is_some() || refused.is_some() {
-                shards.finish_transaction(transaction, asked, None).await;
+                shards.finish_transaction(transaction, contacted, None).await;
             }
             if let Some(last) = overtaken {
                 return Ok(CommitOutcome::SequenceMismatch(last));

@@ -187,7 +187,7 @@ mod tests {
             .await;
         round.run_task(here, ask(11, other)).await;
         assert!(begun.elapsed() < CONCLUDE_TIMEOUT, "{:?}", begun.elapsed());
-        let asked = bench.replica(SOURCE).group.read_stale(|machine| machine.due_shards(u64::MAX));
-        assert_eq!(asked, [other], "it remembers what it was asked of");
+        let due = bench.replica(SOURCE).group.read_stale(|machine| machine.due_shards(u64::MAX));
+        assert_eq!(due, [other], "it remembers what it was asked of");
     }
 }

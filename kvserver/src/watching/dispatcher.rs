@@ -234,17 +234,17 @@ impl WatchDispatcher {
                     // A poll that a watcher waits for is not interrupted, nor is the one after an interrupted poll.
                     // Otherwise, if watchers arrived faster than replies, nothing would be delivered and no unresponsive
                     // member detected.
-                    let joins = questions.iter().any(|(whom, _)| whom.is_some());
+                    let joins = questions.iter().any(|(watcher_id, _)| watcher_id.is_some());
                     let is_urgent = joins || was_given_up;
                     let wait = if is_urgent { JOIN_WAIT } else { WAIT_MAX };
-                    let asked = tokio::select! {
+                    let poll_result = tokio::select! {
                         is_answered = self.poll_remote(group, questions, &wanted, wait) => Some(is_answered),
                         () = wait_for_new_queries(&mut asks), if !is_urgent => None,
                         // After an election the polled node may be the former leader, which hangs.
                         () = wait_for_current_replica(&self.router, group) => None,
                     };
-                    was_given_up = asked.is_none();
-                    match asked {
+                    was_given_up = poll_result.is_none();
+                    match poll_result {
                         Some(true) => {
                             answered = Instant::now();
                             self.lock_remote_reply_times().insert(group, answered);
@@ -280,8 +280,8 @@ impl WatchDispatcher {
             None => {
                 sleep(RETRY_DELAY).await;
                 // The group may be gone, with no member left to say where its shards went.
-                let asked = questions.iter().map(|(_, cursor)| (cursor.shard, None));
-                self.redirect_shards(group, asked.collect());
+                let polled = questions.iter().map(|(_, cursor)| (cursor.shard, None));
+                self.redirect_shards(group, polled.collect());
             }
         }
         is_answered
@@ -325,10 +325,10 @@ impl WatchDispatcher {
     ) -> Option<Vec<ShardWatchPollResult>> {
         let map = self.router.routes.cluster_map().ok()?;
         let (group, count) = (question.question.group, question.question.cursors.len());
-        let mut asked = BTreeSet::from([self.router.host.node()]);
+        let mut tried = BTreeSet::from([self.router.host.node()]);
         let mut time = WAIT_MAX + WAIT_GRACE;
-        while let Some(node) = self.router.routes.next_node_to_try(&map, group, &asked) {
-            asked.insert(node);
+        while let Some(node) = self.router.routes.next_node_to_try(&map, group, &tried) {
+            tried.insert(node);
             let Some(address) = RoutingTable::peer_address(&map, node) else { continue };
             let found = match self.poll_node(node, &address, &question, time).await {
                 Ok(found) => {
@@ -360,14 +360,14 @@ impl WatchDispatcher {
         &self,
         node: NodeId,
         address: &str,
-        asked: &FilteredWatchPollRequest,
+        request: &FilteredWatchPollRequest,
         time: Duration,
     ) -> Result<Bytes, CallError> {
         let send =
             |service, body: Vec<u8>| self.router.host.call(node, address, service, Bytes::from(body), time);
-        match send(FILTERED_WATCH_SERVICE, proto::encode(asked)).await {
+        match send(FILTERED_WATCH_SERVICE, proto::encode(request)).await {
             Err(CallError::Refused(CallRejection::Unsupported(_))) => {
-                send(WATCH_SERVICE, proto::encode(&asked.question)).await
+                send(WATCH_SERVICE, proto::encode(&request.question)).await
             }
             answered => answered,
         }
@@ -467,7 +467,7 @@ pub(crate) async fn serve_filtered_watch_poll(
 
 async fn long_poll_changes(
     router: &Router,
-    WatchPollRequest { group, cursors: asked, wait_ms }: WatchPollRequest,
+    WatchPollRequest { group, cursors: requested, wait_ms }: WatchPollRequest,
     wanted: Option<WatchKeyFilter>,
     deadline: Duration,
 ) -> Result<Bytes, CallRejection> {
@@ -476,12 +476,12 @@ async fn long_poll_changes(
     let replica = replica.ok_or_else(missing)?;
     let until = Instant::now() + deadline.min(Duration::from_millis(u64::from(wait_ms)));
     let mut applied = replica.group.applied();
-    let mut cursors = asked.clone();
+    let mut cursors = requested.clone();
     loop {
         applied.borrow_and_update();
         let found =
             read_replica_changes(&replica.group, &cursors, wanted.as_ref(), router.payload_bytes_max).await;
-        let is_due = asked.iter().zip(&found).any(|(cursor, found)| found.should_reply_now(cursor));
+        let is_due = requested.iter().zip(&found).any(|(cursor, found)| found.should_reply_now(cursor));
         if is_due || !matches!(timeout_at(until, applied.changed()).await, Ok(Ok(()))) {
             return Ok(Bytes::from(proto::encode(&found)));
         }

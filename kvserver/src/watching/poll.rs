@@ -134,13 +134,13 @@ fn collect_shard_changes(
     let Some(events) = machine.history_after(shard, after) else {
         return ShardWatchPollResult::Forgotten { revision };
     };
-    let (mut told, mut changes) = (after, Vec::new());
+    let (mut last_revision, mut changes) = (after, Vec::new());
     for (passed, event) in events.enumerate() {
         if passed == CHANGES_MAX {
-            return ShardWatchPollResult::Changes { revision: told, changes };
+            return ShardWatchPollResult::Changes { revision: last_revision, changes };
         }
         if wanted.is_some_and(|wanted| !wanted.matches(event.space, event.key)) {
-            told = event.revision;
+            last_revision = event.revision;
             continue;
         }
         let record = machine.watchable_record(shard, event.space, event.key);
@@ -152,10 +152,10 @@ fn collect_shard_changes(
         }
         let bytes = payload + CHANGE_BYTES;
         if bytes > *bytes_left && *bytes_left < BYTES_MAX {
-            return ShardWatchPollResult::Changes { revision: told, changes };
+            return ShardWatchPollResult::Changes { revision: last_revision, changes };
         }
         *bytes_left = bytes_left.saturating_sub(bytes);
-        told = event.revision;
+        last_revision = event.revision;
         changes.push(PolledKeyChange {
             revision: event.revision,
             change: event.change,

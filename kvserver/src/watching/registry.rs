@@ -249,8 +249,8 @@ impl WatcherRegistry {
             for ((_, id), one) in joining {
                 // A query without a revision returns the shard's current one.
                 let goal = (one.goal.is_none() && one.delivered.is_some()).then_some(None);
-                let asked = goal.into_iter().chain([one.delivered]);
-                questions.extend(asked.map(|after| (one.turn, (Some(*id), cursor(after)))));
+                let revisions = goal.into_iter().chain([one.delivered]);
+                questions.extend(revisions.map(|after| (one.turn, (Some(*id), cursor(after)))));
             }
         }
         if questions.is_empty() {
@@ -283,15 +283,15 @@ impl WatcherRegistry {
     /// Moves the queries that had their turn in a reply to the back.
     fn requeue_answered(&mut self, answered: &[AnsweredWatchQuery]) {
         let turn = self.next_query_order();
-        let mut has_told = false;
-        for ((whom, ShardWatchCursor { shard, .. }), found) in answered {
-            let is_told =
+        let mut seen_changes = false;
+        for ((watcher_id, ShardWatchCursor { shard, .. }), found) in answered {
+            let has_changes =
                 matches!(found, ShardWatchPollResult::Changes { changes, .. } if !changes.is_empty());
-            if has_told && !is_told {
+            if seen_changes && !has_changes {
                 continue;
             }
-            has_told |= is_told;
-            let place = match whom {
+            seen_changes |= has_changes;
+            let place = match watcher_id {
                 None => self.fronts.get_mut(shard).map(|front| &mut front.turn),
                 Some(id) => self.joining.get_mut(&(*shard, *id)).map(|one| &mut one.turn),
             };
@@ -312,16 +312,16 @@ impl WatcherRegistry {
         let mut answered: Vec<AnsweredWatchQuery> = answered.into_iter().collect();
         self.requeue_answered(&answered);
         // Shared changes come before a watcher joins, which would otherwise get them twice.
-        answered.sort_by_key(|((whom, cursor), _)| (cursor.shard, *whom));
+        answered.sort_by_key(|((watcher_id, cursor), _)| (cursor.shard, *watcher_id));
         let mut astray = BTreeMap::new();
         let mut news = BTreeMap::new();
         let mut lost = BTreeSet::new();
-        for ((whom, ShardWatchCursor { shard, after, .. }), found) in answered {
+        for ((watcher_id, ShardWatchCursor { shard, after, .. }), found) in answered {
             // The shard may have moved or lost all its watchers since.
             let Some(front) = self.fronts.get_mut(&shard).filter(|front| front.group == group) else {
                 continue;
             };
-            match (found, whom) {
+            match (found, watcher_id) {
                 (ShardWatchPollResult::Elsewhere { to }, _) => drop(astray.insert(shard, to)),
                 (ShardWatchPollResult::Changes { revision, changes }, None) => {
                     front.delivered = front.delivered.max(Some(revision));
@@ -372,8 +372,8 @@ impl WatcherRegistry {
 
     /// Removes all watchers of an unresponsive group's shards.
     pub(crate) fn fail_group_watchers(&mut self, group: GroupId) {
-        let is_asked = |shard: &ShardId| self.fronts.get(shard).is_some_and(|front| front.group == group);
-        let watching = self.members.iter().filter(|(_, member)| member.shards.iter().any(is_asked));
+        let is_in_group = |shard: &ShardId| self.fronts.get(shard).is_some_and(|front| front.group == group);
+        let watching = self.members.iter().filter(|(_, member)| member.shards.iter().any(is_in_group));
         let watching: Vec<WatcherId> = watching.map(|(id, _)| *id).collect();
         watching
             .into_iter()
@@ -397,8 +397,8 @@ impl WatcherRegistry {
 
     /// Sends the shards' progress to all caught-up watchers, so that they can resume from there.
     pub(crate) fn send_progress(&self) {
-        let told = self.fronts.iter().filter_map(|(shard, front)| Some((*shard, front.delivered?)));
-        let all: Arc<WatchPositions> = Arc::new(told.collect());
+        let delivered = self.fronts.iter().filter_map(|(shard, front)| Some((*shard, front.delivered?)));
+        let all: Arc<WatchPositions> = Arc::new(delivered.collect());
         let joining: BTreeSet<WatcherId> = self.joining.keys().map(|(_, id)| *id).collect();
         for (_, member) in self.members.iter().filter(|(id, _)| !joining.contains(id)) {
             let of_member = match &member.shards[..] {
@@ -437,7 +437,7 @@ impl WatcherRegistry {
         changes: Vec<PolledKeyChange>,
         news: &mut BTreeMap<WatcherId, ChangeBatch>,
     ) {
-        let mut told = BTreeSet::new();
+        let mut notified = BTreeSet::new();
         for change in changes {
             let Some(index) = self.spaces.get(&change.space) else { continue };
             let by_key = index.keys.get(&change.key[..]).into_iter();
@@ -452,10 +452,10 @@ impl WatcherRegistry {
             let change = Arc::new(to_key_change(shard, change));
             for id in watchers {
                 news.entry(id).or_default().changes.push(change.clone());
-                told.insert(id);
+                notified.insert(id);
             }
         }
-        for id in told {
+        for id in notified {
             news.entry(id).or_default().reached.push((shard, revision));
         }
     }

@@ -111,13 +111,13 @@ impl ActiveWatchStream {
     }
 
     /// Adds the new changes to `told`.
-    fn apply_batch(&mut self, news: ChangeBatch, told: &mut Vec<Arc<KeyChange>>) {
+    fn apply_batch(&mut self, news: ChangeBatch, output: &mut Vec<Arc<KeyChange>>) {
         let positions = &mut self.positions;
         let is_new = |change: &Arc<KeyChange>| {
             let known = positions.binary_search_by_key(&change.shard, |(shard, _)| *shard);
             known.is_ok_and(|at| positions[at].1 < change.revision)
         };
-        told.extend(news.changes.into_iter().filter(is_new));
+        output.extend(news.changes.into_iter().filter(is_new));
         advance_positions(positions, &news.reached);
         for shard in &news.joined {
             self.behind.remove(shard);
@@ -133,15 +133,15 @@ impl ActiveWatchStream {
             match message {
                 Some(WatcherMessage::Changes(news)) => {
                     let was_behind = !self.behind.is_empty();
-                    let mut told = Vec::new();
-                    self.apply_batch(*news, &mut told);
-                    while told.len() < CHANGES_MAX
+                    let mut changes = Vec::new();
+                    self.apply_batch(*news, &mut changes);
+                    while changes.len() < CHANGES_MAX
                         && let Some(news) = self.entry.try_next_batch()
                     {
-                        self.apply_batch(news, &mut told);
+                        self.apply_batch(news, &mut changes);
                     }
-                    if !told.is_empty() {
-                        return Ok(WatchNotification::Changes(told));
+                    if !changes.is_empty() {
+                        return Ok(WatchNotification::Changes(changes));
                     }
                     if was_behind && self.behind.is_empty() {
                         return Ok(WatchNotification::Progress);

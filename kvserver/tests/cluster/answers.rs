@@ -17,7 +17,7 @@ async fn put(door: &Door, key: &str, timeout_ms: u64) -> Answer {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partitioned_leader_reports_accurate_outcomes() {
     let fleet = Fleet::start(Settings::default()).await;
-    let mut told: BTreeMap<String, Answer> = BTreeMap::new();
+    let mut responses: BTreeMap<String, Answer> = BTreeMap::new();
     for round in 0..3 {
         let leader = fleet.leader(1).await;
         let key = |node: u64, number: usize| format!("r{round}-n{node}-{number}");
@@ -39,19 +39,19 @@ async fn a_partitioned_leader_reports_accurate_outcomes() {
         let (before, ()) = tokio::join!(futures_util::future::join_all(before), cut);
         let late = put(fleet.door(leader), &key(leader, 99), 300).await;
         assert!(!late.is_done(), "a leader without a quorum acknowledged: {late:?}");
-        told.extend(before);
-        told.insert(key(leader, 99), late);
+        responses.extend(before);
+        responses.insert(key(leader, 99), late);
         for node in others(&[leader]) {
             let answer = put(fleet.door(node), &key(node, 0), 10_000).await;
             assert_eq!(answer.status, 201, "a majority goes on: {}", answer.text());
-            told.insert(key(node, 0), answer);
+            responses.insert(key(node, 0), answer);
         }
         fleet.heal();
         fleet.all_ready().await;
     }
     let door = fleet.door(1);
     let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
-    for (key, answer) in &told {
+    for (key, answer) in &responses {
         let present = door.value(key).await.is_some();
         let kind = match answer.is_done() {
             true => "done".to_owned(),
@@ -77,7 +77,7 @@ async fn keyed_appends_take_effect_once() {
     for round in 0..3 {
         let leader = fleet.leader(1).await;
         let appends = (0..12).map(|number| {
-            let doors = NODES.map(|node| fleet.door(node).clone());
+            let clients = NODES.map(|node| fleet.door(node).clone());
             async move {
                 let (key, token) = (format!("order-{round}-{number}"), format!("{round}/{number},"));
                 let headers = [("idempotency-key", key.as_str())];
@@ -87,7 +87,7 @@ async fn keyed_appends_take_effect_once() {
                 };
                 let mut done = 0;
                 for _ in 0..50 {
-                    let sent = doors.iter().cloned().map(send);
+                    let sent = clients.iter().cloned().map(send);
                     let answers = futures_util::future::join_all(sent).await;
                     done += answers.iter().filter(|answer| answer.is_done()).count();
                     if done >= 3 {
@@ -167,7 +167,7 @@ async fn idempotency_key_reuse_is_rejected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn retried_appends_take_effect_once() {
     let fleet = Fleet::start(Settings::default()).await;
-    let mut told: BTreeMap<String, Answer> = BTreeMap::new();
+    let mut responses: BTreeMap<String, Answer> = BTreeMap::new();
     for round in 0..3 {
         let leader = fleet.leader(1).await;
         let appends = (0..24).map(|number: usize| {
@@ -185,12 +185,12 @@ async fn retried_appends_take_effect_once() {
             fleet.leader_among(1, &others(&[leader])).await;
             fleet.heal();
         };
-        told.extend(tokio::join!(futures_util::future::join_all(appends), faults).0);
+        responses.extend(tokio::join!(futures_util::future::join_all(appends), faults).0);
         fleet.all_ready().await;
     }
     let log = fleet.door(1).value("log").await.unwrap();
     let log = std::str::from_utf8(&log).unwrap();
-    for (token, answer) in &told {
+    for (token, answer) in &responses {
         let times = log.split_inclusive(',').filter(|part| part == token).count();
         let allowed = match answer.is_done() {
             true => 1..=1,
@@ -200,7 +200,7 @@ async fn retried_appends_take_effect_once() {
         assert!(allowed.contains(&times), "{token} is there {times} times: {answer:?}");
     }
     assert!(
-        told.values().filter(|answer| answer.is_done()).count() >= 48,
+        responses.values().filter(|answer| answer.is_done()).count() >= 48,
         "most were acknowledged in the end"
     );
 }

@@ -164,15 +164,15 @@ async fn initial_members_must_agree_on_the_group_count() {
 async fn a_node_becomes_ready_under_load() {
     let mut fleet = Fleet::start(Settings::default()).await;
     let back = others(&[fleet.leader(1).await])[0];
-    let door = fleet.door(others(&[back])[0]).clone();
+    let client = fleet.door(others(&[back])[0]).clone();
     fleet.stop(back).await;
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let writers: Vec<_> = (0..4)
         .map(|writer| {
-            let (door, stopped) = (door.clone(), stopped.clone());
+            let (client, stopped) = (client.clone(), stopped.clone());
             tokio::spawn(async move {
                 for number in (0..).take_while(|_| !*stopped.borrow()) {
-                    assert!(door.put(&format!("w{writer}-{number}"), "v").await.is_done());
+                    assert!(client.put(&format!("w{writer}-{number}"), "v").await.is_done());
                 }
             })
         })

@@ -530,11 +530,11 @@ async fn two_nodes_come_back_elsewhere_at_once() {
 
 /// Restarts all three nodes at once on `hosts`, with configurations changed by `told`; they find each other and keep their
 /// data.
-async fn all_come_back(hosts: [&str; 3], told: impl Fn(NodeConfig) -> NodeConfig) {
+async fn all_come_back(hosts: [&str; 3], configure: impl Fn(NodeConfig) -> NodeConfig) {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
     assert!(fleet.door(1).put("before", "v").await.is_done());
     fleet.stop_all().await;
-    let configs = NODES.map(|node| told(moved(&fleet, node, hosts[node as usize - 1])));
+    let configs = NODES.map(|node| configure(moved(&fleet, node, hosts[node as usize - 1])));
     come_back(&mut fleet, configs.to_vec()).await;
     all_are_found(&mut fleet, hosts, configs).await;
     assert_eq!(fleet.door(2).value("before").await.unwrap(), "v");
@@ -598,6 +598,6 @@ async fn streams_outlive_replicas() {
     })
     .await;
     assert!(door.put("k", "v").await.is_done());
-    let heard = async { while event(&mut stream, &mut read).await.0 != "message" {} };
-    timeout(Duration::from_secs(30), heard).await.unwrap();
+    let next_message = async { while event(&mut stream, &mut read).await.0 != "message" {} };
+    timeout(Duration::from_secs(30), next_message).await.unwrap();
 }

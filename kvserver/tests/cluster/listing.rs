@@ -10,20 +10,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 async fn a_listing_misses_nothing() {
     let mut fleet = Fleet::start(Settings::groups(3)).await;
     let leaving = fleet.leader(1).await;
-    let door = fleet.door(others(&[leaving])[0]).clone();
+    let client = fleet.door(others(&[leaving])[0]).clone();
     let stays: Vec<String> = (0..120).map(|number| format!("stay{number:03}")).collect();
     for key in &stays {
-        assert_eq!(door.put(key, key.clone()).await.status, 201);
+        assert_eq!(client.put(key, key.clone()).await.status, 201);
     }
     let stop = Arc::new(AtomicBool::new(false));
     let churn = {
-        let (stop, door) = (stop.clone(), fleet.door(others(&[leaving])[1]).clone());
+        let (stop, client) = (stop.clone(), fleet.door(others(&[leaving])[1]).clone());
         tokio::spawn(async move {
             for round in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
                 let key = format!("stay{:03}-comes-and-goes", round % 120);
-                assert!(door.put(&key, "x").await.is_done());
+                assert!(client.put(&key, "x").await.is_done());
                 let path = format!("/v1/kv/{key}");
-                assert!(door.ask(reqwest::Method::DELETE, &path, &[], "").await.is_done());
+                assert!(client.ask(reqwest::Method::DELETE, &path, &[], "").await.is_done());
             }
         })
     };
@@ -36,7 +36,7 @@ async fn a_listing_misses_nothing() {
             leaver = Some(tokio::spawn(node.shutdown(std::time::Duration::from_secs(5))));
         }
         let after = cursor.map(|cursor| format!("&cursor={cursor}")).unwrap_or_default();
-        let page = door.get(&format!("/v1/kv?prefix=stay&limit=7{after}")).await;
+        let page = client.get(&format!("/v1/kv?prefix=stay&limit=7{after}")).await;
         assert_eq!(page.status, 200, "{}", page.text());
         let page = page.json();
         let keys = page["keys"].as_array().unwrap();
@@ -58,18 +58,18 @@ async fn a_listing_misses_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tagged_listing_asks_one_group() {
     let fleet = Fleet::start(Settings::groups(3)).await;
-    let door = fleet.door(1);
+    let client = fleet.door(1);
     for tag in ["a", "b", "c", "d", "e"] {
         for number in 0..5 {
-            assert_eq!(door.put(&format!("%7B{tag}%7D/{number}"), "v").await.status, 201);
+            assert_eq!(client.put(&format!("%7B{tag}%7D/{number}"), "v").await.status, 201);
         }
-        let page = door.get(&format!("/v1/kv?prefix=%7B{tag}%7D")).await.json();
+        let page = client.get(&format!("/v1/kv?prefix=%7B{tag}%7D")).await.json();
         let keys: Vec<&str> =
             page["keys"].as_array().unwrap().iter().map(|listed| listed["key"].as_str().unwrap()).collect();
         let expected: Vec<String> = (0..5).map(|number| format!("{{{tag}}}/{number}")).collect();
         assert_eq!(keys, expected);
         assert!(proto::shard_of_prefix(format!("{{{tag}}}").as_bytes(), SHARDS).is_some());
     }
-    let all = door.get("/v1/kv?prefix=%7B").await.json();
+    let all = client.get("/v1/kv?prefix=%7B").await.json();
     assert_eq!(all["keys"].as_array().unwrap().len(), 25);
 }

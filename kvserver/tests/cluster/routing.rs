@@ -53,10 +53,10 @@ struct Told {
 
 /// Appends tokens to `key` through each node in turn, reading in between, until stopped. Every request must succeed: moves
 /// are invisible to callers.
-async fn caller(doors: Vec<Door>, key: String, name: usize, stop: Arc<AtomicBool>) -> Told {
-    let mut told = Told::default();
+async fn caller(clients: Vec<Door>, key: String, name: usize, stop: Arc<AtomicBool>) -> Told {
+    let mut report = Told::default();
     for number in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
-        let door = &doors[(name + number) % doors.len()];
+        let door = &clients[(name + number) % clients.len()];
         let (path, token) = (format!("/v1/kv/{key}"), format!("{name}/{number},"));
         let named = format!("{key}/{token}");
         let headers = [("idempotency-key", named.as_str())];
@@ -64,21 +64,21 @@ async fn caller(doors: Vec<Door>, key: String, name: usize, stop: Arc<AtomicBool
         let headers = if number % 2 == 0 { &headers[..] } else { &[] };
         let began = Instant::now();
         let answer = door.ask(Method::POST, &path, headers, token.clone()).await;
-        told.took_us.push(began.elapsed().as_micros());
+        report.took_us.push(began.elapsed().as_micros());
         assert!(answer.is_done(), "{key} {token}: {} {}", answer.status, answer.text());
         if number % 8 == 0 {
-            let again = doors[(name + number + 1) % doors.len()]
+            let again = clients[(name + number + 1) % clients.len()]
                 .ask(Method::POST, &path, headers, token.clone())
                 .await;
             assert_eq!(again.essence(), answer.essence(), "the same answer again");
         }
-        told.appended.entry(key.clone()).or_default().push(token);
+        report.appended.entry(key.clone()).or_default().push(token);
         let began = Instant::now();
         let read = door.get(&path).await;
-        told.took_us.push(began.elapsed().as_micros());
+        report.took_us.push(began.elapsed().as_micros());
         assert_eq!(read.status, 200, "{}", read.text());
     }
-    told
+    report
 }
 
 fn times_of(what: &str, mut took_us: Vec<u128>) -> String {
@@ -93,27 +93,27 @@ fn times_of(what: &str, mut took_us: Vec<u128>) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_do_not_notice_moves() {
     let fleet = Fleet::start(Settings::groups(2)).await;
-    let doors: Vec<Door> = NODES.map(|node| fleet.door(node).clone()).into();
-    let born = doors[0].get("/v1/cluster/map").await.json();
+    let clients: Vec<Door> = NODES.map(|node| fleet.door(node).clone()).into();
+    let born = clients[0].get("/v1/cluster/map").await.json();
     let moving = 3;
     let resting = (0..SHARDS).find(|&shard| shard != moving && owner(&born, shard) == 2).unwrap();
     let stop = Arc::new(AtomicBool::new(false));
     let crowd: Vec<_> = (0..6)
         .map(|name| {
             let key = key_of("log", if name < 4 { moving } else { resting });
-            (name, tokio::spawn(caller(doors.clone(), key, name, stop.clone())))
+            (name, tokio::spawn(caller(clients.clone(), key, name, stop.clone())))
         })
         .collect();
     for round in 0..6 {
         let to = if round % 2 == 0 { 3 - owner(&born, moving) } else { owner(&born, moving) };
-        move_shard(&doors[round % 3], moving, to).await;
+        move_shard(&clients[round % 3], moving, to).await;
     }
     stop.store(true, Ordering::Relaxed);
     let (mut appended, mut times) = (BTreeMap::<String, Vec<String>>::new(), [Vec::new(), Vec::new()]);
-    for (name, told) in crowd {
-        let told = told.await.unwrap();
-        times[usize::from(name >= 4)].extend(told.took_us);
-        for (key, tokens) in told.appended {
+    for (name, report) in crowd {
+        let report = report.await.unwrap();
+        times[usize::from(name >= 4)].extend(report.took_us);
+        for (key, tokens) in report.appended {
             appended.entry(key).or_default().extend(tokens);
         }
     }
@@ -121,7 +121,7 @@ async fn callers_do_not_notice_moves() {
     println!("{}", times_of("a shard that moved 6 times", moved));
     println!("{}", times_of("a shard that rested", rested));
     for (key, tokens) in appended {
-        let log = doors[1].value(&key).await.unwrap();
+        let log = clients[1].value(&key).await.unwrap();
         let log = std::str::from_utf8(&log).unwrap();
         let mut kept: Vec<&str> = log.split_inclusive(',').collect();
         let in_order = |name: usize| {
@@ -142,17 +142,17 @@ async fn callers_do_not_notice_moves() {
 #[tokio::test(flavor = "multi_thread")]
 async fn listings_survive_moves() {
     let fleet = Fleet::start(Settings::groups(2)).await;
-    let doors: Vec<Door> = NODES.map(|node| fleet.door(node).clone()).into();
+    let clients: Vec<Door> = NODES.map(|node| fleet.door(node).clone()).into();
     let keys: Vec<String> = (0..120).map(|number| format!("key{number:03}")).collect();
     let puts: Vec<Value> = keys.iter().map(|key| json!({"op": "put", "key": key, "value": key})).collect();
-    assert_eq!(doors[0].batch(&json!(puts)).await.status, 200);
+    assert_eq!(clients[0].batch(&json!(puts)).await.status, 200);
     let stop = Arc::new(AtomicBool::new(false));
     let moves = tokio::spawn({
-        let (doors, stop) = (doors.clone(), stop.clone());
+        let (clients, stop) = (clients.clone(), stop.clone());
         async move {
             let mut moved = 0;
             while !stop.load(Ordering::Relaxed) {
-                let (door, shard) = (&doors[moved % 3], (moved * 5) as u32 % SHARDS);
+                let (door, shard) = (&clients[moved % 3], (moved * 5) as u32 % SHARDS);
                 let to = 3 - owner(&door.get("/v1/cluster/map").await.json(), shard);
                 move_shard(door, shard, to).await;
                 moved += 1;
@@ -166,7 +166,7 @@ async fn listings_survive_moves() {
         loop {
             let after = cursor.map(|cursor| format!("&cursor={cursor}")).unwrap_or_default();
             let limit = 3 + round % 5;
-            let page = doors[pages % 3].get(&format!("/v1/kv?prefix=key&limit={limit}{after}")).await;
+            let page = clients[pages % 3].get(&format!("/v1/kv?prefix=key&limit={limit}{after}")).await;
             assert_eq!(page.status, 200, "{}", page.text());
             let page = page.json();
             let of_page = page["keys"].as_array().unwrap();
@@ -223,11 +223,11 @@ async fn cursors_outlive_groups() {
 #[tokio::test(flavor = "multi_thread")]
 async fn batches_survive_moves() {
     let fleet = Fleet::start(Settings::groups(2)).await;
-    let doors: Vec<Door> = NODES.map(|node| fleet.door(node).clone()).into();
+    let clients: Vec<Door> = NODES.map(|node| fleet.door(node).clone()).into();
     let keys: Vec<String> = (0..SHARDS).map(|shard| key_of("k", shard)).collect();
     let stop = Arc::new(AtomicBool::new(false));
     let batches = tokio::spawn({
-        let (doors, keys, stop) = (doors.clone(), keys.clone(), stop.clone());
+        let (clients, keys, stop) = (clients.clone(), keys.clone(), stop.clone());
         async move {
             let mut sent = 0;
             while !stop.load(Ordering::Relaxed) {
@@ -241,7 +241,7 @@ async fn batches_survive_moves() {
                 let send = async |door: &Door| -> Answer {
                     door.ask(Method::POST, "/v1/batch", &headers, body.clone()).await
                 };
-                let first = send(&doors[sent % 3]).await;
+                let first = send(&clients[sent % 3]).await;
                 let answers = first.json();
                 let answers = answers["answers"].as_array().unwrap();
                 let failed: Vec<&Value> = answers
@@ -249,21 +249,21 @@ async fn batches_survive_moves() {
                     .filter(|of| ![200, 201].contains(&of["status"].as_u64().unwrap()))
                     .collect();
                 assert!(answers.len() == keys.len() && failed.is_empty(), "{failed:?}");
-                assert_eq!(send(&doors[(sent + 1) % 3]).await.essence(), first.essence());
+                assert_eq!(send(&clients[(sent + 1) % 3]).await.essence(), first.essence());
                 sent += 1;
             }
             sent
         }
     });
     for shard in [2, 9, 2, 9] {
-        let to = 3 - owner(&doors[0].get("/v1/cluster/map").await.json(), shard);
-        move_shard(&doors[0], shard, to).await;
+        let to = 3 - owner(&clients[0].get("/v1/cluster/map").await.json(), shard);
+        move_shard(&clients[0], shard, to).await;
     }
     stop.store(true, Ordering::Relaxed);
     let sent = batches.await.unwrap();
     let all: String = (0..sent).map(|number| format!("{number},")).collect();
     for key in keys {
-        assert_eq!(doors[2].value(&key).await.unwrap(), all, "{key}");
+        assert_eq!(clients[2].value(&key).await.unwrap(), all, "{key}");
     }
 }
 

@@ -19,16 +19,16 @@ async fn numbers_have_no_gap() {
         assert_eq!((first.status, first.json()["number"].as_u64()), (200, Some(10)));
         assert!(fleet.door(1).put(&format!("{prefix}0000000015"), "mine").await.is_done());
         let writers = NODES.map(|node| {
-            let door = fleet.door(node).clone();
+            let client = fleet.door(node).clone();
             tokio::spawn(async move {
                 let mut numbers = Vec::new();
                 for round in 0..EACH {
                     let path = format!("/v1/sequences/{prefix}?timeout=60000");
-                    let answer = door.ask(Method::POST, &path, &[], format!("{node} {round}")).await;
+                    let answer = client.ask(Method::POST, &path, &[], format!("{node} {round}")).await;
                     assert_eq!(answer.status, 200, "{answer:?}");
-                    let told = answer.json();
+                    let body = answer.json();
                     let (key, number) =
-                        (told["key"].as_str().unwrap().to_owned(), told["number"].as_u64().unwrap());
+                        (body["key"].as_str().unwrap().to_owned(), body["number"].as_u64().unwrap());
                     assert!(
                         key.ends_with(&format!("jobs/{number:010}"))
                             || key.ends_with(&format!("}}/{number:010}"))
@@ -88,21 +88,21 @@ async fn no_number_is_lowered() {
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_without_a_number_do_not_hold_a_sequence_up() {
     let fleet = Fleet::start(Settings::groups(2)).await;
-    let door = fleet.door(1);
+    let client = fleet.door(1);
     let keys: Vec<u32> = (1..=20_000).collect();
     for keys in keys.chunks(1_000) {
         let put = |key: &u32| json!({"op": "put", "key": format!("users/{key}"), "value": "mine"});
-        let written = door.batch(&keys.iter().map(put).collect::<Value>()).await;
+        let written = client.batch(&keys.iter().map(put).collect::<Value>()).await;
         assert_eq!(written.status, 200, "{written:?}");
         assert!(written.json()["answers"].as_array().unwrap().iter().all(|of| of["status"] == 201));
     }
     for number in 1..=2 {
-        let next = door.ask(Method::POST, "/v1/sequences/users/", &[], "next").await;
+        let next = client.ask(Method::POST, "/v1/sequences/users/", &[], "next").await;
         assert_eq!((next.status, next.json()["number"].as_u64()), (200, Some(number)), "{next:?}");
         // What is there is looked for once more.
-        let forgotten = door.ask(Method::DELETE, "/v1/sequences/users/", &[], "").await;
+        let forgotten = client.ask(Method::DELETE, "/v1/sequences/users/", &[], "").await;
         assert_eq!(forgotten.status, 204, "{forgotten:?}");
     }
-    let raised = door.ask(Method::POST, "/v1/sequences", &[], r#"{"prefix":"users/","last":1}"#).await;
+    let raised = client.ask(Method::POST, "/v1/sequences", &[], r#"{"prefix":"users/","last":1}"#).await;
     assert_eq!((raised.status, raised.json()["last"].as_u64()), (200, Some(2)), "{raised:?}");
 }

@@ -15,8 +15,8 @@ async fn any_node_serves_any_key() {
         assert_eq!((written.status, written.header("flotilla-version")), (201, Some("1")), "{written:?}");
         let answers = [1, 2, 3].map(|node| fleet.door(node));
         let mut seen = Vec::new();
-        for door in answers {
-            seen.push(door.get(&format!("/v1/kv/{keys}")).await);
+        for client in answers {
+            seen.push(client.get(&format!("/v1/kv/{keys}")).await);
         }
         assert_eq!(seen[0].text(), format!("value of {keys}"));
         assert!(seen.iter().all(|answer| answer.essence() == seen[0].essence()), "{seen:?}");
@@ -36,9 +36,9 @@ async fn conditions_hold_through_a_follower() {
     let fleet = Fleet::start(Settings::default()).await;
     let leader = fleet.leader(1).await;
     for node in [leader, others(&[leader])[0]] {
-        let (door, path) = (fleet.door(node), format!("/v1/kv/of-{node}"));
+        let (client, path) = (fleet.door(node), format!("/v1/kv/of-{node}"));
         let ask = async |method: &Method, headers: &[(&str, &str)], body: &'static str| {
-            door.ask(method.clone(), &path, headers, body).await
+            client.ask(method.clone(), &path, headers, body).await
         };
         let (put, post, delete) = (Method::PUT, Method::POST, Method::DELETE);
         assert_eq!(ask(&put, &[("if-match", "*")], "a").await.said().1, "version_mismatch");
@@ -91,12 +91,12 @@ async fn batches_may_exceed_a_frame() {
     let limits = Limits { batch_bytes_max: 16 << 20, ..Limits::default() };
     let fleet = Fleet::start(Settings { limits, ..Settings::default() }).await;
     let leader = fleet.leader(1).await;
-    let door = fleet.door(others(&[leader])[0]);
+    let client = fleet.door(others(&[leader])[0]);
     let value = "v".repeat(1 << 20);
     let keys: Vec<String> = (0..10).map(|number| format!("large{number}")).collect();
     let writes: Vec<Value> =
         keys.iter().map(|key| json!({"op": "put", "key": key, "value": value})).collect();
-    let written = door.batch(&json!(writes)).await;
+    let written = client.batch(&json!(writes)).await;
     assert_eq!(written.status, 200, "{}", written.text());
     let written = written.json();
     assert!(written["answers"].as_array().unwrap().iter().all(|of| of["status"] == 201), "{written}");
@@ -116,8 +116,8 @@ async fn racing_appends_keep_to_the_limit() {
     let limits = Limits { value_bytes_max: 10_000, ..Limits::default() };
     let fleet = Fleet::start(Settings { limits, ..Settings::default() }).await;
     let appends = (0..48).map(|number| {
-        let door = fleet.door(NODES[number % 3]).clone();
-        async move { door.append("hot", vec![b'a'; 1_000]).await }
+        let client = fleet.door(NODES[number % 3]).clone();
+        async move { client.append("hot", vec![b'a'; 1_000]).await }
     });
     let answers = futures_util::future::join_all(appends).await;
     let done = answers.iter().filter(|answer| answer.is_done()).count();

@@ -45,15 +45,15 @@ async fn a_leader_leaves_unnoticed() {
     });
     // Clients query the leader's node throughout; it may close a connection between two requests, but never answer with
     // an error.
-    let asked: Vec<_> = (0..4)
+    let requests: Vec<_> = (0..4)
         .map(|number| {
-            let door = fleet.door(leader).clone();
+            let client = fleet.door(leader).clone();
             tokio::spawn(async move {
                 let mut acknowledged = Vec::new();
                 for round in 0.. {
                     let path = format!("asked{number}-{round}");
-                    let asked = door.try_ask(Method::PUT, &format!("/v1/kv/{path}"), &[], "v").await;
-                    let Ok(answer) = asked else { break };
+                    let requests = client.try_ask(Method::PUT, &format!("/v1/kv/{path}"), &[], "v").await;
+                    let Ok(answer) = requests else { break };
                     assert_eq!(answer.status, 201, "{path}: {}", answer.text());
                     acknowledged.push(path);
                 }
@@ -67,10 +67,10 @@ async fn a_leader_leaves_unnoticed() {
     let (longest, number) = writer.await.unwrap();
     println!("{number} writes, the longest took {longest:?}");
     assert!(longest < Duration::from_secs(2), "the longest write of {number} took {longest:?}");
-    let door = fleet.door(others(&[leader])[1]);
-    for of in asked {
+    let client = fleet.door(others(&[leader])[1]);
+    for of in requests {
         for key in of.await.unwrap() {
-            assert!(door.value(&key).await.is_some(), "{key} was acknowledged and is lost");
+            assert!(client.value(&key).await.is_some(), "{key} was acknowledged and is lost");
         }
     }
 }
@@ -81,20 +81,20 @@ async fn requests_under_way_are_answered() {
     let mut fleet = Fleet::start(slow_elections()).await;
     let leader = fleet.leader(1).await;
     fleet.disks.values().for_each(|disk| disk.set_sync_delay(Duration::from_millis(300)));
-    let asked: Vec<_> = (0..8)
+    let requests: Vec<_> = (0..8)
         .map(|number| {
-            let door = fleet.door(leader).clone();
-            tokio::spawn(async move { door.put(&format!("k{number}"), "v").await })
+            let client = fleet.door(leader).clone();
+            tokio::spawn(async move { client.put(&format!("k{number}"), "v").await })
         })
         .collect();
     eventually("all are under way", async || {
         let metrics = fleet.door(leader).get("/metrics").await;
-        let under_way = metrics.text().lines().find_map(|line| line.strip_prefix(IN_FLIGHT))?.to_owned();
-        (under_way.trim() == "8").then_some(())
+        let in_flight = metrics.text().lines().find_map(|line| line.strip_prefix(IN_FLIGHT))?.to_owned();
+        (in_flight.trim() == "8").then_some(())
     })
     .await;
     fleet.take(leader).shutdown(Duration::from_secs(20)).await.unwrap();
-    for answer in asked {
+    for answer in requests {
         let answer = answer.await.unwrap();
         assert_eq!(answer.status, 201, "{}", answer.text());
     }

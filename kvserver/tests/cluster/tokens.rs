@@ -54,8 +54,8 @@ async fn knows(authenticator: &Authenticator, token: &Token) {
 }
 
 async fn ask(node: &Node, method: Method, path: &str, token: &Token, body: &'static str) -> (u16, Value) {
-    let asked = crate::http().request(method, format!("http://{}{path}", node.http_address()));
-    let answer = asked.bearer_auth(token.reveal()).body(body).send().await.unwrap();
+    let request = crate::http().request(method, format!("http://{}{path}", node.http_address()));
+    let answer = request.bearer_auth(token.reveal()).body(body).send().await.unwrap();
     let (status, body) = (answer.status().as_u16(), answer.bytes().await.unwrap());
     (status, serde_json::from_slice(&body).unwrap_or_default())
 }

@@ -41,12 +41,12 @@ async fn conditions_choose_a_branch() {
             "then": [{"op": "get", "key": c}, {"op": "put", "key": c, "value": "3"}, {"op": "put", "key": d, "value": "4"}],
             "else": [{"op": "get", "key": a}],
         });
-        let told = transact(door, &moved).await;
-        assert_eq!((&told["held"], &told["results"][0]["value"]), (&json!(true), &json!("2")));
+        let response = transact(door, &moved).await;
+        assert_eq!((&response["held"], &response["results"][0]["value"]), (&json!(true), &json!("2")));
         assert_eq!((door.value(c).await, door.value(d).await), (Some("3".into()), Some("4".into())));
         let changed = json!({"if": [{"key": a, "value": "9"}], "then": moved["then"], "else": moved["else"]});
-        let told = transact(door, &changed).await;
-        assert_eq!((&told["held"], &told["results"][0]["value"]), (&json!(false), &json!("1")));
+        let response = transact(door, &changed).await;
+        assert_eq!((&response["held"], &response["results"][0]["value"]), (&json!(false), &json!("1")));
         let nothing = json!({"if": [{"key": d, "version": 0}], "then": [{"op": "delete", "key": d}]});
         assert_eq!(transact(door, &nothing).await, json!({"held": false, "results": []}));
         let absent = json!({"if": [{"key": "none", "version": 0.0, "revision": 0}], "then": [{"op": "get", "key": "none"}]});
@@ -103,8 +103,9 @@ async fn a_dead_coordinator_leaves_nothing_held() {
     }
     fleet.stop(3).await;
     let both = json!({"then": [{"op": "get", "key": keys[0]}, {"op": "get", "key": keys[1]}]});
-    let told = tokio::time::timeout(Duration::from_secs(20), transact(fleet.door(1), &both)).await.unwrap();
-    assert_eq!(told["results"][0]["value"], told["results"][1]["value"], "{told}");
+    let response =
+        tokio::time::timeout(Duration::from_secs(20), transact(fleet.door(1), &both)).await.unwrap();
+    assert_eq!(response["results"][0]["value"], response["results"][1]["value"], "{response}");
     for key in &keys {
         assert!(fleet.door(2).put(key, "free").await.is_done());
     }
@@ -142,8 +143,8 @@ async fn no_transaction_outlasts_a_sleep() {
     let then: Vec<Value> = keys.iter().map(|key| json!({"op": "put", "key": key, "value": "v"})).collect();
     let body = json!({"then": then}).to_string();
     // The node's front end has closed the connection by the time that there is an answer.
-    let told = fleet.door(1).try_ask(Method::POST, "/v1/txn", &[JSON], body).await;
-    assert!(told.is_err(), "{told:?}");
+    let result = fleet.door(1).try_ask(Method::POST, "/v1/txn", &[JSON], body).await;
+    assert!(result.is_err(), "{result:?}");
     for key in &keys {
         eventually("both are written", async || {
             let read = fleet.door(2).try_ask(Method::GET, &format!("/v1/kv/{key}"), &[], "").await;

@@ -16,10 +16,10 @@ use tokio::time::{sleep, timeout};
 type Heard = BTreeMap<u64, Vec<(u64, String)>>;
 
 /// Watches all keys from `token`, at each node in turn, until it has received `last` changes.
-async fn follow(doors: Vec<Door>, mut token: String, last: Arc<AtomicU64>) -> Heard {
-    let mut heard = Heard::new();
+async fn follow(clients: Vec<Door>, mut token: String, last: Arc<AtomicU64>) -> Heard {
+    let mut received = Heard::new();
     let mut count = 0;
-    for door in doors.iter().cycle() {
+    for door in clients.iter().cycle() {
         let path = format!("/v1/watch?wait=300&from={token}");
         // A node may be down just now.
         let Ok(answer) = door.try_ask(Method::GET, &path, &[], "").await else { continue };
@@ -27,11 +27,11 @@ async fn follow(doors: Vec<Door>, mut token: String, last: Arc<AtomicU64>) -> He
             assert_eq!(answer.json()["retryable"], true, "{answer:?}");
             continue;
         }
-        let told = answer.json();
-        assert!(told.get("compacted").is_none(), "nothing is forgotten so soon");
-        token = told["token"].as_str().unwrap().to_owned();
-        for change in told["changes"].as_array().unwrap() {
-            let of_shard = heard.entry(change["shard"].as_u64().unwrap()).or_default();
+        let body = answer.json();
+        assert!(body.get("compacted").is_none(), "nothing is forgotten so soon");
+        token = body["token"].as_str().unwrap().to_owned();
+        for change in body["changes"].as_array().unwrap() {
+            let of_shard = received.entry(change["shard"].as_u64().unwrap()).or_default();
             let key = change["key"].as_str().unwrap().to_owned();
             of_shard.push((change["revision"].as_u64().unwrap(), key));
             count += 1;
@@ -40,7 +40,7 @@ async fn follow(doors: Vec<Door>, mut token: String, last: Arc<AtomicU64>) -> He
             break;
         }
     }
-    heard
+    received
 }
 
 /// Callers that switch nodes on every poll receive every change once and in order, while a leader restarts and shards move
@@ -50,36 +50,36 @@ async fn every_change_is_delivered_once() {
     const ROUNDS: usize = 60;
     let mut fleet = Fleet::start(Settings::groups(2)).await;
     // The address of a node that starts again is another: these callers know it by its first one, and go on with others.
-    let doors: Vec<Door> = NODES.map(|node| fleet.door(node).clone()).into();
-    let begun = doors[0].get("/v1/watch?wait=0").await.json();
+    let clients: Vec<Door> = NODES.map(|node| fleet.door(node).clone()).into();
+    let begun = clients[0].get("/v1/watch?wait=0").await.json();
     assert_eq!(begun["changes"], json!([]));
     let token = begun["token"].as_str().unwrap();
     let last = Arc::new(AtomicU64::new(u64::MAX));
     let followers: Vec<_> = (0..3)
         .map(|first| {
-            let mut doors = doors.clone();
-            doors.rotate_left(first);
-            tokio::spawn(follow(doors, token.to_owned(), last.clone()))
+            let mut clients = clients.clone();
+            clients.rotate_left(first);
+            tokio::spawn(follow(clients, token.to_owned(), last.clone()))
         })
         .collect();
     let writer = {
-        let doors = [doors[0].clone(), doors[1].clone()];
+        let clients = [clients[0].clone(), clients[1].clone()];
         tokio::spawn(async move {
             let mut revisions = BTreeMap::new();
             for round in 0..ROUNDS {
                 for number in 0..10 {
                     let key = format!("key{number}");
-                    let done = doors[number % 2].put(&key, format!("{round}")).await;
+                    let done = clients[number % 2].put(&key, format!("{round}")).await;
                     assert!(done.is_done(), "{done:?}");
-                    let told = |name: &str| done.header(name).unwrap().parse::<u64>().unwrap();
-                    revisions.insert((told("flotilla-shard"), told("flotilla-revision")), key);
+                    let header_u64 = |name: &str| done.header(name).unwrap().parse::<u64>().unwrap();
+                    revisions.insert((header_u64("flotilla-shard"), header_u64("flotilla-revision")), key);
                 }
             }
             revisions
         })
     };
     fleet.stop(3).await;
-    let added = doors[0].ask(Method::POST, "/v1/cluster/groups", &[], r#"{"count":1}"#).await;
+    let added = clients[0].ask(Method::POST, "/v1/cluster/groups", &[], r#"{"count":1}"#).await;
     assert_eq!(added.status, 200, "{added:?}");
     fleet.start_node(3).await;
     let written = writer.await.unwrap();
@@ -90,10 +90,10 @@ async fn every_change_is_delivered_once() {
     .await;
     last.store(10 * ROUNDS as u64, Ordering::Relaxed);
     for follower in followers {
-        let heard =
+        let received =
             tokio::time::timeout(Duration::from_secs(30), follower).await.expect("all is heard").unwrap();
-        assert!(heard.len() <= SHARDS as usize);
-        for (shard, changes) in heard {
+        assert!(received.len() <= SHARDS as usize);
+        for (shard, changes) in received {
             let expected: Vec<(u64, String)> =
                 written.range((shard, 0)..(shard + 1, 0)).map(|((_, at), key)| (*at, key.clone())).collect();
             assert_eq!(changes, expected, "s{shard}");
@@ -108,9 +108,9 @@ pub(crate) async fn event(stream: &mut reqwest::Response, read: &mut String) -> 
             let field = |name: &str| {
                 event.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().to_owned()
             };
-            let told = (field("event: "), field("id: "), serde_json::from_str(&field("data: ")).unwrap());
+            let parsed = (field("event: "), field("id: "), serde_json::from_str(&field("data: ")).unwrap());
             *read = rest.to_owned();
-            return told;
+            return parsed;
         }
         let chunk = stream.chunk().await.unwrap().expect("the stream goes on");
         read.push_str(std::str::from_utf8(&chunk).unwrap());
@@ -172,8 +172,8 @@ async fn events_go_on_where_they_stopped() {
     // A poll with `wait=0` still returns the changes since its token, as far as the polled node has applied them.
     let token = first.get("/v1/watch?wait=0").await.json()["token"].as_str().unwrap().to_owned();
     reach(&first, "late", &second.put("late", "x").await).await;
-    let heard = first.get(&format!("/v1/watch?wait=0&from={token}")).await.json();
-    assert_eq!(heard["changes"][0]["key"], "late", "{heard}");
+    let response = first.get(&format!("/v1/watch?wait=0&from={token}")).await.json();
+    assert_eq!(response["changes"][0]["key"], "late", "{response}");
 }
 
 /// The token of a watch of `key` that begins now at `door`.
@@ -196,8 +196,8 @@ async fn a_change_is_found_behind_many_others() {
         assert!(door.batch(&others).await.is_done());
     }
     reach(door, path, &door.put(path, "x").await).await;
-    let heard = door.get(&format!("/v1/watch?key={path}&wait=0&from={token}")).await.json();
-    assert_eq!(heard["changes"][0]["key"], key, "{heard}");
+    let response = door.get(&format!("/v1/watch?key={path}&wait=0&from={token}")).await.json();
+    assert_eq!(response["changes"][0]["key"], key, "{response}");
 }
 
 /// A watch that began before a restore reports that its history is lost, then delivers later changes.
@@ -210,12 +210,12 @@ async fn a_restored_cluster_says_that_changes_are_forgotten() {
     }
     let token = token_of(before.door(1), "k").await;
     for door in NODES.map(|node| after.door(node)) {
-        let told = door.get(&format!("/v1/watch?key=k&wait=0&from={token}")).await.json();
-        assert_eq!(told["compacted"], true, "{told}");
-        let token = told["token"].as_str().unwrap();
+        let response = door.get(&format!("/v1/watch?key=k&wait=0&from={token}")).await.json();
+        assert_eq!(response["compacted"], true, "{response}");
+        let token = response["token"].as_str().unwrap();
         assert!(door.put("k", "new").await.is_done());
-        let told = door.get(&format!("/v1/watch?key=k&wait=10000&from={token}")).await.json();
-        assert_eq!(told["changes"][0]["key"], "k", "{told}");
+        let response = door.get(&format!("/v1/watch?key=k&wait=10000&from={token}")).await.json();
+        assert_eq!(response["changes"][0]["key"], "k", "{response}");
     }
 }
 
@@ -235,10 +235,11 @@ async fn a_watch_passes_by_a_replica_that_is_cut_off() {
     sleep(Duration::from_millis(300)).await;
     fleet.network.partition(&[&host(reader)], &[&host(leader)]);
     assert!(fleet.door(writer).put("k", "v").await.is_done());
-    let told = timeout(Duration::from_secs(15), watching).await.expect("the change is heard").unwrap().json();
-    assert_eq!(told["changes"][0]["key"], "k", "{told}");
+    let response =
+        timeout(Duration::from_secs(15), watching).await.expect("the change is heard").unwrap().json();
+    assert_eq!(response["changes"][0]["key"], "k", "{response}");
     fleet.isolate(reader);
-    let ended = timeout(Duration::from_secs(20), watch(told["token"].as_str().unwrap())).await;
+    let ended = timeout(Duration::from_secs(20), watch(response["token"].as_str().unwrap())).await;
     let ended = ended.expect("the watch ends").unwrap();
     assert_eq!((ended.status, &ended.json()["retryable"]), (503, &json!(true)), "{ended:?}");
 }
@@ -269,7 +270,7 @@ async fn watches_go_on_while_a_replica_arrives() {
     })
     .await;
     assert!(door.put("k", "v").await.is_done());
-    let told = fleet.door(4).get(&format!("/v1/watch?key=k&wait=5000&from={token}")).await;
-    assert_eq!(told.json()["changes"][0]["key"], "k", "{told:?}");
+    let response = fleet.door(4).get(&format!("/v1/watch?key=k&wait=5000&from={token}")).await;
+    assert_eq!(response.json()["changes"][0]["key"], "k", "{response:?}");
     assert_eq!(replica().await.unwrap()["serving"], false, "the replica has not arrived yet");
 }

@@ -189,7 +189,7 @@ impl Service for Node {
 
 /// Sends `said` on one connection, and returns the response bytes up to the close. Nothing may panic, no response may be an
 /// internal error, and the next client is served.
-pub fn ask(said: &[u8]) -> Vec<u8> {
+pub fn ask(request: &[u8]) -> Vec<u8> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     panics::none_in(|| {
         runtime.expect("a runtime can be had").block_on(async {
@@ -198,27 +198,27 @@ pub fn ask(said: &[u8]) -> Vec<u8> {
             let (own, caller) = (network.host("10.0.0.1"), network.host("10.0.0.2"));
             let server = Server::bind_on(&*own, AT, HttpConfig::default(), Arc::new(Node::new())).await;
             let server = server.expect("the address is free");
-            let heard = exchange(&*caller, said).await;
-            let own_fault = heard.windows(13).any(|bytes| bytes == b"HTTP/1.1 500 ");
-            assert!(!own_fault, "{}", String::from_utf8_lossy(&heard));
+            let response = exchange(&*caller, request).await;
+            let own_fault = response.windows(13).any(|bytes| bytes == b"HTTP/1.1 500 ");
+            assert!(!own_fault, "{}", String::from_utf8_lossy(&response));
             let next =
                 exchange(&*caller, b"GET /healthz HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n").await;
             assert!(next.starts_with(b"HTTP/1.1 200 "), "{}", String::from_utf8_lossy(&next));
             server.shutdown(SILENCE).await;
-            heard
+            response
         })
     })
 }
 
-async fn exchange(caller: &dyn Network, said: &[u8]) -> Vec<u8> {
+async fn exchange(caller: &dyn Network, request: &[u8]) -> Vec<u8> {
     let mut stream = caller.connect(AT).await.expect("the front end listens");
     // The server may close before the write ends; the code below reads any earlier response.
-    if let Ok(Ok(())) = timeout(SILENCE, stream.write_all(said)).await {
+    if let Ok(Ok(())) = timeout(SILENCE, stream.write_all(request)).await {
         drop(stream.flush().await);
     }
-    let mut heard = Vec::new();
-    while let Ok(Ok(1..)) = timeout(SILENCE, stream.read_buf(&mut heard)).await {}
-    heard
+    let mut response = Vec::new();
+    while let Ok(Ok(1..)) = timeout(SILENCE, stream.read_buf(&mut response)).await {}
+    response
 }
 
 /// Requests as they are sent, one of each kind.

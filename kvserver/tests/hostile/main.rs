@@ -22,8 +22,8 @@ const BOUND: Bound = Bound { own: 4 << 20, each: 64 };
 /// The same for the machine, for each byte of a piece: a key of one byte is a key.
 const MACHINE_BOUND: Bound = Bound { own: 1 << 20, each: 1 << 10 };
 
-fn bounded(said: &[u8]) -> Vec<u8> {
-    BOUND.hold(said, || http::ask(said))
+fn bounded(request: &[u8]) -> Vec<u8> {
+    BOUND.hold(request, || http::ask(request))
 }
 
 /// Each sample is understood: only requests that conflict with the current state are rejected.
@@ -31,13 +31,14 @@ fn bounded(said: &[u8]) -> Vec<u8> {
 fn samples_are_understood() {
     let mut refused = Vec::new();
     for sample in http::samples() {
-        let heard = bounded(&sample);
-        let status = heard.get(9..12).and_then(|digits| std::str::from_utf8(digits).ok()).unwrap_or_default();
+        let response = bounded(&sample);
+        let status =
+            response.get(9..12).and_then(|digits| std::str::from_utf8(digits).ok()).unwrap_or_default();
         let line = sample.split(|byte| *byte == b'\r').next().unwrap_or_default();
         let line = String::from_utf8_lossy(line).into_owned();
         let is_foreign = line.contains("cursor=AAAA") && status == "400";
         if !["200", "201", "204", "304", "409", "412"].contains(&status) && !is_foreign {
-            refused.push((line, String::from_utf8_lossy(&heard).into_owned()));
+            refused.push((line, String::from_utf8_lossy(&response).into_owned()));
         }
     }
     assert!(refused.is_empty(), "{refused:#?}");
@@ -122,20 +123,20 @@ proptest! {
 
     /// Arbitrary bytes get a response or are ignored.
     #[test]
-    fn arbitrary_bytes(said in prop::collection::vec(any::<u8>(), 0..300)) {
-        bounded(&said);
+    fn arbitrary_bytes(input in prop::collection::vec(any::<u8>(), 0..300)) {
+        bounded(&input);
     }
 
     /// So is whatever is made of a request's parts.
     #[test]
-    fn arbitrary_words(said in prop::collection::vec(word(), 0..30)) {
-        bounded(&said.concat());
+    fn arbitrary_words(words in prop::collection::vec(word(), 0..30)) {
+        bounded(&words.concat());
     }
 
     /// And requests in which bytes were replaced, which break off or go on, and on which others follow.
     #[test]
-    fn damaged_requests(said in damaged(http::samples()), next in select(http::samples())) {
-        bounded(&[said, next].concat());
+    fn damaged_requests(request in damaged(http::samples()), next in select(http::samples())) {
+        bounded(&[request, next].concat());
     }
 
     /// And bodies of JSON that say anything.

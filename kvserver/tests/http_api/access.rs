@@ -54,15 +54,16 @@ pub(crate) fn records() -> Vec<(String, TokenRecord)> {
 impl Stand {
     /// Sends a request with a token.
     pub(crate) async fn ask_as(&self, name: &str, line: &str, body: &[u8]) -> Answer {
-        let said = format!("Bearer {}", token(name).reveal());
-        let headers = [("authorization", said.as_str()), ("content-type", "application/json")];
+        let authorization = format!("Bearer {}", token(name).reveal());
+        let headers = [("authorization", authorization.as_str()), ("content-type", "application/json")];
         self.ask(line, &headers, body).await
     }
 
     /// Sends a binary batch with a token.
     pub(crate) async fn send_as(&self, name: &str, path: &str, batch: &[u8]) -> Answer {
-        let said = format!("Bearer {}", token(name).reveal());
-        let headers = [("authorization", said.as_str()), ("content-type", "application/vnd.flotilla.batch")];
+        let authorization = format!("Bearer {}", token(name).reveal());
+        let headers =
+            [("authorization", authorization.as_str()), ("content-type", "application/vnd.flotilla.batch")];
         self.ask(&format!("POST {path}"), &headers, batch).await
     }
 }
@@ -213,13 +214,13 @@ async fn leases_are_their_tokens_own() {
     let stand = Stand::asking(authenticator()).await;
     let keep = batch(Operation::Lease { key: b"k", word: LeaseCommand::KeepAlive(LeaseId(7)) });
     let attach = br#"{"then":[{"op":"put","key":"k","value":"v","space":"other","lease":7}]}"#;
-    let asked = async |name: &str, line: &str, status: u16| {
+    let expect_status = async |name: &str, line: &str, status: u16| {
         let body: &[u8] = if line.ends_with("/txn") { attach } else { b"" };
         let answer = stand.ask_as(name, line, body).await;
         assert_eq!(answer.status, status, "{name} {line}: {}", String::from_utf8_lossy(&answer.body));
     };
-    asked("narrow", "POST /v1/leases?near=ap", 403).await;
-    asked("app", "POST /v1/leases?near=app/1", 200).await;
+    expect_status("narrow", "POST /v1/leases?near=ap", 403).await;
+    expect_status("app", "POST /v1/leases?near=app/1", 200).await;
     for line in [
         "GET /v1/leases/7",
         "DELETE /v1/leases/7",
@@ -229,15 +230,15 @@ async fn leases_are_their_tokens_own() {
         "POST /v1/spaces/other/sequences/k?lease=7",
         "POST /v1/txn",
     ] {
-        asked("other", line, 403).await;
+        expect_status("other", line, 403).await;
     }
     assert_eq!(stand.send_as("other", "/v1/batch", &keep).await.status, 403);
     assert_eq!(stand.send_as("app", "/v1/batch", &keep).await.status, 200);
-    asked("app", "PUT /v1/kv/app/1?lease=7", 201).await;
-    asked("app", "POST /v1/leases/7/keepalive", 200).await;
-    asked("reader", "GET /v1/leases/7", 200).await;
-    asked("admin", "DELETE /v1/leases/7", 200).await;
-    asked("app", "DELETE /v1/leases/7", 200).await;
+    expect_status("app", "PUT /v1/kv/app/1?lease=7", 201).await;
+    expect_status("app", "POST /v1/leases/7/keepalive", 200).await;
+    expect_status("reader", "GET /v1/leases/7", 200).await;
+    expect_status("admin", "DELETE /v1/leases/7", 200).await;
+    expect_status("app", "DELETE /v1/leases/7", 200).await;
 }
 
 /// Admins' writes to permission data are audited by any route, as are a new token's permissions; no secret is.

@@ -104,8 +104,8 @@ async fn changes_apply_and_return_their_epoch() {
     ask("PUT /v1/cluster/moves", r#"{"paused":true}"#).await;
     ask("PUT /v1/cluster/moves", r#"{"copy_bytes_per_second":1000000,"moves_max":4}"#).await;
     let settings = &map(&stand).await["settings"];
-    let told = ["moves_paused", "copy_bytes_per_second", "moves_max"].map(|name| settings[name].clone());
-    assert_eq!(told, [json!(true), json!(1_000_000), json!(4)]);
+    let reported = ["moves_paused", "copy_bytes_per_second", "moves_max"].map(|name| settings[name].clone());
+    assert_eq!(reported, [json!(true), json!(1_000_000), json!(4)]);
     ask("PUT /v1/cluster/moves", r#"{"paused":false}"#).await;
     ask("PUT /v1/cluster/moves", r#"{"copy_bytes_per_second":null,"moves_max":2}"#).await;
     let settings = &map(&stand).await["settings"];

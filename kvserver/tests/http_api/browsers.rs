@@ -49,8 +49,8 @@ async fn pages_of_other_sites() {
         }
     }
     for method in ["PUT", "DELETE"] {
-        let asked = [("origin", "https://evil.example"), ("access-control-request-method", method)];
-        let refused = stand.ask("OPTIONS /v1/kv/k", &asked, b"").await;
+        let headers = [("origin", "https://evil.example"), ("access-control-request-method", method)];
+        let refused = stand.ask("OPTIONS /v1/kv/k", &headers, b"").await;
         assert_eq!((refused.status, &refused.code()[..]), (403, "other_site"));
         assert!(!refused.headers.iter().any(|(name, _)| name.starts_with("access-control-")), "{refused:?}");
     }

@@ -392,8 +392,8 @@ async fn administer(stand: &Stand, document: &Value, served: &mut Served) {
                 continue;
             }
             stand.fake.fail_controller(failure);
-            let asked = if is_read { format!("{line}?epoch=1") } else { (*line).to_owned() };
-            note(document, served, line, &stand.ask(&asked, &[], body).await);
+            let request_line = if is_read { format!("{line}?epoch=1") } else { (*line).to_owned() };
+            note(document, served, line, &stand.ask(&request_line, &[], body).await);
         }
         stand.fake.fail_controller(None);
         stand.fake.bear();

@@ -94,8 +94,8 @@ impl Fake {
     }
 
     fn look(&self) {
-        let (blind, patience) = (self.blind.lock().unwrap(), Duration::from_secs(10));
-        let (_blind, waited) = self.sighted.wait_timeout_while(blind, patience, |blind| *blind).unwrap();
+        let (blind, timeout) = (self.blind.lock().unwrap(), Duration::from_secs(10));
+        let (_blind, waited) = self.sighted.wait_timeout_while(blind, timeout, |blind| *blind).unwrap();
         assert!(!waited.timed_out(), "no test was left to end this");
     }
 

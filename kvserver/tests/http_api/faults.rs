@@ -274,8 +274,8 @@ async fn requests_from_before_a_suspend_are_dropped() {
     writing.send("PUT /v1/kv/k HTTP/1.1\r\nhost: test\r\ncontent-length: 3\r\n\r\nol").await;
     clock.0.store(600_000, Ordering::Relaxed);
     writing.send("d").await;
-    let heard = patiently(writing.stream.read(&mut [0; 16])).await;
-    assert!(matches!(heard, Ok(0) | Err(_)), "{heard:?}");
+    let read_result = patiently(writing.stream.read(&mut [0; 16])).await;
+    assert!(matches!(read_result, Ok(0) | Err(_)), "{read_result:?}");
     idle.closed().await;
     assert_eq!(stand.fake.state.lock().unwrap().keys[&b"k"[..]].value, "new");
     let served = async {

@@ -29,12 +29,12 @@ fn hasty() -> HttpConfig {
 /// A router whose `/words` streams what is sent to the latest channel, one per request, as events or, under `/lines`, as
 /// text. A channel closes when its reader is gone.
 fn talker() -> (Router, Arc<Mutex<Vec<mpsc::Sender<Bytes>>>>) {
-    let said = Arc::new(Mutex::new(Vec::new()));
+    let senders = Arc::new(Mutex::new(Vec::new()));
     let says = |kind: &'static str| {
-        let said = Arc::clone(&said);
+        let senders = Arc::clone(&senders);
         get(async move || {
             let (sender, receiver) = mpsc::channel(1);
-            said.lock().unwrap().push(sender);
+            senders.lock().unwrap().push(sender);
             let next = |mut receiver: mpsc::Receiver<Bytes>| async move {
                 receiver.recv().await.map(|word| (Ok::<_, Infallible>(word), receiver))
             };
@@ -43,7 +43,7 @@ fn talker() -> (Router, Arc<Mutex<Vec<mpsc::Sender<Bytes>>>>) {
         })
     };
     let router = Router::new().route("/words", says("text/event-stream")).route("/lines", says("text/plain"));
-    (router, said)
+    (router, senders)
 }
 
 /// Upgrades the connection and echoes until the input ends.
@@ -102,7 +102,7 @@ async fn mounted_routes_are_served_like_built_in_ones() {
 /// A page of another site reaches no mounted path either, and no other protocol by it.
 #[tokio::test]
 async fn pages_of_other_sites() {
-    let (router, said) = talker();
+    let (router, senders) = talker();
     let router = router.route("/echo", get(echo));
     let stand = Stand::mounting(HttpConfig::default(), router).await;
     let page = ("origin", "https://evil.example");
@@ -113,7 +113,7 @@ async fn pages_of_other_sites() {
     let mut wire = Wire::connect(stand.address).await;
     wire.send("GET /words HTTP/1.1\r\nhost: evil.example\r\n\r\n").await;
     assert_eq!(wire.answer(false).await.code(), "host_not_allowed");
-    assert!(said.lock().unwrap().is_empty());
+    assert!(senders.lock().unwrap().is_empty());
     let own = [("origin", "http://test"), SWITCH[0], SWITCH[1]];
     assert!(open(&stand, "GET /echo", &own).await.1.starts_with("HTTP/1.1 101"));
 }
@@ -136,7 +136,7 @@ async fn bodies_are_bounded() {
 /// A stream that is quiet for longer than the idle timeout stays open, and so does its connection afterwards.
 #[tokio::test]
 async fn quiet_streams_outlast_the_idle_timeout() {
-    let (router, said) = talker();
+    let (router, senders) = talker();
     let router = router.route("/echo", get(echo));
     let stand = Stand::mounting(hasty(), router).await;
     let (mut words, head) = open(&stand, "GET /words", &[]).await;
@@ -144,7 +144,7 @@ async fn quiet_streams_outlast_the_idle_timeout() {
     let (mut line, _) = open(&stand, "GET /echo", SWITCH).await;
     for word in ["one", "two"] {
         tokio::time::sleep(REST).await;
-        let sender = said.lock().unwrap()[0].clone();
+        let sender = senders.lock().unwrap()[0].clone();
         sender.send(Bytes::from(word)).await.unwrap();
         words.until(&format!("{word}\r\n")).await;
         line.send(word).await;
@@ -152,7 +152,7 @@ async fn quiet_streams_outlast_the_idle_timeout() {
     }
     let page = String::from_utf8(stand.ask("GET /metrics", &[], b"").await.body).unwrap();
     assert!(page.contains("flotilla_http_streams 2\n"), "{page}");
-    said.lock().unwrap().clear();
+    senders.lock().unwrap().clear();
     words.until("0\r\n\r\n").await;
     assert_eq!(words.ask("GET /healthz", &[], b"").await.status, 200);
 }
@@ -160,14 +160,14 @@ async fn quiet_streams_outlast_the_idle_timeout() {
 /// A client that does not read a stream loses it, and the handler is notified, as it is when a client leaves a quiet stream.
 #[tokio::test]
 async fn streams_are_read_or_end() {
-    let (router, said) = talker();
+    let (router, senders) = talker();
     let stand = Stand::mounting(hasty(), router).await;
     let (deaf, _) = open(&stand, "GET /lines", &[]).await;
-    let sender = said.lock().unwrap()[0].clone();
+    let sender = senders.lock().unwrap()[0].clone();
     let flood = async { while sender.send(vec![b'x'; 1 << 20].into()).await.is_ok() {} };
     patiently(flood).await;
     let (gone, _) = open(&stand, "GET /words", &[]).await;
-    let sender = said.lock().unwrap()[1].clone();
+    let sender = senders.lock().unwrap()[1].clone();
     assert!(!sender.is_closed());
     drop(gone);
     patiently(sender.closed()).await;
@@ -180,13 +180,13 @@ async fn streams_are_read_or_end() {
 /// an upgraded connection closes.
 #[tokio::test]
 async fn streams_end_with_the_front_end() {
-    let (router, said) = talker();
+    let (router, stream_senders) = talker();
     let router = router.route("/echo", get(echo));
     let stand = Stand::mounting(HttpConfig::default(), router).await;
     let (mut words, _) = open(&stand, "GET /words", &[]).await;
     let (mut lines, _) = open(&stand, "GET /lines", &[]).await;
     let (mut line, _) = open(&stand, "GET /echo", SWITCH).await;
-    let senders = said.lock().unwrap().clone();
+    let senders = stream_senders.lock().unwrap().clone();
     let drained = patiently(stand.server.shutdown(Duration::from_secs(3_600))).await;
     assert_eq!(drained, DrainOutcome::All);
     assert_eq!(words.until("0\r\n\r\n").await, "0\r\n\r\n");
@@ -201,7 +201,7 @@ async fn streams_end_with_the_front_end() {
 /// The streams of a caller take half of the connections at most: there is always one for keys.
 #[tokio::test]
 async fn streams_leave_room() {
-    let (router, said) = talker();
+    let (router, senders) = talker();
     let config = HttpConfig { connections_max: 4, ..HttpConfig::default() };
     let stand = Stand::mounting(config, router).await;
     let first = open(&stand, "GET /words", &[]).await;
@@ -210,7 +210,7 @@ async fn streams_leave_room() {
     assert_eq!((refused.status, &refused.code()[..]), (429, "overloaded"));
     assert_eq!(stand.ask("PUT /v1/kv/k", &[], b"x").await.status, 201);
     drop(first);
-    let left = said.lock().unwrap()[0].clone();
+    let left = senders.lock().unwrap()[0].clone();
     patiently(left.closed()).await;
     let again = async { while stand.ask("GET /words", &[], b"").await.status != 200 {} };
     patiently(again).await;

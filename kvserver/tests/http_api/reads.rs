@@ -27,8 +27,12 @@ async fn consistency() {
             let answer = wire.ask(&format!("GET {path}{query}"), &[], b"").await;
             assert_eq!(answer.status, if path == "/v1/kv" { 200 } else { 404 });
             assert_eq!(stand.fake.last_call().consistency, expected, "{query}");
-            let told = (expected != Consistency::Linearizable).then_some(("12", "7"));
-            assert_eq!(answer.header("flotilla-lag-ms").zip(answer.header("flotilla-node")), told, "{query}");
+            let expected_headers = (expected != Consistency::Linearizable).then_some(("12", "7"));
+            assert_eq!(
+                answer.header("flotilla-lag-ms").zip(answer.header("flotilla-node")),
+                expected_headers,
+                "{query}"
+            );
         }
     }
 }

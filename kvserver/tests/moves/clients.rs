@@ -45,12 +45,18 @@ pub(crate) struct Clients {
 }
 
 /// Retries on any node until one responds.
-async fn insist(doors: &Doors, method: &Method, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {
+async fn insist(
+    clients: &Doors,
+    method: &Method,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: &str,
+) -> Answer {
     loop {
         let door = {
-            let doors = doors.lock().unwrap();
-            let at = raftstore::random().random_range(0..doors.len());
-            doors.values().nth(at).unwrap().clone()
+            let clients = clients.lock().unwrap();
+            let at = raftstore::random().random_range(0..clients.len());
+            clients.values().nth(at).unwrap().clone()
         };
         let asking = door.try_ask(method.clone(), path, headers, body.to_owned());
         match timeout(ANSWER_TIME, asking).await {
@@ -73,14 +79,14 @@ fn version(answer: &Answer) -> u64 {
 }
 
 /// Reads a key below `root` for `process`; its value, empty where it is absent.
-async fn read(process: u64, doors: &Doors, root: &str, key: &str, history: &Recorder) -> String {
-    let asked = history.invoke(process, Operation::get(key));
-    let answer = insist(doors, &Method::GET, &format!("{root}/{key}"), &[], "").await;
+async fn read(process: u64, clients: &Doors, root: &str, key: &str, history: &Recorder) -> String {
+    let invocation = history.invoke(process, Operation::get(key));
+    let answer = insist(clients, &Method::GET, &format!("{root}/{key}"), &[], "").await;
     if answer.status == 404 {
-        asked.ok(checker::Answer::Absent);
+        invocation.ok(checker::Answer::Absent);
         return String::new();
     }
-    asked.ok(checker::Answer::value(&answer.body, version(&answer)));
+    invocation.ok(checker::Answer::value(&answer.body, version(&answer)));
     answer.text().to_owned()
 }
 
@@ -154,20 +160,20 @@ struct Client {
 }
 
 impl Client {
-    async fn run(self, doors: Doors, stopped: watch::Receiver<bool>) {
+    async fn run(self, clients: Doors, stopped: watch::Receiver<bool>) {
         let Self { number: client, root, keys, acknowledged, history } = self;
         for number in (0_u64..).take_while(|_| !*stopped.borrow()) {
             let key = &keys[raftstore::random().random_range(0..keys.len())];
             let (path, token) = (format!("{root}/{key}"), format!("c{client}.{number}"));
             let (name, value) = ([("idempotency-key", token.as_str())], format!("{token};"));
-            let asked = history.invoke(client, Operation::append(key, &value));
-            let appended = insist(&doors, &Method::POST, &path, &name, &value).await;
+            let invocation = history.invoke(client, Operation::append(key, &value));
+            let appended = insist(&clients, &Method::POST, &path, &name, &value).await;
             assert!(appended.is_done(), "{key}: {appended:?}");
-            asked.ok(checker::Answer::written(version(&appended)));
+            invocation.ok(checker::Answer::written(version(&appended)));
             acknowledged.lock().unwrap().get_mut(key).unwrap().insert(token.clone());
             if number % 4 == 0 {
                 let must = acknowledged.lock().unwrap()[key].clone();
-                check(key, &read(client, &doors, &root, key, &history).await, &must);
+                check(key, &read(client, &clients, &root, key, &history).await, &must);
             }
             sleep(PACE).await;
         }

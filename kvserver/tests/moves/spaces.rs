@@ -8,8 +8,8 @@ use reqwest::Method;
 const ROOT: &str = "/v1/spaces/billing/kv";
 
 async fn create(fleet: &Fleet) {
-    let door = fleet.door(fleet.settings.nodes[0]);
-    let created = door.ask(Method::POST, "/v1/spaces", &[], r#"{"name":"billing"}"#).await;
+    let client = fleet.door(fleet.settings.nodes[0]);
+    let created = client.ask(Method::POST, "/v1/spaces", &[], r#"{"name":"billing"}"#).await;
     assert_eq!(created.status, 200, "{}", created.text());
 }
 
@@ -43,8 +43,8 @@ async fn a_space_moves_with_its_shards() {
 async fn a_space_is_removed_while_its_shard_moves() {
     let world = World::start_at(Settings::groups(GROUPS), 1400, "/v1/kv", create).await;
     let route = world.route().await;
-    let door = world.fleet.door(world.live()[0]);
-    let put = async |key: &str| door.ask(Method::PUT, &format!("{ROOT}/{key}"), &[], "v").await;
+    let client = world.fleet.door(world.live()[0]);
+    let put = async |key: &str| client.ask(Method::PUT, &format!("{ROOT}/{key}"), &[], "v").await;
     for key in keys(2) {
         assert_eq!(put(&key).await.status, 201);
     }
@@ -56,7 +56,7 @@ async fn a_space_is_removed_while_its_shard_moves() {
     world.arrived(route.shard, route.to).await;
     create(&world.fleet).await;
     eventually("nothing of it is left", async || {
-        let metrics = door.get("/metrics").await;
+        let metrics = client.get("/metrics").await;
         let held = |line: &&str| {
             line.starts_with("flotilla_group_keys{") || line.starts_with("flotilla_space_keys{")
         };
@@ -69,7 +69,7 @@ async fn a_space_is_removed_while_its_shard_moves() {
     })
     .await;
     for key in keys(2) {
-        let read = door.get(&format!("{ROOT}/{key}")).await;
+        let read = client.get(&format!("{ROOT}/{key}")).await;
         assert_eq!(read.status, 404, "{}", read.text());
     }
     world.finish().await;

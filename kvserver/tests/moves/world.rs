@@ -209,8 +209,8 @@ impl World {
     /// Sends a change to the controller, through any node that succeeds.
     pub(crate) async fn change(&self, method: Method, path: &str, body: &str) {
         eventually(path, async || {
-            let door = self.fleet.door(self.live()[0]);
-            let answer = door.ask(method.clone(), path, &[], body.to_owned()).await;
+            let client = self.fleet.door(self.live()[0]);
+            let answer = client.ask(method.clone(), path, &[], body.to_owned()).await;
             assert!(answer.status == 200 || answer.status >= 409, "{}", answer.text());
             (answer.status == 200).then_some(())
         })

@@ -43,8 +43,8 @@ impl History {
     }
 
     /// Notes its answer.
-    pub(crate) fn complete(&self, asked: Asked, seen: Seen) {
-        asked.ticket.ok(seen.answer(&asked.what));
+    pub(crate) fn complete(&self, invocation: Asked, seen: Seen) {
+        invocation.ticket.ok(seen.answer(&invocation.what));
         self.answers.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -95,12 +95,12 @@ async fn a_stale_read_is_found_and_kept() {
     let history = History::new(0);
     let append = |value: &str| What::Append(value.to_owned());
     for (version, value) in [(1, "a"), (2, "b")] {
-        let asked = history.invoke(1, "k", append(value));
-        history.complete(asked, Seen { version, value: None });
+        let invocation = history.invoke(1, "k", append(value));
+        history.complete(invocation, Seen { version, value: None });
     }
     history.check();
-    let asked = history.invoke(1, "k", What::Get);
-    history.complete(asked, Seen { version: 1, value: Some("a".to_owned()) });
+    let invocation = history.invoke(1, "k", What::Get);
+    history.complete(invocation, Seen { version: 1, value: Some("a".to_owned()) });
     let failed = AssertUnwindSafe(history.kept(async { history.check() })).catch_unwind().await;
     assert!(failed.is_err());
     let file = File::open(history.write()).unwrap();

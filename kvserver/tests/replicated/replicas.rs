@@ -288,11 +288,11 @@ impl Replicas {
     }
 
     /// Every word appears once, and each acknowledged word at the position in its reply.
-    pub(crate) async fn check(&self, told: &[Told]) {
+    pub(crate) async fn check(&self, outcomes: &[Told]) {
         let words = self.words().await;
         let distinct: BTreeSet<&String> = words.iter().collect();
         assert_eq!(distinct.len(), words.len(), "no submission takes effect twice");
-        for (word, answer) in told {
+        for (word, answer) in outcomes {
             match answer {
                 Ok(place) => assert_eq!(words.get(*place as usize - 1), Some(word), "of {words:?}"),
                 Err(ProposeError::Unknown { .. }) => {}

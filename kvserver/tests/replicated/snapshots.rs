@@ -40,9 +40,9 @@ async fn put_in_session(cluster: &Cluster, sequence: u64, value: &str) -> Option
         items: vec![Item { stamp: Some(stamp), operation }],
     };
     let headers = [("content-type", "application/vnd.flotilla.batch")];
-    let doors = cluster.doors();
-    let door = &doors[sequence as usize % doors.len()];
-    let answer = door.ask(Method::POST, "/v1/batch", &headers, proto::encode(&batch)).await;
+    let clients = cluster.doors();
+    let node_client = &clients[sequence as usize % clients.len()];
+    let answer = node_client.ask(Method::POST, "/v1/batch", &headers, proto::encode(&batch)).await;
     let reply: BatchReply<'_> = proto::decode(&answer.body).ok()?;
     match reply.answers.into_iter().next()? {
         Ok(Reply::Written { version, .. }) => Some(version.0),
@@ -57,11 +57,11 @@ async fn snapshot_size() {
     examine(Shape::new(5, 40).with_snapshots(), async |cluster| {
         for sequence in 1..=PUTS {
             let value = (sequence % 2).to_string();
-            let asked = cluster.history.invoke(SESSION, "x", What::Put(value.clone()));
+            let invocation = cluster.history.invoke(SESSION, "x", What::Put(value.clone()));
             let answered =
                 eventually("a put is answered", async || put_in_session(cluster, sequence, &value).await);
             let version = answered.await;
-            cluster.history.complete(asked, Seen { version, value: None });
+            cluster.history.complete(invocation, Seen { version, value: None });
         }
         assert_eq!(cluster.clerk().get("x").await.as_deref(), Some("0"));
         for status in cluster.replicas() {

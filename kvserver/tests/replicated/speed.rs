@@ -63,9 +63,9 @@ async fn time_puts(shape: Shape) {
         let (begun, ways) = (Instant::now(), connections.len());
         for number in 0..PUTS {
             let value = number.to_string();
-            let asked = history.invoke(1, "k", What::Put(value.clone()));
+            let invocation = history.invoke(1, "k", What::Put(value.clone()));
             let version = put(&mut connections[number as usize % ways], "k", number, &value).await;
-            history.complete(asked, Seen { version, value: None });
+            history.complete(invocation, Seen { version, value: None });
         }
         let each = begun.elapsed() / PUTS;
         println!("{each:?} for each put");

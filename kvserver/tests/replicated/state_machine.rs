@@ -21,8 +21,8 @@ const KILLED: Duration = Duration::from_secs(11);
 
 /// The replies to all of `submissions`, which must arrive within `within`.
 async fn all_told(submissions: Vec<JoinHandle<Told>>, within: Duration) -> Vec<Told> {
-    let told = timeout(within, join_all(submissions)).await.expect("all submissions end");
-    told.into_iter().map(Result::unwrap).collect()
+    let outcomes = timeout(within, join_all(submissions)).await.expect("all submissions end");
+    outcomes.into_iter().map(Result::unwrap).collect()
 }
 
 /// Concurrent: fifty concurrent submissions each take effect once, and each gets its own reply.
@@ -30,9 +30,9 @@ async fn all_told(submissions: Vec<JoinHandle<Told>>, within: Duration) -> Vec<T
 async fn concurrent() {
     examine(RaftConfig::default(), 1, async |replicas| {
         let submissions = replicas.submissions(replicas.leader().await, 50);
-        let told = all_told(submissions, Duration::from_secs(10)).await;
-        assert!(told.iter().all(|(_, answer)| answer.is_ok()), "{told:?}");
-        replicas.check(&told).await;
+        let outcomes = all_told(submissions, Duration::from_secs(10)).await;
+        assert!(outcomes.iter().all(|(_, answer)| answer.is_ok()), "{outcomes:?}");
+        replicas.check(&outcomes).await;
         assert_eq!(replicas.words().await.len(), 50);
     })
     .await;
@@ -49,9 +49,9 @@ async fn leader_partition() {
         let submissions = replicas.submissions(leader, MANY);
         assert_eq!(replicas.increment().await, 2, "the majority goes on");
         replicas.heal();
-        let told = all_told(submissions, HEALED).await;
-        assert!(told.iter().all(|(_, answer)| answer.is_err()), "{told:?}");
-        replicas.check(&told).await;
+        let outcomes = all_told(submissions, HEALED).await;
+        assert!(outcomes.iter().all(|(_, answer)| answer.is_err()), "{outcomes:?}");
+        replicas.check(&outcomes).await;
         assert_eq!(replicas.increment().await, 3, "what a minority was told is nowhere");
     })
     .await;
@@ -82,17 +82,17 @@ async fn shutdown() {
         let submissions = replicas.submissions(leader, MANY);
         sleep(Duration::from_millis(100)).await;
         assert!(submissions.iter().all(|submission| !submission.is_finished()), "no node can answer them");
-        let (told, ()) = tokio::join!(all_told(submissions, KILLED), replicas.stop(leader));
+        let (outcomes, ()) = tokio::join!(all_told(submissions, KILLED), replicas.stop(leader));
         replicas.heal();
         replicas.boot_all().await;
-        replicas.check(&told).await;
+        replicas.check(&outcomes).await;
 
         let submissions = replicas.submissions(replicas.leader().await, MANY);
         sleep(Duration::from_millis(1)).await;
         assert!(submissions.iter().any(|submission| !submission.is_finished()), "some are outstanding");
-        let (told, ()) = tokio::join!(all_told(submissions, KILLED), replicas.crash_all());
+        let (outcomes, ()) = tokio::join!(all_told(submissions, KILLED), replicas.crash_all());
         replicas.boot_all().await;
-        replicas.check(&told).await;
+        replicas.check(&outcomes).await;
     })
     .await;
 }
@@ -103,7 +103,7 @@ async fn shutdown() {
 async fn restart_submit() {
     examine(RaftConfig::default(), 5, async |replicas| {
         let mut dice = StdRng::seed_from_u64(seed_of(5));
-        let (mut told, mut unanswered) = (Vec::new(), 0);
+        let (mut outcomes, mut unanswered) = (Vec::new(), 0);
         for _ in 0..rounds(30, 5) {
             let old = replicas.submissions(replicas.leader().await, MANY);
             sleep(Duration::from_millis(dice.random_range(0..10))).await;
@@ -113,11 +113,11 @@ async fn restart_submit() {
             let new = all_told(new, KILLED).await;
             assert!(new.iter().all(|(_, answer)| answer.is_ok()), "{new:?}");
             unanswered += old.iter().filter(|(_, answer)| answer.is_err()).count();
-            told.extend(old);
-            told.extend(new);
+            outcomes.extend(old);
+            outcomes.extend(new);
         }
         assert!(unanswered > 0, "no crash came before all was answered");
-        replicas.check(&told).await;
+        replicas.check(&outcomes).await;
     })
     .await;
 }

@@ -87,11 +87,11 @@ impl Clerk {
         let name = format!("{}-{}-{}", self.cluster.seed(), self.id, self.requests);
         self.requests += 1;
         let history = self.cluster.history.clone();
-        let asked = history.invoke(self.id, key, what.clone());
+        let invocation = history.invoke(self.id, key, what.clone());
         let answered = timeout(PATIENCE, self.answered(&name, key, &what)).await;
         let seen = answered.unwrap_or_else(|_| panic!("{name} is never answered: {what:?} of {key}"));
         let value = seen.value.clone();
-        history.complete(asked, seen);
+        history.complete(invocation, seen);
         value
     }
 
@@ -115,8 +115,8 @@ impl Clerk {
 
     /// One attempt at a node that runs; `None` where no answer came.
     async fn attempt(&mut self, name: &str, key: &str, what: &What) -> Option<Answer> {
-        let doors = self.cluster.doors();
-        let door: &Door = doors.get(self.dice.random_range(0..doors.len().max(1)))?;
+        let clients = self.cluster.doors();
+        let door: &Door = clients.get(self.dice.random_range(0..clients.len().max(1)))?;
         let path = format!("/v1/kv/{key}?timeout={ATTEMPT_MS}");
         let once = self.named.then_some(("idempotency-key", name));
         let (method, headers, body) = match what {

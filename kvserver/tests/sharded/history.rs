@@ -73,8 +73,8 @@ impl History {
     }
 
     /// Notes its answer.
-    pub(crate) fn complete(&self, asked: Asked, seen: Seen) {
-        let Asked { clerk, key, what, invoked, ticket } = asked;
+    pub(crate) fn complete(&self, invocation: Asked, seen: Seen) {
+        let Asked { clerk, key, what, invoked, ticket } = invocation;
         ticket.ok(seen.answer(&what));
         let event = Event { clerk, what, invoked, completed: nanoseconds_since(self.born), seen };
         self.lock().entry(key).or_default().push(event);

@@ -128,12 +128,12 @@ async fn read(mut reader: Clerk, shard: usize, reads: Arc<Vec<AtomicU64>>) {
 
 /// The shards that had one group as owner and target throughout these epochs.
 async fn stable_shards(cluster: &Cluster, first: u64, last: u64) -> Vec<usize> {
-    let door = cluster.connected().swap_remove(0);
+    let client = cluster.connected().swap_remove(0);
     let mut seen: Vec<BTreeSet<u64>> = vec![BTreeSet::new(); keys().len()];
     for epoch in first..=last {
         let path = format!("/v1/cluster/map?epoch={epoch}");
         let map = eventually("an old map is told", async || {
-            let answer = door.get(&path).await;
+            let answer = client.get(&path).await;
             (answer.status == 200).then(|| Map(answer.json()))
         })
         .await;

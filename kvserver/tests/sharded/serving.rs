@@ -93,10 +93,10 @@ async fn said_by(cluster: &Cluster, group: u64, operations: &[Operation<'_>]) ->
 async fn refuses(cluster: &Cluster, group: u64, key: &str) -> bool {
     let bytes = key.as_bytes();
     let put = Operation::Put { key: bytes, value: b"never", expect: WritePrecondition::Any };
-    let said = said_by(cluster, group, &[Operation::Get { key: bytes }, put]).await;
-    let refused = said.iter().all(|code| matches!(code, Some(Code::WrongGroup { .. })));
+    let codes = said_by(cluster, group, &[Operation::Get { key: bytes }, put]).await;
+    let refused = codes.iter().all(|code| matches!(code, Some(Code::WrongGroup { .. })));
     if !refused {
-        println!("g{group} says of {key:?}: {said:?}");
+        println!("g{group} says of {key:?}: {codes:?}");
     }
     refused
 }
@@ -133,9 +133,9 @@ async fn rejection() {
 async fn init_query() {
     let cluster = Cluster::start(Shape::new(1, 3).on_few_nodes()).await;
     let mut seen = BTreeSet::new();
-    for door in cluster.doors() {
+    for client in cluster.doors() {
         let first = eventually("the first epoch is told", async || {
-            let answer = door.get("/v1/cluster/map?epoch=1").await;
+            let answer = client.get("/v1/cluster/map?epoch=1").await;
             (answer.status == 200).then(|| Map(answer.json()))
         })
         .await;
@@ -143,7 +143,7 @@ async fn init_query() {
         seen.insert(first.0.to_string());
         for (epoch, refusal) in [(0, "epoch_forgotten"), (1_000, "epoch_ahead")] {
             eventually(&format!("{refusal} is said of epoch {epoch}"), async || {
-                let answer = door.get(&format!("/v1/cluster/map?epoch={epoch}")).await;
+                let answer = client.get(&format!("/v1/cluster/map?epoch={epoch}")).await;
                 assert_ne!(answer.status, 200);
                 (answer.said().1 == refusal).then_some(())
             })
@@ -184,8 +184,8 @@ async fn snapshot() {
     }
     Map::settled(&cluster).await;
     eventually("every group has made a snapshot", async || {
-        for door in cluster.doors() {
-            let status = door.get("/v1/status").await.json();
+        for client in cluster.doors() {
+            let status = client.get("/v1/status").await.json();
             let mut replicas = status["groups"].as_array()?.iter().filter(|replica| replica["keys"] != 0);
             if !replicas.all(|replica| replica["snapshot"].is_object()) {
                 return None;

@@ -305,7 +305,7 @@ impl DiskRollbackDetector {
         if state.wait_for(|state| state.is_wanted).await.is_err() {
             return;
         }
-        let mut patience = pin!(sleep(STRAGGLER_TIMEOUT));
+        let mut straggler_timer = pin!(sleep(STRAGGLER_TIMEOUT));
         let mut reached = self.transport.subscribe_connections();
         let mut turns: BTreeMap<NodeId, OutgoingPositionReportState> = BTreeMap::new();
         let mut asking = FuturesUnordered::new();
@@ -335,17 +335,17 @@ impl DiskRollbackDetector {
             }
             tokio::select! {
                 biased;
-                Some((node, told, answer)) = asking.next() => {
+                Some((node, reported_position, answer)) = asking.next() => {
                     let turn = turns.entry(node).or_default();
                     // A start counted since the request was sent must be reported without delay.
-                    let is_stale = starts != Some(told.starts);
-                    turn.on_request_finished(told, answer.is_some(), is_stale, Instant::now());
+                    let is_stale = starts != Some(reported_position.starts);
+                    turn.on_request_finished(reported_position, answer.is_some(), is_stale, Instant::now());
                     let latest = turn.latest;
                     self.state.send_if_modified(|state| {
                         state.unverified_peers.remove(&node);
                         false
                     });
-                    if let Some(forgotten) = answer.and_then(|known| self.check_known_position(node, told, latest, known)) {
+                    if let Some(forgotten) = answer.and_then(|known| self.check_known_position(node, reported_position, latest, known)) {
                         self.stop_on_rollback(forgotten).await;
                     }
                 }
@@ -357,7 +357,7 @@ impl DiskRollbackDetector {
                 }
                 // The sender lives in `self`.
                 _ = state.changed() => {}
-                () = &mut patience, if is_patient => self.state.send_modify(|state| state.awaits_stragglers = false),
+                () = &mut straggler_timer, if is_patient => self.state.send_modify(|state| state.awaits_stragglers = false),
                 () = sleep(if is_searching { RETRY_INTERVAL } else { REPORT_INTERVAL }) => {}
             }
         }
@@ -371,7 +371,8 @@ impl DiskRollbackDetector {
             let state = self.state.borrow();
             listeners.extend(state.awaited.keys().map(|node| (*node, String::new())));
             listeners.extend(state.unverified_peers.clone());
-            !state.awaits_stragglers && state.reported.values().any(|told| *told == state.starts)
+            !state.awaits_stragglers
+                && state.reported.values().any(|reported_starts| *reported_starts == state.starts)
         };
         if !is_settled {
             for node in self.transport.known_nodes() {
@@ -412,12 +413,14 @@ impl DiskRollbackDetector {
     fn check_known_position(
         &self,
         by: NodeId,
-        told: DiskHistoryPosition,
+        reported: DiskHistoryPosition,
         latest: DiskHistoryPosition,
         known: DiskHistoryPosition,
     ) -> Option<DiskRollbackRecord> {
         if !latest.is_behind(known) {
-            self.state.send_if_modified(|state| state.reported.insert(by, told.starts) != Some(told.starts));
+            self.state.send_if_modified(|state| {
+                state.reported.insert(by, reported.starts) != Some(reported.starts)
+            });
             return None;
         }
         let forgotten = DiskRollbackRecord { by, at: self.transport.peer_address(by), known, here: latest };
@@ -471,14 +474,14 @@ impl OutgoingPositionReportState {
     /// Records that a report was acknowledged or got no reply.
     fn on_request_finished(
         &mut self,
-        told: DiskHistoryPosition,
+        position: DiskHistoryPosition,
         is_answer: bool,
         is_stale: bool,
         now: Instant,
     ) {
         self.is_in_flight = false;
         if is_answer {
-            (self.reported, self.has_answered) = (Some(told), true);
+            (self.reported, self.has_answered) = (Some(position), true);
         }
         self.next = match is_answer {
             true if is_stale => None,
@@ -511,13 +514,13 @@ mod tests {
 
     const OWN: NodeId = NodeId(1);
 
-    fn state(told: &[u64], is_patient: bool) -> RollbackCheckState {
+    fn state(reported_to: &[u64], is_patient: bool) -> RollbackCheckState {
         RollbackCheckState {
             starts: 4,
             is_counted: false,
             is_wanted: true,
             awaited: BTreeMap::new(),
-            reported: told.iter().map(|&node| (NodeId(node), 4)).collect(),
+            reported: reported_to.iter().map(|&node| (NodeId(node), 4)).collect(),
             unverified_peers: BTreeMap::new(),
             awaits_stragglers: is_patient,
             takes_part: false,

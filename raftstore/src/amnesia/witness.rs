@@ -76,13 +76,13 @@ impl PeerDiskWitness {
     ) -> Result<DiskHistoryPosition, Fatal> {
         let before = lock_mutex(&self.known).record_position(node, incarnation, position);
         // Also covers updates of earlier callers that were cancelled.
-        self.save_unless_persisted(|heard, saved| heard.starts == saved.starts).await?;
+        self.save_unless_persisted(|received, saved| received.starts == saved.starts).await?;
         Ok(before)
     }
 
     /// Persists the updates received since the last save.
     pub(crate) async fn save(&self) -> Result<(), Fatal> {
-        self.save_unless_persisted(|heard, saved| heard == saved).await
+        self.save_unless_persisted(|received, saved| received == saved).await
     }
 
     /// Saves periodically for as long as the node runs.
@@ -105,7 +105,7 @@ impl PeerDiskWitness {
             return Ok(());
         }
         let _writing = self.writing.lock().await;
-        let (cell, heard) = {
+        let (cell, received) = {
             let known = lock_mutex(&self.known);
             if is_saved(&known) {
                 return Ok(());
@@ -113,7 +113,7 @@ impl PeerDiskWitness {
             (encode(&known.disks), known.received)
         };
         CELL.save(&self.disk, cell).await?;
-        lock_mutex(&self.known).saved = heard;
+        lock_mutex(&self.known).saved = received;
         Ok(())
     }
 }
@@ -249,14 +249,14 @@ mod tests {
         let first = witness.writing.lock().await;
         let nodes =
             (1..=6).map(|node| witness.record_position(NodeId(node), Incarnation(node.into()), at(1, 1)));
-        let heard = futures_util::future::join_all(nodes);
+        let reports = futures_util::future::join_all(nodes);
         let release = async {
             tokio::task::yield_now().await;
             drop(first);
         };
         let written = disk.counters().operations;
-        let (heard, ()) = tokio::join!(heard, release);
-        assert!(heard.into_iter().all(|before| before.unwrap() == at(0, 0)));
+        let (reports, ()) = tokio::join!(reports, release);
+        assert!(reports.into_iter().all(|before| before.unwrap() == at(0, 0)));
         assert_eq!(disk.counters().operations, written + 1);
         let again = PeerDiskWitness::load(&(Arc::new(disk) as Arc<dyn Disk>)).await.unwrap();
         assert_eq!(lock_mutex(&again.known).disks.len(), 6);

@@ -61,7 +61,7 @@ impl PeerShortages {
             return BTreeMap::new();
         }
         let mut refusing = lock_mutex(&self.refusing);
-        refusing.retain(|_, (_, said)| said.elapsed() < REPORT_TTL);
+        refusing.retain(|_, (_, reported_at)| reported_at.elapsed() < REPORT_TTL);
         self.any.store(!refusing.is_empty(), Ordering::Relaxed);
         refusing.iter().map(|(&node, (why, _))| (node, Arc::clone(why))).collect()
     }
@@ -101,7 +101,7 @@ async fn broadcast_shortage(
     let members: BTreeMap<NodeId, Address> =
         groups.iter().flat_map(|group| group.member_addresses()).collect();
     let others = members.iter().filter(|(node, _)| **node != own);
-    let said = others.map(|(&node, address)| {
+    let requests = others.map(|(&node, address)| {
         let call = transport.call_peer(node, &address.peer, services::INTAKE, word.clone(), REPORT_INTERVAL);
         async move {
             if let Err(error) = call.await {
@@ -109,7 +109,7 @@ async fn broadcast_shortage(
             }
         }
     });
-    join_all(said).await;
+    join_all(requests).await;
 }
 
 #[cfg(test)]

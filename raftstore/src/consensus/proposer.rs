@@ -147,7 +147,7 @@ impl ProposerHandle {
         // Batch no more than the queue can take now: a batch is rejected as a whole.
         let commands_max = self.room.commands_max.min(self.permits.available_permits());
         let room = BatchLimits { commands_max, ..self.room };
-        let (mut refused, under_way) = (Vec::new(), FuturesUnordered::new());
+        let (mut refused, in_flight) = (Vec::new(), FuturesUnordered::new());
         let (mut together, mut places) = (CommandBatch::default(), Vec::new());
         for (place, command) in commands.into_iter().enumerate() {
             if let Err(error) = self.check_command_size(&command) {
@@ -155,15 +155,15 @@ impl ProposerHandle {
                 continue;
             }
             if !places.is_empty() && !room.fits_in_batch(together.count_and_bytes(), command_size(&command)) {
-                under_way.push(self.submit_indexed(mem::take(&mut places), mem::take(&mut together), noted));
+                in_flight.push(self.submit_indexed(mem::take(&mut places), mem::take(&mut together), noted));
             }
             together.push(command);
             places.push(place);
         }
         if !places.is_empty() {
-            under_way.push(self.submit_indexed(places, together, noted));
+            in_flight.push(self.submit_indexed(places, together, noted));
         }
-        stream::iter(refused).chain(under_way.flat_map(stream::iter))
+        stream::iter(refused).chain(in_flight.flat_map(stream::iter))
     }
 
     fn check_command_size(&self, command: &Bytes) -> Result<(), ProposeError> {

@@ -44,30 +44,30 @@ impl StalenessTracker {
     /// Records that the leader of `term` has committed `committed`, while `applied` is applied here.
     pub(crate) fn record_leader_commit(&self, term: u64, committed: LogId, applied: u64) {
         let now = Instant::now();
-        let mut heard = lock_mutex(&self.record_leader_commit);
-        if term < heard.term {
+        let mut state = lock_mutex(&self.record_leader_commit);
+        if term < state.term {
             return;
         }
-        heard.term = term;
-        heard.advance_to_applied(applied);
+        state.term = term;
+        state.advance_to_applied(applied);
         // Until it has committed an entry of its own term, a leader does not know how far its predecessors committed.
         if committed.committed_leader_id().term < term {
             return;
         }
         let committed = committed.index();
         if committed <= applied {
-            heard.fresh_at = Some(now);
-            heard.pending = None;
-        } else if heard.pending.is_none() {
-            heard.pending = Some((now, committed));
+            state.fresh_at = Some(now);
+            state.pending = None;
+        } else if state.pending.is_none() {
+            state.pending = Some((now, committed));
         }
     }
 
     /// The lag with `applied` applied; `None` if no leader has reported since the start.
     pub(crate) fn lag(&self, applied: u64) -> Option<Duration> {
-        let mut heard = lock_mutex(&self.record_leader_commit);
-        heard.advance_to_applied(applied);
-        heard.fresh_at.map(|at| at.elapsed())
+        let mut state = lock_mutex(&self.record_leader_commit);
+        state.advance_to_applied(applied);
+        state.fresh_at.map(|at| at.elapsed())
     }
 }
 

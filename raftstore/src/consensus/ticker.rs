@@ -91,10 +91,10 @@ impl RaftTickerTask {
     async fn schedule_follower_ticks(&self) -> Option<Duration> {
         // The next term that this replica leads begins with another lease.
         self.lease.set_expired(false);
-        let heard = self.raft.with_raft_state(|state| state.vote_last_modified()).await.ok()?;
+        let last_contact = self.raft.with_raft_state(|state| state.vote_last_modified()).await.ok()?;
         let now = <RaftRuntime as AsyncRuntime>::Instant::now();
-        let quiet = heard.map_or(Duration::ZERO, |heard| {
-            (heard + self.election_timeout_min).saturating_duration_since(now)
+        let quiet = last_contact.map_or(Duration::ZERO, |last_contact| {
+            (last_contact + self.election_timeout_min).saturating_duration_since(now)
         });
         self.raft.runtime_config().tick(quiet.is_zero());
         let pause = if quiet.is_zero() { self.heartbeat_interval } else { quiet };

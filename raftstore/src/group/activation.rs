@@ -59,21 +59,21 @@ impl<M: Machine + ?Sized> Group<M> {
         loop {
             sleep(MEMBERSHIP_QUERY_INTERVAL).await;
             let question = encode_group_request(group);
-            let asked = transport.known_nodes().into_iter().map(|node| {
+            let requests = transport.known_nodes().into_iter().map(|node| {
                 let call = transport.call_peer(node, "", services::MEMBERS, question.clone(), REPLY_TIMEOUT);
                 async move { decode_stored_membership(&mut call.await.ok()?).ok() }
             });
-            let is_later = |told: &StoredMembership| {
-                *told.log_id() > view.at && told.membership().voter_ids().next().is_some()
+            let is_later = |reported: &StoredMembership| {
+                *reported.log_id() > view.at && reported.membership().voter_ids().next().is_some()
             };
-            let later = join_all(asked).await.into_iter().flatten().filter(is_later);
-            let Some(told) = later.max_by_key(|told| *told.log_id()) else { continue };
-            let others = told.membership().nodes().filter(|(node, _)| **node != self.inner.node.0);
+            let later = join_all(requests).await.into_iter().flatten().filter(is_later);
+            let Some(reported) = later.max_by_key(|reported| *reported.log_id()) else { continue };
+            let others = reported.membership().nodes().filter(|(node, _)| **node != self.inner.node.0);
             others.for_each(|(node, member)| transport.set_peer_address(NodeId(*node), &member.address.peer));
             let voters: Vec<String> =
-                told.membership().voter_ids().map(|id| NodeId(id).to_string()).collect();
+                reported.membership().voter_ids().map(|id| NodeId(id).to_string()).collect();
             tracing::info!(%group, voters = %voters.join(","), "the replica's voters were replaced while it was off");
-            return MembershipView { membership: told.membership().clone(), at: *told.log_id() };
+            return MembershipView { membership: reported.membership().clone(), at: *reported.log_id() };
         }
     }
 

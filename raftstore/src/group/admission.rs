@@ -67,7 +67,7 @@ impl GroupWriteAdmission {
 
     /// Why too few of `voters` have capacity to commit new data; `None` if enough have. A voter that is not `heard` from
     /// counts as having none.
-    fn quorum_shortage(&self, voters: &[NodeId], heard: impl Fn(NodeId) -> bool) -> Option<String> {
+    fn quorum_shortage(&self, voters: &[NodeId], is_responsive: impl Fn(NodeId) -> bool) -> Option<String> {
         let mut refusing = self.refusing.rejecting_peers();
         if let Some(why) = self.reserve.write_admission().refusal() {
             refusing.insert(self.node, why);
@@ -75,10 +75,11 @@ impl GroupWriteAdmission {
         if refusing.is_empty() {
             return None;
         }
-        let able = voters.iter().filter(|voter| !refusing.contains_key(voter) && heard(**voter)).count();
-        let said = refusing.iter().filter(|(node, _)| voters.contains(node));
-        let said: Vec<String> = said.map(|(node, why)| format!("{node}: {why}")).collect();
-        (able <= voters.len() / 2 && !said.is_empty()).then(|| said.join("; "))
+        let able =
+            voters.iter().filter(|voter| !refusing.contains_key(voter) && is_responsive(**voter)).count();
+        let reasons = refusing.iter().filter(|(node, _)| voters.contains(node));
+        let reasons: Vec<String> = reasons.map(|(node, why)| format!("{node}: {why}")).collect();
+        (able <= voters.len() / 2 && !reasons.is_empty()).then(|| reasons.join("; "))
     }
 
     /// Records the group's commit index.

@@ -52,8 +52,8 @@ impl<M: Machine + ?Sized> Group<M> {
             return Err(refuse(&format!("{chosen} is not reachable")));
         }
         let stopped = |error: String| MemberError::Unknown { group: self.inner.id, why: error };
-        let asked = self.inner.raft.trigger().transfer_leader(chosen.0).await;
-        asked.map_err(|fatal| stopped(fatal.to_string()))?;
+        let result = self.inner.raft.trigger().transfer_leader(chosen.0).await;
+        result.map_err(|fatal| stopped(fatal.to_string()))?;
         let successor = tokio::time::timeout(deadline, self.wait_for_next_leader()).await;
         match successor.map_err(|_| refuse("no voter took leadership in time"))? {
             None => Err(stopped("it has stopped".to_owned())),
@@ -78,10 +78,10 @@ impl<M: Machine + ?Sized> Group<M> {
 
     /// Whether a member replied to this leader within the maximum election timeout.
     pub(crate) fn is_responsive(&self, node: NodeId) -> bool {
-        let patience = Duration::from_millis(self.inner.raft.config().election_timeout_max);
+        let timeout = Duration::from_millis(self.inner.raft.config().election_timeout_max);
         let data = self.inner.raft.data_metrics();
         let data = data.borrow_watched();
-        let heard = data.heartbeat.as_ref().and_then(|heard| heard.get(&node.0).cloned().flatten());
-        node == self.inner.node || heard.is_some_and(|at| at.elapsed() < patience)
+        let last_ack = data.heartbeat.as_ref().and_then(|last_ack| last_ack.get(&node.0).cloned().flatten());
+        node == self.inner.node || last_ack.is_some_and(|at| at.elapsed() < timeout)
     }
 }

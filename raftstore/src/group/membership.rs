@@ -154,7 +154,7 @@ impl<M: Machine + ?Sized> Group<M> {
     pub async fn lost_members(&self, nodes: &BTreeSet<NodeId>, deadline: Duration) -> BTreeSet<NodeId> {
         let Ok((view, _)) = self.membership_view().await else { return BTreeSet::new() };
         let view = &view;
-        let asked = nodes.iter().map(|&node| async move {
+        let requests = nodes.iter().map(|&node| async move {
             let known = view.member(node)?;
             let (peer, question) = (&known.address.peer, encode_group_request(self.id()));
             let answer =
@@ -165,7 +165,7 @@ impl<M: Machine + ?Sized> Group<M> {
                 && present.generation > known.replica.generation;
             (is_later && !is_on(Mutation::CountOnDroppedReplicas)).then_some(node)
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// Changes a member's address: here at once, because the change may need that very member, and on the other replicas
@@ -231,8 +231,8 @@ impl<M: Machine + ?Sized> Group<M> {
             return Err(MemberError::NoVoter(group));
         }
         let present = change.view.voters();
-        let heard = voters.iter().filter(|&&voter| self.is_responsive(voter)).count();
-        if heard * 2 <= voters.len() {
+        let responsive = voters.iter().filter(|&&voter| self.is_responsive(voter)).count();
+        if responsive * 2 <= voters.len() {
             return Err(MemberError::NoQuorum(group));
         }
         // If no remaining voter could lead at once, openraft steps down by itself once the change is committed.
@@ -510,11 +510,11 @@ mod tests {
     #[test]
     fn replica_ids_round_trip() {
         let replica = ReplicaIncarnationId { incarnation: Incarnation(5 << 120 | 7), generation: 2 };
-        let told = encode_replica_reply(replica);
-        assert_eq!(told[..], [7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 5, 2, 0, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(decode_replica_reply(told.clone()), Ok(replica));
-        assert!(decode_replica_reply(told.slice(1..)).is_err());
-        assert!(decode_replica_reply([&told[..], &[0]].concat().into()).is_err());
+        let encoded = encode_replica_reply(replica);
+        assert_eq!(encoded[..], [7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 5, 2, 0, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(decode_replica_reply(encoded.clone()), Ok(replica));
+        assert!(decode_replica_reply(encoded.slice(1..)).is_err());
+        assert!(decode_replica_reply([&encoded[..], &[0]].concat().into()).is_err());
         assert_eq!(decode_group_request(encode_group_request(GroupId(258))), Ok(GroupId(258)));
         assert!(decode_group_request(Bytes::from_static(b"\0\0\0\0\0\0\0\0\0")).is_err());
     }

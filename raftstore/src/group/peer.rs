@@ -105,7 +105,7 @@ impl RaftMessageHandler for SharedReplicaState {
             (self.staleness.clone(), self.shared.clone(), self.admission.clone());
         let contradicted = Arc::new(AtomicBool::new(false));
         let end = contradicted.clone();
-        let heard = requests.take_while(move |request| {
+        let accepted = requests.take_while(move |request| {
             record_leader_commit(&staleness, &admission, &shared, request);
             let follows = !conflicts_with_applied(&shared, request);
             contradicted.store(!follows, Ordering::Relaxed);
@@ -116,7 +116,7 @@ impl RaftMessageHandler for SharedReplicaState {
         // A request holds the bytes drawn from the reserve until its reply; its entries are written by then.
         let drawn = Arc::new(Mutex::new(VecDeque::new()));
         let answered = drawn.clone();
-        let admitted = heard.then(move |request| {
+        let admitted = accepted.then(move |request| {
             let (flow, admission, raft) = (flow.clone(), admission.clone(), raft.clone());
             let drawn = drawn.clone();
             async move {

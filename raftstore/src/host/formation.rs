@@ -33,11 +33,11 @@ impl Host {
             // disk since its last reply.
             let mut met = BTreeMap::from([(self.config.node, own.incarnation)]);
             let others = members.iter().filter(|(node, _)| **node != self.config.node);
-            let asked = others.map(|(&other, address)| async move {
+            let requests = others.map(|(&other, address)| async move {
                 (other, self.fetch_bootstrap_record(other, address).await)
             });
-            for (other, heard) in join_all(asked).await {
-                match heard {
+            for (other, reply) in join_all(requests).await {
+                match reply {
                     Some(IncarnationAndInitialMembers { members: Some(settled), .. }) => {
                         return self.adopt_initial_members(settled, other, members).await;
                     }

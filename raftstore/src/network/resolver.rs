@@ -65,9 +65,9 @@ impl DnsResolver {
         if let Ok(address) = name.parse() {
             return Ok(vec![address]);
         }
-        let (before, mut under_way) = self.start_lookup(name)?;
+        let (before, mut in_flight) = self.start_lookup(name)?;
         let found = async {
-            let found = under_way.wait_for(Option::is_some).await;
+            let found = in_flight.wait_for(Option::is_some).await;
             // The thread panicked.
             found.map_or_else(
                 |_| Err((io::ErrorKind::Other, "look-up was lost".to_owned())),
@@ -91,10 +91,10 @@ impl DnsResolver {
             names.retain(|_, known| known.in_flight.is_some());
         }
         let known = names.entry(name.to_owned()).or_default();
-        if let Some(under_way) = &known.in_flight {
-            return Ok((known.addresses.clone(), under_way.clone()));
+        if let Some(in_flight) = &known.in_flight {
+            return Ok((known.addresses.clone(), in_flight.clone()));
         }
-        let (tell, told) = watch::channel(None);
+        let (tx, rx) = watch::channel(None);
         let (names, name) = (self.clone(), name.to_owned());
         let look_up = move || {
             let found = (names.look_up)(&name).and_then(|addresses| match addresses.is_empty() {
@@ -107,11 +107,11 @@ impl DnsResolver {
                     known.addresses.clone_from(addresses);
                 }
             }
-            tell.send_replace(Some(found.map_err(|error| (error.kind(), error.to_string()))));
+            tx.send_replace(Some(found.map_err(|error| (error.kind(), error.to_string()))));
         };
         std::thread::Builder::new().name("look-up".to_owned()).spawn(look_up)?;
-        known.in_flight = Some(told.clone());
-        Ok((known.addresses.clone(), told))
+        known.in_flight = Some(rx.clone());
+        Ok((known.addresses.clone(), rx))
     }
 }
 
@@ -130,8 +130,8 @@ mod tests {
     #[tokio::test]
     async fn a_dead_name_server_holds_up_one_name() {
         let (answer, answers) = mpsc::channel::<u16>();
-        let (answers, asked) = (Mutex::new(answers), Arc::new(AtomicUsize::new(0)));
-        let count = asked.clone();
+        let (answers, lookups) = (Mutex::new(answers), Arc::new(AtomicUsize::new(0)));
+        let count = lookups.clone();
         let names = DnsResolver::with_lookup(move |name| {
             if name == "other:1" {
                 return Ok(vec![at(1)]);
@@ -145,7 +145,7 @@ mod tests {
             assert!(timeout(short, names.resolve("dead:1")).await.is_err());
         }
         assert_eq!(names.resolve("other:1").await.unwrap(), [at(1)]);
-        assert_eq!(asked.load(Ordering::SeqCst), 1);
+        assert_eq!(lookups.load(Ordering::SeqCst), 1);
         answer.send(7).unwrap();
         assert_eq!(names.resolve("dead:1").await.unwrap(), [at(7), at(8)]);
         // The next look-up hangs again, and the one after the server is gone fails.

@@ -113,7 +113,7 @@ impl GroupLog {
 
     /// See [`crate::storage::NodeStorage::erase_group`].
     pub(crate) async fn erase_group(&self) -> Result<(), StorageError> {
-        let (tell, told) = oneshot::channel();
+        let (tx, rx) = oneshot::channel();
         let clear = |state: &mut GroupLogState| {
             // Keep counting, so that entries still queued are not mistaken for the next log's.
             let truncations = state.view.truncations + 1;
@@ -121,9 +121,9 @@ impl GroupLog {
             state.times_forgotten += 1;
             Ok(())
         };
-        self.enqueue_log_operation(LogWriteOperation::Forget, WriteCompletionCallback::Waiter(tell), clear)
+        self.enqueue_log_operation(LogWriteOperation::Forget, WriteCompletionCallback::Waiter(tx), clear)
             .await?;
-        told.await.unwrap_or(Err(StorageError::Closed))
+        rx.await.unwrap_or(Err(StorageError::Closed))
     }
 
     /// Reads about `bytes_max` of the entries that exist in a range, from the first on.
@@ -301,14 +301,14 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
 
     /// Returns once the vote is durable.
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        let (tell, told) = oneshot::channel();
+        let (tx, rx) = oneshot::channel();
         self.enqueue_log_operation(
             LogWriteOperation::Vote(*vote),
-            WriteCompletionCallback::Waiter(tell),
+            WriteCompletionCallback::Waiter(tx),
             |_| Ok(()),
         )
         .await?;
-        Ok(told.await.unwrap_or(Err(StorageError::Closed))?)
+        Ok(rx.await.unwrap_or(Err(StorageError::Closed))?)
     }
 
     /// Queues the commit index; it reaches the disk with the next write, or when the storage closes.

@@ -120,12 +120,12 @@ impl SnapshotStore {
         if self.current().as_ref().map(number) == Some(number(snapshot)) {
             return Ok(());
         }
-        let (tell, told) = oneshot::channel();
+        let (tx, rx) = oneshot::channel();
         let operation = LogWriteOperation::Snapshot(Box::new(snapshot.manifest().clone()));
-        let item = QueuedWrite::new(&self.group, operation, WriteCompletionCallback::Waiter(tell));
+        let item = QueuedWrite::new(&self.group, operation, WriteCompletionCallback::Waiter(tx));
         let item = QueuedWrite { snapshot: Some(Box::new(snapshot.clone())), ..item };
         self.handle.shared.submit_write(item, |state| self.check_not_erased(state)).await?;
-        told.await.unwrap_or(Err(StorageError::Closed))
+        rx.await.unwrap_or(Err(StorageError::Closed))
     }
 
     /// The last indexes of superseded snapshots that are still being read: a follower that receives one needs the log after

@@ -64,9 +64,9 @@ fn entries(term: u64, range: std::ops::Range<u64>, bytes: usize) -> Vec<Entry> {
 
 /// Starts an append; the answer comes when it is durable.
 async fn append(log: &mut GroupLog, entries: Vec<Entry>) -> oneshot::Receiver<Result<(), io::Error>> {
-    let (tell, told) = TypeConfig::oneshot();
-    log.append(entries, IOFlushed::<TypeConfig>::signal(tell)).await.unwrap();
-    told
+    let (tx, rx) = TypeConfig::oneshot();
+    log.append(entries, IOFlushed::<TypeConfig>::signal(tx)).await.unwrap();
+    rx
 }
 
 /// Appends and waits until it is durable.

@@ -169,13 +169,13 @@ struct AppendStream<S> {
 pub(crate) fn start_append_stream<'s, S>(
     appender: AppendStreamContext,
     input: S,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Pin<Box<dyn Stream<Item = AppendItem> + Send + 's>>, RPCError<TypeConfig>>
 where
     S: Stream<Item = AppendEntriesRequest> + Send + Unpin + 'static,
 {
     let call = appender.queue.open_stream(appender.group).map_err(|failure| rpc_error(&failure))?;
-    let patience = patience.max(appender.config.progress_timeout());
+    let timeout = timeout.max(appender.config.progress_timeout());
     let state = AppendStream {
         floor: appender.floor.0.subscribe(),
         matched: None,
@@ -191,9 +191,9 @@ where
         in_flight_bytes: 0,
         next_sequence: 0,
         next_answer: 0,
-        progress_timeout: patience,
+        progress_timeout: timeout,
         progress: Instant::now(),
-        alarm: Box::pin(tokio::time::sleep(patience)),
+        alarm: Box::pin(tokio::time::sleep(timeout)),
     };
     let answers = futures_util::stream::unfold(Some(state), |state| async move {
         let mut state = state?;

@@ -14,27 +14,27 @@ use tokio::sync::mpsc;
 pub(super) fn start_stream_with_forged_acks<'s, S>(
     appender: AppendStreamContext,
     input: S,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<BoxStream<'s, AppendItem>, RPCError<TypeConfig>>
 where
     S: Stream<Item = AppendEntriesRequest> + Send + Unpin + 'static,
 {
-    let (tell, granted) = mpsc::unbounded_channel::<Option<LogId>>();
+    let (granted_tx, granted) = mpsc::unbounded_channel::<Option<LogId>>();
     let input = input.inspect(move |request| {
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        if tell.send(last).is_err() {
+        if granted_tx.send(last).is_err() {
             tracing::trace!("a stream has ended before its request was granted");
         }
     });
-    let said = append::start_append_stream(appender, input, patience)?;
-    let answers = futures_util::stream::unfold((said, granted), |(mut said, mut granted)| async move {
+    let replies = append::start_append_stream(appender, input, timeout)?;
+    let answers = futures_util::stream::unfold((replies, granted), |(mut replies, mut granted)| async move {
         loop {
             tokio::select! {
                 biased;
-                Some(last) = granted.recv() => return Some((Ok(Ok(last)), (said, granted))),
-                answer = said.next() => match answer? {
+                Some(last) = granted.recv() => return Some((Ok(Ok(last)), (replies, granted))),
+                answer = replies.next() => match answer? {
                     Ok(Ok(_)) => {}
-                    refused => return Some((refused, (said, granted))),
+                    refused => return Some((refused, (replies, granted))),
                 },
             }
         }

@@ -364,8 +364,8 @@ mod tests {
         let answer = answered(&hello(), b"HTTP/1.1 400 Bad Request\r\n\r\n").await;
         assert_eq!(answer, Err(HandshakeError::ForClients));
         let why = judge(b"GET /v1/cluster HTTP/1.1\r\nHost: n2\r\n\r\n").await.expect_err("it is a client");
-        let told = String::from_utf8(encode_handshake_rejection(&why).to_vec()).expect("text");
-        let (head, body) = told.split_once("\r\n\r\n").expect("a head");
+        let response = String::from_utf8(encode_handshake_rejection(&why).to_vec()).expect("text");
+        let (head, body) = response.split_once("\r\n\r\n").expect("a head");
         assert!(
             head.starts_with("HTTP/1.1 400 ") && head.ends_with(&format!("content-length: {}", body.len()))
         );

@@ -200,13 +200,14 @@ fn deliver_reply(queue: &LaneCallQueue, frame: Frame, answered: &AtomicBool) -> 
 /// Returns when the peer has been silent for too long while a reply is outstanding, or after the idle timeout.
 async fn monitor_liveness(config: &TransportConfig, queue: &LaneCallQueue, received: &AtomicU64) -> String {
     let tick = config.silence_timeout() / 4;
-    let (mut heard, mut silent, mut idle) = (0, 0_u32, Duration::ZERO);
+    let (mut received_count, mut silent, mut idle) = (0, 0_u32, Duration::ZERO);
     loop {
         tokio::time::sleep(tick).await;
-        let before = std::mem::replace(&mut heard, received.load(Ordering::Relaxed));
+        let before = std::mem::replace(&mut received_count, received.load(Ordering::Relaxed));
         let due = queue.is_awaiting_reply();
-        idle = if due || heard != before || queue.has_frames() { Duration::ZERO } else { idle + tick };
-        silent = if due && heard == before { silent + 1 } else { 0 };
+        idle =
+            if due || received_count != before || queue.has_frames() { Duration::ZERO } else { idle + tick };
+        silent = if due && received_count == before { silent + 1 } else { 0 };
         if idle >= config.idle_timeout() {
             return "connection was idle".to_owned();
         }

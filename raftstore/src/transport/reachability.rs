@@ -50,8 +50,8 @@ impl ReachabilityTracker {
 
     /// Resolves once a connection with `peer` is made.
     pub(crate) async fn wait_for_peer(&self, peer: NodeId) {
-        let mut heard = self.subscribe_to_connects();
-        while !matches!(heard.recv().await, Ok(node) if node == peer) {}
+        let mut connects = self.subscribe_to_connects();
+        while !matches!(connects.recv().await, Ok(node) if node == peer) {}
     }
 
     /// A connection to a peer was made at `address`.

@@ -402,13 +402,13 @@ fn encode_to_vec(put: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 /// Sends pongs while data arrives and no reply goes out, and closes a connection that the peer does not use.
 async fn run_keepalive(config: &TransportConfig, outbox: &ReplyOutbox, received: &AtomicU64) -> String {
     let tick = config.silence_timeout() / 4;
-    let (mut heard, mut said, mut idle) = (0, 0, Duration::ZERO);
+    let (mut received_count, mut sent_count, mut idle) = (0, 0, Duration::ZERO);
     loop {
         tokio::time::sleep(tick).await;
-        let heard_before = std::mem::replace(&mut heard, received.load(Ordering::Relaxed));
-        let said_before = std::mem::replace(&mut said, outbox.taken.load(Ordering::Relaxed));
-        idle = if heard == heard_before { idle + tick } else { Duration::ZERO };
-        if heard != heard_before && said == said_before {
+        let received_before = std::mem::replace(&mut received_count, received.load(Ordering::Relaxed));
+        let sent_before = std::mem::replace(&mut sent_count, outbox.taken.load(Ordering::Relaxed));
+        idle = if received_count == received_before { idle + tick } else { Duration::ZERO };
+        if received_count != received_before && sent_count == sent_before {
             outbox.queue_pong();
         }
         if idle >= config.idle_timeout() * IDLE_FACTOR {

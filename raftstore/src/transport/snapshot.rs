@@ -140,10 +140,10 @@ impl SnapshotSender {
     }
 
     async fn next_reply(&mut self) -> TransferResult<Frame> {
-        let patience = self.transfer.config.progress_timeout();
-        match tokio::time::timeout(patience, self.call.next_reply()).await {
+        let progress_timeout = self.transfer.config.progress_timeout();
+        match tokio::time::timeout(progress_timeout, self.call.next_reply()).await {
             Ok(answer) => answer.map_err(|failure| rpc_error(&failure).into()),
-            Err(_) => Err(rpc_error(&self.call.abort_on_timeout(patience)).into()),
+            Err(_) => Err(rpc_error(&self.call.abort_on_timeout(progress_timeout)).into()),
         }
     }
 

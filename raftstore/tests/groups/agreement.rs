@@ -92,8 +92,8 @@ async fn leader_failure() {
 /// Nothing that is proposed on `node` commits within two seconds.
 async fn no_commit(cluster: &Cluster, node: u64) {
     let before = cluster.truth().len();
-    let told = timeout(2 * SECOND, cluster.propose(node, cluster.fresh("minority"))).await;
-    assert!(!matches!(told, Ok(Ok(_))), "n{node} has no majority: {told:?}");
+    let result = timeout(2 * SECOND, cluster.propose(node, cluster.fresh("minority"))).await;
+    assert!(!matches!(result, Ok(Ok(_))), "n{node} has no majority: {result:?}");
     assert_eq!(cluster.truth().len(), before);
 }
 
@@ -165,8 +165,8 @@ async fn rejoin() {
     cluster.connect(second);
     cluster.write_all().await;
     for proposal in stranded {
-        let told = timeout(AGREEMENT, proposal).await.unwrap().unwrap();
-        assert!(matches!(told, Err(raftstore::ProposeError::Unknown { .. })), "{told:?}");
+        let result = timeout(AGREEMENT, proposal).await.unwrap().unwrap();
+        assert!(matches!(result, Err(raftstore::ProposeError::Unknown { .. })), "{result:?}");
     }
     assert!(lost.iter().all(|command| !cluster.truth().holds(command)), "no quorum ever held them");
     cluster.settle().await;
@@ -241,8 +241,8 @@ async fn count() {
     cluster.write_all().await;
     let before = calls();
     let proposals = (0..10).map(|_| cluster.propose(leader, cluster.fresh("c")));
-    let told = join_all(proposals).await;
-    assert!(told.iter().all(Result::is_ok), "{told:?}");
+    let results = join_all(proposals).await;
+    assert!(results.iter().all(Result::is_ok), "{results:?}");
     cluster.applied(&cluster.nodes(), 11, AGREEMENT).await;
     let entries = calls() - before;
     assert!((2..=42).contains(&entries), "ten entries took {entries} calls");
@@ -262,12 +262,12 @@ async fn refusals_have_no_effect() {
     cluster.write_all().await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
-    let told = cluster.propose(follower, cluster.fresh("follower")).await;
-    assert!(without_effect(&told), "{told:?}");
+    let result = cluster.propose(follower, cluster.fresh("follower")).await;
+    assert!(without_effect(&result), "{result:?}");
     cluster.isolate(leader);
     sleep(3 * SECOND).await;
-    let told = cluster.propose(leader, cluster.fresh("expired")).await;
-    assert!(without_effect(&told), "the lease has run out: {told:?}");
+    let result = cluster.propose(leader, cluster.fresh("expired")).await;
+    assert!(without_effect(&result), "the lease has run out: {result:?}");
     cluster.heal();
     cluster.settle().await;
     assert!(cluster.truth().refused() >= 2);

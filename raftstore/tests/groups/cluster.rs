@@ -513,6 +513,6 @@ impl Node {
 }
 
 /// Whether a refusal promises that nothing happened.
-pub fn without_effect(told: &Told) -> bool {
-    matches!(told, Err(error) if !matches!(error, ProposeError::Unknown { .. }))
+pub fn without_effect(result: &Told) -> bool {
+    matches!(result, Err(error) if !matches!(error, ProposeError::Unknown { .. }))
 }

@@ -23,12 +23,12 @@ async fn one_fails(seed: u64, leads: bool, fault: DiskFault, at_sync: bool) {
         timeout(Duration::from_secs(2), proposal).await.ok();
     }
     let fatal = cluster.node(struck).failure(ELECTION).await.expect("a node whose disk fails stops");
-    let is_told = match &fatal {
+    let is_expected = match &fatal {
         Fatal::Storage(why) => fault == DiskFault::Failed && why.contains("input/output error"),
         Fatal::Full(why) => fault == DiskFault::Full && why.contains("no storage space"),
         _ => false,
     };
-    assert!(is_told, "{fatal}");
+    assert!(is_expected, "{fatal}");
 
     // Kill the rest of the node, as if its process had exited; its disk works again.
     cluster.kill(struck);
@@ -64,10 +64,10 @@ async fn a_failed_leader_is_replaced_while_its_process_lives() {
     cluster.write_all().await;
     let leader = cluster.leader().await;
     cluster.rack.disk(leader).fail_sync(0, DiskFault::Failed);
-    let told = timeout(Duration::from_secs(2), cluster.propose(leader, cluster.fresh("d"))).await;
+    let result = timeout(Duration::from_secs(2), cluster.propose(leader, cluster.fresh("d"))).await;
     cluster.node(leader).failure(ELECTION).await.expect("a node whose disk fails stops");
     let after = timeout(Duration::from_secs(2), cluster.propose(leader, cluster.fresh("d"))).await;
-    assert!(!matches!(after, Ok(Ok(_))), "{told:?} then {after:?}");
+    assert!(!matches!(after, Ok(Ok(_))), "{result:?} then {after:?}");
     let read = timeout(Duration::from_secs(2), cluster.read(leader)).await;
     assert!(!matches!(read, Ok(Ok(_))), "{read:?}");
     cluster.isolate(leader);

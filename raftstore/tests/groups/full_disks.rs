@@ -363,8 +363,8 @@ async fn any_call_may_find_no_room() {
                 false => cluster.rack.disk(1).fail_write(call, DiskFault::Full),
             }
             for _ in 0..call + 30 {
-                let told = timeout(SECOND, cluster.propose(1, cluster.fresh("d"))).await;
-                if !matches!(told, Ok(Ok(_))) {
+                let result = timeout(SECOND, cluster.propose(1, cluster.fresh("d"))).await;
+                if !matches!(result, Ok(Ok(_))) {
                     break;
                 }
             }

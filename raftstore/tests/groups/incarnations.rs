@@ -59,10 +59,10 @@ async fn a_lost_replica_does_not_vote() {
         cluster.kill(leader);
         lose(&mut cluster, lost, loss).await;
         cluster.connect(behind);
-        let asked = || cluster.node(behind).host.transport_stats().sent.pre_votes;
-        let before = asked();
+        let pre_votes_sent = || cluster.node(behind).host.transport_stats().sent.pre_votes;
+        let before = pre_votes_sent();
         sleep(3 * ELECTION).await;
-        assert!(asked() > before, "it asks for votes");
+        assert!(pre_votes_sent() > before, "it asks for votes");
         assert_eq!(cluster.leaders(), []);
         assert_eq!(cluster.len(lost), 0);
         // Even a candidate that skips the pre-vote gets no vote: its restart starts the vote requests again.

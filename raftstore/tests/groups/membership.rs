@@ -222,9 +222,9 @@ async fn a_leader_is_removed() {
         let mut cluster = Cluster::start(Settings::new(3, 2040 + seed)).await;
         cluster.write_all().await;
         let leader = cluster.leader().await;
-        let asked = Change::Remove(leader).ask(cluster.group(leader).clone(), 5 * SECOND).await;
-        let Err(MemberError::NotLeader { leader: Some(NodeId(next)), .. }) = asked else {
-            panic!("it names its successor: {asked:?}")
+        let result = Change::Remove(leader).ask(cluster.group(leader).clone(), 5 * SECOND).await;
+        let Err(MemberError::NotLeader { leader: Some(NodeId(next)), .. }) = result else {
+            panic!("it names its successor: {result:?}")
         };
         assert_ne!(next, leader);
         let began = Instant::now();
@@ -252,9 +252,9 @@ async fn a_removed_leader_is_followed_by_the_fullest() {
         let command = format!("{number}/{}", "x".repeat(50_000));
         cluster.propose(leader, command.into()).await.unwrap();
     }
-    let asked = Change::Remove(leader).ask(cluster.group(leader).clone(), 5 * SECOND).await;
+    let result = Change::Remove(leader).ask(cluster.group(leader).clone(), 5 * SECOND).await;
     let fullest = Some(NodeId(6 - leader - behind));
-    assert!(matches!(asked, Err(MemberError::NotLeader { leader, .. }) if leader == fullest), "{asked:?}");
+    assert!(matches!(result, Err(MemberError::NotLeader { leader, .. }) if leader == fullest), "{result:?}");
     make(&cluster, Change::Remove(leader)).await;
     cluster.rack.network.set_link(&host_name(leader), &host_name(behind), LinkConfig::default());
     welcome(&cluster, leader).await;
@@ -348,8 +348,8 @@ async fn a_joint_configuration_survives_a_crash_of_all() {
         for node in 1..=4 {
             cluster.boot(node).await.unwrap();
         }
-        let told = timeout(AGREEMENT, change).await.unwrap().unwrap();
-        assert!(matches!(told, Ok(()) | Err(MemberError::Unknown { .. })), "{told:?}");
+        let result = timeout(AGREEMENT, change).await.unwrap().unwrap();
+        assert!(matches!(result, Ok(()) | Err(MemberError::Unknown { .. })), "{result:?}");
         let ended = || {
             let status = cluster.status(*cluster.leaders().first()?);
             (status.settled && !status.joint).then_some(status.voters)
@@ -357,7 +357,7 @@ async fn a_joint_configuration_survives_a_crash_of_all() {
         let voters = eventually("nothing is left half", AGREEMENT, ended).await;
         let swapped: Vec<NodeId> = swap.iter().copied().collect();
         assert!(voters == ids(&[1, 2, 3]) || voters == swapped, "{voters:?}");
-        assert!(told.is_err() || voters == swapped, "what was said to be made is made");
+        assert!(result.is_err() || voters == swapped, "what was said to be made is made");
         let left: Vec<u64> = (1..=4).filter(|&node| !cluster.member_nodes().contains(&node)).collect();
         left.into_iter().for_each(|node| cluster.kill(node));
         cluster.settle().await;
@@ -383,11 +383,11 @@ async fn a_change_without_a_quorum_is_never_half_made() {
         cluster.kill_by(other, Death::Silent);
         sleep(Duration::from_millis(wait_ms)).await;
         let began = Instant::now();
-        let told = cluster.group(leader).promote(NodeId(4), 2 * SECOND).await.unwrap_err();
+        let error = cluster.group(leader).promote(NodeId(4), 2 * SECOND).await.unwrap_err();
         assert!(began.elapsed() <= 2 * SECOND + 100 * MS, "{:?}", began.elapsed());
-        let unknown = matches!(told, MemberError::Unknown { .. });
-        let refused = matches!(told, MemberError::NoQuorum(_) | MemberError::NotLeader { .. });
-        assert!(unknown || refused, "{told}");
+        let unknown = matches!(error, MemberError::Unknown { .. });
+        let refused = matches!(error, MemberError::NoQuorum(_) | MemberError::NotLeader { .. });
+        assert!(unknown || refused, "{error}");
         cluster.boot(one).await.unwrap();
         cluster.boot(other).await.unwrap();
         let ended = || {
@@ -395,7 +395,7 @@ async fn a_change_without_a_quorum_is_never_half_made() {
             (status.settled && !status.joint).then_some(status.voters)
         };
         let voters = eventually("nothing is left half", AGREEMENT, ended).await;
-        assert!(voters == ids(&[1, 2, 3]) || unknown && voters == ids(&[1, 2, 3, 4]), "{told}: {voters:?}");
+        assert!(voters == ids(&[1, 2, 3]) || unknown && voters == ids(&[1, 2, 3, 4]), "{error}: {voters:?}");
         cluster.settle().await;
         cluster.end().await;
     }
@@ -476,7 +476,7 @@ impl Storm {
         let proposed = cluster.up().into_iter().flat_map(|node| [node; 12]);
         let writes: Vec<_> =
             proposed.map(|node| tokio::spawn(cluster.propose(node, cluster.fresh("w")))).collect();
-        let asked: Vec<_> = cluster
+        let requests: Vec<_> = cluster
             .leaders()
             .into_iter()
             .map(|node| tokio::spawn(change.clone().ask(cluster.group(node).clone(), 2 * SECOND)))
@@ -495,7 +495,7 @@ impl Storm {
             _ => {}
         }
         let mut made = false;
-        for answer in join_all(asked).await {
+        for answer in join_all(requests).await {
             let answer = answer.unwrap();
             self.failures += u64::from(answer.is_err());
             made |= answer.is_ok();
@@ -567,7 +567,7 @@ async fn changes_race_with_changes_of_leader() {
                 1 => Change::Promote(node),
                 _ => Change::Add(node, cluster.member(node)),
             };
-            let asked: Vec<_> = cluster
+            let requests: Vec<_> = cluster
                 .leaders()
                 .into_iter()
                 .map(|leader| tokio::spawn(change.clone().ask(cluster.group(leader).clone(), SECOND)))
@@ -577,7 +577,7 @@ async fn changes_race_with_changes_of_leader() {
                 // There may be no node to take it.
                 drop(cluster.group(leader).hand_over(None, 500 * MS).await);
             }
-            for answer in join_all(asked).await {
+            for answer in join_all(requests).await {
                 if let Err(error) = answer.unwrap() {
                     assert!(!matches!(error, MemberError::NoVoter(_)), "{error}");
                 }

@@ -78,8 +78,8 @@ async fn a_panic_of_a_machine_fails_the_node() {
             timeout(SECOND, group.propose(command)).await.expect("a proposal is answered").ok();
         }
         if breaks == Breaks::Applying {
-            let told = timeout(SECOND, group.propose(Bytes::from_static(b"break"))).await;
-            assert!(told.expect("the one that broke it is answered, too").is_err());
+            let result = timeout(SECOND, group.propose(Bytes::from_static(b"break"))).await;
+            assert!(result.expect("the one that broke it is answered, too").is_err());
         }
         let fatal = cluster.node(1).failure(ELECTION).await.expect("a node whose machine panics stops");
         let says = |why: &str| why.contains("panicked") && why.contains(reason);
@@ -87,8 +87,8 @@ async fn a_panic_of_a_machine_fails_the_node() {
             matches!(&fatal, Fatal::Group { group, why } if *group == FRAGILE && says(why)),
             "{breaks:?}: {fatal}"
         );
-        let told = timeout(SECOND, group.propose(Bytes::from_static(b"late"))).await;
-        assert!(told.expect("a group that failed answers").is_err());
+        let result = timeout(SECOND, group.propose(Bytes::from_static(b"late"))).await;
+        assert!(result.expect("a group that failed answers").is_err());
         drop(group);
         // No task of it outlives the node.
         cluster.end().await;

@@ -229,8 +229,8 @@ pub async fn churn(settings: Settings, link: LinkConfig) {
                 clients.push(tokio::spawn(cluster.propose(node, cluster.fresh(&format!("c{client}")))));
             }
         }
-        let patience = Duration::from_millis(random().random_range(100..1_000));
-        timeout(patience, futures_util::future::join_all(clients)).await.ok();
+        let run_time = Duration::from_millis(random().random_range(100..1_000));
+        timeout(run_time, futures_util::future::join_all(clients)).await.ok();
     }
     cluster.rack.network.set_default_link(LinkConfig::default());
     cluster.heal();

@@ -34,10 +34,10 @@ const WELCOME: u8 = 2;
 fn samples_are_understood() {
     const FAILED: u8 = 81;
     for (number, sample) in wire::samples().into_iter().enumerate() {
-        let heard = bounded(&sample, wire::talk);
-        assert_eq!(heard.get(9), Some(&WELCOME), "sample {number}: {heard:?}");
+        let received = bounded(&sample, wire::talk);
+        assert_eq!(received.get(9), Some(&WELCOME), "sample {number}: {received:?}");
         let mut kinds = Vec::new();
-        let mut rest = &heard[..];
+        let mut rest = &received[..];
         while let Some((length, _)) = rest.split_first_chunk::<4>() {
             kinds.push(rest[9]);
             rest = &rest[4 + u32::from_le_bytes(*length) as usize..];
@@ -57,9 +57,9 @@ fn impossible_logs_are_refused() {
     // The offsets are those of a sample's terms: of its vote, of the previous entry and of its entries, or of the snapshot's
     // last entry.
     let changed = |sample: usize, changes: &[(usize, u8)]| {
-        let mut said = wire::samples().swap_remove(sample);
-        changes.iter().for_each(|(at, byte)| said[*at] = *byte);
-        String::from_utf8_lossy(&bounded(&said, wire::talk)).into_owned()
+        let mut input = wire::samples().swap_remove(sample);
+        changes.iter().for_each(|(at, byte)| input[*at] = *byte);
+        String::from_utf8_lossy(&bounded(&input, wire::talk)).into_owned()
     };
     let contradicts = "contradicts what was committed";
     let append = changed(0, &[(14, 3), (52, 2), (73, 2), (98, 2)]);
@@ -76,8 +76,8 @@ fn impossible_logs_are_refused() {
 /// A heartbeat of a leader that was never elected is refused: openraft asserts that there is none. Found by the fuzzer.
 #[test]
 fn candidates_do_not_lead() {
-    let said = [4, 32, 0, 0, 71, 0, 0, 0, 0, 0, 91, 0, 0, 122, 0, 0, 33, 1, 0, 0, 0, 0, 0, 0];
-    bounded(&said, wire::talk);
+    let input = [4, 32, 0, 0, 71, 0, 0, 0, 0, 0, 91, 0, 0, 122, 0, 0, 33, 1, 0, 0, 0, 0, 0, 0];
+    bounded(&input, wire::talk);
 }
 
 /// The disk as it was left starts, with all that was written.
@@ -101,10 +101,10 @@ fn lengths_without_bytes_cost_nothing() {
     const CLAIMS: [u32; 5] = [60 << 10, 3 << 20, 7 << 20, 100 << 20, u32::MAX];
     for lane in 0..=*wire::LANES.end() {
         for claim in CLAIMS {
-            let said = [&[wire::RAW | lane][..], &claim.to_le_bytes()].concat();
-            let heard = bounded(&said, wire::talk);
-            let is_welcome = heard.get(9) == Some(&WELCOME);
-            assert_eq!(is_welcome, wire::LANES.contains(&lane), "lane {lane}, {claim} bytes: {heard:?}");
+            let input = [&[wire::RAW | lane][..], &claim.to_le_bytes()].concat();
+            let received = bounded(&input, wire::talk);
+            let is_welcome = received.get(9) == Some(&WELCOME);
+            assert_eq!(is_welcome, wire::LANES.contains(&lane), "lane {lane}, {claim} bytes: {received:?}");
         }
     }
 }
@@ -117,10 +117,10 @@ proptest! {
     fn arbitrary_talk(
         lane in 0..=5_u8,
         raw in prop::sample::select(vec![0, wire::RAW]),
-        said in prop::collection::vec(any::<u8>(), 0..300),
+        input in prop::collection::vec(any::<u8>(), 0..300),
     ) {
-        let said = [&[lane | raw][..], &said].concat();
-        bounded(&said, wire::talk);
+        let input = [&[lane | raw][..], &input].concat();
+        bounded(&input, wire::talk);
     }
 
     /// So is one that sends well sealed frames of every kind whose payloads make no sense.
@@ -133,18 +133,18 @@ proptest! {
             0..6,
         ),
     ) {
-        let mut said = vec![lane];
-        for (kind, whom, payload) in frames {
-            said.extend([kind, whom, u8::try_from(payload.len()).unwrap_or(0), 0]);
-            said.extend(payload);
+        let mut input = vec![lane];
+        for (kind, target, payload) in frames {
+            input.extend([kind, target, u8::try_from(payload.len()).unwrap_or(0), 0]);
+            input.extend(payload);
         }
-        bounded(&said, wire::talk);
+        bounded(&input, wire::talk);
     }
 
     /// The same for a peer that sends a valid message with bytes replaced, truncated or appended.
     #[test]
-    fn damaged_talk(said in damaged(wire::samples())) {
-        bounded(&said, wire::talk);
+    fn damaged_talk(input in damaged(wire::samples())) {
+        bounded(&input, wire::talk);
     }
 
     /// A node whose disk was modified externally reports why it does not start, or starts with all acknowledged data, unless

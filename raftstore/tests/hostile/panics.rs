@@ -12,10 +12,10 @@ thread_local! {
 pub fn none_in<T>(work: impl FnOnce() -> T) -> T {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
-        let told = take_hook();
+        let previous_hook = take_hook();
         set_hook(Box::new(move |panic| {
             SEEN.with_borrow_mut(|seen| seen.push(panic.to_string()));
-            told(panic);
+            previous_hook(panic);
         }));
     });
     SEEN.take();

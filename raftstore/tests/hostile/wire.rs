@@ -76,11 +76,11 @@ fn said(input: &[u8], mailbox: u64) -> Vec<u8> {
         said.extend(rest);
         return said;
     }
-    while let Some(([kind, whom, low, high], more)) = rest.split_first_chunk::<4>() {
+    while let Some(([kind, target, low, high], more)) = rest.split_first_chunk::<4>() {
         let length = usize::from(u16::from_le_bytes([*low, *high])).min(more.len());
         let (payload, more) = more.split_at(length);
-        let group = [mailbox, 0, GROUP.0, u64::MAX][usize::from(whom & 3)];
-        said.extend(frame(*kind, group, u64::from(whom >> 2), payload));
+        let group = [mailbox, 0, GROUP.0, u64::MAX][usize::from(target & 3)];
+        said.extend(frame(*kind, group, u64::from(target >> 2), payload));
         rest = more;
     }
     said
@@ -122,26 +122,26 @@ async fn converse(input: &[u8]) -> Vec<u8> {
     let vouching = start(PEER, PEER_AT, peer.clone()).await;
     host.locate(PEER, PEER_AT);
     host.vouched().await;
-    let heard = exchange(&*peer, &said(input, mailbox(host.incarnation().0))).await;
+    let received = exchange(&*peer, &said(input, mailbox(host.incarnation().0))).await;
     let failed = host.failed().now_or_never();
     assert!(failed.is_none(), "a peer's bytes end its connection, never the node: {failed:?}");
     let next = exchange(&*peer, &hello(4)).await;
     assert!(next.get(9) == Some(&2), "the next peer is welcome: {next:?}");
     host.shutdown().await.expect("nothing has failed");
     vouching.shutdown().await.expect("nothing has failed");
-    heard
+    received
 }
 
 /// Sends bytes on a new connection, and returns everything received until the node falls silent.
 async fn exchange(peer: &dyn Network, say: &[u8]) -> Vec<u8> {
     let mut stream = peer.connect(AT).await.expect("the node listens");
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     // The node may close the connection early; a peer that is still writing sees that below.
     if let Ok(Ok(())) = timeout(SILENCE, stream.write_all(say)).await {
         drop(stream.flush().await);
     }
-    while let Ok(Ok(1..)) = timeout(SILENCE, stream.read_buf(&mut heard)).await {}
-    heard
+    while let Ok(Ok(1..)) = timeout(SILENCE, stream.read_buf(&mut received)).await {}
+    received
 }
 
 /// One peer message of each kind: appends, heartbeats, votes, snapshot chunks, calls.
@@ -166,9 +166,9 @@ pub fn samples() -> Vec<Vec<u8>> {
     let meta = [some(log_id(1, 3)), some(log_id(1, 3)), membership].concat();
     let call =
         |service: u8, body: &[u8]| [vec![service], 1_000_u32.to_le_bytes().to_vec(), body.to_vec()].concat();
-    let part = |kind: u8, whom: u8, payload: Vec<u8>| {
+    let part = |kind: u8, target: u8, payload: Vec<u8>| {
         let length = u16::try_from(payload.len()).unwrap_or(0).to_le_bytes();
-        [vec![kind, whom], length.to_vec(), payload].concat()
+        [vec![kind, target], length.to_vec(), payload].concat()
     };
     let vote_request = [vote.clone(), some(log_id(1, 0)), vec![0]].concat();
     let transfer = [vote.clone(), number(NODE.0), vec![0]].concat();

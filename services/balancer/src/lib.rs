@@ -118,11 +118,11 @@ impl Service for BalancerService {
             .door(http.for_the_public());
         for port in PORTS.into_iter().filter(|port| host.names_door(port)) {
             let balancer = balancer.clone();
-            let door = Listener::tcp(port, Right::Read, move |_, connection| {
+            let listener = Listener::tcp(port, Right::Read, move |_, connection| {
                 let balancer = balancer.clone();
                 async move { tcp::proxy_connection(&balancer, port, connection).await }
             });
-            parts = parts.door(door.for_the_public());
+            parts = parts.door(listener.for_the_public());
         }
         let seen = Arc::downgrade(&balancer);
         parts

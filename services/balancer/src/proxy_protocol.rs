@@ -55,8 +55,8 @@ pub(crate) fn parse_proxy_header(bytes: &[u8]) -> ProxyHeaderParseResult {
     if bytes.starts_with(&SIGNATURE) {
         let Some(head) = bytes.first_chunk::<16>() else { return ProxyHeaderParseResult::Incomplete };
         let end = 16 + usize::from(u16::from_be_bytes([head[14], head[15]]));
-        let Some(told) = bytes.get(16..end) else { return ProxyHeaderParseResult::Incomplete };
-        return match (head[12], head[13], told) {
+        let Some(addresses) = bytes.get(16..end) else { return ProxyHeaderParseResult::Incomplete };
+        return match (head[12], head[13], addresses) {
             (0x20, ..) => ProxyHeaderParseResult::Complete(None, end),
             (PROXY, TCP4, &[a, b, c, d, _, _, _, _, high, low, _, _, ..]) => {
                 ProxyHeaderParseResult::Complete(
@@ -64,7 +64,7 @@ pub(crate) fn parse_proxy_header(bytes: &[u8]) -> ProxyHeaderParseResult {
                     end,
                 )
             }
-            (PROXY, TCP6, told) => match (told.first_chunk::<16>(), told.get(32..34)) {
+            (PROXY, TCP6, addresses) => match (addresses.first_chunk::<16>(), addresses.get(32..34)) {
                 (Some(from), Some(&[high, low])) => ProxyHeaderParseResult::Complete(
                     Some((*from, u16::from_be_bytes([high, low])).into()),
                     end,

@@ -96,14 +96,14 @@ fn affinity_hash(
         let mut pairs = cookies.map(<[u8]>::trim_ascii);
         pairs.find_map(|pair| pair.strip_prefix(name.as_bytes())?.strip_prefix(b"="))
     };
-    let said = match key {
+    let key_value = match key {
         AffinityKey::Address => None,
         AffinityKey::Path => Some(target.as_bytes()),
         AffinityKey::Header(name) => request.header(name),
         AffinityKey::Cookie(name) => cookie(name),
     };
-    match (said, behind) {
-        (Some(said), _) => stable_hash(said, 0),
+    match (key_value, behind) {
+        (Some(key_value), _) => stable_hash(key_value, 0),
         (None, Some(behind)) => stable_hash(behind.to_string().as_bytes(), 0),
         (None, None) => caller.key,
     }

@@ -192,10 +192,10 @@ impl Bus {
     /// Waits until the other nodes know this node's subscriptions as they are now. A silent node delays that by 1.5 s at most.
     pub async fn wait_for_propagation(&self) {
         let own = *self.subscription_version.borrow();
-        let mut told = self.link_changes.subscribe();
+        let mut link_changes = self.link_changes.subscribe();
         let all_know = async {
             while self.state.lock().links.values().any(|known| *known < own) {
-                if told.changed().await.is_err() {
+                if link_changes.changed().await.is_err() {
                     break;
                 }
             }
@@ -247,7 +247,7 @@ impl Bus {
                 None => state.links.remove(&node),
             };
         }
-        self.link_changes.send_modify(|told| *told += 1);
+        self.link_changes.send_modify(|change_count| *change_count += 1);
     }
 
     /// Marks a node as silent or not. Consumer groups prefer members elsewhere, because messages would wait for the node.
@@ -324,12 +324,12 @@ impl BusSubscriptionState {
     fn for_each_subscription(
         &self,
         topic: &Bytes,
-        mut tell: impl FnMut(&LocalSubscription, &Arc<SubscriberQueue>),
+        mut visit: impl FnMut(&LocalSubscription, &Arc<SubscriberQueue>),
     ) {
         let patterns = self.patterns.iter().filter(|wish| wish.interest.wants(topic));
         for wish in self.topics.get(topic).into_iter().flatten().chain(patterns) {
             if let Some(queue) = self.subscribers.get(&wish.subscriber) {
-                tell(wish, queue);
+                visit(wish, queue);
             }
         }
     }

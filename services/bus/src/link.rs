@@ -67,7 +67,7 @@ async fn stream_feed(
     let path = format!("/v1/bus/feeds/{}", rand::random::<u64>());
     let (status, mut pieces) = transport.listen(&node.http, &format!("{path}?node={}", own.0)).await?;
     check_status(status)?;
-    let tell = async {
+    let send_subscriptions = async {
         let mut wishes = bus.subscription_version.subscribe();
         loop {
             wishes.borrow_and_update();
@@ -111,7 +111,7 @@ async fn stream_feed(
         }
     };
     tokio::select! {
-        ended = tell => ended,
+        ended = send_subscriptions => ended,
         ended = hear => ended,
     }
 }

@@ -51,7 +51,7 @@ impl Subscriber {
     pub async fn next(&self) -> Option<SubscriberEvent> {
         loop {
             match self.queue.pop() {
-                Ok(Some(heard)) => return Some(heard),
+                Ok(Some(event)) => return Some(event),
                 Ok(None) => self.queue.ready.notified().await,
                 Err(()) => return None,
             }

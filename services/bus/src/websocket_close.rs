@@ -8,8 +8,8 @@ use tokio::time::timeout;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Replies to the peer's close frame, or sends a close code for the error in its last message.
-pub async fn close_websocket(mut socket: WebSocket, heard: Option<Result<Message, axum::Error>>) {
-    if let Some(Err(error)) = &heard {
+pub async fn close_websocket(mut socket: WebSocket, last_frame: Option<Result<Message, axum::Error>>) {
+    if let Some(Err(error)) = &last_frame {
         let text = error.to_string();
         let code = match () {
             () if text.contains("UTF-8") || text.contains("utf-8") => close_code::INVALID,

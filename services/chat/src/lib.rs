@@ -52,8 +52,9 @@ impl Service for ChatService {
 
     fn settings(&self) -> Settings {
         let mut settings = Settings::listening("127.0.0.1:7305");
-        if let Some(doors) = &mut settings.doors {
-            (doors.idle_timeout_ms, doors.message_timeout_ms) = (24 * 3_600_000, 300_000);
+        if let Some(listener_settings) = &mut settings.doors {
+            (listener_settings.idle_timeout_ms, listener_settings.message_timeout_ms) =
+                (24 * 3_600_000, 300_000);
         }
         settings
     }

@@ -49,7 +49,7 @@ pub(crate) async fn serve_connection(
                 },
                 None => return Ok(()),
             },
-            told = person.next_notification() => match told {
+            notification = person.next_notification() => match notification {
                 ChatNotification::Event(event) => vec![format_event(&event, names.get(&event.room))],
                 ChatNotification::Banned { room } => vec![format!("! you are banned from {room}")],
                 ChatNotification::Evicted(problem) => return write_lines(&mut connection, &[format!("! {problem}")]).await,

@@ -119,9 +119,9 @@ impl RoomStore {
         &self,
         room: &str,
         author: &ConnectionPresence,
-        said: NewChatMessage<'_>,
+        message: NewChatMessage<'_>,
     ) -> Result<u64, Problem> {
-        let (NewChatMessage { kind, text, stamp }, who) = (said, &author.speaker);
+        let (NewChatMessage { kind, text, stamp }, who) = (message, &author.speaker);
         if text.trim().is_empty() || text.len() > TEXT_BYTES_MAX {
             return Err(Problem::bad_request(format!("a message must have 1 to {TEXT_BYTES_MAX} bytes")));
         }
@@ -292,9 +292,9 @@ impl RoomStore {
         if found.is_empty() {
             return Ok(found);
         }
-        let mut asked = build_command(&[b"hmget", room_texts_key(room).as_bytes()]);
-        asked.extend(found.iter().map(|event| event.place.clone()));
-        match self.data.ask(asked).await {
+        let mut command = build_command(&[b"hmget", room_texts_key(room).as_bytes()]);
+        command.extend(found.iter().map(|event| event.place.clone()));
+        match self.data.ask(command).await {
             Reply::Array(texts) => {
                 for (event, text) in found.iter_mut().zip(texts) {
                     event.text = match text {

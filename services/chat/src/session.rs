@@ -76,7 +76,7 @@ impl ChatSession {
         let speaker = ChatUser { nick: nick.to_owned(), identity: derive_identity(secret) };
         let attendance = rooms.presence.register_connection(speaker.clone());
         let ear = rooms.bus.listen(QueueLimits { messages: 1_000, ..QueueLimits::default() });
-        let (tell, told) = mpsc::channel(NOTIFICATIONS_MAX);
+        let (sender, receiver) = mpsc::channel(NOTIFICATIONS_MAX);
         let allowance = (BURST, Instant::now());
         let person = Self {
             rooms,
@@ -84,8 +84,8 @@ impl ChatSession {
             presence: attendance,
             joined: BTreeMap::new(),
             subscriber: ear,
-            notifier: tell,
-            notifications: told,
+            notifier: sender,
+            notifications: receiver,
             allowance,
         };
         person.presence.name_fence().await?;
@@ -152,11 +152,11 @@ impl ChatSession {
     pub(crate) async fn post_message(
         &mut self,
         room: &str,
-        said: NewChatMessage<'_>,
+        message: NewChatMessage<'_>,
     ) -> Result<u64, Problem> {
         self.require_membership(room)?;
         self.check_rate_limit()?;
-        self.rooms.post_message(room, &self.presence, said).await
+        self.rooms.post_message(room, &self.presence, message).await
     }
 
     /// Edits or deletes a message.
@@ -175,7 +175,7 @@ impl ChatSession {
     pub(crate) async fn send_private_message(
         &mut self,
         nick: &str,
-        said: NewChatMessage<'_>,
+        message: NewChatMessage<'_>,
     ) -> Result<String, Problem> {
         let Some(identity) = self.rooms.presence.lookup_identity(nick).await? else {
             return Err(Problem::not_found(format!("{nick} is not here")));
@@ -185,7 +185,7 @@ impl ChatSession {
         if !self.joined.contains_key(&room) {
             self.join_room(&room, None).await?;
         }
-        self.post_message(&room, said).await?;
+        self.post_message(&room, message).await?;
         let topic = format!("_chat.person.{}", other.identity).into();
         let payload = format!("{room} {}", self.speaker.nick).into();
         self.rooms.bus.say(Message { topic, payload, ..Message::default() });
@@ -202,17 +202,17 @@ impl ChatSession {
         loop {
             tokio::select! {
                 () = self.presence.wait_for_eviction() => return ChatNotification::Evicted(self.presence.name_taken_error()),
-                told = self.notifications.recv() => match told {
+                notification = self.notifications.recv() => match notification {
                     Some(ChatNotification::Banned { room }) => {
                         self.leave_room(&room);
                         return ChatNotification::Banned { room };
                     }
-                    Some(told) => return told,
+                    Some(notification) => return notification,
                     // Unreachable, because the session holds a sender.
                     None => std::future::pending().await,
                 },
-                heard = self.subscriber.next() => {
-                    if let Some(SubscriberEvent::Message(interest, message)) = heard {
+                received = self.subscriber.next() => {
+                    if let Some(SubscriberEvent::Message(interest, message)) = received {
                         let text = String::from_utf8_lossy(&message.payload).into_owned();
                         if interest == self.private_topic() {
                             let Some((room, nick)) = text.split_once(' ') else { continue };
@@ -243,7 +243,7 @@ async fn forward_room_updates(
     room: String,
     after: Option<u64>,
     who: ChatUser,
-    tell: mpsc::Sender<ChatNotification>,
+    notifier: mpsc::Sender<ChatNotification>,
 ) {
     let feed = rooms.room_feed(&room);
     let presence = async {
@@ -253,7 +253,7 @@ async fn forward_room_updates(
             // A ban removes the user from the room, which triggers a presence change.
             match rooms.is_banned(&room, &who).await {
                 Ok(true) => {
-                    drop(tell.send(ChatNotification::Banned { room: room.clone() }).await);
+                    drop(notifier.send(ChatNotification::Banned { room: room.clone() }).await);
                     return;
                 }
                 Ok(false) => {}
@@ -266,7 +266,7 @@ async fn forward_room_updates(
             let people = rooms.presence.room_members(&room);
             if known.as_ref() != Some(&people) {
                 known = Some(people.clone());
-                if tell.send(ChatNotification::Members { room: room.clone(), people }).await.is_err() {
+                if notifier.send(ChatNotification::Members { room: room.clone(), people }).await.is_err() {
                     return;
                 }
             }
@@ -278,7 +278,7 @@ async fn forward_room_updates(
     };
     tokio::select! {
         () = presence => {}
-        () = forward_events(&rooms, &room, &feed, after, &tell) => {}
+        () = forward_events(&rooms, &room, &feed, after, &notifier) => {}
     }
 }
 
@@ -287,7 +287,7 @@ async fn forward_events(
     room: &str,
     feed: &RoomEventCache,
     after: Option<u64>,
-    tell: &mpsc::Sender<ChatNotification>,
+    notifier: &mpsc::Sender<ChatNotification>,
 ) {
     const SHOWN: usize = 50;
     let mut last = feed.watch_last_number();
@@ -314,7 +314,7 @@ async fn forward_events(
         let is_over = new.is_empty();
         for event in new {
             known = event.number;
-            if tell.send(ChatNotification::Event(event)).await.is_err() {
+            if notifier.send(ChatNotification::Event(event)).await.is_err() {
                 return;
             }
         }

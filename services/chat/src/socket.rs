@@ -61,23 +61,23 @@ async fn serve_websocket(rooms: Arc<RoomStore>, host: Host, mut socket: WebSocke
 async fn run_session(rooms: &Arc<RoomStore>, socket: &mut WebSocket) -> LastFrame {
     let mut person = match timeout(HELLO_TIMEOUT, await_hello(rooms, socket)).await.ok()? {
         Ok(person) => person,
-        Err(heard) => return heard,
+        Err(frame) => return frame,
     };
     loop {
         let sent = tokio::select! {
-            heard = socket.recv() => match heard {
+            frame = socket.recv() => match frame {
                 Some(Ok(Message::Text(text))) => handle_request(&mut person, text.as_str()).await,
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => continue,
                 Some(Ok(Message::Binary(_))) => json!({"error": "commands are text"}),
-                heard => return heard,
+                frame => return frame,
             },
-            told = person.next_notification() => match told {
+            notification = person.next_notification() => match notification {
                 ChatNotification::Evicted(_) => {
-                    socket.send(Message::Text(notification_to_json(&told).to_string().into())).await.ok()?;
+                    socket.send(Message::Text(notification_to_json(&notification).to_string().into())).await.ok()?;
                     socket.send(Message::Close(None)).await.ok()?;
                     return None;
                 }
-                told => notification_to_json(&told),
+                notification => notification_to_json(&notification),
             },
             () = sleep(HEARTBEAT) => {
                 socket.send(Message::Ping(Bytes::new())).await.ok()?;
@@ -101,23 +101,23 @@ async fn await_hello(rooms: &Arc<RoomStore>, socket: &mut WebSocket) -> Result<C
         let text = match socket.recv().await {
             Some(Ok(Message::Text(text))) => text,
             Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Binary(_))) => continue,
-            heard => return Err(heard),
+            frame => return Err(frame),
         };
-        let asked: ChatRequest = serde_json::from_str(text.as_str()).unwrap_or_default();
-        let answer = match asked.r#do.as_str() {
+        let request: ChatRequest = serde_json::from_str(text.as_str()).unwrap_or_default();
+        let answer = match request.r#do.as_str() {
             "hello" => {
                 // A client without a secret receives a new one.
-                let secret = match asked.secret.is_empty() {
+                let secret = match request.secret.is_empty() {
                     true => format!("{:032x}", rand::random::<u128>()),
-                    false => asked.secret,
+                    false => request.secret,
                 };
-                match ChatSession::new(rooms.clone(), &asked.nick, &secret).await {
+                match ChatSession::new(rooms.clone(), &request.nick, &secret).await {
                     Ok(person) => {
                         let (marks, pairs) = tokio::join!(
                             rooms.read_marks(&person.speaker),
                             rooms.list_private_rooms(&person.speaker)
                         );
-                        let welcome = json!({"welcome": asked.nick, "secret": secret, "read": marks, "private": pairs,
+                        let welcome = json!({"welcome": request.nick, "secret": secret, "read": marks, "private": pairs,
                             "rooms": rooms.presence.room_sizes()});
                         socket
                             .send(Message::Text(welcome.to_string().into()))
@@ -125,19 +125,19 @@ async fn await_hello(rooms: &Arc<RoomStore>, socket: &mut WebSocket) -> Result<C
                             .map_err(wrap_socket_error)?;
                         return Ok(person);
                     }
-                    Err(problem) => json!({"error": problem.to_string(), "id": asked.id}),
+                    Err(problem) => json!({"error": problem.to_string(), "id": request.id}),
                 }
             }
             _ => {
-                json!({"error": "say who you are first: {\"do\":\"hello\",\"nick\":\"ann\"}", "id": asked.id})
+                json!({"error": "say who you are first: {\"do\":\"hello\",\"nick\":\"ann\"}", "id": request.id})
             }
         };
         socket.send(Message::Text(answer.to_string().into())).await.map_err(wrap_socket_error)?;
     }
 }
 
-fn notification_to_json(told: &ChatNotification) -> Value {
-    match told {
+fn notification_to_json(notification: &ChatNotification) -> Value {
+    match notification {
         ChatNotification::Event(event) => json!(**event),
         ChatNotification::Members { room, people } => json!({"here": room, "people": people}),
         ChatNotification::Typing { room, nick } => json!({"typing": room, "who": nick}),
@@ -148,14 +148,14 @@ fn notification_to_json(told: &ChatNotification) -> Value {
 }
 
 async fn handle_request(person: &mut ChatSession, text: &str) -> Value {
-    let asked: ChatRequest = match serde_json::from_str(text) {
-        Ok(asked) => asked,
+    let request: ChatRequest = match serde_json::from_str(text) {
+        Ok(request) => request,
         Err(error) => return json!({"error": format!("this is no command: {error}")}),
     };
-    let id = asked.id.clone();
-    let mut answer = match execute_request(person, &asked).await {
+    let id = request.id.clone();
+    let mut answer = match execute_request(person, &request).await {
         Ok(answer) => answer,
-        Err(problem) => json!({"error": problem.to_string(), "room": asked.room}),
+        Err(problem) => json!({"error": problem.to_string(), "room": request.room}),
     };
     if let Some(id) = id {
         answer["id"] = id;
@@ -163,19 +163,19 @@ async fn handle_request(person: &mut ChatSession, text: &str) -> Value {
     answer
 }
 
-async fn execute_request(person: &mut ChatSession, asked: &ChatRequest) -> Result<Value, Problem> {
-    let ChatRequest { room, text, number, who, .. } = asked;
-    let said = |kind| NewChatMessage { kind, text, stamp: asked.stamp.as_deref() };
-    Ok(match asked.r#do.as_str() {
+async fn execute_request(person: &mut ChatSession, request: &ChatRequest) -> Result<Value, Problem> {
+    let ChatRequest { room, text, number, who, .. } = request;
+    let new_message = |kind| NewChatMessage { kind, text, stamp: request.stamp.as_deref() };
+    Ok(match request.r#do.as_str() {
         "join" => {
-            person.join_room(room, asked.after).await?;
+            person.join_room(room, request.after).await?;
             json!({"joined": room, "topic": person.rooms.read_room_topic(room).await?})
         }
         "leave" => json!({"left": room, "was_in": person.leave_room(room)}),
-        "say" => json!({"said": person.post_message(room, said("say")).await?, "room": room}),
-        "me" => json!({"said": person.post_message(room, said("me")).await?, "room": room}),
-        "topic" => json!({"said": person.post_message(room, said("topic")).await?, "room": room}),
-        "tell" => json!({"private": person.send_private_message(who, said("say")).await?, "who": who}),
+        "say" => json!({"said": person.post_message(room, new_message("say")).await?, "room": room}),
+        "me" => json!({"said": person.post_message(room, new_message("me")).await?, "room": room}),
+        "topic" => json!({"said": person.post_message(room, new_message("topic")).await?, "room": room}),
+        "tell" => json!({"private": person.send_private_message(who, new_message("say")).await?, "who": who}),
         "edit" => json!({"said": person.edit_message(room, *number, Some(text)).await?, "room": room}),
         "delete" => json!({"said": person.edit_message(room, *number, None).await?, "room": room}),
         "typing" => {
@@ -189,7 +189,7 @@ async fn execute_request(person: &mut ChatSession, asked: &ChatRequest) -> Resul
         }
         "history" => {
             person.require_membership(room)?;
-            let events = person.rooms.last_events(room, asked.before, 50).await?;
+            let events = person.rooms.last_events(room, request.before, 50).await?;
             json!({"history": room, "events": events})
         }
         "search" => {
@@ -198,12 +198,12 @@ async fn execute_request(person: &mut ChatSession, asked: &ChatRequest) -> Resul
         }
         "rooms" => json!({"rooms": person.rooms.presence.room_sizes()}),
         "mute" | "unmute" | "ban" | "unban" => {
-            let list = if asked.r#do.ends_with("ban") { "banned" } else { "muted" };
+            let list = if request.r#do.ends_with("ban") { "banned" } else { "muted" };
             person
                 .rooms
-                .moderate_user(room, &person.speaker, list, who, !asked.r#do.starts_with("un"))
+                .moderate_user(room, &person.speaker, list, who, !request.r#do.starts_with("un"))
                 .await?;
-            json!({"ok": asked.r#do})
+            json!({"ok": request.r#do})
         }
         other => return Err(Problem::bad_request(format!("unknown command: {other:?}"))),
     })

@@ -64,17 +64,23 @@ pub(crate) fn render_latency_chart<'a>(
         path.line.second d=(path(|point| point.p99_us)) {}
         path.line d=(path(|point| point.p50_us)) {}
     };
-    let told = format!("half of the requests within {}, 99 of 100 within {}", words[0], words[1]);
-    render_chart("Latency", &figures, &scale, &told, &drawing)
+    let description = format!("half of the requests within {}, 99 of 100 within {}", words[0], words[1]);
+    render_chart("Latency", &figures, &scale, &description, &drawing)
 }
 
-fn render_chart(title: &str, figures: &Markup, scale: &[String], told: &str, drawing: &Markup) -> Markup {
+fn render_chart(
+    title: &str,
+    figures: &Markup,
+    scale: &[String],
+    description: &str,
+    drawing: &Markup,
+) -> Markup {
     html! {
         figure.chart {
             figcaption { h2 { (title) } (figures) }
             div.plot {
                 ol.scale aria-hidden="true" { @for value in scale { li { span { (value) } } } }
-                svg viewBox="0 0 1200 100" preserveAspectRatio="none" role="img" aria-label=(format!("{title}: {told}")) {
+                svg viewBox="0 0 1200 100" preserveAspectRatio="none" role="img" aria-label=(format!("{title}: {description}")) {
                     (drawing)
                 }
             }

@@ -65,8 +65,8 @@ impl TrafficHistory {
 
     /// `node`'s requests per second, unless its last sample is stale.
     pub(crate) fn request_rate(&self, node: u64, at_ms: u64) -> Option<f64> {
-        let (heard_ms, _, rate) = self.nodes.get(&node)?;
-        rate.filter(|_| at_ms.saturating_sub(*heard_ms) <= APART_MAX_MS)
+        let (received_ms, _, rate) = self.nodes.get(&node)?;
+        rate.filter(|_| at_ms.saturating_sub(*received_ms) <= APART_MAX_MS)
     }
 
     /// Whether no sampled node has served a request yet.

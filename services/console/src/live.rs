@@ -76,8 +76,8 @@ impl PageEventStream {
             with_relative_urls(&self.address, &self.desk.render_live_view(&self.view, scene, &entries).0);
         if shown != self.shown {
             // JSON-encoded, because a newline ends an event's data line.
-            let told = serde_json::to_string(&shown).expect("a string is always JSON");
-            self.events.push_back(Event::default().event("view").data(told));
+            let json = serde_json::to_string(&shown).expect("a string is always JSON");
+            self.events.push_back(Event::default().event("view").data(json));
             self.shown = shown;
         }
         if self.events.is_empty() {

@@ -83,8 +83,8 @@ impl Poller for LogCollector {
                 () = &mut stopping => return,
                 _ = ticks.tick() => {}
             }
-            let told = self.fetch_new_lines().await;
-            if self.append_lines(told) || latest.borrow().is_none() {
+            let lines_by_node = self.fetch_new_lines().await;
+            if self.append_lines(lines_by_node) || latest.borrow().is_none() {
                 latest.send_replace(Some(Arc::new(self.entries.iter().cloned().collect())));
             }
         }
@@ -100,9 +100,9 @@ impl LogCollector {
     async fn fetch_new_lines(&self) -> Vec<(NodeId, Vec<LogLineJson>)> {
         let read = |node| self.read.get(&node).copied().unwrap_or_default();
         let own = self.host.node();
-        let mut told = vec![(own, log_lines_after(&self.host.log(), read(own)))];
+        let mut lines_by_node = vec![(own, log_lines_after(&self.host.log(), read(own)))];
         if self.shares_its_log() {
-            return told;
+            return lines_by_node;
         }
         let nodes =
             timeout(POLL_TIMEOUT, self.host.nodes()).await.ok().and_then(Result::ok).unwrap_or_default();
@@ -111,15 +111,15 @@ impl LogCollector {
             let lines = timeout(POLL_TIMEOUT, self.host.look(&node.http, &path)).await.ok()?.ok()?;
             Some((node.id, serde_json::from_slice(&lines).ok()?))
         });
-        told.extend(join_all(others).await.into_iter().flatten());
-        told
+        lines_by_node.extend(join_all(others).await.into_iter().flatten());
+        lines_by_node
     }
 
     /// Appends the fetched lines and returns whether there were any.
-    fn append_lines(&mut self, told: Vec<(NodeId, Vec<LogLineJson>)>) -> bool {
+    fn append_lines(&mut self, lines_by_node: Vec<(NodeId, Vec<LogLineJson>)>) -> bool {
         let shares_its_log = self.shares_its_log();
         let mut new = Vec::new();
-        for (node, lines) in told {
+        for (node, lines) in lines_by_node {
             if let Some(last) = lines.last() {
                 self.read.insert(node, last.number);
             }
@@ -166,11 +166,15 @@ mod tests {
                 text: text.to_owned(),
             });
         }
-        let told = |after| log_lines_after(&log, after).into_iter().map(|line| line.text).collect::<Vec<_>>();
+        let lines_after =
+            |after| log_lines_after(&log, after).into_iter().map(|line| line.text).collect::<Vec<_>>();
         let all = ["test: one", "test: two", "test: three"];
         let first = log_lines_after(&log, 0)[0].number;
-        assert_eq!((told(first + 1), told(first + 2)), (vec![all[2].to_owned()], vec![]));
-        assert_eq!((told(first + 70), told(first - 1)), (all.map(str::to_owned).into(), told(0)));
+        assert_eq!((lines_after(first + 1), lines_after(first + 2)), (vec![all[2].to_owned()], vec![]));
+        assert_eq!(
+            (lines_after(first + 70), lines_after(first - 1)),
+            (all.map(str::to_owned).into(), lines_after(0))
+        );
         assert_eq!("WARN".parse::<Level>().ok(), Some(Level::WARN));
     }
 }

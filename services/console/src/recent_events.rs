@@ -52,11 +52,11 @@ impl RecentClusterEvents {
             .answering
             .iter()
             .filter(|(node, answers)| before.get(node).is_some_and(|was| was != *answers));
-        let tell = |(node, answers): (&NodeId, &bool)| match answers {
+        let to_event = |(node, answers): (&NodeId, &bool)| match answers {
             true => format!("Node {} answers again.", node.0),
             false => format!("Node {} does not answer any more.", node.0),
         };
-        changed.map(tell).collect()
+        changed.map(to_event).collect()
     }
 
     fn detect_elections(&mut self, fleet: &ClusterView) -> Vec<String> {
@@ -114,8 +114,11 @@ mod tests {
             || three_node_view([None, Some(test_replica_status(Role::Leader, 5, 2, true)), follower()]);
         moments.record_changes(3, &elected());
         moments.record_changes(4, &elected());
-        let told: Vec<(u64, &str)> =
+        let reported: Vec<(u64, &str)> =
             moments.newest_first().map(|moment| (moment.at_ms, moment.text.as_str())).collect();
-        assert_eq!(told, [(3, "Node 2 leads group 1, in term 5."), (2, "Node 1 does not answer any more.")]);
+        assert_eq!(
+            reported,
+            [(3, "Node 2 leads group 1, in term 5."), (2, "Node 1 does not answer any more.")]
+        );
     }
 }

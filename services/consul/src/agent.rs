@@ -72,7 +72,7 @@ fn aggregate_health(
 
 /// Maps the worst status to the HTTP status too, for load balancers; `None` is an unknown service.
 fn health_response(
-    asked: &ConsulQueryParams,
+    params: &ConsulQueryParams,
     headers: &HeaderMap,
     worst: Option<AggregatedHealthStatus>,
     body: Value,
@@ -83,7 +83,7 @@ fn health_response(
         Some(AggregatedHealthStatus::Checked(HealthStatus::Warning)) => StatusCode::TOO_MANY_REQUESTS,
         Some(_) => StatusCode::SERVICE_UNAVAILABLE,
     };
-    let wants_text = match asked.get("format").filter(|format| !format.is_empty()) {
+    let wants_text = match params.get("format").filter(|format| !format.is_empty()) {
         Some(format) => format == "text",
         None => headers.get(ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/plain")),
     };
@@ -100,7 +100,7 @@ async fn health_by_name(
     state: ConsulApiState,
     caller: CallerMachine,
     Path(name): Path<String>,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
     headers: HeaderMap,
 ) -> Result<Response, ConsulApiError> {
     let known = state.read_registry(RegistryQueryScope::Service(&name)).await?;
@@ -108,14 +108,14 @@ async fn health_by_name(
         .into_iter()
         .map(|program| aggregate_health(program, &known))
         .unzip();
-    Ok(health_response(&asked, &headers, statuses.into_iter().max(), rows.into()))
+    Ok(health_response(&params, &headers, statuses.into_iter().max(), rows.into()))
 }
 
 async fn health_by_id(
     state: ConsulApiState,
     caller: CallerMachine,
     Path(id): Path<String>,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
     headers: HeaderMap,
 ) -> Result<Response, ConsulApiError> {
     let mut found = None;
@@ -128,21 +128,21 @@ async fn health_by_id(
     let row = row.unwrap_or_else(
         || json!({"AggregatedStatus": HealthStatus::Critical, "Service": null, "Checks": null}),
     );
-    Ok(health_response(&asked, &headers, status, row))
+    Ok(health_response(&params, &headers, status, row))
 }
 
 /// The cluster's nodes, as serf would show them.
 async fn list_members(
     state: ConsulApiState,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<Json<Vec<Value>>, ConsulApiError> {
-    if asked.get("segment") != Some("_all") {
-        asked.reject_unsupported(&["segment"])?;
+    if params.get("segment") != Some("_all") {
+        params.reject_unsupported(&["segment"])?;
     }
     let known = state.read_registry(RegistryQueryScope::All).await?;
-    let suffix = if asked.is_flag_set("wan") { format!(".{DATACENTER}") } else { String::new() };
+    let suffix = if params.is_flag_set("wan") { format!(".{DATACENTER}") } else { String::new() };
     let nodes = state.host.nodes().await?;
-    Ok(Json(filter_rows(&asked, nodes.iter().map(|node| member_row(node, &known, &suffix)))?))
+    Ok(Json(filter_rows(&params, nodes.iter().map(|node| member_row(node, &known, &suffix)))?))
 }
 
 fn member_row(node: &TopologyNode, known: &RegistrySnapshot, suffix: &str) -> Value {

@@ -24,12 +24,12 @@ pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
         async move |state: ConsulApiState,
                     caller: CallerMachine,
                     Path(id): Path<String>,
-                    asked: ConsulQueryParams| {
+                    params: ConsulQueryParams| {
             report_check_status(
                 &state,
                 &caller,
                 &id,
-                CheckResult::new(status, asked.get("note").unwrap_or_default()),
+                CheckResult::new(status, params.get("note").unwrap_or_default()),
             )
             .await
         }
@@ -51,12 +51,12 @@ pub(crate) async fn set_maintenance(
     caller: &CallerMachine,
     place: &CheckOwner,
     id: &str,
-    asked: &ConsulQueryParams,
+    params: &ConsulQueryParams,
 ) -> Result<(), ConsulApiError> {
-    if asked.get("enable").is_none_or(str::is_empty) {
+    if params.get("enable").is_none_or(str::is_empty) {
         return Err(ConsulApiError::bad_request("Missing value for enable"));
     }
-    if !parse_bool_param(asked, "enable")? {
+    if !parse_bool_param(params, "enable")? {
         let is_removed = state.registry.remove_check(place.to_check_subject(), id).await?;
         // An earlier release may have stored it for all machines.
         if !is_removed
@@ -69,7 +69,7 @@ pub(crate) async fn set_maintenance(
     }
     let name = if place.service.is_some() { "Service Maintenance Mode" } else { "Node Maintenance Mode" };
     let reason =
-        asked.get("reason").filter(|reason| !reason.is_empty()).unwrap_or("Maintenance mode is enabled");
+        params.get("reason").filter(|reason| !reason.is_empty()).unwrap_or("Maintenance mode is enabled");
     let more = [("Name", name), ("Notes", reason), ("Type", "maintenance"), (CALLER, &caller.node)];
     let more = more.into_iter().map(|(name, value)| (name.to_owned(), json!(value))).collect();
     let (check, finding) = (
@@ -110,16 +110,16 @@ pub(crate) async fn remove_duplicate_checks(
 async fn node_maintenance(
     state: ConsulApiState,
     caller: CallerMachine,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<(), ConsulApiError> {
     let place = CheckOwner { service: None, from_instance: caller.node.clone() };
-    set_maintenance(&state, &caller, &place, NODE_MAINTENANCE, &asked).await
+    set_maintenance(&state, &caller, &place, NODE_MAINTENANCE, &params).await
 }
 
 async fn list_checks(
     state: ConsulApiState,
     caller: CallerMachine,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<Json<Value>, ConsulApiError> {
     let known = state.read_registry(RegistryQueryScope::All).await?;
     let of_services = visible_instances(&known.programs, &caller).into_iter().flat_map(instance_check_rows);
@@ -128,7 +128,7 @@ async fn list_checks(
         .map(|(_, id, checked)| check_row(NODE, id, None, checked));
     // Among checks with the same ID the last one wins, which is the one that the caller means.
     let rows = index_rows_by("CheckID", of_services.chain(of_node)).into_iter().map(|(_, row)| row);
-    Ok(Json(index_rows_by("CheckID", filter_rows(&asked, rows)?).into()))
+    Ok(Json(index_rows_by("CheckID", filter_rows(&params, rows)?).into()))
 }
 
 async fn register_check(

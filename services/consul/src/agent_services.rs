@@ -125,10 +125,10 @@ fn write_error_response(error: Error) -> ConsulApiError {
 async fn register_service(
     state: ConsulApiState,
     caller: CallerMachine,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
     body: Bytes,
 ) -> Result<(), ConsulApiError> {
-    let replaces_checks = parse_bool_param(&asked, "replace-existing-checks")?;
+    let replaces_checks = parse_bool_param(&params, "replace-existing-checks")?;
     let request = RegisterServiceRequest::parse(&body, &caller)?;
     let RegisterServiceRequest { service, id, checks, .. } = &request;
     let mut others = cached_services(&state.catalogue, &caller, id);
@@ -208,21 +208,21 @@ async fn service_maintenance(
     state: ConsulApiState,
     caller: CallerMachine,
     Path(id): Path<String>,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<(), ConsulApiError> {
     let place = CheckOwner::from_instance(&require_service(&state, &caller, &id).await?);
-    set_maintenance(&state, &caller, &place, &format!("{MAINTENANCE}{id}"), &asked).await
+    set_maintenance(&state, &caller, &place, &format!("{MAINTENANCE}{id}"), &params).await
 }
 
 async fn list_services(
     state: ConsulApiState,
     caller: CallerMachine,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<Json<Value>, ConsulApiError> {
     let known = state.read_registry(RegistryQueryScope::All).await?;
     let rows =
         index_rows_by("ID", visible_instances(&known.programs, &caller).into_iter().map(agent_service_row));
-    Ok(Json(json!(index_rows_by("ID", filter_rows(&asked, rows.into_iter().map(|(_, row)| row))?))))
+    Ok(Json(json!(index_rows_by("ID", filter_rows(&params, rows.into_iter().map(|(_, row)| row))?))))
 }
 
 /// One service. With `hash` the request blocks until the service's `ContentHash` differs.
@@ -230,15 +230,15 @@ async fn get_service(
     state: ConsulApiState,
     caller: CallerMachine,
     Path(id): Path<String>,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<Response, ConsulApiError> {
-    let deadline = Instant::now() + asked.wait_timeout()?;
+    let deadline = Instant::now() + params.wait_timeout()?;
     let (mut changes, mut cursor) = (state.catalogue.changes(), MirrorCursor::default());
     loop {
         let program = require_service(&state, &caller, &id).await?;
         let mut row = agent_service_row(&program);
         let hash = format!("{:x}", compute_index(&row, 0));
-        if asked.get("hash") != Some(&hash) || Instant::now() >= deadline {
+        if params.get("hash") != Some(&hash) || Instant::now() >= deadline {
             row["ContentHash"] = json!(hash);
             return Ok(([("x-consul-contenthash", hash)], Json(row)).into_response());
         }

@@ -39,45 +39,45 @@ async fn list_nodes(
     state: ConsulApiState,
     visitor: HttpPeer,
     caller: CallerMachine,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
-    let tell = |known: &RegistrySnapshot| {
+    let build_response = |known: &RegistrySnapshot| {
         let mut names: Vec<&str> = node_names(known)
-            .filter(|name| matches_node_meta(&asked, name, known) && !is_for_peer(&asked))
+            .filter(|name| matches_node_meta(&params, name, known) && !is_for_peer(&params))
             .collect();
-        names.sort_by_key(|name| near_node(&asked, &caller) != Some(name));
+        names.sort_by_key(|name| near_node(&params, &caller) != Some(name));
         Ok(json!(filter_rows(
-            &asked,
+            &params,
             names.into_iter().map(|name| node_row(name, known, visitor.local.ip()))
         )?))
     };
-    state.query_registry(&asked, RegistryQueryScope::All, tell).await
+    state.query_registry(&params, RegistryQueryScope::All, build_response).await
 }
 
 /// Lists every service with its tags, including the `consul` service of Consul's own servers.
 async fn list_services(
     state: ConsulApiState,
     visitor: HttpPeer,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
-    let tell = |known: &RegistrySnapshot| {
-        let programs = known.programs.iter().filter(|program| matches_query(&asked, program, known));
+    let build_response = |known: &RegistrySnapshot| {
+        let programs = known.programs.iter().filter(|program| matches_query(&params, program, known));
         let rows = programs.map(|program| catalog_service_row(program, known, visitor.local.ip()));
         let mut services = BTreeMap::<String, BTreeSet<String>>::new();
-        if asked.get("filter").is_none_or(str::is_empty)
-            && asked.get("node-meta").is_none()
-            && !is_for_peer(&asked)
+        if params.get("filter").is_none_or(str::is_empty)
+            && params.get("node-meta").is_none()
+            && !is_for_peer(&params)
         {
             services.insert("consul".to_owned(), BTreeSet::new());
         }
-        for row in filter_rows(&asked, rows)? {
+        for row in filter_rows(&params, rows)? {
             let name = row["ServiceName"].as_str().unwrap_or_default().to_owned();
             let tags = row["ServiceTags"].as_array().into_iter().flatten();
             services.entry(name).or_default().extend(tags.filter_map(Value::as_str).map(str::to_owned));
         }
         Ok(json!(services))
     };
-    state.query_registry(&asked, RegistryQueryScope::All, tell).await
+    state.query_registry(&params, RegistryQueryScope::All, build_response).await
 }
 
 async fn list_service_instances(
@@ -85,53 +85,53 @@ async fn list_service_instances(
     visitor: HttpPeer,
     caller: CallerMachine,
     Path(service): Path<String>,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
     let row = |program: &InstanceWithHealth, known: &RegistrySnapshot| {
         vec![catalog_service_row(program, known, visitor.local.ip())]
     };
-    query_service_instances(&state, (&asked, &caller), &service, row).await
+    query_service_instances(&state, (&params, &caller), &service, row).await
 }
 
 /// A node and its services; `None` if the node is unknown.
 fn node_with_services(
-    asked: &ConsulQueryParams,
+    params: &ConsulQueryParams,
     name: &str,
     known: &RegistrySnapshot,
     here: IpAddr,
 ) -> Result<Option<(Value, Vec<Value>)>, ConsulApiError> {
-    let Some(name) = find_node_name(known, name).filter(|_| !is_for_peer(asked)) else { return Ok(None) };
+    let Some(name) = find_node_name(known, name).filter(|_| !is_for_peer(params)) else { return Ok(None) };
     let programs =
         known.programs.iter().filter(|program| consul_node_name(program) == name).map(agent_service_row);
-    Ok(Some((node_row(name, known, here), filter_rows(asked, programs)?)))
+    Ok(Some((node_row(name, known, here), filter_rows(params, programs)?)))
 }
 
 async fn get_node(
     state: ConsulApiState,
     visitor: HttpPeer,
     Path(name): Path<String>,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
-    let tell = |known: &RegistrySnapshot| {
-        let shown = node_with_services(&asked, &name, known, visitor.local.ip())?;
+    let build_response = |known: &RegistrySnapshot| {
+        let shown = node_with_services(&params, &name, known, visitor.local.ip())?;
         Ok(shown.map_or(
             Value::Null,
             |(node, services)| json!({"Node": node, "Services": index_rows_by("ID", services)}),
         ))
     };
-    state.query_registry(&asked, RegistryQueryScope::All, tell).await
+    state.query_registry(&params, RegistryQueryScope::All, build_response).await
 }
 
 async fn list_node_services(
     state: ConsulApiState,
     visitor: HttpPeer,
     Path(name): Path<String>,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
-    let tell = |known: &RegistrySnapshot| {
-        let shown = node_with_services(&asked, &name, known, visitor.local.ip())?;
+    let build_response = |known: &RegistrySnapshot| {
+        let shown = node_with_services(&params, &name, known, visitor.local.ip())?;
         let (node, services) = shown.unzip();
         Ok(json!({"Node": node, "Services": services}))
     };
-    state.query_registry(&asked, RegistryQueryScope::All, tell).await
+    state.query_registry(&params, RegistryQueryScope::All, build_response).await
 }

@@ -18,17 +18,17 @@ const TENANCY: [(&str, &str, &str); 2] =
 /// Rejects parameters that no route supports, and applies `cached` and `pretty` to the response. Extracting [`ConsulQueryParams`] checks
 /// `dc`.
 pub(crate) async fn apply_common_params(
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
     request: Request,
     next: Next,
 ) -> Result<Response, ConsulApiError> {
-    validate_common_params(&asked, request.headers())?;
+    validate_common_params(&params, request.headers())?;
     let mut response = next.run(request).await;
-    if asked.is_flag_set("cached") {
+    if params.is_flag_set("cached") {
         // There is no cache, so every answer also meets the request's `Cache-Control`.
         response.headers_mut().insert("x-cache", HeaderValue::from_static("MISS"));
     }
-    if asked.is_flag_set("pretty") { pretty_print_response(response).await } else { Ok(response) }
+    if params.is_flag_set("pretty") { pretty_print_response(response).await } else { Ok(response) }
 }
 
 /// Takes `Namespace` and `Partition` from a body, and refuses any but the default.
@@ -41,22 +41,22 @@ pub(crate) fn take_tenancy(fields: &mut JsonBodyFields) -> Result<(), ConsulApiE
     Ok(())
 }
 
-fn validate_common_params(asked: &ConsulQueryParams, headers: &HeaderMap) -> Result<(), ConsulApiError> {
+fn validate_common_params(params: &ConsulQueryParams, headers: &HeaderMap) -> Result<(), ConsulApiError> {
     for (parameter, header, _) in TENANCY {
         // The wildcard selects all that exist.
         let is_served = |name: &[u8]| is_default_tenant(name) || name == b"*";
-        if !asked.get_all(parameter).all(|name| is_served(name.as_bytes())) {
+        if !params.get_all(parameter).all(|name| is_served(name.as_bytes())) {
             return Err(ConsulApiError::unsupported("parameter", parameter));
         }
         if !headers.get_all(header).iter().all(|name| is_served(name.as_bytes())) {
             return Err(ConsulApiError::unsupported("header", header));
         }
     }
-    asked.reject_unsupported(&["sameness-group"])?;
-    asked.max_stale()?;
+    params.reject_unsupported(&["sameness-group"])?;
+    params.max_stale()?;
     match ["stale", "cached"]
         .into_iter()
-        .find(|mode| asked.is_flag_set(mode) && asked.is_flag_set("consistent"))
+        .find(|mode| params.is_flag_set(mode) && params.is_flag_set("consistent"))
     {
         Some(mode) => Err(ConsulApiError::bad_request(format!(
             "Cannot specify ?{mode} with ?consistent, conflicting semantics."

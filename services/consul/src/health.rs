@@ -26,18 +26,18 @@ pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
 /// Always an empty list: there is no service mesh.
 pub(crate) async fn empty_mesh_list(
     state: ConsulApiState,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
-    asked.filter_expression()?;
-    state.query_registry(&asked, RegistryQueryScope::Service("connect"), |_| Ok(json!([]))).await
+    params.filter_expression()?;
+    state.query_registry(&params, RegistryQueryScope::Service("connect"), |_| Ok(json!([]))).await
 }
 
 /// The rows that match the request's filter.
 pub(crate) fn filter_rows(
-    asked: &ConsulQueryParams,
+    params: &ConsulQueryParams,
     rows: impl Iterator<Item = Value>,
 ) -> Result<Vec<Value>, ConsulApiError> {
-    let filter = asked.filter_expression()?;
+    let filter = params.filter_expression()?;
     let mut wanted = Vec::new();
     for row in rows {
         let is_wanted = filter.as_ref().map_or(Ok(true), |filter| filter.evaluate(&row));
@@ -49,8 +49,8 @@ pub(crate) fn filter_rows(
 }
 
 /// A boolean parameter, spelled as Go reads it. Without a value it is true.
-pub(crate) fn parse_bool_param(asked: &ConsulQueryParams, name: &str) -> Result<bool, ConsulApiError> {
-    match asked.get(name) {
+pub(crate) fn parse_bool_param(params: &ConsulQueryParams, name: &str) -> Result<bool, ConsulApiError> {
+    match params.get(name) {
         Some("" | "1" | "t" | "T" | "true" | "True" | "TRUE") => Ok(true),
         None | Some("0" | "f" | "F" | "false" | "False" | "FALSE") => Ok(false),
         Some(value) => Err(ConsulApiError::bad_request(format!("Invalid value for {name}: {value:?}"))),
@@ -58,20 +58,20 @@ pub(crate) fn parse_bool_param(asked: &ConsulQueryParams, name: &str) -> Result<
 }
 
 /// Whether the request is about a peered cluster. There is none, so its lists are empty, as in Consul.
-pub(crate) fn is_for_peer(asked: &ConsulQueryParams) -> bool {
-    asked.get("peer").is_some_and(|peer| !peer.is_empty())
+pub(crate) fn is_for_peer(params: &ConsulQueryParams) -> bool {
+    params.get("peer").is_some_and(|peer| !peer.is_empty())
 }
 
 /// The node that `near` names. No round-trip times are measured, so its rows come first and the others keep their order.
-pub(crate) fn near_node<'a>(asked: &'a ConsulQueryParams, caller: &'a CallerMachine) -> Option<&'a str> {
-    asked.get("near").map(|near| if matches!(near, "_agent" | "_ip") { &caller.node } else { near })
+pub(crate) fn near_node<'a>(params: &'a ConsulQueryParams, caller: &'a CallerMachine) -> Option<&'a str> {
+    params.get("near").map(|near| if matches!(near, "_agent" | "_ip") { &caller.node } else { near })
 }
 
 /// Responds with `rows_of` for each instance of `service` that the request's parameters select. As in Consul, the name is
 /// case-insensitive.
 pub(crate) async fn query_service_instances(
     state: &ConsulApiState,
-    (asked, caller): (&ConsulQueryParams, &CallerMachine),
+    (params, caller): (&ConsulQueryParams, &CallerMachine),
     service: &str,
     rows_of: impl Fn(&InstanceWithHealth, &RegistrySnapshot) -> Vec<Value>,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
@@ -80,36 +80,36 @@ pub(crate) async fn query_service_instances(
         if has_other_spelling { RegistryQueryScope::All } else { RegistryQueryScope::Service(service) },
         service.to_lowercase(),
     );
-    let tell = |known: &RegistrySnapshot| {
+    let build_response = |known: &RegistrySnapshot| {
         let named = known.programs.iter().filter(|program| program.instance.service.to_lowercase() == name);
         let mut programs: Vec<&InstanceWithHealth> =
-            named.filter(|program| matches_query(asked, program, known)).collect();
-        if let Some(near) = near_node(asked, caller) {
+            named.filter(|program| matches_query(params, program, known)).collect();
+        if let Some(near) = near_node(params, caller) {
             programs.sort_by_cached_key(|program| {
                 (program.machine_name() != near, consul_node_name(program) != near)
             });
         }
-        Ok(json!(filter_rows(asked, programs.into_iter().flat_map(|program| rows_of(program, known)))?))
+        Ok(json!(filter_rows(params, programs.into_iter().flat_map(|program| rows_of(program, known)))?))
     };
-    state.query_registry(asked, of, tell).await
+    state.query_registry(params, of, build_response).await
 }
 
 /// Whether an instance has all requested tags and node metadata, and the request is for this cluster.
 pub(crate) fn matches_query(
-    asked: &ConsulQueryParams,
+    params: &ConsulQueryParams,
     program: &InstanceWithHealth,
     known: &RegistrySnapshot,
 ) -> bool {
     let tags = &program.instance.registration.tags;
     let has_tag = |wanted: &str| tags.iter().any(|tag| tag.to_lowercase() == wanted.to_lowercase());
-    asked.get_all("tag").filter(|tag| !tag.is_empty()).all(has_tag)
-        && matches_node_meta(asked, consul_node_name(program), known)
-        && !is_for_peer(asked)
+    params.get_all("tag").filter(|tag| !tag.is_empty()).all(has_tag)
+        && matches_node_meta(params, consul_node_name(program), known)
+        && !is_for_peer(params)
 }
 
 /// Whether a node has the requested metadata.
-pub(crate) fn matches_node_meta(asked: &ConsulQueryParams, node: &str, known: &RegistrySnapshot) -> bool {
-    asked.get_all("node-meta").all(|wanted| {
+pub(crate) fn matches_node_meta(params: &ConsulQueryParams, node: &str, known: &RegistrySnapshot) -> bool {
+    params.get_all("node-meta").all(|wanted| {
         let (name, value) = wanted.split_once(':').unwrap_or((wanted, ""));
         let meta = known.machines.get(node).and_then(|machine| machine.more.get("Meta"));
         meta.is_some_and(|meta| meta[name] == value)
@@ -121,9 +121,9 @@ async fn service_health(
     visitor: HttpPeer,
     caller: CallerMachine,
     Path(service): Path<String>,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
-    let only_passing = parse_bool_param(&asked, "passing")?;
+    let only_passing = parse_bool_param(&params, "passing")?;
     let entry = |program: &InstanceWithHealth, known: &RegistrySnapshot| {
         if only_passing && program.health != HealthStatus::Passing {
             return Vec::new();
@@ -133,16 +133,16 @@ async fn service_health(
         let at = node_row(consul_node_name(program), known, visitor.local.ip());
         vec![json!({"Node": at, "Service": agent_service_row(program), "Checks": checks})]
     };
-    query_service_instances(&state, (&asked, &caller), &service, entry).await
+    query_service_instances(&state, (&params, &caller), &service, entry).await
 }
 
 async fn list_service_checks(
     state: ConsulApiState,
     caller: CallerMachine,
     Path(service): Path<String>,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
-    query_service_instances(&state, (&asked, &caller), &service, |program, _| {
+    query_service_instances(&state, (&params, &caller), &service, |program, _| {
         instance_check_rows(program).collect()
     })
     .await
@@ -150,11 +150,11 @@ async fn list_service_checks(
 
 /// The checks of the nodes that `is_meant` accepts, and of their services.
 fn checks_on_nodes(
-    asked: &ConsulQueryParams,
+    params: &ConsulQueryParams,
     known: &RegistrySnapshot,
     is_meant: impl Fn(&str) -> bool,
 ) -> Vec<Value> {
-    if is_for_peer(asked) {
+    if is_for_peer(params) {
         return Vec::new();
     }
     let of_nodes =
@@ -167,36 +167,36 @@ async fn list_checks_in_state(
     state: ConsulApiState,
     caller: CallerMachine,
     Path(status): Path<String>,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
     if !matches!(status.as_str(), "any" | "passing" | "warning" | "critical" | "unknown" | "maintenance") {
         return Err(ConsulApiError::bad_request(format!("no state of a check: {status}")));
     }
-    let tell = |known: &RegistrySnapshot| {
-        let mut rows = checks_on_nodes(&asked, known, |node| matches_node_meta(&asked, node, known));
+    let build_response = |known: &RegistrySnapshot| {
+        let mut rows = checks_on_nodes(&params, known, |node| matches_node_meta(&params, node, known));
         rows.retain(|check| status == "any" || check["Status"] == status.as_str());
-        if let Some(near) = near_node(&asked, &caller) {
+        if let Some(near) = near_node(&params, &caller) {
             rows.sort_by_key(|check| check["Node"] != near);
         }
-        Ok(json!(filter_rows(&asked, rows.into_iter())?))
+        Ok(json!(filter_rows(&params, rows.into_iter())?))
     };
-    state.query_registry(&asked, RegistryQueryScope::All, tell).await
+    state.query_registry(&params, RegistryQueryScope::All, build_response).await
 }
 
 async fn list_node_checks(
     state: ConsulApiState,
     caller: CallerMachine,
     Path(name): Path<String>,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
-    let tell = |known: &RegistrySnapshot| {
+    let build_response = |known: &RegistrySnapshot| {
         let name = find_node_name(known, &name);
-        let mut rows = checks_on_nodes(&asked, known, |node| Some(node) == name);
+        let mut rows = checks_on_nodes(&params, known, |node| Some(node) == name);
         // To each caller, the agent's node is its own machine.
-        if name == Some(NODE) && caller.node != NODE && !is_for_peer(&asked) {
+        if name == Some(NODE) && caller.node != NODE && !is_for_peer(&params) {
             rows.extend(machine_check_rows(NODE, &caller.node, known));
         }
-        Ok(json!(filter_rows(&asked, rows.into_iter())?))
+        Ok(json!(filter_rows(&params, rows.into_iter())?))
     };
-    state.query_registry(&asked, RegistryQueryScope::All, tell).await
+    state.query_registry(&params, RegistryQueryScope::All, build_response).await
 }

@@ -74,10 +74,10 @@ async fn read_with_consistency(
     keys: &Client,
     key: &str,
     below: bool,
-    asked: &ConsulQueryParams,
+    params: &ConsulQueryParams,
 ) -> Result<KvReadResult, ConsulApiError> {
-    let lag_ms_max = asked.max_stale()?.map(duration_to_ms);
-    if asked.is_flag_set("consistent") || !(asked.is_flag_set("stale") || lag_ms_max.is_some()) {
+    let lag_ms_max = params.max_stale()?.map(duration_to_ms);
+    if params.is_flag_set("consistent") || !(params.is_flag_set("stale") || lag_ms_max.is_some()) {
         return read_entries(keys, key, below).await;
     }
     if let Ok(Ok(found)) = timeout(LEADER_WAIT_MAX, read_entries(keys, key, below)).await {
@@ -87,27 +87,27 @@ async fn read_with_consistency(
     Ok(KvReadResult { has_leader: false, ..found })
 }
 
-async fn get_all_keys(state: ConsulApiState, asked: ConsulQueryParams) -> Result<Response, ConsulApiError> {
-    get_key(state, Path(String::new()), asked).await
+async fn get_all_keys(state: ConsulApiState, params: ConsulQueryParams) -> Result<Response, ConsulApiError> {
+    get_key(state, Path(String::new()), params).await
 }
 
 async fn get_key(
     state: ConsulApiState,
     Path(key): Path<String>,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<Response, ConsulApiError> {
-    asked.reject_unsupported(&["filter", "peer"])?;
-    let below = asked.is_flag_set("recurse") || asked.get("keys").is_some();
+    params.reject_unsupported(&["filter", "peer"])?;
+    let below = params.is_flag_set("recurse") || params.get("keys").is_some();
     if key.is_empty() && !below {
         return Err(missing_key_error());
     }
     let (keys, scope) = (state.kv_client(), if below { KeyMatchScope::Prefix } else { KeyMatchScope::Key });
-    let found = match asked.blocking_query()? {
-        None => read_with_consistency(&keys, &key, below, &asked).await?,
+    let found = match params.blocking_query()? {
+        None => read_with_consistency(&keys, &key, below, &params).await?,
         Some(waiting) => {
             let mut subscription = state.waiters.subscribe_to_keys(scope, &storage_key(&key));
             loop {
-                let found = read_with_consistency(&keys, &key, below, &asked).await?;
+                let found = read_with_consistency(&keys, &key, below, &params).await?;
                 if found.index > waiting.index
                     || timeout_at(waiting.deadline, subscription.wait_for_change()).await.is_err()
                 {
@@ -116,20 +116,24 @@ async fn get_key(
             }
         }
     };
-    Ok((index_headers(found.index, found.has_leader), kv_response_body(found.entries, &key, &asked))
+    Ok((index_headers(found.index, found.has_leader), kv_response_body(found.entries, &key, &params))
         .into_response())
 }
 
-fn kv_response_body(entries: Vec<(String, ConsulKvEntry)>, key: &str, asked: &ConsulQueryParams) -> Response {
-    if asked.get("keys").is_some() && (key.is_empty() || !entries.is_empty()) {
+fn kv_response_body(
+    entries: Vec<(String, ConsulKvEntry)>,
+    key: &str,
+    params: &ConsulQueryParams,
+) -> Response {
+    if params.get("keys").is_some() && (key.is_empty() || !entries.is_empty()) {
         // Consul also accepts an old misspelling of the parameter.
-        let separator = asked.get("separator").or(asked.get("seperator")).unwrap_or_default();
+        let separator = params.get("separator").or(params.get("seperator")).unwrap_or_default();
         return Json(fold_at_separator(entries.iter().map(|(name, _)| name.as_str()), key, separator))
             .into_response();
     }
     match entries.first() {
         None => StatusCode::NOT_FOUND.into_response(),
-        Some((_, entry)) if asked.is_flag_set("raw") && !asked.is_flag_set("recurse") => {
+        Some((_, entry)) if params.is_flag_set("raw") && !params.is_flag_set("recurse") => {
             // Prevent browsers from executing the value as a page.
             let headers = [
                 (CONTENT_TYPE, "text/plain; charset=utf-8"),
@@ -162,11 +166,11 @@ fn fold_at_separator<'a>(
 async fn put_key(
     state: ConsulApiState,
     Path(key): Path<String>,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
     value: Bytes,
 ) -> Result<Json<bool>, ConsulApiError> {
-    let cas = asked.number_param("cas")?;
-    let (verb, session) = match (cas, asked.get("acquire"), asked.get("release")) {
+    let cas = params.number_param("cas")?;
+    let (verb, session) = match (cas, params.get("acquire"), params.get("release")) {
         (None, None, None) => (KvVerb::Set, ""),
         (Some(_), None, None) => (KvVerb::Cas, ""),
         (None, Some(session), None) => (KvVerb::Lock, session),
@@ -177,7 +181,7 @@ async fn put_key(
             ));
         }
     };
-    let (flags, index) = (asked.number_or_zero("flags")?, cas.unwrap_or_default());
+    let (flags, index) = (params.number_or_zero("flags")?, cas.unwrap_or_default());
     execute_single_op(&state, KvOperation { verb, key, value, flags, index, session: session.to_owned() })
         .await
 }
@@ -200,19 +204,19 @@ fn missing_key_error() -> ConsulApiError {
 
 async fn delete_all_keys(
     state: ConsulApiState,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<Json<bool>, ConsulApiError> {
-    delete_key(state, Path(String::new()), asked).await
+    delete_key(state, Path(String::new()), params).await
 }
 
 async fn delete_key(
     state: ConsulApiState,
     Path(key): Path<String>,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<Json<bool>, ConsulApiError> {
-    asked.reject_unsupported(&["filter"])?;
-    let (keys, cas) = (state.kv_client(), asked.number_param("cas")?);
-    if asked.is_flag_set("recurse") {
+    params.reject_unsupported(&["filter"])?;
+    let (keys, cas) = (state.kv_client(), params.number_param("cas")?);
+    if params.is_flag_set("recurse") {
         if cas.is_some() {
             return Err(ConsulApiError::bad_request("Conflicting flags: use one of cas and recurse"));
         }

@@ -75,8 +75,8 @@ impl Service for Consul {
 
     fn settings(&self) -> Settings {
         let mut settings = Settings::listening("127.0.0.1:8500");
-        if let Some(doors) = &mut settings.doors {
-            doors.idle_timeout_ms = IDLE_MS_MAX;
+        if let Some(listener_settings) = &mut settings.doors {
+            listener_settings.idle_timeout_ms = IDLE_MS_MAX;
         }
         settings
     }

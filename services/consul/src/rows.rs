@@ -78,8 +78,8 @@ fn passthrough_fields(program: &InstanceWithHealth) -> Map<String, Value> {
     .into_iter()
     .map(|(name, value)| (name.to_owned(), value))
     .collect();
-    let said = program.more.iter().filter(|(name, _)| PASSTHROUGH_FIELDS.contains(&name.as_str()));
-    fields.extend(said.map(|(name, value)| (name.clone(), value.clone())));
+    let passthrough = program.more.iter().filter(|(name, _)| PASSTHROUGH_FIELDS.contains(&name.as_str()));
+    fields.extend(passthrough.map(|(name, value)| (name.clone(), value.clone())));
     fields
 }
 
@@ -124,16 +124,16 @@ pub(crate) fn catalog_service_row(
 /// A node's JSON object. `here` is the address at which the caller reached the cluster.
 pub(crate) fn node_row(name: &str, known: &RegistrySnapshot, here: IpAddr) -> Value {
     let more = known.machines.get(name).map(|machine| &machine.more);
-    let said = |field: &str| more.and_then(|more| more.get(field)).cloned();
+    let extra_field = |field: &str| more.and_then(|more| more.get(field)).cloned();
     let address = match name {
         NODE => json!(here),
-        _ => said("Address").unwrap_or_else(|| json!(machine_host(name).unwrap_or_default())),
+        _ => extra_field("Address").unwrap_or_else(|| json!(machine_host(name).unwrap_or_default())),
     };
-    let tagged = said("TaggedAddresses").unwrap_or_else(|| json!({"lan": address, "wan": address}));
+    let tagged = extra_field("TaggedAddresses").unwrap_or_else(|| json!({"lan": address, "wan": address}));
     json!({
-        "ID": said("ID").unwrap_or_else(|| json!(uuid_from_name(name))), "Node": name, "Address": address,
-        "Datacenter": DATACENTER, "TaggedAddresses": tagged, "Meta": said("Meta").unwrap_or_else(|| json!({})),
-        "Locality": said("Locality"), "CreateIndex": 1, "ModifyIndex": 1,
+        "ID": extra_field("ID").unwrap_or_else(|| json!(uuid_from_name(name))), "Node": name, "Address": address,
+        "Datacenter": DATACENTER, "TaggedAddresses": tagged, "Meta": extra_field("Meta").unwrap_or_else(|| json!({})),
+        "Locality": extra_field("Locality"), "CreateIndex": 1, "ModifyIndex": 1,
     })
 }
 
@@ -158,23 +158,23 @@ pub(crate) fn check_row(
     program: Option<&InstanceWithHealth>,
     checked: &CheckWithResult,
 ) -> Value {
-    let said = |field: &str| checked.more.get(field).cloned();
+    let extra_field = |field: &str| checked.more.get(field).cloned();
     let time = |field: &str, time_ms: u64| {
-        said(field).unwrap_or_else(|| {
+        extra_field(field).unwrap_or_else(|| {
             json!(checked.check.ttl_ms.map_or_else(|| format_go_duration(time_ms), |_| String::new()))
         })
     };
     let service = program.map(|program| (consul_service_id(program), &program.instance));
     json!({
-        "Node": node, "CheckID": id, "Name": said("Name").unwrap_or_else(|| json!(id)),
-        "Status": checked.finding.status, "Notes": said("Notes").unwrap_or_else(|| json!("")),
+        "Node": node, "CheckID": id, "Name": extra_field("Name").unwrap_or_else(|| json!(id)),
+        "Status": checked.finding.status, "Notes": extra_field("Notes").unwrap_or_else(|| json!("")),
         "Output": checked.finding.output,
         "ServiceID": service.map_or("", |(id, _)| id),
         "ServiceName": service.map_or("", |(_, instance)| &instance.service),
         "ServiceTags": program.map_or_else(|| json!([]), service_tags),
-        "Type": said("Type").unwrap_or_else(|| json!(check_type_name(&checked.check))),
+        "Type": extra_field("Type").unwrap_or_else(|| json!(check_type_name(&checked.check))),
         "Interval": time("Interval", checked.check.interval_ms), "Timeout": time("Timeout", checked.check.timeout_ms),
-        "ExposedPort": 0, "Definition": said("Definition").unwrap_or_else(|| json!({})),
+        "ExposedPort": 0, "Definition": extra_field("Definition").unwrap_or_else(|| json!({})),
         "CreateIndex": 1, "ModifyIndex": 1,
     })
 }

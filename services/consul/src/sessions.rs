@@ -102,12 +102,12 @@ async fn renew_session(state: ConsulApiState, Path(id): Path<String>) -> Result<
 /// Runs a possibly blocking query for the matching sessions, among all or only the one with `id`.
 async fn query_sessions(
     state: &ConsulApiState,
-    asked: &ConsulQueryParams,
+    params: &ConsulQueryParams,
     id: Option<&str>,
     is_meant: impl Fn(&SessionRecord) -> bool,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
-    asked.reject_unsupported(&["filter", "peer"])?;
-    let (keys, waits) = (state.kv_client(), asked.blocking_query()?);
+    params.reject_unsupported(&["filter", "peer"])?;
+    let (keys, waits) = (state.kv_client(), params.blocking_query()?);
     let mut subscription = match id {
         Some(id) => state.waiters.subscribe_to_keys(KeyMatchScope::Key, &session_key(id)),
         None => state.waiters.subscribe_to_keys(KeyMatchScope::Prefix, SESSIONS),
@@ -139,24 +139,24 @@ async fn query_sessions(
 async fn session_info(
     state: ConsulApiState,
     Path(id): Path<String>,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
-    query_sessions(&state, &asked, Some(&id), |_| true).await
+    query_sessions(&state, &params, Some(&id), |_| true).await
 }
 
 async fn list_node_sessions(
     state: ConsulApiState,
     Path(node): Path<String>,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
-    query_sessions(&state, &asked, None, |session| session.node.eq_ignore_ascii_case(&node)).await
+    query_sessions(&state, &params, None, |session| session.node.eq_ignore_ascii_case(&node)).await
 }
 
 async fn list_sessions(
     state: ConsulApiState,
-    asked: ConsulQueryParams,
+    params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
-    query_sessions(&state, &asked, None, |_| true).await
+    query_sessions(&state, &params, None, |_| true).await
 }
 
 /// Ends a session and releases its keys.

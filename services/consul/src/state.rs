@@ -119,19 +119,19 @@ impl ConsulApiState {
     /// last response.
     pub(crate) async fn query_registry(
         &self,
-        asked: &ConsulQueryParams,
+        params: &ConsulQueryParams,
         of: RegistryQueryScope<'_>,
-        tell: impl Fn(&RegistrySnapshot) -> Result<Value, ConsulApiError>,
+        build_response: impl Fn(&RegistrySnapshot) -> Result<Value, ConsulApiError>,
     ) -> Result<BlockingQueryResponse, ConsulApiError> {
-        let waits = asked.blocking_query()?;
+        let waits = params.blocking_query()?;
         // The catalogue does not know its lag, so a query that bounds the lag must read from the cluster.
         let is_stale =
-            asked.is_flag_set("stale") && asked.max_stale()?.is_none() && self.catalogue.is_known();
+            params.is_flag_set("stale") && params.max_stale()?.is_none() && self.catalogue.is_known();
         let (mut changes, mut cursor) = (self.catalogue.changes(), MirrorCursor::default());
         loop {
             let count = *changes.borrow_and_update();
             let known = if is_stale { self.cached_registry(of)? } else { self.read_registry(of).await? };
-            let value = tell(&known)?;
+            let value = build_response(&known)?;
             let Some(waiting) = waits.filter(|waiting| waiting.has_seen(&value)) else {
                 return Ok(BlockingQueryResponse {
                     index: compute_index(&value, next_change_count(waits, count)),
@@ -150,7 +150,7 @@ impl ConsulApiState {
                     continue;
                 }
                 // Read from the cluster only if the cache suggests a different response.
-                if tell(&self.cached_registry(of)?)? != value {
+                if build_response(&self.cached_registry(of)?)? != value {
                     break;
                 }
             }

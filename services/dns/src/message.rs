@@ -85,8 +85,8 @@ fn response_edns(query: &Edns) -> Edns {
 /// Resolves `query` from the registry and adds the records to `answer`.
 async fn resolve_query(zone: &ZoneRegistryCache, query: &Query, answer: &mut Message) -> ResponseCode {
     let (name, kind) = (query.name(), query.query_type());
-    let asked = ParsedQueryName::parse(name, kind);
-    match asked {
+    let parsed_name = ParsedQueryName::parse(name, kind);
+    match parsed_name {
         ParsedQueryName::OutOfZone => return ResponseCode::Refused,
         _ if matches!(kind, RecordType::AXFR | RecordType::IXFR) => return ResponseCode::NotImp,
         ParsedQueryName::Service { .. } | ParsedQueryName::Node(_) | ParsedQueryName::Reverse(_)
@@ -101,7 +101,7 @@ async fn resolve_query(zone: &ZoneRegistryCache, query: &Query, answer: &mut Mes
     let code = if records.is_some() { ResponseCode::NoError } else { ResponseCode::NXDomain };
     let ResponseRecords { answers, additionals: beside } = records.unwrap_or_default();
     // A resolver rejects the domain's SOA record in an answer for a reverse name.
-    if answers.is_empty() && !matches!(asked, ParsedQueryName::Reverse(_)) {
+    if answers.is_empty() && !matches!(parsed_name, ParsedQueryName::Reverse(_)) {
         answer.add_authority(soa_record());
     }
     answer.metadata.authoritative = true;

@@ -103,8 +103,8 @@ impl ConnectionAuth {
 
     /// Authenticates with an `auth` line.
     pub(crate) fn authenticate_line(&self, line: Option<&str>) -> Result<(), Error> {
-        let said = line.and_then(|line| line.trim().split_once(' '));
-        match said.filter(|(word, _)| word.eq_ignore_ascii_case("auth")) {
+        let parts = line.and_then(|line| line.trim().split_once(' '));
+        match parts.filter(|(word, _)| word.eq_ignore_ascii_case("auth")) {
             Some((_, token)) => self.show(token.trim()),
             None => Err(Error::new(Code::Unauthorized, "say first who you are: auth fl_name_…")),
         }

@@ -111,9 +111,9 @@ impl Command {
     pub fn run_alone(
         &self,
         words: &[String],
-        tell: LinePrinter,
+        printer: LinePrinter,
     ) -> Option<BoxFuture<'static, Result<String, Failure>>> {
-        (self.alone)(words, tell)
+        (self.alone)(words, printer)
     }
 
     /// Runs the command and returns the text to print.

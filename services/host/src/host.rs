@@ -213,13 +213,15 @@ impl Host {
     }
 
     /// Whether the settings give this listener its own address; for services with optional listeners.
-    pub fn names_door(&self, door: &str) -> bool {
-        self.listener_settings().is_some_and(|doors| doors.addresses().any(|(of, _)| of == Some(door)))
+    pub fn names_door(&self, listener_name: &str) -> bool {
+        self.listener_settings().is_some_and(|listener_settings| {
+            listener_settings.addresses().any(|(of, _)| of == Some(listener_name))
+        })
     }
 
     /// A listener's configured address.
-    pub fn door_address(&self, door: &str) -> Option<&str> {
-        self.listener_settings()?.address(door)
+    pub fn door_address(&self, listener_name: &str) -> Option<&str> {
+        self.listener_settings()?.address(listener_name)
     }
 
     /// The value of type `T` that this node's services share, created on first use.

@@ -73,8 +73,8 @@ impl Listener {
     /// As [`http`](Self::http), with a summary and a link for each route in `/openapi.json`.
     pub fn documented_http(name: &'static str, needs: Right, routes: ListenerRoutes<()>) -> Self {
         let router = routes.router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX));
-        let door = Arc::new(HttpListenerState { router, requests: OnceLock::new() });
-        Self::tcp(name, needs, move |host, connection| serve_http_connection(host, connection, door.clone()))
+        let state = Arc::new(HttpListenerState { router, requests: OnceLock::new() });
+        Self::tcp(name, needs, move |host, connection| serve_http_connection(host, connection, state.clone()))
             .with_request_auth(routes.docs)
     }
 }
@@ -140,24 +140,24 @@ impl HttpListenerState {
 async fn serve_http_connection(
     host: Host,
     connection: Connection,
-    door: Arc<HttpListenerState>,
+    state: Arc<HttpListenerState>,
 ) -> Result<(), Failure> {
     let pass = connection.pass();
     let visitor =
         HttpPeer { peer: connection.peer(), local: connection.local()?, caller: connection.caller() };
-    let patience = host
-        .listener_settings()
-        .map_or(Duration::MAX, |doors| Duration::from_millis(doors.message_timeout_ms));
+    let header_timeout = host.listener_settings().map_or(Duration::MAX, |listener_settings| {
+        Duration::from_millis(listener_settings.message_timeout_ms)
+    });
     let answer = service_fn(|request: Request<Incoming>| {
-        let (host, door, visitor, pass) = (host.clone(), door.clone(), visitor.clone(), pass.clone());
-        async move { Ok::<Response, Infallible>(handle_traced(&host, &door, (visitor, pass), request).await) }
+        let (host, state, visitor, pass) = (host.clone(), state.clone(), visitor.clone(), pass.clone());
+        async move { Ok::<Response, Infallible>(handle_traced(&host, &state, (visitor, pass), request).await) }
     });
     let mut server = http1::Builder::new();
     // At shutdown the service stops reading and finishes requests in flight.
     server
         .half_close(true)
         .timer(TokioTimer::new())
-        .header_read_timeout(patience)
+        .header_read_timeout(header_timeout)
         .max_buf_size(HEAD_BYTES_MAX);
     Ok(server.serve_connection(TokioIo::new(connection), answer).with_upgrades().await?)
 }
@@ -171,22 +171,23 @@ fn plain_text_error(error: Error) -> (StatusCode, String) {
 /// Answers a request, in its caller's trace where it has one.
 async fn handle_traced(
     host: &Host,
-    door: &HttpListenerState,
+    state: &HttpListenerState,
     who: (HttpPeer, ConnectionAuth),
     request: Request<Incoming>,
 ) -> Response {
     let header = |name| request.headers().get_all(name).iter().map(HeaderValue::as_bytes);
     let span = host.tracer().request(request.method().as_str(), Instant::now, header);
-    let Some(mut span) = span else { return handle_request(host, door, who, request).await };
+    let Some(mut span) = span else { return handle_request(host, state, who, request).await };
     span.set("flotilla.service", host.name());
-    let response = traces::with_trace_context(span.context(), handle_request(host, door, who, request)).await;
+    let response =
+        traces::with_trace_context(span.context(), handle_request(host, state, who, request)).await;
     span.answered(None::<&str>, response.status().as_u16());
     response
 }
 
 async fn handle_request(
     host: &Host,
-    door: &HttpListenerState,
+    state: &HttpListenerState,
     (mut visitor, pass): (HttpPeer, ConnectionAuth),
     request: Request<Incoming>,
 ) -> Response {
@@ -200,7 +201,7 @@ async fn handle_request(
         Ok(caller) => caller,
         Err(error) => return reject_and_close(plain_text_error(error)),
     };
-    let _permit = match door.count_request(host, &visitor.caller) {
+    let _permit = match state.count_request(host, &visitor.caller) {
         Ok(permit) => permit,
         Err(error) => return reject_and_close(plain_text_error(error)),
     };
@@ -209,7 +210,7 @@ async fn handle_request(
     head.extensions.insert(visitor);
     let request = Request::from_parts(head, Body::new(body));
     let answering = catch_panic(async {
-        Ok(AuditPrincipal::run_as_principal(principal, door.router.clone().call(request)).await)
+        Ok(AuditPrincipal::run_as_principal(principal, state.router.clone().call(request)).await)
     });
     let answered = tokio::select! {
         // Revocation first: the rest of a body that arrived with it must not reach the handler.

@@ -127,7 +127,8 @@ impl Services {
                 "a service needs a name of its own, of lowercase letters: {name}"
             );
             let host = Host::new(node.clone(), name, settings, service.reaches_all_keys());
-            let Parts { routes, site, listeners: doors, tasks, page, is_loaded } = service.parts(&host);
+            let Parts { routes, site, listeners: service_listeners, tasks, page, is_loaded } =
+                service.parts(&host);
             loaded_checks.extend(is_loaded.map(|is_loaded| (name, is_loaded)));
             table.extend(
                 routes
@@ -135,9 +136,9 @@ impl Services {
                     .into_iter()
                     .chain(site.mount_routes("", &host)),
             );
-            doors.iter().for_each(|door| list.add_listener(&host, door));
+            service_listeners.iter().for_each(|listener| list.add_listener(&host, listener));
             pages.extend(page.map(|page| page.bind_to_service(&host)));
-            assembled.push(MountedService::new(host, doors, tasks));
+            assembled.push(MountedService::new(host, service_listeners, tasks));
         }
         list.pages = pages.iter().map(ServiceConsolePage::service).collect();
         node.publish_pages(pages);
@@ -148,9 +149,9 @@ impl Services {
         table.extend(views.mount_routes(&format!("/v1/{OWN_NAME}"), &own));
         table.iter().for_each(|route| list.add_route(route));
         own.shared::<OnceLock<RouteList>>().get_or_init(|| list);
-        let required_doors = assembled.iter().flat_map(MountedService::required_listeners).collect();
+        let required = assembled.iter().flat_map(MountedService::required_listeners).collect();
         let (services, clock_task) = (assembled.into(), Mutex::default());
-        (Self { services, parts, required_listeners: required_doors, loaded_checks, node, clock_task }, table)
+        (Self { services, parts, required_listeners: required, loaded_checks, node, clock_task }, table)
     }
 
     /// Starts the listeners and tasks that have not started yet, service by service. Afterwards every listener that can be
@@ -174,9 +175,9 @@ impl Services {
 
     /// The listeners that should be open and are not, except those that the access settings block.
     pub fn closed_listeners(&self) -> Vec<PartStatus> {
-        let mut doors = collect_statuses(&self.required_listeners);
-        doors.retain(|door| door.state != "running");
-        doors
+        let mut listeners = collect_statuses(&self.required_listeners);
+        listeners.retain(|listener| listener.state != "running");
+        listeners
     }
 
     /// The names of the services that have not loaded their state yet; see [`Parts::ready_when`].
@@ -196,40 +197,44 @@ impl Services {
 }
 
 impl MountedService {
-    fn new(host: Host, doors: Vec<Listener>, tasks: Vec<Task>) -> Self {
+    fn new(host: Host, service_listeners: Vec<Listener>, tasks: Vec<Task>) -> Self {
         let named = host
             .listener_settings()
             .into_iter()
             .flat_map(ListenerSettings::addresses)
-            .filter_map(|(door, _)| door);
-        for stranger in named.filter(|name| doors.iter().all(|door| door.name != *name)) {
+            .filter_map(|(listener, _)| listener);
+        for stranger in named.filter(|name| service_listeners.iter().all(|listener| listener.name != *name)) {
             let (node, service) = (host.node(), host.name());
             tracing::warn!(%node, service, door = stranger, "service has no listener of this name, see its setting listen");
         }
         let part = |kind, name, listen| Arc::new(PartStatusTracker::new(host.name(), kind, name, listen));
-        let address = |door: &Listener| host.listener_settings()?.address(door.name).map(str::to_owned);
-        let doors = doors.into_iter().map(|door| (part("door", door.name, address(&door)), door)).collect();
+        let address =
+            |listener: &Listener| host.listener_settings()?.address(listener.name).map(str::to_owned);
+        let service_listeners = service_listeners
+            .into_iter()
+            .map(|listener| (part("door", listener.name, address(&listener)), listener))
+            .collect();
         let tasks = tasks.into_iter().map(|task| (part("task", task.name, None), task)).collect();
-        Self { host, listeners: doors, tasks, running: JoinSet::new() }
+        Self { host, listeners: service_listeners, tasks, running: JoinSet::new() }
     }
 
     fn part_trackers(&self) -> impl Iterator<Item = Arc<PartStatusTracker>> {
-        let doors = self.listeners.iter().map(|(part, _)| part);
-        doors.chain(self.tasks.iter().map(|(part, _)| part)).cloned()
+        let listener_trackers = self.listeners.iter().map(|(part, _)| part);
+        listener_trackers.chain(self.tasks.iter().map(|(part, _)| part)).cloned()
     }
 
     fn required_listeners(&self) -> impl Iterator<Item = Arc<PartStatusTracker>> {
-        let is_required = |(part, door): &&(Arc<PartStatusTracker>, Listener)| {
-            part.status().listen.is_some() && !door.is_blocked_by_access(&self.host)
+        let is_required = |(part, listener): &&(Arc<PartStatusTracker>, Listener)| {
+            part.status().listen.is_some() && !listener.is_blocked_by_access(&self.host)
         };
         self.listeners.iter().filter(is_required).map(|(part, _)| part.clone())
     }
 
     async fn start_service_parts(&mut self) {
-        for (part, door) in std::mem::take(&mut self.listeners) {
+        for (part, listener) in std::mem::take(&mut self.listeners) {
             let Some(address) = part.status().listen else { continue };
             // If this fails, the supervisor retries and reports the error.
-            let opened = Mutex::new(door.open_socket(&self.host, &address).await.ok());
+            let opened = Mutex::new(listener.open_socket(&self.host, &address).await.ok());
             let host = self.host.clone();
             self.running.spawn(async move {
                 let settings = host.listener_settings().expect("a listener with an address has settings");
@@ -237,9 +242,9 @@ impl MountedService {
                     let opened = opened.lock().take();
                     let socket = match opened {
                         Some(socket) => socket,
-                        None => door.open_socket(&host, &address).await?,
+                        None => listener.open_socket(&host, &address).await?,
                     };
-                    door.serve_socket(socket, settings, &host, &part).await
+                    listener.serve_socket(socket, settings, &host, &part).await
                 };
                 supervise(&part, &host, serve).await;
             });

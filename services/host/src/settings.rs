@@ -92,15 +92,15 @@ impl Settings {
 
 impl ListenerSettings {
     /// The address of the listener `door`; `None` if it stays closed.
-    pub fn address(&self, door: &str) -> Option<&str> {
-        self.addresses().find(|(of, _)| of.is_none_or(|of| of == door)).map(|(_, address)| address)
+    pub fn address(&self, listener_name: &str) -> Option<&str> {
+        self.addresses().find(|(of, _)| of.is_none_or(|of| of == listener_name)).map(|(_, address)| address)
     }
 
     /// The addresses in order, each with its listener's name if it has one.
     pub fn addresses(&self) -> impl Iterator<Item = (Option<&str>, &str)> {
         let parts = self.listen.split(',').map(str::trim).filter(|part| !part.is_empty());
         parts.map(|part| match part.split_once('=') {
-            Some((door, address)) => (Some(door.trim()), address.trim()),
+            Some((listener_name, address)) => (Some(listener_name.trim()), address.trim()),
             None => (None, part),
         })
     }

@@ -111,7 +111,7 @@ pub(crate) fn find_plan(orders: &[TaskSchedulingView<'_>]) -> Option<JobPlan> {
 
 /// The result of the planning task, once it is done.
 pub(crate) fn plan_result(orders: &[TaskSchedulingView<'_>]) -> Option<PhaseTaskResult> {
-    let order = orders.iter().find(|told| told.name == "plan")?;
+    let order = orders.iter().find(|task| task.name == "plan")?;
     match order.state {
         Task::Done { result } => Some(parse_task_result(result)),
         _ => None,
@@ -153,10 +153,10 @@ fn schedule_single_task(
     plan: Option<JobPlan>,
 ) -> Vec<CoordinatorAction> {
     let name = format_task_name(step, 0, 1);
-    let Some(told) = moment.orders.iter().find(|told| told.name == name) else {
+    let Some(task) = moment.orders.iter().find(|task| task.name == name) else {
         return vec![CoordinatorAction::Submit { name, what: TaskParams { step, number: 0, plan } }];
     };
-    match told.state {
+    match task.state {
         Task::Waiting | Task::Running { .. } => Vec::new(),
         Task::Done { .. } if step == JobPhase::Finish => vec![CoordinatorAction::End(JobState::Done, None)],
         Task::Done { .. } => {
@@ -173,7 +173,7 @@ fn schedule_single_task(
 impl JobSnapshot<'_> {
     /// Committed runs that reducers have reported as lost.
     fn lost_runs(&self) -> BTreeMap<u32, String> {
-        let results = self.orders.iter().filter_map(|told| match told.state {
+        let results = self.orders.iter().filter_map(|task| match task.state {
             Task::Done { result } => Some(parse_task_result(result).lost),
             _ => None,
         });
@@ -182,14 +182,14 @@ impl JobSnapshot<'_> {
 
     fn executions_by_task(&self, step: JobPhase) -> BTreeMap<u32, TaskExecutionSummary<'_>> {
         let mut tasks: BTreeMap<u32, TaskExecutionSummary<'_>> = BTreeMap::new();
-        for told in self.orders {
-            let Some((_, number, turn)) = parse_task_name(told.name).filter(|(of, ..)| *of == step) else {
+        for task in self.orders {
+            let Some((_, number, turn)) = parse_task_name(task.name).filter(|(of, ..)| *of == step) else {
                 continue;
             };
             let turns = tasks.entry(number).or_default();
             turns.last = turns.last.max(turn);
-            match told.state {
-                state if !state.is_over() => turns.in_flight.push(*told),
+            match task.state {
+                state if !state.is_over() => turns.in_flight.push(*task),
                 Task::Failed { why } => turns.failed = Some(why),
                 _ => {}
             }
@@ -206,10 +206,10 @@ impl JobSnapshot<'_> {
     ) -> Vec<CoordinatorAction> {
         let mut tasks = self.executions_by_task(step);
         let slow_ms = self.slow_threshold_ms(step);
-        let is_anyone_free = self.orders.iter().all(|told| *told.state != Task::Waiting);
+        let is_anyone_free = self.orders.iter().all(|task| *task.state != Task::Waiting);
         let mut next = Vec::new();
         for number in missing {
-            let TaskExecutionSummary { last, in_flight: under_way, failed } =
+            let TaskExecutionSummary { last, in_flight: running, failed } =
                 tasks.remove(number).unwrap_or_default();
             if let Some(why) = failed {
                 let why = format!("{}: {why}", format_task_name(step, *number, last));
@@ -220,10 +220,10 @@ impl JobSnapshot<'_> {
                     format!("{} was lost with its workers each time", format_task_name(step, *number, last));
                 return vec![CoordinatorAction::End(JobState::Failed, Some(why))];
             }
-            let is_slow = |told: &TaskSchedulingView<'_>| {
-                told.started_ms.is_some_and(|started_ms| self.now_ms.saturating_sub(started_ms) > slow_ms)
+            let is_slow = |task: &TaskSchedulingView<'_>| {
+                task.started_ms.is_some_and(|started_ms| self.now_ms.saturating_sub(started_ms) > slow_ms)
             };
-            let wants_turn = match under_way.as_slice() {
+            let wants_turn = match running.as_slice() {
                 [] => true,
                 [one] => is_anyone_free && is_slow(one),
                 _ => false,
@@ -238,16 +238,16 @@ impl JobSnapshot<'_> {
         }
         // Another execution has completed the remaining tasks.
         let done = tasks.into_values().flat_map(|turns| turns.in_flight);
-        next.extend(done.map(|told| CoordinatorAction::Cancel(told.name.to_owned())));
+        next.extend(done.map(|task| CoordinatorAction::Cancel(task.name.to_owned())));
         next
     }
 
     /// The duration after which a task is slow, from the median of finished tasks; unlimited until half of them are done.
     fn slow_threshold_ms(&self, step: JobPhase) -> u64 {
         let of_step =
-            |told: &&TaskSchedulingView<'_>| parse_task_name(told.name).is_some_and(|(of, ..)| of == step);
+            |task: &&TaskSchedulingView<'_>| parse_task_name(task.name).is_some_and(|(of, ..)| of == step);
         let orders: Vec<&TaskSchedulingView<'_>> = self.orders.iter().filter(of_step).collect();
-        let took = |told: &&TaskSchedulingView<'_>| match told.state {
+        let took = |task: &&TaskSchedulingView<'_>| match task.state {
             Task::Done { result } => Some(parse_task_result(result).took_ms),
             _ => None,
         };
@@ -261,14 +261,14 @@ impl JobSnapshot<'_> {
 
     /// Cancels map and reduce tasks that still run although all output is committed.
     fn cancel_redundant_tasks(&self) -> Vec<CoordinatorAction> {
-        let is_left = |told: &&TaskSchedulingView<'_>| {
-            !told.state.is_over()
-                && matches!(parse_task_name(told.name), Some((JobPhase::Map | JobPhase::Reduce, ..)))
+        let is_left = |task: &&TaskSchedulingView<'_>| {
+            !task.state.is_over()
+                && matches!(parse_task_name(task.name), Some((JobPhase::Map | JobPhase::Reduce, ..)))
         };
         self.orders
             .iter()
             .filter(is_left)
-            .map(|told| CoordinatorAction::Cancel(told.name.to_owned()))
+            .map(|task| CoordinatorAction::Cancel(task.name.to_owned()))
             .collect()
     }
 }

@@ -110,8 +110,8 @@ impl GossipHandle {
         if name.len() + text.len() > EVENT_BYTES_MAX {
             return Err(format!("an event has at most {EVENT_BYTES_MAX} bytes"));
         }
-        let told = self.inputs.send(GossipCommand::Broadcast(name.to_owned(), text.to_owned())).await;
-        told.map_err(|_| "the gossip has ended".to_owned())
+        let result = self.inputs.send(GossipCommand::Broadcast(name.to_owned(), text.to_owned())).await;
+        result.map_err(|_| "the gossip has ended".to_owned())
     }
 
     /// Subscribes to the other members and their states.

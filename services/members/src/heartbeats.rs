@@ -120,30 +120,32 @@ impl HeartbeatTracker {
             is_urgent: false,
         };
         let sender = self.0.entry(beat.id).or_insert_with(new);
-        let heard = &mut sender.stats;
-        if heard.received > 0 {
+        let sender_stats = &mut sender.stats;
+        if sender_stats.received > 0 {
             let distance = now - sender.last.read_at;
             if let Some(before) = sender.last_interval.replace(distance) {
                 let variance = distance.abs_diff(before).as_secs_f64() * 1_000.0;
-                heard.jitter_ms += (variance - heard.jitter_ms) / JITTER_PART;
+                sender_stats.jitter_ms += (variance - sender_stats.jitter_ms) / JITTER_PART;
             }
         }
         if let Some(seq) = beat.seq {
             match sender.seq {
-                Some(last) if seq > last => heard.lost = heard.lost.saturating_add(seq - last - 1),
+                Some(last) if seq > last => {
+                    sender_stats.lost = sender_stats.lost.saturating_add(seq - last - 1)
+                }
                 // A heartbeat that was counted as lost has arrived late.
                 Some(last) if last - seq <= LATE_MAX && seq != last => {
-                    heard.lost = heard.lost.saturating_sub(1)
+                    sender_stats.lost = sender_stats.lost.saturating_sub(1)
                 }
                 _ => {}
             }
             let is_late = sender.seq.is_some_and(|last| seq <= last && last - seq <= LATE_MAX);
             sender.seq = if is_late { sender.seq } else { Some(seq) };
         }
-        heard.received += 1;
+        sender_stats.received += 1;
         let ttl_ms = beat.ttl_ms.unwrap_or(TTL_MS);
         // The key still has the old TTL, and could expire before a longer TTL's renewal is due.
-        sender.is_urgent |= std::mem::replace(&mut heard.ttl_ms, ttl_ms) != ttl_ms;
+        sender.is_urgent |= std::mem::replace(&mut sender_stats.ttl_ms, ttl_ms) != ttl_ms;
         sender.is_urgent |= sender.last.is_delayed() && !arrival.is_delayed();
         sender.last = arrival;
         true
@@ -166,15 +168,17 @@ impl HeartbeatTracker {
         let due = self.0.iter_mut().filter(|(_, sender)| {
             let pace = (ttl(sender) / 3).min(RENEWAL_INTERVAL_MAX);
             sender.is_urgent
-                || sender.last_renewed.is_none_or(|told| sender.last.read_at > told && now - told >= pace)
+                || sender
+                    .last_renewed
+                    .is_none_or(|renewed_at| sender.last.read_at > renewed_at && now - renewed_at >= pace)
         });
-        let tell = |(id, sender): (&String, &mut HeartbeatSenderState)| {
+        let to_renewal = |(id, sender): (&String, &mut HeartbeatSenderState)| {
             let is_new = sender.last_renewed.replace(now).is_none();
             sender.stats.for_ms = u64::try_from((now - sender.since).as_millis()).unwrap_or(u64::MAX);
             sender.is_urgent = false;
             DueKeyRenewal { id: id.clone(), stats: sender.stats.clone(), is_new, arrival: sender.last }
         };
-        due.map(tell).collect()
+        due.map(to_renewal).collect()
     }
 
     /// Marks a sender's renewal as due again after a failure.
@@ -228,17 +232,20 @@ mod tests {
         for (seq, ms) in [(1, 0), (2, 1_000), (4, 2_000), (3, 2_100), (7, 3_000)] {
             assert!(beats.record_heartbeat(beat(seq), fresh(at(ms))));
         }
-        let DueKeyRenewal { stats: heard, is_new, .. } = beats.take_due_renewals(at(3_000)).remove(0);
-        assert_eq!((heard.received, heard.lost, heard.for_ms, is_new), (5, 2, 3_000, true));
-        assert!(heard.jitter_ms > 0.0);
+        let DueKeyRenewal { stats: sender_stats, is_new, .. } = beats.take_due_renewals(at(3_000)).remove(0);
+        assert_eq!(
+            (sender_stats.received, sender_stats.lost, sender_stats.for_ms, is_new),
+            (5, 2, 3_000, true)
+        );
+        assert!(sender_stats.jitter_ms > 0.0);
         // The sender has restarted. Its next renewal is still due only after the renewal interval.
         assert!(
             beats.record_heartbeat(beat(1_000), fresh(at(3_100)))
                 && beats.record_heartbeat(beat(1), fresh(at(3_200)))
         );
         assert_eq!(beats.take_due_renewals(at(3_900)).len(), 0);
-        let DueKeyRenewal { stats: heard, is_new, .. } = beats.take_due_renewals(at(4_000)).remove(0);
-        assert_eq!((heard.lost, is_new), (2 + 992, false));
+        let DueKeyRenewal { stats: sender_stats, is_new, .. } = beats.take_due_renewals(at(4_000)).remove(0);
+        assert_eq!((sender_stats.lost, is_new), (2 + 992, false));
         assert_eq!(beats.take_due_renewals(at(5_500)).len(), 0);
         assert_eq!((beats.take_due_renewals(at(6_200)).len(), beats.0.len()), (0, 0));
     }

@@ -104,12 +104,12 @@ impl Service for Membership {
             arrivals: backlog,
             gossip: Mutex::default(),
         });
-        let (heard, talked) = (ear.clone(), ear.clone());
+        let (udp_state, talked) = (ear.clone(), ear.clone());
         let note = with_state(&ear, async |ear, host| renewal::publish_heartbeats(&ear, &host).await);
         Parts::new()
             .routes(routes::routes(&ear))
             .door(Listener::udp("udp", Right::Write, move |host, datagram| {
-                handle_datagram(heard.clone(), host, datagram)
+                handle_datagram(udp_state.clone(), host, datagram)
             }))
             // Each write checks the age of its heartbeat. A restart would drop renewals that live senders depend on.
             .task(Task::on_every_node("heartbeats", note).survive_pauses())

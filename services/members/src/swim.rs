@@ -130,15 +130,15 @@ impl BroadcastHandler<GossipPeerIdentity> for GossipEventHandler {
         _from: Option<&GossipPeerIdentity>,
     ) -> Result<Option<GossipEventId>, serde_json::Error> {
         let event: GossipEvent = serde_json::from_slice(data)?;
-        let told = GossipEventId(event.from.clone(), event.number);
-        if self.known.contains(&told) {
+        let event_id = GossipEventId(event.from.clone(), event.number);
+        if self.known.contains(&event_id) {
             return Ok(None);
         }
         self.known.truncate(EVENTS_MAX - 1);
-        self.known.push_front(told.clone());
+        self.known.push_front(event_id.clone());
         // There may be no subscriber.
         drop(self.events.send(event));
-        Ok(Some(told))
+        Ok(Some(event_id))
     }
 }
 

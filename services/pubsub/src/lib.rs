@@ -59,8 +59,9 @@ impl Service for PubSubService {
 
     fn settings(&self) -> Settings {
         let mut settings = Settings::listening("127.0.0.1:7304");
-        if let Some(doors) = &mut settings.doors {
-            (doors.message_bytes_max, doors.idle_timeout_ms) = (1 << 20, 24 * 3_600_000);
+        if let Some(listener_settings) = &mut settings.doors {
+            (listener_settings.message_bytes_max, listener_settings.idle_timeout_ms) =
+                (1 << 20, 24 * 3_600_000);
         }
         settings
     }

@@ -42,15 +42,15 @@ pub(crate) async fn serve_connection(
                 },
                 None => return Ok(()),
             },
-            told = talk.next_event() => format_event(&told),
+            event = talk.next_event() => format_event(&event),
         };
         connection.write_all(answer.as_bytes()).await?;
     }
 }
 
 /// A message as a line without control characters.
-fn format_event(told: &SubscriptionEvent) -> String {
-    match told {
+fn format_event(event: &SubscriptionEvent) -> String {
+    match event {
         SubscriptionEvent::Message { topic, payload, reply, number } => {
             let (topic, text) = (escape_word(topic), escape_payload(payload));
             let number = if *number == 0 { String::new() } else { format!("#{number} ") };
@@ -81,7 +81,7 @@ fn split_first_word(text: &str) -> (&str, &str) {
 async fn handle_line(talk: &mut PubSubSession, line: &str) -> Result<String, Problem> {
     let (command, rest) = split_first_word(line);
     let (topic, text) = split_first_word(rest);
-    let said = || PublishRequest {
+    let request = || PublishRequest {
         topic: topic.to_owned(),
         payload: Bytes::copy_from_slice(text.as_bytes()),
         ..PublishRequest::default()
@@ -95,12 +95,12 @@ async fn handle_line(talk: &mut PubSubSession, line: &str) -> Result<String, Pro
             Ok(if talk.unsubscribe(topic) { "OK\n" } else { "ERR there is no such subscription\n" }
                 .to_owned())
         }
-        "PUB" => Ok(format_publish_reply(talk.topics.publish(said()).await?)),
+        "PUB" => Ok(format_publish_reply(talk.topics.publish(request()).await?)),
         "KEEP" => {
-            Ok(format_publish_reply(talk.topics.publish(PublishRequest { retain: true, ..said() }).await?))
+            Ok(format_publish_reply(talk.topics.publish(PublishRequest { retain: true, ..request() }).await?))
         }
         "REQ" => {
-            let answer = talk.topics.request_reply(topic, said().payload, REQUEST_TIMEOUT).await?;
+            let answer = talk.topics.request_reply(topic, request().payload, REQUEST_TIMEOUT).await?;
             Ok(format!("ANS {}\n", escape_controls(&answer)))
         }
         "ACK" => {
@@ -168,13 +168,13 @@ mod tests {
         assert!(
             parse_subscribe_request("a", "from x").is_err() && parse_subscribe_request("a", "as").is_err()
         );
-        let told = SubscriptionEvent::Message {
+        let event = SubscriptionEvent::Message {
             topic: "a".into(),
             payload: "x\ny\\".into(),
             reply: "r".into(),
             number: 3,
         };
-        assert_eq!(format_event(&told), "MSG a #3 (r) x\\ny\\\\\n");
+        assert_eq!(format_event(&event), "MSG a #3 (r) x\\ny\\\\\n");
         assert_eq!(split_first_word("PUB a  b c"), ("PUB", "a  b c"));
     }
 
@@ -182,14 +182,14 @@ mod tests {
     #[test]
     fn messages_are_escaped() {
         let payload = Bytes::from_static(b"\x1b[2K\\x1b\xc2\x9b\xff");
-        let told = SubscriptionEvent::Message {
+        let event = SubscriptionEvent::Message {
             topic: "a #9\n".into(),
             payload,
             reply: "r\nMSG b".into(),
             number: 0,
         };
         assert_eq!(
-            format_event(&told),
+            format_event(&event),
             concat!(r"MSG a\x20#9\n (r\nMSG\x20b) \x1b[2K\\x1b\xc2\x9b\xff", "\n")
         );
     }

@@ -36,7 +36,7 @@ impl SubscriberOutbox {
     }
 
     /// Queues a message; false if the connection has ended.
-    pub(crate) async fn send(&self, told: SubscriptionEvent) -> bool {
-        self.sender.send(told).await.is_ok()
+    pub(crate) async fn send(&self, event: SubscriptionEvent) -> bool {
+        self.sender.send(event).await.is_ok()
     }
 }

@@ -154,14 +154,14 @@ async fn publish(
         return Ok(topics.request_reply(&topic, payload, Duration::from_millis(wait)).await?.into_response());
     }
     let stays = query.keep.is_some_and(|keep| keep != "false");
-    let said = PublishRequest {
+    let request = PublishRequest {
         topic,
         payload,
         reply: query.reply.unwrap_or_default(),
         stamp: query.stamp,
         retain: stays,
     };
-    Ok(Json(topics.publish(said).await?).into_response())
+    Ok(Json(topics.publish(request).await?).into_response())
 }
 
 async fn subscribe(

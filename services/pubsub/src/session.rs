@@ -25,8 +25,8 @@ pub(crate) struct PubSubSession {
 
 impl PubSubSession {
     pub(crate) fn new(topics: Arc<TopicBroker>) -> Self {
-        let (outbox, told) = SubscriberOutbox::new();
-        Self { topics, subscriptions: BTreeMap::new(), outbox, events: told }
+        let (outbox, receiver) = SubscriberOutbox::new();
+        Self { topics, subscriptions: BTreeMap::new(), outbox, events: receiver }
     }
 
     /// Subscribes; messages published after this returns are delivered.
@@ -63,7 +63,7 @@ impl PubSubSession {
     /// The next message of any subscription.
     pub(crate) async fn next_event(&mut self) -> SubscriptionEvent {
         match self.events.recv().await {
-            Some(told) => told,
+            Some(event) => event,
             // Unreachable, because the session holds a sender.
             None => std::future::pending().await,
         }

@@ -73,13 +73,13 @@ async fn run_session(
 ) -> Option<Result<Message, axum::Error>> {
     loop {
         let sent = tokio::select! {
-            heard = socket.recv() => match heard {
+            frame = socket.recv() => match frame {
                 Some(Ok(Message::Text(text))) => handle_request(&mut talk, text.as_str()).await,
                 Some(Ok(Message::Binary(bytes))) => handle_request(&mut talk, &String::from_utf8_lossy(&bytes)).await,
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => continue,
-                heard => return heard,
+                frame => return frame,
             },
-            told = talk.next_event() => event_to_json(told),
+            event = talk.next_event() => event_to_json(event),
             () = tokio::time::sleep(HEARTBEAT) => {
                 socket.send(Message::Ping(Bytes::new())).await.ok()?;
                 continue;
@@ -97,8 +97,8 @@ pub(crate) fn payload_to_json(bytes: &[u8]) -> (&'static str, Value) {
     }
 }
 
-pub(crate) fn event_to_json(told: SubscriptionEvent) -> Value {
-    match told {
+pub(crate) fn event_to_json(event: SubscriptionEvent) -> Value {
+    match event {
         SubscriptionEvent::Message { topic, payload, reply, number } => {
             let (name, data) = payload_to_json(&payload);
             let mut shown = json!({"topic": String::from_utf8_lossy(&topic), name: data});
@@ -116,12 +116,12 @@ pub(crate) fn event_to_json(told: SubscriptionEvent) -> Value {
 }
 
 async fn handle_request(talk: &mut PubSubSession, text: &str) -> Value {
-    let asked: WebSocketRequest = match serde_json::from_str(text) {
-        Ok(asked) => asked,
+    let request: WebSocketRequest = match serde_json::from_str(text) {
+        Ok(request) => request,
         Err(error) => return json!({"error": format!("this is no command: {error}")}),
     };
-    let id = asked.id.clone();
-    let mut answer = match execute_request(talk, asked).await {
+    let id = request.id.clone();
+    let mut answer = match execute_request(talk, request).await {
         Ok(answer) => answer,
         Err(problem) => json!({"error": problem.to_string()}),
     };
@@ -131,8 +131,8 @@ async fn handle_request(talk: &mut PubSubSession, text: &str) -> Value {
     answer
 }
 
-async fn execute_request(talk: &mut PubSubSession, asked: WebSocketRequest) -> Result<Value, Problem> {
-    let payload = match (asked.data, asked.b64) {
+async fn execute_request(talk: &mut PubSubSession, request: WebSocketRequest) -> Result<Value, Problem> {
+    let payload = match (request.data, request.b64) {
         (Some(Value::String(text)), _) => text.into(),
         (Some(data), _) => data.to_string().into(),
         (None, Some(b64)) => {
@@ -141,14 +141,14 @@ async fn execute_request(talk: &mut PubSubSession, asked: WebSocketRequest) -> R
         }
         (None, None) => Bytes::new(),
     };
-    match (asked.sub, asked.unsub, asked.r#pub, asked.req, asked.ack) {
+    match (request.sub, request.unsub, request.r#pub, request.req, request.ack) {
         (Some(name), None, None, None, None) => {
             let wanted = SubscribeRequest {
                 name,
-                group: asked.group,
-                subscriber: asked.r#as,
-                from: asked.from,
-                prefetch: asked.prefetch,
+                group: request.group,
+                subscriber: request.r#as,
+                from: request.from,
+                prefetch: request.prefetch,
                 ends_when_slow: false,
             };
             let name = wanted.name.clone();
@@ -160,19 +160,21 @@ async fn execute_request(talk: &mut PubSubSession, asked: WebSocketRequest) -> R
             Ok(json!({"ok": name}))
         }
         (None, None, Some(topic), None, None) => {
-            let (name, reply) = (topic.clone(), asked.reply.unwrap_or_default());
-            let said = PublishRequest { topic, payload, reply, stamp: asked.stamp, retain: asked.keep };
-            let published = talk.topics.publish(said).await?;
+            let (name, reply) = (topic.clone(), request.reply.unwrap_or_default());
+            let publish_request =
+                PublishRequest { topic, payload, reply, stamp: request.stamp, retain: request.keep };
+            let published = talk.topics.publish(publish_request).await?;
             Ok(json!({"ok": name, "heard": published.heard, "number": published.number}))
         }
         (None, None, None, Some(topic), None) => {
-            let patience = Duration::from_millis(asked.wait.unwrap_or(5_000));
-            let (name, data) = payload_to_json(&talk.topics.request_reply(&topic, payload, patience).await?);
+            let reply_timeout = Duration::from_millis(request.wait.unwrap_or(5_000));
+            let (name, data) =
+                payload_to_json(&talk.topics.request_reply(&topic, payload, reply_timeout).await?);
             Ok(json!({"ok": topic, name: data}))
         }
         (None, None, None, None, Some(name)) => {
             let number =
-                asked.number.ok_or_else(|| Problem::bad_request("ack needs the message's number"))?;
+                request.number.ok_or_else(|| Problem::bad_request("ack needs the message's number"))?;
             talk.acknowledge(&name, number).await?;
             Ok(json!({"ok": name}))
         }

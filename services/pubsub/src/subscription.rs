@@ -29,14 +29,14 @@ pub(crate) async fn run_subscription(
     outbox: Arc<SubscriberOutbox>,
     ready: tokio::sync::oneshot::Sender<()>,
 ) {
-    let (mut ready, mut heard) = (Some(ready), None);
+    let (mut ready, mut position) = (Some(ready), None);
     let mut member = wanted.group.as_deref().map(|group| ConsumerGroupMember::new(&topics, &wanted, group));
     loop {
         let followed = match (topics.has_log(&wanted.name).await, &mut member) {
-            (Ok(false), _) => follow_live_topic(&topics, &wanted, &outbox, &mut ready, &mut heard).await,
-            (Ok(true), None) => follow_log(&topics, &wanted, &outbox, &mut ready, &mut heard).await,
+            (Ok(false), _) => follow_live_topic(&topics, &wanted, &outbox, &mut ready, &mut position).await,
+            (Ok(true), None) => follow_log(&topics, &wanted, &outbox, &mut ready, &mut position).await,
             (Ok(true), Some(member)) => {
-                follow_as_group_member(member, &wanted, &outbox, &mut ready, &heard).await
+                follow_as_group_member(member, &wanted, &outbox, &mut ready, &position).await
             }
             (Err(problem), _) => Err(problem),
         };
@@ -86,7 +86,7 @@ async fn follow_live_topic(
     wanted: &SubscribeRequest,
     outbox: &SubscriberOutbox,
     ready: &mut ReadySignal,
-    heard_before: &mut LogPosition,
+    position: &mut LogPosition,
 ) -> Result<bool, Problem> {
     let policy = if wanted.ends_when_slow { OverflowPolicy::Disconnect } else { OverflowPolicy::DropOldest };
     let ear = topics
@@ -127,7 +127,7 @@ async fn follow_live_topic(
             Ok(()) = changes.changed() => {
                 // An error means that the cache is reloading; it signals another change when it is done.
                 if topics.has_log(&wanted.name).await == Ok(true) {
-                    *heard_before = known;
+                    *position = known;
                     return Ok(true);
                 }
                 continue;
@@ -135,13 +135,13 @@ async fn follow_live_topic(
             slot = slot => slot,
         };
         let Ok(slot) = slot else { return Ok(false) };
-        let heard = ear.next().await;
-        if let (Some((_, numbers)), Some(SubscriberEvent::Message(_, message))) = (&mut known, &heard)
+        let received = ear.next().await;
+        if let (Some((_, numbers)), Some(SubscriberEvent::Message(_, message))) = (&mut known, &received)
             && message.number != 0
         {
             numbers.insert(message.number);
         }
-        let told = match heard {
+        let event = match received {
             Some(SubscriberEvent::Message(_, message)) => SubscriptionEvent::Message {
                 topic: message.topic.clone(),
                 payload: message.payload.clone(),
@@ -155,8 +155,8 @@ async fn follow_live_topic(
                 SubscriptionEvent::Ended { name: wanted.name.clone(), why: "it reads too slowly".to_owned() }
             }
         };
-        let is_over = matches!(told, SubscriptionEvent::Ended { .. });
-        slot.send(told);
+        let is_over = matches!(event, SubscriptionEvent::Ended { .. });
+        slot.send(event);
         if is_over {
             return Ok(false);
         }
@@ -169,13 +169,13 @@ async fn follow_log(
     wanted: &SubscribeRequest,
     outbox: &SubscriberOutbox,
     ready: &mut ReadySignal,
-    heard: &mut LogPosition,
+    position: &mut LogPosition,
 ) -> Result<bool, Problem> {
     let log = log_key(&wanted.name);
     let mut changes = topics.data.changes(log.as_bytes());
-    let (last, heard) = match heard {
-        Some(heard) => heard,
-        None => heard.insert((initial_position(topics, wanted).await?, BTreeSet::new())),
+    let (last, position) = match position {
+        Some(position) => position,
+        None => position.insert((initial_position(topics, wanted).await?, BTreeSet::new())),
     };
     signal_ready(ready);
     loop {
@@ -188,7 +188,8 @@ async fn follow_log(
                 return Ok(false);
             }
             *last = entry.number;
-            if !heard.contains(last) && !outbox.send(SubscriptionEvent::from_entry(&wanted.name, entry)).await
+            if !position.contains(last)
+                && !outbox.send(SubscriptionEvent::from_entry(&wanted.name, entry)).await
             {
                 return Ok(false);
             }
@@ -212,10 +213,10 @@ async fn follow_as_group_member(
     wanted: &SubscribeRequest,
     outbox: &SubscriberOutbox,
     ready: &mut ReadySignal,
-    heard: &LogPosition,
+    position: &LogPosition,
 ) -> Result<bool, Problem> {
     // A group that was live starts where the log did: this node may have learned of the setting long after the publishers.
-    let live_until = heard.as_ref().map(|(last, _)| *last);
+    let live_until = position.as_ref().map(|(last, _)| *last);
     member.join_group(wanted.from.map(|from| from.saturating_sub(1)).or(live_until)).await?;
     signal_ready(ready);
     member.deliver_messages(outbox).await

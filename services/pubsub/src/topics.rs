@@ -86,10 +86,11 @@ impl TopicBroker {
         let path = format!("/v1/pubsub/settings/{}", utf8_percent_encode(name, NON_ALPHANUMERIC));
         let known = join_all(nodes.iter().map(|node| async {
             loop {
-                let told = self.host.look(&node.http, &path).await;
-                let told =
-                    told.ok().and_then(|told| serde_json::from_slice::<TopicRetentionSetting>(&told).ok());
-                if told.as_ref() == setting {
+                let response = self.host.look(&node.http, &path).await;
+                let response = response
+                    .ok()
+                    .and_then(|response| serde_json::from_slice::<TopicRetentionSetting>(&response).ok());
+                if response.as_ref() == setting {
                     return;
                 }
                 sleep(PROPAGATION_TIMEOUT / 100).await;
@@ -102,9 +103,9 @@ impl TopicBroker {
     }
 
     /// Publishes a message. On a persistent topic, it is on a quorum's disks when this returns.
-    pub(crate) async fn publish(&self, said: PublishRequest) -> Result<PublishResult, Problem> {
-        validate_topic_name(&said.topic, false)?;
-        let PublishRequest { topic, payload, reply, stamp, retain: stays } = said;
+    pub(crate) async fn publish(&self, request: PublishRequest) -> Result<PublishResult, Problem> {
+        validate_topic_name(&request.topic, false)?;
+        let PublishRequest { topic, payload, reply, stamp, retain: stays } = request;
         if stays
             && let refused @ Reply::Error(_) =
                 self.data.call([b"set", retained_message_key(&topic).as_bytes(), &payload]).await
@@ -197,15 +198,15 @@ impl TopicBroker {
         &self,
         topic: &str,
         payload: Bytes,
-        patience: Duration,
+        reply_timeout: Duration,
     ) -> Result<Bytes, Problem> {
         validate_topic_name(topic, false)?;
         let inbox = format!("_inbox.{:016x}", rand::random::<u64>());
         let ear = self.bus.listen(QueueLimits::default());
         ear.want(TopicFilter::Topic(inbox.clone().into())).await;
-        let said =
+        let request =
             PublishRequest { topic: topic.to_owned(), payload, reply: inbox, ..PublishRequest::default() };
-        let published = self.publish(said).await?;
+        let published = self.publish(request).await?;
         if published.heard == 0 && published.number.is_none() {
             return Err(Problem::not_found(format!("no subscriber for {topic}")));
         }
@@ -218,11 +219,11 @@ impl TopicBroker {
                 }
             }
         };
-        match timeout(patience, answer).await {
+        match timeout(reply_timeout, answer).await {
             Ok(Some(answer)) => Ok(answer),
             _ => Err(Problem::new(
                 axum::http::StatusCode::GATEWAY_TIMEOUT,
-                format!("no subscriber has answered on {topic} in {patience:?}"),
+                format!("no subscriber has answered on {topic} in {reply_timeout:?}"),
             )),
         }
     }

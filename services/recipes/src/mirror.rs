@@ -67,9 +67,9 @@ impl<T> Mirror<T> {
                 self.replace_all_records(client.scan(Range::prefix(prefix)).collect(usize::MAX).await?);
             }
             match watch.next().await {
-                Ok(told) => {
-                    is_listed = !told.compacted;
-                    self.apply_changes(told);
+                Ok(batch) => {
+                    is_listed = !batch.compacted;
+                    self.apply_changes(batch);
                 }
                 Err(error) if error.retryable() => {
                     tracing::debug!(prefix, %error, "cannot watch keys; the mirror may be stale");
@@ -91,12 +91,12 @@ impl<T> Mirror<T> {
     }
 
     /// Applies the changes of a watch with values. [`follow`](Self::follow) does this by itself.
-    pub fn apply_changes(&self, told: Changes) {
-        if told.changes.is_empty() {
+    pub fn apply_changes(&self, batch: Changes) {
+        if batch.changes.is_empty() {
             return;
         }
         let mut items = self.items.write();
-        for Change { kind, key, revision, version, value, .. } in told.changes {
+        for Change { kind, key, revision, version, value, .. } in batch.changes {
             // The scan may be newer than this event.
             if items.get(&*key).is_some_and(|known| known.revision >= revision) {
                 continue;

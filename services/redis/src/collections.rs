@@ -85,12 +85,12 @@ impl InProcessRedisClient {
     /// # Panics
     /// As [`call`](Self::call).
     pub async fn ask(&self, words: Vec<Bytes>) -> Reply {
-        let asked = Self::parse_command(words);
-        if asked.is_read_only() {
-            return self.engine.execute_read(&asked).await;
+        let command = Self::parse_command(words);
+        if command.is_read_only() {
+            return self.engine.execute_read(&command).await;
         }
-        let told = self.engine.execute_writes(vec![asked], Vec::new()).await;
-        told.and_then(|mut told| told.pop()).unwrap_or(Reply::Nothing)
+        let replies = self.engine.execute_writes(vec![command], Vec::new()).await;
+        replies.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Nothing)
     }
 
     /// Executes commands atomically; does nothing and returns `None` if the key `unless` exists.

@@ -311,7 +311,7 @@ fn read_group(view: &mut TxnView<'_>, arguments: &[Bytes], is_retry: bool) -> Co
         return reject_command("ERR Missing GROUP option for XREADGROUP");
     };
     let most = read.count.unwrap_or(usize::MAX);
-    let mut told = Vec::new();
+    let mut streams = Vec::new();
     for (key, after) in &read.streams {
         let (stream, mut group) = open_stream_group(view, key, name, " in XREADGROUP with GROUP option")?;
         let mut given = Vec::new();
@@ -375,9 +375,9 @@ fn read_group(view: &mut TxnView<'_>, arguments: &[Bytes], is_retry: bool) -> Co
                 });
             }
         }
-        told.push((Reply::Bulk(key.clone()), Reply::Array(given)));
+        streams.push((Reply::Bulk(key.clone()), Reply::Array(given)));
     }
-    Ok(if told.is_empty() { Reply::NoArray } else { Reply::Named(told) })
+    Ok(if streams.is_empty() { Reply::NoArray } else { Reply::Named(streams) })
 }
 
 pub(crate) fn xack(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -438,11 +438,11 @@ pub(crate) fn xpending(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRe
         let is_own = consumer.is_none_or(|consumer| pending.consumer == *consumer);
         is_own && now.saturating_sub(pending.delivered_ms) >= idle_ms
     })?;
-    let told = wanted.into_iter().map(|(id, PendingEntry { delivered_ms, deliveries, consumer })| {
+    let entries = wanted.into_iter().map(|(id, PendingEntry { delivered_ms, deliveries, consumer })| {
         let idle = integer_reply(now.saturating_sub(delivered_ms));
         Reply::Array(vec![id.to_reply(), Reply::Bulk(consumer), idle, integer_reply(deliveries)])
     });
-    Ok(Reply::Array(told.collect()))
+    Ok(Reply::Array(entries.collect()))
 }
 
 /// Assigns an entry to another consumer. If the entry was deleted from the stream, drops it from the pending entries and
@@ -513,7 +513,7 @@ pub(crate) fn xclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
     view.prefetch_items(&stream, PENDING, ids.iter().map(|id| group_item_key(name, &id.to_key())))
         .and(entries)?;
     touch_consumer(view, &stream, name, consumer, true)?;
-    let mut told = Vec::new();
+    let mut replies = Vec::new();
     for id in ids {
         let before = view.read_item(&stream, PENDING, &group_item_key(name, &id.to_key()))?;
         let before = before.map(|bytes| PendingEntry::decode_pending_entry(&bytes));
@@ -526,11 +526,11 @@ pub(crate) fn xclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
         let deliveries = deliveries.unwrap_or(if ids_alone { known } else { known + 1 });
         let claimed = PendingEntry { delivered_ms, deliveries, consumer: consumer.clone() };
         if let Some(bytes) = claim_entry(view, (&stream, name), id, claimed)? {
-            told.push(if ids_alone { id.to_reply() } else { entry_reply(&id.to_key(), bytes) });
+            replies.push(if ids_alone { id.to_reply() } else { entry_reply(&id.to_key(), bytes) });
         }
     }
     view.save_head(&stream);
-    Ok(Reply::Array(told))
+    Ok(Reply::Array(replies))
 }
 
 pub(crate) fn xautoclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -558,7 +558,7 @@ pub(crate) fn xautoclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Command
         };
     }
     let (stream, _) = open_stream_group(view, &arguments[0], name, "")?;
-    let (mut told, mut gone) = (Vec::new(), Vec::new());
+    let (mut replies, mut gone) = (Vec::new(), Vec::new());
     let all = load_pending(
         view,
         &stream,
@@ -572,7 +572,7 @@ pub(crate) fn xautoclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Command
     view.prefetch_items(&stream, ENTRIES, claimed.map(|(id, _)| id.to_key()))?;
     let (mut next, mut looked_at) = (StreamId::default(), 0);
     for (id, before) in all {
-        if told.len() + gone.len() >= count || looked_at >= count.saturating_mul(10) {
+        if replies.len() + gone.len() >= count || looked_at >= count.saturating_mul(10) {
             next = id;
             break;
         }
@@ -585,15 +585,15 @@ pub(crate) fn xautoclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Command
             PendingEntry { delivered_ms: view.time.latest_ms(), deliveries, consumer: consumer.clone() };
         match claim_entry(view, (&stream, name), id, claimed)? {
             Some(bytes) => {
-                told.push(if ids_alone { id.to_reply() } else { entry_reply(&id.to_key(), bytes) })
+                replies.push(if ids_alone { id.to_reply() } else { entry_reply(&id.to_key(), bytes) })
             }
             None => gone.push(id.to_reply()),
         }
     }
-    if touch_consumer(view, &stream, name, consumer, !told.is_empty())? || !gone.is_empty() {
+    if touch_consumer(view, &stream, name, consumer, !replies.is_empty())? || !gone.is_empty() {
         view.save_head(&stream);
     }
-    Ok(Reply::Array(vec![next.to_reply(), Reply::Array(told), Reply::Array(gone)]))
+    Ok(Reply::Array(vec![next.to_reply(), Reply::Array(replies), Reply::Array(gone)]))
 }
 
 fn integer_reply(ms: u64) -> Reply {
@@ -646,7 +646,7 @@ fn xinfo_stream(view: &mut TxnView<'_>, stream: &CollectionHandle) -> CommandRes
     let first = view.first_items(stream, ENTRIES, &[], 1)?.into_iter().next();
     let last = view.last_items(stream, ENTRIES, None, 1)?.into_iter().next();
     let groups = view.first_items(stream, GROUPS, &[], usize::MAX)?.len();
-    let told = |found: Option<(Vec<u8>, Bytes)>| {
+    let entry_or_nil = |found: Option<(Vec<u8>, Bytes)>| {
         found.map_or(Reply::Nothing, |(place, bytes)| entry_reply(&place, bytes))
     };
     let first_id = first.as_ref().map_or_else(StreamId::default, |(place, _)| StreamId::from_key(place));
@@ -659,8 +659,8 @@ fn xinfo_stream(view: &mut TxnView<'_>, stream: &CollectionHandle) -> CommandRes
         (Reply::bulk_from_text("entries-added"), integer_reply(stream.meta.extra[2])),
         (Reply::bulk_from_text("recorded-first-entry-id"), first_id.to_reply()),
         (Reply::bulk_from_text("groups"), Reply::integer_from_count(groups)),
-        (Reply::bulk_from_text("first-entry"), told(first)),
-        (Reply::bulk_from_text("last-entry"), told(last)),
+        (Reply::bulk_from_text("first-entry"), entry_or_nil(first)),
+        (Reply::bulk_from_text("last-entry"), entry_or_nil(last)),
     ]))
 }
 

@@ -97,10 +97,10 @@ impl CommandEngine {
     /// Executes commands atomically and returns their replies.
     pub(crate) async fn execute_writes(
         &self,
-        asked: Vec<ValidatedCommand>,
+        requests: Vec<ValidatedCommand>,
         watched: Vec<(StoreKey, WritePrecondition)>,
     ) -> UnitReplies {
-        self.execute_writes_unless_disconnected(None, asked, watched).await
+        self.execute_writes_unless_disconnected(None, requests, watched).await
     }
 
     /// Executes commands atomically, unless `has_departed` is set before the commit.
@@ -111,7 +111,7 @@ impl CommandEngine {
         watched: Vec<(StoreKey, WritePrecondition)>,
     ) -> UnitReplies {
         let count = asked.len();
-        let (tell, told) = oneshot::channel();
+        let (sender, replies) = oneshot::channel();
         let departed = has_departed.clone();
         let stopped = |count| {
             let reply = match departed.is_some_and(|flag| flag.load(Ordering::Relaxed)) {
@@ -126,17 +126,17 @@ impl CommandEngine {
             .filter(|caller| self.store.space_names().any(|space| caller.is_audited_in(space)));
         if self
             .queue
-            .send(AtomicWriteRequest { commands, reply_sender: tell, has_departed, principal })
+            .send(AtomicWriteRequest { commands, reply_sender: sender, has_departed, principal })
             .await
             .is_err()
         {
             return stopped(count);
         }
-        let Ok((told, not_before)) = told.await else { return stopped(count) };
+        let Ok((replies, not_before)) = replies.await else { return stopped(count) };
         if let Some(not_before) = not_before {
             sleep_until(not_before).await;
         }
-        told
+        replies
     }
 
     /// Sets a key to a string, replacing any value.
@@ -149,18 +149,18 @@ impl CommandEngine {
     }
 
     /// Executes a read-only command.
-    pub(crate) async fn execute_read(&self, asked: &ValidatedCommand) -> Reply {
-        match self.try_execute_read(asked).await {
+    pub(crate) async fn execute_read(&self, command: &ValidatedCommand) -> Reply {
+        match self.try_execute_read(command).await {
             Ok(reply) => reply,
             Err(error) => cluster_error_reply(&error),
         }
     }
 
-    async fn try_execute_read(&self, asked: &ValidatedCommand) -> Result<Reply, Error> {
-        let keys = self.store.database_client(asked.db);
-        if let ("get", [key]) = (asked.spec.name, asked.arguments()) {
+    async fn try_execute_read(&self, command: &ValidatedCommand) -> Result<Reply, Error> {
+        let keys = self.store.database_client(command.db);
+        if let ("get", [key]) = (command.spec.name, command.arguments()) {
             // `GET` is by far the most frequent command, and needs a single read.
-            let at = (asked.db, encode_head_key(key));
+            let at = (command.db, encode_head_key(key));
             let Some(found) = keys.get(&at.1).await? else { return Ok(Reply::Nothing) };
             if let Some(KeyHeadRecord { expires_at_ms: 0, value: StringOrCollection::Text(text) }) =
                 KeyHeadRecord::decode(&found.bytes)
@@ -169,39 +169,39 @@ impl CommandEngine {
             }
             let mut known = ReadCache::default();
             known.insert_key(at, Some(found));
-            return Ok(execute_command(&mut TxnView::new(&known, keys.time().await?), asked)
+            return Ok(execute_command(&mut TxnView::new(&known, keys.time().await?), command)
                 .unwrap_or(Reply::Nothing));
         }
         let mut heads = BTreeSet::new();
         for _ in 0..READ_ATTEMPTS_MAX {
-            let mut known = self.read_ahead(asked).await?;
+            let mut known = self.read_ahead(command).await?;
             let reply;
-            (reply, heads) = self.execute_read_only(asked, &mut known).await?;
+            (reply, heads) = self.execute_read_only(command, &mut known).await?;
             // A single read is consistent by itself.
             if known.read_count <= 1 || self.store.find_changed_heads(&heads, &known).await?.is_empty() {
                 return Ok(reply);
             }
         }
         // A plain `SET` bypasses the lanes and reservations, so only a snapshot gives a consistent view of strings.
-        if read_ahead_count(asked.spec.name) == 0 {
+        if read_ahead_count(command.spec.name) == 0 {
             match self.store.read_heads_atomically(&heads).await {
-                Ok(mut known) => return Ok(self.execute_read_only(asked, &mut known).await?.0),
+                Ok(mut known) => return Ok(self.execute_read_only(command, &mut known).await?.0),
                 Err(error) => tracing::debug!(%error, "no snapshot of keys that change; the lane reads them"),
             }
         }
-        let replies = self.execute_writes(vec![asked.clone()], Vec::new()).await;
+        let replies = self.execute_writes(vec![command.clone()], Vec::new()).await;
         Ok(replies.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Nothing))
     }
 
     /// Reads the heads of a command's keys together with their first items.
-    async fn read_ahead(&self, asked: &ValidatedCommand) -> Result<ReadCache, Error> {
-        let (mut known, count) = (ReadCache::default(), read_ahead_count(asked.spec.name));
+    async fn read_ahead(&self, command: &ValidatedCommand) -> Result<ReadCache, Error> {
+        let (mut known, count) = (ReadCache::default(), read_ahead_count(command.spec.name));
         if count > 0 {
             let need = |key: &Bytes| {
                 let place = encode_head_key(key);
-                ReadRequest::After { db: asked.db, prefix: place.clone(), from: place, count }
+                ReadRequest::After { db: command.db, prefix: place.clone(), from: place, count }
             };
-            let needs = asked.spec.key_arguments(asked.arguments()).into_iter().map(need).collect();
+            let needs = command.spec.key_arguments(command.arguments()).into_iter().map(need).collect();
             self.store.fill_cache(needs, &mut known).await?;
         }
         Ok(known)
@@ -210,20 +210,20 @@ impl CommandEngine {
     /// Executes a read-only command, fetching what it needs. Returns the reply and the heads that it depends on.
     async fn execute_read_only(
         &self,
-        asked: &ValidatedCommand,
+        command: &ValidatedCommand,
         known: &mut ReadCache,
     ) -> Result<(Reply, BTreeSet<StoreKey>), Error> {
         let luck = rand::random();
         loop {
             // Keys without a deadline stay readable while the cluster time is unavailable.
-            let shows_idle_times = matches!(asked.spec.name, "xpending" | "xinfo");
+            let shows_idle_times = matches!(command.spec.name, "xpending" | "xinfo");
             let time = match shows_idle_times || known.found_entries().any(has_deadline) {
-                true => self.store.database_client(asked.db).time().await?,
+                true => self.store.database_client(command.db).time().await?,
                 false => ClusterTime::exactly(0),
             };
             let mut view = TxnView::new(known, time);
             view.random_seed = luck;
-            let reply = execute_command(&mut view, asked);
+            let reply = execute_command(&mut view, command);
             let ViewChangesAndReads { needs, heads, .. } = view.into_effects();
             match reply {
                 Some(reply) => return Ok((reply, heads)),
@@ -244,7 +244,7 @@ impl CommandEngine {
             queue
         });
         let isolate = |mut unit: AtomicWriteRequest, known: ReadCache| {
-            let has_script = unit.commands.requests.iter().any(|asked| is_script(asked.spec.name));
+            let has_script = unit.commands.requests.iter().any(|request| is_script(request.spec.name));
             unit.commands.script_time_left = SCRIPT_TIME_MAX;
             let (queue, what) =
                 if has_script { (&scripts, "slow scripts") } else { (&large, "large commands") };
@@ -272,7 +272,7 @@ impl CommandEngine {
             .commands
             .requests
             .iter()
-            .map(|asked| asked.words.len())
+            .map(|command| command.words.len())
             .sum()
         {
             ..=BATCHED_WORDS_MAX => units.push_back(unit),

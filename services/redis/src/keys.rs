@@ -107,13 +107,13 @@ pub(crate) fn pexpireat(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandR
 fn expiry_reply(
     view: &mut TxnView<'_>,
     arguments: &[Bytes],
-    tell: impl Fn(u64, ClusterTime) -> u64,
+    convert: impl Fn(u64, ClusterTime) -> u64,
 ) -> CommandResult {
     Ok(Reply::Integer(match view.read_head(&arguments[0])? {
         None => -2,
         Some(KeyHeadRecord { expires_at_ms: 0, .. }) => -1,
         Some(KeyHeadRecord { expires_at_ms: until, .. }) => {
-            i64::try_from(tell(until, view.time)).unwrap_or(i64::MAX)
+            i64::try_from(convert(until, view.time)).unwrap_or(i64::MAX)
         }
     }))
 }

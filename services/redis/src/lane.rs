@@ -211,7 +211,7 @@ impl WriteLaneExecutor {
     fn complete_batch(&self, tried: UncommittedBatch, units: impl Iterator<Item = AtomicWriteRequest>) {
         let not_before = tried.commit_wait_end();
         SharedScriptState::for_host(&self.host).flush_output(&self.host, tried.effects.script);
-        units.zip(tried.replies).for_each(|(unit, told)| unit.send_replies(told, not_before));
+        units.zip(tried.replies).for_each(|(unit, unit_replies)| unit.send_replies(unit_replies, not_before));
     }
 
     /// Prepares the next attempt. It takes out and returns the units that wait for a reservation; an error is the reply to all.

@@ -124,13 +124,13 @@ impl Service for RedisService {
         let node = Arc::new(RedisNodeState::new(host));
         server_commands::register_script_commands(&node);
         let writes = node.engine.writer_task();
-        let door = Listener::tcp("redis", Right::Write, move |_, connection| {
+        let listener = Listener::tcp("redis", Right::Write, move |_, connection| {
             listener::serve_connection(node.clone(), connection)
         })
         .asking_itself();
         Parts::new()
             .routes(client_command::peer_query_routes())
-            .door(door)
+            .door(listener)
             .task(writes)
             .task(sweep::sweep_task(keys::DATABASES))
             .page(ConsolePage::new("Redis", render_console_page))

@@ -78,10 +78,10 @@ pub(crate) async fn serve_connection(
                     flush_replies(&mut connection, &client, &mut out).await?;
                     return Ok(());
                 }
-                ConnectionNextStep::Block(asked, ms) => {
+                ConnectionNextStep::Block(blocking_command, ms) => {
                     flush_replies(&mut connection, &client, &mut out).await?;
                     let reply = tokio::select! {
-                        reply = blocking::execute_blocking(&session.caller, asked, ms) => reply,
+                        reply = blocking::execute_blocking(&session.caller, blocking_command, ms) => reply,
                         // A client that has disconnected must not consume an item.
                         gone = wait_for_disconnect(&mut connection, &mut reader) => return gone.map_err(Failure::from),
                         () = client.kill.notified() => return Ok(()),

@@ -33,10 +33,10 @@ impl PipelineBatchTally {
 }
 
 /// Executes a read-only command.
-pub(crate) async fn execute_read(engine: &CommandEngine, asked: &ValidatedCommand) -> Reply {
-    match needs_splitting(asked) {
-        true => execute_in_chunks(asked, |part| async move { engine.execute_read(&part).await }).await,
-        false => engine.execute_read(asked).await,
+pub(crate) async fn execute_read(engine: &CommandEngine, command: &ValidatedCommand) -> Reply {
+    match needs_splitting(command) {
+        true => execute_in_chunks(command, |part| async move { engine.execute_read(&part).await }).await,
+        false => engine.execute_read(command).await,
     }
 }
 
@@ -71,22 +71,22 @@ pub(crate) async fn execute_write_batch(
     }
 }
 
-fn needs_splitting(asked: &ValidatedCommand) -> bool {
-    asked.arguments().len() > PART_KEYS_MAX
-        && matches!(asked.spec.name, "del" | "unlink" | "exists" | "touch")
+fn needs_splitting(command: &ValidatedCommand) -> bool {
+    command.arguments().len() > PART_KEYS_MAX
+        && matches!(command.spec.name, "del" | "unlink" | "exists" | "touch")
 }
 
 /// Executes a command on successive chunks of its keys and sums the replies. It stops at the first error.
 async fn execute_in_chunks<F: Future<Output = Reply>>(
-    asked: &ValidatedCommand,
+    command: &ValidatedCommand,
     execute: impl Fn(ValidatedCommand) -> F,
 ) -> Reply {
     let mut sum = 0;
-    for keys in asked.arguments().chunks(PART_KEYS_MAX) {
-        let words = [&asked.words[..1], keys].concat();
-        match execute(ValidatedCommand { db: asked.db, spec: asked.spec, words }).await {
+    for keys in command.arguments().chunks(PART_KEYS_MAX) {
+        let words = [&command.words[..1], keys].concat();
+        match execute(ValidatedCommand { db: command.db, spec: command.spec, words }).await {
             Reply::Integer(count) => sum += count,
-            Reply::Error(why) if sum > 0 && !asked.is_read_only() => {
+            Reply::Error(why) if sum > 0 && !command.is_read_only() => {
                 return Reply::Error(format!("{why}; {sum} keys were removed before").into());
             }
             error => return error,

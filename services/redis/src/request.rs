@@ -261,7 +261,7 @@ mod tests {
     /// An unauthenticated client may send only small commands, and gets Redis' errors for larger ones.
     #[test]
     fn unauthenticated_commands_are_limited() {
-        let heard = |bytes: &[u8], is_known| {
+        let parse = |bytes: &[u8], is_known| {
             let mut reader = CommandParser::new(1 << 20);
             reader.received.extend_from_slice(bytes);
             reader.next_command(is_known).map(|command| command.map(|words| words.len()))
@@ -273,12 +273,12 @@ mod tests {
             (of_length(UNAUTHENTICATED_BYTES_MAX - 3).as_bytes(), "unauthenticated bulk length"),
             (&long, "too big inline request"),
         ] {
-            assert_eq!(heard(bytes, false), Err(RespProtocolError(why.to_owned())));
-            assert_eq!(heard(bytes, true), Ok(None), "{why}");
+            assert_eq!(parse(bytes, false), Err(RespProtocolError(why.to_owned())));
+            assert_eq!(parse(bytes, true), Ok(None), "{why}");
         }
         let most = [of_length(UNAUTHENTICATED_BYTES_MAX - 4).as_bytes(), &long[4..], b"\r\n"].concat();
-        assert_eq!(heard(&most, false), Ok(Some(2)));
-        assert_eq!(heard(b"*10\r\n", false), Ok(None));
+        assert_eq!(parse(&most, false), Ok(Some(2)));
+        assert_eq!(parse(b"*10\r\n", false), Ok(None));
     }
 
     #[test]

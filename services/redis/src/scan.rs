@@ -77,7 +77,7 @@ impl ScanRequest {
         &self,
         view: &mut TxnView<'_>,
         of: Option<&CollectionHandle>,
-        mut tell: impl FnMut(Bytes, Bytes, &mut Vec<Reply>),
+        mut emit: impl FnMut(Bytes, Bytes, &mut Vec<Reply>),
     ) -> CommandResult {
         let (Some(of), Ok(from)) = (of, u32::try_from(self.cursor)) else {
             return Ok(Self::page_reply(0, Vec::new()));
@@ -99,13 +99,13 @@ impl ScanRequest {
             }
             next = beyond.map_or(0, u64::from);
         }
-        let mut told = Vec::new();
+        let mut replies = Vec::new();
         for (place, value) in found {
             let name = decode_member_name(&place);
             if self.matches_pattern(&name) {
-                tell(name, value, &mut told);
+                emit(name, value, &mut replies);
             }
         }
-        Ok(Self::page_reply(next, told))
+        Ok(Self::page_reply(next, replies))
     }
 }

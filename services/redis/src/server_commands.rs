@@ -317,8 +317,8 @@ fn handle_command_subcommand(arguments: &[Bytes]) -> CommandResult {
             Ok(Reply::Array(all.map(Reply::bulk_from_text).collect()))
         }
         [what, names @ ..] if is_keyword(what, "INFO") => {
-            let told = |name: &Bytes| find_command(name).map_or(Reply::Nothing, describe_command);
-            Ok(Reply::Array(names.iter().map(told).collect()))
+            let describe = |name: &Bytes| find_command(name).map_or(Reply::Nothing, describe_command);
+            Ok(Reply::Array(names.iter().map(describe).collect()))
         }
         // Without documentation, clients only show less help.
         [what, ..] if is_keyword(what, "DOCS") => Ok(Reply::Map(Vec::new())),

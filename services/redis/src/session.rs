@@ -166,16 +166,16 @@ impl RedisSession {
                 self.handle_in_transaction(command).await
             } else {
                 match self.parse_data_command(command) {
-                    Ok(asked) if asked.spec.effect == CommandEffect::Blocks => {
-                        match blocking_timeout_ms(&asked) {
-                            Ok(Some(ms)) => return ConnectionNextStep::Block(asked, ms),
-                            Ok(None) => self.execute_writes(vec![asked]).await.remove(0),
+                    Ok(validated) if validated.spec.effect == CommandEffect::Blocks => {
+                        match blocking_timeout_ms(&validated) {
+                            Ok(Some(ms)) => return ConnectionNextStep::Block(validated, ms),
+                            Ok(None) => self.execute_writes(vec![validated]).await.remove(0),
                             Err(CommandError::Rejected(why)) => Reply::Error(why),
                             Err(CommandError::MissingData) => Reply::Nothing,
                         }
                     }
-                    Ok(asked) => {
-                        self.execute_batch(asked, commands, out).await;
+                    Ok(validated) => {
+                        self.execute_batch(validated, commands, out).await;
                         continue;
                     }
                     Err(Ok(command)) => self.execute_session_command(command).await,
@@ -206,7 +206,7 @@ impl RedisSession {
                 }
             }
             // The other reads run again once the client has taken these replies, so theirs are not held meanwhile.
-            batch.drain(written..).rev().for_each(|asked| commands.push_front(asked.words));
+            batch.drain(written..).rev().for_each(|validated| commands.push_front(validated.words));
         } else {
             for reply in host.traced(name, self.execute_writes(batch)).await {
                 self.write_reply(&reply, out);
@@ -322,15 +322,15 @@ impl RedisSession {
         row
     }
 
-    async fn execute_reads(&self, asked: &[ValidatedCommand]) -> Vec<Reply> {
-        match asked {
+    async fn execute_reads(&self, commands: &[ValidatedCommand]) -> Vec<Reply> {
+        match commands {
             [one] => vec![pipeline::execute_read(self.engine(), one).await],
-            all => join_all(all.iter().map(|asked| self.engine().execute_read(asked))).await,
+            all => join_all(all.iter().map(|commands| self.engine().execute_read(commands))).await,
         }
     }
 
-    async fn execute_writes(&self, asked: Vec<ValidatedCommand>) -> Vec<Reply> {
-        if let [ValidatedCommand { db, spec: entry, words }] = asked.as_slice()
+    async fn execute_writes(&self, commands: Vec<ValidatedCommand>) -> Vec<Reply> {
+        if let [ValidatedCommand { db, spec: entry, words }] = commands.as_slice()
             && entry.name == "set"
             && strings::is_blind_write(&words[1..])
             && words[2].len() <= strings::TEXT_BYTES_MAX
@@ -340,7 +340,7 @@ impl RedisSession {
             ];
         }
         self.caller
-            .with_audit_principal(pipeline::execute_write_batch(self.engine(), asked, &self.has_departed))
+            .with_audit_principal(pipeline::execute_write_batch(self.engine(), commands, &self.has_departed))
             .await
     }
 
@@ -360,7 +360,7 @@ impl RedisSession {
             _ => {}
         }
         let refusal = match self.parse_data_command(command) {
-            Ok(asked) => Ok(asked.words),
+            Ok(validated) => Ok(validated.words),
             Err(Ok(command)) if !server_commands::is_server_command(&name) => {
                 Err(server_commands::unknown_command_error(&command))
             }
@@ -400,7 +400,7 @@ impl RedisSession {
         let is_one_step = !queued.iter().any(|command| keyspace::is_keyspace_command(&command[0]));
         let has_departed = is_one_step.then(|| self.has_departed.clone());
         let mut row = ExecCommandBatch { watched, commands: Vec::new(), has_departed };
-        let (mut told, mut rest) = (Vec::new(), Vec::new());
+        let (mut replies, mut rest) = (Vec::new(), Vec::new());
         for (at, command) in queued.into_iter().enumerate() {
             if let Some(entry) = dispatch::find_publish_command(&command) {
                 row.commands.push((at, ValidatedCommand { db: self.caller.db, spec: entry, words: command }));
@@ -410,52 +410,54 @@ impl RedisSession {
                 if is_evalsha(&command[0]) { self.resolve_script(command).await } else { Ok(command) };
             match command.map_err(Err).and_then(|command| self.parse_data_command(command)) {
                 Ok(next) => row.commands.push((at, next)),
-                Err(Err(refusal)) => told.push((at, refusal)),
+                Err(Err(refusal)) => replies.push((at, refusal)),
                 Err(Ok(command)) if is_keyword(&command[0], "select") => {
-                    told.push((at, self.execute_session_command(command).await))
+                    replies.push((at, self.execute_session_command(command).await))
                 }
                 Err(Ok(command)) if is_keyword(&command[0], "script") && is_keyword(&command[1], "load") => {
-                    told.push((at, self.execute_session_command(command).await));
+                    replies.push((at, self.execute_session_command(command).await));
                 }
                 Err(Ok(command)) if keyspace::is_keyspace_command(&command[0]) => {
-                    if !self.execute_transaction_batch(&mut row, &mut told).await {
+                    if !self.execute_transaction_batch(&mut row, &mut replies).await {
                         self.switch_database(db);
                         return Reply::NoArray;
                     }
-                    told.push((at, self.execute_session_command(command).await));
+                    replies.push((at, self.execute_session_command(command).await));
                 }
                 Err(Ok(command)) => rest.push((at, command)),
             }
         }
-        if !self.execute_transaction_batch(&mut row, &mut told).await {
+        if !self.execute_transaction_batch(&mut row, &mut replies).await {
             self.switch_database(db);
             return Reply::NoArray;
         }
         for (at, command) in rest {
-            told.push((at, self.execute_session_command(command).await));
+            replies.push((at, self.execute_session_command(command).await));
         }
-        told.sort_by_key(|(at, _)| *at);
-        Reply::Array(told.into_iter().map(|(_, reply)| reply).collect())
+        replies.sort_by_key(|(at, _)| *at);
+        Reply::Array(replies.into_iter().map(|(_, reply)| reply).collect())
     }
 
     /// Executes a transaction's data commands atomically; false if a watched key has changed.
     async fn execute_transaction_batch(
         &self,
         row: &mut ExecCommandBatch,
-        told: &mut Vec<(usize, Reply)>,
+        indexed_replies: &mut Vec<(usize, Reply)>,
     ) -> bool {
-        let (places, asked): (Vec<usize>, Vec<ValidatedCommand>) =
+        let (places, requests): (Vec<usize>, Vec<ValidatedCommand>) =
             std::mem::take(&mut row.commands).into_iter().unzip();
         let watched = std::mem::take(&mut row.watched);
-        if asked.is_empty() && watched.is_empty() {
+        if requests.is_empty() && watched.is_empty() {
             return true;
         }
-        let Some(replies) =
-            self.engine().execute_writes_unless_disconnected(row.has_departed.clone(), asked, watched).await
+        let Some(replies) = self
+            .engine()
+            .execute_writes_unless_disconnected(row.has_departed.clone(), requests, watched)
+            .await
         else {
             return false;
         };
-        told.extend(places.into_iter().zip(replies));
+        indexed_replies.extend(places.into_iter().zip(replies));
         true
     }
 
@@ -496,7 +498,7 @@ impl RedisSession {
         let name = String::from_utf8_lossy(&command[0]).to_lowercase();
         let arguments = &command[1..];
         let all_keys = self.engine().store.database_client(self.caller.db).clone();
-        let told =
+        let to_reply =
             |walked: Result<Reply, Error>| Ok(walked.unwrap_or_else(|error| cluster_error_reply(&error)));
         match (name.as_str(), arguments) {
             ("multi", []) => {
@@ -540,18 +542,18 @@ impl RedisSession {
             ("keys", [pattern]) => {
                 check_pattern(pattern)?;
                 let keys = keyspace::find_matching_keys(&all_keys, pattern).await;
-                told(keys.map(|keys| Reply::bulk_array(keys.into_iter().map(Bytes::from))))
+                to_reply(keys.map(|keys| Reply::bulk_array(keys.into_iter().map(Bytes::from))))
             }
-            ("scan", [_, ..]) => told(
+            ("scan", [_, ..]) => to_reply(
                 keyspace::scan_page(&all_keys, &ScanRequest::parse_scan_arguments(arguments, &[])?).await,
             ),
-            ("dbsize", []) => told(keyspace::count_keys(&all_keys).await.map(Reply::integer_from_count)),
-            ("randomkey", []) => told(keyspace::random_key(&all_keys).await),
+            ("dbsize", []) => to_reply(keyspace::count_keys(&all_keys).await.map(Reply::integer_from_count)),
+            ("randomkey", []) => to_reply(keyspace::random_key(&all_keys).await),
             ("flushdb" | "flushall", [mode]) if !is_keyword(mode, "SYNC") && !is_keyword(mode, "ASYNC") => {
                 syntax_error()
             }
             ("flushdb", []) | ("flushdb", [_]) => {
-                told(keyspace::remove_all_keys(&all_keys).await.map(|()| Reply::OK))
+                to_reply(keyspace::remove_all_keys(&all_keys).await.map(|()| Reply::OK))
             }
             ("flushall", []) | ("flushall", [_]) => {
                 for db in self.engine().store.maintenance_clients(&self.caller.node.host) {
@@ -581,9 +583,9 @@ fn validation_error(entry: &CommandSpec, command: &[Bytes]) -> Option<Reply> {
 }
 
 /// A command's blocking timeout in ms, 0 for none; `None` if it does not block.
-fn blocking_timeout_ms(asked: &ValidatedCommand) -> Result<Option<u64>, CommandError> {
-    let arguments = asked.arguments();
-    let seconds = match asked.spec.name {
+fn blocking_timeout_ms(command: &ValidatedCommand) -> Result<Option<u64>, CommandError> {
+    let arguments = command.arguments();
+    let seconds = match command.spec.name {
         "xread" | "xreadgroup" => {
             return Ok(crate::streams::XReadRequest::parse_xread_arguments(arguments)?.block_ms);
         }

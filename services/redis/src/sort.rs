@@ -161,7 +161,7 @@ fn execute_sort(view: &mut TxnView<'_>, arguments: &[Bytes], allows_store: bool)
         }
     }
     let part: Vec<Bytes> = sorted.into_iter().skip(part.0).take(part.1).map(|(item, _)| item).collect();
-    let told: Vec<Result<Option<Bytes>, CommandError>> = match get.is_empty() {
+    let values: Vec<Result<Option<Bytes>, CommandError>> = match get.is_empty() {
         true => part.into_iter().map(|item| Ok(Some(item))).collect(),
         false => part
             .iter()
@@ -169,14 +169,14 @@ fn execute_sort(view: &mut TxnView<'_>, arguments: &[Bytes], allows_store: bool)
             .map(|(pattern, item)| lookup_by_pattern(view, pattern, item))
             .collect(),
     };
-    let told = told.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let values = values.into_iter().collect::<Result<Vec<_>, _>>()?;
     match into {
         Some(key) => Ok(Reply::integer_from_count(lists::replace_list(
             view,
             key,
-            told.into_iter().map(Option::unwrap_or_default),
+            values.into_iter().map(Option::unwrap_or_default),
             0,
         )?)),
-        None => Ok(Reply::Array(told.into_iter().map(Reply::bulk_or_null).collect())),
+        None => Ok(Reply::Array(values.into_iter().map(Reply::bulk_or_null).collect())),
     }
 }

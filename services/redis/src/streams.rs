@@ -419,7 +419,7 @@ pub(crate) fn xread(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
     let read = XReadRequest::parse_xread_arguments(arguments)?;
     let streams: Vec<_> =
         read.streams.iter().map(|(key, _)| view.open_collection(key, CollectionType::Stream)).collect();
-    let mut told = Vec::new();
+    let mut replies = Vec::new();
     for ((key, after), stream) in read.streams.iter().zip(streams) {
         let stream = stream?;
         // `$` selects only future entries.
@@ -436,10 +436,10 @@ pub(crate) fn xread(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
             ScanDirection::Ascending,
         )?;
         if !found.is_empty() {
-            told.push((Reply::Bulk(key.clone()), self::entries_reply(found)));
+            replies.push((Reply::Bulk(key.clone()), self::entries_reply(found)));
         }
     }
-    Ok(if told.is_empty() { Reply::NoArray } else { Reply::Named(told) })
+    Ok(if replies.is_empty() { Reply::NoArray } else { Reply::Named(replies) })
 }
 
 /// The arguments of a blocking `XREAD`, with each `$` replaced by the stream's last id.

@@ -200,10 +200,10 @@ fn update_string<T>(
 ) -> Result<T, CommandError> {
     let found = view.read_string(key)?;
     let until = found.as_ref().map_or(0, |(_, until)| *until);
-    let (text, told) = make(found.as_ref().map(|(text, _)| text))?;
+    let (text, reply) = make(found.as_ref().map(|(text, _)| text))?;
     check_string_length(text.len())?;
     view.put_string(key, text, until);
-    Ok(told)
+    Ok(reply)
 }
 
 pub(crate) fn append(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {

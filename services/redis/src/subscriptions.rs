@@ -78,7 +78,7 @@ impl ChannelSubscriptions {
         let begins = !name.contains("unsub");
         let names =
             if names.is_empty() { self.name_set_for(name).iter().cloned().collect() } else { names.to_vec() };
-        let (mut told, mut added) = (Vec::new(), Vec::new());
+        let (mut confirmations, mut added) = (Vec::new(), Vec::new());
         for text in &names {
             let interest = match name.as_bytes()[0] {
                 b'p' => TopicFilter::Glob(text.clone()),
@@ -92,27 +92,27 @@ impl ChannelSubscriptions {
                 self.name_set_for(name).remove(text);
                 self.subscriber.leave(&interest);
             }
-            told.push(self.confirmation_reply(name, Reply::Bulk(text.clone())));
+            confirmations.push(self.confirmation_reply(name, Reply::Bulk(text.clone())));
         }
         if names.is_empty() {
-            told.push(self.confirmation_reply(name, Reply::Nothing));
+            confirmations.push(self.confirmation_reply(name, Reply::Nothing));
         }
         if begins {
             join_all(added.into_iter().map(|interest| self.subscriber.want(interest))).await;
-            return told;
+            return confirmations;
         }
         self.bus.wait_for_propagation().await;
         // After the confirmation, a RESP2 client would mistake a message for the reply to its next command.
         let mut replies = self.take_messages();
-        replies.extend(told);
+        replies.extend(confirmations);
         replies
     }
 
     /// Drains the queued messages, up to the first gap.
     fn take_messages(&mut self) -> Vec<Reply> {
         let mut messages = Vec::new();
-        while let Some(heard) = self.subscriber.try_next() {
-            match heard {
+        while let Some(event) = self.subscriber.try_next() {
+            match event {
                 SubscriberEvent::Message(interest, message) if !self.has_gap => {
                     messages.push(message_to_push_reply(&interest, &message))
                 }
@@ -136,15 +136,15 @@ impl ChannelSubscriptions {
         if self.has_gap {
             return false;
         }
-        let mut heard = self.subscriber.next().await;
-        while let Some(SubscriberEvent::Message(interest, message)) = heard {
+        let mut event = self.subscriber.next().await;
+        while let Some(SubscriberEvent::Message(interest, message)) = event {
             message_to_push_reply(&interest, &message).encode(is_modern, out);
             if out.len() >= BATCH_BYTES {
                 return true;
             }
             match self.subscriber.try_next() {
                 None => return true,
-                more => heard = more,
+                more => event = more,
             }
         }
         false

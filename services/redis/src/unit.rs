@@ -53,9 +53,9 @@ impl AtomicWriteRequest {
             || self.has_departed.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn send_replies(self, told: UnitReplies, not_before: Option<Instant>) {
+    pub(crate) fn send_replies(self, replies: UnitReplies, not_before: Option<Instant>) {
         // The caller may have stopped waiting.
-        drop(self.reply_sender.send((told, not_before)));
+        drop(self.reply_sender.send((replies, not_before)));
     }
 
     /// Answers each command with `error`.
@@ -66,14 +66,14 @@ impl AtomicWriteRequest {
 }
 
 /// Executes a command; `None` if data must be read first.
-pub(crate) fn execute_command(view: &mut TxnView<'_>, asked: &ValidatedCommand) -> Option<Reply> {
-    view.begin_command(asked.db);
+pub(crate) fn execute_command(view: &mut TxnView<'_>, command: &ValidatedCommand) -> Option<Reply> {
+    view.begin_command(command.db);
     view.commands = dispatch::call_from_script;
     view.script.check_permission = Some(dispatch::check_permission);
-    match (asked.spec.run)(view, asked.arguments()) {
+    match (command.spec.run)(view, command.arguments()) {
         Ok(reply) => {
             // Some read-only commands share code with writes; the lane must not commit the changes that this code makes.
-            if asked.is_read_only() {
+            if command.is_read_only() {
                 view.roll_back();
             }
             Some(reply)

@@ -178,8 +178,8 @@ impl Check {
     /// # Errors
     /// [`Code::BadRequest`](client::Code), with the field and its value.
     pub(crate) fn validate(&self) -> Result<(), Error> {
-        let asked = [self.http.is_some(), self.tcp.is_some(), self.ttl_ms.is_some()];
-        if asked.into_iter().filter(|is_asked| *is_asked).count() != 1 {
+        let configured = [self.http.is_some(), self.tcp.is_some(), self.ttl_ms.is_some()];
+        if configured.into_iter().filter(|is_set| *is_set).count() != 1 {
             return Err(bad_request("a check needs one of http, tcp and ttl_ms".to_owned()));
         }
         if let Some(url) = &self.http

@@ -150,22 +150,22 @@ fn watch_instances(
     query: ListInstancesQuery,
 ) -> impl Stream<Item = Result<Event, Error>> {
     let changes = catalogue.changes();
-    stream::try_unfold((changes, None), move |(mut changes, mut told)| {
+    stream::try_unfold((changes, None), move |(mut changes, mut last_sent)| {
         let (registry, catalogue) = (registry.clone(), catalogue.clone());
         let (service, query) = (service.clone(), query.clone());
         async move {
             loop {
                 changes.borrow_and_update();
                 let list = query.filter_instances(registry.programs(&service).await?);
-                if told.as_ref() != Some(&list) {
+                if last_sent.as_ref() != Some(&list) {
                     let event =
                         Event::default().json_data(&list).expect("strings and numbers are always JSON");
-                    told = Some(list);
-                    return Ok(Some((event, (changes, told))));
+                    last_sent = Some(list);
+                    return Ok(Some((event, (changes, last_sent))));
                 }
                 // The cache may be older than the read; read again only if the two differ.
                 let mut cursor = MirrorCursor::default();
-                while told.as_ref() == Some(&query.filter_instances(catalogue.programs(&service)?)) {
+                while last_sent.as_ref() == Some(&query.filter_instances(catalogue.programs(&service)?)) {
                     while !catalogue.has_changed(&service, &mut cursor) {
                         if changes.changed().await.is_err() {
                             return Ok(None);

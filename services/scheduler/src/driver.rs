@@ -434,8 +434,8 @@ impl ScheduleDriver {
             }
             RunOutcome::Failed => {
                 let Some(notice) = &found.schedule.on_failure else { return Ok(true) };
-                let told = to_json(&serde_json::json!({ "schedule": name, "run": ended }));
-                let (kind, what) = notice.with_default_body(told).task_params();
+                let body = to_json(&serde_json::json!({ "schedule": name, "run": ended }));
+                let (kind, what) = notice.with_default_body(body).task_params();
                 let order = TaskSpec {
                     attempts_max: NOTICE_ATTEMPTS_MAX,
                     ..TaskSpec::new(run_job_name(name, &ended.id), "notice", kind, what)

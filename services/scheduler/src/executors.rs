@@ -59,11 +59,11 @@ impl TaskExecutor for HttpRequestExecutor {
         let http = self.0.clone();
         Box::pin(async move {
             let request: HttpTarget = parse_task_params(&turn)?;
-            let patience = turn.order().time_max_ms.map_or(REQUEST_TIMEOUT, Duration::from_millis);
+            let time_limit = turn.order().time_max_ms.map_or(REQUEST_TIMEOUT, Duration::from_millis);
             tokio::select! {
                 biased;
                 answered = send_request(&http, &request, &turn) => answered,
-                () = wait_for_time_limit(patience) => Err(AttemptError::Again(format!("timed out: no answer in {patience:?}"))),
+                () = wait_for_time_limit(time_limit) => Err(AttemptError::Again(format!("timed out: no answer in {time_limit:?}"))),
                 () = turn.over() => Err(AttemptError::Again("the attempt was stopped".to_owned())),
             }
         })
@@ -80,26 +80,26 @@ async fn send_request(
     let method = method.as_deref().unwrap_or(usual);
     let parsed = Method::from_bytes(method.as_bytes())
         .map_err(|_| AttemptError::Never(format!("invalid HTTP method: {method}")))?;
-    let mut asked = http.request(parsed, url);
+    let mut builder = http.request(parsed, url);
     for (name, value) in headers {
-        asked = asked.header(name, value);
+        builder = builder.header(name, value);
     }
     if let Some(body) = body {
-        asked = asked.body(body.clone());
+        builder = builder.body(body.clone());
     }
     let failed =
         |error: reqwest::Error| AttemptError::Again(format!("{method} {url}: {}", root_cause(&error)));
-    let mut answer = asked.send().await.map_err(failed)?;
+    let mut answer = builder.send().await.map_err(failed)?;
     let status = answer.status();
-    let mut told = Vec::new();
-    while told.len() <= RESPONSE_BYTES_MAX
+    let mut response_body = Vec::new();
+    while response_body.len() <= RESPONSE_BYTES_MAX
         && let Some(piece) = answer.chunk().await.map_err(failed)?
     {
-        told.extend_from_slice(&piece);
+        response_body.extend_from_slice(&piece);
     }
     turn.say(&format!("{method} {url}: {status}"));
-    turn.write_output(OutputStream::Stdout, &told[..told.len().min(RESPONSE_BYTES_MAX)]);
-    if told.len() > RESPONSE_BYTES_MAX {
+    turn.write_output(OutputStream::Stdout, &response_body[..response_body.len().min(RESPONSE_BYTES_MAX)]);
+    if response_body.len() > RESPONSE_BYTES_MAX {
         let notice =
             format!("\noutput truncated: only the first {RESPONSE_BYTES_MAX} bytes of the answer are kept\n");
         turn.write_output(OutputStream::Stderr, notice.as_bytes());
@@ -146,12 +146,12 @@ impl TaskExecutor for MapReduceJobExecutor {
         Box::pin(async move {
             let jobs = MapReduceClient::new(turn.client());
             let (id, failed) = submit_or_resume_job(&jobs, &turn).await?;
-            let tell = |seen: &JobStatus| {
+            let report_progress = |seen: &JobStatus| {
                 let part = |share: Option<PhaseProgress>| share.map_or(0.0, |share| share.part);
                 turn.progress(json!({ "maps": part(seen.maps), "reduces": part(seen.reduces) }));
             };
             let ended = tokio::select! {
-                ended = jobs.wait(&id, tell) => ended?,
+                ended = jobs.wait(&id, report_progress) => ended?,
                 () = turn.over() => {
                     if !will_be_resumed(&turn).await? {
                         jobs.cancel(&id).await?;

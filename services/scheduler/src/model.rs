@@ -587,10 +587,10 @@ mod tests {
         let paused = ScheduleState::new(0).with_paused(true, 5);
         let later = settle(&schedule, &paused, 100 * MINUTE, &BTreeMap::new());
         assert_eq!(later, ScheduleDecision { state: paused.clone(), ended: Vec::new() });
-        let asked = paused.with_unscheduled_run(&schedule, "now", 100 * MINUTE).state;
-        assert_eq!(asked.with_unscheduled_run(&schedule, "now", 101 * MINUTE).state, asked);
+        let triggered = paused.with_unscheduled_run(&schedule, "now", 100 * MINUTE).state;
+        assert_eq!(triggered.with_unscheduled_run(&schedule, "now", 101 * MINUTE).state, triggered);
         let going_on =
-            settle(&schedule, &asked.with_paused(false, 100 * MINUTE), 101 * MINUTE, &BTreeMap::new());
+            settle(&schedule, &triggered.with_paused(false, 100 * MINUTE), 101 * MINUTE, &BTreeMap::new());
         let ids: Vec<&str> = going_on.state.runs.iter().map(|run| &*run.id).collect();
         assert_eq!(ids, ["now", "1970-01-01T01:41:00Z"]);
     }

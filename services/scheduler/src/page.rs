@@ -72,8 +72,8 @@ pub(crate) async fn render_page(host: Host, request: ConsolePageRequest) -> Resu
     let schedules = SchedulerClient::new(host.client());
     let fresh = match request.query.get("name") {
         None => render_schedule_list(&schedules.list_schedule_statuses().await?),
-        Some(asked) => match schedules.fetch_schedule_status(asked).await {
-            Ok(status) => render_schedule(&status, schedules.now_ms().await?, &schedules.ended(asked).await?),
+        Some(name) => match schedules.fetch_schedule_status(name).await {
+            Ok(status) => render_schedule(&status, schedules.now_ms().await?, &schedules.ended(name).await?),
             Err(client::Error::NotFound) => {
                 html! { p.soft { "There is no such schedule." } p { a href="/schedule" { "All schedules" } } }
             }

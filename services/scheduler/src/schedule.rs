@@ -185,14 +185,14 @@ impl RunTarget {
     }
 
     /// A copy with the given body or payload, unless the target already has one.
-    pub(crate) fn with_default_body(&self, told: String) -> Self {
+    pub(crate) fn with_default_body(&self, default_body: String) -> Self {
         match self.clone() {
             Self::Request(HttpTarget { body: None, mut headers, url, method }) => {
                 headers.entry("content-type".to_owned()).or_insert_with(|| "application/json".to_owned());
-                Self::Request(HttpTarget { body: Some(told), headers, url, method })
+                Self::Request(HttpTarget { body: Some(default_body), headers, url, method })
             }
             Self::Message(MessageTarget { payload: None, topic }) => {
-                Self::Message(MessageTarget { payload: Some(told), topic })
+                Self::Message(MessageTarget { payload: Some(default_body), topic })
             }
             other => other,
         }
@@ -292,7 +292,7 @@ impl Schedule {
             Some(RunTarget::Program(_) | RunTarget::MapReduce(_)) => {
                 return Err("on_failure is a request or a message".to_owned());
             }
-            Some(told) => told.validate_run_target()?,
+            Some(target) => target.validate_run_target()?,
             None => {}
         }
         match &self.when {

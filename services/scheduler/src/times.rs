@@ -251,11 +251,11 @@ mod tests {
             ("@daily", "Asia/Kathmandu", "2026-03-30T12:00:00Z", "03-31 00:00 +05:45"),
             ("30 0 0 * * 7", "UTC", "2026-03-30T12:00:00Z", "04-05 00:00 +00:00"),
         ];
-        let told = cases.map(|(cron, zone, after, expected)| {
+        let actual = cases.map(|(cron, zone, after, expected)| {
             (cron, zone, after, shown(cron, zone, after, expected.split(", ").count()))
         });
         let expected = cases.map(|(cron, zone, after, expected)| (cron, zone, after, expected.to_owned()));
-        assert_eq!(told, expected);
+        assert_eq!(actual, expected);
     }
 
     /// A day field that starts with `*` makes a new schedule require both day fields; a stored expression keeps its days.

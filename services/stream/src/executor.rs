@@ -142,13 +142,13 @@ async fn process_from_checkpoint(
     let workshop =
         MapProgramContext { folder: turn.folder(), environment: turn.environment(), log_stderr: &say };
     let every = what.every_ms.map(Duration::from_millis);
-    let patience = if every.is_some() { INTERVAL_READ_TIMEOUT } else { READ_TIMEOUT };
+    let read_timeout = if every.is_some() { INTERVAL_READ_TIMEOUT } else { READ_TIMEOUT };
     let (mut idle, mut looked, mut lag) = (IdleTimer::new(), None, None);
     let mut round = Instant::now();
     loop {
         let started = Instant::now();
-        let portion = source.next(patience).await?;
-        let silence = idle.idle_duration(started, patience);
+        let portion = source.next(read_timeout).await?;
+        let silence = idle.idle_duration(started, read_timeout);
         let (is_last, is_idle) = (portion.is_last, portion.is_idle());
         let mut entries = match map_source_batch(plan, what.part, portion, workshop).await {
             Err(AttemptError::Again(why)) if is_batch && *reading.failures >= PROGRAM_RETRIES_MAX => {

@@ -197,7 +197,7 @@ async fn run_map_program(
     };
     let mut text = Vec::new();
     records.iter().for_each(|record| write_record_line(format, record, &mut text));
-    let tell = async {
+    let write_input = async {
         // A program may exit before it has read all input; its exit code decides whether that is an error.
         drop(stdin.write_all(&text).await);
         drop(stdin);
@@ -231,7 +231,7 @@ async fn run_map_program(
             }
         }
     };
-    let ((), lines, ()) = try_join3(tell, hear, complaints).await?;
+    let ((), lines, ()) = try_join3(write_input, hear, complaints).await?;
     let status = child.wait().await?;
     match status.success() {
         true => Ok(lines),

@@ -184,14 +184,14 @@ impl StreamProcessor {
             }
             match entry {
                 MapStageOutput::Event(read) => {
-                    let told = self.machine.apply_event(&read.event, taken.windows)?;
-                    if !told.late.is_empty() {
+                    let outcome = self.machine.apply_event(&read.event, taken.windows)?;
+                    if !outcome.late.is_empty() {
                         self.checkpoint.counts.late += 1;
                         if self.keeps_late {
-                            self.asides.push(LateRecord::new(read, told.late));
+                            self.asides.push(LateRecord::new(read, outcome.late));
                         }
                     }
-                    if let Some(windows) = told.next {
+                    if let Some(windows) = outcome.next {
                         taken.windows = windows;
                         self.save_progress(entries, taken);
                         return Ok(true);

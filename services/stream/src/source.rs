@@ -125,11 +125,11 @@ impl SourceReader {
     }
 
     /// Reads the next records; empty after the timeout. Cancel-safe: no unreturned record is lost.
-    pub(crate) async fn next(&mut self, patience: Duration) -> Result<SourceReadResult, AttemptError> {
+    pub(crate) async fn next(&mut self, timeout: Duration) -> Result<SourceReadResult, AttemptError> {
         match self {
-            Self::Topic(topic) => topic.next(patience).await,
-            Self::Keys(keys) => keys.next(patience).await,
-            Self::Files(files) => files.next(patience).await,
+            Self::Topic(topic) => topic.next(timeout).await,
+            Self::Keys(keys) => keys.next(timeout).await,
+            Self::Files(files) => files.next(timeout).await,
         }
     }
 

@@ -133,7 +133,7 @@ impl<'t> CheckpointStore<'t> {
         head: &mut StreamCheckpoint,
     ) -> Result<(), AttemptError> {
         let PendingCommit { changes, asides } = commit;
-        let told = self.merge_with_base(&changes).await?;
+        let results = self.merge_with_base(&changes).await?;
         let WindowStateChanges { cells, deleted: gone, is_staged, .. } = changes;
         let mut transaction = self.begin_txn();
         if is_staged {
@@ -149,7 +149,7 @@ impl<'t> CheckpointStore<'t> {
         for aside in asides {
             transaction = self.put_late_record(transaction, &aside, head);
         }
-        transaction = self.emit_results(transaction, told, head);
+        transaction = self.emit_results(transaction, results, head);
         self.commit_with_checkpoint(transaction, head).await
     }
 
@@ -226,7 +226,7 @@ impl<'t> CheckpointStore<'t> {
         if !matches!(self.plan.window, WindowKind::Session { .. }) {
             return self.merge_base_windows(&below, changes.results.clone()).await;
         }
-        let groups: BTreeSet<&str> = changes.results.iter().map(|told| &*told.group).collect();
+        let groups: BTreeSet<&str> = changes.results.iter().map(|result| &*result.group).collect();
         let looked: Vec<_> =
             groups.into_iter().map(|group| self.merge_base_sessions(&below, group, changes)).collect();
         let looked: Vec<Vec<EmittedWindowResult>> =
@@ -239,12 +239,12 @@ impl<'t> CheckpointStore<'t> {
         below: &LayerKeyBuilder,
         mut due: Vec<EmittedWindowResult>,
     ) -> Result<Vec<EmittedWindowResult>, AttemptError> {
-        let places = |told: &EmittedWindowResult| {
+        let places = |result: &EmittedWindowResult| {
             [false, true]
-                .map(|place| Operation::get(below.cell_key(&(told.group.clone(), told.span.0), place)))
+                .map(|place| Operation::get(below.cell_key(&(result.group.clone(), result.span.0), place)))
         };
         let mut found = self.space.batch(due.iter().flat_map(places)).await.into_iter();
-        for told in &mut due {
+        for result in &mut due {
             let mut latest: Option<view::VersionedCell> = None;
             for reply in found.by_ref().take(2) {
                 if let Reply::Value(Some(value)) = reply? {
@@ -254,7 +254,7 @@ impl<'t> CheckpointStore<'t> {
                     latest = latest.into_iter().chain([row]).max_by_key(|(number, _)| *number);
                 }
             }
-            if let (Some((_, before)), Some(partials)) = (latest, &mut told.partials) {
+            if let (Some((_, before)), Some(partials)) = (latest, &mut result.partials) {
                 partials.iter_mut().zip(&before.partials).for_each(|(mine, before)| mine.merge(before));
             }
         }
@@ -274,32 +274,33 @@ impl<'t> CheckpointStore<'t> {
         since.extend(changes.cells.iter().filter(|(key, _)| &*key.0 == group).cloned());
         let begins: BTreeSet<i64> = before.keys().chain(since.keys()).map(|(_, start)| *start).collect();
         let due: Vec<&EmittedWindowResult> =
-            changes.results.iter().filter(|told| &*told.group == group).collect();
-        let mut told = Vec::new();
+            changes.results.iter().filter(|emitted| &*emitted.group == group).collect();
+        let mut emitted = Vec::new();
         for ((group, start), cell) in view::merge_layers(self.plan.window, before.into_iter().chain(since)) {
-            let of_it = due.iter().filter(|told| (start..cell.until).contains(&told.span.0));
-            let Some(last) = of_it.max_by_key(|told| (told.partials.is_some(), told.revision)) else {
+            let of_it = due.iter().filter(|emitted| (start..cell.until).contains(&emitted.span.0));
+            let Some(last) = of_it.max_by_key(|emitted| (emitted.partials.is_some(), emitted.revision))
+            else {
                 continue;
             };
             let (span, revision, is_complete) = ((start, cell.until), last.revision, last.is_complete);
             let whole =
                 EmittedWindowResult { group, span, revision, is_complete, partials: Some(cell.partials) };
             // Withdraw the results that have merged into this one.
-            told.extend(begins.range(start + 1..cell.until).map(|begin| EmittedWindowResult {
+            emitted.extend(begins.range(start + 1..cell.until).map(|begin| EmittedWindowResult {
                 span: (*begin, cell.until),
                 partials: None,
                 ..whole.clone()
             }));
-            told.push(whole);
+            emitted.push(whole);
         }
-        Ok(told)
+        Ok(emitted)
     }
 
     /// Adds the results to the transaction: as sink keys, or as outbox entries.
     fn emit_results(
         &self,
         transaction: Transaction,
-        told: Vec<EmittedWindowResult>,
+        emitted: Vec<EmittedWindowResult>,
         head: &mut StreamCheckpoint,
     ) -> Transaction {
         match &self.plan.sink {
@@ -307,7 +308,7 @@ impl<'t> CheckpointStore<'t> {
             SinkPlan::Keys { space, prefix } => {
                 // The last result for a key wins.
                 let mut keys = BTreeMap::new();
-                for EmittedWindowResult { group, span, partials, .. } in told {
+                for EmittedWindowResult { group, span, partials, .. } in emitted {
                     let result =
                         partials.map(|partials| result::result_to_json(self.plan, &group, span, &partials));
                     keys.insert(
@@ -320,11 +321,13 @@ impl<'t> CheckpointStore<'t> {
                     None => all.delete(key),
                 })
             }
-            SinkPlan::Topic(_) | SinkPlan::File(_) => told.into_iter().fold(transaction, |all, told| {
-                let number = head.outbox.1;
-                head.outbox.1 += 1;
-                all.put(self.keys.outbox_key(number), to_json(&self.result_message(&told)))
-            }),
+            SinkPlan::Topic(_) | SinkPlan::File(_) => {
+                emitted.into_iter().fold(transaction, |all, emitted| {
+                    let number = head.outbox.1;
+                    head.outbox.1 += 1;
+                    all.put(self.keys.outbox_key(number), to_json(&self.result_message(&emitted)))
+                })
+            }
         }
     }
 

@@ -117,7 +117,7 @@ impl Service for WebService {
             with_state(&sites, async |sites, host| Err(sites.watch_sites(&host.space()).await.into()));
         let keep = with_state(&sites, async |sites, _| sites.reload_on_change().await);
         let (source, counted) = (SiteSource::Cluster(sites.clone()), answered.clone());
-        let door = Listener::tcp("http", Right::Read, move |_, connection| {
+        let listener = Listener::tcp("http", Right::Read, move |_, connection| {
             serve_connection(source.clone(), proxy.clone(), counted.clone(), connection)
         });
         Parts::new()
@@ -131,7 +131,7 @@ impl Service for WebService {
             .task(Task::on_every_node("follow", follow))
             .task(Task::on_every_node("sites", keep))
             .task(Task::on_one_node("garbage", garbage::run_gc_loop))
-            .door(door.for_the_public())
+            .door(listener.for_the_public())
             .ready_when(move || loading.is_loaded())
             .page(ConsolePage::new("Web", move |_, _| page::render_page(sites.clone(), answered.clone())))
     }

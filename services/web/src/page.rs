@@ -67,7 +67,7 @@ pub(crate) async fn run_command(client: Client, words: Vec<String>) -> Result<St
 /// `flotilla web serve ./site` needs no cluster.
 pub(crate) fn serve_folder(
     words: &[String],
-    tell: LinePrinter,
+    print_line: LinePrinter,
 ) -> Option<BoxFuture<'static, Result<String, Failure>>> {
     let (folder, listen) = match words {
         [word, folder] if word == "serve" => (folder.clone(), LISTEN.to_owned()),
@@ -77,11 +77,11 @@ pub(crate) fn serve_folder(
     Some(Box::pin(async move {
         let mut warnings = BoundedWarnings::default();
         let source = SiteSource::Folder(Arc::new(FolderSite::open(Path::new(&folder), &mut warnings)?));
-        warnings.to_string().lines().for_each(|warning| tell(warning));
+        warnings.to_string().lines().for_each(|warning| print_line(warning));
         let listener = TcpListener::bind(&listen)
             .await
             .map_err(|error| format!("cannot listen on {listen}: {error}"))?;
-        tell(&format!("{folder} is at http://{}/", listener.local_addr()?));
+        print_line(&format!("{folder} is at http://{}/", listener.local_addr()?));
         // On loopback only local users can connect, and they can reach this machine's other ports anyway.
         let is_local = listener.local_addr()?.ip().is_loopback();
         let allow = if is_local {

@@ -160,16 +160,16 @@ impl SitePublisher {
         }
         let versions = SiteVersionStore::new(&self.client).publish(&hosts, &manifest, held.lease()).await?;
         held.release().await?;
-        let mut said = format!(
+        let mut output = format!(
             "{warnings}{} files, {} bytes of them new\n",
             manifest.files.len(),
             carrier.uploaded_bytes
         );
         for (host, version) in hosts.iter().zip(versions) {
             let unchanged = if version.is_new { "" } else { ", which has the same content" };
-            said += &format!("{host} shows version {}{unchanged}\n", version.number);
+            output += &format!("{host} shows version {}{unchanged}\n", version.number);
         }
-        Ok(said)
+        Ok(output)
     }
 
     /// The hashes of the published sites, which need no upload.

@@ -96,7 +96,7 @@ pub(crate) async fn run_attempt(bench: &WorkerContext, free: &ClaimCandidate) ->
     else {
         return Ok(());
     };
-    let (tell, over) = watch::channel(None);
+    let (cancel_sender, over) = watch::channel(None);
     let room = match bench.work_dir.as_ref().map(WorkerDir::create_attempt_dir).transpose() {
         Ok(room) => room,
         Err(error) => {
@@ -131,7 +131,7 @@ pub(crate) async fn run_attempt(bench: &WorkerContext, free: &ClaimCandidate) ->
     let ending = match ended {
         Ok(ended) => Some(attempt_outcome(ended, turn.attempt())),
         Err(cause) => {
-            tell.send_replace(Some(cause));
+            cancel_sender.send_replace(Some(cause));
             // The result is now that of a cancelled attempt.
             let ended = timeout(STOP_GRACE_PERIOD, &mut work).await;
             let has_ended = ended.is_ok();
@@ -159,11 +159,11 @@ pub(crate) async fn run_attempt(bench: &WorkerContext, free: &ClaimCandidate) ->
         }
     };
     drop(wanted);
-    let told = finish_attempt(bench, &turn, &tenure, ending).await;
+    let result = finish_attempt(bench, &turn, &tenure, ending).await;
     if let Some(room) = room {
         room.remove().await;
     }
-    told
+    result
 }
 
 /// Stores the rest of the output, then the attempt's end: a reader that sees the end finds all output. Without an `ending` the task is
@@ -218,12 +218,12 @@ async fn flush_output_backlog(
 /// Retries a request until it succeeds, fails permanently, or the lease is lost, which itself releases the task.
 async fn retry_while_leased<T, F: Future<Output = Result<T, Error>>>(
     tenure: &WorkerJobLease,
-    tell: impl Fn() -> F,
+    operation: impl Fn() -> F,
 ) -> Result<T, Error> {
     loop {
-        let error = match tell().await {
+        let error = match operation().await {
             Err(error) if error.retryable() => error,
-            told => return told,
+            result => return result,
         };
         tokio::select! {
             () = tenure.wait_until_lost() => return Err(error),

@@ -58,9 +58,17 @@ impl AttemptContext {
         over: watch::Receiver<Option<StopCause>>,
         journal: AttemptLogBuffer,
     ) -> Self {
-        let told =
+        let initial_report =
             Mutex::new(AttemptOutputBuffer { journal, progress: Value::Null, stored_progress: Value::Null });
-        Self(Arc::new(AttemptContextInner { claim, worker, environment, client, folder, report: told, over }))
+        Self(Arc::new(AttemptContextInner {
+            claim,
+            worker,
+            environment,
+            client,
+            folder,
+            report: initial_report,
+            over,
+        }))
     }
 
     /// The task's specification.
@@ -140,9 +148,9 @@ impl AttemptContext {
     /// Prepares the output since the last checkpoint for storing. Returns the progress if it has changed since it was
     /// [confirmed](Self::confirm_progress).
     pub(crate) fn checkpoint_output(&self) -> Option<Value> {
-        let mut told = self.0.report.lock();
-        told.journal.flush_to_outbox();
-        (told.progress != told.stored_progress).then(|| told.progress.clone())
+        let mut report = self.0.report.lock();
+        report.journal.flush_to_outbox();
+        (report.progress != report.stored_progress).then(|| report.progress.clone())
     }
 
     /// Prepares all remaining output for storing.
@@ -152,8 +160,8 @@ impl AttemptContext {
 
     /// The next write of output that the cluster has not confirmed, and whether others follow it.
     pub(crate) fn next_write(&self) -> (Option<LogWriteBatch>, bool) {
-        let told = self.0.report.lock();
-        (told.journal.outbox().front().cloned(), told.journal.outbox().len() > 1)
+        let report = self.0.report.lock();
+        (report.journal.outbox().front().cloned(), report.journal.outbox().len() > 1)
     }
 
     pub(crate) fn confirm_write(&self) {

@@ -36,13 +36,13 @@ pub(crate) struct WorkerJobLease {
 impl WorkerJobLease {
     async fn grant(client: &Client, near: &str) -> Result<Self, Error> {
         let lease = client.lease_near(near, LEASE_TTL).await?;
-        let (id, (tell, deadline)) = (lease.id(), watch::channel(Some(renewal_deadline(&lease))));
+        let (id, (deadline_sender, deadline)) = (lease.id(), watch::channel(Some(renewal_deadline(&lease))));
         let (end, ended) = oneshot::channel();
         tokio::spawn(async move {
             let mut lease = lease;
             tokio::select! {
-                () = renew_until_lost(&mut lease, &tell) => {
-                    tell.send_replace(None);
+                () = renew_until_lost(&mut lease, &deadline_sender) => {
+                    deadline_sender.send_replace(None);
                 }
                 // Resolves when the sender is dropped.
                 _ = ended => {}

@@ -170,21 +170,21 @@ impl JobTaskCaches {
         seen: &[TaskInfo],
     ) -> Result<Vec<TaskInfo>, Error> {
         let floor = seen.iter().map(|task| task.revision).max().unwrap_or_default();
-        let mut heard = self.subscribe(client, job);
+        let mut receiver = self.subscribe(client, job);
         loop {
-            let known = match &*heard.borrow_and_update() {
+            let known = match &*receiver.borrow_and_update() {
                 Err(error) => return Err(error.clone()),
                 Ok(Some(tasks)) if tasks.revision >= floor => Some(tasks.task_infos()),
                 Ok(_) => None,
             };
-            let (patience, count) = known.as_ref().map_or((LAG_MAX, 0), |known| (Duration::MAX, known.len()));
+            let (max_wait, count) = known.as_ref().map_or((LAG_MAX, 0), |known| (Duration::MAX, known.len()));
             if let Some(known) = known.filter(|known| known != seen) {
                 return Ok(known);
             }
-            match timeout(patience, heard.changed()).await {
+            match timeout(max_wait, receiver.changed()).await {
                 Ok(Ok(())) => sleep(DEBOUNCE_PER_TASK * u32::try_from(count).unwrap_or(u32::MAX)).await,
                 // The watch stopped for lack of waiters; restart it.
-                Ok(Err(_)) => heard = self.subscribe(client, job),
+                Ok(Err(_)) => receiver = self.subscribe(client, job),
                 // The tasks may have been deleted, in which case the cache never reaches their revision.
                 Err(_) => {
                     let known = scan_tasks(client, job).await?.task_infos();
@@ -199,41 +199,41 @@ impl JobTaskCaches {
     fn subscribe(&self, client: &Client, job: &str) -> watch::Receiver<CacheState> {
         let mut jobs = self.0.lock();
         jobs.retain(|_, followed| followed.sender.strong_count() > 0);
-        if let Some(tell) = jobs.get(job).and_then(|followed| followed.sender.upgrade()) {
-            return tell.subscribe();
+        if let Some(state_sender) = jobs.get(job).and_then(|followed| followed.sender.upgrade()) {
+            return state_sender.subscribe();
         }
-        let (tell, heard) = watch::channel(Ok(None));
-        let (tell, client, name) = (Arc::new(tell), client.clone(), job.to_owned());
-        let weak = Arc::downgrade(&tell);
+        let (state_sender, receiver) = watch::channel(Ok(None));
+        let (state_sender, client, name) = (Arc::new(state_sender), client.clone(), job.to_owned());
+        let weak = Arc::downgrade(&state_sender);
         let task = tokio::spawn(async move {
             tokio::select! {
-                error = maintain_cache(&client, &name, &tell) => drop(tell.send_replace(Err(error))),
-                () = wait_until_idle(&tell) => {}
+                error = maintain_cache(&client, &name, &state_sender) => drop(state_sender.send_replace(Err(error))),
+                () = wait_until_idle(&state_sender) => {}
             }
         });
         jobs.insert(job.to_owned(), JobCacheHandle { sender: weak, task: task.abort_handle() });
-        heard
+        receiver
     }
 }
 
 /// Resolves once the cache has had no receivers for a while.
-async fn wait_until_idle(tell: &watch::Sender<CacheState>) {
+async fn wait_until_idle(sender: &watch::Sender<CacheState>) {
     let mut looks = 0;
     while looks < 2 {
         sleep(LINGER / 2).await;
-        looks = if tell.receiver_count() == 0 { looks + 1 } else { 0 };
+        looks = if sender.receiver_count() == 0 { looks + 1 } else { 0 };
     }
 }
 
 /// Keeps the cache current until a permanent error occurs.
-async fn maintain_cache(client: &Client, job: &str, tell: &watch::Sender<CacheState>) -> Error {
+async fn maintain_cache(client: &Client, job: &str, sender: &watch::Sender<CacheState>) -> Error {
     loop {
-        let Err(error) = watch_job(client, job, tell).await;
+        let Err(error) = watch_job(client, job, sender).await;
         match error {
             Error::Rejected { code: Code::UnknownSpace, .. } => {
-                tell.send_if_modified(|heard| {
-                    let is_news = *heard != Ok(Some(CachedJobTasks::default()));
-                    *heard = Ok(Some(CachedJobTasks::default()));
+                sender.send_if_modified(|state| {
+                    let is_news = *state != Ok(Some(CachedJobTasks::default()));
+                    *state = Ok(Some(CachedJobTasks::default()));
                     is_news
                 });
             }
@@ -249,7 +249,7 @@ async fn maintain_cache(client: &Client, job: &str, tell: &watch::Sender<CacheSt
 async fn watch_job(
     client: &Client,
     job: &str,
-    tell: &watch::Sender<CacheState>,
+    sender: &watch::Sender<CacheState>,
 ) -> Result<Infallible, Error> {
     let mut watch = client.watch(WatchTarget::prefix(key_layout::states_prefix(job)).with_values()).await?;
     let mut is_listed = false;
@@ -257,13 +257,13 @@ async fn watch_job(
         if !is_listed {
             // The watch reports all changes since it was opened.
             let tasks = scan_tasks(client, job).await?;
-            drop(tell.send_replace(Ok(Some(tasks))));
+            drop(sender.send_replace(Ok(Some(tasks))));
         }
-        let told = watch.next().await?;
-        is_listed = !told.compacted;
-        tell.send_modify(|heard| {
-            if let Ok(Some(tasks)) = heard {
-                tasks.apply_changes(job, &told.changes);
+        let response = watch.next().await?;
+        is_listed = !response.compacted;
+        sender.send_modify(|state| {
+            if let Ok(Some(tasks)) = state {
+                tasks.apply_changes(job, &response.changes);
             }
         });
     }

@@ -52,8 +52,8 @@ impl WorkerDir {
     pub(crate) fn create_worker_dir(among: &Path) -> io::Result<Self> {
         std::fs::create_dir_all(among)?;
         // Serialise workers' starts, so that a folder that has no lock yet is not mistaken for an abandoned one.
-        let door = File::create(among.join(format!("{PREFIX}door")))?;
-        door.lock()?;
+        let startup_lock = File::create(among.join(format!("{PREFIX}door")))?;
+        startup_lock.lock()?;
         remove_abandoned_dirs(among);
         let folder = Builder::new().prefix(PREFIX).tempdir_in(among)?;
         let lock = File::create(folder.path().join(LOCK))?;

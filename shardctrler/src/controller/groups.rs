@@ -16,14 +16,14 @@ impl ShardRecord {
 impl ClusterState {
     pub(super) fn add_groups(&mut self, groups: &AddGroupsSpec, weight: u32) -> Result<(), ControllerError> {
         check_in_range("weight", u64::from(weight), u64::from(u32::MAX))?;
-        let asked = match groups {
+        let requested = match groups {
             AddGroupsSpec::Count(count) => u64::from(*count),
             AddGroupsSpec::Ids(ids) => ids.len() as u64,
         };
-        check_in_range("new groups", asked, GROUPS_MAX as u64)?;
+        check_in_range("new groups", requested, GROUPS_MAX as u64)?;
         let last = self.group_last.0;
         let ids = match groups {
-            AddGroupsSpec::Count(_) => (last + 1..=last + asked).map(GroupId).collect(),
+            AddGroupsSpec::Count(_) => (last + 1..=last + requested).map(GroupId).collect(),
             AddGroupsSpec::Ids(ids) => ids.clone(),
         };
         let (mut new, mut returning) = (BTreeSet::new(), BTreeSet::new());

@@ -35,7 +35,7 @@ impl ControllerHandle {
         deadline: Duration,
     ) -> NodeBuilds {
         let until = Instant::now() + deadline;
-        let asked = nodes.map(|(node, peer)| async move {
+        let requests = nodes.map(|(node, peer)| async move {
             if node == self.host.node() {
                 return (node, Ok(self.own_build()));
             }
@@ -49,7 +49,7 @@ impl ControllerHandle {
             };
             (node, build)
         });
-        join_all(asked).await.into_iter().collect()
+        join_all(requests).await.into_iter().collect()
     }
 
     /// This node's build.
@@ -169,16 +169,16 @@ pub(super) fn common_level(builds: &NodeBuilds) -> Result<Level, String> {
 /// higher level. The rest are hints: a disk, or a build with spaces but no levels. These may be isolated cases, so they
 /// count only once all live nodes have answered.
 fn infer_cluster_level(map: &ClusterMap, builds: &NodeBuilds, supposed: Level) -> Option<Level> {
-    let heard = || builds.values().flatten();
-    if heard().any(|build| build.level == Level::FIRST.0) {
+    let reported = || builds.values().flatten();
+    if reported().any(|build| build.level == Level::FIRST.0) {
         return Some(Level::FIRST);
     }
     let is_there = |build: &&NodeBuildInfo| build.level >= Level::SPACES.0;
-    let is_found = heard().filter(is_there).any(|build| build.latest >= Level::SPACES.0);
-    let is_sign = supposed >= Level::SPACES || heard().any(|build| is_there(&build));
+    let is_found = reported().filter(is_there).any(|build| build.latest >= Level::SPACES.0);
+    let is_sign = supposed >= Level::SPACES || reported().any(|build| is_there(&build));
     let has_answered = |view: &NodeView| matches!(builds.get(&view.node), Some(Ok(_)));
-    let are_heard = map.nodes.iter().all(|view| view.state == NodeState::Dead || has_answered(view));
-    (is_found || is_sign && are_heard).then_some(Level::SPACES)
+    let all_reported = map.nodes.iter().all(|view| view.state == NodeState::Dead || has_answered(view));
+    (is_found || is_sign && all_reported).then_some(Level::SPACES)
 }
 
 /// Rejects a level that some node does not, or may not, support.

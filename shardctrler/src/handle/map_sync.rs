@@ -160,11 +160,11 @@ impl ControllerHandle {
             let wait_ms = u32::try_from(FOLLOW_TIME.as_millis()).unwrap_or(u32::MAX);
             let question = ControllerRpcRequest::Follow { above: self.epoch(), wait_ms };
             let until = Instant::now() + FOLLOW_TIME + ATTEMPT_TIME_MAX;
-            let heard = match others.get(turn % others.len().max(1)) {
+            let response = match others.get(turn % others.len().max(1)) {
                 Some((node, address)) => self.call_node(*node, address, &question, until).await,
                 None => Err(CallError::NotDelivered("no other node is known".to_owned())),
             };
-            match heard {
+            match response {
                 Ok(ControllerRpcResponse::Map(map)) => self.learn(*map),
                 Ok(ControllerRpcResponse::ExtendedMap(map, extension)) => {
                     self.learn_extended(*map, extension)

@@ -121,7 +121,7 @@ async fn map_sync_escapes_a_follow_cycle() {
     nodes[0].0.learn(controller.cluster_map().unwrap());
     for (handle, _) in &nodes {
         let mut map = handle.map();
-        let heard = timeout_at(Instant::now() + FOLLOW_TIME * 4, map.wait_for(Option::is_some)).await;
-        assert!(heard.is_ok(), "{} follows in a circle", handle.host.node());
+        let received = timeout_at(Instant::now() + FOLLOW_TIME * 4, map.wait_for(Option::is_some)).await;
+        assert!(received.is_ok(), "{} follows in a circle", handle.host.node());
     }
 }

@@ -84,8 +84,8 @@ fn panics_on_apply(machine: &mut ControllerMachine, bytes: &[u8]) -> bool {
         }
         Err(panic) => panic,
     };
-    let told = panic.downcast_ref::<String>().expect("a sentence");
-    assert!(told.starts_with("a command in entry 2 cannot be read by this build"), "{told}");
+    let message = panic.downcast_ref::<String>().expect("a sentence");
+    assert!(message.starts_with("a command in entry 2 cannot be read by this build"), "{message}");
     true
 }
 

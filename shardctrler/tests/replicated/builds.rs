@@ -23,8 +23,8 @@ async fn a_birth_waits_for_all_first_nodes() {
         cluster.handle(1).suppose(Level::SPACES);
         sleep(LONG).await;
         assert_eq!(cluster.known(1), None);
-        let told = (1..=3).find_map(|node| cluster.handle(node).refused()).unwrap();
-        assert!(told.ends_with(" has not said yet which build it runs"), "{told}");
+        let reason = (1..=3).find_map(|node| cluster.handle(node).refused()).unwrap();
+        assert!(reason.ends_with(" has not said yet which build it runs"), "{reason}");
         for node in [2, 3] {
             cluster.say(node, says);
         }

@@ -116,8 +116,8 @@ async fn a_question_is_asked_again() {
     let epoch: Epoch = cluster.map().await.shard_map.epoch;
     let leader = cluster.leader().await;
     cluster.isolate(leader);
-    let told = cluster.handle(4).history(None, LONG).await;
-    assert_eq!(told.map(|map| map.epoch), Ok(epoch));
+    let response = cluster.handle(4).history(None, LONG).await;
+    assert_eq!(response.map(|map| map.epoch), Ok(epoch));
     cluster.end().await;
 }
 

@@ -79,9 +79,13 @@ async fn historical_queries() {
         }
         cluster.boot_all().await;
         cluster.leader().await;
-        for asked in cluster.up() {
+        for queried_node in cluster.up() {
             for (epoch, known) in &recorded {
-                assert_eq!(cluster.shard_map(asked, Some(*epoch)).await.as_ref(), Ok(known), "n{asked}");
+                assert_eq!(
+                    cluster.shard_map(queried_node, Some(*epoch)).await.as_ref(),
+                    Ok(known),
+                    "n{queried_node}"
+                );
             }
         }
     }
@@ -120,7 +124,7 @@ struct Told {
 
 /// Lets groups join, each alone, and leave again but for the last one, all through one node.
 async fn client(handle: Arc<shardctrler::ControllerHandle>) -> Told {
-    let mut told = Told::default();
+    let mut outcomes = Told::default();
     for turn in 0..5 {
         let add = ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(1), weight: 1 };
         let added = loop {
@@ -132,23 +136,23 @@ async fn client(handle: Arc<shardctrler::ControllerHandle>) -> Told {
             }
         };
         let Some(added) = added else {
-            told.unknown += 1;
+            outcomes.unknown += 1;
             continue;
         };
-        told.joined.insert(added.0);
+        outcomes.joined.insert(added.0);
         // To leave is to leave once, however often it is said.
         let remove = ControllerChange::GroupRemove { group: added };
-        while turn < 4 && !told.left.contains(&added.0) {
+        while turn < 4 && !outcomes.left.contains(&added.0) {
             match handle.execute(None, remove.clone(), Duration::from_secs(2)).await {
                 Ok(_) | Err(ExecuteError::Refused(ControllerError::UnknownGroup { .. })) => {
-                    told.left.insert(added.0);
+                    outcomes.left.insert(added.0);
                 }
                 Err(ExecuteError::Unknown(_) | ExecuteError::Unreached(_)) => {}
                 Err(ExecuteError::Refused(error)) => panic!("a group leaves: {error}"),
             }
         }
     }
-    told
+    outcomes
 }
 
 /// ConcurrentLeaveJoin: ten clients, two on each node, add and remove groups concurrently while the leader is partitioned. The
@@ -165,20 +169,20 @@ async fn concurrent_leave_join() {
     cluster.isolate(leader);
     tokio::time::sleep(Duration::from_secs(5)).await;
     cluster.heal();
-    let told: Vec<Told> = clients.join_all().await;
-    let unknown: u32 = told.iter().map(|told| told.unknown).sum();
-    let stays = |told: &Told| told.joined.difference(&told.left).copied().collect::<Vec<_>>();
-    let mut expected: BTreeSet<u64> = told.iter().flat_map(stays).collect();
+    let outcomes: Vec<Told> = clients.join_all().await;
+    let unknown: u32 = outcomes.iter().map(|outcomes| outcomes.unknown).sum();
+    let stays = |outcomes: &Told| outcomes.joined.difference(&outcomes.left).copied().collect::<Vec<_>>();
+    let mut expected: BTreeSet<u64> = outcomes.iter().flat_map(stays).collect();
     expected.insert(1);
-    let ids: usize = told.iter().map(|told| told.joined.len()).sum();
-    let all: BTreeSet<u64> = told.iter().flat_map(|told| told.joined.iter().copied()).collect();
+    let ids: usize = outcomes.iter().map(|outcomes| outcomes.joined.len()).sum();
+    let all: BTreeSet<u64> = outcomes.iter().flat_map(|outcomes| outcomes.joined.iter().copied()).collect();
     assert_eq!(all.len(), ids, "no group was given to two clients");
     let map = cluster.settle(1).await;
     let there: BTreeSet<u64> = groups(&map).into_iter().collect();
     assert!(there.is_superset(&expected), "{there:?} {expected:?}");
     let extra = there.difference(&expected).count();
     assert!(extra as u32 <= unknown, "{extra} groups that no call added, {unknown} changes unknown");
-    assert!(told.iter().all(|told| told.left.is_disjoint(&there)));
+    assert!(outcomes.iter().all(|outcomes| outcomes.left.is_disjoint(&there)));
     check_balance(&map.shard_map, &there.into_iter().collect::<Vec<_>>());
     cluster.end().await;
 }

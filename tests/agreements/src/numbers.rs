@@ -75,14 +75,14 @@ impl Numbers {
             if record.key != format!("{PREFIX}{number:010}").as_bytes() {
                 return object(format!("{number} is missing, there is {:?}", record.key));
             }
-            let told = written.told.get(&number);
-            if told.is_some_and(|told| record.value != told.as_bytes()) {
-                object(format!("{number} is {:?}, its writer was told of {told:?}", record.value));
+            let acked = written.told.get(&number);
+            if acked.is_some_and(|acked| record.value != acked.as_bytes()) {
+                object(format!("{number} is {:?}, its writer was told of {acked:?}", record.value));
             }
         }
-        let (there, told) = (records.len() as u64, written.told.len() as u64);
-        if !(told..=told + written.unknown).contains(&there) {
-            object(format!("{there} numbers are there, {told} were given, {} perhaps", written.unknown));
+        let (there, acked) = (records.len() as u64, written.told.len() as u64);
+        if !(acked..=acked + written.unknown).contains(&there) {
+            object(format!("{there} numbers are there, {acked} were given, {} perhaps", written.unknown));
         }
     }
 

@@ -78,8 +78,8 @@ impl Watchers {
 
     /// A watcher that has not received this change.
     fn lags_at(&self, (shard, revision): (ShardId, Revision)) -> Option<usize> {
-        let heard = lock(&self.heard);
-        heard.reached.iter().position(|reached| match reached.shards.get(&shard) {
+        let received = lock(&self.heard);
+        received.reached.iter().position(|reached| match reached.shards.get(&shard) {
             Some(reached) => *reached < revision,
             None => !reached.has_gaps,
         })
@@ -87,15 +87,15 @@ impl Watchers {
 
     /// The number of changes, and of compaction notices.
     pub fn count(&self) -> (usize, usize) {
-        let heard = lock(&self.heard);
-        (heard.changes.len(), heard.gaps)
+        let received = lock(&self.heard);
+        (received.changes.len(), received.gaps)
     }
 }
 
-async fn follow(ground: Arc<dyn Ground>, heard: Arc<Mutex<Heard>>, number: usize, mut watch: Watch) {
+async fn follow(ground: Arc<dyn Ground>, received: Arc<Mutex<Heard>>, number: usize, mut watch: Watch) {
     loop {
-        let told = match watch.next().await {
-            Ok(told) => told,
+        let response = match watch.next().await {
+            Ok(response) => response,
             Err(error) if error.retryable() => {
                 ground.note(format_args!("watcher {number} waits: {error}"));
                 continue;
@@ -104,15 +104,15 @@ async fn follow(ground: Arc<dyn Ground>, heard: Arc<Mutex<Heard>>, number: usize
                 return ground.object(Promise::Refusals, format!("watcher {number} is refused: {error}"));
             }
         };
-        let mut heard = lock(&heard);
-        if told.compacted {
+        let mut received = lock(&received);
+        if response.compacted {
             ground.note(format_args!("watcher {number} is told that changes are forgotten"));
-            heard.reached[number] = Reached { has_gaps: true, ..Reached::default() };
-            heard.gaps += 1;
+            received.reached[number] = Reached { has_gaps: true, ..Reached::default() };
+            received.gaps += 1;
         }
-        for change in told.changes {
+        for change in response.changes {
             ground.note(format_args!("watcher {number} hears {} {}", change.shard, change.revision));
-            if let Err(what) = heard.take(number, change) {
+            if let Err(what) = received.take(number, change) {
                 ground.object(Promise::Watches, format!("watcher {number} {what}"));
             }
         }
@@ -129,10 +129,10 @@ impl Heard {
         if before.is_some_and(|before| before.0 + 1 != revision.0) {
             return Err(format!("hears {shard} at {revision} after {before:?}"));
         }
-        let told = (key.to_vec(), kind);
-        let first = self.changes.entry((shard, revision)).or_insert_with(|| told.clone());
-        if *first != told {
-            return Err(format!("hears {told:?} of {shard} at {revision}, another heard {first:?}"));
+        let event = (key.to_vec(), kind);
+        let first = self.changes.entry((shard, revision)).or_insert_with(|| event.clone());
+        if *first != event {
+            return Err(format!("hears {event:?} of {shard} at {revision}, another heard {first:?}"));
         }
         Ok(())
     }

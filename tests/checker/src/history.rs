@@ -279,16 +279,16 @@ impl History {
     /// The operations in the order of their invocations, each with its end.
     pub fn calls(&self) -> Vec<Call<'_>> {
         let mut calls = Vec::new();
-        let mut under_way = BTreeMap::new();
+        let mut in_flight = BTreeMap::new();
         for (place, entry) in self.entries.iter().enumerate() {
             let call: &mut Call<'_> = match &entry.event {
                 Event::Invoke(operation) => {
-                    under_way.insert(entry.process, calls.len());
+                    in_flight.insert(entry.process, calls.len());
                     calls.push(Call { operation, invoked: place, completed: None, end: End::Unknown });
                     continue;
                 }
                 Event::Ok(_) | Event::Fail | Event::Info => {
-                    let call = under_way.remove(&entry.process);
+                    let call = in_flight.remove(&entry.process);
                     &mut calls[call.expect("push refuses completions without an invocation")]
                 }
             };

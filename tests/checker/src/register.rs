@@ -279,6 +279,6 @@ fn written(next: State, reply: Option<&Reply<'_>>) -> Option<State> {
 }
 
 /// Whether what was said, if anything, is so.
-fn agrees<T: PartialEq>(said: Option<T>, is: T) -> bool {
-    said.is_none_or(|said| said == is)
+fn agrees<T: PartialEq>(reported: Option<T>, is: T) -> bool {
+    reported.is_none_or(|reported| reported == is)
 }

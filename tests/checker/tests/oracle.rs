@@ -71,13 +71,15 @@ fn execute(operation: &Operation, held: &Held) -> (Answer, Held) {
 
 /// Whether the answer `given` says nothing else than the full one.
 fn agrees(given: &Answer, full: &Answer) -> bool {
-    let said = |given: &Option<u64>, full: &Option<u64>| given.is_none() || given == full;
+    let is_compatible = |given: &Option<u64>, full: &Option<u64>| given.is_none() || given == full;
     match (given, full) {
         (Answer::Value { value: a, version: given }, Answer::Value { value: b, version: full }) => {
-            a == b && said(given, full)
+            a == b && is_compatible(given, full)
         }
         (Answer::Written { version: given }, Answer::Written { version: full })
-        | (Answer::Mismatch { actual: given }, Answer::Mismatch { actual: full }) => said(given, full),
+        | (Answer::Mismatch { actual: given }, Answer::Mismatch { actual: full }) => {
+            is_compatible(given, full)
+        }
         (Answer::Deleted { found: given }, Answer::Deleted { found: full }) => {
             given.is_none() || given == full
         }

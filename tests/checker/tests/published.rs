@@ -17,8 +17,8 @@ fn folder() -> Option<PathBuf> {
     let folder = std::env::var_os("FLOTILLA_HISTORIES").map_or(beside, PathBuf::from);
     let found = folder.is_dir();
     if !found {
-        let said = writeln!(std::io::stderr(), "no histories at {}: nothing is checked", folder.display());
-        said.expect("stderr of a test is open");
+        let written = writeln!(std::io::stderr(), "no histories at {}: nothing is checked", folder.display());
+        written.expect("stderr of a test is open");
     }
     found.then_some(folder)
 }
@@ -53,18 +53,18 @@ impl Model for CasRegister {
         None
     }
 
-    fn step(&self, state: &Option<i64>, asked: &Asked, told: Option<&Told>) -> Option<Option<i64>> {
-        let (answer, next) = match *asked {
+    fn step(&self, state: &Option<i64>, request: &Asked, response: Option<&Told>) -> Option<Option<i64>> {
+        let (answer, next) = match *request {
             Asked::Read => (Told::Value(*state), *state),
             Asked::Write(value) => (Told::Done, Some(value)),
             Asked::Cas(from, to) if *state == Some(from) => (Told::Done, Some(to)),
             Asked::Cas(..) => (Told::Mismatch, *state),
         };
-        told.is_none_or(|told| *told == answer).then_some(next)
+        response.is_none_or(|response| *response == answer).then_some(next)
     }
 
-    fn is_read(&self, asked: &Asked, told: &Told) -> bool {
-        *asked == Asked::Read || *told == Told::Mismatch
+    fn is_read(&self, request: &Asked, response: &Told) -> bool {
+        *request == Asked::Read || *response == Told::Mismatch
     }
 }
 
@@ -72,26 +72,26 @@ impl Model for CasRegister {
 /// a colon and before the last field.
 fn jepsen(text: &str) -> Vec<Interval<Asked, Told>> {
     let mut intervals: Vec<Interval<Asked, Told>> = Vec::new();
-    let mut under_way: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut in_flight: BTreeMap<&str, usize> = BTreeMap::new();
     for (at, line) in text.lines().enumerate() {
         let at = at as u64;
         let Some(line) = line.strip_prefix("INFO  jepsen.util - ") else { continue };
         let fields: Vec<&str> = line.split('\t').collect();
-        let [process, kind, asked, value] = fields[..] else { panic!("line {at}: {line}") };
+        let [process, kind, op_name, value] = fields[..] else { panic!("line {at}: {line}") };
         let numbers: Vec<i64> =
             value.trim_matches(['[', ']']).split(' ').filter_map(|number| number.parse().ok()).collect();
         if kind == ":invoke" {
-            let operation = match (asked, &numbers[..]) {
+            let operation = match (op_name, &numbers[..]) {
                 (":read", []) => Asked::Read,
                 (":write", [value]) => Asked::Write(*value),
                 (":cas", [from, to]) => Asked::Cas(*from, *to),
                 _ => panic!("line {at}: {line}"),
             };
-            assert_eq!(under_way.insert(process, intervals.len()), None, "line {at}: {line}");
+            assert_eq!(in_flight.insert(process, intervals.len()), None, "line {at}: {line}");
             intervals.push(Interval { operation, invoked: at, answered: None });
             continue;
         }
-        let interval = &mut intervals[under_way.remove(process).expect("it was invoked")];
+        let interval = &mut intervals[in_flight.remove(process).expect("it was invoked")];
         interval.answered = match (kind, interval.operation) {
             (":ok", Asked::Read) => Some((at, Told::Value(numbers.first().copied()))),
             (":ok", _) => Some((at, Told::Done)),

@@ -173,8 +173,9 @@ mod tests {
     fn a_clock_is_set() {
         const SECOND: i64 = 1_000_000_000;
         let misled = Misled::new();
-        let is_off =
-            |told: [Told; 2], seconds: i64| told.iter().all(|told| told.off().contains(&(seconds * SECOND)));
+        let is_off = |readings: [Told; 2], seconds: i64| {
+            readings.iter().all(|readings| readings.off().contains(&(seconds * SECOND)))
+        };
         let right = misled.run(Pace::True, |_| {});
         assert!(is_off(right.wall, 0) && is_off(right.monotonic, 0), "{right:?}");
         let wall = misled.run(Pace::True, |clock| clock.set_wall(SECOND as i32).unwrap());

@@ -158,8 +158,8 @@ impl Field {
     }
 
     /// Waits until a node says that it is ready.
-    pub(crate) async fn ready(&self, id: u64, patience: Duration) -> bool {
-        let until = Instant::now() + patience;
+    pub(crate) async fn ready(&self, id: u64, timeout: Duration) -> bool {
+        let until = Instant::now() + timeout;
         while Instant::now() < until {
             if self.admin.look(id, "/readyz").await.is_some() {
                 return true;

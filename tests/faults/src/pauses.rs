@@ -117,11 +117,11 @@ async fn a_stopped_leader_answers_nothing_stale() {
     }
     ends.store(true, Ordering::SeqCst);
     writing.await.expect("writes are acknowledged");
-    let told = reading.join_all().await;
+    let observations = reading.join_all().await;
 
     // Only a read that was sent after another client's write was acknowledged can return a stale value.
     let matters = |it: &&Told| it.at_least > 1 && it.value.is_some();
-    let answered = |during| told.iter().filter(matters).filter(|it| it.during == during).count();
+    let answered = |during| observations.iter().filter(matters).filter(|it| it.during == during).count();
     println!(
         "n{leader} stood still during {} writes; of the reads after the first it answered {} that had waited, \
          {} later",
@@ -131,7 +131,7 @@ async fn a_stopped_leader_answers_nothing_stale() {
     );
     assert!(at_resume.is_some_and(|at_resume| at_resume > 1), "no other node has led");
     assert!(answered(true) > 0 && answered(false) > 0, "nothing was answered that could have been stale");
-    for Told { consistency, at_least, value, .. } in told {
+    for Told { consistency, at_least, value, .. } in observations {
         let Some(value) = value else { continue };
         assert!(
             value >= at_least,

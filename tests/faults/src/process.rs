@@ -118,8 +118,8 @@ impl Process {
     }
 
     /// Waits until it has ended; `None` where it takes longer.
-    pub(crate) async fn wait(&mut self, patience: Duration) -> Result<Option<ExitStatus>> {
-        let until = Instant::now() + patience;
+    pub(crate) async fn wait(&mut self, timeout: Duration) -> Result<Option<ExitStatus>> {
+        let until = Instant::now() + timeout;
         while self.is_running() {
             if let Some(status) = self.ended()? {
                 return Ok(Some(status));

@@ -63,9 +63,9 @@ impl fmt::Display for Report {
         }
         writeln!(f, "{:<16}{faults:>7}   of {kinds} kinds", "all")?;
         writeln!(f, "\nOPERATION         OK    FAIL    INFO")?;
-        for asked in ["get", "put", "append", "cas", "delete"] {
-            let count = |ended| judgement.counts.get(&(asked, ended)).copied().unwrap_or(0);
-            writeln!(f, "{asked:<10}{:>10}{:>8}{:>8}", count("ok"), count("fail"), count("info"))?;
+        for op_name in ["get", "put", "append", "cas", "delete"] {
+            let count = |ended| judgement.counts.get(&(op_name, ended)).copied().unwrap_or(0);
+            writeln!(f, "{op_name:<10}{:>10}{:>8}{:>8}", count("ok"), count("fail"), count("info"))?;
         }
         let seconds = judgement.length.as_secs_f64();
         let rate = judgement.answered() as f64 / seconds.max(1.0);

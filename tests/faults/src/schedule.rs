@@ -253,14 +253,14 @@ impl Schedule {
 /// The first moment from `at` on when a fault of this kind may begin.
 fn free_from(faults: &[Fault], kind: Kind, mut at: Duration) -> Duration {
     loop {
-        let under_way: Vec<&Fault> = faults.iter().filter(|fault| fault.end() > at).collect();
+        let active: Vec<&Fault> = faults.iter().filter(|fault| fault.end() > at).collect();
         let in_the_way = |fault: &&&Fault| {
             kind.is_alone()
                 || fault.kind.is_alone()
                 || (kind.is_of_network() && fault.kind.is_of_network())
-                || under_way.len() >= AT_ONCE_MAX
+                || active.len() >= AT_ONCE_MAX
         };
-        let Some(end) = under_way.iter().filter(in_the_way).map(|fault| fault.end()).min() else { return at };
+        let Some(end) = active.iter().filter(in_the_way).map(|fault| fault.end()).min() else { return at };
         at = end;
     }
 }

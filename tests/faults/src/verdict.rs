@@ -97,7 +97,7 @@ fn draw(
 fn tally(history: &History) -> Judgement {
     let mut judgement = Judgement::default();
     for call in history.calls() {
-        let asked = match call.operation {
+        let op_name = match call.operation {
             Operation::Get { .. } => "get",
             Operation::Put { .. } => "put",
             Operation::Append { .. } => "append",
@@ -110,7 +110,7 @@ fn tally(history: &History) -> Judgement {
             End::Failed => "fail",
             End::Unknown => "info",
         };
-        *judgement.counts.entry((asked, ended)).or_default() += 1;
+        *judgement.counts.entry((op_name, ended)).or_default() += 1;
     }
     let entries = history.entries();
     let answered = entries.iter().filter(|entry| matches!(entry.event, Event::Ok(_)));
@@ -128,13 +128,13 @@ fn tally(history: &History) -> Judgement {
 /// Each key's own history.
 fn by_key(history: &History) -> Result<BTreeMap<String, History>> {
     let mut keys: BTreeMap<String, History> = BTreeMap::new();
-    let mut under_way: BTreeMap<u64, String> = BTreeMap::new();
+    let mut in_flight: BTreeMap<u64, String> = BTreeMap::new();
     for entry in history.entries() {
         if let Event::Invoke(operation) = &entry.event {
             let key = operation.key().context("the workload lists nothing")?;
-            under_way.insert(entry.process, String::from_utf8_lossy(key).into_owned());
+            in_flight.insert(entry.process, String::from_utf8_lossy(key).into_owned());
         }
-        let key = under_way.get(&entry.process).context("a completion follows its invocation")?;
+        let key = in_flight.get(&entry.process).context("a completion follows its invocation")?;
         let entry: Entry = entry.clone();
         keys.entry(key.clone()).or_default().push(entry)?;
     }

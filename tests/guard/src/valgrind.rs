@@ -29,13 +29,14 @@ impl Counter {
     /// # Errors
     /// Where there is none.
     pub fn find(seed: u64) -> Result<Self> {
-        let said = Command::new(VALGRIND).arg("--version").output().map_err(|error| match error.kind() {
-            ErrorKind::NotFound => {
-                anyhow::anyhow!("valgrind is not installed (Debian: apt-get install valgrind)")
-            }
-            _ => anyhow::Error::from(error).context("valgrind cannot be started"),
-        })?;
-        let version = String::from_utf8_lossy(&said.stdout).trim().to_owned();
+        let output =
+            Command::new(VALGRIND).arg("--version").output().map_err(|error| match error.kind() {
+                ErrorKind::NotFound => {
+                    anyhow::anyhow!("valgrind is not installed (Debian: apt-get install valgrind)")
+                }
+                _ => anyhow::Error::from(error).context("valgrind cannot be started"),
+            })?;
+        let version = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         let with = format!("{}, {version}, {}", env!("GUARD_RUSTC"), std::env::consts::ARCH);
         Ok(Self { program: std::env::current_exe()?, seed, with })
     }
@@ -73,16 +74,16 @@ impl Counter {
 /// How many instructions a run took in all.
 fn end(run: Child) -> Result<u64> {
     let output = run.wait_with_output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    match total(&said) {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    match total(&stderr) {
         Some(total) if output.status.success() => Ok(total),
-        _ => bail!("no count, {}: {said}", output.status),
+        _ => bail!("no count, {}: {stderr}", output.status),
     }
 }
 
 /// The number in a line such as `==42== I   refs:      1,234,567`.
-fn total(said: &str) -> Option<u64> {
-    let mut numbers = said.lines().filter_map(|line| line.split_once(TOTAL));
+fn total(stderr: &str) -> Option<u64> {
+    let mut numbers = stderr.lines().filter_map(|line| line.split_once(TOTAL));
     let (_, number) = numbers.find(|(what, _)| what.trim_end().ends_with('I'))?;
     number.trim().replace(',', "").parse().ok()
 }

@@ -230,9 +230,9 @@ impl Workload {
             operations.into_iter().map(|operation| (self.process(), operation)).collect();
         let tickets: Vec<Ticket> =
             calls.iter().map(|(process, operation)| self.begin(*process, operation)).collect();
-        let asked = calls.iter().filter_map(|(_, operation)| part(operation));
+        let requests = calls.iter().filter_map(|(_, operation)| part(operation));
         let repeated = client.http.repeated();
-        let answers = client.client.batch(asked).await;
+        let answers = client.client.batch(requests).await;
         for (((process, operation), ticket), answer) in calls.iter().zip(tickets).zip(answers) {
             let answer = client.since(repeated, answered(answer));
             self.end_call(*process, operation, ticket, answer, &mut 0);

@@ -118,10 +118,10 @@ impl Comings {
 
     /// Asks any running node to remove `node` at the epoch of its map; returns the status.
     async fn ask_to_remove(&mut self, node: u64) -> Option<u16> {
-        let asked = *self.fleet.up().choose(&mut self.rng)?;
-        let epoch = self.operator.map(asked).await?["epoch"].as_u64()?;
+        let target = *self.fleet.up().choose(&mut self.rng)?;
+        let epoch = self.operator.map(target).await?["epoch"].as_u64()?;
         let path = format!("/v1/cluster/nodes/{node}");
-        Some(self.operator.ask_at(asked, Method::DELETE, &path, epoch).await?.0)
+        Some(self.operator.ask_at(target, Method::DELETE, &path, epoch).await?.0)
     }
 
     /// Asks any node that runs; the status.

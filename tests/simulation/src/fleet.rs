@@ -255,8 +255,8 @@ impl Fleet {
             }
             Err(error) => (Presence::Down, Err(error)),
         };
-        let told = result.as_ref().map_err(StartError::to_string);
-        self.trace.note(format_args!("n{node} starts: {told:?}"));
+        let outcome = result.as_ref().map_err(StartError::to_string);
+        self.trace.note(format_args!("n{node} starts: {outcome:?}"));
         if let Some(slot) = lock(&self.slots).get_mut(&node) {
             slot.presence = presence;
         }

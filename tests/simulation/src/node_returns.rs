@@ -87,8 +87,8 @@ impl NodeReturns {
 
     /// Asks any node that runs; the status.
     async fn ask(&mut self, node: u64, word: &str) -> Option<u16> {
-        let asked = *self.fleet.up().choose(&mut self.rng)?;
+        let target = *self.fleet.up().choose(&mut self.rng)?;
         let path = format!("/v1/cluster/nodes/{node}/{word}");
-        Some(self.operator.ask(asked, Method::POST, &path, String::new()).await?.0)
+        Some(self.operator.ask(target, Method::POST, &path, String::new()).await?.0)
     }
 }

@@ -120,8 +120,8 @@ fn one_with(program: &Path, seed: u64, seconds: u64, arguments: &[&str]) -> io::
     command.args(["--seed", &seed.to_string(), "--seconds", &seconds.to_string(), "--json"]).args(arguments);
     let output = command.stdin(Stdio::null()).output()?;
     Ok(serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
-        let said = String::from_utf8_lossy(&output.stderr);
-        let what = format!("the run ended without a verdict, {}: {said}", output.status);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let what = format!("the run ended without a verdict, {}: {stderr}", output.status);
         Report { seed, violations: vec![Violation::new(Check::Verdict, what)], ..Report::default() }
     }))
 }

@@ -43,11 +43,11 @@ async fn tokens_are_created_revoked_and_audited() {
     let path = |file: &Path| file.display().to_string();
     let as_first = ["--token-file", &path(&first), "--nodes", &seeds].map(str::to_owned);
     let as_app = ["--token-file", &path(&app), "--nodes", &seeds].map(str::to_owned);
-    let asked = async |who: &[String], words: &str| {
+    let run_as = async |who: &[String], words: &str| {
         run(words.split(' ').map(str::to_owned).chain(who.iter().cloned())).await
     };
     eventually("the first token is known", async || {
-        (asked(&as_first, "token list").await.code() == Some(0)).then_some(())
+        (run_as(&as_first, "token list").await.code() == Some(0)).then_some(())
     })
     .await;
     let create = ["token", "create", "app", "--role", "write", "--keys", "default/app/"];
@@ -55,12 +55,12 @@ async fn tokens_are_created_revoked_and_audited() {
         token(&app, &create.iter().copied().chain(as_first.iter().map(String::as_str)).collect::<Vec<_>>())
             .await;
     eventually("the new token is known", async || {
-        (asked(&as_app, "kv put app/1 v").await.code() == Some(0)).then_some(())
+        (run_as(&as_app, "kv put app/1 v").await.code() == Some(0)).then_some(())
     })
     .await;
-    assert!(is_refused(&asked(&as_app, "kv put other v").await, "forbidden"));
-    assert!(is_refused(&asked(&as_app, "token list").await, "admin"));
-    assert!(is_refused(&asked(&as_app[2..], "kv get app/1").await, "unauthorized"));
+    assert!(is_refused(&run_as(&as_app, "kv put other v").await, "forbidden"));
+    assert!(is_refused(&run_as(&as_app, "token list").await, "admin"));
+    assert!(is_refused(&run_as(&as_app[2..], "kv get app/1").await, "unauthorized"));
     for node in cluster.nodes() {
         eventually("each node knows it", async || {
             (status(node, &app_token).await == StatusCode::OK).then_some(())
@@ -68,13 +68,13 @@ async fn tokens_are_created_revoked_and_audited() {
         .await;
     }
 
-    assert_eq!(asked(&as_first, "token revoke app").await.code(), Some(0));
+    assert_eq!(run_as(&as_first, "token revoke app").await.code(), Some(0));
     for node in cluster.nodes() {
         let refused = async || (status(node, &app_token).await == StatusCode::UNAUTHORIZED).then_some(());
         eventually("each node refuses it", refused).await;
     }
     let audit = eventually("it is written down", async || {
-        let audit = String::from_utf8(asked(&as_first, "audit").await.stdout).ok()?;
+        let audit = String::from_utf8(run_as(&as_first, "audit").await.stdout).ok()?;
         (audit.contains("POST /v1/tokens") && audit.contains("DELETE /v1/tokens/app")).then_some(audit)
     })
     .await;
@@ -89,7 +89,7 @@ async fn tokens_are_created_revoked_and_audited() {
     let second_token = token(&second, &args).await;
     let as_second = ["--token-file", &path(&second), "--nodes", &seeds].map(str::to_owned);
     eventually("the first token is revoked", async || {
-        (asked(&as_second, "token revoke first").await.code() == Some(0)).then_some(())
+        (run_as(&as_second, "token revoke first").await.code() == Some(0)).then_some(())
     })
     .await;
     for id in 1..=3 {
@@ -177,8 +177,8 @@ async fn a_lease_belongs_to_its_token() {
         (&own, &ours, "revoke", 200),
         (&own, &ours, "revoke", 404),
     ] {
-        let said = ask(Method::POST, &format!("/v1/leases/{lease}/{word}"), token, String::new()).await;
-        assert_eq!(said.0, status, "{word}: {}", said.1);
+        let response = ask(Method::POST, &format!("/v1/leases/{lease}/{word}"), token, String::new()).await;
+        assert_eq!(response.0, status, "{word}: {}", response.1);
     }
     eventually("the key went with its lease", async || {
         (ask(Method::GET, "/v1/kv/ours/1", &ours, String::new()).await.0 == 404).then_some(())
@@ -219,22 +219,25 @@ async fn every_listener_needs_a_token() {
     let mut node = Node::new(1, args, ports.address(1), directory.path().join("log"));
     node.start();
     node.ready().await;
-    let doors = eventually("all doors are open or have failed", async || {
+    let listeners = eventually("all doors are open or have failed", async || {
         let url = format!("http://{}/v1/services", node.http());
-        let told = http().get(url).bearer_auth(&admin).send().await.ok()?.text().await.ok()?;
-        let told: serde_json::Value = serde_json::from_str(&told).ok()?;
-        let parts = told["parts"].as_array()?.clone();
-        let doors: Vec<_> = parts.into_iter().filter(|part| part["kind"] == "door").collect();
-        doors.iter().all(|door| door["state"] == "running" || door["state"] == "failed").then_some(doors)
+        let body = http().get(url).bearer_auth(&admin).send().await.ok()?.text().await.ok()?;
+        let body: serde_json::Value = serde_json::from_str(&body).ok()?;
+        let parts = body["parts"].as_array()?.clone();
+        let listeners: Vec<_> = parts.into_iter().filter(|part| part["kind"] == "door").collect();
+        listeners
+            .iter()
+            .all(|listener| listener["state"] == "running" || listener["state"] == "failed")
+            .then_some(listeners)
     })
     .await;
-    assert!(doors.len() >= 9, "{doors:?}");
-    for door in doors {
-        if door["state"] == "failed" {
-            assert!(door["last_failure"].to_string().contains("access.public"), "{door}");
+    assert!(listeners.len() >= 9, "{listeners:?}");
+    for listener in listeners {
+        if listener["state"] == "failed" {
+            assert!(listener["last_failure"].to_string().contains("access.public"), "{listener}");
             continue;
         }
-        let address = door["listen"].as_str().expect("an open door has an address");
+        let address = listener["listen"].as_str().expect("an open door has an address");
         let mut answers = String::new();
         for text in ["PING\r\n", "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n"] {
             let mut stream = TcpStream::connect(address).await.expect("it is open");
@@ -248,7 +251,10 @@ async fn every_listener_needs_a_token() {
             answers += &String::from_utf8_lossy(&answer);
         }
         let is_refusal = ["unauthorized", "NOAUTH", "HTTP/1.1 401"].iter().any(|word| answers.contains(word));
-        assert!(is_refusal && !answers.contains("PONG") && !answers.contains("200 OK"), "{door}: {answers}");
+        assert!(
+            is_refusal && !answers.contains("PONG") && !answers.contains("200 OK"),
+            "{listener}: {answers}"
+        );
     }
 }
 
@@ -283,7 +289,7 @@ async fn the_security_page_is_true() {
     let ran =
         timeout(tests::PATIENCE, shell(then).output()).await.expect("in time").expect("bash can be started");
     assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
-    let said = String::from_utf8_lossy(&ran.stdout).into_owned();
-    assert!(said.contains("prometheus") && said.ends_with("hello"), "{said}");
+    let stdout = String::from_utf8_lossy(&ran.stdout).into_owned();
+    assert!(stdout.contains("prometheus") && stdout.ends_with("hello"), "{stdout}");
     server.kill().await.expect("a child of ours can be killed");
 }

@@ -25,9 +25,9 @@ fn account(number: u64) -> String {
 
 pub async fn ask(cluster: &Cluster, code: i32, words: &[&str]) -> Run {
     let nodes = cluster.seeds().join(",");
-    let asked = run([words, &["--nodes", &nodes]].concat()).await;
-    assert_eq!(asked.code(), Some(code), "{words:?}: {}", asked.stderr);
-    asked
+    let output = run([words, &["--nodes", &nodes]].concat()).await;
+    assert_eq!(output.code(), Some(code), "{words:?}: {}", output.stderr);
+    output
 }
 
 /// A folder below a cluster's own.

@@ -37,12 +37,12 @@ async fn answer(name: &str, mut stream: TcpStream) {
         while let Some(end) = arrived.windows(4).position(|bytes| bytes == b"\r\n\r\n") {
             let head = String::from_utf8_lossy(&arrived[..end]).to_lowercase();
             arrived.drain(..end + 4);
-            let said = match head.contains("upgrade: echo") {
+            let response = match head.contains("upgrade: echo") {
                 true => "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\n"
                     .to_owned(),
                 false => format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{name}", name.len()),
             };
-            if stream.write_all(said.as_bytes()).await.is_err() {
+            if stream.write_all(response.as_bytes()).await.is_err() {
                 return;
             }
             if head.contains("upgrade: echo") {
@@ -144,11 +144,11 @@ async fn no_request_is_lost() {
     ] {
         let mut stream = TcpStream::connect(ports.address(port)).await.expect("the door is open");
         stream.write_all(greeting.as_bytes()).await.expect("written");
-        let mut said = Vec::new();
-        while !said.ends_with(b"\r\n\r\n") {
-            assert!(stream.read_buf(&mut said).await.expect("readable") > 0);
+        let mut received = Vec::new();
+        while !received.ends_with(b"\r\n\r\n") {
+            assert!(stream.read_buf(&mut received).await.expect("readable") > 0);
         }
-        assert!(said.starts_with(b"HTTP/1.1 101"), "{}", String::from_utf8_lossy(&said));
+        assert!(received.starts_with(b"HTTP/1.1 101"), "{}", String::from_utf8_lossy(&received));
         stream.write_all(b"anything").await.expect("written");
         let mut echo = [0; 8];
         stream.read_exact(&mut echo).await.expect("echoed");

@@ -36,10 +36,10 @@ async fn locks_go_with_their_sessions() {
     let sessions = http().get(url(1, "session/list")).send().await.expect("answered");
     assert_eq!(sessions.text().await.expect("text"), "[]");
 
-    let asked =
+    let response =
         http().get(url(1, "kv/leader")).header("host", "evil.example").send().await.expect("answered");
-    let status = asked.status();
-    assert_eq!(status, 403, "{}", asked.text().await.expect("a reason"));
+    let status = response.status();
+    assert_eq!(status, 403, "{}", response.text().await.expect("a reason"));
 }
 
 /// One node with the Consul endpoint.

@@ -13,11 +13,14 @@ pub async fn open(cluster: &mut Cluster, id: u64, service: &str, listen: &str) {
     let node = cluster.nodes().iter().find(|node| node.id() == id).expect("the node that was started");
     eventually("the doors are open", || async {
         let services = node.get_json("/v1/services").await?;
-        let doors = services["parts"]
+        let listeners = services["parts"]
             .as_array()?
             .iter()
             .filter(|part| part["service"] == service && part["kind"] == "door");
-        doors.into_iter().all(|door| door["state"] == "running" || door["listen"].is_null()).then_some(())
+        listeners
+            .into_iter()
+            .all(|listener| listener["state"] == "running" || listener["listen"].is_null())
+            .then_some(())
     })
     .await;
 }

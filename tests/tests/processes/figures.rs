@@ -32,8 +32,8 @@ fn series(text: &str) -> BTreeSet<&str> {
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboards_and_alerts_name_what_is_there() {
     // One service with a listener: the others have no listener metrics.
-    let door = format!("services.sample.listen={}", Ports::take(1).address(0));
-    let settings = vec!["services.sample.enabled=true".to_owned(), door];
+    let listen_setting = format!("services.sample.listen={}", Ports::take(1).address(0));
+    let settings = vec!["services.sample.enabled=true".to_owned(), listen_setting];
     let cluster = Cluster::start(Shape { nodes: 1, settings, ..Shape::default() }).await;
     let mut pages = String::new();
     for path in ["/metrics", "/v1/services/metrics"] {
@@ -126,10 +126,10 @@ async fn the_doctor_looks_at_a_machine() {
     assert_eq!(free.code(), Some(0), "{}{}", String::from_utf8_lossy(&free.stdout), free.stderr);
     let listener = std::net::TcpListener::bind(ports.address(0)).expect("a port of the test's own");
     let taken = examine(&[]).await;
-    let said = String::from_utf8_lossy(&taken.stdout).into_owned();
+    let stdout = String::from_utf8_lossy(&taken.stdout).into_owned();
     assert!(
-        taken.code() == Some(1) && said.contains(&ports.address(0)) && said.contains("-> stop"),
-        "{said}"
+        taken.code() == Some(1) && stdout.contains(&ports.address(0)) && stdout.contains("-> stop"),
+        "{stdout}"
     );
     drop(listener);
     let wrong = examine(&["--set", "groups=0"]).await;
@@ -213,7 +213,7 @@ async fn the_service_manager_is_notified() {
     let socket = scratch.path().join("notify");
     let listener = UnixDatagram::bind(&socket).expect("a socket");
     listener.set_read_timeout(Some(PATIENCE)).expect("a time");
-    let heard = || {
+    let receive = || {
         let mut news = [0; 256];
         let length = listener.recv(&mut news).expect("news in time");
         String::from_utf8_lossy(&news[..length]).into_owned()
@@ -228,11 +228,11 @@ async fn the_service_manager_is_notified() {
     let program = Program { environment, ..Program::default() };
     let mut node = Node::new(1, args, ports.address(0), scratch.path().join("log")).run_by(program);
     node.start();
-    assert_eq!(heard(), format!("READY=1\nSTATUS=serves clients at {}", ports.address(0)));
+    assert_eq!(receive(), format!("READY=1\nSTATUS=serves clients at {}", ports.address(0)));
     let answer = http().get(format!("http://{}/healthz", ports.address(0))).send().await;
     assert_eq!(answer.expect("it answers by then").status(), 200);
     assert!(node.stop().await.success(), "{}", node.log_end());
-    assert_eq!(heard(), "STOPPING=1");
+    assert_eq!(receive(), "STOPPING=1");
 }
 
 /// The manual has a page for each command, and shells can complete them.

@@ -137,14 +137,14 @@ async fn a_late_removal_has_no_effect() {
 /// not does. The node still takes part in the gossip.
 #[tokio::test(flavor = "multi_thread")]
 async fn old_heartbeats_bring_no_member_back() {
-    let door = Ports::take(1).address(0);
+    let address = Ports::take(1).address(0);
     let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    crate::doors::open(&mut cluster, 1, "members", &door).await;
+    crate::doors::open(&mut cluster, 1, "members", &address).await;
     let node = &cluster.nodes()[0];
     let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
     let beat = async |id: &str, ttl_ms: u64| {
         socket
-            .send_to(json!({"id": id, "ttl_ms": ttl_ms}).to_string().as_bytes(), &door)
+            .send_to(json!({"id": id, "ttl_ms": ttl_ms}).to_string().as_bytes(), &address)
             .await
             .expect("sent");
     };

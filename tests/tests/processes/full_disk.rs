@@ -53,9 +53,9 @@ impl Disks {
             .stderr(Stdio::null())
             .spawn()
             .ok()?;
-        let mut said = String::new();
-        BufReader::new(keeper.stdout.as_mut()?).read_line(&mut said).ok()?;
-        if said.trim() == "mounted" {
+        let mut line = String::new();
+        BufReader::new(keeper.stdout.as_mut()?).read_line(&mut line).ok()?;
+        if line.trim() == "mounted" {
             return Some(Self { directory, keeper });
         }
         keeper.wait().expect("a child of ours can be waited for");

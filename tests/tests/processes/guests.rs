@@ -68,8 +68,8 @@ async fn benchmarks_remove_only_their_own_keys() {
     assert!(sent.expect("kill can be started").success());
     let ended = tokio::time::timeout(PATIENCE, endless.wait_with_output()).await.expect("it ends in time");
     let ended = ended.expect("it can be waited for");
-    let said = String::from_utf8_lossy(&ended.stderr);
-    assert!(ended.status.code() == Some(143) && said.contains("its keys are removed"), "{said}");
+    let stderr = String::from_utf8_lossy(&ended.stderr);
+    assert!(ended.status.code() == Some(143) && stderr.contains("its keys are removed"), "{stderr}");
     assert_eq!(keys(&nodes).await, others);
     assert_eq!(kv(&nodes, &["get", others[0]]).await.stdout, b"v");
 }

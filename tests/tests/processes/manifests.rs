@@ -21,7 +21,7 @@ async fn manifests_keep_to_the_schema() {
             .output()
             .await
             .expect("kubernetes-validate is installed (pip install kubernetes-validate)");
-        let said = [checked.stdout, checked.stderr].concat();
-        assert!(checked.status.success(), "{version}: {}", String::from_utf8_lossy(&said));
+        let output = [checked.stdout, checked.stderr].concat();
+        assert!(checked.status.success(), "{version}: {}", String::from_utf8_lossy(&output));
     }
 }

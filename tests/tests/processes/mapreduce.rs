@@ -155,8 +155,8 @@ async fn jobs_are_rejected_and_cancelled() {
     assert!(why(&with(&["--map", "cat"])).await.contains("no worker is there"));
     let _worker = site.worker("one");
     site.workers(1).await;
-    let said = why(&with(&["--map", "echo broken >&2; exit 3"])).await;
-    assert!(said.contains("exit code 3; its last words: broken"), "{said}");
+    let reason = why(&with(&["--map", "echo broken >&2; exit 3"])).await;
+    assert!(reason.contains("exit code 3; its last words: broken"), "{reason}");
     assert!(!site.folder.path().join("out").exists(), "nothing is left of it");
     std::fs::create_dir(site.folder.path().join("out")).expect("the folder can be written");
     std::fs::write(site.folder.path().join("out/mine"), "").expect("the folder can be written");

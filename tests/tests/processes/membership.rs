@@ -198,12 +198,12 @@ async fn a_dead_node_is_replaced() {
     writer.check(&cluster).await;
     // The controller too has three voters that live: with one of the others dead it still decides.
     cluster.node(2).kill().await;
-    let asked = eventually("the controller decides", || async {
+    let output = eventually("the controller decides", || async {
         let added = flotilla(&cluster.nodes()[0], &["group", "add"]).await;
         (added.code() == Some(0)).then_some(added)
     })
     .await;
-    assert_done(&asked);
+    assert_done(&output);
 }
 
 /// A node that lost its disk rejoins under its id once the lost disk counts as dead, and is a voter again when it reports
@@ -292,7 +292,7 @@ async fn bad_joins() {
     let ports = tests::Ports::take(3);
     let (peer, http, unused) = (ports.address(0), ports.address(1), ports.address(2));
     let seed = cluster.peer(1).to_owned();
-    let told = |join: &str, id: &str, cluster: &str| {
+    let join_args = |join: &str, id: &str, cluster: &str| {
         let set = format!("cluster={cluster}");
         let args = [
             "server",
@@ -312,9 +312,9 @@ async fn bad_joins() {
         args.map(str::to_owned)
     };
     for (args, reason) in [
-        (told(&unused, "4", "flotilla"), format!("no seed has answered: {unused}")),
-        (told(&seed, "4", "elsewhere"), r#"cluster does not match: you are of "elsewhere""#.to_owned()),
-        (told(&seed, "3", "flotilla"), "n3 is in use: the cluster hears of it at".to_owned()),
+        (join_args(&unused, "4", "flotilla"), format!("no seed has answered: {unused}")),
+        (join_args(&seed, "4", "elsewhere"), r#"cluster does not match: you are of "elsewhere""#.to_owned()),
+        (join_args(&seed, "3", "flotilla"), "n3 is in use: the cluster hears of it at".to_owned()),
     ] {
         let refused = run(args).await;
         let code = if reason.starts_with("no seed") { 1 } else { 3 };
@@ -325,7 +325,7 @@ async fn bad_joins() {
     assert_eq!(both.code(), Some(2), "{}", both.stderr);
     assert!(both.stderr.contains("join and members exclude each other"), "{}", both.stderr);
     assert_eq!(map(&cluster.nodes()[0]).await.expect("a map")["nodes"], before);
-    let args = told(&seed, "5", "flotilla")[1..].to_vec();
+    let args = join_args(&seed, "5", "flotilla")[1..].to_vec();
     let mut joins = Node::new(5, args, http.clone(), scratch.path().join("n5.log"));
     joins.start();
     joins.ready().await;

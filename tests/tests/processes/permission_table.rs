@@ -38,7 +38,7 @@ impl Endpoint {
 /// All cases of the table.
 pub fn cases() -> Vec<Case> {
     let (mut callers, mut policies, mut cases) = (Vec::new(), BTreeMap::new(), Vec::new());
-    let (mut service, mut door) = ("", None);
+    let (mut service, mut listener) = ("", None);
     for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words[..] {
@@ -50,13 +50,13 @@ pub fn cases() -> Vec<Case> {
             }
             [first, ref rest @ ..] if first.starts_with('[') => {
                 service = first.trim_matches(['[', ']']);
-                door = rest.first().map(|door| door.trim_end_matches(']'));
+                listener = rest.first().map(|listener| listener.trim_end_matches(']'));
             }
             [methods, pattern, policy, ref rest @ ..] if rest.len() <= 2 => {
                 let expected = policies.get(policy).unwrap_or_else(|| panic!("unknown policy: {line}"));
                 let target = rest.first().filter(|target| **target != "-");
                 cases.extend(methods.split(',').map(|method| Case {
-                    endpoint: Endpoint::new(service, door, method, pattern),
+                    endpoint: Endpoint::new(service, listener, method, pattern),
                     target: target.map_or_else(|| example_path(pattern), |target| (*target).to_owned()),
                     body: rest.get(1).copied(),
                     expected: expected.clone(),

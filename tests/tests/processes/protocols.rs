@@ -24,19 +24,19 @@ async fn answer(request: Request<Incoming>) -> Result<Response<Body>, Infallible
     let through = request.headers().get_all("x-forwarded-for").iter();
     let through: Vec<_> = through.map(|line| String::from_utf8_lossy(line.as_bytes()).into_owned()).collect();
     let answer = Response::builder();
-    let said = |text: String| Full::new(Bytes::from(text)).boxed_unsync();
+    let text_body = |text: String| Full::new(Bytes::from(text)).boxed_unsync();
     let answer = match request.uri().path() {
         "/cookies" => {
             let cookies = request.headers().get("cookie").map_or(&b""[..], |cookies| cookies.as_bytes());
-            answer.body(said(String::from_utf8_lossy(cookies).into_owned()))
+            answer.body(text_body(String::from_utf8_lossy(cookies).into_owned()))
         }
-        "/empty" => answer.status(204).body(said(String::new())),
-        "/same" => answer.status(304).header("etag", "\"1\"").body(said(String::new())),
+        "/empty" => answer.status(204).body(text_body(String::new())),
+        "/same" => answer.status(304).header("etag", "\"1\"").body(text_body(String::new())),
         "/silent" => {
             let first = stream::iter([Ok(Frame::data(Bytes::from_static(b"and then")))]);
             answer.body(StreamBody::new(first.chain(stream::pending())).boxed_unsync())
         }
-        _ => answer.body(said(through.join(" | "))),
+        _ => answer.body(text_body(through.join(" | "))),
     };
     Ok(answer.expect("it can be written"))
 }
@@ -106,8 +106,8 @@ async fn protocols_are_translated() {
         async move { caller.send_request(request).await.expect("answered") }
     };
     for host in ["old", "new"] {
-        let said = ask(host, "/").await.into_body().collect().await.expect("whole").to_bytes();
-        assert_eq!(said, "192.0.2.1, 192.0.2.2, 192.0.2.3, 127.0.0.1");
+        let received = ask(host, "/").await.into_body().collect().await.expect("whole").to_bytes();
+        assert_eq!(received, "192.0.2.1, 192.0.2.2, 192.0.2.3, 127.0.0.1");
         let cookies = ask(host, "/cookies").await.into_body().collect().await.expect("whole").to_bytes();
         assert_eq!(cookies, "a=b", "the console's token is not for programs");
         let mut silent = ask(host, "/silent").await.into_body();
@@ -127,23 +127,23 @@ async fn protocols_are_translated() {
                 "{what} HTTP/1.1\r\nhost: {host}\r\n\r\nGET / HTTP/1.1\r\nhost: {host}\r\nx-forwarded-for: 192.0.2.9\r\n\r\n"
             );
             stream.write_all(request.as_bytes()).await.expect("written");
-            let said = until(&mut stream, "192.0.2.9, 127.0.0.1").await;
-            let said = said.unwrap_or_else(|error| panic!("{what} at {host}: {error}"));
-            let heads: Vec<_> = said.split("HTTP/1.1 ").skip(1).collect();
-            assert_eq!(heads.len(), 2, "{said}");
-            assert!(heads[0].starts_with(status) && heads[0].ends_with("\r\n\r\n"), "{said}");
-            assert!(heads[1].starts_with("200"), "{said}");
+            let received = until(&mut stream, "192.0.2.9, 127.0.0.1").await;
+            let received = received.unwrap_or_else(|error| panic!("{what} at {host}: {error}"));
+            let heads: Vec<_> = received.split("HTTP/1.1 ").skip(1).collect();
+            assert_eq!(heads.len(), 2, "{received}");
+            assert!(heads[0].starts_with(status) && heads[0].ends_with("\r\n\r\n"), "{received}");
+            assert!(heads[1].starts_with("200"), "{received}");
         }
     }
 }
 
 /// Reads from `stream` up to `end`.
 async fn until(stream: &mut TcpStream, end: &str) -> io::Result<String> {
-    let mut said = Vec::new();
-    while !said.ends_with(end.as_bytes()) {
-        if stream.read_buf(&mut said).await? == 0 {
-            return Err(io::Error::other(String::from_utf8_lossy(&said).into_owned()));
+    let mut received = Vec::new();
+    while !received.ends_with(end.as_bytes()) {
+        if stream.read_buf(&mut received).await? == 0 {
+            return Err(io::Error::other(String::from_utf8_lossy(&received).into_owned()));
         }
     }
-    Ok(String::from_utf8_lossy(&said).into_owned())
+    Ok(String::from_utf8_lossy(&received).into_owned())
 }

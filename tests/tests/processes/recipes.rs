@@ -202,9 +202,9 @@ async fn programs_run_under_a_lock() {
     let (cluster, client) = start().await;
     let nodes = cluster.seeds().join(",");
     let lock = async |more: &[&str]| run([&["lock", "job", "--nodes", &nodes], more].concat()).await;
-    let told = lock(&["--", "sh", "-c", "echo $FLOTILLA_FENCING_TOKEN $FLOTILLA_LEASE; exit 7"]).await;
-    assert_eq!(told.code(), Some(7));
-    let numbers = String::from_utf8(told.stdout).expect("text");
+    let output = lock(&["--", "sh", "-c", "echo $FLOTILLA_FENCING_TOKEN $FLOTILLA_LEASE; exit 7"]).await;
+    assert_eq!(output.code(), Some(7));
+    let numbers = String::from_utf8(output.stdout).expect("text");
     assert_eq!(
         numbers.split_whitespace().filter(|number| number.parse::<u64>().is_ok()).count(),
         2,

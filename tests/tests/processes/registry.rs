@@ -168,8 +168,8 @@ async fn dig_finds_programs() {
     for (question, status) in
         [("web.service.consul MX", "NOERROR"), ("no.service.consul", "NXDOMAIN"), ("example.com", "REFUSED")]
     {
-        let said = dig(question).await.join("\n");
-        assert!(said.contains(&format!("status: {status}")) && said.contains("ANSWER: 0"), "{said}");
+        let output = dig(question).await.join("\n");
+        assert!(output.contains(&format!("status: {status}")) && output.contains("ANSWER: 0"), "{output}");
     }
 }
 

@@ -160,15 +160,15 @@ async fn tell_of_none(mut stream: TcpStream, asked: String, node: String) -> Opt
     if !asked.starts_with("GET /v1/spaces?") {
         return Some(stream);
     }
-    let told = http().get(format!("http://{node}/v1/spaces")).send().await.expect("answered");
-    let mut told: Value = serde_json::from_slice(&told.bytes().await.expect("whole")).expect("JSON");
-    for space in told["spaces"].as_array_mut().expect("a list") {
+    let response = http().get(format!("http://{node}/v1/spaces")).send().await.expect("answered");
+    let mut response: Value = serde_json::from_slice(&response.bytes().await.expect("whole")).expect("JSON");
+    for space in response["spaces"].as_array_mut().expect("a list") {
         space["keys"] = 0.into();
     }
     assert_eq!(stream.read(&mut [0; 1 << 12]).await.expect("a request"), asked.len());
-    let told = told.to_string();
-    let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n", told.len());
-    stream.write_all((head + &told).as_bytes()).await.expect("the command listens");
+    let response = response.to_string();
+    let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n", response.len());
+    stream.write_all((head + &response).as_bytes()).await.expect("the command listens");
     None
 }
 
@@ -234,8 +234,8 @@ async fn signal(child: &Child, name: &str) {
 }
 
 async fn billing(cluster: &Cluster) -> (Value, Value) {
-    let told = cluster.nodes()[0].get_json("/v1/spaces").await.expect("the node answers");
-    let spaces = told["spaces"].as_array().expect("a list");
+    let response = cluster.nodes()[0].get_json("/v1/spaces").await.expect("the node answers");
+    let spaces = response["spaces"].as_array().expect("a list");
     let billing = spaces.iter().find(|space| space["name"] == "billing").expect("it is there");
     (billing["access"].clone(), billing["keys_max"].clone())
 }

@@ -13,8 +13,9 @@ async fn rolling_restarts_and_new_certificates_fail_no_request() {
     let measured = run(bench).await;
     let text = String::from_utf8_lossy(&measured.stdout);
     assert_eq!(measured.code(), Some(0), "{}{text}", measured.stderr);
-    let said: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).expect("an object")).collect();
-    let of_kind = |kind| said.iter().filter(move |object| object["kind"] == kind);
+    let records: Vec<Value> =
+        text.lines().map(|line| serde_json::from_str(line).expect("an object")).collect();
+    let of_kind = |kind| records.iter().filter(move |object| object["kind"] == kind);
     let stages: Vec<&str> = of_kind("row").filter_map(|row| row["stage"].as_str()).collect();
     assert_eq!(stages, ["quiet", "certificates", "restart"]);
     for row in of_kind("row") {

@@ -33,13 +33,13 @@ impl Transport for Counting {
     ) -> Pin<Box<dyn Future<Output = Result<Response, TransportError>> + Send + 'a>> {
         Box::pin(async move {
             let url = format!("http://{}{}", request.address, request.path);
-            let asked = match request.body {
+            let builder = match request.body {
                 Some(body) => http().post(url).header("content-type", BATCH_CONTENT_TYPE).body(body),
                 None => http().get(url),
             };
             // Nothing is known of a request that failed: whatever its reason, it may have been sent.
             let unknown = |error: reqwest::Error| TransportError::NoAnswer(error.to_string());
-            let response = asked.timeout(request.timeout).send().await.map_err(unknown)?;
+            let response = builder.timeout(request.timeout).send().await.map_err(unknown)?;
             let (status, epoch) = (response.status().as_u16(), number(&response, EPOCH_HEADER));
             let forwarded = number(&response, FORWARDED_HEADER).unwrap_or(0);
             self.forwarded.fetch_add(u64::from(forwarded), Ordering::Relaxed);

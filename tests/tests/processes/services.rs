@@ -16,10 +16,10 @@ async fn talk(address: &str, words: &str) -> String {
     let mut stream = TcpStream::connect(address).await.expect("the door is open");
     stream.write_all(words.as_bytes()).await.expect("taken");
     stream.shutdown().await.expect("half closed");
-    let mut heard = String::new();
-    let read = timeout(PATIENCE, stream.read_to_string(&mut heard)).await.expect("answered in time");
+    let mut received = String::new();
+    let read = timeout(PATIENCE, stream.read_to_string(&mut received)).await.expect("answered in time");
     read.expect("a gentle end");
-    heard
+    received
 }
 
 /// The sample has fewer than 150 lines and behaves as its page says: `flotilla dev` prints its listener's address, and a
@@ -40,7 +40,7 @@ async fn the_page_shows_what_runs() {
         .spawn()
         .expect("the binary can be started");
     let mut lines = BufReader::new(child.stdout.take().expect("stdout is a pipe")).lines();
-    let doors = async {
+    let listeners_line = async {
         loop {
             let line = lines.next_line().await.expect("readable").expect("a line for the sample");
             if line.contains("sample") {
@@ -48,8 +48,8 @@ async fn the_page_shows_what_runs() {
             }
         }
     };
-    let doors = timeout(PATIENCE, doors).await.expect("the cluster is ready in time");
-    assert!((11..14).all(|port| doors.contains(&ports.address(port))), "{doors}");
+    let listeners_line = timeout(PATIENCE, listeners_line).await.expect("the cluster is ready in time");
+    assert!((11..14).all(|port| listeners_line.contains(&ports.address(port))), "{listeners_line}");
 
     let block = PAGE.split("```sh\n").nth(1).and_then(|rest| rest.split("```").next()).expect("commands");
     let commands = (1..=3).fold(block.to_owned(), |commands, node| {
@@ -102,8 +102,8 @@ async fn a_task_outlives_its_node() {
     let next = eventually("another node runs the task", || async {
         runner(&cluster).await.filter(|node| *node != holder)
     });
-    let door = ports.address(u16::try_from(next.await).expect("a small id"));
-    assert_eq!(talk(&door, "still here\n").await, "ok\n");
+    let address = ports.address(u16::try_from(next.await).expect("a small id"));
+    assert_eq!(talk(&address, "still here\n").await, "ok\n");
 }
 
 /// The node that says that it runs the sample's task; there is at most one.

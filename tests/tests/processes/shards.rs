@@ -180,8 +180,8 @@ async fn groups_stay_and_are_weighed() {
     done(&nodes, &["group", "remove", "2"]).await;
     let wait = flotilla(&nodes, &["shard", "wait", "--for", "1s"]).await;
     assert_eq!(wait.code(), Some(1));
-    for said in ["moves are paused; 128 shard moves pending", "g2 is leaving"] {
-        assert!(wait.stderr.contains(said), "{}", wait.stderr);
+    for expected in ["moves are paused; 128 shard moves pending", "g2 is leaving"] {
+        assert!(wait.stderr.contains(expected), "{}", wait.stderr);
     }
     assert_eq!(done(&nodes, &["group", "add", "--ids", "2"]).await["groups"], serde_json::json!([2]));
     done(&nodes, &["shard", "resume"]).await;

@@ -11,9 +11,9 @@ async fn spaces_from_the_command_line() {
     let ask = async |code: i32, command: &str| -> String {
         let words: Vec<&str> =
             command.split(' ').map(|word| if word == "FILE" { &file[..] } else { word }).collect();
-        let asked = run([&words[..], &["--nodes", &nodes]].concat()).await;
-        assert_eq!(asked.code(), Some(code), "{command}: {}", asked.stderr);
-        String::from_utf8_lossy(&asked.stdout).into_owned() + &asked.stderr
+        let output = run([&words[..], &["--nodes", &nodes]].concat()).await;
+        assert_eq!(output.code(), Some(code), "{command}: {}", output.stderr);
+        String::from_utf8_lossy(&output.stdout).into_owned() + &output.stderr
     };
     let status = ask(0, "status").await;
     assert!(!status.contains("SPACE"), "{status}");

@@ -62,9 +62,9 @@ async fn change(cluster: &Cluster, folder: &Path, mode: &str, written: &AtomicU6
     for node in cluster.nodes() {
         let known = written.load(Ordering::Relaxed);
         node.signal("HUP");
-        let said = format!("tls has changed, for new connections mode={mode}").to_lowercase();
+        let expected_log = format!("tls has changed, for new connections mode={mode}").to_lowercase();
         eventually("the node takes the mode", || async {
-            node.log().to_lowercase().contains(&said).then_some(())
+            node.log().to_lowercase().contains(&expected_log).then_some(())
         })
         .await;
         let goes_on = || async { (written.load(Ordering::Relaxed) > known + 20).then_some(()) };
@@ -124,18 +124,18 @@ async fn a_cluster_changes_over_while_it_works() {
         assert!(client.get(format!("{name}/{last}")).await.expect("read").is_some(), "{name}/{last}");
     }
     let seeds = cluster.seeds().join(",");
-    let asked = async |more: &[&str]| -> Run {
+    let run_cli = async |more: &[&str]| -> Run {
         run([&["kv", "get", "secure/0", "--nodes", &seeds], more].concat()).await
     };
-    assert_eq!(asked(&["--ca-file", &authority.display().to_string()]).await.code(), Some(0));
-    let refused = asked(&[]).await;
-    let is_told = refused.stderr.contains("it takes encrypted connections alone")
+    assert_eq!(run_cli(&["--ca-file", &authority.display().to_string()]).await.code(), Some(0));
+    let refused = run_cli(&[]).await;
+    let has_hint = refused.stderr.contains("it takes encrypted connections alone")
         && refused.stderr.contains("--ca-file");
-    assert!(refused.code() == Some(1) && is_told, "{}", refused.stderr);
+    assert!(refused.code() == Some(1) && has_hint, "{}", refused.stderr);
     let other = tempfile::tempdir().expect("a directory");
     certify(other.path()).await;
     let stranger = other.path().join("authority.pem").display().to_string();
-    let refused = asked(&["--ca-file", &stranger]).await;
+    let refused = run_cli(&["--ca-file", &stranger]).await;
     assert!(refused.code() != Some(0) && refused.stderr.contains("certificate"), "{}", refused.stderr);
     let doctor = run(["doctor", "--nodes", &seeds, "--ca-file", &stranger]).await;
     assert!(doctor.code() == Some(1) && doctor.stderr.contains("FLOTILLA_CA_FILE"), "{}", doctor.stderr);
@@ -183,8 +183,8 @@ async fn programs_behind_the_balancer_do_not_notice() {
     let trusting = trusting.build().expect("a client");
     for (client, protocol) in [(http(), "http"), (&trusting, "https")] {
         let head = eventually("the balancer knows its routes", || async {
-            let asked = client.get(format!("{protocol}://{}/", ports.address(0)));
-            let answer = asked.header("cookie", "a=b; flotilla_token=fl_a_0; c=d").send().await.ok()?;
+            let request = client.get(format!("{protocol}://{}/", ports.address(0)));
+            let answer = request.header("cookie", "a=b; flotilla_token=fl_a_0; c=d").send().await.ok()?;
             answer.error_for_status().ok()?.text().await.ok()
         })
         .await;

@@ -49,15 +49,15 @@ async fn take(request: Request<Incoming>) -> Vec<Told> {
     assert_eq!(request.headers()["content-type"], "application/x-protobuf");
     let body = request.into_body().collect().await.expect("a whole body").to_bytes();
     let request = ExportTraceServiceRequest::decode(body).expect("what OTLP says");
-    let mut told = Vec::new();
+    let mut received = Vec::new();
     for of_node in request.resource_spans {
         let about = of_node.resource.expect("it says who speaks").attributes;
         assert_eq!(text(&about, "service.name").as_deref(), Some("orders"));
         let node = text(&about, "service.instance.id").expect("a node");
         let spans = of_node.scope_spans.into_iter().flat_map(|scope| scope.spans);
-        told.extend(spans.map(|span| Told { node: node.clone(), span }));
+        received.extend(spans.map(|span| Told { node: node.clone(), span }));
     }
-    told
+    received
 }
 
 impl Collector {
@@ -88,12 +88,13 @@ impl Collector {
     /// The spans from a write's commit up to the caller's span, for the trace whose id ends in `trace`; `None` while any is
     /// missing.
     fn way(&self, trace: u8) -> Option<Vec<Told>> {
-        let told = self.told.lock().expect("nothing panics under this lock");
-        let spans: Vec<&Told> = told.iter().filter(|told| told.span.trace_id[15] == trace).collect();
-        let mut way = vec![(*spans.iter().find(|told| told.span.name == "commit")?).clone()];
+        let exported = self.told.lock().expect("nothing panics under this lock");
+        let spans: Vec<&Told> =
+            exported.iter().filter(|exported| exported.span.trace_id[15] == trace).collect();
+        let mut way = vec![(*spans.iter().find(|exported| exported.span.name == "commit")?).clone()];
         while way[way.len() - 1].span.parent_span_id != CALLER {
             let parent = &way[way.len() - 1].span.parent_span_id;
-            way.push((*spans.iter().find(|told| told.span.span_id == *parent)?).clone());
+            way.push((*spans.iter().find(|exported| exported.span.span_id == *parent)?).clone());
         }
         Some(way)
     }
@@ -105,7 +106,7 @@ fn traceparent(trace: u8) -> String {
 }
 
 fn names(way: &[Told]) -> Vec<(&str, &str)> {
-    way.iter().map(|told| (told.node.as_str(), told.span.name.as_str())).collect()
+    way.iter().map(|exported| (exported.node.as_str(), exported.span.name.as_str())).collect()
 }
 
 /// A write through a follower is one trace, from the caller through that node to the leader's commit. So is a service's
@@ -120,11 +121,11 @@ async fn a_write_is_followed_to_its_leader() {
     ];
     let cluster = Cluster::start(Shape { settings: settings.to_vec(), ..Shape::default() }).await;
     let leader = cluster.leaders().await[&1];
-    let asked = cluster.nodes().iter().find(|node| node.id() != leader).expect("there are others");
-    let (leader, node) = (format!("n{leader}"), format!("n{}", asked.id()));
+    let follower = cluster.nodes().iter().find(|node| node.id() != leader).expect("there are others");
+    let (leader, node) = (format!("n{leader}"), format!("n{}", follower.id()));
 
     let put = async |trace: Option<u8>, path: &str, body: &'static str| {
-        let mut request = http().put(format!("http://{}{path}", asked.http())).body(body);
+        let mut request = http().put(format!("http://{}{path}", follower.http())).body(body);
         if let Some(trace) = trace {
             request = request.header("traceparent", traceparent(trace)).header("tracestate", "shop=7");
         }
@@ -144,10 +145,10 @@ async fn a_write_is_followed_to_its_leader() {
     let [commit, forwarded, _, request] = &way[..] else { panic!("{way:?}") };
     assert!(forwarded.span.start_time_unix_nano <= commit.span.start_time_unix_nano);
     assert!(commit.span.end_time_unix_nano <= forwarded.span.end_time_unix_nano);
-    assert!(way.iter().all(|told| told.span.trace_state == "shop=7"), "{way:?}");
-    let said = ["http.request.method", "http.route", "http.response.status_code"];
-    let said = said.map(|name| text(&request.span.attributes, name).unwrap_or_default());
-    assert_eq!(said, ["PUT", "/v1/kv/{key}", "201"]);
+    assert!(way.iter().all(|exported| exported.span.trace_state == "shop=7"), "{way:?}");
+    let attributes = ["http.request.method", "http.route", "http.response.status_code"];
+    let attributes = attributes.map(|name| text(&request.span.attributes, name).unwrap_or_default());
+    assert_eq!(attributes, ["PUT", "/v1/kv/{key}", "201"]);
     assert_eq!(text(&request.span.attributes, "flotilla.request_id").map(|id| id.len()), Some(32));
 
     put(Some(2), "/v1/registry/web/7", r#"{"address":"10.0.0.7","port":8080}"#).await;
@@ -158,8 +159,8 @@ async fn a_write_is_followed_to_its_leader() {
     let examined = run(["doctor", "--machine", "--set", &endpoint, "--output", "json"]).await;
     let found = String::from_utf8_lossy(&examined.stdout).into_owned();
     assert!(found.contains("127.0.0.1 takes them"), "{found}{}", examined.stderr);
-    let told = collector.told.lock().expect("nothing panicked").clone();
-    assert!(told.iter().all(|told| [1, 2].contains(&told.span.trace_id[15])), "{told:?}");
+    let exported = collector.told.lock().expect("nothing panicked").clone();
+    assert!(exported.iter().all(|exported| [1, 2].contains(&exported.span.trace_id[15])), "{exported:?}");
 }
 
 /// Without a collector, requests are served as usual; traces are queued, dropped when the queue is full, and counted.

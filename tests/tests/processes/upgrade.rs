@@ -37,15 +37,15 @@ async fn what_is_new_waits_for_the_end_of_an_upgrade() {
     let names_it =
         refused.stderr.contains("`flotilla upgrade finish`") && !refused.stderr.contains("attempts");
     assert!(refused.code() == Some(125) && names_it, "{}", refused.stderr);
-    let (code, told) = upgrade(&cluster, &[]).await;
-    assert!(code == Some(0) && told.starts_with("the cluster is at level 1\n"), "{told}");
-    assert!(told.ends_with("once no node is to go back to the earlier build.\n"), "{told}");
+    let (code, output) = upgrade(&cluster, &[]).await;
+    assert!(code == Some(0) && output.starts_with("the cluster is at level 1\n"), "{output}");
+    assert!(output.ends_with("once no node is to go back to the earlier build.\n"), "{output}");
     let spaces = cluster.nodes()[0].get_json("/v1/spaces").await.expect("spaces");
     assert_eq!(spaces["spaces"].as_array().map(Vec::len), Some(1), "{spaces}");
     let services = cluster.nodes()[1].get_json("/v1/services").await.expect("services");
     assert!(services["parts"].as_array().expect("parts").iter().all(|part| part["state"] != "running"));
-    let (code, told) = upgrade(&cluster, &["finish"]).await;
-    assert!(code == Some(0) && told.starts_with("the upgrade is finished"), "{told}");
+    let (code, output) = upgrade(&cluster, &["finish"]).await;
+    assert!(code == Some(0) && output.starts_with("the upgrade is finished"), "{output}");
     eventually("every node has heard of it, and services begin", async || {
         let services = cluster.nodes()[1].get_json("/v1/services").await?;
         services["parts"].as_array()?.iter().any(|part| part["state"] == "running").then_some(())
@@ -124,8 +124,8 @@ async fn there_and_back() {
             writer.check(&cluster).await;
         }
     }
-    let (code, told) = upgrade(&cluster, &["finish"]).await;
-    assert_eq!(code, Some(0), "{told}");
+    let (code, output) = upgrade(&cluster, &["finish"]).await;
+    assert_eq!(code, Some(0), "{output}");
     writer.write(&cluster, 200).await;
     writer.check(&cluster).await;
 }

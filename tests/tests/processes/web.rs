@@ -31,8 +31,8 @@ async fn a_site_is_published_as_a_whole() {
     for version in ["one", "two"] {
         write("index.html", version);
         write("long.txt", &format!("{version}{long}"));
-        let (code, said) = web(&["publish", &folder, "--host", "127.0.0.1"]).await;
-        assert_eq!(code, Some(0), "{said}");
+        let (code, output) = web(&["publish", &folder, "--host", "127.0.0.1"]).await;
+        assert_eq!(code, Some(0), "{output}");
         for node in 1..=2 {
             eventually("the node shows the new site", || async {
                 (shows(node, "/").await.1 == version).then_some(())
@@ -41,12 +41,12 @@ async fn a_site_is_published_as_a_whole() {
             assert_eq!(shows(node, "/long.txt").await, (200, format!("{version}{long}")));
         }
     }
-    let (code, said) = web(&["back", "127.0.0.1"]).await;
-    assert_eq!((code, said.as_str()), (Some(0), "127.0.0.1 shows version 3, which is 1 again\n"));
+    let (code, output) = web(&["back", "127.0.0.1"]).await;
+    assert_eq!((code, output.as_str()), (Some(0), "127.0.0.1 shows version 3, which is 1 again\n"));
     eventually("the first site is back", || async { (shows(2, "/").await.1 == "one").then_some(()) }).await;
     write("_redirects", "/a\n/b /index.html 200\n");
-    let (code, said) = web(&["publish", &folder, "--host", "127.0.0.1"]).await;
-    assert!(code == Some(0) && said.contains("warning: _redirects, line 1: skipped"), "{said}");
+    let (code, output) = web(&["publish", &folder, "--host", "127.0.0.1"]).await;
+    assert!(code == Some(0) && output.contains("warning: _redirects, line 1: skipped"), "{output}");
     eventually("the other rule applies", || async { (shows(1, "/b").await.1 == "two").then_some(()) }).await;
     assert_eq!(shows(1, "/none").await.0, 404);
 }
@@ -83,14 +83,14 @@ async fn a_publishers_clock_cannot_pin_a_version() {
     let builds =
         [("a", Some(9_999_999_999)), ("b", Some(999_999_999)), ("c", Some(999_999_999)), ("b", None)];
     for (text, mtime) in builds {
-        let said = match mtime {
+        let output = match mtime {
             Some(mtime) => {
                 publish(text, mtime).await;
                 publish(text, mtime + 86_400).await
             }
             None => web("back", "*").await,
         };
-        assert!(said.contains(&format!("* shows version {}, which ", cached.len() + 1)), "{said}");
+        assert!(output.contains(&format!("* shows version {}, which ", cached.len() + 1)), "{output}");
         eventually("the node shows the version", || async { (get(&[]).await.2 == text).then_some(()) }).await;
         for old in &cached {
             assert_eq!(get(&[("if-modified-since", old)]).await.0, 200, "{text} since {old}");

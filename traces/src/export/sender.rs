@@ -120,8 +120,8 @@ impl SpanBatchSender {
             let (why, wait) = match classify_response(answered, self.ended.now_ns()) {
                 ExportOutcome::Accepted(refused) => return self.record_accepted(count, refused.min(count)),
                 ExportOutcome::Rejected(why) => (why, None),
-                ExportOutcome::Retry(why, told) => {
-                    (why, Some(told.unwrap_or_else(|| self.add_jitter(pause))))
+                ExportOutcome::Retry(why, retry_after) => {
+                    (why, Some(retry_after.unwrap_or_else(|| self.add_jitter(pause))))
                 }
             };
             self.warn_once(&why);
@@ -253,8 +253,8 @@ mod tests {
 
         /// The times of the requests to the collector, in seconds from `began`, to within a tenth.
         fn request_times(&self, began: Instant) -> Vec<f64> {
-            let asked = self.told.asked.lock().unwrap();
-            asked.iter().map(|at| ((*at - began).as_secs_f64() * 10.0).round() / 10.0).collect()
+            let requests = self.told.asked.lock().unwrap();
+            requests.iter().map(|at| ((*at - began).as_secs_f64() * 10.0).round() / 10.0).collect()
         }
     }
 
@@ -301,10 +301,10 @@ mod tests {
     /// A `Retry-After` longer than a batch's retry timeout delays later batches, up to a bound.
     #[tokio::test(start_paused = true)]
     async fn long_pauses_hold_for_later_batches() {
-        for (told, again) in [("90", 91.0), ("18446744073709551615", 601.0)] {
+        for (header_value, again) in [("90", 91.0), ("18446744073709551615", 601.0)] {
             let later = CollectorResponse {
                 status: 503,
-                retry_after: Some(told.into()),
+                retry_after: Some(header_value.into()),
                 ..CollectorResponse::default()
             };
             let (stand, began) = (ExporterFixture::new([Ok(later), status(200)]), Instant::now());

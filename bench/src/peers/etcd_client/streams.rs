@@ -31,12 +31,15 @@ impl EtcdClient {
         let request = LeaseGrantRequest { ttl_s: i64::try_from(ttl.as_secs())? };
         let granted: LeaseGrantResponse =
             call_unary(&self.channel, "/etcdserverpb.Lease/LeaseGrant", request).await?;
-        let (ask, asked) = channel(1);
+        let (ask, request_stream) = channel(1);
         // etcd sends the stream's headers only with its first response.
         let first = KeepAliveRequest { id: granted.id };
-        let more = unfold(asked, async |mut asked| Some((asked.recv().await?, asked)));
-        let asked = iter([first]).chain(more);
-        let mut answers = open_stream(&self.channel, "/etcdserverpb.Lease/LeaseKeepAlive", asked).await?;
+        let more = unfold(request_stream, async |mut request_stream| {
+            Some((request_stream.recv().await?, request_stream))
+        });
+        let request_stream = iter([first]).chain(more);
+        let mut answers =
+            open_stream(&self.channel, "/etcdserverpb.Lease/LeaseKeepAlive", request_stream).await?;
         check_keep_alive_reply(&mut answers).await?;
         Ok(EtcdLease { id: granted.id, requests: ask, answers })
     }
@@ -47,8 +50,8 @@ impl EtcdClient {
         *range_end.last_mut().context("a prefix has a last byte")? += 1;
         let create_request = Some(WatchCreateRequest { key: prefix.into(), range_end });
         // The watch ends when the request stream does.
-        let asked = iter([WatchRequest { create_request }]).chain(pending());
-        let mut watch = EtcdWatch(open_stream(&self.channel, "/etcdserverpb.Watch/Watch", asked).await?);
+        let requests = iter([WatchRequest { create_request }]).chain(pending());
+        let mut watch = EtcdWatch(open_stream(&self.channel, "/etcdserverpb.Watch/Watch", requests).await?);
         ensure!(watch.next_response().await?.created, "etcd did not begin a watch");
         Ok(watch)
     }
@@ -85,7 +88,7 @@ impl EtcdWatch {
 async fn open_stream<Q, A>(
     channel: &Channel,
     method: &'static str,
-    asked: impl Stream<Item = Q> + Send + 'static,
+    requests: impl Stream<Item = Q> + Send + 'static,
 ) -> Result<Streaming<A>>
 where
     Q: prost::Message + 'static,
@@ -94,7 +97,7 @@ where
     let mut grpc = Grpc::new(channel.clone());
     grpc.ready().await?;
     Ok(grpc
-        .streaming(Request::new(asked), grpc_method_path(method)?, ProstCodec::default())
+        .streaming(Request::new(requests), grpc_method_path(method)?, ProstCodec::default())
         .await?
         .into_inner())
 }

@@ -113,8 +113,8 @@ pub(super) fn detect_layout(
     }
     let (key, value) =
         columns_by_number(reading, rows.first().map_or(0, SampledRow::width_without_trailing_blanks))?;
-    let is_asked = reading.key_column.is_some() || reading.value_column.is_some();
-    let width = if is_asked { usize::MAX } else { 2 };
+    let has_explicit_columns = reading.key_column.is_some() || reading.value_column.is_some();
+    let width = if has_explicit_columns { usize::MAX } else { 2 };
     let remark = rows
         .first()
         .filter(|_| !is_plain && !reading.no_header)
@@ -228,8 +228,8 @@ fn find_header<'r>(
     is_plain: bool,
     reading: &ImportParseOptions,
 ) -> Result<Option<(&'r SampledRow, usize, usize)>, String> {
-    let asked = [&reading.key_column, &reading.value_column].map(Option::as_deref);
-    let are_named = asked.into_iter().flatten().any(|column| parse_column_number(column).is_none());
+    let requested = [&reading.key_column, &reading.value_column].map(Option::as_deref);
+    let are_named = requested.into_iter().flatten().any(|column| parse_column_number(column).is_none());
     let is_expected = reading.header || are_named;
     if reading.no_header {
         return Ok(None);
@@ -240,10 +240,10 @@ fn find_header<'r>(
         }
         // With `--header`, `,count` and `#word,count` are headers; `Report` and `# made, today` are not.
         let is_remark = row.width_without_trailing_blanks() < 2 || row.cells[0].starts_with("# ");
-        if row.is_title() && (is_remark || !reading.header || columns_in_header(row, asked).is_none()) {
+        if row.is_title() && (is_remark || !reading.header || columns_in_header(row, requested).is_none()) {
             continue;
         }
-        if is_expected && let Some((key, value)) = columns_in_header(row, asked) {
+        if is_expected && let Some((key, value)) = columns_in_header(row, requested) {
             return Ok(Some((row, key, value)));
         }
         if !is_plain && !reading.header && row.number < reading.first_line() {
@@ -266,24 +266,27 @@ fn find_header<'r>(
 
 /// The key and value columns, if `row` names them.
 fn columns_by_name(row: &SampledRow, reading: &ImportParseOptions) -> Option<(usize, usize)> {
-    let mut asked = [&reading.key_column, &reading.value_column].into_iter().flatten().peekable();
+    let mut requested = [&reading.key_column, &reading.value_column].into_iter().flatten().peekable();
     // Plain numbers are positions: a data row might contain the same numbers.
-    if !reading.header && asked.peek().is_some() && asked.all(|column| parse_column_number(column).is_some())
+    if !reading.header
+        && requested.peek().is_some()
+        && requested.all(|column| parse_column_number(column).is_some())
     {
         return None;
     }
-    let position = |asked: &Option<String>, usual| row.column_index(asked.as_deref().unwrap_or(usual));
+    let position =
+        |requested: &Option<String>, usual| row.column_index(requested.as_deref().unwrap_or(usual));
     Some((position(&reading.key_column, "key")?, position(&reading.value_column, "value")?))
 }
 
 /// The key and value columns of a known header: by name, by number, or as the other of two.
-fn columns_in_header(row: &SampledRow, asked: [Option<&str>; 2]) -> Option<(usize, usize)> {
+fn columns_in_header(row: &SampledRow, requested: [Option<&str>; 2]) -> Option<(usize, usize)> {
     let numbered = |column: &str| parse_column_number(column).filter(|column| *column < row.cells.len());
     let position = |name: Option<&str>, usual| match name {
         Some(name) => row.column_index(name).or_else(|| numbered(name)),
         None => row.column_index(usual),
     };
-    let [key, value] = asked;
+    let [key, value] = requested;
     match (position(key, "key"), position(value, "value")) {
         (Some(key), Some(value)) => Some((key, value)),
         _ if row.width_without_trailing_blanks() != 2 => None,
@@ -301,8 +304,8 @@ fn parse_column_number(column: &str) -> Option<usize> {
 
 /// The key and value columns of a table without a header.
 fn columns_by_number(reading: &ImportParseOptions, width: usize) -> Result<(usize, usize), String> {
-    let asked = |column: &Option<String>| column.as_deref().and_then(parse_column_number);
-    match (asked(&reading.key_column), asked(&reading.value_column)) {
+    let requested_number = |column: &Option<String>| column.as_deref().and_then(parse_column_number);
+    match (requested_number(&reading.key_column), requested_number(&reading.value_column)) {
         (Some(key), Some(value)) => Ok((key, value)),
         (Some(key @ (0 | 1)), None) if width <= 2 => Ok((key, 1 - key)),
         (None, Some(value @ (0 | 1))) if width <= 2 => Ok((1 - value, value)),
@@ -411,9 +414,9 @@ mod tests {
     fn other_columns_are_told() {
         let remark = |text| read(text, &ImportParseOptions::default()).expect("columns").remark;
         assert_eq!(remark("key,value,\na,1,\n").as_deref(), Some("line 1 named the columns"));
-        let said = "line 1 named the columns, without note and by";
-        assert_eq!(remark("key,note,value,by\na,x,1,me\n").as_deref(), Some(said));
-        assert!(remark("a,1\n").is_some_and(|said| said.contains("taken for data")));
+        let message = "line 1 named the columns, without note and by";
+        assert_eq!(remark("key,note,value,by\na,x,1,me\n").as_deref(), Some(message));
+        assert!(remark("a,1\n").is_some_and(|message| message.contains("taken for data")));
     }
 
     /// Options select columns by name or number.

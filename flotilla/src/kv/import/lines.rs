@@ -124,7 +124,7 @@ mod tests {
     /// The first unquoted line ending decides; CR alone is chosen only if no line feed is seen.
     #[test]
     fn line_endings_are_detected() {
-        for (head, told, ends) in [
+        for (head, detected, ends) in [
             ("a\nb\r\n", Some(LineEnding::LineFeed), LineEnding::LineFeed),
             ("a\r\nb\n", Some(LineEnding::Windows), LineEnding::Windows),
             ("a\rb\r", None, LineEnding::Return),
@@ -139,7 +139,7 @@ mod tests {
                 LineEnding::try_detect(head.as_bytes(), SEPARATORS),
                 LineEnding::detect_line_ending(head.as_bytes(), SEPARATORS),
             );
-            assert_eq!(found, (told, ends), "{head:?}");
+            assert_eq!(found, (detected, ends), "{head:?}");
         }
         assert_eq!(
             LineEnding::detect_line_ending(b"a,\"\t\"\r\"\nb\tc\n", b"\t"),

@@ -90,10 +90,10 @@ impl ImportOutcome {
     /// Prints the summary. The failure is built first, so that a closed pipe does not hide it.
     pub(super) fn print_summary(self, output: OutputFormat) -> Result<(), Failure> {
         let failure = self.to_failure();
-        let said = write_line(&self.summary(output));
+        let written = write_line(&self.summary(output));
         match failure {
             Some(failure) => Err(failure),
-            None => Ok(said?),
+            None => Ok(written?),
         }
     }
 
@@ -110,9 +110,9 @@ impl ImportOutcome {
         match output {
             OutputFormat::Text => {
                 let skipped = (*skipped > 0).then(|| format!("{skipped} empty lines skipped"));
-                let said = [format!("{replaced} replaced")].into_iter().chain(skipped);
-                let said: Vec<String> = said.chain(remarks.iter().cloned()).collect();
-                format!("{confirmed} lines confirmed: {created} keys created, {}", said.join(", "))
+                let parts = [format!("{replaced} replaced")].into_iter().chain(skipped);
+                let parts: Vec<String> = parts.chain(remarks.iter().cloned()).collect();
+                format!("{confirmed} lines confirmed: {created} keys created, {}", parts.join(", "))
             }
             OutputFormat::Json => {
                 let mut summary = json!({
@@ -180,7 +180,7 @@ mod tests {
     fn the_resume_line_is_reported() {
         let interrupted = || ImportStopReason::Interrupted(ShutdownSignal::Interrupt);
         let refused = || ImportStopReason::Refused(9, "is it?".into());
-        for (outcome, line, said) in [
+        for (outcome, line, expected) in [
             (ended(interrupted(), 5, &[], 6), 6, "SIGINT; all lines before line 6 are done (--from-line 6"),
             (ended(interrupted(), 5, &[3], 7), 3, "SIGINT, 1 failed; all lines before line 3 are done"),
             (
@@ -207,7 +207,7 @@ mod tests {
         ] {
             assert_eq!(outcome.resume_line(), Some(line), "{outcome:?}");
             let failure = outcome.to_failure().expect("it is incomplete").to_string();
-            assert!(failure.contains(said), "{failure}");
+            assert!(failure.contains(expected), "{failure}");
             let summary: serde_json::Value =
                 serde_json::from_str(&outcome.summary(OutputFormat::Json)).expect("it is JSON");
             assert_eq!(summary["from_line"], line);

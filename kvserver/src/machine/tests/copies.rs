@@ -80,11 +80,15 @@ fn a_copys_size_is_known_before_it_begins() {
     let mut rig = filled();
     for operation in [put(b"large", &[7; 10_000]), delete(b"key000")] {
         rig.apply(S0, None, operation);
-        let told = rig.machine.copy_bytes();
+        let estimate = rig.machine.copy_bytes();
         let copy = rig.machine.copy_begin();
         let first = rig.machine.copy_next(copy, 1);
         rig.machine.copy_end(copy);
-        assert!(first.remaining <= told && told <= first.remaining + 100, "{told}, {}", first.remaining);
+        assert!(
+            first.remaining <= estimate && estimate <= first.remaining + 100,
+            "{estimate}, {}",
+            first.remaining
+        );
     }
 }
 
@@ -209,9 +213,9 @@ fn what_remains_is_not_understated() {
     let remaining =
         |rig: &mut MachineHarness| usize::try_from(rig.machine.copy_next(copy, 0).remaining).unwrap();
     let check_rest = |rig: &mut MachineHarness, most: usize| {
-        let told = remaining(rig);
+        let reported = remaining(rig);
         let bytes = remaining_chunks(&mut rig.machine, copy, usize::MAX).concat().len();
-        assert!(bytes <= told && told <= most, "{bytes} bytes, {told} were told");
+        assert!(bytes <= reported && reported <= most, "{bytes} bytes, {reported} were told");
     };
     // Four records of an average of some 250 bytes.
     (0..4_u32).for_each(|number| drop(rig.write(append(&number.to_be_bytes(), b"more"))));

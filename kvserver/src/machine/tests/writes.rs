@@ -123,8 +123,8 @@ fn what_cannot_be_read_stops_the_machine() {
         (&later_step, "message is malformed"),
     ] {
         let panic = catch_unwind(AssertUnwindSafe(|| rig.apply_bytes(bytes))).unwrap_err();
-        let told = panic.downcast_ref::<String>().unwrap();
-        assert!(told.contains("cannot be read by this build") && told.contains(why), "{told}");
+        let message = panic.downcast_ref::<String>().unwrap();
+        assert!(message.contains("cannot be read by this build") && message.contains(why), "{message}");
         assert_eq!((rig.machine.digest(), rig.machine.time_ms()), before);
     }
 }

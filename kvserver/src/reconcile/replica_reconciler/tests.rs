@@ -195,9 +195,9 @@ fn elsewhere(mut map: ClusterMap) -> ClusterMap {
 #[tokio::test]
 async fn cluster_shapes_must_match() {
     let bench = ReconcilerHarness::start().await;
-    let told = |shards, groups| check_cluster_shape(BootstrapClusterShape { shards, groups }, &bench.map);
-    let why = |shards, groups| told(shards, groups).unwrap_err().to_string();
-    assert!(told(SHARDS, 1).is_ok() && told(SHARDS, 0).is_ok());
+    let check = |shards, groups| check_cluster_shape(BootstrapClusterShape { shards, groups }, &bench.map);
+    let why = |shards, groups| check(shards, groups).unwrap_err().to_string();
+    assert!(check(SHARDS, 1).is_ok() && check(SHARDS, 0).is_ok());
     assert!(why(SHARDS, 2).contains("groups is 2 here, the cluster was born with 1"));
     assert!(why(5, 1).contains("shards is 5 here, the cluster was born with 4"));
 }

@@ -37,19 +37,19 @@ impl Router {
         terms: BatchRoutingOptions<'_>,
     ) -> RoutedReplies {
         let terms = terms.for_leader();
-        let mut asked = BTreeSet::from([self.host.node()]);
+        let mut tried = BTreeSet::from([self.host.node()]);
         let mut all = RoutedReplies::from_errors(items, |_| not_leader_error(group, None));
         let mut open: Vec<usize> = (0..items.len()).collect();
-        while asked.len() <= NODES_TRIED_MAX && !terms.time_left().is_zero() {
+        while tried.len() <= NODES_TRIED_MAX && !terms.time_left().is_zero() {
             let first = first.take().filter(|(leader, _)| !self.routes.is_suspected(group, *leader));
             let (leader, address) = match first {
                 Some((leader, address)) => (leader, Some(address)),
-                None => match self.routes.next_node_to_try(map, group, &asked) {
+                None => match self.routes.next_node_to_try(map, group, &tried) {
                     Some(leader) => (leader, RoutingTable::peer_address(map, leader)),
                     None => break,
                 },
             };
-            asked.insert(leader);
+            tried.insert(leader);
             let Some(address) = address else { continue };
             let of: Vec<&Item<'_>> = open.iter().map(|&at| items[at]).collect();
             let (routed, word) = self.forward_to_node(group, leader, &address, &of, terms).await;

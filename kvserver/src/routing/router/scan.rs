@@ -54,14 +54,16 @@ impl Router {
             let (mut routed, _) = self.route_to_group(map, group, &[item], terms).await;
             return (routed.answers.remove(0), routed.lag);
         }
-        let asked = self.routes.possible_serving_groups(map).into_iter().map(|(group, serves)| async move {
-            let (RoutedReplies { answers, lag }, _) = self.route_to_group(map, group, &[item], terms).await;
-            let share = answers.into_iter().find(|answer| serves || answer.error().is_none());
-            (share, lag)
-        });
+        let requests =
+            self.routes.possible_serving_groups(map).into_iter().map(|(group, serves)| async move {
+                let (RoutedReplies { answers, lag }, _) =
+                    self.route_to_group(map, group, &[item], terms).await;
+                let share = answers.into_iter().find(|answer| serves || answer.error().is_none());
+                (share, lag)
+            });
         let mut lag = Duration::ZERO;
         let mut shares = Vec::new();
-        for (share, of) in join_all(asked).await {
+        for (share, of) in join_all(requests).await {
             lag = lag.max(of);
             shares.extend(share);
         }
@@ -112,18 +114,18 @@ mod tests {
         let mut first = std::pin::pin!(admit_next_scan(1, terms));
         assert!(futures_util::poll!(first.as_mut()).is_pending());
         assert_eq!(first.await, Ok(()));
-        let told = |refused: Result<(), EncodedReply>| {
+        let error_of = |refused: Result<(), EncodedReply>| {
             let refused = refused.unwrap_err();
             let error = refused.decode().unwrap_err();
             (error.code, error.outcome)
         };
         assert_eq!(
-            admit_next_scan(0, terms).now_or_never().map(told),
+            admit_next_scan(0, terms).now_or_never().map(error_of),
             Some((Code::Overloaded, FailureOutcome::None))
         );
         tokio::time::advance(Duration::from_millis(10)).await;
         assert_eq!(
-            admit_next_scan(1, terms).now_or_never().map(told),
+            admit_next_scan(1, terms).now_or_never().map(error_of),
             Some((Code::Timeout, FailureOutcome::None))
         );
     }

@@ -121,7 +121,7 @@ const BOUNDS: ReplicaLimits = ReplicaLimits {
 };
 
 /// The map at `epoch`, with the shard at `owner` and moving or not.
-fn map(epoch: Epoch, under_way: bool, owner: GroupId) -> Arc<ClusterMap> {
+fn map(epoch: Epoch, is_moving: bool, owner: GroupId) -> Arc<ClusterMap> {
     let run = |first: u32, count, owner| ShardRangeAssignment {
         first: ShardId(first),
         count,
@@ -145,7 +145,7 @@ fn map(epoch: Epoch, under_way: bool, owner: GroupId) -> Arc<ClusterMap> {
         },
         nodes: vec![],
         groups: vec![],
-        moves: if under_way { vec![moving] } else { vec![] },
+        moves: if is_moving { vec![moving] } else { vec![] },
         setbacks: vec![],
         groups_at_birth: 1,
     })
@@ -318,10 +318,10 @@ async fn requests_wait_for_the_arrival() {
     bench.freeze().await;
     let logs = [SOURCE, DESTINATION].map(|group| bench.log_of(group));
     let items = [append(SHARD, 2), get(SHARD)];
-    let mut asked = std::pin::pin!(bench.ask(&items));
-    tokio::time::timeout(A_WHILE, &mut asked).await.unwrap_err();
+    let mut request = std::pin::pin!(bench.ask(&items));
+    tokio::time::timeout(A_WHILE, &mut request).await.unwrap_err();
     assert_eq!([SOURCE, DESTINATION].map(|group| bench.log_of(group)), logs);
-    let (answers, ()) = tokio::join!(asked, bench.arrive());
+    let (answers, ()) = tokio::join!(request, bench.arrive());
     assert_eq!(version_or_error(&answers[0]), Ok(2));
     assert!(
         matches!(version_or_error(&answers[1]), Ok(1 | 2)),
@@ -346,10 +346,10 @@ async fn what_is_not_served_is_refused_at_once() {
     )
     .now_or_never();
     for answer in &routed.expect("nothing is waited for").answers {
-        let told = version_or_error(answer);
+        let result = version_or_error(answer);
         assert!(
-            matches!(told, Err((Code::WrongGroup { shard: SHARD, .. }, FailureOutcome::None))),
-            "{told:?}"
+            matches!(result, Err((Code::WrongGroup { shard: SHARD, .. }, FailureOutcome::None))),
+            "{result:?}"
         );
     }
 }
@@ -378,14 +378,14 @@ async fn requests_outlive_a_move_that_is_given_up() {
     bench.ask(&[append(SHARD, 1)]).await;
     bench.freeze().await;
     let items = [append(SHARD, 2)];
-    let mut asked = std::pin::pin!(bench.ask(&items));
-    tokio::time::timeout(A_WHILE, &mut asked).await.unwrap_err();
+    let mut request = std::pin::pin!(bench.ask(&items));
+    tokio::time::timeout(A_WHILE, &mut request).await.unwrap_err();
     let give_up = async {
         bench.step(DESTINATION, MoveStep::Abort).await;
         bench.map.send_replace(Some(map(Epoch(6), false, SOURCE)));
         bench.step(SOURCE, MoveStep::Thaw).await;
     };
-    let (answers, ()) = tokio::join!(asked, give_up);
+    let (answers, ()) = tokio::join!(request, give_up);
     assert_eq!(version_or_error(&answers[0]), Ok(2));
 }
 
@@ -398,10 +398,10 @@ async fn other_items_do_not_wait_for_a_shard_that_hangs() {
     let answers = bench.ask(&[append(near, 1), append(SHARD, 1), append(far, 1), get(SHARD)]).await;
     assert_eq!((version_or_error(&answers[0]), version_or_error(&answers[2])), (Ok(1), Ok(1)));
     for at in [1, 3] {
-        let told = version_or_error(&answers[at]);
+        let result = version_or_error(&answers[at]);
         assert!(
-            matches!(told, Err((Code::WrongGroup { shard: SHARD, .. }, FailureOutcome::None))),
-            "{told:?}"
+            matches!(result, Err((Code::WrongGroup { shard: SHARD, .. }, FailureOutcome::None))),
+            "{result:?}"
         );
     }
     // Alone it waits longer, but not beyond its deadline.
@@ -411,8 +411,12 @@ async fn other_items_do_not_wait_for_a_shard_that_hangs() {
         "{alone:?}"
     );
     bench.arrive().await;
-    let told_of = |answer: Vec<EncodedReply>| version_or_error(&answer[0]);
-    assert_eq!(told_of(bench.ask(&[append(SHARD, 1)]).await), Ok(1), "nothing of it was carried out before");
+    let result_of = |answer: Vec<EncodedReply>| version_or_error(&answer[0]);
+    assert_eq!(
+        result_of(bench.ask(&[append(SHARD, 1)]).await),
+        Ok(1),
+        "nothing of it was carried out before"
+    );
 }
 
 /// A scan of all shards waits for a frozen one and returns every key once, even if the map does not yet show the new owner.
@@ -432,9 +436,9 @@ async fn pages_wait_for_a_shard_on_its_way() {
     assert_eq!(keys(&bench.ask(&[scan()]).await), all);
     bench.freeze().await;
     let items = [scan()];
-    let mut asked = std::pin::pin!(bench.ask(&items));
-    tokio::time::timeout(A_WHILE, &mut asked).await.unwrap_err();
-    let (answers, ()) = tokio::join!(asked, bench.arrive());
+    let mut request = std::pin::pin!(bench.ask(&items));
+    tokio::time::timeout(A_WHILE, &mut request).await.unwrap_err();
+    let (answers, ()) = tokio::join!(request, bench.arrive());
     assert_eq!(keys(&answers), all);
     bench.map.send_replace(Some(map(Epoch(6), false, DESTINATION)));
     assert_eq!(keys(&bench.ask(&[scan()]).await), all);
@@ -539,7 +543,7 @@ async fn a_leader_is_doubted_before_the_last_part_is_back() {
     let bench = RouterHarness::start().await;
     let (neighbour, _third) = bench.uneven(false).await;
     let items = two_parts();
-    let asked = neighbour.route_batch(&items, request_options(TIMEOUT, Consistency::Linearizable));
+    let request = neighbour.route_batch(&items, request_options(TIMEOUT, Consistency::Linearizable));
     let doubted = async {
         while !neighbour.routes.is_suspected(SOURCE, UNEVEN) {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -547,7 +551,7 @@ async fn a_leader_is_doubted_before_the_last_part_is_back() {
     };
     tokio::select! {
         () = doubted => {}
-        routed = asked => panic!("its first part was not answered: {:?}", routed.answers.first()),
+        routed = request => panic!("its first part was not answered: {:?}", routed.answers.first()),
     }
 }
 

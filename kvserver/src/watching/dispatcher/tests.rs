@@ -44,8 +44,8 @@ async fn the_silent_are_asked_once() {
         others.push(enter());
         sleep(QUERY_BATCH_DELAY / 2).await;
     }
-    let told = timeout_at(Instant::now() + WAIT_MAX + WAIT_GRACE, enter().recv()).await.unwrap();
-    assert!(matches!(told, Some(WatcherMessage::Changes(_))), "{told:?}");
+    let message = timeout_at(Instant::now() + WAIT_MAX + WAIT_GRACE, enter().recv()).await.unwrap();
+    assert!(matches!(message, Some(WatcherMessage::Changes(_))), "{message:?}");
     assert_eq!(silent.0.load(Ordering::Relaxed), 1);
     running.abort();
 }

@@ -33,8 +33,11 @@ fn answer(audience: &mut WatcherRegistry, changes: &[&str], floor: u64) {
         if after < floor {
             return ShardWatchPollResult::Forgotten { revision };
         }
-        let told = changes.iter().zip(1..).skip(after as usize);
-        ShardWatchPollResult::Changes { revision, changes: told.map(|(key, at)| change(at, key)).collect() }
+        let pending = changes.iter().zip(1..).skip(after as usize);
+        ShardWatchPollResult::Changes {
+            revision,
+            changes: pending.map(|(key, at)| change(at, key)).collect(),
+        }
     });
     let found: Vec<ShardWatchPollResult> = found.collect();
     assert!(audience.dispatch_results(GROUP, questions.into_iter().zip(found)).is_empty());
@@ -189,14 +192,14 @@ fn served_queries_move_to_the_back() {
     let shards = (0..4).map(|shard| (ShardId(shard), None)).collect();
     let (_, _messages) = audience.register(prefix(""), shards, |_| GROUP);
     answer(&mut audience, &[], 0);
-    let mut round = |told: &[u32]| {
+    let mut round = |changed_shards: &[u32]| {
         let given_up = audience.pending_queries(GROUP);
         let questions = audience.pending_queries(GROUP);
         assert_eq!(questions, given_up);
         let order: Vec<u32> = questions.iter().map(|(_, cursor)| cursor.shard.0).collect();
         let found = questions.into_iter().map(|question| {
             let next = question.1.after.unwrap_or_default().0 + 1;
-            let changes = told.iter().filter(|shard| **shard == question.1.shard.0);
+            let changes = changed_shards.iter().filter(|shard| **shard == question.1.shard.0);
             let changes = changes.map(|_| change(next, "a")).collect();
             (question, ShardWatchPollResult::Changes { revision: Revision(next), changes })
         });

@@ -78,9 +78,9 @@ async fn a_snapshot_outlasts_the_log_that_it_has_replaced() {
     // It reached no quorum: a later leader committed what the one before it had left.
     let left = Entry { log_id: id(2, 1), payload: Payload::Blank };
     log.save_vote(&Vote::new_committed(left.log_id.committed_leader_id().term, 1)).await.unwrap();
-    let (tell, told) = TypeConfig::oneshot();
-    log.append([left], IOFlushed::<TypeConfig>::signal(tell)).await.unwrap();
-    told.await.unwrap().unwrap();
+    let (tx, rx) = TypeConfig::oneshot();
+    log.append([left], IOFlushed::<TypeConfig>::signal(tx)).await.unwrap();
+    rx.await.unwrap().unwrap();
     let covered = id(1, 3);
     let meta = SnapshotMeta { last_log_id: Some(covered), last_membership };
     let snapshots = storage.snapshot_store(G);

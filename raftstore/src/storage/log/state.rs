@@ -234,8 +234,8 @@ impl DurableLogState {
                 .then(|| format!("entry {at} is of term {there} in the log, of {term} by the {what}"))
         };
         let snapshot = checkpoint.snapshot.as_ref().and_then(|manifest| manifest.meta.last_log_id);
-        let told = [("commit mark", checkpoint.committed), ("snapshot", snapshot)];
-        told.into_iter().filter_map(|(what, id)| Some((what, id?))).find_map(is_other)
+        let markers = [("commit mark", checkpoint.committed), ("snapshot", snapshot)];
+        markers.into_iter().filter_map(|(what, id)| Some((what, id?))).find_map(is_other)
     }
 }
 

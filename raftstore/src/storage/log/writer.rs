@@ -64,7 +64,7 @@ impl SlowSyncTracker {
         }
         self.count += 1;
         self.longest = self.longest.max(took);
-        if self.last_logged.is_some_and(|said| now - said < SLOW_SYNC_LOG_INTERVAL) {
+        if self.last_logged.is_some_and(|logged_at| now - logged_at < SLOW_SYNC_LOG_INTERVAL) {
             return None;
         }
         let Self { count, longest, .. } =

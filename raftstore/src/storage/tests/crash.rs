@@ -34,9 +34,9 @@ async fn run_workload(
             }
             let new = entries(1, promised.asked..promised.asked + 3, 150);
             promised.asked += 3;
-            let (tell, told) = TypeConfig::oneshot();
-            log.append(new, IOFlushed::<TypeConfig>::signal(tell)).await.map_err(wrong)?;
-            told.await.unwrap_or_else(|_| Err(io::Error::other("no answer"))).map_err(wrong)?;
+            let (tx, rx) = TypeConfig::oneshot();
+            log.append(new, IOFlushed::<TypeConfig>::signal(tx)).await.map_err(wrong)?;
+            rx.await.unwrap_or_else(|_| Err(io::Error::other("no answer"))).map_err(wrong)?;
             promised.entries = promised.asked;
             log.save_committed(Some(id(1, promised.asked - 1))).await.map_err(wrong)?;
             if round % 5 == 4 && group == 2 {

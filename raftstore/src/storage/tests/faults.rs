@@ -23,12 +23,12 @@ fn the_first_failure_stops_the_storage() {
                     true => disk.fail_sync(0, fault),
                     false => disk.fail_write(0, fault),
                 }
-                let told = [
+                let flushed = [
                     append(&mut log, entries(1, 3..5, 10)).await,
                     append(&mut storage.group_log(G2), entries(1, 0..5, 10)).await,
                 ];
-                for told in told {
-                    let error = told.await.unwrap().unwrap_err().to_string();
+                for flushed in flushed {
+                    let error = flushed.await.unwrap().unwrap_err().to_string();
                     assert!(error.starts_with(if on_sync { "sync" } else { "write" }), "{error}");
                 }
                 failure.changed().await.unwrap();
@@ -65,8 +65,8 @@ fn callers_waiting_for_capacity_get_the_error() {
         let mut log = storage.group_log(G1);
         let mut outcome = Ok(());
         for index in 0..10 {
-            let (tell, _told) = TypeConfig::oneshot();
-            outcome = log.append([entry(1, index, 500)], IOFlushed::<TypeConfig>::signal(tell)).await;
+            let (tx, _rx) = TypeConfig::oneshot();
+            outcome = log.append([entry(1, index, 500)], IOFlushed::<TypeConfig>::signal(tx)).await;
         }
         assert!(outcome.unwrap_err().to_string().contains("input/output"));
     });

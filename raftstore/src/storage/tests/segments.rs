@@ -211,9 +211,9 @@ fn a_carry_yields_to_a_truncation_beside_it_and_before_it() {
             let busy = append(&mut storage.group_log(G2), entries(1, 0..1, 10)).await;
             tokio::task::yield_now().await;
             log.truncate_after(Some(id(1, 3))).await.unwrap();
-            let told = append(&mut log, entries(2, 4..6, 10)).await;
+            let flushed = append(&mut log, entries(2, 4..6, 10)).await;
             if !beside {
-                told.await.unwrap().unwrap();
+                flushed.await.unwrap().unwrap();
             }
             assert!(storage.handle.shared.queue.push(carry).is_ok());
             storage.handle.shared.queue.wake_writer();

@@ -33,8 +33,8 @@ async fn a_node_says_who_it_is() {
         matches!(refused, Err(HandshakeError::Refused(HandshakeRejection::NumberInUse(_)))),
         "{refused:?}"
     );
-    let nobody = pair.one.identify_peer("b:9").await;
-    assert!(matches!(nobody, Err(HandshakeError::Unreached(_))), "{nobody:?}");
+    let result = pair.one.identify_peer("b:9").await;
+    assert!(matches!(result, Err(HandshakeError::Unreached(_))), "{result:?}");
 }
 
 /// A node that returned at another address is found by the nodes that it connects to, which then send what is queued for it.

@@ -57,8 +57,8 @@ async fn all_addresses_of_a_name_are_tried() {
     assert!(began.elapsed() < SECOND, "{:?}: it did not wait for the first to give up", began.elapsed());
     // The first address to respond is used; if none does, the error reports how far the attempt got.
     assert_eq!(pair.one.identify_peer("name:1").await, Ok(NodeId(3)));
-    let nobody = pair.one.identify_peer("hole:1").await;
-    let Err(HandshakeError::Unreached(why)) = nobody else { panic!("{nobody:?}") };
+    let result = pair.one.identify_peer("hole:1").await;
+    let Err(HandshakeError::Unreached(why)) = result else { panic!("{result:?}") };
     assert!(why.contains("no connection within"), "{why}");
     server.shutdown().await;
 }

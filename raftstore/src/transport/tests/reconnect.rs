@@ -125,8 +125,8 @@ async fn a_slow_link_is_not_a_dead_one() {
     pair.world.network().set_link("a", "b", link);
     let mut client = pair.client(GROUP);
     let input = futures_util::stream::iter((1..=2).map(|index| append(index, 900_000)));
-    let config_patience = RPCOption::new(60 * SECOND);
-    let answers = client.stream_append(input, config_patience).await.unwrap();
+    let rpc_option = RPCOption::new(60 * SECOND);
+    let answers = client.stream_append(input, rpc_option).await.unwrap();
     let answers: Vec<_> = answers.map(|answer| answer.unwrap().unwrap().unwrap().index()).collect().await;
     assert_eq!(answers, [1, 2]);
     assert_eq!(pair.one.stats().entries.connects, 1);

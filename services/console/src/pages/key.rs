@@ -123,13 +123,13 @@ pub(crate) async fn show_key(client: &Client, fleet: &ClusterView, fields: &Form
 pub(crate) async fn save_or_delete_key(
     client: &Client,
     fleet: &ClusterView,
-    asked: &FormFields,
+    form: &FormFields,
     sent: &FormFields,
 ) -> KeyPageResponse {
-    let Some(key) = asked.field_bytes("key").filter(|key| !key.is_empty()) else {
+    let Some(key) = form.field_bytes("key").filter(|key| !key.is_empty()) else {
         return bad_request_page("A key has at least one byte.");
     };
-    let space = asked.field_text("space");
+    let space = form.field_text("space");
     let base = sent.field_number("version").map(Version).zip(sent.field_number("revision").map(Revision));
     let expect = base.map_or(WritePrecondition::Absent, |(version, revision)| WritePrecondition::Exactly {
         version,

@@ -122,15 +122,15 @@ fn render_add_key_form(fields: &FormFields) -> Markup {
 
 /// The space selector, if there are several spaces. A link without a space means `default`.
 fn render_space_selector(spaces: &[String], fields: &FormFields) -> Markup {
-    let asked = fields.field_text("space");
+    let selected_space = fields.field_text("space");
     let others = || spaces.iter().filter(|name| *name != DEFAULT_SPACE);
     html! {
-        @if others().next().is_some() || !asked.is_empty() {
+        @if others().next().is_some() || !selected_space.is_empty() {
             div {
                 label for="space" { "In space" }
                 select #space name="space" {
                     option value="" { (DEFAULT_SPACE) }
-                    @for name in others() { option value=(name) selected[name == asked] { (name) } }
+                    @for name in others() { option value=(name) selected[name == selected_space] { (name) } }
                 }
             }
         }

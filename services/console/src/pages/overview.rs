@@ -128,8 +128,8 @@ fn format_write_summary(strokes: &WriteProbeTimeline, longest: Option<u64>) -> S
 /// A table with a column per node: its load, then a row per group with the group's replicas.
 fn render_cluster_table(scene: &ClusterViewSnapshot, own: NodeId) -> Markup {
     let fleet = &scene.fleet;
-    let told = |tell: &dyn Fn(&NodeView) -> Option<String>| -> Vec<String> {
-        fleet.nodes.iter().map(|node| tell(node).unwrap_or_else(|| "–".into())).collect()
+    let cells_for = |format_cell: &dyn Fn(&NodeView) -> Option<String>| -> Vec<String> {
+        fleet.nodes.iter().map(|node| format_cell(node).unwrap_or_else(|| "–".into())).collect()
     };
     let rate = |node: &NodeView| {
         let answering = node.report.as_ref().and_then(|_| scene.history.request_rate(node.id.0, scene.at_ms));
@@ -143,14 +143,17 @@ fn render_cluster_table(scene: &ClusterViewSnapshot, own: NodeId) -> Markup {
     };
     let is_long = fleet.groups.len() > GROUPS_MAX;
     let mut rows = vec![
-        ("requests a second", told(&rate)),
-        ("memory", told(&|node| Some(format::format_bytes(node.report.as_ref()?.memory_rss_bytes)))),
-        ("disk", told(&|node| Some(format::format_bytes(node.report.as_ref()?.disk_bytes)))),
-        ("disk left", told(&|node| Some(format::format_bytes(node.report.as_ref()?.disk_room?.room_bytes)))),
+        ("requests a second", cells_for(&rate)),
+        ("memory", cells_for(&|node| Some(format::format_bytes(node.report.as_ref()?.memory_rss_bytes)))),
+        ("disk", cells_for(&|node| Some(format::format_bytes(node.report.as_ref()?.disk_bytes)))),
+        (
+            "disk left",
+            cells_for(&|node| Some(format::format_bytes(node.report.as_ref()?.disk_room?.room_bytes))),
+        ),
     ];
     if is_long {
         // With few groups the leaders are easy to count.
-        rows.push(("groups led", told(&leads)));
+        rows.push(("groups led", cells_for(&leads)));
     }
     html! {
         div.wide.long[is_long] tabindex="0" role="region" aria-label="Nodes and groups" {

@@ -123,14 +123,14 @@ fn render_move_progress(report: Option<&MoveStatus>) -> Markup {
     let MoveStatus { phase, copied_bytes, remaining_bytes, .. } = report.unwrap_or(&waiting);
     let total_bytes = copied_bytes + remaining_bytes;
     let share = *copied_bytes as f64 * 100.0 / total_bytes.max(1) as f64;
-    let told = match total_bytes {
+    let label = match total_bytes {
         0 => "–".into(),
         _ => format!("{} of {}", format::format_bytes(*copied_bytes), format::format_bytes(total_bytes)),
     };
     html! {
         td { (phase) }
         td {
-            span.small { (told) }
+            span.small { (label) }
             svg.bar aria-hidden="true" { rect width="100%" height="100%" {} rect.done width=(format!("{share:.0}%")) height="100%" {} }
         }
     }

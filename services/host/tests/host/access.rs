@@ -52,7 +52,7 @@ async fn echo(_host: Host, mut connection: Connection) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn node(door: fn() -> Listener, access: NodeAccessConfig) -> Node {
+async fn node(make_listener: fn() -> Listener, access: NodeAccessConfig) -> Node {
     let mut settings = Settings::listening("127.0.0.1:0");
     settings.is_enabled = true;
     let routes = || {
@@ -62,7 +62,7 @@ async fn node(door: fn() -> Listener, access: NodeAccessConfig) -> Node {
             .get("/open", Right::Read, "open")
             .open()
     };
-    let parts = move |_: &Host| Parts::new().door(door()).routes(routes());
+    let parts = move |_: &Host| Parts::new().door(make_listener()).routes(routes());
     let node = Node::with_access(&Network::calm(), 1, settings, access, parts).await;
     node.services.start().await;
     node
@@ -87,15 +87,15 @@ async fn send_and_read(address: &str, text: &str) -> String {
 async fn lines_begin_with_a_token() {
     let node = node(|| Listener::tcp("door", Right::Write, echo), access(&[])).await;
     let address = address(&node).await;
-    let said = |name| format!("auth {}\nhello\n", token(name).reveal());
-    assert_eq!(send_and_read(&address, &said("good")).await, "<hello>");
+    let input_for = |name| format!("auth {}\nhello\n", token(name).reveal());
+    assert_eq!(send_and_read(&address, &input_for("good")).await, "<hello>");
     for (text, code) in [
         ("hello\nhello\n".to_owned(), "unauthorized: "),
         (String::new(), "unauthorized: "),
         ("auth fl_good_00\nhello\n".to_owned(), "unauthorized: "),
-        (said("nobody"), "unauthorized: "),
-        (said("other"), "forbidden: "),
-        (said("reader"), "forbidden: "),
+        (input_for("nobody"), "unauthorized: "),
+        (input_for("other"), "forbidden: "),
+        (input_for("reader"), "forbidden: "),
     ] {
         let answer = send_and_read(&address, &text).await;
         assert!(answer.starts_with(code) && !answer.contains('<'), "{text}: {answer}");
@@ -129,20 +129,20 @@ async fn a_revoked_token_ends_its_connections() {
 /// A listener that cannot authenticate stays closed until the operator makes it public.
 #[tokio::test]
 async fn listeners_without_auth_stay_closed() {
-    let door = || Listener::tcp("door", Right::Write, echo).for_the_public();
-    let closed = node(door, access(&["chat"])).await;
+    let make_listener = || Listener::tcp("door", Right::Write, echo).for_the_public();
+    let closed = node(make_listener, access(&["chat"])).await;
     let failure = || closed.part("door").last_failure;
     let why = eventually("it says why", failure).await;
     assert!(why.contains("access.public"), "{why}");
-    let open = node(door, access(&["madeup"])).await;
+    let open = node(make_listener, access(&["madeup"])).await;
     assert_eq!(send_and_read(&address(&open).await, "hello\n").await, "<hello>");
 }
 
 /// An HTTP listener accepts a token in every supported form.
 #[tokio::test]
 async fn http_listeners_require_a_token() {
-    let door = || Listener::http("door", Right::Write, Router::new().route("/", get("in")));
-    let node = node(door, access(&[])).await;
+    let make_listener = || Listener::http("door", Right::Write, Router::new().route("/", get("in")));
+    let node = node(make_listener, access(&[])).await;
     let address = address(&node).await;
     let (good, other) = (token("good").reveal(), token("other").reveal());
     let ask = async |target: &str, header: &str| {
@@ -160,8 +160,8 @@ async fn http_listeners_require_a_token() {
 /// An HTTP listener closes the connection after rejecting a request, and keeps it open after admitting one.
 #[tokio::test]
 async fn refused_requests_close_the_connection() {
-    let door = || Listener::http("door", Right::Write, Router::new().route("/", get("in")));
-    let node = node(door, access(&[])).await;
+    let make_listener = || Listener::http("door", Right::Write, Router::new().route("/", get("in")));
+    let node = node(make_listener, access(&[])).await;
     let refused = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
     let admitted = format!("GET /?token={} HTTP/1.1\r\nhost: a\r\n\r\n", token("good").reveal());
     let responses =

@@ -160,13 +160,13 @@ async fn protocols_are_switched() {
             "GET /v1/madeup/echo HTTP/1.1\r\nhost: n1\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\n";
         near.write_all(switch.as_bytes()).await.expect("done");
         near.write_all(b"word").await.expect("done");
-        let mut heard = String::new();
-        near.read_to_string(&mut heard).await.expect("done");
-        heard
+        let mut received = String::new();
+        near.read_to_string(&mut received).await.expect("done");
+        received
     };
-    let (served, heard) = tokio::join!(serving, talking);
+    let (served, received) = tokio::join!(serving, talking);
     served.expect("done");
-    assert!(heard.starts_with("HTTP/1.1 101") && heard.ends_with("\r\n\r\nword"), "{heard}");
+    assert!(received.starts_with("HTTP/1.1 101") && received.ends_with("\r\n\r\nword"), "{received}");
 }
 
 /// A problem never makes a write's outcome sound better, and is retryable only if the request had no effect.

@@ -126,13 +126,13 @@ mod tests {
     #[test]
     fn lines_come_whole() {
         for (text, wanted) in [("a\n\nbc", vec!["a", "", "bc"]), ("", vec![]), ("a\n", vec!["a"])] {
-            let mut heard = Vec::new();
+            let mut received = Vec::new();
             for_each_line(OneByteReader(text.as_bytes()), |line| {
-                heard.push(String::from_utf8_lossy(line).into_owned());
+                received.push(String::from_utf8_lossy(line).into_owned());
                 Ok(())
             })
             .unwrap();
-            assert_eq!(heard, wanted);
+            assert_eq!(received, wanted);
         }
         let long = vec![b'x'; 3 * PIPE_BYTES];
         for_each_line(&long[..], |line| {

@@ -98,10 +98,10 @@ mod tests {
     /// Programs update counters as under Hadoop; their other stderr lines go to the log.
     #[test]
     fn programs_count() {
-        let said = Arc::new(Mutex::new(Vec::new()));
-        let heard = said.clone();
+        let logged = Arc::new(Mutex::new(Vec::new()));
+        let sink = logged.clone();
         let report =
-            TaskReporter::new(move |line| heard.lock().push(String::from_utf8_lossy(line).into_owned()));
+            TaskReporter::new(move |line| sink.lock().push(String::from_utf8_lossy(line).into_owned()));
         for line in [
             "reporter:counter:words,long,2",
             "reporter:counter:words,long,3",
@@ -114,11 +114,11 @@ mod tests {
         }
         let counted = Counters::from([("words,long".to_owned(), 5), ("a,b, c".to_owned(), 1)]);
         assert_eq!(report.counters(), counted);
-        assert_eq!(*said.lock(), ["half", "reporter:counter:odd", "plain"]);
+        assert_eq!(*logged.lock(), ["half", "reporter:counter:odd", "plain"]);
         (0..COUNTERS_MAX)
             .for_each(|number| report.handle_stderr_line(format!("{COUNTER}g,{number},1").as_bytes()));
         report.add_to_counter("own", 1);
         assert_eq!(report.counters().len(), COUNTERS_MAX + 1);
-        assert!(said.lock()[3].starts_with("not counted"));
+        assert!(logged.lock()[3].starts_with("not counted"));
     }
 }

@@ -127,8 +127,9 @@ async fn serve_partition(root: &Path, request: &Request<Incoming>) -> Result<Res
     }
     let secret = tokio::fs::read_to_string(root.join(job).join("secret")).await;
     let secret = secret.map_err(|_| StatusCode::NOT_FOUND)?;
-    let told = request.headers().get(AUTHORIZATION).map_or(&b""[..], |told| told.as_bytes());
-    if !constant_time_eq(told, format!("Bearer {secret}").as_bytes()) {
+    let authorization =
+        request.headers().get(AUTHORIZATION).map_or(&b""[..], |authorization| authorization.as_bytes());
+    if !constant_time_eq(authorization, format!("Bearer {secret}").as_bytes()) {
         return Err(StatusCode::FORBIDDEN);
     }
     let path = root.join(job).join(runs).join(run);
@@ -234,8 +235,8 @@ async fn download_partition(
     let job = runs.folder.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
     let url = format!("http://{}/{job}/{}/run-{run}/{partition}", runs.address, runs.name);
     let client = service_host::external_http_client().connect_timeout(IO_TIMEOUT).read_timeout(IO_TIMEOUT);
-    let asked = client.build().map_err(gone)?.get(url).bearer_auth(secret);
-    let answer = asked.send().await.and_then(reqwest::Response::error_for_status).map_err(gone)?;
+    let request = client.build().map_err(gone)?.get(url).bearer_auth(secret);
+    let answer = request.send().await.and_then(reqwest::Response::error_for_status).map_err(gone)?;
     let crc = answer.headers().get(CRC_HEADER).and_then(|crc| crc.to_str().ok()?.parse().ok());
     let crc =
         crc.ok_or_else(|| DownloadError::Gone("the response is not from a shuffle server".to_owned()))?;

@@ -104,7 +104,7 @@ impl BatchEvaluator {
                     context,
                 ),
             };
-            let EvaluationResult { replies: told, effects: mut viewed, unit_ends } = match evaluated {
+            let EvaluationResult { replies: unit_replies, effects: mut viewed, unit_ends } = match evaluated {
                 Ok(evaluated) => evaluated,
                 Err(SlowUnitPosition(index)) => return Ok(Err((index, known))),
             };
@@ -113,7 +113,7 @@ impl BatchEvaluator {
             // Too many keys are rejected without reading them.
             if (needs.is_empty() && queries.is_empty()) || viewed.heads.len() > KEYS_MAX {
                 return Ok(Ok(UncommittedBatch {
-                    replies: told,
+                    replies: unit_replies,
                     effects: viewed,
                     unit_ends,
                     cache: known,
@@ -161,9 +161,13 @@ impl BatchEvaluator {
 
 /// The heads of the `KEYS` of a unit's scripts that were not read yet.
 fn unread_script_keys(unit: &AtomicCommandBatch, known: &ReadCache) -> BTreeSet<ReadRequest> {
-    let scripts = unit.requests.iter().filter(|asked| asked.spec.name.starts_with("eval"));
-    let heads = scripts.flat_map(|asked| {
-        asked.spec.key_arguments(asked.arguments()).into_iter().map(|key| (asked.db, encode_head_key(key)))
+    let scripts = unit.requests.iter().filter(|request| request.spec.name.starts_with("eval"));
+    let heads = scripts.flat_map(|request| {
+        request
+            .spec
+            .key_arguments(request.arguments())
+            .into_iter()
+            .map(|key| (request.db, encode_head_key(key)))
     });
     heads.filter(|at| known.cached_value(at).is_none()).take(KEYS_MAX).map(ReadRequest::Key).collect()
 }
@@ -210,8 +214,8 @@ fn execute_unit(view: &mut TxnView<'_>, unit: &AtomicCommandBatch) -> UnitReplie
         return None;
     }
     let mut reply_bytes = 0;
-    let reply = |asked| {
-        let reply = execute_command(view, asked).unwrap_or(Reply::Nothing);
+    let reply = |request| {
+        let reply = execute_command(view, request).unwrap_or(Reply::Nothing);
         reply_bytes += reply.approximate_bytes();
         if reply_bytes > REPLY_BYTES_MAX { Reply::TOO_LARGE } else { reply }
     };
@@ -283,8 +287,8 @@ mod tests {
 
     fn unit(words: &[&'static str], script_time_left: Duration) -> AtomicCommandBatch {
         let words: Vec<Bytes> = words.iter().map(|word| Bytes::from_static(word.as_bytes())).collect();
-        let asked = ValidatedCommand { db: 0, spec: find_command(&words[0]).unwrap(), words };
-        AtomicCommandBatch { requests: vec![asked], watched: Vec::new(), script_time_left }
+        let command = ValidatedCommand { db: 0, spec: find_command(&words[0]).unwrap(), words };
+        AtomicCommandBatch { requests: vec![command], watched: Vec::new(), script_time_left }
     }
 
     fn evaluated(
@@ -300,14 +304,14 @@ mod tests {
 
     fn tried(units: &mut [AtomicCommandBatch]) -> UncommittedBatch {
         let known = ReadCache::default();
-        let Ok(EvaluationResult { replies: told, effects: viewed, unit_ends }) =
+        let Ok(EvaluationResult { replies: unit_replies, effects: viewed, unit_ends }) =
             evaluated(units, &known, LaneExecutionMode::Batched)
         else {
             panic!("no unit is slow")
         };
         let time = ClusterTime::exactly(NOW);
         UncommittedBatch {
-            replies: told,
+            replies: unit_replies,
             effects: viewed,
             unit_ends,
             cache: known,
@@ -376,12 +380,12 @@ mod tests {
             evaluated(&mut units, &known, LaneExecutionMode::Batched),
             Err(SlowUnitPosition(1))
         ));
-        let Ok(EvaluationResult { replies: told, effects: viewed, .. }) =
+        let Ok(EvaluationResult { replies: unit_replies, effects: viewed, .. }) =
             evaluated(&mut [slow()], &known, LaneExecutionMode::Isolated)
         else {
             panic!("an isolated unit is not handed back")
         };
-        assert_eq!(told, [Some(vec![Reply::Error("ERR this script takes too long".into())])]);
+        assert_eq!(unit_replies, [Some(vec![Reply::Error("ERR this script takes too long".into())])]);
         assert!(viewed.changes.is_empty());
     }
 }

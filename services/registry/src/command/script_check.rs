@@ -22,8 +22,8 @@ impl HealthCheckScript {
                     Some(1) => HealthStatus::Warning,
                     _ => HealthStatus::Critical,
                 };
-                let said = [ended.stdout, ended.stderr].concat();
-                CheckResult::new(status, String::from_utf8_lossy(&said).trim_end())
+                let output = [ended.stdout, ended.stderr].concat();
+                CheckResult::new(status, String::from_utf8_lossy(&output).trim_end())
             }
             Ok(Err(error)) => {
                 CheckResult::new(HealthStatus::Critical, format!("the check cannot be started: {error}"))

@@ -108,8 +108,8 @@ impl FileSourceReader {
         Self { patterns, files: files.collect(), is_closed, last: 0, last_scan: None }
     }
 
-    pub(super) async fn next(&mut self, patience: Duration) -> Result<SourceReadResult, AttemptError> {
-        let until = Instant::now() + patience;
+    pub(super) async fn next(&mut self, timeout: Duration) -> Result<SourceReadResult, AttemptError> {
+        let until = Instant::now() + timeout;
         loop {
             let mut portion = SourceReadResult::default();
             if self.last_scan.is_none_or(|looked| looked.elapsed() >= SCAN_INTERVAL) {

@@ -59,7 +59,7 @@ impl KeySourceReader {
         Self { client, prefix: prefix.to_owned(), seen: at.seen.clone(), stage, is_batch }
     }
 
-    pub(super) async fn next(&mut self, patience: Duration) -> Result<SourceReadResult, AttemptError> {
+    pub(super) async fn next(&mut self, max_wait: Duration) -> Result<SourceReadResult, AttemptError> {
         match &mut self.stage {
             KeySourcePhase::Begin => {
                 let listing = self.start_listing().await?;
@@ -78,20 +78,20 @@ impl KeySourceReader {
                 Ok(SourceReadResult { items: Vec::new(), is_last: true })
             }
             KeySourcePhase::Following(watch) => {
-                let Ok(told) = timeout(patience, watch.next()).await else {
+                let Ok(response) = timeout(max_wait, watch.next()).await else {
                     // The source is drained.
                     return Ok(SourceReadResult {
                         items: vec![SourceItem::HasMore(HOLD_SPLIT, false)],
                         is_last: false,
                     });
                 };
-                let told = told?;
-                if told.compacted {
+                let response = response?;
+                if response.compacted {
                     self.stage = KeySourcePhase::Begin;
                     return Ok(SourceReadResult::default());
                 }
                 let token = watch.token().to_owned();
-                Ok(self.convert_changes(told.changes, token))
+                Ok(self.convert_changes(response.changes, token))
             }
         }
     }
@@ -169,17 +169,17 @@ impl KeySourceReader {
         let has_more = changes.len() >= BACKLOG_CHANGES_MIN;
         let mut portion =
             SourceReadResult { items: vec![SourceItem::HasMore(HOLD_SPLIT, true)], is_last: false };
-        for Change { kind, key, shard, revision, value: told, .. } in changes {
+        for Change { kind, key, shard, revision, value: new_value, .. } in changes {
             let seen = self.seen.entry(shard.0).or_default();
             if revision.0 <= *seen {
                 continue;
             }
             *seen = revision.0;
             let mark = PositionUpdate::Changed { shard: shard.0, revision: revision.0 };
-            match told {
+            match new_value {
                 // The watch omits a value that was replaced at once; it delivers the replacement.
-                Some(told) if kind == ChangeKind::Put => {
-                    portion.push_record_and_position(record_from_value(&key, told, revision.0), mark);
+                Some(new_value) if kind == ChangeKind::Put => {
+                    portion.push_record_and_position(record_from_value(&key, new_value, revision.0), mark);
                 }
                 _ => portion.items.push(SourceItem::Position(mark)),
             }

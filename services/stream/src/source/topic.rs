@@ -100,18 +100,18 @@ impl TopicSourceReader {
         Self { subscription: client.subscribe(&name).from(next), name, next, until }
     }
 
-    pub(super) async fn next(&mut self, patience: Duration) -> Result<SourceReadResult, AttemptError> {
+    pub(super) async fn next(&mut self, max_wait: Duration) -> Result<SourceReadResult, AttemptError> {
         let mut portion = SourceReadResult::default();
-        let (mut bytes, mut patience) = (0, patience);
+        let (mut bytes, mut max_wait) = (0, max_wait);
         while portion.items.len() < 2 * READ_RECORDS_MAX && bytes < READ_BYTES_MAX {
             if self.until.is_some_and(|until| self.next > until) {
                 portion.is_last = true;
                 break;
             }
-            let Ok(message) = timeout(patience, self.subscription.next()).await else { break };
+            let Ok(message) = timeout(max_wait, self.subscription.next()).await else { break };
             let message = message?;
             let number = message_offset(&self.name, &message)?;
-            patience = BATCH_LINGER;
+            max_wait = BATCH_LINGER;
             self.next = number + 1;
             if self.until.is_some_and(|until| number > until) {
                 continue;

@@ -47,19 +47,19 @@ fn lock(acknowledged: &Acknowledged) -> MutexGuard<'_, BTreeMap<String, BTreeSet
 }
 
 async fn append(process: u64, client: &Client, key: &str, token: &str, history: &Recorder) {
-    let asked = history.invoke(process, Operation::append(key, token));
+    let invocation = history.invoke(process, Operation::append(key, token));
     let written = client.append(key, token).await.expect("a majority lives on");
-    asked.ok(checker::Answer::written(written.version.0));
+    invocation.ok(checker::Answer::written(written.version.0));
 }
 
 /// A key's value, empty where it is absent.
 async fn read(process: u64, client: &Client, key: &str, history: &Recorder) -> String {
-    let asked = history.invoke(process, Operation::get(key));
+    let invocation = history.invoke(process, Operation::get(key));
     let Some(value) = client.get(key).await.expect("a majority lives on") else {
-        asked.ok(checker::Answer::Absent);
+        invocation.ok(checker::Answer::Absent);
         return String::new();
     };
-    asked.ok(checker::Answer::value(&value.bytes, value.version.0));
+    invocation.ok(checker::Answer::value(&value.bytes, value.version.0));
     String::from_utf8(value.bytes.to_vec()).expect("tokens are text")
 }
 

@@ -87,8 +87,8 @@ impl Machine {
 }
 
 fn address(ports: Ports, port: Port) -> String {
-    let door = (FIRST_DOOR..).zip(Port::DOORS).find(|(_, door)| *door == port);
-    ports.address(door.map_or(HTTP, |(index, _)| index))
+    let listener = (FIRST_DOOR..).zip(Port::DOORS).find(|(_, listener)| *listener == port);
+    ports.address(listener.map_or(HTTP, |(index, _)| index))
 }
 
 fn server_arguments(index: usize, all: &[Ports], data: &Path) -> Vec<String> {
@@ -104,8 +104,9 @@ fn server_arguments(index: usize, all: &[Ports], data: &Path) -> Vec<String> {
         format!("peer_listen={}", ports.address(PEER)),
         format!("http_listen={}", ports.address(HTTP)),
     ];
-    let doors = Port::DOORS.into_iter().filter_map(|door| Some((door.service()?, address(ports, door))));
-    for (service, address) in doors.chain([("sample", ports.address(SAMPLE))]) {
+    let listeners =
+        Port::DOORS.into_iter().filter_map(|listener| Some((listener.service()?, address(ports, listener))));
+    for (service, address) in listeners.chain([("sample", ports.address(SAMPLE))]) {
         settings.extend([
             format!("services.{service}.enabled=true"),
             format!("services.{service}.listen={address}"),

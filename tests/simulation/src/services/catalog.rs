@@ -7,8 +7,8 @@ use service_host::{Service, Settings};
 pub(super) fn settings(service: &dyn Service, host: &str) -> Settings {
     let mut settings = service.settings();
     settings.is_enabled = true;
-    if let Some(doors) = &mut settings.doors {
-        doors.listen = doors.listen.replace("127.0.0.1", host);
+    if let Some(listeners) = &mut settings.doors {
+        listeners.listen = listeners.listen.replace("127.0.0.1", host);
     }
     settings
 }

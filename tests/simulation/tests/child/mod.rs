@@ -12,6 +12,6 @@ pub fn run(seed: u64, seconds: u64, more: &[&str]) -> Report {
         .args(more)
         .output()
         .expect("the program can be started");
-    let said = String::from_utf8_lossy(&output.stderr);
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("seed {seed}: {error}: {said}"))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("seed {seed}: {error}: {stderr}"))
 }

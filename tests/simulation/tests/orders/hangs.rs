@@ -102,9 +102,10 @@ async fn check(fault: Fault, hits_leader: bool) {
     };
     let all = tokio::time::timeout(PATIENCE, async { tokio::join!(writes, watches, polls) });
     let (written, watched, polled) = all.await.expect("all changes arrive");
-    for heard in watched.iter().chain(&polled) {
-        assert_eq!(heard.len(), ROUNDS, "each change arrives once");
-        let delay = heard.iter().zip(&written).map(|(heard, written)| *heard - *written).max().unwrap();
+    for received in watched.iter().chain(&polled) {
+        assert_eq!(received.len(), ROUNDS, "each change arrives once");
+        let delay =
+            received.iter().zip(&written).map(|(received, written)| *received - *written).max().unwrap();
         assert!(delay <= DELAY_MAX, "{fault:?} of n{sick}: a change took {delay:?}");
     }
     assert_eq!(writer.get("log").await.unwrap().unwrap().bytes.len(), ROUNDS);
@@ -124,25 +125,25 @@ async fn write(client: &Client) -> Vec<Instant> {
 
 /// When each change arrived.
 async fn watch(client: &Client) -> Vec<Instant> {
-    let (mut watch, mut heard) = (client.watch(WatchTarget::key("log")).await.unwrap(), Vec::new());
-    while heard.len() < ROUNDS {
-        heard.extend(watch.next().await.unwrap().changes.iter().map(|_| Instant::now()));
+    let (mut watch, mut received) = (client.watch(WatchTarget::key("log")).await.unwrap(), Vec::new());
+    while received.len() < ROUNDS {
+        received.extend(watch.next().await.unwrap().changes.iter().map(|_| Instant::now()));
     }
-    heard
+    received
 }
 
 /// The same by plain long polls.
 async fn poll_one_node(cluster: &Cluster, node: u64) -> Vec<Instant> {
-    let (mut token, mut heard) = (String::new(), Vec::new());
-    while heard.len() < ROUNDS {
+    let (mut token, mut received) = (String::new(), Vec::new());
+    while received.len() < ROUNDS {
         let path = format!("/v1/watch?key=log&wait=20000&from={token}");
         let reply = cluster.exchange(node, Method::GET, &path, "").await;
         assert_eq!(reply.status, 200, "n{node}: {reply:?}");
         let answer: serde_json::Value = serde_json::from_slice(&reply.body).unwrap();
-        heard.extend(answer["changes"].as_array().unwrap().iter().map(|_| Instant::now()));
+        received.extend(answer["changes"].as_array().unwrap().iter().map(|_| Instant::now()));
         token = answer["token"].as_str().unwrap().to_owned();
     }
-    heard
+    received
 }
 
 /// Takes and releases a lock as the recipe does, starting with a new client.

@@ -27,7 +27,7 @@ fn guarantees_left_out_are_noticed() {
     ] {
         let mut program = Command::new(std::env::current_exe().unwrap());
         let ended = program.args(["--exact", test]).env(MUTATION, mutation.name()).output().unwrap();
-        let said = String::from_utf8_lossy(&ended.stdout);
-        assert!(said.contains("1 failed"), "{test} passes with {mutation}: {said}");
+        let stdout = String::from_utf8_lossy(&ended.stdout);
+        assert!(stdout.contains("1 failed"), "{test} passes with {mutation}: {stdout}");
     }
 }

@@ -14,17 +14,17 @@ fn tracer(first: u64) -> (Tracer, FinishedSpanReceiver) {
 async fn appended(router: &Router) -> Result<u64, (Code, FailureOutcome)> {
     let span = router.tracer.begin("request", SpanKind::Server);
     let items = [Item { stamp: None, ..append(SHARD, 1) }];
-    let asked = router.route_batch(&items, request_options(TIMEOUT, Consistency::Linearizable));
-    let (routed, _ends) = StageTimings::collect_stage_timings(span, asked).await;
+    let request = router.route_batch(&items, request_options(TIMEOUT, Consistency::Linearizable));
+    let (routed, _ends) = StageTimings::collect_stage_timings(span, request).await;
     version_or_error(&routed.answers[0])
 }
 
 /// The leader's stages, its span, the hop and the request nest in one trace.
 #[tokio::test]
 async fn a_trace_goes_on_at_the_leader() {
-    let ((leader, mut there), (asked, mut here)) = (tracer(1_000), tracer(1));
+    let ((leader, mut there), (neighbour_tracer, mut here)) = (tracer(1_000), tracer(1));
     let bench = RouterHarness::start_with(leader).await;
-    let neighbour = bench.neighbour_with(asked).await;
+    let neighbour = bench.neighbour_with(neighbour_tracer).await;
     assert_eq!(appended(&neighbour).await, Ok(1));
     let (here, there) = (here.ready(99), there.ready(99));
     let named = |records: &[SpanRecord], name: &str| {
@@ -47,9 +47,9 @@ async fn a_trace_goes_on_at_the_leader() {
 /// A node of an earlier build executes a traced request once, and is sent no traces for a while.
 #[tokio::test]
 async fn earlier_builds_are_asked_without_a_trace() {
-    let (asked, mut here) = tracer(1);
+    let (neighbour_tracer, mut here) = tracer(1);
     let bench = RouterHarness::start().await;
-    let neighbour = bench.neighbour_with(asked).await;
+    let neighbour = bench.neighbour_with(neighbour_tracer).await;
     for version in 1..4 {
         assert_eq!(appended(&neighbour).await, Ok(version));
     }

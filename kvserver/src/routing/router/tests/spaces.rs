@@ -30,24 +30,24 @@ async fn a_new_space_is_waited_for() {
     let shard = ShardId(0);
     let in_space =
         || BatchRoutingOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
-    let told_by = async |router: &Router, item: Item<'_>| {
+    let result_from = async |router: &Router, item: Item<'_>| {
         version_or_error(&router.route_batch(std::slice::from_ref(&item), in_space()).await.answers[0])
     };
-    assert_eq!(told_by(&bench.router, get(shard)).await, Err((Code::Unavailable, FailureOutcome::None)));
+    assert_eq!(result_from(&bench.router, get(shard)).await, Err((Code::Unavailable, FailureOutcome::None)));
     bench.spaces.send_replace(Arc::new(one_space()));
-    assert_eq!(told_by(&neighbour, get(shard)).await, Err((Code::NotFound, FailureOutcome::None)));
+    assert_eq!(result_from(&neighbour, get(shard)).await, Err((Code::NotFound, FailureOutcome::None)));
     let item = || Item { stamp: None, operation: put(shard) };
-    let mut write = pin!(told_by(&neighbour, item()));
+    let mut write = pin!(result_from(&neighbour, item()));
     assert!(timeout(A_WHILE, write.as_mut()).await.is_err(), "the group has not heard of it");
     announce_spaces(&bench.replica(SOURCE), one_space().known()).await;
     assert_eq!(write.await, Ok(1));
-    assert_eq!(told_by(&bench.router, get(shard)).await, Ok(1));
+    assert_eq!(result_from(&bench.router, get(shard)).await, Ok(1));
     assert_eq!(
         version_or_error(&bench.ask(&[get(shard)]).await[0]),
         Err((Code::NotFound, FailureOutcome::None))
     );
     assert_eq!(version_or_error(&bench.ask(&[item()]).await[0]), Ok(1));
-    assert_eq!(told_by(&neighbour, item()).await, Ok(2));
+    assert_eq!(result_from(&neighbour, item()).await, Ok(2));
 }
 
 /// A write to a space that is being dropped is rejected without effect, by the receiving node if it knows of the drop and
