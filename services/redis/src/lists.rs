@@ -245,7 +245,10 @@ fn pop_elements(view: &mut TxnView<'_>, arguments: &[Bytes], end: ListEnd) -> Co
             let taken = pop_items(view, &arguments[0], end, parse_count(count)?)?;
             Ok(taken.map_or(Reply::NoArray, Reply::bulk_array))
         }
-        _ => reject_command("ERR wrong number of arguments for 'lpop' command"),
+        _ => reject_command(match end {
+            ListEnd::Left => "ERR wrong number of arguments for 'lpop' command",
+            ListEnd::Right => "ERR wrong number of arguments for 'rpop' command",
+        }),
     }
 }
 
