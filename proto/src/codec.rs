@@ -81,14 +81,14 @@ pub fn decode<'a, M: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<M, DecodeE
 pub fn decode_part<'a, M: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<(M, usize), DecodeError> {
     let claim_bytes_max = bytes.len().saturating_mul(CLAIM_BYTES_EACH).min(BYTES_MAX);
     bincode::borrow_decode_from_slice_with_context(bytes, CONFIG, claim_bytes_max)
-        .map(|(AllocationLimitedDecode(message), used)| (message, used))
+        .map(|(AllocationLimitedMessage(message), used)| (message, used))
         .map_err(|error| DecodeError::Malformed(error.to_string()))
 }
 
 /// A message that reserves no more bytes of memory than its context allows.
-struct AllocationLimitedDecode<M>(M);
+struct AllocationLimitedMessage<M>(M);
 
-impl<'de, M: BorrowDecode<'de, ()>> BorrowDecode<'de, usize> for AllocationLimitedDecode<M> {
+impl<'de, M: BorrowDecode<'de, ()>> BorrowDecode<'de, usize> for AllocationLimitedMessage<M> {
     fn borrow_decode<D: BorrowDecoder<'de, Context = usize>>(
         decoder: &mut D,
     ) -> Result<Self, bincode::error::DecodeError> {

@@ -4,7 +4,7 @@
 //! [`ControllerResult`]. Routers, replicas and operators read a [`ClusterMap`], or the [`ShardMap`] of an epoch. Only append
 //! variants to these enums: their order is stored on disk.
 
-use crate::{Epoch, GroupId, Level, NodeId, ShardId, Space, SpaceChange, SpaceId};
+use crate::{Epoch, FormatLevel, GroupId, NodeId, ShardId, Space, SpaceChange, SpaceId};
 use bincode::{Decode, Encode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -228,22 +228,22 @@ pub enum ControllerChange {
         /// The bootstrap parameters.
         birth: BootstrapConfig,
         /// The initial level.
-        level: Level,
+        level: FormatLevel,
     },
     /// Raises the level: all nodes support it, and none will be downgraded. A lower level changes nothing.
     Raise {
         /// The cluster's level from now on.
-        level: Level,
+        level: FormatLevel,
     },
 }
 
 impl ControllerChange {
     /// The lowest cluster level at which all nodes can decode this change.
-    pub fn level(&self) -> Level {
+    pub fn level(&self) -> FormatLevel {
         match self {
-            Self::SpaceAdd(_) | Self::SpaceSet { .. } | Self::SpaceDrop { .. } => Level::SPACES,
+            Self::SpaceAdd(_) | Self::SpaceSet { .. } | Self::SpaceDrop { .. } => FormatLevel::SPACES,
             // The two other later variants bootstrap a cluster and raise its level, so they cannot require one.
-            _ => Level::FIRST,
+            _ => FormatLevel::FIRST,
         }
     }
 }
@@ -418,9 +418,9 @@ pub enum ControllerError {
     #[error("the cluster is at {level}, and this needs {needed}: {UPGRADE_FIRST}")]
     LevelTooLow {
         /// The cluster's level.
-        level: Level,
+        level: FormatLevel,
         /// The level that the change needs.
-        needed: Level,
+        needed: FormatLevel,
     },
     /// Upgrade the nodes first: one does not support the level, or has not reported that it does.
     #[error("the upgrade cannot be finished: {why}")]
@@ -458,7 +458,7 @@ pub enum GroupState {
 
 /// A move's state in the shard map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum MoveState {
+pub enum MoveCancellationState {
     /// The destination is copying the shard.
     Running,
     /// The controller has asked the destination to abort. The destination replies that it did, or that the shard has already
@@ -565,7 +565,7 @@ pub struct MoveView {
     /// The move's id: with the shard, it is never used again.
     pub id: Epoch,
     /// Its state, as far as the controller knows.
-    pub state: MoveState,
+    pub state: MoveCancellationState,
 }
 
 /// A shard that still has to move, although destinations have aborted its moves.

@@ -70,12 +70,12 @@ impl SpaceId {
 
 /// A session id: 128 random bits chosen by the client, or derived from an idempotency key by [`named`](Self::named).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
-pub struct ClientId(pub u128);
+pub struct ClientSessionId(pub u128);
 
 /// The upper 48 bits of session ids that derive from an idempotency key. One in 2^48 random ids has them too.
-const NAMED: u128 = 0x666c_6f74_6e6d << ClientId::NAME_BITS;
+const NAMED: u128 = 0x666c_6f74_6e6d << ClientSessionId::NAME_BITS;
 
-impl ClientId {
+impl ClientSessionId {
     const NAME_BITS: u32 = 80;
 
     /// The session of one request, from the lowest 80 bits of the digest of its idempotency key.
@@ -89,7 +89,7 @@ impl ClientId {
     }
 }
 
-impl fmt::Display for ClientId {
+impl fmt::Display for ClientSessionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)
     }

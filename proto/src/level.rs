@@ -14,9 +14,9 @@ use std::fmt;
 
 /// A cluster's format level. A build stops on a level above [`LATEST`](Self::LATEST), as it does on any unknown command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode)]
-pub struct Level(pub u16);
+pub struct FormatLevel(pub u16);
 
-impl Level {
+impl FormatLevel {
     /// The level that the first release reads.
     pub const FIRST: Self = Self(1);
 
@@ -33,13 +33,13 @@ impl Level {
     pub const LATEST: Self = Self::AUDIT;
 }
 
-impl fmt::Display for Level {
+impl fmt::Display for FormatLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "level {}", self.0)
     }
 }
 
-impl<Context> Decode<Context> for Level {
+impl<Context> Decode<Context> for FormatLevel {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
         match Self(u16::decode(decoder)?) {
             level if (Self::FIRST..=Self::LATEST).contains(&level) => Ok(level),
@@ -48,65 +48,65 @@ impl<Context> Decode<Context> for Level {
     }
 }
 
-bincode::impl_borrow_decode!(Level);
+bincode::impl_borrow_decode!(FormatLevel);
 
 /// The controller's state that was added after the first release.
 ///
 /// It must be the last part of its message. If it holds only what the first release knows, it encodes to nothing, so the
 /// message is that of the first release. Spaces imply level 2, which covers clusters that had spaces before levels existed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ControllerStateExtension {
+pub struct ControllerLevelAndSpaces {
     /// The cluster's level.
-    pub level: Level,
+    pub level: FormatLevel,
     /// All spaces but `default`.
     pub spaces: Spaces,
 }
 
-/// The first byte of an [`ControllerStateExtension`] whose level is higher than its spaces imply. It differs from the first bytes of
+/// The first byte of an [`ControllerLevelAndSpaces`] whose level is higher than its spaces imply. It differs from the first bytes of
 /// [`Spaces`].
 const LAYOUT: u8 = 2;
 
-impl ControllerStateExtension {
+impl ControllerLevelAndSpaces {
     /// An extension at the level that `spaces` imply.
     pub fn implied(spaces: Spaces) -> Self {
-        Self { level: implied_level(&spaces), spaces }
+        Self { level: level_implied_by_spaces(&spaces), spaces }
     }
 }
 
 /// The level that spaces imply.
-fn implied_level(spaces: &Spaces) -> Level {
-    if *spaces == Spaces::default() { Level::FIRST } else { Level::SPACES }
+fn level_implied_by_spaces(spaces: &Spaces) -> FormatLevel {
+    if *spaces == Spaces::default() { FormatLevel::FIRST } else { FormatLevel::SPACES }
 }
 
-impl Default for ControllerStateExtension {
+impl Default for ControllerLevelAndSpaces {
     fn default() -> Self {
         Self::implied(Spaces::default())
     }
 }
 
-impl Encode for ControllerStateExtension {
+impl Encode for ControllerLevelAndSpaces {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let Self { level, spaces } = self;
-        if *level == implied_level(spaces) {
+        if *level == level_implied_by_spaces(spaces) {
             return spaces.encode(encoder);
         }
         (LAYOUT, level, spaces.last, &spaces.live).encode(encoder)
     }
 }
 
-impl<Context> Decode<Context> for ControllerStateExtension {
+impl<Context> Decode<Context> for ControllerLevelAndSpaces {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
         if decoder.reader().peek_read(1) != Some(&[LAYOUT]) {
             return Spaces::decode(decoder).map(Self::implied);
         }
         u8::decode(decoder)?;
-        let level = Level::decode(decoder)?;
+        let level = FormatLevel::decode(decoder)?;
         let spaces = Spaces { last: SpaceId::decode(decoder)?, live: BTreeMap::decode(decoder)? };
         Ok(Self { level, spaces })
     }
 }
 
-bincode::impl_borrow_decode!(ControllerStateExtension);
+bincode::impl_borrow_decode!(ControllerLevelAndSpaces);
 
 #[cfg(test)]
 mod tests {
@@ -118,23 +118,23 @@ mod tests {
     fn golden_extensions() {
         let space = Space { name: "a".into(), access: SpaceAccessMode::ReadOnly, ..Space::default() };
         let spaces = Spaces { last: SpaceId(7), live: [(SpaceId(7), space)].into() };
-        let raised = ControllerStateExtension { level: Level::SPACES, spaces: Spaces::default() };
+        let raised = ControllerLevelAndSpaces { level: FormatLevel::SPACES, spaces: Spaces::default() };
         for (extension, bytes) in [
-            (ControllerStateExtension::default(), vec![]),
-            (ControllerStateExtension::implied(spaces), vec![1, 7, 1, 7, 1, b'a', 0, 0, 0, 1]),
+            (ControllerLevelAndSpaces::default(), vec![]),
+            (ControllerLevelAndSpaces::implied(spaces), vec![1, 7, 1, 7, 1, b'a', 0, 0, 0, 1]),
             (raised, vec![2, 2, 0, 0]),
         ] {
             let encoded = crate::encode(&extension);
             assert_eq!(encoded[1..], bytes, "{extension:?}");
-            assert_eq!(crate::decode::<ControllerStateExtension>(&encoded), Ok(extension));
+            assert_eq!(crate::decode::<ControllerLevelAndSpaces>(&encoded), Ok(extension));
         }
     }
 
     /// A build stops in a cluster whose level it does not support.
     #[test]
     fn later_levels_are_refused() {
-        for level in [0, Level::LATEST.0 + 1, u16::MAX] {
-            assert!(crate::decode::<Level>(&crate::encode(&Level(level))).is_err(), "{level}");
+        for level in [0, FormatLevel::LATEST.0 + 1, u16::MAX] {
+            assert!(crate::decode::<FormatLevel>(&crate::encode(&FormatLevel(level))).is_err(), "{level}");
         }
     }
 }

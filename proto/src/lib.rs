@@ -45,15 +45,17 @@ pub use codec::{DecodeError, VERSION, decode, decode_part, encode, encode_into};
 pub use controller::{
     AddGroupsSpec, BootstrapConfig, ClusterMap, ClusterSettings, ControllerChange, ControllerCommand,
     ControllerError, ControllerReply, ControllerResult, GroupState, GroupView, Incarnation, MembersReport,
-    MoveState, MoveView, NodeSpec, NodeState, NodeView, PlannedMove, ShardMap, ShardMoveFailuresView,
-    ShardRangeAssignment, UPGRADE_FIRST,
+    MoveCancellationState, MoveView, NodeSpec, NodeState, NodeView, PlannedMove, ShardMap,
+    ShardMoveFailuresView, ShardRangeAssignment, UPGRADE_FIRST,
 };
 pub use empty_body::{EMPTY_BODY_BYTES_MAX, is_empty_body};
 pub use error::{Code, Error, FailureOutcome, IntoError};
 pub use headers::PROGRAM_HEADER;
-pub use ids::{ClientId, Epoch, GroupId, LeaseId, NodeId, Revision, Sequence, ShardId, SpaceId, Version};
+pub use ids::{
+    ClientSessionId, Epoch, GroupId, LeaseId, NodeId, Revision, Sequence, ShardId, SpaceId, Version,
+};
 pub use lease::{KeyExpiry, LEASE_TTL_MS_MAX, LeaseCommand, LeaseDependency};
-pub use level::{ControllerStateExtension, Level};
+pub use level::{ControllerLevelAndSpaces, FormatLevel};
 pub use lifecycle::{
     AfterChunkAction, MoveCommand, MoveStep, MoveStepError, ShardCopyId, ShardLifecycleResult, ShardState,
 };
@@ -62,22 +64,22 @@ pub use operation::{
     Command, Operation, OperationResult, Record, Reply, SessionStamp, Write, WritePrecondition,
 };
 pub use optimistic::{
-    RangeCondition, RangeDigest, SCANNED_KEYS_MAX, SequenceClaim, SequencePosition,
-    TransactionDependenciesRef, TransactionDependenciesReply, numbered_key,
+    ConditionalSequenceAdvance, OptimisticTransactionReply, RangeAndSequenceDependenciesRef, RangeCondition,
+    RangeDigest, SCANNED_KEYS_MAX, SequenceCounterState, numbered_key,
 };
 pub use settings::{SettingDescriptor, SettingOutOfRangeError, SettingRange, SettingVisitor};
 pub use shard::{
     SHARDS_DEFAULT, SHARDS_MAX, ShardSet, hashed_part, keys_of_shards, shard_of, shard_of_prefix,
 };
 pub use space::{
-    DEFAULT_SPACE, KnownSpaces, SPACE_NAME_BYTES_MAX, SPACES_MAX, Space, SpaceChange, SpaceLimits,
+    DEFAULT_SPACE, GroupKnownSpaces, SPACE_NAME_BYTES_MAX, SPACES_MAX, Space, SpaceChange, SpaceLimits,
     SpaceLookupStatus, Spaces, is_space_name,
 };
 pub use token::{ParseWriteTokenError, WriteToken};
 pub use transaction::{
     Condition, ConditionPredicate, KeyMutation, KeyPrecondition, QualifiedKeyRef, SequenceAdvance,
-    ShardTransactionPart, TransactionAction, TransactionId, TransactionReadValue, TransactionReply,
-    TransactionRequest, TransactionStep,
+    ShardTransactionPart, TransactionAction, TransactionId, TransactionReadValue, TransactionRequest,
+    TransactionResultRef, TransactionStep,
 };
 pub use transaction_status::{ShardTransactionStatus, TransactionResolutionMessage};
 
@@ -85,14 +87,15 @@ pub use transaction_status::{ShardTransactionStatus, TransactionResolutionMessag
 #[doc(hidden)]
 pub use self::{
     AddGroupsSpec as NewGroups, AfterChunkAction as PieceEnd, BootstrapConfig as Birth,
-    ConditionPredicate as Test, ControllerResult as ControllerAnswer, ControllerStateExtension as Extension,
-    FailureOutcome as Outcome, KeyExpiry as Stay, KeyMutation as Effect, KeyPrecondition as Guard,
-    LeaseCommand as LeaseWord, LeaseDependency as Tie, MoveStepError as LifecycleError,
-    OperationResult as Answer, ParseWriteTokenError as NoToken, QualifiedKeyRef as Place,
-    SequenceAdvance as Tally, SessionStamp as Stamp, ShardCopyId as CopyToken,
+    ClientSessionId as ClientId, ConditionPredicate as Test, ControllerLevelAndSpaces as Extension,
+    ControllerResult as ControllerAnswer, FailureOutcome as Outcome, FormatLevel as Level,
+    GroupKnownSpaces as KnownSpaces, KeyExpiry as Stay, KeyMutation as Effect, KeyPrecondition as Guard,
+    LeaseCommand as LeaseWord, LeaseDependency as Tie, MoveCancellationState as MoveState,
+    MoveStepError as LifecycleError, OperationResult as Answer, ParseWriteTokenError as NoToken,
+    QualifiedKeyRef as Place, SequenceAdvance as Tally, SessionStamp as Stamp, ShardCopyId as CopyToken,
     ShardLifecycleResult as LifecycleAnswer, ShardMoveFailuresView as SetbackView,
     ShardRangeAssignment as ShardRun, ShardTransactionPart as Part, ShardTransactionStatus as Standing,
     SpaceAccessMode as Access, SpaceLookupStatus as SpaceStanding, TransactionAction as Action,
-    TransactionReadValue as Found, TransactionResolutionMessage as Word, TransactionStep as Step,
-    WritePrecondition as Expect,
+    TransactionReadValue as Found, TransactionResolutionMessage as Word,
+    TransactionResultRef as TransactionReply, TransactionStep as Step, WritePrecondition as Expect,
 };

@@ -1,8 +1,9 @@
 //! Operations on keys, and their replies.
 
 use crate::{
-    ClientId, Epoch, Error, KnownSpaces, LeaseCommand, LeaseId, Level, MoveCommand, Revision, Sequence,
-    ShardId, ShardSet, ShardTransactionStatus, SpaceId, TransactionResolutionMessage, Version,
+    ClientSessionId, Epoch, Error, FormatLevel, GroupKnownSpaces, LeaseCommand, LeaseId, MoveCommand,
+    Revision, Sequence, ShardId, ShardSet, ShardTransactionStatus, SpaceId, TransactionResolutionMessage,
+    Version,
 };
 use bincode::{BorrowDecode, Encode};
 
@@ -152,17 +153,21 @@ impl<'a> Operation<'a> {
     }
 
     /// The lowest cluster level at which all nodes can decode this operation.
-    pub fn level(&self) -> Level {
+    pub fn level(&self) -> FormatLevel {
         match self {
             Self::Put { expect, .. } | Self::Append { expect, .. } | Self::Delete { expect, .. } => {
-                if matches!(expect, WritePrecondition::Exactly { .. }) { Level::SPACES } else { Level::FIRST }
+                if matches!(expect, WritePrecondition::Exactly { .. }) {
+                    FormatLevel::SPACES
+                } else {
+                    FormatLevel::FIRST
+                }
             }
-            Self::Get { .. } | Self::Scan { .. } => Level::FIRST,
+            Self::Get { .. } | Self::Scan { .. } => FormatLevel::FIRST,
             Self::Transact { .. }
             | Self::Conclude { .. }
             | Self::Lease { .. }
             | Self::Expire { .. }
-            | Self::Last { .. } => Level::SPACES,
+            | Self::Last { .. } => FormatLevel::SPACES,
         }
     }
 
@@ -201,12 +206,12 @@ impl<'a> Operation<'a> {
 /// The session keeps replies from `lowest_open` up; a client counts from 1 for each shard and never reuses a
 /// sequence. Invariant: `1 <= lowest_open <= sequence`.
 ///
-/// The session of an [idempotency key](ClientId::is_named) holds just that write. Its sequence is not a counter but a digest
+/// The session of an [idempotency key](ClientSessionId::is_named) holds just that write. Its sequence is not a counter but a digest
 /// of the request, which detects the same key with a different request, and equals `lowest_open`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, bincode::Decode)]
 pub struct SessionStamp {
     /// The session.
-    pub client: ClientId,
+    pub client: ClientSessionId,
     /// This write's number.
     pub sequence: Sequence,
     /// The lowest number whose answer the client still waits for.
@@ -237,7 +242,7 @@ pub enum Command<'a> {
     },
     /// The controller's list of spaces has changed; answered with a [`ShardLifecycleResult`](crate::ShardLifecycleResult).
     /// Each such command, the same again included, also frees a bounded number of keys of dropped spaces.
-    Spaces(KnownSpaces),
+    Spaces(GroupKnownSpaces),
 }
 
 /// A write to one key.

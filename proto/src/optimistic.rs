@@ -1,8 +1,8 @@
 //! Scans and sequences in an optimistic transaction: the client reports what it read, and the shards check at commit that it
 //! is unchanged.
 //!
-//! A [`TransactionDependenciesRef`] follows a [`TransactionRequest`](crate::TransactionRequest) in the same message, and the answer is an
-//! [`TransactionDependenciesReply`]. Both need [`Level::RANGES`](crate::Level::RANGES); an earlier build refuses the message for its stray bytes.
+//! A [`RangeAndSequenceDependenciesRef`] follows a [`TransactionRequest`](crate::TransactionRequest) in the same message, and the answer is an
+//! [`OptimisticTransactionReply`]. Both need [`FormatLevel::RANGES`](crate::FormatLevel::RANGES); an earlier build refuses the message for its stray bytes.
 
 use crate::{QualifiedKeyRef, Revision, ShardId};
 use bincode::{BorrowDecode, Decode, Encode};
@@ -12,11 +12,11 @@ pub const SCANNED_KEYS_MAX: u64 = 100_000;
 
 /// A transaction's dependencies other than single keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct TransactionDependenciesRef<'a> {
+pub struct RangeAndSequenceDependenciesRef<'a> {
     /// Ranges that must be as the client scanned them.
     pub ranges: Vec<RangeCondition<'a>>,
     /// Numbers that the transaction takes.
-    pub claims: Vec<SequenceClaim<'a>>,
+    pub claims: Vec<ConditionalSequenceAdvance<'a>>,
     /// The prefixes of sequences whose positions the reply reports. The node reads them before the transaction.
     pub sequences: Vec<QualifiedKeyRef<'a>>,
 }
@@ -59,10 +59,10 @@ impl RangeDigest {
 
 /// Advances a sequence, on the condition that no other write has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct SequenceClaim<'a> {
+pub struct ConditionalSequenceAdvance<'a> {
     /// The space, and the prefix of the sequence.
     pub prefix: QualifiedKeyRef<'a>,
-    /// [`SequencePosition::last`], as the client read it.
+    /// [`SequenceCounterState::last`], as the client read it.
     pub last: u64,
     /// The highest number that the transaction takes; above `last`.
     pub taken: u64,
@@ -70,20 +70,20 @@ pub struct SequenceClaim<'a> {
 
 /// How far a sequence has advanced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct SequencePosition {
+pub struct SequenceCounterState {
     /// The last number that its shard has recorded; 0 for none.
     pub last: u64,
     /// The number that a write would take now: it skips keys that exist.
     pub next: u64,
 }
 
-/// The answer to a transaction with a [`TransactionDependenciesRef`].
+/// The answer to a transaction with a [`RangeAndSequenceDependenciesRef`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct TransactionDependenciesReply {
+pub struct OptimisticTransactionReply {
     /// Whether all conditions, ranges and claims held. If not, nothing was done.
     pub held: bool,
-    /// One for each of [`TransactionDependenciesRef::sequences`].
-    pub positions: Vec<SequencePosition>,
+    /// One for each of [`RangeAndSequenceDependenciesRef::sequences`].
+    pub positions: Vec<SequenceCounterState>,
 }
 
 /// The key of a sequence's number: the prefix and ten digits, so that keys sort by number.
@@ -119,17 +119,17 @@ mod tests {
         assert_eq!(digest(&[("a", 1)]), RangeDigest { keys: 1, sum: 0x5f29_c2aa_dd9b_8527 });
         let prefix = QualifiedKeyRef { space: None, key: b"p" };
         let digests = vec![(ShardId(3), RangeDigest { keys: 2, sum: 7 })];
-        let extension = TransactionDependenciesRef {
+        let extension = RangeAndSequenceDependenciesRef {
             ranges: vec![RangeCondition { prefix, start: b"s", last: Some(b"t"), digests }],
-            claims: vec![SequenceClaim { prefix, last: 4, taken: 5 }],
+            claims: vec![ConditionalSequenceAdvance { prefix, last: 4, taken: 5 }],
             sequences: vec![prefix],
         };
         let bytes = b"\x01\x01\x00\x01p\x01s\x01\x01t\x01\x03\x02\x07\x01\x00\x01p\x04\x05\x01\x00\x01p";
         assert_eq!(crate::encode(&extension), bytes);
         assert_eq!(crate::decode(bytes), Ok(extension));
-        let reply = TransactionDependenciesReply {
+        let reply = OptimisticTransactionReply {
             held: true,
-            positions: vec![SequencePosition { last: 4, next: 6 }],
+            positions: vec![SequenceCounterState { last: 4, next: 6 }],
         };
         assert_eq!(crate::encode(&reply), [1, 1, 1, 4, 6]);
     }

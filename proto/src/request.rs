@@ -1,8 +1,8 @@
 //! A caller's request to a node, and the node's reply.
 //!
 //! ```text
-//!   client method ── Request ──▶ transport ── HTTP ──▶ kvserver::api ── Request ──▶ permissions ──▶ Service::send
-//!   service in a node ── Request ─────────────────────────────────────────────────▶ permissions ──▶ Service::send
+//!   client method ── Request ──▶ transport ── HTTP ──▶ kvserver::api ── Request ──▶ permissions ──▶ Service::execute_request
+//!   service in a node ── Request ─────────────────────────────────────────────────▶ permissions ──▶ Service::execute_request
 //! ```
 //!
 //! A new operation is a variant of [`Operation`] with an arm in [`Request::for_each_permission`]; the compiler then requires
@@ -16,18 +16,18 @@ mod transaction;
 mod watch;
 
 pub use cluster::{ClusterTopology, TopologyGroup, TopologyNode};
-pub use item::{BatchResults, EncodedBatchReply, IdempotencyKey, LeaseTtlStatus, OperationBatch};
+pub use item::{BatchResults, EncodedBatchReply, IdempotencyKey, LeaseTtlStatus, SessionlessBatch};
 pub use permission::{KeyAccessTarget, LeaseAccessKind, RequiredPermission};
 pub use transaction::{
-    KeyAction, KeyCondition, KeyReadResult, QualifiedKey, ScannedRangeCondition, SequenceNumberClaim,
-    Transaction, TransactionDependencies, TransactionResult,
+    KeyAction, KeyCondition, KeyReadResult, QualifiedKey, RangeAndSequenceDependencies,
+    ScannedRangeCondition, SequenceNumberClaim, Transaction, TransactionResult,
 };
 pub use watch::{
-    FreshnessCheck, KeyChange, Watch, WatchLongPollResult, WatchNotification, WatchRequest, WatchTarget,
+    FreshnessCheck, KeyChange, WatchLongPollResult, WatchNotification, WatchRequest, WatchStream, WatchTarget,
 };
 
 use crate::{
-    Code, Error, KeyExpiry, LeaseId, Revision, SpaceId, TransactionDependenciesReply, Version, WriteToken,
+    Code, Error, KeyExpiry, LeaseId, OptimisticTransactionReply, Revision, SpaceId, Version, WriteToken,
     trace,
 };
 use bincode::{Decode, Encode};
@@ -64,8 +64,8 @@ pub enum Operation {
         after: Vec<WriteToken>,
     },
     /// Executes the items of a caller without sessions: [`Reply::Items`].
-    Items(OperationBatch),
-    /// Executes a transaction: [`Reply::Transaction`], or [`Reply::Extended`] if it has a [`TransactionDependencies`].
+    Items(SessionlessBatch),
+    /// Executes a transaction: [`Reply::Transaction`], or [`Reply::Extended`] if it has a [`RangeAndSequenceDependencies`].
     Transaction(Transaction),
     /// Grants, renews, reads or revokes a lease: [`Reply::Lease`]; `not_found` if the lease has ended.
     Lease(LeaseRequest),
@@ -137,7 +137,7 @@ impl<'a> Request<'a> {
         let prefix = |prefix| KeyAccessTarget::for_prefix(self.space, prefix);
         match &self.operation {
             Operation::Batch { message, .. } => check(RequiredPermission::Batch(message)),
-            Operation::Items(OperationBatch { operations, .. }) => operations.iter().try_for_each(|item| {
+            Operation::Items(SessionlessBatch { operations, .. }) => operations.iter().try_for_each(|item| {
                 check(RequiredPermission::for_operation(self.space, &item.to_wire(), KeyExpiry::Forever))
             }),
             Operation::Transaction(transaction) => {
@@ -159,19 +159,19 @@ impl<'a> Request<'a> {
                 check(RequiredPermission::for_operation(self.space, &write.to_wire(), terms.stay))
             }
             Operation::PutNext { prefix: of, terms, .. } => {
-                check(prefix(of).write_permission("put next", terms.stay))
+                check(prefix(of).to_write_permission("put next", terms.stay))
             }
             Operation::ForgetSequence { prefix: of } => {
-                check(prefix(of).write_permission("forget the last number of", KeyExpiry::Forever))
+                check(prefix(of).to_write_permission("forget the last number of", KeyExpiry::Forever))
             }
             Operation::RaiseSequence { prefix: of, .. } => {
-                check(prefix(of).write_permission("raise the last number of", KeyExpiry::Forever))
+                check(prefix(of).to_write_permission("raise the last number of", KeyExpiry::Forever))
             }
             Operation::Watch(WatchRequest { watched: WatchTarget::Prefix(of), .. }) => {
-                check(prefix(of).read_permission())
+                check(prefix(of).into_permission())
             }
             Operation::Watch(WatchRequest { watched: WatchTarget::Key(of), .. })
-            | Operation::LastChange { key: of } => check(key(of).read_permission()),
+            | Operation::LastChange { key: of } => check(key(of).into_permission()),
             Operation::Cluster => Ok(()),
             Operation::Backup(_) => check(RequiredPermission::Backup),
             Operation::LeaseKeys { .. } | Operation::ResolveSpace => check(RequiredPermission::Internal),
@@ -211,7 +211,7 @@ replies! {
     /// The result of a transaction.
     Transaction(TransactionResult),
     /// The result of a transaction that relies on scans or sequences.
-    Extended(TransactionDependenciesReply),
+    Extended(OptimisticTransactionReply),
     /// The state of a lease.
     Lease(LeaseTtlStatus),
     /// Keys, with the names of their spaces.
@@ -223,7 +223,7 @@ replies! {
     /// The result of a long poll.
     Changes(WatchLongPollResult),
     /// An open watch.
-    Watch(Box<dyn Watch>),
+    Watch(Box<dyn WatchStream>),
     /// The record of a key's last change.
     LastChange(LastWriterRecord),
     /// The node's view of the cluster.

@@ -56,7 +56,7 @@ macro_rules! settings {
             /// The first field that is outside its range.
             #[allow(dead_code, reason = "a private struct may declare no range")]
             $visibility fn check_ranges(&self) -> Result<(), $crate::SettingOutOfRangeError> {
-                $($($crate::SettingRange::new::<$type>($range).check(stringify!($field), self.$field)?;)?)+
+                $($($crate::SettingRange::new::<$type>($range).check_value(stringify!($field), self.$field)?;)?)+
                 Ok(())
             }
 
@@ -68,8 +68,8 @@ macro_rules! settings {
                 $(
                     let setting = $crate::SettingDescriptor::new(stringify!($field), concat!($($doc, "\n"),+))
                         $(.with_range($crate::SettingRange::new::<$type>($range)))?
-                        $(.with_reloadable($reloadable))?;
-                    visitor.visit(setting, &mut self.$field);
+                        $(.with_reloadable_flag($reloadable))?;
+                    visitor.visit_setting(setting, &mut self.$field);
                 )+
             }
         }
@@ -104,7 +104,7 @@ impl SettingDescriptor {
 
     /// Sets [`is_reloadable`](Self::is_reloadable).
     #[must_use]
-    pub fn with_reloadable(self, is_reloadable: bool) -> Self {
+    pub fn with_reloadable_flag(self, is_reloadable: bool) -> Self {
         Self { is_reloadable, ..self }
     }
 }
@@ -112,7 +112,7 @@ impl SettingDescriptor {
 /// Reads or changes the settings of type `T` in a struct declared by [`settings!`](crate::settings!).
 pub trait SettingVisitor<T> {
     /// Receives one setting and its field.
-    fn visit(&mut self, setting: SettingDescriptor, value: &mut T);
+    fn visit_setting(&mut self, setting: SettingDescriptor, value: &mut T);
 }
 
 /// The inclusive bounds of an unsigned integer setting. Displays as `1 to 64` or `at least 1`.
@@ -143,7 +143,11 @@ impl SettingRange {
     ///
     /// # Errors
     /// If `value` is outside this range.
-    pub fn check(self, field: &'static str, value: impl TryInto<u64>) -> Result<(), SettingOutOfRangeError> {
+    pub fn check_value(
+        self,
+        field: &'static str,
+        value: impl TryInto<u64>,
+    ) -> Result<(), SettingOutOfRangeError> {
         let value = value.try_into().unwrap_or(u64::MAX);
         let is_within = (self.min..=self.max.unwrap_or(u64::MAX)).contains(&value);
         if is_within { Ok(()) } else { Err(SettingOutOfRangeError { field, range: self, value }) }

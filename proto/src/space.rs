@@ -1,5 +1,5 @@
 //! Spaces: named keyspaces, each with its own limits and permissions. The same bytes in two spaces are two keys. The
-//! controller keeps the list ([`Spaces`]); the groups' state machines receive the live ids ([`KnownSpaces`]). The `default`
+//! controller keeps the list ([`Spaces`]); the groups' state machines receive the live ids ([`GroupKnownSpaces`]). The `default`
 //! space, used unless the caller names another, always exists and is in neither list.
 
 use crate::{SpaceAccessMode, SpaceId};
@@ -124,7 +124,7 @@ bincode::impl_borrow_decode!(Spaces);
 impl Spaces {
     /// The status of `space` according to this list.
     pub fn standing(&self, space: SpaceId) -> SpaceLookupStatus {
-        space_status(space, self.last, self.live.contains_key(&space))
+        classify_space_id(space, self.last, self.live.contains_key(&space))
     }
 
     /// The space of that name, unless it is `default` or there is none.
@@ -133,24 +133,24 @@ impl Spaces {
     }
 
     /// The ids that are sent to the state machines.
-    pub fn known(&self) -> KnownSpaces {
-        KnownSpaces { last: self.last, live: self.live.keys().copied().collect() }
+    pub fn known(&self) -> GroupKnownSpaces {
+        GroupKnownSpaces { last: self.last, live: self.live.keys().copied().collect() }
     }
 }
 
 /// The spaces that a group's state machine knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct KnownSpaces {
+pub struct GroupKnownSpaces {
     /// The highest id known to have been assigned.
     pub last: SpaceId,
     /// The existing spaces; no id exceeds `last`.
     pub live: BTreeSet<SpaceId>,
 }
 
-impl KnownSpaces {
+impl GroupKnownSpaces {
     /// The status of `space` according to this list.
     pub fn standing(&self, space: SpaceId) -> SpaceLookupStatus {
-        space_status(space, self.last, self.live.contains(&space))
+        classify_space_id(space, self.last, self.live.contains(&space))
     }
 
     /// Merges another list. Order does not matter: a space that either list knows as dropped stays dropped.
@@ -163,7 +163,7 @@ impl KnownSpaces {
     }
 }
 
-fn space_status(space: SpaceId, last: SpaceId, lives: bool) -> SpaceLookupStatus {
+fn classify_space_id(space: SpaceId, last: SpaceId, lives: bool) -> SpaceLookupStatus {
     if lives || space == SpaceId::DEFAULT {
         SpaceLookupStatus::Live
     } else if space <= last {
@@ -177,8 +177,8 @@ fn space_status(space: SpaceId, last: SpaceId, lives: bool) -> SpaceLookupStatus
 mod tests {
     use super::*;
 
-    fn known(last: u32, live: &[u32]) -> KnownSpaces {
-        KnownSpaces { last: SpaceId(last), live: live.iter().copied().map(SpaceId).collect() }
+    fn known(last: u32, live: &[u32]) -> GroupKnownSpaces {
+        GroupKnownSpaces { last: SpaceId(last), live: live.iter().copied().map(SpaceId).collect() }
     }
 
     /// Merging the lists of one history gives the latest, regardless of order and repetition.

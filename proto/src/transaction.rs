@@ -83,7 +83,7 @@ pub enum TransactionAction<'a> {
 
 /// The result of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct TransactionReply<'a> {
+pub struct TransactionResultRef<'a> {
     /// Whether all conditions held.
     pub held: bool,
     /// The value that each executed action read, in order.

@@ -2,10 +2,10 @@
 
 use proto::{
     AddGroupsSpec, BootstrapConfig, ClusterMap, ClusterSettings, ControllerChange, ControllerCommand,
-    ControllerError, ControllerReply, ControllerResult, Epoch, GroupId, GroupState, GroupView, Incarnation,
-    Level, MembersReport, MoveState, MoveView, NodeId, NodeSpec, NodeState, NodeView, PlannedMove, ShardId,
-    ShardMap, ShardMoveFailuresView, ShardRangeAssignment, Space, SpaceAccessMode, SpaceChange, SpaceId,
-    SpaceLimits, Spaces, decode, encode,
+    ControllerError, ControllerReply, ControllerResult, Epoch, FormatLevel, GroupId, GroupState, GroupView,
+    Incarnation, MembersReport, MoveCancellationState, MoveView, NodeId, NodeSpec, NodeState, NodeView,
+    PlannedMove, ShardId, ShardMap, ShardMoveFailuresView, ShardRangeAssignment, Space, SpaceAccessMode,
+    SpaceChange, SpaceId, SpaceLimits, Spaces, decode, encode,
 };
 use std::collections::BTreeMap;
 
@@ -90,8 +90,8 @@ fn golden_changes() {
         ),
         (Change::SpaceSet { space, change }, b"\x16\x07\x01\x01\x01\x01\x05\x01\x00\x00".into()),
         (Change::SpaceDrop { space }, b"\x17\x07".into()),
-        (Change::BirthAt { birth: born, level: Level::SPACES }, b"\x18\x04\x03\x02\x00\x02".into()),
-        (Change::Raise { level: Level::SPACES }, b"\x19\x02".into()),
+        (Change::BirthAt { birth: born, level: FormatLevel::SPACES }, b"\x18\x04\x03\x02\x00\x02".into()),
+        (Change::Raise { level: FormatLevel::SPACES }, b"\x19\x02".into()),
     ];
     for (change, bytes) in golden {
         let command = ControllerCommand { expect: None, change };
@@ -108,7 +108,7 @@ fn golden_changes() {
 fn golden_answers() {
     use ControllerError as Error;
     let why = || "w".to_owned();
-    let (level, needed) = (Level::FIRST, Level::SPACES);
+    let (level, needed) = (FormatLevel::FIRST, FormatLevel::SPACES);
     let golden: [(ControllerResult, &[u8]); 27] = [
         (Ok(ControllerReply::Done { epoch: Epoch(3) }), b"\x00\x00\x03"),
         (Ok(ControllerReply::GroupsAdded { epoch: Epoch(3), groups: vec![GROUP] }), b"\x00\x01\x03\x01\x08"),
@@ -185,7 +185,7 @@ fn golden_map() {
         from: GroupId(1),
         to: GroupId(2),
         id: Epoch(3),
-        state: MoveState::Cancelling,
+        state: MoveCancellationState::Cancelling,
     };
     let map = ClusterMap {
         shard_map: ShardMap { epoch: Epoch(6), shards: 4, runs: vec![run] },

@@ -2,17 +2,17 @@
 
 use proptest::prelude::*;
 use proto::{
-    BatchReply, BatchRequest, ClientId, Code, Command, Condition, ConditionPredicate, Consistency,
-    DecodeError, Epoch, Error, GroupId, Item, KeyExpiry, KeyMutation, KeyPrecondition, KnownSpaces,
+    BatchReply, BatchRequest, ClientSessionId, Code, Command, Condition, ConditionPredicate, Consistency,
+    DecodeError, Epoch, Error, GroupId, GroupKnownSpaces, Item, KeyExpiry, KeyMutation, KeyPrecondition,
     LeaseCommand, LeaseDependency, LeaseId, NodeId, Operation, OperationResult, QualifiedKeyRef, Record,
     Reply, Revision, Sequence, SequenceAdvance, SessionStamp, ShardId, ShardSet, ShardTransactionPart,
     ShardTransactionStatus, SpaceId, TransactionAction, TransactionId, TransactionReadValue,
-    TransactionReply, TransactionRequest, TransactionResolutionMessage, TransactionStep, Version, Write,
+    TransactionRequest, TransactionResolutionMessage, TransactionResultRef, TransactionStep, Version, Write,
     WritePrecondition, decode, encode,
 };
 
 fn stamp() -> SessionStamp {
-    SessionStamp { client: ClientId(0x0102), sequence: Sequence(7), lowest_open: Sequence(5) }
+    SessionStamp { client: ClientSessionId(0x0102), sequence: Sequence(7), lowest_open: Sequence(5) }
 }
 
 /// A command, as it stands in logs, keeps its bytes.
@@ -39,7 +39,7 @@ fn golden_command() {
 #[test]
 fn golden_spaces() {
     let write = Write { shard: ShardId(9), stamp: None, operation: Operation::Get { key: b"k" } };
-    let known = KnownSpaces { last: SpaceId(300), live: [SpaceId(2), SpaceId(7)].into() };
+    let known = GroupKnownSpaces { last: SpaceId(300), live: [SpaceId(2), SpaceId(7)].into() };
     let golden: [(Command<'_>, &[u8]); 2] = [
         (Command::WriteIn { space: SpaceId(5), write }, &[1, 3, 5, 9, 0, 0, 1, b'k']),
         (Command::Spaces(known), &[1, 4, 251, 44, 1, 2, 2, 7]),
@@ -168,10 +168,10 @@ fn golden_transactions() {
     assert_eq!(decode::<TransactionRequest<'_>>(&want), Ok(request));
 
     let found = TransactionReadValue { value: b"v", version: Version(1), revision: Revision(2) };
-    let reply = TransactionReply { held: true, results: vec![Some(found), None] };
+    let reply = TransactionResultRef { held: true, results: vec![Some(found), None] };
     let want: &[u8] = &[1, 1, 2, 1, 1, b'v', 1, 2, 0];
     assert_eq!(encode(&reply), want);
-    assert_eq!(decode::<TransactionReply<'_>>(want), Ok(reply));
+    assert_eq!(decode::<TransactionResultRef<'_>>(want), Ok(reply));
 }
 
 /// An answer, as it crosses the wire, keeps its bytes.
@@ -219,12 +219,12 @@ fn golden_answers() {
 /// A named session is known by its id and nothing else, and its name's digest makes it.
 #[test]
 fn golden_named_sessions() {
-    let golden = ClientId(0x666c_6f74_6e6d_0000_0000_0000_0000_002a);
-    assert_eq!(ClientId::named(42), golden);
-    assert_eq!(ClientId::named(42 | 1 << 80), golden, "80 bits count");
-    assert!(golden.is_named() && ClientId::named(u128::MAX).is_named());
+    let golden = ClientSessionId(0x666c_6f74_6e6d_0000_0000_0000_0000_002a);
+    assert_eq!(ClientSessionId::named(42), golden);
+    assert_eq!(ClientSessionId::named(42 | 1 << 80), golden, "80 bits count");
+    assert!(golden.is_named() && ClientSessionId::named(u128::MAX).is_named());
     for other in [0, 42, u128::MAX, golden.0 ^ 1 << 80, golden.0 ^ 1 << 127] {
-        assert!(!ClientId(other).is_named(), "{other:x}");
+        assert!(!ClientSessionId(other).is_named(), "{other:x}");
     }
 }
 

@@ -11,7 +11,7 @@ use std::fmt;
 /// The operations of a caller without a session. The node stamps each write with its own session and retries it under that
 /// stamp until the deadline, so it takes effect at most once.
 #[derive(Clone, Debug)]
-pub struct OperationBatch {
+pub struct SessionlessBatch {
     /// Independent operations, executed in any order, each with its own result. Never empty; a scan must be the only one.
     pub operations: Vec<Operation>,
     /// The consistency of the reads.
@@ -24,7 +24,7 @@ pub struct OperationBatch {
     pub answer_bytes_max: usize,
 }
 
-impl OperationBatch {
+impl SessionlessBatch {
     /// Linearizable items without an idempotency key or a limit on their answers.
     pub fn new(operations: Vec<Operation>) -> Self {
         let consistency = Consistency::Linearizable;
@@ -232,7 +232,7 @@ impl Reply {
     ///
     /// # Panics
     /// If `reply` does not borrow from `message`.
-    pub fn from_wire(message: &Bytes, reply: &crate::Reply<'_>) -> Self {
+    pub fn from_borrowed(message: &Bytes, reply: &crate::Reply<'_>) -> Self {
         match reply {
             crate::Reply::Value { value, version, revision } => {
                 Self::Value { value: message.slice_ref(value), version: *version, revision: *revision }
@@ -264,14 +264,14 @@ impl Reply {
     // The name in the last release, which programs may still use.
     #[doc(hidden)]
     pub fn sharing(message: &Bytes, reply: &crate::Reply<'_>) -> Self {
-        Self::from_wire(message, reply)
+        Self::from_borrowed(message, reply)
     }
 }
 
 /// The result of one operation.
 pub type Answer = Result<Reply, Error>;
 
-/// The results of an [`OperationBatch`].
+/// The results of an [`SessionlessBatch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BatchResults {
     /// One for each operation, in their order.
@@ -338,7 +338,7 @@ mod tests {
             crate::Reply::Page { records: vec![record], more: true },
         ]));
         let replies: Vec<crate::Reply<'_>> = crate::decode(&message).unwrap();
-        let owned: Vec<Reply> = replies.iter().map(|reply| Reply::from_wire(&message, reply)).collect();
+        let owned: Vec<Reply> = replies.iter().map(|reply| Reply::from_borrowed(&message, reply)).collect();
         let text = Bytes::from_static;
         let record =
             Record { key: text(b"k"), value: text(b"vv"), version: Version(2), revision: Revision(9) };

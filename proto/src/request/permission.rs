@@ -58,13 +58,13 @@ impl<'a> RequiredPermission<'a> {
     pub fn for_operation(space: &'a str, item: &Operation<'a>, stay: KeyExpiry) -> Self {
         let access = |key| KeyAccessTarget::for_key(space, key);
         match *item {
-            Operation::Get { key } => access(key).read_permission(),
+            Operation::Get { key } => access(key).into_permission(),
             Operation::Scan { prefix, .. } | Operation::Last { prefix, .. } => {
-                KeyAccessTarget::for_prefix(space, prefix).read_permission()
+                KeyAccessTarget::for_prefix(space, prefix).into_permission()
             }
-            Operation::Put { key, .. } => access(key).write_permission("put", stay),
-            Operation::Append { key, .. } => access(key).write_permission("append to", stay),
-            Operation::Delete { key, .. } => access(key).write_permission("delete", stay),
+            Operation::Put { key, .. } => access(key).to_write_permission("put", stay),
+            Operation::Append { key, .. } => access(key).to_write_permission("append to", stay),
+            Operation::Delete { key, .. } => access(key).to_write_permission("delete", stay),
             Operation::Lease { word: LeaseCommand::KeepAlive(lease), .. } => {
                 Self::Lease(lease, LeaseAccessKind::Use)
             }
@@ -86,11 +86,11 @@ impl<'a> KeyAccessTarget<'a> {
         Self { is_prefix: true, ..Self::for_key(space, prefix) }
     }
 
-    pub(super) fn read_permission(self) -> RequiredPermission<'a> {
+    pub(super) fn into_permission(self) -> RequiredPermission<'a> {
         RequiredPermission::Keys(self)
     }
 
-    pub(super) fn write_permission(self, verb: &'static str, stay: KeyExpiry) -> RequiredPermission<'a> {
+    pub(super) fn to_write_permission(self, verb: &'static str, stay: KeyExpiry) -> RequiredPermission<'a> {
         let lease = if let KeyExpiry::WithLease(lease) = stay { Some(lease) } else { None };
         RequiredPermission::Keys(Self { right: Right::Write, verb: Some(verb), lease, ..self })
     }

@@ -2,9 +2,9 @@
 
 use super::{KeyAccessTarget, RequiredPermission};
 use crate::{
-    Code, ConditionPredicate, Error, KeyExpiry, LeaseId, QualifiedKeyRef, RangeDigest, Revision, Right,
-    ShardId, TransactionAction, TransactionDependenciesRef, TransactionReadValue, TransactionReply,
-    TransactionRequest, Version, WritePrecondition, decode, encode,
+    Code, ConditionPredicate, Error, KeyExpiry, LeaseId, QualifiedKeyRef, RangeAndSequenceDependenciesRef,
+    RangeDigest, Revision, Right, ShardId, TransactionAction, TransactionReadValue, TransactionRequest,
+    TransactionResultRef, Version, WritePrecondition, decode, encode,
 };
 use bytes::Bytes;
 
@@ -49,14 +49,14 @@ pub struct Transaction {
     /// The actions to execute if a condition fails. No key is changed twice.
     pub otherwise: Vec<KeyAction>,
     /// The scans and sequences that it relies on. With these it has no reads and no `otherwise`.
-    pub reliance: Option<Box<TransactionDependencies>>,
+    pub reliance: Option<Box<RangeAndSequenceDependencies>>,
     /// Whether the higher size limits for the services in a node apply. It is never sent.
     pub is_bulk: bool,
 }
 
-/// A transaction's dependencies other than single keys. See [`TransactionDependenciesRef`].
+/// A transaction's dependencies other than single keys. See [`RangeAndSequenceDependenciesRef`].
 #[derive(Clone, Debug, Default)]
-pub struct TransactionDependencies {
+pub struct RangeAndSequenceDependencies {
     /// Ranges that must be as the client scanned them.
     pub ranges: Vec<ScannedRangeCondition>,
     /// Numbers that the transaction takes.
@@ -78,7 +78,7 @@ pub struct ScannedRangeCondition<S = Option<String>> {
     pub digests: Vec<(ShardId, RangeDigest)>,
 }
 
-/// See [`SequenceClaim`](crate::SequenceClaim).
+/// See [`ConditionalSequenceAdvance`](crate::ConditionalSequenceAdvance).
 #[derive(Clone, Debug)]
 pub struct SequenceNumberClaim<S = Option<String>> {
     /// The space, and the prefix of the sequence.
@@ -113,7 +113,7 @@ impl TransactionResult {
     /// Encodes the reply to the client.
     pub fn encode_reply(&self) -> Vec<u8> {
         let results = self.results.iter().map(|read| read.as_ref().map(KeyReadResult::to_wire)).collect();
-        encode(&TransactionReply { held: self.held, results })
+        encode(&TransactionResultRef { held: self.held, results })
     }
 
     // The name in the last release, which programs may still use.
@@ -164,11 +164,11 @@ impl Transaction {
     /// Decodes a client's message, whose memory the transaction shares. Also returns its time left in ms and its request id.
     ///
     /// # Errors
-    /// `bad_request` if it is no [`TransactionRequest`], with or without a [`TransactionDependenciesRef`].
+    /// `bad_request` if it is no [`TransactionRequest`], with or without a [`RangeAndSequenceDependenciesRef`].
     pub fn decode(message: &Bytes) -> Result<(Self, u32, u128), Error> {
         let (request, extension): (TransactionRequest<'_>, _) = match decode(message) {
             Ok(request) => (request, None),
-            Err(error) => match decode::<(_, TransactionDependenciesRef<'_>)>(message) {
+            Err(error) => match decode::<(_, RangeAndSequenceDependenciesRef<'_>)>(message) {
                 Ok((request, extension)) => (request, Some(extension)),
                 Err(_) => return Err(Error::new(Code::BadRequest, format!("transaction is none: {error}"))),
             },
@@ -191,7 +191,7 @@ impl Transaction {
             then: request.then.into_iter().map(action).collect(),
             otherwise: request.otherwise.into_iter().map(action).collect(),
             reliance: extension
-                .map(|extension| TransactionDependencies::from_wire(message, extension).into()),
+                .map(|extension| RangeAndSequenceDependencies::from_wire(message, extension).into()),
             is_bulk: false,
         };
         Ok((transaction, request.deadline_ms, request.request_id))
@@ -217,18 +217,18 @@ impl Transaction {
             KeyAccessTarget::for_key(place.space.as_deref().unwrap_or(space), &place.key)
         };
         let prefix = move |place| KeyAccessTarget { is_prefix: true, ..key(place) };
-        let conditions = self.conditions.iter().map(move |(place, _)| key(place).read_permission());
+        let conditions = self.conditions.iter().map(move |(place, _)| key(place).into_permission());
         let actions = self.then.iter().chain(&self.otherwise).map(move |action| match action {
-            KeyAction::Get(place) => key(place).read_permission(),
-            KeyAction::Put(place, _, stay) => key(place).write_permission("put", *stay),
-            KeyAction::Delete(place) => key(place).write_permission("delete", KeyExpiry::Forever),
+            KeyAction::Get(place) => key(place).into_permission(),
+            KeyAction::Put(place, _, stay) => key(place).to_write_permission("put", *stay),
+            KeyAction::Delete(place) => key(place).to_write_permission("delete", KeyExpiry::Forever),
         });
         let prefixes = self.reliance.iter().flat_map(move |reliance| {
-            let ranges = reliance.ranges.iter().map(move |range| prefix(&range.prefix).read_permission());
+            let ranges = reliance.ranges.iter().map(move |range| prefix(&range.prefix).into_permission());
             let claims = reliance
                 .claims
                 .iter()
-                .map(move |it| prefix(&it.prefix).write_permission("put next", KeyExpiry::Forever));
+                .map(move |it| prefix(&it.prefix).to_write_permission("put next", KeyExpiry::Forever));
             // Only a writer learns the position of a sequence, though reading it changes nothing.
             let position = move |place| {
                 RequiredPermission::Keys(KeyAccessTarget { right: Right::Write, ..prefix(place) })
@@ -245,8 +245,8 @@ impl QualifiedKey {
     }
 }
 
-impl TransactionDependencies {
-    fn from_wire(message: &Bytes, extension: TransactionDependenciesRef<'_>) -> Self {
+impl RangeAndSequenceDependencies {
+    fn from_wire(message: &Bytes, extension: RangeAndSequenceDependenciesRef<'_>) -> Self {
         let place = |place| QualifiedKey::from_wire(message, place);
         let ranges = extension.ranges.into_iter().map(|range| ScannedRangeCondition {
             prefix: place(range.prefix),

@@ -73,7 +73,7 @@ pub enum WatchNotification {
 pub type FreshnessCheck = Box<dyn Fn(Instant) -> bool + Send + Sync>;
 
 /// An active watch. Dropping it ends the watch.
-pub trait Watch: Send {
+pub trait WatchStream: Send {
     /// Waits for the next notification. Cancel safe.
     ///
     /// # Errors
@@ -89,7 +89,7 @@ pub trait Watch: Send {
     }
 }
 
-impl fmt::Debug for dyn Watch {
+impl fmt::Debug for dyn WatchStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Watch({})", self.token())
     }

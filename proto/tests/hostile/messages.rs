@@ -2,14 +2,14 @@
 
 use bincode::Encode;
 use proto::{
-    AddGroupsSpec, AfterChunkAction, BatchReply, BatchRequest, BootstrapConfig, ClientId, ClusterMap, Code,
-    Command, Condition, ConditionPredicate, Consistency, ControllerChange, ControllerCommand,
-    ControllerReply, ControllerResult, Epoch, Error, GroupId, Incarnation, Item, KeyExpiry, KeyMutation,
-    KeyPrecondition, KnownSpaces, LeaseDependency, LeaseId, MembersReport, MoveCommand, MoveStep, NodeId,
+    AddGroupsSpec, AfterChunkAction, BatchReply, BatchRequest, BootstrapConfig, ClientSessionId, ClusterMap,
+    Code, Command, Condition, ConditionPredicate, Consistency, ControllerChange, ControllerCommand,
+    ControllerReply, ControllerResult, Epoch, Error, GroupId, GroupKnownSpaces, Incarnation, Item, KeyExpiry,
+    KeyMutation, KeyPrecondition, LeaseDependency, LeaseId, MembersReport, MoveCommand, MoveStep, NodeId,
     NodeSpec, Operation, OperationResult, QualifiedKeyRef, Record, Reply, Revision, Sequence,
     SequenceAdvance, SessionStamp, ShardCopyId, ShardId, ShardLifecycleResult, ShardTransactionPart, Space,
-    SpaceId, Spaces, TransactionAction, TransactionId, TransactionReadValue, TransactionReply,
-    TransactionRequest, TransactionStep, Version, Write, WritePrecondition, decode, encode,
+    SpaceId, Spaces, TransactionAction, TransactionId, TransactionReadValue, TransactionRequest,
+    TransactionResultRef, TransactionStep, Version, Write, WritePrecondition, decode, encode,
 };
 use std::collections::BTreeMap;
 
@@ -27,10 +27,10 @@ pub fn read(bytes: &[u8]) {
     }
     as_each!(BatchRequest<'_>, BatchReply<'_>, Command<'_>, OperationResult<'_>, ShardLifecycleResult);
     as_each!(ControllerCommand, ControllerResult, ClusterMap, Spaces);
-    as_each!(TransactionRequest<'_>, TransactionReply<'_>, TransactionStep<'_>);
+    as_each!(TransactionRequest<'_>, TransactionResultRef<'_>, TransactionStep<'_>);
     as_each!(
-        (TransactionRequest<'_>, proto::TransactionDependenciesRef<'_>),
-        proto::TransactionDependenciesReply
+        (TransactionRequest<'_>, proto::RangeAndSequenceDependenciesRef<'_>),
+        proto::OptimisticTransactionReply
     );
 }
 
@@ -39,7 +39,8 @@ pub fn samples() -> Vec<Vec<u8>> {
     fn put(into: &mut Vec<Vec<u8>>, message: &impl Encode) {
         into.push(encode(message));
     }
-    let stamp = SessionStamp { client: ClientId(7 << 64), sequence: Sequence(300), lowest_open: Sequence(1) };
+    let stamp =
+        SessionStamp { client: ClientSessionId(7 << 64), sequence: Sequence(300), lowest_open: Sequence(1) };
     let spec = || NodeSpec {
         peer: "n1:7201".into(),
         http: "n1:7101".into(),
@@ -75,7 +76,7 @@ pub fn samples() -> Vec<Vec<u8>> {
         Command::Own { shards: shards(), epoch: Epoch(1) },
         Command::Move(moved),
         Command::WriteIn { space: SpaceId(300), write },
-        Command::Spaces(KnownSpaces { last: SpaceId(300), live: [SpaceId(2), SpaceId(300)].into() }),
+        Command::Spaces(GroupKnownSpaces { last: SpaceId(300), live: [SpaceId(2), SpaceId(300)].into() }),
     ];
     commands.iter().for_each(|command| put(&mut all, command));
     let nodes: BTreeMap<_, _> = (1..=3).map(|node| (NodeId(node), spec())).collect();
@@ -116,7 +117,7 @@ pub fn samples() -> Vec<Vec<u8>> {
     };
     put(&mut all, &request);
     let found = TransactionReadValue { value: b"value", version: Version(1), revision: Revision(2) };
-    put(&mut all, &TransactionReply { held: true, results: vec![None, Some(found)] });
+    put(&mut all, &TransactionResultRef { held: true, results: vec![None, Some(found)] });
     let (space, lease) = (SpaceId(3), LeaseId(9));
     let part = ShardTransactionPart {
         guards: vec![KeyPrecondition { space, key: b"key", expect: WritePrecondition::Present }],
