@@ -13,8 +13,8 @@
 //! ```
 
 use crate::types::{
-    Address, CommittedLeaderId, Entry, LogEntryPayload, LogId, Membership, MembershipNodeRecord, Payload,
-    ReplicaIncarnationId, SnapshotMeta, StoredMembership, Vote,
+    CommittedLeaderId, Entry, LogEntryPayload, LogId, Membership, MembershipNodeRecord, Payload,
+    RaftMemberAddresses, ReplicaIncarnationId, SnapshotMeta, StoredMembership, Vote,
 };
 use bytes::{Buf, BufMut, Bytes};
 use proto::Incarnation;
@@ -225,7 +225,7 @@ fn decode_membership(from: &mut Bytes) -> DecodeResult<Membership> {
     for _ in 0..take_u16(from, what)? {
         let id = take_u64(from, what)?;
         let peer = decode_string(from, what)?;
-        let address = Address { peer, http: decode_string(from, what)? };
+        let address = RaftMemberAddresses { peer, http: decode_string(from, what)? };
         nodes.insert(id, Arc::new(MembershipNodeRecord { address, replica: decode_replica_id(from)? }));
     }
     if configs.is_empty() {
@@ -266,7 +266,7 @@ mod tests {
 
     fn membership() -> Membership {
         let node = |n: u64| {
-            let address = Address { peer: format!("h:{n}"), http: format!("w:{n}") };
+            let address = RaftMemberAddresses { peer: format!("h:{n}"), http: format!("w:{n}") };
             let replica =
                 ReplicaIncarnationId { incarnation: Incarnation(u128::MAX / u128::from(n)), generation: n };
             Arc::new(MembershipNodeRecord { address, replica })
@@ -300,7 +300,7 @@ mod tests {
         assert_eq!(bytes, [5, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1]);
 
         let mut bytes = Vec::new();
-        let address = Address { peer: "p".into(), http: "w".into() };
+        let address = RaftMemberAddresses { peer: "p".into(), http: "w".into() };
         let replica = ReplicaIncarnationId { incarnation: Incarnation(5 << 120 | 7), generation: 3 };
         let one = Arc::new(MembershipNodeRecord { address, replica });
         let one = Membership::new(vec![BTreeSet::from([1])], BTreeMap::from([(1, one)]));

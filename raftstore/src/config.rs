@@ -1,7 +1,7 @@
 //! How a node's groups behave, and how its storage uses memory and disk: each field with its default, its unit and the
 //! reason to change it.
 
-use crate::error::Fatal;
+use crate::error::FatalNodeError;
 use crate::mutation::{self, Mutation};
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,10 +57,10 @@ impl RaftConfig {
     /// Checks the fields against each other.
     ///
     /// # Errors
-    /// [`Fatal::Config`] naming the field.
-    pub fn validate(&self) -> Result<(), Fatal> {
-        let refuse = |what: String| Err(Fatal::Config(what));
-        self.check_ranges().map_err(|error| Fatal::Config(error.into()))?;
+    /// [`FatalNodeError::Config`] naming the field.
+    pub fn validate(&self) -> Result<(), FatalNodeError> {
+        let refuse = |what: String| Err(FatalNodeError::Config(what));
+        self.check_ranges().map_err(|error| FatalNodeError::Config(error.into()))?;
         if self.election_timeout_ms_min < 2 * self.heartbeat_interval_ms {
             return refuse(format!(
                 "election_timeout_ms_min must be at least 2 heartbeats of {} ms, not {}",
@@ -84,7 +84,7 @@ impl RaftConfig {
     /// Converts to openraft's configuration. Fixed for all groups: snapshots and purges are driven by bytes (see
     /// [`crate::consensus::compaction`]), a restarted leader never resumes leadership without an election, and candidates
     /// use pre-vote.
-    pub(crate) fn to_openraft(&self) -> Result<Arc<openraft::Config>, Fatal> {
+    pub(crate) fn to_openraft(&self) -> Result<Arc<openraft::Config>, FatalNodeError> {
         let config = openraft::Config {
             cluster_name: "flotilla".into(),
             heartbeat_interval: self.heartbeat_interval_ms,
@@ -101,7 +101,7 @@ impl RaftConfig {
             backoff: "50ms 100ms ..500ms".into(),
             ..openraft::Config::default()
         };
-        let config = config.validate().map_err(|error| Fatal::Config(error.to_string()))?;
+        let config = config.validate().map_err(|error| FatalNodeError::Config(error.to_string()))?;
         Ok(Arc::new(config))
     }
 }

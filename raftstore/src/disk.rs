@@ -3,7 +3,7 @@
 //!
 //! There are two implementations: [`SledDisk`], with one small sled database per table, and [`SimulatedDisk`], which
 //! separates synced from unsynced bytes so that a test can lose the latter. The layers above rely on exactly three
-//! guarantees: writes covered by a completed [`Table::sync`] survive a crash; of unsynced writes a prefix survives, its last
+//! guarantees: writes covered by a completed [`NumberKeyedTable::sync`] survive a crash; of unsynced writes a prefix survives, its last
 //! value perhaps damaged; cells and removals are durable when their calls return, or, on a simulated disk, take effect in
 //! order.
 //!
@@ -102,7 +102,7 @@ impl DiskSpace {
 
 /// How often a table is expected to be synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SyncFrequency {
+pub enum ExpectedSyncFrequency {
     /// To be synced after every few values, as a log is. No number is put twice.
     Often,
     /// To be synced after many, as a snapshot is.
@@ -110,7 +110,7 @@ pub enum SyncFrequency {
 }
 
 /// A number → bytes table. Numbers are put in rising order; a number that was put before is replaced.
-pub trait Table: fmt::Debug + Send + Sync + 'static {
+pub trait NumberKeyedTable: fmt::Debug + Send + Sync + 'static {
     /// Writes a value; visible at once, durable after the next [`sync`](Self::sync).
     ///
     /// # Errors
@@ -141,7 +141,7 @@ pub trait Table: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// The first values, as many as [`Table::scan`] returns for `bytes_max`.
+/// The first values, as many as [`NumberKeyedTable::scan`] returns for `bytes_max`.
 fn take_up_to_bytes<V: AsRef<[u8]>>(
     bytes_max: usize,
     values: impl Iterator<Item = (u64, V)>,
@@ -160,13 +160,17 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// [`DiskError::Exists`], or if the disk fails.
-    fn create(&self, table: &str, syncs: SyncFrequency) -> Result<Arc<dyn Table>, DiskError>;
+    fn create(
+        &self,
+        table: &str,
+        syncs: ExpectedSyncFrequency,
+    ) -> Result<Arc<dyn NumberKeyedTable>, DiskError>;
 
     /// A table that exists. Handles that are open at the same time share it; it closes with the last of them.
     ///
     /// # Errors
     /// [`DiskError::Missing`], [`DiskError::Damaged`], or if the disk fails.
-    fn open(&self, table: &str) -> Result<Arc<dyn Table>, DiskError>;
+    fn open(&self, table: &str) -> Result<Arc<dyn NumberKeyedTable>, DiskError>;
 
     /// Removes a table and frees its space. Readers that have it open can keep reading.
     ///
@@ -182,7 +186,7 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     fn remove_leftovers(&self) -> Result<(), DiskError>;
 
     /// Releases a table from any thread, including a runtime worker: closing may block, and the caller does not wait for it.
-    fn release(&self, table: Arc<dyn Table>);
+    fn release(&self, table: Arc<dyn NumberKeyedTable>);
 
     /// The names of all tables, in order; not of leftovers.
     ///
@@ -280,11 +284,11 @@ pub(crate) async fn run_blocking_io<T: Send + 'static>(
 pub(crate) struct OpenTableHandle {
     disk: Arc<dyn Disk>,
     /// Taken out only when this is dropped.
-    table: Option<Arc<dyn Table>>,
+    table: Option<Arc<dyn NumberKeyedTable>>,
 }
 
 impl OpenTableHandle {
-    pub(crate) fn new(disk: Arc<dyn Disk>, table: Arc<dyn Table>) -> Self {
+    pub(crate) fn new(disk: Arc<dyn Disk>, table: Arc<dyn NumberKeyedTable>) -> Self {
         Self { disk, table: Some(table) }
     }
 
@@ -295,7 +299,7 @@ impl OpenTableHandle {
 }
 
 impl Deref for OpenTableHandle {
-    type Target = dyn Table;
+    type Target = dyn NumberKeyedTable;
 
     fn deref(&self) -> &Self::Target {
         &**self.table.as_ref().expect("the table is taken out only when its holder is dropped")

@@ -140,7 +140,7 @@ fn leader_name(leader: Option<NodeId>) -> String {
 
 /// Why a node or one of its groups cannot start or continue. The node stops.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum Fatal {
+pub enum FatalNodeError {
     /// The configuration contradicts itself.
     #[error("configuration: {0}")]
     Config(String),
@@ -189,7 +189,7 @@ pub enum Fatal {
     },
 }
 
-/// Phrases of the storage errors that every start on the same directory meets again. [`Fatal`] keeps only their text.
+/// Phrases of the storage errors that every start on the same directory meets again. [`FatalNodeError`] keeps only their text.
 const PERMANENT_STORAGE_ERRORS: [&str; 5] = [
     "data directory belongs to",
     "has format version",
@@ -198,9 +198,9 @@ const PERMANENT_STORAGE_ERRORS: [&str; 5] = [
     "table is missing",
 ];
 
-impl Fatal {
+impl FatalNodeError {
     /// Whether a restart with the same configuration and data directory fails in the same way.
-    pub fn is_permanent(&self) -> bool {
+    pub fn recurs_after_restart(&self) -> bool {
         match self {
             Self::Config(_) | Self::Amnesia { .. } => true,
             Self::Storage(why) | Self::Group { why, .. } => {
@@ -211,13 +211,13 @@ impl Fatal {
     }
 }
 
-impl From<DiskError> for Fatal {
+impl From<DiskError> for FatalNodeError {
     fn from(error: DiskError) -> Self {
         if error.is_full() { Self::Full(error.to_string()) } else { Self::Storage(error.to_string()) }
     }
 }
 
-impl From<StorageError> for Fatal {
+impl From<StorageError> for FatalNodeError {
     fn from(error: StorageError) -> Self {
         if error.is_full() { Self::Full(error.to_string()) } else { Self::Storage(error.to_string()) }
     }
@@ -322,7 +322,7 @@ mod tests {
             (io(io::ErrorKind::TimedOut), false),
         ];
         for (error, is_permanent) in errors {
-            assert_eq!(Fatal::from(error.clone()).is_permanent(), is_permanent, "{error}");
+            assert_eq!(FatalNodeError::from(error.clone()).recurs_after_restart(), is_permanent, "{error}");
         }
     }
 }

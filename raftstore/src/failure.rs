@@ -1,11 +1,11 @@
 //! The reason why a node must stop: set by the first component that detects it, read by the host's user.
 
-use crate::error::Fatal;
+use crate::error::FatalNodeError;
 use tokio::sync::watch;
 
 /// See the [module](self). Clones share their state.
 #[derive(Clone, Debug)]
-pub(crate) struct FatalErrorSignal(watch::Sender<Option<Fatal>>);
+pub(crate) struct FatalErrorSignal(watch::Sender<Option<FatalNodeError>>);
 
 impl FatalErrorSignal {
     /// Creates a signal with no failure.
@@ -14,7 +14,7 @@ impl FatalErrorSignal {
     }
 
     /// Reports that the node must stop; the first reason is kept.
-    pub(crate) fn report(&self, fatal: Fatal) {
+    pub(crate) fn report_fatal(&self, fatal: FatalNodeError) {
         let is_first = self.0.send_if_modified(|reason| {
             let is_first = reason.is_none();
             if is_first {
@@ -28,7 +28,7 @@ impl FatalErrorSignal {
     }
 
     /// Resolves with the reason once the node must stop.
-    pub(crate) async fn wait(&self) -> Fatal {
+    pub(crate) async fn wait(&self) -> FatalNodeError {
         let mut failure = self.0.subscribe();
         let reason = failure.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
         reason.expect("the sender lives in `self`")

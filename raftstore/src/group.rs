@@ -18,7 +18,7 @@ pub use status::{GroupStatus, RaftRole};
 use crate::amnesia::formation::IncarnationAndInitialMembers;
 use crate::amnesia::rollback_check::DiskRollbackDetector;
 use crate::capacity::flow_control::LogFlowControl;
-use crate::consensus::proposer::{ProposalTimings, ProposerHandle};
+use crate::consensus::proposer::{ProposalStageDurations, ProposerHandle};
 use crate::consensus::read_index::ReadIndexHandle;
 use crate::consensus::staleness::StalenessTracker;
 use crate::consensus::state_machine::{Raft, SharedStateMachine};
@@ -27,8 +27,8 @@ use crate::error::{ProposeError, ReadError};
 use crate::machine::Machine;
 use crate::mutation::{Mutation, is_on};
 use crate::storage::snapshot::SnapshotStore;
-use crate::transport::Transport;
-use crate::types::{Address, ReplicaIncarnationId};
+use crate::transport::PeerTransport;
+use crate::types::{RaftMemberAddresses, ReplicaIncarnationId};
 use bytes::Bytes;
 use futures_util::Stream;
 use openraft::async_runtime::WatchReceiver;
@@ -40,7 +40,7 @@ use std::time::Duration;
 
 /// How a replica joins its group if the disk holds nothing of it yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum JoinMode {
+pub(crate) enum ReplicaJoinMode {
     /// As one of the group's initial members.
     FirstMember,
     /// By being added to an existing group.
@@ -59,11 +59,11 @@ pub(crate) struct SharedReplicaState {
     pub(crate) staleness: Arc<StalenessTracker>,
     pub(crate) proposer: ProposerHandle,
     pub(crate) reads: ReadIndexHandle,
-    pub(crate) transport: Arc<Transport>,
+    pub(crate) transport: Arc<PeerTransport>,
     /// Whether the machine holds everything it may have served before this start; once true, it stays true.
     pub(crate) recovered: AtomicBool,
     pub(crate) replica: ReplicaIncarnationId,
-    pub(crate) join_mode: JoinMode,
+    pub(crate) join_mode: ReplicaJoinMode,
     /// Whether peers can reach this replica. It is silent until other nodes have confirmed the disk (see
     /// [`crate::amnesia::rollback_check`]); an initial member also until it has persisted the initial membership, because after
     /// a crash it would not remember its earlier replies.
@@ -107,7 +107,7 @@ impl<M: Machine + ?Sized> Group<M> {
 
     /// The group's time that this replica would propose as leader: see [`ApplyContext`](crate::ApplyContext).
     pub fn time_ms(&self) -> u64 {
-        self.inner.shared.time_ms()
+        self.inner.shared.next_entry_time_ms()
     }
 
     /// Records the current time in the log, if the machine holds something that expires and the last command is `lag_max`
@@ -116,7 +116,8 @@ impl<M: Machine + ?Sized> Group<M> {
     /// # Errors
     /// As [`propose`](Self::propose).
     pub async fn propose_time(&self, lag_max: Duration) -> Result<(), ProposeError> {
-        match self.inner.shared.time_command(lag_max).filter(|_| !is_on(Mutation::LoseTimeInRestarts)) {
+        match self.inner.shared.time_advance_command(lag_max).filter(|_| !is_on(Mutation::LoseTimeInRestarts))
+        {
             Some(command) => self.inner.proposer.propose(command).await.map(drop),
             None => Ok(()),
         }
@@ -134,14 +135,14 @@ impl<M: Machine + ?Sized> Group<M> {
     }
 
     /// A member's address.
-    pub fn address_of(&self, node: NodeId) -> Option<Address> {
+    pub fn address_of(&self, node: NodeId) -> Option<RaftMemberAddresses> {
         let metrics = self.inner.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.membership().get_node(&node.0).map(|member| member.address.clone())
     }
 
     /// This replica's id, once it participates in its group.
-    pub(crate) fn replica_id(&self) -> Option<ReplicaIncarnationId> {
+    pub(crate) fn replica_incarnation_id(&self) -> Option<ReplicaIncarnationId> {
         self.inner.established.load(Ordering::Acquire).then_some(self.inner.replica)
     }
 
@@ -168,7 +169,7 @@ impl<M: Machine + ?Sized> Group<M> {
     pub fn propose_all<'a>(
         &'a self,
         commands: impl IntoIterator<Item = Bytes>,
-        noted: impl Fn(ProposalTimings) + Copy + 'a,
+        noted: impl Fn(ProposalStageDurations) + Copy + 'a,
     ) -> impl Stream<Item = (usize, Result<Bytes, ProposeError>)> {
         self.inner.proposer.propose_all(commands, noted)
     }

@@ -16,15 +16,15 @@ use crate::capacity::peer_shortages;
 use crate::capacity::reserve::DiskSpaceMeasurement;
 use crate::config::{RaftConfig, StorageConfig};
 use crate::disk::Disk;
-use crate::error::{Fatal, StorageError};
+use crate::error::{FatalNodeError, StorageError};
 use crate::failure::FatalErrorSignal;
 use crate::network::Network;
 use crate::replicas::ReplicaRegistry;
-use crate::runtime::Clock;
+use crate::runtime::WallClockSource;
 use crate::services::PeerRequestHandler;
 use crate::storage::{NodeIdentity, NodeStorage, StorageStats};
 use crate::transport::{
-    CallError, HandshakeError, Transport, TransportConfig, TransportServer, TransportStats,
+    CallError, HandshakeError, PeerTransport, TransportConfig, TransportServer, TransportStats,
 };
 use bytes::Bytes;
 use dispatcher::InboundDispatcher;
@@ -54,10 +54,10 @@ pub struct HostConfig {
 /// A node's groups and what they share.
 pub struct Host {
     config: HostConfig,
-    clock: Arc<dyn Clock>,
+    clock: Arc<dyn WallClockSource>,
     disk: Arc<dyn Disk>,
     storage: NodeStorage,
-    transport: Arc<Transport>,
+    transport: Arc<PeerTransport>,
     server: TransportServer,
     replicas: Arc<ReplicaRegistry>,
     dispatcher: Arc<InboundDispatcher>,
@@ -72,13 +72,13 @@ impl Host {
     /// Opens the disk, recovers its contents, and listens for other nodes.
     ///
     /// # Errors
-    /// [`Fatal`] if the configuration, the disk or the address is unusable.
+    /// [`FatalNodeError`] if the configuration, the disk or the address is unusable.
     pub fn start(
         config: HostConfig,
         disk: Arc<dyn Disk>,
         network: Arc<dyn Network>,
-        clock: Arc<dyn Clock>,
-    ) -> BoxFuture<'static, Result<Arc<Self>, Fatal>> {
+        clock: Arc<dyn WallClockSource>,
+    ) -> BoxFuture<'static, Result<Arc<Self>, FatalNodeError>> {
         // Boxed, so that storage and transport are compiled here and not again in every crate that starts a host.
         Box::pin(Self::start_unboxed(config, disk, network, clock))
     }
@@ -87,18 +87,18 @@ impl Host {
         config: HostConfig,
         disk: Arc<dyn Disk>,
         network: Arc<dyn Network>,
-        clock: Arc<dyn Clock>,
-    ) -> Result<Arc<Self>, Fatal> {
+        clock: Arc<dyn WallClockSource>,
+    ) -> Result<Arc<Self>, FatalNodeError> {
         config.raft.validate()?;
-        config.transport.validate().map_err(Fatal::Config)?;
+        config.transport.validate().map_err(FatalNodeError::Config)?;
         let identity = NodeIdentity { cluster: config.cluster.clone(), node: config.node };
         let storage = NodeStorage::open_storage(disk.clone(), identity, config.storage.clone()).await;
-        let storage = storage.map_err(Fatal::from)?;
+        let storage = storage.map_err(FatalNodeError::from)?;
         let transport =
-            Transport::new(config.node, config.cluster.clone(), network, config.transport.clone());
+            PeerTransport::new(config.node, config.cluster.clone(), network, config.transport.clone());
         let (formation, failure) =
             (IncarnationAndInitialMembers::load_or_create(&disk).await?, FatalErrorSignal::new());
-        let continuity = DiskRollbackDetector::load(
+        let continuity = DiskRollbackDetector::load_detector(
             config.node,
             formation.incarnation,
             &disk,
@@ -110,13 +110,13 @@ impl Host {
         let dispatcher = InboundDispatcher::new(formation, PeerDiskWitness::load(&disk).await?);
         let replicas = dispatcher.replicas.clone();
         let generations = tokio::sync::Mutex::new(ReplicaGenerationTable::load(&disk).await?);
-        let server = transport
-            .start_server(&config.listen, dispatcher.clone())
-            .await
-            .map_err(|error| Fatal::Listen { address: config.listen.clone(), why: error.to_string() })?;
+        let server = transport.start_server(&config.listen, dispatcher.clone()).await.map_err(|error| {
+            FatalNodeError::Listen { address: config.listen.clone(), why: error.to_string() }
+        })?;
         let telling = tokio::spawn(continuity.clone().run_position_reports(replicas.clone()));
         let remembering = tokio::spawn(dispatcher.witness.clone().save_periodically());
-        let retrying = tokio::spawn(replicas.clone().retry_on_reconnect(transport.subscribe_connections()));
+        let retrying =
+            tokio::spawn(replicas.clone().retry_on_reconnect(transport.subscribe_new_connections()));
         let tasks = [telling, remembering, retrying].map(|task| task.abort_handle());
         let host = Self {
             config,
@@ -159,7 +159,7 @@ impl Host {
         tokio::spawn(async move {
             // An error means that the storage was closed: nothing failed.
             if let Ok(Some(reason)) = storage.wait_for(Option::is_some).await.as_deref().cloned() {
-                failure.report(reason.into());
+                failure.report_fatal(reason.into());
             }
         });
     }
@@ -177,7 +177,7 @@ impl Host {
     /// This node's disk incarnation: drawn at random when the disk was new, to distinguish a node that lost its disk from
     /// its former self.
     pub fn incarnation(&self) -> Incarnation {
-        self.dispatcher.bootstrap_record().incarnation
+        self.dispatcher.incarnation_and_initial_members().incarnation
     }
 
     /// This node's peer listen address, with the assigned port if port 0 was requested.
@@ -233,13 +233,13 @@ impl Host {
         body: Bytes,
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
-        self.transport.call_peer(to, address, service, body, deadline).await
+        self.transport.call_peer_service(to, address, service, body, deadline).await
     }
 
     /// Waits until other nodes have confirmed that this node's disk is up to date. Before that, a group with no state on the
     /// disk may have had a replica here that was lost.
     pub async fn vouched(&self) {
-        self.continuity.wait_confirmed().await;
+        self.continuity.wait_rollback_ruled_out().await;
     }
 
     /// Whether [`vouched`](Self::vouched) would return at once.
@@ -265,12 +265,12 @@ impl Host {
     }
 
     /// Reports that the node must stop, and why; the first reason is kept.
-    pub fn fail(&self, fatal: Fatal) {
-        self.failure.report(fatal);
+    pub fn fail(&self, fatal: FatalNodeError) {
+        self.failure.report_fatal(fatal);
     }
 
     /// Resolves with the reason once the node must stop.
-    pub async fn failed(&self) -> Fatal {
+    pub async fn failed(&self) -> FatalNodeError {
         self.failure.wait().await
     }
 
@@ -288,9 +288,9 @@ impl Host {
     /// for each request.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] if the size cannot be measured.
-    pub fn disk_bytes(&self) -> Result<u64, Fatal> {
-        self.disk.bytes().map_err(Fatal::from)
+    /// [`FatalNodeError::Storage`] if the size cannot be measured.
+    pub fn disk_bytes(&self) -> Result<u64, FatalNodeError> {
+        self.disk.bytes().map_err(FatalNodeError::from)
     }
 
     /// The admission state that decides whether this node accepts new data; other components can report shortages to it.
@@ -300,7 +300,7 @@ impl Host {
 
     /// The last measurement of this node's disk space; `None` if the disk is unbounded or has no reserve.
     pub fn disk_room(&self) -> Option<DiskSpaceMeasurement> {
-        *self.storage.disk_reserve().watch_headroom().borrow()
+        *self.storage.disk_reserve().subscribe_to_measurements().borrow()
     }
 
     /// Whether the node must stop because its disk was full. It can be restarted at once, using its released reserve.
@@ -323,18 +323,18 @@ impl Host {
     /// unknown outcome.
     ///
     /// # Errors
-    /// [`Fatal`] if the log could not be closed cleanly. It is recovered at the next start all the same.
-    pub async fn shutdown(&self) -> Result<(), Fatal> {
+    /// [`FatalNodeError`] if the log could not be closed cleanly. It is recovered at the next start all the same.
+    pub async fn shutdown(&self) -> Result<(), FatalNodeError> {
         let groups = self.replicas.running_replicas();
         join_all(groups.iter().map(|group| group.shutdown())).await;
         self.replicas.clear();
         self.tasks.iter().for_each(AbortHandle::abort);
         self.server.shutdown().await;
         self.transport.close_all_lanes().await;
-        if let Err(fatal) = self.dispatcher.witness.save().await {
+        if let Err(fatal) = self.dispatcher.witness.save_peer_positions().await {
             tracing::debug!(node = %self.config.node, %fatal, "could not save the disk positions of peers");
         }
-        self.storage.close().await.map_err(Fatal::from)
+        self.storage.close().await.map_err(FatalNodeError::from)
     }
 }
 

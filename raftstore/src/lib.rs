@@ -5,7 +5,7 @@
 //!
 //! A [`Machine`] executes commands and returns replies. A [`GroupStorage`] is one machine replicated by Raft; each of its members
 //! is a *replica* on a *node*. A [`SimulatedHost`] holds what one node's replicas share: one log writer and its [`Disk`], one
-//! transport over a [`Network`], one [`Clock`]. Neither openraft nor sled is visible outside.
+//! transport over a [`Network`], one [`WallClockSource`]. Neither openraft nor sled is visible outside.
 //!
 //! # How a command travels
 //!
@@ -52,11 +52,11 @@
 //!     }
 //!     fn time_ms(&self) -> u64 { 0 }
 //!     fn copy_bytes(&self) -> u64 { 8 }
-//!     fn copy_begin(&mut self) -> SnapshotCopyId { SnapshotCopyId(0) }
-//!     fn copy_next(&mut self, _copy: SnapshotCopyId, _bytes_max: usize) -> SnapshotChunk {
+//!     fn copy_begin(&mut self) -> MachineCopyId { MachineCopyId(0) }
+//!     fn copy_next(&mut self, _copy: MachineCopyId, _bytes_max: usize) -> SnapshotChunk {
 //!         SnapshotChunk { bytes: self.0.to_le_bytes().to_vec(), remaining: 0 }
 //!     }
-//!     fn copy_end(&mut self, _copy: SnapshotCopyId) {}
+//!     fn copy_end(&mut self, _copy: MachineCopyId) {}
 //!     fn load(&mut self, piece: &[u8]) -> Result<(), LoadError> {
 //!         let bytes = piece.try_into().map_err(|_| LoadError("a count has eight bytes".into()))?;
 //!         self.0 = u64::from_le_bytes(bytes);
@@ -131,28 +131,26 @@ mod types;
 
 pub use amnesia::disk_reset::reset_disk;
 pub use amnesia::formation::has_formed;
-pub use capacity::admission::{ResourceShortage, WriteAdmissionGate};
+pub use capacity::admission::{ScarceResourceKind, WriteAdmissionGate};
 pub use capacity::reserve::{DiskSpaceMeasurement, DiskWritePermit};
 pub use config::{RaftConfig, StorageConfig};
-pub use consensus::proposer::ProposalTimings;
+pub use consensus::proposer::ProposalStageDurations;
 pub use consensus::state_machine::COPY_LAST_BYTES;
 pub use disk::{
-    Disk, DiskCounters, DiskError, DiskFault, DiskSpace, InterruptedOperationOutcome, SimulatedDisk,
-    SledDisk, SyncFrequency, Table, VALUE_BYTES_MAX,
+    Disk, DiskCounters, DiskError, DiskFault, DiskSpace, ExpectedSyncFrequency, InterruptedOperationOutcome,
+    NumberKeyedTable, SimulatedDisk, SledDisk, VALUE_BYTES_MAX,
 };
-pub use error::{Fatal, MemberError, ProposeError, ReadError, StorageError};
+pub use error::{FatalNodeError, MemberError, ProposeError, ReadError, StorageError};
 pub use group::{Group, GroupStatus, RaftRole};
 pub use host::{Host, HostConfig};
-pub use machine::{
-    ApplyContext, LoadError, Machine, SnapshotChunk, SnapshotCopyId, panic_unreadable_command,
-};
+pub use machine::{ApplyContext, LoadError, Machine, MachineCopyId, SnapshotChunk, panic_unreadable_command};
 pub use network::{
     LinkConfig, LinkCounters, Listener, Network, SimulatedNetwork, Stream, TcpNetwork, WriteObserver,
 };
-pub use pause::{ProcessPauseTimer, detect_pauses};
+pub use pause::{ProcessPauseStopwatch, spawn_pause_detector};
 pub use probe::PeerAddressProbe;
 pub use replicas::ReplicaClaimGuard;
-pub use runtime::{Clock, SeedableRandom, SimulatedClock, SystemClock, random, seed};
+pub use runtime::{SeedableRandom, SimulatedClock, SystemClock, WallClockSource, random, seed};
 pub use services::PeerRequestHandler;
 pub use storage::snapshot::PIECE_BYTES_MAX;
 pub use storage::{LATENCY_BUCKETS, NodeIdentity, StorageStats};
@@ -160,17 +158,18 @@ pub use transport::{
     CallError, CallRejection, HandshakeError, HandshakeRejection, LaneStats, RaftRpcCounts, TransportConfig,
     TransportStats,
 };
-pub use types::{Address, Member};
+pub use types::{Member, RaftMemberAddresses};
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
     ApplyContext as Moment, CallRejection as Refusal, DiskFault as Fault, DiskSpace as Space,
-    DiskSpaceMeasurement as DiskRoom, DiskWritePermit as Admitted, HandshakeError as GreetError,
-    HandshakeRejection as Unwelcome, InterruptedOperationOutcome as Effect, LinkConfig as Link,
-    NodeIdentity as Identity, PeerRequestHandler as Services, ProposalTimings as Took, RaftRole as Role,
-    RaftRpcCounts as RaftCalls, ResourceShortage as Shortage, SeedableRandom as Random,
-    SnapshotChunk as CopyStep, SnapshotCopyId as CopyId, SyncFrequency as Syncs,
-    WriteAdmissionGate as Intake, WriteObserver as Observer, panic_unreadable_command as unreadable,
-    reset_disk as begin_anew,
+    DiskSpaceMeasurement as DiskRoom, DiskWritePermit as Admitted, ExpectedSyncFrequency as Syncs,
+    FatalNodeError as Fatal, HandshakeError as GreetError, HandshakeRejection as Unwelcome,
+    InterruptedOperationOutcome as Effect, LinkConfig as Link, MachineCopyId as CopyId,
+    NodeIdentity as Identity, NumberKeyedTable as Table, PeerRequestHandler as Services,
+    ProposalStageDurations as Took, RaftMemberAddresses as Address, RaftRole as Role,
+    RaftRpcCounts as RaftCalls, ScarceResourceKind as Shortage, SeedableRandom as Random,
+    SnapshotChunk as CopyStep, WallClockSource as Clock, WriteAdmissionGate as Intake,
+    WriteObserver as Observer, panic_unreadable_command as unreadable, reset_disk as begin_anew,
 };

@@ -29,7 +29,7 @@ pub struct SnapshotChunk {
 
 /// Identifies a copy in progress; a machine may have several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct SnapshotCopyId(pub u64);
+pub struct MachineCopyId(pub u64);
 
 /// Stops a machine, and with it the node, at a command that this build cannot decode. A build that can decode it proposed
 /// it, and its replicas execute it; a replica that skipped it would silently diverge from them. Input from clients or other
@@ -74,7 +74,7 @@ pub trait Machine: Any + Send + Sync {
 
     /// A command that only advances the time, if anything in the machine expires. The leader proposes it when no other
     /// command has recorded the time for a while: a restarted replica resumes from the last time in its log.
-    fn time_command(&self) -> Option<Bytes> {
+    fn advance_time_command(&self) -> Option<Bytes> {
         None
     }
 
@@ -83,16 +83,16 @@ pub trait Machine: Any + Send + Sync {
     fn copy_bytes(&self) -> u64;
 
     /// Starts a copy.
-    fn copy_begin(&mut self) -> SnapshotCopyId;
+    fn copy_begin(&mut self) -> MachineCopyId;
 
     /// The next chunk of a copy: about `bytes_max` bytes (more only for a single larger record).
     ///
     /// # Panics
     /// If `copy` was not begun or has ended.
-    fn copy_next(&mut self, copy: SnapshotCopyId, bytes_max: usize) -> SnapshotChunk;
+    fn copy_next(&mut self, copy: MachineCopyId, bytes_max: usize) -> SnapshotChunk;
 
     /// Ends a copy, finished or not, and frees what was kept for it.
-    fn copy_end(&mut self, copy: SnapshotCopyId);
+    fn copy_end(&mut self, copy: MachineCopyId);
 
     /// Loads one chunk of a copy. Chunks arrive in the order in which they were produced, starting with an empty machine.
     ///

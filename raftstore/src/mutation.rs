@@ -4,7 +4,7 @@
 //! anything else runs. Only the simulator uses the feature; the production binary refuses a release build with it (see
 //! [`COMPILED`]).
 
-use crate::disk::{DiskError, Table};
+use crate::disk::{DiskError, NumberKeyedTable};
 use std::fmt;
 use std::sync::Arc;
 
@@ -109,7 +109,7 @@ pub const fn is_on(_: Mutation) -> bool {
 }
 
 /// Syncs a table of the log for the log writer, unless a mutation skips or defers the sync.
-pub(crate) async fn sync_log_table(table: &Arc<dyn Table>) -> Result<(), DiskError> {
+pub(crate) async fn sync_log_table(table: &Arc<dyn NumberKeyedTable>) -> Result<(), DiskError> {
     if is_on(Mutation::SkipSync) {
         return Ok(());
     }

@@ -1,7 +1,7 @@
 //! Measures for how long this process did not run: it was stopped by a signal, or its virtual machine was paused.
 //!
 //! Whatever is timed across a pause looks slow. A thread that does nothing but tick finds the gaps, so that callers can subtract
-//! them before they blame a disk or a node. Without [`detect_pauses`], as in a simulation, there are none.
+//! them before they blame a disk or a node. Without [`spawn_pause_detector`], as in a simulation, there are none.
 
 use crate::locks::lock_mutex;
 use std::io;
@@ -22,14 +22,14 @@ static TICKS: Mutex<Option<PauseDetectorState>> = Mutex::new(None);
 ///
 /// # Errors
 /// If the thread cannot be started.
-pub fn detect_pauses() -> io::Result<()> {
+pub fn spawn_pause_detector() -> io::Result<()> {
     let mut ticks = lock_mutex(&TICKS);
     if ticks.is_none() {
         thread::Builder::new().name("pause-detector".to_owned()).spawn(|| {
             loop {
                 thread::park_timeout(TICK_INTERVAL);
                 if let Some(ticks) = lock_mutex(&TICKS).as_mut() {
-                    ticks.tick(real_now());
+                    ticks.record_tick(real_now());
                 }
             }
         })?;
@@ -40,16 +40,16 @@ pub fn detect_pauses() -> io::Result<()> {
 
 /// A stopwatch that runs only while the process does not.
 #[derive(Clone, Copy, Debug)]
-pub struct ProcessPauseTimer(Duration);
+pub struct ProcessPauseStopwatch(Duration);
 
-impl ProcessPauseTimer {
+impl ProcessPauseStopwatch {
     /// Starts at zero.
     pub fn start() -> Self {
         Self(total_pause_time())
     }
 
     /// For how long the process was paused since the start; each pause may count up to 100 ms too long.
-    pub fn paused_for(self) -> Duration {
+    pub fn total_paused_time(self) -> Duration {
         total_pause_time().saturating_sub(self.0)
     }
 }
@@ -61,7 +61,7 @@ struct PauseDetectorState {
 }
 
 impl PauseDetectorState {
-    fn tick(&mut self, now: Instant) {
+    fn record_tick(&mut self, now: Instant) {
         *self = Self { last: now, paused: self.total_paused_at(now) };
     }
 
@@ -90,11 +90,11 @@ mod tests {
     fn only_gaps_count() {
         let (start, pause) = (real_now(), Duration::from_secs(20));
         let mut ticks = PauseDetectorState { last: start, paused: Duration::ZERO };
-        (1..=100).for_each(|tick| ticks.tick(start + TICK_INTERVAL * tick));
+        (1..=100).for_each(|tick| ticks.record_tick(start + TICK_INTERVAL * tick));
         assert_eq!(ticks.total_paused_at(ticks.last + GAP_MAX), Duration::ZERO);
         let resumed = ticks.last + pause;
         assert_eq!(ticks.total_paused_at(resumed), pause);
-        ticks.tick(resumed);
+        ticks.record_tick(resumed);
         assert_eq!(ticks.total_paused_at(resumed + TICK_INTERVAL), pause);
     }
 }

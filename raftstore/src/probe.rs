@@ -4,7 +4,7 @@
 
 use crate::network::Network;
 use crate::runtime::random;
-use crate::transport::{CallError, HandshakeError, Transport, TransportConfig};
+use crate::transport::{CallError, HandshakeError, PeerTransport, TransportConfig};
 use bytes::Bytes;
 use proto::NodeId;
 use rand::Rng;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Connects to a peer address once and reports what answers there.
-pub struct PeerAddressProbe(Arc<Transport>);
+pub struct PeerAddressProbe(Arc<PeerTransport>);
 
 impl PeerAddressProbe {
     /// A probe for nodes of `cluster`.
@@ -22,7 +22,7 @@ impl PeerAddressProbe {
     pub fn new(cluster: &str, network: Arc<dyn Network>, config: TransportConfig) -> Self {
         // A node keeps one connection for each id: two probes with the same one would displace each other.
         let id = NodeId(u64::MAX - u64::from(random().next_u32()));
-        Self(Transport::new(id, cluster.to_owned(), network, config))
+        Self(PeerTransport::new(id, cluster.to_owned(), network, config))
     }
 
     /// The id of the node at `address`.
@@ -44,7 +44,7 @@ impl PeerAddressProbe {
         service: u8,
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
-        self.0.call_peer(node, address, service, Bytes::new(), deadline).await
+        self.0.call_peer_service(node, address, service, Bytes::new(), deadline).await
     }
 
     /// Closes its connections.

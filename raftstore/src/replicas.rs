@@ -2,10 +2,10 @@
 //!
 //! Must never let two replicas of one group run at once: a task that opens or drops one claims its group first.
 
-use crate::error::Fatal;
+use crate::error::FatalNodeError;
 use crate::locks::{lock_mutex, read_lock, write_lock};
 use crate::transport::RaftMessageHandler;
-use crate::types::{Address, ReplicaIncarnationId};
+use crate::types::{RaftMemberAddresses, ReplicaIncarnationId};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::{GroupId, NodeId};
@@ -16,10 +16,10 @@ use tokio::sync::broadcast;
 
 /// A group's replica as the host drives it, independent of its machine type.
 pub(crate) trait HostedReplica: Send + Sync {
-    fn group(&self) -> GroupId;
+    fn group_id(&self) -> GroupId;
     fn message_handler(&self) -> Arc<dyn RaftMessageHandler>;
     /// This replica's id, once it participates in its group.
-    fn replica_id(&self) -> Option<ReplicaIncarnationId>;
+    fn incarnation_id(&self) -> Option<ReplicaIncarnationId>;
     /// The voters known to this replica, and their peer addresses.
     fn voter_addresses(&self) -> Vec<(NodeId, String)>;
     /// Encodes the committed membership known to this replica.
@@ -27,9 +27,9 @@ pub(crate) trait HostedReplica: Send + Sync {
     fn read_index(&self) -> BoxFuture<'static, Bytes>;
     /// About how many bytes a copy of the machine would take, once it has recovered.
     fn data_bytes(&self) -> Option<u64>;
-    fn member_addresses(&self) -> BTreeMap<NodeId, Address>;
+    fn member_addresses(&self) -> BTreeMap<NodeId, RaftMemberAddresses>;
     /// Transfers leadership if this node leads and rejects new data.
-    fn yield_leadership(&self) -> BoxFuture<'_, ()>;
+    fn yield_leadership_if_full(&self) -> BoxFuture<'_, ()>;
     fn transfer_leadership(&self, deadline: Duration) -> BoxFuture<'_, ()>;
     /// Resumes replication to a node at once, if this replica leads and is backing off from it.
     fn retry_replication(&self, node: NodeId) -> BoxFuture<'_, ()>;
@@ -59,7 +59,7 @@ pub struct ReplicaClaimGuard {
 
 impl ReplicaClaimGuard {
     /// Which group is claimed.
-    pub fn group(&self) -> GroupId {
+    pub fn group_id(&self) -> GroupId {
         self.group
     }
 }
@@ -72,15 +72,15 @@ impl Drop for ReplicaClaimGuard {
 
 impl ReplicaRegistry {
     /// Claims a group until the claim is dropped.
-    pub(crate) fn claim_group(self: &Arc<Self>, group: GroupId) -> Result<ReplicaClaimGuard, Fatal> {
+    pub(crate) fn claim_group(self: &Arc<Self>, group: GroupId) -> Result<ReplicaClaimGuard, FatalNodeError> {
         if lock_mutex(&self.claimed).insert(group) {
             return Ok(ReplicaClaimGuard { replicas: self.clone(), group });
         }
-        Err(Fatal::Group { group, why: "it is being opened or dropped already".into() })
+        Err(FatalNodeError::Group { group, why: "it is being opened or dropped already".into() })
     }
 
     /// Whether a group is being opened or dropped.
-    pub(crate) fn is_claimed(&self, group: GroupId) -> bool {
+    pub(crate) fn is_opening_or_dropping(&self, group: GroupId) -> bool {
         lock_mutex(&self.claimed).contains(&group)
     }
 
@@ -103,14 +103,14 @@ impl ReplicaRegistry {
     pub(crate) fn register(&self, replica: Arc<dyn HostedReplica>, mailbox: GroupId) {
         let mut running = self.lock_write();
         running.by_mailbox.insert(mailbox, replica.clone());
-        running.by_group.insert(replica.group(), replica);
+        running.by_group.insert(replica.group_id(), replica);
     }
 
     /// Unregisters a replica.
     pub(crate) fn unregister(&self, group: GroupId) {
         let mut running = self.lock_write();
         running.by_group.remove(&group);
-        running.by_mailbox.retain(|_, replica| replica.group() != group);
+        running.by_mailbox.retain(|_, replica| replica.group_id() != group);
     }
 
     /// Unregisters all replicas.

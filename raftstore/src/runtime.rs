@@ -32,7 +32,7 @@ thread_local! {
 /// Makes [`random`] repeatable on this thread from now on. A simulation runs on one thread.
 pub fn seed(seed: u64) {
     SEEDED.with_borrow_mut(|rng| *rng = Some(StdRng::seed_from_u64(seed)));
-    timer_grid::reset_origin();
+    timer_grid::reset_simulated_grid_origin();
 }
 
 /// The crate's only source of randomness: the operating system's, unless this thread was [`seed`]ed.
@@ -50,14 +50,14 @@ impl TryRng for SeedableRandom {
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
         SEEDED.with_borrow_mut(|seeded| match seeded {
             Some(rng) => rng.try_next_u32(),
-            None => Ok(system_random().next_u32()),
+            None => Ok(system_rng().next_u32()),
         })
     }
 
     fn try_next_u64(&mut self) -> Result<u64, Infallible> {
         SEEDED.with_borrow_mut(|seeded| match seeded {
             Some(rng) => rng.try_next_u64(),
-            None => Ok(system_random().next_u64()),
+            None => Ok(system_rng().next_u64()),
         })
     }
 
@@ -65,7 +65,7 @@ impl TryRng for SeedableRandom {
         SEEDED.with_borrow_mut(|seeded| match seeded {
             Some(rng) => rng.try_fill_bytes(bytes),
             None => {
-                system_random().fill_bytes(bytes);
+                system_rng().fill_bytes(bytes);
                 Ok(())
             }
         })
@@ -73,12 +73,12 @@ impl TryRng for SeedableRandom {
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is the replacement that the lint names")]
-fn system_random() -> rand::rngs::ThreadRng {
+fn system_rng() -> rand::rngs::ThreadRng {
     rand::rng()
 }
 
 /// A wall clock, for times that people read, such as the start of a group's replicated time. Never for timeouts.
-pub trait Clock: fmt::Debug + Send + Sync + 'static {
+pub trait WallClockSource: fmt::Debug + Send + Sync + 'static {
     /// Milliseconds since the Unix epoch; may jump either way.
     fn now_ms(&self) -> u64;
 
@@ -92,7 +92,7 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
-impl Clock for SystemClock {
+impl WallClockSource for SystemClock {
     fn now_ms(&self) -> u64 {
         self.now_ns() / 1_000_000
     }
@@ -118,7 +118,7 @@ impl SimulatedClock {
     }
 }
 
-impl Clock for SimulatedClock {
+impl WallClockSource for SimulatedClock {
     fn now_ms(&self) -> u64 {
         let passed = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.start_ms.saturating_add(passed)

@@ -32,7 +32,7 @@ use crate::disk::{Disk, run_blocking_io};
 use crate::error::StorageError;
 use log::GroupLog;
 use log::queue::LogWriteQueue;
-use log::recovery::{LogRecoveryResult, recover};
+use log::recovery::{LogRecoveryResult, replay_log};
 use log::writer::LogWriter;
 use proto::GroupId;
 use shared::{SharedStorage, StorageCloseGuard};
@@ -68,7 +68,7 @@ impl NodeStorage {
             let (disk, bin, config) = (Arc::clone(&disk), Arc::clone(&bin), config.clone());
             async move {
                 identity.verify_or_write(&*disk)?;
-                recover(&disk, &bin, &config)
+                replay_log(&disk, &bin, &config)
             }
         };
         let LogRecoveryResult { groups, next_snapshot, log } = run_blocking_io(&disk, work).await??;
@@ -101,7 +101,7 @@ impl NodeStorage {
     /// The groups that have state here.
     pub(crate) fn group_ids(&self) -> Vec<GroupId> {
         let groups = self.handle.shared.all_groups();
-        groups.iter().filter(|group| !group.lock_state().is_empty()).map(|group| group.id).collect()
+        groups.iter().filter(|group| !group.lock_state().has_no_state()).map(|group| group.id).collect()
     }
 
     /// Durably erases a group's log, vote and snapshot: its replica has left this node for good, and the group's handles are

@@ -4,7 +4,7 @@
 //!   openraft ─▶ RaftPeerClient ─▶ LaneCallQueue ─┬─▶ entries   ─▶┐
 //!               (group, peer)                    ├─▶ heartbeat ─▶│ one connection    TransportServer
 //!                                                ├─▶ bulk      ─▶│ each, on demand     ├─▶ InboundHandler ─▶ RaftMessageHandler
-//!   front end ─▶ Transport::call_peer ────────────────┴─▶ request   ─▶┘                     └─▶ InboundHandler::handle_call
+//!   front end ─▶ Transport::call_peer_service ────────────────┴─▶ request   ─▶┘                     └─▶ InboundHandler::handle_service_call
 //! ```
 //!
 //! A **lane** is a connection for one kind of traffic, so that a snapshot never delays an entry and an entry never delays a
@@ -62,12 +62,12 @@ pub use stats::{LaneStats, RaftRpcCounts, TransportStats};
 
 use crate::locks::lock_mutex;
 use crate::network::Network;
-use crate::types::Address;
+use crate::types::RaftMemberAddresses;
 use bytes::Bytes;
 use handshake::{ADDRESS_BYTES_MAX, ANY_NODE, CLUSTER_BYTES_MAX, HelloMessage};
 use lane_kind::LaneKind;
 use local::LocalNodeContext;
-use peer::RemotePeer;
+use peer::PeerConnectionState;
 use proto::{GroupId, NodeId};
 pub(crate) use raft_client::LeaderLeaseExpiredFlag;
 use raft_client::{RaftClientFactory, RaftPeerClient};
@@ -81,7 +81,7 @@ use std::time::Duration;
 use tokio::sync::broadcast;
 
 /// A node's side of all its connections.
-pub(crate) struct Transport {
+pub(crate) struct PeerTransport {
     local: Arc<LocalNodeContext>,
     peers: Mutex<PeerTable>,
 }
@@ -89,11 +89,11 @@ pub(crate) struct Transport {
 #[derive(Default)]
 struct PeerTable {
     /// Keyed by id alone: while a node moves, groups may know it at different addresses and still share its lanes.
-    known: BTreeMap<NodeId, Arc<RemotePeer>>,
+    known: BTreeMap<NodeId, Arc<PeerConnectionState>>,
     closed: bool,
 }
 
-impl Transport {
+impl PeerTransport {
     /// A transport of `node` that has no connection yet.
     ///
     /// # Panics
@@ -149,7 +149,7 @@ impl Transport {
         &self,
         group: GroupId,
         target: NodeId,
-        address: &Address,
+        address: &RaftMemberAddresses,
     ) -> RaftPeerClient<D> {
         let peer = self.get_or_create_peer(target, &address.peer);
         let (local, floor, lease) =
@@ -161,7 +161,7 @@ impl Transport {
     ///
     /// # Errors
     /// [`CallError`] says whether it may have been executed.
-    pub(crate) async fn call_peer(
+    pub(crate) async fn call_peer_service(
         &self,
         target: NodeId,
         address: &str,
@@ -170,7 +170,7 @@ impl Transport {
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
         let queue = self.get_or_create_peer(target, address).lane_queue(&self.local, LaneKind::Request);
-        call::send_request(&queue, &self.local.config, service, &body, deadline).await
+        call::call_once(&queue, &self.local.config, service, &body, deadline).await
     }
 
     /// Sets this node's own address, which it sends on every connection that it makes from now on.
@@ -184,7 +184,7 @@ impl Transport {
 
     /// Records that `node` is at `address` now; the next connection to it tries that first.
     pub(crate) fn set_peer_address(&self, node: NodeId, address: &str) {
-        self.local.addresses.set_current(node, address);
+        self.local.addresses.set_current_address(node, address);
     }
 
     /// The address of `node` to try next; empty if none is known.
@@ -208,7 +208,7 @@ impl Transport {
     }
 
     /// Subscribes to the nodes with which a connection is made from now on, in either direction.
-    pub(crate) fn subscribe_connections(&self) -> broadcast::Receiver<NodeId> {
+    pub(crate) fn subscribe_new_connections(&self) -> broadcast::Receiver<NodeId> {
         self.local.reachability.subscribe_to_connects()
     }
 
@@ -229,13 +229,13 @@ impl Transport {
         }
     }
 
-    fn get_or_create_peer(&self, id: NodeId, address: &str) -> Arc<RemotePeer> {
+    fn get_or_create_peer(&self, id: NodeId, address: &str) -> Arc<PeerConnectionState> {
         self.local.addresses.add_if_new(id, address);
         let mut peers = lock_mutex(&self.peers);
         if let Some(peer) = peers.known.get(&id) {
             return peer.clone();
         }
-        let peer = Arc::new(RemotePeer::new(id, &self.local.config, peers.closed));
+        let peer = Arc::new(PeerConnectionState::new(id, &self.local.config, peers.closed));
         if !peers.closed {
             peers.known.insert(id, peer.clone());
         }

@@ -12,14 +12,14 @@ use tokio::time::Instant;
 
 /// A member's network addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Address {
+pub struct RaftMemberAddresses {
     /// `host:port` of the node-to-node transport.
     pub peer: String,
     /// `host:port` of the HTTP front end.
     pub http: String,
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for RaftMemberAddresses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.peer, self.http)
     }
@@ -29,7 +29,7 @@ impl fmt::Display for Address {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Member {
     /// Its addresses.
-    pub address: Address,
+    pub address: RaftMemberAddresses,
     /// Its disk's incarnation; see [`crate::SimulatedHost::incarnation`].
     pub incarnation: Incarnation,
 }
@@ -46,7 +46,7 @@ pub(crate) struct ReplicaIncarnationId {
 impl ReplicaIncarnationId {
     /// The address of frames of `group` for exactly this replica. Two replicas of one group on one disk never share one; any
     /// other two do with a probability of one in 2^64.
-    pub(crate) fn mailbox_id(self, group: GroupId) -> GroupId {
+    pub(crate) fn frame_group_address(self, group: GroupId) -> GroupId {
         let Incarnation(disk) = self.incarnation;
         let words = [(disk >> 64) as u64, disk as u64, group.0, self.generation];
         GroupId(words.into_iter().fold(0, |hash, word| splitmix64(hash ^ word)))
@@ -70,7 +70,7 @@ fn splitmix64(word: u64) -> u64 {
 /// A member's entry in a membership, which is stored in the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct MembershipNodeRecord {
-    pub(crate) address: Address,
+    pub(crate) address: RaftMemberAddresses,
     pub(crate) replica: ReplicaIncarnationId,
 }
 
@@ -170,7 +170,9 @@ mod tests {
     #[test]
     fn mailboxes_do_not_drift() {
         let of = |disk, group, generation| {
-            ReplicaIncarnationId { incarnation: Incarnation(disk), generation }.mailbox_id(GroupId(group)).0
+            ReplicaIncarnationId { incarnation: Incarnation(disk), generation }
+                .frame_group_address(GroupId(group))
+                .0
         };
         assert_eq!(of(1 << 64 | 2, 3, 4), 0xd55c_cd4a_eb3c_cafb);
         let boxes = [of(1, 1, 0), of(1 << 64, 1, 0), of(1, 2, 0), of(1, 1, 1), of(2, 1, 0), of(1, 1, 2)];

@@ -9,7 +9,7 @@
 
 use crate::codec::{DecodeError, take_u8, take_u32};
 use crate::disk::{Disk, run_blocking_io};
-use crate::error::Fatal;
+use crate::error::FatalNodeError;
 use bytes::{BufMut, Bytes, BytesMut};
 use std::sync::Arc;
 
@@ -23,24 +23,24 @@ impl MetadataCellDescriptor {
     /// Reads the cell from disk, if it exists, and decodes it.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] if the disk fails or the cell is damaged.
-    pub(crate) async fn load<T>(
+    /// [`FatalNodeError::Storage`] if the disk fails or the cell is damaged.
+    pub(crate) async fn load_cell<T>(
         &self,
         disk: &Arc<dyn Disk>,
         decode: impl FnOnce(Bytes) -> Result<T, DecodeError>,
-    ) -> Result<Option<T>, Fatal> {
+    ) -> Result<Option<T>, FatalNodeError> {
         let name = self.name;
         let reading = disk.clone();
         let cell = run_blocking_io(disk, async move { reading.read_cell(name) }).await??;
-        let damaged = |error| Fatal::Storage(format!("cell {name} is damaged: {error}"));
+        let damaged = |error| FatalNodeError::Storage(format!("cell {name} is damaged: {error}"));
         cell.map(decode).transpose().map_err(damaged)
     }
 
     /// Writes a sealed `cell` to disk.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] if the disk fails.
-    pub(crate) async fn save(&self, disk: &Arc<dyn Disk>, cell: Bytes) -> Result<(), Fatal> {
+    /// [`FatalNodeError::Storage`] if the disk fails.
+    pub(crate) async fn save_cell(&self, disk: &Arc<dyn Disk>, cell: Bytes) -> Result<(), FatalNodeError> {
         let (name, writing) = (self.name, disk.clone());
         Ok(run_blocking_io(disk, async move { writing.write_cell(name, &cell) }).await??)
     }

@@ -5,15 +5,15 @@
 
 use crate::amnesia::formation::IncarnationAndInitialMembers;
 use crate::disk::{Disk, DiskError, run_blocking_io};
-use crate::error::Fatal;
+use crate::error::FatalNodeError;
 use std::sync::Arc;
 
 /// Gives a disk that no host is using a new incarnation and erases its logs and snapshots; keeps its owner and the cluster's
 /// initial members. If interrupted, call it again before a host starts on the disk.
 ///
 /// # Errors
-/// [`Fatal::Storage`] if the disk fails.
-pub async fn reset_disk(disk: &Arc<dyn Disk>) -> Result<(), Fatal> {
+/// [`FatalNodeError::Storage`] if the disk fails.
+pub async fn reset_disk(disk: &Arc<dyn Disk>) -> Result<(), FatalNodeError> {
     IncarnationAndInitialMembers::load_or_create(disk).await?.with_new_incarnation().save(disk).await?;
     let of = disk.clone();
     Ok(run_blocking_io(disk, async move { erase_logs_and_snapshots(&*of) }).await??)
@@ -33,7 +33,7 @@ fn erase_logs_and_snapshots(disk: &dyn Disk) -> Result<(), DiskError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::{SimulatedDisk, SledDisk, SyncFrequency};
+    use crate::disk::{ExpectedSyncFrequency, SimulatedDisk, SledDisk};
 
     /// On either kind of disk, a reset removes logs, snapshots and the mark, assigns a new incarnation, and keeps the record
     /// of the cluster's initial members.
@@ -49,7 +49,7 @@ mod tests {
                 ..before
             };
             formed.save(&disk).await.unwrap();
-            disk.create("log-1", SyncFrequency::Often).unwrap().put(1, b"entry").unwrap();
+            disk.create("log-1", ExpectedSyncFrequency::Often).unwrap().put(1, b"entry").unwrap();
             [7, 8, 9].into_iter().for_each(|mark| disk.write_mark(mark).unwrap());
             reset_disk(&disk).await.unwrap();
             assert_eq!((disk.tables().unwrap().len(), disk.read_mark().unwrap()), (0, Some(0)));

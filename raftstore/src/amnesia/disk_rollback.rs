@@ -13,7 +13,7 @@ use crate::amnesia::cell::MetadataCellDescriptor;
 use crate::amnesia::position::DiskHistoryPosition;
 use crate::codec::{DecodeError, take_u64, take_u128};
 use crate::disk::Disk;
-use crate::error::Fatal;
+use crate::error::FatalNodeError;
 use bytes::{BufMut, Bytes, BytesMut};
 use proto::{Incarnation, NodeId};
 use std::fmt;
@@ -43,14 +43,21 @@ impl fmt::Display for DiskRollbackRecord {
 
 impl DiskRollbackRecord {
     /// Loads the rollback recorded for `incarnation`, if any.
-    pub(crate) async fn load(disk: &Arc<dyn Disk>, incarnation: Incarnation) -> Result<Option<Self>, Fatal> {
-        let remembered = CELL.load(disk, Self::decode).await?;
+    pub(crate) async fn load(
+        disk: &Arc<dyn Disk>,
+        incarnation: Incarnation,
+    ) -> Result<Option<Self>, FatalNodeError> {
+        let remembered = CELL.load_cell(disk, Self::decode).await?;
         Ok(remembered.filter(|(of, _)| *of == incarnation).map(|(_, forgotten)| forgotten))
     }
 
     /// Records the rollback for `incarnation`.
-    pub(crate) async fn save(&self, disk: &Arc<dyn Disk>, incarnation: Incarnation) -> Result<(), Fatal> {
-        CELL.save(disk, self.encode(incarnation)).await
+    pub(crate) async fn save(
+        &self,
+        disk: &Arc<dyn Disk>,
+        incarnation: Incarnation,
+    ) -> Result<(), FatalNodeError> {
+        CELL.save_cell(disk, self.encode(incarnation)).await
     }
 
     fn encode(&self, incarnation: Incarnation) -> Bytes {

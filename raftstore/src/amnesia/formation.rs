@@ -21,7 +21,7 @@
 use crate::amnesia::cell::MetadataCellDescriptor;
 use crate::codec::{DecodeError, expect_end, take_u8, take_u16, take_u64, take_u128};
 use crate::disk::Disk;
-use crate::error::Fatal;
+use crate::error::FatalNodeError;
 use crate::runtime::random;
 use bytes::{BufMut, Bytes, BytesMut};
 use proto::{Incarnation, NodeId};
@@ -42,8 +42,8 @@ pub(crate) struct IncarnationAndInitialMembers {
 
 impl IncarnationAndInitialMembers {
     /// Loads the record, or creates a new incarnation on a disk that has none.
-    pub(crate) async fn load_or_create(disk: &Arc<dyn Disk>) -> Result<Self, Fatal> {
-        if let Some(formation) = CELL.load(disk, Self::decode).await? {
+    pub(crate) async fn load_or_create(disk: &Arc<dyn Disk>) -> Result<Self, FatalNodeError> {
+        if let Some(formation) = CELL.load_cell(disk, Self::decode_cell).await? {
             return Ok(formation);
         }
         let formation = Self { incarnation: random_incarnation(), members: None };
@@ -52,8 +52,8 @@ impl IncarnationAndInitialMembers {
     }
 
     /// Persists the record.
-    pub(crate) async fn save(&self, disk: &Arc<dyn Disk>) -> Result<(), Fatal> {
-        CELL.save(disk, self.encode()).await
+    pub(crate) async fn save(&self, disk: &Arc<dyn Disk>) -> Result<(), FatalNodeError> {
+        CELL.save_cell(disk, self.encode()).await
     }
 
     /// The same record with a new incarnation.
@@ -65,7 +65,7 @@ impl IncarnationAndInitialMembers {
         CELL.add_version_and_checksum(&self.encode_reply())
     }
 
-    fn decode(cell: Bytes) -> Result<Self, DecodeError> {
+    fn decode_cell(cell: Bytes) -> Result<Self, DecodeError> {
         Self::decode_reply(CELL.verify_and_unwrap(cell)?)
     }
 
@@ -105,9 +105,9 @@ impl IncarnationAndInitialMembers {
 /// vote and holds no data, so it may still join another cluster.
 ///
 /// # Errors
-/// [`Fatal::Storage`] if the disk fails or its cell is damaged.
-pub async fn has_formed(disk: &Arc<dyn Disk>) -> Result<bool, Fatal> {
-    let formation = CELL.load(disk, IncarnationAndInitialMembers::decode).await?;
+/// [`FatalNodeError::Storage`] if the disk fails or its cell is damaged.
+pub async fn has_formed(disk: &Arc<dyn Disk>) -> Result<bool, FatalNodeError> {
+    let formation = CELL.load_cell(disk, IncarnationAndInitialMembers::decode_cell).await?;
     Ok(formation.is_some_and(|formation| formation.members.is_some()))
 }
 
@@ -141,7 +141,7 @@ mod tests {
         for formation in
             [formed(), IncarnationAndInitialMembers { incarnation: Incarnation(5), members: None }]
         {
-            assert_eq!(IncarnationAndInitialMembers::decode(formation.encode()), Ok(formation.clone()));
+            assert_eq!(IncarnationAndInitialMembers::decode_cell(formation.encode()), Ok(formation.clone()));
             assert_eq!(IncarnationAndInitialMembers::decode_reply(formation.encode_reply()), Ok(formation));
         }
         assert!(IncarnationAndInitialMembers::decode_reply(Bytes::from_static(b"short")).is_err());
@@ -164,7 +164,7 @@ mod tests {
             disk.write_cell(CELL.name, &cell).unwrap();
             let fatal = IncarnationAndInitialMembers::load_or_create(&disk).await.unwrap_err();
             assert!(
-                matches!(&fatal, Fatal::Storage(why) if why.contains("cell formation is damaged")),
+                matches!(&fatal, FatalNodeError::Storage(why) if why.contains("cell formation is damaged")),
                 "{cell:?}: {fatal}"
             );
         }

@@ -14,7 +14,7 @@
 use crate::amnesia::cell::MetadataCellDescriptor;
 use crate::codec::{DecodeError, expect_end, take_u8, take_u64, take_u128};
 use crate::disk::Disk;
-use crate::error::Fatal;
+use crate::error::FatalNodeError;
 use bytes::{BufMut, Bytes, BytesMut};
 use proto::Incarnation;
 use std::fmt;
@@ -62,22 +62,22 @@ impl DiskHistoryPosition {
 }
 
 /// The starts that a disk has counted; a disk of an earlier build has counted none.
-pub(crate) async fn load_start_count(disk: &Arc<dyn Disk>) -> Result<u64, Fatal> {
+pub(crate) async fn load_start_count(disk: &Arc<dyn Disk>) -> Result<u64, FatalNodeError> {
     let decode = |cell| {
         let mut rest = CELL.verify_and_unwrap(cell)?;
         let starts = take_u64(&mut rest, CELL.name)?;
         expect_end(&rest, CELL.name, starts)
     };
-    Ok(CELL.load(disk, decode).await?.unwrap_or_default())
+    Ok(CELL.load_cell(disk, decode).await?.unwrap_or_default())
 }
 
 /// Persists the start count.
-pub(crate) async fn save_start_count(disk: &Arc<dyn Disk>, starts: u64) -> Result<(), Fatal> {
-    CELL.save(disk, CELL.add_version_and_checksum(&starts.to_le_bytes())).await
+pub(crate) async fn save_start_count(disk: &Arc<dyn Disk>, starts: u64) -> Result<(), FatalNodeError> {
+    CELL.save_cell(disk, CELL.add_version_and_checksum(&starts.to_le_bytes())).await
 }
 
 /// Encodes a node's report of its own disk position.
-pub(crate) fn encode_report(incarnation: Incarnation, position: DiskHistoryPosition) -> Bytes {
+pub(crate) fn encode_position_report(incarnation: Incarnation, position: DiskHistoryPosition) -> Bytes {
     let mut bytes = BytesMut::with_capacity(1 + 16 + 16);
     bytes.put_u8(VERSION);
     bytes.put_u128_le(incarnation.0);
@@ -86,9 +86,11 @@ pub(crate) fn encode_report(incarnation: Incarnation, position: DiskHistoryPosit
 }
 
 /// Decodes a peer's report of its disk position.
-pub(crate) fn decode_report(mut question: Bytes) -> Result<(Incarnation, DiskHistoryPosition), DecodeError> {
+pub(crate) fn decode_disk_position_report(
+    mut question: Bytes,
+) -> Result<(Incarnation, DiskHistoryPosition), DecodeError> {
     let what = "position";
-    check_version(&mut question, what)?;
+    check_format_version(&mut question, what)?;
     let incarnation = Incarnation(take_u128(&mut question, what)?);
     let position = DiskHistoryPosition::decode_from(&mut question, what)?;
     expect_end(&question, what, (incarnation, position))
@@ -103,14 +105,14 @@ pub(crate) fn encode_reply(known: DiskHistoryPosition) -> Bytes {
 }
 
 /// Decodes such a reply.
-pub(crate) fn decode_reply(mut answer: Bytes) -> Result<DiskHistoryPosition, DecodeError> {
+pub(crate) fn decode_position_reply(mut answer: Bytes) -> Result<DiskHistoryPosition, DecodeError> {
     let what = "known position";
-    check_version(&mut answer, what)?;
+    check_format_version(&mut answer, what)?;
     let known = DiskHistoryPosition::decode_from(&mut answer, what)?;
     expect_end(&answer, what, known)
 }
 
-fn check_version(from: &mut Bytes, what: &'static str) -> Result<(), DecodeError> {
+fn check_format_version(from: &mut Bytes, what: &'static str) -> Result<(), DecodeError> {
     match take_u8(from, what)? {
         VERSION => Ok(()),
         _ => Err(DecodeError { what, why: "unknown version" }),
@@ -140,23 +142,23 @@ mod tests {
     async fn golden_bytes() {
         let position = [2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0];
         let own = [7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 5];
-        let question = encode_report(Incarnation(5 << 120 | 7), HERE);
+        let question = encode_position_report(Incarnation(5 << 120 | 7), HERE);
         assert_eq!(question[..], [&[1][..], &own, &position].concat());
-        assert_eq!(decode_report(question.clone()), Ok((Incarnation(5 << 120 | 7), HERE)));
+        assert_eq!(decode_disk_position_report(question.clone()), Ok((Incarnation(5 << 120 | 7), HERE)));
         let reply = encode_reply(HERE);
         assert_eq!(reply[..], [&[1][..], &position].concat());
-        assert_eq!(decode_reply(reply.clone()), Ok(HERE));
+        assert_eq!(decode_position_reply(reply.clone()), Ok(HERE));
         for length in 0..question.len() {
-            assert!(decode_report(question.slice(..length)).is_err());
+            assert!(decode_disk_position_report(question.slice(..length)).is_err());
         }
         for length in 0..reply.len() {
-            assert!(decode_reply(reply.slice(..length)).is_err());
+            assert!(decode_position_reply(reply.slice(..length)).is_err());
         }
         for whole in [question, reply] {
             let (later, stray) = ([&[2], &whole[1..]].concat(), [&whole[..], &[0]].concat());
             for bad in [later, stray] {
-                assert!(decode_report(bad.clone().into()).is_err());
-                assert!(decode_reply(bad.into()).is_err());
+                assert!(decode_disk_position_report(bad.clone().into()).is_err());
+                assert!(decode_position_reply(bad.into()).is_err());
             }
         }
 

@@ -12,7 +12,7 @@
 use crate::amnesia::cell::MetadataCellDescriptor;
 use crate::codec::{DecodeError, expect_end, take_u8, take_u32, take_u64};
 use crate::disk::Disk;
-use crate::error::Fatal;
+use crate::error::FatalNodeError;
 use bytes::{BufMut, Bytes, BytesMut};
 use proto::GroupId;
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ const CELL: MetadataCellDescriptor = MetadataCellDescriptor { name: "lives", ver
 
 /// The generation of a group that this disk has dropped before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ReplicaGeneration {
+pub(crate) struct DroppedGroupGeneration {
     /// The number of replicas that were dropped.
     pub(crate) number: u64,
     /// Whether nothing of them is left.
@@ -31,17 +31,17 @@ pub(crate) struct ReplicaGeneration {
 
 /// See the module. Groups that were never dropped are not in it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ReplicaGenerationTable(BTreeMap<GroupId, ReplicaGeneration>);
+pub(crate) struct ReplicaGenerationTable(BTreeMap<GroupId, DroppedGroupGeneration>);
 
 impl ReplicaGenerationTable {
     /// Loads the generations; a disk without the cell has dropped nothing.
-    pub(crate) async fn load(disk: &Arc<dyn Disk>) -> Result<Self, Fatal> {
-        Ok(CELL.load(disk, Self::decode).await?.unwrap_or_default())
+    pub(crate) async fn load(disk: &Arc<dyn Disk>) -> Result<Self, FatalNodeError> {
+        Ok(CELL.load_cell(disk, Self::decode).await?.unwrap_or_default())
     }
 
     /// The generation that a replica of the group is of, or would have if it were opened now.
-    pub(crate) fn generation(&self, group: GroupId) -> ReplicaGeneration {
-        self.0.get(&group).copied().unwrap_or(ReplicaGeneration { number: 0, forgotten: true })
+    pub(crate) fn generation(&self, group: GroupId) -> DroppedGroupGeneration {
+        self.0.get(&group).copied().unwrap_or(DroppedGroupGeneration { number: 0, forgotten: true })
     }
 
     /// Sets and persists a group's generation. A cancelled caller cannot know what the disk holds, so memory is ahead of the
@@ -50,13 +50,13 @@ impl ReplicaGenerationTable {
         &mut self,
         disk: &Arc<dyn Disk>,
         group: GroupId,
-        generation: ReplicaGeneration,
-    ) -> Result<(), Fatal> {
+        generation: DroppedGroupGeneration,
+    ) -> Result<(), FatalNodeError> {
         self.0.insert(group, generation);
-        CELL.save(disk, self.encode()).await
+        CELL.save_cell(disk, self.encode_generations()).await
     }
 
-    fn encode(&self) -> Bytes {
+    fn encode_generations(&self) -> Bytes {
         let mut rest = BytesMut::new();
         rest.put_u32_le(u32::try_from(self.0.len()).expect("a disk has seen fewer than 4 Gi groups"));
         for (group, generation) in &self.0 {
@@ -80,7 +80,7 @@ impl ReplicaGenerationTable {
                 1 => true,
                 _ => return refuse("neither forgotten nor not"),
             };
-            generations.insert(group, ReplicaGeneration { number, forgotten });
+            generations.insert(group, DroppedGroupGeneration { number, forgotten });
         }
         expect_end(&rest, what, Self(generations))
     }
@@ -96,9 +96,9 @@ mod tests {
     async fn golden_cell() {
         let generations = ReplicaGenerationTable(BTreeMap::from([(
             GroupId(3),
-            ReplicaGeneration { number: 2, forgotten: true },
+            DroppedGroupGeneration { number: 2, forgotten: true },
         )]));
-        let cell = generations.encode();
+        let cell = generations.encode_generations();
         assert_eq!(cell[0], 1);
         assert_eq!(cell[5..], [1, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1]);
         assert_eq!(ReplicaGenerationTable::decode(cell.clone()), Ok(generations));
@@ -117,8 +117,8 @@ mod tests {
     async fn generations_outlast_the_process() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
         let mut generations = ReplicaGenerationTable::load(&disk).await.unwrap();
-        assert_eq!(generations.generation(GroupId(1)), ReplicaGeneration { number: 0, forgotten: true });
-        let ended = ReplicaGeneration { number: 1, forgotten: false };
+        assert_eq!(generations.generation(GroupId(1)), DroppedGroupGeneration { number: 0, forgotten: true });
+        let ended = DroppedGroupGeneration { number: 1, forgotten: false };
         generations.set_and_persist(&disk, GroupId(1), ended).await.unwrap();
         let again = ReplicaGenerationTable::load(&disk).await.unwrap();
         assert_eq!((again.generation(GroupId(1)), again.generation(GroupId(2)).number), (ended, 0));

@@ -25,17 +25,17 @@
 
 use crate::amnesia::disk_rollback::DiskRollbackRecord;
 use crate::amnesia::position::{
-    DiskHistoryPosition, decode_reply, decode_report, encode_reply, encode_report, load_start_count,
-    save_start_count,
+    DiskHistoryPosition, decode_disk_position_report, decode_position_reply, encode_position_report,
+    encode_reply, load_start_count, save_start_count,
 };
 use crate::amnesia::witness::PeerDiskWitness;
 use crate::disk::Disk;
-use crate::error::Fatal;
+use crate::error::FatalNodeError;
 use crate::failure::FatalErrorSignal;
 use crate::replicas::ReplicaRegistry;
 use crate::services;
 use crate::storage::NodeStorage;
-use crate::transport::{CallError, CallRejection, Transport};
+use crate::transport::{CallError, CallRejection, PeerTransport};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -136,7 +136,7 @@ pub(crate) struct DiskRollbackDetector {
     storage: NodeStorage,
     /// The disk's position when this process started: nothing higher was reported before.
     initial_position: DiskHistoryPosition,
-    transport: Arc<Transport>,
+    transport: Arc<PeerTransport>,
     state: watch::Sender<RollbackCheckState>,
     /// Held while the start is counted.
     counting: tokio::sync::Mutex<()>,
@@ -144,14 +144,14 @@ pub(crate) struct DiskRollbackDetector {
 }
 
 impl DiskRollbackDetector {
-    pub(crate) async fn load(
+    pub(crate) async fn load_detector(
         node: NodeId,
         incarnation: Incarnation,
         disk: &Arc<dyn Disk>,
         storage: &NodeStorage,
-        transport: &Arc<Transport>,
+        transport: &Arc<PeerTransport>,
         failure: &FatalErrorSignal,
-    ) -> Result<Arc<Self>, Fatal> {
+    ) -> Result<Arc<Self>, FatalNodeError> {
         let forgotten = DiskRollbackRecord::load(disk, incarnation).await?;
         if let Some(forgotten) = &forgotten {
             tracing::error!(%node, "replicas keep silent: {forgotten}");
@@ -188,12 +188,12 @@ impl DiskRollbackDetector {
     }
 
     /// Waits until a replica with no state on this disk may become active: the disk may be a copy that predates the replica.
-    pub(crate) async fn wait_confirmed(&self) {
+    pub(crate) async fn wait_rollback_ruled_out(&self) {
         let is_alone = self.transport.known_nodes().is_empty();
         self.wait_until_may_send(is_alone, |state| self.has_enough_confirmations(state)).await;
     }
 
-    /// Whether [`wait_confirmed`](Self::wait_confirmed) would return at once.
+    /// Whether [`wait_rollback_ruled_out`](Self::wait_rollback_ruled_out) would return at once.
     pub(crate) fn is_confirmed(&self) -> bool {
         let state = self.state.borrow();
         state.is_counted && state.rollback.is_none() && self.has_enough_confirmations(&state)
@@ -286,12 +286,12 @@ impl DiskRollbackDetector {
             let saving = tokio::spawn(async move {
                 save_start_count(&disk, starts).await?;
                 state.send_modify(|state| (state.starts, state.is_counted) = (starts, true));
-                Ok::<_, Fatal>(())
+                Ok::<_, FatalNodeError>(())
             });
-            let saved = saving.await.unwrap_or_else(|error| Err(Fatal::Storage(error.to_string())));
+            let saved = saving.await.unwrap_or_else(|error| Err(FatalNodeError::Storage(error.to_string())));
             let Err(fatal) = saved else { return };
-            if !matches!(fatal, Fatal::Full(_)) {
-                self.failure.report(fatal);
+            if !matches!(fatal, FatalNodeError::Full(_)) {
+                self.failure.report_fatal(fatal);
                 pending::<()>().await;
             }
             // The reserved space is being freed.
@@ -306,7 +306,7 @@ impl DiskRollbackDetector {
             return;
         }
         let mut straggler_timer = pin!(sleep(STRAGGLER_TIMEOUT));
-        let mut reached = self.transport.subscribe_connections();
+        let mut reached = self.transport.subscribe_new_connections();
         let mut turns: BTreeMap<NodeId, OutgoingPositionReportState> = BTreeMap::new();
         let mut asking = FuturesUnordered::new();
         let mut starts = None;
@@ -324,11 +324,11 @@ impl DiskRollbackDetector {
                 starts: starts.unwrap_or_default(),
                 record: self.storage.durable_sequence(),
             };
-            let listeners = self.report_targets(&replicas);
+            let listeners = self.nodes_relying_on_disk(&replicas);
             let is_searching = !listeners.is_empty() && (is_patient || !takes_part);
             for (node, address) in listeners {
                 let turn = turns.entry(node).or_default();
-                if turn.is_due(position, now) {
+                if turn.is_report_due(position, now) {
                     turn.on_request_sent(position, self.initial_position);
                     asking.push(self.clone().report_position(node, address, position));
                 }
@@ -365,7 +365,7 @@ impl DiskRollbackDetector {
 
     /// The nodes that rely on this disk, with their addresses if known. Initially all other nodes, because the disk may have
     /// lost track of which ones do.
-    fn report_targets(&self, replicas: &ReplicaRegistry) -> BTreeMap<NodeId, String> {
+    fn nodes_relying_on_disk(&self, replicas: &ReplicaRegistry) -> BTreeMap<NodeId, String> {
         let mut listeners = BTreeMap::new();
         let is_settled = {
             let state = self.state.borrow();
@@ -391,11 +391,13 @@ impl DiskRollbackDetector {
         address: String,
         position: DiskHistoryPosition,
     ) -> (NodeId, DiskHistoryPosition, Option<DiskHistoryPosition>) {
-        let question = encode_report(self.incarnation, position);
-        let answer =
-            self.transport.call_peer(node, &address, services::POSITION, question, REPLY_TIMEOUT).await;
+        let question = encode_position_report(self.incarnation, position);
+        let answer = self
+            .transport
+            .call_peer_service(node, &address, services::POSITION, question, REPLY_TIMEOUT)
+            .await;
         let known = match answer {
-            Ok(answer) => decode_reply(answer)
+            Ok(answer) => decode_position_reply(answer)
                 .inspect_err(|error| tracing::warn!(%node, %error, "peer sent a malformed disk position"))
                 .ok(),
             // The peer's build does not track disk positions.
@@ -443,7 +445,7 @@ impl DiskRollbackDetector {
         if let Err(fatal) = forgotten.save(&self.disk, self.incarnation).await {
             tracing::warn!(node = %self.node, %fatal, "the next start has to find out again that the disk is behind");
         }
-        self.failure.report(Fatal::Outdated { node: self.node, why: forgotten.to_string() });
+        self.failure.report_fatal(FatalNodeError::Outdated { node: self.node, why: forgotten.to_string() });
     }
 }
 
@@ -490,7 +492,7 @@ impl OutgoingPositionReportState {
         };
     }
 
-    fn is_due(&self, position: DiskHistoryPosition, now: Instant) -> bool {
+    fn is_report_due(&self, position: DiskHistoryPosition, now: Instant) -> bool {
         !self.is_in_flight && self.reported != Some(position) && self.next.is_none_or(|next| next <= now)
     }
 }
@@ -501,9 +503,9 @@ pub(crate) async fn handle_position_report(
     from: NodeId,
     question: Bytes,
 ) -> Result<Bytes, CallRejection> {
-    let (incarnation, position) =
-        decode_report(question).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
-    let known = witness.record_position(from, incarnation, position).await;
+    let (incarnation, position) = decode_disk_position_report(question)
+        .map_err(|error| CallRejection::Unsupported(error.to_string()))?;
+    let known = witness.record_disk_position(from, incarnation, position).await;
     let known = known.map_err(|error| CallRejection::Unavailable(error.to_string()))?;
     Ok(encode_reply(known))
 }
@@ -563,17 +565,18 @@ mod tests {
     async fn each_has_its_turn() {
         let (now, here) = (Instant::now(), DiskHistoryPosition { starts: 1, record: 1 });
         let later = DiskHistoryPosition { record: 2, ..here };
-        assert!(OutgoingPositionReportState::default().is_due(here, now));
+        assert!(OutgoingPositionReportState::default().is_report_due(here, now));
         let turn = OutgoingPositionReportState {
             reported: Some(here),
             next: Some(now + REPORT_INTERVAL),
             ..OutgoingPositionReportState::default()
         };
-        assert!(!turn.is_due(here, now + REPORT_INTERVAL));
-        assert!(!turn.is_due(later, now));
-        assert!(turn.is_due(later, now + REPORT_INTERVAL));
+        assert!(!turn.is_report_due(here, now + REPORT_INTERVAL));
+        assert!(!turn.is_report_due(later, now));
+        assert!(turn.is_report_due(later, now + REPORT_INTERVAL));
         assert!(
-            !OutgoingPositionReportState { is_in_flight: true, ..turn }.is_due(later, now + REPORT_INTERVAL)
+            !OutgoingPositionReportState { is_in_flight: true, ..turn }
+                .is_report_due(later, now + REPORT_INTERVAL)
         );
     }
 
@@ -585,11 +588,11 @@ mod tests {
         let mut turn =
             OutgoingPositionReportState { is_in_flight: true, ..OutgoingPositionReportState::default() };
         turn.on_request_finished(before, true, true, now);
-        assert!(turn.is_due(counted, now) && turn.reported == Some(before));
+        assert!(turn.is_report_due(counted, now) && turn.reported == Some(before));
         turn.on_request_finished(counted, true, false, now);
-        assert!(!turn.is_due(counted, now + REPORT_INTERVAL) && turn.reported == Some(counted));
+        assert!(!turn.is_report_due(counted, now + REPORT_INTERVAL) && turn.reported == Some(counted));
         turn.on_request_finished(counted, false, false, now);
-        assert!(!turn.is_due(before, now) && turn.is_due(before, now + RETRY_INTERVAL));
+        assert!(!turn.is_report_due(before, now) && turn.is_report_due(before, now + RETRY_INTERVAL));
     }
 
     /// The first reply detects a copy even if it has written more than it lost; positions that this process reported never

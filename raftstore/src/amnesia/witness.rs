@@ -14,7 +14,7 @@ use crate::amnesia::cell::MetadataCellDescriptor;
 use crate::amnesia::position::DiskHistoryPosition;
 use crate::codec::{DecodeError, expect_end, take_u32, take_u64, take_u128};
 use crate::disk::Disk;
-use crate::error::Fatal;
+use crate::error::FatalNodeError;
 use crate::locks::lock_mutex;
 use bytes::{BufMut, Bytes, BytesMut};
 use proto::{Incarnation, NodeId};
@@ -35,7 +35,7 @@ const NODES_MAX: usize = 4_096;
 
 /// Counts of received updates: of starts and unknown disks; and of all updates, records included.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct PositionUpdateCounts {
+struct ReceivedPositionUpdateCounts {
     starts: u64,
     all: u64,
 }
@@ -43,9 +43,9 @@ struct PositionUpdateCounts {
 #[derive(Debug, Default)]
 struct PeerDiskWitnessState {
     disks: BTreeMap<NodeId, Vec<(Incarnation, DiskHistoryPosition)>>,
-    received: PositionUpdateCounts,
+    received: ReceivedPositionUpdateCounts,
     /// The counts that are persisted.
-    saved: PositionUpdateCounts,
+    saved: ReceivedPositionUpdateCounts,
 }
 
 /// See the [module](self).
@@ -60,20 +60,20 @@ pub(crate) struct PeerDiskWitness {
 
 impl PeerDiskWitness {
     /// Reads what this disk remembers.
-    pub(crate) async fn load(disk: &Arc<dyn Disk>) -> Result<Self, Fatal> {
-        let disks = CELL.load(disk, decode).await?.unwrap_or_default();
+    pub(crate) async fn load(disk: &Arc<dyn Disk>) -> Result<Self, FatalNodeError> {
+        let disks = CELL.load_cell(disk, decode_peer_positions).await?.unwrap_or_default();
         let known = PeerDiskWitnessState { disks, ..PeerDiskWitnessState::default() };
         Ok(Self { disk: disk.clone(), known: Mutex::new(known), writing: tokio::sync::Mutex::default() })
     }
 
     /// Records the disk position that `node` reports; returns the previously known one. A higher start count is durable on
     /// return.
-    pub(crate) async fn record_position(
+    pub(crate) async fn record_disk_position(
         &self,
         node: NodeId,
         incarnation: Incarnation,
         position: DiskHistoryPosition,
-    ) -> Result<DiskHistoryPosition, Fatal> {
+    ) -> Result<DiskHistoryPosition, FatalNodeError> {
         let before = lock_mutex(&self.known).record_position(node, incarnation, position);
         // Also covers updates of earlier callers that were cancelled.
         self.save_unless_persisted(|received, saved| received.starts == saved.starts).await?;
@@ -81,7 +81,7 @@ impl PeerDiskWitness {
     }
 
     /// Persists the updates received since the last save.
-    pub(crate) async fn save(&self) -> Result<(), Fatal> {
+    pub(crate) async fn save_peer_positions(&self) -> Result<(), FatalNodeError> {
         self.save_unless_persisted(|received, saved| received == saved).await
     }
 
@@ -89,7 +89,7 @@ impl PeerDiskWitness {
     pub(crate) async fn save_periodically(self: Arc<Self>) {
         loop {
             tokio::time::sleep(SAVE_INTERVAL).await;
-            if let Err(fatal) = self.save().await {
+            if let Err(fatal) = self.save_peer_positions().await {
                 tracing::warn!(%fatal, "could not save the disk positions of peers");
             }
         }
@@ -98,8 +98,8 @@ impl PeerDiskWitness {
     /// Writes the cell, unless enough of the updates are persisted by then.
     async fn save_unless_persisted(
         &self,
-        is_enough: impl Fn(PositionUpdateCounts, PositionUpdateCounts) -> bool,
-    ) -> Result<(), Fatal> {
+        is_enough: impl Fn(ReceivedPositionUpdateCounts, ReceivedPositionUpdateCounts) -> bool,
+    ) -> Result<(), FatalNodeError> {
         let is_saved = |known: &PeerDiskWitnessState| is_enough(known.received, known.saved);
         if is_saved(&lock_mutex(&self.known)) {
             return Ok(());
@@ -110,9 +110,9 @@ impl PeerDiskWitness {
             if is_saved(&known) {
                 return Ok(());
             }
-            (encode(&known.disks), known.received)
+            (encode_witnessed_positions(&known.disks), known.received)
         };
-        CELL.save(&self.disk, cell).await?;
+        CELL.save_cell(&self.disk, cell).await?;
         lock_mutex(&self.known).saved = received;
         Ok(())
     }
@@ -147,7 +147,7 @@ impl PeerDiskWitnessState {
     }
 }
 
-fn encode(disks: &BTreeMap<NodeId, Vec<(Incarnation, DiskHistoryPosition)>>) -> Bytes {
+fn encode_witnessed_positions(disks: &BTreeMap<NodeId, Vec<(Incarnation, DiskHistoryPosition)>>) -> Bytes {
     let mut rest = BytesMut::new();
     let count = disks.values().map(Vec::len).sum::<usize>();
     rest.put_u32_le(u32::try_from(count).expect("their number is bounded"));
@@ -161,7 +161,9 @@ fn encode(disks: &BTreeMap<NodeId, Vec<(Incarnation, DiskHistoryPosition)>>) -> 
     CELL.add_version_and_checksum(&rest)
 }
 
-fn decode(cell: Bytes) -> Result<BTreeMap<NodeId, Vec<(Incarnation, DiskHistoryPosition)>>, DecodeError> {
+fn decode_peer_positions(
+    cell: Bytes,
+) -> Result<BTreeMap<NodeId, Vec<(Incarnation, DiskHistoryPosition)>>, DecodeError> {
     let what = CELL.name;
     let mut rest = CELL.verify_and_unwrap(cell)?;
     let mut disks: BTreeMap<NodeId, Vec<(Incarnation, DiskHistoryPosition)>> = BTreeMap::new();
@@ -191,19 +193,19 @@ mod tests {
     #[test]
     fn golden_cell() {
         let disks = BTreeMap::from([(NODE, vec![(Incarnation(7), at(2, 258)), (Incarnation(1), at(1, 1))])]);
-        let cell = encode(&disks);
+        let cell = encode_witnessed_positions(&disks);
         let first = [3, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
         assert_eq!((cell[0], &cell[5..9]), (1, &[2, 0, 0, 0][..]));
         assert_eq!(cell[9..33], first);
         assert_eq!(cell[33..49], [2, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(decode(cell.clone()), Ok(disks));
+        assert_eq!(decode_peer_positions(cell.clone()), Ok(disks));
         for bit in 0..cell.len() * 8 {
             let mut flipped = cell.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(decode(flipped.into()).is_err());
+            assert!(decode_peer_positions(flipped.into()).is_err());
         }
         for length in 0..cell.len() {
-            assert!(decode(cell.slice(..length)).is_err());
+            assert!(decode_peer_positions(cell.slice(..length)).is_err());
         }
     }
 
@@ -214,16 +216,16 @@ mod tests {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
         let witness = PeerDiskWitness::load(&disk).await.unwrap();
         let (present, other) = (Incarnation(7), Incarnation(8));
-        assert_eq!(witness.record_position(NODE, present, at(1, 5)).await.unwrap(), at(0, 0));
-        assert_eq!(witness.record_position(NODE, present, at(1, 9)).await.unwrap(), at(1, 5));
+        assert_eq!(witness.record_disk_position(NODE, present, at(1, 5)).await.unwrap(), at(0, 0));
+        assert_eq!(witness.record_disk_position(NODE, present, at(1, 9)).await.unwrap(), at(1, 5));
         let again = PeerDiskWitness::load(&disk).await.unwrap();
-        assert_eq!(again.record_position(NODE, present, at(0, 0)).await.unwrap(), at(1, 5));
-        witness.save().await.unwrap();
+        assert_eq!(again.record_disk_position(NODE, present, at(0, 0)).await.unwrap(), at(1, 5));
+        witness.save_peer_positions().await.unwrap();
         let again = PeerDiskWitness::load(&disk).await.unwrap();
-        assert_eq!(again.record_position(NODE, other, at(1, 1)).await.unwrap(), at(0, 0));
-        assert_eq!(again.record_position(NODE, present, at(0, 3)).await.unwrap(), at(1, 9));
-        assert_eq!(again.record_position(NODE, present, at(2, 3)).await.unwrap(), at(1, 9));
-        assert_eq!(again.record_position(NODE, present, at(2, 9)).await.unwrap(), at(2, 9));
+        assert_eq!(again.record_disk_position(NODE, other, at(1, 1)).await.unwrap(), at(0, 0));
+        assert_eq!(again.record_disk_position(NODE, present, at(0, 3)).await.unwrap(), at(1, 9));
+        assert_eq!(again.record_disk_position(NODE, present, at(2, 3)).await.unwrap(), at(1, 9));
+        assert_eq!(again.record_disk_position(NODE, present, at(2, 9)).await.unwrap(), at(2, 9));
     }
 
     /// Recorded positions are bounded, and the disk is written only after a change.
@@ -232,11 +234,11 @@ mod tests {
         let disk = SimulatedDisk::new();
         let witness = PeerDiskWitness::load(&(Arc::new(disk.clone()) as Arc<dyn Disk>)).await.unwrap();
         for number in 0..10 {
-            witness.record_position(NODE, Incarnation(number), at(1, 1)).await.unwrap();
+            witness.record_disk_position(NODE, Incarnation(number), at(1, 1)).await.unwrap();
         }
         let written = disk.counters().operations;
-        witness.record_position(NODE, Incarnation(9), at(1, 1)).await.unwrap();
-        witness.save().await.unwrap();
+        witness.record_disk_position(NODE, Incarnation(9), at(1, 1)).await.unwrap();
+        witness.save_peer_positions().await.unwrap();
         assert_eq!(disk.counters().operations, written);
         assert_eq!(lock_mutex(&witness.known).disks[&NODE].len(), DISKS_MAX);
     }
@@ -247,8 +249,8 @@ mod tests {
         let disk = SimulatedDisk::new();
         let witness = PeerDiskWitness::load(&(Arc::new(disk.clone()) as Arc<dyn Disk>)).await.unwrap();
         let first = witness.writing.lock().await;
-        let nodes =
-            (1..=6).map(|node| witness.record_position(NodeId(node), Incarnation(node.into()), at(1, 1)));
+        let nodes = (1..=6)
+            .map(|node| witness.record_disk_position(NodeId(node), Incarnation(node.into()), at(1, 1)));
         let reports = futures_util::future::join_all(nodes);
         let release = async {
             tokio::task::yield_now().await;

@@ -14,14 +14,14 @@ use tokio::sync::Notify;
 
 /// A resource that a node can run short of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum ResourceShortage {
+pub enum ScarceResourceKind {
     /// Free space on the data directory's disk.
     Disk,
     /// Memory that it may use.
     Memory,
 }
 
-impl ResourceShortage {
+impl ScarceResourceKind {
     /// All there are.
     pub const ALL: [Self; 2] = [Self::Disk, Self::Memory];
 
@@ -34,7 +34,7 @@ impl ResourceShortage {
     }
 }
 
-impl fmt::Display for ResourceShortage {
+impl fmt::Display for ScarceResourceKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
@@ -43,7 +43,7 @@ impl fmt::Display for ResourceShortage {
 /// The reasons for which a node rejects new data, normally none. Proposers of new data check it first.
 #[derive(Debug, Default)]
 pub struct WriteAdmissionGate {
-    reasons: Mutex<BTreeMap<ResourceShortage, Arc<str>>>,
+    reasons: Mutex<BTreeMap<ScarceResourceKind, Arc<str>>>,
     /// Whether there are any.
     refuses: AtomicBool,
     /// Wakes the one task that notifies peers.
@@ -53,7 +53,7 @@ pub struct WriteAdmissionGate {
 impl WriteAdmissionGate {
     /// Rejects new data from now on because of a shortage. `why` is a readable reason: how much is available and how much is
     /// needed. Repeated calls replace the reason; only the first is logged.
-    pub fn refuse(&self, shortage: ResourceShortage, why: impl Into<Arc<str>>) {
+    pub fn refuse(&self, shortage: ScarceResourceKind, why: impl Into<Arc<str>>) {
         let why = why.into();
         let mut reasons = lock_mutex(&self.reasons);
         if reasons.insert(shortage, Arc::clone(&why)).is_none() {
@@ -74,7 +74,7 @@ impl WriteAdmissionGate {
     }
 
     /// Ends a shortage. New data is accepted again once no shortage remains.
-    pub fn resume(&self, shortage: ResourceShortage) {
+    pub fn resume(&self, shortage: ScarceResourceKind) {
         let mut reasons = lock_mutex(&self.reasons);
         if reasons.remove(&shortage).is_some() {
             tracing::info!(%shortage, "node has enough of it again to take new data");
@@ -91,7 +91,7 @@ impl WriteAdmissionGate {
     }
 
     /// All reasons why no new data is taken.
-    pub fn reasons(&self) -> BTreeMap<ResourceShortage, Arc<str>> {
+    pub fn reasons(&self) -> BTreeMap<ScarceResourceKind, Arc<str>> {
         lock_mutex(&self.reasons).clone()
     }
 }
@@ -105,15 +105,15 @@ mod tests {
     fn every_shortage_counts() {
         let intake = WriteAdmissionGate::default();
         assert_eq!(intake.refusal(), None);
-        intake.refuse(ResourceShortage::Memory, "1 MiB left");
-        intake.refuse(ResourceShortage::Disk, "2 MiB left");
-        intake.refuse(ResourceShortage::Disk, "3 MiB left");
+        intake.refuse(ScarceResourceKind::Memory, "1 MiB left");
+        intake.refuse(ScarceResourceKind::Disk, "2 MiB left");
+        intake.refuse(ScarceResourceKind::Disk, "3 MiB left");
         assert_eq!(intake.refusal().as_deref(), Some("3 MiB left"));
-        intake.resume(ResourceShortage::Disk);
+        intake.resume(ScarceResourceKind::Disk);
         assert_eq!(intake.refusal().as_deref(), Some("1 MiB left"));
-        assert_eq!(intake.reasons().into_keys().collect::<Vec<_>>(), [ResourceShortage::Memory]);
-        intake.resume(ResourceShortage::Memory);
-        intake.resume(ResourceShortage::Memory);
+        assert_eq!(intake.reasons().into_keys().collect::<Vec<_>>(), [ScarceResourceKind::Memory]);
+        intake.resume(ScarceResourceKind::Memory);
+        intake.resume(ScarceResourceKind::Memory);
         assert_eq!(intake.refusal(), None);
     }
 }

@@ -53,22 +53,22 @@ impl LogGrowthAllowance {
     /// Starts a copy with `remaining` bytes to copy and a log of `log_bytes`.
     pub(crate) fn new(bytes_max: u64, remaining: u64, log_bytes: u64) -> Self {
         let mut allowance = Self { bytes_max, record_copied: 0, log_bytes_max: log_bytes };
-        allowance.log_bytes_max += allowance.free_bytes(remaining, log_bytes) / AHEAD_SHARE;
+        allowance.log_bytes_max += allowance.grantable_growth_bytes(remaining, log_bytes) / AHEAD_SHARE;
         allowance
     }
 
     /// The additional log growth that can still be granted until the copy is done, beyond the current allowance.
-    fn free_bytes(&self, remaining: u64, log_bytes: u64) -> u64 {
+    fn grantable_growth_bytes(&self, remaining: u64, log_bytes: u64) -> u64 {
         let taken = self.record_copied.saturating_add(remaining).saturating_add(log_bytes);
         let promised = self.log_bytes_max.saturating_sub(log_bytes);
         (self.bytes_max.saturating_sub(taken) / 2).saturating_sub(promised)
     }
 
     /// Records that `bytes` more were copied and `remaining` are left.
-    pub(crate) fn record_copied(&mut self, bytes: u64, remaining: u64, log_bytes: u64) {
+    pub(crate) fn record_copied_bytes(&mut self, bytes: u64, remaining: u64, log_bytes: u64) {
         let before = remaining.saturating_add(bytes);
         self.record_copied += bytes;
-        let free = self.free_bytes(remaining, log_bytes);
+        let free = self.grantable_growth_bytes(remaining, log_bytes);
         // In the worst case each byte admitted now adds one byte to copy and reduces the free space twice. The ratio then
         // stays constant until the end, when both reach zero.
         let (bytes, shares) = (u128::from(bytes), u128::from(free) + u128::from(before));
@@ -109,7 +109,7 @@ impl LogFlowControl {
 
     /// Waits until the log may grow. What is let in at once may exceed the bound, so let it be an entry or two.
     pub(crate) async fn wait_for_log_capacity(&self) {
-        if !self.is_full() {
+        if !self.should_block_writers() {
             return;
         }
         let started = Instant::now();
@@ -123,7 +123,7 @@ impl LogFlowControl {
     }
 
     /// Whether writers have to wait.
-    pub(crate) fn is_full(&self) -> bool {
+    pub(crate) fn should_block_writers(&self) -> bool {
         let log_bytes_max = *self.log_bytes_max.borrow();
         log_bytes_max < u64::MAX && (self.log_bytes)() >= log_bytes_max
     }
@@ -138,7 +138,11 @@ impl LogFlowControl {
     }
 
     /// Starts a copy of `data_bytes` beside a snapshot of `last_bytes`. The limits apply until the result is dropped.
-    pub(crate) fn begin_snapshot(&self, last_bytes: u64, data_bytes: u64) -> LogGrowthLimitGuard<'_> {
+    pub(crate) fn limit_log_during_snapshot(
+        &self,
+        last_bytes: u64,
+        data_bytes: u64,
+    ) -> LogGrowthLimitGuard<'_> {
         let bytes_max = disk_bytes_max(&self.config, data_bytes).saturating_sub(last_bytes);
         let allowance = LogGrowthAllowance::new(bytes_max, data_bytes, (self.log_bytes)());
         LogGrowthLimitGuard { control: self, last_bytes, allowance }
@@ -169,7 +173,7 @@ impl LogGrowthLimitGuard<'_> {
     /// Records that `bytes` more were copied and about `remaining` are left.
     pub(crate) fn record_copied(&mut self, bytes: u64, remaining: u64) {
         let log_bytes = (self.control.log_bytes)();
-        self.allowance.record_copied(bytes, remaining, log_bytes);
+        self.allowance.record_copied_bytes(bytes, remaining, log_bytes);
         if remaining == 0 {
             self.allowance.finish_copy(log_bytes);
         }
@@ -206,7 +210,7 @@ mod tests {
         while remaining > 0 {
             let bytes = remaining.min(KIB);
             copied += bytes;
-            allowance.record_copied(bytes, remaining - bytes, log + grown);
+            allowance.record_copied_bytes(bytes, remaining - bytes, log + grown);
             let more = allowance.log_bytes_max() - log - grown;
             grown += more;
             remaining = if bytes < KIB { 0 } else { remaining - bytes + more };
@@ -230,7 +234,7 @@ mod tests {
     fn what_is_not_used_is_kept() {
         let mut allowance = LogGrowthAllowance::new(1_800 * KIB, 1_000 * KIB, 300 * KIB);
         for left in (0..1_000).rev() {
-            allowance.record_copied(KIB, left * KIB, 300 * KIB);
+            allowance.record_copied_bytes(KIB, left * KIB, 300 * KIB);
         }
         let allowed = allowance.log_bytes_max() - 300 * KIB;
         assert!((240 * KIB..=250 * KIB).contains(&allowed), "{} KiB", allowed / KIB);
@@ -242,7 +246,7 @@ mod tests {
     #[test]
     fn writers_are_never_stopped() {
         let mut allowance = LogGrowthAllowance::new(0, 1_000 * KIB, 300 * KIB);
-        allowance.record_copied(800 * KIB, 200 * KIB, 300 * KIB);
+        allowance.record_copied_bytes(800 * KIB, 200 * KIB, 300 * KIB);
         assert_eq!(allowance.log_bytes_max(), 400 * KIB);
     }
 
@@ -255,17 +259,17 @@ mod tests {
         log.store(u64::MAX - 1, Ordering::Relaxed);
         control.wait_for_log_capacity().await;
         log.store(400 * KIB, Ordering::Relaxed);
-        let mut copy = control.begin_snapshot(1_000 * KIB, 1_000 * KIB);
-        assert!(!control.is_full());
+        let mut copy = control.limit_log_during_snapshot(1_000 * KIB, 1_000 * KIB);
+        assert!(!control.should_block_writers());
         copy.record_copied(KIB, 999 * KIB);
-        assert!(!control.is_full());
+        assert!(!control.should_block_writers());
         log.store(500 * KIB, Ordering::Relaxed);
-        assert!(control.is_full());
+        assert!(control.should_block_writers());
         let copying = async {
             for left in (0..999).rev() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 copy.record_copied(KIB, left * KIB);
-                if !control.is_full() {
+                if !control.should_block_writers() {
                     break;
                 }
             }
@@ -274,7 +278,7 @@ mod tests {
         let waited = control.total_wait_time();
         assert!(waited > Duration::ZERO);
         log.store(2_000 * KIB, Ordering::Relaxed);
-        assert!(control.is_full());
+        assert!(control.should_block_writers());
         let ends = async { drop(copy) };
         tokio::join!(control.wait_for_log_capacity(), ends);
     }
@@ -285,7 +289,7 @@ mod tests {
     fn the_bound_follows_the_data() {
         let control = LogFlowControl::new(&config(), Box::new(|| 900 * KIB));
         let limit = |data_bytes: u64| {
-            let mut copy = control.begin_snapshot(500 * KIB, 600 * KIB);
+            let mut copy = control.limit_log_during_snapshot(500 * KIB, 600 * KIB);
             copy.update_data_size(data_bytes);
             copy.record_copied(100 * KIB, 500 * KIB);
             copy.allowance.log_bytes_max()

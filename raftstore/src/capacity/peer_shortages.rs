@@ -13,8 +13,8 @@ use crate::capacity::admission::WriteAdmissionGate;
 use crate::locks::lock_mutex;
 use crate::replicas::{HostedReplica, ReplicaRegistry};
 use crate::services;
-use crate::transport::Transport;
-use crate::types::Address;
+use crate::transport::PeerTransport;
+use crate::types::RaftMemberAddresses;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::NodeId;
@@ -72,7 +72,7 @@ impl PeerShortages {
 pub(crate) async fn report_shortages(
     own: NodeId,
     replicas: Weak<ReplicaRegistry>,
-    transport: Arc<Transport>,
+    transport: Arc<PeerTransport>,
     intake: Arc<WriteAdmissionGate>,
     mut ended: watch::Receiver<bool>,
 ) {
@@ -83,7 +83,7 @@ pub(crate) async fn report_shortages(
             why = intake.wait_until_rejecting() => why,
         };
         let Some(groups) = replicas.upgrade().map(|replicas| replicas.running_replicas()) else { return };
-        let yielding = join_all(groups.iter().map(|group| group.yield_leadership()));
+        let yielding = join_all(groups.iter().map(|group| group.yield_leadership_if_full()));
         let telling = broadcast_shortage(own, &groups, &transport, Bytes::copy_from_slice(why.as_bytes()));
         tokio::join!(yielding, telling, tokio::time::sleep(REPORT_INTERVAL));
         if intake.refusal().is_none() {
@@ -95,14 +95,15 @@ pub(crate) async fn report_shortages(
 async fn broadcast_shortage(
     own: NodeId,
     groups: &[Arc<dyn HostedReplica>],
-    transport: &Transport,
+    transport: &PeerTransport,
     word: Bytes,
 ) {
-    let members: BTreeMap<NodeId, Address> =
+    let members: BTreeMap<NodeId, RaftMemberAddresses> =
         groups.iter().flat_map(|group| group.member_addresses()).collect();
     let others = members.iter().filter(|(node, _)| **node != own);
     let requests = others.map(|(&node, address)| {
-        let call = transport.call_peer(node, &address.peer, services::INTAKE, word.clone(), REPORT_INTERVAL);
+        let call =
+            transport.call_peer_service(node, &address.peer, services::INTAKE, word.clone(), REPORT_INTERVAL);
         async move {
             if let Err(error) = call.await {
                 tracing::debug!(%node, %error, "cannot notify the peer whether this node accepts new data");

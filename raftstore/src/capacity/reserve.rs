@@ -19,7 +19,7 @@ mod plan;
 
 pub use budget::DiskWritePermit;
 
-use crate::capacity::admission::{ResourceShortage, WriteAdmissionGate};
+use crate::capacity::admission::{ScarceResourceKind, WriteAdmissionGate};
 use crate::config::StorageConfig;
 use crate::disk::{Disk, DiskError, DiskSpace, run_blocking_io};
 use crate::error::StorageError;
@@ -84,14 +84,14 @@ pub(crate) struct DiskReserve {
     due: Notify,
     data_bytes: DataBytes,
     /// Held while space is measured and the ballast resized.
-    state: Mutex<ReserveState>,
+    state: Mutex<DiskReserveState>,
     watch_headroom: watch::Sender<Option<DiskSpaceMeasurement>>,
     /// Notifies only when the value changes.
     watch_low_space: watch::Sender<bool>,
 }
 
 #[derive(Default)]
-struct ReserveState {
+struct DiskReserveState {
     /// Bytes still to write for each snapshot in progress.
     lent: BTreeMap<u64, u64>,
     next_loan: u64,
@@ -112,7 +112,7 @@ pub(crate) struct ReserveDrawGuard {
 }
 
 /// Disk space reserved for a snapshot that is being written; released on drop.
-pub(crate) struct SnapshotReservation {
+pub(crate) struct SnapshotSpaceGuard {
     reserve: Arc<DiskReserve>,
     number: u64,
 }
@@ -145,7 +145,7 @@ impl DiskReserve {
     }
 
     /// The last measurement; `None` if the disk is unbounded or has no reserve. Changes with each measurement.
-    pub(crate) fn watch_headroom(&self) -> watch::Receiver<Option<DiskSpaceMeasurement>> {
+    pub(crate) fn subscribe_to_measurements(&self) -> watch::Receiver<Option<DiskSpaceMeasurement>> {
         self.watch_headroom.subscribe()
     }
 
@@ -154,7 +154,7 @@ impl DiskReserve {
         self.watch_low_space.subscribe()
     }
 
-    pub(crate) fn is_low(&self) -> bool {
+    pub(crate) fn is_space_low(&self) -> bool {
         *self.watch_low_space.borrow()
     }
 
@@ -162,18 +162,18 @@ impl DiskReserve {
     pub(crate) async fn maintain_reserve(self: Arc<Self>, mut ended: watch::Receiver<bool>, low: impl Fn()) {
         if self.config.reserve_bytes == 0 {
             let reserve = Arc::clone(&self);
-            return self.run_blocking(async move { reserve.release_ballast() }).await;
+            return self.run_reserve_maintenance(async move { reserve.release_ballast() }).await;
         }
         loop {
             tokio::select! {
                 biased;
                 _ = ended.wait_for(|ended| *ended) => return,
-                () = self.measure_async() => {}
+                () = self.remeasure_and_wait() => {}
             }
             if self.watch_headroom.borrow().is_none() && lock_mutex(&self.state).failed.is_none() {
                 return;
             }
-            if self.is_low() {
+            if self.is_space_low() {
                 low();
             }
             tokio::time::sleep(MEASURE_INTERVAL_MIN).await;
@@ -187,12 +187,12 @@ impl DiskReserve {
     }
 
     /// Starts a new measurement and waits for it.
-    async fn measure_async(self: &Arc<Self>) {
+    async fn remeasure_and_wait(self: &Arc<Self>) {
         let reserve = Arc::clone(self);
-        self.run_blocking(async move { reserve.measure_and_adjust() }).await;
+        self.run_reserve_maintenance(async move { reserve.measure_and_adjust() }).await;
     }
 
-    async fn run_blocking(&self, work: impl Future<Output = ()> + Send + 'static) {
+    async fn run_reserve_maintenance(&self, work: impl Future<Output = ()> + Send + 'static) {
         if let Err(error) = run_blocking_io(&self.disk, work).await {
             tracing::debug!(%error, "could not maintain the disk reserve");
         }
@@ -213,7 +213,7 @@ impl DiskReserve {
         if self.config.reserve_bytes == 0 || keeping.given_up {
             return;
         }
-        match self.measure_with(&mut keeping) {
+        match self.measure_space_locked(&mut keeping) {
             Ok(()) => keeping.failed = None,
             // The disk may be fine otherwise; if it is not, the log reports that.
             Err(error) => {
@@ -226,8 +226,8 @@ impl DiskReserve {
         }
     }
 
-    fn measure_with(&self, keeping: &mut ReserveState) -> Result<(), DiskError> {
-        let settled = self.budget.settled_bytes();
+    fn measure_space_locked(&self, keeping: &mut DiskReserveState) -> Result<(), DiskError> {
+        let settled = self.budget.settled_write_bytes();
         self.written.store(0, Ordering::Relaxed);
         let Some(space) = self.disk.space()? else { return Ok(()) };
         let now = Instant::now();
@@ -235,37 +235,42 @@ impl DiskReserve {
             data_bytes: (self.data_bytes)(),
             lent_bytes: (!keeping.lent.is_empty()).then(|| keeping.lent.values().sum()),
         };
-        let space = self.effective_space(space, keeping, now);
+        let space = self.quota_adjusted_space(space, keeping, now);
         let plan = DiskSpacePlan::new(&self.config, space, needs);
         let (space, plan) = if plan.needs_ballast_resize(space, needs.lent_bytes) {
-            self.change_ballast(plan, needs, keeping, now)?
+            self.resize_ballast(plan, needs, keeping, now)?
         } else {
             (space, plan)
         };
         let free_min = free_bytes_min(plan.reserve_bytes);
         self.written_max.store((free_min / 4).max(space.free / 8), Ordering::Relaxed);
-        self.update_admission(space, &plan, settled, keeping, now);
+        self.update_data_budget(space, &plan, settled, keeping, now);
         Ok(())
     }
 
     /// The free space to assume if a quota has shown the system's figure to be wrong.
-    fn effective_space(&self, space: DiskSpace, keeping: &mut ReserveState, now: Instant) -> DiskSpace {
+    fn quota_adjusted_space(
+        &self,
+        space: DiskSpace,
+        keeping: &mut DiskReserveState,
+        now: Instant,
+    ) -> DiskSpace {
         keeping.distrusted = keeping.distrusted.filter(|until| now < *until);
         let free_min = free_bytes_min(reserve_bytes(&self.config, space));
         let free = if keeping.distrusted.is_some() { space.free.min(free_min) } else { space.free };
         DiskSpace { free, ..space }
     }
 
-    fn change_ballast(
+    fn resize_ballast(
         &self,
         plan: DiskSpacePlan,
         needs: SnapshotSpaceNeeds,
-        keeping: &mut ReserveState,
+        keeping: &mut DiskReserveState,
         now: Instant,
     ) -> Result<(DiskSpace, DiskSpacePlan), DiskError> {
         let taken = self.disk.set_ballast(plan.ballast_bytes)?;
         let measured = self.disk.space()?.unwrap_or_default();
-        let mut space = self.effective_space(measured, keeping, now);
+        let mut space = self.quota_adjusted_space(measured, keeping, now);
         // Part was allocated, so the disk supports ballast, yet it gave less than it reports free.
         let lacks = taken > 0 && taken < plan.ballast_bytes / 8 * 7;
         if lacks && space.free > plan.ballast_bytes - taken {
@@ -278,12 +283,12 @@ impl DiskReserve {
     }
 
     /// Sets the budget for new data and publishes any changes.
-    fn update_admission(
+    fn update_data_budget(
         &self,
         space: DiskSpace,
         plan: &DiskSpacePlan,
         settled: u64,
-        keeping: &mut ReserveState,
+        keeping: &mut DiskReserveState,
         now: Instant,
     ) {
         if plan.is_short_of_space(keeping.refuses) {
@@ -298,9 +303,9 @@ impl DiskReserve {
         }
         let room = DiskSpaceMeasurement { space, needed: plan.needed_bytes, is_low: plan.is_low };
         if keeping.refuses {
-            self.intake.refuse(ResourceShortage::Disk, self.describe_shortage(&room));
+            self.intake.refuse(ScarceResourceKind::Disk, self.describe_shortage(&room));
         } else {
-            self.intake.resume(ResourceShortage::Disk);
+            self.intake.resume(ScarceResourceKind::Disk);
         }
         self.watch_headroom.send_replace(Some(room));
         if !self.watch_low_space.send_if_modified(|low| std::mem::replace(low, plan.is_low) != plan.is_low) {
@@ -308,18 +313,18 @@ impl DiskReserve {
         }
         let (left, needed) = (format_mebibytes(space.room()), format_mebibytes(room.needed));
         match plan.is_low {
-            true => tracing::warn!(room = %left, %needed, "disk is filling up{}", self.location_suffix()),
-            false => tracing::info!(room = %left, %needed, "disk has room again{}", self.location_suffix()),
+            true => tracing::warn!(room = %left, %needed, "disk is filling up{}", self.directory_suffix()),
+            false => tracing::info!(room = %left, %needed, "disk has room again{}", self.directory_suffix()),
         }
     }
 
     fn describe_shortage(&self, room: &DiskSpaceMeasurement) -> String {
         let (left, needed) = (format_space_left(room.space), format_mebibytes(room.needed));
-        format!("disk is full{}: {left}, and {needed} are needed to go on", self.location_suffix())
+        format!("disk is full{}: {left}, and {needed} are needed to go on", self.directory_suffix())
     }
 
     /// ` at /var/lib/flotilla`, to follow a statement about the disk; empty where the disk has no directory.
-    pub(crate) fn location_suffix(&self) -> String {
+    pub(crate) fn directory_suffix(&self) -> String {
         self.disk.directory().map(|directory| format!(" at {}", directory.display())).unwrap_or_default()
     }
 
@@ -368,7 +373,7 @@ impl DiskReserve {
     /// `None` if the node is short of more than disk space, or the reserve is exhausted.
     pub(crate) fn draw_from_reserve(self: &Arc<Self>, bytes: u64) -> Option<ReserveDrawGuard> {
         let lacks_disk_alone =
-            self.intake.reasons().into_keys().all(|shortage| shortage == ResourceShortage::Disk);
+            self.intake.reasons().into_keys().all(|shortage| shortage == ScarceResourceKind::Disk);
         let is_drawn = lacks_disk_alone && self.budget.try_draw_reserve(bytes);
         is_drawn.then(|| ReserveDrawGuard { reserve: Arc::clone(self), bytes })
     }
@@ -393,7 +398,7 @@ impl DiskReserve {
     }
 
     /// The log has grown.
-    pub(crate) fn record_written(&self, bytes: u64) {
+    pub(crate) fn record_log_growth(&self, bytes: u64) {
         let written = self.written.fetch_add(bytes, Ordering::Relaxed) + bytes;
         if written > self.written_max.load(Ordering::Relaxed) {
             self.due.notify_one();
@@ -415,7 +420,7 @@ impl DiskReserve {
     pub(crate) fn reserve_for_snapshot(
         self: &Arc<Self>,
         data_bytes: u64,
-    ) -> Result<SnapshotReservation, StorageError> {
+    ) -> Result<SnapshotSpaceGuard, StorageError> {
         self.measure_and_adjust();
         let bytes = snapshot_disk_bytes(data_bytes);
         let number = {
@@ -432,7 +437,7 @@ impl DiskReserve {
             keeping.lent.insert(number, bytes);
             number
         };
-        let loan = SnapshotReservation { reserve: Arc::clone(self), number };
+        let loan = SnapshotSpaceGuard { reserve: Arc::clone(self), number };
         self.measure_and_adjust();
         Ok(loan)
     }
@@ -444,7 +449,7 @@ impl Drop for ReserveDrawGuard {
     }
 }
 
-impl SnapshotReservation {
+impl SnapshotSpaceGuard {
     /// Ensures that `bytes` can be written without using the space that the log needs. Blocks.
     ///
     /// # Errors
@@ -468,7 +473,7 @@ impl SnapshotReservation {
     }
 }
 
-impl Drop for SnapshotReservation {
+impl Drop for SnapshotSpaceGuard {
     fn drop(&mut self) {
         lock_mutex(&self.reserve.state).lent.remove(&self.number);
         self.reserve.due.notify_one();
@@ -481,7 +486,7 @@ impl fmt::Debug for DiskReserve {
     }
 }
 
-impl fmt::Debug for SnapshotReservation {
+impl fmt::Debug for SnapshotSpaceGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Loan").field(&self.number).finish()
     }

@@ -12,7 +12,7 @@
 //! it.
 //!
 //! Replicas apply the same bytes, so they would all build snapshots at once, and a write would find no majority of idle
-//! disks. So their snapshots are staggered; see [`SnapshotStaggerState`].
+//! disks. So their snapshots are staggered; see [`VoterSnapshotStaggerState`].
 
 use crate::capacity::flow_control::{LogFlowControl, disk_bytes_max};
 use crate::config::RaftConfig;
@@ -53,7 +53,7 @@ const LEAST_DUE_SHARE: u64 = 8;
 
 /// The log's size in entries and bytes: enough to convert bytes to retain into entries to retain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct LogStats {
+struct RaftLogSizeStats {
     /// The last index that a snapshot covers.
     snapshot: u64,
     /// The last index that was purged; 0 for none.
@@ -80,7 +80,7 @@ fn snapshot_threshold_bytes(config: &RaftConfig, last_bytes: u64, data_bytes: u6
 /// data that a fresh snapshot would hold too: an earlier snapshot would save a restart little and rewrite the data
 /// repeatedly. Then each of a replica's snapshots is three times the size of its previous one. In between, the limit falls
 /// by a quarter byte, not a whole one, per byte of the last snapshot: the replica that built its last snapshot later must
-/// not catch up with another (see [`SnapshotStaggerState`]).
+/// not catch up with another (see [`VoterSnapshotStaggerState`]).
 fn replayed_bytes_max(last_bytes: u64, data_bytes: u64) -> u64 {
     let grown = data_bytes.saturating_mul(3).saturating_sub(last_bytes) / 4;
     grown.min(data_bytes / 3 * 2).max(last_bytes / 2)
@@ -104,8 +104,8 @@ fn has_shrunk(config: &RaftConfig, last_bytes: u64, data_bytes: u64) -> bool {
 }
 
 /// Whether a snapshot would give back enough of the disk to be made for that alone.
-fn frees_enough_space(sizes: ReplicaSizes) -> bool {
-    let ReplicaSizes { last_bytes, data_bytes, uncovered_bytes } = sizes;
+fn frees_enough_space(sizes: ReplicaStorageSizes) -> bool {
+    let ReplicaStorageSizes { last_bytes, data_bytes, uncovered_bytes } = sizes;
     let gain = last_bytes.saturating_add(uncovered_bytes).saturating_sub(data_bytes);
     gain >= (data_bytes / GAIN_SHARE).max(GAIN_BYTES_MIN)
 }
@@ -127,7 +127,7 @@ struct VoterRank {
 /// and between two snapshots of one, every other builds one: at the same distance if data is overwritten, in the same
 /// proportion if it grows. A replica needs a new offset only when its last snapshot was not built in its own turn.
 #[derive(Clone, Copy, Debug)]
-struct SnapshotStaggerState {
+struct VoterSnapshotStaggerState {
     /// Whether the last snapshot was built in this replica's turn. A snapshot found at startup counts as such: a replica
     /// that restarts alone must not move into another's turn.
     own: bool,
@@ -135,7 +135,7 @@ struct SnapshotStaggerState {
     installed_snapshots: u64,
 }
 
-impl SnapshotStaggerState {
+impl VoterSnapshotStaggerState {
     /// The schedule of a starting replica whose last snapshot takes `last_bytes`; that snapshot may have been installed
     /// again.
     fn new(last_bytes: u64, taken_in: u64) -> Self {
@@ -147,11 +147,11 @@ impl SnapshotStaggerState {
     fn should_snapshot(
         &mut self,
         config: &RaftConfig,
-        sizes: ReplicaSizes,
+        sizes: ReplicaStorageSizes,
         taken_in: u64,
         rank: Option<VoterRank>,
     ) -> bool {
-        let ReplicaSizes { last_bytes, data_bytes, uncovered_bytes } = sizes;
+        let ReplicaStorageSizes { last_bytes, data_bytes, uncovered_bytes } = sizes;
         if has_shrunk(config, last_bytes, data_bytes) {
             // All replicas may make theirs at this entry.
             *self = Self { own: false, installed_snapshots: taken_in };
@@ -183,7 +183,11 @@ fn staggered_due_bytes(due_bytes: u64, maker: u64, rank: VoterRank) -> u64 {
 
 /// The last index that may be purged, or `None` where nothing may. `held` are indexes that followers hold: each needs
 /// what comes after it.
-fn last_purgeable_index(view: LogStats, kept_bytes: u64, held: impl Iterator<Item = u64>) -> Option<u64> {
+fn last_purgeable_index(
+    view: RaftLogSizeStats,
+    kept_bytes: u64,
+    held: impl Iterator<Item = u64>,
+) -> Option<u64> {
     let mean = (view.applied_bytes / view.applied_entries.max(1)).max(1);
     let kept = kept_bytes / mean;
     let upto = held.fold(view.snapshot.saturating_sub(kept), u64::min);
@@ -203,7 +207,7 @@ pub(crate) struct LogCompactor {
 
 /// The sizes of a replica's snapshot, data and log.
 #[derive(Clone, Copy, Debug)]
-struct ReplicaSizes {
+struct ReplicaStorageSizes {
     /// The last snapshot.
     last_bytes: u64,
     /// The size of a snapshot taken now; 0 if it is unknown and irrelevant.
@@ -216,13 +220,15 @@ impl LogCompactor {
     /// Runs until the group stops.
     pub(crate) async fn run(self) {
         let mut applied = self.shared.watch_applied_index();
-        let mut turn =
-            SnapshotStaggerState::new(self.sizes().last_bytes, self.shared.installed_snapshot_count());
+        let mut turn = VoterSnapshotStaggerState::new(
+            self.replica_sizes().last_bytes,
+            self.shared.installed_snapshot_count(),
+        );
         let reserve = self.snapshots.disk_reserve().clone();
         let mut low = reserve.watch_low_space();
         // Check once at startup: the replayed log may already warrant a snapshot.
         loop {
-            let mut sizes = self.sizes();
+            let mut sizes = self.replica_sizes();
             let is_low = *low.borrow_and_update();
             let comes = turn.should_snapshot(
                 &self.config,
@@ -236,7 +242,7 @@ impl LogCompactor {
                 if !self.build_snapshot().await {
                     return;
                 }
-                sizes = self.sizes();
+                sizes = self.replica_sizes();
             }
             if !self.purge_log(sizes).await {
                 return;
@@ -254,8 +260,8 @@ impl LogCompactor {
         }
     }
 
-    fn sizes(&self) -> ReplicaSizes {
-        let last_bytes = self.snapshots.current().map_or(0, |snapshot| snapshot.bytes);
+    fn replica_sizes(&self) -> ReplicaStorageSizes {
+        let last_bytes = self.snapshots.current_snapshot().map_or(0, |snapshot| snapshot.bytes);
         let uncovered_bytes = self.shared.bytes_since_snapshot();
         let (least, voters) =
             (self.config.snapshot_log_bytes_min, self.voter_rank().map_or(1, |rank| rank.voters));
@@ -263,9 +269,9 @@ impl LogCompactor {
         let matters = last_bytes >= least
             || uncovered_bytes >= least / voters
             || self.flow.log_bytes() >= least
-            || self.snapshots.disk_reserve().is_low();
+            || self.snapshots.disk_reserve().is_space_low();
         let data_bytes = if matters { self.shared.data_bytes() } else { 0 };
-        ReplicaSizes { last_bytes, data_bytes, uncovered_bytes }
+        ReplicaStorageSizes { last_bytes, data_bytes, uncovered_bytes }
     }
 
     /// This replica's rank among the voters; `None` where it is not one.
@@ -293,7 +299,7 @@ impl LogCompactor {
         // A follower still receiving the second-to-last snapshot gets the last one instead: the log after the older one is
         // gone, so it would need another anyway, and the disk has no space for three.
         let purged = metrics.borrow_watched().purged.map_or(0, |id| id.index());
-        self.snapshots.withdraw_before(purged);
+        self.snapshots.stop_sending_snapshots_before(purged);
         if self.raft.trigger().snapshot().await.is_err() {
             return false;
         }
@@ -306,7 +312,10 @@ impl LogCompactor {
     }
 
     /// Purges what may be; `false` once the group has stopped.
-    async fn purge_log(&self, ReplicaSizes { last_bytes, data_bytes, .. }: ReplicaSizes) -> bool {
+    async fn purge_log(
+        &self,
+        ReplicaStorageSizes { last_bytes, data_bytes, .. }: ReplicaStorageSizes,
+    ) -> bool {
         let (snapshot, purged, followers) = {
             let metrics = self.raft.data_metrics();
             let metrics = metrics.borrow_watched();
@@ -317,13 +326,13 @@ impl LogCompactor {
             };
             (snapshot.index(), metrics.purged.map_or(0, |id| id.index()), followers)
         };
-        let view = LogStats {
+        let view = RaftLogSizeStats {
             snapshot,
             purged,
             applied_entries: self.shared.applied_entry_count(),
             applied_bytes: self.shared.applied_bytes(),
         };
-        let is_low = self.snapshots.disk_reserve().is_low();
+        let is_low = self.snapshots.disk_reserve().is_space_low();
         let held_bytes_max = match is_low {
             true => data_bytes / LEAST_DUE_SHARE,
             false => follower_log_bytes_max(&self.config, last_bytes, data_bytes),
@@ -350,8 +359,8 @@ mod simulation;
 mod tests {
     use super::*;
 
-    fn view() -> LogStats {
-        LogStats { snapshot: 1_000, purged: 100, applied_entries: 1_000, applied_bytes: 1_000_000 }
+    fn view() -> RaftLogSizeStats {
+        RaftLogSizeStats { snapshot: 1_000, purged: 100, applied_entries: 1_000, applied_bytes: 1_000_000 }
     }
 
     /// The last snapshot is as large as the data: half of it makes the next one due. The more it takes beyond the
@@ -375,7 +384,7 @@ mod tests {
     /// their total size. `data_mib` maps log size to data size; `last` is the last snapshot's size.
     fn snapshots(
         (own, voters): (u64, u64),
-        turn: &mut SnapshotStaggerState,
+        turn: &mut VoterSnapshotStaggerState,
         mut last: u64,
         (from, to): (u64, u64),
         data_mib: impl Fn(u64) -> u64,
@@ -385,7 +394,7 @@ mod tests {
         let (mut covered, mut written, mut at) = (from, 0, Vec::new());
         for log in from..=to {
             let data = data_mib(log);
-            let sizes = ReplicaSizes {
+            let sizes = ReplicaStorageSizes {
                 last_bytes: last * MIB,
                 data_bytes: data * MIB,
                 uncovered_bytes: (log - covered) * MIB,
@@ -415,7 +424,7 @@ mod tests {
             for there in [0, 128, 1_000] {
                 let mut all = Vec::new();
                 for own in 1..=voters {
-                    let mut turn = SnapshotStaggerState { own: false, installed_snapshots: 0 };
+                    let mut turn = VoterSnapshotStaggerState { own: false, installed_snapshots: 0 };
                     let (at, written) =
                         snapshots((own, voters), &mut turn, there, (there, 16 << 10), |log| log);
                     let case = format!("n{own} of {voters} from {there} MiB on: {at:?}, {written} MiB");
@@ -451,7 +460,7 @@ mod tests {
             let mut all = Vec::new();
             for own in 1..=voters {
                 let (at, _) =
-                    snapshots((own, voters), &mut SnapshotStaggerState::new(0, 0), 0, (0, 40_000), data);
+                    snapshots((own, voters), &mut VoterSnapshotStaggerState::new(0, 0), 0, (0, 40_000), data);
                 all.extend(at.into_iter().map(|at| (at, own)));
             }
             all.sort_unstable();
@@ -484,7 +493,7 @@ mod tests {
         const MIB: u64 = 1 << 20;
         let gives = |last: u64, data: u64, uncovered: u64| {
             let (last_bytes, data_bytes, uncovered_bytes) = (last * MIB, data * MIB, uncovered * MIB);
-            frees_enough_space(ReplicaSizes { last_bytes, data_bytes, uncovered_bytes })
+            frees_enough_space(ReplicaStorageSizes { last_bytes, data_bytes, uncovered_bytes })
         };
         assert!(!gives(0, 100, 100) && !gives(100, 100, 24) && gives(100, 100, 25));
         assert!(gives(0, 20, 25) && gives(100, 80, 0) && !gives(80, 80, 0));
@@ -522,24 +531,24 @@ mod tests {
     fn a_turn_is_kept_until_a_snapshot_is_anothers() {
         const MIB: u64 = 1 << 20;
         let (config, third) = (RaftConfig::default(), VoterRank { own: 3, leader: 2, voters: 3 });
-        let sizes = |uncovered: u64| ReplicaSizes {
+        let sizes = |uncovered: u64| ReplicaStorageSizes {
             last_bytes: 900 * MIB,
             data_bytes: 900 * MIB,
             uncovered_bytes: uncovered * MIB,
         };
-        let mut turn = SnapshotStaggerState::new(900 * MIB, 1);
+        let mut turn = VoterSnapshotStaggerState::new(900 * MIB, 1);
         assert!(!turn.should_snapshot(&config, sizes(449), 1, Some(third)), "half of the last snapshot");
         assert!(turn.should_snapshot(&config, sizes(450), 1, Some(third)));
         assert!(!turn.should_snapshot(&config, sizes(149), 2, Some(third)), "one after its leader");
         assert!(turn.should_snapshot(&config, sizes(150), 2, Some(third)));
         assert!(!turn.should_snapshot(&config, sizes(449), 2, Some(third)), "its own again");
-        let mut learner = SnapshotStaggerState::new(0, 0);
+        let mut learner = VoterSnapshotStaggerState::new(0, 0);
         assert!(
             learner.should_snapshot(&config, sizes(450), 1, None)
                 && !learner.should_snapshot(&config, sizes(449), 1, None)
         );
         assert!(learner.should_snapshot(&config, sizes(150), 1, Some(third)), "it votes now");
-        let shrunk = ReplicaSizes { last_bytes: 900 * MIB, data_bytes: 300 * MIB, uncovered_bytes: 0 };
+        let shrunk = ReplicaStorageSizes { last_bytes: 900 * MIB, data_bytes: 300 * MIB, uncovered_bytes: 0 };
         let first = VoterRank { own: 1, ..third };
         assert!(turn.should_snapshot(&config, shrunk, 2, Some(first)));
         assert!(

@@ -24,11 +24,11 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
-type Reply = oneshot::Sender<Result<(Vec<Bytes>, ProposalTimings), ProposeError>>;
+type Reply = oneshot::Sender<Result<(Vec<Bytes>, ProposalStageDurations), ProposeError>>;
 
 /// How long a command spent in each stage before its reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ProposalTimings {
+pub struct ProposalStageDurations {
     /// Queued behind entries in flight, until its entry was proposed.
     pub waiting: Duration,
     /// Until a quorum had the entry on disk.
@@ -80,14 +80,14 @@ impl CommandBatch {
         (self.commands.len(), self.bytes)
     }
 
-    fn push(&mut self, command: Bytes) {
-        self.bytes += command_size(&command).1;
+    fn push_command(&mut self, command: Bytes) {
+        self.bytes += command_count_and_bytes(&command).1;
         self.commands.push(command);
     }
 }
 
 /// One command's count and bytes towards an entry's limits.
-fn command_size(command: &Bytes) -> (usize, usize) {
+fn command_count_and_bytes(command: &Bytes) -> (usize, usize) {
     (1, command.len() + COMMAND_OVERHEAD)
 }
 
@@ -123,7 +123,7 @@ impl ProposerHandle {
             carried: None,
             proposals,
         };
-        tokio::spawn(gatherer.run());
+        tokio::spawn(gatherer.run_batching_loop());
         let permits = Arc::new(Semaphore::new(config.proposals_waiting_max));
         Self { group, queue, permits, room, command_bytes_max: config.command_bytes_max }
     }
@@ -132,7 +132,7 @@ impl ProposerHandle {
     pub(crate) async fn propose(&self, command: Bytes) -> Result<Bytes, ProposeError> {
         self.check_command_size(&command)?;
         let mut commands = CommandBatch::default();
-        commands.push(command);
+        commands.push_command(command);
         let (mut answers, _) = self.propose_command_batch(commands).await?;
         Ok(answers.pop().expect("a machine answers every command"))
     }
@@ -142,7 +142,7 @@ impl ProposerHandle {
     pub(crate) fn propose_all<'a>(
         &'a self,
         commands: impl IntoIterator<Item = Bytes>,
-        noted: impl Fn(ProposalTimings) + Copy + 'a,
+        noted: impl Fn(ProposalStageDurations) + Copy + 'a,
     ) -> impl Stream<Item = (usize, Result<Bytes, ProposeError>)> {
         // Batch no more than the queue can take now: a batch is rejected as a whole.
         let commands_max = self.room.commands_max.min(self.permits.available_permits());
@@ -154,14 +154,20 @@ impl ProposerHandle {
                 refused.push((place, Err(error)));
                 continue;
             }
-            if !places.is_empty() && !room.fits_in_batch(together.count_and_bytes(), command_size(&command)) {
-                in_flight.push(self.submit_indexed(mem::take(&mut places), mem::take(&mut together), noted));
+            if !places.is_empty()
+                && !room.fits_in_batch(together.count_and_bytes(), command_count_and_bytes(&command))
+            {
+                in_flight.push(self.submit_with_log_indexes(
+                    mem::take(&mut places),
+                    mem::take(&mut together),
+                    noted,
+                ));
             }
-            together.push(command);
+            together.push_command(command);
             places.push(place);
         }
         if !places.is_empty() {
-            in_flight.push(self.submit_indexed(places, together, noted));
+            in_flight.push(self.submit_with_log_indexes(places, together, noted));
         }
         stream::iter(refused).chain(in_flight.flat_map(stream::iter))
     }
@@ -172,11 +178,11 @@ impl ProposerHandle {
     }
 
     /// Submits a batch and pairs each reply with its command's index.
-    async fn submit_indexed(
+    async fn submit_with_log_indexes(
         &self,
         places: Vec<usize>,
         commands: CommandBatch,
-        noted: impl Fn(ProposalTimings),
+        noted: impl Fn(ProposalStageDurations),
     ) -> Vec<(usize, Result<Bytes, ProposeError>)> {
         match self.propose_command_batch(commands).await {
             Ok((answers, took)) => {
@@ -190,7 +196,7 @@ impl ProposerHandle {
     async fn propose_command_batch(
         &self,
         commands: CommandBatch,
-    ) -> Result<(Vec<Bytes>, ProposalTimings), ProposeError> {
+    ) -> Result<(Vec<Bytes>, ProposalStageDurations), ProposeError> {
         let group = self.group;
         let count = u32::try_from(commands.commands.len()).unwrap_or(u32::MAX);
         let Ok(permits) = self.permits.clone().try_acquire_many_owned(count) else {
@@ -219,7 +225,7 @@ struct ProposalBatcher {
 }
 
 impl ProposalBatcher {
-    async fn run(mut self) {
+    async fn run_batching_loop(mut self) {
         loop {
             // Wait for the first command before the in-flight permit, so that an idle group holds none. Commands that arrive
             // meanwhile join the batch.
@@ -281,7 +287,7 @@ impl ProposalBatcher {
 }
 
 /// The leader that a rejection names.
-pub(crate) fn leader_hint(forward: &ForwardToLeader<TypeConfig>) -> Option<NodeId> {
+pub(crate) fn leader_from_rejection(forward: &ForwardToLeader<TypeConfig>) -> Option<NodeId> {
     forward.leader_id.map(NodeId)
 }
 
@@ -300,17 +306,17 @@ fn reply_to_proposers(
             assert_eq!(answers.len(), commands, "a machine answers every command of an entry");
             let (now, committed) = (Instant::now(), committed.unwrap_or(left));
             for ProposalWaiter { commands, since, reply } in waiting {
-                let took = ProposalTimings {
+                let took = ProposalStageDurations {
                     waiting: left - since,
                     committing: committed - left,
                     applying: now - committed,
                 };
-                send_reply(reply, Ok((answers.by_ref().take(commands).collect(), took)));
+                send_proposal_result(reply, Ok((answers.by_ref().take(commands).collect(), took)));
             }
             return;
         }
         Err(ClientWriteError::ForwardToLeader(forward)) => {
-            ProposeError::NotLeader { group, leader: leader_hint(&forward) }
+            ProposeError::NotLeader { group, leader: leader_from_rejection(&forward) }
         }
         Err(ClientWriteError::LogEntryDiscarded(_)) => {
             ProposeError::Unknown { group, why: "leadership changed while it was in the log" }
@@ -319,10 +325,10 @@ fn reply_to_proposers(
             unreachable!("a proposal of commands changes no members and has no precondition")
         }
     };
-    waiting.into_iter().for_each(|waiting| send_reply(waiting.reply, Err(error.clone())));
+    waiting.into_iter().for_each(|waiting| send_proposal_result(waiting.reply, Err(error.clone())));
 }
 
-fn send_reply(reply: Reply, answers: Result<(Vec<Bytes>, ProposalTimings), ProposeError>) {
+fn send_proposal_result(reply: Reply, answers: Result<(Vec<Bytes>, ProposalStageDurations), ProposeError>) {
     if reply.send(answers).is_err() {
         tracing::trace!("a proposer left before its answers came");
     }

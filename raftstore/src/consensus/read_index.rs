@@ -5,7 +5,7 @@
 
 use crate::config::RaftConfig;
 use crate::consensus::batching::yield_while_queue_grows;
-use crate::consensus::proposer::leader_hint;
+use crate::consensus::proposer::leader_from_rejection;
 use crate::consensus::state_machine::Raft;
 use crate::error::ReadError;
 use crate::mutation::{self, Mutation};
@@ -29,7 +29,7 @@ impl ReadIndexHandle {
     /// Starts a group's confirming task. It ends when the last handle is dropped.
     pub(crate) fn spawn_read_index_task(group: GroupId, raft: Raft, config: &RaftConfig) -> Self {
         let (queue, waiting) = mpsc::channel(config.reads_waiting_max);
-        tokio::spawn(confirm_reads(
+        tokio::spawn(run_read_confirmer(
             group,
             raft,
             config.election_timeout_max(),
@@ -53,7 +53,7 @@ impl ReadIndexHandle {
     }
 }
 
-async fn confirm_reads(
+async fn run_read_confirmer(
     group: GroupId,
     raft: Raft,
     timeout: Duration,
@@ -73,7 +73,7 @@ async fn confirm_reads(
         let result = match raft.get_read_linearizer(option()).await {
             Ok(linearizer) => Ok(linearizer.read_log_id().index()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                Err(ReadError::NotLeader { group, leader: leader_hint(&forward) })
+                Err(ReadError::NotLeader { group, leader: leader_from_rejection(&forward) })
             }
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
                 Err(ReadError::NoQuorum(group))

@@ -7,7 +7,7 @@
 //! things may expire late, never early.
 
 use crate::locks::lock_mutex;
-use crate::runtime::Clock;
+use crate::runtime::WallClockSource;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 /// See the [module](self).
 #[derive(Debug)]
 pub(crate) struct ReplicatedClock {
-    clock: Arc<dyn Clock>,
+    clock: Arc<dyn WallClockSource>,
     lock_anchor: Mutex<Option<TimeAnchor>>,
 }
 
@@ -38,7 +38,7 @@ impl TimeAnchor {
 }
 
 impl ReplicatedClock {
-    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(clock: Arc<dyn WallClockSource>) -> Self {
         Self { clock, lock_anchor: Mutex::default() }
     }
 
@@ -70,7 +70,7 @@ mod tests {
     #[derive(Debug, Default)]
     struct Wall(AtomicU64);
 
-    impl Clock for Wall {
+    impl WallClockSource for Wall {
         fn now_ms(&self) -> u64 {
             self.0.load(Ordering::Relaxed)
         }

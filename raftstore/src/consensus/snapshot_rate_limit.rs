@@ -32,7 +32,13 @@ impl SnapshotRateLimiter {
 
     /// Records that `bytes` more were copied while the log has grown by `log_bytes` since the copy began; returns when to
     /// resume. A copy that writers wait for (`awaited`) is never calm.
-    pub(crate) fn resume_at(&mut self, now: Instant, bytes: u64, log_bytes: u64, awaited: bool) -> Instant {
+    pub(crate) fn record_copied_bytes(
+        &mut self,
+        now: Instant,
+        bytes: u64,
+        log_bytes: u64,
+        awaited: bool,
+    ) -> Instant {
         self.copied += bytes;
         let calm = !awaited && log_bytes.saturating_mul(CALM_LOG_SHARE) <= self.copied;
         let bytes_per_second = self.bytes_per_second_max as f64 * if calm { CALM_SHARE } else { 1.0 };
@@ -62,7 +68,7 @@ mod tests {
         while copied < bytes {
             now += work;
             copied += PIECE;
-            let until = pace.resume_at(now, PIECE, (copied as f64 * log_share) as u64, awaited);
+            let until = pace.record_copied_bytes(now, PIECE, (copied as f64 * log_share) as u64, awaited);
             if until > now {
                 let ticks = (until - start).as_nanos().div_ceil(tick.as_nanos());
                 now = start + Duration::from_nanos((ticks * tick.as_nanos()) as u64);
@@ -115,7 +121,7 @@ mod tests {
         let now = start + Duration::from_secs(10);
         let (mut copied, mut until) = (0, now);
         while until <= now {
-            until = pace.resume_at(now, PIECE, u64::MAX, false);
+            until = pace.record_copied_bytes(now, PIECE, u64::MAX, false);
             copied += PIECE;
         }
         assert!((25 * MIB..26 * MIB).contains(&copied), "{copied} bytes at once");

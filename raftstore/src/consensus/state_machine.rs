@@ -11,8 +11,8 @@ use crate::consensus::replicated_time::ReplicatedClock;
 use crate::consensus::snapshot_rate_limit::SnapshotRateLimiter;
 use crate::error::StorageError;
 use crate::locks::{read_lock, write_lock};
-use crate::machine::{ApplyContext, Machine, SnapshotCopyId};
-use crate::storage::snapshot::{BuildSlotGuard, SnapshotHandle, SnapshotStore};
+use crate::machine::{ApplyContext, Machine, MachineCopyId};
+use crate::storage::snapshot::{SnapshotBuildGuard, SnapshotHandle, SnapshotStore};
 use crate::types::{EntryReplies, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -92,23 +92,23 @@ impl SharedStateMachine {
     }
 
     /// The time that an entry proposed now would carry.
-    pub(crate) fn time_ms(&self) -> u64 {
+    pub(crate) fn next_entry_time_ms(&self) -> u64 {
         self.time.now_ms()
     }
 
     /// The command that advances the machine's time, if that is `lag_max` behind and the machine needs it.
-    pub(crate) fn time_command(&self, lag_max: Duration) -> Option<Bytes> {
-        let now_ms = u128::from(self.time_ms());
+    pub(crate) fn time_advance_command(&self, lag_max: Duration) -> Option<Bytes> {
+        let now_ms = u128::from(self.next_entry_time_ms());
         let state = self.lock_read();
         let is_behind = now_ms >= u128::from(state.machine.time_ms()) + lag_max.as_millis();
-        if is_behind { state.machine.time_command() } else { None }
+        if is_behind { state.machine.advance_time_command() } else { None }
     }
 
     /// Reads the machine's current state.
     ///
     /// # Panics
     /// If the machine is no `M`.
-    pub(crate) fn read<M: Machine, T>(&self, read: impl FnOnce(&M) -> T) -> T {
+    pub(crate) fn read_machine<M: Machine, T>(&self, read: impl FnOnce(&M) -> T) -> T {
         let state = self.lock_read();
         let machine: &dyn Any = &*state.machine;
         read(machine.downcast_ref().expect("a group is read as the machine that it was opened with"))
@@ -275,7 +275,7 @@ impl RaftStateMachine<TypeConfig> for OpenraftStateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotHandle) -> io::Result<()> {
-        let _slot = self.snapshots.slot().acquire_for_install().await;
+        let _slot = self.snapshots.writer_slot_lock().acquire_for_install().await;
         // Make the snapshot durable and current before anything relies on it: after this the log below it may be purged.
         self.snapshots.make_current(&snapshot).await?;
         self.shared.install_snapshot(meta, &snapshot).await?;
@@ -285,7 +285,7 @@ impl RaftStateMachine<TypeConfig> for OpenraftStateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<OpenraftSnapshot>> {
-        let current = self.snapshots.current();
+        let current = self.snapshots.current_snapshot();
         Ok(current.map(|snapshot| OpenraftSnapshot { meta: snapshot.meta.clone(), snapshot }))
     }
 }
@@ -301,7 +301,7 @@ pub(crate) struct SnapshotBuilder {
 /// Ends the copy on drop, so that the machine stops tracking changes for it.
 struct SnapshotCopyGuard<'a> {
     shared: &'a SharedStateMachine,
-    copy: SnapshotCopyId,
+    copy: MachineCopyId,
 }
 
 impl Drop for SnapshotCopyGuard<'_> {
@@ -323,7 +323,7 @@ struct SnapshotCopyBatch {
 
 impl SnapshotBuilder {
     /// Copies one chunk; or all the rest if little remains or `finish` is set, so that writers cannot keep adding to it.
-    fn copy_next_batch(&self, copy: SnapshotCopyId, finish: bool) -> SnapshotCopyBatch {
+    fn copy_next_batch(&self, copy: MachineCopyId, finish: bool) -> SnapshotCopyBatch {
         let mut state = self.shared.lock_write();
         let (mut pieces, applied_bytes) = (Vec::new(), self.shared.applied_bytes());
         loop {
@@ -346,10 +346,12 @@ impl SnapshotBuilder {
     /// would make openraft stop the replica.
     async fn build_or_await_snapshot(&mut self) -> io::Result<OpenraftSnapshot> {
         let last_log_id = |snapshot: &SnapshotHandle| snapshot.meta.last_log_id;
-        let before = self.snapshots.current().as_ref().and_then(last_log_id);
+        let before = self.snapshots.current_snapshot().as_ref().and_then(last_log_id);
         loop {
-            let slot = self.snapshots.slot().acquire_for_build().await;
-            if let Some(snapshot) = self.snapshots.current().filter(|current| last_log_id(current) > before) {
+            let slot = self.snapshots.writer_slot_lock().acquire_for_build().await;
+            if let Some(snapshot) =
+                self.snapshots.current_snapshot().filter(|current| last_log_id(current) > before)
+            {
                 return Ok(OpenraftSnapshot { meta: snapshot.meta.clone(), snapshot });
             }
             let group = self.shared.group;
@@ -367,15 +369,19 @@ impl SnapshotBuilder {
     }
 
     /// Copies the machine; `None` if an incoming snapshot preempted the copy, which then leaves nothing behind.
-    async fn copy_machine(&self, slot: &BuildSlotGuard) -> Result<Option<OpenraftSnapshot>, StorageError> {
+    async fn copy_machine(
+        &self,
+        slot: &SnapshotBuildGuard,
+    ) -> Result<Option<OpenraftSnapshot>, StorageError> {
         let started = Instant::now();
         let mut writer = self.snapshots.create_writer(self.shared.data_bytes()).await?;
         let copy = self.shared.lock_write().machine.copy_begin();
         let _ends = SnapshotCopyGuard { shared: &self.shared, copy };
         let (mut copied, mut began_with) = (0_u64, None);
         let mut pace = SnapshotRateLimiter::new(started, self.bytes_per_second_max);
-        let last_bytes = self.snapshots.current().map_or(0, |snapshot| snapshot.bytes);
-        let (mut flow, mut sized) = (self.flow.begin_snapshot(last_bytes, self.shared.data_bytes()), 0);
+        let last_bytes = self.snapshots.current_snapshot().map_or(0, |snapshot| snapshot.bytes);
+        let (mut flow, mut sized) =
+            (self.flow.limit_log_during_snapshot(last_bytes, self.shared.data_bytes()), 0);
         let (applied_before, waited_before) = (self.shared.applied_bytes(), self.flow.total_wait_time());
         let (meta, covered_bytes) = loop {
             let outrun = began_with.is_some_and(|bytes: u64| copied > bytes.saturating_mul(COPY_ROUNDS_MAX));
@@ -396,14 +402,14 @@ impl SnapshotBuilder {
                 break (meta, step.applied_bytes);
             }
             let log_bytes = self.shared.applied_bytes() - applied_before;
-            let (now, awaited) = (Instant::now(), self.flow.is_full());
+            let (now, awaited) = (Instant::now(), self.flow.should_block_writers());
             tokio::select! {
                 biased;
                 () = slot.wait_for_preemption() => return Ok(None),
-                () = tokio::time::sleep_until(pace.resume_at(now, copied - before, log_bytes, awaited)) => {}
+                () = tokio::time::sleep_until(pace.record_copied_bytes(now, copied - before, log_bytes, awaited)) => {}
             }
         };
-        let snapshot = writer.finish(meta.clone()).await?;
+        let snapshot = writer.finish_without_installing(meta.clone()).await?;
         self.snapshots.make_current(&snapshot).await?;
         drop(flow);
         self.shared.covered_bytes.fetch_max(covered_bytes, Ordering::Relaxed);

@@ -17,7 +17,7 @@ use openraft::async_runtime::{AsyncRuntime, Instant, WatchReceiver};
 use std::time::Duration;
 
 /// The task that controls one replica's ticks. It ends when the replica stops.
-pub(crate) struct RaftTickerTask {
+pub(crate) struct ReplicaTickerTask {
     raft: Raft,
     heartbeat_interval: Duration,
     election_timeout_min: Duration,
@@ -25,14 +25,14 @@ pub(crate) struct RaftTickerTask {
     lease: LeaderLeaseExpiredFlag,
 }
 
-impl Drop for RaftTickerTask {
+impl Drop for ReplicaTickerTask {
     // Re-enable ticks however the task ends, even by a panic.
     fn drop(&mut self) {
         self.raft.runtime_config().tick(true);
     }
 }
 
-impl RaftTickerTask {
+impl ReplicaTickerTask {
     pub(crate) fn new(raft: Raft, config: &RaftConfig, lease: LeaderLeaseExpiredFlag) -> Self {
         Self {
             raft,
@@ -61,7 +61,7 @@ impl RaftTickerTask {
                 () = tokio::time::sleep(pause) => {}
             }
             if leads {
-                self.lease.set_expired(self.has_lease_expired());
+                self.lease.set_lease_expired(self.has_lease_expired());
                 if self.raft.trigger().heartbeat().await.is_err() {
                     return;
                 }
@@ -90,7 +90,7 @@ impl RaftTickerTask {
     /// has stopped.
     async fn schedule_follower_ticks(&self) -> Option<Duration> {
         // The next term that this replica leads begins with another lease.
-        self.lease.set_expired(false);
+        self.lease.set_lease_expired(false);
         let last_contact = self.raft.with_raft_state(|state| state.vote_last_modified()).await.ok()?;
         let now = <RaftRuntime as AsyncRuntime>::Instant::now();
         let quiet = last_contact.map_or(Duration::ZERO, |last_contact| {

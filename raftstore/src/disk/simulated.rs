@@ -4,7 +4,9 @@
 //! and a list of changes to the directory (tables made and removed). A crash keeps a prefix of each list, of
 //! which the seed decides, and may damage the last value that it keeps.
 
-use super::{Disk, DiskError, DiskSpace, SyncFrequency, Table, VALUE_BYTES_MAX, take_up_to_bytes};
+use super::{
+    Disk, DiskError, DiskSpace, ExpectedSyncFrequency, NumberKeyedTable, VALUE_BYTES_MAX, take_up_to_bytes,
+};
 use crate::locks::lock_mutex;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -26,7 +28,7 @@ pub enum DiskFault {
 }
 
 impl DiskFault {
-    fn to_error(self, during: &str) -> DiskError {
+    fn to_disk_error(self, during: &str) -> DiskError {
         let kind = match self {
             Self::Failed => io::Error::other("input/output error"),
             Self::Full => io::Error::from(io::ErrorKind::StorageFull),
@@ -73,7 +75,7 @@ struct SimulatedDiskState {
     /// Unsynced changes of the directory, oldest first.
     changes: Vec<UnsyncedDirectoryChange>,
     /// Every table under either kind of name, or held open.
-    contents: BTreeMap<u64, TableContents>,
+    contents: BTreeMap<u64, SimulatedTableContents>,
     next_id: u64,
     cells: BTreeMap<String, Bytes>,
     mark: Option<u64>,
@@ -102,7 +104,7 @@ enum UnsyncedDirectoryChange {
 }
 
 #[derive(Clone, Debug, Default)]
-struct TableContents {
+struct SimulatedTableContents {
     visible: BTreeMap<u64, Bytes>,
     durable: BTreeMap<u64, Bytes>,
     /// Unsynced writes, oldest first.
@@ -154,7 +156,7 @@ impl SimulatedDisk {
     pub fn fill(&self, bytes: u64) {
         let mut state = lock_mutex(&self.state);
         state.foreign = 0;
-        state.foreign = state.space().map_or(0, |space| space.free.min(bytes));
+        state.foreign = state.disk_space().map_or(0, |space| space.free.min(bytes));
     }
 
     /// Cuts the power after `successes` more operations: the next one and all later ones fail. [`crash`](Self::crash)
@@ -214,8 +216,8 @@ impl SimulatedDisk {
         lock_mutex(&self.state).counters
     }
 
-    fn open_handle(&self, id: u64, name: &str) -> Arc<dyn Table> {
-        lock_mutex(&self.state).table(id).handles += 1;
+    fn open_handle(&self, id: u64, name: &str) -> Arc<dyn NumberKeyedTable> {
+        lock_mutex(&self.state).table_contents_mut(id).handles += 1;
         Arc::new(SimulatedTable { disk: self.clone(), id, name: name.to_owned() })
     }
 }
@@ -226,7 +228,7 @@ impl SimulatedDiskState {
     }
 
     /// Counts an operation and executes it, unless power is lost.
-    fn run_operation<T>(
+    fn run_unless_power_lost<T>(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<T, DiskError>,
     ) -> Result<T, DiskError> {
@@ -246,7 +248,7 @@ impl SimulatedDiskState {
         }
     }
 
-    fn table(&mut self, id: u64) -> &mut TableContents {
+    fn table_contents_mut(&mut self, id: u64) -> &mut SimulatedTableContents {
         self.contents.entry(id).or_default()
     }
 
@@ -255,13 +257,13 @@ impl SimulatedDiskState {
         self.counters.writes += 1;
         self.counters.bytes_written += value.len() as u64;
         if let Some((_, fault)) = self.fail_write.filter(|(at, _)| *at == number) {
-            return Err(fault.to_error("write"));
+            return Err(fault.to_disk_error("write"));
         }
-        if self.space().is_some_and(|space| space.free < value.len() as u64) {
-            return Err(DiskFault::Full.to_error("write"));
+        if self.disk_space().is_some_and(|space| space.free < value.len() as u64) {
+            return Err(DiskFault::Full.to_disk_error("write"));
         }
         let value = Bytes::copy_from_slice(value);
-        let table = self.table(id);
+        let table = self.table_contents_mut(id);
         table.visible.insert(key, value.clone());
         table.pending.push((key, value));
         Ok(())
@@ -271,10 +273,10 @@ impl SimulatedDiskState {
         let number = self.counters.syncs;
         self.counters.syncs += 1;
         let failed = self.fail_sync.filter(|(at, _)| *at == number);
-        let table = self.table(id);
+        let table = self.table_contents_mut(id);
         let pending = std::mem::take(&mut table.pending);
         if let Some((_, fault)) = failed {
-            return Err(fault.to_error("sync"));
+            return Err(fault.to_disk_error("sync"));
         }
         table.durable.extend(pending);
         // The directory's changes are kept in order, so those before this table's making come along.
@@ -293,7 +295,7 @@ impl SimulatedDiskState {
         tables.flat_map(|table| table.visible.values()).map(|value| value.len() as u64).sum()
     }
 
-    fn space(&self) -> Option<DiskSpace> {
+    fn disk_space(&self) -> Option<DiskSpace> {
         let (total, ballast) = (self.capacity?, self.ballast);
         let taken = self.used_bytes() + ballast + self.foreign;
         Some(DiskSpace { free: total.saturating_sub(taken), total, ballast })
@@ -321,8 +323,14 @@ impl SimulatedDiskState {
         for id in names.values() {
             let table = self.contents.get(id).cloned().unwrap_or_default();
             let durable = table.values_after_crash(rng);
-            contents
-                .insert(*id, TableContents { visible: durable.clone(), durable, ..TableContents::default() });
+            contents.insert(
+                *id,
+                SimulatedTableContents {
+                    visible: durable.clone(),
+                    durable,
+                    ..SimulatedTableContents::default()
+                },
+            );
         }
         let mark = if rng.random_bool(0.5) { self.mark } else { self.durable_mark };
         Self {
@@ -355,7 +363,7 @@ impl UnsyncedDirectoryChange {
     }
 }
 
-impl TableContents {
+impl SimulatedTableContents {
     /// The durable values and a prefix of the others, the last of which may be cut or garbled.
     fn values_after_crash(&self, rng: &mut StdRng) -> BTreeMap<u64, Bytes> {
         let mut durable = self.durable.clone();
@@ -380,8 +388,8 @@ impl TableContents {
 }
 
 impl Disk for SimulatedDisk {
-    fn create(&self, table: &str, _: SyncFrequency) -> Result<Arc<dyn Table>, DiskError> {
-        let id = lock_mutex(&self.state).run_operation(|state| {
+    fn create(&self, table: &str, _: ExpectedSyncFrequency) -> Result<Arc<dyn NumberKeyedTable>, DiskError> {
+        let id = lock_mutex(&self.state).run_unless_power_lost(|state| {
             if state.names.contains_key(table) {
                 return Err(DiskError::Exists(table.to_owned()));
             }
@@ -389,13 +397,13 @@ impl Disk for SimulatedDisk {
             state.next_id += 1;
             state.names.insert(table.to_owned(), id);
             state.changes.push(UnsyncedDirectoryChange::Made(table.to_owned(), id));
-            state.contents.insert(id, TableContents::default());
+            state.contents.insert(id, SimulatedTableContents::default());
             Ok(id)
         })?;
         Ok(self.open_handle(id, table))
     }
 
-    fn open(&self, table: &str) -> Result<Arc<dyn Table>, DiskError> {
+    fn open(&self, table: &str) -> Result<Arc<dyn NumberKeyedTable>, DiskError> {
         let state = lock_mutex(&self.state);
         state.check_powered()?;
         let id = state.names.get(table).copied();
@@ -404,7 +412,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn remove(&self, table: &str) -> Result<(), DiskError> {
-        lock_mutex(&self.state).run_operation(|state| {
+        lock_mutex(&self.state).run_unless_power_lost(|state| {
             if state.names.remove(table).is_some() {
                 state.changes.push(UnsyncedDirectoryChange::Removed(table.to_owned()));
             }
@@ -417,7 +425,7 @@ impl Disk for SimulatedDisk {
         lock_mutex(&self.state).check_powered()
     }
 
-    fn release(&self, table: Arc<dyn Table>) {
+    fn release(&self, table: Arc<dyn NumberKeyedTable>) {
         drop(table);
     }
 
@@ -434,9 +442,9 @@ impl Disk for SimulatedDisk {
     }
 
     fn write_cell(&self, name: &str, value: &[u8]) -> Result<(), DiskError> {
-        lock_mutex(&self.state).run_operation(|state| {
+        lock_mutex(&self.state).run_unless_power_lost(|state| {
             if let Some((_, fault)) = state.fail_cell.take_if(|(cell, _)| cell == name) {
-                return Err(fault.to_error("write"));
+                return Err(fault.to_disk_error("write"));
             }
             state.stalls |= state.stall_cell.as_ref().is_some_and(|(cell, _)| cell == name);
             state.cells.insert(name.to_owned(), Bytes::copy_from_slice(value));
@@ -451,14 +459,14 @@ impl Disk for SimulatedDisk {
     }
 
     fn write_mark(&self, mark: u64) -> Result<(), DiskError> {
-        lock_mutex(&self.state).run_operation(|state| {
+        lock_mutex(&self.state).run_unless_power_lost(|state| {
             state.mark = Some(mark);
             Ok(())
         })
     }
 
     fn sync_mark(&self) -> Result<(), DiskError> {
-        lock_mutex(&self.state).run_operation(|state| {
+        lock_mutex(&self.state).run_unless_power_lost(|state| {
             state.durable_mark = state.mark;
             Ok(())
         })
@@ -473,14 +481,14 @@ impl Disk for SimulatedDisk {
     fn space(&self) -> Result<Option<DiskSpace>, DiskError> {
         let state = lock_mutex(&self.state);
         state.check_powered()?;
-        Ok(state.space())
+        Ok(state.disk_space())
     }
 
     fn set_ballast(&self, bytes: u64) -> Result<u64, DiskError> {
         let mut state = lock_mutex(&self.state);
         state.check_powered()?;
         state.ballast = 0;
-        state.ballast = state.space().map_or(0, |space| space.free.min(bytes));
+        state.ballast = state.disk_space().map_or(0, |space| space.free.min(bytes));
         Ok(state.ballast)
     }
 
@@ -508,18 +516,19 @@ struct SimulatedTable {
     name: String,
 }
 
-impl Table for SimulatedTable {
+impl NumberKeyedTable for SimulatedTable {
     fn put(&self, key: u64, value: &[u8]) -> Result<(), DiskError> {
         if value.len() > VALUE_BYTES_MAX {
             return Err(DiskError::TooLarge(value.len()));
         }
-        lock_mutex(&self.disk.state).run_operation(|state| state.put_value(self.id, key, value))
+        lock_mutex(&self.disk.state).run_unless_power_lost(|state| state.put_value(self.id, key, value))
     }
 
     fn scan(&self, from: u64, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, DiskError> {
         let mut state = lock_mutex(&self.disk.state);
         state.check_powered()?;
-        let values = state.table(self.id).visible.range(from..).map(|(&key, value)| (key, value.clone()));
+        let values =
+            state.table_contents_mut(self.id).visible.range(from..).map(|(&key, value)| (key, value.clone()));
         Ok(take_up_to_bytes(bytes_max, values).collect())
     }
 
@@ -530,7 +539,7 @@ impl Table for SimulatedTable {
                 tokio::time::sleep(delay).await;
             }
             tracing::trace!(table = self.name, "sync");
-            lock_mutex(&self.disk.state).run_operation(|state| state.sync_table(self.id))
+            lock_mutex(&self.disk.state).run_unless_power_lost(|state| state.sync_table(self.id))
         })
     }
 }
@@ -538,7 +547,7 @@ impl Table for SimulatedTable {
 impl Drop for SimulatedTable {
     fn drop(&mut self) {
         let mut state = lock_mutex(&self.disk.state);
-        state.table(self.id).handles -= 1;
+        state.table_contents_mut(self.id).handles -= 1;
         state.collect_garbage();
     }
 }

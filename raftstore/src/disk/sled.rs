@@ -12,7 +12,7 @@
 //!
 //! What sled 0.34.7 does and does not promise shapes this file:
 //! - Its flush is `sync_file_range`, which neither writes the file's size nor empties the drive's cache. So
-//!   [`Table::sync`] flushes and then syncs sled's file through a handle of our own.
+//!   [`NumberKeyedTable::sync`] flushes and then syncs sled's file through a handle of our own.
 //! - A flush wakes all seven threads of its pool, whatever it has to write. A table that is synced often syncs a
 //!   [`journal`] instead, and gives sled its values by the quarter of a mebibyte, beside the writing.
 //! - A batch is written behind a manifest record that waits for every flush in the process, and whose failure wakes none of
@@ -41,7 +41,7 @@ mod table;
 mod tests;
 
 use super::durable_mark::{SLOT_BYTES, SLOT_OFFSETS, decode_slot, encode_slot};
-use super::{Disk, DiskError, DiskSpace, SyncFrequency, Table};
+use super::{Disk, DiskError, DiskSpace, ExpectedSyncFrequency, NumberKeyedTable};
 use crate::locks::lock_mutex;
 use ballast::BallastFile;
 use bytes::Bytes;
@@ -88,7 +88,7 @@ impl LockedDataDir {
         self.syncer.sync_data(file, path).map_err(io_error_for("sync", path))
     }
 
-    fn sync_all(&self, file: &File, path: &Path) -> Result<(), DiskError> {
+    fn sync_file(&self, file: &File, path: &Path) -> Result<(), DiskError> {
         self.syncer.sync_all(file, path).map_err(io_error_for("sync", path))
     }
 
@@ -112,7 +112,7 @@ impl SledDisk {
     /// # Errors
     /// [`DiskError::InUse`] if another process has it open, [`DiskError::Io`] if it cannot be used.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, DiskError> {
-        Self::open_with(path.as_ref(), Arc::new(SystemSyncer))
+        Self::open_with_syncer(path.as_ref(), Arc::new(SystemSyncer))
     }
 
     /// The bytes available to a node that starts in the data directory `path`, its ballast included. The directory need not
@@ -123,7 +123,7 @@ impl SledDisk {
     pub fn room_in(path: impl AsRef<Path>) -> Result<u64, DiskError> {
         let path = path.as_ref();
         let there = path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
-        Ok(filesystem_space(there)?.free.saturating_add(BallastFile::new(path).bytes()?))
+        Ok(filesystem_space(there)?.free.saturating_add(BallastFile::new(path).allocated_bytes()?))
     }
 
     /// Whether a node has kept something in the data directory `path` before, as far as that can be seen.
@@ -131,7 +131,7 @@ impl SledDisk {
         fs::read_dir(path.as_ref().join("cells")).is_ok_and(|mut cells| cells.next().is_some())
     }
 
-    fn open_with(path: &Path, syncer: Arc<dyn FileSyncer>) -> Result<Self, DiskError> {
+    fn open_with_syncer(path: &Path, syncer: Arc<dyn FileSyncer>) -> Result<Self, DiskError> {
         for made in [path.to_path_buf(), path.join("tables"), path.join("cells")] {
             data_dir::create_private_dir(&*syncer, &made)?;
         }
@@ -146,7 +146,8 @@ impl SledDisk {
         sync_folder(&*syncer, path)?;
         data_dir::restrict_permissions(path);
         let ballast = BallastFile::new(path);
-        let (held, lacking) = (ballast.bytes()?, OPENING_BYTES.saturating_sub(filesystem_space(path)?.free));
+        let (held, lacking) =
+            (ballast.allocated_bytes()?, OPENING_BYTES.saturating_sub(filesystem_space(path)?.free));
         if held > 0 && lacking > 0 {
             ballast.resize(held.saturating_sub(lacking))?;
         }
@@ -204,7 +205,11 @@ impl SledDisk {
 }
 
 impl Disk for SledDisk {
-    fn create(&self, table: &str, syncs: SyncFrequency) -> Result<Arc<dyn Table>, DiskError> {
+    fn create(
+        &self,
+        table: &str,
+        syncs: ExpectedSyncFrequency,
+    ) -> Result<Arc<dyn NumberKeyedTable>, DiskError> {
         let exists = || DiskError::Exists(table.to_owned());
         let Err(claim) = self.registry.find_or_claim(table) else { return Err(exists()) };
         let folder = self.table_dir(table);
@@ -217,7 +222,7 @@ impl Disk for SledDisk {
         Ok(made)
     }
 
-    fn open(&self, table: &str) -> Result<Arc<dyn Table>, DiskError> {
+    fn open(&self, table: &str) -> Result<Arc<dyn NumberKeyedTable>, DiskError> {
         let claim = match self.registry.find_or_claim(table) {
             Ok(open) => return Ok(open),
             Err(claim) => claim,
@@ -253,7 +258,7 @@ impl Disk for SledDisk {
         Ok(())
     }
 
-    fn release(&self, table: Arc<dyn Table>) {
+    fn release(&self, table: Arc<dyn NumberKeyedTable>) {
         let Ok(runtime) = Handle::try_current() else { return drop(table) };
         let releasing = TableRegistry::begin_table_release(&self.registry, table);
         drop(runtime.spawn_blocking(move || drop(releasing)));
@@ -333,7 +338,7 @@ impl Disk for SledDisk {
 
     fn bytes(&self) -> Result<u64, DiskError> {
         // Skip the ballast instead of subtracting it: it may be resized in between.
-        folder_bytes(&self.root.path, self.ballast.path())
+        folder_bytes_excluding(&self.root.path, self.ballast.path())
     }
 
     fn directory(&self) -> Option<PathBuf> {
@@ -341,7 +346,8 @@ impl Disk for SledDisk {
     }
 
     fn space(&self) -> Result<Option<DiskSpace>, DiskError> {
-        let space = DiskSpace { ballast: self.ballast.bytes()?, ..filesystem_space(&self.root.path)? };
+        let space =
+            DiskSpace { ballast: self.ballast.allocated_bytes()?, ..filesystem_space(&self.root.path)? };
         // A file system in memory that has no bound of its own.
         Ok((space.total > 0).then_some(space))
     }
@@ -408,7 +414,7 @@ fn sync_folder(syncer: &dyn FileSyncer, path: &Path) -> Result<(), DiskError> {
 }
 
 /// The total size of a folder's files, except the one at `without`.
-fn folder_bytes(path: &Path, without: &Path) -> Result<u64, DiskError> {
+fn folder_bytes_excluding(path: &Path, without: &Path) -> Result<u64, DiskError> {
     let mut bytes = 0;
     // Files removed meanwhile count as zero.
     let gone = |error: &std::io::Error| error.kind() == ErrorKind::NotFound;
@@ -424,7 +430,7 @@ fn folder_bytes(path: &Path, without: &Path) -> Result<u64, DiskError> {
             metadata => metadata.map_err(io_error_for("measure", path))?,
         };
         bytes += match metadata.is_dir() {
-            true => folder_bytes(&at, without)?,
+            true => folder_bytes_excluding(&at, without)?,
             false if at == without => 0,
             false => metadata.blocks() * 512,
         };

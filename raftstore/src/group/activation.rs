@@ -5,7 +5,7 @@
 //! what this disk has reported: memberships change only by consensus, and a node reports to its current voters.
 
 use super::membership::{MembershipView, encode_group_request};
-use super::{Group, JoinMode};
+use super::{Group, ReplicaJoinMode};
 use crate::codec::{decode_stored_membership, encode_stored_membership};
 use crate::machine::Machine;
 use crate::services;
@@ -30,12 +30,12 @@ impl<M: Machine + ?Sized> Group<M> {
     /// Makes the replica reachable for its peers as soon as that is safe. A prospective initial member has more to wait for;
     /// see [`GroupStorage::bootstrap_pinned`].
     pub(super) async fn establish_once_confirmed(&self) {
-        let Ok((view, _)) = self.membership_view().await else { return };
+        let Ok((view, _)) = self.membership_and_is_settled().await else { return };
         let has_voters = view.membership.voter_ids().next().is_some();
         match (has_voters, self.inner.join_mode) {
             (true, _) => self.wait_confirmed_by_voters(view).await,
-            (false, JoinMode::Learner) => self.inner.continuity.wait_confirmed().await,
-            (false, JoinMode::FirstMember) => return,
+            (false, ReplicaJoinMode::Learner) => self.inner.continuity.wait_rollback_ruled_out().await,
+            (false, ReplicaJoinMode::FirstMember) => return,
         }
         self.inner.established.store(true, Ordering::Release);
     }
@@ -60,7 +60,8 @@ impl<M: Machine + ?Sized> Group<M> {
             sleep(MEMBERSHIP_QUERY_INTERVAL).await;
             let question = encode_group_request(group);
             let requests = transport.known_nodes().into_iter().map(|node| {
-                let call = transport.call_peer(node, "", services::MEMBERS, question.clone(), REPLY_TIMEOUT);
+                let call =
+                    transport.call_peer_service(node, "", services::MEMBERS, question.clone(), REPLY_TIMEOUT);
                 async move { decode_stored_membership(&mut call.await.ok()?).ok() }
             });
             let is_later = |reported: &StoredMembership| {

@@ -130,16 +130,16 @@ impl<M: Machine + ?Sized> Group<M> {
     /// [`ProposeError::NoRoom`]; [`ProposeError::NotLeader`] if a voter with capacity is about to lead.
     pub async fn admit(&self, bytes: u64, until: Instant) -> Result<DiskWritePermit<'_>, ProposeError> {
         if let Some(why) = self.shortage() {
-            return Err(self.rejection_error(why));
+            return Err(self.no_room_error(why));
         }
         let admitted = self.inner.admission.reserve.admit_write(bytes, until).await;
-        admitted.map_err(|why| self.rejection_error(format!("{}: {why}", self.inner.node)))
+        admitted.map_err(|why| self.no_room_error(format!("{}: {why}", self.inner.node)))
     }
 
-    fn rejection_error(&self, why: String) -> ProposeError {
+    fn no_room_error(&self, why: String) -> ProposeError {
         let group = self.id();
         match self.leader() {
-            Some(leader) if leader == self.inner.node && self.transfer_target().is_none() => {
+            Some(leader) if leader == self.inner.node && self.pick_successor_with_capacity().is_none() => {
                 ProposeError::NoRoom { group, why }
             }
             leader => {
@@ -162,7 +162,7 @@ impl<M: Machine + ?Sized> Group<M> {
 
     /// The voter that should replace this node as leader while it rejects new data: one with capacity, provided a majority
     /// has capacity and no transfer failed recently.
-    fn transfer_target(&self) -> Option<NodeId> {
+    fn pick_successor_with_capacity(&self) -> Option<NodeId> {
         let admission = &self.inner.admission;
         admission.reserve.write_admission().refusal()?;
         let status = self.status();
@@ -182,8 +182,8 @@ impl<M: Machine + ?Sized> Group<M> {
     }
 
     /// Transfers leadership to a voter that accepts new data, if this node leads and does not.
-    pub(crate) async fn yield_leadership(&self) {
-        let Some(to) = self.transfer_target() else { return };
+    pub(crate) async fn yield_leadership_if_full(&self) {
+        let Some(to) = self.pick_successor_with_capacity() else { return };
         let group = self.id();
         match self.hand_over(Some(to), TRANSFER_TIMEOUT).await {
             Ok(()) => tracing::info!(%group, %to, "leadership goes where there is room for new data"),

@@ -1,10 +1,10 @@
 //! Initializes a group's membership.
 
-use super::{Group, JoinMode};
-use crate::error::Fatal;
+use super::{Group, ReplicaJoinMode};
+use crate::error::FatalNodeError;
 use crate::locks::read_lock;
 use crate::machine::Machine;
-use crate::types::{Address, Member, MembershipNodeRecord, Node, ReplicaIncarnationId};
+use crate::types::{Member, MembershipNodeRecord, Node, RaftMemberAddresses, ReplicaIncarnationId};
 use openraft::errors::{InitializeError, RaftError};
 use proto::{Incarnation, NodeId};
 use std::collections::BTreeMap;
@@ -16,15 +16,18 @@ impl<M: Machine + ?Sized> Group<M> {
     /// other's incarnations. Every member may call this, with the same members.
     ///
     /// # Errors
-    /// [`Fatal`] if this node has not formed the cluster with all of them, or the group cannot continue. A group that
+    /// [`FatalNodeError`] if this node has not formed the cluster with all of them, or the group cannot continue. A group that
     /// already has members is left unchanged.
-    pub async fn bootstrap(&self, members: &BTreeMap<NodeId, Address>) -> Result<(), Fatal> {
+    pub async fn bootstrap(
+        &self,
+        members: &BTreeMap<NodeId, RaftMemberAddresses>,
+    ) -> Result<(), FatalNodeError> {
         let alone = members.keys().eq([&self.inner.node]);
         let mut pinned = BTreeMap::new();
         for (&node, address) in members {
             let own = alone.then_some(self.inner.replica.incarnation);
-            let incarnation = own.or_else(|| self.initial_incarnation(node)).ok_or_else(|| {
-                self.fatal_error(&format!(
+            let incarnation = own.or_else(|| self.initial_member_incarnation(node)).ok_or_else(|| {
+                self.new_fatal_error(&format!(
                     "the cluster has not formed here, or {node} was not among its first members"
                 ))
             })?;
@@ -33,7 +36,7 @@ impl<M: Machine + ?Sized> Group<M> {
         self.bootstrap_pinned(&pinned).await
     }
 
-    fn initial_incarnation(&self, node: NodeId) -> Option<Incarnation> {
+    fn initial_member_incarnation(&self, node: NodeId) -> Option<Incarnation> {
         let formation = read_lock(&self.inner.formation);
         formation.members.as_ref()?.get(&node).copied()
     }
@@ -43,14 +46,14 @@ impl<M: Machine + ?Sized> Group<M> {
     /// held a replica of the group before it was restored from an older copy.
     ///
     /// # Errors
-    /// [`Fatal::Group`] if this replica cannot be an initial member: its node's disk has another incarnation or held a
+    /// [`FatalNodeError::Group`] if this replica cannot be an initial member: its node's disk has another incarnation or held a
     /// replica of the group before, or it was opened as a learner. The replica has done nothing then, and can be dropped.
-    pub async fn bootstrap_pinned(&self, members: &BTreeMap<NodeId, Member>) -> Result<(), Fatal> {
+    pub async fn bootstrap_pinned(&self, members: &BTreeMap<NodeId, Member>) -> Result<(), FatalNodeError> {
         if self.is_initialized().await? {
             return Ok(());
         }
         self.check_first_member(members)?;
-        self.inner.continuity.wait_confirmed().await;
+        self.inner.continuity.wait_rollback_ruled_out().await;
         let alone = members.len() == 1;
         let descriptor = |member: &Member| MembershipNodeRecord {
             address: member.address.clone(),
@@ -68,37 +71,39 @@ impl<M: Machine + ?Sized> Group<M> {
                 Ok(())
             }
             Err(RaftError::APIError(InitializeError::NotInMembers(_))) => {
-                Err(self.fatal_error("this node is not among the members"))
+                Err(self.new_fatal_error("this node is not among the members"))
             }
-            Err(RaftError::Fatal(fatal)) => Err(self.fatal_error(&fatal.to_string())),
+            Err(RaftError::Fatal(fatal)) => Err(self.new_fatal_error(&fatal.to_string())),
         }
     }
 
-    fn check_first_member(&self, members: &BTreeMap<NodeId, Member>) -> Result<(), Fatal> {
+    fn check_first_member(&self, members: &BTreeMap<NodeId, Member>) -> Result<(), FatalNodeError> {
         let ReplicaIncarnationId { incarnation, generation } = self.inner.replica;
         let why = match members.get(&self.inner.node) {
             None => "this node is not among the members".to_owned(),
             Some(own) if own.incarnation != incarnation => {
                 format!("this node's disk is {incarnation}, not {}", own.incarnation)
             }
-            Some(_) if self.inner.join_mode == JoinMode::Learner => "it was opened as a learner".to_owned(),
+            Some(_) if self.inner.join_mode == ReplicaJoinMode::Learner => {
+                "it was opened as a learner".to_owned()
+            }
             Some(_) if generation > 0 && members.len() > 1 => {
                 "this disk had a replica of it before".to_owned()
             }
             Some(_) => return Ok(()),
         };
-        Err(self.fatal_error(&format!("it cannot be a first member: {why}")))
+        Err(self.new_fatal_error(&format!("it cannot be a first member: {why}")))
     }
 
     /// Whether this replica has a log or a snapshot, and with it members.
     ///
     /// # Errors
-    /// [`Fatal`] if the group has stopped.
-    pub async fn is_initialized(&self) -> Result<bool, Fatal> {
-        self.inner.raft.is_initialized().await.map_err(|fatal| self.fatal_error(&fatal.to_string()))
+    /// [`FatalNodeError`] if the group has stopped.
+    pub async fn is_initialized(&self) -> Result<bool, FatalNodeError> {
+        self.inner.raft.is_initialized().await.map_err(|fatal| self.new_fatal_error(&fatal.to_string()))
     }
 
-    pub(crate) fn fatal_error(&self, why: &str) -> Fatal {
-        Fatal::Group { group: self.inner.id, why: why.to_owned() }
+    pub(crate) fn new_fatal_error(&self, why: &str) -> FatalNodeError {
+        FatalNodeError::Group { group: self.inner.id, why: why.to_owned() }
     }
 }

@@ -3,7 +3,7 @@
 use super::AnyGroup;
 use crate::replicas::HostedReplica;
 use crate::transport::RaftMessageHandler;
-use crate::types::{Address, ReplicaIncarnationId};
+use crate::types::{RaftMemberAddresses, ReplicaIncarnationId};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use proto::{GroupId, NodeId};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl HostedReplica for AnyGroup {
-    fn group(&self) -> GroupId {
+    fn group_id(&self) -> GroupId {
         self.id()
     }
 
@@ -20,8 +20,8 @@ impl HostedReplica for AnyGroup {
         self.inner.clone()
     }
 
-    fn replica_id(&self) -> Option<ReplicaIncarnationId> {
-        AnyGroup::replica_id(self)
+    fn incarnation_id(&self) -> Option<ReplicaIncarnationId> {
+        AnyGroup::replica_incarnation_id(self)
     }
 
     fn voter_addresses(&self) -> Vec<(NodeId, String)> {
@@ -41,12 +41,12 @@ impl HostedReplica for AnyGroup {
         self.has_recovered().then(|| self.inner.shared.data_bytes())
     }
 
-    fn member_addresses(&self) -> BTreeMap<NodeId, Address> {
+    fn member_addresses(&self) -> BTreeMap<NodeId, RaftMemberAddresses> {
         self.status().members
     }
 
-    fn yield_leadership(&self) -> BoxFuture<'_, ()> {
-        AnyGroup::yield_leadership(self).boxed()
+    fn yield_leadership_if_full(&self) -> BoxFuture<'_, ()> {
+        AnyGroup::yield_leadership_if_full(self).boxed()
     }
 
     fn transfer_leadership(&self, deadline: Duration) -> BoxFuture<'_, ()> {

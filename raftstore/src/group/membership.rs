@@ -24,7 +24,8 @@ use crate::machine::Machine;
 use crate::mutation::{Mutation, is_on};
 use crate::services;
 use crate::types::{
-    Address, LogId, Member, Membership, MembershipNodeRecord, Node, ReplicaIncarnationId, TypeConfig,
+    LogId, Member, Membership, MembershipNodeRecord, Node, RaftMemberAddresses, ReplicaIncarnationId,
+    TypeConfig,
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
@@ -118,7 +119,7 @@ impl<M: Machine + ?Sized> Group<M> {
         let change = self.begin_membership_change(until).await?;
         let mut voters = change.view.voters();
         if voters.remove(&node) {
-            return self.commit_voters(change, &voters, until).await;
+            return self.commit_voter_change(change, &voters, until).await;
         }
         match change.view.member(node) {
             Some(_) => {
@@ -151,14 +152,17 @@ impl<M: Machine + ?Sized> Group<M> {
 
     /// Which of these members are lost: their nodes have dropped the replicas that the group relies on, and have newer ones.
     /// A node that does not reply by `deadline` is not reported: it may return with its replica.
-    pub async fn lost_members(&self, nodes: &BTreeSet<NodeId>, deadline: Duration) -> BTreeSet<NodeId> {
-        let Ok((view, _)) = self.membership_view().await else { return BTreeSet::new() };
+    pub async fn query_lost_members(&self, nodes: &BTreeSet<NodeId>, deadline: Duration) -> BTreeSet<NodeId> {
+        let Ok((view, _)) = self.membership_and_is_settled().await else { return BTreeSet::new() };
         let view = &view;
         let requests = nodes.iter().map(|&node| async move {
             let known = view.member(node)?;
             let (peer, question) = (&known.address.peer, encode_group_request(self.id()));
-            let answer =
-                self.inner.transport.call_peer(node, peer, services::REPLICA, question, deadline).await;
+            let answer = self
+                .inner
+                .transport
+                .call_peer_service(node, peer, services::REPLICA, question, deadline)
+                .await;
             let present = decode_replica_reply(answer.ok()?).ok()?;
             // For a different disk, the controller's map decides whether it has replaced this one.
             let is_later = present.incarnation == known.replica.incarnation
@@ -176,7 +180,7 @@ impl<M: Machine + ?Sized> Group<M> {
     pub async fn set_address(
         &self,
         node: NodeId,
-        address: &Address,
+        address: &RaftMemberAddresses,
         deadline: Duration,
     ) -> Result<(), MemberError> {
         let until = Instant::now() + deadline;
@@ -212,7 +216,7 @@ impl<M: Machine + ?Sized> Group<M> {
             }
             let named_at = change.view.at;
             let Some(&behind) = added.clone().find(|&&node| !self.has_caught_up(node, named_at)) else {
-                return self.commit_voters(change, &voters, until).await;
+                return self.commit_voter_change(change, &voters, until).await;
             };
             // Other callers may change the membership meanwhile, so check it again afterwards.
             drop(change);
@@ -220,7 +224,7 @@ impl<M: Machine + ?Sized> Group<M> {
         }
     }
 
-    async fn commit_voters(
+    async fn commit_voter_change(
         &self,
         change: MembershipChangeGuard,
         voters: &BTreeSet<NodeId>,
@@ -295,7 +299,7 @@ impl<M: Machine + ?Sized> Group<M> {
         } else {
             let left = until.saturating_duration_since(Instant::now());
             let peer = &member.address.peer;
-            let call = self.inner.transport.call_peer(
+            let call = self.inner.transport.call_peer_service(
                 node,
                 peer,
                 services::REPLICA,
@@ -333,7 +337,7 @@ impl<M: Machine + ?Sized> Group<M> {
                 return Err(MemberError::NoQuorum(group));
             }
         }
-        let (view, settled) = self.membership_view().await?;
+        let (view, settled) = self.membership_and_is_settled().await?;
         if !settled {
             return Err(MemberError::UnderWay(group));
         }
@@ -345,7 +349,7 @@ impl<M: Machine + ?Sized> Group<M> {
     }
 
     /// The membership, and whether it is committed and not joint.
-    pub(super) async fn membership_view(&self) -> Result<(MembershipView, bool), MemberError> {
+    pub(super) async fn membership_and_is_settled(&self) -> Result<(MembershipView, bool), MemberError> {
         let view = self.inner.raft.with_raft_state(|state| {
             let (effective, committed) =
                 (state.membership_state.effective(), state.membership_state.committed());
@@ -383,7 +387,7 @@ impl<M: Machine + ?Sized> Group<M> {
             return Ok(());
         };
         // The first of the two steps may have happened before the second was rejected.
-        let begun = self.membership_view().await.map_or(true, |(now, _)| now.at != view.at);
+        let begun = self.membership_and_is_settled().await.map_or(true, |(now, _)| now.at != view.at);
         drop(guard);
         let group = self.id();
         Err(match error {
@@ -397,9 +401,10 @@ impl<M: Machine + ?Sized> Group<M> {
     fn to_member_error(&self, error: ClientWriteError<TypeConfig>) -> MemberError {
         let group = self.id();
         match error {
-            ClientWriteError::ForwardToLeader(forward) => {
-                MemberError::NotLeader { group, leader: crate::consensus::proposer::leader_hint(&forward) }
-            }
+            ClientWriteError::ForwardToLeader(forward) => MemberError::NotLeader {
+                group,
+                leader: crate::consensus::proposer::leader_from_rejection(&forward),
+            },
             ClientWriteError::LogEntryDiscarded(_) => {
                 MemberError::Unknown { group, why: "leadership was lost".to_owned() }
             }
@@ -415,7 +420,7 @@ impl<M: Machine + ?Sized> Group<M> {
     async fn leave_joint_consensus(&self) -> bool {
         // The change that holds the lock leaves the joint configuration itself.
         let Ok(_guard) = self.inner.changes.clone().try_lock_owned() else { return false };
-        let Ok((view, _)) = self.membership_view().await else { return true };
+        let Ok((view, _)) = self.membership_and_is_settled().await else { return true };
         if view.membership.get_joint_config().len() == 1 {
             return true;
         }
@@ -439,7 +444,7 @@ struct MembershipChangeGuard {
 
 /// Activates a replica once peers have confirmed its disk, and lets it campaign once a membership names it; leaves joint
 /// configurations while it leads, and logs new leaders. Ends with the group.
-pub(crate) async fn monitor_replica(group: AnyGroup) {
+pub(crate) async fn supervise_replica(group: AnyGroup) {
     let mut metrics = group.inner.raft.server_metrics();
     let remembered_term = {
         let metrics = metrics.borrow_watched();

@@ -97,7 +97,7 @@ impl RaftMessageHandler for SharedReplicaState {
         .boxed()
     }
 
-    fn stream_append(
+    fn handle_append_stream(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest>,
     ) -> BoxStream<'static, Result<StreamAppendResult, ReplicaStoppedError>> {
@@ -164,7 +164,7 @@ impl RaftMessageHandler for SharedReplicaState {
         async move { raft.pre_vote(request).await.map_err(stopped_error::<RaftError<TypeConfig>>) }.boxed()
     }
 
-    fn transfer_leader(
+    fn handle_transfer_leader(
         &self,
         request: TransferLeaderRequest,
     ) -> BoxFuture<'static, Result<TransferLeaderResponse, ReplicaStoppedError>> {
@@ -172,7 +172,7 @@ impl RaftMessageHandler for SharedReplicaState {
         async move { raft.handle_transfer_leader(request).await.map_err(stopped_error) }.boxed()
     }
 
-    fn receive_snapshot(&self, vote: Vote) -> BoxFuture<'static, io::Result<Box<dyn SnapshotSink>>> {
+    fn begin_receiving_snapshot(&self, vote: Vote) -> BoxFuture<'static, io::Result<Box<dyn SnapshotSink>>> {
         let (raft, snapshots) = (self.raft.clone(), self.snapshots.clone());
         let shared = self.shared.clone();
         // The leader does not send the size; assume it is about as large as the state it replaces.
@@ -182,7 +182,7 @@ impl RaftMessageHandler for SharedReplicaState {
             if raft.server_metrics().borrow_watched().vote > vote {
                 return Err(io::Error::other(OUTVOTED));
             }
-            let slot = snapshots.slot().acquire_for_receive().await;
+            let slot = snapshots.writer_slot_lock().acquire_for_receive().await;
             let writer = snapshots.create_writer(data_bytes).await?;
             Ok(Box::new(IncomingSnapshot { raft, shared, vote, writer, slot }) as Box<dyn SnapshotSink>)
         }
@@ -209,7 +209,7 @@ impl IncomingSnapshot {
 }
 
 impl SnapshotSink for IncomingSnapshot {
-    fn append_chunk(&mut self, piece: Bytes) -> BoxFuture<'_, io::Result<()>> {
+    fn append_snapshot_chunk(&mut self, piece: Bytes) -> BoxFuture<'_, io::Result<()>> {
         async move { Ok(self.writer.append_chunk(piece).await?) }.boxed()
     }
 
@@ -234,7 +234,7 @@ impl SnapshotSink for IncomingSnapshot {
             if shared.conflicts_with_applied(vote.leader_id().term, meta.last_log_id) {
                 return Err(io::Error::other(CONTRADICTS));
             }
-            let snapshot: SnapshotHandle = writer.finish(meta.clone()).await?;
+            let snapshot: SnapshotHandle = writer.finish_without_installing(meta.clone()).await?;
             let received = openraft::Snapshot { meta, snapshot };
             raft.install_full_snapshot(vote, received).await.map_err(io::Error::other)
         }

@@ -40,7 +40,7 @@ impl<M: Machine> Group<M> {
 
     /// Reads the machine's current state, however stale; see [`GroupStatus::lag`](super::GroupStatus::lag).
     pub fn read_stale<T>(&self, read: impl FnOnce(&M) -> T) -> T {
-        self.inner.shared.read(read)
+        self.inner.shared.read_machine(read)
     }
 }
 
@@ -73,8 +73,13 @@ impl<M: Machine + ?Sized> Group<M> {
         let unknown = ReadError::NotLeader { group, leader: None };
         let address = self.address_of(leader).ok_or(unknown)?;
         let body = encode_group_request(group);
-        let call =
-            self.inner.transport.call_peer(leader, &address.peer, services::READ_INDEX, body, deadline);
+        let call = self.inner.transport.call_peer_service(
+            leader,
+            &address.peer,
+            services::READ_INDEX,
+            body,
+            deadline,
+        );
         let answer = call.await.map_err(|error| {
             tracing::debug!(%group, %leader, %error, "read index was not answered");
             ReadError::NoQuorum(group)

@@ -2,7 +2,7 @@
 
 use super::Group;
 use crate::machine::Machine;
-use crate::types::Address;
+use crate::types::RaftMemberAddresses;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant, ServerState};
 use proto::{GroupId, Incarnation, NodeId};
@@ -61,7 +61,7 @@ pub struct GroupStatus {
     /// The log index of the current membership; of two reports, the one with the higher index is newer.
     pub membership_index: Option<u64>,
     /// All members, voters and learners, with their addresses.
-    pub members: BTreeMap<NodeId, Address>,
+    pub members: BTreeMap<NodeId, RaftMemberAddresses>,
     /// Each member's disk incarnation when it was added.
     pub incarnations: BTreeMap<NodeId, Incarnation>,
     /// The last entry in this replica's log.
@@ -121,7 +121,7 @@ impl<M: Machine + ?Sized> Group<M> {
             committed_index: metrics.cluster_committed.map(|id| id.index()),
             applied_index: metrics.last_applied.map(|id| id.index()),
             snapshot_index: metrics.snapshot.map(|id| id.index()),
-            snapshot_bytes: self.inner.snapshots.current().map_or(0, |snapshot| snapshot.bytes),
+            snapshot_bytes: self.inner.snapshots.current_snapshot().map_or(0, |snapshot| snapshot.bytes),
             purged_index: metrics.purged.map(|id| id.index()),
             log_bytes: self.inner.flow.log_bytes(),
             matched: matched

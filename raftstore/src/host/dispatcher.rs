@@ -40,11 +40,11 @@ impl InboundDispatcher {
         })
     }
 
-    pub(super) fn bootstrap_record(&self) -> IncarnationAndInitialMembers {
+    pub(super) fn incarnation_and_initial_members(&self) -> IncarnationAndInitialMembers {
         read_lock(&self.formation).clone()
     }
 
-    pub(super) fn set_formation(&self, formation: IncarnationAndInitialMembers) {
+    pub(super) fn set_incarnation_and_members(&self, formation: IncarnationAndInitialMembers) {
         *write_lock(&self.formation) = formation;
     }
 
@@ -66,10 +66,12 @@ impl InboundDispatcher {
     fn handle_replica_id_request(&self, question: Bytes) -> Result<Bytes, CallRejection> {
         let silent = || CallRejection::Unavailable("the replica does not take part in its group yet".into());
         let replica = self.requested_replica(question)?;
-        if self.replicas.is_claimed(replica.group()) && !is_on(Mutation::CountOnDroppedReplicas) {
+        if self.replicas.is_opening_or_dropping(replica.group_id())
+            && !is_on(Mutation::CountOnDroppedReplicas)
+        {
             return Err(CallRejection::Unavailable("the replica is being opened or dropped".into()));
         }
-        replica.replica_id().map(membership::encode_replica_reply).ok_or_else(silent)
+        replica.incarnation_id().map(membership::encode_replica_reply).ok_or_else(silent)
     }
 
     fn handle_read_index_request(&self, question: Bytes) -> BoxFuture<'static, Result<Bytes, CallRejection>> {
@@ -95,10 +97,10 @@ impl InboundHandler for InboundDispatcher {
     /// Frames are addressed to a replica, not to a group: see [`crate::group::membership`].
     fn replica_handler(&self, mailbox: GroupId) -> Option<Arc<dyn RaftMessageHandler>> {
         let replica = self.replicas.find_by_mailbox(mailbox)?;
-        replica.replica_id().is_some().then(|| replica.message_handler())
+        replica.incarnation_id().is_some().then(|| replica.message_handler())
     }
 
-    fn handle_call(
+    fn handle_service_call(
         &self,
         from: NodeId,
         service: u8,
@@ -107,7 +109,9 @@ impl InboundHandler for InboundDispatcher {
     ) -> BoxFuture<'static, Result<Bytes, CallRejection>> {
         match (service, self.services.get()) {
             (services::READ_INDEX, _) => self.handle_read_index_request(body),
-            (services::FORMATION, _) => ready(Ok(self.bootstrap_record().encode_reply())).boxed(),
+            (services::FORMATION, _) => {
+                ready(Ok(self.incarnation_and_initial_members().encode_reply())).boxed()
+            }
             (services::REPLICA, _) => ready(self.handle_replica_id_request(body)).boxed(),
             (services::MEMBERS, _) => {
                 ready(self.requested_replica(body).map(|replica| replica.encode_committed_membership()))

@@ -2,9 +2,9 @@
 
 use super::Host;
 use crate::amnesia::formation::IncarnationAndInitialMembers;
-use crate::error::Fatal;
+use crate::error::FatalNodeError;
 use crate::services;
-use crate::types::Address;
+use crate::types::RaftMemberAddresses;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::{Incarnation, NodeId};
@@ -20,10 +20,10 @@ impl Host {
     /// starts later needs a node that knows them. A node that is not an initial member does not wait.
     ///
     /// # Errors
-    /// [`Fatal::Amnesia`] if the cluster knows this node by another disk, which was lost together with its votes. The node
-    /// may stop, or continue and open groups only as a learner. [`Fatal::Storage`] if the disk fails.
-    pub async fn form(&self, members: &BTreeMap<NodeId, Address>) -> Result<(), Fatal> {
-        let own = self.dispatcher.bootstrap_record();
+    /// [`FatalNodeError::Amnesia`] if the cluster knows this node by another disk, which was lost together with its votes. The node
+    /// may stop, or continue and open groups only as a learner. [`FatalNodeError::Storage`] if the disk fails.
+    pub async fn form(&self, members: &BTreeMap<NodeId, RaftMemberAddresses>) -> Result<(), FatalNodeError> {
+        let own = self.dispatcher.incarnation_and_initial_members();
         if own.members.is_some() || !members.contains_key(&self.config.node) {
             return Ok(());
         }
@@ -59,9 +59,9 @@ impl Host {
     async fn fetch_bootstrap_record(
         &self,
         other: NodeId,
-        address: &Address,
+        address: &RaftMemberAddresses,
     ) -> Option<IncarnationAndInitialMembers> {
-        let call = self.transport.call_peer(
+        let call = self.transport.call_peer_service(
             other,
             &address.peer,
             services::FORMATION,
@@ -78,31 +78,36 @@ impl Host {
         &self,
         settled: BTreeMap<NodeId, Incarnation>,
         by: NodeId,
-        members: &BTreeMap<NodeId, Address>,
-    ) -> Result<(), Fatal> {
+        members: &BTreeMap<NodeId, RaftMemberAddresses>,
+    ) -> Result<(), FatalNodeError> {
         let (node, at) = (self.config.node, &members[&by].peer);
         match settled.get(&node) {
-            Some(known) if *known != self.incarnation() => Err(Fatal::Amnesia { node, by }),
+            Some(known) if *known != self.incarnation() => Err(FatalNodeError::Amnesia { node, by }),
             // This node would initialize its groups with different members than the other nodes.
-            Some(_) if !settled.keys().eq(members.keys()) => Err(Fatal::Config(format!(
+            Some(_) if !settled.keys().eq(members.keys()) => Err(FatalNodeError::Config(format!(
                 "members differ: {by} has formed the cluster of {}, and this node's members are {}; use the same members on \
                  every node",
                 format_node_ids(&settled),
                 format_node_ids(members)
             ))),
             Some(_) => self.save_initial_members(settled).await,
-            None => Err(Fatal::Config(format!(
+            None => Err(FatalNodeError::Config(format!(
                 "members: {by} has formed the cluster without {node}, and only a new cluster is made of members; to add \
                  {node} to it, start it with --join {at} in place of members"
             ))),
         }
     }
 
-    async fn save_initial_members(&self, members: BTreeMap<NodeId, Incarnation>) -> Result<(), Fatal> {
-        let formation =
-            IncarnationAndInitialMembers { members: Some(members), ..self.dispatcher.bootstrap_record() };
+    async fn save_initial_members(
+        &self,
+        members: BTreeMap<NodeId, Incarnation>,
+    ) -> Result<(), FatalNodeError> {
+        let formation = IncarnationAndInitialMembers {
+            members: Some(members),
+            ..self.dispatcher.incarnation_and_initial_members()
+        };
         formation.save(&self.disk).await?;
-        self.dispatcher.set_formation(formation);
+        self.dispatcher.set_incarnation_and_members(formation);
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! Opens and drops this node's replicas.
 
 use super::Host;
-use crate::amnesia::replica_generation::ReplicaGeneration;
+use crate::amnesia::replica_generation::DroppedGroupGeneration;
 use crate::capacity::flow_control::LogFlowControl;
 use crate::consensus::compaction::LogCompactor;
 use crate::consensus::proposer::ProposerHandle;
@@ -9,9 +9,9 @@ use crate::consensus::read_index::ReadIndexHandle;
 use crate::consensus::replicated_time::ReplicatedClock;
 use crate::consensus::staleness::StalenessTracker;
 use crate::consensus::state_machine::{MachineFactory, OpenraftStateMachine, SharedStateMachine};
-use crate::consensus::ticker::RaftTickerTask;
-use crate::error::Fatal;
-use crate::group::{AnyGroup, Group, GroupWriteAdmission, JoinMode, SharedReplicaState, membership};
+use crate::consensus::ticker::ReplicaTickerTask;
+use crate::error::FatalNodeError;
+use crate::group::{AnyGroup, Group, GroupWriteAdmission, ReplicaJoinMode, SharedReplicaState, membership};
 use crate::machine::Machine;
 use crate::replicas::ReplicaClaimGuard;
 use crate::runtime::{PanicSupervisor, RaftRuntime};
@@ -28,13 +28,13 @@ impl Host {
     /// for it, the replica is silent until it is given its group's initial members.
     ///
     /// # Errors
-    /// [`Fatal`] if the disk's state cannot be loaded, or the replica runs already or is being opened or dropped.
+    /// [`FatalNodeError`] if the disk's state cannot be loaded, or the replica runs already or is being opened or dropped.
     pub async fn open_group<M: Machine>(
         &self,
         id: GroupId,
         fresh: impl Fn() -> M + Send + Sync + 'static,
-    ) -> Result<Group<M>, Fatal> {
-        self.open_replica(id, JoinMode::FirstMember, fresh).await
+    ) -> Result<Group<M>, FatalNodeError> {
+        self.open_replica(id, ReplicaJoinMode::FirstMember, fresh).await
     }
 
     /// Like [`open_group`](Self::open_group), for an existing group: if the disk has no state for it, the replica waits for
@@ -46,16 +46,16 @@ impl Host {
         &self,
         id: GroupId,
         fresh: impl Fn() -> M + Send + Sync + 'static,
-    ) -> Result<Group<M>, Fatal> {
-        self.open_replica(id, JoinMode::Learner, fresh).await
+    ) -> Result<Group<M>, FatalNodeError> {
+        self.open_replica(id, ReplicaJoinMode::Learner, fresh).await
     }
 
     async fn open_replica<M: Machine>(
         &self,
         id: GroupId,
-        standing: JoinMode,
+        standing: ReplicaJoinMode,
         fresh: impl Fn() -> M + Send + Sync + 'static,
-    ) -> Result<Group<M>, Fatal> {
+    ) -> Result<Group<M>, FatalNodeError> {
         self.open_untyped_replica(id, standing, Box::new(move || Box::new(fresh())))
             .await
             .map(Group::from_replica)
@@ -65,19 +65,19 @@ impl Host {
     fn open_untyped_replica(
         &self,
         id: GroupId,
-        standing: JoinMode,
+        standing: ReplicaJoinMode,
         fresh: MachineFactory,
-    ) -> BoxFuture<'_, Result<Arc<SharedReplicaState>, Fatal>> {
+    ) -> BoxFuture<'_, Result<Arc<SharedReplicaState>, FatalNodeError>> {
         self.start_replica(id, standing, fresh).boxed()
     }
 
     async fn start_replica(
         &self,
         id: GroupId,
-        standing: JoinMode,
+        standing: ReplicaJoinMode,
         fresh: MachineFactory,
-    ) -> Result<Arc<SharedReplicaState>, Fatal> {
-        let failed = |why: String| Fatal::Group { group: id, why };
+    ) -> Result<Arc<SharedReplicaState>, FatalNodeError> {
+        let failed = |why: String| FatalNodeError::Group { group: id, why };
         // Two replicas on one log would destroy it, so claim the group before creating anything.
         let _claim = self.replicas.claim_group(id)?;
         if self.replicas.find_by_group(id).is_some() {
@@ -90,8 +90,8 @@ impl Host {
         let shared = SharedStateMachine::new(id, fresh, time.clone());
         let snapshots = self.storage.snapshot_store(id);
         let mut log = self.storage.group_log(id);
-        let covered = snapshots.current().and_then(|snapshot| snapshot.meta.last_log_id);
-        log.purge_replaced(covered).await.map_err(|error| failed(error.to_string()))?;
+        let covered = snapshots.current_snapshot().and_then(|snapshot| snapshot.meta.last_log_id);
+        log.purge_replaced_by_snapshot(covered).await.map_err(|error| failed(error.to_string()))?;
         let log_bytes = {
             let log = log.clone();
             move || log.unpurged_bytes()
@@ -123,7 +123,7 @@ impl Host {
         };
         // The compactor calls into the machine too: if that panics, the group must stop.
         supervisor.supervise_spawned_tasks(async { drop(RaftRuntime::spawn(compactor.run())) }).await;
-        tokio::spawn(RaftTickerTask::new(raft.clone(), raft_config, lease).run());
+        tokio::spawn(ReplicaTickerTask::new(raft.clone(), raft_config, lease).run());
         let group = AnyGroup::from_replica(Arc::new(SharedReplicaState {
             id,
             node: self.config.node,
@@ -148,15 +148,15 @@ impl Host {
             formation: self.dispatcher.formation.clone(),
             changes: Arc::default(),
         }));
-        tokio::spawn(membership::monitor_replica(group.clone()));
+        tokio::spawn(membership::supervise_replica(group.clone()));
         self.watch_group_failure(&group, supervisor);
-        Self::recover_group(&group);
-        self.replicas.register(Arc::new(group.clone()), replica.mailbox_id(id));
+        Self::spawn_recovery_wait(&group);
+        self.replicas.register(Arc::new(group.clone()), replica.frame_group_address(id));
         Ok(group.inner)
     }
 
     /// The generation with which a replica starts or resumes, after erasing the remains of earlier ones.
-    async fn prepare_generation(&self, id: GroupId) -> Result<u64, Fatal> {
+    async fn prepare_generation(&self, id: GroupId) -> Result<u64, FatalNodeError> {
         let generation = self.generations.lock().await.generation(id);
         if !generation.forgotten {
             self.persist_generation(id, generation).await?;
@@ -170,34 +170,34 @@ impl Host {
     /// the group may be opened again, as a new replica.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] if the disk fails, [`Fatal::Group`] if it is being opened or dropped already.
-    pub async fn drop_group(&self, id: GroupId) -> Result<(), Fatal> {
-        let claim = self.begin_drop(id)?;
-        self.finish_drop(claim).await
+    /// [`FatalNodeError::Storage`] if the disk fails, [`FatalNodeError::Group`] if it is being opened or dropped already.
+    pub async fn drop_group(&self, id: GroupId) -> Result<(), FatalNodeError> {
+        let claim = self.claim_replica_for_drop(id)?;
+        self.drop_claimed_group(claim).await
     }
 
     /// Claims this node's replica of `id`, if it runs, in order to drop it. Until the claim ends, the replica does not
     /// disclose its id, so that no leader adds it as a member meanwhile.
     ///
     /// # Errors
-    /// [`Fatal::Group`] if it is being opened or dropped already.
-    pub fn begin_drop(&self, id: GroupId) -> Result<ReplicaClaimGuard, Fatal> {
+    /// [`FatalNodeError::Group`] if it is being opened or dropped already.
+    pub fn claim_replica_for_drop(&self, id: GroupId) -> Result<ReplicaClaimGuard, FatalNodeError> {
         self.replicas.claim_group(id)
     }
 
     /// Does what [`drop_group`](Self::drop_group) does, for a group that is claimed.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] if the disk fails.
-    pub async fn finish_drop(&self, claim: ReplicaClaimGuard) -> Result<(), Fatal> {
-        let id = claim.group();
+    /// [`FatalNodeError::Storage`] if the disk fails.
+    pub async fn drop_claimed_group(&self, claim: ReplicaClaimGuard) -> Result<(), FatalNodeError> {
+        let id = claim.group_id();
         let hosted = self.replicas.find_by_group(id);
         let mut generation = self.generations.lock().await.generation(id);
         if hosted.is_none() && generation.forgotten && !self.storage.group_ids().contains(&id) {
             return Ok(());
         }
         if generation.forgotten {
-            generation = ReplicaGeneration { number: generation.number + 1, forgotten: false };
+            generation = DroppedGroupGeneration { number: generation.number + 1, forgotten: false };
         }
         self.persist_generation(id, generation).await?;
         // It stays registered until it is erased: after a cancellation half-way it can only be dropped again, not opened.
@@ -211,17 +211,25 @@ impl Host {
 
     /// Durably counts a replica as dropped before any of its data is erased. An earlier attempt may have failed, updating
     /// memory but not the disk.
-    async fn persist_generation(&self, id: GroupId, generation: ReplicaGeneration) -> Result<(), Fatal> {
+    async fn persist_generation(
+        &self,
+        id: GroupId,
+        generation: DroppedGroupGeneration,
+    ) -> Result<(), FatalNodeError> {
         self.generations.lock().await.set_and_persist(&self.disk, id, generation).await
     }
 
     /// Erases the remains of earlier generations, and records that none are left.
-    async fn erase_replica_data(&self, id: GroupId, generation: ReplicaGeneration) -> Result<(), Fatal> {
-        self.storage.erase_group(id).await.map_err(Fatal::from)?;
+    async fn erase_replica_data(
+        &self,
+        id: GroupId,
+        generation: DroppedGroupGeneration,
+    ) -> Result<(), FatalNodeError> {
+        self.storage.erase_group(id).await.map_err(FatalNodeError::from)?;
         self.generations
             .lock()
             .await
-            .set_and_persist(&self.disk, id, ReplicaGeneration { forgotten: true, ..generation })
+            .set_and_persist(&self.disk, id, DroppedGroupGeneration { forgotten: true, ..generation })
             .await
     }
 
@@ -234,13 +242,13 @@ impl Host {
                 why = group.wait_until_stopped() => why,
             };
             let Some(why) = why else { return };
-            failure.report(Fatal::Group { group: group.id(), why });
+            failure.report_fatal(FatalNodeError::Group { group: group.id(), why });
             // The other tasks may not notice the lost one: shut down, so that its waiting callers get an error.
             group.shutdown().await;
         });
     }
 
-    fn recover_group(group: &AnyGroup) {
+    fn spawn_recovery_wait(group: &AnyGroup) {
         let group = group.clone();
         tokio::spawn(async move {
             match group.wait_until_recovered().await {

@@ -87,7 +87,7 @@ impl SimulatedNetworkState {
         self.counters.entry(direction.clone()).or_default()
     }
 
-    fn sample_delivery(&self, direction: &LinkDirection) -> ChunkDeliveryDecision {
+    fn decide_chunk_delivery(&self, direction: &LinkDirection) -> ChunkDeliveryDecision {
         if self.cut.contains(direction) {
             return ChunkDeliveryDecision::Vanishes;
         }
@@ -97,7 +97,7 @@ impl SimulatedNetworkState {
         ChunkDeliveryDecision::Arrives { delay, bytes_per_second: link.bytes_per_second }
     }
 
-    fn live_connections(&mut self) -> Vec<Arc<SimulatedConnection>> {
+    fn list_live_connections(&mut self) -> Vec<Arc<SimulatedConnection>> {
         self.live_connections.retain(|connection| connection.strong_count() > 0);
         self.live_connections.iter().filter_map(Weak::upgrade).collect()
     }
@@ -119,7 +119,7 @@ impl fmt::Debug for SimulatedNetwork {
     }
 }
 
-fn link_direction(from: &str, to: &str) -> LinkDirection {
+fn link_direction_key(from: &str, to: &str) -> LinkDirection {
     (from.to_owned(), to.to_owned())
 }
 
@@ -141,12 +141,12 @@ impl SimulatedNetwork {
 
     /// Sets how one link behaves from now on.
     pub fn set_link(&self, from: &str, to: &str, link: LinkConfig) {
-        lock_mutex(&self.state).links.insert(link_direction(from, to), link);
+        lock_mutex(&self.state).links.insert(link_direction_key(from, to), link);
     }
 
     /// Makes bytes from one host to another vanish, not those that come back.
     pub fn cut(&self, from: &str, to: &str) {
-        lock_mutex(&self.state).cut.insert(link_direction(from, to));
+        lock_mutex(&self.state).cut.insert(link_direction_key(from, to));
     }
 
     /// Cuts all links between the hosts of two sides, both ways.
@@ -162,7 +162,7 @@ impl SimulatedNetwork {
         let connections = {
             let mut state = lock_mutex(&self.state);
             state.cut.clear();
-            state.live_connections()
+            state.list_live_connections()
         };
         for connection in connections
             .iter()
@@ -174,8 +174,8 @@ impl SimulatedNetwork {
 
     /// Breaks all connections between two hosts; new ones can be made.
     pub fn reset(&self, one: &str, other: &str) {
-        let ends = [link_direction(one, other), link_direction(other, one)];
-        let connections = lock_mutex(&self.state).live_connections();
+        let ends = [link_direction_key(one, other), link_direction_key(other, one)];
+        let connections = lock_mutex(&self.state).list_live_connections();
         connections
             .iter()
             .filter(|connection| ends.contains(&connection.ends))
@@ -184,7 +184,7 @@ impl SimulatedNetwork {
 
     /// A link's traffic counters.
     pub fn counters(&self, from: &str, to: &str) -> LinkCounters {
-        lock_mutex(&self.state).counters.get(&link_direction(from, to)).copied().unwrap_or_default()
+        lock_mutex(&self.state).counters.get(&link_direction_key(from, to)).copied().unwrap_or_default()
     }
 
     /// Shows every write to `observer` from now on.
@@ -194,9 +194,9 @@ impl SimulatedNetwork {
 
     async fn connect(&self, from: &str, address: &str) -> io::Result<SimulatedStream> {
         let to = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let (there, back) = (link_direction(from, to), link_direction(to, from));
+        let (there, back) = (link_direction_key(from, to), link_direction_key(to, from));
         for way in [&there, &back] {
-            let fate = lock_mutex(&self.state).sample_delivery(way);
+            let fate = lock_mutex(&self.state).decide_chunk_delivery(way);
             match fate {
                 ChunkDeliveryDecision::Vanishes => std::future::pending().await,
                 ChunkDeliveryDecision::Arrives { delay, .. } => tokio::time::sleep(delay).await,
@@ -346,7 +346,7 @@ impl AsyncWrite for SimulatedStream {
         let bytes = &from[..count];
         let (fate, breaks, observer) = {
             let mut state = lock_mutex(&self.network.state);
-            let fate = state.sample_delivery(&self.out);
+            let fate = state.decide_chunk_delivery(&self.out);
             let probability = state.link_config(&self.out).reset_probability;
             let breaks = probability > 0.0 && crate::random().random_bool(probability);
             let counters = state.link_counters(&self.out);
@@ -373,7 +373,7 @@ impl AsyncWrite for SimulatedStream {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let fate = lock_mutex(&self.network.state).sample_delivery(&self.out);
+        let fate = lock_mutex(&self.network.state).decide_chunk_delivery(&self.out);
         self.write.close_write(fate);
         Poll::Ready(Ok(()))
     }
@@ -381,7 +381,7 @@ impl AsyncWrite for SimulatedStream {
 
 impl Drop for SimulatedStream {
     fn drop(&mut self) {
-        let fate = lock_mutex(&self.network.state).sample_delivery(&self.out);
+        let fate = lock_mutex(&self.network.state).decide_chunk_delivery(&self.out);
         self.write.close_write(fate);
         if fate != ChunkDeliveryDecision::Vanishes && !self.write.has_lost_bytes() {
             self.read.close_read();

@@ -15,7 +15,7 @@ tokio::task_local! {
     static SUPERVISOR: PanicSupervisor;
 }
 
-/// Observes panics of the tasks spawned within [`supervise`](Self::supervise_spawned_tasks), and of their descendants.
+/// Observes panics of the tasks spawned within [`supervise_spawned_tasks`](Self::supervise_spawned_tasks), and of their descendants.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PanicSupervisor {
     wait_for_panic: Arc<watch::Sender<Option<String>>>,

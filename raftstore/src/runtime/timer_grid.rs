@@ -22,7 +22,7 @@ thread_local! {
 }
 
 /// Starts a grid for this thread now, so that a simulation sees the same lines in every run.
-pub(super) fn reset_origin() {
+pub(super) fn reset_simulated_grid_origin() {
     SIMULATED.set(Some(Instant::now()));
 }
 
@@ -55,7 +55,7 @@ mod tests {
     /// Deadlines move to the next line, by less than its width; what is on a line stays.
     #[tokio::test(start_paused = true)]
     async fn deadlines_meet_on_lines() {
-        reset_origin();
+        reset_simulated_grid_origin();
         let ms = Duration::from_millis;
         for (deadline, later) in [(20, 0), (21, 19), (39, 1), (40, 0), (1_000_001, 19)] {
             assert_eq!(alignment_delay(ms(deadline)), ms(later), "{deadline}");
@@ -65,7 +65,7 @@ mod tests {
     /// A task that waits from line to line wakes once at each, whatever the lines' distance.
     #[tokio::test(start_paused = true)]
     async fn lines_follow_each_other() {
-        reset_origin();
+        reset_simulated_grid_origin();
         let ms = Duration::from_millis;
         for (pass, until) in [(0, 200), (1, 199), (198, 1), (1, 200), (250, 150)] {
             tokio::time::advance(ms(pass)).await;
@@ -76,7 +76,7 @@ mod tests {
     /// A pause that a caller waits for is not drawn out.
     #[tokio::test(start_paused = true)]
     async fn short_pauses_stay() {
-        reset_origin();
+        reset_simulated_grid_origin();
         tokio::time::advance(Duration::from_millis(1)).await;
         assert_eq!(alignment_delay(Duration::from_micros(1)), Duration::ZERO);
         assert_eq!(alignment_delay(Duration::from_millis(4)), Duration::ZERO);

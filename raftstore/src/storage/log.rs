@@ -23,7 +23,7 @@ use futures_util::stream::{self, Stream, StreamExt};
 use index::LogEntryRun;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use queue::{QueuedWrite, WriteCompletionCallback};
-use record::{LogWriteOperation, entry_bytes, next_index};
+use record::{LogWriteOperation, entry_bytes, index_after};
 use state::{GroupLogState, GroupStorage};
 use std::fmt::Debug;
 use std::io;
@@ -103,8 +103,11 @@ impl GroupLog {
     /// Purges the entries that a snapshot has replaced. A process that dies between the install and the purge leaves entries
     /// that may be of a later term than the snapshot's; openraft compares terms first, keeps them, and could append nothing
     /// after the snapshot.
-    pub(crate) async fn purge_replaced(&mut self, snapshot: Option<LogId>) -> Result<(), io::Error> {
-        let next = next_index(self.group.lock_state().view.last.as_ref());
+    pub(crate) async fn purge_replaced_by_snapshot(
+        &mut self,
+        snapshot: Option<LogId>,
+    ) -> Result<(), io::Error> {
+        let next = index_after(self.group.lock_state().view.last.as_ref());
         match snapshot.filter(|snapshot| next <= snapshot.index()) {
             Some(snapshot) => self.purge(snapshot).await,
             None => Ok(()),
@@ -169,8 +172,8 @@ impl GroupLogState {
     /// Locates the entries of a range, up to about `bytes_max`.
     fn plan_read(&self, start: u64, end: u64, bytes_max: usize) -> LogReadPlan {
         let Self { view, durable, .. } = self;
-        let start = start.max(next_index(view.purged.as_ref()));
-        let end = end.min(next_index(view.last.as_ref()));
+        let start = start.max(index_after(view.purged.as_ref()));
+        let end = end.min(index_after(view.last.as_ref()));
         let in_memory = view.tail.first_index().unwrap_or(end);
         let mut bytes = 0;
         let mut below = |more: usize| {
@@ -363,7 +366,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
     /// Returns at once: a purge that a crash undoes only leaves entries that no replica needs.
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         let purge = |state: &mut GroupLogState| {
-            state.purge_view(log_id);
+            state.purge_view_up_to(log_id);
             Ok(())
         };
         Ok(self

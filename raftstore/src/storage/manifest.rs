@@ -52,7 +52,7 @@ impl SnapshotManifest {
 }
 
 /// The name of a part's table.
-pub(crate) fn table_name(group: GroupId, number: u64, part: u32) -> String {
+pub(crate) fn snapshot_part_table_name(group: GroupId, number: u64, part: u32) -> String {
     format!("snap-{group}-{number:08}-p{part:04}")
 }
 
@@ -94,7 +94,7 @@ mod tests {
     /// A part's name round-trips, and other names do not parse as one.
     #[test]
     fn names() {
-        let name = table_name(GroupId(12), 7, 3);
+        let name = snapshot_part_table_name(GroupId(12), 7, 3);
         assert_eq!(name, "snap-g12-00000007-p0003");
         assert_eq!(parse_table_name(&name), Some((GroupId(12), 7, 3)));
         for other in ["log-00000001", "snap-g1-1", "snap-gx-00000001-p0001", "snap-g1-00000001-0001"] {

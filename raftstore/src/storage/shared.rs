@@ -130,7 +130,7 @@ impl SharedStorage {
     }
 
     /// Also fails if the storage was closed.
-    pub(crate) fn check_open(&self) -> Result<(), StorageError> {
+    pub(crate) fn check_healthy_and_open(&self) -> Result<(), StorageError> {
         if *self.ended.borrow() { Err(self.stop_error()) } else { self.check_not_failed() }
     }
 
@@ -157,7 +157,7 @@ impl SharedStorage {
         let is_full = error.is_full();
         let error = match error {
             StorageError::Disk(DiskError::Io { during, error }) if is_full => {
-                let during = format!("disk is full{}: {during}", self.reserve.location_suffix());
+                let during = format!("disk is full{}: {during}", self.reserve.directory_suffix());
                 DiskError::Io { during, error }.into()
             }
             error => error,

@@ -18,7 +18,7 @@ mod writer;
 
 pub(crate) use super::snapshot_tables::SnapshotHandle;
 pub(crate) use reader::SnapshotReader;
-pub(crate) use slot::{BuildSlotGuard, ReceiveSlotGuard, SnapshotSlotLock};
+pub(crate) use slot::{ReceiveSlotGuard, SnapshotBuildGuard, SnapshotSlotLock};
 pub(crate) use writer::SnapshotWriter;
 
 use crate::capacity::reserve::DiskReserve;
@@ -56,7 +56,7 @@ impl SnapshotStore {
     }
 
     /// The slot for writing one snapshot beside the current one.
-    pub(crate) fn slot(&self) -> &Arc<SnapshotSlotLock> {
+    pub(crate) fn writer_slot_lock(&self) -> &Arc<SnapshotSlotLock> {
         &self.slot
     }
 
@@ -102,7 +102,7 @@ impl SnapshotStore {
     pub(crate) async fn wait_for_space(&self, data_bytes: impl Fn() -> u64) -> Result<(), StorageError> {
         loop {
             tokio::time::sleep(SPACE_POLL_INTERVAL).await;
-            self.handle.shared.check_open()?;
+            self.handle.shared.check_healthy_and_open()?;
             self.check_writable()?;
             if self.disk_reserve().has_space_for_snapshot(data_bytes()) {
                 return Ok(());
@@ -117,7 +117,7 @@ impl SnapshotStore {
     /// If the disk fails, the storage has stopped or the group was erased; the current snapshot then stays.
     pub(crate) async fn make_current(&self, snapshot: &SnapshotHandle) -> Result<(), StorageError> {
         let number = |snapshot: &SnapshotHandle| snapshot.manifest().number;
-        if self.current().as_ref().map(number) == Some(number(snapshot)) {
+        if self.current_snapshot().as_ref().map(number) == Some(number(snapshot)) {
             return Ok(());
         }
         let (tx, rx) = oneshot::channel();
@@ -131,24 +131,24 @@ impl SnapshotStore {
     /// The last indexes of superseded snapshots that are still being read: a follower that receives one needs the log after
     /// it.
     pub(crate) fn indexes_in_use(&self) -> Vec<u64> {
-        self.superseded_snapshots().iter().map(|stored| stored.last_index()).collect()
+        self.superseded_snapshots_in_use().iter().map(|stored| stored.last_index()).collect()
     }
 
     /// Stops sending the superseded snapshots that end before `index`.
-    pub(crate) fn withdraw_before(&self, index: u64) {
-        for stored in self.superseded_snapshots().iter().filter(|stored| stored.last_index() < index) {
+    pub(crate) fn stop_sending_snapshots_before(&self, index: u64) {
+        for stored in self.superseded_snapshots_in_use().iter().filter(|stored| stored.last_index() < index) {
             stored.withdraw_from_peers();
         }
     }
 
-    fn superseded_snapshots(&self) -> Vec<Arc<StoredSnapshot>> {
+    fn superseded_snapshots_in_use(&self) -> Vec<Arc<StoredSnapshot>> {
         let mut state = self.group.lock_state();
         state.durable.retired.retain(|retired| retired.strong_count() > 0);
         state.durable.retired.iter().filter_map(Weak::upgrade).collect()
     }
 
     /// The snapshot that a restart would find.
-    pub(crate) fn current(&self) -> Option<SnapshotHandle> {
+    pub(crate) fn current_snapshot(&self) -> Option<SnapshotHandle> {
         self.group.lock_state().durable.snapshot.clone()
     }
 }

@@ -1,7 +1,7 @@
 //! A finished snapshot and its tables, which are removed once no handle to them is left and a newer one is current.
 
-use super::manifest::{SnapshotManifest, table_name};
-use crate::disk::{Disk, OpenTableHandle, SyncFrequency};
+use super::manifest::{SnapshotManifest, snapshot_part_table_name};
+use crate::disk::{Disk, ExpectedSyncFrequency, OpenTableHandle};
 use crate::error::StorageError;
 use crate::locks::lock_mutex;
 use crate::types::SnapshotMeta;
@@ -56,9 +56,9 @@ impl SnapshotHandle {
     }
 
     /// Checks that every part is among the tables.
-    pub(crate) fn check_tables(&self, tables: &[String]) -> Result<(), StorageError> {
+    pub(crate) fn check_parts_exist(&self, tables: &[String]) -> Result<(), StorageError> {
         let stored = &self.stored;
-        let mut parts = (0..stored.manifest.parts).map(|part| stored.tables.part_name(part));
+        let mut parts = (0..stored.manifest.parts).map(|part| stored.tables.part_table_name(part));
         match parts.find(|name| !tables.contains(name)) {
             None => Ok(()),
             Some(name) => Err(StorageError::Snapshot {
@@ -126,15 +126,15 @@ impl SnapshotTables {
     }
 
     /// Creates the next part's table. Only one task creates parts at a time, so the counter is not locked during disk I/O.
-    pub(super) fn create_part(&self) -> Result<OpenTableHandle, StorageError> {
+    pub(super) fn create_part_table(&self) -> Result<OpenTableHandle, StorageError> {
         let part = self.part_count();
-        let table = self.disk.create(&self.part_name(part), SyncFrequency::Seldom)?;
+        let table = self.disk.create(&self.part_table_name(part), ExpectedSyncFrequency::Seldom)?;
         *lock_mutex(&self.part_count) = part + 1;
         Ok(OpenTableHandle::new(Arc::clone(&self.disk), table))
     }
 
     pub(super) fn open_part(&self, part: u32) -> Result<OpenTableHandle, StorageError> {
-        let table = self.disk.open(&self.part_name(part))?;
+        let table = self.disk.open(&self.part_table_name(part))?;
         Ok(OpenTableHandle::new(Arc::clone(&self.disk), table))
     }
 
@@ -142,8 +142,8 @@ impl SnapshotTables {
         *lock_mutex(&self.part_count)
     }
 
-    fn part_name(&self, part: u32) -> String {
-        table_name(self.group, self.number, part)
+    fn part_table_name(&self, part: u32) -> String {
+        snapshot_part_table_name(self.group, self.number, part)
     }
 
     pub(super) fn set_remove_on_drop(&self, doomed: bool) {
@@ -154,7 +154,7 @@ impl SnapshotTables {
 impl Drop for SnapshotTables {
     fn drop(&mut self) {
         if self.remove_on_drop.load(Ordering::Acquire) {
-            self.bin.schedule_removal((0..self.part_count()).map(|part| self.part_name(part)));
+            self.bin.schedule_removal((0..self.part_count()).map(|part| self.part_table_name(part)));
         }
     }
 }
@@ -190,7 +190,7 @@ impl TableRemovalQueue {
         (self.wake)();
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(crate) fn has_nothing_to_remove(&self) -> bool {
         lock_mutex(&self.tables).is_empty()
     }
 

@@ -48,7 +48,7 @@ impl AddressBook {
     }
 
     /// Records a node's current address.
-    pub(crate) fn set_current(&self, node: NodeId, address: &str) {
+    pub(crate) fn set_current_address(&self, node: NodeId, address: &str) {
         move_to_front(lock_mutex(&self.0).others.entry(node).or_default(), address);
     }
 
@@ -105,7 +105,7 @@ mod tests {
             addresses.add_if_new(NODE, address);
         }
         assert_eq!(addresses.next_address(NODE), "b:1");
-        addresses.set_current(NODE, "a:1");
+        addresses.set_current_address(NODE, "a:1");
         assert_eq!(addresses.next_address(NODE), "a:1");
         addresses.update_from_hello(NODE, "c:1");
         assert_eq!(addresses.next_address(NODE), "c:1");

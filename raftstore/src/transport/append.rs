@@ -21,7 +21,7 @@
 
 use super::batch::CapacityPermit;
 use super::config::TransportConfig;
-use super::frame::{Frame, FrameKind, encode_frame};
+use super::frame::{FrameKind, ReceivedFrame, encode_frame};
 use super::message::{APPEND_OVERHEAD, AppendHeader, decode_append_reply, encode_append};
 use super::queue::{LaneCallError, LaneCallQueue, ReplyResult, StreamCallHandle};
 use super::rpc_error::{decode_failure_reason, rpc_error, rpc_rejected_error};
@@ -137,7 +137,7 @@ struct InflightAppend {
 }
 
 /// The state of one stream. Sequences count its frames from 0.
-struct AppendStream<S> {
+struct OutboundAppendStream<S> {
     appender: AppendStreamContext,
     call: StreamCallHandle,
     /// `None` once it has ended.
@@ -176,7 +176,7 @@ where
 {
     let call = appender.queue.open_stream(appender.group).map_err(|failure| rpc_error(&failure))?;
     let timeout = timeout.max(appender.config.progress_timeout());
-    let state = AppendStream {
+    let state = OutboundAppendStream {
         floor: appender.floor.0.subscribe(),
         matched: None,
         appender,
@@ -204,7 +204,7 @@ where
     Ok(Box::pin(answers))
 }
 
-impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
+impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> OutboundAppendStream<S> {
     /// Sends as much as allowed until a reply arrives; `None` when everything is sent and answered.
     async fn next(&mut self) -> Option<AppendItem> {
         loop {
@@ -230,7 +230,7 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
                     }
                 }
                 request = next_request(&mut self.input, oldest), if reads => {
-                    request.into_iter().for_each(|request| self.accept_request(request));
+                    request.into_iter().for_each(|request| self.stage_outgoing_request(request));
                 }
                 () = &mut self.waited, if self.waiting.is_some() => self.flush_commit_notice(),
                 Ok(()) = self.floor.changed() => {
@@ -247,7 +247,7 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
         }
     }
 
-    fn accept_request(&mut self, request: AppendEntriesRequest) {
+    fn stage_outgoing_request(&mut self, request: AppendEntriesRequest) {
         self.matched.get_or_insert(request.prev_log_id.map_or(0, |prev| prev.index()));
         self.made = Instant::now();
         if !request.entries.is_empty() {
@@ -347,7 +347,7 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
         Ok(outcome)
     }
 
-    fn decode_reply(&self, Frame { kind, payload, .. }: Frame) -> AppendItem {
+    fn decode_reply(&self, ReceivedFrame { kind, payload, .. }: ReceivedFrame) -> AppendItem {
         if kind != FrameKind::Appended {
             return Err(rpc_rejected_error(decode_failure_reason(payload)));
         }

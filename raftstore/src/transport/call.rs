@@ -4,9 +4,9 @@
 //! handed to a connection, or if the receiver says so; after any other failure it may have been, or may still be.
 
 use super::config::TransportConfig;
-use super::frame::{Frame, FrameKind, HEADER};
+use super::frame::{FrameKind, HEADER, ReceivedFrame};
 use super::inbound::CallRejection;
-use super::message::{encode_request, encode_truncated_text};
+use super::message::{encode_service_request, encode_truncated_text};
 use super::queue::LaneCallQueue;
 use crate::codec::{DecodeError, decode_string, take_u8};
 use bytes::{BufMut, Bytes};
@@ -39,7 +39,7 @@ impl CallError {
 }
 
 /// Sends one request and waits for its reply, without retries.
-pub(crate) async fn send_request(
+pub(crate) async fn call_once(
     queue: &Arc<LaneCallQueue>,
     config: &TransportConfig,
     service: u8,
@@ -52,12 +52,12 @@ pub(crate) async fn send_request(
         return Err(CallError::NotDelivered(format!("request is too large: {bytes} bytes, at most {max}")));
     }
     let deadline_ms = u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX);
-    let put = |into: &mut Vec<u8>| encode_request(into, service, deadline_ms, body);
+    let put = |into: &mut Vec<u8>| encode_service_request(into, service, deadline_ms, body);
     let call = queue.start_call(FrameKind::Request, GroupId(0), REQUEST_OVERHEAD + body.len(), put);
     let call = call.map_err(|failure| CallError::NotDelivered(failure.reason))?;
     match call.wait_for_reply(deadline).await {
-        Ok(Frame { kind: FrameKind::Reply, payload, .. }) => Ok(payload),
-        Ok(Frame { payload, .. }) => Err(match decode_rejection(payload) {
+        Ok(ReceivedFrame { kind: FrameKind::Reply, payload, .. }) => Ok(payload),
+        Ok(ReceivedFrame { payload, .. }) => Err(match decode_rejection(payload) {
             Ok(Some(refusal)) => CallError::Refused(refusal),
             Ok(None) => {
                 CallError::MaybeDelivered("carried out, but the reply is too large for a frame".into())

@@ -67,7 +67,7 @@ async fn connect_and_handshake(
     let (from, mut writer) = tokio::io::split(stream);
     let mut reader = FrameReader::new(from, HELLO_BYTES_MAX);
     let limit = local.config.connect_timeout();
-    let greeted = timeout(limit, handshake::send_hello(hello, &mut reader, &mut writer)).await;
+    let greeted = timeout(limit, handshake::perform_client_handshake(hello, &mut reader, &mut writer)).await;
     let late =
         |_| HandshakeError::Unreached(format!("no answer to the greeting within {} ms", limit.as_millis()));
     Ok(PeerConnection { peer: greeted.map_err(late)??, reader, writer })

@@ -97,9 +97,9 @@ pub(crate) const KINDS: usize = 82;
 
 /// A frame as received.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Frame {
+pub(crate) struct ReceivedFrame {
     pub(crate) kind: FrameKind,
-    /// The mailbox of the replica that is meant (see [`crate::types::ReplicaIncarnationId::mailbox_id`]), not the group's own id; 0
+    /// The mailbox of the replica that is meant (see [`crate::types::ReplicaIncarnationId::frame_group_address`]), not the group's own id; 0
     /// for none.
     pub(crate) group: GroupId,
     /// The call, stream or transfer, chosen by the maker of the connection; 0 for none.
@@ -180,7 +180,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// The next frame; `None` where the stream ended between frames. Dropping the future loses nothing.
-    pub(crate) async fn next(&mut self) -> Result<Option<Frame>, FrameError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<ReceivedFrame>, FrameError> {
         loop {
             let missing = match self.take_buffered_frame()? {
                 Ok(frame) => return Ok(Some(frame)),
@@ -206,7 +206,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// A complete buffered frame, or the number of bytes to reserve.
-    fn take_buffered_frame(&mut self) -> Result<Result<Frame, usize>, FrameError> {
+    fn take_buffered_frame(&mut self) -> Result<Result<ReceivedFrame, usize>, FrameError> {
         let Some(length) = self.buffer.first_chunk::<4>() else {
             return Ok(Err(RESERVE_BYTES));
         };
@@ -234,7 +234,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 }
 
 /// A frame without its length.
-fn decode_frame(mut bytes: Bytes) -> Result<Frame, FrameError> {
+fn decode_frame(mut bytes: Bytes) -> Result<ReceivedFrame, FrameError> {
     let crc = bytes.get_u32_le();
     if crc32fast::hash(&bytes) != crc {
         return Err(FrameError::Checksum);
@@ -247,7 +247,7 @@ fn decode_frame(mut bytes: Bytes) -> Result<Frame, FrameError> {
     let kind = FrameKind::from_byte(kind).ok_or(FrameError::Kind(kind))?;
     let group = GroupId(bytes.get_u64_le());
     let id = bytes.get_u64_le();
-    Ok(Frame { kind, group, id, payload: bytes })
+    Ok(ReceivedFrame { kind, group, id, payload: bytes })
 }
 
 #[cfg(test)]
@@ -255,7 +255,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    async fn read_all(bytes: &[u8], bytes_max: usize) -> Result<Vec<Frame>, FrameError> {
+    async fn read_all(bytes: &[u8], bytes_max: usize) -> Result<Vec<ReceivedFrame>, FrameError> {
         let mut reader = FrameReader::new(bytes, bytes_max);
         let mut frames = Vec::new();
         while let Some(frame) = reader.next().await? {
@@ -283,7 +283,7 @@ mod tests {
     /// Frames that arrive together come out one by one, and what follows a cut is an error.
     #[tokio::test]
     async fn frames_come_back() {
-        let frame = Frame {
+        let frame = ReceivedFrame {
             kind: FrameKind::Append,
             group: GroupId(3),
             id: 258,

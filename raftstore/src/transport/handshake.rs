@@ -15,7 +15,7 @@
 //! mistaken for it: it would vote and acknowledge in its name. `to` 0 asks which node is there: the welcome names it, and
 //! the connection ends. `at` is the sender's advertised address, empty if it has none.
 
-use super::frame::{Frame, FrameError, FrameKind, FrameReader, encode_frame};
+use super::frame::{FrameError, FrameKind, FrameReader, ReceivedFrame, encode_frame};
 use super::handshake_error::{HandshakeError, HandshakeRejection};
 use super::lane_kind::LaneKind;
 use super::local::LocalNodeContext;
@@ -73,7 +73,7 @@ impl HelloMessage {
         })
     }
 
-    fn decode(frame: &Frame) -> Result<Self, HandshakeRejection> {
+    fn decode(frame: &ReceivedFrame) -> Result<Self, HandshakeRejection> {
         if frame.kind != FrameKind::Hello {
             return Err(HandshakeRejection::Malformed(format!("expected a hello, found {:?}", frame.kind)));
         }
@@ -103,7 +103,7 @@ impl HelloMessage {
     }
 
     /// Checks that `node` of `cluster` is the sender's intended peer.
-    fn check_target(&self, node: NodeId, cluster: &str) -> Result<(), HandshakeRejection> {
+    fn check_intended_peer(&self, node: NodeId, cluster: &str) -> Result<(), HandshakeRejection> {
         if self.cluster != cluster {
             let why = format!(
                 "you are of {:?}, this node is of {cluster:?}; --set cluster={cluster} says the same",
@@ -127,7 +127,7 @@ impl HelloMessage {
 ///
 /// # Errors
 /// [`HandshakeError`].
-pub(crate) async fn send_hello<R, W>(
+pub(crate) async fn perform_client_handshake<R, W>(
     hello: &HelloMessage,
     reader: &mut FrameReader<R>,
     writer: &mut W,
@@ -203,7 +203,7 @@ where
     let frame =
         frame.ok_or_else(|| HandshakeRejection::Malformed("connection ended before the hello".into()))?;
     let hello = HelloMessage::decode(&frame)?;
-    hello.check_target(node, cluster)?;
+    hello.check_intended_peer(node, cluster)?;
     Ok(hello)
 }
 
@@ -257,7 +257,12 @@ mod tests {
     }
 
     async fn answered(hello: &HelloMessage, answer: &[u8]) -> Result<NodeId, HandshakeError> {
-        send_hello(hello, &mut FrameReader::new(answer, HELLO_BYTES_MAX), &mut tokio::io::sink()).await
+        perform_client_handshake(
+            hello,
+            &mut FrameReader::new(answer, HELLO_BYTES_MAX),
+            &mut tokio::io::sink(),
+        )
+        .await
     }
 
     fn framed(kind: FrameKind, payload: &[u8]) -> Bytes {

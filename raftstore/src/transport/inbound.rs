@@ -24,7 +24,7 @@ pub(crate) trait InboundHandler: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`CallRejection`] if the request had no effect and will have none. Later errors belong in the reply's own bytes.
-    fn handle_call(
+    fn handle_service_call(
         &self,
         from: NodeId,
         service: u8,
@@ -66,7 +66,7 @@ pub(crate) trait RaftMessageHandler: Send + Sync + 'static {
 
     /// Appends in order, answered in order. The answers end after the first that is not a success, or once the
     /// requests have ended and are answered.
-    fn stream_append(
+    fn handle_append_stream(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest>,
     ) -> BoxStream<'static, Result<StreamAppendResult, ReplicaStoppedError>>;
@@ -82,20 +82,20 @@ pub(crate) trait RaftMessageHandler: Send + Sync + 'static {
     -> BoxFuture<'static, Result<VoteResponse, ReplicaStoppedError>>;
 
     /// The leader asks another replica to lead.
-    fn transfer_leader(
+    fn handle_transfer_leader(
         &self,
         request: TransferLeaderRequest,
     ) -> BoxFuture<'static, Result<TransferLeaderResponse, ReplicaStoppedError>>;
 
     /// Prepares to receive a snapshot from the leader identified by `vote`. Preempts any snapshot being received; the future
     /// waits for that.
-    fn receive_snapshot(&self, vote: Vote) -> BoxFuture<'static, io::Result<Box<dyn SnapshotSink>>>;
+    fn begin_receiving_snapshot(&self, vote: Vote) -> BoxFuture<'static, io::Result<Box<dyn SnapshotSink>>>;
 }
 
-/// A snapshot that is being received; dropping it before [`install`](Self::install_snapshot) discards what came.
+/// A snapshot that is being received; dropping it before [`install_snapshot`](Self::install_snapshot) discards what came.
 pub(crate) trait SnapshotSink: Send + 'static {
     /// Appends the next chunk, exactly as the sender's machine produced it.
-    fn append_chunk(&mut self, piece: Bytes) -> BoxFuture<'_, io::Result<()>>;
+    fn append_snapshot_chunk(&mut self, piece: Bytes) -> BoxFuture<'_, io::Result<()>>;
 
     /// Resolves with the reason once the transfer should be aborted; the caller then drops the sink.
     fn wait_for_abort(&self) -> BoxFuture<'_, &'static str>;

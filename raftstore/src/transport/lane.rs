@@ -11,7 +11,7 @@
 use super::batch;
 use super::config::TransportConfig;
 use super::dial::{PeerConnection, dial};
-use super::frame::{Frame, FrameError, FrameKind, FrameReader, HEADER};
+use super::frame::{FrameError, FrameKind, FrameReader, HEADER, ReceivedFrame};
 use super::handshake::HelloMessage;
 use super::handshake_error::HandshakeError;
 use super::lane_kind::LaneKind;
@@ -44,7 +44,7 @@ impl PeerLane {
 
     /// Fails everything queued and ends the task.
     pub(crate) async fn shut_down(mut self) {
-        self.queue.close();
+        self.queue.close_and_fail_calls();
         self.task.abort();
         if let Err(error) = (&mut self.task).await
             && error.is_panic()
@@ -56,7 +56,7 @@ impl PeerLane {
 
 impl Drop for PeerLane {
     fn drop(&mut self) {
-        self.queue.close();
+        self.queue.close_and_fail_calls();
         self.task.abort();
     }
 }
@@ -105,7 +105,7 @@ impl LaneConnectionTask {
             let address = self.local.addresses.next_address(self.peer);
             if let Ok(connection) = self.connect(&address).await {
                 let (reason, answered) = self.drive_connection(connection).await;
-                self.queue.on_disconnected(&reason);
+                self.queue.fail_sent_calls(&reason);
                 if answered {
                     pause.reset_backoff();
                     continue;
@@ -131,7 +131,7 @@ impl LaneConnectionTask {
             }
             Err(error) => {
                 add_to_counter(&counters.connect_failures, 1);
-                self.queue.on_unreachable(&error.to_string());
+                self.queue.fail_frontend_calls(&error.to_string());
                 self.local.addresses.record_failure(self.peer, address);
                 self.local.reachability.record_connect_failure(self.peer, address, error);
             }
@@ -192,7 +192,11 @@ async fn read_replies(
     }
 }
 
-fn deliver_reply(queue: &LaneCallQueue, frame: Frame, answered: &AtomicBool) -> Result<(), &'static str> {
+fn deliver_reply(
+    queue: &LaneCallQueue,
+    frame: ReceivedFrame,
+    answered: &AtomicBool,
+) -> Result<(), &'static str> {
     answered.store(true, Ordering::Relaxed);
     queue.deliver_reply(frame)
 }

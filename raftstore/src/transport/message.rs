@@ -51,7 +51,7 @@ impl AppendHeader {
         encode_optional_log_id(into, self.leader_commit.as_ref());
     }
 
-    fn decode(from: &mut Bytes) -> DecodeResult<Self> {
+    fn decode_append_header(from: &mut Bytes) -> DecodeResult<Self> {
         let vote = decode_vote(from)?;
         let prev_log_id = decode_optional_log_id(from)?;
         Ok(Self { vote, prev_log_id, leader_commit: decode_optional_log_id(from)? })
@@ -93,19 +93,19 @@ pub(crate) fn encode_append(into: &mut Vec<u8>, sequence: u64, head: &AppendHead
 pub(crate) fn decode_append(mut from: Bytes) -> DecodeResult<(u64, AppendEntriesRequest)> {
     let from = &mut from;
     let sequence = take_u64(from, "append")?;
-    let AppendHeader { vote, prev_log_id, leader_commit } = AppendHeader::decode(from)?;
+    let AppendHeader { vote, prev_log_id, leader_commit } = AppendHeader::decode_append_header(from)?;
     let count = take_u32(from, "append")? as usize;
     let mut entries = Vec::with_capacity(count.min(from.len() / ENTRY_OVERHEAD));
     for _ in 0..count {
         entries.push(decode_entry(from)?);
     }
-    check_order(prev_log_id, &entries)?;
-    check_leader("append", &vote, entries.last().map(|entry| entry.log_id).or(prev_log_id))?;
+    check_entry_order(prev_log_id, &entries)?;
+    check_leader_vote("append", &vote, entries.last().map(|entry| entry.log_id).or(prev_log_id))?;
     expect_end(from, "append", (sequence, AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }))
 }
 
 /// openraft assumes that entries are in order, so this checks it.
-fn check_order(before: Option<LogId>, entries: &[Entry]) -> DecodeResult<()> {
+fn check_entry_order(before: Option<LogId>, entries: &[Entry]) -> DecodeResult<()> {
     let mut next = before.map_or(0, |id| id.index().saturating_add(1));
     let mut last = before;
     for entry in entries {
@@ -121,7 +121,7 @@ fn check_order(before: Option<LogId>, entries: &[Entry]) -> DecodeResult<()> {
 }
 
 /// openraft also assumes that the leader was elected, and that its log holds nothing of a later term than its own.
-fn check_leader(what: &'static str, vote: &Vote, last: Option<LogId>) -> DecodeResult<()> {
+fn check_leader_vote(what: &'static str, vote: &Vote, last: Option<LogId>) -> DecodeResult<()> {
     if !vote.is_committed() {
         return Err(DecodeError { what, why: "the leader was not elected" });
     }
@@ -136,8 +136,8 @@ pub(crate) fn encode_heartbeat(into: &mut Vec<u8>, head: &AppendHeader) {
 }
 
 pub(crate) fn decode_heartbeat(mut from: Bytes) -> DecodeResult<AppendEntriesRequest> {
-    let AppendHeader { vote, prev_log_id, leader_commit } = AppendHeader::decode(&mut from)?;
-    check_leader("heartbeat", &vote, prev_log_id)?;
+    let AppendHeader { vote, prev_log_id, leader_commit } = AppendHeader::decode_append_header(&mut from)?;
+    check_leader_vote("heartbeat", &vote, prev_log_id)?;
     expect_end(
         &from,
         "heartbeat",
@@ -260,7 +260,7 @@ pub(crate) fn encode_snapshot_begin(into: &mut Vec<u8>, vote: &Vote, meta: &Snap
 pub(crate) fn decode_snapshot_begin(mut from: Bytes) -> DecodeResult<(Vote, SnapshotMeta)> {
     let vote = decode_vote(&mut from)?;
     let meta = decode_snapshot_meta(&mut from)?;
-    check_leader("snapshot begin", &vote, meta.last_log_id)?;
+    check_leader_vote("snapshot begin", &vote, meta.last_log_id)?;
     if *meta.last_membership.log_id() > meta.last_log_id {
         return Err(DecodeError { what: "snapshot begin", why: "its members are of after its end" });
     }
@@ -268,7 +268,7 @@ pub(crate) fn decode_snapshot_begin(mut from: Bytes) -> DecodeResult<(Vote, Snap
 }
 
 /// Decodes a single number: the chunks sent, or the bytes received.
-pub(crate) fn decode_count(mut from: Bytes) -> DecodeResult<u64> {
+pub(crate) fn decode_progress_counter(mut from: Bytes) -> DecodeResult<u64> {
     let count = take_u64(&mut from, "count")?;
     expect_end(&from, "count", count)
 }
@@ -279,7 +279,7 @@ pub(crate) fn decode_vote_payload(mut from: Bytes) -> DecodeResult<Vote> {
     expect_end(&from, "vote", vote)
 }
 
-pub(crate) fn encode_request(into: &mut Vec<u8>, service: u8, deadline_ms: u32, body: &Bytes) {
+pub(crate) fn encode_service_request(into: &mut Vec<u8>, service: u8, deadline_ms: u32, body: &Bytes) {
     into.put_u8(service);
     into.put_u32_le(deadline_ms);
     into.put_slice(body);

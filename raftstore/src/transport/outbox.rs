@@ -31,7 +31,7 @@ struct OutboxState {
 }
 
 impl ReplyOutbox {
-    pub(crate) fn push(
+    pub(crate) fn push_reply_frame(
         &self,
         kind: FrameKind,
         group: GroupId,
@@ -58,7 +58,7 @@ impl ReplyOutbox {
         hold: Option<CapacityPermit>,
         why: impl Display,
     ) {
-        self.push(kind, group, id, hold, |into| {
+        self.push_reply_frame(kind, group, id, hold, |into| {
             encode_rejection(into, &CallRejection::Unavailable(why.to_string()))
         });
     }

@@ -20,7 +20,7 @@ struct PeerLaneSet {
 }
 
 /// A remote node, independent of its address.
-pub(crate) struct RemotePeer {
+pub(crate) struct PeerConnectionState {
     pub(crate) id: NodeId,
     lanes: Mutex<PeerLaneSet>,
     pub(crate) window: PeerAppendWindow,
@@ -28,7 +28,7 @@ pub(crate) struct RemotePeer {
     pub(crate) snapshots: Arc<Semaphore>,
 }
 
-impl RemotePeer {
+impl PeerConnectionState {
     pub(crate) fn new(id: NodeId, config: &TransportConfig, closed: bool) -> Self {
         Self {
             id,

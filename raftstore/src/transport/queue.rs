@@ -6,7 +6,7 @@
 
 use super::batch::{CapacityPermit, FrameBatch, OutgoingFrame};
 use super::config::{STREAM_REQUESTS_MAX, TransportConfig};
-use super::frame::{Frame, FrameKind, encode_frame};
+use super::frame::{FrameKind, ReceivedFrame, encode_frame};
 use super::lane_kind::LaneKind;
 use super::stats::{LaneCounters, TransportCounters, add_to_counter};
 use crate::locks::lock_mutex;
@@ -37,7 +37,7 @@ pub(crate) struct LaneCallError {
 }
 
 /// A reply, or why there will be none.
-pub(crate) type ReplyResult = Result<Frame, LaneCallError>;
+pub(crate) type ReplyResult = Result<ReceivedFrame, LaneCallError>;
 
 enum ReplySender {
     Call(oneshot::Sender<ReplyResult>),
@@ -136,7 +136,7 @@ impl LaneCallQueue {
         let id = self.register_call(ReplySender::Call(reply))?;
         let call = UnaryCallHandle { id, queue: self.clone(), wait_for_reply: answer };
         let bytes = encode_frame(kind, group, id, capacity, put);
-        self.enqueue_frame(id, OutgoingFrame { kind, bytes, hold: None })?;
+        self.enqueue_stream_frame(id, OutgoingFrame { kind, bytes, hold: None })?;
         Ok(call)
     }
 
@@ -150,7 +150,7 @@ impl LaneCallQueue {
         Ok(StreamCallHandle { id, group, queue: self.clone(), answers })
     }
 
-    fn reject_unsent(&self, why: &str) -> LaneCallError {
+    fn record_unsent_error(&self, why: &str) -> LaneCallError {
         add_to_counter(&self.lane_counters().refused, 1);
         LaneCallError { sent: false, timed_out: false, reason: format!("{why}: {}", self.name) }
     }
@@ -159,17 +159,17 @@ impl LaneCallQueue {
         let id = self.ids.fetch_add(1, Ordering::Relaxed);
         let mut state = lock_mutex(&self.state);
         if state.closed {
-            return Err(self.reject_unsent("transport is shut down"));
+            return Err(self.record_unsent_error("transport is shut down"));
         }
         if state.pending.len() >= self.pending_max {
-            return Err(self.reject_unsent("too many calls are in flight"));
+            return Err(self.record_unsent_error("too many calls are in flight"));
         }
         state.pending.insert(id, PendingCall { sent: false, waiting });
         add_to_counter(&self.lane_counters().in_flight, 1);
         Ok(id)
     }
 
-    fn enqueue_frame(&self, owner: u64, frame: OutgoingFrame) -> Result<(), LaneCallError> {
+    fn enqueue_stream_frame(&self, owner: u64, frame: OutgoingFrame) -> Result<(), LaneCallError> {
         {
             let mut state = lock_mutex(&self.state);
             if !state.pending.contains_key(&owner) {
@@ -177,7 +177,7 @@ impl LaneCallQueue {
                 return Err(LaneCallError { sent: true, timed_out: false, reason });
             }
             if state.bytes + frame.bytes.len() > self.bytes_max {
-                return Err(self.reject_unsent("too many bytes wait to be written"));
+                return Err(self.record_unsent_error("too many bytes wait to be written"));
             }
             state.bytes += frame.bytes.len();
             state.frames.push_back(QueuedFrame { owner, frame });
@@ -194,7 +194,7 @@ impl LaneCallQueue {
             if state.controls >= CONTROLS_MAX || state.closed {
                 return;
             }
-            state.push_control(kind, group, id);
+            state.push_control_frame(kind, group, id);
         }
         self.wake.notify_one();
     }
@@ -209,7 +209,7 @@ impl LaneCallQueue {
                 Some(pending) => pending.sent = true,
                 None => state.controls -= 1,
             }
-            self.counters.count_sent(frame.kind);
+            self.counters.count_sent_frame(frame.kind);
             batch.push(frame);
         }
     }
@@ -218,7 +218,7 @@ impl LaneCallQueue {
     ///
     /// # Errors
     /// A description of the peer's protocol violation; the connection must end.
-    pub(crate) fn deliver_reply(&self, frame: Frame) -> Result<(), &'static str> {
+    pub(crate) fn deliver_reply(&self, frame: ReceivedFrame) -> Result<(), &'static str> {
         let last = match frame.kind {
             FrameKind::Reply | FrameKind::Failed | FrameKind::End => true,
             FrameKind::Appended | FrameKind::SnapshotProgress => false,
@@ -263,13 +263,13 @@ impl LaneCallQueue {
     }
 
     /// Fails the calls sent on a connection that has ended. Unsent ones wait for the next connection.
-    pub(crate) fn on_disconnected(&self, reason: &str) {
+    pub(crate) fn fail_sent_calls(&self, reason: &str) {
         self.fail_pending(reason, |pending| pending.sent);
     }
 
     /// Records that the peer could not be reached. Front-end calls fail at once, because another node may serve them; Raft's
     /// calls wait for the next attempt until their deadline.
-    pub(crate) fn on_unreachable(&self, reason: &str) {
+    pub(crate) fn fail_frontend_calls(&self, reason: &str) {
         lock_mutex(&self.state).unreachable = Some(reason.to_owned());
         if self.kind == LaneKind::Request {
             self.fail_pending(reason, |_| true);
@@ -277,7 +277,7 @@ impl LaneCallQueue {
     }
 
     /// Fails everything, now and from now on.
-    pub(crate) fn close(&self) {
+    pub(crate) fn close_and_fail_calls(&self) {
         lock_mutex(&self.state).closed = true;
         self.fail_pending("transport is shut down", |_| true);
     }
@@ -303,7 +303,7 @@ impl LaneCallQueue {
             let pending = state.pending.remove(&id)?;
             state.drop_frames_of(id);
             if let Some(group) = end_of.filter(|_| pending.sent && state.controls < CONTROLS_MAX) {
-                state.push_control(FrameKind::End, group, id);
+                state.push_control_frame(FrameKind::End, group, id);
             }
             pending.sent
         };
@@ -338,7 +338,7 @@ impl LaneCallQueue {
 }
 
 impl LaneQueueState {
-    fn push_control(&mut self, kind: FrameKind, group: GroupId, id: u64) {
+    fn push_control_frame(&mut self, kind: FrameKind, group: GroupId, id: u64) {
         let bytes = encode_frame(kind, group, id, 0, |_| ());
         self.bytes += bytes.len();
         self.controls += 1;
@@ -418,7 +418,7 @@ impl StreamCallHandle {
         bytes: Bytes,
         hold: Option<CapacityPermit>,
     ) -> Result<(), LaneCallError> {
-        self.queue.enqueue_frame(self.id, OutgoingFrame { kind, bytes, hold })
+        self.queue.enqueue_stream_frame(self.id, OutgoingFrame { kind, bytes, hold })
     }
 
     /// The id that the stream's frames carry.

@@ -1,15 +1,15 @@
 //! openraft's view of a peer: one client per group and target, over the lanes to that node. The errors decide how openraft
 //! retries; see [`super::rpc_error`].
 
-use super::Transport;
+use super::PeerTransport;
 use super::append::{self, AppendItem, AppendStreamContext, ReplicationLogFloor};
-use super::frame::{Frame, FrameKind};
+use super::frame::{FrameKind, ReceivedFrame};
 use super::lane_kind::LaneKind;
 use super::local::LocalNodeContext;
 use super::message::{
     self, AppendHeader, decode_append_result, decode_transfer_response, decode_vote_response,
 };
-use super::peer::RemotePeer;
+use super::peer::PeerConnectionState;
 use super::queue::LaneCallQueue;
 use super::rpc_error::{decode_failure_reason, malformed_reply_error, rpc_error, rpc_rejected_error};
 use super::snapshot::{self, SnapshotChunkSource};
@@ -49,7 +49,7 @@ pub(crate) struct LeaderLeaseExpiredFlag {
 }
 
 impl LeaderLeaseExpiredFlag {
-    pub(crate) fn set_expired(&self, expired: bool) {
+    pub(crate) fn set_lease_expired(&self, expired: bool) {
         self.expired.store(expired, Ordering::Relaxed);
     }
 
@@ -62,7 +62,7 @@ impl LeaderLeaseExpiredFlag {
 
 /// Creates the clients of one group. `D` is the source of a snapshot's chunks.
 pub(crate) struct RaftClientFactory<D> {
-    pub(crate) transport: Arc<Transport>,
+    pub(crate) transport: Arc<PeerTransport>,
     pub(crate) group: GroupId,
     pub(crate) floor: ReplicationLogFloor,
     pub(crate) lease: LeaderLeaseExpiredFlag,
@@ -73,7 +73,8 @@ impl<D: SnapshotChunkSource> RaftClientFactory<D> {
     /// Messages to a member are addressed to exactly the replica that the membership names, and reach no other.
     fn create_peer_client(&self, target: u64, node: &Node) -> RaftPeerClient<D> {
         let MembershipNodeRecord { address, replica } = &**node;
-        let client = self.transport.raft_client(replica.mailbox_id(self.group), NodeId(target), address);
+        let client =
+            self.transport.raft_client(replica.frame_group_address(self.group), NodeId(target), address);
         RaftPeerClient { lease: self.lease.clone(), ..client }
     }
 }
@@ -94,7 +95,7 @@ impl<D: SnapshotChunkSource> RaftNetworkFactory<TypeConfig> for RaftClientFactor
 /// One group's client for one peer.
 pub(crate) struct RaftPeerClient<D> {
     pub(crate) local: Arc<LocalNodeContext>,
-    pub(crate) peer: Arc<RemotePeer>,
+    pub(crate) peer: Arc<PeerConnectionState>,
     pub(crate) group: GroupId,
     /// Whether appends are heartbeats and travel on their lane.
     pub(crate) heartbeats: bool,
@@ -128,7 +129,7 @@ impl<D: SnapshotChunkSource> RaftPeerClient<D> {
             .start_call(kind, self.group, 64, put)
             .map_err(|failure| rpc_error(&failure))?;
         match call.wait_for_reply(timeout).await {
-            Ok(Frame { kind: FrameKind::Reply, payload, .. }) => {
+            Ok(ReceivedFrame { kind: FrameKind::Reply, payload, .. }) => {
                 take(payload).map_err(|error| malformed_reply_error(&error))
             }
             Ok(frame) => Err(rpc_rejected_error(decode_failure_reason(frame.payload))),
@@ -246,7 +247,7 @@ impl<D: SnapshotChunkSource> NetSnapshot<TypeConfig> for RaftPeerClient<D> {
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
-            result = transfer.send(&vote, &meta, pieces) => result,
+            result = transfer.send_snapshot(&vote, &meta, pieces) => result,
         }
     }
 }

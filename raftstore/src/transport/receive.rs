@@ -9,18 +9,18 @@
 use super::batch::{self, CapacityPermit};
 use super::call::{encode_rejection, encode_reply_too_large};
 use super::config::{STREAM_REQUESTS_MAX, TransportConfig};
-use super::frame::{Frame, FrameKind, FrameReader, HEADER};
+use super::frame::{FrameKind, FrameReader, HEADER, ReceivedFrame};
 use super::handshake::HelloMessage;
 use super::inbound::{CallRejection, InboundHandler, RaftMessageHandler};
 use super::lane_kind::LaneKind;
 use super::local::LocalNodeContext;
 use super::message::{
-    decode_append, decode_count, decode_heartbeat, decode_request, decode_snapshot_begin,
+    decode_append, decode_heartbeat, decode_progress_counter, decode_request, decode_snapshot_begin,
     decode_transfer_request, decode_vote_request, encode_append_result, encode_transfer_response,
     encode_vote_response,
 };
 use super::outbox::ReplyOutbox;
-use super::receive_append::{self, InboundAppendHandle};
+use super::receive_append::{self, InboundAppendStreamHandle};
 use super::receive_snapshot::{self, SnapshotTransferFrame};
 use super::stats::add_to_counter;
 use crate::codec::DecodeError;
@@ -62,14 +62,14 @@ pub(crate) struct InboundConnection {
     /// Calls of front ends that may be in progress.
     calls: Arc<Semaphore>,
     /// Streams whose task runs, by id. Frames of any other stream are dropped: it has ended, and its sender was notified.
-    streams: BTreeMap<u64, InboundAppendHandle>,
+    streams: BTreeMap<u64, InboundAppendStreamHandle>,
     /// Transfers whose task runs, by id.
     transfers: BTreeMap<u64, (mpsc::UnboundedSender<SnapshotTransferFrame>, AbortHandle)>,
     /// Each returns the id of the stream or transfer that ended with it, 0 for others.
     tasks: JoinSet<u64>,
 }
 
-fn budget_bytes(lane: LaneKind, config: &TransportConfig) -> usize {
+fn lane_receive_budget_bytes(lane: LaneKind, config: &TransportConfig) -> usize {
     let costs = STREAM_REQUESTS_MAX * FRAME_COST;
     costs
         + match lane {
@@ -87,7 +87,7 @@ impl InboundConnection {
         hello: HelloMessage,
     ) -> Self {
         let HelloMessage { from, at, lane, .. } = hello;
-        let budget_bytes = budget_bytes(lane, &local.config);
+        let budget_bytes = lane_receive_budget_bytes(lane, &local.config);
         let calls = Arc::new(Semaphore::new(local.config.calls_in_progress_max));
         Self {
             local,
@@ -122,7 +122,7 @@ impl InboundConnection {
             biased;
             error = write => format!("connection lost: {error}"),
             reason = self.read_frames(&mut reader) => reason,
-            reason = run_keepalive(&local.config, &outbox, &received) => reason,
+            reason = send_pongs_until_idle(&local.config, &outbox, &received) => reason,
         }
     }
 
@@ -165,7 +165,7 @@ impl InboundConnection {
     }
 
     /// Dispatches a frame. Waits only for capacity in the budget.
-    async fn handle_frame(&mut self, frame: Frame) -> Result<(), DecodeError> {
+    async fn handle_frame(&mut self, frame: ReceivedFrame) -> Result<(), DecodeError> {
         match frame.kind {
             FrameKind::Ping => self.outbox.queue_pong(),
             FrameKind::End => self.abort_stream(frame.id),
@@ -181,16 +181,20 @@ impl InboundConnection {
         Ok(())
     }
 
-    fn handle_admitted_frame(&mut self, frame: Frame, hold: CapacityPermit) -> Result<(), DecodeError> {
+    fn handle_admitted_frame(
+        &mut self,
+        frame: ReceivedFrame,
+        hold: CapacityPermit,
+    ) -> Result<(), DecodeError> {
         match frame.kind {
             FrameKind::Append => return self.handle_append(frame, hold),
-            FrameKind::SnapshotBegin => return self.begin_snapshot(frame, hold),
+            FrameKind::SnapshotBegin => return self.begin_receiving_snapshot(frame, hold),
             FrameKind::SnapshotPiece => {
                 self.forward_snapshot_part(frame.id, SnapshotTransferFrame::Piece(frame.payload, hold))
             }
             FrameKind::SnapshotEnd => self.forward_snapshot_part(
                 frame.id,
-                SnapshotTransferFrame::End(decode_count(frame.payload)?, hold),
+                SnapshotTransferFrame::End(decode_progress_counter(frame.payload)?, hold),
             ),
             _ => return self.handle_raft_rpc(frame, hold),
         }
@@ -200,7 +204,7 @@ impl InboundConnection {
     /// This node's replica of a group; if it has none, or none that accepts the sender, replies with an error.
     fn find_replica(
         &self,
-        frame: &Frame,
+        frame: &ReceivedFrame,
         kind: FrameKind,
         hold: &CapacityPermit,
     ) -> Option<Arc<dyn RaftMessageHandler>> {
@@ -214,7 +218,7 @@ impl InboundConnection {
         None
     }
 
-    fn handle_append(&mut self, frame: Frame, hold: CapacityPermit) -> Result<(), DecodeError> {
+    fn handle_append(&mut self, frame: ReceivedFrame, hold: CapacityPermit) -> Result<(), DecodeError> {
         let (sequence, request) = decode_append(frame.payload.clone())?;
         if sequence == 0 {
             if self.streams.contains_key(&frame.id) {
@@ -257,7 +261,11 @@ impl InboundConnection {
         }
     }
 
-    fn begin_snapshot(&mut self, frame: Frame, hold: CapacityPermit) -> Result<(), DecodeError> {
+    fn begin_receiving_snapshot(
+        &mut self,
+        frame: ReceivedFrame,
+        hold: CapacityPermit,
+    ) -> Result<(), DecodeError> {
         let (vote, meta) = decode_snapshot_begin(frame.payload.clone())?;
         if self.transfers.len() >= self.local.config.snapshots_max {
             self.outbox.push_failure(
@@ -293,7 +301,7 @@ impl InboundConnection {
     }
 
     /// Spawns a task that replies with one frame.
-    fn spawn_reply<E, F>(&mut self, frame: &Frame, hold: CapacityPermit, future: F)
+    fn spawn_reply<E, F>(&mut self, frame: &ReceivedFrame, hold: CapacityPermit, future: F)
     where
         E: Display,
         F: Future<Output = Result<Vec<u8>, E>> + Send + 'static,
@@ -301,16 +309,16 @@ impl InboundConnection {
         let (group, id, outbox) = (frame.group, frame.id, self.outbox.clone());
         self.tasks.spawn(async move {
             match future.await {
-                Ok(payload) => {
-                    outbox.push(FrameKind::Reply, group, id, Some(hold), |into| into.put_slice(&payload))
-                }
+                Ok(payload) => outbox.push_reply_frame(FrameKind::Reply, group, id, Some(hold), |into| {
+                    into.put_slice(&payload)
+                }),
                 Err(why) => outbox.push_failure(FrameKind::Failed, group, id, Some(hold), why),
             }
             0
         });
     }
 
-    fn handle_raft_rpc(&mut self, frame: Frame, hold: CapacityPermit) -> Result<(), DecodeError> {
+    fn handle_raft_rpc(&mut self, frame: ReceivedFrame, hold: CapacityPermit) -> Result<(), DecodeError> {
         let Some(replica) = self.find_replica(&frame, FrameKind::Failed, &hold) else { return Ok(()) };
         let payload = frame.payload.clone();
         match frame.kind {
@@ -332,7 +340,7 @@ impl InboundConnection {
                 });
             }
             FrameKind::TransferLeader => {
-                let done = replica.transfer_leader(decode_transfer_request(payload)?);
+                let done = replica.handle_transfer_leader(decode_transfer_request(payload)?);
                 let done = async move {
                     done.await.map(|r| encode_to_vec(|into| encode_transfer_response(into, &r)))
                 };
@@ -343,8 +351,8 @@ impl InboundConnection {
         Ok(())
     }
 
-    fn handle_request(&mut self, frame: Frame) -> Result<(), DecodeError> {
-        let Frame { group, id, .. } = frame;
+    fn handle_request(&mut self, frame: ReceivedFrame) -> Result<(), DecodeError> {
+        let ReceivedFrame { group, id, .. } = frame;
         let cost =
             u32::try_from(frame.payload.len() + FRAME_COST).expect("frames are bounded far below 4 GiB");
         let (service, deadline_ms, body) = decode_request(frame.payload)?;
@@ -360,7 +368,7 @@ impl InboundConnection {
             return Ok(());
         };
         let deadline = Duration::from_millis(deadline_ms.into());
-        let done = self.inbound.handle_call(self.from, service, body, deadline);
+        let done = self.inbound.handle_service_call(self.from, service, body, deadline);
         let (outbox, bytes_max) = (self.outbox.clone(), self.local.config.request_frame_bytes_max);
         let hold = Some(Arc::new(hold));
         self.tasks.spawn(async move {
@@ -368,13 +376,16 @@ impl InboundConnection {
             if let Ok(result) = tokio::time::timeout(deadline, done).await {
                 match result {
                     Ok(reply) if reply.len() + HEADER <= bytes_max => {
-                        outbox.push(FrameKind::Reply, group, id, hold, |into| into.put_slice(&reply));
+                        outbox.push_reply_frame(FrameKind::Reply, group, id, hold, |into| {
+                            into.put_slice(&reply)
+                        });
                     }
-                    Ok(reply) => outbox.push(FrameKind::Failed, group, id, hold, |into| {
+                    Ok(reply) => outbox.push_reply_frame(FrameKind::Failed, group, id, hold, |into| {
                         encode_reply_too_large(into, reply.len())
                     }),
-                    Err(refusal) => outbox
-                        .push(FrameKind::Failed, group, id, hold, |into| encode_rejection(into, &refusal)),
+                    Err(refusal) => outbox.push_reply_frame(FrameKind::Failed, group, id, hold, |into| {
+                        encode_rejection(into, &refusal)
+                    }),
                 }
             }
             drop(slot);
@@ -387,8 +398,9 @@ impl InboundConnection {
         let refusal =
             CallRejection::Overloaded(format!("{} has too many calls of yours in progress", self.local.node));
         if self.outbox.len() < 2 * self.local.config.calls_in_progress_max {
-            self.outbox
-                .push(FrameKind::Failed, GroupId(0), id, None, |into| encode_rejection(into, &refusal));
+            self.outbox.push_reply_frame(FrameKind::Failed, GroupId(0), id, None, |into| {
+                encode_rejection(into, &refusal)
+            });
         }
     }
 }
@@ -400,7 +412,11 @@ fn encode_to_vec(put: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 }
 
 /// Sends pongs while data arrives and no reply goes out, and closes a connection that the peer does not use.
-async fn run_keepalive(config: &TransportConfig, outbox: &ReplyOutbox, received: &AtomicU64) -> String {
+async fn send_pongs_until_idle(
+    config: &TransportConfig,
+    outbox: &ReplyOutbox,
+    received: &AtomicU64,
+) -> String {
     let tick = config.silence_timeout() / 4;
     let (mut received_count, mut sent_count, mut idle) = (0, 0, Duration::ZERO);
     loop {

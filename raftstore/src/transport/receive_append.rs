@@ -19,7 +19,7 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio::task::{AbortHandle, JoinSet};
 
 /// A stream whose task runs.
-pub(crate) struct InboundAppendHandle {
+pub(crate) struct InboundAppendStreamHandle {
     /// The sequence that the next request must have.
     next: u64,
     requests: mpsc::Sender<(AppendEntriesRequest, CapacityPermit)>,
@@ -33,13 +33,13 @@ pub(crate) fn spawn_append_stream(
     group: GroupId,
     id: u64,
     outbox: Arc<ReplyOutbox>,
-) -> InboundAppendHandle {
+) -> InboundAppendStreamHandle {
     let (requests, receiver) = mpsc::channel(STREAM_REQUESTS_MAX);
     let task = tasks.spawn(serve_append_stream(replica, group, id, receiver, outbox));
-    InboundAppendHandle { next: 0, requests, task }
+    InboundAppendStreamHandle { next: 0, requests, task }
 }
 
-impl InboundAppendHandle {
+impl InboundAppendStreamHandle {
     /// Forwards a request to the replica; returns `Some` with the reason if the stream has ended instead.
     pub(crate) fn forward_to_replica(
         &mut self,
@@ -94,13 +94,13 @@ async fn serve_append_stream(
         drop(progress);
         Some((request, (requests, shared)))
     });
-    let mut outcomes = replica.stream_append(input.boxed());
+    let mut outcomes = replica.handle_append_stream(input.boxed());
     let mut sequence = 0;
     while let Some(outcome) = outcomes.next().await {
         let hold = lock_mutex(&progress).holds.pop_front();
         match outcome {
             Ok(outcome) => {
-                outbox.push(FrameKind::Appended, group, id, hold, |into| {
+                outbox.push_reply_frame(FrameKind::Appended, group, id, hold, |into| {
                     encode_append_reply(into, sequence, &outcome)
                 });
                 if outcome.is_err() {

@@ -56,10 +56,9 @@ pub(crate) async fn serve_snapshot_transfer(
 ) -> u64 {
     let tick = (config.silence_timeout() / 2).min(config.progress_timeout() / 4);
     let mut receiving = SnapshotReceiver { group, id, outbox: outbox.clone(), tick, pieces: 0, bytes: 0 };
-    match receiving.receive(replica, vote, meta, &mut parts, &config).await {
-        Ok(Some(response)) => {
-            outbox.push(FrameKind::Reply, group, id, None, |into| encode_vote(into, &response.vote))
-        }
+    match receiving.receive_snapshot(replica, vote, meta, &mut parts, &config).await {
+        Ok(Some(response)) => outbox
+            .push_reply_frame(FrameKind::Reply, group, id, None, |into| encode_vote(into, &response.vote)),
         Ok(None) => tracing::info!(%group, "snapshot's sender gave up"),
         Err(error) => {
             tracing::warn!(%group, "snapshot was not taken: {error}");
@@ -71,7 +70,7 @@ pub(crate) async fn serve_snapshot_transfer(
 
 impl SnapshotReceiver {
     /// `None` where the sender has gone.
-    async fn receive(
+    async fn receive_snapshot(
         &mut self,
         replica: Arc<dyn RaftMessageHandler>,
         vote: Vote,
@@ -80,7 +79,7 @@ impl SnapshotReceiver {
         config: &TransportConfig,
     ) -> io::Result<Option<SnapshotResponse>> {
         let silence = config.progress_timeout() * SILENCE_FACTOR;
-        let mut sink = self.with_progress_reports(replica.receive_snapshot(vote)).await?;
+        let mut sink = self.with_progress_reports(replica.begin_receiving_snapshot(vote)).await?;
         // The last part's capacity is held until the reply is queued.
         let _room = loop {
             let part = tokio::select! {
@@ -92,7 +91,7 @@ impl SnapshotReceiver {
                 None => return Ok(None),
                 Some(SnapshotTransferFrame::Piece(piece, hold)) => {
                     let bytes = piece.len() as u64;
-                    self.with_progress_reports(sink.append_chunk(piece)).await?;
+                    self.with_progress_reports(sink.append_snapshot_chunk(piece)).await?;
                     self.pieces += 1;
                     self.bytes += bytes;
                     self.send_progress(Some(hold));
@@ -109,8 +108,9 @@ impl SnapshotReceiver {
     }
 
     fn send_progress(&self, hold: Option<CapacityPermit>) {
-        self.outbox
-            .push(FrameKind::SnapshotProgress, self.group, self.id, hold, |into| into.put_u64_le(self.bytes));
+        self.outbox.push_reply_frame(FrameKind::SnapshotProgress, self.group, self.id, hold, |into| {
+            into.put_u64_le(self.bytes)
+        });
     }
 
     /// Waits for `future`, sending periodic progress frames meanwhile.

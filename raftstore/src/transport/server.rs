@@ -76,7 +76,7 @@ impl Drop for TransportServer {
 }
 
 #[derive(Default)]
-struct ConnectionRegistry {
+struct InboundConnectionRegistry {
     /// Dropping an entry closes the connection; the serial distinguishes a connection from its successor.
     connections: BTreeMap<(NodeId, LaneKind), (u64, oneshot::Sender<()>)>,
     serial: u64,
@@ -87,7 +87,7 @@ struct ConnectionRegistry {
 struct TransportServerState {
     local: Arc<LocalNodeContext>,
     inbound: Arc<dyn InboundHandler>,
-    registry: Mutex<ConnectionRegistry>,
+    registry: Mutex<InboundConnectionRegistry>,
 }
 
 async fn accept_connections(
@@ -157,7 +157,7 @@ impl TransportServerState {
                 // A peer that only asks which node is here gets the welcome, and does not displace a lane's connection.
                 if welcome && hello.to != ANY_NODE {
                     reader.set_bytes_max(hello.lane.frame_bytes_max(&local.config));
-                    self.serve_connection(hello, reader, into).await;
+                    self.serve_handshaken_connection(hello, reader, into).await;
                 }
             }
             Err(why) => {
@@ -170,7 +170,7 @@ impl TransportServerState {
         }
     }
 
-    async fn serve_connection(
+    async fn serve_handshaken_connection(
         &self,
         hello: HelloMessage,
         mut reader: FrameReader<tokio::io::ReadHalf<Box<dyn Stream>>>,

@@ -3,8 +3,8 @@
 //! longer than any silence timeout.
 
 use super::config::TransportConfig;
-use super::frame::{Frame, FrameKind, HEADER, encode_frame};
-use super::message::{decode_count, decode_vote_payload, encode_snapshot_begin};
+use super::frame::{FrameKind, HEADER, ReceivedFrame, encode_frame};
+use super::message::{decode_progress_counter, decode_vote_payload, encode_snapshot_begin};
 use super::queue::{LaneCallQueue, StreamCallHandle};
 use super::rpc_error::{decode_failure_reason, rpc_error, rpc_rejected_error};
 use crate::types::{SnapshotMeta, SnapshotResponse, TypeConfig, Vote};
@@ -59,7 +59,7 @@ impl SnapshotSendContext {
     /// # Errors
     /// openraft's, by what it does next: a snapshot that cannot be read stops the node, the rest is tried again
     /// from the start.
-    pub(crate) async fn send(
+    pub(crate) async fn send_snapshot(
         self,
         vote: &Vote,
         meta: &SnapshotMeta,
@@ -84,7 +84,7 @@ impl SnapshotSendContext {
         };
         sending.send_frame(FrameKind::SnapshotEnd, 8, |into| into.put_u64_le(count))?;
         loop {
-            let Frame { kind, payload, .. } = sending.next_reply().await?;
+            let ReceivedFrame { kind, payload, .. } = sending.next_reply().await?;
             if kind == FrameKind::Reply {
                 let vote = decode_vote_payload(payload).map_err(|error| protocol_error(error.to_string()))?;
                 return Ok(SnapshotResponse::new(vote));
@@ -127,7 +127,7 @@ impl SnapshotSender {
         while self.in_flight_bytes() > 0
             && self.in_flight_bytes() + length > config.snapshot_window_bytes as u64
         {
-            let Frame { kind, payload, .. } = self.next_reply().await?;
+            let ReceivedFrame { kind, payload, .. } = self.next_reply().await?;
             self.handle_progress(kind, payload)?;
         }
         self.send_frame(FrameKind::SnapshotPiece, piece.len(), |into| into.put_slice(piece))?;
@@ -139,7 +139,7 @@ impl SnapshotSender {
         self.sent_bytes - self.acked_bytes
     }
 
-    async fn next_reply(&mut self) -> TransferResult<Frame> {
+    async fn next_reply(&mut self) -> TransferResult<ReceivedFrame> {
         let progress_timeout = self.transfer.config.progress_timeout();
         match tokio::time::timeout(progress_timeout, self.call.next_reply()).await {
             Ok(answer) => answer.map_err(|failure| rpc_error(&failure).into()),
@@ -152,7 +152,7 @@ impl SnapshotSender {
         if kind != FrameKind::SnapshotProgress {
             return Err(rpc_rejected_error(decode_failure_reason(payload)).into());
         }
-        let taken = decode_count(payload).map_err(|error| protocol_error(error.to_string()))?;
+        let taken = decode_progress_counter(payload).map_err(|error| protocol_error(error.to_string()))?;
         if taken < self.acked_bytes || taken > self.sent_bytes {
             let (before, sent) = (self.acked_bytes, self.sent_bytes);
             return Err(protocol_error(format!("peer took {taken} bytes after {before}, of {sent} sent")));

@@ -100,7 +100,7 @@ impl TransportCounters {
         &self.lanes[lane as usize - 1]
     }
 
-    pub(crate) fn count_sent(&self, kind: FrameKind) {
+    pub(crate) fn count_sent_frame(&self, kind: FrameKind) {
         add_to_counter(&self.sent[kind as usize], 1);
     }
 

@@ -37,7 +37,7 @@ impl PeerAppendWindow {
 
     /// Waits for capacity for a frame. One that is larger than the window is sent when little else is in flight.
     pub(crate) fn acquire_capacity(&self, bytes: usize) -> BoxFuture<'static, CapacityPermit> {
-        acquire_permits(self.common.clone(), bytes.min(self.common_bytes)).boxed()
+        acquire_byte_permits(self.common.clone(), bytes.min(self.common_bytes)).boxed()
     }
 
     /// Waits for `room` or for reserved capacity, whichever comes first; for the only in-flight frame of a stream.
@@ -49,7 +49,7 @@ impl PeerAppendWindow {
         if bytes > self.small_bytes_max {
             return room;
         }
-        let kept = acquire_permits(self.kept.clone(), bytes);
+        let kept = acquire_byte_permits(self.kept.clone(), bytes);
         async move {
             tokio::select! {
                 biased;
@@ -61,7 +61,7 @@ impl PeerAppendWindow {
     }
 }
 
-async fn acquire_permits(room: Arc<Semaphore>, bytes: usize) -> CapacityPermit {
+async fn acquire_byte_permits(room: Arc<Semaphore>, bytes: usize) -> CapacityPermit {
     let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
     Arc::new(room.acquire_many_owned(permits).await.expect("the window is never closed"))
 }

@@ -5,7 +5,7 @@ use crate::power::host_name;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use raftstore::{ProposalTimings, ProposeError, RaftConfig};
+use raftstore::{ProposalStageDurations, ProposeError, RaftConfig};
 use std::cell::Cell;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -310,7 +310,7 @@ async fn what_is_proposed_together_shares_entries() {
     let mut commands: Vec<Bytes> = (0..10).map(|_| cluster.fresh("together")).collect();
     commands.insert(3, Bytes::from(vec![b'x'; 65]));
     let (began, entries) = (Instant::now(), Cell::new(0));
-    let note = |took: ProposalTimings| {
+    let note = |took: ProposalStageDurations| {
         assert!(took.waiting + took.committing + took.applying <= began.elapsed(), "{took:?}");
         entries.set(entries.get() + 1);
     };

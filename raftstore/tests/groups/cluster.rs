@@ -6,8 +6,8 @@ use crate::truth::{Told, Truth, recorded};
 use bytes::Bytes;
 use proto::{GroupId, NodeId};
 use raftstore::{
-    Address, Fatal, Group, GroupStatus, Host, HostConfig, Member, ProposeError, RaftConfig, RaftRole,
-    ReadError, SimulatedClock, SimulatedDisk, StorageConfig, TransportConfig,
+    FatalNodeError, Group, GroupStatus, Host, HostConfig, Member, ProposeError, RaftConfig,
+    RaftMemberAddresses, RaftRole, ReadError, SimulatedClock, SimulatedDisk, StorageConfig, TransportConfig,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -79,7 +79,7 @@ pub struct Cluster {
     pub rack: Arc<Rack>,
     pub settings: Settings,
     pub truths: BTreeMap<GroupId, Arc<Truth>>,
-    members: BTreeMap<NodeId, Address>,
+    members: BTreeMap<NodeId, RaftMemberAddresses>,
     /// Nodes that form nothing, and whose groups are those of others.
     newcomers: BTreeSet<u64>,
     running: BTreeMap<u64, Node>,
@@ -89,8 +89,8 @@ pub struct Cluster {
     deaths: AtomicU64,
 }
 
-pub fn address_of(node: u64) -> Address {
-    Address { peer: format!("{}:1", host_name(node)), http: format!("{}:2", host_name(node)) }
+pub fn address_of(node: u64) -> RaftMemberAddresses {
+    RaftMemberAddresses { peer: format!("{}:1", host_name(node)), http: format!("{}:2", host_name(node)) }
 }
 
 /// Waits until `condition` gives something, and panics with `what` after `within`.
@@ -118,7 +118,7 @@ impl Cluster {
     /// The same, with no node started yet.
     pub fn prepare(settings: Settings) -> Self {
         raftstore::seed(settings.seed);
-        let members: BTreeMap<NodeId, Address> =
+        let members: BTreeMap<NodeId, RaftMemberAddresses> =
             (1..=settings.nodes).map(|node| (NodeId(node), address_of(node))).collect();
         Self {
             rack: Rack::new(1..=settings.nodes + 3),
@@ -156,12 +156,12 @@ impl Cluster {
 
     /// Starts a node on its disk as it stands. A first member forms and bootstraps by itself; a newcomer waits to be
     /// added.
-    pub async fn boot(&mut self, node: u64) -> Result<(), Fatal> {
+    pub async fn boot(&mut self, node: u64) -> Result<(), FatalNodeError> {
         let config = self.config(node);
         self.boot_as(node, config).await
     }
 
-    pub async fn boot_as(&mut self, node: u64, config: HostConfig) -> Result<(), Fatal> {
+    pub async fn boot_as(&mut self, node: u64, config: HostConfig) -> Result<(), FatalNodeError> {
         assert!(!self.running.contains_key(&node), "n{node} runs already");
         if let Some(ghost) = self.ghosts.remove(&node) {
             ghost.bury().await;
@@ -484,14 +484,14 @@ impl Cluster {
 async fn form(
     host: Arc<Host>,
     groups: BTreeMap<GroupId, Group<Journal>>,
-    members: BTreeMap<NodeId, Address>,
+    members: BTreeMap<NodeId, RaftMemberAddresses>,
 ) {
     let formed = async {
         host.form(&members).await?;
         for group in groups.values().filter(|_| !members.is_empty()) {
             group.bootstrap(&members).await?;
         }
-        Ok::<(), Fatal>(())
+        Ok::<(), FatalNodeError>(())
     };
     if let Err(fatal) = formed.await {
         host.fail(fatal);
@@ -507,7 +507,7 @@ impl Node {
     }
 
     /// The reason why the node must stop, if there is one by now.
-    pub async fn failure(&self, within: Duration) -> Option<Fatal> {
+    pub async fn failure(&self, within: Duration) -> Option<FatalNodeError> {
         timeout(within, self.host.failed()).await.ok()
     }
 }

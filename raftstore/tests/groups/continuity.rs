@@ -6,7 +6,9 @@ use crate::membership::{Change, make, settled, welcome};
 use crate::power::Death;
 use crate::rounds;
 use proto::NodeId;
-use raftstore::{Address, Disk, Fatal, InterruptedOperationOutcome, SimulatedDisk, random, reset_disk};
+use raftstore::{
+    Disk, FatalNodeError, InterruptedOperationOutcome, RaftMemberAddresses, SimulatedDisk, random, reset_disk,
+};
 use rand::RngExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -282,7 +284,7 @@ async fn a_copy_from_when_the_node_was_alone_is_known() {
             cluster.connect(1);
         }
         let fatal = cluster.node(1).failure(ELECTION).await;
-        assert!(matches!(fatal, Some(Fatal::Outdated { .. })), "{finds_another}: {fatal:?}");
+        assert!(matches!(fatal, Some(FatalNodeError::Outdated { .. })), "{finds_another}: {fatal:?}");
         cluster.restart(1).await;
         doubts(&cluster, 1, "older copy").await;
         sleep(2 * ELECTION).await;
@@ -322,7 +324,7 @@ async fn a_witness_that_has_forgotten_is_told_again() {
 async fn a_node_alone_may_move() {
     let cluster = Cluster::start(Settings::new(1, 2600)).await;
     cluster.leader().await;
-    let moved = Address { peer: "elsewhere:1".into(), ..address_of(1) };
+    let moved = RaftMemberAddresses { peer: "elsewhere:1".into(), ..address_of(1) };
     cluster.group(1).set_address(NodeId(1), &moved, SECOND).await.unwrap();
     assert!(cluster.node(1).host.is_vouched());
     cluster.end().await;

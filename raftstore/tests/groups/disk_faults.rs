@@ -1,7 +1,7 @@
 //! Disk failures: the node stops with the reason, the others keep running, and no acknowledged write is lost.
 
 use crate::cluster::{Cluster, ELECTION, Settings};
-use raftstore::{DiskFault, Fatal};
+use raftstore::{DiskFault, FatalNodeError};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -24,8 +24,8 @@ async fn one_fails(seed: u64, leads: bool, fault: DiskFault, at_sync: bool) {
     }
     let fatal = cluster.node(struck).failure(ELECTION).await.expect("a node whose disk fails stops");
     let is_expected = match &fatal {
-        Fatal::Storage(why) => fault == DiskFault::Failed && why.contains("input/output error"),
-        Fatal::Full(why) => fault == DiskFault::Full && why.contains("no storage space"),
+        FatalNodeError::Storage(why) => fault == DiskFault::Failed && why.contains("input/output error"),
+        FatalNodeError::Full(why) => fault == DiskFault::Full && why.contains("no storage space"),
         _ => false,
     };
     assert!(is_expected, "{fatal}");

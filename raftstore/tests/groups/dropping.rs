@@ -7,7 +7,7 @@ use crate::truth::Truth;
 use futures_util::FutureExt;
 use proto::{GroupId, NodeId};
 use raftstore::{
-    Disk, DiskFault, Fatal, Group, Host, InterruptedOperationOutcome, Member, MemberError, RaftRole,
+    Disk, DiskFault, FatalNodeError, Group, Host, InterruptedOperationOutcome, Member, MemberError, RaftRole,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 /// A group beside the cluster's own, of the first node alone.
 const EXTRA: GroupId = GroupId(7);
 
-async fn open(host: &Host, group: GroupId) -> Result<Group<Journal>, Fatal> {
+async fn open(host: &Host, group: GroupId) -> Result<Group<Journal>, FatalNodeError> {
     let truth = Arc::new(Truth::default());
     host.open_group(group, move || Journal::new(truth.clone())).await
 }
@@ -127,9 +127,9 @@ async fn a_removed_member_may_come_back() {
     cluster.end().await;
 }
 
-fn refused<T>(result: Result<T, Fatal>, reason: &str) {
+fn refused<T>(result: Result<T, FatalNodeError>, reason: &str) {
     match result.map(|_| ()) {
-        Err(Fatal::Group { group: EXTRA, why }) => assert!(why.contains(reason), "{why}"),
+        Err(FatalNodeError::Group { group: EXTRA, why }) => assert!(why.contains(reason), "{why}"),
         other => panic!("it is refused, because {reason}: {other:?}"),
     }
 }
@@ -234,7 +234,7 @@ async fn a_dropped_replica_is_counted_before_it_is_forgotten() {
         let host = cluster.node(dropping).host.clone();
         cluster.rack.disk(dropping).fail_next_cell_write("lives", DiskFault::Full);
         let failed = host.drop_group(G).await;
-        assert!(matches!(failed, Err(Fatal::Full(_))), "{failed:?}");
+        assert!(matches!(failed, Err(FatalNodeError::Full(_))), "{failed:?}");
         cluster.rack.arm(at, InterruptedOperationOutcome::Lost, &[dropping], &[dropping], 2);
         let dropped = timeout(ELECTION, host.drop_group(G)).await;
         assert!(cluster.rack.blown(), "the power went in the midst of it: {dropped:?}");

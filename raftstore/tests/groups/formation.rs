@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, ELECTION, G, SECOND, Settings};
 use crate::power::Death;
 use proto::NodeId;
-use raftstore::{Fatal, HostConfig, SimulatedDisk};
+use raftstore::{FatalNodeError, HostConfig, SimulatedDisk};
 use tokio::time::sleep;
 
 /// A node that returns with an empty disk under its old id is rejected by whichever other node is up, and stops. It never
@@ -29,7 +29,7 @@ async fn one_is_wiped(leader: u64, wiped: u64, down: u64) {
     cluster.boot(leader).await.unwrap();
     cluster.boot(wiped).await.unwrap();
     let fatal = cluster.node(wiped).failure(ELECTION).await.expect("a wiped node stops");
-    assert!(matches!(fatal, Fatal::Amnesia { node, .. } if node == NodeId(wiped)), "{fatal}");
+    assert!(matches!(fatal, FatalNodeError::Amnesia { node, .. } if node == NodeId(wiped)), "{fatal}");
     // Its process may linger.
     sleep(2 * ELECTION).await;
     assert_eq!(cluster.leaders(), []);
@@ -116,10 +116,10 @@ async fn another_clusters_node_is_turned_away() {
 
     cluster.kill(3);
     let fatal = cluster.boot_as(3, stranger).await.expect_err("the disk belongs to a cluster");
-    assert!(matches!(&fatal, Fatal::Storage(why) if why.contains("another")), "{fatal}");
+    assert!(matches!(&fatal, FatalNodeError::Storage(why) if why.contains("another")), "{fatal}");
     let impostor = HostConfig { node: NodeId(2), ..cluster.config(3) };
     let fatal = cluster.boot_as(3, impostor).await.expect_err("the disk belongs to a node");
-    assert!(matches!(&fatal, Fatal::Storage(why) if why.contains("n2")), "{fatal}");
+    assert!(matches!(&fatal, FatalNodeError::Storage(why) if why.contains("n2")), "{fatal}");
     cluster.boot(3).await.unwrap();
     cluster.settle().await;
 }
@@ -132,6 +132,6 @@ async fn a_group_runs_once_on_a_node() {
     let truth = cluster.truth().clone();
     let again = cluster.node(1).host.open_group(G, move || crate::journal::Journal::new(truth.clone())).await;
     let fatal = again.err().expect("the group runs already");
-    assert!(matches!(fatal, Fatal::Group { group, .. } if group == G), "{fatal}");
+    assert!(matches!(fatal, FatalNodeError::Group { group, .. } if group == G), "{fatal}");
     cluster.settle().await;
 }

@@ -341,7 +341,7 @@ async fn a_write_that_finds_no_room_ends_the_node_until_it_is_started_again() {
     assert!(!matches!(lost, Ok(Ok(_))) || cluster.truth().len() > 0);
     let fatal = cluster.node(leader).failure(5 * SECOND).await;
     assert!(
-        matches!(&fatal, Some(raftstore::Fatal::Full(why)) if why.contains("no storage space")),
+        matches!(&fatal, Some(raftstore::FatalNodeError::Full(why)) if why.contains("no storage space")),
         "{fatal:?}"
     );
     assert!(cluster.node(leader).host.has_run_full());

@@ -8,7 +8,7 @@ use crate::power::Death;
 use crate::truth::{Truth, recorded};
 use bytes::Bytes;
 use proto::{GroupId, NodeId};
-use raftstore::{Fatal, Group, Member, MemberError, RaftRole, SimulatedDisk};
+use raftstore::{FatalNodeError, Group, Member, MemberError, RaftRole, SimulatedDisk};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -247,7 +247,7 @@ async fn found(
     node: u64,
     truth: &Arc<Truth>,
     members: &BTreeMap<NodeId, Member>,
-) -> Result<Group<Journal>, Fatal> {
+) -> Result<Group<Journal>, FatalNodeError> {
     let truth = truth.clone();
     let host = &cluster.node(node).host;
     let group = host.open_group(EXTRA, move || Journal::new(truth.clone())).await?;
@@ -325,7 +325,10 @@ async fn a_wiped_first_member_is_refused() {
         cluster.wipe(2);
         cluster.boot(2).await.unwrap();
         let refused = found(&cluster, 2, &truth, &members).await.err().expect("its disk is another");
-        assert!(matches!(&refused, Fatal::Group { group: EXTRA, why } if why.contains("disk")), "{refused}");
+        assert!(
+            matches!(&refused, FatalNodeError::Group { group: EXTRA, why } if why.contains("disk")),
+            "{refused}"
+        );
         // It stays open, and silent: whatever the first member does alone, it agrees on nothing with this one.
         sleep(2 * ELECTION).await;
         let before = truth.len();
@@ -364,7 +367,7 @@ async fn a_wiped_first_member_of_the_cluster_comes_back() {
     cluster.rack.replace_disk(wiped, SimulatedDisk::new());
     cluster.boot(wiped).await.unwrap();
     let fatal = cluster.node(wiped).failure(ELECTION).await.expect("its disk is another");
-    assert!(matches!(fatal, Fatal::Amnesia { .. }), "{fatal}");
+    assert!(matches!(fatal, FatalNodeError::Amnesia { .. }), "{fatal}");
     let before = cluster.node(wiped).host.incarnation();
     cluster.kill(wiped);
     cluster.open_as_learner_from_now_on(wiped);

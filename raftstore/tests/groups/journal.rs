@@ -6,7 +6,7 @@
 
 use crate::truth::Truth;
 use bytes::{Buf, BufMut, Bytes};
-use raftstore::{ApplyContext, LoadError, Machine, SnapshotChunk, SnapshotCopyId};
+use raftstore::{ApplyContext, LoadError, Machine, MachineCopyId, SnapshotChunk};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub struct Journal {
     writers: BTreeMap<Vec<u8>, u64>,
     /// The highest time that a command came with.
     time_ms: u64,
-    copies: BTreeMap<SnapshotCopyId, Copy>,
+    copies: BTreeMap<MachineCopyId, Copy>,
     next_copy: u64,
 }
 
@@ -133,14 +133,14 @@ impl Machine for Journal {
         self.writers.keys().map(|writer| writer.len() as u64 + RECORD_BYTES).sum()
     }
 
-    fn copy_begin(&mut self) -> SnapshotCopyId {
+    fn copy_begin(&mut self) -> MachineCopyId {
         self.next_copy += 1;
-        let id = SnapshotCopyId(self.next_copy);
+        let id = MachineCopyId(self.next_copy);
         self.copies.insert(id, Copy { head: true, writers: self.writers.keys().cloned().collect() });
         id
     }
 
-    fn copy_next(&mut self, copy: SnapshotCopyId, bytes_max: usize) -> SnapshotChunk {
+    fn copy_next(&mut self, copy: MachineCopyId, bytes_max: usize) -> SnapshotChunk {
         let copy = self.copies.get_mut(&copy).expect("a copy that goes on was begun and has not ended");
         let mut bytes = Vec::new();
         if std::mem::take(&mut copy.head) {
@@ -155,7 +155,7 @@ impl Machine for Journal {
         SnapshotChunk { bytes, remaining }
     }
 
-    fn copy_end(&mut self, copy: SnapshotCopyId) {
+    fn copy_end(&mut self, copy: MachineCopyId) {
         self.copies.remove(&copy);
     }
 

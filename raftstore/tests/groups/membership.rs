@@ -8,7 +8,9 @@ use crate::rounds;
 use crate::snapshots::write_until_purged;
 use futures_util::future::join_all;
 use proto::{GroupId, NodeId};
-use raftstore::{Address, Group, GroupStatus, HostConfig, LinkConfig, Member, MemberError, RaftRole, random};
+use raftstore::{
+    Group, GroupStatus, HostConfig, LinkConfig, Member, MemberError, RaftMemberAddresses, RaftRole, random,
+};
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 use std::collections::BTreeSet;
@@ -445,7 +447,7 @@ async fn a_member_moves() {
     let leader = cluster.leader().await;
     let mover = leader % 3 + 1;
     cluster.kill(mover);
-    let moved = Address { peer: format!("{}:7", host_name(mover)), http: String::new() };
+    let moved = RaftMemberAddresses { peer: format!("{}:7", host_name(mover)), http: String::new() };
     let config = HostConfig { listen: moved.peer.clone(), ..cluster.config(mover) };
     cluster.boot_as(mover, config).await.unwrap();
     let count = cluster.write().await + 1;

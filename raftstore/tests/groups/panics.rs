@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, ELECTION, SECOND, Settings, address_of};
 use bytes::Bytes;
 use proto::{GroupId, NodeId};
-use raftstore::{ApplyContext, Fatal, Group, LoadError, Machine, SnapshotChunk, SnapshotCopyId};
+use raftstore::{ApplyContext, FatalNodeError, Group, LoadError, Machine, MachineCopyId, SnapshotChunk};
 use std::collections::BTreeMap;
 use tokio::time::timeout;
 
@@ -36,17 +36,17 @@ impl Machine for Fragile {
         0
     }
 
-    fn copy_begin(&mut self) -> SnapshotCopyId {
+    fn copy_begin(&mut self) -> MachineCopyId {
         assert!(self.breaks != Breaks::Beginning, "cannot begin");
-        SnapshotCopyId(0)
+        MachineCopyId(0)
     }
 
-    fn copy_next(&mut self, _: SnapshotCopyId, _: usize) -> SnapshotChunk {
+    fn copy_next(&mut self, _: MachineCopyId, _: usize) -> SnapshotChunk {
         assert!(self.breaks != Breaks::Copying, "cannot copy");
         SnapshotChunk::default()
     }
 
-    fn copy_end(&mut self, _: SnapshotCopyId) {}
+    fn copy_end(&mut self, _: MachineCopyId) {}
 
     fn load(&mut self, _: &[u8]) -> Result<(), LoadError> {
         Ok(())
@@ -84,7 +84,7 @@ async fn a_panic_of_a_machine_fails_the_node() {
         let fatal = cluster.node(1).failure(ELECTION).await.expect("a node whose machine panics stops");
         let says = |why: &str| why.contains("panicked") && why.contains(reason);
         assert!(
-            matches!(&fatal, Fatal::Group { group, why } if *group == FRAGILE && says(why)),
+            matches!(&fatal, FatalNodeError::Group { group, why } if *group == FRAGILE && says(why)),
             "{breaks:?}: {fatal}"
         );
         let result = timeout(SECOND, group.propose(Bytes::from_static(b"late"))).await;

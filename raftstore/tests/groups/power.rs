@@ -7,8 +7,8 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use raftstore::{
-    Disk, DiskError, DiskSpace, InterruptedOperationOutcome, Listener, Network, SimulatedDisk,
-    SimulatedNetwork, Stream, SyncFrequency, Table,
+    Disk, DiskError, DiskSpace, ExpectedSyncFrequency, InterruptedOperationOutcome, Listener, Network,
+    NumberKeyedTable, SimulatedDisk, SimulatedNetwork, Stream,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -255,17 +255,21 @@ impl fmt::Debug for PoweredDisk {
 }
 
 impl PoweredDisk {
-    fn table(&self, table: Arc<dyn Table>) -> Arc<dyn Table> {
+    fn table(&self, table: Arc<dyn NumberKeyedTable>) -> Arc<dyn NumberKeyedTable> {
         Arc::new(PoweredTable { rack: self.rack.clone(), node: self.node, table })
     }
 }
 
 impl Disk for PoweredDisk {
-    fn create(&self, table: &str, syncs: SyncFrequency) -> Result<Arc<dyn Table>, DiskError> {
+    fn create(
+        &self,
+        table: &str,
+        syncs: ExpectedSyncFrequency,
+    ) -> Result<Arc<dyn NumberKeyedTable>, DiskError> {
         self.disk.create(table, syncs).map(|table| self.table(table))
     }
 
-    fn open(&self, table: &str) -> Result<Arc<dyn Table>, DiskError> {
+    fn open(&self, table: &str) -> Result<Arc<dyn NumberKeyedTable>, DiskError> {
         self.disk.open(table).map(|table| self.table(table))
     }
 
@@ -277,7 +281,7 @@ impl Disk for PoweredDisk {
         self.disk.remove_leftovers()
     }
 
-    fn release(&self, table: Arc<dyn Table>) {
+    fn release(&self, table: Arc<dyn NumberKeyedTable>) {
         self.disk.release(table);
     }
 
@@ -329,7 +333,7 @@ impl Disk for PoweredDisk {
 struct PoweredTable {
     rack: Arc<Rack>,
     node: u64,
-    table: Arc<dyn Table>,
+    table: Arc<dyn NumberKeyedTable>,
 }
 
 impl fmt::Debug for PoweredTable {
@@ -338,7 +342,7 @@ impl fmt::Debug for PoweredTable {
     }
 }
 
-impl Table for PoweredTable {
+impl NumberKeyedTable for PoweredTable {
     fn put(&self, key: u64, value: &[u8]) -> Result<(), DiskError> {
         self.table.put(key, value)
     }

@@ -4,7 +4,7 @@
 use crate::cluster::{AGREEMENT, Cluster, ELECTION, Settings, address_of, eventually};
 use bytes::Bytes;
 use proto::{GroupId, NodeId};
-use raftstore::{ApplyContext, Disk, LoadError, Machine, SnapshotChunk, SnapshotCopyId};
+use raftstore::{ApplyContext, Disk, LoadError, Machine, MachineCopyId, SnapshotChunk};
 use std::collections::BTreeMap;
 
 pub const LADEN: GroupId = GroupId(8);
@@ -22,7 +22,7 @@ const COMMANDS: usize = 200;
 pub struct Ballast {
     bytes: usize,
     /// The bytes that each copy has produced.
-    copies: BTreeMap<SnapshotCopyId, usize>,
+    copies: BTreeMap<MachineCopyId, usize>,
 }
 
 impl Machine for Ballast {
@@ -39,20 +39,20 @@ impl Machine for Ballast {
         self.bytes as u64
     }
 
-    fn copy_begin(&mut self) -> SnapshotCopyId {
-        let id = SnapshotCopyId(self.copies.last_key_value().map_or(0, |(last, _)| last.0 + 1));
+    fn copy_begin(&mut self) -> MachineCopyId {
+        let id = MachineCopyId(self.copies.last_key_value().map_or(0, |(last, _)| last.0 + 1));
         self.copies.insert(id, 0);
         id
     }
 
-    fn copy_next(&mut self, copy: SnapshotCopyId, bytes_max: usize) -> SnapshotChunk {
+    fn copy_next(&mut self, copy: MachineCopyId, bytes_max: usize) -> SnapshotChunk {
         let handed = self.copies.get_mut(&copy).unwrap();
         let bytes = vec![0; bytes_max.min(self.bytes - *handed)];
         *handed += bytes.len();
         SnapshotChunk { bytes, remaining: (self.bytes - *handed) as u64 }
     }
 
-    fn copy_end(&mut self, copy: SnapshotCopyId) {
+    fn copy_end(&mut self, copy: MachineCopyId) {
         self.copies.remove(&copy);
     }
 

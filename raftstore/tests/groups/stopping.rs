@@ -129,7 +129,7 @@ async fn the_silent_are_offered_nothing() {
             None => assert_eq!((handed, cluster.leader().await), (Ok(()), other)),
             Some(_) => {
                 let why = handed.unwrap_err().to_string();
-                assert!(why.contains(&format!("n{silent} is not heard from")), "{why}");
+                assert!(why.contains(&format!("n{silent} is not reachable")), "{why}");
                 assert_eq!(cluster.leader().await, leader);
             }
         }

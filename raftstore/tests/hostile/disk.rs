@@ -6,8 +6,8 @@ use crate::panics;
 use bytes::Bytes;
 use proto::{GroupId, NodeId};
 use raftstore::{
-    Address, Disk, Fatal, Host, HostConfig, RaftConfig, ReadError, SimulatedClock, SimulatedDisk,
-    SimulatedNetwork, StorageConfig, TransportConfig,
+    Disk, FatalNodeError, Host, HostConfig, RaftConfig, RaftMemberAddresses, ReadError, SimulatedClock,
+    SimulatedDisk, SimulatedNetwork, StorageConfig, TransportConfig,
 };
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -145,7 +145,7 @@ fn config(at: &str) -> HostConfig {
     HostConfig { cluster, node: NODE, listen: at.into(), raft, storage, transport }
 }
 
-async fn host(disk: &SimulatedDisk) -> Result<Arc<Host>, Fatal> {
+async fn host(disk: &SimulatedDisk) -> Result<Arc<Host>, FatalNodeError> {
     let network = SimulatedNetwork::new().host("10.0.0.1");
     let clock = Arc::new(SimulatedClock::starting_at(1));
     Host::start(config(AT), Arc::new(disk.clone()), network, clock).await
@@ -155,7 +155,7 @@ async fn lived() -> SimulatedDisk {
     raftstore::seed(1);
     let disk = SimulatedDisk::new();
     let host = host(&disk).await.expect("a new node starts");
-    let members = BTreeMap::from([(NODE, Address { peer: AT.into(), http: String::new() })]);
+    let members = BTreeMap::from([(NODE, RaftMemberAddresses { peer: AT.into(), http: String::new() })]);
     host.form(&members).await.expect("it is alone");
     let group = host.open_group(GROUP, Log::default).await.expect("a group opens");
     group.bootstrap(&members).await.expect("it is alone");
@@ -201,7 +201,7 @@ pub fn start(input: &[u8]) -> Outcome {
 
 async fn restart(disk: &SimulatedDisk) -> Outcome {
     raftstore::seed(2);
-    let refuses = |fatal: Fatal| Outcome::Refuses(fatal.to_string());
+    let refuses = |fatal: FatalNodeError| Outcome::Refuses(fatal.to_string());
     let host = match host(disk).await {
         Ok(host) => host,
         Err(fatal) => return refuses(fatal),

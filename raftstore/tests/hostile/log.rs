@@ -1,7 +1,7 @@
 //! A machine that keeps what it is given.
 
 use bytes::Bytes;
-use raftstore::{ApplyContext, LoadError, Machine, SnapshotChunk, SnapshotCopyId};
+use raftstore::{ApplyContext, LoadError, Machine, MachineCopyId, SnapshotChunk};
 
 /// The bytes of all commands, one after the other.
 #[derive(Debug, Default)]
@@ -21,15 +21,15 @@ impl Machine for Log {
         self.0.len() as u64
     }
 
-    fn copy_begin(&mut self) -> SnapshotCopyId {
-        SnapshotCopyId(0)
+    fn copy_begin(&mut self) -> MachineCopyId {
+        MachineCopyId(0)
     }
 
-    fn copy_next(&mut self, _copy: SnapshotCopyId, _bytes_max: usize) -> SnapshotChunk {
+    fn copy_next(&mut self, _copy: MachineCopyId, _bytes_max: usize) -> SnapshotChunk {
         SnapshotChunk { bytes: self.0.clone(), remaining: 0 }
     }
 
-    fn copy_end(&mut self, _copy: SnapshotCopyId) {}
+    fn copy_end(&mut self, _copy: MachineCopyId) {}
 
     fn load(&mut self, piece: &[u8]) -> Result<(), LoadError> {
         self.0 = piece.to_vec();

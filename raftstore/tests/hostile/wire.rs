@@ -7,8 +7,8 @@ use crate::panics;
 use futures_util::FutureExt;
 use proto::{GroupId, NodeId};
 use raftstore::{
-    Address, Host, HostConfig, Network, RaftConfig, SimulatedClock, SimulatedDisk, SimulatedNetwork,
-    StorageConfig, TransportConfig,
+    Host, HostConfig, Network, RaftConfig, RaftMemberAddresses, SimulatedClock, SimulatedDisk,
+    SimulatedNetwork, StorageConfig, TransportConfig,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -110,7 +110,7 @@ async fn converse(input: &[u8]) -> Vec<u8> {
     raftstore::seed(1);
     let network = SimulatedNetwork::new();
     let host = start(NODE, AT, network.host("10.0.0.2")).await;
-    let members = BTreeMap::from([(NODE, Address { peer: AT.into(), http: String::new() })]);
+    let members = BTreeMap::from([(NODE, RaftMemberAddresses { peer: AT.into(), http: String::new() })]);
     host.form(&members).await.expect("it is alone");
     let group = host.open_group(GROUP, Log::default).await.expect("a group opens");
     group.bootstrap(&members).await.expect("it is alone");

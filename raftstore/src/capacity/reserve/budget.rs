@@ -73,13 +73,13 @@ impl DiskWriteBudget {
     }
 
     /// The bytes settled so far; read this before measuring, for [`set_limits`](Self::set_limits).
-    pub(super) fn settled_bytes(&self) -> u64 {
+    pub(super) fn settled_write_bytes(&self) -> u64 {
         self.settled.load(Ordering::Acquire)
     }
 
     /// Whether no admitted write is in flight.
     pub(super) fn is_idle(&self) -> bool {
-        self.settled_bytes() >= self.admitted.load(Ordering::Relaxed)
+        self.settled_write_bytes() >= self.admitted.load(Ordering::Relaxed)
     }
 
     /// Sets the limits: space for `bytes` was measured after `settled` had ended, and the reserve can bear `drawn_bytes`.
@@ -100,14 +100,14 @@ mod tests {
         let budget = DiskWriteBudget::unlimited_budget();
         drop(budget.try_admit(u64::MAX).unwrap());
         assert!(budget.is_idle());
-        budget.set_limits(budget.settled_bytes(), 100, 0);
+        budget.set_limits(budget.settled_write_bytes(), 100, 0);
         let first = budget.try_admit(60).unwrap();
         assert!(budget.try_admit(60).is_none() && !budget.is_idle());
         let second = budget.try_admit(40).unwrap();
         drop(first);
         assert!(budget.try_admit(1).is_none(), "the room was not measured since");
         // The first has ended and is in what was measured; the second still comes.
-        budget.set_limits(budget.settled_bytes(), 50, 0);
+        budget.set_limits(budget.settled_write_bytes(), 50, 0);
         assert!(budget.try_admit(11).is_none());
         drop((budget.try_admit(10).unwrap(), second));
         assert!(budget.is_idle());
@@ -118,13 +118,13 @@ mod tests {
     fn the_reserve_is_not_drawn_twice() {
         let budget = DiskWriteBudget::unlimited_budget();
         assert!(!budget.try_draw_reserve(1), "the room was not measured yet");
-        budget.set_limits(budget.settled_bytes(), 0, 100);
+        budget.set_limits(budget.settled_write_bytes(), 0, 100);
         assert!(budget.try_admit(1).is_none() && budget.try_draw_reserve(60) && !budget.try_draw_reserve(60));
-        budget.set_limits(budget.settled_bytes(), 0, 100);
+        budget.set_limits(budget.settled_write_bytes(), 0, 100);
         assert!(!budget.try_draw_reserve(60), "the first is still on its way");
         budget.record_write_ended(60);
         assert!(!budget.try_draw_reserve(60), "the room was not measured since");
-        budget.set_limits(budget.settled_bytes(), 0, 70);
+        budget.set_limits(budget.settled_write_bytes(), 0, 70);
         assert!(budget.try_draw_reserve(60));
     }
 }

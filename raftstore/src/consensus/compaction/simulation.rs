@@ -31,7 +31,7 @@ struct SimulatedWorkload {
     slow_mib_s: Option<u64>,
 }
 
-struct CompactionRules {
+struct SimulatedCompactionRules {
     /// The log that makes a snapshot due, by the last snapshot's size.
     due: fn(u64) -> u64,
     flow_control: bool,
@@ -44,7 +44,7 @@ struct CompactionRules {
 }
 
 /// The rules in use.
-const RULES: CompactionRules = CompactionRules {
+const RULES: SimulatedCompactionRules = SimulatedCompactionRules {
     due: default_snapshot_threshold,
     flow_control: true,
     gives_way: true,
@@ -84,7 +84,7 @@ struct SnapshotBuildModel {
 }
 
 impl SnapshotBuildModel {
-    fn remaining(&self) -> f64 {
+    fn remaining_to_copy(&self) -> f64 {
         DATA - self.reached + self.dirty
     }
 }
@@ -94,7 +94,7 @@ impl SimulatedNode {
         (self.log - self.purged) as u64
     }
 
-    fn is_full(&self, rules: &CompactionRules) -> bool {
+    fn is_log_full(&self, rules: &SimulatedCompactionRules) -> bool {
         let limit = self.copy.as_ref().map_or(u64::MAX, |copy| copy.allowance.log_bytes_max());
         rules.flow_control && self.log_bytes() >= limit
     }
@@ -108,14 +108,14 @@ impl SimulatedNode {
     }
 
     /// Copies `bytes`, or begins where a snapshot is due.
-    fn advance_snapshot_build(&mut self, bytes: f64, rules: &CompactionRules) {
+    fn advance_snapshot_build(&mut self, bytes: f64, rules: &SimulatedCompactionRules) {
         let log_bytes = self.log_bytes();
         if let Some(copy) = &mut self.copy {
             copy.copied += bytes;
             let first = bytes.min(DATA - copy.reached);
             copy.reached += first;
             copy.dirty -= (bytes - first).min(copy.dirty);
-            copy.allowance.record_copied(bytes as u64, copy.remaining() as u64, log_bytes);
+            copy.allowance.record_copied_bytes(bytes as u64, copy.remaining_to_copy() as u64, log_bytes);
         } else if self.incoming.is_none() && self.log - self.covered >= (rules.due)(self.last as u64) as f64 {
             let bytes_max =
                 disk_bytes_max(&RaftConfig::default(), DATA as u64).saturating_sub(self.last as u64);
@@ -125,7 +125,7 @@ impl SimulatedNode {
         let copied = self.copy.as_ref().map_or(0.0, |copy| copy.copied);
         let received = self.incoming.as_ref().map_or(0.0, |incoming| incoming.received);
         self.peak = self.peak.max(self.last + copied + received + self.sent + self.log - self.purged);
-        if let Some(copy) = self.copy.take_if(|copy| copy.remaining() < 256.0 * 1024.0) {
+        if let Some(copy) = self.copy.take_if(|copy| copy.remaining_to_copy() < 256.0 * 1024.0) {
             self.last = copy.copied;
             self.covered = self.log;
         }
@@ -151,7 +151,7 @@ impl SimulatedNode {
     }
 
     /// The log that is behind a follower is not purged, unless that is too much.
-    fn log_needed_by(&self, follower: &SimulatedNode, rules: &CompactionRules) -> Option<f64> {
+    fn log_needed_by(&self, follower: &SimulatedNode, rules: &SimulatedCompactionRules) -> Option<f64> {
         let held_bytes_max = follower_log_bytes_max(&RaftConfig::default(), self.last as u64, DATA as u64);
         let needed = follower.incoming.as_ref().map_or(follower.log, |incoming| incoming.upto);
         let held = if rules.holds_by_each { self.log - needed } else { self.log - self.purged };
@@ -160,7 +160,10 @@ impl SimulatedNode {
 }
 
 /// Purges the logs, and sends a snapshot to followers that the leader's log has left behind.
-fn purge_and_send_snapshots([leader, followers @ ..]: &mut [SimulatedNode; 3], rules: &CompactionRules) {
+fn purge_and_send_snapshots(
+    [leader, followers @ ..]: &mut [SimulatedNode; 3],
+    rules: &SimulatedCompactionRules,
+) {
     // A compactor that waits for its copy purges nothing.
     if leader.copy.is_none() {
         let held = followers.iter().filter_map(|follower| leader.log_needed_by(follower, rules));
@@ -184,7 +187,7 @@ fn purge_and_send_snapshots([leader, followers @ ..]: &mut [SimulatedNode; 3], r
 }
 
 #[derive(Debug)]
-struct SimulationResult {
+struct CompactionSimulationResult {
     /// Of all nodes, and of the third.
     peak_mib: u64,
     third_mib: u64,
@@ -208,7 +211,7 @@ fn share_bandwidth<const N: usize>(demands: [f64; N], capacity: f64) -> [f64; N]
 }
 
 /// The same, with a separate disk for the third node if it has one.
-fn share_disks(mut demands: [f64; 6], load: SimulatedWorkload) -> [f64; 6] {
+fn split_disk_bandwidth(mut demands: [f64; 6], load: SimulatedWorkload) -> [f64; 6] {
     let capacity = |mib_s: u64| mib_s as f64 * MIB as f64 * TICK_S;
     let Some(slow) = load.slow_mib_s else { return share_bandwidth(demands, capacity(load.disk_mib_s)) };
     let own = share_bandwidth([demands[2], demands[5]], capacity(slow));
@@ -219,7 +222,7 @@ fn share_disks(mut demands: [f64; 6], load: SimulatedWorkload) -> [f64; 6] {
 }
 
 /// Writes twelve times the data.
-fn run_simulation(load: SimulatedWorkload, rules: &CompactionRules) -> SimulationResult {
+fn run_simulation(load: SimulatedWorkload, rules: &SimulatedCompactionRules) -> CompactionSimulationResult {
     let mut nodes: [SimulatedNode; 3] = Default::default();
     // Their turns, as they stand after the first snapshots.
     for (place, node) in nodes.iter_mut().enumerate() {
@@ -239,7 +242,7 @@ fn run_simulation(load: SimulatedWorkload, rules: &CompactionRules) -> Simulatio
         let mut demands = [0.0; 6];
         for (place, node) in nodes.iter().enumerate() {
             let wanted = if place == 0 { (writes * TICK_S).min(ahead - leader) } else { leader - node.log };
-            let waits = node.is_full(rules) || node.incoming.is_some();
+            let waits = node.is_log_full(rules) || node.incoming.is_some();
             demands[place] = if waits { 0.0 } else { wanted.max(0.0) };
             demands[3 + place] = if node.copy.is_some() { COPY_BYTES_PER_SECOND * TICK_S } else { 0.0 };
             if let Some(incoming) = &node.incoming {
@@ -247,7 +250,7 @@ fn run_simulation(load: SimulatedWorkload, rules: &CompactionRules) -> Simulatio
                 demands[3 + place] += left.min(SEND_BYTES_PER_SECOND * TICK_S);
             }
         }
-        let shares = share_disks(demands, load);
+        let shares = split_disk_bandwidth(demands, load);
         for (place, node) in nodes.iter_mut().enumerate() {
             node.append_to_log(shares[place], load.worst);
             // Only without giving way are there both, and then they share.
@@ -267,7 +270,7 @@ fn run_simulation(load: SimulatedWorkload, rules: &CompactionRules) -> Simulatio
     let peak = nodes.iter().map(|node| node.peak).fold(0.0, f64::max);
     let mean = committed(&nodes) / (ticks as f64 * TICK_S);
     let mib = MIB as f64;
-    SimulationResult {
+    CompactionSimulationResult {
         peak_mib: (peak / mib) as u64,
         third_mib: (nodes[2].peak / mib) as u64,
         mean_mib_s: mean / mib,
@@ -288,7 +291,7 @@ fn threshold_with_headroom<const EIGHTHS: u64>(last_bytes: u64) -> u64 {
     room.min(replayed_bytes_max(last_bytes, data_bytes)).max(data_bytes / LEAST_DUE_SHARE)
 }
 
-fn bound_mib() -> u64 {
+fn disk_bound_mib() -> u64 {
     disk_bytes_max(&RaftConfig::default(), DATA as u64) / MIB
 }
 
@@ -305,7 +308,7 @@ fn disk_bound_holds_under_any_load() {
         {
             let load = SimulatedWorkload { disk_mib_s, writes_mib_s, worst, slow_mib_s };
             let outcome = run_simulation(load, &RULES);
-            assert!(outcome.peak_mib <= bound_mib() + 8, "{load:?}: {outcome:?}");
+            assert!(outcome.peak_mib <= disk_bound_mib() + 8, "{load:?}: {outcome:?}");
             let could = (disk_mib_s as f64 / 3.0).min(writes_mib_s as f64);
             assert!(outcome.least_mib_s >= could / 8.0, "{load:?}: {outcome:?}");
         }
@@ -316,10 +319,11 @@ fn disk_bound_holds_under_any_load() {
 #[test]
 fn incoming_snapshot_must_preempt_build() {
     let load = SimulatedWorkload { disk_mib_s: 400, writes_mib_s: 40, worst: false, slow_mib_s: Some(60) };
-    let both = run_simulation(load, &CompactionRules { gives_way: false, withdraws: false, ..RULES });
-    assert!(both.third_mib > bound_mib() + 256 && both.received > 5, "{both:?}");
-    let one = run_simulation(load, &CompactionRules { withdraws: false, ..RULES });
-    assert!(one.third_mib <= bound_mib() + 8 && one.received > 5, "{one:?}");
+    let both =
+        run_simulation(load, &SimulatedCompactionRules { gives_way: false, withdraws: false, ..RULES });
+    assert!(both.third_mib > disk_bound_mib() + 256 && both.received > 5, "{both:?}");
+    let one = run_simulation(load, &SimulatedCompactionRules { withdraws: false, ..RULES });
+    assert!(one.third_mib <= disk_bound_mib() + 8 && one.received > 5, "{one:?}");
 }
 
 /// Why a snapshot still being sent is withdrawn when the leader needs the space for the next but one: three do not fit.
@@ -327,10 +331,10 @@ fn incoming_snapshot_must_preempt_build() {
 #[test]
 fn a_leader_has_no_room_for_three_snapshots() {
     let load = SimulatedWorkload { disk_mib_s: 400, writes_mib_s: 100, worst: false, slow_mib_s: Some(60) };
-    let three = run_simulation(load, &CompactionRules { withdraws: false, ..RULES });
-    assert!(three.peak_mib > bound_mib() + 256, "{three:?}");
+    let three = run_simulation(load, &SimulatedCompactionRules { withdraws: false, ..RULES });
+    assert!(three.peak_mib > disk_bound_mib() + 256, "{three:?}");
     let two = run_simulation(load, &RULES);
-    assert!(two.peak_mib <= bound_mib() + 8, "{two:?}");
+    assert!(two.peak_mib <= disk_bound_mib() + 8, "{two:?}");
 }
 
 /// Why the log is held by what is behind each follower, and not all or nothing by how long it is: at the end of a copy
@@ -341,7 +345,8 @@ fn followers_that_keep_up_are_not_sent_snapshots() {
     for (disk_mib_s, writes_mib_s) in [(100, 25), (200, 30), (400, 100)] {
         let load = SimulatedWorkload { disk_mib_s, writes_mib_s, worst: false, slow_mib_s: None };
         let by_each = run_simulation(load, &RULES);
-        let all_or_nothing = run_simulation(load, &CompactionRules { holds_by_each: false, ..RULES });
+        let all_or_nothing =
+            run_simulation(load, &SimulatedCompactionRules { holds_by_each: false, ..RULES });
         assert!(by_each.received == 0 && all_or_nothing.received > 5, "{by_each:?} {all_or_nothing:?}");
         assert!(by_each.mean_mib_s > 1.3 * all_or_nothing.mean_mib_s, "{by_each:?} {all_or_nothing:?}");
     }
@@ -353,7 +358,7 @@ fn writers_are_not_slowed_where_the_disk_keeps_up() {
     for worst in [false, true] {
         let load = SimulatedWorkload { disk_mib_s: 400, writes_mib_s: 30, worst, slow_mib_s: None };
         let outcome = run_simulation(load, &RULES);
-        assert!(outcome.least_mib_s > 29.9 && outcome.peak_mib < bound_mib(), "{outcome:?}");
+        assert!(outcome.least_mib_s > 29.9 && outcome.peak_mib < disk_bound_mib(), "{outcome:?}");
     }
 }
 
@@ -362,8 +367,8 @@ fn writers_are_not_slowed_where_the_disk_keeps_up() {
 #[test]
 fn without_flow_control_there_is_no_bound() {
     let load = SimulatedWorkload { disk_mib_s: 200, writes_mib_s: 100, worst: false, slow_mib_s: None };
-    let outcome = run_simulation(load, &CompactionRules { flow_control: false, ..RULES });
-    assert!(outcome.peak_mib > 3 * bound_mib(), "{outcome:?}");
+    let outcome = run_simulation(load, &SimulatedCompactionRules { flow_control: false, ..RULES });
+    assert!(outcome.peak_mib > 3 * disk_bound_mib(), "{outcome:?}");
 }
 
 /// Why a snapshot is triggered while the space free for its copy is half of the data: with a quarter, a copy that must
@@ -372,10 +377,12 @@ fn without_flow_control_there_is_no_bound() {
 #[test]
 fn snapshot_needs_half_the_data_free() {
     let worst = SimulatedWorkload { disk_mib_s: 200, writes_mib_s: 30, worst: true, slow_mib_s: None };
-    let quarter = run_simulation(worst, &CompactionRules { due: threshold_with_headroom::<2>, ..RULES });
-    assert!(quarter.peak_mib > bound_mib() + 64, "{quarter:?}");
+    let quarter =
+        run_simulation(worst, &SimulatedCompactionRules { due: threshold_with_headroom::<2>, ..RULES });
+    assert!(quarter.peak_mib > disk_bound_mib() + 64, "{quarter:?}");
     let load = SimulatedWorkload { worst: false, ..worst };
     let half = run_simulation(load, &RULES);
-    let whole = run_simulation(load, &CompactionRules { due: threshold_with_headroom::<8>, ..RULES });
+    let whole =
+        run_simulation(load, &SimulatedCompactionRules { due: threshold_with_headroom::<8>, ..RULES });
     assert!(half.mean_mib_s > 1.1 * whole.mean_mib_s, "{half:?} {whole:?}");
 }

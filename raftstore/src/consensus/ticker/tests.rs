@@ -1,12 +1,12 @@
 //! Three nodes with a few idle groups on a simulated network, watched as they wake.
 
-use super::{RaftTickerTask, timer_grid};
+use super::{ReplicaTickerTask, timer_grid};
 use crate::disk::SimulatedDisk;
 use crate::network::SimulatedNetwork;
 use crate::transport::LeaderLeaseExpiredFlag;
 use crate::{
-    Address, ApplyContext, Group, Host, HostConfig, LoadError, Machine, RaftConfig, RaftRole, SimulatedClock,
-    SnapshotChunk, SnapshotCopyId, StorageConfig, TransportConfig,
+    ApplyContext, Group, Host, HostConfig, LoadError, Machine, MachineCopyId, RaftConfig,
+    RaftMemberAddresses, RaftRole, SimulatedClock, SnapshotChunk, StorageConfig, TransportConfig,
 };
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
@@ -42,15 +42,15 @@ impl Machine for StubMachine {
         0
     }
 
-    fn copy_begin(&mut self) -> SnapshotCopyId {
-        SnapshotCopyId(0)
+    fn copy_begin(&mut self) -> MachineCopyId {
+        MachineCopyId(0)
     }
 
-    fn copy_next(&mut self, _copy: SnapshotCopyId, _bytes_max: usize) -> SnapshotChunk {
+    fn copy_next(&mut self, _copy: MachineCopyId, _bytes_max: usize) -> SnapshotChunk {
         SnapshotChunk::default()
     }
 
-    fn copy_end(&mut self, _copy: SnapshotCopyId) {}
+    fn copy_end(&mut self, _copy: MachineCopyId) {}
 
     fn load(&mut self, _piece: &[u8]) -> Result<(), LoadError> {
         Ok(())
@@ -73,8 +73,9 @@ impl TestCluster {
     async fn start() -> Self {
         crate::seed(7);
         let network = SimulatedNetwork::new();
-        let address = |node| Address { peer: format!("n{node}:1"), http: String::new() };
-        let members: BTreeMap<NodeId, Address> = (1..=3).map(|node| (NodeId(node), address(node))).collect();
+        let address = |node| RaftMemberAddresses { peer: format!("n{node}:1"), http: String::new() };
+        let members: BTreeMap<NodeId, RaftMemberAddresses> =
+            (1..=3).map(|node| (NodeId(node), address(node))).collect();
         let mut hosts = Vec::new();
         for node in 1..=3 {
             let config = HostConfig {
@@ -200,7 +201,7 @@ async fn an_end_of_the_ticker_leaves_ticks() {
     sleep(timer_grid::time_to_next_line(between + 2 * BEAT) + BEAT).await;
     assert_eq!(count_wakeups(leader, between).await, 0);
     sleep(2 * BEAT).await;
-    drop(RaftTickerTask::new(
+    drop(ReplicaTickerTask::new(
         leader.inner.raft.clone(),
         &RaftConfig::default(),
         LeaderLeaseExpiredFlag::default(),

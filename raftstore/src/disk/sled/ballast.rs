@@ -32,7 +32,7 @@ impl BallastFile {
     }
 
     /// The file's allocated size.
-    pub(super) fn bytes(&self) -> Result<u64, DiskError> {
+    pub(super) fn allocated_bytes(&self) -> Result<u64, DiskError> {
         match fs::metadata(&self.path) {
             Ok(metadata) => Ok(metadata.blocks() * 512),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
@@ -55,10 +55,10 @@ impl BallastFile {
             return Ok(0);
         }
         let file = open_file(&self.path)?;
-        let mut taken = self.bytes()?;
+        let mut taken = self.allocated_bytes()?;
         if bytes <= taken {
             file.set_len(bytes).map_err(io_error_for("shorten", &self.path))?;
-            return self.bytes();
+            return self.allocated_bytes();
         }
         let mut step = bytes - taken;
         while taken < bytes && step >= STEP_BYTES_MIN.min(bytes - taken) {
@@ -94,10 +94,10 @@ mod tests {
     fn it_grows_and_shrinks() {
         let folder = tempfile::tempdir().unwrap();
         let ballast = BallastFile::new(folder.path());
-        assert_eq!((ballast.bytes().unwrap(), ballast.resize(0).unwrap()), (0, 0));
+        assert_eq!((ballast.allocated_bytes().unwrap(), ballast.resize(0).unwrap()), (0, 0));
         for bytes in [1 << 20, 5 << 20, 2 << 20, 2 << 20] {
             assert_eq!(ballast.resize(bytes).unwrap(), bytes);
-            assert_eq!(ballast.bytes().unwrap(), bytes);
+            assert_eq!(ballast.allocated_bytes().unwrap(), bytes);
         }
         assert_eq!(ballast.resize(0).unwrap(), 0);
         assert!(!ballast.path.exists());

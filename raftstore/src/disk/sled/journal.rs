@@ -61,7 +61,7 @@ impl TableJournal {
         let mut blocks = vec![0; JOURNAL_BYTES];
         blocks[..FORMAT.len()].copy_from_slice(&FORMAT);
         file.write_all_at(&blocks, 0).map_err(super::io_error_for("write", &path))?;
-        root.sync_all(&file, &path)?;
+        root.sync_file(&file, &path)?;
         Ok(Self {
             file: Arc::new(file),
             path,
@@ -99,7 +99,7 @@ impl TableJournal {
     }
 
     /// The values of this lap, from a number on, in order.
-    pub(super) fn values_from(&self, from: u64) -> impl Iterator<Item = (u64, &[u8])> {
+    pub(super) fn values_from_key(&self, from: u64) -> impl Iterator<Item = (u64, &[u8])> {
         self.values.range(from..).map(|(&key, at)| (key, &self.frames[at.clone()]))
     }
 
@@ -108,7 +108,7 @@ impl TableJournal {
     }
 
     /// Whether all values of this lap are in the file.
-    pub(super) fn is_written(&self) -> bool {
+    pub(super) fn is_lap_fully_written(&self) -> bool {
         self.written == self.frames.len()
     }
 
@@ -133,12 +133,12 @@ impl TableJournal {
         let frames = bytes.strip_prefix(&FORMAT).filter(|_| bytes.len() == JOURNAL_BYTES);
         let why = "it has not the beginning and the length of a journal that this build knows";
         let frames = frames.ok_or_else(|| DiskError::damaged(path.display().to_string(), why))?;
-        Ok(Some(decode_lap(frames)))
+        Ok(Some(decode_lap_values(frames)))
     }
 }
 
 /// The values of the lap whose frames `bytes` begin with, as far as they are whole.
-fn decode_lap(mut bytes: &[u8]) -> BTreeMap<u64, Vec<u8>> {
+fn decode_lap_values(mut bytes: &[u8]) -> BTreeMap<u64, Vec<u8>> {
     let mut values = BTreeMap::new();
     let mut lap = None;
     while let Some((frame, rest)) = split_frame(bytes)
@@ -232,7 +232,7 @@ mod tests {
         journal.put(3, b"not synced, not written");
         assert_eq!(read(), numbered(&[(1, "one"), (2, "zwo")]));
         journal.begin_lap();
-        assert_eq!(journal.values_from(0).count(), 0);
+        assert_eq!(journal.values_from_key(0).count(), 0);
         journal.put(4, b"for");
         sync(&mut journal);
         assert_eq!(read(), numbered(&[(4, "for")]));
@@ -257,13 +257,13 @@ mod tests {
                     want.insert(*key, value.clone());
                 }
             }
-            prop_assert_eq!(decode_lap(&bytes), want);
+            prop_assert_eq!(decode_lap_values(&bytes), want);
         }
 
         /// No bytes make it fail, or read more than there is.
         #[test]
         fn hostile_bytes_are_read(bytes in vec(any::<u8>(), 0..200)) {
-            let read: usize = decode_lap(&bytes).values().map(|value| HEADER_BYTES + value.len()).sum();
+            let read: usize = decode_lap_values(&bytes).values().map(|value| HEADER_BYTES + value.len()).sum();
             prop_assert!(read <= bytes.len());
         }
     }
@@ -283,13 +283,13 @@ mod tests {
         let whole = std::fs::read(&path).unwrap()[FORMAT.len()..].to_vec();
         let (first, second) = (HEADER_BYTES + 3, 2 * (HEADER_BYTES + 3));
         for at in first..second {
-            assert_eq!(decode_lap(&whole[..at]), numbered(&[(1, "one")]), "cut at {at}");
+            assert_eq!(decode_lap_values(&whole[..at]), numbered(&[(1, "one")]), "cut at {at}");
             for bit in 0..8 {
                 let mut damaged = whole.clone();
                 damaged[at] ^= 1 << bit;
-                assert_eq!(decode_lap(&damaged), numbered(&[(1, "one")]), "bit {bit} of {at}");
+                assert_eq!(decode_lap_values(&damaged), numbered(&[(1, "one")]), "bit {bit} of {at}");
             }
         }
-        assert_eq!(decode_lap(&whole[..second]), numbered(&[(1, "one"), (2, "two")]));
+        assert_eq!(decode_lap_values(&whole[..second]), numbered(&[(1, "one"), (2, "two")]));
     }
 }

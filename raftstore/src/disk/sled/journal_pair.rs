@@ -73,7 +73,10 @@ impl JournalPair {
 
     /// Whether the sealed journal's values may go to sled: a sync has begun for them, and has returned for all earlier puts.
     pub(super) fn can_flush_sealed(&self) -> bool {
-        !self.direct && self.failure.is_none() && !self.sealed.is_empty() && self.sealed.is_written()
+        !self.direct
+            && self.failure.is_none()
+            && !self.sealed.is_empty()
+            && self.sealed.is_lap_fully_written()
     }
 
     /// Resets the sealed journal, once its values are durable in sled.
@@ -90,8 +93,8 @@ impl JournalPair {
     }
 
     /// Copies as many of the journalled values as [`Table::scan`](crate::Table::scan) returns.
-    pub(super) fn scan(&self, from: u64, bytes_max: usize) -> Vec<(u64, Bytes)> {
-        let values = self.sealed.values_from(from).chain(self.active.values_from(from));
+    pub(super) fn scan_values(&self, from: u64, bytes_max: usize) -> Vec<(u64, Bytes)> {
+        let values = self.sealed.values_from_key(from).chain(self.active.values_from_key(from));
         take_up_to_bytes(bytes_max, values).map(|(key, value)| (key, Bytes::copy_from_slice(value))).collect()
     }
 

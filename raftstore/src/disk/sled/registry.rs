@@ -4,7 +4,7 @@
 //! its directory is created, opened or renamed, and is listed from then until its database is closed. The lock protects only
 //! these lists and is never held during disk I/O.
 
-use super::super::Table;
+use super::super::NumberKeyedTable;
 use crate::locks::lock_mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
@@ -43,7 +43,7 @@ pub(super) struct TableNameGuard<'a, T> {
 #[derive(Debug)]
 pub(super) struct PendingTableCloseGuard<T> {
     registry: Arc<TableRegistry<T>>,
-    table: Option<Arc<dyn Table>>,
+    table: Option<Arc<dyn NumberKeyedTable>>,
 }
 
 impl<T> TableRegistry<T> {
@@ -96,7 +96,7 @@ impl<T> TableRegistry<T> {
     /// Counts a table as being released until the returned guard, and the table with it, is dropped.
     pub(super) fn begin_table_release(
         registry: &Arc<Self>,
-        table: Arc<dyn Table>,
+        table: Arc<dyn NumberKeyedTable>,
     ) -> PendingTableCloseGuard<T> {
         registry.update_and_notify(|names| names.releasing += 1);
         PendingTableCloseGuard { registry: Arc::clone(registry), table: Some(table) }

@@ -1,6 +1,6 @@
 //! One table: one sled database in its directory, and journals beside it where it is synced often.
 
-use super::super::{DiskError, SyncFrequency, Table, VALUE_BYTES_MAX, take_up_to_bytes};
+use super::super::{DiskError, ExpectedSyncFrequency, NumberKeyedTable, VALUE_BYTES_MAX, take_up_to_bytes};
 use super::data_dir::restrict_path;
 use super::journal_pair::JournalPair;
 use super::registry::TableRegistry;
@@ -68,7 +68,7 @@ impl SledTable {
     pub(super) fn open(
         disk: &SledDisk,
         name: &str,
-        new: Option<SyncFrequency>,
+        new: Option<ExpectedSyncFrequency>,
     ) -> Result<Arc<Self>, DiskError> {
         let (folder, root) = (disk.table_dir(name), &disk.root);
         let path = folder.join("db");
@@ -90,13 +90,13 @@ impl SledTable {
         let file = open_file(&path)?;
         let mut newest = None;
         if let Some(syncs) = new {
-            if syncs == SyncFrequency::Often {
+            if syncs == ExpectedSyncFrequency::Often {
                 newest = Some(Mutex::new(JournalPair::create(&folder, root)?));
             }
             catch_sled_panic(name, || database.flush())?;
-            root.sync_all(&file, &path)?;
+            root.sync_file(&file, &path)?;
             let conf = folder.join("conf");
-            root.sync_all(&open_file(&conf)?, &conf)?;
+            root.sync_file(&open_file(&conf)?, &conf)?;
             root.sync_folder(&folder)?;
             // sled creates its files with the permissions that the process's umask allows.
             for made in [&path, &conf] {
@@ -135,7 +135,7 @@ impl SledTable {
         let greatest = self.last_key()?;
         let mut missing = false;
         for (&key, value) in values {
-            let tree = self.find_tree(key);
+            let tree = self.tree_id_for_key(key);
             let held = match tree {
                 Some(tree) => catch_sled_panic(&self.name, || {
                     self.database().open_tree(tree.to_be_bytes())?.contains_key(key.to_be_bytes())
@@ -148,7 +148,7 @@ impl SledTable {
             missing = true;
             match tree.filter(|_| Some(key) < greatest) {
                 // No tree may start within the key range of another.
-                Some(tree) => self.insert_into(tree, key, value)?,
+                Some(tree) => self.insert_into_tree(tree, key, value)?,
                 None => self.insert_into_sled(key, value)?,
             }
         }
@@ -179,12 +179,12 @@ impl SledTable {
     }
 
     /// The tree that `key` belongs to, if any.
-    fn find_tree(&self, key: u64) -> Option<u64> {
+    fn tree_id_for_key(&self, key: u64) -> Option<u64> {
         self.tree_first_keys().into_iter().rev().find(|&first| first <= key)
     }
 
     /// The tree that a new value goes to; counts the value.
-    fn assign_tree(&self, key: u64, length: usize) -> u64 {
+    fn assign_value_to_tree(&self, key: u64, length: usize) -> u64 {
         let mut last = lock_mutex(&self.last_tree);
         let bytes = length + VALUE_OVERHEAD;
         match &mut *last {
@@ -192,7 +192,7 @@ impl SledTable {
                 *taken += bytes;
                 *tree
             }
-            Some((tree, _)) if key < *tree => self.find_tree(key).unwrap_or(key),
+            Some((tree, _)) if key < *tree => self.tree_id_for_key(key).unwrap_or(key),
             _ => {
                 *last = Some((key, bytes));
                 key
@@ -201,10 +201,10 @@ impl SledTable {
     }
 
     fn insert_into_sled(&self, key: u64, value: &[u8]) -> Result<(), DiskError> {
-        self.insert_into(self.assign_tree(key, value.len()), key, value)
+        self.insert_into_tree(self.assign_value_to_tree(key, value.len()), key, value)
     }
 
-    fn insert_into(&self, tree: u64, key: u64, value: &[u8]) -> Result<(), DiskError> {
+    fn insert_into_tree(&self, tree: u64, key: u64, value: &[u8]) -> Result<(), DiskError> {
         catch_sled_panic(&self.name, || {
             let tree = self.database().open_tree(tree.to_be_bytes())?;
             tree.insert(key.to_be_bytes(), value).map(|_| ())
@@ -226,10 +226,10 @@ impl SledTable {
     /// [`super::journal::JOURNAL_BYTES`].
     fn copy_journals_to_sled(&self, newest: &JournalPair) -> Result<(), DiskError> {
         if !newest.sealed.is_empty() {
-            self.insert_all(newest.sealed.values_from(0))?;
+            self.insert_all(newest.sealed.values_from_key(0))?;
             self.flush_sled()?;
         }
-        self.insert_all(newest.active.values_from(0))
+        self.insert_all(newest.active.values_from_key(0))
     }
 
     fn put_journalled(&self, newest: &Mutex<JournalPair>, key: u64, value: &[u8]) -> Result<(), DiskError> {
@@ -263,7 +263,7 @@ impl SledTable {
             let (file, path): (Arc<File>, PathBuf) = written?;
             self.root.sync_data(&file, &path)
         };
-        if !lock_mutex(newest).sealed.is_written() {
+        if !lock_mutex(newest).sealed.is_lap_fully_written() {
             let written = lock_mutex(newest).sealed.write_to_file();
             sync(written)?;
         }
@@ -278,7 +278,7 @@ impl SledTable {
             if !newest.can_flush_sealed() {
                 return Ok(());
             }
-            newest.sealed.values_from(0).map(|(key, value)| (key, value.to_vec())).collect()
+            newest.sealed.values_from_key(0).map(|(key, value)| (key, value.to_vec())).collect()
         };
         self.insert_all(values.iter().map(|(key, value)| (*key, &value[..])))?;
         self.flush_sled()?;
@@ -287,7 +287,7 @@ impl SledTable {
     }
 
     /// Records the failure, if `outcome` is one.
-    fn record_failure<T>(&self, outcome: Result<T, DiskError>) -> Result<T, DiskError> {
+    fn record_if_failed<T>(&self, outcome: Result<T, DiskError>) -> Result<T, DiskError> {
         if let (Err(error), Some(newest)) = (&outcome, &self.journals) {
             lock_mutex(newest).record_failure(error);
         }
@@ -331,20 +331,20 @@ impl SledTable {
     }
 }
 
-impl Table for SledTable {
+impl NumberKeyedTable for SledTable {
     fn put(&self, key: u64, value: &[u8]) -> Result<(), DiskError> {
         if value.len() > VALUE_BYTES_MAX {
             return Err(DiskError::TooLarge(value.len()));
         }
         match &self.journals {
-            Some(newest) => self.record_failure(self.put_journalled(newest, key, value)),
+            Some(newest) => self.record_if_failed(self.put_journalled(newest, key, value)),
             None => self.insert_into_sled(key, value),
         }
     }
 
     fn scan(&self, from: u64, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, DiskError> {
         // Read the journals first: values copied to sled meanwhile are then found twice, not missed.
-        let newest = self.journals.as_ref().map(|newest| lock_mutex(newest).scan(from, bytes_max));
+        let newest = self.journals.as_ref().map(|newest| lock_mutex(newest).scan_values(from, bytes_max));
         let found = self.scan_sled(from, bytes_max)?;
         let Some(newest) = newest.filter(|newest| !newest.is_empty()) else { return Ok(found) };
         let mut merged: BTreeMap<u64, Bytes> = found.into_iter().collect();
@@ -355,7 +355,7 @@ impl Table for SledTable {
     fn sync(&self) -> BoxFuture<'_, Result<(), DiskError>> {
         Box::pin(async move {
             match &self.journals {
-                Some(newest) => self.record_failure(self.sync_journalled(newest)),
+                Some(newest) => self.record_if_failed(self.sync_journalled(newest)),
                 None => self.flush_sled(),
             }
         })
@@ -369,7 +369,7 @@ impl Table for SledTable {
         let Some(newest) = &self.journals else { return Ok(()) };
         // Held until a failure is recorded: nothing may be written to sled after one.
         let _alone = lock_mutex(&self.sled_write_lock);
-        self.record_failure(self.flush_sealed_journal(newest))
+        self.record_if_failed(self.flush_sealed_journal(newest))
     }
 }
 

@@ -60,7 +60,7 @@ impl FileSyncer for RecordingSyncer {
 
 fn recording_disk() -> (TempDir, Arc<RecordingSyncer>, SledDisk) {
     let (folder, witness) = (TempDir::new().unwrap(), Arc::new(RecordingSyncer::default()));
-    let disk = SledDisk::open_with(folder.path(), witness.clone()).unwrap();
+    let disk = SledDisk::open_with_syncer(folder.path(), witness.clone()).unwrap();
     witness.take_syncs();
     (folder, witness, disk)
 }
@@ -69,7 +69,7 @@ fn paths(syncs: &[RecordedSync]) -> Vec<&Path> {
     syncs.iter().map(|synced| &*synced.path).collect()
 }
 
-fn sync(table: &dyn Table) -> Result<(), DiskError> {
+fn sync(table: &dyn NumberKeyedTable) -> Result<(), DiskError> {
     table.sync().now_or_never().unwrap()
 }
 
@@ -93,7 +93,7 @@ fn the_ballast_is_not_counted() {
 #[test]
 fn a_tables_sync_syncs_its_file() {
     let (folder, witness, disk) = recording_disk();
-    let table = disk.create("t", SyncFrequency::Seldom).unwrap();
+    let table = disk.create("t", ExpectedSyncFrequency::Seldom).unwrap();
     let path = folder.path().join("tables/t/db");
     let inode = fs::metadata(&path).unwrap().ino();
     for number in 0..3 {
@@ -115,7 +115,7 @@ fn a_tables_sync_syncs_its_file() {
 #[test]
 fn a_new_table_is_durable() {
     let (folder, witness, disk) = recording_disk();
-    let _table = disk.create("t", SyncFrequency::Seldom).unwrap();
+    let _table = disk.create("t", ExpectedSyncFrequency::Seldom).unwrap();
     let tables = folder.path().join("tables");
     let table = tables.join("t");
     let want = [table.join("db"), table.join("conf"), table.clone(), table, tables];
@@ -129,7 +129,7 @@ fn a_new_table_is_durable() {
 fn journals_are_synced_in_place_of_sled() {
     for catches_up in [true, false] {
         let (folder, witness, disk) = recording_disk();
-        let table = disk.create("t", SyncFrequency::Often).unwrap();
+        let table = disk.create("t", ExpectedSyncFrequency::Often).unwrap();
         let folder = folder.path().join("tables/t");
         let (journals, db) = ([folder.join("journal"), folder.join("journal.2")], folder.join("db"));
         let making = witness.take_syncs();
@@ -185,7 +185,7 @@ fn journals_are_synced_in_place_of_sled() {
 #[test]
 fn journals_are_written_in_order() {
     let (folder, witness, disk) = recording_disk();
-    let table = disk.create("t", SyncFrequency::Often).unwrap();
+    let table = disk.create("t", ExpectedSyncFrequency::Often).unwrap();
     let path = |name: &str| folder.path().join("tables/t").join(name);
     witness.take_syncs();
     for number in 0..8 {
@@ -207,7 +207,7 @@ fn after_a_failed_sync_the_journal_stays() {
         [("journal", false, 1), ("journal.2", false, 14), ("db", false, 26), ("db", true, 14)]
     {
         let (folder, witness, disk) = recording_disk();
-        let table = disk.create("t", SyncFrequency::Often).unwrap();
+        let table = disk.create("t", ExpectedSyncFrequency::Often).unwrap();
         let path = folder.path().join("tables/t").join(what);
         witness.fail_syncs_of(Some(path.clone()));
         let mut number = 0;
@@ -251,7 +251,7 @@ fn after_a_failed_sync_the_journal_stays() {
 #[test]
 fn a_journalled_table_may_be_removed_while_it_is_open() {
     let (_folder, _witness, disk) = recording_disk();
-    let table = disk.create("t", SyncFrequency::Often).unwrap();
+    let table = disk.create("t", ExpectedSyncFrequency::Often).unwrap();
     table.put(1, b"one").unwrap();
     sync(&*table).unwrap();
     disk.remove("t").unwrap();
@@ -264,8 +264,8 @@ fn a_journalled_table_may_be_removed_while_it_is_open() {
 #[test]
 fn a_journalled_table_reads_as_any_other() {
     let (_folder, _witness, disk) = recording_disk();
-    let often = disk.create("often", SyncFrequency::Often).unwrap();
-    let seldom = disk.create("seldom", SyncFrequency::Seldom).unwrap();
+    let often = disk.create("often", ExpectedSyncFrequency::Often).unwrap();
+    let seldom = disk.create("seldom", ExpectedSyncFrequency::Seldom).unwrap();
     let mut number = 0;
     for step in 0..400_u64 {
         number += 1 + step % 3;
@@ -301,7 +301,7 @@ fn a_journalled_table_reads_as_any_other() {
 #[test]
 fn what_was_synced_outlives_its_process() {
     let (folder, witness, disk) = recording_disk();
-    let table = disk.create("t", SyncFrequency::Often).unwrap();
+    let table = disk.create("t", ExpectedSyncFrequency::Often).unwrap();
     let making = witness.take_syncs();
     let path = folder.path().join("tables/t");
     let value = |number: u64| vec![number as u8; 20_000];
@@ -379,8 +379,8 @@ impl FileSyncer for CrashImageSyncer {
 #[test]
 fn sled_catches_up_beside_the_writing() {
     let (folder, photographer) = (TempDir::new().unwrap(), Arc::new(CrashImageSyncer::default()));
-    let disk = SledDisk::open_with(folder.path(), photographer.clone()).unwrap();
-    let table = disk.create("t", SyncFrequency::Often).unwrap();
+    let disk = SledDisk::open_with_syncer(folder.path(), photographer.clone()).unwrap();
+    let table = disk.create("t", ExpectedSyncFrequency::Often).unwrap();
     let numbers = |found: Vec<(u64, Bytes)>| found.iter().map(|(key, _)| *key).collect::<Vec<_>>();
     let (last, done) = (300, AtomicBool::new(false));
     std::thread::scope(|scope| {
@@ -411,7 +411,7 @@ fn sled_catches_up_beside_the_writing() {
 #[test]
 fn a_table_that_is_opened_is_synced_first() {
     let (folder, witness, disk) = recording_disk();
-    drop(disk.create("t", SyncFrequency::Seldom).unwrap());
+    drop(disk.create("t", ExpectedSyncFrequency::Seldom).unwrap());
     witness.take_syncs();
     let _table = disk.open("t").unwrap();
     assert_eq!(paths(&witness.take_syncs()), [folder.path().join("tables/t/db")]);
@@ -482,13 +482,14 @@ fn creating_a_table_blocks_no_other_table() {
     let ((reached, arrival), (pass, passed)) = (mpsc::sync_channel(1), mpsc::channel());
     let gate =
         Arc::new(BlockingSyncer { reached, passed: Mutex::new(passed), overtaken: AtomicBool::new(false) });
-    let disk = SledDisk::open_with(folder.path(), gate.clone()).unwrap();
-    drop(disk.create("old", SyncFrequency::Seldom).unwrap());
+    let disk = SledDisk::open_with_syncer(folder.path(), gate.clone()).unwrap();
+    drop(disk.create("old", ExpectedSyncFrequency::Seldom).unwrap());
     std::thread::scope(|scope| {
-        let slow = scope.spawn(|| disk.create("slow", SyncFrequency::Seldom).unwrap());
+        let slow = scope.spawn(|| disk.create("slow", ExpectedSyncFrequency::Seldom).unwrap());
         arrival.recv().unwrap();
-        let same = scope.spawn(|| disk.create("slow", SyncFrequency::Seldom).map(|_| ()).unwrap_err());
-        let _quick = disk.create("quick", SyncFrequency::Seldom).unwrap();
+        let same =
+            scope.spawn(|| disk.create("slow", ExpectedSyncFrequency::Seldom).map(|_| ()).unwrap_err());
+        let _quick = disk.create("quick", ExpectedSyncFrequency::Seldom).unwrap();
         drop(disk.open("old").unwrap());
         disk.remove("old").unwrap();
         pass.send(()).unwrap();
@@ -532,12 +533,12 @@ async fn until_closed(disk: &SledDisk, table: &str) {
 #[test]
 fn releasing_a_table_blocks_no_worker() {
     with_the_blocking_thread_busy(async |disk, free| {
-        let table = disk.create("t", SyncFrequency::Seldom).unwrap();
+        let table = disk.create("t", ExpectedSyncFrequency::Seldom).unwrap();
         drop(OpenTableHandle::new(disk.clone(), table));
         assert_eq!(disk.open_table_names(), ["t"]);
         free();
         until_closed(&disk, "t").await;
-        let table = disk.create("u", SyncFrequency::Seldom).unwrap();
+        let table = disk.create("u", ExpectedSyncFrequency::Seldom).unwrap();
         drop(OpenTableHandle::new(disk.clone(), table));
         let path = disk.root.path.clone();
         drop(disk);

@@ -4,7 +4,7 @@ use super::*;
 use crate::consensus::ticker::tests::StubMachine;
 use crate::disk::SimulatedDisk;
 use crate::network::SimulatedNetwork;
-use crate::{Address, Host, HostConfig, RaftConfig, StorageConfig, SystemClock, TransportConfig};
+use crate::{Host, HostConfig, RaftConfig, RaftMemberAddresses, StorageConfig, SystemClock, TransportConfig};
 use proto::GroupId;
 use std::sync::Barrier;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// groups, too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_busy_machine_holds_up_no_connection() {
-    let address = Address { peer: "a:1".into(), http: String::new() };
+    let address = RaftMemberAddresses { peer: "a:1".into(), http: String::new() };
     let config = HostConfig {
         cluster: "test".into(),
         node: NodeId(1),

@@ -5,7 +5,9 @@ use crate::disk::SimulatedDisk;
 use crate::network::SimulatedNetwork;
 use crate::storage::{NodeIdentity, NodeStorage};
 use crate::types::{CommittedLeaderId, Entry, LogId, Payload, SnapshotMeta, TypeConfig, Vote};
-use crate::{Address, Group, Host, HostConfig, RaftConfig, SimulatedClock, StorageConfig, TransportConfig};
+use crate::{
+    Group, Host, HostConfig, RaftConfig, RaftMemberAddresses, SimulatedClock, StorageConfig, TransportConfig,
+};
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -26,7 +28,7 @@ fn identity() -> NodeIdentity {
 /// Starts the only node of a cluster, and its replica of a group, which leads.
 async fn start(disk: &SimulatedDisk) -> (Arc<Host>, Group<StubMachine>) {
     let NodeIdentity { cluster, node } = identity();
-    let address = Address { peer: "n1:1".into(), http: String::new() };
+    let address = RaftMemberAddresses { peer: "n1:1".into(), http: String::new() };
     let config = HostConfig {
         cluster,
         node,
@@ -84,7 +86,7 @@ async fn a_snapshot_outlasts_the_log_that_it_has_replaced() {
     let covered = id(1, 3);
     let meta = SnapshotMeta { last_log_id: Some(covered), last_membership };
     let snapshots = storage.snapshot_store(G);
-    let snapshot = snapshots.create_writer(0).await.unwrap().finish(meta).await.unwrap();
+    let snapshot = snapshots.create_writer(0).await.unwrap().finish_without_installing(meta).await.unwrap();
     snapshots.make_current(&snapshot).await.unwrap();
     storage.close().await.unwrap();
     drop((storage, log, snapshots, snapshot));

@@ -65,7 +65,7 @@ pub(crate) struct SegmentUsage {
 }
 
 impl SegmentUsageTable {
-    pub(crate) fn usage(&self, segment: u64) -> SegmentUsage {
+    pub(crate) fn segment_usage(&self, segment: u64) -> SegmentUsage {
         self.segments.get(&segment).copied().unwrap_or_default()
     }
 
@@ -83,7 +83,7 @@ impl SegmentUsageTable {
         usage.bytes += run.bytes;
     }
 
-    fn remove_run(&mut self, run: &LogEntryRun) {
+    fn subtract_run_usage(&mut self, run: &LogEntryRun) {
         let usage = self.segments.entry(run.segment).or_default();
         usage.runs -= 1;
         usage.bytes -= run.bytes;
@@ -98,11 +98,11 @@ pub(crate) struct EntryLocationIndex {
 }
 
 impl EntryLocationIndex {
-    pub(crate) fn first(&self) -> Option<&LogEntryRun> {
+    pub(crate) fn first_run(&self) -> Option<&LogEntryRun> {
         self.runs.front()
     }
 
-    pub(crate) fn last(&self) -> Option<&LogEntryRun> {
+    pub(crate) fn last_run(&self) -> Option<&LogEntryRun> {
         self.runs.back()
     }
 
@@ -130,14 +130,14 @@ impl EntryLocationIndex {
     }
 
     /// The parts of a run that are still live at the location it names.
-    pub(crate) fn live_parts(&self, run: &LogEntryRun) -> Vec<LogEntryRun> {
+    pub(crate) fn live_subruns(&self, run: &LogEntryRun) -> Vec<LogEntryRun> {
         let place = |run: &LogEntryRun| (run.segment, run.sequence, run.term);
         self.runs_in_range(run.first, run.last + 1).filter(|found| place(found) == place(run)).collect()
     }
 
     /// Appends a run. Existing entries at its indexes are replaced, and all that follow them are dropped.
-    pub(crate) fn append_run(&mut self, run: LogEntryRun, ledger: &mut SegmentUsageTable) {
-        self.truncate(run.first, ledger);
+    pub(crate) fn append_run_replacing_suffix(&mut self, run: LogEntryRun, ledger: &mut SegmentUsageTable) {
+        self.truncate_from(run.first, ledger);
         self.replace_runs(self.runs.len()..self.runs.len(), &[run], ledger);
     }
 
@@ -160,14 +160,14 @@ impl EntryLocationIndex {
     }
 
     /// Drops the entries from `end` on.
-    pub(crate) fn truncate(&mut self, end: u64, ledger: &mut SegmentUsageTable) {
+    pub(crate) fn truncate_from(&mut self, end: u64, ledger: &mut SegmentUsageTable) {
         let from = self.runs.partition_point(|run| run.last < end);
         let kept = self.runs.get(from).filter(|run| run.first < end).map(|run| run.slice(run.first, end - 1));
         self.replace_runs(from..self.runs.len(), kept.as_slice(), ledger);
     }
 
     /// Drops the entries before `start`.
-    pub(crate) fn purge(&mut self, start: u64, ledger: &mut SegmentUsageTable) {
+    pub(crate) fn purge_before(&mut self, start: u64, ledger: &mut SegmentUsageTable) {
         let whole = self.runs.partition_point(|run| run.last < start);
         let cut = self.runs.get(whole).filter(|run| run.first < start).map(|run| run.slice(start, run.last));
         self.replace_runs(0..whole + usize::from(cut.is_some()), cut.as_slice(), ledger);
@@ -176,7 +176,7 @@ impl EntryLocationIndex {
     fn replace_runs(&mut self, range: Range<usize>, by: &[LogEntryRun], ledger: &mut SegmentUsageTable) {
         let at = range.start;
         for run in self.runs.range(range.clone()) {
-            ledger.remove_run(run);
+            ledger.subtract_run_usage(run);
             self.bytes -= run.bytes;
         }
         // Both ends of the queue are cheap to change, and nearly every change is at an end.
@@ -229,7 +229,7 @@ mod tests {
             for (segment, step) in (1..).zip(&steps) {
                 match *step {
                     IndexOperation::Append(first, last) => {
-                        index.append_run(run(first, last, segment), &mut ledger);
+                        index.append_run_replacing_suffix(run(first, last, segment), &mut ledger);
                         model.retain(|&i, _| i < first);
                         model.extend((first..=last).map(|i| (i, segment)));
                     }
@@ -238,11 +238,11 @@ mod tests {
                         model.extend((first..=last).map(|i| (i, segment)));
                     }
                     IndexOperation::Truncate(end) => {
-                        index.truncate(end, &mut ledger);
+                        index.truncate_from(end, &mut ledger);
                         model.retain(|&i, _| i < end);
                     }
                     IndexOperation::Purge(start) => {
-                        index.purge(start, &mut ledger);
+                        index.purge_before(start, &mut ledger);
                         model.retain(|&i, _| i >= start);
                     }
                 }
@@ -251,7 +251,7 @@ mod tests {
                 prop_assert_eq!(ledger.live_bytes(), index.bytes());
                 for segment in 1..=segment {
                     let runs = index.runs_in_segment(segment).count() as u64;
-                    prop_assert_eq!(ledger.usage(segment).runs, runs);
+                    prop_assert_eq!(ledger.segment_usage(segment).runs, runs);
                 }
                 let cut: BTreeMap<u64, u64> =
                     index.runs_in_range(5, 20).flat_map(|run| (run.first..=run.last).map(move |i| (i, run.segment))).collect();
@@ -264,7 +264,7 @@ mod tests {
     #[test]
     fn an_empty_range_holds_nothing() {
         let (mut index, mut ledger) = (EntryLocationIndex::default(), SegmentUsageTable::default());
-        index.append_run(run(1, 5, 1), &mut ledger);
+        index.append_run_replacing_suffix(run(1, 5, 1), &mut ledger);
         for at in 0..8 {
             assert_eq!(index.runs_in_range(at, at).count(), 0, "at {at}");
         }

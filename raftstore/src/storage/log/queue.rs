@@ -103,14 +103,14 @@ impl QueuedWrite {
 /// See the [module](self).
 #[derive(Debug)]
 pub(crate) struct LogWriteQueue {
-    waiting: Mutex<WriteQueueState>,
+    waiting: Mutex<LogWriteQueueState>,
     arrived: Notify,
     acquire_capacity: Arc<Semaphore>,
     bytes_max: u32,
 }
 
 #[derive(Default)]
-struct WriteQueueState {
+struct LogWriteQueueState {
     items: VecDeque<QueuedWrite>,
     /// The commit marks among them.
     marks: usize,
@@ -119,7 +119,7 @@ struct WriteQueueState {
     closed: bool,
 }
 
-impl std::fmt::Debug for WriteQueueState {
+impl std::fmt::Debug for LogWriteQueueState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
@@ -210,7 +210,7 @@ impl LogWriteQueue {
     }
 }
 
-impl WriteQueueState {
+impl LogWriteQueueState {
     fn take_batch(&mut self, bytes_max: usize) -> Vec<QueuedWrite> {
         let mut bytes = 0;
         let fits = |item: &&QueuedWrite| {

@@ -87,7 +87,7 @@ impl GroupLogCheckpoint {
     /// Makes the purged entry the last one if no other follows it: it may be of an earlier term than the entries it has
     /// replaced.
     pub(crate) fn clamp_last_to_purged(&mut self) {
-        if next_index(self.last.as_ref()) <= next_index(self.purged.as_ref()) {
+        if index_after(self.last.as_ref()) <= index_after(self.purged.as_ref()) {
             self.last = self.purged;
         }
     }
@@ -197,14 +197,14 @@ impl RecordEncoder {
     pub(crate) fn parts(&self, sequence: u64) -> impl Iterator<Item = (u64, Vec<u8>)> {
         let parts = self.body.chunks(BODY_BYTES_MAX);
         let count = u16::try_from(parts.len()).expect("a batch is bounded far below 65,535 parts");
-        parts
-            .zip(0u16..)
-            .map(move |(body, part)| (part_key(sequence, part), encode_part(sequence, part, count, body)))
+        parts.zip(0u16..).map(move |(body, part)| {
+            (part_table_key(sequence, part), encode_part(sequence, part, count, body))
+        })
     }
 }
 
 /// The number of a part in its segment's table.
-pub(crate) fn part_key(sequence: u64, part: u16) -> u64 {
+pub(crate) fn part_table_key(sequence: u64, part: u16) -> u64 {
     (sequence << 16) | u64::from(part)
 }
 
@@ -256,7 +256,7 @@ pub(crate) fn decode_part(key: u64, mut value: Bytes) -> Result<RecordPart, Deco
     if version != VERSION {
         return refuse("unknown version");
     }
-    if key != part_key(sequence, part) || part >= parts {
+    if key != part_table_key(sequence, part) || part >= parts {
         return refuse("part stands in another's place");
     }
     Ok(RecordPart { part, parts, body: value })
@@ -308,7 +308,7 @@ impl Iterator for OperationDecoder {
 }
 
 /// The first index after a log id.
-pub(crate) fn next_index(id: Option<&LogId>) -> u64 {
+pub(crate) fn index_after(id: Option<&LogId>) -> u64 {
     id.map_or(0, |id| id.index() + 1)
 }
 

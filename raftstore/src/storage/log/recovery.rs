@@ -11,7 +11,7 @@
 //! older segment, and is recognised by what follows it.
 
 use super::index::SegmentUsageTable;
-use super::record::{LogWriteOperation, OperationDecoder, next_index};
+use super::record::{LogWriteOperation, OperationDecoder, index_after};
 use super::segment::{LogRecord, RecordReadError, RecordReader, parse_segment_name, segment_name};
 use super::state::{DurableLogState, GroupLogState, GroupStorage, ReplicaLogView, trim_tail_caches};
 use crate::config::StorageConfig;
@@ -49,7 +49,7 @@ pub(crate) struct SegmentInfo {
 }
 
 /// Replays the whole log. Its only change to the disk is to remove leftovers, at the very end.
-pub(crate) fn recover(
+pub(crate) fn replay_log(
     disk: &Arc<dyn Disk>,
     bin: &Arc<TableRemovalQueue>,
     config: &StorageConfig,
@@ -63,7 +63,7 @@ pub(crate) fn recover(
         replay.replay_segment(segment, reader)?;
     }
     replay.check_durable_mark(disk.read_mark()?)?;
-    replay.check_groups()?;
+    replay.check_log_consistency()?;
     replay.finish_replay(disk, bin, &tables)
 }
 
@@ -186,7 +186,7 @@ impl LogReplayState {
         }
     }
 
-    fn check_groups(&self) -> Result<(), StorageError> {
+    fn check_log_consistency(&self) -> Result<(), StorageError> {
         for group in self.groups.values() {
             if let Some(why) = group.lock_state().durable.find_inconsistency() {
                 return Err(StorageError::Damaged { place: group.id.to_string(), why });
@@ -216,7 +216,7 @@ impl LogReplayState {
                     manifest.parts,
                 );
                 let snapshot = SnapshotHandle::new(manifest.clone(), Arc::new(owned));
-                snapshot.check_tables(tables)?;
+                snapshot.check_parts_exist(tables)?;
                 current.insert((group.id, manifest.number));
                 // An empty snapshot has no tables that would reveal its number.
                 next_snapshot = next_snapshot.max(manifest.number + 1);
@@ -240,20 +240,20 @@ impl LogReplayState {
 fn apply_to_tail(view: &mut ReplicaLogView, operation: LogWriteOperation) -> usize {
     match operation {
         LogWriteOperation::Append(entries) => {
-            let before = view.tail.bytes();
+            let before = view.tail.size_bytes();
             for entry in entries {
                 let index = entry.log_id.index();
-                view.tail.truncate(index);
+                view.tail.truncate_from(index);
                 if view.tail.last().is_some_and(|last| last.log_id.index() + 1 != index) {
                     view.tail.clear();
                 }
                 view.tail.push(entry);
-                view.tail.set_durable(index + 1);
+                view.tail.set_durable_end(index + 1);
             }
-            return view.tail.bytes().saturating_sub(before);
+            return view.tail.size_bytes().saturating_sub(before);
         }
-        LogWriteOperation::Truncate(after) => view.tail.truncate(next_index(after.as_ref())),
-        LogWriteOperation::Purge(upto) => view.tail.purge(upto.index() + 1),
+        LogWriteOperation::Truncate(after) => view.tail.truncate_from(index_after(after.as_ref())),
+        LogWriteOperation::Purge(upto) => view.tail.purge_before(upto.index() + 1),
         LogWriteOperation::Forget => view.tail.clear(),
         _ => {}
     }

@@ -33,7 +33,7 @@ pub(super) async fn relocate_live_entries(
         Err(error) => return Err(error.into()),
     };
     for (group, run) in runs {
-        if group.lock_state().durable.index.live_parts(&run).is_empty() {
+        if group.lock_state().durable.index.live_subruns(&run).is_empty() {
             continue;
         }
         let entries = reader.read_run(group.id, &run).map_err(|error| error.into_storage_error(segment))?;

@@ -1,8 +1,8 @@
 //! Segments: the tables that hold the log, `log-00000001` and so on, and how records are read from them.
 
 use super::index::LogEntryRun;
-use super::record::{OperationDecoder, decode_part, part_key};
-use crate::disk::{Disk, DiskError, Table};
+use super::record::{OperationDecoder, decode_part, part_table_key};
+use crate::disk::{Disk, DiskError, NumberKeyedTable};
 use crate::error::StorageError;
 use crate::locks::lock_mutex;
 use crate::types::Entry;
@@ -53,7 +53,7 @@ pub(crate) struct LogRecord {
 /// Reads the records of one segment.
 #[derive(Debug)]
 pub(crate) struct RecordReader {
-    table: Arc<dyn Table>,
+    table: Arc<dyn NumberKeyedTable>,
     /// Parts read ahead.
     ahead: VecDeque<(u64, Bytes)>,
     /// The number from which to read on.
@@ -61,7 +61,7 @@ pub(crate) struct RecordReader {
 }
 
 impl RecordReader {
-    pub(crate) fn new(table: Arc<dyn Table>) -> Self {
+    pub(crate) fn new(table: Arc<dyn NumberKeyedTable>) -> Self {
         Self { table, ahead: VecDeque::new(), next_key: 0 }
     }
 
@@ -82,7 +82,7 @@ impl RecordReader {
         for number in 1..first.parts {
             let missing = || damaged(format!("part {number} of {} is missing", first.parts));
             let (key, value) = self.next_part()?.ok_or_else(missing)?;
-            if key != part_key(sequence, number) {
+            if key != part_table_key(sequence, number) {
                 self.ahead.push_front((key, value));
                 return Err(missing());
             }
@@ -113,7 +113,7 @@ impl RecordReader {
         run: &LogEntryRun,
     ) -> Result<Vec<Entry>, RecordReadError> {
         let damaged = |why: String| RecordReadError::Damaged { sequence: run.sequence, why };
-        self.seek_to_key(part_key(run.sequence, 0));
+        self.seek_to_key(part_table_key(run.sequence, 0));
         let record = self.next()?.filter(|record| record.sequence == run.sequence);
         let record = record.ok_or_else(|| damaged("it is missing".into()))?;
         let mut entries = OperationDecoder::new(record.body)
@@ -181,7 +181,7 @@ pub(crate) struct OpenSegmentCache {
 #[derive(Debug)]
 struct OpenSegment {
     number: u64,
-    table: Arc<dyn Table>,
+    table: Arc<dyn NumberKeyedTable>,
     used: Instant,
 }
 
@@ -206,7 +206,7 @@ impl OpenSegmentCache {
         Ok(entries)
     }
 
-    fn get_or_open(&self, segment: u64) -> Result<Arc<dyn Table>, DiskError> {
+    fn get_or_open(&self, segment: u64) -> Result<Arc<dyn NumberKeyedTable>, DiskError> {
         let used = Instant::now();
         let mut open = lock_mutex(&self.open);
         if let Some(at) = open.iter().position(|open| open.number == segment)
@@ -229,7 +229,7 @@ impl OpenSegmentCache {
 
     /// Evicts the segments before `oldest` and those that have been idle for a while. Dropping them closes them, so the
     /// caller must drop them where it may block.
-    pub(crate) fn evict_unused(&self, oldest: u64) -> Vec<Arc<dyn Table>> {
+    pub(crate) fn evict_old_and_idle(&self, oldest: u64) -> Vec<Arc<dyn NumberKeyedTable>> {
         let now = Instant::now();
         let stale = |segment: &mut OpenSegment| segment.number < oldest || now - segment.used > IDLE_TIMEOUT;
         let mut open = lock_mutex(&self.open);
@@ -259,7 +259,7 @@ impl Drop for OpenSegmentCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::{SimulatedDisk, SyncFrequency};
+    use crate::disk::{ExpectedSyncFrequency, SimulatedDisk};
 
     /// Segments that no reader needs are handed to the caller of `evict_unused`, which may drop them where that may block;
     /// the others stay open.
@@ -267,18 +267,18 @@ mod tests {
     async fn tidying_closes_nothing_itself() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
         for segment in 1..=3 {
-            drop(disk.create(&segment_name(segment), SyncFrequency::Often).unwrap());
+            drop(disk.create(&segment_name(segment), ExpectedSyncFrequency::Often).unwrap());
         }
         let open_segments = OpenSegmentCache::new(Arc::clone(&disk));
         let (first, second) = (open_segments.get_or_open(1).unwrap(), open_segments.get_or_open(2).unwrap());
-        assert!(open_segments.evict_unused(1).is_empty());
-        let taken = open_segments.evict_unused(2);
+        assert!(open_segments.evict_old_and_idle(1).is_empty());
+        let taken = open_segments.evict_old_and_idle(2);
         assert!(taken.len() == 1 && Arc::ptr_eq(&taken[0], &first));
         assert!(Arc::ptr_eq(&open_segments.get_or_open(2).unwrap(), &second));
         tokio::time::advance(IDLE_TIMEOUT).await;
         let third = open_segments.get_or_open(3).unwrap();
         tokio::time::advance(Duration::from_millis(1)).await;
-        let taken = open_segments.evict_unused(2);
+        let taken = open_segments.evict_old_and_idle(2);
         assert!(taken.len() == 1 && Arc::ptr_eq(&taken[0], &second));
         assert!(Arc::ptr_eq(&open_segments.get_or_open(3).unwrap(), &third));
     }

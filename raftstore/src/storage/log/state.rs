@@ -5,7 +5,7 @@
 //! before it starts), in the order of the records.
 
 use super::index::{EntryLocationIndex, LogEntryRun, SegmentUsageTable, split_into_runs};
-use super::record::{GroupLogCheckpoint, LogWriteOperation, entry_bytes, next_index};
+use super::record::{GroupLogCheckpoint, LogWriteOperation, entry_bytes, index_after};
 use super::tail::{LogTailCache, fair_size_limit};
 use crate::locks::lock_mutex;
 use crate::storage::snapshot_tables::{SnapshotHandle, StoredSnapshot};
@@ -69,7 +69,7 @@ impl GroupStorage {
 
 impl GroupLogState {
     /// Whether the group has no stored state and no writes in flight.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(crate) fn has_no_state(&self) -> bool {
         let Self { view, durable, .. } = self;
         durable.checkpoint == GroupLogCheckpoint::default() && view.last.is_none() && view.vote.is_none()
     }
@@ -102,10 +102,10 @@ impl GroupLogState {
     /// Cuts the view back to the entries up to `after`.
     pub(crate) fn truncate_view(&mut self, after: Option<LogId>) {
         let Self { view, durable, .. } = self;
-        let end = next_index(after.as_ref());
-        if next_index(view.last.as_ref()) > end {
+        let end = index_after(after.as_ref());
+        if index_after(view.last.as_ref()) > end {
             view.log_bytes -= range_bytes(view, &durable.index, end, u64::MAX);
-            view.tail.truncate(end);
+            view.tail.truncate_from(end);
             view.last = after.max(view.purged);
             view.truncations += 1;
         }
@@ -117,16 +117,16 @@ impl GroupLogState {
     }
 
     /// Forgets the view's entries up to `upto`.
-    pub(crate) fn purge_view(&mut self, upto: LogId) {
+    pub(crate) fn purge_view_up_to(&mut self, upto: LogId) {
         let Self { view, durable, .. } = self;
         if view.purged.is_some_and(|purged| purged >= upto) {
             return;
         }
         let start = upto.index() + 1;
-        view.log_bytes -= range_bytes(view, &durable.index, next_index(view.purged.as_ref()), start);
-        view.tail.purge(start);
+        view.log_bytes -= range_bytes(view, &durable.index, index_after(view.purged.as_ref()), start);
+        view.tail.purge_before(start);
         view.purged = Some(upto);
-        if next_index(view.last.as_ref()) <= start {
+        if index_after(view.last.as_ref()) <= start {
             view.last = Some(upto);
             view.log_bytes = 0;
         }
@@ -135,7 +135,7 @@ impl GroupLogState {
 
 /// About what the view's entries from `start` up to `end` take; never more than all of them.
 fn range_bytes(view: &ReplicaLogView, index: &EntryLocationIndex, start: u64, end: u64) -> u64 {
-    let in_memory = view.tail.first_index().unwrap_or(next_index(view.last.as_ref()));
+    let in_memory = view.tail.first_index().unwrap_or(index_after(view.last.as_ref()));
     let disk: u64 = index.runs_in_range(start, end.min(in_memory).max(start)).map(|run| run.bytes).sum();
     let memory: u64 = view.tail.range(start.max(in_memory), end).map(|entry| entry_bytes(entry) as u64).sum();
     (disk + memory).min(view.log_bytes)
@@ -162,7 +162,7 @@ impl DurableLogState {
             LogWriteOperation::Begin(_) => {}
             LogWriteOperation::Append(entries) => {
                 for run in split_into_runs(entries, segment, sequence) {
-                    index.append_run(run, ledger);
+                    index.append_run_replacing_suffix(run, ledger);
                 }
                 if let (None, Some(first)) = (checkpoint.last, entries.first()) {
                     checkpoint.first = first.log_id.index();
@@ -171,13 +171,13 @@ impl DurableLogState {
             }
             LogWriteOperation::Vote(vote) => checkpoint.vote = Some(*vote),
             LogWriteOperation::Truncate(after) => {
-                index.truncate(next_index(after.as_ref()), ledger);
-                if next_index(checkpoint.last.as_ref()) > next_index(after.as_ref()) {
+                index.truncate_from(index_after(after.as_ref()), ledger);
+                if index_after(checkpoint.last.as_ref()) > index_after(after.as_ref()) {
                     checkpoint.last = (*after).max(checkpoint.purged);
                 }
             }
             LogWriteOperation::Purge(upto) => {
-                index.purge(upto.index() + 1, ledger);
+                index.purge_before(upto.index() + 1, ledger);
                 checkpoint.purged = checkpoint.purged.max(Some(*upto));
                 checkpoint.clamp_last_to_purged();
                 checkpoint.first = checkpoint.first.max(upto.index() + 1);
@@ -195,7 +195,7 @@ impl DurableLogState {
                 checkpoint.clamp_last_to_purged();
             }
             LogWriteOperation::Forget => {
-                index.truncate(0, ledger);
+                index.truncate_from(0, ledger);
                 *checkpoint = GroupLogCheckpoint::default();
             }
         }
@@ -207,7 +207,7 @@ impl DurableLogState {
         if let Some((last, next)) = index.first_gap() {
             return Some(format!("entries {} to {} are missing", last + 1, next - 1));
         }
-        let last = index.last().map(|run: &LogEntryRun| (run.term, run.last));
+        let last = index.last_run().map(|run: &LogEntryRun| (run.term, run.last));
         let known = checkpoint.last.map(|id| (id.committed_leader_id().term, id.index()));
         let purged = checkpoint.purged.map(|id| (id.committed_leader_id().term, id.index()));
         if last.or(purged) != known {
@@ -216,7 +216,7 @@ impl DurableLogState {
                 last.or(purged)
             ));
         }
-        let first = index.first().map(|run| run.first).filter(|first| *first != checkpoint.first);
+        let first = index.first_run().map(|run| run.first).filter(|first| *first != checkpoint.first);
         let first = first.map(|first| format!("the first entry should be {}, is {first}", checkpoint.first));
         first.or_else(|| self.find_term_conflict())
     }
@@ -247,7 +247,7 @@ pub(crate) fn trim_tail_caches<'a>(
     bytes_max: usize,
 ) -> usize {
     let mut tails: Vec<(usize, &Arc<GroupStorage>)> =
-        groups.map(|group| (group.lock_state().view.tail.bytes(), group)).collect();
+        groups.map(|group| (group.lock_state().view.tail.size_bytes(), group)).collect();
     let total: usize = tails.iter().map(|(bytes, _)| bytes).sum();
     if total <= bytes_max {
         return total;
@@ -255,6 +255,7 @@ pub(crate) fn trim_tail_caches<'a>(
     tails.sort_by_key(|(bytes, group)| (*bytes, group.id));
     let level = fair_size_limit(tails.iter().map(|(bytes, _)| *bytes), tails.len(), bytes_max / 8 * 7);
     let above = tails.iter().filter(|(bytes, _)| *bytes > level);
-    let freed: usize = above.map(|(bytes, group)| group.lock_state().view.tail.evict(bytes - level)).sum();
+    let freed: usize =
+        above.map(|(bytes, group)| group.lock_state().view.tail.evict_oldest_entries(bytes - level)).sum();
     total - freed
 }

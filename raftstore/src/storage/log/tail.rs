@@ -27,7 +27,7 @@ impl LogTailCache {
     }
 
     /// The total size of these entries.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn size_bytes(&self) -> usize {
         self.bytes
     }
 
@@ -51,7 +51,7 @@ impl LogTailCache {
     }
 
     /// Drops the entries from `end` on.
-    pub(crate) fn truncate(&mut self, end: u64) {
+    pub(crate) fn truncate_from(&mut self, end: u64) {
         while let Some(entry) = self.entries.pop_back_if(|entry| entry.log_id.index() >= end) {
             self.bytes -= entry_bytes(&entry);
         }
@@ -59,19 +59,19 @@ impl LogTailCache {
     }
 
     /// Drops the entries before `start`.
-    pub(crate) fn purge(&mut self, start: u64) {
+    pub(crate) fn purge_before(&mut self, start: u64) {
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.log_id.index() < start) {
             self.bytes -= entry_bytes(&entry);
         }
     }
 
     /// Records that the entries before `end` are durable.
-    pub(crate) fn set_durable(&mut self, end: u64) {
+    pub(crate) fn set_durable_end(&mut self, end: u64) {
         self.durable = self.durable.max(end);
     }
 
     /// Evicts the oldest durable entries until `bytes` are freed or none is left. Returns the bytes freed.
-    pub(crate) fn evict(&mut self, bytes: usize) -> usize {
+    pub(crate) fn evict_oldest_entries(&mut self, bytes: usize) -> usize {
         let before = self.bytes;
         while before - self.bytes < bytes {
             let durable = self.durable;

@@ -19,11 +19,11 @@ use super::recovery::{LogWriterSegmentState, SegmentInfo};
 use super::relocation::relocate_live_entries;
 use super::segment::segment_name;
 use super::state::{GroupStorage, trim_tail_caches};
-use crate::disk::{DiskError, SyncFrequency, Table, run_blocking_io};
+use crate::disk::{DiskError, ExpectedSyncFrequency, NumberKeyedTable, run_blocking_io};
 use crate::error::StorageError;
 use crate::locks::lock_mutex;
 use crate::mutation;
-use crate::pause::ProcessPauseTimer;
+use crate::pause::ProcessPauseStopwatch;
 use crate::storage::increment_by;
 use crate::storage::shared::SharedStorage;
 use crate::types::LogId;
@@ -79,9 +79,9 @@ pub(crate) struct LogWriter {
     log: LogWriterSegmentState,
     /// The table of the last segment, once this writer has begun it. A segment of an earlier start is never
     /// written again.
-    active: Option<Arc<dyn Table>>,
+    active: Option<Arc<dyn NumberKeyedTable>>,
     /// The next segment's table, once preallocated: creating it takes several syncs.
-    spare: Arc<Mutex<Option<Arc<dyn Table>>>>,
+    spare: Arc<Mutex<Option<Arc<dyn NumberKeyedTable>>>>,
     /// Whether the next record begins another segment, though this one is not full.
     rotates_early: bool,
     /// Bytes of entries written since the tails were last levelled.
@@ -223,7 +223,7 @@ impl LogWriter {
     }
 
     async fn write_batch(&mut self, batch: Vec<QueuedWrite>) -> Result<(), StorageError> {
-        let (items, overtaken) = self.filter_batch(batch);
+        let (items, overtaken) = self.select_writes_to_persist(batch);
         let written = match self.shared.check_not_failed() {
             Ok(()) if items.is_empty() => Ok(()),
             Ok(()) => self.write_record(&items).await,
@@ -245,8 +245,8 @@ impl LogWriter {
     /// Starts a new segment if space is low and that frees much of it.
     async fn rotate_if_space_is_low(&mut self) -> Result<(), StorageError> {
         let Some(active) = self.log.segments.back().filter(|_| self.active.is_some()) else { return Ok(()) };
-        let needed = self.log.ledger.usage(active.number).bytes;
-        if active.bytes < EARLY_ROTATION_BYTES_MIN.max(2 * needed) || !self.shared.reserve.is_low() {
+        let needed = self.log.ledger.segment_usage(active.number).bytes;
+        if active.bytes < EARLY_ROTATION_BYTES_MIN.max(2 * needed) || !self.shared.reserve.is_space_low() {
             return Ok(());
         }
         self.shared.check_not_failed()?;
@@ -256,7 +256,10 @@ impl LogWriter {
 
     /// The items of a batch that must still be written, carries first, because they describe the log before the batch. Also
     /// returns the completions of snapshots that newer ones have superseded.
-    fn filter_batch(&self, batch: Vec<QueuedWrite>) -> (Vec<QueuedWrite>, Vec<WriteCompletionCallback>) {
+    fn select_writes_to_persist(
+        &self,
+        batch: Vec<QueuedWrite>,
+    ) -> (Vec<QueuedWrite>, Vec<WriteCompletionCallback>) {
         let mut newest: BTreeMap<GroupId, Option<LogId>> = BTreeMap::new();
         let (mut carries, mut others, mut overtaken) = (Vec::new(), Vec::new(), Vec::new());
         for mut item in batch {
@@ -281,12 +284,12 @@ impl LogWriter {
 
     async fn write_record(&mut self, items: &[QueuedWrite]) -> Result<(), StorageError> {
         let mut record = RecordEncoder::default();
-        let table = self.active_table(&mut record).await?;
+        let table = self.ensure_active_table(&mut record).await?;
         items.iter().for_each(|item| record.push_operation(item.group.id, &item.operation));
         let sequence = self.log.sequence + 1;
         let mut bytes = 0;
         // A put may have to wait for earlier puts.
-        let (pauses, started) = (ProcessPauseTimer::start(), Instant::now());
+        let (pauses, started) = (ProcessPauseStopwatch::start(), Instant::now());
         for (key, part) in record.parts(sequence) {
             self.shared.reserve.ensure_log_space(part.len() as u64);
             table.put(key, &part)?;
@@ -294,7 +297,8 @@ impl LogWriter {
         }
         mutation::sync_log_table(&table).await?;
         // Time during which the process was suspended does not count as disk latency.
-        let (counters, took) = (&self.shared.counters, started.elapsed().saturating_sub(pauses.paused_for()));
+        let (counters, took) =
+            (&self.shared.counters, started.elapsed().saturating_sub(pauses.total_paused_time()));
         counters.record_sync(took);
         if let Some((count, longest)) = self.slow_syncs.record_sync(took, Instant::now()) {
             let longest_ms = longest.as_millis();
@@ -302,7 +306,7 @@ impl LogWriter {
         }
         increment_by(&counters.records, 1);
         increment_by(&counters.bytes_written, bytes);
-        self.shared.reserve.record_written(bytes);
+        self.shared.reserve.record_log_growth(bytes);
         self.log.sequence = sequence;
         if let Some(segment) = self.log.segments.back_mut() {
             segment.bytes += bytes;
@@ -312,7 +316,10 @@ impl LogWriter {
     }
 
     /// The table to write to. If it is new, adds the segment's first operations to the record.
-    async fn active_table(&mut self, record: &mut RecordEncoder) -> Result<Arc<dyn Table>, StorageError> {
+    async fn ensure_active_table(
+        &mut self,
+        record: &mut RecordEncoder,
+    ) -> Result<Arc<dyn NumberKeyedTable>, StorageError> {
         if let (Some(table), Some(segment)) = (&self.active, self.log.segments.back())
             && segment.bytes < self.shared.config.segment_bytes
             && !self.rotates_early
@@ -329,7 +336,7 @@ impl LogWriter {
         let spare = lock_mutex(&self.spare).take();
         let table = match spare {
             Some(spare) => spare,
-            None => self.shared.disk.create(&segment_name(number), SyncFrequency::Often)?,
+            None => self.shared.disk.create(&segment_name(number), ExpectedSyncFrequency::Often)?,
         };
         self.log.segments.push_back(SegmentInfo { number, bytes: 0 });
         self.active = Some(Arc::clone(&table));
@@ -348,7 +355,7 @@ impl LogWriter {
     }
 
     /// Closes a full segment's table, which flushes its journals to sled once no replica reads it, and syncs the mark.
-    async fn close_full_segment(&mut self, full: Arc<dyn Table>) {
+    async fn close_full_segment(&mut self, full: Arc<dyn NumberKeyedTable>) {
         self.retiring.join_disk_task().await;
         let disk = Arc::clone(&self.shared.disk);
         self.retiring.start_disk_task(&self.shared, async move {
@@ -379,7 +386,7 @@ impl LogWriter {
         let (disk, spare) = (Arc::clone(&self.shared.disk), Arc::clone(&self.spare));
         let name = segment_name(self.next_segment_number());
         self.making_spare.start_disk_task(&self.shared, async move {
-            *lock_mutex(&spare) = Some(disk.create(&name, SyncFrequency::Often)?);
+            *lock_mutex(&spare) = Some(disk.create(&name, ExpectedSyncFrequency::Often)?);
             Ok(())
         });
     }
@@ -400,7 +407,7 @@ impl LogWriter {
                     increment_by(&counters.entries, entries.len() as u64);
                     let last = entries.last().filter(|_| state.view.truncations == truncations);
                     if let Some(last) = last {
-                        state.view.tail.set_durable(last.log_id.index() + 1);
+                        state.view.tail.set_durable_end(last.log_id.index() + 1);
                     }
                 }
                 LogWriteOperation::Carry(_) => increment_by(&counters.bytes_carried, bytes as u64),
@@ -447,7 +454,7 @@ impl LogWriter {
     fn remove_empty_segments(&mut self) {
         while self.log.segments.len() > 1
             && let Some(oldest) = self.log.segments.front().copied()
-            && self.log.ledger.usage(oldest.number).runs == 0
+            && self.log.ledger.segment_usage(oldest.number).runs == 0
         {
             self.shared.bin.schedule_removal(std::iter::once(segment_name(oldest.number)));
             self.log.segments.pop_front();
@@ -459,7 +466,7 @@ impl LogWriter {
     /// Closes the segments that readers no longer need.
     fn close_idle_segments(&mut self) {
         let Some(oldest) = self.log.segments.front().filter(|_| self.retiring.is_idle()) else { return };
-        let closed = self.shared.open_segments.evict_unused(oldest.number);
+        let closed = self.shared.open_segments.evict_old_and_idle(oldest.number);
         if !closed.is_empty() {
             self.retiring.start_disk_task(&self.shared, async move {
                 drop(closed);
@@ -471,7 +478,7 @@ impl LogWriter {
     /// Compacts the oldest segment if the log is much larger than its live entries.
     fn compact_oldest_segment(&mut self) {
         let total: u64 = self.log.segments.iter().map(|segment| segment.bytes).sum();
-        let slack_bytes = if self.shared.reserve.is_low() { 0 } else { self.shared.config.slack_bytes };
+        let slack_bytes = if self.shared.reserve.is_space_low() { 0 } else { self.shared.config.slack_bytes };
         let bound = 2 * self.log.ledger.live_bytes() + slack_bytes;
         let Some(oldest) = self.log.segments.front().filter(|_| self.log.segments.len() > 1) else { return };
         if total > bound && self.emptying.is_idle() {
@@ -484,7 +491,7 @@ impl LogWriter {
 
     /// Removes the discarded tables, in the order in which they were discarded.
     fn remove_garbage_tables(&mut self) {
-        if !self.removing.is_idle() || self.shared.bin.is_empty() {
+        if !self.removing.is_idle() || self.shared.bin.has_nothing_to_remove() {
             return;
         }
         let (disk, tables) = (Arc::clone(&self.shared.disk), self.shared.bin.take_all());
@@ -511,7 +518,7 @@ fn retain_live_entries(mut item: QueuedWrite) -> Option<QueuedWrite> {
     let (LogWriteOperation::Carry(entries), Some(origin)) = (&mut item.operation, &item.origin) else {
         return None;
     };
-    let standing = item.group.lock_state().durable.index.live_parts(origin);
+    let standing = item.group.lock_state().durable.index.live_subruns(origin);
     entries.retain(|entry| standing.iter().any(|run| (run.first..=run.last).contains(&entry.log_id.index())));
     (!entries.is_empty()).then_some(item)
 }

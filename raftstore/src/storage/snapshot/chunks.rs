@@ -26,7 +26,7 @@ pub(super) struct SnapshotValueId {
 }
 
 impl SnapshotValueId {
-    fn crc(self, stream: &[u8]) -> u32 {
+    fn crc_of_value(self, stream: &[u8]) -> u32 {
         let mut hasher = crc32fast::Hasher::new();
         for number in [self.group.0, self.snapshot, self.value] {
             hasher.update(&number.to_le_bytes());
@@ -42,10 +42,10 @@ impl SnapshotValueId {
     }
 }
 
-fn encode_value(id: SnapshotValueId, stream: &[u8]) -> Vec<u8> {
+fn encode_checksummed_value(id: SnapshotValueId, stream: &[u8]) -> Vec<u8> {
     let mut value = Vec::with_capacity(HEADER + stream.len());
     value.put_u8(VERSION);
-    value.put_u32_le(id.crc(stream));
+    value.put_u32_le(id.crc_of_value(stream));
     value.put_slice(stream);
     value
 }
@@ -59,7 +59,7 @@ fn decode_value(id: SnapshotValueId, mut value: Bytes) -> Result<Bytes, String> 
     if version != VERSION {
         return Err(format!("value {number} has an unknown version: {version}"));
     }
-    if crc != id.crc(&value) {
+    if crc != id.crc_of_value(&value) {
         return Err(format!("checksum of value {number} does not match"));
     }
     Ok(value)
@@ -94,12 +94,12 @@ impl SnapshotChunkPacker {
     }
 
     /// Returns the full values; at the `end`, also the last partial one.
-    pub(super) fn drain_values(&mut self, end: bool) -> Vec<(u64, Vec<u8>)> {
+    pub(super) fn take_full_values(&mut self, end: bool) -> Vec<(u64, Vec<u8>)> {
         let mut values = Vec::new();
         while self.stream.len() >= STREAM_BYTES_MAX || (end && !self.stream.is_empty()) {
             let stream = self.stream.split_to(self.stream.len().min(STREAM_BYTES_MAX));
             let id = self.next.next();
-            values.push((id.value, encode_value(id, &stream)));
+            values.push((id.value, encode_checksummed_value(id, &stream)));
         }
         values
     }
@@ -125,7 +125,7 @@ impl SnapshotChunkUnpacker {
     }
 
     /// Adds the next value.
-    pub(super) fn push_value(&mut self, number: u64, value: Bytes) -> Result<(), String> {
+    pub(super) fn feed_stored_value(&mut self, number: u64, value: Bytes) -> Result<(), String> {
         if number != self.next.value {
             return Err(format!("value {} is missing", self.next.value));
         }
@@ -171,7 +171,7 @@ mod tests {
         let mut packer = SnapshotChunkPacker::new(GroupId(1), 7);
         packer.push_chunk(b"ab");
         packer.push_chunk(b"");
-        let values = packer.drain_values(true);
+        let values = packer.take_full_values(true);
         let (number, value) = &values[0];
         assert_eq!((values.len(), *number), (1, 0));
         assert_eq!(value[0], VERSION);
@@ -191,14 +191,14 @@ mod tests {
             let mut values = Vec::new();
             for piece in &pieces {
                 packer.push_chunk(piece);
-                values.extend(packer.drain_values(false));
+                values.extend(packer.take_full_values(false));
             }
-            values.extend(packer.drain_values(true));
+            values.extend(packer.take_full_values(true));
             prop_assert_eq!(values.len() as u64, packer.value_count());
             let mut found = Vec::new();
             for (number, value) in values {
                 prop_assert!(value.len() <= VALUE_BYTES_MAX);
-                unpacker.push_value(number, value.into()).unwrap();
+                unpacker.feed_stored_value(number, value.into()).unwrap();
                 found.extend(std::iter::from_fn(|| unpacker.pop_chunk()));
             }
             prop_assert!(unpacker.is_empty());
@@ -210,15 +210,15 @@ mod tests {
         fn damage_is_refused(bit in 0usize..80, snapshot in 0u64..2, left_out in any::<bool>()) {
             let mut packer = SnapshotChunkPacker::new(GroupId(1), 2);
             packer.push_chunk(b"hello");
-            let (_, mut value) = packer.drain_values(true).remove(0);
+            let (_, mut value) = packer.take_full_values(true).remove(0);
             if snapshot == 0 && !left_out {
                 let at = bit % (value.len() * 8);
                 value[at / 8] ^= 1 << (at % 8);
-                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2).push_value(0, value.into()).is_err());
+                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2).feed_stored_value(0, value.into()).is_err());
             } else if left_out {
-                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2).push_value(1, value.into()).is_err());
+                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2).feed_stored_value(1, value.into()).is_err());
             } else {
-                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2 + snapshot).push_value(0, value.into()).is_err());
+                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2 + snapshot).feed_stored_value(0, value.into()).is_err());
             }
         }
     }

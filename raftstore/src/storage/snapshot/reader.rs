@@ -48,7 +48,7 @@ impl SnapshotReader {
                 break Some(piece);
             }
             if progress.unpacker.next_value_number() == self.snapshot.manifest().values {
-                self.check_end(&progress)?;
+                self.check_all_chunks_read(&progress)?;
                 break None;
             }
             let snapshot = self.snapshot.clone();
@@ -70,7 +70,7 @@ impl SnapshotReader {
         self.snapshot.wait_for_withdrawal()
     }
 
-    fn check_end(&self, progress: &SnapshotReadCursor) -> Result<(), StorageError> {
+    fn check_all_chunks_read(&self, progress: &SnapshotReadCursor) -> Result<(), StorageError> {
         let wanted = self.snapshot.manifest().pieces;
         if progress.pieces == wanted && progress.unpacker.is_empty() {
             return Ok(());
@@ -101,7 +101,7 @@ impl SnapshotReadCursor {
             let ended = values.is_empty();
             for (number, value) in values {
                 self.unpacker
-                    .push_value(number, value)
+                    .feed_stored_value(number, value)
                     .map_err(|why| damaged_snapshot_error(snapshot, why))?;
             }
             let last = self.unpacker.next_value_number() == snapshot.manifest().values;

@@ -11,11 +11,11 @@ use tokio::sync::watch;
 
 /// One replica's slot; see the [module](self).
 #[derive(Debug, Default)]
-pub(crate) struct SnapshotSlotLock(watch::Sender<SnapshotSlotState>);
+pub(crate) struct SnapshotSlotLock(watch::Sender<SnapshotSlotOccupancy>);
 
 /// The slot's holders and waiters.
 #[derive(Debug, Default)]
-struct SnapshotSlotState {
+struct SnapshotSlotOccupancy {
     copying: bool,
     /// Snapshots being received, in the order in which they began. The first holds the slot, the others wait for it.
     receiving: BTreeSet<u64>,
@@ -25,27 +25,27 @@ struct SnapshotSlotState {
     installing: u64,
 }
 
-impl SnapshotSlotState {
+impl SnapshotSlotOccupancy {
     /// Whether an incoming snapshot preempts a copy.
-    fn has_incoming(&self) -> bool {
+    fn has_incoming_snapshot(&self) -> bool {
         !self.receiving.is_empty() || self.installing > 0
     }
 }
 
 impl SnapshotSlotLock {
     /// Waits until no snapshot is incoming and no other copy is in progress.
-    pub(crate) async fn acquire_for_build(self: &Arc<Self>) -> BuildSlotGuard {
+    pub(crate) async fn acquire_for_build(self: &Arc<Self>) -> SnapshotBuildGuard {
         let mut holders = self.0.subscribe();
         while !self.try_acquire_for_build() {
             // `self` owns the sender.
             holders.changed().await.expect("the slot is there as long as a task waits for it");
         }
-        BuildSlotGuard(self.clone())
+        SnapshotBuildGuard(self.clone())
     }
 
     fn try_acquire_for_build(&self) -> bool {
         self.0.send_if_modified(|holders| {
-            let free = !holders.copying && !holders.has_incoming();
+            let free = !holders.copying && !holders.has_incoming_snapshot();
             holders.copying |= free;
             free
         })
@@ -72,7 +72,7 @@ impl SnapshotSlotLock {
         slot
     }
 
-    async fn wait_until(&self, condition: impl FnMut(&SnapshotSlotState) -> bool) {
+    async fn wait_until(&self, condition: impl FnMut(&SnapshotSlotOccupancy) -> bool) {
         let mut holders = self.0.subscribe();
         drop(holders.wait_for(condition).await.expect("the slot is there as long as a task waits for it"));
     }
@@ -80,16 +80,16 @@ impl SnapshotSlotLock {
 
 /// Held while the machine is copied.
 #[derive(Debug)]
-pub(crate) struct BuildSlotGuard(Arc<SnapshotSlotLock>);
+pub(crate) struct SnapshotBuildGuard(Arc<SnapshotSlotLock>);
 
-impl BuildSlotGuard {
+impl SnapshotBuildGuard {
     /// Resolves once the copy is preempted.
     pub(crate) async fn wait_for_preemption(&self) {
-        self.0.wait_until(SnapshotSlotState::has_incoming).await;
+        self.0.wait_until(SnapshotSlotOccupancy::has_incoming_snapshot).await;
     }
 }
 
-impl Drop for BuildSlotGuard {
+impl Drop for SnapshotBuildGuard {
     fn drop(&mut self) {
         self.0.0.send_modify(|holders| holders.copying = false);
     }

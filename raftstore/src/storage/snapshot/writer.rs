@@ -2,7 +2,7 @@
 
 use super::chunks::SnapshotChunkPacker;
 use super::{PIECE_BYTES_MAX, SnapshotHandle, SnapshotStore};
-use crate::capacity::reserve::SnapshotReservation;
+use crate::capacity::reserve::SnapshotSpaceGuard;
 use crate::disk::{OpenTableHandle, run_blocking_io};
 use crate::error::StorageError;
 use crate::storage::manifest::SnapshotManifest;
@@ -22,7 +22,7 @@ pub(crate) struct SnapshotWriter {
     /// The part that takes the next value, and its size. Taken during a write: a cancelled call leaves the snapshot
     /// unusable.
     part: Option<OpenSnapshotPart>,
-    reservation: Arc<SnapshotReservation>,
+    reservation: Arc<SnapshotSpaceGuard>,
 }
 
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ struct OpenSnapshotPart {
 }
 
 impl SnapshotWriter {
-    pub(super) fn new(store: SnapshotStore, loan: SnapshotReservation) -> Self {
+    pub(super) fn new(store: SnapshotStore, loan: SnapshotSpaceGuard) -> Self {
         let (shared, group) = (&store.handle.shared, store.group.id);
         let number = shared.allocate_snapshot_number();
         let tables = SnapshotTables::new(Arc::clone(&shared.disk), Arc::clone(&shared.bin), group, number, 0);
@@ -71,7 +71,10 @@ impl SnapshotWriter {
     ///
     /// # Errors
     /// If the disk fails, the storage has stopped or the group was erased.
-    pub(crate) async fn finish(mut self, meta: SnapshotMeta) -> Result<SnapshotHandle, StorageError> {
+    pub(crate) async fn finish_without_installing(
+        mut self,
+        meta: SnapshotMeta,
+    ) -> Result<SnapshotHandle, StorageError> {
         self.flush_values(true).await?;
         let manifest = SnapshotManifest {
             number: self.tables.number,
@@ -90,7 +93,7 @@ impl SnapshotWriter {
         let shared = &self.store.handle.shared;
         let broken = || StorageError::Refused("an earlier piece of the snapshot was not written".into());
         let mut part = self.part.take().ok_or_else(broken)?;
-        let values = self.packer.drain_values(end);
+        let values = self.packer.take_full_values(end);
         // The work owns the tables, so that they outlive it even if this call is cancelled.
         let (tables, part_bytes_max) = (Arc::clone(&self.tables), shared.config.snapshot_part_bytes);
         let loan = Arc::clone(&self.reservation);
@@ -100,7 +103,7 @@ impl SnapshotWriter {
                 if part.bytes > 0 && part.bytes + value.len() > part_bytes_max {
                     part.sync_and_close_part().await?;
                 }
-                part.put_value(&tables, number, &value)?;
+                part.put_numbered_value(&tables, number, &value)?;
             }
             if end {
                 part.sync_and_close_part().await?;
@@ -126,10 +129,15 @@ impl SnapshotWriter {
 }
 
 impl OpenSnapshotPart {
-    fn put_value(&mut self, tables: &SnapshotTables, number: u64, value: &[u8]) -> Result<(), StorageError> {
+    fn put_numbered_value(
+        &mut self,
+        tables: &SnapshotTables,
+        number: u64,
+        value: &[u8],
+    ) -> Result<(), StorageError> {
         let table = match &self.table {
             Some(table) => table,
-            None => self.table.insert(tables.create_part()?),
+            None => self.table.insert(tables.create_part_table()?),
         };
         self.bytes += value.len();
         Ok(table.put(number, value)?)

@@ -23,7 +23,7 @@ impl StubStateMachine {
     async fn store(&self, meta: SnapshotMeta) -> Result<SnapshotHandle, io::Error> {
         let mut writer = self.snapshots.create_writer(0).await?;
         writer.append_chunk(b"state").await?;
-        let snapshot = writer.finish(meta).await?;
+        let snapshot = writer.finish_without_installing(meta).await?;
         self.snapshots.make_current(&snapshot).await?;
         Ok(snapshot)
     }
@@ -77,7 +77,7 @@ impl RaftStateMachine<TypeConfig> for StubStateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<OpenraftSnapshot>, io::Error> {
-        let current = self.snapshots.current();
+        let current = self.snapshots.current_snapshot();
         Ok(current.map(|snapshot| OpenraftSnapshot { meta: snapshot.meta.clone(), snapshot }))
     }
 }

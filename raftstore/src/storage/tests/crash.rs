@@ -59,7 +59,7 @@ async fn snapshot_and_purge(
         writer.append_chunk(vec![last as u8; 120_000]).await?;
     }
     let meta = SnapshotMeta { last_log_id: Some(id(1, last)), ..SnapshotMeta::default() };
-    let snapshot = writer.finish(meta).await?;
+    let snapshot = writer.finish_without_installing(meta).await?;
     snapshots.make_current(&snapshot).await?;
     promised.snapshot = last;
     promised.purge_asked = Some(last);
@@ -81,7 +81,7 @@ async fn check(storage: &NodeStorage, group: u64, promised: &AcknowledgedState) 
     let committed = log.read_committed().await.unwrap().map_or(0, |id| id.index() + 1);
     assert!(committed <= next, "{committed} committed of {next}");
 
-    let current = storage.snapshot_store(GroupId(group)).current();
+    let current = storage.snapshot_store(GroupId(group)).current_snapshot();
     let snapshot = current.as_ref().and_then(|snapshot| snapshot.meta.last_log_id).map_or(0, |id| id.index());
     assert!(promised.snapshot <= snapshot, "snapshot {snapshot} of {promised:?}");
     assert!(purged.is_none_or(|purged| purged <= snapshot), "{purged:?} purged, snapshot at {snapshot}");
@@ -130,7 +130,8 @@ async fn crash_twice(disk: SimulatedDisk, at: u64, effect: InterruptedOperationO
         }
         let parts: Vec<String> =
             disk.tables().unwrap().into_iter().filter(|name| name.starts_with("snap-")).collect();
-        let wanted = storage.snapshot_store(G2).current().map_or(0, |snapshot| snapshot.manifest().parts);
+        let wanted =
+            storage.snapshot_store(G2).current_snapshot().map_or(0, |snapshot| snapshot.manifest().parts);
         assert_eq!(parts.len(), wanted as usize, "{parts:?}");
         // The storage still works after the crash.
         let mut log = storage.group_log(G1);

@@ -190,7 +190,7 @@ fn large_records_go_in_parts() {
 
 /// Entries on their way out of an old segment, as the log stood when they were read.
 fn carried(log: &GroupLog, moved: Vec<Entry>) -> QueuedWrite {
-    let origin = log.group.lock_state().durable.index.first().copied().unwrap();
+    let origin = log.group.lock_state().durable.index.first_run().copied().unwrap();
     let item =
         QueuedWrite::new(&log.group, LogWriteOperation::Carry(moved), WriteCompletionCallback::Unawaited);
     QueuedWrite { origin: Some(Box::new(origin)), ..item }

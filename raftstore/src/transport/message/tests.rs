@@ -54,7 +54,7 @@ fn golden_bytes() {
     let vote = bytes(|into| encode_vote_request(into, &vote));
     assert_eq!(&vote[..], [2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
 
-    let request = bytes(|into| encode_request(into, 7, 258, &Bytes::from_static(b"b")));
+    let request = bytes(|into| encode_service_request(into, 7, 258, &Bytes::from_static(b"b")));
     assert_eq!(&request[..], [7, 2, 1, 0, 0, b'b']);
 }
 

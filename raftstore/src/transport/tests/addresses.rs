@@ -13,18 +13,18 @@ async fn a_node_says_who_it_is() {
     let mut answers = client.stream_append(input, RPCOption::new(SECOND)).await.unwrap();
     feed.send(append(1, 10));
     assert_eq!(answers.next().await.unwrap().unwrap(), Ok(Some(id(1))));
-    pair.one.call_peer(NodeId(2), &pair.address.peer, 1, Bytes::new(), SECOND).await.unwrap();
+    pair.one.call_peer_service(NodeId(2), &pair.address.peer, 1, Bytes::new(), SECOND).await.unwrap();
     for _ in 0..3 {
         assert_eq!(pair.one.identify_peer(&pair.address.peer).await, Ok(NodeId(2)));
     }
     feed.send(append(2, 10));
     assert_eq!(answers.next().await.unwrap().unwrap(), Ok(Some(id(2))));
-    pair.one.call_peer(NodeId(2), &pair.address.peer, 1, Bytes::new(), SECOND).await.unwrap();
+    pair.one.call_peer_service(NodeId(2), &pair.address.peer, 1, Bytes::new(), SECOND).await.unwrap();
     let stats = pair.one.stats();
     assert_eq!((stats.entries.connects, stats.request.connects), (1, 1), "the lanes kept their connections");
 
     let network = &pair.world.networks[0];
-    let foreign = Transport::new(NodeId(1), "other".into(), network.clone(), TransportConfig::default());
+    let foreign = PeerTransport::new(NodeId(1), "other".into(), network.clone(), TransportConfig::default());
     let refused = foreign.identify_peer(&pair.address.peer).await;
     assert!(matches!(refused, Err(HandshakeError::Refused(HandshakeRejection::Cluster(_)))), "{refused:?}");
     let namesake = transport(2, network, &TransportConfig::default());
@@ -52,7 +52,7 @@ async fn a_node_tells_where_it_is() {
     assert!(tokio::time::timeout(SECOND, answers.next()).await.is_err(), "no address of it is known");
     pair.server = pair.two.start_server("b:2", pair.node.clone()).await.unwrap();
     pair.two.set_advertised_address("b:2");
-    let first = Address { peer: server.local_address().to_owned(), http: String::new() };
+    let first = RaftMemberAddresses { peer: server.local_address().to_owned(), http: String::new() };
     send_heartbeat(&mut pair.two.raft_client(GROUP, NodeId(1), &first)).await.unwrap().unwrap();
     assert_eq!(answers.next().await.unwrap().unwrap(), Ok(Some(id(1))));
 }

@@ -9,7 +9,9 @@ async fn call(
     body: &'static [u8],
     deadline: Duration,
 ) -> Result<Bytes, CallError> {
-    pair.one.call_peer(NodeId(2), &pair.address.peer, service, Bytes::from_static(body), deadline).await
+    pair.one
+        .call_peer_service(NodeId(2), &pair.address.peer, service, Bytes::from_static(body), deadline)
+        .await
 }
 
 async fn assert_calls_run_concurrently(world: TestNetworks) {
@@ -114,8 +116,10 @@ async fn excess_is_refused_by_the_sender() {
     let calls = futures_util::future::join_all((0..3).map(|_| call(&pair, 2, b"x", SECOND)));
     let results = calls.await;
     assert!(matches!(&results[2], Err(CallError::NotDelivered(why)) if why.contains("too many calls")));
-    let large =
-        pair.one.call_peer(NodeId(2), &pair.address.peer, 1, Bytes::from(vec![0; 5_000]), SECOND).await;
+    let large = pair
+        .one
+        .call_peer_service(NodeId(2), &pair.address.peer, 1, Bytes::from(vec![0; 5_000]), SECOND)
+        .await;
     assert!(matches!(&large, Err(CallError::NotDelivered(why)) if why.contains("too large")), "{large:?}");
     assert_eq!(*pair.node.calls.borrow(), 2);
 }

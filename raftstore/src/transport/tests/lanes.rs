@@ -80,8 +80,12 @@ async fn heartbeats_leave_together() {
 async fn wrong_nodes_are_not_mistaken_for_the_peer() {
     let pair = TestNodePair::simulated().await;
     let mistaken: RaftPeerClient<FakeSnapshotChunks> = pair.one.raft_client(GROUP, NodeId(3), &pair.address);
-    let foreign =
-        Transport::new(NodeId(1), "other".into(), pair.world.networks[0].clone(), TransportConfig::default());
+    let foreign = PeerTransport::new(
+        NodeId(1),
+        "other".into(),
+        pair.world.networks[0].clone(),
+        TransportConfig::default(),
+    );
     let foreign: RaftPeerClient<FakeSnapshotChunks> = foreign.raft_client(GROUP, NodeId(2), &pair.address);
     for (mut client, why) in [(mistaken, "you look for n3, this is n2"), (foreign, "you are of \"other\"")] {
         let (feed, input) = feed();

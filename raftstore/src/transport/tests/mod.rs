@@ -14,12 +14,12 @@ use super::inbound::{CallRejection, InboundHandler, RaftMessageHandler, ReplicaS
 use super::raft_client::RaftPeerClient;
 use super::server::TransportServer;
 use super::snapshot::{SnapshotChunkReader, SnapshotChunkSource};
-use super::{Transport, TransportConfig};
+use super::{PeerTransport, TransportConfig};
 use crate::network::{Network, SimulatedNetwork, TcpNetwork};
 use crate::types::{
-    Address, AppendEntriesRequest, CommittedLeaderId, Entry, LogEntryPayload, LogId, Payload, SnapshotMeta,
-    SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, TypeConfig, Vote,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, CommittedLeaderId, Entry, LogEntryPayload, LogId, Payload, RaftMemberAddresses,
+    SnapshotMeta, SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse,
+    TypeConfig, Vote, VoteRequest, VoteResponse,
 };
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
@@ -132,7 +132,7 @@ impl RaftMessageHandler for FakeReplicaHandle {
         async move { Ok(Ok(request.prev_log_id)) }.boxed()
     }
 
-    fn stream_append(
+    fn handle_append_stream(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest>,
     ) -> BoxStream<'static, Result<StreamAppendResult, ReplicaStoppedError>> {
@@ -184,14 +184,14 @@ impl RaftMessageHandler for FakeReplicaHandle {
         async move { Ok(VoteResponse::new(request.vote, request.last_log_id, false)) }.boxed()
     }
 
-    fn transfer_leader(
+    fn handle_transfer_leader(
         &self,
         _request: TransferLeaderRequest,
     ) -> BoxFuture<'static, Result<TransferLeaderResponse, ReplicaStoppedError>> {
         async move { Ok(Ok(())) }.boxed()
     }
 
-    fn receive_snapshot(&self, _vote: Vote) -> BoxFuture<'static, io::Result<Box<dyn SnapshotSink>>> {
+    fn begin_receiving_snapshot(&self, _vote: Vote) -> BoxFuture<'static, io::Result<Box<dyn SnapshotSink>>> {
         let sink = FakeSnapshotSink { replica: self.0.clone(), pieces: Vec::new(), done: false };
         async move { Ok(Box::new(sink) as Box<dyn SnapshotSink>) }.boxed()
     }
@@ -204,7 +204,7 @@ struct FakeSnapshotSink {
 }
 
 impl SnapshotSink for FakeSnapshotSink {
-    fn append_chunk(&mut self, piece: Bytes) -> BoxFuture<'_, io::Result<()>> {
+    fn append_snapshot_chunk(&mut self, piece: Bytes) -> BoxFuture<'_, io::Result<()>> {
         async move {
             pass(&self.replica.pieces).await;
             self.pieces.push(piece);
@@ -270,7 +270,7 @@ impl InboundHandler for FakeNode {
         hosted.then(|| Arc::new(FakeReplicaHandle(self.replica.clone())) as Arc<dyn RaftMessageHandler>)
     }
 
-    fn handle_call(
+    fn handle_service_call(
         &self,
         from: NodeId,
         service: u8,
@@ -323,15 +323,19 @@ impl TestNetworks {
 /// n1's transport, and n2 that serves.
 pub(super) struct TestNodePair {
     pub(super) world: TestNetworks,
-    pub(super) one: Arc<Transport>,
-    pub(super) two: Arc<Transport>,
+    pub(super) one: Arc<PeerTransport>,
+    pub(super) two: Arc<PeerTransport>,
     pub(super) server: TransportServer,
     pub(super) node: Arc<FakeNode>,
-    pub(super) address: Address,
+    pub(super) address: RaftMemberAddresses,
 }
 
-pub(super) fn transport(number: u64, network: &Arc<dyn Network>, config: &TransportConfig) -> Arc<Transport> {
-    Transport::new(NodeId(number), "test".into(), network.clone(), config.clone())
+pub(super) fn transport(
+    number: u64,
+    network: &Arc<dyn Network>,
+    config: &TransportConfig,
+) -> Arc<PeerTransport> {
+    PeerTransport::new(NodeId(number), "test".into(), network.clone(), config.clone())
 }
 
 impl TestNodePair {
@@ -340,7 +344,7 @@ impl TestNodePair {
         let two = transport(2, &world.networks[1], &config);
         let node = Arc::new(node);
         let server = two.start_server(world.listen, node.clone()).await.unwrap();
-        let address = Address { peer: server.local_address().to_owned(), http: String::new() };
+        let address = RaftMemberAddresses { peer: server.local_address().to_owned(), http: String::new() };
         Self { world, one, two, server, node, address }
     }
 

@@ -52,7 +52,8 @@ async fn all_addresses_of_a_name_are_tried() {
     let third = transport(3, &pair.world.networks[1], &TransportConfig::default());
     let server = third.start_server("b:3", Arc::new(FakeNode::default())).await.unwrap();
     let began = Instant::now();
-    let answer = pair.one.call_peer(NodeId(2), "name:1", 1, Bytes::from_static(b"x"), 5 * SECOND).await;
+    let answer =
+        pair.one.call_peer_service(NodeId(2), "name:1", 1, Bytes::from_static(b"x"), 5 * SECOND).await;
     assert_eq!(answer, Ok(Bytes::from_static(b"x")));
     assert!(began.elapsed() < SECOND, "{:?}: it did not wait for the first to give up", began.elapsed());
     // The first address to respond is used; if none does, the error reports how far the attempt got.
@@ -70,10 +71,11 @@ async fn a_slow_node_is_greeted_twice() {
     let pair = pair(&[("name:1", &["b:1", "b:1"])]).await;
     let link = LinkConfig { delay_min: 300 * MS, delay_max: 300 * MS, ..LinkConfig::default() };
     pair.world.network().set_default_link(link);
-    let answer = pair.one.call_peer(NodeId(2), "name:1", 1, Bytes::from_static(b"x"), 5 * SECOND).await;
+    let answer =
+        pair.one.call_peer_service(NodeId(2), "name:1", 1, Bytes::from_static(b"x"), 5 * SECOND).await;
     assert_eq!(answer, Ok(Bytes::from_static(b"x")));
     tokio::time::sleep(SECOND).await;
-    pair.one.call_peer(NodeId(2), "name:1", 1, Bytes::new(), 5 * SECOND).await.unwrap();
+    pair.one.call_peer_service(NodeId(2), "name:1", 1, Bytes::new(), 5 * SECOND).await.unwrap();
     let stats = pair.one.stats().request;
     assert_eq!((stats.connects, stats.connections_lost), (1, 0));
 }
@@ -85,10 +87,12 @@ async fn an_unreachable_peer_delays_no_other() {
     let began = Instant::now();
     let lost = [(3, "dead:1"), (4, "hole:1")].map(|(node, address)| {
         let one = pair.one.clone();
-        tokio::spawn(async move { one.call_peer(NodeId(node), address, 1, Bytes::new(), 5 * SECOND).await })
+        tokio::spawn(async move {
+            one.call_peer_service(NodeId(node), address, 1, Bytes::new(), 5 * SECOND).await
+        })
     });
     tokio::task::yield_now().await;
-    pair.one.call_peer(NodeId(2), "name:1", 1, Bytes::new(), SECOND).await.unwrap();
+    pair.one.call_peer_service(NodeId(2), "name:1", 1, Bytes::new(), SECOND).await.unwrap();
     assert!(began.elapsed() < 100 * MS, "{:?}", began.elapsed());
     for (lost, why) in lost.into_iter().zip(["name was not found within", "no connection within"]) {
         let error = lost.await.unwrap().unwrap_err().to_string();

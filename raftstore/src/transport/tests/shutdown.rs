@@ -15,8 +15,8 @@ async fn leaves_nothing(world: TestNetworks) {
     feed.send(append(1, 10));
     assert!(answers.next().await.unwrap().is_ok());
     send_heartbeat(&mut pair.heartbeat_client(GROUP).await).await.unwrap().unwrap();
-    pair.one.call_peer(NodeId(2), &pair.address.peer, 1, Bytes::new(), SECOND).await.unwrap();
-    let hanging = pair.one.call_peer(NodeId(2), &pair.address.peer, 2, Bytes::new(), 60 * SECOND);
+    pair.one.call_peer_service(NodeId(2), &pair.address.peer, 1, Bytes::new(), SECOND).await.unwrap();
+    let hanging = pair.one.call_peer_service(NodeId(2), &pair.address.peer, 2, Bytes::new(), 60 * SECOND);
     let stopping = async {
         pair.node.calls.subscribe().wait_for(|calls| *calls == 2).await.unwrap();
         pair.one.close_all_lanes().await;
@@ -29,7 +29,7 @@ async fn leaves_nothing(world: TestNetworks) {
     assert!(answers.next().await.unwrap().is_err(), "streams fail");
     drop(answers);
     let refused =
-        pair.one.call_peer(NodeId(2), &pair.address.peer, 1, Bytes::new(), SECOND).await.unwrap_err();
+        pair.one.call_peer_service(NodeId(2), &pair.address.peer, 1, Bytes::new(), SECOND).await.unwrap_err();
     assert!(!refused.may_have_happened(), "what comes later is refused unsent: {refused}");
     until(|| tasks() == before).await;
     let network = &pair.world.networks[1];

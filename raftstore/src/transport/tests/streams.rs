@@ -3,7 +3,7 @@
 use super::*;
 use crate::runtime::RaftInstant;
 use crate::transport::batch::FrameBatch;
-use crate::transport::frame::{Frame, FrameKind};
+use crate::transport::frame::{FrameKind, ReceivedFrame};
 use crate::transport::lane_kind::LaneKind;
 use crate::transport::queue::LaneCallQueue;
 use openraft::async_runtime::Instant as _;
@@ -275,7 +275,7 @@ async fn a_stream_that_was_ended_leaves_nothing_in_its_lane() {
     for _ in 0..3 {
         stream.send_frame(FrameKind::Append, Bytes::from_static(b"waits"), None).unwrap();
     }
-    let end = Frame { kind: FrameKind::End, group: GROUP, id: stream.id(), payload: Bytes::new() };
+    let end = ReceivedFrame { kind: FrameKind::End, group: GROUP, id: stream.id(), payload: Bytes::new() };
     queue.deliver_reply(end).unwrap();
     queue.fill_batch(&mut FrameBatch::new(1_000));
     for _ in 0..2 {
