@@ -28,7 +28,7 @@ pub(crate) enum WriterIdentity {
 }
 
 impl WriterIdentity {
-    pub(crate) fn current() -> Option<Self> {
+    pub(crate) fn current_writer() -> Option<Self> {
         WRITER.try_with(Clone::clone).ok().flatten()
     }
 
@@ -37,7 +37,7 @@ impl WriterIdentity {
         WRITER.scope(writer, work)
     }
 
-    fn name(&self) -> &str {
+    fn writer_name(&self) -> &str {
         match self {
             Self::Caller(caller) => caller.name(),
             Self::Service(name) => name,
@@ -46,7 +46,7 @@ impl WriterIdentity {
 }
 
 /// The author of `items` in `space`, if any of them changes a space listed in `audited`. `local_ms` reads this node's clock.
-pub(crate) fn author_of(
+pub(crate) fn author_if_audited(
     (items, space): (&[Item<'_>], SpaceId),
     (audited, list): (&[String], &Spaces),
     authenticator: &Authenticator,
@@ -70,7 +70,7 @@ pub(crate) fn author_of(
     if spaces.is_empty() {
         return None;
     }
-    let token = WriterIdentity::current()?.name().to_owned();
+    let token = WriterIdentity::current_writer()?.writer_name().to_owned();
     Some(WriteAuthor {
         token,
         at_ms: authenticator.corrected_time_ms(local_ms()),

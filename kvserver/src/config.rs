@@ -8,7 +8,7 @@ use crate::http;
 use crate::machine::bounds::{KEY_BYTES_MAX, SHARDS_MAX, VALUE_BYTES_MAX};
 use crate::request::FRAME_RESERVED_BYTES;
 use proto::{Limits, NodeId, ShardId, ShardSet};
-use raftstore::{Address, RaftConfig, StorageConfig, TransportConfig};
+use raftstore::{RaftConfig, RaftMemberAddresses, StorageConfig, TransportConfig};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -44,7 +44,7 @@ pub struct NodeConfig {
     /// Where to listen for clients, `host:port`.
     pub http_listen: String,
     /// The initial members and their addresses, including this node; empty if the node joins a running cluster.
-    pub members: BTreeMap<NodeId, Address>,
+    pub members: BTreeMap<NodeId, RaftMemberAddresses>,
     /// The running cluster to join; `None` for an initial member.
     pub join: Option<JoinConfig>,
     /// This node's failure domain, such as a rack or a building; empty if unset.
@@ -76,7 +76,7 @@ pub struct JoinConfig {
     /// responds. A node that has joined before uses the seeds only if it cannot reach the peers that it remembers.
     pub seeds: Vec<String>,
     /// This node's advertised address.
-    pub address: Address,
+    pub address: RaftMemberAddresses,
 }
 
 impl JoinConfig {
@@ -89,8 +89,8 @@ impl JoinConfig {
 impl NodeConfig {
     /// The default configuration of an initial member, listening on its address in `members`. Startup fails if `members`
     /// lacks `node`.
-    pub fn founder(cluster: &str, node: NodeId, members: BTreeMap<NodeId, Address>) -> Self {
-        let Address { peer, http } = members.get(&node).cloned().unwrap_or_default();
+    pub fn founder(cluster: &str, node: NodeId, members: BTreeMap<NodeId, RaftMemberAddresses>) -> Self {
+        let RaftMemberAddresses { peer, http } = members.get(&node).cloned().unwrap_or_default();
         Self {
             cluster: cluster.to_owned(),
             node,
@@ -113,7 +113,7 @@ impl NodeConfig {
     }
 
     /// This node's advertised address.
-    pub(crate) fn address(&self) -> Address {
+    pub(crate) fn address(&self) -> RaftMemberAddresses {
         let joins = self.join.as_ref().map(|join| &join.address);
         joins.or_else(|| self.members.get(&self.node)).cloned().unwrap_or_default()
     }
@@ -123,7 +123,7 @@ impl NodeConfig {
     /// # Errors
     /// A sentence that names the field.
     pub fn validate(&self) -> Result<(), String> {
-        self.validate_cluster()?;
+        self.validate_cluster_settings()?;
         self.raft.validate().map_err(|error| error.to_string())?;
         self.storage.validate()?;
         self.transport.validate()?;
@@ -133,7 +133,7 @@ impl NodeConfig {
         self.http.validate(&self.limits).map_err(|error| error.to_string())
     }
 
-    fn validate_cluster(&self) -> Result<(), String> {
+    fn validate_cluster_settings(&self) -> Result<(), String> {
         if self.cluster.is_empty() || self.cluster.len() > 64 {
             return Err(format!("cluster must be a name of 1 to 64 bytes, not {:?}", self.cluster));
         }
@@ -162,7 +162,8 @@ impl NodeConfig {
         if self.members.contains_key(&NodeId(0)) {
             return Err("members must have ids of at least 1".into());
         }
-        let too_long = |address: &&Address| address.peer.len().max(address.http.len()) > ADDRESS_BYTES_MAX;
+        let too_long =
+            |address: &&RaftMemberAddresses| address.peer.len().max(address.http.len()) > ADDRESS_BYTES_MAX;
         if let Some(address) = self.members.values().find(too_long) {
             return Err(format!(
                 "members must have addresses of at most {ADDRESS_BYTES_MAX} bytes: {address}"
@@ -241,13 +242,13 @@ mod tests {
     type Change = &'static dyn Fn(&mut NodeConfig);
 
     fn good() -> NodeConfig {
-        let address = Address { peer: "a:1".into(), http: "a:2".into() };
+        let address = RaftMemberAddresses { peer: "a:1".into(), http: "a:2".into() };
         NodeConfig::founder("test", NodeId(1), BTreeMap::from([(NodeId(1), address)]))
     }
 
     fn join(seeds: &[&str]) -> Option<JoinConfig> {
         let seeds = seeds.iter().map(|seed| (*seed).to_owned()).collect();
-        Some(JoinConfig { seeds, address: Address::default() })
+        Some(JoinConfig { seeds, address: RaftMemberAddresses::default() })
     }
 
     /// The defaults are consistent, and each invalid setting is rejected with the field's name, however extreme its value.
@@ -271,7 +272,7 @@ mod tests {
             ("cluster", &|c| c.cluster.clear()),
             ("node", &|c| c.node = NodeId(0)),
             ("members", &|c| c.members.clear()),
-            ("members", &|c| drop(c.members.insert(NodeId(0), Address::default()))),
+            ("members", &|c| drop(c.members.insert(NodeId(0), RaftMemberAddresses::default()))),
             ("members", &|c| c.members.values_mut().for_each(|address| address.http = "a".repeat(256))),
             ("shards", &|c| c.shards = 0),
             ("shards", &|c| c.shards = SHARDS_MAX + 1),

@@ -19,7 +19,7 @@ pub(crate) struct EncodedReply(Bytes);
 impl EncodedReply {
     /// The encoding of `answer`.
     pub(crate) fn encode(answer: &OperationResult<'_>) -> Self {
-        Self::from_message(Bytes::from(proto::encode(answer)))
+        Self::from_encoded_message(Bytes::from(proto::encode(answer)))
     }
 
     /// Encodes an error.
@@ -28,14 +28,14 @@ impl EncodedReply {
     }
 
     /// Wraps a whole message, as state machines produce it.
-    pub(crate) fn from_message(mut message: Bytes) -> Self {
+    pub(crate) fn from_encoded_message(mut message: Bytes) -> Self {
         assert_eq!(message.first(), Some(&VERSION), "a machine of this build answers in this build's format");
         message.advance(1);
         Self(message)
     }
 
     /// How many bytes it takes in a reply.
-    pub(crate) fn len(&self) -> usize {
+    pub(crate) fn encoded_len(&self) -> usize {
         self.0.len()
     }
 
@@ -55,7 +55,7 @@ impl EncodedReply {
     }
 
     /// The error, if it is one. A successful reply is not decoded.
-    pub(crate) fn error(&self) -> Option<Error> {
+    pub(crate) fn decode_error(&self) -> Option<Error> {
         const REFUSED: u8 = 1;
         if self.0.first() == Some(&REFUSED) { self.decode().err() } else { None }
     }
@@ -65,7 +65,7 @@ impl EncodedReply {
 pub(crate) fn join_replies(answers: &[EncodedReply], lag: Duration) -> Bytes {
     let lag = proto::encode(&u64::try_from(lag.as_millis()).unwrap_or(u64::MAX));
     let mut reply = proto::encode(&(answers.len() as u64));
-    reply.reserve_exact(answers.iter().map(EncodedReply::len).sum::<usize>() + lag.len());
+    reply.reserve_exact(answers.iter().map(EncodedReply::encoded_len).sum::<usize>() + lag.len());
     answers.iter().for_each(|answer| reply.extend_from_slice(&answer.0));
     reply.extend_from_slice(&lag[1..]);
     Bytes::from(reply)
@@ -131,9 +131,9 @@ mod tests {
     fn answers_come_back() {
         for answer in answers() {
             assert_eq!(EncodedReply::encode(&answer).decode(), answer);
-            assert_eq!(EncodedReply::encode(&answer).error(), answer.clone().err());
+            assert_eq!(EncodedReply::encode(&answer).decode_error(), answer.clone().err());
             assert_eq!(
-                EncodedReply::from_message(Bytes::from(proto::encode(&answer))),
+                EncodedReply::from_encoded_message(Bytes::from(proto::encode(&answer))),
                 EncodedReply::encode(&answer)
             );
         }

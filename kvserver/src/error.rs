@@ -1,7 +1,7 @@
 //! Errors that prevent a node from starting or force it to stop.
 
 use crate::http;
-use raftstore::Fatal;
+use raftstore::FatalNodeError;
 
 /// Why a node does not start.
 #[derive(Debug, thiserror::Error)]
@@ -14,7 +14,7 @@ pub enum StartError {
     Join(String),
     /// The disk or a group failed, or the node cannot listen on its peer address.
     #[error(transparent)]
-    Host(#[from] Fatal),
+    Host(#[from] FatalNodeError),
     /// The HTTP server cannot start on the client address.
     #[error(transparent)]
     Http(#[from] http::BindError),
@@ -29,7 +29,7 @@ impl StartError {
         match self {
             Self::Config(_) => true,
             Self::Join(why) => !why.starts_with(NO_SEED_ANSWERED),
-            Self::Host(fatal) => fatal.is_permanent(),
+            Self::Host(fatal) => fatal.recurs_after_restart(),
             Self::Http(_) => false,
         }
     }
@@ -37,7 +37,7 @@ impl StartError {
 
 /// Why a node must stop, split by what its owner does next. Each variant holds a readable reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NodeFailure {
+pub enum NodeStopReason {
     /// The disk was full. The node can restart at once, using its reserved space.
     #[error("{0}")]
     Full(String),

@@ -47,9 +47,9 @@ pub(crate) mod traffic;
 
 pub use config::{Config, ConfigError};
 pub(crate) use config::{TIMEOUT_MAX, json_bytes_max};
-pub use guard::OriginGuard;
-pub use server::{BindError, DrainOutcome, Server, ServerDependencies, WAITING_MAX};
+pub use guard::OriginChecker;
+pub use server::{BindError, DrainOutcome, HttpServerDependencies, Server, WAITING_MAX};
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{DrainOutcome as Drained, OriginGuard as Guard, ServerDependencies as Beside};
+pub use self::{DrainOutcome as Drained, HttpServerDependencies as Beside, OriginChecker as Guard};

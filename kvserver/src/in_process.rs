@@ -4,11 +4,11 @@ use crate::audit::WriterIdentity;
 use crate::http::keep_alive::KeepAliveSendTimer;
 use crate::permission::check_allowed_for_services;
 use crate::rejection::check_argument_ranges;
-use crate::service::{Service, WATCH_BEGIN_TIME, wait_for_changes};
+use crate::service::{NodeApi, WATCH_BEGIN_TIME, wait_for_changes};
 use crate::stages::traced;
 use futures_util::future::FutureExt;
 use proto::Error;
-use proto::request::{Operation, Reply, Request, Watch};
+use proto::request::{Operation, Reply, Request, WatchStream};
 use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,9 +20,9 @@ use traces::{SpanKind, Tracer};
 /// each second while the node is up to date.
 ///
 /// # Errors
-/// `forbidden` for the space of tokens, and the errors of [`Service::send`].
+/// `forbidden` for the space of tokens, and the errors of [`NodeApi::execute_request`].
 pub fn send_from_service<'a>(
-    node: &'a dyn Service,
+    node: &'a dyn NodeApi,
     tracer: &Tracer,
     writer: Arc<str>,
     mut request: Request<'a>,
@@ -42,7 +42,7 @@ pub fn send_from_service<'a>(
         check_allowed_for_services(&request).and_then(|()| check_argument_ranges(&request.operation));
     let reply = match (checked, long_poll) {
         (Err(error), _) => ready(Err(error)).boxed(),
-        (Ok(()), None) => node.send(request),
+        (Ok(()), None) => node.execute_request(request),
         (Ok(()), Some((wait, is_behind))) => {
             long_poll_watch(node, request, wait, is_behind, on_keep_alive).boxed()
         }
@@ -51,7 +51,7 @@ pub fn send_from_service<'a>(
 }
 
 async fn long_poll_watch(
-    node: &dyn Service,
+    node: &dyn NodeApi,
     request: Request<'_>,
     wait: Duration,
     is_behind: bool,
@@ -59,7 +59,8 @@ async fn long_poll_watch(
 ) -> Result<Reply, Error> {
     let began = Instant::now();
     let deadline = request.deadline.min((began + WATCH_BEGIN_TIME).into_std());
-    let watch: Box<dyn Watch> = node.send(Request { deadline, ..request }).await?.try_into()?;
+    let watch: Box<dyn WatchStream> =
+        node.execute_request(Request { deadline, ..request }).await?.try_into()?;
     let mut timer = KeepAliveSendTimer::new(watch.freshness_check(), began);
     let mut changes = pin!(wait_for_changes(watch, began, wait, is_behind));
     loop {

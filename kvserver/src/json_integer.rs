@@ -16,7 +16,7 @@ pub(crate) fn deserialize_integer<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
 }
 
 /// For a field that may be null or, with serde's `default`, omitted.
-pub(crate) fn deserialize_optional<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
+pub(crate) fn deserialize_optional_integer<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
     let given = Option::deserialize(deserializer)?;
@@ -27,7 +27,7 @@ pub(crate) fn deserialize_optional<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
 pub(crate) fn deserialize_nullable<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
     deserializer: D,
 ) -> Result<Option<Option<T>>, D::Error> {
-    deserialize_optional(deserializer).map(Some)
+    deserialize_optional_integer(deserializer).map(Some)
 }
 
 impl<'de, T: TryFrom<u64>> Deserialize<'de> for JsonInteger<T> {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   http, api ──┬─ Request ─▶ permission ─▶ node::dispatch ──── routing: retry ─────▶ router ──▶ replica ── group ──▶ machine
-//!   in_process ─┘                           Service::send              stamps,         here, or one hop away on     keys,
+//!   in_process ─┘                           Service::execute_request              stamps,         here, or one hop away on     keys,
 //!   (services)                                                         retries         the leader's node            sessions
 //!
 //!   startup    what the disk remembers, forming a cluster, joining one
@@ -42,11 +42,11 @@ mod transactions;
 mod watching;
 
 pub use config::{JoinConfig, NodeConfig};
-pub use error::{NodeFailure, StartError};
-pub use http::{Config as HttpConfig, OriginGuard};
+pub use error::{NodeStopReason, StartError};
+pub use http::{Config as HttpConfig, OriginChecker};
 pub use in_process::send_from_service;
 pub use node::{Node, NodeDependencies, ReadinessHook, RouterFactory, ServiceHttpHooks, memory_bound};
-pub use service::{BatchWithDeadline, Service};
+pub use service::{BatchWithDeadline, NodeApi};
 pub use stages::traced;
 pub use startup::member_list::fetch_configured_members;
 pub use tokens::{fresh_token, is_node_token};
@@ -54,6 +54,6 @@ pub use tokens::{fresh_token, is_node_token};
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    BatchWithDeadline as Call, JoinConfig as Join, NodeDependencies as Parts, NodeFailure as Failure,
-    OriginGuard as Guard, RouterFactory as Mount,
+    BatchWithDeadline as Call, JoinConfig as Join, NodeApi as Service, NodeDependencies as Parts,
+    NodeStopReason as Failure, OriginChecker as Guard, RouterFactory as Mount,
 };

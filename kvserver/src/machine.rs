@@ -53,17 +53,17 @@ mod usage;
 
 pub(crate) use author::{WriteAuthor, encode_authored};
 pub use backup::{BackupRecord, KeyExpiry, backup_records};
-pub(crate) use chunk::validate_chunk as check_piece;
-pub(crate) use contention::LockKey;
+pub(crate) use chunk::check_chunk_decodes as check_piece;
+pub(crate) use contention::TransactionLockKey;
 pub use copy::EXPORT_BYTES_MAX;
-pub use events::{KeyEventKind, ShardEvent};
+pub use events::{KeyEventKind, ShardKeyEvent};
 pub(crate) use keys::meets_condition;
 pub(crate) use leases::{attached_keys_prefix, parse_attached_key};
 pub use lifecycle::DeferredFreeQueue;
 pub(crate) use ranges::KeyRange;
 pub(crate) use records::{BULK_ID_BITS, BULK_PREPARE_MS, last_change_key};
 pub use resume_point::CopyResumePoint;
-pub use scan::ScanRange;
+pub use scan::ScanParams;
 pub use shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused, ShardCopyStep};
 pub use transactions::TransactionRecoveryTask;
 use transactions::transaction_step;
@@ -77,12 +77,12 @@ use idle_sessions::ShardIdleIndex;
 use keys::VersionedValue;
 use outcome::WriteOutcome;
 use proto::{
-    Code, Command, Error, KnownSpaces, MoveCommand, MoveStep, Operation, OperationResult, Record, Reply,
+    Code, Command, Error, GroupKnownSpaces, MoveCommand, MoveStep, Operation, OperationResult, Record, Reply,
     Revision, SessionStamp, ShardId, ShardLifecycleResult, ShardSet, ShardState, ShardTransactionStatus,
     SpaceId, TransactionId, TransactionStep, Write,
 };
 use raftstore::mutation::{Mutation, is_on};
-use raftstore::{ApplyContext, LoadError, Machine, SnapshotChunk, SnapshotCopyId};
+use raftstore::{ApplyContext, LoadError, Machine, MachineCopyId, SnapshotChunk};
 use shard::Shard;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -92,7 +92,8 @@ use std::sync::Mutex;
 #[doc(hidden)]
 pub use self::{
     CopyResumePoint as Held, DeferredFreeQueue as Garbage, KeyEventKind as Change, KeyExpiry as KeyStay,
-    ShardEvent as Event, ShardSummary as ShardView, StoreUsage as Usage, TransactionRecoveryTask as Errand,
+    ScanParams as ScanRange, ShardKeyEvent as Event, ShardSummary as ShardView, StoreUsage as Usage,
+    TransactionRecoveryTask as Errand,
 };
 
 /// A summary of one shard.
@@ -120,7 +121,7 @@ pub struct KvMachine {
     time_ms: u64,
     shards: BTreeMap<ShardId, Shard>,
     /// The spaces that the group knows.
-    spaces: KnownSpaces,
+    spaces: GroupKnownSpaces,
     /// The sum over `shards`.
     total: StoreUsage,
     /// Derived from the sessions.
@@ -163,7 +164,7 @@ impl KvMachine {
         Self {
             time_ms: 0,
             shards: BTreeMap::new(),
-            spaces: KnownSpaces::default(),
+            spaces: GroupKnownSpaces::default(),
             total: StoreUsage::default(),
             idleness: ShardIdleIndex::default(),
             bounds,
@@ -191,11 +192,11 @@ impl KvMachine {
 
     /// One page of the keys of `default` over all shards that are served here, in byte order, as a
     /// [`Reply::Share`].
-    pub fn scan(&self, range: &ScanRange<'_>) -> Reply<'_> {
+    pub fn scan(&self, range: &ScanParams<'_>) -> Reply<'_> {
         self.scan_space(SpaceId::DEFAULT, range)
     }
 
-    fn scan_space(&self, space: SpaceId, range: &ScanRange<'_>) -> Reply<'_> {
+    fn scan_space(&self, space: SpaceId, range: &ScanParams<'_>) -> Reply<'_> {
         let is_served = |shard: &Shard| matches!(shard.state, ShardState::Serving { .. });
         let served = || self.shards.iter().filter(|(_, shard)| is_served(shard));
         let (records, more) =
@@ -239,7 +240,7 @@ impl KvMachine {
             }
             Operation::Scan { prefix, after, start, limit, bytes_max } => {
                 let (limit, bytes_max) = (limit as usize, bytes_max as usize);
-                let range = ScanRange { prefix, after, start, limit, bytes_max };
+                let range = ScanParams { prefix, after, start, limit, bytes_max };
                 match proto::shard_of_prefix(prefix, shards) {
                     Some(shard) => {
                         let (records, more) = scan::scan_page(
@@ -276,14 +277,14 @@ impl KvMachine {
         &self,
         shard: ShardId,
         revision: Revision,
-    ) -> Option<impl Iterator<Item = ShardEvent<'_>> + '_> {
+    ) -> Option<impl Iterator<Item = ShardKeyEvent<'_>> + '_> {
         let events = self.shards.get(&shard).map(|shard| &shard.events);
         let known = events.is_none_or(|events| events.window_floor() <= revision);
-        known.then(|| events.into_iter().flat_map(move |events| events.events_after(revision)))
+        known.then(|| events.into_iter().flat_map(move |events| events.window_events_after(revision)))
     }
 
     /// The revision of a shard that is serving or frozen here, or else the shard's state.
-    pub(crate) fn watchable_revision(&self, shard: ShardId) -> Result<Revision, ShardState> {
+    pub(crate) fn serving_or_frozen_revision(&self, shard: ShardId) -> Result<Revision, ShardState> {
         match self.shards.get(&shard) {
             Some(Shard { state: ShardState::Serving { .. } | ShardState::Frozen { .. }, events, .. }) => {
                 Ok(events.shard_revision())
@@ -294,7 +295,7 @@ impl KvMachine {
     }
 
     /// A key's current record in a shard that is serving or frozen here.
-    pub(crate) fn watchable_record<'a>(
+    pub(crate) fn serving_or_frozen_record<'a>(
         &'a self,
         shard: ShardId,
         space: SpaceId,
@@ -304,12 +305,12 @@ impl KvMachine {
     }
 
     /// Like [`events_after`](Self::events_after), but includes this replica's longer, unreplicated history.
-    pub(crate) fn history_after(
+    pub(crate) fn extended_events_after(
         &self,
         shard: ShardId,
         revision: Revision,
-    ) -> Option<impl Iterator<Item = ShardEvent<'_>> + '_> {
-        self.shards.get(&shard)?.events.history_after(revision)
+    ) -> Option<impl Iterator<Item = ShardKeyEvent<'_>> + '_> {
+        self.shards.get(&shard)?.events.retained_events_after(revision)
     }
 
     /// A hash of the whole state, equal on all replicas; for tests and replica comparison. Walks all data.
@@ -337,7 +338,7 @@ impl KvMachine {
         }
         let refused = self.check_other_parts(elsewhere);
         let answer = match stamp {
-            Some(stamp) => self.execute_once(write.shard, stamp, space, &write.operation, refused),
+            Some(stamp) => self.execute_deduplicated(write.shard, stamp, space, &write.operation, refused),
             None => match refused {
                 Some(refused) => refused.to_reply(),
                 None => self.execute_unstamped(write.shard, space, &write.operation),
@@ -349,7 +350,7 @@ impl KvMachine {
         answer
     }
 
-    /// Like [`execute`](Self::execute_write_once), and records `author`, if any, for each changed key.
+    /// Like [`execute_write_once`](Self::execute_write_once), and records `author`, if any, for each changed key.
     fn execute_with_author(
         &mut self,
         author: Option<WriteAuthor>,
@@ -402,10 +403,8 @@ impl KvMachine {
         operation: &Operation<'_>,
     ) -> OperationResult<'static> {
         let now_ms = self.time_ms;
-        self.update_shard(id, |shard, copies| {
-            execute_operation(id, shard, space, operation, (now_ms, copies))
-        })
-        .to_reply()
+        self.update_shard(id, |shard, copies| execute_write(id, shard, space, operation, (now_ms, copies)))
+            .to_reply()
     }
 
     /// Runs `change` on shard `id`, which must exist, and updates the totals and indexes.
@@ -414,14 +413,14 @@ impl KvMachine {
         let (usage, idlest) = (shard.usage, shard.oldest_activity());
         let changed = change(shard, &mut self.copies);
         shard.events.trim_history(self.history_bytes_max);
-        self.total.apply_delta(usage, shard.usage);
-        self.idleness.update_shard(id, idlest, shard.oldest_activity());
+        self.total.replace_part_usage(usage, shard.usage);
+        self.idleness.update_idle_times(id, idlest, shard.oldest_activity());
         changed
     }
 }
 
 /// Executes a write in its shard and marks the changes in the running copies.
-fn execute_operation(
+fn execute_write(
     id: ShardId,
     shard: &mut Shard,
     space: SpaceId,
@@ -434,19 +433,19 @@ fn execute_operation(
         }
         Operation::Conclude { transaction, word, .. } => {
             let transaction = TransactionId(u128::from_le_bytes(transaction));
-            return transactions::resolve_transaction(id, shard, (transaction, word), (now_ms, copies));
+            return transactions::apply_resolution_message(id, shard, (transaction, word), (now_ms, copies));
         }
         Operation::Lease { word, .. } => {
             return leases::execute_lease_operation(id, shard, word, (now_ms, copies));
         }
-        Operation::Expire { .. } => return leases::expire_due(id, shard, (now_ms, copies)),
+        Operation::Expire { .. } => return leases::apply_due_expirations(id, shard, (now_ms, copies)),
         _ => {}
     }
     let outcome = shard.execute_write(space, operation);
     if let (Some((existed, exists)), Some(key)) = (outcome.existence_change(), operation.key()) {
-        copies.mark_changed(id, &CopyPositionInShard::Key(space, Cow::Borrowed(key)), existed, exists);
-        copies.mark_changed(id, &CopyPositionInShard::Tail, true, true);
-        audit::record_change(id, shard, (space, key), outcome, copies);
+        copies.record_change(id, &CopyPositionInShard::Key(space, Cow::Borrowed(key)), existed, exists);
+        copies.record_change(id, &CopyPositionInShard::Tail, true, true);
+        audit::update_audit_record(id, shard, (space, key), outcome, copies);
         if shard.derived.has_expiring_keys() && !matches!(operation, Operation::Append { .. }) {
             leases::clear_key_expiry(id, shard, (space, key), copies);
         }
@@ -459,7 +458,7 @@ fn decode_command(command: &[u8]) -> Result<(Option<WriteAuthor>, Command<'_>), 
     let (author, command) = author::decode_entry(command).map_err(|error| error.to_string())?;
     match &command {
         Command::Move(MoveCommand { step: MoveStep::ImportPiece { bytes, .. }, .. }) => {
-            chunk::check_version(bytes)?;
+            chunk::check_format_version(bytes)?;
         }
         Command::Write(write) | Command::WriteIn { write, .. } => {
             drop(decode_transaction_step(&write.operation)?)
@@ -502,7 +501,7 @@ impl Machine for KvMachine {
         self.time_ms
     }
 
-    fn time_command(&self) -> Option<Bytes> {
+    fn advance_time_command(&self) -> Option<Bytes> {
         let is_timed = self.shards.values().any(|shard| shard.derived.has_timers());
         is_timed.then(|| {
             let nothing = Command::Own { shards: ShardSet::default(), epoch: proto::Epoch(0) };
@@ -511,20 +510,20 @@ impl Machine for KvMachine {
     }
 
     fn copy_bytes(&self) -> u64 {
-        self.total.copy_bytes()
+        self.total.estimated_snapshot_bytes()
     }
 
-    fn copy_begin(&mut self) -> SnapshotCopyId {
-        self.copies.begin_copy()
+    fn copy_begin(&mut self) -> MachineCopyId {
+        self.copies.begin_snapshot_copy()
     }
 
-    fn copy_next(&mut self, copy: SnapshotCopyId, bytes_max: usize) -> SnapshotChunk {
+    fn copy_next(&mut self, copy: MachineCopyId, bytes_max: usize) -> SnapshotChunk {
         let now = MachineMetadata { time_ms: self.time_ms, spaces: &self.spaces };
         self.copies.next_chunk(copy, now, &self.shards, bytes_max)
     }
 
-    fn copy_end(&mut self, copy: SnapshotCopyId) {
-        self.copies.end_copy(copy);
+    fn copy_end(&mut self, copy: MachineCopyId) {
+        self.copies.end_snapshot_copy(copy);
     }
 
     fn load(&mut self, piece: &[u8]) -> Result<(), LoadError> {

@@ -11,23 +11,24 @@ mod telemetry;
 mod upgrade;
 
 use crate::config::NodeConfig;
-use crate::error::{NodeFailure, StartError};
-use crate::http::{self, ServerDependencies};
-use crate::leadership::transfer::LeaderTransferService;
+use crate::error::{NodeStopReason, StartError};
+use crate::http::{self, HttpServerDependencies};
+use crate::leadership::transfer::LeaderTransferHandler;
 use crate::leadership::{LEADERSHIP_SERVICE, monitor};
 use crate::moves::{MOVE_SERVICE, MoveProgressTracker, MoveSourceServer, ShardMoveSupervisor};
 use crate::reconcile::idle_node::IdleNodeWorkAssigner;
 use crate::reconcile::membership_driver::MembershipDriver;
 use crate::reconcile::replica_reconciler::{ReplicaReconciler, expected_groups};
 use crate::reconcile::space_driver::SpaceListPropagator;
-use crate::replica::{BACKUP_SERVICE, LocalReplicas, ReplicaLimits};
+use crate::replica::{BACKUP_SERVICE, LocalReplicas, ReplicaSizeLimits};
 use crate::routing::router::{
-    AUTHORED_BATCH_SERVICE, BATCH_SERVICE, NodesWithoutTracing, Router, SPACE_BATCH_SERVICE, TRACED_SERVICE,
+    AUTHORED_BATCH_SERVICE, BATCH_SERVICE, GroupRequestRouter, NodesWithoutTracing, SPACE_BATCH_SERVICE,
+    TRACED_SERVICE,
 };
 use crate::routing::routes::RoutingTable;
 use crate::routing::shard_traffic::ShardTrafficCounters;
 use crate::routing::spaces::{SpaceDirectory, local_space_reports};
-use crate::service::{ExtraMetricsHook, Service};
+use crate::service::{ExtraMetricsHook, NodeApi};
 use crate::stages::SlowLogRateLimiter;
 use crate::startup::cluster_shape::{self, BootstrapClusterShape};
 use crate::startup::known_peers::PersistedPeerList;
@@ -48,10 +49,10 @@ use futures_util::future::{BoxFuture, FutureExt};
 use http_routes::ServiceRoute;
 use memory::MemoryMonitor;
 pub use memory::memory_bound;
-use proto::{Epoch, GroupId, Level, NodeId, NodeSpec};
+use proto::{Epoch, FormatLevel, GroupId, NodeId, NodeSpec};
 use raftstore::{
-    Address, CallRejection, Clock, Disk, Fatal, Host, HostConfig, Network, PeerRequestHandler, SledDisk,
-    SystemClock, TcpNetwork, has_formed,
+    CallRejection, Disk, FatalNodeError, Host, HostConfig, Network, PeerRequestHandler, RaftMemberAddresses,
+    SledDisk, SystemClock, TcpNetwork, WallClockSource, has_formed,
 };
 use shardctrler::{
     CONTROLLER_SERVICE, ControllerHandle, ControllerHandleConfig, ControllerMachine, InitialClusterLayout,
@@ -81,17 +82,17 @@ const CONTACT_ELECTION_TIMEOUTS: u32 = 2;
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Builds extra routes for a node, given the node's service.
-pub type RouterFactory = Box<dyn FnOnce(Arc<dyn Service>) -> axum::Router + Send>;
+pub type RouterFactory = Box<dyn FnOnce(Arc<dyn NodeApi>) -> axum::Router + Send>;
 
 /// The routes and readiness hook that a node's in-process services add to its HTTP port.
 pub struct ServiceHttpHooks {
-    routes: Box<dyn FnOnce(Arc<dyn Service>) -> Vec<ServiceRoute> + Send>,
+    routes: Box<dyn FnOnce(Arc<dyn NodeApi>) -> Vec<ServiceRoute> + Send>,
     readiness: ReadinessHook,
 }
 
 impl ServiceHttpHooks {
     /// `routes` is called once, with the node, before the node listens.
-    pub fn new(routes: impl FnOnce(Arc<dyn Service>) -> Vec<ServiceRoute> + Send + 'static) -> Self {
+    pub fn new(routes: impl FnOnce(Arc<dyn NodeApi>) -> Vec<ServiceRoute> + Send + 'static) -> Self {
         Self { routes: Box::new(routes), readiness: Arc::new(|readiness| readiness) }
     }
 
@@ -111,7 +112,7 @@ pub struct NodeDependencies {
     /// The network for clients.
     pub clients: Arc<dyn Network>,
     /// The time of day.
-    pub clock: Arc<dyn Clock>,
+    pub clock: Arc<dyn WallClockSource>,
     /// Builds a router that is served on the client address; the node's own paths take precedence. Its requests pass the
     /// same host and origin checks, limits, request ids and metrics. Its responses may be streams or protocol upgrades.
     pub mount: Option<RouterFactory>,
@@ -149,7 +150,7 @@ impl Default for NodeDependencies {
 /// Its futures are boxed so that the node is compiled once, here. An `async fn` would be compiled again in every program and
 /// test that starts a node.
 pub struct Node {
-    router: Arc<Router>,
+    router: Arc<GroupRequestRouter>,
     frontend: Arc<NodeService>,
     /// The other nodes' peer addresses as the disk remembered them at the start; `None` if it knew no cluster.
     remembered_peers: Option<BTreeMap<NodeId, String>>,
@@ -189,7 +190,7 @@ impl Node {
         config: NodeConfig,
         disk: Arc<dyn Disk>,
         network: Arc<dyn Network>,
-        clock: Arc<dyn Clock>,
+        clock: Arc<dyn WallClockSource>,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
         Self::start_from(
             config,
@@ -206,7 +207,7 @@ impl Node {
         disk: Arc<dyn Disk>,
         network: Arc<dyn Network>,
         clients: Arc<dyn Network>,
-        clock: Arc<dyn Clock>,
+        clock: Arc<dyn WallClockSource>,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
         Self::start_from(
             config,
@@ -240,11 +241,11 @@ impl Node {
             }
             // With its own data directory, the node also enforces its memory limit.
             let memory = MemoryMonitor::for_process(config.memory_bytes_max);
-            let disk = Arc::new(SledDisk::open(&config.data).map_err(Fatal::from)?);
+            let disk = Arc::new(SledDisk::open(&config.data).map_err(FatalNodeError::from)?);
             let mut node =
                 Self::start_on_disk(memory.cap_config_to_limit(config), disk, parts, hooks).await?;
             let (intake, replicas) = (node.router.host.intake().clone(), node.router.replicas.clone());
-            node.tasks.spawn(memory.run(intake, move || replicas.data_bytes()));
+            node.tasks.spawn(memory.run(intake, move || replicas.data_memory_bytes()));
             Ok(node)
         })
     }
@@ -265,7 +266,7 @@ impl Node {
             storage: config.storage.clone(),
             transport: config.transport.clone(),
         };
-        let vouched = level::implied_level(&disk).await?;
+        let vouched = level::level_implied_by_disk(&disk).await?;
         stale_disk::recheck_pending_wipe(&disk, &host_config, &network, &clock).await?;
         let is_renewed = stale_disk::wipe_if_pending(&disk, config.node).await?;
         let (born, known) = load_cluster_state(&config, &host_config, &disk, &network, &clock).await?;
@@ -307,7 +308,7 @@ impl Node {
         }
         register_addresses(config, host, known.as_ref());
         let is_first = known.is_none();
-        let bounds = ReplicaLimits {
+        let bounds = ReplicaSizeLimits {
             shards: born.shards,
             value_bytes_max: config.limits.value_bytes_max,
             answer_bytes_max: config.payload_bytes_max(),
@@ -324,10 +325,10 @@ impl Node {
         let settings = controller_settings(config, host, known.as_ref());
         let (controller, mut tasks) = ControllerHandle::start(host.clone(), group.clone(), settings);
         controller.suppose(vouched);
-        tasks.spawn(level::persist_level(disk.clone(), controller.clone().found_level()));
+        tasks.spawn(level::persist_cluster_level(disk.clone(), controller.clone().found_level()));
         let replicas = Arc::new(LocalReplicas::default());
         let source = Arc::new(MoveSourceServer::new(replicas.clone()));
-        let router = Arc::new(Router {
+        let router = Arc::new(GroupRequestRouter {
             host: host.clone(),
             replicas: replicas.clone(),
             routes: RoutingTable::new(controller.map()),
@@ -344,7 +345,7 @@ impl Node {
             touch_max: Duration::from_millis(config.raft.election_timeout_ms_max) * CONTACT_ELECTION_TIMEOUTS,
             stopping: AtomicBool::new(false),
         });
-        let leadership = LeaderTransferService::new(host.clone(), controller.clone(), replicas.clone());
+        let leadership = LeaderTransferHandler::new(host.clone(), controller.clone(), replicas.clone());
         let (served, weak_controller) = (Arc::downgrade(&router), Arc::downgrade(&controller));
         let first_members = config.members.keys().copied().filter(|_| is_first).collect();
         let peers = PeerRpcHandler {
@@ -378,7 +379,7 @@ impl Node {
             clock: clock.clone(),
             authenticator: authenticator.clone(),
         };
-        let beside = ServerDependencies { mounted, authenticator: authenticator.clone(), clock, tracer };
+        let beside = HttpServerDependencies { mounted, authenticator: authenticator.clone(), clock, tracer };
         let beside = (beside, (hooks.routes)(frontend.clone()));
         let server =
             http::Server::bind_with_services(&*clients, address, http, frontend.clone(), beside).await?;
@@ -388,10 +389,10 @@ impl Node {
         }
         if let Some(group) = group.filter(|_| is_first) {
             let members = config.members.clone();
-            tasks.spawn(formation::form_cluster(host.clone(), controller.clone(), group, members));
+            tasks.spawn(formation::init_controller_members(host.clone(), controller.clone(), group, members));
         }
         if let Some(join) = &config.join {
-            tasks.spawn(join::poll_seeds(host.clone(), controller.clone(), join.clone()));
+            tasks.spawn(join::poll_seeds_while_isolated(host.clone(), controller.clone(), join.clone()));
         }
         let (host, controller) = (host.clone(), controller.clone());
         let moves = ShardMoveSupervisor {
@@ -401,10 +402,13 @@ impl Node {
             source,
             progress: frontend.moves.clone(),
         };
-        tasks.spawn(moves.run());
+        tasks.spawn(moves.supervise_moves());
         tasks.spawn(router.clone().poll_space_usage());
         tasks.spawn(frontend.hub.clone().run());
-        tasks.spawn(RecoveryAndExpiryDriver { shards: InternalShardClient::new(router.clone()) }.run());
+        tasks.spawn(
+            RecoveryAndExpiryDriver { shards: InternalShardClient::new(router.clone()) }
+                .run_recovery_and_expiry(),
+        );
         tasks.spawn(SpaceListPropagator { spaces: controller.spaces(), replicas: replicas.clone() }.run());
         let renewal = StaleDiskWipeScheduler {
             host: host.clone(),
@@ -412,7 +416,7 @@ impl Node {
             replicas: replicas.clone(),
             disk: disk.clone(),
         };
-        tasks.spawn(renewal.run());
+        tasks.spawn(renewal.schedule_wipe_when_safe());
         let spread_groups = Arc::new(AtomicBool::new(false));
         let idle_node = IdleNodeWorkAssigner {
             node: config.node,
@@ -479,8 +483,8 @@ impl Node {
         self.spread_groups.store(true, Ordering::Relaxed);
     }
 
-    /// Waits until the cluster is at a level, as far as this node knows; see [`Level`].
-    pub fn reaches(&self, level: Level) -> BoxFuture<'static, ()> {
+    /// Waits until the cluster is at a level, as far as this node knows; see [`FormatLevel`].
+    pub fn reaches(&self, level: FormatLevel) -> BoxFuture<'static, ()> {
         let mut known = self.router.level.clone();
         Box::pin(async move {
             // A stopped node never reaches the level.
@@ -496,7 +500,7 @@ impl Node {
     }
 
     /// Waits until every data replica that the map assigns to this node is open, knows a leader and has recovered. Unlike
-    /// [readiness](crate::Service::readiness), this includes replicas that wait to be added. Like it, it also waits until no
+    /// [readiness](crate::NodeApi::readiness), this includes replicas that wait to be added. Like it, it also waits until no
     /// group lacks this node's vote.
     ///
     /// # Errors
@@ -555,18 +559,18 @@ impl Node {
 
     /// Whether the node must stop for a reason that a restart does not fix, such as its removal from the cluster.
     pub fn has_failed_permanently(&self) -> bool {
-        self.router.host.failed().now_or_never().is_some_and(|fatal| fatal.is_permanent())
+        self.router.host.failed().now_or_never().is_some_and(|fatal| fatal.recurs_after_restart())
     }
 
     /// Resolves once the node must stop, with the kind of failure, which decides whether a restart helps.
-    pub fn failure(&self) -> BoxFuture<'_, NodeFailure> {
+    pub fn failure(&self) -> BoxFuture<'_, NodeStopReason> {
         Box::pin(async {
             let fatal = self.router.host.failed().await;
             match fatal {
                 // A group may be the first to report that the log's disk is full.
-                _ if self.has_run_full() => NodeFailure::Full(fatal.to_string()),
-                Fatal::Outdated { .. } => NodeFailure::Outdated(fatal.to_string()),
-                _ => NodeFailure::Other(fatal.to_string()),
+                _ if self.has_run_full() => NodeStopReason::Full(fatal.to_string()),
+                FatalNodeError::Outdated { .. } => NodeStopReason::Outdated(fatal.to_string()),
+                _ => NodeStopReason::Other(fatal.to_string()),
             }
         })
     }
@@ -579,13 +583,13 @@ impl Node {
     /// Whether it must stop because its disk was full. It can be started again at once.
     pub fn has_run_full(&self) -> bool {
         let noted = self.router.host.failed().now_or_never();
-        matches!(noted, Some(Fatal::Full(_))) || self.router.host.has_run_full()
+        matches!(noted, Some(FatalNodeError::Full(_))) || self.router.host.has_run_full()
     }
 
     /// Whether a node that must stop should be restarted at once, because its data directory was restored from an older copy
     /// and will be reset.
     pub fn begins_anew(&self) -> bool {
-        matches!(self.router.host.failed().now_or_never(), Some(Fatal::Outdated { .. }))
+        matches!(self.router.host.failed().now_or_never(), Some(FatalNodeError::Outdated { .. }))
     }
 
     /// Shuts down: transfers leaderships while still serving, stops accepting requests, finishes those in flight, and closes
@@ -593,11 +597,11 @@ impl Node {
     ///
     /// # Errors
     /// If the log could not be closed cleanly; acknowledged writes are still safe.
-    pub fn shutdown(self, deadline: Duration) -> BoxFuture<'static, Result<(), Fatal>> {
+    pub fn shutdown(self, deadline: Duration) -> BoxFuture<'static, Result<(), FatalNodeError>> {
         Box::pin(self.stop_node(deadline))
     }
 
-    async fn stop_node(self, deadline: Duration) -> Result<(), Fatal> {
+    async fn stop_node(self, deadline: Duration) -> Result<(), FatalNodeError> {
         let Self { router, server, mut tasks, .. } = self;
         router.stopping.store(true, Ordering::Relaxed);
         tasks.shutdown().await;
@@ -606,7 +610,7 @@ impl Node {
         tracing::debug!(?drained, "front end stopped");
         let closed = tokio::time::timeout(CLOSE_TIME_MAX, router.host.shutdown()).await;
         let late = format!("groups and log did not close within {} ms", CLOSE_TIME_MAX.as_millis());
-        closed.unwrap_or(Err(Fatal::Storage(late)))
+        closed.unwrap_or(Err(FatalNodeError::Storage(late)))
     }
 }
 
@@ -619,7 +623,7 @@ struct StartupClusterInfo {
     /// Whether the disk was emptied because it was restored from an older copy.
     is_renewed: bool,
     /// The level recorded on its disk.
-    vouched: Level,
+    vouched: FormatLevel,
 }
 
 /// The cluster's shape and peers, from the disk, the configuration or the seeds. Nothing is written.
@@ -628,7 +632,7 @@ async fn load_cluster_state(
     host_config: &HostConfig,
     disk: &Arc<dyn Disk>,
     network: &Arc<dyn Network>,
-    clock: &Arc<dyn Clock>,
+    clock: &Arc<dyn WallClockSource>,
 ) -> Result<(BootstrapClusterShape, Option<PersistedPeerList>), StartError> {
     let (born, known) = (cluster_shape::load_shape(disk).await?, PersistedPeerList::load(disk).await?);
     let has_formed = has_formed(disk).await?;
@@ -676,7 +680,7 @@ fn controller_settings(
     let own = config.address();
     let mut seeds = config.members.clone();
     for (node, peer) in known.iter().flat_map(|known| &known.peers) {
-        seeds.entry(*node).or_insert_with(|| Address { peer: peer.clone(), http: String::new() });
+        seeds.entry(*node).or_insert_with(|| RaftMemberAddresses { peer: peer.clone(), http: String::new() });
     }
     seeds.remove(&config.node);
     let spec = NodeSpec {
@@ -693,10 +697,10 @@ fn controller_settings(
 
 /// Serves RPCs from other nodes. The host owns it, so it holds weak references: a stopped node must release its disk.
 struct PeerRpcHandler {
-    router: Weak<Router>,
+    router: Weak<GroupRequestRouter>,
     controller: Weak<ControllerHandle>,
     source: Arc<MoveSourceServer>,
-    leadership: Weak<LeaderTransferService>,
+    leadership: Weak<LeaderTransferHandler>,
     /// The ids in `members`, on a first member that knew no cluster at its start.
     first_members: Vec<NodeId>,
 }
@@ -742,7 +746,7 @@ impl PeerRequestHandler for PeerRpcHandler {
                     let members = |group| confirmed_group_members(&router.replicas, &controller, group);
                     controller.serve(&body, deadline, members).await
                 }
-                LEADERSHIP_SERVICE => leadership.handle_request(from, &body, deadline).await,
+                LEADERSHIP_SERVICE => leadership.handle_peer_request(from, &body, deadline).await,
                 MOVE_SERVICE => source.serve_request(&body).await,
                 WATCH_SERVICE => watching::dispatcher::serve_watch_poll(&router, &body, deadline).await,
                 FILTERED_WATCH_SERVICE => {
@@ -764,16 +768,19 @@ mod tests {
     /// A node whose disk was full reports that it can restart, even if the failed write was not the log's.
     #[tokio::test]
     async fn every_write_may_find_the_disk_full() {
-        let address = Address { peer: "10.0.0.1:1".into(), http: "10.0.0.1:2".into() };
+        let address = RaftMemberAddresses { peer: "10.0.0.1:1".into(), http: "10.0.0.1:2".into() };
         let config = NodeConfig::founder("test", NodeId(1), BTreeMap::from([(NodeId(1), address)]));
         let (disk, network) = (Arc::new(SimulatedDisk::new()), SimulatedNetwork::new().host("10.0.0.1"));
         let node = Node::start_within(config, disk, network.clone(), network, Arc::new(SystemClock));
         let node = node.await.unwrap();
         assert!(!node.has_run_full());
         // Simulates a failed write of a metadata cell.
-        node.router.host.fail(Fatal::Full("no space left".into()));
+        node.router.host.fail(FatalNodeError::Full("no space left".into()));
         let failure = node.failure().await;
-        assert!(matches!(&failure, NodeFailure::Full(why) if why.contains("no space left")), "{failure:?}");
+        assert!(
+            matches!(&failure, NodeStopReason::Full(why) if why.contains("no space left")),
+            "{failure:?}"
+        );
         assert!(node.has_run_full());
         node.shutdown(Duration::ZERO).await.unwrap();
     }

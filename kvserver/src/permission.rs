@@ -4,8 +4,8 @@
 //! It knows no operation: [`Request::for_each_permission`] lists what each one needs. A route's own permission is only the minimum, since
 //! the keys of a request may be in its body.
 
-use crate::service::Service;
-use crate::tokens::LeaseOwnerKeys;
+use crate::service::NodeApi;
+use crate::tokens::LeaseOwnerKeyBuilder;
 use access::{AuditGuard, Authenticator, Caller, PermissionTarget, SPACE, TokenMode, is_protected_space};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -26,10 +26,10 @@ const AUDITED_KEYS_MAX: usize = 10;
 /// The node's service, restricted to what one caller may do.
 #[derive(Clone, Copy)]
 pub(crate) struct CallerScopedService<'a> {
-    pub(crate) service: &'a dyn Service,
+    pub(crate) service: &'a dyn NodeApi,
     pub(crate) caller: &'a Caller,
     pub(crate) authenticator: &'a Authenticator,
-    pub(crate) leases: &'a LeaseOwnerKeys,
+    pub(crate) leases: &'a LeaseOwnerKeyBuilder,
 }
 
 /// The deadline and the request id for the node's own lookups on behalf of a request.
@@ -100,7 +100,7 @@ impl<'a> CallerScopedService<'a> {
         let mut deferred = DeferredPermissionChecks::default();
         request.for_each_permission(|need| self.check_permission(request.space, need, &mut deferred))?;
         Ok(match deferred.leases.is_empty() && deferred.writes.is_empty() && !deferred.grants_lease {
-            true => self.service.send(request),
+            true => self.service.execute_request(request),
             false => Box::pin(self.check_deferred_and_send(deferred, request)),
         })
     }
@@ -160,7 +160,7 @@ impl<'a> CallerScopedService<'a> {
         request: Request<'a>,
     ) -> Result<Reply, Error> {
         let lookup = deferred.lookup.unwrap_or((request.deadline.into(), request.request_id));
-        let mut entry = deferred.audit_entry().filter(|_| self.is_audited());
+        let mut entry = deferred.audit_entry().filter(|_| self.audits_protected_writes());
         for &(lease, claim) in &deferred.leases {
             self.check_lease_access(lease, claim, lookup).await?;
             if claim == LeaseAccessKind::Revoke && self.is_protected_lease(lease, lookup).await? {
@@ -168,16 +168,16 @@ impl<'a> CallerScopedService<'a> {
                 entry = Some(format!("revoke the lease {lease}, which holds keys of a protected space"));
             }
         }
-        if self.is_audited() {
+        if self.audits_protected_writes() {
             if deferred.changes_tokens {
                 self.authenticator.check_maker(self.caller)?;
             }
             for &lease in &deferred.protected_leases {
-                self.set_lease_owner(lease, LeaseOwnerKeys::PROTECTED, lookup).await?;
+                self.set_lease_owner(lease, LeaseOwnerKeyBuilder::PROTECTED, lookup).await?;
             }
         }
         let witness = entry.map(|entry| AuditGuard::new(self.authenticator, self.caller, entry));
-        let reply = self.service.send(request).await;
+        let reply = self.service.execute_request(request).await;
         if let Some(witness) = witness {
             witness.saw(audit_status(&reply));
         }
@@ -193,19 +193,19 @@ impl<'a> CallerScopedService<'a> {
 
     /// Whether the caller's writes to protected spaces are audited. A node's are not: the service that received the request has
     /// written the entry, and the cluster's clock would fill the log.
-    fn is_audited(&self) -> bool {
-        self.authenticator.mode() != TokenMode::Off && !self.caller.is_node()
+    fn audits_protected_writes(&self) -> bool {
+        self.authenticator.mode() != TokenMode::Off && !self.caller.has_node_token()
     }
 
     /// Whether the lease is marked as protected. `check_lease_access` has refused such a lease to tokens for some keys.
     async fn is_protected_lease(&self, lease: LeaseId, lookup: LookupContext) -> Result<bool, Error> {
-        if !self.is_audited() || !self.caller.may_write_all_keys() {
+        if !self.audits_protected_writes() || !self.caller.may_write_all_keys() {
             return Ok(false);
         }
-        match self.lease_owner(lease, lookup).await {
+        match self.lease_owner_name(lease, lookup).await {
             // No node has created the space of tokens yet, so no lease is marked.
             Err(error) if error.code == Code::UnknownSpace => Ok(false),
-            owner => Ok(owner?.as_deref() == Some(LeaseOwnerKeys::PROTECTED.as_bytes())),
+            owner => Ok(owner?.as_deref() == Some(LeaseOwnerKeyBuilder::PROTECTED.as_bytes())),
         }
     }
 
@@ -221,15 +221,15 @@ impl<'a> CallerScopedService<'a> {
         if self.caller.may(needs, PermissionTarget::AllKeys).is_ok() {
             return Ok(());
         }
-        let owner = self.lease_owner(lease, lookup).await?;
+        let owner = self.lease_owner_name(lease, lookup).await?;
         if owner.as_deref() == Some(holder.token.as_bytes()) {
             return Ok(());
         }
         // One key more than the limit, plus the owner record.
         let list = Operation::LeaseKeys { lease, limit: LEASE_KEYS_MAX + 2 };
         let mut keys: Vec<QualifiedKey<String>> =
-            self.service.send_typed(internal_request(list, lookup)).await?;
-        keys.retain(|place| !LeaseOwnerKeys::is_owner_record(place));
+            self.service.send_typed(token_space_request(list, lookup)).await?;
+        keys.retain(|place| !LeaseOwnerKeyBuilder::is_owner_record(place));
         let may = |place: &QualifiedKey<String>| {
             self.caller.may(needs, PermissionTarget::Key(&place.space, &place.key))
         };
@@ -239,7 +239,9 @@ impl<'a> CallerScopedService<'a> {
         }
         if keys.is_empty() {
             // A lease that has ended is `not_found`.
-            self.service.send(internal_request(Operation::Lease(LeaseRequest::Look(lease)), lookup)).await?;
+            self.service
+                .execute_request(token_space_request(Operation::Lease(LeaseRequest::Look(lease)), lookup))
+                .await?;
         }
         let why = format!(
             "the token {} was not granted the lease {lease}, and does not cover all keys attached to it",
@@ -249,7 +251,7 @@ impl<'a> CallerScopedService<'a> {
     }
 
     /// The name of the token that owns a lease, if one was recorded.
-    async fn lease_owner(
+    async fn lease_owner_name(
         &self,
         lease: LeaseId,
         (deadline, request_id): LookupContext,
@@ -266,11 +268,14 @@ impl<'a> CallerScopedService<'a> {
         let (key, value) = (self.leases.owner_key(lease), Bytes::copy_from_slice(token.as_bytes()));
         let write = item::Operation::Put { key, value, expect: WritePrecondition::Any };
         let terms = WriteLeaseOptions { demands: None, stay: KeyExpiry::WithLease(lease) };
-        self.service.send(internal_request(Operation::LeasedWrite { write, terms }, lookup)).await.map(drop)
+        self.service
+            .execute_request(token_space_request(Operation::LeasedWrite { write, terms }, lookup))
+            .await
+            .map(drop)
     }
 }
 
-fn internal_request(operation: Operation, (deadline, request_id): LookupContext) -> Request<'static> {
+fn token_space_request(operation: Operation, (deadline, request_id): LookupContext) -> Request<'static> {
     Request::new(SPACE, deadline, request_id, operation)
 }
 
@@ -343,7 +348,7 @@ mod tests {
             space,
             Instant::now(),
             0,
-            Operation::Items(proto::request::OperationBatch::new(vec![put; count])),
+            Operation::Items(proto::request::SessionlessBatch::new(vec![put; count])),
         )
     }
 
@@ -371,7 +376,9 @@ mod tests {
     /// No operation of a service reaches the space of tokens, as the request's space or from within a transaction.
     #[test]
     fn services_do_not_reach_tokens() {
-        use proto::request::{KeyAction, Transaction, TransactionDependencies, WatchRequest, WatchTarget};
+        use proto::request::{
+            KeyAction, RangeAndSequenceDependencies, Transaction, WatchRequest, WatchTarget,
+        };
         let code = |space, operation| {
             check_allowed_for_services(&Request::new(space, Instant::now(), 0, operation))
                 .map_err(|error| error.code)
@@ -398,8 +405,10 @@ mod tests {
             assert_eq!(code(SPACE, operation), Err(Code::Forbidden));
         }
         let place = QualifiedKey { space: Some(SPACE.to_owned()), key };
-        let reliance =
-            TransactionDependencies { sequences: vec![place.clone()], ..TransactionDependencies::default() };
+        let reliance = RangeAndSequenceDependencies {
+            sequences: vec![place.clone()],
+            ..RangeAndSequenceDependencies::default()
+        };
         for operation in [
             Operation::Transaction(Transaction {
                 otherwise: vec![KeyAction::Get(place)],

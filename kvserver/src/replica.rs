@@ -16,9 +16,9 @@ pub(crate) use local::LocalReplicas;
 
 use crate::audit::needs_author;
 use crate::encoded::{ANSWER_OVERHEAD, EncodedReply};
-use crate::machine::{KvMachine, LockKey, decode_transaction_step, encode_authored};
+use crate::machine::{KvMachine, TransactionLockKey, decode_transaction_step, encode_authored};
 use crate::rejection::{from_propose_error, from_read_error, too_stale_error};
-use crate::request::{BatchRoutingOptions, ReadAfterWriteTokens, RoutedReplies};
+use crate::request::{BatchRoutingOptions, ReadAfterWriteBarrier, RoutedReplies};
 use crate::stages::{self, RequestStage};
 use appends::InflightValueSizeLimiter;
 use backup::BackupCopyRegistry;
@@ -30,8 +30,8 @@ use proto::{
     ShardId, ShardSet, ShardState, SpaceId, TransactionId, TransactionStep, Write,
 };
 use raftstore::mutation::{Mutation, is_on};
-use raftstore::{DiskWritePermit, Group, Machine, ProposalTimings, RaftRole, ReadError};
-use stall::WriteStallDetector;
+use raftstore::{DiskWritePermit, Group, Machine, ProposalStageDurations, RaftRole, ReadError};
+use stall::StalledLeaderHandover;
 use std::collections::BTreeSet;
 use std::mem;
 use std::pin::pin;
@@ -45,7 +45,7 @@ const INITIAL_EPOCH: Epoch = Epoch(1);
 
 /// The limits on one replica's replies and history.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ReplicaLimits {
+pub(crate) struct ReplicaSizeLimits {
     /// The cluster's shard count.
     pub(crate) shards: u32,
     /// The longest value that a write may leave.
@@ -65,16 +65,16 @@ pub(crate) struct Replica {
     pub(crate) group: Group<KvMachine>,
     /// The group's initial shards.
     initial_shards: ShardSet,
-    bounds: ReplicaLimits,
+    bounds: ReplicaSizeLimits,
     appends: InflightValueSizeLimiter,
     gate: WritePauseGate,
     waiting: LockWaiterTracker,
     copies: BackupCopyRegistry,
-    stalls: WriteStallDetector,
+    stalls: StalledLeaderHandover,
 }
 
 impl Replica {
-    pub(crate) fn new(group: Group<KvMachine>, born: ShardSet, bounds: ReplicaLimits) -> Self {
+    pub(crate) fn new(group: Group<KvMachine>, born: ShardSet, bounds: ReplicaSizeLimits) -> Self {
         let (appends, gate, copies) =
             (InflightValueSizeLimiter::default(), WritePauseGate::default(), BackupCopyRegistry::default());
         Self {
@@ -85,7 +85,7 @@ impl Replica {
             gate,
             waiting: LockWaiterTracker::default(),
             copies,
-            stalls: WriteStallDetector::default(),
+            stalls: StalledLeaderHandover::default(),
         }
     }
 
@@ -277,7 +277,7 @@ impl Replica {
     async fn read_after_writes<'a>(
         &self,
         operations: impl ExactSizeIterator<Item = &'a Operation<'a>> + Clone + Send,
-        after: &ReadAfterWriteTokens,
+        after: &ReadAfterWriteBarrier,
         terms: BatchRoutingOptions<'_>,
         answer: impl Fn(&KvMachine) -> Vec<EncodedReply> + Send,
     ) -> (Vec<EncodedReply>, Duration) {
@@ -349,7 +349,7 @@ impl Replica {
             Err(error) => return vec![EncodedReply::from_error(error); items.len()],
         };
         let began = Instant::now();
-        let room = self.reserve_capacity(items.clone(), terms).await;
+        let room = self.reserve_write_capacity(items.clone(), terms).await;
         stages::record_stage(RequestStage::Room, began.elapsed());
         // The leader knows at once what the log would report only after a sync.
         let holds_any = self.group.leads() && self.group.read_stale(|machine| machine.usage().held > 0);
@@ -380,7 +380,7 @@ impl Replica {
                 answers[at] = Some(EncodedReply::from_error(error));
                 continue;
             }
-            let hold = match self.appends.admit_write(
+            let hold = match self.appends.admit_if_value_fits(
                 &self.group,
                 (shard, terms.space),
                 item,
@@ -412,10 +412,10 @@ impl Replica {
                 let (at, hold, item) = &mut in_flight[place];
                 drop(hold.take());
                 let answer = match answer {
-                    Ok(message) => EncodedReply::from_message(message),
+                    Ok(message) => EncodedReply::from_encoded_message(message),
                     Err(error) => EncodedReply::from_error(from_propose_error(error)),
                 };
-                let refusal = answer.error();
+                let refusal = answer.decode_error();
                 if refusal.is_some() || self.waiting.has_waiters() {
                     self.update_wait_queue(item, refusal, terms);
                 }
@@ -431,7 +431,7 @@ impl Replica {
     }
 
     /// Reserves capacity for the new data in `items`, if any, until they are answered.
-    async fn reserve_capacity<'a>(
+    async fn reserve_write_capacity<'a>(
         &self,
         items: impl Iterator<Item = &'a Item<'a>>,
         terms: BatchRoutingOptions<'_>,
@@ -455,14 +455,17 @@ impl Replica {
         let releases = matches!(write.operation, Operation::Lease { word: LeaseCommand::Release(_), .. });
         let (admitted, locked) = self.group.read_stale(|machine| {
             let admitted = machine.check_lock_conflicts(terms.space, write, step);
-            let waits = releases || admitted.as_ref().is_err_and(is_contended);
-            (admitted, if waits { machine.contended_keys(terms.space, write, step) } else { Vec::new() })
+            let waits = releases || admitted.as_ref().is_err_and(is_contended_error);
+            (
+                admitted,
+                if waits { machine.keys_blocked_by_locks(terms.space, write, step) } else { Vec::new() },
+            )
         });
         let writer = WriterId::new(&write.operation, write.stamp.as_ref(), terms.request_id);
         self.waiting.enqueue_writer(writer, locked);
         if let Err(error) = admitted {
             // Any other error is left to the state machine.
-            return if is_contended(&error) { Err(error) } else { Ok(()) };
+            return if is_contended_error(&error) { Err(error) } else { Ok(()) };
         }
         let Some(TransactionStep::Prepare { part, .. }) = step.filter(|_| !is_on(Mutation::StarveWriters))
         else {
@@ -471,7 +474,7 @@ impl Replica {
         let now_ms = self.group.time_ms();
         let refused = |why| Err(Error::new(Code::Contended, why));
         if self.waiting.has_waiters()
-            && self.waiting.must_yield(writer, LockKey::locked_by_part(write.shard, part))
+            && self.waiting.must_yield(writer, TransactionLockKey::locked_by_part(write.shard, part))
         {
             return refused("a writer waits for a key that the transaction needs");
         }
@@ -489,12 +492,15 @@ impl Replica {
         let shard = proto::shard_of(key, self.bounds.shards);
         let write = Write { shard, stamp: item.stamp, operation: item.operation.clone() };
         let writer = WriterId::new(&write.operation, write.stamp.as_ref(), terms.request_id);
-        if refusal.as_ref().is_some_and(is_contended) {
-            let contested = |machine: &KvMachine| machine.contended_keys(terms.space, &write, step.as_ref());
+        if refusal.as_ref().is_some_and(is_contended_error) {
+            let contested =
+                |machine: &KvMachine| machine.keys_blocked_by_locks(terms.space, &write, step.as_ref());
             self.waiting.enqueue_writer(writer, self.group.read_stale(contested));
         } else if self.waiting.has_waiters() {
-            self.waiting
-                .stop_waiting_for(writer, &LockKey::exclusive_keys(terms.space, &write, step.as_ref()));
+            self.waiting.stop_waiting_for(
+                writer,
+                &TransactionLockKey::exclusive_keys(terms.space, &write, step.as_ref()),
+            );
         }
     }
 
@@ -505,12 +511,12 @@ impl Replica {
     }
 }
 
-fn is_contended(error: &Error) -> bool {
+fn is_contended_error(error: &Error) -> bool {
     error.code == Code::Contended
 }
 
 /// Records a write's queue, commit and apply times.
-fn record_write_latency(took: ProposalTimings) {
+fn record_write_latency(took: ProposalStageDurations) {
     stages::record_stages([
         (RequestStage::Queue, took.waiting),
         (RequestStage::Commit, took.committing),
@@ -550,10 +556,10 @@ pub(crate) fn unready_reason<M: Machine>(of: &Group<M>, touch_max: Duration) -> 
 
 /// Whether a shard has reached the revision that a read requires. For an unserved shard it is true, and the machine
 /// redirects.
-fn has_reached_revision(machine: &KvMachine, shard: ShardId, after: &ReadAfterWriteTokens) -> bool {
+fn has_reached_revision(machine: &KvMachine, shard: ShardId, after: &ReadAfterWriteBarrier) -> bool {
     let wanted = after.revisions.get(&shard).copied().unwrap_or_default();
     let is_served = matches!(machine.lifecycle(shard), ShardState::Serving { .. });
-    !is_served || machine.watchable_revision(shard).is_ok_and(|revision| revision >= wanted)
+    !is_served || machine.serving_or_frozen_revision(shard).is_ok_and(|revision| revision >= wanted)
 }
 
 /// The prepared transactions that may change the result of any of the reads.
@@ -571,7 +577,7 @@ fn execute_reads<'a>(
     machine: &KvMachine,
     space: SpaceId,
     operations: impl Iterator<Item = &'a Operation<'a>>,
-    bounds: ReplicaLimits,
+    bounds: ReplicaSizeLimits,
     travels: bool,
 ) -> Vec<EncodedReply> {
     let mut left = bounds.answer_bytes_max;
@@ -653,7 +659,7 @@ mod tests {
             Err(Error::new(code, "m".repeat(300))),
         ];
         for answer in answers {
-            let (bytes, most) = (EncodedReply::encode(&answer).len(), encoded_bytes_max(&answer));
+            let (bytes, most) = (EncodedReply::encode(&answer).encoded_len(), encoded_bytes_max(&answer));
             assert!(bytes <= most, "{bytes} bytes, not {most}");
         }
     }

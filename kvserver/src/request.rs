@@ -34,14 +34,14 @@ pub(crate) fn space_name(spaces: &Spaces, space: SpaceId) -> Option<&str> {
 
 /// The writes that a read must see, whichever replica answers it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ReadAfterWriteTokens {
+pub(crate) struct ReadAfterWriteBarrier {
     /// The revision that each shard must have reached.
     pub(crate) revisions: BTreeMap<ShardId, Revision>,
     /// When the read stops waiting for a replica that lags.
     pub(crate) until: Instant,
 }
 
-impl ReadAfterWriteTokens {
+impl ReadAfterWriteBarrier {
     /// `None` without tokens.
     pub(crate) fn from_tokens(tokens: &[WriteToken]) -> Option<Self> {
         let mut revisions = BTreeMap::new();
@@ -82,7 +82,7 @@ pub(crate) struct BatchRoutingOptions<'a> {
     /// Whether the batch may be forwarded to another node.
     pub(crate) forward: bool,
     /// The writes that stale reads must see.
-    pub(crate) after: Option<&'a ReadAfterWriteTokens>,
+    pub(crate) after: Option<&'a ReadAfterWriteBarrier>,
     /// The author of the writes, if they change an audited space. The router sets it.
     pub(crate) author: Option<&'a WriteAuthor>,
 }
@@ -95,7 +95,7 @@ impl BatchRoutingOptions<'_> {
     }
 
     /// The options for forwarding. The other node does not get the write tokens, so reads that have any become linearizable.
-    pub(crate) fn for_leader(self) -> Self {
+    pub(crate) fn for_forwarding(self) -> Self {
         match self.after {
             Some(_) => Self { consistency: Consistency::Linearizable, after: None, ..self },
             None => self,

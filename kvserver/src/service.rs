@@ -13,30 +13,34 @@ mod transaction;
 mod upgrade;
 mod watch;
 
-pub use backup::{BACKUP_PIECE_BYTES_MAX, BackupOperation, BackupReply, HOLD_MS_MAX, ReplicaBackupRequest};
+pub use backup::{
+    BACKUP_PIECE_BYTES_MAX, BackupOperation, HOLD_MS_MAX, ReplicaBackupReply, ReplicaBackupRequest,
+};
 pub use cluster_health::map::*;
 pub use cluster_health::status::*;
-pub use last_change::LastChangeJson;
+pub use last_change::KeyLastChangeJson;
 pub use leadership::{LeaderTransferError, LeaderTransferResultJson};
 pub use metrics::{ExtraMetricsHook, MetricKind, MetricsText};
 pub use proto::request::item::{Answer, Operation, Record, Reply};
 pub use proto::request::{
     BatchResults, EncodedBatchReply, FreshnessCheck, IdempotencyKey, KeyAction, KeyChange, KeyCondition,
     KeyReadResult, LeaseRequest, LeaseTtlStatus, QualifiedKey, SEQUENCE_NUMBER_MAX, SequencedKey,
-    TransactionResult, Watch, WatchNotification, WatchTarget, WriteLeaseOptions,
+    TransactionResult, WatchNotification, WatchStream, WatchTarget, WriteLeaseOptions,
 };
 pub use spaces::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
-pub use tokens::{AuditEntryJson, AuditJson, IssuedTokenJson, NewTokenJson, TokenJson, TokensJson};
+pub use tokens::{
+    AuditEntryJson, AuditLogJson, CreateTokenRequestJson, IssuedTokenJson, TokenJson, TokensJson,
+};
 pub use transaction::{BULK_ACTIONS_MAX, BULK_BYTES_MAX, TRANSACTION_ACTIONS_MAX, Transaction};
 pub use upgrade::{NodeBuildJson, UpgradeJson};
 pub use watch::WatchOptions;
 pub(crate) use watch::{WATCH_BEGIN_TIME, wait_for_changes};
 
 use futures_util::future::BoxFuture;
-use proto::request::{self, OperationBatch, Request};
+use proto::request::{self, Request, SessionlessBatch};
 use proto::{
-    ClusterMap, Code, Consistency, ControllerChange, ControllerReply, Epoch, Error, GroupId, Level, Limits,
-    NodeId, ShardMap,
+    ClusterMap, Code, Consistency, ControllerChange, ControllerReply, Epoch, Error, FormatLevel, GroupId,
+    Limits, NodeId, ShardMap,
 };
 use shardctrler::{ExecuteError, ShardMovePlan};
 use tokio::runtime::Handle;
@@ -46,16 +50,18 @@ use tokio::time::Instant;
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    ActiveLeaseStatus as LeaseStatus, AuditEntryJson as DeedJson, BackupOperation as BackupAsk,
-    BackupReply as BackupWord, BatchResults as Answers, BatchWithDeadline as Call,
-    ClusterSettingsJson as SettingsJson, ClusterViewGroup as ClusterGroup, ClusterViewNode as ClusterNode,
-    ControllerMapJson as MapJson, DiskSpaceStatus as DiskRoomStatus, EncodedBatchReply as BatchAnswer,
-    ExtraMetricsHook as MoreMetrics, GroupReplicaStatus as GroupStatus, IssuedTokenJson as MadeTokenJson,
-    KeyCondition as KeyTest, KeyReadResult as KeyFound, LeaseRequest as LeaseAsk,
-    LeaseTtlStatus as LeaseView, MapChangeResponseJson as ChangedJson, MoveFailureJson as SetbackJson,
-    MovePlanJson as PlanJson, QualifiedKey as KeyPlace, ReplicaBackupRequest as BackupQuestion,
+    ActiveLeaseStatus as LeaseStatus, AuditEntryJson as DeedJson, AuditLogJson as AuditJson,
+    BackupOperation as BackupAsk, BatchResults as Answers, BatchWithDeadline as Call,
+    ClusterNodeAddress as ClusterNode, ClusterRoutingView as ClusterView,
+    ClusterSettingsJson as SettingsJson, ClusterViewGroup as ClusterGroup, ControllerMapJson as MapJson,
+    CreateTokenRequestJson as NewTokenJson, DiskSpaceStatus as DiskRoomStatus,
+    EncodedBatchReply as BatchAnswer, ExtraMetricsHook as MoreMetrics, GroupReplicaStatus as GroupStatus,
+    IssuedTokenJson as MadeTokenJson, KeyCondition as KeyTest, KeyReadResult as KeyFound,
+    LeaseRequest as LeaseAsk, LeaseTtlStatus as LeaseView, MapChangeResponseJson as ChangedJson,
+    MoveFailureJson as SetbackJson, MovePlanJson as PlanJson, NodeApi as Service, QualifiedKey as KeyPlace,
+    ReplicaBackupReply as BackupWord, ReplicaBackupRequest as BackupQuestion,
     RequestByteLimits as ClusterLimits, SequencedKey as KeyNumbered, TransactionResult as Transacted,
-    WatchNotification as Told, WatchOptions as Wanted, WatchTarget as Watched,
+    WatchNotification as Told, WatchOptions as Wanted, WatchStream as Watch, WatchTarget as Watched,
     WatchedKeyStatus as WatchStatus, WriteLeaseOptions as LeaseTerms,
 };
 
@@ -63,13 +69,13 @@ pub use self::{
 ///
 /// Futures may be dropped at any time, for example at shutdown. A write that was already submitted may still take effect;
 /// anything else must leave no trace.
-pub trait Service: Send + Sync + 'static {
+pub trait NodeApi: Send + Sync + 'static {
     /// Executes a request on keys, leases, sequences or watches. It checks no permissions: callers go through HTTP or
     /// [`send_from_service`](crate::send_from_service).
     ///
     /// # Errors
     /// An error for the request as a whole, whose outcome covers all its writes. The error of one item is in that item's answer.
-    fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<request::Reply, Error>>;
+    fn execute_request<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<request::Reply, Error>>;
 
     /// All spaces, and how much each holds.
     ///
@@ -130,10 +136,10 @@ pub trait Service: Send + Sync + 'static {
     fn upgrade(&self, deadline: Instant) -> BoxFuture<'_, Result<UpgradeJson, Error>>;
 
     /// The format level that all nodes can read, as far as this node knows.
-    fn level(&self) -> Level;
+    fn level(&self) -> FormatLevel;
 
     /// The nodes, groups and shards, as far as this node knows.
-    fn cluster(&self) -> ClusterView;
+    fn cluster(&self) -> ClusterRoutingView;
 
     /// A status summary of this node and its replicas.
     fn status(&self) -> NodeStatus;
@@ -164,13 +170,13 @@ pub trait Service: Send + Sync + 'static {
     fn limits(&self) -> Limits;
 }
 
-impl dyn Service {
-    /// [`send`](Service::send), for a reply of type `T`.
+impl dyn NodeApi {
+    /// [`execute_request`](NodeApi::execute_request), for a reply of type `T`.
     pub(crate) async fn send_typed<T: TryFrom<request::Reply, Error = Error>>(
         &self,
         request: Request<'_>,
     ) -> Result<T, Error> {
-        self.send(request).await?.try_into()
+        self.execute_request(request).await?.try_into()
     }
 
     /// Executes one item, linearizably.
@@ -181,7 +187,7 @@ impl dyn Service {
         deadline: Instant,
         request_id: u128,
     ) -> Answer {
-        let items = request::Operation::Items(OperationBatch::new(vec![item]));
+        let items = request::Operation::Items(SessionlessBatch::new(vec![item]));
         let mut answers: BatchResults =
             self.send_typed(Request::new(space, deadline, request_id, items)).await?;
         answers
@@ -191,7 +197,7 @@ impl dyn Service {
     }
 }
 
-/// An [`OperationBatch`] with its deadline and request id, as the node stamps and retries it.
+/// An [`SessionlessBatch`] with its deadline and request id, as the node stamps and retries it.
 #[derive(Clone, Debug)]
 pub struct BatchWithDeadline {
     /// Independent operations, executed in any order, each with its own reply. Never empty; a scan is always alone.

@@ -49,11 +49,11 @@ const STAGES: [(RequestStage, &str); 7] = [
 ];
 
 tokio::task_local! {
-    static CURRENT_TIMINGS: StageTimings;
+    static CURRENT_TIMINGS: RequestStageTimings;
 }
 
 /// How long each stage took, in the order of [`STAGES`]. Where the request is traced, its span ends with this.
-pub(crate) struct StageTimings {
+pub(crate) struct RequestStageTimings {
     took: [Cell<Duration>; STAGES.len()],
     /// The time spent idle, as in a long poll.
     idle: Cell<Duration>,
@@ -66,7 +66,7 @@ struct RequestSpanStages {
     ended: [Cell<Option<Instant>>; STAGES.len()],
 }
 
-impl StageTimings {
+impl RequestStageTimings {
     /// Runs `work` and returns its stage times. With a `span`, they are also exported.
     pub(crate) async fn collect_stage_timings<T>(
         span: Option<Span>,
@@ -105,7 +105,7 @@ impl StageTimings {
 }
 
 /// Exports the stages before the request's span ends.
-impl Drop for StageTimings {
+impl Drop for RequestStageTimings {
     fn drop(&mut self) {
         let Some(RequestSpanStages { span, ended }) = self.traced.as_deref() else { return };
         for (((stage, name), took), ended) in STAGES.iter().zip(&self.took).zip(ended) {
@@ -122,7 +122,7 @@ impl Drop for StageTimings {
 }
 
 /// The stages that took a millisecond or more, or a dash.
-impl fmt::Display for StageTimings {
+impl fmt::Display for RequestStageTimings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut between = "";
         for ((_, name), took) in STAGES.iter().zip(&self.took) {
@@ -148,37 +148,37 @@ pub(crate) fn record_stages<const COUNT: usize>(stages: [(RequestStage, Duration
 }
 
 /// While this guard lives, the current request counts as idle, not as slow.
-pub(crate) struct IdleTimeGuard {
+pub(crate) struct RequestIdleGuard {
     began: Instant,
 }
 
-impl IdleTimeGuard {
-    pub(crate) fn begin() -> Self {
+impl RequestIdleGuard {
+    pub(crate) fn start_idle_timer() -> Self {
         Self { began: Instant::now() }
     }
 }
 
 /// Also runs if the wait is cancelled.
-impl Drop for IdleTimeGuard {
+impl Drop for RequestIdleGuard {
     fn drop(&mut self) {
         record_idle(self.began.elapsed());
     }
 }
 
-/// Records [idle](IdleTimeGuard) time for the current request.
+/// Records [idle](RequestIdleGuard) time for the current request.
 pub(crate) fn record_idle(time: Duration) {
     // An error means that no request is being measured.
     CURRENT_TIMINGS.try_with(|noted| noted.idle.set(noted.idle.get() + time)).unwrap_or_default();
 }
 
 /// The context of the current request's span, if it is traced.
-pub(crate) fn trace_context() -> Option<traces::TraceContext> {
+pub(crate) fn current_trace_context() -> Option<traces::TraceContext> {
     CURRENT_TIMINGS.try_with(|noted| Some(noted.traced.as_ref()?.span.context())).ok().flatten()
 }
 
 /// Begins a span for the current request's call to a group's leader, if the request is traced.
 pub(crate) fn begin_forward_span(group: GroupId, leader: NodeId) -> Option<Span> {
-    let ask = |noted: &StageTimings| {
+    let ask = |noted: &RequestStageTimings| {
         let mut span = noted.traced.as_ref()?.span.child("other node", SpanKind::Client);
         span.set("flotilla.group", group.0);
         span.set("flotilla.node", leader.0);
@@ -190,7 +190,7 @@ pub(crate) fn begin_forward_span(group: GroupId, leader: NodeId) -> Option<Span>
 /// Runs a service's request to its node, recording the node's stages below `span`, if any.
 pub async fn traced<T>(span: Option<Span>, work: impl Future<Output = T>) -> T {
     match span {
-        Some(_) => Box::pin(StageTimings::collect_stage_timings(span, work)).await.0,
+        Some(_) => Box::pin(RequestStageTimings::collect_stage_timings(span, work)).await.0,
         None => work.await,
     }
 }
@@ -252,9 +252,9 @@ mod tests {
             record_stage(RequestStage::OtherNode, ms(4));
             7
         };
-        let (done, stages) = StageTimings::collect_stage_timings(None, work).await;
+        let (done, stages) = RequestStageTimings::collect_stage_timings(None, work).await;
         assert_eq!((done, stages.to_string().as_str()), (7, "other node 4 ms, commit 30 ms"));
-        assert_eq!(StageTimings::collect_stage_timings(None, async {}).await.1.to_string(), "-");
+        assert_eq!(RequestStageTimings::collect_stage_timings(None, async {}).await.1.to_string(), "-");
     }
 
     /// Waiting for changes does not count as work, whether it completes or is cancelled.
@@ -262,7 +262,7 @@ mod tests {
     async fn waiting_for_changes_is_not_slow() {
         let (began, ms) = (Instant::now(), Duration::from_millis);
         let waits = async |time| {
-            let _idle = IdleTimeGuard::begin();
+            let _idle = RequestIdleGuard::start_idle_timer();
             tokio::time::sleep(time).await;
         };
         let work = async {
@@ -270,7 +270,7 @@ mod tests {
             waits(ms(2_000)).await;
             assert!(tokio::time::timeout(ms(5_000), waits(ms(9_000))).await.is_err());
         };
-        let stages = StageTimings::collect_stage_timings(None, work).await.1;
+        let stages = RequestStageTimings::collect_stage_timings(None, work).await.1;
         let worked = stages.busy_time(began.elapsed());
         assert!(worked >= ms(30) && worked < ms(100), "{worked:?}");
     }
@@ -299,7 +299,9 @@ mod tests {
             std::future::pending::<()>().await;
         };
         assert!(
-            tokio::time::timeout(us(5_000), StageTimings::collect_stage_timings(span, work)).await.is_err()
+            tokio::time::timeout(us(5_000), RequestStageTimings::collect_stage_timings(span, work))
+                .await
+                .is_err()
         );
         let spans = ended.ready(9);
         let request = spans.last().expect("the request has ended").span;

@@ -13,7 +13,7 @@ mod leases;
 mod store;
 mod sync;
 
-pub(crate) use leases::LeaseOwnerKeys;
+pub(crate) use leases::LeaseOwnerKeyBuilder;
 pub(crate) use store::{IssuedToken, StoredAuditEntry, TokenStore};
 pub(crate) use store::{NAME_USED, NO_SUCH_TOKEN};
 pub use store::{fresh_token, is_node_token};

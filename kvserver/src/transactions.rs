@@ -27,7 +27,7 @@ use crate::machine::bounds::SESSION_IDLE_MIN_MS;
 use crate::moves::failpoint::{Failpoint, hit_failpoint};
 use crate::request::{BatchRoutingOptions, RoutedReplies};
 use crate::routing::retry::execute_with_retries;
-use crate::routing::router::{BatchRouter, Router};
+use crate::routing::router::{BatchRouter, GroupRequestRouter};
 use crate::routing::stamps::SessionStampAllocator;
 use crate::service::{Answer, BatchWithDeadline, Operation, Reply};
 use bytes::Bytes;
@@ -55,14 +55,14 @@ const _: () = assert!(
 /// An internal client for sending operations to shards, with its own sessions.
 #[derive(Clone)]
 pub(crate) struct InternalShardClient {
-    router: Arc<Router>,
+    router: Arc<GroupRequestRouter>,
     stamps: SessionStampAllocator,
     /// One key of each shard, because operations are routed by key.
     keys: Arc<OnceLock<Vec<Bytes>>>,
 }
 
 impl InternalShardClient {
-    pub(crate) fn new(router: Arc<Router>) -> Self {
+    pub(crate) fn new(router: Arc<GroupRequestRouter>) -> Self {
         Self { router, stamps: SessionStampAllocator::default(), keys: Arc::default() }
     }
 
@@ -75,19 +75,19 @@ impl InternalShardClient {
     /// The group that serves a shard, as far as this node knows.
     fn group_of(&self, shard: ShardId) -> Option<GroupId> {
         let routes = &self.router.routes;
-        routes.group_of(&*routes.cluster_map().ok()?, shard)
+        routes.group_of_shard(&*routes.cluster_map().ok()?, shard)
     }
 
     /// Whether one group serves them all, as far as this node knows.
     fn are_in_one_group(&self, mut shards: impl Iterator<Item = ShardId>) -> bool {
         let Ok(map) = self.router.routes.cluster_map() else { return false };
-        let mut home = |shard| self.router.routes.group_of(&map, shard);
+        let mut home = |shard| self.router.routes.group_of_shard(&map, shard);
         let first = shards.next().and_then(&mut home);
         first.is_some() && shards.all(|shard| home(shard) == first)
     }
 
     /// Sends operations to their shards, with retries until the deadline.
-    async fn execute_all(
+    async fn execute_operations_with_retries(
         &self,
         operations: Vec<Operation>,
         deadline: Instant,
@@ -103,7 +103,7 @@ impl InternalShardClient {
 
     /// Sends one operation.
     async fn execute_one(&self, operation: Operation, deadline: Instant, request_id: u128) -> Answer {
-        let answers = self.execute_all(vec![operation], deadline, request_id).await;
+        let answers = self.execute_operations_with_retries(vec![operation], deadline, request_id).await;
         answers.into_iter().next().expect("there is an answer for each question")
     }
 
@@ -139,13 +139,15 @@ impl InternalShardClient {
             word,
         };
         let until = Instant::now() + CONCLUDE_TIMEOUT;
-        let answers = self.execute_all(shards.iter().map(say).collect(), until, transaction.0).await;
-        answers.into_iter().map(|answer| Ok(transaction_status(answer)?.0)).collect()
+        let answers = self
+            .execute_operations_with_retries(shards.iter().map(say).collect(), until, transaction.0)
+            .await;
+        answers.into_iter().map(|answer| Ok(decode_transaction_status(answer)?.0)).collect()
     }
 
     /// Sends the decision to all prepared shards and then, after a commit, lets the deciding shard delete its record.
     /// Failures are left to the shards' leaders. Returns the prepared shards that did not answer.
-    async fn finish_transaction(
+    async fn broadcast_decision(
         &self,
         transaction: TransactionId,
         others: &[ShardId],
@@ -178,25 +180,25 @@ impl InternalShardClient {
 /// The deadline clock stops while a host is suspended. By the time it resumes, the deciding shard may have aborted the
 /// transaction and deleted that record; it would then apply its part after the others have discarded theirs.
 struct TransactionAgeCheckRouter<'a> {
-    router: &'a Router,
+    router: &'a GroupRequestRouter,
     /// When the transaction began, by this node's wall clock. A forward jump costs only another attempt.
     began_ms: u64,
 }
 
 impl BatchRouter for TransactionAgeCheckRouter<'_> {
-    async fn route_batch(&self, items: &[Item<'_>], terms: BatchRoutingOptions<'_>) -> RoutedReplies {
+    async fn execute_batch_once(&self, items: &[Item<'_>], terms: BatchRoutingOptions<'_>) -> RoutedReplies {
         let age_ms = self.router.host.clock_ms().saturating_sub(self.began_ms);
         if u128::from(age_ms) > AGE_MAX.as_millis() {
             let items: Vec<&Item<'_>> = items.iter().collect();
             let why = format!("the transaction began {age_ms} ms ago, and was called off");
             return RoutedReplies::from_errors(&items, |_| Error::new(Code::Contended, why.clone()));
         }
-        self.router.route_batch(items, terms).await
+        self.router.execute_batch_once(items, terms).await
     }
 }
 
 /// The transaction's status in the replying shard, and the shard's revision.
-fn transaction_status(answer: Answer) -> Result<(ShardTransactionStatus, Revision), Error> {
+fn decode_transaction_status(answer: Answer) -> Result<(ShardTransactionStatus, Revision), Error> {
     match answer? {
         Reply::Transaction { standing, revision } => Ok((standing, revision)),
         other => unreachable!("a step of a transaction is answered with how it stands, not {other:?}"),

@@ -7,7 +7,7 @@ use kvserver::machine::KvMachine;
 use machine_rig::{owning, write};
 use proptest::prelude::*;
 use proto::{
-    ClientId, Operation, OperationResult, Reply, Sequence, SessionStamp, ShardId, WritePrecondition,
+    ClientSessionId, Operation, OperationResult, Reply, Sequence, SessionStamp, ShardId, WritePrecondition,
 };
 use raftstore::{ApplyContext, Machine};
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,7 +54,7 @@ impl Client {
     fn message(&self, client: usize, sequence: u64) -> Message {
         let lowest_open = self.open.first().copied().expect("the sequence is open");
         let value = format!("{client}.{sequence},");
-        let (id, sequence_no) = (ClientId(client as u128), Sequence(sequence));
+        let (id, sequence_no) = (ClientSessionId(client as u128), Sequence(sequence));
         let stamp = SessionStamp { client: id, sequence: sequence_no, lowest_open: Sequence(lowest_open) };
         let operation =
             Operation::Append { key: b"all", value: value.as_bytes(), expect: WritePrecondition::Any };

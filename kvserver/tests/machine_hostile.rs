@@ -18,8 +18,8 @@ use later_build::is_of_a_later_build;
 use machine_rig::{owning, write};
 use proptest::prelude::*;
 use proto::{
-    AfterChunkAction, ClientId, Command, Epoch, GroupId, MoveCommand, MoveStep, Operation, OperationResult,
-    Sequence, SessionStamp, ShardCopyId, ShardId, ShardLifecycleResult, WritePrecondition,
+    AfterChunkAction, ClientSessionId, Command, Epoch, GroupId, MoveCommand, MoveStep, Operation,
+    OperationResult, Sequence, SessionStamp, ShardCopyId, ShardId, ShardLifecycleResult, WritePrecondition,
 };
 use raftstore::{ApplyContext, Machine};
 use space_rig::{with_spaces, write_in};
@@ -32,7 +32,7 @@ fn command(number: u64) -> Vec<u8> {
         _ => Operation::Append { key: &key, value: b"value", expect: WritePrecondition::Any },
     };
     let stamp = SessionStamp {
-        client: ClientId(u128::from(number % 4) << 90),
+        client: ClientSessionId(u128::from(number % 4) << 90),
         sequence: Sequence(1 + number / 4),
         lowest_open: Sequence(1),
     };
@@ -56,8 +56,11 @@ fn incoming() -> Vec<Vec<u8>> {
     let mut steps = vec![of_move(MoveStep::ImportBegin { from: GroupId(1), copy })];
     for (number, end) in [(0, AfterChunkAction::More), (1, AfterChunkAction::Activate)] {
         for sequence in 1 + 10 * number..=10 + 10 * number {
-            let stamp =
-                SessionStamp { client: ClientId(9), sequence: Sequence(sequence), lowest_open: Sequence(1) };
+            let stamp = SessionStamp {
+                client: ClientSessionId(9),
+                sequence: Sequence(sequence),
+                lowest_open: Sequence(1),
+            };
             let moment = ApplyContext { index: 1, time_ms: 1000 * sequence };
             source.apply(moment, &write(shard, Some(stamp), operation(sequence)));
         }

@@ -11,10 +11,10 @@ use kvserver::machine::{KvMachine, StoreUsage};
 use machine_rig::owning;
 use proptest::prelude::*;
 use proto::{
-    ClientId, Code, Command, Epoch, Error, Operation, OperationResult, Reply, Revision, Sequence,
+    ClientSessionId, Code, Command, Epoch, Error, Operation, OperationResult, Reply, Revision, Sequence,
     SessionStamp, ShardId, SpaceId, Version, WritePrecondition,
 };
-use raftstore::{ApplyContext, Machine, SnapshotCopyId};
+use raftstore::{ApplyContext, Machine, MachineCopyId};
 use space_rig::{with_spaces, write_in};
 use std::collections::BTreeMap;
 
@@ -59,7 +59,7 @@ impl Write {
             _ => Operation::Get { key },
         };
         let stamp = self.stamp.map(|(client, sequence, lowest_open)| SessionStamp {
-            client: ClientId(client),
+            client: ClientSessionId(client),
             sequence: Sequence(sequence),
             lowest_open: Sequence(lowest_open),
         });
@@ -141,7 +141,7 @@ impl Model {
         }
         let place = (write.shard, client);
         if lowest_open > 1 && !self.sessions.contains_key(&place) {
-            let client = ClientId(client);
+            let client = ClientSessionId(client);
             let message =
                 format!("session is unknown or was idle for more than {SESSION_TTL_MS} ms: {client}");
             return error(Error::unknown(Code::SessionExpired, message));
@@ -243,7 +243,7 @@ struct Run {
     model: Model,
     clock_ms: u64,
     index: u64,
-    copies: Vec<(SnapshotCopyId, Vec<Vec<u8>>)>,
+    copies: Vec<(MachineCopyId, Vec<Vec<u8>>)>,
 }
 
 impl Run {

@@ -13,11 +13,11 @@ use machine_rig::owning;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use proto::{
-    AfterChunkAction, ClientId, Code, Command, Epoch, GroupId, MoveCommand, MoveStep, MoveStepError,
+    AfterChunkAction, ClientSessionId, Code, Command, Epoch, GroupId, MoveCommand, MoveStep, MoveStepError,
     Operation, OperationResult, Record, Revision, Sequence, SessionStamp, ShardCopyId, ShardId,
     ShardLifecycleResult, ShardState, SpaceId, Version, WritePrecondition,
 };
-use raftstore::{ApplyContext, Machine, SnapshotCopyId};
+use raftstore::{ApplyContext, Machine, MachineCopyId};
 use space_rig::{with_spaces, write_in};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -145,7 +145,7 @@ struct World {
     left: BTreeSet<ShardCopyId>,
     clients: BTreeMap<(u128, ShardId), Client>,
     writes: Vec<Sent>,
-    snapshots: [(SnapshotCopyId, Vec<Vec<u8>>); 2],
+    snapshots: [(MachineCopyId, Vec<Vec<u8>>); 2],
 }
 
 /// What is loaded from a copy of a machine.
@@ -266,7 +266,7 @@ impl World {
             sender.open.insert(sender.sent);
             let lowest_open = sender.open.first().copied().expect("one is open");
             SessionStamp {
-                client: ClientId(client),
+                client: ClientSessionId(client),
                 sequence: Sequence(sender.sent),
                 lowest_open: Sequence(lowest_open),
             }
@@ -557,7 +557,7 @@ impl World {
             }
             let events = |machine: &KvMachine| -> Option<Vec<_>> {
                 let events = machine.events_after(shard, Revision(0))?;
-                let convert_event = |event: kvserver::machine::ShardEvent<'_>| {
+                let convert_event = |event: kvserver::machine::ShardKeyEvent<'_>| {
                     (event.revision, event.change, event.space, event.key.to_vec())
                 };
                 Some(events.map(convert_event).collect())

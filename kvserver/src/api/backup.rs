@@ -1,18 +1,18 @@
 //! `POST /v1/backup`: the requests that `flotilla backup` sends to replicas.
 
-use crate::api::batch::{BINARY_TYPE, is_binary};
+use crate::api::batch::{BINARY_TYPE, is_binary_content_type};
 use crate::api::error_responses::{GROUP_ERRORS, MAP_CONFLICT};
 use crate::http::context::RequestContext;
 use crate::http::problem;
 use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited_handler};
-use crate::service::Service;
+use crate::service::NodeApi;
 use bytes::Bytes;
-use http_routes::Permission::Anything;
+use http_routes::RoutePermission::Anything;
 use http_routes::{BodyContentDoc, Problem, ResponseDoc, RouteDoc};
 use hyper::header::CONTENT_TYPE;
 use proto::request::Operation;
-use proto::{Code, ControllerError, FailureOutcome, Level, Right};
+use proto::{Code, ControllerError, FailureOutcome, FormatLevel, Right};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -44,8 +44,8 @@ const REPLICA_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Rejects the request if the cluster's level is too low, so that callers do not wait for an operator to raise it. A node
 /// without a map may not know the level yet.
-fn check_cluster_level(service: &dyn Service) -> Result<(), Problem> {
-    let (level, needed) = (service.level(), Level::SPACES);
+fn check_cluster_level(service: &dyn NodeApi) -> Result<(), Problem> {
+    let (level, needed) = (service.level(), FormatLevel::SPACES);
     match level < needed && service.cluster_map().is_ok() {
         true => Err(problem::from_controller_error(&ControllerError::LevelTooLow { level, needed })),
         false => Ok(()),
@@ -58,7 +58,7 @@ async fn handle_backup(context: RequestContext<'_>) -> Result<Response, Problem>
     check_cluster_level(&*context.server.service)?;
     let content_type = match context.head.headers.get(CONTENT_TYPE) {
         Some(given) if given == BodyContentDoc::BYTES.media_type() => BodyContentDoc::BYTES.media_type(),
-        _ if is_binary(&context.head.headers)? => BINARY_TYPE,
+        _ if is_binary_content_type(&context.head.headers)? => BINARY_TYPE,
         _ => return Err(Problem::unsupported_media_type(format!("content-type must be {BINARY_TYPE}"))),
     };
     let limits = context.server.body_limits(REQUEST_BYTES_MAX, Code::BatchTooLarge);
@@ -68,5 +68,5 @@ async fn handle_backup(context: RequestContext<'_>) -> Result<Response, Problem>
             context.build_request(Instant::now() + REPLICA_TIMEOUT, Operation::Backup(question)),
         )
         .await?;
-    context.server.counted_body(content_type, answer, FailureOutcome::None)
+    context.server.build_memory_limited_response(content_type, answer, FailureOutcome::None)
 }

@@ -3,26 +3,26 @@
 //! A batch with any invalid operation is rejected before execution, with that operation's index. Errors during execution
 //! appear in each operation's own result.
 
-use crate::api::dispatch::items_outcome;
+use crate::api::dispatch::outcome_if_reply_lost;
 use crate::api::error_responses::GROUP_ERRORS;
 use crate::api::headers;
-use crate::api::keys::{check_key, check_new_key, written_status};
+use crate::api::keys::{check_existing_key, check_new_key, written_status};
 use crate::api::parameters::{self, CONSISTENCY, IDEMPOTENCY_KEY_PARAMETER, MAX_LAG, TIMEOUT, TOKEN, TOKENS};
 use crate::http::config::{Config, binary_bytes_max, json_bytes_max};
 use crate::http::context::RequestContext;
 use crate::http::json::{self, ObjectOnlyJson};
 use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited_handler};
-use crate::http::state::{GRACE, ServerState};
+use crate::http::state::{GRACE, HttpServerState};
 use crate::http::target::QueryParams;
-use crate::json_integer::deserialize_optional;
+use crate::json_integer::deserialize_optional_integer;
 use crate::service::{Answer, EncodedBatchReply, Operation, Reply};
 use bytes::Bytes;
-use http_routes::Permission::Anything;
+use http_routes::RoutePermission::Anything;
 use http_routes::{BodyContentDoc, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
-use proto::request::{self, OperationBatch};
+use proto::request::{self, SessionlessBatch};
 use proto::{Code, Error, FailureOutcome, Right, Version, WritePrecondition};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -49,7 +49,7 @@ pub(super) fn routes() -> Vec<Route> {
                      query but `token`.",
                 )
                 .with_parameters(&[CONSISTENCY, MAX_LAG, TIMEOUT, IDEMPOTENCY_KEY_PARAMETER, TOKEN, TOKENS])
-                .with_required_body(BodyContentDoc::json_request_body::<BatchJson<'static>>())
+                .with_required_body(BodyContentDoc::json_request_body::<BatchRequestJson<'static>>())
                 .with_responses(&[answers])
                 .with_responses(GROUP_ERRORS),
         ),
@@ -66,7 +66,7 @@ const FORWARDED: HeaderName = HeaderName::from_static("flotilla-forwarded");
 
 async fn handle_batch(context: RequestContext<'_>) -> Result<Response, Problem> {
     parameters::reject_unsupported_headers(&context.head.headers, &[parameters::IF_LEASE_HEADER])?;
-    if is_binary(&context.head.headers)? {
+    if is_binary_content_type(&context.head.headers)? {
         handle_binary_batch(context).await
     } else {
         handle_json_batch(context).await
@@ -74,7 +74,7 @@ async fn handle_batch(context: RequestContext<'_>) -> Result<Response, Problem> 
 }
 
 /// Whether the content type is binary rather than JSON. Parameters such as the charset are ignored.
-pub(super) fn is_binary(headers: &HeaderMap) -> Result<bool, Problem> {
+pub(super) fn is_binary_content_type(headers: &HeaderMap) -> Result<bool, Problem> {
     let given = headers.get(CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
     let essence = given.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
     if essence.eq_ignore_ascii_case(BINARY_TYPE.as_bytes()) {
@@ -104,7 +104,7 @@ async fn handle_binary_batch(context: RequestContext<'_>) -> Result<Response, Pr
     let EncodedBatchReply { reply, epoch, forwarded } =
         context.authorize_and_send(context.build_request(deadline, batch)).await?;
     // The batch is not decoded here: it may have written.
-    let mut response = server.counted_body(BINARY_TYPE, reply, FailureOutcome::Unknown)?;
+    let mut response = server.build_memory_limited_response(BINARY_TYPE, reply, FailureOutcome::Unknown)?;
     if let Some(epoch) = epoch {
         response.headers_mut().insert(EPOCH, HeaderValue::from(epoch.0));
     }
@@ -118,7 +118,7 @@ async fn handle_binary_batch(context: RequestContext<'_>) -> Result<Response, Pr
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Batch")]
-struct BatchJson<'a> {
+struct BatchRequestJson<'a> {
     #[serde(borrow)]
     #[schemars(with = "Vec<BatchOperationJson<'static>>", length(max = Config::default().batch_operations_max))]
     operations: Vec<ObjectOnlyJson<BatchOperationJson<'a>>>,
@@ -140,7 +140,7 @@ struct BatchOperationJson<'a> {
     #[serde(default)]
     b64: bool,
     /// The version that the key must be at, 0 if it must not exist. Required for `cas`; `get` takes none.
-    #[serde(default, deserialize_with = "deserialize_optional")]
+    #[serde(default, deserialize_with = "deserialize_optional_integer")]
     version: Option<u64>,
 }
 
@@ -177,7 +177,7 @@ async fn handle_json_batch(context: RequestContext<'_>) -> Result<Response, Prob
     let (deadline, after) =
         (server.request_deadline(&query)?, parameters::parse_write_tokens(&context.head.headers, &query)?);
     let answer_bytes_max = server.config.answer_bytes_max;
-    let items = OperationBatch {
+    let items = SessionlessBatch {
         operations: operations.clone(),
         consistency,
         after,
@@ -190,7 +190,7 @@ async fn handle_json_batch(context: RequestContext<'_>) -> Result<Response, Prob
             context
                 .execute_after_writes(
                     deadline,
-                    OperationBatch { consistency: parameters::stale_consistency(&query)?, ..items },
+                    SessionlessBatch { consistency: parameters::stale_consistency(&query)?, ..items },
                 )
                 .await?
         }
@@ -198,14 +198,18 @@ async fn handle_json_batch(context: RequestContext<'_>) -> Result<Response, Prob
     let items = operations
         .iter()
         .zip(&answers.answers)
-        .map(|(operation, answer)| operation_result(operation, answer));
+        .map(|(operation, answer)| operation_result_json(operation, answer));
     let text = json::to_json_bytes(&BatchResultsJson { answers: items.collect() });
-    let mut response = server.counted_body(json::TYPE, text, items_outcome(&operations))?;
+    let mut response =
+        server.build_memory_limited_response(json::TYPE, text, outcome_if_reply_lost(&operations))?;
     parameters::add_lag_headers(&mut response, consistency, &answers);
     Ok(response)
 }
 
-fn parse_operations(server: &ServerState, batch: &BatchJson<'_>) -> Result<Vec<Operation>, Problem> {
+fn parse_operations(
+    server: &HttpServerState,
+    batch: &BatchRequestJson<'_>,
+) -> Result<Vec<Operation>, Problem> {
     let (count, count_max) = (batch.operations.len(), server.config.batch_operations_max);
     if count > count_max {
         let message = format!("batch of {count} operations exceeds the limit of {count_max}");
@@ -229,13 +233,14 @@ fn parse_operations(server: &ServerState, batch: &BatchJson<'_>) -> Result<Vec<O
     Ok(operations)
 }
 
-fn parse_operation(server: &ServerState, item: &BatchOperationJson<'_>) -> Result<Operation, Problem> {
+fn parse_operation(server: &HttpServerState, item: &BatchOperationJson<'_>) -> Result<Operation, Problem> {
     let key = json::decode_key("key", &item.key, item.b64)?;
     match item.op.may_create_key() {
         true => check_new_key(server, &key)?,
-        false => check_key(&key)?,
+        false => check_existing_key(&key)?,
     }
-    let value = item.value.as_deref().map(|text| json::decode_bytes("value", text, item.b64)).transpose()?;
+    let value =
+        item.value.as_deref().map(|text| json::decode_text_or_base64("value", text, item.b64)).transpose()?;
     let bytes_max = server.limits.value_bytes_max;
     if let Some(length) = value.as_ref().map(Bytes::len).filter(|length| *length > bytes_max) {
         let message = format!("value of {length} bytes exceeds the limit of {bytes_max}");
@@ -303,7 +308,7 @@ struct OperationResultJson<'a> {
     outcome: Option<&'static str>,
 }
 
-fn operation_result<'a>(operation: &Operation, answer: &'a Answer) -> OperationResultJson<'a> {
+fn operation_result_json<'a>(operation: &Operation, answer: &'a Answer) -> OperationResultJson<'a> {
     match (operation, answer) {
         (Operation::Get { .. }, Ok(Reply::Value { value, version, revision })) => {
             let b64 = json::needs_base64(&[value]);

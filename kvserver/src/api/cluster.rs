@@ -4,8 +4,8 @@ use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
 use crate::http::route::{GET_AND_HEAD, Route, unlimited_handler};
-use crate::service::ClusterView;
-use http_routes::Permission::Anything;
+use crate::service::ClusterRoutingView;
+use http_routes::RoutePermission::Anything;
 use http_routes::{Problem, RouteDoc};
 use proto::Right;
 
@@ -14,7 +14,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(GET_AND_HEAD, "/v1/cluster", Anything(Right::Read), unlimited_handler(get_cluster))
             .with_doc(
                 RouteDoc::new("cluster", "Nodes, groups and shards")
-                    .json_response::<ClusterView>(200, "As far as this node knows."),
+                    .with_json_response::<ClusterRoutingView>(200, "As far as this node knows."),
             ),
     ]
 }

@@ -11,7 +11,7 @@ use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::problem;
 use crate::http::response::Response;
-use crate::http::state::{GRACE, ServerState};
+use crate::http::state::{GRACE, HttpServerState};
 use crate::http::target::QueryParams;
 use crate::service::{MapChangeResponseJson, MovePlanJson, PlannedMoveJson};
 use http_routes::{ParameterDoc, Problem, ResponseDoc, RouteDoc, format_etag};
@@ -31,7 +31,7 @@ use tokio::time::{Instant, timeout_at};
 const BODY_BYTES_MAX: usize = 4 << 10;
 
 /// The epoch that the map must be at.
-pub(super) const IF_EPOCH: ParameterDoc = ParameterDoc::header(
+pub(super) const IF_EPOCH: ParameterDoc = ParameterDoc::optional_header(
         "If-Match",
         "The map must be at this epoch: one number in double quotes. Otherwise the answer is 409 `epoch_mismatch`, and \
          nothing has changed.",
@@ -51,16 +51,17 @@ pub(super) fn map_change_doc(id: &'static str, summary: &'static str) -> RouteDo
 }
 
 /// The id of a node or a group, in the path.
-pub(super) const ID: ParameterDoc = ParameterDoc::path("id", "", || json::integer_schema(1..=u64::MAX));
+pub(super) const ID: ParameterDoc =
+    ParameterDoc::path_parameter("id", "", || json::integer_schema(1..=u64::MAX));
 
 /// A shard id in the path.
 pub(super) const fn shard_parameter(name: &'static str) -> ParameterDoc {
-    ParameterDoc::path(name, "", || json::integer_schema(0..=u32::MAX.into()))
+    ParameterDoc::path_parameter(name, "", || json::integer_schema(0..=u32::MAX.into()))
 }
 
 /// The options of a map change: its timeout and expected epoch.
 pub(super) struct MapChangeContext<'a> {
-    server: &'a ServerState,
+    server: &'a HttpServerState,
     query: QueryParams<'a>,
     /// The epoch that the map must be at.
     expect: Option<Epoch>,
@@ -78,7 +79,7 @@ impl<'a> MapChangeContext<'a> {
     }
 
     /// Resolves a space's name; rejects spaces that cannot be changed.
-    pub(super) async fn resolve_space(&self, name: &str) -> Result<SpaceId, Problem> {
+    pub(super) async fn resolve_modifiable_space(&self, name: &str) -> Result<SpaceId, Problem> {
         // Without the access space, no caller could authenticate.
         if [DEFAULT_SPACE, access::SPACE].contains(&name) {
             return Err(Problem::bad_request(format!("the space {name} cannot be changed")));
@@ -103,7 +104,7 @@ impl<'a> MapChangeContext<'a> {
     }
 
     /// Asks the controller which moves the change would cause.
-    pub(super) async fn plan_moves(self, change: ControllerChange) -> Result<Response, Problem> {
+    pub(super) async fn preview_moves(self, change: ControllerChange) -> Result<Response, Problem> {
         let deadline = self.server.request_deadline(&self.query)?;
         let asking = self.server.service.plan(self.expect, change, deadline);
         let plan = await_controller(deadline, asking, FailureOutcome::None).await?;

@@ -4,7 +4,7 @@ use crate::http::context::RequestContext;
 use crate::http::state::GRACE;
 use crate::rejection::check_argument_ranges;
 use http_routes::Problem;
-use proto::request::{BatchResults, Operation, OperationBatch, Reply, Request, item};
+use proto::request::{BatchResults, Operation, Reply, Request, SessionlessBatch, item};
 use proto::{Code, Consistency, DEFAULT_SPACE, Error, FailureOutcome};
 use tokio::time::{Instant, timeout_at};
 
@@ -39,9 +39,9 @@ impl<'a> RequestContext<'a> {
     pub(super) async fn execute_items(
         &self,
         deadline: Instant,
-        items: OperationBatch,
+        items: SessionlessBatch,
     ) -> Result<BatchResults, Problem> {
-        let (count, outcome) = (items.operations.len(), items_outcome(&items.operations));
+        let (count, outcome) = (items.operations.len(), outcome_if_reply_lost(&items.operations));
         let answers: BatchResults =
             self.authorize_and_send(self.build_request(deadline, Operation::Items(items))).await?;
         if answers.answers.len() != count {
@@ -55,7 +55,7 @@ impl<'a> RequestContext<'a> {
     pub(super) async fn execute_after_writes(
         &self,
         deadline: Instant,
-        items: OperationBatch,
+        items: SessionlessBatch,
     ) -> Result<(BatchResults, Consistency), Problem> {
         let mut answers = self.execute_items(deadline, items.clone()).await?;
         let lags =
@@ -65,9 +65,9 @@ impl<'a> RequestContext<'a> {
             return Ok((answers, items.consistency));
         }
         let is_fresh = late.len() == items.operations.iter().filter(|item| item.is_read()).count();
-        let again = OperationBatch::new(late.iter().map(|&at| items.operations[at].clone()).collect());
+        let again = SessionlessBatch::new(late.iter().map(|&at| items.operations[at].clone()).collect());
         let by_leaders = self
-            .execute_items(deadline, OperationBatch { answer_bytes_max: items.answer_bytes_max, ..again })
+            .execute_items(deadline, SessionlessBatch { answer_bytes_max: items.answer_bytes_max, ..again })
             .await?;
         late.into_iter().zip(by_leaders.answers).for_each(|(at, answer)| answers.answers[at] = answer);
         Ok((answers, if is_fresh { Consistency::Linearizable } else { items.consistency }))
@@ -75,14 +75,14 @@ impl<'a> RequestContext<'a> {
 }
 
 /// The outcome of items whose answer never reaches the caller.
-pub(super) fn items_outcome(items: &[item::Operation]) -> FailureOutcome {
+pub(super) fn outcome_if_reply_lost(items: &[item::Operation]) -> FailureOutcome {
     if items.iter().all(item::Operation::is_read) { FailureOutcome::None } else { FailureOutcome::Unknown }
 }
 
 /// The same for any operation: unknown, unless it certainly changes nothing.
 fn outcome_on_timeout(operation: &Operation) -> FailureOutcome {
     match operation {
-        Operation::Items(items) => items_outcome(&items.operations),
+        Operation::Items(items) => outcome_if_reply_lost(&items.operations),
         Operation::Watch(_) | Operation::LastChange { .. } | Operation::Backup(_) => FailureOutcome::None,
         _ => FailureOutcome::Unknown,
     }

@@ -1,7 +1,7 @@
 //! Error responses shared by several routes, as documented in `/openapi.json`.
 
 use crate::api::headers::{ACCEPT_ENCODING, AUTHENTICATE, ETAG, RETRY_AFTER, VERSION};
-use http_routes::{Permission, ResponseDoc, ResponseHeaderDoc, Route};
+use http_routes::{ResponseDoc, ResponseHeaderDoc, Route, RoutePermission};
 
 const CACHE_CONTROL: ResponseHeaderDoc = ResponseHeaderDoc::CACHE_CONTROL;
 const CONTENT_TYPE_OPTIONS: ResponseHeaderDoc = ResponseHeaderDoc::CONTENT_TYPE_OPTIONS;
@@ -149,7 +149,7 @@ pub(super) const CONTROLLER_ERRORS: &[ResponseDoc] = &[UNKNOWN_PART, TOO_MANY_RE
 
 /// Documents the problems that come from the pipeline and from reading a body, rather than from the handler.
 pub(super) fn with_common_problems<H>(mut route: Route<H>) -> Route<H> {
-    let of_tokens: &[_] = if route.permission == Permission::Public { &[] } else { &[UNAUTHORIZED] };
+    let of_tokens: &[_] = if route.permission == RoutePermission::Public { &[] } else { &[UNAUTHORIZED] };
     route.doc = route.doc.map(|doc| {
         let of_bodies: &[_] =
             if doc.body.is_some() { &[REQUEST_TIMEOUT, TOO_LARGE, UNSUPPORTED_MEDIA_TYPE] } else { &[] };

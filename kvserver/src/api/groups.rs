@@ -4,8 +4,8 @@ use crate::api::controller::{self, ID, MapChangeContext, map_change_doc};
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, POST, PUT, Route, limited_handler};
-use crate::json_integer::{JsonInteger, deserialize_integer, deserialize_optional};
-use http_routes::Permission::Cluster;
+use crate::json_integer::{JsonInteger, deserialize_integer, deserialize_optional_integer};
+use http_routes::RoutePermission::Cluster;
 use http_routes::{BodyContentDoc, Problem};
 use proto::{AddGroupsSpec, ControllerChange, GroupId, Right};
 use schemars::JsonSchema;
@@ -17,7 +17,7 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::new(POST, "/v1/cluster/groups", Cluster(Right::Admin), limited_handler(add_groups)).with_doc(
             map_change_doc("addGroups", "Add groups, and balance the shards")
-                .optional_body(BodyContentDoc::json_request_body::<AddGroupsRequest>()),
+                .with_optional_body(BodyContentDoc::json_request_body::<AddGroupsRequest>()),
         ),
         Route::new(PUT, "/v1/cluster/groups/{id}", Cluster(Right::Admin), limited_handler(set_group_weight))
             .with_doc(
@@ -39,7 +39,7 @@ pub(super) fn routes() -> Vec<Route> {
 #[schemars(rename = "AddedGroups")]
 struct AddGroupsRequest {
     /// How many; 1 where neither this nor `ids` is given.
-    #[serde(default, deserialize_with = "deserialize_optional")]
+    #[serde(default, deserialize_with = "deserialize_optional_integer")]
     #[schemars(range(min = 1, max = GROUPS_MAX))]
     count: Option<u32>,
     /// Instead of `count`: ids of leaving groups to keep, or new ids higher than any used before.

@@ -6,7 +6,7 @@ use crate::api::error_responses::UNAVAILABLE;
 use crate::http::context::RequestContext;
 use crate::http::response::{self, Response};
 use crate::http::route::{GET_AND_HEAD, Route, unlimited_handler};
-use http_routes::Permission::Public;
+use http_routes::RoutePermission::Public;
 use http_routes::{BodyContentDoc, Problem, ResponseDoc, RouteDoc};
 use proto::{Code, Error};
 

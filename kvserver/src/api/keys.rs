@@ -16,21 +16,21 @@ use crate::http::condition::{
 use crate::http::context::RequestContext;
 use crate::http::response::{self, Response};
 use crate::http::route::{DELETE, GET, HEAD, POST, PUT, Route, limited_handler};
-use crate::http::state::ServerState;
+use crate::http::state::HttpServerState;
 use crate::http::target::{PlusSignMode, percent_decode};
 use crate::machine::bounds::KEY_BYTES_MAX;
 use crate::rejection::check_key_length;
 use crate::service::{Answer, BatchResults, IdempotencyKey, Operation, Reply, WriteLeaseOptions};
 use bytes::Bytes;
-use http_routes::Permission::Keys;
+use http_routes::RoutePermission::Keys;
 use http_routes::{
     BodyContentDoc, ParameterDoc, Problem, ResponseDoc, ResponseHeaderDoc, RouteDoc, VERSION, format_etag,
 };
 use hyper::header::{ETAG, HeaderName, HeaderValue};
 use hyper::{Method, StatusCode};
-use proto::request::{self, OperationBatch};
+use proto::request::{self, SessionlessBatch};
 use proto::{
-    Code, Error, FailureOutcome, Level, Limits, Revision, Right, Version, WritePrecondition, shard_of,
+    Code, Error, FailureOutcome, FormatLevel, Limits, Revision, Right, Version, WritePrecondition, shard_of,
 };
 use serde_json::json;
 use tokio::time::Instant;
@@ -72,23 +72,23 @@ pub(super) fn routes() -> Vec<Route> {
         .with_responses(GROUP_ERRORS);
     let path = "/v1/kv/{**key}";
     vec![
-        Route::new(GET, path, Keys(Right::Read), limited_handler(read_key)).with_doc(get),
-        Route::new(HEAD, path, Keys(Right::Read), limited_handler(read_key)).with_doc(head),
-        Route::new(PUT, path, Keys(Right::Write), limited_handler(write_key)).with_doc(put),
-        Route::new(POST, path, Keys(Right::Write), limited_handler(write_key)).with_doc(append),
-        Route::new(DELETE, path, Keys(Right::Write), limited_handler(write_key)).with_doc(delete),
+        Route::new(GET, path, Keys(Right::Read), limited_handler(handle_read_key)).with_doc(get),
+        Route::new(HEAD, path, Keys(Right::Read), limited_handler(handle_read_key)).with_doc(head),
+        Route::new(PUT, path, Keys(Right::Write), limited_handler(write_or_delete_key)).with_doc(put),
+        Route::new(POST, path, Keys(Right::Write), limited_handler(write_or_delete_key)).with_doc(append),
+        Route::new(DELETE, path, Keys(Right::Write), limited_handler(write_or_delete_key)).with_doc(delete),
     ]
 }
 
 /// A key that may have been written under a higher length limit.
-pub(super) const KEY: ParameterDoc = ParameterDoc::path(
+pub(super) const KEY: ParameterDoc = ParameterDoc::path_parameter(
     "key",
     "Any bytes, percent-encoded; slashes need no encoding. Nothing is normalised. At most 16,384 bytes.",
     || json!({"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX}),
 );
 
 /// A key that may be new.
-const NEW_KEY: ParameterDoc = ParameterDoc::path(
+const NEW_KEY: ParameterDoc = ParameterDoc::path_parameter(
     "key",
     "Any bytes, percent-encoded; slashes need no encoding. Nothing is normalised. At most 4,096 bytes.",
     || json!({"type": "string", "minLength": 1, "maxLength": Limits::default().key_bytes_max}),
@@ -121,7 +121,7 @@ const SHARD: HeaderName = HeaderName::from_static("flotilla-shard");
 const LENGTH: HeaderName = HeaderName::from_static("flotilla-length");
 
 /// `GET` and `HEAD`; hyper leaves the body of the latter out.
-async fn read_key(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn handle_read_key(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (server, key) = (context.server, parse_path_key(&context)?);
     let query = context.parse_query()?;
     let deadline = server.request_deadline(&query)?;
@@ -135,18 +135,18 @@ async fn read_key(context: RequestContext<'_>) -> Result<Response, Problem> {
     };
     let idempotency_key = parameters::parse_idempotency_key(&context.head.headers)?;
     // No limit on the answer: the value may be older than today's limit, or have grown by appends.
-    let items = OperationBatch {
+    let items = SessionlessBatch {
         consistency,
         after,
         idempotency_key,
-        ..OperationBatch::new(vec![Operation::Get { key: key.clone() }])
+        ..SessionlessBatch::new(vec![Operation::Get { key: key.clone() }])
     };
     let (mut answers, consistency) = match has_token {
         false => (context.execute_items(deadline, items).await?, consistency),
         // This case is rare, so it stays out of every read's future.
         true => Box::pin(context.execute_after_writes(deadline, items)).await?,
     };
-    let mut response = match read_response(server, &key, &condition, &mut answers) {
+    let mut response = match response_for_read(server, &key, &condition, &mut answers) {
         Ok(response) => response,
         Err(problem) => problem.to_response(context.id),
     };
@@ -158,8 +158,8 @@ async fn read_key(context: RequestContext<'_>) -> Result<Response, Problem> {
     Ok(response)
 }
 
-fn read_response(
-    server: &ServerState,
+fn response_for_read(
+    server: &HttpServerState,
     key: &[u8],
     condition: &Preconditions<'_>,
     answers: &mut BatchResults,
@@ -179,7 +179,7 @@ fn read_response(
         PreconditionResult::Failed => return Err(Problem::version_mismatch(version)),
         PreconditionResult::Matched => response::empty_response(StatusCode::NOT_MODIFIED),
         PreconditionResult::Serve => {
-            server.counted_body("application/octet-stream", value, FailureOutcome::None)?
+            server.build_memory_limited_response("application/octet-stream", value, FailureOutcome::None)?
         }
     };
     add_version_headers(server, &mut response, version, revision);
@@ -188,7 +188,7 @@ fn read_response(
 }
 
 /// `PUT`, `POST` and `DELETE`.
-async fn write_key(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn write_or_delete_key(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (server, key) = (context.server, parse_path_key(&context)?);
     let query = context.parse_query()?;
     server.request_deadline(&query)?;
@@ -198,7 +198,7 @@ async fn write_key(context: RequestContext<'_>) -> Result<Response, Problem> {
     let terms = parameters::parse_lease_terms(&context.head.headers, &query)?;
     if terms.is_some() && name.is_some() {
         let detail = "a write with if-lease, lease or ttl takes no idempotency-key";
-        return Err(Problem::with_code(
+        return Err(Problem::new_with_code(
             StatusCode::UNPROCESSABLE_ENTITY,
             "idempotency_key_not_taken",
             detail,
@@ -229,7 +229,7 @@ async fn write_key(context: RequestContext<'_>) -> Result<Response, Problem> {
             Box::pin(writer.read_then_write(&key, &condition, &operation)).await?
         }
     };
-    write_response(server, &key, is_delete, answer)
+    response_for_write(server, &key, is_delete, answer)
 }
 
 /// Sends a write, and the reads that its condition needs.
@@ -260,7 +260,9 @@ impl KeyWriter<'_> {
                 return Err(Problem::version_mismatch(state.version));
             }
             match self
-                .execute_operation(operation(state.to_expectation(self.context.server.service.level())))
+                .execute_operation(operation(
+                    state.to_write_precondition(self.context.server.service.level()),
+                ))
                 .await?
             {
                 Err(error) if matches!(error.code, Code::VersionMismatch { .. }) && self.name.is_none() => {}
@@ -276,13 +278,13 @@ impl KeyWriter<'_> {
             return Ok(context.authorize_and_send(context.build_request(deadline, write)).await);
         }
         let items =
-            OperationBatch { idempotency_key: self.name.clone(), ..OperationBatch::new(vec![operation]) };
+            SessionlessBatch { idempotency_key: self.name.clone(), ..SessionlessBatch::new(vec![operation]) };
         Ok(context.execute_items(deadline, items).await?.answers.swap_remove(0))
     }
 }
 
-fn write_response(
-    server: &ServerState,
+fn response_for_write(
+    server: &HttpServerState,
     key: &[u8],
     is_delete: bool,
     answer: Answer,
@@ -319,9 +321,14 @@ pub(crate) fn written_status(version: Version) -> StatusCode {
 }
 
 /// Adds the entity tag, version and revision headers, which share one allocation.
-fn add_version_headers(server: &ServerState, response: &mut Response, version: Version, revision: Revision) {
+fn add_version_headers(
+    server: &HttpServerState,
+    response: &mut Response,
+    version: Version,
+    revision: Revision,
+) {
     // The client may send the tag to a node of the first release.
-    let short = (server.service.level() < Level::SPACES).then(|| format_etag(version));
+    let short = (server.service.level() < FormatLevel::SPACES).then(|| format_etag(version));
     let tag = Bytes::from(format!("\"{version}-{revision}\""));
     let dash = tag.iter().position(|byte| *byte == b'-').expect("it was written just now");
     let (version, revision) = (tag.slice(1..dash), tag.slice(dash + 1..tag.len() - 1));
@@ -344,17 +351,17 @@ pub(super) fn parse_path_key(context: &RequestContext<'_>) -> Result<Bytes, Prob
     }
     match context.head.method {
         Method::PUT | Method::POST => check_new_key(context.server, &key)?,
-        _ => check_key(&key)?,
+        _ => check_existing_key(&key)?,
     }
     Ok(Bytes::copy_from_slice(&key))
 }
 
 /// Rejects a key over the configured limit, which applies to writes that may create a key.
-pub(crate) fn check_new_key(server: &ServerState, key: &[u8]) -> Result<(), Error> {
+pub(crate) fn check_new_key(server: &HttpServerState, key: &[u8]) -> Result<(), Error> {
     check_key_length(key, server.limits.key_bytes_max)
 }
 
 /// Rejects a key or prefix over the format's maximum; the configured limit may have been higher when it was written.
-pub(crate) fn check_key(key: &[u8]) -> Result<(), Error> {
+pub(crate) fn check_existing_key(key: &[u8]) -> Result<(), Error> {
     check_key_length(key, KEY_BYTES_MAX)
 }

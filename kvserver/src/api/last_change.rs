@@ -7,29 +7,30 @@ use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
 use crate::http::route::{GET, Route, limited_handler};
-use crate::service::LastChangeJson;
-use http_routes::Permission::Keys;
+use crate::service::KeyLastChangeJson;
+use http_routes::RoutePermission::Keys;
 use http_routes::{Problem, RouteDoc};
 use proto::Right;
 use proto::request::{LastWriterRecord, Operation};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(GET, "/v1/last-change/{**key}", Keys(Right::Read), limited_handler(last_change)).with_doc(
-            RouteDoc::new("lastChange", "Who changed a key last, and when")
-                .with_details("Only changes to the spaces in the setting `audit.writes` are recorded.")
-                .with_parameters(&[KEY, TIMEOUT])
-                .json_response::<LastChangeJson>(200, "The last change.")
-                .with_responses(&[NO_LAST_CHANGE])
-                .with_responses(GROUP_ERRORS),
-        ),
+        Route::new(GET, "/v1/last-change/{**key}", Keys(Right::Read), limited_handler(get_last_change))
+            .with_doc(
+                RouteDoc::new("lastChange", "Who changed a key last, and when")
+                    .with_details("Only changes to the spaces in the setting `audit.writes` are recorded.")
+                    .with_parameters(&[KEY, TIMEOUT])
+                    .with_json_response::<KeyLastChangeJson>(200, "The last change.")
+                    .with_responses(&[NO_LAST_CHANGE])
+                    .with_responses(GROUP_ERRORS),
+            ),
     ]
 }
 
-async fn last_change(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn get_last_change(context: RequestContext<'_>) -> Result<Response, Problem> {
     let key = keys::parse_path_key(&context)?;
     let request = context.build_request(context.deadline()?, Operation::LastChange { key });
-    Ok(json::json_response(&LastChangeJson::from(
+    Ok(json::json_response(&KeyLastChangeJson::from(
         context.authorize_and_send::<LastWriterRecord>(request).await?,
     )))
 }

@@ -10,7 +10,7 @@ use crate::http::state::GRACE;
 use crate::http::{json, problem};
 use crate::json_integer::deserialize_integer;
 use crate::service::{LeaderTransferError, LeaderTransferResultJson};
-use http_routes::Permission::Cluster;
+use http_routes::RoutePermission::Cluster;
 use http_routes::{BodyContentDoc, ParameterDoc, Problem};
 use hyper::StatusCode;
 use proto::{Code, Error, GroupId, NodeId, Right};
@@ -34,14 +34,15 @@ pub(super) fn routes() -> Vec<Route> {
                 )
                 .with_parameters(&[GROUP])
                 .with_required_body(BodyContentDoc::json_request_body::<LeaderTransferRequest>())
-                .json_response::<LeaderTransferResultJson>(200, "The node leads.")
+                .with_json_response::<LeaderTransferResultJson>(200, "The node leads.")
                 .with_responses(&[TRANSFER_REFUSED]),
         ),
     ]
 }
 
-const GROUP: ParameterDoc =
-    ParameterDoc::path("id", "The group; 0 is the controller.", || json::integer_schema(0..=u64::MAX));
+const GROUP: ParameterDoc = ParameterDoc::path_parameter("id", "The group; 0 is the controller.", || {
+    json::integer_schema(0..=u64::MAX)
+});
 
 /// The transfer's target node.
 #[derive(Deserialize, JsonSchema)]
@@ -65,7 +66,7 @@ async fn transfer_leader(mut context: RequestContext<'_>) -> Result<Response, Pr
         Ok(term) => Ok(json::json_response(&LeaderTransferResultJson { group, leader: node, term })),
         Err(LeaderTransferError::Map(error)) => Err(problem::from_controller_error(&error)),
         Err(LeaderTransferError::Refused(why)) => {
-            Err(Problem::with_code(StatusCode::CONFLICT, "transfer_refused", why))
+            Err(Problem::new_with_code(StatusCode::CONFLICT, "transfer_refused", why))
         }
         Err(LeaderTransferError::Unavailable(why)) => Err(Error::new(Code::Unavailable, why).into()),
         Err(LeaderTransferError::Unknown(why)) => Err(Error::unknown(Code::Timeout, why).into()),

@@ -8,7 +8,7 @@ use crate::http::response::Response;
 use crate::http::route::{DELETE, GET, POST, Route, limited_handler};
 use crate::service::{LeaseRequest, LeaseTtlStatus};
 use bytes::Bytes;
-use http_routes::Permission::Anything;
+use http_routes::RoutePermission::Anything;
 use http_routes::{ParameterDoc, Problem, RouteDoc};
 use proto::request::Operation;
 use proto::{LEASE_TTL_MS_MAX, LeaseId, Right};
@@ -21,7 +21,9 @@ pub(super) fn routes() -> Vec<Route> {
          is limited to some keys, it owns the lease: other limited tokens cannot revoke it, and may use it only \
          if they cover all attached keys.";
     let doc = |id, summary| {
-        RouteDoc::new(id, summary).json_response::<LeaseJson>(200, "The lease.").with_responses(GROUP_ERRORS)
+        RouteDoc::new(id, summary)
+            .with_json_response::<LeaseJson>(200, "The lease.")
+            .with_responses(GROUP_ERRORS)
     };
     let of_lease =
         |id, summary| doc(id, summary).with_parameters(&[LEASE, TIMEOUT]).with_responses(&[UNKNOWN_LEASE]);
@@ -58,18 +60,18 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 const LEASE: ParameterDoc =
-    ParameterDoc::path("lease", "The number of a lease.", || json::integer_schema(0..=LEASE_MAX));
+    ParameterDoc::path_parameter("lease", "The number of a lease.", || json::integer_schema(0..=LEASE_MAX));
 
 /// The default TTL.
 const TTL_MS_DEFAULT: u64 = 10_000;
 
-const TTL: ParameterDoc = ParameterDoc::query(
+const TTL: ParameterDoc = ParameterDoc::optional_query(
     "ttl",
     "The TTL in milliseconds, restarted each time that it is kept alive.",
     || json!({"type": "integer", "minimum": 1, "maximum": LEASE_TTL_MS_MAX, "default": TTL_MS_DEFAULT}),
 );
 
-const NEAR: ParameterDoc = ParameterDoc::query(
+const NEAR: ParameterDoc = ParameterDoc::optional_query(
     "near",
     "Places the lease with this key: writes of the key under the lease cost nothing extra, and of two leases near one key the later has the \
      higher number. A token limited to some keys must cover this key.",
@@ -90,7 +92,7 @@ struct LeaseJson {
 async fn grant_lease(context: RequestContext<'_>) -> Result<Response, Problem> {
     let query = context.parse_query()?;
     let ttl_ms = query.number("ttl", 1, LEASE_TTL_MS_MAX)?.unwrap_or(TTL_MS_DEFAULT);
-    let near = query.bytes("near").map(Bytes::copy_from_slice);
+    let near = query.param_bytes("near").map(Bytes::copy_from_slice);
     execute_lease_request(&context, LeaseRequest::Grant { ttl_ms, near }).await
 }
 

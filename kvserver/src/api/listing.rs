@@ -3,7 +3,7 @@
 use crate::api::cursor::CursorScope;
 use crate::api::error_responses::GROUP_ERRORS;
 use crate::api::headers;
-use crate::api::keys::check_key;
+use crate::api::keys::check_existing_key;
 use crate::api::parameters::{self, CONSISTENCY, MAX_LAG, TIMEOUT};
 use crate::http::context::RequestContext;
 use crate::http::json;
@@ -11,10 +11,10 @@ use crate::http::response::Response;
 use crate::http::route::{GET_AND_HEAD, Route, limited_handler};
 use crate::service::{Operation, Record, Reply};
 use bytes::Bytes;
-use http_routes::Permission::Keys;
+use http_routes::RoutePermission::Keys;
 use http_routes::{ParameterDoc, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
-use proto::request::OperationBatch;
+use proto::request::SessionlessBatch;
 use proto::{FailureOutcome, Right};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -40,22 +40,28 @@ pub(super) fn routes() -> Vec<Route> {
 const LIMIT_DEFAULT: u64 = 100;
 const LIMIT_MAX: u64 = 1_000;
 
-const PREFIX: ParameterDoc =
-    ParameterDoc::query("prefix", "Only keys with this prefix. At most 16,384 bytes.", string_schema);
-const START: ParameterDoc =
-    ParameterDoc::query("start", "Only keys at or after this one. At most 16,384 bytes.", string_schema);
-const LIMIT: ParameterDoc = ParameterDoc::query(
+const PREFIX: ParameterDoc = ParameterDoc::optional_query(
+    "prefix",
+    "Only keys with this prefix. At most 16,384 bytes.",
+    string_schema,
+);
+const START: ParameterDoc = ParameterDoc::optional_query(
+    "start",
+    "Only keys at or after this one. At most 16,384 bytes.",
+    string_schema,
+);
+const LIMIT: ParameterDoc = ParameterDoc::optional_query(
     "limit",
     "",
     || json!({"type": "integer", "minimum": 1, "maximum": LIMIT_MAX, "default": LIMIT_DEFAULT}),
 );
-const CURSOR: ParameterDoc = ParameterDoc::query(
+const CURSOR: ParameterDoc = ParameterDoc::optional_query(
     "cursor",
     "The previous page's cursor; use it with the same prefix and start.",
     string_schema,
 );
 const KEYS_ONLY: ParameterDoc =
-    ParameterDoc::query("keys-only", "", || json!({"type": "boolean", "default": false}));
+    ParameterDoc::optional_query("keys-only", "", || json!({"type": "boolean", "default": false}));
 
 pub(super) fn string_schema() -> Value {
     json!({"type": "string"})
@@ -104,14 +110,14 @@ impl<'a> KeyValueJson<'a> {
 async fn list_keys(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (server, query) = (context.server, context.parse_query()?);
     let consistency = parameters::parse_consistency(&query)?;
-    let keys_only = query.flag("keys-only")?;
+    let keys_only = query.parse_bool_param("keys-only")?;
     let limit = query.number("limit", 1, LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT);
-    let [prefix, start] = ["prefix", "start"].map(|name| query.bytes(name).unwrap_or_default());
-    check_key(prefix)?;
-    check_key(start)?;
+    let [prefix, start] = ["prefix", "start"].map(|name| query.param_bytes(name).unwrap_or_default());
+    check_existing_key(prefix)?;
+    check_existing_key(start)?;
     let listing = CursorScope { cluster: &server.cluster, space: context.space(), prefix, start };
-    let after = query.bytes("cursor").map(|cursor| listing.decode_cursor(cursor)).transpose();
-    let bad_cursor = |detail| Problem::with_code(StatusCode::BAD_REQUEST, "bad_cursor", detail);
+    let after = query.param_bytes("cursor").map(|cursor| listing.decode_cursor(cursor)).transpose();
+    let bad_cursor = |detail| Problem::new_with_code(StatusCode::BAD_REQUEST, "bad_cursor", detail);
     let scan = Operation::Scan {
         prefix: Bytes::copy_from_slice(prefix),
         after: after.map_err(bad_cursor)?.map(Bytes::from),
@@ -121,11 +127,11 @@ async fn list_keys(context: RequestContext<'_>) -> Result<Response, Problem> {
     };
     let (deadline, idempotency_key) =
         (server.request_deadline(&query)?, parameters::parse_idempotency_key(&context.head.headers)?);
-    let items = OperationBatch {
+    let items = SessionlessBatch {
         consistency,
         idempotency_key,
         answer_bytes_max: server.config.answer_bytes_max,
-        ..OperationBatch::new(vec![scan])
+        ..SessionlessBatch::new(vec![scan])
     };
     let mut answers = context.execute_items(deadline, items).await?;
     let (records, more) = match answers.answers.pop() {
@@ -136,7 +142,7 @@ async fn list_keys(context: RequestContext<'_>) -> Result<Response, Problem> {
     let cursor = records.last().filter(|_| more).map(|last| listing.encode_cursor(&last.key));
     let keys = records.iter().map(|record| KeyValueJson::from_record(record, keys_only)).collect();
     let text = json::to_json_bytes(&KeyPageJson { keys, cursor });
-    let mut response = server.counted_body(json::TYPE, text, FailureOutcome::None)?;
+    let mut response = server.build_memory_limited_response(json::TYPE, text, FailureOutcome::None)?;
     parameters::add_lag_headers(&mut response, consistency, &answers);
     Ok(response)
 }

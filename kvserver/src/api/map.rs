@@ -9,14 +9,15 @@ use crate::http::json;
 use crate::http::response::Response;
 use crate::http::route::{GET_AND_HEAD, Route, limited_handler};
 use crate::service::{ControllerMapJson, ShardMapJson};
-use http_routes::Permission::Cluster;
+use http_routes::RoutePermission::Cluster;
 use http_routes::{ParameterDoc, Problem, ResponseDoc, RouteDoc};
 use proto::{Epoch, FailureOutcome, Right};
 
 pub(super) fn routes() -> Vec<Route> {
-    let epoch = ParameterDoc::query("epoch", "Only which group served which shard at this epoch.", || {
-        json::integer_schema(0..=u64::MAX)
-    });
+    let epoch =
+        ParameterDoc::optional_query("epoch", "Only which group served which shard at this epoch.", || {
+            json::integer_schema(0..=u64::MAX)
+        });
     let found = ResponseDoc::json::<ControllerMapJson>(
         200,
         "This node's copy of the map; with `epoch`, the controller's.",
@@ -40,7 +41,10 @@ async fn get_map(context: RequestContext<'_>) -> Result<Response, Problem> {
             let map = server.reader.read_on_blocking_thread(|node| node.cluster_map()).await?;
             let epoch = map.shard_map.epoch;
             let text = json::to_json_bytes(&ControllerMapJson::from(&map));
-            Ok(with_epoch_etag(server.counted_body(json::TYPE, text, FailureOutcome::None)?, epoch))
+            Ok(with_epoch_etag(
+                server.build_memory_limited_response(json::TYPE, text, FailureOutcome::None)?,
+                epoch,
+            ))
         }
         Some(epoch) => {
             let asking = server.service.shard_map(Epoch(epoch), deadline);

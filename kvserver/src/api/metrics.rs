@@ -3,9 +3,9 @@
 use crate::http::context::RequestContext;
 use crate::http::response::{self, Response};
 use crate::http::route::{GET_AND_HEAD, Route, unlimited_handler};
-use crate::http::traffic::InflightGauges;
+use crate::http::traffic::CapacityUsageGauges;
 use crate::service::{MetricKind, MetricsText};
-use http_routes::Permission::Cluster;
+use http_routes::RoutePermission::Cluster;
 use http_routes::{BodyContentDoc, Problem, ResponseDoc, RouteDoc};
 use proto::Right;
 
@@ -21,11 +21,11 @@ async fn get_metrics(context: RequestContext<'_>) -> Result<Response, Problem> {
     context.parse_query()?;
     let server = context.server;
     let mut page = MetricsText::default();
-    let held = InflightGauges {
+    let held = CapacityUsageGauges {
         requests: server.requests.held_units(),
         body_bytes: server.bodies.held_units(),
         answer_bytes: server.answers.held_units(),
-        streams: server.streams.open_streams(),
+        streams: server.streams.total_open_streams(),
     };
     server.traffic.write_metrics(&mut page, held);
     let (name, help) = ("flotilla_http_connections_max", "Connections that are served at once.");

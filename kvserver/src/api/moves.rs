@@ -4,8 +4,8 @@ use crate::api::controller::{self, MapChangeContext, map_change_doc};
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, PUT, Route, limited_handler};
-use crate::json_integer::{deserialize_nullable, deserialize_optional};
-use http_routes::Permission::Cluster;
+use crate::json_integer::{deserialize_nullable, deserialize_optional_integer};
+use http_routes::RoutePermission::Cluster;
 use http_routes::{BodyContentDoc, Problem};
 use proto::{ControllerChange, Right, ShardId};
 use schemars::JsonSchema;
@@ -40,7 +40,7 @@ struct MoveSettingsRequest {
     #[serde(default, deserialize_with = "deserialize_nullable")]
     #[schemars(range(min = 1))]
     copy_bytes_per_second: Option<Option<u64>>,
-    #[serde(default, deserialize_with = "deserialize_optional")]
+    #[serde(default, deserialize_with = "deserialize_optional_integer")]
     #[schemars(range(min = 1, max = MOVES_MAX))]
     moves_max: Option<u32>,
 }

@@ -6,7 +6,7 @@ use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, POST, PUT, Route, limited_handler};
 use crate::json_integer::deserialize_integer;
-use http_routes::Permission::Cluster;
+use http_routes::RoutePermission::Cluster;
 use http_routes::{BodyContentDoc, Problem};
 use proto::{ControllerChange, NodeId, Right};
 use schemars::JsonSchema;
@@ -21,7 +21,7 @@ pub(super) fn routes() -> Vec<Route> {
                     .with_details(
                         "After this long without a heartbeat, a node's replicas are rebuilt on other nodes.",
                     )
-                    .with_required_body(BodyContentDoc::json_request_body::<DeadNodeTimeoutRequest>()),
+                    .with_required_body(BodyContentDoc::json_request_body::<DeadNodeTimeoutJson>()),
             ),
         Route::new(DELETE, "/v1/cluster/nodes/{id}", Cluster(Right::Admin), limited_handler(remove_node))
             .with_doc(
@@ -43,7 +43,7 @@ pub(super) fn routes() -> Vec<Route> {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "JudgementOfNodes")]
-struct DeadNodeTimeoutRequest {
+struct DeadNodeTimeoutJson {
     #[serde(deserialize_with = "deserialize_integer")]
     #[schemars(range(min = DEAD_AFTER_MIN_MS))]
     dead_after_ms: u64,
@@ -51,7 +51,7 @@ struct DeadNodeTimeoutRequest {
 
 async fn set_dead_timeout(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     let changing = MapChangeContext::from_context(&context)?;
-    let DeadNodeTimeoutRequest { dead_after_ms } = controller::parse_body(&mut context).await?;
+    let DeadNodeTimeoutJson { dead_after_ms } = controller::parse_body(&mut context).await?;
     changing.send_map_change(ControllerChange::DeadAfter { ms: dead_after_ms }).await
 }
 

@@ -4,7 +4,7 @@ use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::{self, Response};
 use crate::http::route::{GET_AND_HEAD, Route, unlimited_handler};
-use http_routes::Permission::Anything;
+use http_routes::RoutePermission::Anything;
 use http_routes::{BodyContentDoc, Problem, ResponseDoc, RouteDoc};
 use proto::Right;
 

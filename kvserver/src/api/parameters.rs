@@ -28,21 +28,21 @@ pub(super) const IF_LEASE_HEADER: HeaderName = HeaderName::from_static("if-lease
 /// The upper bound of lease ids, so that every JSON parser represents them exactly.
 pub(super) const LEASE_MAX: u64 = 1 << 53;
 
-pub(super) const CONSISTENCY: ParameterDoc = ParameterDoc::query(
+pub(super) const CONSISTENCY: ParameterDoc = ParameterDoc::optional_query(
     "consistency",
     "How fresh a read must be. `lease` is currently served as `linearizable`.",
     || json!({"type": "string", "enum": ["linearizable", "lease", "follower", "stale"], "default": "linearizable"}),
 )
 .shared_as_component("Consistency");
 
-pub(super) const MAX_LAG: ParameterDoc = ParameterDoc::query(
+pub(super) const MAX_LAG: ParameterDoc = ParameterDoc::optional_query(
     "max-lag",
     "The largest lag to accept, in milliseconds. Only `stale` reads can lag.",
     || json::integer_schema(0..=u64::MAX),
 )
 .shared_as_component("MaxLag");
 
-pub(super) const TIMEOUT: ParameterDoc = ParameterDoc::query(
+pub(super) const TIMEOUT: ParameterDoc = ParameterDoc::optional_query(
     "timeout",
     "The timeout in milliseconds, counted from when the whole request has arrived.",
     || {
@@ -52,7 +52,7 @@ pub(super) const TIMEOUT: ParameterDoc = ParameterDoc::query(
 )
 .shared_as_component("Timeout");
 
-pub(super) const IF_MATCH: ParameterDoc = ParameterDoc::header(
+pub(super) const IF_MATCH: ParameterDoc = ParameterDoc::optional_header(
         "If-Match",
         "The key must hold one of these values: entity tags, as `ETag` gives them, or `*` for any. A version alone, \
          `\"7\"`, stands for whatever is at that version, `\"0\"` for an absent key. Weak tags match nothing.",
@@ -61,7 +61,7 @@ pub(super) const IF_MATCH: ParameterDoc = ParameterDoc::header(
     .shared_as_component("IfMatch")
 .with_example("tag", "\"7-41\"");
 
-pub(super) const IF_NONE_MATCH: ParameterDoc = ParameterDoc::header(
+pub(super) const IF_NONE_MATCH: ParameterDoc = ParameterDoc::optional_header(
     "If-None-Match",
     "The key must hold none of these values: entity tags, or `*` for any. A read is answered 304 otherwise.",
     etag_list_schema,
@@ -69,7 +69,7 @@ pub(super) const IF_NONE_MATCH: ParameterDoc = ParameterDoc::header(
 .shared_as_component("IfNoneMatch")
 .with_example("absent", "*");
 
-pub(super) const IDEMPOTENCY_KEY_PARAMETER: ParameterDoc = ParameterDoc::header(
+pub(super) const IDEMPOTENCY_KEY_PARAMETER: ParameterDoc = ParameterDoc::optional_header(
     "Idempotency-Key",
     "Retries with the same idempotency key take effect once. A different write to the same key that reuses it is refused with \
      422, for as long as the name is remembered: an hour after it was last sent, at least ten minutes under pressure. \
@@ -82,25 +82,26 @@ const SEES_WRITES: &str =
     "Sees the writes that were answered with these tokens, and is answered by any replica.";
 
 pub(super) const TOKEN: ParameterDoc =
-    ParameterDoc::header("Flotilla-Token", SEES_WRITES, write_tokens_schema);
+    ParameterDoc::optional_header("Flotilla-Token", SEES_WRITES, write_tokens_schema);
 
 /// The same in the query of a batch: clients that send binary ones set no header.
-pub(super) const TOKENS: ParameterDoc = ParameterDoc::query("token", SEES_WRITES, write_tokens_schema);
+pub(super) const TOKENS: ParameterDoc =
+    ParameterDoc::optional_query("token", SEES_WRITES, write_tokens_schema);
 
-pub(super) const IF_LEASE: ParameterDoc = ParameterDoc::header(
+pub(super) const IF_LEASE: ParameterDoc = ParameterDoc::optional_header(
     "If-Lease",
     "Writes only while this lease is alive; otherwise 412, `lease_ended`.",
     || json::integer_schema(0..=LEASE_MAX),
 );
 
-pub(super) const ATTACH_LEASE: ParameterDoc = ParameterDoc::query(
+pub(super) const ATTACH_LEASE: ParameterDoc = ParameterDoc::optional_query(
     "lease",
     "Attaches the key to this lease: the key is removed when the lease ends. Not together with `ttl`.",
     || json::integer_schema(0..=LEASE_MAX),
 )
 .shared_as_component("AttachLease");
 
-pub(super) const KEY_TTL: ParameterDoc = ParameterDoc::query(
+pub(super) const KEY_TTL: ParameterDoc = ParameterDoc::optional_query(
     "ttl",
     "Removes the key after this many milliseconds, unless it is rewritten first. Not together with `lease`.",
     || json::integer_schema(1..=LEASE_TTL_MS_MAX),
@@ -120,7 +121,7 @@ fn etag_list_schema() -> Value {
 /// bound.
 pub(super) fn parse_consistency(query: &QueryParams<'_>) -> Result<Consistency, Problem> {
     let stale = stale_consistency(query)?;
-    match query.bytes("consistency") {
+    match query.param_bytes("consistency") {
         None | Some(b"linearizable" | b"lease") => Ok(Consistency::Linearizable),
         Some(b"follower") => Ok(Consistency::Follower),
         Some(b"stale") => Ok(stale),
@@ -186,12 +187,14 @@ pub(super) fn parse_write_tokens(
 ) -> Result<Vec<WriteToken>, Problem> {
     let bad = || Problem::bad_request("flotilla-token must be tokens of writes, with commas between them");
     let mut tokens = Vec::new();
-    for value in headers.get_all(TOKEN_HEADER).iter().map(HeaderValue::as_bytes).chain(query.bytes("token")) {
+    for value in
+        headers.get_all(TOKEN_HEADER).iter().map(HeaderValue::as_bytes).chain(query.param_bytes("token"))
+    {
         for token in std::str::from_utf8(value).map_err(|_| bad())?.split(',') {
             tokens.push(token.trim().parse().map_err(|_| bad())?);
         }
     }
-    tokens.retain(|_| matches!(query.bytes("consistency"), None | Some(b"stale")));
+    tokens.retain(|_| matches!(query.param_bytes("consistency"), None | Some(b"stale")));
     Ok(tokens)
 }
 
@@ -202,12 +205,12 @@ pub(super) fn parse_lease_terms(
 ) -> Result<Option<WriteLeaseOptions>, Problem> {
     let lease = query.number("lease", 0, LEASE_MAX)?;
     let stay = parse_key_lifetime(lease, query.number("ttl", 1, LEASE_TTL_MS_MAX)?)?;
-    let terms = WriteLeaseOptions { demands: required_lease(headers)?, stay };
+    let terms = WriteLeaseOptions { demands: parse_lease_precondition(headers)?, stay };
     Ok(Some(terms).filter(|terms| *terms != WriteLeaseOptions::default()))
 }
 
 /// The lease that must be alive for a write to take effect.
-pub(super) fn required_lease(headers: &HeaderMap) -> Result<Option<LeaseId>, Problem> {
+pub(super) fn parse_lease_precondition(headers: &HeaderMap) -> Result<Option<LeaseId>, Problem> {
     let Some(value) = headers.get(IF_LEASE_HEADER) else { return Ok(None) };
     let lease = value.to_str().ok().and_then(parse_lease_id);
     lease.map(Some).ok_or_else(|| Problem::bad_request("if-lease must be the number of a lease"))

@@ -5,9 +5,9 @@ use crate::api::headers;
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited_handler};
-use crate::json_integer::deserialize_optional;
+use crate::json_integer::deserialize_optional_integer;
 use crate::service::MovePlanJson;
-use http_routes::Permission::Cluster;
+use http_routes::RoutePermission::Cluster;
 use http_routes::{BodyContentDoc, Problem, ResponseDoc};
 use proto::{AddGroupsSpec, ControllerChange, GroupId, Right};
 use schemars::JsonSchema;
@@ -18,7 +18,7 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::new(POST, "/v1/cluster/rebalance", Cluster(Right::Admin), limited_handler(start_rebalance))
             .with_doc(map_change_doc("rebalance", "Balance shards over groups and replicas over nodes")),
-        Route::new(POST, "/v1/cluster/plan", Cluster(Right::Read), limited_handler(plan_moves)).with_doc(
+        Route::new(POST, "/v1/cluster/plan", Cluster(Right::Read), limited_handler(preview_moves)).with_doc(
             map_change_doc("plan", "Preview the moves that a change would cause, without applying it")
                 .with_details("Either `add_groups` or `remove_group`.")
                 .with_required_body(BodyContentDoc::json_request_body::<MovePreviewRequest>())
@@ -33,10 +33,10 @@ pub(super) fn routes() -> Vec<Route> {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "PlannedChange")]
 struct MovePreviewRequest {
-    #[serde(default, deserialize_with = "deserialize_optional")]
+    #[serde(default, deserialize_with = "deserialize_optional_integer")]
     #[schemars(range(min = 1, max = GROUPS_MAX))]
     add_groups: Option<u32>,
-    #[serde(default, deserialize_with = "deserialize_optional")]
+    #[serde(default, deserialize_with = "deserialize_optional_integer")]
     #[schemars(range(min = 1))]
     remove_group: Option<u64>,
 }
@@ -45,7 +45,7 @@ async fn start_rebalance(context: RequestContext<'_>) -> Result<Response, Proble
     MapChangeContext::from_context(&context)?.send_map_change(ControllerChange::ShardRebalance).await
 }
 
-async fn plan_moves(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn preview_moves(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     let changing = MapChangeContext::from_context(&context)?;
     let MovePreviewRequest { add_groups, remove_group } = controller::parse_body(&mut context).await?;
     let change = match (add_groups, remove_group) {
@@ -53,5 +53,5 @@ async fn plan_moves(mut context: RequestContext<'_>) -> Result<Response, Problem
         (None, Some(group)) => ControllerChange::GroupRemove { group: GroupId(group) },
         _ => return Err(Problem::bad_request("body must hold either add_groups or remove_group")),
     };
-    changing.plan_moves(change).await
+    changing.preview_moves(change).await
 }

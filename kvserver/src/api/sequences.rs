@@ -9,7 +9,7 @@ use crate::http::json;
 use crate::http::response::{self, Response};
 use crate::http::route::{DELETE, POST, Route, limited_handler};
 use crate::json_integer::deserialize_integer;
-use http_routes::Permission::{Anything, Keys};
+use http_routes::RoutePermission::{Anything, Keys};
 use http_routes::{BodyContentDoc, ParameterDoc, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use hyper::header::{IF_MATCH, IF_NONE_MATCH};
@@ -22,7 +22,8 @@ use std::borrow::Cow;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(POST, "/v1/sequences/{**key}", Keys(Right::Write), limited_handler(put_next)).with_doc(
+        Route::new(POST, "/v1/sequences/{**key}", Keys(Right::Write), limited_handler(put_next_in_sequence))
+            .with_doc(
             RouteDoc::new("putNext", "Write a value under the next number")
                 .with_details(
                     "The key is the prefix and ten digits: `jobs/0000000042`. Numbers come in the order of \
@@ -30,11 +31,11 @@ pub(super) fn routes() -> Vec<Route> {
                 )
                 .with_parameters(&[PREFIX, TIMEOUT, IF_LEASE, ATTACH_LEASE, KEY_TTL])
                 .with_required_body(BodyContentDoc::BYTES)
-                .json_response::<NumberedKeyJson<'static>>(200, "The key that was created.")
+                .with_json_response::<NumberedKeyJson<'static>>(200, "The key that was created.")
                 .with_responses(&[LEASE_ENDED, INSUFFICIENT_STORAGE])
                 .with_responses(GROUP_ERRORS),
         ),
-        Route::new(DELETE, "/v1/sequences/{**key}", Keys(Right::Write), limited_handler(reset_sequence))
+        Route::new(DELETE, "/v1/sequences/{**key}", Keys(Right::Write), limited_handler(delete_sequence))
             .with_doc(
                 RouteDoc::new("forgetSequence", "Reset a sequence's counter")
                     .with_details("The next number then follows the highest existing key. No key is removed.")
@@ -50,7 +51,7 @@ pub(super) fn routes() -> Vec<Route> {
                 )
                 .with_parameters(&[TIMEOUT])
                 .with_required_body(BodyContentDoc::json_request_body::<RaiseSequenceRequest<'static>>())
-                .json_response::<RaiseSequenceResponse>(200, "The last number from now on.")
+                .with_json_response::<RaiseSequenceResponse>(200, "The last number from now on.")
                 .with_responses(GROUP_ERRORS),
         ),
     ]
@@ -60,7 +61,7 @@ pub(super) fn routes() -> Vec<Route> {
 const RAISE_BYTES_MAX: usize = 32 << 10;
 
 /// A number has ten digits.
-const PREFIX: ParameterDoc = ParameterDoc::path(
+const PREFIX: ParameterDoc = ParameterDoc::path_parameter(
     "key",
     "The key prefix, such as `jobs/`. Any bytes, percent-encoded, at most 4,086.",
     || json!({"type": "string", "minLength": 1, "maxLength": prefix_bytes_max()}),
@@ -108,7 +109,7 @@ struct NumberedKeyJson<'a> {
     length: u64,
 }
 
-async fn put_next(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn put_next_in_sequence(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (server, prefix) = (context.server, parse_path_key(&context)?);
     let query = context.parse_query()?;
     server.request_deadline(&query)?;
@@ -133,7 +134,7 @@ async fn put_next(context: RequestContext<'_>) -> Result<Response, Problem> {
     }))
 }
 
-async fn reset_sequence(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn delete_sequence(context: RequestContext<'_>) -> Result<Response, Problem> {
     let forget = Operation::ForgetSequence { prefix: parse_path_key(&context)? };
     context.authorize_and_send::<()>(context.build_request(context.deadline()?, forget)).await?;
     Ok(response::empty_response(StatusCode::NO_CONTENT))

@@ -5,7 +5,7 @@ use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited_handler};
 use crate::json_integer::deserialize_integer;
-use http_routes::Permission::Cluster;
+use http_routes::RoutePermission::Cluster;
 use http_routes::{BodyContentDoc, Problem};
 use proto::{ControllerChange, GroupId, Right, ShardId};
 use schemars::JsonSchema;

@@ -10,7 +10,7 @@ use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, GET_AND_HEAD, POST, PUT, Route, limited_handler};
 use crate::service::{NewSpaceJson, SpaceChangeJson, SpacesJson};
-use http_routes::Permission::Cluster;
+use http_routes::RoutePermission::Cluster;
 use http_routes::{BodyContentDoc, ParameterDoc, Problem, ResponseDoc, RouteDoc};
 use proto::{ControllerChange, Epoch, Right};
 use serde_json::json;
@@ -41,7 +41,7 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-const SPACE: ParameterDoc = ParameterDoc::path(
+const SPACE: ParameterDoc = ParameterDoc::path_parameter(
     "space",
     "The name of a space.",
     || json!({"type": "string", "pattern": "^[a-z0-9][a-z0-9._-]{0,63}$"}),
@@ -54,17 +54,16 @@ const OTHER: ParameterDoc = SPACE.with_description("The name of a space other th
 pub(super) fn with_space_routes(mut routes: Vec<Route>) -> Vec<Route> {
     let twin = |mut route: Route| {
         route.path = route.path.replacen("/v1", "/v1/spaces/{space}", 1);
-        route.doc = route.doc.map(|mut doc| {
-            doc.id += "InSpace";
-            if doc
-                .responses
-                .get(&404)
-                .is_some_and(|response| response.component_name() == NOT_FOUND.component_name())
-            {
-                doc = doc.with_responses(&[KEY_OR_SPACE_NOT_FOUND]);
-            }
-            doc.with_parameters(&[SPACE]).default_responses(&[UNKNOWN_SPACE])
-        });
+        route.doc =
+            route.doc.map(|mut doc| {
+                doc.id += "InSpace";
+                if doc.responses.get(&404).is_some_and(|response| {
+                    response.shared_component_name() == NOT_FOUND.shared_component_name()
+                }) {
+                    doc = doc.with_responses(&[KEY_OR_SPACE_NOT_FOUND]);
+                }
+                doc.with_parameters(&[SPACE]).with_default_responses(&[UNKNOWN_SPACE])
+            });
         route
     };
     routes.extend(routes.clone().into_iter().map(twin));
@@ -87,12 +86,12 @@ async fn create_space(mut context: RequestContext<'_>) -> Result<Response, Probl
 async fn update_space(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     let changing = MapChangeContext::from_context(&context)?;
     let change: SpaceChangeJson = controller::parse_body(&mut context).await?;
-    let space = changing.resolve_space(context.path_parameter("space")).await?;
+    let space = changing.resolve_modifiable_space(context.path_parameter("space")).await?;
     changing.send_map_change(ControllerChange::SpaceSet { space, change: change.into() }).await
 }
 
 async fn remove_space(context: RequestContext<'_>) -> Result<Response, Problem> {
     let changing = MapChangeContext::from_context(&context)?;
-    let space = changing.resolve_space(context.path_parameter("space")).await?;
+    let space = changing.resolve_modifiable_space(context.path_parameter("space")).await?;
     changing.send_map_change(ControllerChange::SpaceDrop { space }).await
 }

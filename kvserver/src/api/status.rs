@@ -5,7 +5,7 @@ use crate::http::json;
 use crate::http::response::Response;
 use crate::http::route::{GET_AND_HEAD, Route, unlimited_handler};
 use crate::service::NodeStatus;
-use http_routes::Permission::Cluster;
+use http_routes::RoutePermission::Cluster;
 use http_routes::{Problem, RouteDoc};
 use proto::Right;
 
@@ -13,7 +13,7 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::new(GET_AND_HEAD, "/v1/status", Cluster(Right::Read), unlimited_handler(get_status)).with_doc(
             RouteDoc::new("status", "This node and its replicas")
-                .json_response::<NodeStatus>(200, "The node's status."),
+                .with_json_response::<NodeStatus>(200, "The node's status."),
         ),
     ]
 }

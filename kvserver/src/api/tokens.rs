@@ -7,15 +7,17 @@ use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::{self, Response};
 use crate::http::route::{DELETE, GET, POST, Route, limited_handler};
-use crate::http::state::ServerState;
-use crate::json_integer::deserialize_optional;
-use crate::service::{AuditEntryJson, AuditJson, IssuedTokenJson, NewTokenJson, TokenJson, TokensJson};
+use crate::http::state::HttpServerState;
+use crate::json_integer::deserialize_optional_integer;
+use crate::service::{
+    AuditEntryJson, AuditLogJson, CreateTokenRequestJson, IssuedTokenJson, TokenJson, TokensJson,
+};
 use crate::tokens::{IssuedToken, NAME_USED, NO_SUCH_TOKEN, StoredAuditEntry, TokenStore};
 use access::{
     AssignableTokenRole, Authenticator, Caller, Grant, NODE_PREFIX, TokenMode, TokenRecord, is_token_name,
     redact_audit_entry,
 };
-use http_routes::Permission::Cluster;
+use http_routes::RoutePermission::Cluster;
 use http_routes::{BodyContentDoc, ParameterDoc, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use proto::{Code, Error, NodeId, Right};
@@ -40,7 +42,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(GET, "/v1/tokens", Cluster(Right::Admin), limited_handler(list_tokens)).with_doc(
             RouteDoc::new("listTokens", "List the tokens, without their secrets")
                 .with_parameters(&[TIMEOUT])
-                .json_response::<TokensJson>(200, "All of them.")
+                .with_json_response::<TokensJson>(200, "All of them.")
                 .with_responses(GROUP_ERRORS),
         ),
         Route::new(POST, "/v1/tokens", Cluster(Right::Admin), limited_handler(create_token)).with_doc(
@@ -50,7 +52,7 @@ pub(super) fn routes() -> Vec<Route> {
                      optional, a caller without a token may create the first admin token, and no further ones.",
                 )
                 .with_parameters(&[TIMEOUT])
-                .with_required_body(BodyContentDoc::json_request_body::<NewTokenJson>())
+                .with_required_body(BodyContentDoc::json_request_body::<CreateTokenRequestJson>())
                 .with_responses(&[created, TOKEN_NAME_USED])
                 .with_responses(GROUP_ERRORS),
         ),
@@ -73,42 +75,42 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(GET, "/v1/audit", Cluster(Right::Admin), limited_handler(list_audit_entries)).with_doc(
             RouteDoc::new("audit", "Read the audit log")
                 .with_parameters(&[LIMIT, TIMEOUT])
-                .json_response::<AuditJson>(200, "The entries, oldest first.")
+                .with_json_response::<AuditLogJson>(200, "The entries, oldest first.")
                 .with_responses(GROUP_ERRORS),
         ),
     ]
 }
 
-const NAME: ParameterDoc = ParameterDoc::path(
+const NAME: ParameterDoc = ParameterDoc::path_parameter(
     "name",
     "The name of a token.",
     || json!({"type": "string", "pattern": "^[a-z0-9-]{1,40}$"}),
 );
 
-const KEEP: ParameterDoc = ParameterDoc::query(
+const KEEP: ParameterDoc = ParameterDoc::optional_query(
     "keep",
     "For how many milliseconds the old secret stays valid alongside the new one; default 0.",
     || json::integer_schema(0..=u64::MAX),
 );
 
-const LASTS: ParameterDoc = ParameterDoc::query(
+const LASTS: ParameterDoc = ParameterDoc::optional_query(
     "lasts",
     "For how many milliseconds the new secret is good, 0 for ever; for as long as the old one was issued for, by default.",
     || json::integer_schema(0..=u64::MAX),
 );
 
-const LAST_ADMIN: ParameterDoc = ParameterDoc::query(
+const LAST_ADMIN: ParameterDoc = ParameterDoc::optional_query(
     "last-admin",
     "Revoke even the last admin token, after which no caller can create tokens.",
     || json!({"type": "boolean", "default": false}),
 );
 
 const LIMIT: ParameterDoc =
-    ParameterDoc::query("limit", "How many of the latest entries to return; default 100.", || {
+    ParameterDoc::optional_query("limit", "How many of the latest entries to return; default 100.", || {
         json::integer_schema(1..=AUDIT_ENTRIES_MAX)
     });
 
-/// A [`NewTokenJson`] as the node reads it: that type has no value for the role `backup`.
+/// A [`CreateTokenRequestJson`] as the node reads it: that type has no value for the role `backup`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct CreateTokenRequest {
@@ -118,7 +120,7 @@ struct CreateTokenRequest {
     keys: Vec<String>,
     #[serde(default)]
     services: Vec<String>,
-    #[serde(default, deserialize_with = "deserialize_optional")]
+    #[serde(default, deserialize_with = "deserialize_optional_integer")]
     lasts_ms: Option<u64>,
 }
 
@@ -135,7 +137,7 @@ fn token_json(name: &str, record: &TokenRecord) -> TokenJson {
 }
 
 async fn list_tokens(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let (store, deadline) = token_store(&context)?;
+    let (store, deadline) = token_store_and_deadline(&context)?;
     let records = match store.list(deadline).await {
         // No token was ever created.
         Err(error) if error.code == Code::UnknownSpace => Vec::new(),
@@ -162,7 +164,7 @@ async fn create_token(mut context: RequestContext<'_>) -> Result<Response, Probl
     }
     let lasts = lasts_ms.map(Duration::from_millis);
     context.add_audit_detail(&format_grant_flags(&name, &grant, lasts));
-    let made = store.create(&name, grant, lasts, deadline).await;
+    let made = store.create_token(&name, grant, lasts, deadline).await;
     let made = made.map_err(|error| match error.code {
         Code::VersionMismatch { .. } => Error { message: NAME_USED.to_owned(), ..error },
         _ => error,
@@ -188,26 +190,26 @@ async fn revoke_token(context: RequestContext<'_>) -> Result<Response, Problem> 
         Some(node) => check_node_removed(&context, node).await?,
         None => check_token_name(name)?,
     }
-    if !context.parse_query()?.flag("last-admin")? {
+    if !context.parse_query()?.parse_bool_param("last-admin")? {
         store.check_not_last_admin(name, deadline).await.map_err(map_token_not_found)?;
     }
-    store.revoke(name, deadline).await.map_err(map_token_not_found)?;
+    store.revoke_token(name, deadline).await.map_err(map_token_not_found)?;
     await_local_propagation(&context, |authenticator| !authenticator.knows(name)).await;
     Ok(response::empty_response(StatusCode::NO_CONTENT))
 }
 
 async fn list_audit_entries(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let (store, deadline) = token_store(&context)?;
+    let (store, deadline) = token_store_and_deadline(&context)?;
     let count =
         context.parse_query()?.number("limit", 1, AUDIT_ENTRIES_MAX)?.unwrap_or(AUDIT_ENTRIES_DEFAULT);
     let deeds = match store.audit_entries(count as usize, deadline).await {
         Err(error) if error.code == Code::UnknownSpace => Vec::new(),
         deeds => deeds?,
     };
-    Ok(json::json_response(&AuditJson { deeds: deeds.into_iter().map(audit_entry_json).collect() }))
+    Ok(json::json_response(&AuditLogJson { deeds: deeds.into_iter().map(audit_entry_json).collect() }))
 }
 
-fn token_store(context: &RequestContext<'_>) -> Result<(TokenStore, Instant), Problem> {
+fn token_store_and_deadline(context: &RequestContext<'_>) -> Result<(TokenStore, Instant), Problem> {
     let server = context.server;
     Ok((server.token_store(), server.request_deadline(&context.parse_query()?)?))
 }
@@ -215,16 +217,16 @@ fn token_store(context: &RequestContext<'_>) -> Result<(TokenStore, Instant), Pr
 /// Like `token_store`, but first checks that the caller may manage tokens.
 fn authorized_token_store(context: &RequestContext<'_>) -> Result<(TokenStore, Instant), Problem> {
     context.server.authenticator.check_maker(&context.caller)?;
-    token_store(context)
+    token_store_and_deadline(context)
 }
 
 /// Revokes a removed node's token, unless tokens are off.
-pub(super) async fn revoke_node_token(server: &ServerState, node: NodeId) {
+pub(super) async fn revoke_node_token(server: &HttpServerState, node: NodeId) {
     if server.authenticator.mode() == TokenMode::Off {
         return;
     }
     let name = format!("{NODE_PREFIX}{}", node.0);
-    match server.token_store().revoke(&name, Instant::now() + NODE_REVOKE_TIMEOUT).await {
+    match server.token_store().revoke_token(&name, Instant::now() + NODE_REVOKE_TIMEOUT).await {
         Err(error) if !matches!(error.code, Code::NotFound | Code::UnknownSpace) => {
             tracing::warn!(%error, "the token of a node that was removed is still known: revoke {name}");
         }

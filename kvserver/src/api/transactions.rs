@@ -1,6 +1,6 @@
 //! `POST /v1/txn`: atomic conditional transactions over any keys, as JSON or as `proto` messages.
 
-use crate::api::batch::{BINARY_TYPE, is_binary};
+use crate::api::batch::{BINARY_TYPE, is_binary_content_type};
 use crate::api::error_responses::{GROUP_ERRORS, INSUFFICIENT_STORAGE, LEASE_ENDED, UNKNOWN_SPACE};
 use crate::api::parameters::{self, IF_LEASE, TIMEOUT};
 use crate::http::config::{binary_bytes_max, json_bytes_max};
@@ -9,16 +9,16 @@ use crate::http::json::{self, ObjectOnlyJson};
 use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited_handler};
 use crate::http::target::QueryParams;
-use crate::json_integer::{JsonInteger, deserialize_optional};
+use crate::json_integer::{JsonInteger, deserialize_optional_integer};
 use crate::service::TRANSACTION_ACTIONS_MAX;
-use http_routes::Permission::Anything;
+use http_routes::RoutePermission::Anything;
 use http_routes::{BodyContentDoc, Problem, RouteDoc};
 use hyper::header::{IF_MATCH, IF_NONE_MATCH};
 use proto::request::{
     KeyAction, KeyCondition, KeyReadResult, Operation, QualifiedKey, Request, Transaction, TransactionResult,
 };
 use proto::{
-    Code, FailureOutcome, KeyExpiry, LeaseId, Revision, Right, TransactionDependenciesReply, Version,
+    Code, FailureOutcome, KeyExpiry, LeaseId, OptimisticTransactionReply, Revision, Right, Version,
     WritePrecondition,
 };
 use schemars::JsonSchema;
@@ -32,14 +32,14 @@ pub(super) fn routes() -> Vec<Route> {
                     "Executes `then` if all conditions hold, otherwise `else`. Atomic: everything applies, \
                      or nothing. The Rust client sends `application/vnd.flotilla.batch` instead of JSON, with \
                      the deadline in the message and no query.",
-).with_parameters(&[TIMEOUT, IF_LEASE]).with_required_body(BodyContentDoc::json_request_body::<TransactionJson<'static>>()).json_response::<TransactionResultJson<'static>>(200, "The transaction was executed.").with_responses(&[UNKNOWN_SPACE, LEASE_ENDED, INSUFFICIENT_STORAGE]).with_responses(GROUP_ERRORS))]
+).with_parameters(&[TIMEOUT, IF_LEASE]).with_required_body(BodyContentDoc::json_request_body::<TransactionRequestJson<'static>>()).with_json_response::<TransactionResultJson<'static>>(200, "The transaction was executed.").with_responses(&[UNKNOWN_SPACE, LEASE_ENDED, INSUFFICIENT_STORAGE]).with_responses(GROUP_ERRORS))]
 }
 
 /// A transaction. `space` defaults to the space in the path. With `b64`, key and value are base64.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Transaction")]
-struct TransactionJson<'a> {
+struct TransactionRequestJson<'a> {
     /// Leases that must be alive: otherwise the transaction is refused with `lease_ended`.
     #[serde(default)]
     #[schemars(with = "Vec<u64>")]
@@ -68,9 +68,9 @@ struct TransactionConditionJson<'a> {
     exists: Option<bool>,
     #[serde(borrow)]
     value: Option<Cow<'a, str>>,
-    #[serde(default, deserialize_with = "deserialize_optional")]
+    #[serde(default, deserialize_with = "deserialize_optional_integer")]
     version: Option<u64>,
-    #[serde(default, deserialize_with = "deserialize_optional")]
+    #[serde(default, deserialize_with = "deserialize_optional_integer")]
     revision: Option<u64>,
     #[serde(default)]
     b64: bool,
@@ -88,9 +88,9 @@ struct TransactionActionJson<'a> {
     space: Option<Cow<'a, str>>,
     #[serde(borrow)]
     value: Option<Cow<'a, str>>,
-    #[serde(default, deserialize_with = "deserialize_optional")]
+    #[serde(default, deserialize_with = "deserialize_optional_integer")]
     lease: Option<u64>,
-    #[serde(default, deserialize_with = "deserialize_optional")]
+    #[serde(default, deserialize_with = "deserialize_optional_integer")]
     ttl: Option<u64>,
     #[serde(default)]
     b64: bool,
@@ -132,7 +132,7 @@ async fn handle_transaction(context: RequestContext<'_>) -> Result<Response, Pro
         &context.head.headers,
         &[parameters::IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH],
     )?;
-    if is_binary(&context.head.headers)? {
+    if is_binary_content_type(&context.head.headers)? {
         handle_binary_transaction(context).await
     } else {
         handle_json_transaction(context).await
@@ -152,10 +152,10 @@ async fn handle_binary_transaction(context: RequestContext<'_>) -> Result<Respon
         ..context.build_request(deadline, to_guarded_operation(&context, transaction)?)
     };
     let reply = match is_extended {
-        true => proto::encode(&context.authorize_and_send::<TransactionDependenciesReply>(request).await?),
+        true => proto::encode(&context.authorize_and_send::<OptimisticTransactionReply>(request).await?),
         false => context.authorize_and_send::<TransactionResult>(request).await?.encode_reply(),
     };
-    server.counted_body(BINARY_TYPE, reply, FailureOutcome::Unknown)
+    server.build_memory_limited_response(BINARY_TYPE, reply, FailureOutcome::Unknown)
 }
 
 async fn handle_json_transaction(context: RequestContext<'_>) -> Result<Response, Problem> {
@@ -163,7 +163,7 @@ async fn handle_json_transaction(context: RequestContext<'_>) -> Result<Response
     server.request_deadline(&query)?;
     let limits = server.body_limits(json_bytes_max(&server.limits), Code::BatchTooLarge);
     let (text, _held) = context.body.read_with_permit(limits).await?;
-    let asking: TransactionJson<'_> = json::parse_json_body("transaction", &text)?;
+    let asking: TransactionRequestJson<'_> = json::parse_json_body("transaction", &text)?;
     let conditions = asking.conditions.iter().enumerate();
     let conditions = conditions.map(|(at, ObjectOnlyJson(item))| {
         parse_condition(item).map_err(|problem| with_element_position("if", at, problem))
@@ -189,7 +189,7 @@ async fn handle_json_transaction(context: RequestContext<'_>) -> Result<Response
         context.build_request(server.request_deadline(&query)?, to_guarded_operation(&context, transaction)?);
     let TransactionResult { held, results } = context.authorize_and_send(request).await?;
     let results = results.iter().map(|found| found.as_ref().map(read_result_json)).collect();
-    server.counted_body(
+    server.build_memory_limited_response(
         json::TYPE,
         json::to_json_bytes(&TransactionResultJson { held, results }),
         FailureOutcome::Unknown,
@@ -213,7 +213,7 @@ fn to_guarded_operation(
     context: &RequestContext<'_>,
     mut transaction: Transaction,
 ) -> Result<Operation, Problem> {
-    transaction.leases.extend(parameters::required_lease(&context.head.headers)?);
+    transaction.leases.extend(parameters::parse_lease_precondition(&context.head.headers)?);
     Ok(Operation::Transaction(transaction))
 }
 
@@ -227,7 +227,9 @@ fn parse_condition(item: &TransactionConditionJson<'_>) -> Result<(QualifiedKey,
         (Some(false), None, None, None) | (None, None, Some(0), None) => {
             KeyCondition::Is(WritePrecondition::Absent)
         }
-        (None, Some(value), None, None) => KeyCondition::Holds(json::decode_bytes("value", value, item.b64)?),
+        (None, Some(value), None, None) => {
+            KeyCondition::Holds(json::decode_text_or_base64("value", value, item.b64)?)
+        }
         (None, None, Some(version), None) => KeyCondition::Is(WritePrecondition::Version(Version(version))),
         (None, None, Some(version), Some(revision)) => KeyCondition::Is(WritePrecondition::Exactly {
             version: Version(version),
@@ -252,7 +254,7 @@ fn parse_action(item: &TransactionActionJson<'_>) -> Result<KeyAction, Problem> 
         (TransactionActionKind::Get, None) => Ok(KeyAction::Get(place)),
         (TransactionActionKind::Delete, None) => Ok(KeyAction::Delete(place)),
         (TransactionActionKind::Put, Some(value)) => {
-            Ok(KeyAction::Put(place, json::decode_bytes("value", value, item.b64)?, stay))
+            Ok(KeyAction::Put(place, json::decode_text_or_base64("value", value, item.b64)?, stay))
         }
         (TransactionActionKind::Put, None) => Err(Problem::bad_request("value is missing")),
         (TransactionActionKind::Get | TransactionActionKind::Delete, Some(_)) => {

@@ -8,9 +8,9 @@ use crate::http::json;
 use crate::http::response::Response;
 use crate::http::route::{GET_AND_HEAD, POST, Route, limited_handler};
 use crate::service::UpgradeJson;
-use http_routes::Permission::Cluster;
+use http_routes::RoutePermission::Cluster;
 use http_routes::{Problem, RouteDoc};
-use proto::{ControllerChange, Level, Right};
+use proto::{ControllerChange, FormatLevel, Right};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -23,7 +23,7 @@ pub(super) fn routes() -> Vec<Route> {
         .with_doc(
             RouteDoc::new("upgrade", "Which builds the nodes run, and whether an upgrade can be finished")
                 .with_parameters(&[TIMEOUT])
-                .json_response::<UpgradeJson>(200, "As reported by each node.")
+                .with_json_response::<UpgradeJson>(200, "As reported by each node.")
                 .with_responses(&[TOO_MANY_REQUESTS, UNAVAILABLE]),
         ),
         Route::new(
@@ -49,6 +49,6 @@ async fn get_upgrade_status(context: RequestContext<'_>) -> Result<Response, Pro
 
 async fn finish_upgrade(context: RequestContext<'_>) -> Result<Response, Problem> {
     MapChangeContext::from_context(&context)?
-        .send_map_change(ControllerChange::Raise { level: Level::LATEST })
+        .send_map_change(ControllerChange::Raise { level: FormatLevel::LATEST })
         .await
 }

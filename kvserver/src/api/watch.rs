@@ -6,18 +6,18 @@ use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::keep_alive::{KeepAliveLongPoll, KeepAliveSendTimer};
 use crate::http::response::with_content_type;
-use crate::http::response_body::{EVENTS_TYPE, LongLivedResponse};
+use crate::http::response_body::{EVENTS_TYPE, ResponseWithPermit};
 use crate::http::route::{GET, Route, unlimited_handler};
 use crate::http::target::QueryParams;
 use crate::service::{
-    KeyChange, WATCH_BEGIN_TIME, Watch, WatchNotification, WatchOptions, WatchTarget, wait_for_changes,
+    KeyChange, WATCH_BEGIN_TIME, WatchNotification, WatchOptions, WatchStream, WatchTarget, wait_for_changes,
 };
 use crate::stages;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{iter, unfold};
-use http_routes::Permission::Keys;
+use http_routes::RoutePermission::Keys;
 use http_routes::{ParameterDoc, Problem, RouteDoc};
 use hyper::HeaderMap;
 use hyper::header::HeaderName;
@@ -38,7 +38,7 @@ pub(super) fn routes() -> Vec<Route> {
                      as messages, whose ids are the tokens behind them; `progress`, with a new token and no \
                      change; `compacted`, if some changes are no longer available: list the keys, what follows comes \
                      after that; `refused`, the last one, with the reason.",
-).with_parameters(&[KEY, PREFIX, VALUES, FROM, WAIT]).json_response::<WatchPollResponse<'static>>(200, "Changes, in order for each key.").with_responses(GROUP_ERRORS))]
+).with_parameters(&[KEY, PREFIX, VALUES, FROM, WAIT]).with_json_response::<WatchPollResponse<'static>>(200, "Changes, in order for each key.").with_responses(GROUP_ERRORS))]
 }
 
 /// The longest that a caller may wait for a change.
@@ -47,29 +47,29 @@ const WAIT_MS_MAX: u64 = 60_000;
 /// The resume token that a browser sends when it reconnects.
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
-const KEY: ParameterDoc = ParameterDoc::query(
+const KEY: ParameterDoc = ParameterDoc::optional_query(
     "key",
     "Watches this key alone. Not together with `prefix`.",
     || json!({"type": "string", "minLength": 1}),
 );
-const PREFIX: ParameterDoc = ParameterDoc::query(
+const PREFIX: ParameterDoc = ParameterDoc::optional_query(
     "prefix",
     "Watches all keys that start with this prefix. Without `key` and `prefix`, all keys are watched.",
     string_schema,
 );
-const VALUES: ParameterDoc = ParameterDoc::query(
+const VALUES: ParameterDoc = ParameterDoc::optional_query(
     "values",
     "Whether to include values.",
     || json!({"type": "boolean", "default": false}),
 );
-const FROM: ParameterDoc = ParameterDoc::query(
+const FROM: ParameterDoc = ParameterDoc::optional_query(
     "from",
     "Resumes after this token from an earlier response or event for the same keys. By default the watch starts now. \
      `Last-Event-ID`, which browsers send, takes precedence.",
     string_schema,
 );
 /// Required of generated clients: they read a response to its end, and a stream of events has none.
-const WAIT: ParameterDoc = ParameterDoc::query(
+const WAIT: ParameterDoc = ParameterDoc::optional_query(
         "wait",
         "Answers as soon as there is a change, or after so many milliseconds. Each second of the wait, a space before the \
          JSON shows that the node is still up to date.",
@@ -141,20 +141,20 @@ impl<'a> KeyChangeJson<'a> {
     }
 }
 
-async fn handle_watch(context: RequestContext<'_>) -> Result<LongLivedResponse, Problem> {
+async fn handle_watch(context: RequestContext<'_>) -> Result<ResponseWithPermit, Problem> {
     let (server, query) = (context.server, context.parse_query()?);
-    let values = query.flag("values")?;
+    let values = query.parse_bool_param("values")?;
     let wait = query.number("wait", 0, WAIT_MS_MAX)?.map(Duration::from_millis);
-    let tokens = [last_event_id(&context.head.headers), query.bytes("from")];
+    let tokens = [last_event_id(&context.head.headers), query.param_bytes("from")];
     let token = tokens.into_iter().flatten().find(|token| !token.is_empty());
     let wanted = WatchOptions { watched: parse_watch_target(&query)?, values, token };
-    let share = context.stream_permit(FailureOutcome::None)?;
+    let share = context.acquire_stream_permit(FailureOutcome::None)?;
     let began = Instant::now();
-    let watch: Box<dyn Watch> =
+    let watch: Box<dyn WatchStream> =
         context.authorize_and_send(context.build_request(began + WATCH_BEGIN_TIME, wanted.into())).await?;
     let Some(wait) = wait else {
-        let events = server.stream_until_revoked(&context.caller, event_stream(watch, values));
-        return Ok(LongLivedResponse::Stream(with_content_type(EVENTS_TYPE, events), share));
+        let events = server.stream_until_revoked(&context.caller, sse_body(watch, values));
+        return Ok(ResponseWithPermit::Stream(with_content_type(EVENTS_TYPE, events), share));
     };
     let (mut timer, start) = (KeepAliveSendTimer::new(watch.freshness_check(), began), watch.token());
     let changes = wait_for_changes(watch, began, wait, token.is_some());
@@ -174,8 +174,8 @@ async fn handle_watch(context: RequestContext<'_>) -> Result<LongLivedResponse, 
         }
     };
     if let Some(answer) = server.await_unless_revoked(&context.caller, FailureOutcome::None, early).await? {
-        let response = server.counted_body(json::TYPE, answer, FailureOutcome::None)?;
-        return Ok(LongLivedResponse::Sized(response.map(Body::new), None));
+        let response = server.build_memory_limited_response(json::TYPE, answer, FailureOutcome::None)?;
+        return Ok(ResponseWithPermit::Sized(response.map(Body::new), None));
     }
     // The watch records its own idle time only when the body ends.
     stages::record_idle(began.elapsed());
@@ -187,12 +187,12 @@ async fn handle_watch(context: RequestContext<'_>) -> Result<LongLivedResponse, 
             answer = answer => answer,
         };
         let answer = answer.inspect_err(|error| tracing::debug!(%error, "a long poll ends early"));
-        memory.track_bytes(answer.ok()?.into())
+        memory.try_charge_bytes(answer.ok()?.into())
     });
     let empty_answer =
         json::to_json_bytes(&WatchPollResponse { changes: Vec::new(), compacted: false, token: start })
             .into();
-    Ok(LongLivedResponse::LongPoll(KeepAliveLongPoll { timer, answer, empty_answer }, share))
+    Ok(ResponseWithPermit::LongPoll(KeepAliveLongPoll { timer, answer, empty_answer }, share))
 }
 
 fn last_event_id(headers: &HeaderMap) -> Option<&[u8]> {
@@ -200,7 +200,7 @@ fn last_event_id(headers: &HeaderMap) -> Option<&[u8]> {
 }
 
 fn parse_watch_target(query: &QueryParams<'_>) -> Result<WatchTarget, Problem> {
-    match ["key", "prefix"].map(|name| query.bytes(name).map(Bytes::copy_from_slice)) {
+    match ["key", "prefix"].map(|name| query.param_bytes(name).map(Bytes::copy_from_slice)) {
         [Some(_), Some(_)] => {
             Err(Problem::bad_request("query has both key and prefix: one of them is watched"))
         }
@@ -210,7 +210,7 @@ fn parse_watch_target(query: &QueryParams<'_>) -> Result<WatchTarget, Problem> {
 }
 
 /// The watch as server-sent events. The first event carries the starting token.
-fn event_stream(watch: Box<dyn Watch>, values: bool) -> Body {
+fn sse_body(watch: Box<dyn WatchStream>, values: bool) -> Body {
     let begin = format_sse_event("progress", &watch.token(), b"{}");
     let events = unfold(Some(watch), move |watch| async move {
         let mut watch = watch?;

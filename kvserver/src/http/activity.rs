@@ -132,7 +132,7 @@ impl ConnectionActivity {
     }
 
     /// Records that a whole response is ready to be sent.
-    pub(crate) fn begin_response(&self) {
+    pub(crate) fn mark_response_ready(&self) {
         self.pace_ms.store(self.record_activity(), Ordering::Relaxed);
         self.phase.store(IDLE, Ordering::Relaxed);
     }
@@ -146,8 +146,8 @@ impl ConnectionActivity {
     /// shorter deadline still applies.
     pub(crate) fn end_stream(&self) {
         if !self.is_stopping() {
-            self.stream_permit().take();
-            self.begin_response();
+            self.lock_stream_permit().take();
+            self.mark_response_ready();
         }
     }
 
@@ -158,17 +158,17 @@ impl ConnectionActivity {
     }
 
     /// The caller that upgraded the connection.
-    pub(crate) fn upgrade_caller(&self) -> Caller {
+    pub(crate) fn caller_at_upgrade(&self) -> Caller {
         self.owner.get().cloned().unwrap_or_default()
     }
 
     fn hold_stream_permit(&self, share: StreamPermit, phase: u8) {
-        *self.stream_permit() = Some(share);
+        *self.lock_stream_permit() = Some(share);
         self.evicted.store(false, Ordering::Release);
         self.enter_phase(phase);
     }
 
-    fn stream_permit(&self) -> std::sync::MutexGuard<'_, Option<StreamPermit>> {
+    fn lock_stream_permit(&self) -> std::sync::MutexGuard<'_, Option<StreamPermit>> {
         self.stream_permit.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -181,8 +181,8 @@ impl ConnectionActivity {
     }
 
     /// Records that the server has stopped, so that streams must end.
-    pub(crate) fn begin_shutdown(&self) {
-        self.stopped_ms.store(self.now_ms(), Ordering::Relaxed);
+    pub(crate) fn record_server_stopped(&self) {
+        self.stopped_ms.store(self.ms_since_opened(), Ordering::Relaxed);
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -197,7 +197,7 @@ impl ConnectionActivity {
     }
 
     /// Records that the socket accepted `written` of the `offered` bytes.
-    pub(crate) fn record_write(&self, written: usize, offered: usize) {
+    pub(crate) fn record_socket_write(&self, written: usize, offered: usize) {
         let is_sending = self.is_sending();
         if is_sending || self.phase() == IDLE {
             self.record_activity();
@@ -260,7 +260,7 @@ impl ConnectionActivity {
     }
 
     /// Closes an upgraded socket for its reader and writer.
-    pub(crate) fn force_close(&self) {
+    pub(crate) fn close_upgraded_socket(&self) {
         self.cut_off.store(true, Ordering::Release);
         self.reader.wake();
         self.writer.wake();
@@ -289,12 +289,12 @@ impl ConnectionActivity {
 
     /// Records activity now and returns the time.
     fn record_activity(&self) -> u64 {
-        let now_ms = self.now_ms();
+        let now_ms = self.ms_since_opened();
         self.since_ms.store(now_ms, Ordering::Relaxed);
         now_ms
     }
 
-    fn now_ms(&self) -> u64 {
+    fn ms_since_opened(&self) -> u64 {
         u64::try_from(self.opened_at.elapsed().as_millis()).unwrap_or(NEVER - 1)
     }
 
@@ -352,7 +352,7 @@ mod tests {
         let blocked = Instant::now();
         assert_eq!(activity.timeout_deadline(&config), Some(blocked + config.idle_timeout()));
         advance(Duration::from_secs(50)).await;
-        activity.record_write(640 << 10, 1 << 20);
+        activity.record_socket_write(640 << 10, 1 << 20);
         let paced = blocked + Duration::from_secs(10) + config.idle_timeout();
         assert_eq!(activity.timeout_deadline(&config), Some(paced));
         activity.record_flush();
@@ -364,7 +364,7 @@ mod tests {
     async fn streams_end_when_the_server_stops() {
         let (activity, config) = (ConnectionActivity::new(), Config::default());
         activity.begin_stream(share());
-        activity.begin_shutdown();
+        activity.record_server_stopped();
         let end = Some(Instant::now() + ENDING_TIMEOUT);
         assert_eq!(activity.timeout_deadline(&config), end);
         activity.record_write_blocked();

@@ -1,7 +1,7 @@
 //! Reads the node's state off the async threads: its locks may be held for long and its disk may be slow, and no other request
 //! should wait for that.
 
-use crate::service::Service;
+use crate::service::NodeApi;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -11,19 +11,19 @@ const READS_MAX: usize = 8;
 /// See the [module](self). Clones share the limit.
 #[derive(Clone)]
 pub(crate) struct BlockingStateReader {
-    node: Arc<dyn Service>,
+    node: Arc<dyn NodeApi>,
     permits: Arc<Semaphore>,
 }
 
 impl BlockingStateReader {
-    pub(crate) fn new(node: Arc<dyn Service>) -> Self {
+    pub(crate) fn new(node: Arc<dyn NodeApi>) -> Self {
         Self { node, permits: Arc::new(Semaphore::new(READS_MAX)) }
     }
 
     /// Calls `read` on a thread that may block. It holds its permit until it returns, even if this future is dropped.
     pub(crate) async fn read_on_blocking_thread<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&dyn Service) -> T + Send + 'static,
+        read: impl FnOnce(&dyn NodeApi) -> T + Send + 'static,
     ) -> T {
         let permit = Arc::clone(&self.permits).acquire_owned().await.expect("the semaphore is never closed");
         let node = Arc::clone(&self.node);

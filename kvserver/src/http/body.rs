@@ -45,7 +45,7 @@ pub(crate) struct BodyLimits<'a> {
 /// An incoming request body.
 #[derive(Debug)]
 pub(crate) struct RequestBody {
-    /// `None` once a [`BodyStream`] has it.
+    /// `None` once a [`RequestBodyStream`] has it.
     incoming: Option<Incoming>,
     /// Whether that stream has reached the end.
     stream_ended: Option<Arc<AtomicBool>>,
@@ -84,7 +84,7 @@ impl RequestBody {
         }
     }
 
-    /// Makes [`read`](Self::read_with_permit) fail once the token of `caller` is no longer valid.
+    /// Makes [`read_with_permit`](Self::read_with_permit) fail once the token of `caller` is no longer valid.
     pub(crate) fn require_valid_token(&mut self, authenticator: &Arc<Authenticator>, caller: &Caller) {
         if !self.ended && matches!(caller, Caller::Holder(_)) {
             self.sender = Some((Arc::clone(authenticator), caller.clone()));
@@ -92,7 +92,7 @@ impl RequestBody {
     }
 
     /// Whether nothing is left to read, as in a request without a body.
-    pub(crate) fn has_ended(&self) -> bool {
+    pub(crate) fn is_fully_read(&self) -> bool {
         self.ended
     }
 
@@ -126,10 +126,10 @@ impl RequestBody {
     }
 
     /// The body as a stream, which fails after a pause of `timeout`.
-    pub(crate) fn into_stream(&mut self, timeout: Duration) -> BodyStream {
+    pub(crate) fn take_as_stream(&mut self, timeout: Duration) -> RequestBodyStream {
         let incoming = self.incoming.take().expect("a body is streamed once");
         let has_ended = Arc::clone(self.stream_ended.insert(Arc::default()));
-        BodyStream { incoming, timeout, waits: None, has_ended }
+        RequestBodyStream { incoming, timeout, waits: None, has_ended }
     }
 
     /// Drains an unread body if possible; returns whether the connection can be reused.
@@ -169,7 +169,7 @@ impl RequestBody {
         Err(Error::new(Code::Unauthorized, message).into())
     }
 
-    /// [`collect`](Self::collect_up_to), or the problem with a body that is torn or takes longer than `limit`.
+    /// [`collect_up_to`](Self::collect_up_to), or the problem with a body that is torn or takes longer than `limit`.
     async fn collect_with_timeout(
         &mut self,
         bytes_max: usize,
@@ -226,7 +226,7 @@ impl RequestBody {
 }
 
 /// A body that a handler reads in chunks. It fails if nothing arrives for too long.
-pub(crate) struct BodyStream {
+pub(crate) struct RequestBodyStream {
     incoming: Incoming,
     timeout: Duration,
     /// Runs while the handler waits for more.
@@ -235,7 +235,7 @@ pub(crate) struct BodyStream {
     has_ended: Arc<AtomicBool>,
 }
 
-impl Body for BodyStream {
+impl Body for RequestBodyStream {
     type Data = Bytes;
     type Error = io::Error;
 

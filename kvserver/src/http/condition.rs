@@ -9,7 +9,7 @@ use hyper::HeaderMap;
 use hyper::header::{
     CONTENT_RANGE, HeaderName, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE,
 };
-use proto::{Epoch, Level, Revision, Version, WritePrecondition};
+use proto::{Epoch, FormatLevel, Revision, Version, WritePrecondition};
 
 /// Rejects headers that ask for a partial or time-conditional write. Keys support neither, and ignoring the header would
 /// change the write's meaning.
@@ -63,10 +63,10 @@ impl KeyVersionAndRevision {
     pub(crate) const ABSENT: Self = Self { version: Version(0), revision: Revision(0) };
 
     /// The expectation that the key is still in this state, as exact as the cluster's level allows.
-    pub(crate) fn to_expectation(self, level: Level) -> WritePrecondition {
+    pub(crate) fn to_write_precondition(self, level: FormatLevel) -> WritePrecondition {
         match self {
             Self::ABSENT => WritePrecondition::Absent,
-            Self { version, .. } if level < Level::SPACES => WritePrecondition::Version(version),
+            Self { version, .. } if level < FormatLevel::SPACES => WritePrecondition::Version(version),
             Self { version, revision } => WritePrecondition::Exactly { version, revision },
         }
     }
@@ -126,7 +126,7 @@ impl<'a> Preconditions<'a> {
             (Some(EntityTagList::Any), None) => Some(WritePrecondition::Present),
             (None, Some(EntityTagList::Any)) => Some(WritePrecondition::Absent),
             (Some(EntityTagList::Listed(tags)), None) => match tags[..] {
-                [EntityTag { weak: false, text }] => parse_tag(text).map(|named| match named {
+                [EntityTag { weak: false, text }] => parse_etag(text).map(|named| match named {
                     (Version(0), None) => WritePrecondition::Absent,
                     (version, None) => WritePrecondition::Version(version),
                     (version, Some(revision)) => WritePrecondition::Exactly { version, revision },
@@ -201,7 +201,7 @@ struct EntityTag<'a> {
 
 impl EntityTag<'_> {
     fn matches_state(&self, state: KeyVersionAndRevision) -> bool {
-        parse_tag(self.text).is_some_and(|(version, revision)| {
+        parse_etag(self.text).is_some_and(|(version, revision)| {
             version == state.version && revision.is_none_or(|revision| revision == state.revision)
         })
     }
@@ -214,7 +214,7 @@ impl std::fmt::Display for EntityTag<'_> {
 }
 
 /// Parses one of our tags into its version and optional revision.
-fn parse_tag(text: &str) -> Option<(Version, Option<Revision>)> {
+fn parse_etag(text: &str) -> Option<(Version, Option<Revision>)> {
     match text.split_once('-') {
         None => Some((Version(parse_digits(text)?), None)),
         Some((version, revision)) => {
@@ -263,7 +263,7 @@ mod tests {
         }
         assert_eq!((of(None, Some("\"7\"")), of(Some("*"), Some("*"))), (None, None));
         let seen = |state: KeyVersionAndRevision| {
-            [Level::FIRST, Level::LATEST].map(|level| state.to_expectation(level))
+            [FormatLevel::FIRST, FormatLevel::LATEST].map(|level| state.to_write_precondition(level))
         };
         assert_eq!(seen(state(7, 41)), [WritePrecondition::Version(Version(7)), exactly]);
         assert_eq!(seen(KeyVersionAndRevision::ABSENT), [WritePrecondition::Absent; 2]);

@@ -84,13 +84,14 @@ impl Config {
     /// # Errors
     /// [`ConfigError`] naming the first invalid field.
     pub fn validate(&self, limits: &Limits) -> Result<(), ConfigError> {
-        let at_least = |field, value: usize, min: usize| SettingRange::new(min..).check(field, value);
+        let at_least = |field, value: usize, min: usize| SettingRange::new(min..).check_value(field, value);
         self.check_ranges()?;
         at_least("body_bytes_in_flight_max", self.body_bytes_in_flight_max, json_bytes_max(limits))?;
         let header_bytes_min = 3 * limits.key_bytes_max + HEADER_BYTES_BESIDE_KEY;
         at_least("header_bytes_max", self.header_bytes_max, header_bytes_min)?;
         at_least("answer_bytes_max", self.answer_bytes_max, limits.value_bytes_max)?;
-        Ok(SettingRange::new(1..=self.timeout_ms_max).check("timeout_ms_default", self.timeout_ms_default)?)
+        Ok(SettingRange::new(1..=self.timeout_ms_max)
+            .check_value("timeout_ms_default", self.timeout_ms_default)?)
     }
 
     /// Validates the allowed host names.

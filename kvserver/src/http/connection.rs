@@ -9,11 +9,11 @@
 use crate::http::activity::ConnectionActivity;
 use crate::http::context::{HyperResult, RequestContext, RoutedRequest, SharedConnectionState};
 use crate::http::pipeline::{self, InflightLimitKind};
-use crate::http::problem::closing_response;
+use crate::http::problem::closing_response_bytes;
 use crate::http::response;
 use crate::http::response_body::ResponseBody;
 use crate::http::socket::{ActivityTrackingSocket, LINGER_TIMEOUT, send_and_close};
-use crate::http::state::ServerState;
+use crate::http::state::HttpServerState;
 use crate::http::traffic::HttpCounterKind;
 use futures_util::future::BoxFuture;
 use http_routes::Problem;
@@ -45,7 +45,7 @@ pub(crate) async fn serve_connection(
         .half_close(true)
         .header_read_timeout(None)
         .max_header_size(server.config.header_bytes_max)
-        .serve_connection(TokioIo::new(socket), RequestDispatcher(Arc::new(state)))
+        .serve_connection(TokioIo::new(socket), HttpRequestDispatcher(Arc::new(state)))
         .with_upgrades();
     let mut timer = std::pin::pin!(sleep(server.config.idle_timeout()));
     let mut stopping = false;
@@ -87,7 +87,7 @@ pub(crate) async fn serve_connection(
             },
             () = wait_for_shutdown(&mut stop), if !activity.is_stopping() => {
                 stopping = true;
-                activity.begin_shutdown();
+                activity.record_server_stopped();
                 Pin::new(&mut connection).graceful_shutdown();
             }
         }
@@ -100,7 +100,7 @@ pub(crate) async fn serve_connection(
         let waited = server.config.header_read_timeout_ms;
         let problem = Problem::request_timeout(format!("head did not arrive within {waited} ms"));
         let stream = parts.io.into_inner().stream;
-        send_and_close(stream, &closing_response(&problem)).await;
+        send_and_close(stream, &closing_response_bytes(&problem)).await;
     }
 }
 
@@ -108,7 +108,7 @@ pub(crate) async fn serve_connection(
 /// shutdown.
 async fn monitor_upgraded(
     activity: &ConnectionActivity,
-    server: &ServerState,
+    server: &HttpServerState,
     mut timer: Pin<&mut Sleep>,
     mut stop: watch::Receiver<bool>,
 ) {
@@ -118,20 +118,20 @@ async fn monitor_upgraded(
             if activity.is_socket_dropped() { Poll::Ready(()) } else { Poll::Pending }
         })
     };
-    let mut revoked = std::pin::pin!(server.authenticator.revoked(activity.upgrade_caller()));
+    let mut revoked = std::pin::pin!(server.authenticator.revoked(activity.caller_at_upgrade()));
     loop {
         tokio::select! {
             biased;
             () = gone() => return,
             () = &mut revoked => break,
             () = poll_fn(|cx| poll_phase_timeout(cx, timer.as_mut(), activity, server)) => break,
-            () = wait_for_shutdown(&mut stop), if !activity.is_stopping() => activity.begin_shutdown(),
+            () = wait_for_shutdown(&mut stop), if !activity.is_stopping() => activity.record_server_stopped(),
         }
     }
     if activity.is_sending() {
         server.traffic.increment_counter(HttpCounterKind::AnswerTimedOut, 1);
     }
-    activity.force_close();
+    activity.close_upgraded_socket();
     if timeout(LINGER_TIMEOUT, gone()).await.is_err() {
         tracing::warn!("a handler holds on to a connection that was cut off");
     }
@@ -159,7 +159,7 @@ fn poll_phase_timeout(
     cx: &mut Context<'_>,
     mut timer: Pin<&mut Sleep>,
     activity: &ConnectionActivity,
-    server: &ServerState,
+    server: &HttpServerState,
 ) -> Poll<()> {
     let now = Instant::now();
     match activity.timeout_deadline(&server.config) {
@@ -178,9 +178,9 @@ fn poll_phase_timeout(
 }
 
 /// Looks each request up and starts its pipeline.
-struct RequestDispatcher(Arc<SharedConnectionState>);
+struct HttpRequestDispatcher(Arc<SharedConnectionState>);
 
-impl HyperService<Request<Incoming>> for RequestDispatcher {
+impl HyperService<Request<Incoming>> for HttpRequestDispatcher {
     type Response = Response<ResponseBody>;
     type Error = Infallible;
     type Future = BoxFuture<'static, HyperResult>;
@@ -191,7 +191,9 @@ impl HyperService<Request<Incoming>> for RequestDispatcher {
         let routed = RoutedRequest { connection: Arc::clone(&self.0), request, lookup };
         match self.0.routes.matched_route(lookup) {
             Some(route) => (route.handler)(routed),
-            None => Box::pin(pipeline::run_pipeline(routed, InflightLimitKind::None, no_route_response)),
+            None => {
+                Box::pin(pipeline::run_request_middleware(routed, InflightLimitKind::None, no_route_response))
+            }
         }
     }
 }

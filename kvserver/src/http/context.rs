@@ -4,7 +4,7 @@ use crate::http::activity::ConnectionActivity;
 use crate::http::body::RequestBody;
 use crate::http::request_id::RequestId;
 use crate::http::response_body::ResponseBody;
-use crate::http::state::ServerState;
+use crate::http::state::HttpServerState;
 use crate::http::target::QueryParams;
 use access::{AuditGuard, Caller, StreamPermit, StreamQuotaKey};
 use futures_util::future::BoxFuture;
@@ -33,7 +33,7 @@ pub(crate) type Handler = Arc<dyn Fn(RoutedRequest) -> BoxFuture<'static, HyperR
 
 /// What the requests of one connection share.
 pub(crate) struct SharedConnectionState {
-    pub(crate) server: Arc<ServerState>,
+    pub(crate) server: Arc<HttpServerState>,
     pub(crate) routes: Arc<RouteTable<Handler>>,
     pub(crate) activity: Arc<ConnectionActivity>,
     /// The client's address.
@@ -49,7 +49,7 @@ pub(crate) struct RoutedRequest {
 
 /// One request, as a handler sees it.
 pub(crate) struct RequestContext<'a> {
-    pub(crate) server: &'a ServerState,
+    pub(crate) server: &'a HttpServerState,
     pub(crate) head: &'a Parts,
     pub(crate) id: RequestId,
     pub(crate) body: &'a mut RequestBody,
@@ -101,7 +101,7 @@ impl<'a> RequestContext<'a> {
     ///
     /// # Errors
     /// `overloaded` with `outcome`, if there are too many streams in all or of this caller.
-    pub(crate) fn stream_permit(&self, outcome: FailureOutcome) -> Result<StreamPermit, Problem> {
+    pub(crate) fn acquire_stream_permit(&self, outcome: FailureOutcome) -> Result<StreamPermit, Problem> {
         let claims_to_be_node =
             self.head.headers.get(PROGRAM_HEADER).is_some_and(|value| value == NODE_PROGRAM);
         let owner = StreamQuotaKey::new(&self.caller, self.connection.peer, claims_to_be_node);
@@ -117,16 +117,16 @@ impl<'a> RequestContext<'a> {
 
     /// Parses the query, rejecting parameters that the route does not document.
     pub(crate) fn parse_query(&self) -> Result<QueryParams<'a>, Problem> {
-        QueryParams::parse(self.head.uri.query(), self.query_names())
+        QueryParams::parse(self.head.uri.query(), self.documented_query_names())
     }
 
-    fn query_names(&self) -> impl Iterator<Item = &'static str> + Clone + use<'a> {
+    fn documented_query_names(&self) -> impl Iterator<Item = &'static str> + Clone + use<'a> {
         self.doc.into_iter().flat_map(RouteDoc::query_names)
     }
 
     /// Whether the request has a body that the handler would ignore.
     pub(super) fn has_unread_body(&self) -> bool {
-        self.doc.is_some_and(|doc| doc.body.is_none()) && !self.body.has_ended()
+        self.doc.is_some_and(|doc| doc.body.is_none()) && !self.body.is_fully_read()
     }
 
     /// Reads such a body, and rejects it unless it is blank, `{}` or `null`.
@@ -142,7 +142,7 @@ impl<'a> RequestContext<'a> {
             }
             Ok(_) | Err(_) => {}
         }
-        let advice = match self.query_names().collect::<Vec<_>>().join(", ") {
+        let advice = match self.documented_query_names().collect::<Vec<_>>().join(", ") {
             names if names.is_empty() => "send the request without one".to_owned(),
             names => format!("send its options in the query string, which takes {names}"),
         };

@@ -3,21 +3,21 @@
 use crate::http::blocking::BlockingStateReader;
 use crate::http::config::Config;
 use crate::http::origin::{HostAllowlist, OriginRejection};
-use crate::service::Service;
+use crate::service::NodeApi;
 use http_routes::Problem;
 use hyper::http::request::Parts;
 use std::fmt;
 use std::sync::Arc;
 
 /// Rejects requests that a page of another site may have made a browser send.
-pub struct OriginGuard {
+pub struct OriginChecker {
     origins: HostAllowlist,
     pub(super) reader: BlockingStateReader,
 }
 
-impl OriginGuard {
+impl OriginChecker {
     /// Accepts the hosts that `config` allows, and those of the cluster as `node` knows it.
-    pub fn new(config: &Config, node: Arc<dyn Service>) -> Self {
+    pub fn new(config: &Config, node: Arc<dyn NodeApi>) -> Self {
         let origins = HostAllowlist::new(config.allowed_hosts.clone(), &node.cluster());
         Self { origins, reader: BlockingStateReader::new(node) }
     }
@@ -31,18 +31,18 @@ impl OriginGuard {
     }
 
     pub(super) async fn check_host_and_origin(&self, head: &Parts) -> Result<(), Problem> {
-        match self.origins.check_request(head) {
+        match self.origins.check_host_and_origin(head) {
             Err(OriginRejection::OtherHost(_)) => {}
             result => return Ok(result?),
         }
         // The host may be that of a node that joined since. That is rare, so it stays out of every request's future.
         self.origins
             .refresh_node_hosts(&Box::pin(self.reader.read_on_blocking_thread(|node| node.cluster())).await);
-        Ok(self.origins.check_request(head)?)
+        Ok(self.origins.check_host_and_origin(head)?)
     }
 }
 
-impl fmt::Debug for OriginGuard {
+impl fmt::Debug for OriginChecker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Guard").field(&self.origins).finish()
     }

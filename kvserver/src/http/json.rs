@@ -45,14 +45,14 @@ pub(crate) fn parse_json_body<'a, T: Deserialize<'a>>(what: &str, text: &'a [u8]
 }
 
 /// The bytes of the member `what`, which are base64 if `b64` says so.
-pub(crate) fn decode_bytes(what: &str, text: &str, b64: bool) -> Result<Bytes, Error> {
+pub(crate) fn decode_text_or_base64(what: &str, text: &str, b64: bool) -> Result<Bytes, Error> {
     let bytes = if b64 { STANDARD.decode(text).ok() } else { Some(text.into()) };
     bytes.map(Bytes::from).ok_or_else(|| Error::new(Code::BadRequest, format!("{what} is not base64")))
 }
 
 /// The same for a key or a prefix, which is never empty.
 pub(crate) fn decode_key(what: &str, text: &str, b64: bool) -> Result<Bytes, Error> {
-    match decode_bytes(what, text, b64)? {
+    match decode_text_or_base64(what, text, b64)? {
         key if key.is_empty() => Err(Error::new(Code::BadRequest, format!("{what} is empty"))),
         key => Ok(key),
     }
@@ -99,7 +99,7 @@ mod tests {
         fn round_trip(given in proptest::collection::vec(any::<u8>(), 0..40)) {
             let base64 = needs_base64(&[&given]);
             prop_assert_eq!(base64, std::str::from_utf8(&given).is_err());
-            prop_assert_eq!(decode_bytes("key", &encode_bytes(&given, base64), base64).unwrap(), given);
+            prop_assert_eq!(decode_text_or_base64("key", &encode_bytes(&given, base64), base64).unwrap(), given);
         }
     }
 }

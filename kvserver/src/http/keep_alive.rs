@@ -116,7 +116,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_failed_poll_ends_with_the_empty_answer() {
         let (is_current, stopped) = (Arc::new(AtomicBool::new(true)), Arc::new(ConnectionActivity::new()));
-        stopped.begin_shutdown();
+        stopped.record_server_stopped();
         for (answer, connection) in [(None, Arc::new(ConnectionActivity::new())), (Some("[1]"), stopped)] {
             let whole = axum::body::to_bytes(body(&is_current, answer, connection), 100).await.unwrap();
             assert_eq!(whole.trim_ascii_start(), b"{}");

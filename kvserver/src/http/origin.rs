@@ -12,7 +12,7 @@
 //! Non-browser clients send neither site nor origin. An accepted request costs one pass over its headers and no allocation.
 //! Proxy headers such as `X-Forwarded-Host` are ignored, because any client can forge them.
 
-use crate::service::ClusterView;
+use crate::service::ClusterRoutingView;
 use http_routes::Problem;
 use hyper::header::{HOST, HeaderValue, ORIGIN};
 use hyper::http::request::Parts;
@@ -95,20 +95,20 @@ impl<'a> OriginHeaders<'a> {
 }
 
 impl HostAllowlist {
-    pub(crate) fn new(allowed: Vec<String>, cluster: &ClusterView) -> Self {
+    pub(crate) fn new(allowed: Vec<String>, cluster: &ClusterRoutingView) -> Self {
         let origins = Self { allowed, nodes: RwLock::default() };
         origins.refresh_node_hosts(cluster);
         origins
     }
 
     /// Refreshes the hosts of the cluster's nodes.
-    pub(crate) fn refresh_node_hosts(&self, cluster: &ClusterView) {
+    pub(crate) fn refresh_node_hosts(&self, cluster: &ClusterRoutingView) {
         let hosts = cluster.nodes.iter().filter_map(|node| Some(parse_host(&node.http)?.to_owned()));
         *self.nodes.write().unwrap_or_else(PoisonError::into_inner) = hosts.collect();
     }
 
     /// Whether a request with this head may be answered.
-    pub(crate) fn check_request<'a>(&self, head: &'a Parts) -> Result<(), OriginRejection<'a>> {
+    pub(crate) fn check_host_and_origin<'a>(&self, head: &'a Parts) -> Result<(), OriginRejection<'a>> {
         let headers = OriginHeaders::from_head(head);
         if headers.hosts == 0 && head.version == Version::HTTP_10 && is_health_probe(head) {
             return Ok(());
@@ -116,7 +116,7 @@ impl HostAllowlist {
         let authority = headers.authority(head)?;
         let host =
             parse_host(authority).ok_or(OriginRejection::NoHost("is not a host, with or without a port"))?;
-        let is_known = is_rebinding_safe(host) || self.is_node_host(host) || self.is_allowed(host, true);
+        let is_known = is_rebinding_safe(host) || self.is_node_host(host) || self.is_host_allowed(host, true);
         if !(is_known || is_health_probe(head) || head.headers.contains_key(PROGRAM_HEADER)) {
             return Err(OriginRejection::OtherHost(host));
         }
@@ -145,7 +145,7 @@ impl HostAllowlist {
         };
         let is_allowed = || {
             let page = origin.and_then(|origin| parse_host(origin.split_once("://")?.1));
-            page.is_some_and(|page| self.is_allowed(page, false))
+            page.is_some_and(|page| self.is_host_allowed(page, false))
         };
         if own || is_link() || is_allowed() {
             return Ok(());
@@ -159,7 +159,7 @@ impl HostAllowlist {
     }
 
     /// `*` allows any host name, but not any origin.
-    fn is_allowed(&self, host: &str, or_any: bool) -> bool {
+    fn is_host_allowed(&self, host: &str, or_any: bool) -> bool {
         self.allowed.iter().any(|allowed| match allowed.strip_prefix("*.") {
             Some(domain) => is_subdomain(host, domain),
             None => allowed.eq_ignore_ascii_case(host) || (or_any && allowed == ANY),
@@ -171,7 +171,7 @@ impl From<OriginRejection<'_>> for Problem {
     fn from(stranger: OriginRejection<'_>) -> Self {
         match stranger {
             OriginRejection::NoHost(why) => Self::bad_request(format!("header host {why}")),
-            OriginRejection::OtherHost(host) => Self::with_code(
+            OriginRejection::OtherHost(host) => Self::new_with_code(
                 StatusCode::FORBIDDEN,
                 "host_not_allowed",
                 format!(
@@ -179,7 +179,7 @@ impl From<OriginRejection<'_>> for Problem {
                      name; if it is one of the node's names, list it in {SETTING}"
                 ),
             ),
-            OriginRejection::OtherSite(origin) => Self::with_code(
+            OriginRejection::OtherSite(origin) => Self::new_with_code(
                 StatusCode::FORBIDDEN,
                 "other_site",
                 format!(
@@ -257,13 +257,13 @@ fn is_same_origin(origin: &str, authority: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::ClusterViewNode;
+    use crate::service::ClusterNodeAddress;
     use hyper::Request;
 
     fn origins(allowed: &[&str]) -> HostAllowlist {
-        let nodes = vec![ClusterViewNode { id: 1, http: "db1.example.com:7101".into() }];
+        let nodes = vec![ClusterNodeAddress { id: 1, http: "db1.example.com:7101".into() }];
         let allowed = allowed.iter().map(|host| (*host).to_owned()).collect();
-        HostAllowlist::new(allowed, &ClusterView { nodes, ..ClusterView::default() })
+        HostAllowlist::new(allowed, &ClusterRoutingView { nodes, ..ClusterRoutingView::default() })
     }
 
     fn head(method: &str, target: &str, headers: &[(&str, &str)]) -> Parts {
@@ -273,7 +273,10 @@ mod tests {
     }
 
     fn refused(origins: &HostAllowlist, head: &Parts) -> Option<&'static str> {
-        origins.check_request(head).err().map(|stranger| &*Problem::from(stranger).code.into_owned().leak())
+        origins
+            .check_host_and_origin(head)
+            .err()
+            .map(|stranger| &*Problem::from(stranger).code.into_owned().leak())
     }
 
     /// A node accepts its addresses, reserved names and its cluster's names, on any port, and no other host.

@@ -29,7 +29,7 @@ impl CapacityLimiter {
     }
 
     /// Counts `bytes` until the last reference to any of them is dropped; `None` if they exceed the capacity.
-    pub(crate) fn track_bytes(self: &Arc<Self>, bytes: Bytes) -> Option<Bytes> {
+    pub(crate) fn try_charge_bytes(self: &Arc<Self>, bytes: Bytes) -> Option<Bytes> {
         let share = self.try_acquire_owned(bytes.len())?;
         Some(Bytes::from_owner(BytesWithPermit { bytes, _share: share }))
     }
@@ -110,8 +110,8 @@ mod tests {
     #[test]
     fn held_bytes_are_counted_to_the_last() {
         let gate = Arc::new(CapacityLimiter::new(10));
-        let mut whole = gate.track_bytes(Bytes::from_static(b"12345678")).unwrap();
-        assert!(gate.track_bytes(Bytes::from_static(b"123")).is_none());
+        let mut whole = gate.try_charge_bytes(Bytes::from_static(b"12345678")).unwrap();
+        assert!(gate.try_charge_bytes(Bytes::from_static(b"123")).is_none());
         let part = whole.split_to(2);
         drop(whole);
         assert_eq!((&part[..], gate.held_units()), (&b"12"[..], 8));

@@ -13,9 +13,9 @@ use crate::http::context::{HyperResult, RequestContext, RoutedRequest};
 use crate::http::request_id::{REQUEST_ID, RequestId};
 use crate::http::response_body::{HandlerOutput, ResponseBody};
 use crate::http::{target, traced};
-use crate::stages::StageTimings;
+use crate::stages::RequestStageTimings;
 use access::{AuditGuard, PermissionTarget, redact_secrets};
-use http_routes::{Permission, Problem, sign_in_redirect};
+use http_routes::{Problem, RoutePermission, sign_in_redirect};
 use hyper::header::{CACHE_CONTROL, CONNECTION, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, StatusCode};
 use proto::{Code, DEFAULT_SPACE, Error, FailureOutcome};
@@ -50,7 +50,7 @@ pub(crate) enum InflightLimitKind {
 }
 
 /// Takes a request through all steps. It is generic so that the handler's future needs no box of its own.
-pub(crate) async fn run_pipeline<F, T>(
+pub(crate) async fn run_request_middleware<F, T>(
     routed: RoutedRequest,
     limit: InflightLimitKind,
     handler: F,
@@ -67,11 +67,11 @@ where
     let span = tracing::debug_span!("request", %id, method = %head.method, route);
     let responding = async {
         let context = RequestContext::new(&connection, lookup, &head, id, &mut body);
-        log_response(admit_and_handle(context, limit, handler).await, id)
+        log_and_build_response(admit_and_handle(context, limit, handler).await, id)
     };
     let traced = traced::begin_span(&server.tracer, &head, id, began);
     let (mut response, mut stages) =
-        StageTimings::collect_stage_timings(traced, responding.instrument(span)).await;
+        RequestStageTimings::collect_stage_timings(traced, responding.instrument(span)).await;
     let took = began.elapsed();
     server.traffic.record_response(lookup.path, &head.method, response.status(), took);
     if let Some(unsaid) = server.slow_log.should_log(stages.busy_time(took)) {
@@ -91,7 +91,7 @@ where
         activity.request_lingering_close();
     }
     if !activity.is_stream() {
-        activity.begin_response();
+        activity.mark_response_ready();
     }
     Ok(response)
 }
@@ -108,7 +108,7 @@ where
     let (server, head, connection) = (context.server, context.head, context.connection);
     server.guard.check_host_and_origin(head).await?;
     let permission = connection.routes.required_permission(context.lookup);
-    if permission != Permission::Public {
+    if permission != RoutePermission::Public {
         context.caller = server.identify_caller(head)?;
     }
     if let Err(denial) = permission.check_caller(&context.caller, || context.space().unwrap_or(DEFAULT_SPACE))
@@ -175,7 +175,7 @@ where
 /// The response to a caller who lacks `permission`.
 fn denial_response(
     context: &RequestContext<'_>,
-    permission: Permission,
+    permission: RoutePermission,
     denial: Error,
 ) -> Result<hyper::Response<ResponseBody>, Problem> {
     if let Some(redirect) = sign_in_redirect(context.head, &denial).filter(|_| context.is_for_service()) {
@@ -185,21 +185,21 @@ fn denial_response(
 }
 
 /// A denial that names the key in the request's path or query; `None` if there is no such key.
-fn denial_for_key(context: &RequestContext<'_>, permission: Permission) -> Option<Error> {
-    let (Permission::Anything(right) | Permission::Keys(right)) = permission else { return None };
+fn denial_for_key(context: &RequestContext<'_>, permission: RoutePermission) -> Option<Error> {
+    let (RoutePermission::Anything(right) | RoutePermission::Keys(right)) = permission else { return None };
     let (space, query) = (context.space().unwrap_or(DEFAULT_SPACE), context.parse_query().ok()?);
     let in_path =
         target::percent_decode(context.path_parameter("key"), target::PlusSignMode::Literal).ok()?;
-    let key = Some(&*in_path).filter(|key| !key.is_empty()).or_else(|| query.bytes("key"));
+    let key = Some(&*in_path).filter(|key| !key.is_empty()).or_else(|| query.param_bytes("key"));
     let what = key
         .map(|key| PermissionTarget::Key(space, key))
-        .or_else(|| query.bytes("prefix").map(|prefix| PermissionTarget::Keys(space, prefix)))
-        .or_else(|| query.bytes("near").map(PermissionTarget::KeyAnywhere));
+        .or_else(|| query.param_bytes("prefix").map(|prefix| PermissionTarget::Keys(space, prefix)))
+        .or_else(|| query.param_bytes("near").map(PermissionTarget::KeyAnywhere));
     context.caller.may(right, what?).err()
 }
 
 /// Logs the result, and turns a problem into its response.
-fn log_response(
+fn log_and_build_response(
     result: Result<hyper::Response<ResponseBody>, Problem>,
     id: RequestId,
 ) -> hyper::Response<ResponseBody> {

@@ -37,13 +37,13 @@ pub(crate) fn from_controller_error(error: &ControllerError) -> Problem {
         Of::LevelTooLow { .. } => (conflict, "level_too_low"),
         Of::EarlierBuild { .. } => (conflict, "earlier_build"),
     };
-    let mut problem = Problem::with_code(status, code, error.to_string());
+    let mut problem = Problem::new_with_code(status, code, error.to_string());
     problem.retryable = matches!(error, Of::Unborn | Of::GroupInUse { .. } | Of::ShardMoving { .. });
     problem
 }
 
 /// The whole response as bytes, for a connection that hyper does not serve or no longer serves. The connection closes after it.
-pub(crate) fn closing_response(problem: &Problem) -> Vec<u8> {
+pub(crate) fn closing_response_bytes(problem: &Problem) -> Vec<u8> {
     let id = RequestId::generate();
     let response = problem.to_response::<Bytes>(id);
     let seconds = response.headers().get(RETRY_AFTER).and_then(|seconds| seconds.to_str().ok());

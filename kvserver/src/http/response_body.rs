@@ -41,7 +41,7 @@ impl HandlerOutput for Response {
 }
 
 /// The response of a handler that may keep its connection, with the permit that it holds meanwhile.
-pub(crate) enum LongLivedResponse {
+pub(crate) enum ResponseWithPermit {
     /// The handler did not stream after all.
     Sized(axum::response::Response, Option<OwnedCapacityPermit>),
     Stream(axum::response::Response, StreamPermit),
@@ -51,7 +51,7 @@ pub(crate) enum LongLivedResponse {
     Upgrade(axum::response::Response, StreamPermit, Caller),
 }
 
-impl HandlerOutput for LongLivedResponse {
+impl HandlerOutput for ResponseWithPermit {
     fn into_response(self, connection: &Arc<ConnectionActivity>) -> hyper::Response<ResponseBody> {
         let (mut response, permit) = match self {
             Self::Sized(response, _share) => {

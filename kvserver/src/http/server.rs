@@ -4,20 +4,20 @@ use crate::api;
 use crate::http::config::{Config, ConfigError};
 use crate::http::connection::{self, wait_for_shutdown};
 use crate::http::context::{Handler, SharedConnectionState};
-use crate::http::problem::closing_response;
+use crate::http::problem::closing_response_bytes;
 use crate::http::service_handler;
 use crate::http::slots::ConnectionLimiter;
 use crate::http::socket::{LINGER_TIMEOUT, send_and_close};
-use crate::http::state::ServerState;
+use crate::http::state::HttpServerState;
 use crate::http::suspension;
 use crate::http::traffic::{HttpCounterKind, HttpMetrics};
-use crate::service::Service;
+use crate::service::NodeApi;
 use access::Authenticator;
 use axum::Router;
 use futures_util::future::BoxFuture;
 use http_routes::{Problem, RouteTable, ServiceRoute};
 use proto::{Code, Error};
-use raftstore::{Clock, Listener, Network, Stream, SystemClock, TcpNetwork};
+use raftstore::{Listener, Network, Stream, SystemClock, TcpNetwork, WallClockSource};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -64,7 +64,7 @@ pub enum DrainOutcome {
 }
 
 /// The server's extra routes and dependencies.
-pub struct ServerDependencies {
+pub struct HttpServerDependencies {
     /// Extra routes, served where the node has none of its own. Their requests pass the same host and origin checks, limits
     /// and metrics; responses may be streams or protocol upgrades. The caller is in the request's extensions as an
     /// [`access::Caller`], and the router checks its permissions.
@@ -72,12 +72,12 @@ pub struct ServerDependencies {
     /// Identifies callers; by default no token is required.
     pub authenticator: Arc<Authenticator>,
     /// The time of day.
-    pub clock: Arc<dyn Clock>,
+    pub clock: Arc<dyn WallClockSource>,
     /// Decides which requests are traced; by default none.
     pub tracer: Tracer,
 }
 
-impl Default for ServerDependencies {
+impl Default for HttpServerDependencies {
     fn default() -> Self {
         let (authenticator, clock, tracer) = (Arc::default(), Arc::new(SystemClock), Tracer::default());
         Self { mounted: None, authenticator, clock, tracer }
@@ -100,7 +100,7 @@ impl Server {
     pub fn bind(
         address: &str,
         config: Config,
-        service: Arc<dyn Service>,
+        service: Arc<dyn NodeApi>,
     ) -> BoxFuture<'_, Result<Self, BindError>> {
         // Boxed, so that the front end is compiled here and not again in every program that binds one.
         Box::pin(async move { Self::bind_on(&TcpNetwork::default(), address, config, service).await })
@@ -115,12 +115,12 @@ impl Server {
         network: &dyn Network,
         address: &str,
         config: Config,
-        service: Arc<dyn Service>,
+        service: Arc<dyn NodeApi>,
     ) -> Result<Self, BindError> {
         Self::bind_with(network, address, config, service, None).await
     }
 
-    /// Listens as [`bind_on`](Self::bind_on) does, and serves the paths of `mounted`, too: see [`ServerDependencies::mounted`].
+    /// Listens as [`bind_on`](Self::bind_on) does, and serves the paths of `mounted`, too: see [`HttpServerDependencies::mounted`].
     ///
     /// # Errors
     /// [`BindError`]; nothing is left running.
@@ -128,7 +128,7 @@ impl Server {
         network: &dyn Network,
         address: &str,
         config: Config,
-        service: Arc<dyn Service>,
+        service: Arc<dyn NodeApi>,
         mounted: Option<Router>,
     ) -> Result<Self, BindError> {
         Self::bind_beside(
@@ -136,7 +136,7 @@ impl Server {
             address,
             config,
             service,
-            ServerDependencies { mounted, ..ServerDependencies::default() },
+            HttpServerDependencies { mounted, ..HttpServerDependencies::default() },
         )
         .await
     }
@@ -149,8 +149,8 @@ impl Server {
         network: &dyn Network,
         address: &str,
         config: Config,
-        service: Arc<dyn Service>,
-        beside: ServerDependencies,
+        service: Arc<dyn NodeApi>,
+        beside: HttpServerDependencies,
     ) -> Result<Self, BindError> {
         Self::bind_with_services(network, address, config, service, (beside, Vec::new())).await
     }
@@ -166,10 +166,10 @@ impl Server {
         network: &dyn Network,
         address: &str,
         config: Config,
-        service: Arc<dyn Service>,
-        (beside, mut routes): (ServerDependencies, Vec<ServiceRoute>),
+        service: Arc<dyn NodeApi>,
+        (beside, mut routes): (HttpServerDependencies, Vec<ServiceRoute>),
     ) -> Result<Self, BindError> {
-        let ServerDependencies { mounted, authenticator, clock, tracer } = beside;
+        let HttpServerDependencies { mounted, authenticator, clock, tracer } = beside;
         config.validate(&service.limits())?;
         let refused = |source: io::Error| match source.kind() {
             io::ErrorKind::AddrInUse => BindError::InUse(address.into()),
@@ -182,7 +182,7 @@ impl Server {
         routes.extend(mounted.iter().flat_map(http_routes::routes_from_router));
         let routes = routes.into_iter().map(|route| route.map_handler(service_handler::handler_from_router));
         let routes = Arc::new(RouteTable::new(api::routes(), routes.collect()));
-        let server = Arc::new(ServerState::new(
+        let server = Arc::new(HttpServerState::new(
             config,
             service,
             (authenticator, clock, tracer),
@@ -208,7 +208,7 @@ impl Server {
                 return DrainOutcome::CutOff(0);
             }
         };
-        let drain = async { while reap_connection(connections.join_next().await) {} };
+        let drain = async { while reap_ended_task(connections.join_next().await) {} };
         if timeout(within, drain).await.is_ok() {
             return DrainOutcome::All;
         }
@@ -227,11 +227,11 @@ impl Drop for Server {
 /// Accepts until shutdown; returns the connections that are still open.
 async fn accept_loop(
     mut listener: Box<dyn Listener>,
-    server: Arc<ServerState>,
+    server: Arc<HttpServerState>,
     routes: Arc<RouteTable<Handler>>,
     mut stop: watch::Receiver<bool>,
 ) -> JoinSet<()> {
-    let visit = ConnectionAcceptor {
+    let visit = AcceptedConnectionContext {
         slots: ConnectionLimiter::new(server.config.connections_max),
         server,
         routes,
@@ -248,7 +248,7 @@ async fn accept_loop(
         let (accepted, room) = tokio::select! {
             biased;
             () = wait_for_shutdown(&mut stop) => {
-                visit.server.suspension.disable();
+                visit.server.suspension.disable_detection();
                 return connections;
             }
             _ = pace.tick() => {
@@ -259,7 +259,7 @@ async fn accept_loop(
                 continue;
             }
             Some(ended) = connections.join_next() => {
-                reap_connection(Some(ended));
+                reap_ended_task(Some(ended));
                 continue;
             }
             arrival = arrival => arrival,
@@ -286,14 +286,14 @@ async fn accept_loop(
 
 /// The server state that each accepted connection receives.
 #[derive(Clone)]
-struct ConnectionAcceptor {
+struct AcceptedConnectionContext {
     slots: Arc<ConnectionLimiter>,
-    server: Arc<ServerState>,
+    server: Arc<HttpServerState>,
     routes: Arc<RouteTable<Handler>>,
     stop: watch::Receiver<bool>,
 }
 
-impl ConnectionAcceptor {
+impl AcceptedConnectionContext {
     /// Serves a connection once it has a slot, or rejects it.
     async fn serve_or_reject(
         self,
@@ -320,12 +320,12 @@ async fn reject_connection(mut stream: Box<dyn Stream>, connections_max: usize) 
         let message =
             format!("connections have reached their limit of {connections_max}, and all of them are in use");
         let problem = Problem::from(Error::new(Code::Unavailable, message));
-        send_and_close(stream, &closing_response(&problem)).await;
+        send_and_close(stream, &closing_response_bytes(&problem)).await;
     }
 }
 
 /// Whether a connection ended. A panic in one is reported and does not affect the others.
-fn reap_connection(ended: Option<Result<(), JoinError>>) -> bool {
+fn reap_ended_task(ended: Option<Result<(), JoinError>>) -> bool {
     match ended {
         None => false,
         Some(Ok(())) => true,

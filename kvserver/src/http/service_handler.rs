@@ -5,8 +5,8 @@ use crate::audit::WriterIdentity;
 use crate::http::context::{Handler, RequestContext};
 use crate::http::pipeline::{self, InflightLimitKind};
 use crate::http::request_id::REQUEST_ID;
-use crate::http::response_body::LongLivedResponse;
-use crate::stages::{self, IdleTimeGuard};
+use crate::http::response_body::ResponseWithPermit;
+use crate::stages::{self, RequestIdleGuard};
 use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::extract::{DefaultBodyLimit, Request};
@@ -28,17 +28,21 @@ const BODY_BYTES_MAX: usize = 2 << 20;
 pub(crate) fn handler_from_router(router: Router) -> Handler {
     Arc::new(move |mut routed| {
         routed.request.extensions_mut().insert(router.clone());
-        Box::pin(pipeline::run_pipeline(routed, InflightLimitKind::Services, call_service))
+        Box::pin(pipeline::run_request_middleware(
+            routed,
+            InflightLimitKind::Services,
+            handle_service_request,
+        ))
     })
 }
 
-async fn call_service(mut context: RequestContext<'_>) -> Result<LongLivedResponse, Problem> {
+async fn handle_service_request(mut context: RequestContext<'_>) -> Result<ResponseWithPermit, Problem> {
     // A service may wait indefinitely, as in a long poll, so this time does not count towards a slow request.
-    let _idle = IdleTimeGuard::begin();
+    let _idle = RequestIdleGuard::start_idle_timer();
     let (server, caller) = (context.server, context.caller.clone());
     let outcome = if context.head.method.is_safe() { FailureOutcome::None } else { FailureOutcome::Unknown };
     let mut response =
-        server.await_unless_revoked(&caller, outcome, call_router(&mut context, outcome)).await?;
+        server.await_unless_revoked(&caller, outcome, call_service_router(&mut context, outcome)).await?;
     if let Some(problem) = response.extensions_mut().remove::<Problem>()
         && context.head.method != Method::HEAD
     {
@@ -47,29 +51,33 @@ async fn call_service(mut context: RequestContext<'_>) -> Result<LongLivedRespon
     }
     let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let Some(bytes) = response.body().size_hint().exact().filter(|_| !is_upgrade) {
-        return Ok(LongLivedResponse::Sized(
+        return Ok(ResponseWithPermit::Sized(
             response,
-            server.reserve_response_memory(buffered_bytes(bytes), outcome)?,
+            server.reserve_response_memory(body_bytes_in_memory(bytes), outcome)?,
         ));
     }
-    let permit = context.stream_permit(outcome)?;
+    let permit = context.acquire_stream_permit(outcome)?;
     Ok(match is_upgrade {
-        true => LongLivedResponse::Upgrade(response, permit, caller),
-        false => {
-            LongLivedResponse::Stream(response.map(|body| server.stream_until_revoked(&caller, body)), permit)
-        }
+        true => ResponseWithPermit::Upgrade(response, permit, caller),
+        false => ResponseWithPermit::Stream(
+            response.map(|body| server.stream_until_revoked(&caller, body)),
+            permit,
+        ),
     })
 }
 
 /// `outcome` is that of a request whose response does not begin in time.
-async fn call_router(context: &mut RequestContext<'_>, outcome: FailureOutcome) -> Result<Response, Problem> {
+async fn call_service_router(
+    context: &mut RequestContext<'_>,
+    outcome: FailureOutcome,
+) -> Result<Response, Problem> {
     let (server, mut head) = (context.server, context.head.clone());
     let mut router: Router = head.extensions.remove().expect("the route's handler added its router");
-    let body = context.body.into_stream(server.config.body_read_timeout());
+    let body = context.body.take_as_stream(server.config.body_read_timeout());
     let full = || Error::new(Code::Overloaded, "bytes of bodies in flight have reached their limit");
     let _memory = server
         .bodies
-        .try_acquire(buffered_bytes(body.size_hint().exact().unwrap_or(u64::MAX)))
+        .try_acquire(body_bytes_in_memory(body.size_hint().exact().unwrap_or(u64::MAX)))
         .ok_or_else(full)?;
     head.headers.insert(REQUEST_ID, context.id.header_value());
     head.extensions.insert(context.caller.clone());
@@ -77,7 +85,7 @@ async fn call_router(context: &mut RequestContext<'_>, outcome: FailureOutcome) 
     DefaultBodyLimit::max(BODY_BYTES_MAX).apply(&mut request);
     // The service records its own writer, and its requests to the cluster join this request's trace.
     let responding = WriterIdentity::run_as_writer(None, router.call(request));
-    let responding = match stages::trace_context() {
+    let responding = match stages::current_trace_context() {
         Some(context) => Either::Left(traces::with_trace_context(context, responding)),
         None => Either::Right(responding),
     };
@@ -90,6 +98,6 @@ async fn call_router(context: &mut RequestContext<'_>, outcome: FailureOutcome) 
 }
 
 /// How many bytes of a body of this length are in memory at once: a longer one passes in pieces.
-fn buffered_bytes(bytes: u64) -> usize {
+fn body_bytes_in_memory(bytes: u64) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX).min(BODY_BYTES_MAX)
 }

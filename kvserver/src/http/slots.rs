@@ -21,11 +21,11 @@ const WAIT_MAX: Duration = Duration::from_millis(400);
 #[derive(Debug)]
 pub(crate) struct ConnectionLimiter {
     free: Arc<Semaphore>,
-    taken: Mutex<SlotTable>,
+    taken: Mutex<ConnectionSlotTable>,
 }
 
 #[derive(Debug, Default)]
-struct SlotTable {
+struct ConnectionSlotTable {
     /// The open connections, by slot number.
     connections: BTreeMap<u64, Arc<ConnectionActivity>>,
     next: u64,
@@ -54,7 +54,7 @@ impl ConnectionLimiter {
             Err(_) => timeout(WAIT_MAX, self.wait_for_slot()).await.ok()?,
         };
         let activity = Arc::new(ConnectionActivity::new());
-        let mut taken = self.lock();
+        let mut taken = self.lock_slot_table();
         let number = taken.next;
         taken.next += 1;
         taken.connections.insert(number, Arc::clone(&activity));
@@ -64,11 +64,11 @@ impl ConnectionLimiter {
     /// Waits for a slot, evicting until as many connections are closing as are waiting. Freed slots go to waiters in FIFO
     /// order.
     async fn wait_for_slot(&self) -> OwnedSemaphorePermit {
-        self.lock().waiting += 1;
+        self.lock_slot_table().waiting += 1;
         let _waits = SlotWaiterGuard(self);
         let mut freed = std::pin::pin!(Arc::clone(&self.free).acquire_owned());
         loop {
-            self.lock().evict_for_waiters();
+            self.lock_slot_table().evict_for_waiters();
             tokio::select! {
                 biased;
                 permit = &mut freed => return permit.expect("the semaphore is never closed"),
@@ -79,20 +79,20 @@ impl ConnectionLimiter {
 
     /// Evicts the longest-idle connection, if any.
     pub(crate) fn evict_idlest(&self) {
-        self.lock().evict_idlest();
+        self.lock_slot_table().evict_idlest();
     }
 
     /// Closes each connection after its current response.
     pub(crate) fn evict_all(&self) {
-        self.lock().connections.values().for_each(|activity| activity.close_after_response());
+        self.lock_slot_table().connections.values().for_each(|activity| activity.close_after_response());
     }
 
-    fn lock(&self) -> MutexGuard<'_, SlotTable> {
+    fn lock_slot_table(&self) -> MutexGuard<'_, ConnectionSlotTable> {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl SlotTable {
+impl ConnectionSlotTable {
     /// Evicts one more connection if fewer are closing than waiting.
     fn evict_for_waiters(&self) {
         if self.connections.values().filter(|activity| activity.is_evicted()).count() < self.waiting {
@@ -116,13 +116,13 @@ struct SlotWaiterGuard<'a>(&'a ConnectionLimiter);
 
 impl Drop for SlotWaiterGuard<'_> {
     fn drop(&mut self) {
-        self.0.lock().waiting -= 1;
+        self.0.lock_slot_table().waiting -= 1;
     }
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.slots.lock().connections.remove(&self.number);
+        self.slots.lock_slot_table().connections.remove(&self.number);
     }
 }
 

@@ -4,7 +4,7 @@
 //! first drains incoming bytes, for a bounded time.
 
 use crate::http::activity::{ConnectionActivity, SocketDropNotifier};
-use crate::http::state::ServerState;
+use crate::http::state::HttpServerState;
 use crate::http::traffic::HttpCounterKind;
 use raftstore::Stream;
 use std::io;
@@ -24,7 +24,7 @@ const LINGER_BYTES_MAX: usize = 16 << 20;
 /// See the [module](self).
 pub(crate) struct ActivityTrackingSocket {
     pub(crate) stream: Box<dyn Stream>,
-    server: Arc<ServerState>,
+    server: Arc<HttpServerState>,
     activity: SocketDropNotifier,
     /// What the client of a stream sent meanwhile: the beginning of its next request.
     ahead: Vec<u8>,
@@ -40,7 +40,7 @@ struct LingeringCloseState {
 impl ActivityTrackingSocket {
     pub(crate) fn new(
         stream: Box<dyn Stream>,
-        server: Arc<ServerState>,
+        server: Arc<HttpServerState>,
         activity: Arc<ConnectionActivity>,
     ) -> Self {
         Self { stream, server, activity: SocketDropNotifier(activity), ahead: Vec::new(), closing: None }
@@ -48,7 +48,7 @@ impl ActivityTrackingSocket {
 
     fn record_write(&self, written: usize, offered: usize) {
         self.server.traffic.increment_counter(HttpCounterKind::ByteSent, written);
-        self.activity.record_write(written, offered);
+        self.activity.record_socket_write(written, offered);
     }
 
     /// Calls `write`, which offers `offered` bytes, and records the result.

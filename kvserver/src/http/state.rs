@@ -3,16 +3,16 @@
 use crate::http::blocking::BlockingStateReader;
 use crate::http::body::BodyLimits;
 use crate::http::config::Config;
-use crate::http::guard::OriginGuard;
+use crate::http::guard::OriginChecker;
 use crate::http::permit::{CapacityLimiter, OwnedCapacityPermit};
 use crate::http::response::{Response, response_with_body};
 use crate::http::suspension::SuspensionDetector;
 use crate::http::target::QueryParams;
 use crate::http::traffic::HttpMetrics;
 use crate::permission::CallerScopedService;
-use crate::service::Service;
+use crate::service::NodeApi;
 use crate::stages::SlowLogRateLimiter;
-use crate::tokens::{LeaseOwnerKeys, TokenStore};
+use crate::tokens::{LeaseOwnerKeyBuilder, TokenStore};
 use access::{Authenticator, Caller, StreamQuota};
 use axum::body::Body;
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use http_routes::Problem;
 use hyper::header::AUTHORIZATION;
 use hyper::http::request::Parts;
 use proto::{Code, Error, FailureOutcome, Limits};
-use raftstore::Clock;
+use raftstore::WallClockSource;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -40,19 +40,19 @@ const ANSWER_BYTES_IN_FLIGHT_MAX: usize = 256 << 20;
 const STREAMS_PER_FREE_STREAM: usize = 2;
 
 /// What all connections share.
-pub(crate) struct ServerState {
+pub(crate) struct HttpServerState {
     /// The node. Key and lease requests go through [`authorized_service`](Self::authorized_service), which checks permissions.
-    pub(crate) service: Arc<dyn Service>,
+    pub(crate) service: Arc<dyn NodeApi>,
     pub(crate) authenticator: Arc<Authenticator>,
-    leases: LeaseOwnerKeys,
+    leases: LeaseOwnerKeyBuilder,
     /// The time of day, for tokens.
-    clock: Arc<dyn Clock>,
+    clock: Arc<dyn WallClockSource>,
     pub(crate) config: Config,
     pub(crate) limits: Limits,
     pub(crate) shards: u32,
     /// The cluster's name, to which cursors are tied.
     pub(crate) cluster: String,
-    pub(super) guard: OriginGuard,
+    pub(super) guard: OriginChecker,
     pub(crate) reader: BlockingStateReader,
     pub(crate) traffic: HttpMetrics,
     /// `/openapi.json`, generated on the first request for it.
@@ -68,18 +68,18 @@ pub(crate) struct ServerState {
     pub(crate) streams: Arc<StreamQuota>,
 }
 
-impl ServerState {
+impl HttpServerState {
     pub(crate) fn new(
         config: Config,
-        service: Arc<dyn Service>,
-        (authenticator, clock, tracer): (Arc<Authenticator>, Arc<dyn Clock>, Tracer),
+        service: Arc<dyn NodeApi>,
+        (authenticator, clock, tracer): (Arc<Authenticator>, Arc<dyn WallClockSource>, Tracer),
         traffic: HttpMetrics,
     ) -> Self {
-        let guard = OriginGuard::new(&config, Arc::clone(&service));
+        let guard = OriginChecker::new(&config, Arc::clone(&service));
         let streams_max = (config.connections_max * 3 / 4).max(1);
         Self {
             limits: service.limits(),
-            leases: LeaseOwnerKeys::new(service.shards()),
+            leases: LeaseOwnerKeyBuilder::new(service.shards()),
             shards: service.shards(),
             reader: guard.reader.clone(),
             guard,
@@ -174,7 +174,7 @@ impl ServerState {
     ///
     /// # Errors
     /// `overloaded` with `outcome` if the response memory is full; the request has already executed.
-    pub(crate) fn counted_body(
+    pub(crate) fn build_memory_limited_response(
         &self,
         content_type: &'static str,
         bytes: impl Into<Bytes>,
@@ -184,14 +184,14 @@ impl ServerState {
         if bytes.len() <= ANSWER_BYTES_UNCOUNTED {
             return Ok(response_with_body(content_type, bytes));
         }
-        let held = self.answers.track_bytes(bytes).ok_or_else(|| response_memory_error(outcome))?;
+        let held = self.answers.try_charge_bytes(bytes).ok_or_else(|| response_memory_error(outcome))?;
         Ok(response_with_body(content_type, held))
     }
 
     /// Reserves response memory for a body of `bytes` until it is sent; a small body needs none.
     ///
     /// # Errors
-    /// As [`counted_body`](Self::counted_body).
+    /// As [`build_memory_limited_response`](Self::build_memory_limited_response).
     pub(crate) fn reserve_response_memory(
         &self,
         bytes: usize,

@@ -4,7 +4,7 @@
 //! dropped the sessions that would deduplicate them, so executing them could undo later writes. The server therefore closes
 //! connections opened before the suspension ended.
 
-use raftstore::Clock;
+use raftstore::WallClockSource;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -24,7 +24,7 @@ const HANDOVER: Duration = Duration::from_secs(1);
 /// See the [module](self). Either clock may stand still meanwhile: tokio's does while the machine sleeps.
 #[derive(Debug)]
 pub(crate) struct SuspensionDetector {
-    clock: Arc<dyn Clock>,
+    clock: Arc<dyn WallClockSource>,
     started: Instant,
     /// When the process was last seen to run, in milliseconds since `started`, and by the wall clock.
     ran_ms: AtomicU64,
@@ -34,7 +34,7 @@ pub(crate) struct SuspensionDetector {
 }
 
 impl SuspensionDetector {
-    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(clock: Arc<dyn WallClockSource>) -> Self {
         let wall_ms = clock.now_ms();
         let (ran_ms, ran_wall_ms, over_ms) = (AtomicU64::new(0), AtomicU64::new(wall_ms), AtomicU64::new(0));
         Self { clock, started: Instant::now(), ran_ms, ran_wall_ms, over_ms }
@@ -50,7 +50,7 @@ impl SuspensionDetector {
     }
 
     /// Disables detection, because ticks stop at shutdown.
-    pub(crate) fn disable(&self) {
+    pub(crate) fn disable_detection(&self) {
         self.ran_ms.store(u64::MAX, Ordering::Relaxed);
         self.ran_wall_ms.store(u64::MAX, Ordering::Relaxed);
     }

@@ -87,13 +87,13 @@ impl<'a> QueryParams<'a> {
     }
 
     /// The bytes of a parameter.
-    pub(crate) fn bytes(&self, name: &str) -> Option<&[u8]> {
+    pub(crate) fn param_bytes(&self, name: &str) -> Option<&[u8]> {
         self.0.iter().find(|(given, _)| &given[..] == name.as_bytes()).map(|(_, value)| &value[..])
     }
 
     /// A parameter that is a whole number of `min..=max`.
     pub(crate) fn number(&self, name: &str, min: u64, max: u64) -> Result<Option<u64>, Problem> {
-        let Some(value) = self.bytes(name) else { return Ok(None) };
+        let Some(value) = self.param_bytes(name) else { return Ok(None) };
         let digits = !value.is_empty() && value.iter().all(u8::is_ascii_digit);
         let number = std::str::from_utf8(value).ok().filter(|_| digits).and_then(|text| text.parse().ok());
         match number {
@@ -106,8 +106,8 @@ impl<'a> QueryParams<'a> {
     }
 
     /// A boolean parameter: true if it has no value or the value `true`.
-    pub(crate) fn flag(&self, name: &str) -> Result<bool, Problem> {
-        match self.bytes(name) {
+    pub(crate) fn parse_bool_param(&self, name: &str) -> Result<bool, Problem> {
+        match self.param_bytes(name) {
             None | Some(b"false") => Ok(false),
             Some(b"" | b"true") => Ok(true),
             Some(other) => Err(Problem::bad_request(format!(
@@ -153,8 +153,8 @@ mod tests {
         let parse = |query| QueryParams::parse(Some(query), ["limit", "prefix", "keys-only"].into_iter());
         let query = parse("limit=7&&prefix=%ff&keys-only").unwrap();
         assert_eq!(query.number("limit", 1, 1000), Ok(Some(7)));
-        assert_eq!(query.bytes("prefix"), Some(&b"\xff"[..]));
-        assert_eq!(query.flag("keys-only"), Ok(true));
+        assert_eq!(query.param_bytes("prefix"), Some(&b"\xff"[..]));
+        assert_eq!(query.parse_bool_param("keys-only"), Ok(true));
         for (bad, named) in [("limits=1", "limits"), ("limit=1&limit=2", "limit"), ("prefix=%", "prefix=%")] {
             let detail = parse(bad).unwrap_err().detail;
             assert!(detail.contains(named), "{detail}");
@@ -162,7 +162,7 @@ mod tests {
         for bad in ["limit=", "limit=-1", "limit=+1", "limit=0", "limit=1001", "limit=99999999999999999999"] {
             assert!(parse(bad).unwrap().number("limit", 1, 1000).is_err(), "{bad}");
         }
-        assert!(parse("keys-only=yes").unwrap().flag("keys-only").is_err());
+        assert!(parse("keys-only=yes").unwrap().parse_bool_param("keys-only").is_err());
     }
 
     proptest! {

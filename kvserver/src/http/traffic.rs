@@ -43,7 +43,7 @@ struct PathCounters {
 }
 
 impl PathCounters {
-    fn for_path<H>(entry: &PathRoutes<H>) -> Self {
+    fn for_path_routes<H>(entry: &PathRoutes<H>) -> Self {
         let mut documented = Vec::new();
         for route in entry.routes.iter().filter(|_| !entry.is_service) {
             for status in route.doc.iter().flat_map(|doc| doc.responses.keys()) {
@@ -103,7 +103,7 @@ const EVENTS: [(&str, &str); 6] = [
 
 /// The current usage of the capacity limiters.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct InflightGauges {
+pub(crate) struct CapacityUsageGauges {
     pub(crate) requests: usize,
     pub(crate) body_bytes: usize,
     pub(crate) answer_bytes: usize,
@@ -114,7 +114,7 @@ impl HttpMetrics {
     pub(crate) fn new<H>(routes: &RouteTable<H>) -> Self {
         let unknown = PathCounters { label: UNKNOWN.to_owned(), ..PathCounters::default() };
         Self {
-            paths: routes.paths().iter().map(PathCounters::for_path).chain([unknown]).collect(),
+            paths: routes.paths().iter().map(PathCounters::for_path_routes).chain([unknown]).collect(),
             ..Self::default()
         }
     }
@@ -161,9 +161,9 @@ impl HttpMetrics {
     }
 
     /// Writes all metrics of the front end.
-    pub(crate) fn write_metrics(&self, into: &mut MetricsText, held: InflightGauges) {
-        self.write_requests(into);
-        self.write_latencies(into);
+    pub(crate) fn write_metrics(&self, into: &mut MetricsText, held: CapacityUsageGauges) {
+        self.write_request_counters(into);
+        self.write_latency_metrics(into);
         let mut gauge = |name, help, value: usize| into.single(name, MetricKind::Gauge, help, value);
         gauge("flotilla_http_requests_in_flight", "Requests worked on now.", held.requests);
         gauge("flotilla_http_body_bytes_in_flight", "Bytes of bodies held now.", held.body_bytes);
@@ -177,7 +177,7 @@ impl HttpMetrics {
         }
     }
 
-    fn write_requests(&self, into: &mut MetricsText) {
+    fn write_request_counters(&self, into: &mut MetricsText) {
         const NAME: &str = "flotilla_http_requests_total";
         into.family(NAME, MetricKind::Counter, "Requests answered, by route, method and status.");
         self.for_each_path(|path, counts| {
@@ -195,7 +195,7 @@ impl HttpMetrics {
         });
     }
 
-    fn write_latencies(&self, into: &mut MetricsText) {
+    fn write_latency_metrics(&self, into: &mut MetricsText) {
         const NAME: &str = "flotilla_http_request_seconds";
         into.family(NAME, MetricKind::Histogram, "Time from a request's head to its answer.");
         self.for_each_path(|path, counts| {
@@ -227,13 +227,13 @@ fn format_seconds(us: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use http_routes::{Permission, ResponseDoc, Route, RouteDoc};
+    use http_routes::{ResponseDoc, Route, RouteDoc, RoutePermission};
 
     /// One path of the node, and two of a service.
     fn traffic() -> HttpMetrics {
         let route = |method, path, status| {
             let doc = RouteDoc::default().with_responses(&[ResponseDoc::new(status, "")]);
-            Route::new(&[method], path, Permission::Public, ()).with_doc(doc)
+            Route::new(&[method], path, RoutePermission::Public, ()).with_doc(doc)
         };
         let node = vec![route(Method::GET, "/v1/kv/{**key}", 200), route(Method::PUT, "/v1/kv/{**key}", 201)];
         let services = vec![route(Method::GET, "/v1/a/{room}", 200), route(Method::GET, "/v1/b", 200)];
@@ -252,7 +252,7 @@ mod tests {
             Duration::from_secs(100),
         );
         let mut page = MetricsText::default();
-        let held = InflightGauges { requests: 3, body_bytes: 9, answer_bytes: 70_000, streams: 2 };
+        let held = CapacityUsageGauges { requests: 3, body_bytes: 9, answer_bytes: 70_000, streams: 2 };
         traffic.write_metrics(&mut page, held);
         let page = page.into_string();
         for line in [

@@ -24,7 +24,7 @@ const EXCESS_US_MIN: u64 = 40_000;
 
 /// See the [module](self). All times are in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct MeasuredNodeLatency {
+pub(super) struct NodeWriteLatency {
     /// The duration of one log sync; `None` while the node writes too little to measure it.
     pub(super) disk_us: Option<u32>,
     /// How late a timer's task runs.
@@ -41,9 +41,9 @@ pub(super) enum Bottleneck {
     Network,
 }
 
-impl MeasuredNodeLatency {
+impl NodeWriteLatency {
     /// Why this node is much slower than `other`, if it is. Disks count only if both nodes have measured theirs.
-    pub(super) fn bottleneck_against(self, other: Self) -> Option<Bottleneck> {
+    pub(super) fn why_slower_than(self, other: Self) -> Option<Bottleneck> {
         let disks = self.disk_us.zip(other.disk_us).unwrap_or_default();
         let parts = [disks, (self.cpu_us, other.cpu_us), (self.network_us, other.network_us)];
         let own: u64 = parts.iter().map(|(own, _)| u64::from(*own)).sum();
@@ -63,7 +63,7 @@ impl MeasuredNodeLatency {
     }
 }
 
-impl fmt::Display for MeasuredNodeLatency {
+impl fmt::Display for NodeWriteLatency {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = |us: u32| Duration::from_micros(us.into());
         if let Some(disk_us) = self.disk_us {
@@ -84,7 +84,7 @@ impl fmt::Display for Bottleneck {
 }
 
 /// The measurements of one round of about a second.
-pub(super) struct LatencySample {
+pub(super) struct LatencyRoundMeasurements {
     /// The mean of the syncs that ended in the round.
     pub(super) sync: Option<Duration>,
     pub(super) scheduling_delay: Duration,
@@ -105,8 +105,8 @@ impl LatencyWindow {
     pub(super) fn record_and_measure(
         &mut self,
         now: Instant,
-        sample: LatencySample,
-    ) -> Option<MeasuredNodeLatency> {
+        sample: LatencyRoundMeasurements,
+    ) -> Option<NodeWriteLatency> {
         self.disk.retain(|(at, _)| now - *at < DISK_SAMPLE_AGE_MAX);
         if let Some(sync) = sample.sync {
             // A sync that spans several rounds counts for each of them.
@@ -117,7 +117,7 @@ impl LatencyWindow {
         push_sample(&mut self.cpu, sample.scheduling_delay);
         push_sample(&mut self.network, lower_median(sample.round_trips));
         let disk = self.disk.iter().map(|(_, sync)| *sync);
-        (self.cpu.len() == WINDOW_SAMPLES).then(|| MeasuredNodeLatency {
+        (self.cpu.len() == WINDOW_SAMPLES).then(|| NodeWriteLatency {
             disk_us: (disk.len() >= DISK_SAMPLES_MIN).then(|| to_micros(lower_median(disk))),
             cpu_us: to_micros(lower_median(self.cpu.iter().copied())),
             network_us: to_micros(lower_median(self.network.iter().copied())),
@@ -150,7 +150,7 @@ mod tests {
     /// A node is slow only if it is far above another, both as a multiple and in milliseconds.
     #[test]
     fn slowness_is_relative() {
-        let ms = |disk: Option<u32>, cpu: u32, network: u32| MeasuredNodeLatency {
+        let ms = |disk: Option<u32>, cpu: u32, network: u32| NodeWriteLatency {
             disk_us: disk.map(|disk| disk * 1_000),
             cpu_us: cpu * 1_000,
             network_us: network * 1_000,
@@ -163,7 +163,7 @@ mod tests {
             (ms(Some(900), 1, 1), ms(Some(300), 1, 1), None),
             (ms(Some(900), 1, 1), ms(None, 1, 1), None),
         ] {
-            assert_eq!(own.bottleneck_against(other), expected, "{own} against {other}");
+            assert_eq!(own.why_slower_than(other), expected, "{own} against {other}");
         }
     }
 
@@ -173,12 +173,12 @@ mod tests {
         let (start, mut window, ms) = (Instant::now(), LatencyWindow::default(), Duration::from_millis);
         let mut round = |second: u64, sync: Option<u64>, delay: u64| {
             let (sync, round_trips) = (sync.map(ms), vec![ms(500), ms(2)]);
-            let sample = LatencySample { sync, scheduling_delay: ms(delay), round_trips };
+            let sample = LatencyRoundMeasurements { sync, scheduling_delay: ms(delay), round_trips };
             window.record_and_measure(start + Duration::from_secs(second), sample)
         };
         assert!((0..4).all(|second| round(second, Some(3), 1).is_none()));
-        let usual = MeasuredNodeLatency { disk_us: Some(3_000), cpu_us: 1_000, network_us: 2_000 };
+        let usual = NodeWriteLatency { disk_us: Some(3_000), cpu_us: 1_000, network_us: 2_000 };
         assert_eq!(round(4, Some(900), 20_000), Some(usual));
-        assert_eq!(round(12, None, 1), Some(MeasuredNodeLatency { disk_us: None, ..usual }));
+        assert_eq!(round(12, None, 1), Some(NodeWriteLatency { disk_us: None, ..usual }));
     }
 }

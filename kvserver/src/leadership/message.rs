@@ -1,6 +1,6 @@
 //! The messages of the leadership service, in the encoding of [`proto::encode`]. Variants are only added at the end.
 
-use super::latency::MeasuredNodeLatency;
+use super::latency::NodeWriteLatency;
 use bincode::{Decode, Encode};
 use proto::GroupId;
 
@@ -22,7 +22,7 @@ pub(super) enum Request {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct LeaderFitnessReport {
     /// `None` in the first seconds after a start.
-    pub(super) latency: Option<MeasuredNodeLatency>,
+    pub(super) latency: Option<NodeWriteLatency>,
     /// False while the node is short of disk or memory, and during the cooldown after it stepped down.
     pub(super) accepts_leadership: bool,
     /// Whether the node stepped down in the last few seconds.
@@ -41,7 +41,7 @@ mod tests {
         assert_eq!(proto::encode(&Request::Probe), [1, 0]);
         assert_eq!(proto::encode(&Request::Acquire { group }), [1, 1, 3]);
         assert_eq!(proto::encode(&Request::Release { group, term: 7 }), [1, 2, 3, 7]);
-        let latency = Some(MeasuredNodeLatency { disk_us: Some(4), cpu_us: 5, network_us: 6 });
+        let latency = Some(NodeWriteLatency { disk_us: Some(4), cpu_us: 5, network_us: 6 });
         let report = LeaderFitnessReport { latency, accepts_leadership: true, just_stepped_down: false };
         assert_eq!(proto::encode(&report), [1, 1, 1, 4, 5, 6, 1, 0]);
         let refused: Result<u64, _> = Err(LeaderTransferError::Refused("a".into()));

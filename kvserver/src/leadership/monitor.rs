@@ -1,9 +1,9 @@
 //! The task that measures this node's latency, compares it with its peers', and steps down where the policy says so.
 
-use super::latency::{LatencySample, LatencyWindow};
+use super::latency::{LatencyRoundMeasurements, LatencyWindow};
 use super::message::Request;
-use super::policy::ProbeResult;
-use super::transfer::{LeaderTransferService, PROBE_TIMEOUT};
+use super::policy::LeaderFitnessProbeResult;
+use super::transfer::{LeaderTransferHandler, PROBE_TIMEOUT};
 use crate::service::{MetricKind, MetricsText};
 use futures_util::future::{join, join_all};
 use proto::{ClusterMap, GroupView, NodeId, NodeState, NodeView};
@@ -19,21 +19,21 @@ const TIMERS_PER_ROUND: u32 = 4;
 const TIMER_INTERVAL: Duration = Duration::from_millis(230);
 
 /// Runs until it is dropped.
-pub(crate) async fn run(leadership: Arc<LeaderTransferService>) {
+pub(crate) async fn run(leadership: Arc<LeaderTransferHandler>) {
     let mut window = LatencyWindow::default();
     loop {
         let Some(map) = leadership.cluster_map() else {
             sleep(TIMER_INTERVAL).await;
             continue;
         };
-        measure_latency(&leadership, &map, &mut window).await;
+        measure_latency_round(&leadership, &map, &mut window).await;
         leadership.lock_policy().retain_pins(|group| map.groups.iter().any(|view| view.group == group));
         join_all(map.groups.iter().map(|view| step_down_if_slow(&leadership, &map, view))).await;
     }
 }
 
 /// Appends this node's latency, which `flotilla doctor` compares between nodes.
-pub(crate) fn write_metrics(leadership: &LeaderTransferService, into: &mut MetricsText) {
+pub(crate) fn write_latency_metrics(leadership: &LeaderTransferHandler, into: &mut MetricsText) {
     let name = "flotilla_node_latency_seconds";
     let help = "Median of the last seconds: a sync of the log (disk), a task's scheduling delay (cpu), a round trip to \
                 peers (network); 0 while it is not measured.";
@@ -46,36 +46,44 @@ pub(crate) fn write_metrics(leadership: &LeaderTransferService, into: &mut Metri
 }
 
 /// Measures for one round, and passes the result to the policy.
-async fn measure_latency(leadership: &LeaderTransferService, map: &ClusterMap, window: &mut LatencyWindow) {
+async fn measure_latency_round(
+    leadership: &LeaderTransferHandler,
+    map: &ClusterMap,
+    window: &mut LatencyWindow,
+) {
     let before = leadership.host.storage_stats();
-    let peers = peer_voters(map, leadership.host.node());
+    let peers = voters_sharing_any_group(map, leadership.host.node());
     let probes = join_all(peers.iter().map(|peer| probe_peer(leadership, peer)));
     let (scheduling_delay, probes) = join(scheduling_delay(), probes).await;
-    let answered = probes.iter().filter(|(result, _)| !matches!(result, ProbeResult::Failed));
+    let answered = probes.iter().filter(|(result, _)| !matches!(result, LeaderFitnessProbeResult::Failed));
     let round_trips = answered.map(|(_, round_trip)| *round_trip).collect();
     let sync = mean_sync_latency(&before, &leadership.host.storage_stats());
     let now = Instant::now();
-    let latency = window.record_and_measure(now, LatencySample { sync, scheduling_delay, round_trips });
+    let latency =
+        window.record_and_measure(now, LatencyRoundMeasurements { sync, scheduling_delay, round_trips });
     let results = peers.iter().zip(probes).map(|(peer, (result, _))| (peer.node, result));
     leadership.lock_policy().record_round(now, latency, results);
 }
 
 /// The live nodes that vote in a group together with `node`.
-fn peer_voters(map: &ClusterMap, node: NodeId) -> Vec<&NodeView> {
+fn voters_sharing_any_group(map: &ClusterMap, node: NodeId) -> Vec<&NodeView> {
     let groups = map.groups.iter().filter(|view| view.voters.contains_key(&node));
     let voters: BTreeSet<&NodeId> = groups.flat_map(|view| view.voters.keys()).collect();
     let others = map.nodes.iter().filter(|view| view.node != node && voters.contains(&view.node));
     others.filter(|view| view.state != NodeState::Dead && !view.spec.peer.is_empty()).collect()
 }
 
-async fn probe_peer(leadership: &LeaderTransferService, peer: &NodeView) -> (ProbeResult, Duration) {
+async fn probe_peer(
+    leadership: &LeaderTransferHandler,
+    peer: &NodeView,
+) -> (LeaderFitnessProbeResult, Duration) {
     let sent = Instant::now();
     let result = match leadership.call_peer(peer.node, &peer.spec.peer, Request::Probe, PROBE_TIMEOUT).await {
-        Ok(report) => ProbeResult::Report(report),
-        Err(CallError::Refused(CallRejection::Unsupported(_))) => ProbeResult::Unsupported,
+        Ok(report) => LeaderFitnessProbeResult::Report(report),
+        Err(CallError::Refused(CallRejection::Unsupported(_))) => LeaderFitnessProbeResult::Unsupported,
         Err(error) => {
             tracing::trace!(node = %peer.node, %error, "a latency probe failed");
-            ProbeResult::Failed
+            LeaderFitnessProbeResult::Failed
         }
     };
     (result, sent.elapsed())
@@ -95,12 +103,13 @@ fn mean_sync_latency(before: &StorageStats, after: &StorageStats) -> Option<Dura
     total_us.checked_div(after.syncs - before.syncs).map(Duration::from_micros)
 }
 
-async fn step_down_if_slow(leadership: &LeaderTransferService, map: &ClusterMap, view: &GroupView) {
+async fn step_down_if_slow(leadership: &LeaderTransferHandler, map: &ClusterMap, view: &GroupView) {
     let group = view.group;
     if !leadership.lock_policy().has_faster_peer() {
         return;
     }
-    let Some(status) = leadership.replica_status(group).filter(|status| status.role == RaftRole::Leader)
+    let Some(status) =
+        leadership.local_replica_status(group).filter(|status| status.role == RaftRole::Leader)
     else {
         return;
     };
@@ -120,7 +129,7 @@ async fn step_down_if_slow(leadership: &LeaderTransferService, map: &ClusterMap,
     let Some((successor, own)) = successor.zip(leadership.lock_policy().latency()) else { return };
     leadership.lock_policy().record_step_down(Instant::now());
     let reason = format!("{} ({own}; on {to}: {})", successor.bottleneck, successor.latency);
-    match leadership.hand_over(group, to).await {
+    match leadership.transfer_leadership_to(group, to).await {
         Ok(()) => tracing::warn!(%group, %to, "this leader cannot keep up and stepped down: {reason}"),
         Err(error) => {
             leadership.lock_policy().record_failed_transfer(to);

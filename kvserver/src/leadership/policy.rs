@@ -4,7 +4,7 @@
 //! node must be slow for [`SLOW_TIME_MIN`]; it takes no leadership for a cooldown after it stepped down; and slowness
 //! that follows leadership to the successor counts as overload, which no transfer cures.
 
-use super::latency::{Bottleneck, MeasuredNodeLatency};
+use super::latency::{Bottleneck, NodeWriteLatency};
 use super::message::LeaderFitnessReport;
 use proto::{GroupId, NodeId};
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ const OVERLOAD_HOLD_TIME: Duration = Duration::from_secs(900);
 
 /// The result of probing one peer.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum ProbeResult {
+pub(super) enum LeaderFitnessProbeResult {
     Report(LeaderFitnessReport),
     /// The peer runs a build without the service.
     Unsupported,
@@ -37,7 +37,7 @@ pub(super) enum ProbeResult {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SuccessorCandidate {
     pub(super) node: NodeId,
-    pub(super) latency: MeasuredNodeLatency,
+    pub(super) latency: NodeWriteLatency,
     /// What makes this node slower than the successor.
     pub(super) bottleneck: Bottleneck,
 }
@@ -66,7 +66,7 @@ struct StepDownCooldown {
 /// See the [module](self).
 #[derive(Default)]
 pub(super) struct StepDownPolicy {
-    latency: Option<MeasuredNodeLatency>,
+    latency: Option<NodeWriteLatency>,
     /// At most the voters of this node's groups.
     peers: BTreeMap<NodeId, PeerLatencyState>,
     /// At most one for each group on the map.
@@ -76,7 +76,7 @@ pub(super) struct StepDownPolicy {
 }
 
 impl StepDownPolicy {
-    pub(super) fn latency(&self) -> Option<MeasuredNodeLatency> {
+    pub(super) fn latency(&self) -> Option<NodeWriteLatency> {
         self.latency
     }
 
@@ -86,7 +86,7 @@ impl StepDownPolicy {
     }
 
     /// This node's report, as far as latency decides it.
-    pub(super) fn health_report(&self, now: Instant) -> LeaderFitnessReport {
+    pub(super) fn latency_fitness_report(&self, now: Instant) -> LeaderFitnessReport {
         let last = self.last_step_down;
         LeaderFitnessReport {
             latency: self.latency,
@@ -99,22 +99,26 @@ impl StepDownPolicy {
     pub(super) fn record_round(
         &mut self,
         now: Instant,
-        latency: Option<MeasuredNodeLatency>,
-        probes: impl IntoIterator<Item = (NodeId, ProbeResult)>,
+        latency: Option<NodeWriteLatency>,
+        probes: impl IntoIterator<Item = (NodeId, LeaderFitnessProbeResult)>,
     ) {
         self.latency = latency;
         let mut previous = std::mem::take(&mut self.peers);
         for (node, result) in probes {
             let peer = match (result, previous.remove(&node)) {
-                (ProbeResult::Report(report), known) => {
+                (LeaderFitnessProbeResult::Report(report), known) => {
                     let since = known.and_then(|known| known.faster_since).unwrap_or(now);
                     PeerLatencyState {
                         report,
-                        faster_since: find_bottleneck(latency, report.latency).map(|_| since),
+                        faster_since: bottleneck_between_nodes(latency, report.latency).map(|_| since),
                     }
                 }
-                (ProbeResult::Failed, Some(known)) => PeerLatencyState { faster_since: None, ..known },
-                (ProbeResult::Failed, None) | (ProbeResult::Unsupported, _) => continue,
+                (LeaderFitnessProbeResult::Failed, Some(known)) => {
+                    PeerLatencyState { faster_since: None, ..known }
+                }
+                (LeaderFitnessProbeResult::Failed, None) | (LeaderFitnessProbeResult::Unsupported, _) => {
+                    continue;
+                }
             };
             self.peers.insert(node, peer);
         }
@@ -124,9 +128,11 @@ impl StepDownPolicy {
     }
 
     fn slowness_followed_leadership(&self, now: Instant) -> bool {
-        let reports = || self.peers.values().map(|peer| peer.report).chain([self.health_report(now)]);
+        let reports =
+            || self.peers.values().map(|peer| peer.report).chain([self.latency_fitness_report(now)]);
         reports().filter(|former| former.just_stepped_down).any(|former| {
-            let mut causes = reports().filter_map(|other| find_bottleneck(other.latency, former.latency));
+            let mut causes =
+                reports().filter_map(|other| bottleneck_between_nodes(other.latency, former.latency));
             causes.any(|cause| cause != Bottleneck::Disk)
         })
     }
@@ -144,7 +150,7 @@ impl StepDownPolicy {
         let is_overloaded = self.overloaded_until.is_some_and(|until| now < until);
         let successor = |(node, peer): (&NodeId, &PeerLatencyState)| {
             let (since, latency) = (peer.faster_since?, peer.report.latency?);
-            let bottleneck = self.latency?.bottleneck_against(latency)?;
+            let bottleneck = self.latency?.why_slower_than(latency)?;
             let helps = !is_overloaded || bottleneck == Bottleneck::Disk;
             let is_due = helps && peer.report.accepts_leadership && now - since >= SLOW_TIME_MIN;
             is_due.then_some(SuccessorCandidate { node: *node, latency, bottleneck })
@@ -170,7 +176,8 @@ impl StepDownPolicy {
     /// Whether this node, which leads `group` in `term`, may hand it to the node that the map prefers.
     pub(super) fn allows_rebalance(&self, group: GroupId, term: u64, preferred: NodeId) -> bool {
         let is_fit = |peer: &PeerLatencyState| {
-            peer.report.accepts_leadership && find_bottleneck(peer.report.latency, self.latency).is_none()
+            peer.report.accepts_leadership
+                && bottleneck_between_nodes(peer.report.latency, self.latency).is_none()
         };
         let is_pinned = self.pin_of(group, term).is_some_and(|pin| pin.blocks_rebalance);
         !is_pinned && self.peers.get(&preferred).is_none_or(is_fit)
@@ -192,11 +199,11 @@ impl StepDownPolicy {
     }
 }
 
-fn find_bottleneck(
-    slower: Option<MeasuredNodeLatency>,
-    faster: Option<MeasuredNodeLatency>,
+fn bottleneck_between_nodes(
+    slower: Option<NodeWriteLatency>,
+    faster: Option<NodeWriteLatency>,
 ) -> Option<Bottleneck> {
-    slower?.bottleneck_against(faster?)
+    slower?.why_slower_than(faster?)
 }
 
 #[cfg(test)]
@@ -204,9 +211,9 @@ mod tests {
     use super::*;
 
     const GROUP: GroupId = GroupId(1);
-    const FAST: MeasuredNodeLatency =
-        MeasuredNodeLatency { disk_us: Some(1_000), cpu_us: 1_000, network_us: 1_000 };
-    const STARVED: MeasuredNodeLatency = MeasuredNodeLatency { cpu_us: 200_000, ..FAST };
+    const FAST: NodeWriteLatency =
+        NodeWriteLatency { disk_us: Some(1_000), cpu_us: 1_000, network_us: 1_000 };
+    const STARVED: NodeWriteLatency = NodeWriteLatency { cpu_us: 200_000, ..FAST };
 
     /// Three policies that probe each other once a second, and the node that leads. The map prefers node 0.
     struct Model {
@@ -221,14 +228,16 @@ mod tests {
         }
 
         /// Runs with the latencies that `latency(node, leads)` gives; the seconds at which a leader stepped down.
-        fn run(&mut self, seconds: u64, latency: impl Fn(usize, bool) -> MeasuredNodeLatency) -> Vec<u64> {
+        fn run(&mut self, seconds: u64, latency: impl Fn(usize, bool) -> NodeWriteLatency) -> Vec<u64> {
             (0..seconds).filter(|_| self.step(&latency)).collect()
         }
 
-        fn step(&mut self, latency: impl Fn(usize, bool) -> MeasuredNodeLatency) -> bool {
+        fn step(&mut self, latency: impl Fn(usize, bool) -> NodeWriteLatency) -> bool {
             self.now += Duration::from_secs(1);
-            let reports =
-                self.policies.each_ref().map(|policy| ProbeResult::Report(policy.health_report(self.now)));
+            let reports = self
+                .policies
+                .each_ref()
+                .map(|policy| LeaderFitnessProbeResult::Report(policy.latency_fitness_report(self.now)));
             for (node, policy) in self.policies.iter_mut().enumerate() {
                 let peers = (0..3).filter(|peer| *peer != node);
                 let probes = peers.map(|peer| (NodeId(peer as u64), reports[peer]));
@@ -246,7 +255,7 @@ mod tests {
         }
     }
 
-    fn first_is_starved(node: usize, _leads: bool) -> MeasuredNodeLatency {
+    fn first_is_starved(node: usize, _leads: bool) -> NodeWriteLatency {
         if node == 0 { STARVED } else { FAST }
     }
 

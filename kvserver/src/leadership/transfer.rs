@@ -33,14 +33,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// This node's part in leadership transfers.
-pub(crate) struct LeaderTransferService {
+pub(crate) struct LeaderTransferHandler {
     pub(super) host: Arc<Host>,
     pub(super) controller: Arc<ControllerHandle>,
     pub(super) replicas: Arc<LocalReplicas>,
     policy: Mutex<StepDownPolicy>,
 }
 
-impl LeaderTransferService {
+impl LeaderTransferHandler {
     pub(crate) fn new(
         host: Arc<Host>,
         controller: Arc<ControllerHandle>,
@@ -50,7 +50,7 @@ impl LeaderTransferService {
     }
 
     /// Whether this node, which leads `group` in `term`, may hand it to the node that the map prefers.
-    pub(crate) fn allows_rebalance(&self, group: GroupId, term: u64, preferred: NodeId) -> bool {
+    pub(crate) fn may_transfer_to_preferred(&self, group: GroupId, term: u64, preferred: NodeId) -> bool {
         self.lock_policy().allows_rebalance(group, term, preferred)
     }
 
@@ -88,7 +88,7 @@ impl LeaderTransferService {
     }
 
     /// Answers a request of the node `from`.
-    pub(crate) async fn handle_request(
+    pub(crate) async fn handle_peer_request(
         &self,
         from: NodeId,
         body: &[u8],
@@ -96,19 +96,19 @@ impl LeaderTransferService {
     ) -> Result<Bytes, CallRejection> {
         let request = proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         Ok(Bytes::from(match request {
-            Request::Probe => proto::encode(&self.health_report()),
+            Request::Probe => proto::encode(&self.leader_fitness_report()),
             // The reply must leave before the caller gives up.
             Request::Acquire { group } => {
                 proto::encode(&self.acquire_leadership(group, Instant::now() + time * 9 / 10).await)
             }
             Request::Release { group, term } => {
-                proto::encode(&self.release_leadership(group, term, from).await)
+                proto::encode(&self.transfer_to_successor(group, term, from).await)
             }
         }))
     }
 
-    fn health_report(&self) -> LeaderFitnessReport {
-        let mut report = self.lock_policy().health_report(Instant::now());
+    fn leader_fitness_report(&self) -> LeaderFitnessReport {
+        let mut report = self.lock_policy().latency_fitness_report(Instant::now());
         report.accepts_leadership &= self.host.intake().refusal().is_none();
         report
     }
@@ -124,10 +124,10 @@ impl LeaderTransferService {
             return Err(LeaderTransferError::Refused(format!("{node} takes no new data: {why}")));
         }
         loop {
-            let status = self.replica_status(group);
+            let status = self.local_replica_status(group);
             let status =
                 status.ok_or_else(|| LeaderTransferError::Refused(no_replica_message(node, group)))?;
-            let error = match self.request_release(&status, deadline).await {
+            let error = match self.try_take_leadership(&status, deadline).await {
                 Ok(term) => return Ok(term),
                 Err(error @ LeaderTransferError::Unknown(_)) => return Err(error),
                 Err(error) => error,
@@ -143,7 +143,7 @@ impl LeaderTransferService {
     }
 
     /// One attempt to succeed the leader that `status` names.
-    async fn request_release(
+    async fn try_take_leadership(
         &self,
         status: &GroupStatus,
         deadline: Instant,
@@ -163,7 +163,8 @@ impl LeaderTransferService {
             reply.await.map_err(|error| call_failure(leader, &error))?;
         released?;
         loop {
-            if let Some(elected) = self.replica_status(group).filter(|status| status.role == RaftRole::Leader)
+            if let Some(elected) =
+                self.local_replica_status(group).filter(|status| status.role == RaftRole::Leader)
             {
                 self.pin_leader(group, elected.term);
                 return Ok(elected.term);
@@ -185,14 +186,14 @@ impl LeaderTransferService {
     }
 
     /// Hands `group` to `successor`, if this node still leads it in `term`.
-    async fn release_leadership(
+    async fn transfer_to_successor(
         &self,
         group: GroupId,
         term: u64,
         successor: NodeId,
     ) -> Result<(), LeaderTransferError> {
         self.await_caught_up_voter(group, term, &[successor]).await?;
-        self.hand_over(group, successor).await?;
+        self.transfer_leadership_to(group, successor).await?;
         tracing::info!(%group, to = %successor, "leadership was transferred on an operator's request");
         Ok(())
     }
@@ -207,7 +208,7 @@ impl LeaderTransferService {
         let (deadline, mut required_index) = (Instant::now() + CATCH_UP_TIMEOUT, None);
         loop {
             let status = self
-                .replica_status(group)
+                .local_replica_status(group)
                 .filter(|status| status.role == RaftRole::Leader && status.term == term);
             let status = status.ok_or_else(|| {
                 LeaderTransferError::Unavailable(format!("the leader of {group} has changed"))
@@ -215,7 +216,7 @@ impl LeaderTransferService {
             let required_index = *required_index.get_or_insert(status.last_index);
             let mut obstacles = Vec::new();
             for &node in candidates {
-                match transfer_blocker(&status, node, required_index) {
+                match successor_rejection_reason(&status, node, required_index) {
                     Some(obstacle) => obstacles.push(obstacle),
                     None => return Ok(node),
                 }
@@ -228,20 +229,22 @@ impl LeaderTransferService {
     }
 
     /// Hands `group` to `successor` and waits for the election.
-    pub(super) async fn hand_over(
+    pub(super) async fn transfer_leadership_to(
         &self,
         group: GroupId,
         successor: NodeId,
     ) -> Result<(), LeaderTransferError> {
         let stopped = || LeaderTransferError::Unavailable(no_replica_message(self.host.node(), group));
         match group {
-            GroupId::CONTROLLER => hand_over(&self.controller.group().ok_or_else(stopped)?, successor).await,
-            _ => hand_over(&self.replicas.get(group).ok_or_else(stopped)?.group, successor).await,
+            GroupId::CONTROLLER => {
+                hand_over_leadership(&self.controller.group().ok_or_else(stopped)?, successor).await
+            }
+            _ => hand_over_leadership(&self.replicas.get(group).ok_or_else(stopped)?.group, successor).await,
         }
     }
 
     /// The status of this node's replica of `group`.
-    pub(super) fn replica_status(&self, group: GroupId) -> Option<GroupStatus> {
+    pub(super) fn local_replica_status(&self, group: GroupId) -> Option<GroupStatus> {
         match group {
             GroupId::CONTROLLER => self.controller.group().map(|group| group.status()),
             _ => self.replicas.get(group).map(|replica| replica.group.status()),
@@ -269,7 +272,10 @@ impl LeaderTransferService {
     }
 }
 
-async fn hand_over<M: Machine>(group: &Group<M>, successor: NodeId) -> Result<(), LeaderTransferError> {
+async fn hand_over_leadership<M: Machine>(
+    group: &Group<M>,
+    successor: NodeId,
+) -> Result<(), LeaderTransferError> {
     let result = group.hand_over(Some(successor), ELECTION_TIMEOUT).await;
     result.map_err(|error| {
         LeaderTransferError::Unknown(format!("the transfer to {successor} failed: {error}"))
@@ -297,7 +303,11 @@ fn eligible_node(map: &ClusterMap, group: GroupId, node: NodeId) -> Result<&Node
 }
 
 /// Why `node` cannot succeed the leader whose `status` this is, if it cannot.
-fn transfer_blocker(status: &GroupStatus, node: NodeId, required_index: Option<u64>) -> Option<String> {
+fn successor_rejection_reason(
+    status: &GroupStatus,
+    node: NodeId,
+    required_index: Option<u64>,
+) -> Option<String> {
     let (group, leader) = (status.group, status.node);
     let matched = status.matched.get(&node).copied().flatten();
     if !status.voters.contains(&node) {

@@ -14,7 +14,7 @@ use proto::request::LastWriterRecord;
 use proto::{ShardId, SpaceId, TransactionId};
 
 /// Updates the record of a key that has just changed with `outcome`.
-pub(super) fn record_change(
+pub(super) fn update_audit_record(
     id: ShardId,
     shard: &mut Shard,
     (space, key): (SpaceId, &[u8]),
@@ -44,7 +44,7 @@ pub(super) fn record_change(
 }
 
 /// Stores the author of a transaction that has prepared: the command that finishes it has none.
-pub(super) fn store_author(
+pub(super) fn store_prepared_transaction_author(
     id: ShardId,
     shard: &mut Shard,
     transaction: TransactionId,
@@ -55,8 +55,8 @@ pub(super) fn store_author(
     }
 }
 
-/// Removes and returns what [`store_author`] stored.
-pub(super) fn take_author(
+/// Removes and returns what [`store_prepared_transaction_author`] stored.
+pub(super) fn take_stored_author(
     id: ShardId,
     shard: &mut Shard,
     transaction: TransactionId,

@@ -4,12 +4,12 @@
 //! [`backup_records`] extracts the records that matter outside a group.
 
 use super::KvMachine;
-use super::chunk::{self, StateRecord};
+use super::chunk::{self, MachineStateRecord};
 use super::copy::{IncrementalCopyState, MachineMetadata};
 use super::records::{ALIVE, EXPIRY, KeyExpiryRule, LeaseTimer, SEQUENCE, parse_be_u64, parse_space_key};
 use super::shard::Shard;
 use super::shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused};
-use proto::{Epoch, KnownSpaces, LeaseId, ShardCopyId, ShardId, ShardState, SpaceId, Version};
+use proto::{Epoch, GroupKnownSpaces, LeaseId, ShardCopyId, ShardId, ShardState, SpaceId, Version};
 use raftstore::SnapshotChunk;
 
 /// When a key expires.
@@ -27,7 +27,7 @@ pub enum BackupRecord<'a> {
     /// The group's time, in milliseconds.
     Time(u64),
     /// The spaces that the group knows.
-    Spaces(KnownSpaces),
+    Spaces(GroupKnownSpaces),
     /// A shard's lifecycle state in this group.
     Shard(ShardId, ShardState),
     /// Discards all earlier records of a shard except its state.
@@ -75,7 +75,7 @@ impl KvMachine {
     /// # Errors
     /// [`ShardCopyRefused::TooMany`].
     pub fn backup_begin(&self, copy: ShardCopyId) -> Result<(), ShardCopyRefused> {
-        let mut copies = self.copies.shard_copies();
+        let mut copies = self.copies.lock_shard_copies();
         if copies.contains_key(&copy) {
             return Ok(());
         }
@@ -93,7 +93,7 @@ impl KvMachine {
     /// # Errors
     /// [`ShardCopyEnded`] if another machine has replaced the one that began the copy.
     pub fn backup_next(&self, copy: ShardCopyId, bytes_max: usize) -> Result<SnapshotChunk, ShardCopyEnded> {
-        let mut copies = self.copies.shard_copies();
+        let mut copies = self.copies.lock_shard_copies();
         let running = copies.get_mut(&copy).ok_or(ShardCopyEnded(copy))?;
         let now = MachineMetadata { time_ms: self.time_ms, spaces: &self.spaces };
         Ok(running.next_chunk(now, &self.shards, bytes_max))
@@ -101,7 +101,7 @@ impl KvMachine {
 
     /// The served shards, each with the epoch of the move that brought it; `None` while a transaction locks any key in this
     /// group.
-    pub(crate) fn quiescent_shards(&self) -> Option<Vec<(ShardId, Epoch)>> {
+    pub(crate) fn served_shards_if_unlocked(&self) -> Option<Vec<(ShardId, Epoch)>> {
         let since = |(id, shard): (ShardId, &Shard)| match shard.state {
             ShardState::Serving { epoch, .. } => Some((id, epoch)),
             _ => None,
@@ -122,25 +122,28 @@ pub fn backup_records(
         .filter_map(|record| record.and_then(|(space, record)| to_backup_record(space, record)).transpose()))
 }
 
-fn to_backup_record(space: SpaceId, record: StateRecord<'_>) -> Result<Option<BackupRecord<'_>>, String> {
+fn to_backup_record(
+    space: SpaceId,
+    record: MachineStateRecord<'_>,
+) -> Result<Option<BackupRecord<'_>>, String> {
     Ok(match record {
-        StateRecord::Time { time_ms } => Some(BackupRecord::Time(time_ms)),
-        StateRecord::State { shard, state } => Some(BackupRecord::Shard(shard, state)),
-        StateRecord::Cleared { shard } => Some(BackupRecord::Cleared(shard)),
-        StateRecord::Key { shard, key, value, version, .. } => {
+        MachineStateRecord::Time { time_ms } => Some(BackupRecord::Time(time_ms)),
+        MachineStateRecord::State { shard, state } => Some(BackupRecord::Shard(shard, state)),
+        MachineStateRecord::Cleared { shard } => Some(BackupRecord::Cleared(shard)),
+        MachineStateRecord::Key { shard, key, value, version, .. } => {
             key_to_backup_record(shard, space, key, Some((version, value)))?
         }
-        StateRecord::KeyGone { shard, key } | StateRecord::KeyAbsent { shard, key } => {
+        MachineStateRecord::KeyGone { shard, key } | MachineStateRecord::KeyAbsent { shard, key } => {
             key_to_backup_record(shard, space, key, None)?
         }
-        StateRecord::Spaces { known } => {
+        MachineStateRecord::Spaces { known } => {
             Some(BackupRecord::Spaces(proto::decode(known).map_err(|error| error.to_string())?))
         }
-        StateRecord::Space { .. }
-        | StateRecord::Session { .. }
-        | StateRecord::SessionGone { .. }
-        | StateRecord::Event { .. }
-        | StateRecord::Tail { .. } => None,
+        MachineStateRecord::Space { .. }
+        | MachineStateRecord::Session { .. }
+        | MachineStateRecord::SessionGone { .. }
+        | MachineStateRecord::Event { .. }
+        | MachineStateRecord::Tail { .. } => None,
     })
 }
 

@@ -11,7 +11,7 @@ use super::events::KeyEventKind;
 use super::records::{AUTHOR, LAST_CHANGE};
 use bincode::config::{Configuration, standard};
 use bincode::{BorrowDecode, Encode};
-use proto::{ClientId, KnownSpaces, Revision, Sequence, ShardId, ShardState, SpaceId, Version};
+use proto::{ClientSessionId, GroupKnownSpaces, Revision, Sequence, ShardId, ShardState, SpaceId, Version};
 
 /// The version of a chunk with no space but `default`. Before version 2, shards had no states. A new kind of record needs a
 /// new version, so that a machine that does not know it stops.
@@ -34,7 +34,7 @@ pub(super) const RECORD_OVERHEAD_BYTES: usize = 64;
 
 /// One record of a machine's state. A later record at the same position replaces an earlier one.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub(super) enum StateRecord<'a> {
+pub(super) enum MachineStateRecord<'a> {
     /// The machine's replicated time.
     Time { time_ms: u64 },
     /// A key that is present.
@@ -49,9 +49,9 @@ pub(super) enum StateRecord<'a> {
     /// A key that was emitted earlier and has been deleted.
     KeyGone { shard: ShardId, key: &'a [u8] },
     /// A session; `answers` as in [`ClientSession::encode_cached_replies`](super::session::ClientSession::encode_cached_replies).
-    Session { shard: ShardId, client: ClientId, lowest: Sequence, active_s: u64, answers: &'a [u8] },
+    Session { shard: ShardId, client: ClientSessionId, lowest: Sequence, active_s: u64, answers: &'a [u8] },
     /// A session that was emitted earlier and has been removed.
-    SessionGone { shard: ShardId, client: ClientId },
+    SessionGone { shard: ShardId, client: ClientSessionId },
     /// An event of the shard's window.
     Event { shard: ShardId, revision: Revision, change: KeyEventKind, key: &'a [u8] },
     /// The end of a shard's events: those above `floor` and up to `revision` have been emitted.
@@ -64,11 +64,11 @@ pub(super) enum StateRecord<'a> {
     KeyAbsent { shard: ShardId, key: &'a [u8] },
     /// The space of the keys and events that follow in this chunk.
     Space { space: SpaceId },
-    /// The known spaces: a [`KnownSpaces`] encoded with [`proto::encode`]. A single-shard copy has none.
+    /// The known spaces: a [`GroupKnownSpaces`] encoded with [`proto::encode`]. A single-shard copy has none.
     Spaces { known: &'a [u8] },
 }
 
-impl StateRecord<'_> {
+impl MachineStateRecord<'_> {
     /// The record's shard; `None` for records of the whole machine.
     pub(super) fn shard(&self) -> Option<ShardId> {
         match *self {
@@ -113,41 +113,43 @@ impl ChunkWriter {
     }
 
     /// Adds a record.
-    pub(super) fn push(&mut self, record: &StateRecord<'_>) {
+    pub(super) fn push_record(&mut self, record: &MachineStateRecord<'_>) {
         record.encode(&mut self.bytes);
         self.begun = true;
     }
 
     /// Adds a record about a key of `space`.
-    pub(super) fn push_key(&mut self, space: SpaceId, record: &StateRecord<'_>) {
+    pub(super) fn push_key(&mut self, space: SpaceId, record: &MachineStateRecord<'_>) {
         if space != self.space {
             self.space = space;
-            self.push_with_version(format_version_for_space(space), &StateRecord::Space { space });
+            self.push_with_version(format_version_for_space(space), &MachineStateRecord::Space { space });
         }
-        if let (SpaceId::SYSTEM, StateRecord::Key { key: [LAST_CHANGE | AUTHOR, ..], .. }) = (space, record) {
-            self.require_version(AUDIT_VERSION);
+        if let (SpaceId::SYSTEM, MachineStateRecord::Key { key: [LAST_CHANGE | AUTHOR, ..], .. }) =
+            (space, record)
+        {
+            self.raise_format_version(AUDIT_VERSION);
         }
-        self.push(record);
+        self.push_record(record);
     }
 
     /// Adds the known spaces. Like the time, they do not count as the first record, so any record fits after them.
-    pub(super) fn push_spaces(&mut self, known: &KnownSpaces) {
-        self.push_with_version(SPACES_VERSION, &StateRecord::Spaces { known: &proto::encode(known) });
+    pub(super) fn push_spaces(&mut self, known: &GroupKnownSpaces) {
+        self.push_with_version(SPACES_VERSION, &MachineStateRecord::Spaces { known: &proto::encode(known) });
     }
 
     /// Raises the chunk's format version to at least `version`.
-    pub(super) fn require_version(&mut self, version: u8) {
+    pub(super) fn raise_format_version(&mut self, version: u8) {
         self.bytes[0] = self.bytes[0].max(version);
     }
 
-    fn push_with_version(&mut self, version: u8, record: &StateRecord<'_>) {
-        self.require_version(version);
+    fn push_with_version(&mut self, version: u8, record: &MachineStateRecord<'_>) {
+        self.raise_format_version(version);
         record.encode(&mut self.bytes);
     }
 
     /// Adds the time, which is small and does not count as the first record.
     pub(super) fn push_time(&mut self, time_ms: u64) {
-        StateRecord::Time { time_ms }.encode(&mut self.bytes);
+        MachineStateRecord::Time { time_ms }.encode(&mut self.bytes);
     }
 
     /// Whether it holds any record but the time.
@@ -156,7 +158,7 @@ impl ChunkWriter {
     }
 
     /// How many bytes it has.
-    pub(super) fn len(&self) -> usize {
+    pub(super) fn len_bytes(&self) -> usize {
         self.bytes.len()
     }
 
@@ -173,13 +175,13 @@ fn format_version_for_space(space: SpaceId) -> u8 {
 
 /// Iterates over a chunk's records; an empty chunk has none.
 pub(super) fn decode_records(piece: &[u8]) -> Result<ChunkReader<'_>, String> {
-    check_version(piece)?;
+    check_format_version(piece)?;
     let (version, rest) = piece.split_first().unwrap_or((&VERSION, &[]));
     Ok(ChunkReader { rest, version: *version, space: SpaceId::DEFAULT })
 }
 
 /// Checks that a chunk is empty or has a version that this build reads.
-pub(super) fn check_version(piece: &[u8]) -> Result<(), String> {
+pub(super) fn check_format_version(piece: &[u8]) -> Result<(), String> {
     match piece.first() {
         None | Some(VERSION..=AUDIT_VERSION) => Ok(()),
         Some(version) => {
@@ -192,7 +194,7 @@ pub(super) fn check_version(piece: &[u8]) -> Result<(), String> {
 ///
 /// # Errors
 /// The decoding error.
-pub(crate) fn validate_chunk(piece: &[u8]) -> Result<(), String> {
+pub(crate) fn check_chunk_decodes(piece: &[u8]) -> Result<(), String> {
     decode_records(piece)?.try_for_each(|record| record.map(drop))
 }
 
@@ -206,13 +208,13 @@ pub(super) struct ChunkReader<'a> {
 }
 
 impl<'a> ChunkReader<'a> {
-    fn read_record(&mut self) -> Result<StateRecord<'a>, String> {
+    fn read_record(&mut self) -> Result<MachineStateRecord<'a>, String> {
         let (record, used) =
             bincode::borrow_decode_from_slice(self.rest, CONFIG).map_err(|error| error.to_string())?;
         self.rest = &self.rest[used..];
         let since = match record {
-            StateRecord::Space { space } => format_version_for_space(space),
-            StateRecord::Spaces { .. } => SPACES_VERSION,
+            MachineStateRecord::Space { space } => format_version_for_space(space),
+            MachineStateRecord::Spaces { .. } => SPACES_VERSION,
             _ => VERSION,
         };
         if self.version < since {
@@ -223,12 +225,12 @@ impl<'a> ChunkReader<'a> {
 }
 
 impl<'a> Iterator for ChunkReader<'a> {
-    type Item = Result<(SpaceId, StateRecord<'a>), String>;
+    type Item = Result<(SpaceId, MachineStateRecord<'a>), String>;
 
     fn next(&mut self) -> Option<Self::Item> {
         while !self.rest.is_empty() {
             match self.read_record() {
-                Ok(StateRecord::Space { space }) => self.space = space,
+                Ok(MachineStateRecord::Space { space }) => self.space = space,
                 Ok(record) => return Some(Ok((self.space, record))),
                 Err(error) => {
                     self.rest = &[];

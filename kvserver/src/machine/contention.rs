@@ -6,7 +6,9 @@ use super::KvMachine;
 use super::leases;
 use super::locks::{KeyLockHolderCounts, locks_of_part};
 use super::ranges::KeyRange;
-use super::records::{ATTACHED, DueExpiration, KeyExpiryRule, lease_key, lease_lock_key, parse_space_key};
+use super::records::{
+    ATTACHED, DueExpiration, KeyExpiryRule, lease_lock_key, lease_record_key, parse_space_key,
+};
 use proto::{
     LeaseCommand, LeaseId, Operation, ShardId, ShardTransactionPart, SpaceId, TransactionStep, Write,
 };
@@ -19,13 +21,13 @@ const DUE_KEYS_MAX: usize = 64;
 
 /// A key that transactions can lock: a user key, or one that represents a lease or a sequence.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct LockKey {
+pub(crate) struct TransactionLockKey {
     pub(crate) shard: ShardId,
     pub(crate) space: SpaceId,
     pub(crate) key: Box<[u8]>,
 }
 
-impl LockKey {
+impl TransactionLockKey {
     fn new(shard: ShardId, (space, key): (SpaceId, &[u8])) -> Self {
         Self { shard, space, key: key.into() }
     }
@@ -65,36 +67,36 @@ impl LockKey {
 
 impl KvMachine {
     /// The keys that a write needs exclusively and that transactions have locked.
-    pub(crate) fn contended_keys(
+    pub(crate) fn keys_blocked_by_locks(
         &self,
         space: SpaceId,
         write: &Write<'_>,
         step: Option<&TransactionStep<'_>>,
-    ) -> Vec<LockKey> {
+    ) -> Vec<TransactionLockKey> {
         if let Operation::Lease { word: LeaseCommand::Release(lease), .. } = write.operation {
             return self.locked_lease_keys(write.shard, lease);
         }
-        let mut keys = LockKey::exclusive_keys(space, write, step);
-        keys.retain(|LockKey { shard, space, key }| {
+        let mut keys = TransactionLockKey::exclusive_keys(space, write, step);
+        keys.retain(|TransactionLockKey { shard, space, key }| {
             self.served_shard(*shard).is_ok_and(|shard| {
-                shard.derived.locks.lock_counts(*space, key) != KeyLockHolderCounts::default()
+                shard.derived.locks.key_lock_counts(*space, key) != KeyLockHolderCounts::default()
             })
         });
         keys
     }
 
     /// The keys of a lease in a shard that transactions have locked.
-    fn locked_lease_keys(&self, id: ShardId, lease: LeaseId) -> Vec<LockKey> {
+    fn locked_lease_keys(&self, id: ShardId, lease: LeaseId) -> Vec<TransactionLockKey> {
         let Ok(shard) = self.served_shard(id) else { return Vec::new() };
-        let prefix = lease_key(ATTACHED, lease);
+        let prefix = lease_record_key(ATTACHED, lease);
         let attached = shard.system_records_under(&prefix).take(LEASE_KEYS_MAX);
         let places = attached.filter_map(|(key, _)| parse_space_key(&key[prefix.len()..]));
         // A transaction that will attach a key locks the prefix itself.
         let places = places.chain([(SpaceId::SYSTEM, &*prefix)]);
         let locked = places.filter(|(space, key)| {
-            shard.derived.locks.lock_counts(*space, key) != KeyLockHolderCounts::default()
+            shard.derived.locks.key_lock_counts(*space, key) != KeyLockHolderCounts::default()
         });
-        locked.map(|place| LockKey::new(id, place)).collect()
+        locked.map(|place| TransactionLockKey::new(id, place)).collect()
     }
 
     /// Whether a transaction part relies on a lease or key that has expired at `now_ms` but is not yet removed.
@@ -112,7 +114,7 @@ impl KvMachine {
             due.any(|due| matches!(due, DueExpiration::Key(space, key) if range.contains(*space, key)))
         };
         part.ties.iter().any(|tie| has_ended(tie.lease))
-            || part.guards.iter().filter_map(KeyRange::from_guard).any(has_gone_in)
+            || part.guards.iter().filter_map(KeyRange::from_precondition).any(has_gone_in)
             || (shard.derived.has_expiring_keys()
                 && part.guards.iter().any(|guard| has_gone((guard.space, guard.key))))
     }

@@ -20,14 +20,14 @@
 //! and events.
 
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use super::chunk::{ChunkWriter, RECORD_OVERHEAD_BYTES, SYSTEM_RECORDS_VERSION, StateRecord};
+use super::chunk::{ChunkWriter, MachineStateRecord, RECORD_OVERHEAD_BYTES, SYSTEM_RECORDS_VERSION};
 use super::keys::VersionedValue;
 use super::resume_point::CopyResumePoint;
 use super::session::ClientSession;
 use super::shard::Shard;
 use super::usage::StoreUsage;
-use proto::{ClientId, Epoch, KnownSpaces, Revision, SPACES_MAX, ShardCopyId, ShardId, SpaceId};
-use raftstore::{SnapshotChunk, SnapshotCopyId};
+use proto::{ClientSessionId, Epoch, GroupKnownSpaces, Revision, SPACES_MAX, ShardCopyId, ShardId, SpaceId};
+use raftstore::{MachineCopyId, SnapshotChunk};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -61,7 +61,7 @@ const EXPORT_POSITION_BYTES: usize = 64;
 pub(super) enum CopyPositionInShard<'a> {
     State,
     Key(SpaceId, Cow<'a, [u8]>),
-    Session(ClientId),
+    Session(ClientSessionId),
     Tail,
 }
 
@@ -93,7 +93,7 @@ pub(super) type DirtyPositions = BTreeMap<CopyPositionInShard<'static>, bool>;
 pub(super) struct CopyTracker {
     /// The number of whole-machine copies ever begun; ids are never reused.
     begun: u64,
-    running: BTreeMap<SnapshotCopyId, IncrementalCopyState>,
+    running: BTreeMap<MachineCopyId, IncrementalCopyState>,
     /// Single-shard copies. Their steps change only the copy, so they work through shared references.
     shard_copies: Mutex<BTreeMap<ShardCopyId, IncrementalCopyState>>,
     /// The changes in each shard since it was exported. Not replicated: a replica that was restored from a snapshot since
@@ -120,18 +120,18 @@ impl ChangesSinceExport {
 }
 
 impl CopyTracker {
-    pub(super) fn begin_copy(&mut self) -> SnapshotCopyId {
+    pub(super) fn begin_snapshot_copy(&mut self) -> MachineCopyId {
         self.begun += 1;
-        let id = SnapshotCopyId(self.begun);
+        let id = MachineCopyId(self.begun);
         self.running.insert(id, IncrementalCopyState::default());
         id
     }
 
-    pub(super) fn end_copy(&mut self, id: SnapshotCopyId) {
+    pub(super) fn end_snapshot_copy(&mut self, id: MachineCopyId) {
         self.running.remove(&id);
     }
 
-    pub(super) fn is_empty(&mut self) -> bool {
+    pub(super) fn has_no_copies(&mut self) -> bool {
         self.running.is_empty()
             && self.shard_copies.get_mut().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
@@ -139,7 +139,7 @@ impl CopyTracker {
     /// Returns the next chunk of copy `id` from the current state.
     pub(super) fn next_chunk(
         &mut self,
-        id: SnapshotCopyId,
+        id: MachineCopyId,
         now: MachineMetadata<'_>,
         shards: &Shards,
         bytes_max: usize,
@@ -149,12 +149,12 @@ impl CopyTracker {
     }
 
     /// The copies of single shards.
-    pub(super) fn shard_copies(&self) -> MutexGuard<'_, BTreeMap<ShardCopyId, IncrementalCopyState>> {
+    pub(super) fn lock_shard_copies(&self) -> MutexGuard<'_, BTreeMap<ShardCopyId, IncrementalCopyState>> {
         self.shard_copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a change, with whether its record existed before and whether it exists now.
-    pub(super) fn mark_changed(
+    pub(super) fn record_change(
         &mut self,
         shard: ShardId,
         part: &CopyPositionInShard<'_>,
@@ -168,7 +168,7 @@ impl CopyTracker {
             return;
         }
         for copy in self.running.values_mut().chain(of_shards.values_mut()) {
-            copy.mark_changed(shard, part, existed, exists);
+            copy.mark_part_changed(shard, part, existed, exists);
         }
         self.track_export_change(shard, part);
     }
@@ -192,7 +192,7 @@ impl CopyTracker {
     }
 
     /// Starts tracking a shard's changes; returns the previously tracked positions.
-    pub(super) fn begin_export(
+    pub(super) fn start_tracking_changes(
         &mut self,
         shard: ShardId,
         epoch: Epoch,
@@ -250,12 +250,14 @@ impl CopyTracker {
     }
 
     /// Records that a shard was cleared; returns the obsolete dirty sets, which may be slow to free.
-    pub(super) fn clear_shard(&mut self, shard: ShardId) -> Vec<DirtyPositions> {
+    pub(super) fn record_shard_cleared(&mut self, shard: ShardId) -> Vec<DirtyPositions> {
         let of_shards = self.shard_copies.get_mut().unwrap_or_else(PoisonError::into_inner);
         let ended = of_shards.extract_if(.., |_, copy| copy.only == Some(shard));
         let mut places: Vec<DirtyPositions> = ended.flat_map(|(_, copy)| copy.dirty.into_values()).collect();
         let of_all = of_shards.values_mut().filter(|copy| copy.only.is_none());
-        places.extend(self.running.values_mut().chain(of_all).filter_map(|copy| copy.clear_shard(shard)));
+        places.extend(
+            self.running.values_mut().chain(of_all).filter_map(|copy| copy.schedule_cleared_record(shard)),
+        );
         let exports = self.exports.get_mut().unwrap_or_else(PoisonError::into_inner);
         places.extend(exports.remove(&shard).map(|export| export.positions));
         places
@@ -276,7 +278,7 @@ enum FirstPassProgress {
 #[derive(Clone, Copy)]
 pub(super) struct MachineMetadata<'a> {
     pub(super) time_ms: u64,
-    pub(super) spaces: &'a KnownSpaces,
+    pub(super) spaces: &'a GroupKnownSpaces,
 }
 
 #[derive(Debug, Default)]
@@ -299,7 +301,7 @@ pub(super) struct IncrementalCopyState {
     /// The last emitted time.
     time_ms: Option<u64>,
     /// The last emitted list of spaces.
-    spaces: KnownSpaces,
+    spaces: GroupKnownSpaces,
     /// Whether another replica began the copy, in which case a dirty position does not tell what the loader has.
     resumed: bool,
 }
@@ -316,12 +318,12 @@ impl IncrementalCopyState {
     }
 
     /// The one shard that is copied.
-    pub(super) fn shard(&self) -> Option<ShardId> {
+    pub(super) fn only_copied_shard(&self) -> Option<ShardId> {
         self.only
     }
 
     /// Whether the first pass is past this position.
-    fn has_passed(&self, shard: ShardId, part: &CopyPositionInShard<'_>) -> bool {
+    fn first_pass_is_past(&self, shard: ShardId, part: &CopyPositionInShard<'_>) -> bool {
         match &self.reach {
             FirstPassProgress::Nothing => false,
             FirstPassProgress::UpTo(reach) => (shard, part) <= (reach.shard, &reach.part),
@@ -329,10 +331,16 @@ impl IncrementalCopyState {
         }
     }
 
-    fn mark_changed(&mut self, shard: ShardId, part: &CopyPositionInShard<'_>, existed: bool, exists: bool) {
+    fn mark_part_changed(
+        &mut self,
+        shard: ShardId,
+        part: &CopyPositionInShard<'_>,
+        existed: bool,
+        exists: bool,
+    ) {
         if self.only.is_some_and(|only| only != shard || *part == CopyPositionInShard::State)
             || (self.keys_only && matches!(part, CopyPositionInShard::Session(_) | CopyPositionInShard::Tail))
-            || !self.has_passed(shard, part)
+            || !self.first_pass_is_past(shard, part)
         {
             return;
         }
@@ -364,8 +372,8 @@ impl IncrementalCopyState {
     }
 
     /// Schedules a `Cleared` record for a shard; returns its dirty positions.
-    fn clear_shard(&mut self, shard: ShardId) -> Option<DirtyPositions> {
-        if !self.has_passed(shard, &CopyPositionInShard::State) {
+    fn schedule_cleared_record(&mut self, shard: ShardId) -> Option<DirtyPositions> {
+        if !self.first_pass_is_past(shard, &CopyPositionInShard::State) {
             return None;
         }
         if matches!(&self.reach, FirstPassProgress::UpTo(reach) if reach.shard == shard) {
@@ -378,8 +386,8 @@ impl IncrementalCopyState {
             self.cleared.insert(shard);
         }
         self.events.remove(&shard);
-        self.mark_changed(shard, &CopyPositionInShard::State, !is_new, true);
-        self.mark_changed(shard, &CopyPositionInShard::Tail, !is_new, true);
+        self.mark_part_changed(shard, &CopyPositionInShard::State, !is_new, true);
+        self.mark_part_changed(shard, &CopyPositionInShard::Tail, !is_new, true);
         places
     }
 
@@ -414,29 +422,29 @@ impl IncrementalCopyState {
             if !piece.has_capacity(0) {
                 return false;
             }
-            piece.push(&StateRecord::Cleared { shard });
+            piece.push_record(&MachineStateRecord::Cleared { shard });
             self.cleared.remove(&shard);
         }
         true
     }
 
     /// The first and the last shard that are copied.
-    fn shard_range(&self) -> (ShardId, ShardId) {
+    fn copied_shard_bounds(&self) -> (ShardId, ShardId) {
         (self.only.unwrap_or(ShardId(0)), self.only.unwrap_or(ShardId(u32::MAX)))
     }
 
     /// Continues the first pass until the chunk is full; returns whether the pass is complete.
     fn continue_first_pass(&mut self, shards: &Shards, piece: &mut ChunkWriter) -> bool {
-        let (least, last) = self.shard_range();
+        let (least, last) = self.copied_shard_bounds();
         let first = match &self.reach {
             FirstPassProgress::Nothing => least,
             FirstPassProgress::UpTo(place) => place.shard,
             FirstPassProgress::Everything => return true,
         };
         for (&id, shard) in shards.range(first..=last) {
-            let before = piece.len();
+            let before = piece.len_bytes();
             let done = self.emit_rest_of_shard(id, shard, piece);
-            self.reached_bytes += (piece.len() - before) as u64;
+            self.reached_bytes += (piece.len_bytes() - before) as u64;
             if !done {
                 return false;
             }
@@ -466,13 +474,13 @@ impl IncrementalCopyState {
             if !piece.has_capacity(0) {
                 return false;
             }
-            piece.push(&StateRecord::State { shard: id, state: shard.state });
-            self.advance_to(id, Some(CopyPositionInShard::State));
+            piece.push_record(&MachineStateRecord::State { shard: id, state: shard.state });
+            self.advance_first_pass(id, Some(CopyPositionInShard::State));
         }
         if let Some((space, from)) = keys {
             let from = from.as_ref().map(Vec::as_slice);
             let (last, done) = emit_keys(id, shard, (space, from), piece);
-            self.advance_to(
+            self.advance_first_pass(
                 id,
                 last.map(|(space, key)| CopyPositionInShard::Key(space, Cow::Owned(key.to_vec()))),
             );
@@ -481,40 +489,40 @@ impl IncrementalCopyState {
             }
         }
         if self.keys_only {
-            self.advance_to(id, Some(CopyPositionInShard::Tail));
+            self.advance_first_pass(id, Some(CopyPositionInShard::Tail));
             return true;
         }
         let (last, done) = emit_sessions(id, shard, (sessions, Bound::Unbounded), piece);
-        self.advance_to(id, last.map(CopyPositionInShard::Session));
-        if !done || !self.emit_tail(id, shard, piece) {
+        self.advance_first_pass(id, last.map(CopyPositionInShard::Session));
+        if !done || !self.emit_events_and_tail(id, shard, piece) {
             return false;
         }
-        self.advance_to(id, Some(CopyPositionInShard::Tail));
+        self.advance_first_pass(id, Some(CopyPositionInShard::Tail));
         true
     }
 
-    fn advance_to(&mut self, shard: ShardId, part: Option<CopyPositionInShard<'static>>) {
+    fn advance_first_pass(&mut self, shard: ShardId, part: Option<CopyPositionInShard<'static>>) {
         if let Some(part) = part {
             self.reach = FirstPassProgress::UpTo(CopyPosition { shard, part });
         }
     }
 
     /// Emits the shard's new events, then its tail record; returns whether all fit.
-    fn emit_tail(&mut self, id: ShardId, shard: &Shard, piece: &mut ChunkWriter) -> bool {
+    fn emit_events_and_tail(&mut self, id: ShardId, shard: &Shard, piece: &mut ChunkWriter) -> bool {
         let handed = self.events.entry(id).or_default();
-        for event in shard.events.events_after(*handed) {
+        for event in shard.events.window_events_after(*handed) {
             if !piece.has_capacity(event.key.len()) {
                 return false;
             }
             let (revision, change, key) = (event.revision, event.change, event.key);
-            piece.push_key(event.space, &StateRecord::Event { shard: id, revision, change, key });
+            piece.push_key(event.space, &MachineStateRecord::Event { shard: id, revision, change, key });
             *handed = revision;
         }
         if !piece.has_capacity(0) {
             return false;
         }
         let (floor, revision) = (shard.events.window_floor(), shard.events.shard_revision());
-        piece.push(&StateRecord::Tail { shard: id, floor, revision });
+        piece.push_record(&MachineStateRecord::Tail { shard: id, floor, revision });
         true
     }
 
@@ -562,14 +570,14 @@ impl IncrementalCopyState {
         let id = place.shard;
         let shard = shards.get(&id).expect("only places of present shards are marked");
         let record = match &place.part {
-            CopyPositionInShard::State => StateRecord::State { shard: id, state: shard.state },
-            CopyPositionInShard::Tail => return self.emit_tail(id, shard, piece),
+            CopyPositionInShard::State => MachineStateRecord::State { shard: id, state: shard.state },
+            CopyPositionInShard::Tail => return self.emit_events_and_tail(id, shard, piece),
             CopyPositionInShard::Key(space, key) => {
                 let entry = shard.keys_in_space(*space).and_then(|keys| keys.get(key));
                 let (record, length) = match entry {
                     Some(entry) => (key_record(id, key, entry), key.len() + entry.value.len()),
-                    None if self.resumed => (StateRecord::KeyAbsent { shard: id, key }, key.len()),
-                    None => (StateRecord::KeyGone { shard: id, key }, key.len()),
+                    None if self.resumed => (MachineStateRecord::KeyAbsent { shard: id, key }, key.len()),
+                    None => (MachineStateRecord::KeyGone { shard: id, key }, key.len()),
                 };
                 let fits = piece.has_capacity(length);
                 if fits {
@@ -582,12 +590,12 @@ impl IncrementalCopyState {
                     let only = Bound::Included(*client);
                     return emit_sessions(id, shard, (only, only), piece).1;
                 }
-                None => StateRecord::SessionGone { shard: id, client: *client },
+                None => MachineStateRecord::SessionGone { shard: id, client: *client },
             },
         };
         let fits = piece.has_capacity(0);
         if fits {
-            piece.push(&record);
+            piece.push_record(&record);
         }
         fits
     }
@@ -595,7 +603,7 @@ impl IncrementalCopyState {
     /// The approximate bytes left to emit; 0 if and only if nothing is left. After the first pass it never understates a
     /// remainder of at most [`EXACT_BYTES_MAX`].
     fn remaining_bytes(&self, shards: &Shards) -> u64 {
-        let (least, last) = self.shard_range();
+        let (least, last) = self.copied_shard_bounds();
         let again = self.dirty_bytes(shards) + (self.cleared.len() * RECORD_OVERHEAD_BYTES) as u64;
         let ahead = match &self.reach {
             FirstPassProgress::Nothing => Bound::Included(least),
@@ -606,7 +614,7 @@ impl IncrementalCopyState {
             FirstPassProgress::Everything => return again,
         };
         let ahead = shards.range((ahead, Bound::Included(last)));
-        let ahead: u64 = ahead.map(|(_, shard)| shard.usage.copy_bytes()).sum();
+        let ahead: u64 = ahead.map(|(_, shard)| shard.usage.estimated_snapshot_bytes()).sum();
         (ahead.saturating_sub(self.reached_bytes) + again).max(1)
     }
 
@@ -618,15 +626,15 @@ impl IncrementalCopyState {
         let mut places = self.dirty.iter().flat_map(|(&id, dirty)| dirty.keys().map(move |part| (id, part)));
         while bytes <= EXACT_BYTES_MAX && matches!(self.reach, FirstPassProgress::Everything) {
             let Some((id, part)) = places.next() else { return bytes };
-            bytes += self.payload_bytes(id, part, shards);
+            bytes += self.dirty_position_bytes(id, part, shards);
         }
         let mut total = StoreUsage::default();
-        shards.values().for_each(|shard| total.apply_delta(StoreUsage::default(), shard.usage));
-        bytes.max(total.record_bytes() * count as u64)
+        shards.values().for_each(|shard| total.replace_part_usage(StoreUsage::default(), shard.usage));
+        bytes.max(total.estimated_bytes_per_record() * count as u64)
     }
 
     /// The size of a dirty position's records, without the overhead of one record.
-    fn payload_bytes(&self, id: ShardId, part: &CopyPositionInShard<'_>, shards: &Shards) -> u64 {
+    fn dirty_position_bytes(&self, id: ShardId, part: &CopyPositionInShard<'_>, shards: &Shards) -> u64 {
         let shard = shards.get(&id).expect("only places of present shards are marked");
         match part {
             CopyPositionInShard::State => 0,
@@ -640,7 +648,7 @@ impl IncrementalCopyState {
             }
             CopyPositionInShard::Tail => {
                 let handed = self.events.get(&id).copied().unwrap_or_default();
-                let events = shard.events.events_after(handed);
+                let events = shard.events.window_events_after(handed);
                 events.map(|event| (event.key.len() + RECORD_OVERHEAD_BYTES) as u64).sum()
             }
         }
@@ -655,7 +663,7 @@ fn emit_keys<'a>(
     piece: &mut ChunkWriter,
 ) -> (Option<(SpaceId, &'a [u8])>, bool) {
     let mut last = None;
-    for (space, keys) in shard.keys_from(first) {
+    for (space, keys) in shard.key_maps_from_space(first) {
         let from = if space == first { from } else { Bound::Unbounded };
         for (key, entry) in keys.entries().range::<[u8], _>((from, Bound::Unbounded)) {
             if !piece.has_capacity(key.len() + entry.value.len()) {
@@ -672,9 +680,9 @@ fn emit_keys<'a>(
 fn emit_sessions(
     id: ShardId,
     shard: &Shard,
-    bounds: (Bound<ClientId>, Bound<ClientId>),
+    bounds: (Bound<ClientSessionId>, Bound<ClientSessionId>),
     piece: &mut ChunkWriter,
-) -> (Option<ClientId>, bool) {
+) -> (Option<ClientSessionId>, bool) {
     let mut last = None;
     for (&client, session) in shard.sessions.range(bounds) {
         let answers = session.encode_cached_replies();
@@ -683,16 +691,26 @@ fn emit_sessions(
         }
         let (lowest, active_s) = (session.lowest_open_sequence(), session.last_active_s());
         if !session.has_only_plain_writes() {
-            piece.require_version(SYSTEM_RECORDS_VERSION);
+            piece.raise_format_version(SYSTEM_RECORDS_VERSION);
         }
-        piece.push(&StateRecord::Session { shard: id, client, lowest, active_s, answers: &answers });
+        piece.push_record(&MachineStateRecord::Session {
+            shard: id,
+            client,
+            lowest,
+            active_s,
+            answers: &answers,
+        });
         last = Some(client);
     }
     (last, true)
 }
 
 /// The record of a key that is present.
-pub(super) fn key_record<'a>(shard: ShardId, key: &'a [u8], entry: &'a VersionedValue) -> StateRecord<'a> {
+pub(super) fn key_record<'a>(
+    shard: ShardId,
+    key: &'a [u8],
+    entry: &'a VersionedValue,
+) -> MachineStateRecord<'a> {
     let VersionedValue { value, version, created, modified } = entry;
-    StateRecord::Key { shard, key, value, version: *version, created: *created, modified: *modified }
+    MachineStateRecord::Key { shard, key, value, version: *version, created: *created, modified: *modified }
 }

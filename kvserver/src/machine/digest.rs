@@ -5,10 +5,10 @@
 //! are easy to construct.
 
 use super::KvMachine;
-use super::chunk::StateRecord;
+use super::chunk::MachineStateRecord;
 use super::copy::key_record;
 use super::shard::Shard;
-use proto::{KnownSpaces, Revision, ShardId, SpaceId};
+use proto::{GroupKnownSpaces, Revision, ShardId, SpaceId};
 
 /// FNV-1a, 64 bits.
 struct FnvHasher(u64);
@@ -25,39 +25,39 @@ impl FnvHasher {
 pub(super) fn machine_digest(machine: &KvMachine) -> u64 {
     let mut fnv = FnvHasher(0xcbf2_9ce4_8422_2325);
     let mut bytes = Vec::new();
-    let mut add = |record: &StateRecord<'_>| {
+    let mut add = |record: &MachineStateRecord<'_>| {
         bytes.clear();
         record.encode(&mut bytes);
         fnv.hash_bytes(&bytes);
     };
-    add(&StateRecord::Time { time_ms: machine.time_ms });
-    if machine.spaces != KnownSpaces::default() {
-        add(&StateRecord::Spaces { known: &proto::encode(&machine.spaces) });
+    add(&MachineStateRecord::Time { time_ms: machine.time_ms });
+    if machine.spaces != GroupKnownSpaces::default() {
+        add(&MachineStateRecord::Spaces { known: &proto::encode(&machine.spaces) });
     }
     machine.shards.iter().for_each(|(id, shard)| visit_shard_records(*id, shard, &mut add));
     fnv.0
 }
 
-fn visit_shard_records(id: ShardId, shard: &Shard, add: &mut impl FnMut(&StateRecord<'_>)) {
-    add(&StateRecord::State { shard: id, state: shard.state });
-    for (space, keys) in shard.keys_from(SpaceId::DEFAULT) {
+fn visit_shard_records(id: ShardId, shard: &Shard, add: &mut impl FnMut(&MachineStateRecord<'_>)) {
+    add(&MachineStateRecord::State { shard: id, state: shard.state });
+    for (space, keys) in shard.key_maps_from_space(SpaceId::DEFAULT) {
         if space != SpaceId::DEFAULT {
-            add(&StateRecord::Space { space });
+            add(&MachineStateRecord::Space { space });
         }
         keys.entries().iter().for_each(|(key, entry)| add(&key_record(id, key, entry)));
     }
     for (&client, session) in &shard.sessions {
         let (lowest, active_s) = (session.lowest_open_sequence(), session.last_active_s());
         let answers = session.encode_cached_replies();
-        add(&StateRecord::Session { shard: id, client, lowest, active_s, answers: &answers });
+        add(&MachineStateRecord::Session { shard: id, client, lowest, active_s, answers: &answers });
     }
-    for event in shard.events.events_after(Revision(0)) {
+    for event in shard.events.window_events_after(Revision(0)) {
         let (revision, change, key) = (event.revision, event.change, event.key);
         if event.space != SpaceId::DEFAULT {
-            add(&StateRecord::Space { space: event.space });
+            add(&MachineStateRecord::Space { space: event.space });
         }
-        add(&StateRecord::Event { shard: id, revision, change, key });
+        add(&MachineStateRecord::Event { shard: id, revision, change, key });
     }
     let (floor, revision) = (shard.events.window_floor(), shard.events.shard_revision());
-    add(&StateRecord::Tail { shard: id, floor, revision });
+    add(&MachineStateRecord::Tail { shard: id, floor, revision });
 }

@@ -23,7 +23,7 @@ pub enum KeyEventKind {
 
 /// One change of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ShardEvent<'a> {
+pub struct ShardKeyEvent<'a> {
     /// The shard's revision after the change.
     pub revision: Revision,
     /// What happened.
@@ -65,17 +65,17 @@ struct EventKeyBuffer {
 }
 
 impl EventKeyBuffer {
-    fn retained_bytes(&self) -> &[u8] {
+    fn retained_key_bytes(&self) -> &[u8] {
         &self.bytes[self.gone..]
     }
 
     /// Grows by a quarter, unless compaction frees as much: there is one buffer per shard.
     fn push_key(&mut self, key: &[u8]) {
         if self.bytes.capacity() - self.bytes.len() < key.len() {
-            if self.gone > self.retained_bytes().len() / 4 {
+            if self.gone > self.retained_key_bytes().len() / 4 {
                 self.reclaim_evicted_bytes();
             }
-            self.bytes.reserve_exact(key.len().max(self.retained_bytes().len() / 4));
+            self.bytes.reserve_exact(key.len().max(self.retained_key_bytes().len() / 4));
         }
         self.bytes.extend_from_slice(key);
     }
@@ -86,7 +86,7 @@ impl EventKeyBuffer {
     }
 
     /// Evicts the first `length` bytes. At most four bytes are moved per evicted byte.
-    fn evict_prefix(&mut self, length: usize) {
+    fn evict_leading_bytes(&mut self, length: usize) {
         self.gone += length;
         if self.gone > self.bytes.len() - self.gone {
             self.reclaim_evicted_bytes();
@@ -126,19 +126,22 @@ impl RecentEventBuffer {
     /// Evicts the oldest history until history and window hold at most `bytes_max` key bytes, or the history is empty.
     pub(super) fn trim_history(&mut self, bytes_max: usize) {
         while self.history > 0
-            && (self.kept.len() > HISTORY_MAX || self.keys.retained_bytes().len() > bytes_max)
+            && (self.kept.len() > HISTORY_MAX || self.keys.retained_key_bytes().len() > bytes_max)
         {
             self.evict_oldest();
         }
     }
 
     /// The events after `revision`, oldest first; the whole window if `revision` is below the floor.
-    pub(super) fn events_after(&self, revision: Revision) -> impl Iterator<Item = ShardEvent<'_>> {
+    pub(super) fn window_events_after(&self, revision: Revision) -> impl Iterator<Item = ShardKeyEvent<'_>> {
         self.retained_after(revision.max(self.window_floor()))
     }
 
     /// The events after `revision`, including the history, oldest first; `None` if some were evicted.
-    pub(super) fn history_after(&self, revision: Revision) -> Option<impl Iterator<Item = ShardEvent<'_>>> {
+    pub(super) fn retained_events_after(
+        &self,
+        revision: Revision,
+    ) -> Option<impl Iterator<Item = ShardKeyEvent<'_>>> {
         (revision.0 >= self.history_floor()).then(|| self.retained_after(revision))
     }
 
@@ -148,12 +151,12 @@ impl RecentEventBuffer {
     }
 
     /// The events after `revision`, none of which may have been evicted.
-    fn retained_after(&self, revision: Revision) -> impl Iterator<Item = ShardEvent<'_>> {
+    fn retained_after(&self, revision: Revision) -> impl Iterator<Item = ShardKeyEvent<'_>> {
         let skipped = usize::try_from(revision.0 - self.history_floor()).unwrap_or(usize::MAX);
         let skipped = skipped.min(self.kept.len());
         // Most watchers are nearly current, so the key offset is summed from the nearer end.
         let bytes = |range| self.kept.range(range).map(|kept| kept.key_bytes as usize).sum::<usize>();
-        let mut keys = self.keys.retained_bytes();
+        let mut keys = self.keys.retained_key_bytes();
         let begin = match skipped > self.kept.len() / 2 {
             true => keys.len() - bytes(skipped..self.kept.len()),
             false => bytes(0..skipped),
@@ -163,13 +166,13 @@ impl RecentEventBuffer {
         self.kept.range(skipped..).zip(revisions).map(move |(kept, revision)| {
             let (key, rest) = keys.split_at(kept.key_bytes as usize);
             keys = rest;
-            ShardEvent { revision: Revision(revision), change: kept.change, space: kept.space, key }
+            ShardKeyEvent { revision: Revision(revision), change: kept.change, space: kept.space, key }
         })
     }
 
     /// Loads an event from a copy. Events arrive in revision order; those evicted before they were copied leave a gap, after
     /// which the window restarts.
-    pub(super) fn load_event(&mut self, event: &ShardEvent<'_>) -> Result<(), String> {
+    pub(super) fn restore_copied_event(&mut self, event: &ShardKeyEvent<'_>) -> Result<(), String> {
         let Revision(revision) = event.revision;
         let Revision(known) = self.shard_revision();
         if revision <= known || revision > COUNTER_MAX {
@@ -184,7 +187,7 @@ impl RecentEventBuffer {
 
     /// Checks that all events of a copied shard arrived: a copy evicts by the same rule as its source, so the windows must
     /// now be equal.
-    pub(super) fn verify_tail(&self, floor: Revision, revision: Revision) -> Result<(), String> {
+    pub(super) fn verify_copied_events(&self, floor: Revision, revision: Revision) -> Result<(), String> {
         if (self.window_floor(), self.shard_revision()) == (floor, revision) {
             return Ok(());
         }
@@ -197,7 +200,7 @@ impl RecentEventBuffer {
 
     fn evict_oldest(&mut self) {
         let forgotten = self.kept.pop_front().expect("only what is kept is forgotten");
-        self.keys.evict_prefix(forgotten.key_bytes as usize);
+        self.keys.evict_leading_bytes(forgotten.key_bytes as usize);
         self.history -= 1;
     }
 }
@@ -214,7 +217,7 @@ mod tests {
             let length = if number % 7 == 0 { EVENT_BYTES_MAX / 10 } else { 8 };
             events.push_event(KeyEventKind::Written, SpaceId::DEFAULT, &vec![0; length]);
             assert_eq!(events.shard_revision(), Revision(number));
-            let (keys, memory) = (events.keys.retained_bytes().len(), events.keys.bytes.len());
+            let (keys, memory) = (events.keys.retained_key_bytes().len(), events.keys.bytes.len());
             let window = events.kept.len() - events.history;
             assert!(window <= EVENTS_MAX && events.window_bytes <= EVENT_BYTES_MAX);
             assert!(events.kept.len() <= HISTORY_MAX && keys <= HISTORY_BYTES_MAX && memory <= 2 * keys);
@@ -222,10 +225,11 @@ mod tests {
         }
         let window = events.kept.len() - events.history;
         assert!(window > 40 && events.history > window, "both are used: {window} {}", events.history);
-        let seen: Vec<_> = events.events_after(events.window_floor()).map(|event| event.revision.0).collect();
+        let seen: Vec<_> =
+            events.window_events_after(events.window_floor()).map(|event| event.revision.0).collect();
         assert_eq!(seen, (events.floor + 1..=1000).collect::<Vec<_>>());
-        assert_eq!(events.events_after(Revision(998)).count(), 2);
-        assert_eq!(events.events_after(Revision(u64::MAX)).count(), 0);
+        assert_eq!(events.window_events_after(Revision(998)).count(), 2);
+        assert_eq!(events.window_events_after(Revision(u64::MAX)).count(), 0);
     }
 
     /// The history extends the window without a gap, and reports where it ends.
@@ -237,13 +241,13 @@ mod tests {
             events.push_event(KeyEventKind::Written, SpaceId::DEFAULT, &key(revision));
         }
         let last = events.shard_revision().0;
-        assert_eq!(events.events_after(Revision(0)).count(), EVENTS_MAX);
+        assert_eq!(events.window_events_after(Revision(0)).count(), EVENTS_MAX);
         for after in [50, 51, last - EVENTS_MAX as u64, last - 3, last, last + 9] {
-            let history = events.history_after(Revision(after)).expect("it is remembered");
+            let history = events.retained_events_after(Revision(after)).expect("it is remembered");
             let history: Vec<_> = history.map(|event| (event.revision.0, event.key.to_vec())).collect();
             assert_eq!(history, (after + 1..=last).map(|at| (at, key(at).to_vec())).collect::<Vec<_>>());
         }
-        assert!(events.history_after(Revision(49)).is_none());
+        assert!(events.retained_events_after(Revision(49)).is_none());
     }
 
     /// A memory limit shrinks the history but never the replicated window.
@@ -251,11 +255,11 @@ mod tests {
     fn the_history_gives_way() {
         let mut events = RecentEventBuffer::default();
         (0..1000).for_each(|_| events.push_event(KeyEventKind::Written, SpaceId::DEFAULT, &[0; 100]));
-        assert!(events.history > 0 && events.keys.retained_bytes().len() > EVENT_BYTES_MAX);
+        assert!(events.history > 0 && events.keys.retained_key_bytes().len() > EVENT_BYTES_MAX);
         events.trim_history(EVENT_BYTES_MAX);
-        assert!(events.keys.retained_bytes().len() <= EVENT_BYTES_MAX);
+        assert!(events.keys.retained_key_bytes().len() <= EVENT_BYTES_MAX);
         events.trim_history(0);
-        assert_eq!((events.history, events.events_after(Revision(0)).count()), (0, EVENTS_MAX));
+        assert_eq!((events.history, events.window_events_after(Revision(0)).count()), (0, EVENTS_MAX));
     }
 
     /// A window copied with a gap of evicted events ends up equal to its source.
@@ -264,13 +268,13 @@ mod tests {
         let mut source = RecentEventBuffer::default();
         let mut copy = RecentEventBuffer::default();
         (0..10).for_each(|_| source.push_event(KeyEventKind::Written, SpaceId::DEFAULT, b"old"));
-        source.events_after(Revision(0)).for_each(|event| copy.load_event(&event).unwrap());
+        source.window_events_after(Revision(0)).for_each(|event| copy.restore_copied_event(&event).unwrap());
         (0..2 * EVENTS_MAX)
             .for_each(|_| source.push_event(KeyEventKind::Deleted, SpaceId(2), b"a longer key"));
-        source.events_after(Revision(10)).for_each(|event| copy.load_event(&event).unwrap());
-        copy.verify_tail(source.window_floor(), source.shard_revision()).unwrap();
+        source.window_events_after(Revision(10)).for_each(|event| copy.restore_copied_event(&event).unwrap());
+        copy.verify_copied_events(source.window_floor(), source.shard_revision()).unwrap();
         assert_eq!(copy.window_floor(), source.window_floor());
-        assert!(copy.events_after(Revision(0)).eq(source.events_after(Revision(0))));
+        assert!(copy.window_events_after(Revision(0)).eq(source.window_events_after(Revision(0))));
     }
 
     /// Out-of-order events and mismatched tails are rejected.
@@ -278,10 +282,10 @@ mod tests {
     fn disorder_is_refused() {
         let mut copy = RecentEventBuffer::default();
         let space = SpaceId::DEFAULT;
-        let event = ShardEvent { revision: Revision(5), change: KeyEventKind::Written, space, key: b"k" };
-        copy.load_event(&event).unwrap();
-        assert!(copy.load_event(&event).is_err());
-        assert!(copy.verify_tail(Revision(4), Revision(6)).is_err());
-        assert!(copy.verify_tail(Revision(3), Revision(5)).is_err());
+        let event = ShardKeyEvent { revision: Revision(5), change: KeyEventKind::Written, space, key: b"k" };
+        copy.restore_copied_event(&event).unwrap();
+        assert!(copy.restore_copied_event(&event).is_err());
+        assert!(copy.verify_copied_events(Revision(4), Revision(6)).is_err());
+        assert!(copy.verify_copied_events(Revision(3), Revision(5)).is_err());
     }
 }

@@ -12,7 +12,7 @@
 //! over availability. Named requests use at most [`SESSIONS_MAX_FOR_NAMED`] sessions. At that limit a new one can evict only
 //! another named session, so a client with many idempotency keys blocks only other named requests.
 //!
-//! A *named* session ([`ClientId::is_named`]) holds one write under one sequence number, a digest of the request. Any stamp
+//! A *named* session ([`ClientSessionId::is_named`]) holds one write under one sequence number, a digest of the request. Any stamp
 //! opens it. A different number means that two requests used the same name, and the second is rejected.
 //!
 //! Work per command is bounded and depends only on the state: a replica restored from a snapshot removes the same sessions
@@ -31,8 +31,10 @@ use super::idle_sessions::IdleOrder;
 use super::outcome::WriteOutcome;
 use super::session::{ClientSession, is_expired, is_idle};
 use super::shard::Shard;
-use super::{KvMachine, execute_operation};
-use proto::{ClientId, Code, Error, Operation, OperationResult, Sequence, SessionStamp, ShardId, SpaceId};
+use super::{KvMachine, execute_write};
+use proto::{
+    ClientSessionId, Code, Error, Operation, OperationResult, Sequence, SessionStamp, ShardId, SpaceId,
+};
 
 /// The limits on a machine's sessions and cached replies; [`FORMAT`](Self::FORMAT) except in tests.
 #[derive(Clone, Copy, Debug)]
@@ -52,13 +54,13 @@ impl SessionLimits {
 
 /// Which sessions may be evicted.
 #[derive(Clone, Copy)]
-enum EvictionScope {
+enum SessionEvictionScope {
     All,
     Named,
 }
 
 /// The result of one attempt at a stamped write.
-enum StampedWriteResult {
+enum StampedWriteAttemptResult {
     /// The outcome, new or cached.
     Done(WriteOutcome),
     /// Its client has no session.
@@ -70,7 +72,7 @@ enum StampedWriteResult {
 impl KvMachine {
     /// Executes a stamped write or returns its cached reply; a client's first write opens its session. If other shards have
     /// `refused` the write, that is its outcome.
-    pub(super) fn execute_once(
+    pub(super) fn execute_deduplicated(
         &mut self,
         id: ShardId,
         stamp: &SessionStamp,
@@ -78,14 +80,14 @@ impl KvMachine {
         operation: &Operation<'_>,
         refused: Option<WriteOutcome>,
     ) -> OperationResult<'static> {
-        validate_stamp(stamp)?;
+        validate_session_stamp(stamp)?;
         // At most three iterations: each but the last supplies what was missing, and none undoes a session just opened or
         // capacity just freed.
         loop {
             match self.try_execute_stamped(id, stamp, space, operation, refused)? {
-                StampedWriteResult::Done(outcome) => return outcome.to_reply(),
-                StampedWriteResult::NoSession => self.open_session(id, stamp)?,
-                StampedWriteResult::ReplyCacheFull => self.reserve_reply_slot()?,
+                StampedWriteAttemptResult::Done(outcome) => return outcome.to_reply(),
+                StampedWriteAttemptResult::NoSession => self.open_session(id, stamp)?,
+                StampedWriteAttemptResult::ReplyCacheFull => self.reserve_reply_slot()?,
             }
         }
     }
@@ -98,21 +100,21 @@ impl KvMachine {
         space: SpaceId,
         operation: &Operation<'_>,
         refused: Option<WriteOutcome>,
-    ) -> Result<StampedWriteResult, Error> {
+    ) -> Result<StampedWriteAttemptResult, Error> {
         let (client, now_s) = (stamp.client, self.time_ms / 1000);
         let now_ms = self.time_ms;
         let has_room = self.total.answers < self.bounds.answers_max;
         self.update_shard(id, |shard, copies| {
             let Some(session) = shard.sessions.get_mut(&client) else {
-                return Ok(StampedWriteResult::NoSession);
+                return Ok(StampedWriteAttemptResult::NoSession);
             };
             check_idempotency_key(stamp, session)?;
             let (active_s, answers) = (session.last_active_s(), session.cached_reply_count());
             if session.record_activity(now_s, stamp.lowest_open) {
-                copies.mark_changed(id, &CopyPositionInShard::Session(client), true, true);
+                copies.record_change(id, &CopyPositionInShard::Session(client), true, true);
             }
             if session.last_active_s() != active_s {
-                let order = shard.idle.order_for(client);
+                let order = shard.idle.idle_order_for_client(client);
                 order.remove(&(active_s, client));
                 order.insert((session.last_active_s(), client));
             }
@@ -123,28 +125,29 @@ impl KvMachine {
                 return Err(Error::unknown(Code::SequenceOutOfWindow, message));
             }
             if let Some(outcome) = session.cached_outcome(stamp.sequence) {
-                return Ok(StampedWriteResult::Done(outcome));
+                return Ok(StampedWriteAttemptResult::Done(outcome));
             }
             if !has_room {
-                return Ok(StampedWriteResult::ReplyCacheFull);
+                return Ok(StampedWriteAttemptResult::ReplyCacheFull);
             }
             let outcome =
-                refused.unwrap_or_else(|| execute_operation(id, shard, space, operation, (now_ms, copies)));
+                refused.unwrap_or_else(|| execute_write(id, shard, space, operation, (now_ms, copies)));
             let session = shard.sessions.get_mut(&client).expect("a write forgets no session");
             session.cache_outcome(stamp.sequence, outcome);
             shard.usage.answers += 1;
-            copies.mark_changed(id, &CopyPositionInShard::Session(client), true, true);
-            Ok(StampedWriteResult::Done(outcome))
+            copies.record_change(id, &CopyPositionInShard::Session(client), true, true);
+            Ok(StampedWriteAttemptResult::Done(outcome))
         })
     }
 
     /// Removes a bounded number of expired sessions, longest idle first.
     pub(super) fn expire_sessions(&mut self) {
         let mut left = EXPIRED_PER_COMMAND_MAX;
-        while left > 0 && self.idleness.idlest_s().is_some_and(|active_s| is_expired(active_s, self.time_ms))
+        while left > 0
+            && self.idleness.oldest_activity_s().is_some_and(|active_s| is_expired(active_s, self.time_ms))
         {
             let (_, shard, client) =
-                self.idlest_session(EvictionScope::All).expect("the idlest is one of all");
+                self.idlest_session(SessionEvictionScope::All).expect("the idlest is one of all");
             self.drop_session(shard, client);
             left -= 1;
         }
@@ -163,14 +166,14 @@ impl KvMachine {
         let active_s = self.time_ms / 1000;
         self.update_shard(shard, |home, copies| {
             home.put_session(client, ClientSession::new(active_s, stamp.lowest_open));
-            copies.mark_changed(shard, &CopyPositionInShard::Session(client), false, true);
+            copies.record_change(shard, &CopyPositionInShard::Session(client), false, true);
         });
         Ok(())
     }
 
     /// The longest-idle evictable session, and when it was last active.
-    fn idlest_session(&self, among: EvictionScope) -> Option<(u64, ShardId, ClientId)> {
-        let first = |shards: &IdleOrder<ShardId>, sessions: fn(&Shard) -> &IdleOrder<ClientId>| {
+    fn idlest_session(&self, among: SessionEvictionScope) -> Option<(u64, ShardId, ClientSessionId)> {
+        let first = |shards: &IdleOrder<ShardId>, sessions: fn(&Shard) -> &IdleOrder<ClientSessionId>| {
             let &(active_s, id) = shards.first()?;
             let idlest = self.shards.get(&id).and_then(|shard| sessions(shard).first());
             let (_, client) = *idlest.expect("the order of idleness names shards with sessions");
@@ -178,14 +181,14 @@ impl KvMachine {
         };
         let named = first(&self.idleness.named, |shard| &shard.idle.named);
         let others = match among {
-            EvictionScope::All => first(&self.idleness.others, |shard| &shard.idle.others),
-            EvictionScope::Named => None,
+            SessionEvictionScope::All => first(&self.idleness.others, |shard| &shard.idle.others),
+            SessionEvictionScope::Named => None,
         };
         named.into_iter().chain(others).min()
     }
 
     /// Evicts the longest-idle session unless it may still be in use; returns whether it did.
-    fn evict_idlest(&mut self, among: EvictionScope) -> bool {
+    fn evict_idlest(&mut self, among: SessionEvictionScope) -> bool {
         match self.idlest_session(among) {
             Some((active_s, shard, client)) if is_idle(active_s, self.time_ms, SESSION_IDLE_MIN_MS) => {
                 self.drop_session(shard, client);
@@ -197,14 +200,14 @@ impl KvMachine {
 
     /// Ensures capacity for a session of `client`. At the limit for named sessions only a named one can be evicted, which
     /// also suffices at the overall limit.
-    fn reserve_session_slot(&mut self, client: ClientId) -> Result<(), Error> {
+    fn reserve_session_slot(&mut self, client: ClientSessionId) -> Result<(), Error> {
         let (held, bounds) = (self.total, self.bounds);
         if client.is_named() && held.named_sessions >= bounds.sessions_max_for_named {
-            if !self.evict_idlest(EvictionScope::Named) {
+            if !self.evict_idlest(SessionEvictionScope::Named) {
                 let message = format!("too many sessions of named requests: {}", held.named_sessions);
                 return Err(Error::new(Code::Overloaded, message));
             }
-        } else if held.sessions >= bounds.sessions_max && !self.evict_idlest(EvictionScope::All) {
+        } else if held.sessions >= bounds.sessions_max && !self.evict_idlest(SessionEvictionScope::All) {
             let message = format!("too many sessions: {}", held.sessions);
             return Err(Error::new(Code::Overloaded, message));
         }
@@ -215,7 +218,7 @@ impl KvMachine {
     fn reserve_reply_slot(&mut self) -> Result<(), Error> {
         let full = |machine: &Self| machine.total.answers >= machine.bounds.answers_max;
         let mut left = EVICTED_PER_COMMAND_MAX;
-        while full(self) && left > 0 && self.evict_idlest(EvictionScope::All) {
+        while full(self) && left > 0 && self.evict_idlest(SessionEvictionScope::All) {
             left -= 1;
         }
         if full(self) {
@@ -225,16 +228,16 @@ impl KvMachine {
         Ok(())
     }
 
-    fn drop_session(&mut self, id: ShardId, client: ClientId) {
+    fn drop_session(&mut self, id: ShardId, client: ClientSessionId) {
         self.update_shard(id, |shard, copies| {
             assert!(shard.remove_session(client), "the order of idleness names present sessions");
-            copies.mark_changed(id, &CopyPositionInShard::Session(client), true, false);
+            copies.record_change(id, &CopyPositionInShard::Session(client), true, false);
         });
     }
 }
 
 /// Checks a stamp's own invariants.
-fn validate_stamp(stamp: &SessionStamp) -> Result<(), Error> {
+fn validate_session_stamp(stamp: &SessionStamp) -> Result<(), Error> {
     let SessionStamp { sequence, lowest_open, .. } = *stamp;
     if lowest_open < Sequence(1) || sequence < lowest_open {
         let message = format!("stamp breaks 1 <= lowest_open <= sequence: {lowest_open}, {sequence}");

@@ -28,7 +28,7 @@ impl VersionedValue {
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub(super) struct VersionedKeyMap {
+pub(super) struct SpaceShardKeyMap {
     entries: BTreeMap<Box<[u8]>, VersionedValue>,
     /// The bytes of all keys and values.
     bytes: u64,
@@ -41,7 +41,7 @@ pub(super) enum DeleteFailure {
     Absent,
 }
 
-impl VersionedKeyMap {
+impl SpaceShardKeyMap {
     /// All entries, in key order.
     pub(super) fn entries(&self) -> &BTreeMap<Box<[u8]>, VersionedValue> {
         &self.entries
@@ -123,7 +123,7 @@ impl VersionedKeyMap {
     ///
     /// # Errors
     /// If the key's revision would decrease.
-    pub(super) fn load_key(&mut self, key: &[u8], entry: VersionedValue) -> Result<bool, String> {
+    pub(super) fn restore_copied_key(&mut self, key: &[u8], entry: VersionedValue) -> Result<bool, String> {
         let bytes = entry.value.len() as u64;
         // A copy arrives in key order, so nearly every record follows the last key, which needs no search.
         let is_beyond_all = self.entries.last_key_value().is_none_or(|(last, _)| **last < *key);

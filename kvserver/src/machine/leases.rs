@@ -9,29 +9,29 @@
 
 use super::bounds::FREED_PER_COMMAND_MAX;
 use super::copy::CopyTracker;
-use super::locks::{KeyLockHolderCounts, LockTable};
+use super::locks::{KeyLockHolderCounts, TransactionLockTable};
 use super::outcome::WriteOutcome;
 use super::records::{
     ALIVE, ATTACHED, ATTACHED_SHARD, COUNTER, DECIDED, DueExpiration, ENDED, EXPIRY, KeyExpiryRule,
-    LeaseTimer, encode_space_key, lease_key, lease_lock_key, parse_be_u64, parse_space_key,
+    LeaseTimer, encode_space_key, lease_lock_key, lease_record_key, parse_be_u64, parse_space_key,
     transaction_record_key,
 };
 use super::shard::Shard;
 use super::system_writes::set_system_record;
-use super::{KvMachine, execute_operation};
+use super::{KvMachine, execute_write};
 use proto::{
     LEASE_TTL_MS_MAX, LeaseCommand, LeaseDependency, LeaseId, Operation, ShardId, SpaceId, WritePrecondition,
 };
 
 /// Whether a lease of this shard is alive.
 pub(super) fn is_lease_alive(shard: &Shard, lease: LeaseId) -> bool {
-    shard.system_record(&lease_key(ALIVE, lease)).is_some()
+    shard.system_record(&lease_record_key(ALIVE, lease)).is_some()
 }
 
 /// Whether an in-flight transaction relies on a lease.
-pub(super) fn is_lease_locked(locks: &LockTable, lease: LeaseId) -> bool {
+pub(super) fn is_lease_locked(locks: &TransactionLockTable, lease: LeaseId) -> bool {
     let (space, key) = lease_lock_key(lease);
-    locks.lock_counts(space, &key).readers > 0
+    locks.key_lock_counts(space, &key).readers > 0
 }
 
 /// Records that a shard has keys attached to a lease.
@@ -42,7 +42,7 @@ pub(super) fn record_attached_shard(
     copies: &mut CopyTracker,
 ) {
     if let Some(home) = tie.home {
-        let key = [lease_key(ATTACHED_SHARD, tie.lease), home.0.to_be_bytes().to_vec()].concat();
+        let key = [lease_record_key(ATTACHED_SHARD, tie.lease), home.0.to_be_bytes().to_vec()].concat();
         if shard.system_record(&key).is_none() {
             set_system_record(id, shard, &key, Some(&[]), copies);
         }
@@ -51,14 +51,14 @@ pub(super) fn record_attached_shard(
 
 /// The shards that have keys of a lease.
 pub(super) fn attached_shards(shard: &Shard, lease: LeaseId) -> Vec<ShardId> {
-    let prefix = lease_key(ATTACHED_SHARD, lease);
+    let prefix = lease_record_key(ATTACHED_SHARD, lease);
     let homes = shard.system_records_under(&prefix).filter_map(|(key, _)| key.last_chunk());
     homes.map(|home| ShardId(u32::from_be_bytes(*home))).collect()
 }
 
 /// The prefix, in [`SpaceId::SYSTEM`], of the records of a lease's attached keys. Its first byte is the same for all leases.
 pub(crate) fn attached_keys_prefix(lease: LeaseId) -> Vec<u8> {
-    lease_key(ATTACHED, lease)
+    lease_record_key(ATTACHED, lease)
 }
 
 /// The attached key that such a record names; `None` if it belongs to another lease.
@@ -87,7 +87,7 @@ pub(super) fn set_key_expiry(
         set_system_record(
             id,
             shard,
-            &[lease_key(ATTACHED, lease), encode_space_key(place)].concat(),
+            &[lease_record_key(ATTACHED, lease), encode_space_key(place)].concat(),
             Some(&[]),
             copies,
         );
@@ -108,7 +108,7 @@ pub(super) fn clear_key_expiry(
         set_system_record(
             id,
             shard,
-            &[lease_key(ATTACHED, lease), encode_space_key(place)].concat(),
+            &[lease_record_key(ATTACHED, lease), encode_space_key(place)].concat(),
             None,
             copies,
         );
@@ -134,7 +134,13 @@ pub(super) fn execute_lease_operation(
             let number = shard.system_record(&[COUNTER]).and_then(parse_be_u64).unwrap_or(0) + 1;
             let (lease, term) = (LeaseId::new(id, number), renewed(ttl_ms.clamp(1, LEASE_TTL_MS_MAX)));
             set_system_record(id, shard, &[COUNTER], Some(&number.to_be_bytes()), copies);
-            set_system_record(id, shard, &lease_key(ALIVE, lease), Some(&proto::encode(&term)), copies);
+            set_system_record(
+                id,
+                shard,
+                &lease_record_key(ALIVE, lease),
+                Some(&proto::encode(&term)),
+                copies,
+            );
             lease_outcome(lease, term)
         }
         LeaseCommand::Look(lease) => {
@@ -143,7 +149,13 @@ pub(super) fn execute_lease_operation(
         LeaseCommand::KeepAlive(lease) => match load_lease_timer(shard, lease) {
             Some(LeaseTimer { ttl_ms, .. }) => {
                 let term = renewed(ttl_ms);
-                set_system_record(id, shard, &lease_key(ALIVE, lease), Some(&proto::encode(&term)), copies);
+                set_system_record(
+                    id,
+                    shard,
+                    &lease_record_key(ALIVE, lease),
+                    Some(&proto::encode(&term)),
+                    copies,
+                );
                 lease_outcome(lease, term)
             }
             None => WriteOutcome::NotFound,
@@ -166,7 +178,7 @@ pub(super) fn execute_lease_operation(
 }
 
 fn load_lease_timer(shard: &Shard, lease: LeaseId) -> Option<LeaseTimer> {
-    proto::decode(shard.system_record(&lease_key(ALIVE, lease))?).ok()
+    proto::decode(shard.system_record(&lease_record_key(ALIVE, lease))?).ok()
 }
 
 /// When a live lease of this shard expires.
@@ -176,7 +188,7 @@ pub(super) fn lease_expires_ms(shard: &Shard, lease: LeaseId) -> Option<u64> {
 
 /// Applies a bounded number of due expirations: leases, keys, and the records of aborted transactions. Anything that an
 /// in-flight transaction relies on is skipped.
-pub(super) fn expire_due(
+pub(super) fn apply_due_expirations(
     id: ShardId,
     shard: &mut Shard,
     (now_ms, copies): (u64, &mut CopyTracker),
@@ -210,10 +222,10 @@ fn end_lease(
     left: &mut usize,
     (now_ms, copies): (u64, &mut CopyTracker),
 ) {
-    set_system_record(id, shard, &lease_key(ALIVE, lease), None, copies);
+    set_system_record(id, shard, &lease_record_key(ALIVE, lease), None, copies);
     let more = remove_attached_keys(id, shard, lease, left, (now_ms, copies));
     if more || attached_shards(shard, lease).iter().any(|home| *home != id) {
-        set_system_record(id, shard, &lease_key(ENDED, lease), Some(&now_ms.to_be_bytes()), copies);
+        set_system_record(id, shard, &lease_record_key(ENDED, lease), Some(&now_ms.to_be_bytes()), copies);
     } else {
         delete_lease(id, shard, lease, copies);
     }
@@ -221,10 +233,10 @@ fn end_lease(
 
 /// Deletes a lease that has no keys left.
 fn delete_lease(id: ShardId, shard: &mut Shard, lease: LeaseId, copies: &mut CopyTracker) {
-    let prefix = lease_key(ATTACHED_SHARD, lease);
+    let prefix = lease_record_key(ATTACHED_SHARD, lease);
     let homes: Vec<Vec<u8>> = shard.system_records_under(&prefix).map(|(key, _)| key.to_vec()).collect();
     homes.iter().for_each(|home| set_system_record(id, shard, home, None, copies));
-    set_system_record(id, shard, &lease_key(ENDED, lease), None, copies);
+    set_system_record(id, shard, &lease_record_key(ENDED, lease), None, copies);
 }
 
 /// Removes at most `left` keys attached to a lease. Returns whether more remain or an in-flight transaction is about to
@@ -236,9 +248,9 @@ fn remove_attached_keys(
     left: &mut usize,
     (now_ms, copies): (u64, &mut CopyTracker),
 ) -> bool {
-    let prefix = lease_key(ATTACHED, lease);
+    let prefix = lease_record_key(ATTACHED, lease);
     let mut more =
-        shard.derived.locks.lock_counts(SpaceId::SYSTEM, &prefix) != KeyLockHolderCounts::default();
+        shard.derived.locks.key_lock_counts(SpaceId::SYSTEM, &prefix) != KeyLockHolderCounts::default();
     let attached = shard.system_records_under(&prefix).take(*left + 1);
     let places: Vec<Vec<u8>> = attached.map(|(key, _)| key[prefix.len()..].to_vec()).collect();
     more |= places.len() > *left;
@@ -259,11 +271,11 @@ fn remove_expired_key(
     (space, key): (SpaceId, &[u8]),
     (now_ms, copies): (u64, &mut CopyTracker),
 ) -> bool {
-    if shard.derived.locks.lock_counts(space, key) != KeyLockHolderCounts::default() {
+    if shard.derived.locks.key_lock_counts(space, key) != KeyLockHolderCounts::default() {
         return false;
     }
     let operation = Operation::Delete { key, expect: WritePrecondition::Any };
-    if execute_operation(id, shard, space, &operation, (now_ms, copies)) == WriteOutcome::NotFound {
+    if execute_write(id, shard, space, &operation, (now_ms, copies)) == WriteOutcome::NotFound {
         // The key was freed with its dropped space.
         clear_key_expiry(id, shard, (space, key), copies);
     }

@@ -64,7 +64,7 @@ impl DeferredFreeQueue {
 
 /// The effect of a move step on a shard.
 #[derive(Debug, PartialEq, Eq)]
-enum ShardTransition {
+enum MoveStepEffect {
     /// None: the step was already applied.
     Done,
     Enter(ShardState),
@@ -137,23 +137,24 @@ impl KvMachine {
             return Err(MoveStepError::Invalid { shard: id });
         }
         match decide_transition(self.lifecycle(id), command)? {
-            ShardTransition::Done => {}
-            ShardTransition::Enter(state) => {
+            MoveStepEffect::Done => {}
+            MoveStepEffect::Enter(state) => {
                 if command.step == MoveStep::Thaw {
                     let places = self.copies.end_export(id, command.epoch);
                     self.defer_free_positions(places);
                 }
                 self.set_shard_state(id, state);
             }
-            ShardTransition::Export => {
-                let places = self.copies.begin_export(id, command.epoch, export_token(index, command));
+            MoveStepEffect::Export => {
+                let places =
+                    self.copies.start_tracking_changes(id, command.epoch, derive_copy_id(index, command));
                 self.defer_free_positions(places);
             }
-            ShardTransition::Empty(state) => {
+            MoveStepEffect::Empty(state) => {
                 self.clear_shard(id);
                 self.set_shard_state(id, state);
             }
-            ShardTransition::Import(state) => {
+            MoveStepEffect::Import(state) => {
                 let MoveStep::ImportPiece { copy, bytes, .. } = command.step else {
                     unreachable!("only a piece is taken in")
                 };
@@ -174,11 +175,11 @@ impl KvMachine {
         let is_new = !self.shards.contains_key(&id);
         if is_new {
             self.shards.insert(id, Shard::new(state));
-            self.copies.mark_changed(id, &CopyPositionInShard::Tail, false, true);
+            self.copies.record_change(id, &CopyPositionInShard::Tail, false, true);
         }
         self.update_shard(id, |shard, copies| {
             shard.state = state;
-            copies.mark_changed(id, &CopyPositionInShard::State, !is_new, true);
+            copies.record_change(id, &CopyPositionInShard::State, !is_new, true);
         });
     }
 
@@ -199,7 +200,7 @@ impl KvMachine {
             return;
         }
         let (shard, places) =
-            self.update_shard(id, |shard, copies| (shard.take_contents(), copies.clear_shard(id)));
+            self.update_shard(id, |shard, copies| (shard.take_contents(), copies.record_shard_cleared(id)));
         let garbage = self.garbage.get_mut().unwrap_or_else(PoisonError::into_inner);
         garbage.shards.push(shard);
         garbage.places.extend(places);
@@ -216,7 +217,7 @@ impl KvMachine {
 
 /// The token of the copy that a [`MoveStep::Export`] at a log index begins: equal on all replicas, and different for every
 /// other step, even a repeat of the command. Mixed as in splitmix64.
-fn export_token(index: u64, command: &MoveCommand<'_>) -> ShardCopyId {
+fn derive_copy_id(index: u64, command: &MoveCommand<'_>) -> ShardCopyId {
     let mix = |seed: u64, word: u64| {
         let mixed = (seed ^ word).wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -227,7 +228,7 @@ fn export_token(index: u64, command: &MoveCommand<'_>) -> ShardCopyId {
 }
 
 /// Decides the effect of a step on a shard in `state`.
-fn decide_transition(state: ShardState, command: &MoveCommand<'_>) -> Result<ShardTransition, MoveStepError> {
+fn decide_transition(state: ShardState, command: &MoveCommand<'_>) -> Result<MoveStepEffect, MoveStepError> {
     use ShardState::{Aborted, Absent, Dropped, Frozen, Importing, Serving};
     let MoveCommand { epoch: e, ref step, .. } = *command;
     // The default for all other cases: the move is either past or has not reached this state yet.
@@ -240,58 +241,58 @@ fn decide_transition(state: ShardState, command: &MoveCommand<'_>) -> Result<Sha
         (MoveStep::ImportBegin { copy, .. }, Importing { epoch, copy: same, .. })
             if epoch == e && *copy == same =>
         {
-            Ok(ShardTransition::Done)
+            Ok(MoveStepEffect::Done)
         }
         (&MoveStep::ImportBegin { from, copy }, Importing { epoch, .. }) if epoch == e => {
-            Ok(ShardTransition::Empty(Importing { from, epoch, copy, next: 0, complete: false }))
+            Ok(MoveStepEffect::Empty(Importing { from, epoch, copy, next: 0, complete: false }))
         }
         (&MoveStep::ImportBegin { from, copy }, Absent | Dropped { .. } | Aborted { .. })
             if e > state.epoch() =>
         {
-            Ok(ShardTransition::Empty(Importing { from, epoch: e, copy, next: 0, complete: false }))
+            Ok(MoveStepEffect::Empty(Importing { from, epoch: e, copy, next: 0, complete: false }))
         }
         (&MoveStep::ImportPiece { copy, number, end, .. }, Importing { epoch, .. }) if epoch == e => {
             decide_chunk_transition(state, copy, number, end)
         }
         (MoveStep::Activate { copy }, Importing { epoch, copy: same, next, complete, .. }) if epoch == e => {
             match complete && *copy == same {
-                true => Ok(ShardTransition::Enter(served)),
+                true => Ok(MoveStepEffect::Enter(served)),
                 false => Err(MoveStepError::Copy { copy: same, next }),
             }
         }
         (MoveStep::ImportPiece { .. } | MoveStep::Activate { .. }, _) if state.arrived_with(e) => {
-            Ok(ShardTransition::Done)
+            Ok(MoveStepEffect::Done)
         }
         (MoveStep::ImportBegin { .. } | MoveStep::Abort, _) if state.arrived_with(e) => {
             Err(MoveStepError::Active)
         }
         (&MoveStep::Freeze { to }, Serving { epoch: since, fence }) if e > fence => {
-            Ok(ShardTransition::Enter(Frozen { to, epoch: e, since }))
+            Ok(MoveStepEffect::Enter(Frozen { to, epoch: e, since }))
         }
         (MoveStep::Freeze { to }, Frozen { to: same, epoch, .. } | Dropped { to: same, epoch })
             if epoch == e && *to == same =>
         {
-            Ok(ShardTransition::Done)
+            Ok(MoveStepEffect::Done)
         }
-        (MoveStep::Export, Serving { fence, .. }) if e > fence => Ok(ShardTransition::Export),
-        (MoveStep::Export, Frozen { epoch, .. }) if epoch == e => Ok(ShardTransition::Export),
+        (MoveStep::Export, Serving { fence, .. }) if e > fence => Ok(MoveStepEffect::Export),
+        (MoveStep::Export, Frozen { epoch, .. }) if epoch == e => Ok(MoveStepEffect::Export),
         (MoveStep::Drop, Frozen { to, epoch, .. }) if epoch == e => {
-            Ok(ShardTransition::Empty(Dropped { to, epoch }))
+            Ok(MoveStepEffect::Empty(Dropped { to, epoch }))
         }
-        (MoveStep::Drop, Dropped { epoch, .. }) if epoch == e => Ok(ShardTransition::Done),
+        (MoveStep::Drop, Dropped { epoch, .. }) if epoch == e => Ok(MoveStepEffect::Done),
         (MoveStep::Abort, Importing { epoch, .. }) if epoch == e => {
-            Ok(ShardTransition::Empty(Aborted { epoch }))
+            Ok(MoveStepEffect::Empty(Aborted { epoch }))
         }
-        (MoveStep::Abort, Aborted { epoch }) if epoch == e => Ok(ShardTransition::Done),
+        (MoveStep::Abort, Aborted { epoch }) if epoch == e => Ok(MoveStepEffect::Done),
         (MoveStep::Abort, Absent | Dropped { .. } | Aborted { .. }) if e > state.epoch() => {
-            Ok(ShardTransition::Enter(Aborted { epoch: e }))
+            Ok(MoveStepEffect::Enter(Aborted { epoch: e }))
         }
         (MoveStep::Thaw, Frozen { epoch, since, .. }) if epoch == e => {
-            Ok(ShardTransition::Enter(Serving { epoch: since, fence: e }))
+            Ok(MoveStepEffect::Enter(Serving { epoch: since, fence: e }))
         }
         // Not frozen for this move, or already thawed: a `Freeze` may still be in flight.
         (MoveStep::Thaw, Serving { epoch, fence }) if e > epoch => {
-            Ok(ShardTransition::Enter(Serving { epoch, fence: fence.max(e) }))
+            Ok(MoveStepEffect::Enter(Serving { epoch, fence: fence.max(e) }))
         }
         _ => refused(),
     }
@@ -303,7 +304,7 @@ fn decide_chunk_transition(
     copy: ShardCopyId,
     number: u64,
     end: AfterChunkAction,
-) -> Result<ShardTransition, MoveStepError> {
+) -> Result<MoveStepEffect, MoveStepError> {
     let ShardState::Importing { from, epoch, copy: same, next, complete } = state else {
         unreachable!("pieces are judged only where a shard comes in: {state}")
     };
@@ -313,10 +314,10 @@ fn decide_chunk_transition(
     }
     if number < next {
         let activates = complete && end == AfterChunkAction::Activate;
-        return Ok(if activates { ShardTransition::Enter(served) } else { ShardTransition::Done });
+        return Ok(if activates { MoveStepEffect::Enter(served) } else { MoveStepEffect::Done });
     }
     let next = next + 1;
-    Ok(ShardTransition::Import(match end {
+    Ok(MoveStepEffect::Import(match end {
         AfterChunkAction::More | AfterChunkAction::Last => {
             ShardState::Importing { from, epoch, copy, next, complete: end == AfterChunkAction::Last }
         }

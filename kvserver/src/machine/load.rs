@@ -6,9 +6,9 @@
 
 use super::KvMachine;
 use super::bounds::{COUNTER_MAX, KEY_BYTES_MAX, SHARDS_MAX, VALUE_BYTES_MAX};
-use super::chunk::{self, StateRecord};
+use super::chunk::{self, MachineStateRecord};
 use super::copy::{CopyPositionInShard, CopyTracker};
-use super::events::ShardEvent;
+use super::events::ShardKeyEvent;
 use super::keys::VersionedValue;
 use super::records;
 use super::session::{ClientSession, rebase_active_s};
@@ -20,52 +20,54 @@ use std::borrow::Cow;
 impl KvMachine {
     /// Loads all records of a chunk of a whole-machine copy.
     pub(super) fn load_chunk(&mut self, piece: &[u8]) -> Result<(), String> {
-        if !self.copies.is_empty() {
+        if !self.copies.has_no_copies() {
             return Err("the machine is itself being copied".into());
         }
         for record in chunk::decode_records(piece)? {
             let (space, record) = record?;
-            if !self.skips_record(space, &record) {
+            if !self.injected_bug_skips_record(space, &record) {
                 self.load_record(space, record)?;
             }
         }
         Ok(())
     }
 
-    fn load_record(&mut self, space: SpaceId, record: StateRecord<'_>) -> Result<(), String> {
+    fn load_record(&mut self, space: SpaceId, record: MachineStateRecord<'_>) -> Result<(), String> {
         match record {
-            StateRecord::Time { time_ms } if time_ms < self.time_ms => {
+            MachineStateRecord::Time { time_ms } if time_ms < self.time_ms => {
                 Err(format!("time goes back from {} to {time_ms}", self.time_ms))
             }
-            StateRecord::Time { time_ms } => {
+            MachineStateRecord::Time { time_ms } => {
                 self.time_ms = time_ms;
                 Ok(())
             }
-            StateRecord::Spaces { known } => {
+            MachineStateRecord::Spaces { known } => {
                 self.spaces = proto::decode(known).map_err(|error| error.to_string())?;
                 Ok(())
             }
-            StateRecord::State { shard, state } => self.load_state(shard, state),
-            StateRecord::Cleared { shard } => {
-                self.known_shard(shard)?;
+            MachineStateRecord::State { shard, state } => self.restore_shard_state(shard, state),
+            MachineStateRecord::Cleared { shard } => {
+                self.require_shard(shard)?;
                 drop(self.update_shard(shard, |shard, _| shard.take_contents()));
                 Ok(())
             }
-            StateRecord::SessionGone { shard, client }
-                if !self.known_shard(shard)?.sessions.contains_key(&client) =>
+            MachineStateRecord::SessionGone { shard, client }
+                if !self.require_shard(shard)?.sessions.contains_key(&client) =>
             {
                 Err("a session is gone that never was".into())
             }
-            StateRecord::KeyAbsent { .. } => Err("the copy of a machine is made by one machine".into()),
+            MachineStateRecord::KeyAbsent { .. } => {
+                Err("the copy of a machine is made by one machine".into())
+            }
             record => {
                 let Some(shard) = record.shard() else { return Err("a record of no shard".into()) };
-                self.known_shard(shard)?;
+                self.require_shard(shard)?;
                 self.update_shard(shard, |home, copies| load_shard_record(shard, home, space, record, copies))
             }
         }
     }
 
-    fn load_state(&mut self, id: ShardId, state: ShardState) -> Result<(), String> {
+    fn restore_shard_state(&mut self, id: ShardId, state: ShardState) -> Result<(), String> {
         if id.0 >= SHARDS_MAX {
             return Err(format!("shard is out of range: {id}"));
         }
@@ -76,7 +78,7 @@ impl KvMachine {
         Ok(())
     }
 
-    fn known_shard(&self, id: ShardId) -> Result<&Shard, String> {
+    fn require_shard(&self, id: ShardId) -> Result<&Shard, String> {
         self.shards.get(&id).ok_or_else(|| format!("shard has no state: {id}"))
     }
 
@@ -90,24 +92,28 @@ impl KvMachine {
             let (space, record) = record?;
             let rebased;
             let record = match (record, there_ms) {
-                (StateRecord::Time { time_ms }, _) => {
+                (MachineStateRecord::Time { time_ms }, _) => {
                     there_ms = Some(time_ms);
                     continue;
                 }
-                (StateRecord::Session { .. }, _) if is_on(Mutation::ForgetSessionsInMove) => continue,
-                (StateRecord::Session { shard, client, lowest, active_s, answers }, Some(there_ms)) => {
+                (MachineStateRecord::Session { .. }, _) if is_on(Mutation::ForgetSessionsInMove) => continue,
+                (
+                    MachineStateRecord::Session { shard, client, lowest, active_s, answers },
+                    Some(there_ms),
+                ) => {
                     let active_s = rebase_active_s(active_s, there_ms, here_ms);
-                    StateRecord::Session { shard, client, lowest, active_s, answers }
+                    MachineStateRecord::Session { shard, client, lowest, active_s, answers }
                 }
-                (StateRecord::Key { shard, key, value, version, created, modified }, Some(there_ms))
-                    if space == SpaceId::SYSTEM =>
-                {
+                (
+                    MachineStateRecord::Key { shard, key, value, version, created, modified },
+                    Some(there_ms),
+                ) if space == SpaceId::SYSTEM => {
                     rebased = records::rebase_record_time(key, value, there_ms, here_ms);
                     let value = rebased.as_deref().unwrap_or(value);
-                    StateRecord::Key { shard, key, value, version, created, modified }
+                    MachineStateRecord::Key { shard, key, value, version, created, modified }
                 }
-                (StateRecord::Session { .. }, None) => return Err("a session without a time".into()),
-                (StateRecord::State { .. } | StateRecord::Cleared { .. }, _) => {
+                (MachineStateRecord::Session { .. }, None) => return Err("a session without a time".into()),
+                (MachineStateRecord::State { .. } | MachineStateRecord::Cleared { .. }, _) => {
                     return Err("a shard's copy says where the shard is in its life".into());
                 }
                 (record, _) => record,
@@ -126,52 +132,55 @@ fn load_shard_record(
     id: ShardId,
     shard: &mut Shard,
     space: SpaceId,
-    record: StateRecord<'_>,
+    record: MachineStateRecord<'_>,
     copies: &mut CopyTracker,
 ) -> Result<(), String> {
     match record {
-        StateRecord::Key { key, value, version, created, modified, .. } => {
+        MachineStateRecord::Key { key, value, version, created, modified, .. } => {
             let entry = VersionedValue { value: value.into(), version, created, modified };
             check_entry(space, key, &entry)?;
             if space == SpaceId::SYSTEM {
-                records::check_record(key, value)?;
+                records::validate_system_record(key, value)?;
             }
-            let existed = shard.change_key(space, key, |keys| keys.load_key(key, entry))?;
-            copies.mark_changed(id, &CopyPositionInShard::Key(space, Cow::Borrowed(key)), existed, true);
+            let existed =
+                shard.update_key_and_indexes(space, key, |keys| keys.restore_copied_key(key, entry))?;
+            copies.record_change(id, &CopyPositionInShard::Key(space, Cow::Borrowed(key)), existed, true);
         }
-        StateRecord::KeyGone { key, .. } => {
-            if !shard.change_key(space, key, |keys| keys.remove_unconditionally(key)) {
+        MachineStateRecord::KeyGone { key, .. } => {
+            if !shard.update_key_and_indexes(space, key, |keys| keys.remove_unconditionally(key)) {
                 return Err("a key is gone that never was".into());
             }
-            copies.mark_changed(id, &CopyPositionInShard::Key(space, Cow::Borrowed(key)), true, false);
+            copies.record_change(id, &CopyPositionInShard::Key(space, Cow::Borrowed(key)), true, false);
         }
-        StateRecord::KeyAbsent { key, .. } => {
-            check_key(space, key)?;
-            if shard.change_key(space, key, |keys| keys.remove_unconditionally(key)) {
-                copies.mark_changed(id, &CopyPositionInShard::Key(space, Cow::Borrowed(key)), true, false);
+        MachineStateRecord::KeyAbsent { key, .. } => {
+            check_key_length(space, key)?;
+            if shard.update_key_and_indexes(space, key, |keys| keys.remove_unconditionally(key)) {
+                copies.record_change(id, &CopyPositionInShard::Key(space, Cow::Borrowed(key)), true, false);
             }
         }
-        StateRecord::Session { client, lowest, active_s, answers, .. } => {
+        MachineStateRecord::Session { client, lowest, active_s, answers, .. } => {
             let existed = shard.put_session(client, ClientSession::decode(lowest, active_s, answers)?);
-            copies.mark_changed(id, &CopyPositionInShard::Session(client), existed, true);
+            copies.record_change(id, &CopyPositionInShard::Session(client), existed, true);
         }
-        StateRecord::SessionGone { client, .. } => {
+        MachineStateRecord::SessionGone { client, .. } => {
             // An imported session may expire here before it does at the source.
             if shard.remove_session(client) {
-                copies.mark_changed(id, &CopyPositionInShard::Session(client), true, false);
+                copies.record_change(id, &CopyPositionInShard::Session(client), true, false);
             }
         }
-        StateRecord::Event { revision, change, key, .. } => {
-            check_key(space, key)?;
-            shard.events.load_event(&ShardEvent { revision, change, space, key })?;
-            copies.mark_changed(id, &CopyPositionInShard::Tail, true, true);
+        MachineStateRecord::Event { revision, change, key, .. } => {
+            check_key_length(space, key)?;
+            shard.events.restore_copied_event(&ShardKeyEvent { revision, change, space, key })?;
+            copies.record_change(id, &CopyPositionInShard::Tail, true, true);
         }
-        StateRecord::Tail { floor, revision, .. } => shard.events.verify_tail(floor, revision)?,
-        StateRecord::Time { .. }
-        | StateRecord::State { .. }
-        | StateRecord::Cleared { .. }
-        | StateRecord::Space { .. }
-        | StateRecord::Spaces { .. } => {
+        MachineStateRecord::Tail { floor, revision, .. } => {
+            shard.events.verify_copied_events(floor, revision)?
+        }
+        MachineStateRecord::Time { .. }
+        | MachineStateRecord::State { .. }
+        | MachineStateRecord::Cleared { .. }
+        | MachineStateRecord::Space { .. }
+        | MachineStateRecord::Spaces { .. } => {
             return Err("a record that is none of a shard's contents".into());
         }
     }
@@ -183,7 +192,7 @@ const SYSTEM_KEY_OVERHEAD_BYTES: usize = 16;
 
 /// Rejects an entry that no machine can have emitted.
 fn check_entry(space: SpaceId, key: &[u8], entry: &VersionedValue) -> Result<(), String> {
-    check_key(space, key)?;
+    check_key_length(space, key)?;
     let VersionedValue { ref value, version, created, modified } = *entry;
     if value.len() > VALUE_BYTES_MAX {
         return Err(format!("value is too long: {} bytes of {VALUE_BYTES_MAX}", value.len()));
@@ -194,7 +203,7 @@ fn check_entry(space: SpaceId, key: &[u8], entry: &VersionedValue) -> Result<(),
     Ok(())
 }
 
-fn check_key(space: SpaceId, key: &[u8]) -> Result<(), String> {
+fn check_key_length(space: SpaceId, key: &[u8]) -> Result<(), String> {
     let more = if space == SpaceId::SYSTEM { SYSTEM_KEY_OVERHEAD_BYTES } else { 0 };
     if key.len() > KEY_BYTES_MAX + more {
         return Err(format!("key is too long: {} bytes of {KEY_BYTES_MAX}", key.len()));

@@ -5,7 +5,9 @@
 //! is a shared lock on all its keys, including absent ones.
 
 use super::ranges::{KeyRange, RANGE};
-use super::records::{ATTACHED, decode_prepared_part, lease_key, lease_lock_key, sequence_key};
+use super::records::{
+    ATTACHED, decode_prepared_part, lease_lock_key, lease_record_key, sequence_counter_key,
+};
 use proto::{KeyExpiry, KeyPrecondition, ShardTransactionPart, SpaceId};
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -21,7 +23,7 @@ pub(super) struct KeyLockHolderCounts {
 
 /// See the [module](self).
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct LockTable {
+pub(super) struct TransactionLockTable {
     /// Only locked keys have an entry.
     keys: BTreeMap<SpaceId, BTreeMap<Box<[u8]>, KeyLockHolderCounts>>,
     count: u64,
@@ -42,25 +44,25 @@ pub(super) fn locks_of_part(part: &ShardTransactionPart<'_>) -> Vec<KeyLock> {
     for effect in &part.effects {
         held.push((effect.space, effect.key.into(), true));
         if let KeyExpiry::WithLease(lease) = effect.stay {
-            held.push((SpaceId::SYSTEM, lease_key(ATTACHED, lease).into(), false));
+            held.push((SpaceId::SYSTEM, lease_record_key(ATTACHED, lease).into(), false));
         }
     }
     for tie in &part.ties {
         let (space, key) = lease_lock_key(tie.lease);
         held.push((space, key.into(), false));
     }
-    held.extend(part.tallies.iter().map(|tally| (SpaceId::SYSTEM, sequence_key(tally).into(), true)));
+    held.extend(part.tallies.iter().map(|tally| (SpaceId::SYSTEM, sequence_counter_key(tally).into(), true)));
     held
 }
 
-impl LockTable {
+impl TransactionLockTable {
     /// The number of locked keys.
     pub(super) fn locked_key_count(&self) -> u64 {
         self.count
     }
 
     /// The locks on a key, including range locks.
-    pub(super) fn lock_counts(&self, space: SpaceId, key: &[u8]) -> KeyLockHolderCounts {
+    pub(super) fn key_lock_counts(&self, space: SpaceId, key: &[u8]) -> KeyLockHolderCounts {
         let mut hold = self.keys.get(&space).and_then(|keys| keys.get(key)).copied().unwrap_or_default();
         for (guard_key, of_range) in self.locked_keys_from(SpaceId::SYSTEM, &[RANGE]) {
             let Some(range) = KeyRange::from_guard_key(SpaceId::SYSTEM, guard_key) else { break };
@@ -84,8 +86,8 @@ impl LockTable {
 
     /// Whether a key that a guard relies on is locked exclusively.
     fn is_guard_write_locked(&self, guard: &KeyPrecondition<'_>) -> bool {
-        let Some(range) = KeyRange::from_guard(guard) else {
-            return self.lock_counts(guard.space, guard.key).writers > 0;
+        let Some(range) = KeyRange::from_precondition(guard) else {
+            return self.key_lock_counts(guard.space, guard.key).writers > 0;
         };
         let keys = self.locked_keys_from(range.space, range.lower_bound());
         keys.take_while(|(key, _)| range.contains(range.space, key)).any(|(_, hold)| hold.writers > 0)
@@ -98,18 +100,18 @@ impl LockTable {
     }
 
     /// Whether a part conflicts with the prepared transactions.
-    pub(super) fn conflicts_with(&self, part: &ShardTransactionPart<'_>) -> bool {
-        let of_sequence = |tally| self.lock_counts(SpaceId::SYSTEM, &sequence_key(tally));
+    pub(super) fn conflicts_with_prepared(&self, part: &ShardTransactionPart<'_>) -> bool {
+        let of_sequence = |tally| self.key_lock_counts(SpaceId::SYSTEM, &sequence_counter_key(tally));
         self.count > 0
             && (part.guards.iter().any(|guard| self.is_guard_write_locked(guard))
                 || part.effects.iter().any(|effect| {
-                    self.lock_counts(effect.space, effect.key) != KeyLockHolderCounts::default()
+                    self.key_lock_counts(effect.space, effect.key) != KeyLockHolderCounts::default()
                 })
                 || part.tallies.iter().any(|tally| of_sequence(tally) != KeyLockHolderCounts::default()))
     }
 
     /// Adds the locks of a new system record.
-    pub(super) fn add_record(&mut self, key: &[u8], record: &[u8]) {
+    pub(super) fn add_record_locks(&mut self, key: &[u8], record: &[u8]) {
         for (space, key, writes) in locks_of_record(key, record) {
             let keys = self.keys.entry(space).or_default();
             let before = keys.len();
@@ -124,7 +126,7 @@ impl LockTable {
     }
 
     /// Releases the locks of a removed system record.
-    pub(super) fn remove_record(&mut self, key: &[u8], record: &[u8]) {
+    pub(super) fn release_record_locks(&mut self, key: &[u8], record: &[u8]) {
         for (space, key, writes) in locks_of_record(key, record) {
             let keys = self.keys.get_mut(&space).expect("what is freed was held");
             let hold = keys.get_mut(&key).expect("what is freed was held");

@@ -1,7 +1,7 @@
 //! Faults for mutation tests, see [`raftstore::mutation`]. Without a mutation, this changes nothing.
 
 use super::KvMachine;
-use super::chunk::StateRecord;
+use super::chunk::MachineStateRecord;
 use super::shard::Shard;
 use proto::{Error, ShardId, ShardState, SpaceId};
 use raftstore::mutation::{Mutation, is_on};
@@ -20,19 +20,19 @@ impl KvMachine {
     }
 
     /// Whether loading a whole-machine copy skips a record; only under a mutation.
-    pub(super) fn skips_record(&self, space: SpaceId, record: &StateRecord<'_>) -> bool {
+    pub(super) fn injected_bug_skips_record(&self, space: SpaceId, record: &MachineStateRecord<'_>) -> bool {
         is_on(Mutation::RestoreSnapshotWithoutTail) && self.is_late_change(space, record)
     }
 
     /// Whether a record is a change made after its copy's first pass.
-    fn is_late_change(&self, space: SpaceId, record: &StateRecord<'_>) -> bool {
+    fn is_late_change(&self, space: SpaceId, record: &MachineStateRecord<'_>) -> bool {
         let Some(shard) = record.shard().and_then(|shard| self.shards.get(&shard)) else { return false };
         match record {
-            StateRecord::Key { key, .. } => {
+            MachineStateRecord::Key { key, .. } => {
                 shard.keys_in_space(space).is_some_and(|keys| keys.get(key).is_some())
             }
-            StateRecord::Session { client, .. } => shard.sessions.contains_key(client),
-            StateRecord::KeyGone { .. } | StateRecord::SessionGone { .. } => true,
+            MachineStateRecord::Session { client, .. } => shard.sessions.contains_key(client),
+            MachineStateRecord::KeyGone { .. } | MachineStateRecord::SessionGone { .. } => true,
             _ => false,
         }
     }

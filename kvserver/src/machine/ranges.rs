@@ -5,7 +5,7 @@
 //! guard's, which [`locks`](super::locks) treats as a shared lock on the whole range. Only clusters at
 //! [`Level::RANGES`](proto::Level::RANGES) log one: an earlier build would look the key up.
 
-use super::keys::VersionedKeyMap;
+use super::keys::SpaceShardKeyMap;
 use proto::{KeyPrecondition, RangeDigest, Revision, SpaceId, Version, WritePrecondition};
 use std::ops::Bound;
 
@@ -30,7 +30,7 @@ impl<'a> KeyRange<'a> {
     }
 
     /// The guard's condition for a scan that found `digest`.
-    pub(crate) fn condition_for(digest: RangeDigest) -> WritePrecondition {
+    pub(crate) fn precondition_for_digest(digest: RangeDigest) -> WritePrecondition {
         WritePrecondition::Exactly { version: Version(digest.keys), revision: Revision(digest.sum) }
     }
 
@@ -41,7 +41,7 @@ impl<'a> KeyRange<'a> {
         Some(Self { space, prefix, start, last })
     }
 
-    pub(super) fn from_guard(guard: &KeyPrecondition<'a>) -> Option<Self> {
+    pub(super) fn from_precondition(guard: &KeyPrecondition<'a>) -> Option<Self> {
         Self::from_guard_key(guard.space, guard.key)
     }
 
@@ -58,7 +58,11 @@ impl<'a> KeyRange<'a> {
     }
 
     /// Whether the range matches `expect` in `keys`, a shard's keys of its space. Reads at most one key more than expected.
-    pub(super) fn is_unchanged(&self, keys: Option<&VersionedKeyMap>, expect: WritePrecondition) -> bool {
+    pub(super) fn matches_precondition(
+        &self,
+        keys: Option<&SpaceShardKeyMap>,
+        expect: WritePrecondition,
+    ) -> bool {
         let WritePrecondition::Exactly { version: Version(count), .. } = expect else { return false };
         let from = (Bound::Included(self.lower_bound()), Bound::Unbounded);
         let mut digest = RangeDigest::default();
@@ -68,7 +72,7 @@ impl<'a> KeyRange<'a> {
             }
             digest.add_key(key, entry.modified);
         }
-        Self::condition_for(digest) == expect
+        Self::precondition_for_digest(digest) == expect
     }
 }
 

@@ -1,9 +1,10 @@
 //! Indexes over a shard's [system records](super::records), updated as the records change: locked keys, timers, and the
 //! spaces that the records refer to.
 
-use super::locks::LockTable;
+use super::locks::TransactionLockTable;
 use super::records::{
-    CrossShardWork, DueExpiration, EXPIRY, LAST_CHANGE, ScheduledAction, record_space, scheduled_action,
+    CrossShardWork, DueExpiration, EXPIRY, LAST_CHANGE, ScheduledAction, scheduled_action,
+    space_freeing_record,
 };
 use proto::request::LastWriterRecord;
 use proto::{Revision, SpaceId};
@@ -12,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// See the [module](self).
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct SystemRecordIndex {
-    pub(super) locks: LockTable,
+    pub(super) locks: TransactionLockTable,
     /// Expirations that the shard applies itself, by time.
     due_expirations: BTreeSet<(u64, DueExpiration)>,
     /// Cross-shard work for the leader, by the time it becomes due.
@@ -30,13 +31,13 @@ pub(super) struct SystemRecordIndex {
 impl SystemRecordIndex {
     /// Indexes a new record.
     pub(super) fn add_record(&mut self, key: &[u8], record: &[u8]) {
-        self.locks.add_record(key, record);
+        self.locks.add_record_locks(key, record);
         match scheduled_action(key, record) {
             Some((at_ms, ScheduledAction::Due(due))) => drop(self.due_expirations.insert((at_ms, due))),
             Some((at_ms, ScheduledAction::Open(open))) => drop(self.pending_work.insert((at_ms, open))),
             None => {}
         }
-        if let Some(space) = record_space(key) {
+        if let Some(space) = space_freeing_record(key) {
             *self.spaces.entry(space).or_default() += 1;
         }
         self.expiring_keys += u64::from(key.first() == Some(&EXPIRY));
@@ -50,13 +51,13 @@ impl SystemRecordIndex {
 
     /// Removes a record from the indexes.
     pub(super) fn remove_record(&mut self, key: &[u8], record: &[u8]) {
-        self.locks.remove_record(key, record);
+        self.locks.release_record_locks(key, record);
         match scheduled_action(key, record) {
             Some((at_ms, ScheduledAction::Due(due))) => drop(self.due_expirations.remove(&(at_ms, due))),
             Some((at_ms, ScheduledAction::Open(open))) => drop(self.pending_work.remove(&(at_ms, open))),
             None => {}
         }
-        if let Some(space) = record_space(key)
+        if let Some(space) = space_freeing_record(key)
             && let Some(count) = self.spaces.get_mut(&space)
         {
             *count -= 1;
@@ -101,7 +102,11 @@ impl SystemRecordIndex {
 
     /// The leader's work that is due at `now_ms`. So that a blocked item cannot starve the rest, `draw` (0 to 1) picks the
     /// start; each item is equally likely to be first, even among equal times.
-    pub(super) fn pending_work(&self, now_ms: u64, draw: f64) -> impl Iterator<Item = CrossShardWork> {
+    pub(super) fn due_cross_shard_work(
+        &self,
+        now_ms: u64,
+        draw: f64,
+    ) -> impl Iterator<Item = CrossShardWork> {
         let by_now =
             || self.pending_work.iter().take_while(move |(at_ms, _)| *at_ms <= now_ms).map(|(_, open)| *open);
         let before = (by_now().count() as f64 * draw).round() as usize;
@@ -116,5 +121,9 @@ impl SystemRecordIndex {
 
 /// Decodes a last-change record and its space; `None` for other records.
 fn decode_last_change(key: &[u8], record: &[u8]) -> Option<(SpaceId, LastWriterRecord)> {
-    if key.first() == Some(&LAST_CHANGE) { record_space(key).zip(proto::decode(record).ok()) } else { None }
+    if key.first() == Some(&LAST_CHANGE) {
+        space_freeing_record(key).zip(proto::decode(record).ok())
+    } else {
+        None
+    }
 }

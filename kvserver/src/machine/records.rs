@@ -126,7 +126,7 @@ pub(super) fn decode_prepared_part<'a>(key: &[u8], record: &'a [u8]) -> Option<S
     }
 }
 
-pub(super) fn lease_key(kind: u8, lease: LeaseId) -> Vec<u8> {
+pub(super) fn lease_record_key(kind: u8, lease: LeaseId) -> Vec<u8> {
     [&[kind][..], &lease.0.to_be_bytes()].concat()
 }
 
@@ -145,13 +145,13 @@ pub(crate) fn last_change_key(space: SpaceId, key: &[u8]) -> Vec<u8> {
 }
 
 /// The key of a sequence's last number.
-pub(super) fn sequence_key(tally: &SequenceAdvance<'_>) -> Vec<u8> {
+pub(super) fn sequence_counter_key(tally: &SequenceAdvance<'_>) -> Vec<u8> {
     [vec![SEQUENCE], encode_space_key((tally.space, tally.prefix))].concat()
 }
 
 /// The key that transactions lock to rely on a lease.
 pub(super) fn lease_lock_key(lease: LeaseId) -> (SpaceId, Vec<u8>) {
-    (SpaceId::SYSTEM, lease_key(ALIVE, lease))
+    (SpaceId::SYSTEM, lease_record_key(ALIVE, lease))
 }
 
 pub(super) fn parse_be_u64(bytes: &[u8]) -> Option<u64> {
@@ -164,7 +164,7 @@ pub(super) fn parse_space_key(bytes: &[u8]) -> Option<(SpaceId, &[u8])> {
 }
 
 /// The space that a record refers to, if the record must be freed together with that space.
-pub(super) fn record_space(key: &[u8]) -> Option<SpaceId> {
+pub(super) fn space_freeing_record(key: &[u8]) -> Option<SpaceId> {
     match key.split_first()? {
         (&(EXPIRY | SEQUENCE | LAST_CHANGE), place) => parse_space_key(place).map(|(space, _)| space),
         _ => None,
@@ -239,7 +239,7 @@ pub(super) fn rebase_record_time(key: &[u8], record: &[u8], there_ms: u64, here_
 }
 
 /// Rejects a system record that no machine can have written.
-pub(super) fn check_record(key: &[u8], record: &[u8]) -> Result<(), String> {
+pub(super) fn validate_system_record(key: &[u8], record: &[u8]) -> Result<(), String> {
     if is_valid_record(key, record) { Ok(()) } else { Err("a record of the shard's own is none".into()) }
 }
 

@@ -7,7 +7,7 @@ use bincode::de::Decoder;
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
-use proto::{ClientId, Revision, SpaceId};
+use proto::{ClientSessionId, Revision, SpaceId};
 
 const NONE: u8 = 0;
 const IN_DEFAULT: u8 = 1;
@@ -21,7 +21,7 @@ pub struct CopyResumePoint {
     /// The last key.
     pub key: Option<Vec<u8>>,
     /// The last session: sessions follow all keys.
-    pub session: Option<ClientId>,
+    pub session: Option<ClientSessionId>,
     /// The revision of the last event.
     pub revision: Revision,
     /// The approximate size in bytes.

@@ -5,7 +5,7 @@
 //! number for each record.
 
 use super::bounds::{SCAN_BYTES_MAX, SCAN_RECORDS_MAX};
-use super::keys::{VersionedKeyMap, VersionedValue};
+use super::keys::{SpaceShardKeyMap, VersionedValue};
 use proto::Record;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -15,7 +15,7 @@ use std::ops::Bound;
 
 /// What a scan asks for; the fields of [`proto::Operation::Scan`].
 #[derive(Clone, Copy, Debug)]
-pub struct ScanRange<'a> {
+pub struct ScanParams<'a> {
     /// Only keys with this prefix.
     pub prefix: &'a [u8],
     /// Only keys strictly after this one.
@@ -28,7 +28,7 @@ pub struct ScanRange<'a> {
     pub bytes_max: usize,
 }
 
-impl<'a> ScanRange<'a> {
+impl<'a> ScanParams<'a> {
     /// The range's lower bound, which is never below the prefix.
     fn lower_bound(&self) -> Bound<&'a [u8]> {
         let from = self.prefix.max(self.start);
@@ -47,7 +47,7 @@ struct ShardScanIterator<'a> {
 }
 
 impl<'a> ShardScanIterator<'a> {
-    fn from_range(mut rest: Range<'a, Box<[u8]>, VersionedValue>, prefix: &[u8]) -> Option<Self> {
+    fn from_map_range(mut rest: Range<'a, Box<[u8]>, VersionedValue>, prefix: &[u8]) -> Option<Self> {
         let (key, entry) = rest.next().filter(|(key, _)| key.starts_with(prefix))?;
         Some(Self { key, entry, rest })
     }
@@ -83,7 +83,7 @@ impl Eq for ShardScanIterator<'_> {}
 
 /// Lists one shard's keys under `prefix` and before `before` in descending order; also returns whether more remain.
 pub(super) fn scan_page_reverse<'a>(
-    keys: &'a VersionedKeyMap,
+    keys: &'a SpaceShardKeyMap,
     prefix: &[u8],
     before: Option<&[u8]>,
     limit: usize,
@@ -120,15 +120,15 @@ pub(super) fn scan_page_reverse<'a>(
 
 /// Merges one page of the range from each shard's keys of one space; also returns exactly whether more follow.
 pub(super) fn scan_page<'a>(
-    shards: impl Iterator<Item = &'a VersionedKeyMap>,
-    range: &ScanRange<'_>,
+    shards: impl Iterator<Item = &'a SpaceShardKeyMap>,
+    range: &ScanParams<'_>,
 ) -> (Vec<Record<'a>>, bool) {
     let records_max = range.limit.min(SCAN_RECORDS_MAX);
     let bytes_max = range.bytes_max.min(SCAN_BYTES_MAX);
     let bounds = (range.lower_bound(), Bound::Unbounded);
     let mut heap: BinaryHeap<ShardScanIterator<'a>> = shards
         .filter_map(|keys| {
-            ShardScanIterator::from_range(keys.entries().range::<[u8], _>(bounds), range.prefix)
+            ShardScanIterator::from_map_range(keys.entries().range::<[u8], _>(bounds), range.prefix)
         })
         .collect();
     let mut records: Vec<Record<'a>> = Vec::new();

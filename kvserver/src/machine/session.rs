@@ -67,7 +67,7 @@ impl ClientSession {
 
     /// The cached outcome of `sequence`, if any.
     pub(super) fn cached_outcome(&self, sequence: Sequence) -> Option<WriteOutcome> {
-        Some(self.answers[self.search_sequence(sequence).ok()?].1)
+        Some(self.answers[self.binary_search_sequence(sequence).ok()?].1)
     }
 
     /// Caches the outcome of a sequence number that has none.
@@ -76,14 +76,14 @@ impl ClientSession {
             sequence >= self.lowest_open,
             "a sequence below the lowest open one was carried out: {sequence}"
         );
-        match self.search_sequence(sequence) {
+        match self.binary_search_sequence(sequence) {
             Ok(_) => panic!("a sequence was carried out twice: {sequence}"),
             Err(at) => self.answers.insert(at, (sequence, outcome)),
         }
     }
 
     /// The index of `sequence`, or its insertion point. Most arrive in order.
-    fn search_sequence(&self, sequence: Sequence) -> Result<usize, usize> {
+    fn binary_search_sequence(&self, sequence: Sequence) -> Result<usize, usize> {
         match self.answers.back() {
             Some((last, _)) if *last >= sequence => {
                 self.answers.binary_search_by_key(&sequence, |(sequence, _)| *sequence)

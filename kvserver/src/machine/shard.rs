@@ -7,12 +7,12 @@ use super::author::WriteAuthor;
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::events::{KeyEventKind, RecentEventBuffer};
 use super::idle_sessions::{IdleSessions, OldestActivity};
-use super::keys::{DeleteFailure, VersionedKeyMap};
+use super::keys::{DeleteFailure, SpaceShardKeyMap};
 use super::outcome::WriteOutcome;
 use super::record_index::SystemRecordIndex;
 use super::session::ClientSession;
 use super::usage::StoreUsage;
-use proto::{ClientId, Operation, Record, Revision, ShardState, SpaceId, WritePrecondition};
+use proto::{ClientSessionId, Operation, Record, Revision, ShardState, SpaceId, WritePrecondition};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -23,10 +23,10 @@ pub(super) struct Shard {
     /// Never [`ShardState::Absent`] in a machine.
     pub(super) state: ShardState,
     /// The keys of `default`.
-    pub(super) data: VersionedKeyMap,
+    pub(super) data: SpaceShardKeyMap,
     /// The keys of the other spaces; no entry is empty.
-    pub(super) spaces: BTreeMap<SpaceId, VersionedKeyMap>,
-    pub(super) sessions: BTreeMap<ClientId, ClientSession>,
+    pub(super) spaces: BTreeMap<SpaceId, SpaceShardKeyMap>,
+    pub(super) sessions: BTreeMap<ClientSessionId, ClientSession>,
     /// Exactly one element for each of `sessions`.
     pub(super) idle: IdleSessions,
     pub(super) events: RecentEventBuffer,
@@ -58,28 +58,28 @@ impl Shard {
     }
 
     /// Inserts or replaces the session of `client`; returns whether one existed.
-    pub(super) fn put_session(&mut self, client: ClientId, session: ClientSession) -> bool {
+    pub(super) fn put_session(&mut self, client: ClientSessionId, session: ClientSession) -> bool {
         let existed = self.remove_session(client);
         self.usage.sessions += 1;
         self.usage.named_sessions += u64::from(client.is_named());
         self.usage.answers += session.cached_reply_count();
-        self.idle.order_for(client).insert((session.last_active_s(), client));
+        self.idle.idle_order_for_client(client).insert((session.last_active_s(), client));
         self.sessions.insert(client, session);
         existed
     }
 
     /// Removes the session of `client`; returns whether one existed.
-    pub(super) fn remove_session(&mut self, client: ClientId) -> bool {
+    pub(super) fn remove_session(&mut self, client: ClientSessionId) -> bool {
         let Some(session) = self.sessions.remove(&client) else { return false };
         self.usage.sessions -= 1;
         self.usage.named_sessions -= u64::from(client.is_named());
         self.usage.answers -= session.cached_reply_count();
-        self.idle.order_for(client).remove(&(session.last_active_s(), client));
+        self.idle.idle_order_for_client(client).remove(&(session.last_active_s(), client));
         true
     }
 
     /// The keys of a space, if it has any.
-    pub(super) fn keys_in_space(&self, space: SpaceId) -> Option<&VersionedKeyMap> {
+    pub(super) fn keys_in_space(&self, space: SpaceId) -> Option<&SpaceShardKeyMap> {
         if space == SpaceId::DEFAULT { Some(&self.data) } else { self.spaces.get(&space) }
     }
 
@@ -90,7 +90,10 @@ impl Shard {
     }
 
     /// The keys of `first` and all spaces after it, in order.
-    pub(super) fn keys_from(&self, first: SpaceId) -> impl Iterator<Item = (SpaceId, &VersionedKeyMap)> {
+    pub(super) fn key_maps_from_space(
+        &self,
+        first: SpaceId,
+    ) -> impl Iterator<Item = (SpaceId, &SpaceShardKeyMap)> {
         let default = (first == SpaceId::DEFAULT).then_some((SpaceId::DEFAULT, &self.data));
         default.into_iter().chain(self.spaces.range(first..).map(|(space, keys)| (*space, keys)))
     }
@@ -99,7 +102,7 @@ impl Shard {
     pub(super) fn change_keys<T>(
         &mut self,
         space: SpaceId,
-        change: impl FnOnce(&mut VersionedKeyMap) -> T,
+        change: impl FnOnce(&mut SpaceShardKeyMap) -> T,
     ) -> T {
         let keys = match space {
             SpaceId::DEFAULT => &mut self.data,
@@ -134,11 +137,11 @@ impl Shard {
     }
 
     /// Runs `change`, which must change only `key`, on a space's keys and updates the indexes.
-    pub(super) fn change_key<T>(
+    pub(super) fn update_key_and_indexes<T>(
         &mut self,
         space: SpaceId,
         key: &[u8],
-        change: impl FnOnce(&mut VersionedKeyMap) -> T,
+        change: impl FnOnce(&mut SpaceShardKeyMap) -> T,
     ) -> T {
         match space {
             SpaceId::SYSTEM => self.change_system_record(key, change),
@@ -150,7 +153,7 @@ impl Shard {
     pub(super) fn change_system_record<T>(
         &mut self,
         key: &[u8],
-        change: impl FnOnce(&mut VersionedKeyMap) -> T,
+        change: impl FnOnce(&mut SpaceShardKeyMap) -> T,
     ) -> T {
         let mut derived = std::mem::take(&mut self.derived);
         if let Some(record) = self.system_record(key) {
@@ -169,12 +172,14 @@ impl Shard {
     pub(super) fn execute_write(&mut self, space: SpaceId, operation: &Operation<'_>) -> WriteOutcome {
         match *operation {
             Operation::Put { key, value, expect } => {
-                self.update_value(space, key, expect, value.len(), |before| replace_value(before, value))
+                self.update_value(space, key, expect, value.len(), |before| {
+                    box_reusing_allocation(before, value)
+                })
             }
             Operation::Append { key, value, expect } => {
                 let present = self.keys_in_space(space).and_then(|keys| keys.get(key));
                 let length = present.map_or(0, |entry| entry.value.len()) + value.len();
-                self.update_value(space, key, expect, length, |before| append_value(before, value))
+                self.update_value(space, key, expect, length, |before| concat_value_bytes(before, value))
             }
             Operation::Delete { key, expect } => {
                 match self.change_keys(space, |keys| keys.delete_if(key, expect)) {
@@ -235,7 +240,7 @@ impl Shard {
 }
 
 /// Boxes `value`, reusing the old allocation if the lengths are equal.
-fn replace_value(mut before: Box<[u8]>, value: &[u8]) -> Box<[u8]> {
+fn box_reusing_allocation(mut before: Box<[u8]>, value: &[u8]) -> Box<[u8]> {
     if before.len() != value.len() {
         return Box::from(value);
     }
@@ -243,7 +248,7 @@ fn replace_value(mut before: Box<[u8]>, value: &[u8]) -> Box<[u8]> {
     before
 }
 
-fn append_value(before: Box<[u8]>, more: &[u8]) -> Box<[u8]> {
+fn concat_value_bytes(before: Box<[u8]>, more: &[u8]) -> Box<[u8]> {
     let mut bytes = before.into_vec();
     bytes.reserve_exact(more.len());
     bytes.extend_from_slice(more);

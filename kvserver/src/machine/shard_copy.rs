@@ -67,7 +67,7 @@ impl KvMachine {
         if !matches!(state, ShardState::Serving { .. } | ShardState::Frozen { .. }) {
             return Err(ShardCopyRefused::NotHere { state });
         }
-        let mut copies = self.copies.shard_copies();
+        let mut copies = self.copies.lock_shard_copies();
         if copies.contains_key(&copy) {
             return Err(ShardCopyRefused::Running { copy });
         }
@@ -100,7 +100,7 @@ impl KvMachine {
             key: keys.entries().last_key_value().map(|(key, _)| key.to_vec()),
             session: shard.sessions.last_key_value().map(|(client, _)| *client),
             revision: shard.events.shard_revision(),
-            bytes: shard.usage.copy_bytes(),
+            bytes: shard.usage.estimated_snapshot_bytes(),
         }
     }
 
@@ -115,7 +115,7 @@ impl KvMachine {
         copy: ShardCopyId,
         held: &CopyResumePoint,
     ) -> Result<(), ShardCopyRefused> {
-        let mut copies = self.copies.shard_copies();
+        let mut copies = self.copies.lock_shard_copies();
         if copies.len() >= SHARD_COPIES_MAX && !copies.contains_key(&copy) {
             return Err(ShardCopyRefused::TooMany);
         }
@@ -136,9 +136,9 @@ impl KvMachine {
         copy: ShardCopyId,
         bytes_max: usize,
     ) -> Result<ShardCopyStep, ShardCopyEnded> {
-        let mut copies = self.copies.shard_copies();
+        let mut copies = self.copies.lock_shard_copies();
         let running = copies.get_mut(&copy).ok_or(ShardCopyEnded(copy))?;
-        let frozen = match running.shard().map(|shard| self.lifecycle(shard)) {
+        let frozen = match running.only_copied_shard().map(|shard| self.lifecycle(shard)) {
             Some(ShardState::Frozen { epoch, .. }) => Some(epoch),
             _ => None,
         };
@@ -149,7 +149,7 @@ impl KvMachine {
 
     /// Ends a copy, finished or not, and frees its state. Does nothing if it is not running.
     pub fn shard_copy_end(&self, copy: ShardCopyId) {
-        let ended = self.copies.shard_copies().remove(&copy);
+        let ended = self.copies.lock_shard_copies().remove(&copy);
         // Freed outside the lock, which other copies need.
         drop(ended);
     }

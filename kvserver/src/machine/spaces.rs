@@ -14,15 +14,15 @@ use super::shard::Shard;
 use super::system_writes::set_system_record;
 use super::usage::SpaceUsage;
 use proto::{
-    Code, Error, KnownSpaces, MoveStepError, SPACES_MAX, ShardId, ShardLifecycleResult, ShardState, SpaceId,
-    SpaceLookupStatus,
+    Code, Error, GroupKnownSpaces, MoveStepError, SPACES_MAX, ShardId, ShardLifecycleResult, ShardState,
+    SpaceId, SpaceLookupStatus,
 };
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl KvMachine {
     /// The known spaces.
-    pub fn spaces(&self) -> &KnownSpaces {
+    pub fn spaces(&self) -> &GroupKnownSpaces {
         &self.spaces
     }
 
@@ -30,7 +30,9 @@ impl KvMachine {
     pub fn space_usage(&self) -> BTreeMap<SpaceId, SpaceUsage> {
         let mut all = BTreeMap::<SpaceId, SpaceUsage>::new();
         for (_, shard) in self.serving_shards() {
-            for (space, keys) in shard.keys_from(SpaceId::DEFAULT).filter(|(id, _)| *id != SpaceId::SYSTEM) {
+            for (space, keys) in
+                shard.key_maps_from_space(SpaceId::DEFAULT).filter(|(id, _)| *id != SpaceId::SYSTEM)
+            {
                 *all.entry(space).or_default() += keys.usage();
             }
         }
@@ -38,7 +40,7 @@ impl KvMachine {
     }
 
     /// The usage of one space in the served shards, from running counters.
-    pub(crate) fn usage_in(&self, space: SpaceId) -> SpaceUsage {
+    pub(crate) fn served_usage_of_space(&self, space: SpaceId) -> SpaceUsage {
         let mut held = SpaceUsage::default();
         self.serving_shards()
             .filter_map(|(_, shard)| shard.keys_in_space(space))
@@ -48,7 +50,7 @@ impl KvMachine {
 
     /// Whether keys of dropped spaces are left that a further [`Command::Spaces`](proto::Command::Spaces) would free.
     pub fn holds_dropped(&self) -> bool {
-        self.dropped_spaces().next().is_some()
+        self.dropped_spaces_with_keys().next().is_some()
     }
 
     /// Rejects a write to a space that is not known to be live, and always to the system space.
@@ -73,13 +75,13 @@ impl KvMachine {
     }
 
     /// Merges a list of spaces, and frees a bounded number of keys of dropped spaces.
-    pub(super) fn apply_space_list(&mut self, known: &KnownSpaces) -> ShardLifecycleResult {
+    pub(super) fn apply_space_list(&mut self, known: &GroupKnownSpaces) -> ShardLifecycleResult {
         if known.live.len() > SPACES_MAX {
             return Err(MoveStepError::Spaces { count: known.live.len() as u64 });
         }
         self.spaces.merge(known);
         let mut left = FREED_PER_COMMAND_MAX;
-        let dropped: Vec<(ShardId, SpaceId)> = self.dropped_spaces().take(left).collect();
+        let dropped: Vec<(ShardId, SpaceId)> = self.dropped_spaces_with_keys().take(left).collect();
         // Values may be large and slow to free, so that is deferred.
         let mut freed = Vec::new();
         for (id, space) in dropped {
@@ -90,7 +92,7 @@ impl KvMachine {
                         && let Some((key, entry)) = keys.pop_first()
                     {
                         freed.push(entry);
-                        copies.mark_changed(
+                        copies.record_change(
                             id,
                             &CopyPositionInShard::Key(space, Cow::Owned(key.into_vec())),
                             true,
@@ -111,7 +113,7 @@ impl KvMachine {
     }
 
     /// The dropped spaces that still have keys in served shards.
-    fn dropped_spaces(&self) -> impl Iterator<Item = (ShardId, SpaceId)> {
+    fn dropped_spaces_with_keys(&self) -> impl Iterator<Item = (ShardId, SpaceId)> {
         let is_dropped = |space: &SpaceId| {
             *space != SpaceId::SYSTEM && self.spaces.standing(*space) == SpaceLookupStatus::Dropped
         };

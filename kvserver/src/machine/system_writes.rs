@@ -26,7 +26,7 @@ pub(super) fn set_system_record(
             }
         })
         .expect("no condition can fail");
-    copies.mark_changed(
+    copies.record_change(
         id,
         &CopyPositionInShard::Key(SpaceId::SYSTEM, Cow::Borrowed(key)),
         existed,

@@ -15,7 +15,9 @@ mod writes;
 use super::idle_sessions::IdleSessions;
 use super::record_index::SystemRecordIndex;
 use super::*;
-use proto::{ClientId, Epoch, Sequence, SessionStamp, ShardLifecycleResult, Version, WritePrecondition};
+use proto::{
+    ClientSessionId, Epoch, Sequence, SessionStamp, ShardLifecycleResult, Version, WritePrecondition,
+};
 
 pub(super) const S0: ShardId = ShardId(0);
 
@@ -71,7 +73,7 @@ impl MachineHarness {
     /// Announces spaces: the highest id ever assigned, and the live ones.
     pub(super) fn announce_spaces(&mut self, last: u32, live: &[u32]) {
         let live = live.iter().copied().map(SpaceId).collect();
-        let command = Command::Spaces(KnownSpaces { last: SpaceId(last), live });
+        let command = Command::Spaces(GroupKnownSpaces { last: SpaceId(last), live });
         let answer = self.apply_bytes(&proto::encode(&command));
         assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(Ok(())));
     }
@@ -108,7 +110,7 @@ pub(super) fn owning(mut machine: KvMachine, shards: impl IntoIterator<Item = u3
 
 pub(super) fn stamp(client: u128, sequence: u64, lowest_open: u64) -> SessionStamp {
     SessionStamp {
-        client: ClientId(client),
+        client: ClientSessionId(client),
         sequence: Sequence(sequence),
         lowest_open: Sequence(lowest_open),
     }
@@ -150,7 +152,7 @@ pub(super) fn copy_chunks(machine: &mut KvMachine, bytes_max: usize) -> Vec<Vec<
 /// The remaining chunks of a copy.
 pub(super) fn remaining_chunks(
     machine: &mut KvMachine,
-    copy: SnapshotCopyId,
+    copy: MachineCopyId,
     bytes_max: usize,
 ) -> Vec<Vec<u8>> {
     let mut pieces = Vec::new();
@@ -177,7 +179,7 @@ pub(super) fn check_invariants(machine: &KvMachine) {
     let mut idleness = ShardIdleIndex::default();
     for (&id, shard) in &machine.shards {
         let (mut keys, mut bytes) = (0, 0);
-        for (space, of) in shard.keys_from(SpaceId::DEFAULT) {
+        for (space, of) in shard.key_maps_from_space(SpaceId::DEFAULT) {
             let counted = of.entries().iter().map(|(key, entry)| (key.len() + entry.value.len()) as u64);
             let counted = SpaceUsage { keys: of.entries().len() as u64, bytes: counted.sum() };
             assert_eq!(of.usage(), counted, "{space}");
@@ -197,7 +199,7 @@ pub(super) fn check_invariants(machine: &KvMachine) {
         own.for_each(|(key, entry)| derived.add_record(key, &entry.value));
         assert_eq!(shard.derived, derived);
         assert_eq!(shard.usage, usage);
-        total.apply_delta(StoreUsage::default(), usage);
+        total.replace_part_usage(StoreUsage::default(), usage);
         let mut idle = IdleSessions::default();
         for (&client, session) in &shard.sessions {
             let order = if client.is_named() { &mut idle.named } else { &mut idle.others };
@@ -216,7 +218,8 @@ pub(super) fn check_invariants(machine: &KvMachine) {
         assert_ne!(shard.state, ShardState::Absent);
         // During an import, keys arrive before the shard's revision.
         let is_on_its_way = matches!(shard.state, ShardState::Importing { .. });
-        let entries = shard.keys_from(SpaceId::DEFAULT).flat_map(|(_, keys)| keys.entries().values());
+        let entries =
+            shard.key_maps_from_space(SpaceId::DEFAULT).flat_map(|(_, keys)| keys.entries().values());
         assert!(entries.into_iter().all(|entry| entry.version > Version(0)
             && entry.created <= entry.modified
             && (is_on_its_way || entry.modified <= shard.events.shard_revision().max(Revision(1)))));

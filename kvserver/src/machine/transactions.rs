@@ -6,7 +6,7 @@
 //! Relies on stamps to deduplicate steps: a part must never be prepared again after its transaction has ended. Must never
 //! let a key change that a prepared transaction relies on, nor drop such a transaction before it learns the decision.
 
-use super::audit::{store_author, take_author};
+use super::audit::{store_prepared_transaction_author, take_stored_author};
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::copy::CopyTracker;
 use super::keys::meets_condition;
@@ -14,11 +14,11 @@ use super::outcome::WriteOutcome;
 use super::ranges::KeyRange;
 use super::records::{
     CrossShardWork, DECIDED, KeyExpiryRule, PREPARED, TransactionDecisionRecord, decode_prepared_part,
-    decode_prepared_step, encode_prepared_record, parse_be_u64, sequence_key, transaction_record_key,
+    decode_prepared_step, encode_prepared_record, parse_be_u64, sequence_counter_key, transaction_record_key,
 };
 use super::shard::Shard;
 use super::system_writes::set_system_record;
-use super::{KvMachine, execute_operation, leases};
+use super::{KvMachine, execute_write, leases};
 use proto::{
     Code, Error, KeyExpiry, KeyMutation, LeaseCommand, LeaseDependency, LeaseId, Operation, Revision,
     ShardId, ShardTransactionPart, ShardTransactionStatus, SpaceId, TransactionId,
@@ -79,16 +79,19 @@ impl KvMachine {
                 let spaces = parts.flat_map(|part| &part.effects).map(|effect| effect.space);
                 spaces.filter(others).try_for_each(|space| self.check_space_writable(space))?;
                 let locks_of = |shard| self.shards.get(shard).map(|shard| &shard.derived.locks);
-                locks.conflicts_with(step.part())
-                    || elsewhere
-                        .iter()
-                        .any(|(id, part)| locks_of(id).is_some_and(|locks| locks.conflicts_with(part)))
+                locks.conflicts_with_prepared(step.part())
+                    || elsewhere.iter().any(|(id, part)| {
+                        locks_of(id).is_some_and(|locks| locks.conflicts_with_prepared(part))
+                    })
             }
             (Operation::Lease { word: LeaseCommand::End(lease), .. }, _) => {
                 leases::is_lease_locked(locks, *lease)
             }
             (Operation::Conclude { .. } | Operation::Lease { .. } | Operation::Expire { .. }, _) => false,
-            _ => write.operation.key().is_some_and(|key| locks.lock_counts(space, key) != Default::default()),
+            _ => write
+                .operation
+                .key()
+                .is_some_and(|key| locks.key_lock_counts(space, key) != Default::default()),
         };
         let is_answered = || write.stamp.is_some_and(|stamp| self.has_answered(write.shard, &stamp));
         if is_held && !is_answered() {
@@ -122,7 +125,7 @@ impl KvMachine {
         };
         // Transaction ids are looked up only if a requested key is write-locked.
         let is_held = |shard: &Shard| match *operation {
-            Operation::Get { key } => shard.derived.locks.lock_counts(space, key).writers > 0,
+            Operation::Get { key } => shard.derived.locks.key_lock_counts(space, key).writers > 0,
             Operation::Scan { prefix, .. } | Operation::Last { prefix, .. } => {
                 shard.derived.locks.is_prefix_write_locked(space, prefix)
             }
@@ -153,7 +156,7 @@ impl KvMachine {
     ) -> Option<WriteOutcome> {
         let (standing, revision) = (ShardTransactionStatus::CalledOff, Revision(0));
         let refusal = |(id, part): &(ShardId, ShardTransactionPart<'_>)| match self.served_shard(*id) {
-            Ok(shard) => check_part(shard, part, 0),
+            Ok(shard) => check_transaction_part(shard, part, 0),
             Err(_) => Some(WriteOutcome::Transaction { standing, revision }),
         };
         parts.iter().find_map(refusal)
@@ -163,7 +166,9 @@ impl KvMachine {
     pub(super) fn apply_other_parts(&mut self, parts: &[(ShardId, ShardTransactionPart<'_>)]) {
         let now_ms = self.time_ms;
         for (id, part) in parts {
-            self.update_shard(*id, |shard, copies| apply_part(*id, shard, part, (now_ms, copies)));
+            self.update_shard(*id, |shard, copies| {
+                apply_transaction_part(*id, shard, part, (now_ms, copies))
+            });
         }
     }
 
@@ -183,7 +188,7 @@ impl KvMachine {
     /// item, so that none starves.
     pub fn errands(&self, now_ms: u64, most: usize, draw: f64) -> Vec<(ShardId, TransactionRecoveryTask)> {
         let of_shard = |(id, shard): (ShardId, &Shard)| {
-            let open = shard.derived.pending_work(now_ms, draw).take(most);
+            let open = shard.derived.due_cross_shard_work(now_ms, draw).take(most);
             open.filter_map(|open| Some((id, to_recovery_task(shard, open)?))).collect::<Vec<_>>()
         };
         self.serving_shards().flat_map(of_shard).collect()
@@ -223,7 +228,7 @@ pub(super) fn apply_transaction_step(
     let standing = match step {
         TransactionStep::Prepare { transaction, part, .. } => {
             let record = encode_prepared_record(now_ms, bytes);
-            if let Some(refused) = check_part(shard, &part, record.len()) {
+            if let Some(refused) = check_transaction_part(shard, &part, record.len()) {
                 return refused;
             }
             set_system_record(
@@ -233,7 +238,7 @@ pub(super) fn apply_transaction_step(
                 Some(&record),
                 copies,
             );
-            store_author(id, shard, transaction, copies);
+            store_prepared_transaction_author(id, shard, transaction, copies);
             ShardTransactionStatus::Prepared
         }
         TransactionStep::Commit { transaction, part, others } => {
@@ -241,10 +246,10 @@ pub(super) fn apply_transaction_step(
             if let Some(standing) = recorded_decision(shard, &key) {
                 return WriteOutcome::Transaction { standing, revision: shard.events.shard_revision() };
             }
-            if let Some(refused) = check_part(shard, &part, 0) {
+            if let Some(refused) = check_transaction_part(shard, &part, 0) {
                 return refused;
             }
-            apply_part(id, shard, &part, (now_ms, copies));
+            apply_transaction_part(id, shard, &part, (now_ms, copies));
             if !others.is_empty() {
                 let decision = TransactionDecisionRecord { since_ms: now_ms, committed: true, others };
                 set_system_record(id, shard, &key, Some(&proto::encode(&decision)), copies);
@@ -252,10 +257,10 @@ pub(super) fn apply_transaction_step(
             ShardTransactionStatus::Committed
         }
         TransactionStep::CommitTogether { part, .. } => {
-            if let Some(refused) = check_part(shard, &part, 0) {
+            if let Some(refused) = check_transaction_part(shard, &part, 0) {
                 return refused;
             }
-            apply_part(id, shard, &part, (now_ms, copies));
+            apply_transaction_part(id, shard, &part, (now_ms, copies));
             ShardTransactionStatus::Committed
         }
     };
@@ -263,7 +268,7 @@ pub(super) fn apply_transaction_step(
 }
 
 /// Reports, applies or deletes a transaction's decision.
-pub(super) fn resolve_transaction(
+pub(super) fn apply_resolution_message(
     id: ShardId,
     shard: &mut Shard,
     (transaction, word): (TransactionId, TransactionResolutionMessage),
@@ -283,9 +288,9 @@ pub(super) fn resolve_transaction(
             let key = transaction_record_key(PREPARED, transaction);
             if let Some(record) = shard.system_record(&key).map(Box::<[u8]>::from) {
                 set_system_record(id, shard, &key, None, copies);
-                shard.author = take_author(id, shard, transaction, copies);
+                shard.author = take_stored_author(id, shard, transaction, copies);
                 if let (true, Some(part)) = (committed, decode_prepared_part(&key, &record)) {
-                    apply_part(id, shard, &part, (now_ms, copies));
+                    apply_transaction_part(id, shard, &part, (now_ms, copies));
                 }
                 shard.author = None;
             }
@@ -310,18 +315,22 @@ fn recorded_decision(shard: &Shard, key: &[u8]) -> Option<ShardTransactionStatus
 }
 
 /// Why a part cannot be applied or, with a record of `record_bytes`, prepared.
-fn check_part(shard: &Shard, part: &ShardTransactionPart<'_>, record_bytes: usize) -> Option<WriteOutcome> {
+fn check_transaction_part(
+    shard: &Shard,
+    part: &ShardTransactionPart<'_>,
+    record_bytes: usize,
+) -> Option<WriteOutcome> {
     // Sequences first: a writer with a stale number learns the current one, whatever else fails.
     for tally in &part.tallies {
-        let last = shard.system_record(&sequence_key(tally)).and_then(parse_be_u64).unwrap_or(0);
+        let last = shard.system_record(&sequence_counter_key(tally)).and_then(parse_be_u64).unwrap_or(0);
         if last != tally.last || (tally.next <= last && tally.next != 0) {
             let standing = ShardTransactionStatus::Overtaken { last };
             return Some(WriteOutcome::Transaction { standing, revision: shard.events.shard_revision() });
         }
     }
     for guard in &part.guards {
-        if let Some(range) = KeyRange::from_guard(guard) {
-            if !range.is_unchanged(shard.keys_in_space(range.space), guard.expect) {
+        if let Some(range) = KeyRange::from_precondition(guard) {
+            if !range.matches_precondition(shard.keys_in_space(range.space), guard.expect) {
                 return Some(WriteOutcome::VersionMismatch { current: Version(0) });
             }
             continue;
@@ -351,7 +360,7 @@ fn check_part(shard: &Shard, part: &ShardTransactionPart<'_>, record_bytes: usiz
 }
 
 /// Applies a part's changes in order.
-fn apply_part(
+fn apply_transaction_part(
     id: ShardId,
     shard: &mut Shard,
     part: &ShardTransactionPart<'_>,
@@ -363,7 +372,13 @@ fn apply_part(
     part.ties.iter().for_each(|tie| leases::record_attached_shard(id, shard, tie, copies));
     for tally in &part.tallies {
         let number = tally.next.to_be_bytes();
-        set_system_record(id, shard, &sequence_key(tally), (tally.next != 0).then_some(&number[..]), copies);
+        set_system_record(
+            id,
+            shard,
+            &sequence_counter_key(tally),
+            (tally.next != 0).then_some(&number[..]),
+            copies,
+        );
     }
 }
 
@@ -385,7 +400,7 @@ fn apply_effect(
         Some(value) => Operation::Put { key, value, expect },
         None => Operation::Delete { key, expect },
     };
-    let outcome = execute_operation(id, shard, effect.space, &operation, (now_ms, copies));
+    let outcome = execute_write(id, shard, effect.space, &operation, (now_ms, copies));
     let is_done = matches!(
         outcome,
         WriteOutcome::Written { .. } | WriteOutcome::Deleted { .. } | WriteOutcome::NotFound

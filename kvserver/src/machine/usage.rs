@@ -40,7 +40,7 @@ pub struct StoreUsage {
 
 impl StoreUsage {
     /// Updates this sum for a part that changed from `before` to `after`.
-    pub(super) fn apply_delta(&mut self, before: StoreUsage, after: StoreUsage) {
+    pub(super) fn replace_part_usage(&mut self, before: StoreUsage, after: StoreUsage) {
         self.keys = self.keys - before.keys + after.keys;
         self.bytes = self.bytes - before.bytes + after.bytes;
         self.sessions = self.sessions - before.sessions + after.sessions;
@@ -56,12 +56,12 @@ impl StoreUsage {
     }
 
     /// About how many bytes a copy of this takes.
-    pub(super) fn copy_bytes(&self) -> u64 {
+    pub(super) fn estimated_snapshot_bytes(&self) -> u64 {
         self.bytes + 24 * self.keys + 32 * self.sessions + 12 * self.answers
     }
 
     /// About how many bytes one record of a copy takes.
-    pub(super) fn record_bytes(&self) -> u64 {
-        self.copy_bytes() / (self.keys + self.sessions).max(1) + 1
+    pub(super) fn estimated_bytes_per_record(&self) -> u64 {
+        self.estimated_snapshot_bytes() / (self.keys + self.sessions).max(1) + 1
     }
 }

@@ -10,8 +10,8 @@ use super::source_client::{MoveSourceClient, REQUEST_TIMEOUT};
 use super::{propose_step, propose_steps};
 use crate::replica::{LocalReplicas, Replica};
 use proto::{
-    ControllerChange, Epoch, MoveCommand, MoveState, MoveStep, MoveStepError, MoveView, NodeId, ShardCopyId,
-    ShardId, ShardLifecycleResult, ShardState,
+    ControllerChange, Epoch, MoveCancellationState, MoveCommand, MoveStep, MoveStepError, MoveView, NodeId,
+    ShardCopyId, ShardId, ShardLifecycleResult, ShardState,
 };
 use raftstore::{Host, ProposeError};
 use shardctrler::{ControllerHandle, ExecuteError};
@@ -59,7 +59,7 @@ pub(crate) struct ShardMoveSupervisor {
 
 impl ShardMoveSupervisor {
     /// Runs until it is dropped, which also stops its moves.
-    pub(crate) async fn run(self) {
+    pub(crate) async fn supervise_moves(self) {
         forward_controller_failpoints();
         let mut map = self.controller.map();
         let mut driven: BTreeMap<(ShardId, Epoch), AbortHandle> = BTreeMap::new();
@@ -105,7 +105,7 @@ impl ShardMoveSupervisor {
                 }
             }
             while tasks.try_join_next().is_some() {}
-            self.free_garbage(&mut tasks);
+            self.free_dropped_data(&mut tasks);
             if tokio::time::timeout(MAP_POLL_INTERVAL, map.changed())
                 .await
                 .is_ok_and(|changed| changed.is_err())
@@ -116,7 +116,7 @@ impl ShardMoveSupervisor {
     }
 
     /// Frees dropped data gradually, so that no request is delayed.
-    fn free_garbage(&self, tasks: &mut JoinSet<()>) {
+    fn free_dropped_data(&self, tasks: &mut JoinSet<()>) {
         for replica in self.replicas.all() {
             let mut garbage = replica.group.read_stale(crate::machine::KvMachine::take_garbage);
             if !garbage.is_empty() {
@@ -133,7 +133,7 @@ impl ShardMoveSupervisor {
 
 /// How a move ends here.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum MoveDriverOutcome {
+pub(super) enum IncomingMoveOutcome {
     /// The shard is served here.
     Active,
     /// The abort is committed.
@@ -144,7 +144,7 @@ pub(super) enum MoveDriverOutcome {
 
 /// Why a copy attempt ended.
 pub(super) enum CopyAttemptError {
-    End(MoveDriverOutcome),
+    End(IncomingMoveOutcome),
     /// It failed and may be retried.
     Retry(String),
     /// The driver should abort the move.
@@ -181,7 +181,7 @@ impl IncomingMoveDriver {
         self.wait_for_backoff().await;
         let end = self.import_shard().await;
         let (change, aborted, failpoint) = match end {
-            MoveDriverOutcome::Active => {
+            IncomingMoveOutcome::Active => {
                 tracing::info!(
                     step = "active", %shard, %from, %to, %id,
                     pause = self.freeze.map(|freeze| tracing::field::debug(freeze.pause())),
@@ -190,13 +190,13 @@ impl IncomingMoveDriver {
                 self.hit_failpoint(Failpoint::Activated).await;
                 (ControllerChange::MoveDone { shard, from, to, id }, None, Failpoint::DoneTold)
             }
-            MoveDriverOutcome::Aborted(why) => {
+            IncomingMoveOutcome::Aborted(why) => {
                 tracing::info!(step = "aborted", %shard, %from, %to, %id, why, "move aborted");
                 self.hit_failpoint(Failpoint::Aborted).await;
                 let change = ControllerChange::MoveAborted { shard, id, why: why.clone() };
                 (change, Some(why), Failpoint::AbortTold)
             }
-            MoveDriverOutcome::Left => return,
+            IncomingMoveOutcome::Left => return,
         };
         if let (Some(copy), Some(holder)) = (self.token, self.holder) {
             self.link.end_copy(holder, copy).await;
@@ -248,7 +248,7 @@ impl IncomingMoveDriver {
     }
 
     pub(super) fn is_cancelled(&self) -> bool {
-        self.move_on_map().is_some_and(|moving| moving.state == MoveState::Cancelling)
+        self.move_on_map().is_some_and(|moving| moving.state == MoveCancellationState::Cancelling)
     }
 
     pub(super) fn is_leader(&self) -> bool {
@@ -272,22 +272,22 @@ impl IncomingMoveDriver {
         unreadable.or_else(|| (self.failures >= FAILURES_MAX).then(|| "no more chunks arrived".to_owned()))
     }
 
-    async fn import_shard(&mut self) -> MoveDriverOutcome {
+    async fn import_shard(&mut self) -> IncomingMoveOutcome {
         loop {
             if !self.is_on_map() || !self.is_leader() {
-                return MoveDriverOutcome::Left;
+                return IncomingMoveOutcome::Left;
             }
             let state = self.shard_state();
             if state.arrived_with(self.moving.id) {
-                return MoveDriverOutcome::Active;
+                return IncomingMoveOutcome::Active;
             }
             if state == (ShardState::Aborted { epoch: self.moving.id }) {
-                return MoveDriverOutcome::Aborted("a previous leader aborted it".to_owned());
+                return IncomingMoveOutcome::Aborted("a previous leader aborted it".to_owned());
             }
             let tried = match self.abort_reason() {
                 Some(why) => CopyAttemptError::Abort(why),
                 None => match self.copy_shard().await {
-                    Ok(()) => CopyAttemptError::End(MoveDriverOutcome::Active),
+                    Ok(()) => CopyAttemptError::End(IncomingMoveOutcome::Active),
                     Err(tried) => tried,
                 },
             };
@@ -313,13 +313,13 @@ impl IncomingMoveDriver {
         }
     }
 
-    pub(super) async fn commit_step(&self, step: MoveStep<'_>) -> Result<(), CopyAttemptError> {
+    pub(super) async fn commit_move_step(&self, step: MoveStep<'_>) -> Result<(), CopyAttemptError> {
         let command = MoveCommand { shard: self.moving.shard, epoch: self.moving.id, step };
         check_step_reply(propose_step(&self.replica, command).await)
     }
 
     /// Proposes several steps in one log entry.
-    pub(super) async fn commit_steps(
+    pub(super) async fn propose_step_batch(
         &self,
         steps: impl Iterator<Item = MoveStep<'_>>,
     ) -> Result<(), CopyAttemptError> {
@@ -331,9 +331,9 @@ impl IncomingMoveDriver {
     }
 
     /// Aborts the move; `None` if that has not succeeded yet.
-    async fn abort_move(&self, why: String) -> Option<MoveDriverOutcome> {
-        match self.commit_step(MoveStep::Abort).await {
-            Ok(()) => Some(MoveDriverOutcome::Aborted(why)),
+    async fn abort_move(&self, why: String) -> Option<IncomingMoveOutcome> {
+        match self.commit_move_step(MoveStep::Abort).await {
+            Ok(()) => Some(IncomingMoveOutcome::Aborted(why)),
             Err(CopyAttemptError::End(end)) => Some(end),
             Err(CopyAttemptError::Retry(_) | CopyAttemptError::Abort(_)) => None,
         }
@@ -346,8 +346,8 @@ pub(super) fn check_step_reply(
 ) -> Result<(), CopyAttemptError> {
     match answer {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(MoveStepError::Active)) => Err(CopyAttemptError::End(MoveDriverOutcome::Active)),
-        Ok(Err(MoveStepError::Stale { .. })) => Err(CopyAttemptError::End(MoveDriverOutcome::Left)),
+        Ok(Err(MoveStepError::Active)) => Err(CopyAttemptError::End(IncomingMoveOutcome::Active)),
+        Ok(Err(MoveStepError::Stale { .. })) => Err(CopyAttemptError::End(IncomingMoveOutcome::Left)),
         Ok(Err(refused)) => Err(CopyAttemptError::Retry(refused.to_string())),
         Err(error) => Err(CopyAttemptError::Retry(error.to_string())),
     }

@@ -99,7 +99,7 @@ mod enabled {
 
     impl Failpoint {
         /// Maps a controller failpoint to its shard and move failpoint.
-        fn from_controller(
+        fn from_controller_failpoint(
             change: &ControllerChange,
             point: controller::Failpoint,
         ) -> Option<(ShardId, Self)> {
@@ -141,7 +141,7 @@ mod enabled {
 
     pub(super) fn forward_controller_failpoints() {
         controller::set_hook(Arc::new(|node, change, point| {
-            let point = Failpoint::from_controller(change, point);
+            let point = Failpoint::from_controller_failpoint(change, point);
             Box::pin(async move {
                 if let Some((shard, point)) = point {
                     run_hook(node, shard, point).await;

@@ -6,7 +6,7 @@
 //! freeze. The shard is then unavailable for the commit of the freeze at the source and of the last chunk here.
 
 use super::destination::{
-    CopyAttemptError, IncomingMoveDriver, MAP_POLL_INTERVAL, MoveDriverOutcome, check_step_reply,
+    CopyAttemptError, IncomingMoveDriver, IncomingMoveOutcome, MAP_POLL_INTERVAL, check_step_reply,
 };
 use super::failpoint::Failpoint;
 use super::message::{CHUNK_BYTES, MoveSourceReply, MoveSourceRequest, WINDOW_CHUNKS};
@@ -124,14 +124,14 @@ impl IncomingMoveDriver {
         let state = state.map_err(|error| CopyAttemptError::Retry(error.to_string()))?;
         let mut copying = match state {
             ShardState::Importing { epoch, copy, complete: true, .. } if epoch == id => {
-                return self.commit_step(MoveStep::Activate { copy }).await;
+                return self.commit_move_step(MoveStep::Activate { copy }).await;
             }
             ShardState::Importing { epoch, copy, next, .. } if epoch == id && self.lost != Some(copy) => {
                 tracing::info!(step = "resume", %shard, %id, %copy, next, "copy of a shard goes on");
                 ShardImportProgress::new(copy, next, false, None)
             }
             ShardState::Importing { epoch, copy, next, .. } if epoch == id => {
-                match self.resume_copy(copy, next).await? {
+                match self.take_over_copy(copy, next).await? {
                     Some(copying) => copying,
                     None => self.begin_copy().await?,
                 }
@@ -139,7 +139,7 @@ impl IncomingMoveDriver {
             _ => self.begin_copy().await?,
         };
         self.token = Some(copying.copy);
-        self.tracked.update(|moving| {
+        self.tracked.update_progress(|moving| {
             moving.phase = MovePhase::Copying;
             (moving.copied_bytes, moving.pieces) = (0, copying.number);
         });
@@ -163,14 +163,14 @@ impl IncomingMoveDriver {
                 other => return Err(CopyAttemptError::Retry(other.to_string())),
             };
         self.copies += 1;
-        self.tracked.update(|moving| {
+        self.tracked.update_progress(|moving| {
             moving.remaining_bytes = began_with;
             moving.copies = self.copies;
         });
         if frozen && began_with > FROZEN_COPY_BYTES_MAX {
             return Err(CopyAttemptError::Abort("the copy was lost after the shard was frozen".to_owned()));
         }
-        self.commit_step(MoveStep::ImportBegin { from, copy }).await?;
+        self.commit_move_step(MoveStep::ImportBegin { from, copy }).await?;
         tracing::info!(
             step = "import_begin", %shard, %from, %id, %copy, bytes = began_with,
             "shard is copied"
@@ -184,7 +184,7 @@ impl IncomingMoveDriver {
     /// Proposed chunks may still be in flight, and the node may return, at most one window beyond the imported chunks, and
     /// serve one window more. Empty chunks therefore consume every number that either could still use. The resume point is
     /// read after them.
-    async fn resume_copy(
+    async fn take_over_copy(
         &mut self,
         copy: ShardCopyId,
         next: u64,
@@ -198,7 +198,7 @@ impl IncomingMoveDriver {
             bytes: &[],
         });
         // All or none: a successor that found only some would mistake the original node for one that resumes after them.
-        self.commit_steps(void).await?;
+        self.propose_step_batch(void).await?;
         let held = self.replica.group.read(|machine| (machine.lifecycle(shard), machine.held(shard))).await;
         let (state, held) = held.map_err(|error| CopyAttemptError::Retry(error.to_string()))?;
         let number = match state {
@@ -244,7 +244,7 @@ impl IncomingMoveDriver {
             self.tracked.set_phase(if copying.frozen { MovePhase::Activating } else { MovePhase::Copying });
             let mut has_turn = true;
             while !whole && self.may_request_chunk(copying, &pipeline) && has_turn {
-                has_turn = !self.may_throttle(copying) || copying.due <= Instant::now();
+                has_turn = !self.may_delay_copy(copying) || copying.due <= Instant::now();
                 if has_turn {
                     self.request_chunk(copying, &mut pipeline);
                 }
@@ -268,14 +268,14 @@ impl IncomingMoveDriver {
 
     /// Handles pauses and the freeze while nothing is in flight, before the next fetch.
     async fn pause_or_freeze(&mut self, copying: &mut ShardImportProgress) -> Result<(), CopyAttemptError> {
-        if self.may_throttle(copying) && self.wait_while_paused().await? {
+        if self.may_delay_copy(copying) && self.wait_while_paused().await? {
             copying.frozen = true;
             copying.frozen_at.get_or_insert_with(Instant::now);
         }
         if copying.should_freeze() {
             self.request_freeze(copying).await?;
         } else if copying.is_sender_lagging() {
-            self.await_frozen(copying).await?;
+            self.await_freeze_applied(copying).await?;
         }
         Ok(())
     }
@@ -283,7 +283,7 @@ impl IncomingMoveDriver {
     /// Whether the next chunk may be requested, ignoring the throttle.
     fn may_request_chunk(&self, copying: &ShardImportProgress, pipeline: &ChunkImportPipeline) -> bool {
         let alone = pipeline.is_empty();
-        let rests = self.may_throttle(copying) && self.is_paused();
+        let rests = self.may_delay_copy(copying) && self.are_moves_paused();
         let waits = rests || copying.is_nearing_freeze() || copying.is_sender_lagging();
         if waits { alone && !rests } else { pipeline.can_fetch(copying.remaining_bytes()) }
     }
@@ -292,8 +292,8 @@ impl IncomingMoveDriver {
         if copying.is_nearing_freeze() {
             copying.closing += 1;
         }
-        let bytes_max = if self.may_throttle(copying) { self.throttled_chunk_bytes() } else { CHUNK_BYTES };
-        if self.may_throttle(copying)
+        let bytes_max = if self.may_delay_copy(copying) { self.throttled_chunk_bytes() } else { CHUNK_BYTES };
+        if self.may_delay_copy(copying)
             && let Some(time) = self.throttle_delay(u64::from(bytes_max))
         {
             // Lost time is not made up.
@@ -302,8 +302,9 @@ impl IncomingMoveDriver {
         // While no group serves the shard, a new copy is better than waiting for the node to return.
         let retry_timeout = if copying.frozen { Duration::ZERO } else { REQUEST_TIMEOUT };
         let (link, holder, copy) = (self.link.clone(), self.holder, copying.copy);
-        pipeline
-            .fetch_chunk(|number| link.fetch_chunk(holder, (copy, number, bytes_max), retry_timeout).boxed());
+        pipeline.request_next_chunk(|number| {
+            link.fetch_chunk(holder, (copy, number, bytes_max), retry_timeout).boxed()
+        });
     }
 
     /// Proposes a chunk received from the source; returns whether it is the last.
@@ -324,7 +325,7 @@ impl IncomingMoveDriver {
         copying.began_with.get_or_insert(piece.remaining + length);
         copying.received_bytes += length;
         copying.number += 1;
-        self.correct_throttle(copying, length);
+        self.correct_throttle_charge(copying, length);
         let is_frozen = piece.frozen == Some(id);
         copying.last = Some((piece.remaining, is_frozen));
         if is_frozen {
@@ -351,7 +352,7 @@ impl IncomingMoveDriver {
     ) -> Result<bool, CopyAttemptError> {
         check_step_reply(taken.answer)?;
         self.failures = 0;
-        self.tracked.update(|moving| {
+        self.tracked.update_progress(|moving| {
             moving.copied_bytes = copying.received_bytes;
             moving.remaining_bytes = taken.remaining;
             moving.pieces = taken.number + 1;
@@ -398,7 +399,7 @@ impl IncomingMoveDriver {
     }
 
     /// Waits while the source's leader has frozen the shard but the copy's node has not applied that.
-    async fn await_frozen(&mut self, copying: &ShardImportProgress) -> Result<(), CopyAttemptError> {
+    async fn await_freeze_applied(&mut self, copying: &ShardImportProgress) -> Result<(), CopyAttemptError> {
         if copying.frozen_at.is_some_and(|at| at.elapsed() >= REQUEST_TIMEOUT) {
             self.lost = Some(copying.copy);
             return Err(CopyAttemptError::Retry("the node that serves the copy lags".to_owned()));
@@ -409,21 +410,21 @@ impl IncomingMoveDriver {
 
     /// Whether a pause or the throttle may delay this copy. A copy that may be frozen never waits, because no group serves
     /// the shard then; a resumed copy may be frozen until its first chunk says otherwise.
-    fn may_throttle(&self, copying: &ShardImportProgress) -> bool {
+    fn may_delay_copy(&self, copying: &ShardImportProgress) -> bool {
         copying.began_with.is_some() && !copying.frozen && self.freezing_since.is_none()
     }
 
-    fn is_paused(&self) -> bool {
+    fn are_moves_paused(&self) -> bool {
         self.link.cluster_map().is_some_and(|map| map.settings.moves_paused)
     }
 
     /// Waits while moves are paused; returns true at once if the shard turns out to be frozen.
     async fn wait_while_paused(&self) -> Result<bool, CopyAttemptError> {
-        while self.is_paused() && !self.is_cancelled() {
+        while self.are_moves_paused() && !self.is_cancelled() {
             self.tracked.set_phase(MovePhase::Paused);
             sleep(MAP_POLL_INTERVAL).await;
             if !self.is_leader() {
-                return Err(CopyAttemptError::End(MoveDriverOutcome::Left));
+                return Err(CopyAttemptError::End(IncomingMoveOutcome::Left));
             }
             // A predecessor's freeze request may have arrived late.
             let MoveView { shard, from, id, .. } = self.moving;
@@ -455,7 +456,7 @@ impl IncomingMoveDriver {
 
     /// Corrects the throttle, which was charged for the requested size, by the chunk's actual size. An operator may also
     /// have raised the rate since.
-    fn correct_throttle(&self, copying: &mut ShardImportProgress, bytes: u64) {
+    fn correct_throttle_charge(&self, copying: &mut ShardImportProgress, bytes: u64) {
         let (requested_bytes, now) = (u64::from(self.throttled_chunk_bytes()), Instant::now());
         if let Some(time) = self.throttle_delay(bytes.abs_diff(requested_bytes)) {
             copying.due = match bytes > requested_bytes {

@@ -136,13 +136,13 @@ mod hostile;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::{ClientId, Revision, SpaceId};
+    use proto::{ClientSessionId, Revision, SpaceId};
 
     /// The wire encoding matches its golden bytes.
     #[test]
     fn golden_messages() {
         let (group, shard, copy, to, epoch) = (GroupId(1), ShardId(2), ShardCopyId(3), GroupId(4), Epoch(5));
-        let (key, session) = (Some(b"ky".to_vec()), Some(ClientId(9)));
+        let (key, session) = (Some(b"ky".to_vec()), Some(ClientSessionId(9)));
         let held = CopyResumePoint { space: SpaceId::DEFAULT, key, session, revision: Revision(7), bytes: 8 };
         let in_space = CopyResumePoint { space: SpaceId(6), ..held.clone() };
         let questions = [

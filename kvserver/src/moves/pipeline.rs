@@ -98,7 +98,7 @@ impl ChunkImportPipeline {
     }
 
     /// Requests the next chunk.
-    pub(super) fn fetch_chunk(&mut self, asking: impl FnOnce(u64) -> ChunkFetch) {
+    pub(super) fn request_next_chunk(&mut self, asking: impl FnOnce(u64) -> ChunkFetch) {
         self.fetching.push_back(asking(self.next_event));
         self.next_event += 1;
     }

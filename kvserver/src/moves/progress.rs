@@ -128,12 +128,12 @@ pub struct MoveProgressTracker(Mutex<MoveProgressTable>);
 impl MoveProgressTracker {
     /// The moves that this node drives, by shard.
     pub fn under_way(&self) -> Vec<MoveProgress> {
-        self.lock().in_flight.values().cloned().collect()
+        self.lock_table().in_flight.values().cloned().collect()
     }
 
     /// The latest moves that ended here, oldest first.
     pub fn ended(&self) -> Vec<EndedMove> {
-        self.lock().ended.iter().cloned().collect()
+        self.lock_table().ended.iter().cloned().collect()
     }
 
     /// Lists a move until the returned guard is dropped.
@@ -151,11 +151,11 @@ impl MoveProgressTracker {
             pieces: 0,
             since: Instant::now(),
         };
-        self.lock().in_flight.insert((shard, id), progress);
+        self.lock_table().in_flight.insert((shard, id), progress);
         MoveProgressGuard { progress: self.clone(), key: (shard, id) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, MoveProgressTable> {
+    fn lock_table(&self) -> MutexGuard<'_, MoveProgressTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -169,19 +169,19 @@ pub(super) struct MoveProgressGuard {
 
 impl MoveProgressGuard {
     /// Updates the move's progress.
-    pub(super) fn update(&self, change: impl FnOnce(&mut MoveProgress)) {
-        if let Some(moving) = self.progress.lock().in_flight.get_mut(&self.key) {
+    pub(super) fn update_progress(&self, change: impl FnOnce(&mut MoveProgress)) {
+        if let Some(moving) = self.progress.lock_table().in_flight.get_mut(&self.key) {
             change(moving);
         }
     }
 
     pub(super) fn set_phase(&self, phase: MovePhase) {
-        self.update(|moving| moving.phase = phase);
+        self.update_progress(|moving| moving.phase = phase);
     }
 
     /// Records the move's result, and evicts the oldest if there are too many.
     pub(super) fn record_result(&self, aborted: Option<String>, freeze: Option<FreezeInterval>) {
-        let mut listed = self.progress.lock();
+        let mut listed = self.progress.lock_table();
         let Some(moving) = listed.in_flight.get(&self.key) else { return };
         let MoveProgress { shard, from, to, id, copied_bytes, copies, since, .. } = *moving;
         let took = since.elapsed();
@@ -195,18 +195,18 @@ impl MoveProgressGuard {
 
 impl Drop for MoveProgressGuard {
     fn drop(&mut self) {
-        self.progress.lock().in_flight.remove(&self.key);
+        self.progress.lock_table().in_flight.remove(&self.key);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::MoveState;
+    use proto::MoveCancellationState;
 
     fn moving(shard: u32) -> MoveView {
         let (from, to, id) = (GroupId(1), GroupId(2), Epoch(u64::from(shard) + 5));
-        MoveView { shard: ShardId(shard), from, to, id, state: MoveState::Running }
+        MoveView { shard: ShardId(shard), from, to, id, state: MoveCancellationState::Running }
     }
 
     /// A move is listed while its driver lives, and the history of finished moves is bounded.
@@ -216,7 +216,7 @@ mod tests {
         for shard in 0..2 * ENDED_MOVES_MAX as u32 {
             let tracked = progress.track_move(&moving(shard));
             tracked.set_phase(MovePhase::Copying);
-            tracked.update(|moving| moving.copied_bytes += 10);
+            tracked.update_progress(|moving| moving.copied_bytes += 10);
             let [shown] = &progress.under_way()[..] else { panic!("one move is driven") };
             assert_eq!(
                 (shown.shard, shown.phase, shown.copied_bytes),

@@ -66,7 +66,7 @@ impl MoveSourceServer {
         Self { replicas, copies: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ShardCopyId, OutgoingCopyState>> {
+    fn lock_copies(&self) -> MutexGuard<'_, BTreeMap<ShardCopyId, OutgoingCopyState>> {
         self.copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -79,10 +79,10 @@ impl MoveSourceServer {
         let word = match question {
             MoveSourceRequest::Begin { group, shard, epoch } => self.begin_copy(group, shard, epoch).await,
             MoveSourceRequest::Resume { group, shard, copy, number, held } => {
-                self.resume_copy(group, shard, copy, number, &held).await
+                self.take_over_copy(group, shard, copy, number, &held).await
             }
             MoveSourceRequest::Next { copy, number, bytes_max } => {
-                let handed = self.fetch_chunk(copy, number, bytes_max as usize);
+                let handed = self.serve_chunk(copy, number, bytes_max as usize);
                 return Ok(handed.unwrap_or_else(|| Bytes::from(proto::encode(&MoveSourceReply::Ended))));
             }
             MoveSourceRequest::Freeze { group, shard, to, epoch } => {
@@ -145,7 +145,7 @@ impl MoveSourceServer {
     }
 
     /// Resumes a copy that another node began.
-    async fn resume_copy(
+    async fn take_over_copy(
         &self,
         group: GroupId,
         shard: ShardId,
@@ -173,15 +173,15 @@ impl MoveSourceServer {
     fn register_copy(&self, group: GroupId, copy: ShardCopyId, next: u64) {
         let begun =
             OutgoingCopyState { group, next, cached_chunk: VecDeque::new(), last_request_at: Instant::now() };
-        self.lock().insert(copy, begun);
+        self.lock_copies().insert(copy, begun);
     }
 
     /// The reply with chunk `number`; `None` if the copy is not here, or not at that chunk.
     ///
     /// Requests may be reordered, so all chunks up to `number` are produced and cached, each under its own lock of the
     /// machine.
-    fn fetch_chunk(&self, token: ShardCopyId, number: u64, bytes_max: usize) -> Option<Bytes> {
-        let mut copies = self.lock();
+    fn serve_chunk(&self, token: ShardCopyId, number: u64, bytes_max: usize) -> Option<Bytes> {
+        let mut copies = self.lock_copies();
         let copy = copies.get_mut(&token)?;
         copy.last_request_at = Instant::now();
         if number >= copy.next.saturating_add(WINDOW_CHUNKS) {
@@ -216,7 +216,7 @@ impl MoveSourceServer {
     }
 
     fn end_copy(&self, token: ShardCopyId) {
-        let ended = self.lock().remove(&token);
+        let ended = self.lock_copies().remove(&token);
         let replica = ended.and_then(|copy| self.replicas.get(copy.group));
         if let Some(replica) = replica {
             replica.group.read_stale(|machine| machine.shard_copy_end(token));
@@ -226,7 +226,7 @@ impl MoveSourceServer {
     /// Ends the copies that no destination fetches any more, because it lost its leader or resumed elsewhere.
     pub(crate) fn end_idle_copies(&self) {
         let idle: Vec<ShardCopyId> = {
-            let copies = self.lock();
+            let copies = self.lock_copies();
             let idle = copies.iter().filter(|(_, copy)| copy.last_request_at.elapsed() >= IDLE_TIMEOUT);
             idle.map(|(token, _)| *token).collect()
         };
@@ -334,7 +334,7 @@ async fn resolve_frozen_in_group(replica: Arc<Replica>, map: &ClusterMap) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::{ClusterSettings, MoveState, ShardMap, ShardRangeAssignment};
+    use proto::{ClusterSettings, MoveCancellationState, ShardMap, ShardRangeAssignment};
 
     fn map(epoch: u64, owner: u64, moving: Option<u64>) -> ClusterMap {
         let (first, owner) = (ShardId(0), GroupId(owner));
@@ -344,7 +344,7 @@ mod tests {
             from: GroupId(1),
             to: GroupId(2),
             id: Epoch(id),
-            state: MoveState::Running,
+            state: MoveCancellationState::Running,
         });
         ClusterMap {
             shard_map: ShardMap { epoch: Epoch(epoch), shards: 4, runs },

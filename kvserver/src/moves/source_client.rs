@@ -105,7 +105,7 @@ impl MoveSourceClient {
             let answer = self.call_node(node, &address, question, left).await;
             match answer.map(|answer| proto::decode::<MoveSourceReply>(&answer)) {
                 Ok(Ok(MoveSourceReply::NotLeader(next))) => {
-                    leader = next.and_then(|next| Some((next, self.address_of(next)?)));
+                    leader = next.and_then(|next| Some((next, self.peer_address_of(next)?)));
                     sleep(RETRY_DELAY / 4).await;
                 }
                 Ok(Ok(word)) => return Ok((node, word)),
@@ -156,7 +156,7 @@ impl MoveSourceClient {
 
     /// Tells the node that serves a copy to end it. If this is lost, the copy times out.
     pub(super) async fn end_copy(&self, holder: NodeId, copy: ShardCopyId) {
-        let Some(address) = self.address_of(holder) else { return };
+        let Some(address) = self.peer_address_of(holder) else { return };
         if let Err(error) =
             self.call_node(holder, &address, &MoveSourceRequest::End { copy }, REQUEST_TIMEOUT).await
         {
@@ -189,10 +189,10 @@ impl MoveSourceClient {
         }
         let mut known = BTreeSet::new();
         nodes.retain(|node| known.insert(*node));
-        nodes.into_iter().filter_map(|node| Some((node, self.address_of(node)?))).collect()
+        nodes.into_iter().filter_map(|node| Some((node, self.peer_address_of(node)?))).collect()
     }
 
-    fn address_of(&self, node: NodeId) -> Option<String> {
+    fn peer_address_of(&self, node: NodeId) -> Option<String> {
         RoutingTable::peer_address(&*self.cluster_map()?, node)
     }
 
@@ -203,7 +203,7 @@ impl MoveSourceClient {
             let map = self.cluster_map()?;
             map.groups.iter().find(|view| view.group == self.from)?.leader
         })?;
-        Some((leader, self.address_of(leader)?))
+        Some((leader, self.peer_address_of(leader)?))
     }
 }
 

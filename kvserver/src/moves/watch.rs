@@ -10,7 +10,7 @@ use std::time::Duration;
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{ReplicaSummary as Seen, TestReplicaInspector as Watch};
+pub use self::{ReplicaStateSummary as Seen, TestReplicaInspector as Watch};
 
 /// A test's handle to a node's replicas, which may outlive the node.
 #[derive(Clone)]
@@ -21,7 +21,7 @@ pub struct TestReplicaInspector {
 
 /// The in-memory state of one replica.
 #[derive(Clone, Debug)]
-pub struct ReplicaSummary {
+pub struct ReplicaStateSummary {
     /// Its group.
     pub group: GroupId,
     /// Whether it leads, as far as it knows.
@@ -45,12 +45,12 @@ impl TestReplicaInspector {
     }
 
     /// All replicas as they have applied their logs so far.
-    pub fn replicas(&self) -> Vec<ReplicaSummary> {
+    pub fn replicas(&self) -> Vec<ReplicaStateSummary> {
         let replicas = self.replicas.all().into_iter();
         replicas
             .map(|replica| {
                 let leads = replica.group.leads();
-                replica.group.read_stale(|machine| ReplicaSummary {
+                replica.group.read_stale(|machine| ReplicaStateSummary {
                     group: replica.group.id(),
                     leads,
                     shards: machine.shards().collect(),

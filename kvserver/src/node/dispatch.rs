@@ -2,19 +2,19 @@
 
 use super::frontend::{LEARN_TIME_MAX, NodeService, saturating_millis};
 use crate::encoded;
-use crate::request::{BatchRoutingOptions, ReadAfterWriteTokens, RequestMetadata};
+use crate::request::{BatchRoutingOptions, ReadAfterWriteBarrier, RequestMetadata};
 use crate::routing::retry::execute_with_retries;
-use crate::service::{BatchWithDeadline, ClusterView, Service, Transaction, wait_for_changes};
+use crate::service::{BatchWithDeadline, ClusterRoutingView, NodeApi, Transaction, wait_for_changes};
 use crate::transactions::coordinator::TransactionSizeClass;
 use crate::watching::selection::WatchSelection;
 use crate::watching::watcher::ActiveWatchStream;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use proto::request::{
-    self, BatchResults, ClusterTopology, EncodedBatchReply, Operation, OperationBatch, Reply, Request,
+    self, BatchResults, ClusterTopology, EncodedBatchReply, Operation, Reply, Request, SessionlessBatch,
     TopologyGroup, TopologyNode, WatchRequest,
 };
-use proto::{BatchRequest, Code, Error, Level, NodeId, SpaceId, WriteToken};
+use proto::{BatchRequest, Code, Error, FormatLevel, NodeId, SpaceId, WriteToken};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -33,62 +33,65 @@ impl NodeService {
         let (named, coordinator) =
             (RequestMetadata { space, deadline: deadline.into(), request_id }, &self.coordinator);
         match operation {
-            Operation::Batch { message, after } => self.execute_batch(space, message, after).boxed(),
+            Operation::Batch { message, after } => self.execute_encoded_batch(space, message, after).boxed(),
             Operation::Items(items) => self.execute_operation_batch(named, items).boxed(),
             Operation::Transaction(transaction) => self.run_transaction(named, transaction).boxed(),
             Operation::Lease(ask) => Box::pin(async move {
-                self.require_level(Level::SPACES)?;
+                self.require_cluster_level(FormatLevel::SPACES)?;
                 coordinator.execute_lease_request(ask, named.deadline, request_id).await.map(Reply::Lease)
             }),
             Operation::LeaseKeys { lease, limit } => self.attached_keys(lease, limit, named.deadline).boxed(),
             Operation::LeasedWrite { write, terms } => Box::pin(async move {
                 coordinator
-                    .write_leased(self.resolve_scope(named).await?, write, terms)
+                    .execute_leased_write(self.resolve_request_space(named).await?, write, terms)
                     .await
                     .map(Reply::Item)
             }),
             Operation::PutNext { prefix, value, terms } => Box::pin(async move {
                 coordinator
-                    .put_next(self.resolve_scope(named).await?, prefix, value, terms)
+                    .put_next_in_sequence(self.resolve_request_space(named).await?, prefix, value, terms)
                     .await
                     .map(Reply::Numbered)
             }),
             Operation::ForgetSequence { prefix } => Box::pin(async move {
-                coordinator.delete_sequence(self.resolve_scope(named).await?, prefix).await.map(Reply::Done)
+                coordinator
+                    .delete_sequence(self.resolve_request_space(named).await?, prefix)
+                    .await
+                    .map(Reply::Done)
             }),
             Operation::RaiseSequence { prefix, last } => Box::pin(async move {
                 coordinator
-                    .raise_sequence(self.resolve_scope(named).await?, prefix, last)
+                    .raise_sequence(self.resolve_request_space(named).await?, prefix, last)
                     .await
                     .map(Reply::Number)
             }),
             Operation::Watch(watch) => self.open_watch(named, watch).boxed(),
-            Operation::LastChange { key } => self.last_change(named, key).boxed(),
+            Operation::LastChange { key } => self.last_change_of_key(named, key).boxed(),
             Operation::Cluster => Box::pin(async move { self.cluster_for_clients().map(Reply::Cluster) }),
             Operation::ResolveSpace => {
                 self.resolve_space(space, named.deadline).map(|id| id.map(Reply::Space)).boxed()
             }
             Operation::Backup(message) => Box::pin(async move {
-                self.require_level(Level::SPACES)?;
+                self.require_cluster_level(FormatLevel::SPACES)?;
                 self.router.forward_backup_request(message, named.deadline).await.map(Reply::Backup)
             }),
         }
     }
 
     /// Rejects a feature that the cluster's level does not support yet. A node without a map lets the request wait for one.
-    fn require_level(&self, needed: Level) -> Result<(), Error> {
+    fn require_cluster_level(&self, needed: FormatLevel) -> Result<(), Error> {
         if self.router.routes.cluster_map().is_ok() { self.router.require_level(needed) } else { Ok(()) }
     }
 
     /// Looks up the space of an operation that the first release does not have.
-    async fn resolve_scope(&self, named: RequestMetadata<&str>) -> Result<RequestMetadata, Error> {
-        self.require_level(Level::SPACES)?;
+    async fn resolve_request_space(&self, named: RequestMetadata<&str>) -> Result<RequestMetadata, Error> {
+        self.require_cluster_level(FormatLevel::SPACES)?;
         let RequestMetadata { space, deadline, request_id } = named;
         Ok(RequestMetadata { space: self.resolve_space(space, deadline).await?, deadline, request_id })
     }
 
     fn cluster_for_clients(&self) -> Result<ClusterTopology, Error> {
-        let ClusterView { cluster: name, epoch, shards, nodes, groups, shard_groups: ranges, .. } =
+        let ClusterRoutingView { cluster: name, epoch, shards, nodes, groups, shard_groups: ranges, .. } =
             self.cluster();
         let nodes =
             nodes.into_iter().map(|node| TopologyNode { id: NodeId(node.id), http: node.http }).collect();
@@ -106,13 +109,13 @@ impl NodeService {
         cluster.with_shard_ranges(&ranges).map_err(|why| Error::new(Code::Unavailable, why))
     }
 
-    async fn execute_batch(
+    async fn execute_encoded_batch(
         &self,
         name: &str,
         message: Bytes,
         after: Vec<WriteToken>,
     ) -> Result<Reply, Error> {
-        let space = match self.known_space(name) {
+        let space = match self.lookup_space_id(name) {
             Some(space) => space,
             None => self.resolve_space(name, Instant::now() + LEARN_TIME_MAX).await?,
         };
@@ -126,7 +129,7 @@ impl NodeService {
             return Err(Error::new(Code::BadRequest, "only nodes ask shards to take part in transactions"));
         }
         let time = Duration::from_millis(u64::from(batch.deadline_ms)).min(self.batch_time_max);
-        let (deadline, after) = (Instant::now() + time, ReadAfterWriteTokens::from_tokens(&after));
+        let (deadline, after) = (Instant::now() + time, ReadAfterWriteBarrier::from_tokens(&after));
         let options = BatchRoutingOptions::new(space, deadline, batch.request_id);
         let options =
             BatchRoutingOptions { consistency: batch.consistency, after: after.as_ref(), ..options };
@@ -143,10 +146,10 @@ impl NodeService {
     async fn execute_operation_batch(
         &self,
         named: RequestMetadata<&str>,
-        items: OperationBatch,
+        items: SessionlessBatch,
     ) -> Result<Reply, Error> {
         let RequestMetadata { space: name, deadline, request_id } = named;
-        let OperationBatch { operations, consistency, after, idempotency_key, answer_bytes_max } = items;
+        let SessionlessBatch { operations, consistency, after, idempotency_key, answer_bytes_max } = items;
         let call = BatchWithDeadline {
             operations,
             consistency,
@@ -156,7 +159,7 @@ impl NodeService {
             answer_bytes_max,
         };
         let (space, after) =
-            (self.resolve_space(name, deadline).await?, ReadAfterWriteTokens::from_tokens(&after));
+            (self.resolve_space(name, deadline).await?, ReadAfterWriteBarrier::from_tokens(&after));
         let router = &*self.router;
         let (mut answers, lag) =
             execute_with_retries(router, &self.stamps, router.shards, space, &call, after.as_ref()).await;
@@ -175,7 +178,7 @@ impl NodeService {
     ) -> Result<Reply, Error> {
         let RequestMetadata { space, deadline, request_id } = named;
         if request.reliance.is_none() {
-            self.require_level(Level::SPACES)?;
+            self.require_cluster_level(FormatLevel::SPACES)?;
         }
         let mut ids = BTreeMap::new();
         for name in request.qualified_keys().map(|place| &place.space).collect::<BTreeSet<_>>() {
@@ -201,13 +204,13 @@ impl NodeService {
         };
         // Not `self.require_level`: a node without a map must not assume the level, since earlier builds misread range guards.
         self.router.routes.cluster_map()?;
-        self.router.require_level(Level::RANGES)?;
+        self.router.require_level(FormatLevel::RANGES)?;
         self.coordinator.commit_with_dependencies(transaction, *reliance, &id).await.map(Reply::Extended)
     }
 
     async fn open_watch(&self, named: RequestMetadata<&str>, request: WatchRequest) -> Result<Reply, Error> {
         let (WatchRequest { watched, values, token, wait }, began) = (request, Instant::now());
-        let RequestMetadata { space, deadline, .. } = self.resolve_scope(named).await?;
+        let RequestMetadata { space, deadline, .. } = self.resolve_request_space(named).await?;
         let (hub, selection) = (self.hub.clone(), WatchSelection { space, watched, values });
         let watch = match ActiveWatchStream::start_watch(
             hub,

@@ -1,20 +1,20 @@
-//! The node's [`Service`]: its status, readiness and administration. Requests go to [`dispatch`](NodeService::dispatch_request).
+//! The node's [`NodeApi`]: its status, readiness and administration. Requests go to [`dispatch_request`](NodeService::dispatch_request).
 
 use super::{process, telemetry};
 use crate::config::NodeConfig;
 use crate::leadership::monitor;
-use crate::leadership::transfer::LeaderTransferService;
+use crate::leadership::transfer::LeaderTransferHandler;
 use crate::machine::{KvMachine, StoreUsage};
 use crate::moves::{EndedMove, MoveProgress, MoveProgressTracker};
 use crate::reconcile::replica_reconciler::expected_groups;
 use crate::replica::{self, Replica};
-use crate::routing::router::Router;
+use crate::routing::router::GroupRequestRouter;
 use crate::routing::stamps::SessionStampAllocator;
 use crate::service::{
-    ActiveLeaseStatus, ClusterView, ClusterViewGroup, ClusterViewNode, DiskSpaceStatus, EndedMoveStatus,
-    ExtraMetricsHook, FollowerStatus, GroupReplicaStatus, LeaderTransferError, MetricKind, MetricsText,
-    MoveStatus, NodeStatus, RequestByteLimits, Role, Service, SnapshotStatus, SpacesJson, UpgradeJson,
-    WatchTarget, WatchedKeyStatus,
+    ActiveLeaseStatus, ClusterNodeAddress, ClusterRoutingView, ClusterViewGroup, DiskSpaceStatus,
+    EndedMoveStatus, ExtraMetricsHook, FollowerStatus, GroupReplicaStatus, LeaderTransferError, MetricKind,
+    MetricsText, MoveStatus, NodeApi, NodeStatus, RequestByteLimits, Role, SnapshotStatus, SpacesJson,
+    UpgradeJson, WatchTarget, WatchedKeyStatus,
 };
 use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
 use crate::transactions::InternalShardClient;
@@ -23,10 +23,10 @@ use crate::watching::dispatcher::WatchDispatcher;
 use futures_util::future::{BoxFuture, FutureExt};
 use proto::request::{Reply, Request};
 use proto::{
-    ClusterMap, ControllerChange, ControllerReply, DEFAULT_SPACE, Epoch, Error, GroupId, GroupView, LeaseId,
-    Level, Limits, NodeId, ShardMap, SpaceId, SpaceLookupStatus,
+    ClusterMap, ControllerChange, ControllerReply, DEFAULT_SPACE, Epoch, Error, FormatLevel, GroupId,
+    GroupView, LeaseId, Limits, NodeId, ShardMap, SpaceId, SpaceLookupStatus,
 };
-use raftstore::{Address, DiskSpaceMeasurement, Host};
+use raftstore::{DiskSpaceMeasurement, Host, RaftMemberAddresses};
 use shardctrler::{ControllerHandle, ExecuteError, ShardMovePlan};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -68,16 +68,16 @@ pub type ReadinessHook = Arc<dyn Fn(Result<(), String>) -> Result<(), String> + 
 
 /// The parts of a node that requests reach.
 pub(crate) struct NodeService {
-    pub(super) router: Arc<Router>,
+    pub(super) router: Arc<GroupRequestRouter>,
     pub(super) hub: Arc<WatchDispatcher>,
     pub(super) controller: Arc<ControllerHandle>,
-    pub(super) leadership: Arc<LeaderTransferService>,
+    pub(super) leadership: Arc<LeaderTransferHandler>,
     pub(super) moves: Arc<MoveProgressTracker>,
     pub(super) voter_readiness: Arc<VoterRecoveryReadinessGate>,
     pub(super) stamps: SessionStampAllocator,
     pub(super) coordinator: TransactionCoordinator,
     pub(super) cluster: String,
-    pub(super) members: BTreeMap<NodeId, Address>,
+    pub(super) members: BTreeMap<NodeId, RaftMemberAddresses>,
     /// The maximum timeout of a batch, whatever timeout it requests.
     pub(super) batch_time_max: Duration,
     pub(super) disk: DiskUsageCache,
@@ -91,10 +91,10 @@ pub(crate) struct NodeService {
 impl NodeService {
     pub(crate) fn new(
         config: &NodeConfig,
-        router: Arc<Router>,
+        router: Arc<GroupRequestRouter>,
         controller: Arc<ControllerHandle>,
         voter_readiness: Arc<VoterRecoveryReadinessGate>,
-        leadership: Arc<LeaderTransferService>,
+        leadership: Arc<LeaderTransferHandler>,
     ) -> Self {
         let http_time_max = Duration::from_millis(config.http.timeout_ms_max);
         Self {
@@ -120,15 +120,15 @@ impl NodeService {
     /// The replicas' readiness, before the readiness hook adjusts it.
     pub(super) fn replica_readiness(&self) -> Result<(), String> {
         let renewed = "the data directory was put back from an older copy and was emptied";
-        self.check_serving().map_err(|missing| match self.is_renewed {
+        self.check_readiness().map_err(|missing| match self.is_renewed {
             true => format!("{renewed}: {missing}"),
             false => missing,
         })
     }
 }
 
-impl Service for NodeService {
-    fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Reply, Error>> {
+impl NodeApi for NodeService {
+    fn execute_request<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Reply, Error>> {
         self.dispatch_request(request)
     }
 
@@ -205,19 +205,19 @@ impl Service for NodeService {
 
     fn upgrade(&self, deadline: Instant) -> BoxFuture<'_, Result<UpgradeJson, Error>> {
         async move {
-            let (map, builds) = self.fetch_builds(deadline).await?;
+            let (map, builds) = self.fetch_map_and_builds(deadline).await?;
             Ok(UpgradeJson::from_builds(&map, self.level(), &builds))
         }
         .boxed()
     }
 
-    fn level(&self) -> Level {
+    fn level(&self) -> FormatLevel {
         self.router.cluster_format_level()
     }
 
-    fn cluster(&self) -> ClusterView {
+    fn cluster(&self) -> ClusterRoutingView {
         let Limits { key_bytes_max, value_bytes_max, batch_bytes_max } = self.router.limits;
-        let mut view = ClusterView {
+        let mut view = ClusterRoutingView {
             cluster: self.cluster.clone(),
             epoch: 0,
             shards: self.router.shards,
@@ -227,8 +227,10 @@ impl Service for NodeService {
             shard_groups: Vec::new(),
         };
         let Ok(map) = self.router.routes.cluster_map() else {
-            let node =
-                |(id, address): (&NodeId, &Address)| ClusterViewNode { id: id.0, http: address.http.clone() };
+            let node = |(id, address): (&NodeId, &RaftMemberAddresses)| ClusterNodeAddress {
+                id: id.0,
+                http: address.http.clone(),
+            };
             view.nodes = self.members.iter().map(node).collect();
             return view;
         };
@@ -236,10 +238,10 @@ impl Service for NodeService {
         view.nodes = map
             .nodes
             .iter()
-            .map(|node| ClusterViewNode { id: node.node.0, http: node.spec.http.clone() })
+            .map(|node| ClusterNodeAddress { id: node.node.0, http: node.spec.http.clone() })
             .collect();
         let data = map.groups.iter().filter(|view| view.group != GroupId::CONTROLLER);
-        view.groups = data.map(|group| self.group_view(group)).collect();
+        view.groups = data.map(|group| self.to_cluster_view_group(group)).collect();
         for run in &map.shard_map.runs {
             let (first, last) = (run.first.0, run.first.0 + run.count - 1);
             match view.shard_groups.last_mut() {
@@ -277,24 +279,24 @@ impl Service for NodeService {
             groups: {
                 let own = self.controller.group().map(|group| {
                     let serving = replica::unready_reason(&group, self.router.touch_max).is_none();
-                    group_status(&group.status(), StoreUsage::default(), serving)
+                    to_api_group_status(&group.status(), StoreUsage::default(), serving)
                 });
                 let data = self.router.replicas.all().into_iter().map(|replica| {
                     let usage = replica.group.read_stale(KvMachine::usage);
                     let serving = replica.unready_reason(self.router.touch_max).is_none();
-                    group_status(&replica.group.status(), usage, serving)
+                    to_api_group_status(&replica.group.status(), usage, serving)
                 });
                 own.into_iter().chain(data).collect()
             },
-            moves: self.moves.under_way().into_iter().map(move_status).collect(),
+            moves: self.moves.under_way().into_iter().map(to_move_status).collect(),
             ended_moves: self.moves.ended().into_iter().map(ended_move_status).collect(),
             leases: self
                 .router
                 .replicas
                 .leading_replicas()
-                .flat_map(|replica| lease_statuses(&replica))
+                .flat_map(|replica| active_lease_statuses(&replica))
                 .collect(),
-            watches: self.watch_statuses(),
+            watches: self.list_watch_statuses(),
         }
     }
 
@@ -313,7 +315,7 @@ impl Service for NodeService {
         into.single("flotilla_clock_seconds", MetricKind::Gauge, help, clock);
         process::write_metrics(into);
         telemetry::write_node_metrics(&self.router, self.controller.group(), into);
-        monitor::write_metrics(&self.leadership, into);
+        monitor::write_latency_metrics(&self.leadership, into);
         let watchers = self.hub.watcher_count();
         into.single("flotilla_watchers", MetricKind::Gauge, "Watches that are open here.", watchers);
         if let Some(more) = &self.more_metrics {
@@ -337,7 +339,7 @@ impl Service for NodeService {
 /// The most leases or watches listed.
 const LISTED_MAX: usize = 100;
 
-fn lease_statuses(replica: &Replica) -> Vec<ActiveLeaseStatus> {
+fn active_lease_statuses(replica: &Replica) -> Vec<ActiveLeaseStatus> {
     let now_ms = replica.group.time_ms();
     let leases = replica.group.read_stale(|machine: &KvMachine| machine.leases(now_ms, LISTED_MAX));
     let status =
@@ -347,7 +349,7 @@ fn lease_statuses(replica: &Replica) -> Vec<ActiveLeaseStatus> {
 
 impl NodeService {
     /// The watches on this node.
-    fn watch_statuses(&self) -> Vec<WatchedKeyStatus> {
+    fn list_watch_statuses(&self) -> Vec<WatchedKeyStatus> {
         let spaces = self.controller.spaces();
         let status = |(space, watched, watchers): (SpaceId, WatchTarget, usize)| {
             let (key, is_prefix) = match &watched {
@@ -366,8 +368,8 @@ impl NodeService {
         self.hub.watched_key_counts(LISTED_MAX).into_iter().map(status).collect()
     }
 
-    /// See [`Service::readiness`].
-    fn check_serving(&self) -> Result<(), String> {
+    /// See [`NodeApi::readiness`].
+    fn check_readiness(&self) -> Result<(), String> {
         if self.router.stopping.load(Ordering::Relaxed) {
             return Err("node is stopping".into());
         }
@@ -385,11 +387,11 @@ impl NodeService {
                 // A first member's replica is open a moment before it is given its group's members.
                 Some(replica)
                     if replica.group.status().members.is_empty()
-                        && has_vote(&map, group, &self.router.host) =>
+                        && is_group_voter(&map, group, &self.router.host) =>
                 {
                     Some(format!("replica of {group} has no members yet"))
                 }
-                None if has_vote(&map, group, &self.router.host) => {
+                None if is_group_voter(&map, group, &self.router.host) => {
                     Some(format!("replica of {group} is not open yet"))
                 }
                 Some(_) | None => None,
@@ -400,7 +402,7 @@ impl NodeService {
     }
 
     /// A group as this node knows it: by its own replica, where it has one, or by the map.
-    fn group_view(&self, view: &GroupView) -> ClusterViewGroup {
+    fn to_cluster_view_group(&self, view: &GroupView) -> ClusterViewGroup {
         let id = view.group;
         match self.router.replica_of(id) {
             Some(replica) => {
@@ -425,7 +427,7 @@ impl NodeService {
 }
 
 /// Whether the map lists this node's current disk as a voter of a group.
-fn has_vote(map: &ClusterMap, group: GroupId, host: &Host) -> bool {
+fn is_group_voter(map: &ClusterMap, group: GroupId, host: &Host) -> bool {
     let view = map.groups.iter().find(|view| view.group == group);
     view.is_some_and(|view| view.voters.get(&host.node()) == Some(&host.incarnation()))
 }
@@ -447,7 +449,7 @@ fn disk_room_status(room: DiskSpaceMeasurement) -> DiskSpaceStatus {
     }
 }
 
-fn move_status(of: MoveProgress) -> MoveStatus {
+fn to_move_status(of: MoveProgress) -> MoveStatus {
     MoveStatus {
         shard: of.shard.0,
         from: of.from.0,
@@ -477,7 +479,11 @@ fn ended_move_status(of: EndedMove) -> EndedMoveStatus {
     }
 }
 
-fn group_status(status: &raftstore::GroupStatus, usage: StoreUsage, serving: bool) -> GroupReplicaStatus {
+fn to_api_group_status(
+    status: &raftstore::GroupStatus,
+    usage: StoreUsage,
+    serving: bool,
+) -> GroupReplicaStatus {
     let last_index = status.last_index.unwrap_or(0);
     let follower = |(node, matched): (&NodeId, &Option<u64>)| {
         let matched_index = matched.unwrap_or(0);
@@ -517,7 +523,7 @@ mod tests {
     use tokio::task::JoinSet;
 
     /// The front end of the map's second node, which is in service.
-    fn frontend(router: &Arc<Router>) -> (NodeService, JoinSet<()>) {
+    fn frontend(router: &Arc<GroupRequestRouter>) -> (NodeService, JoinSet<()>) {
         let map = ClusterMap::clone(&router.routes.cluster_map().unwrap());
         let spec = map.nodes[1].spec.clone();
         let config = NodeConfig {
@@ -531,11 +537,11 @@ mod tests {
         voter_readiness.observe_map(&ClusterMap { groups: vec![], ..map.clone() });
         controller.learn(map);
         let leadership =
-            LeaderTransferService::new(router.host.clone(), controller.clone(), router.replicas.clone());
+            LeaderTransferHandler::new(router.host.clone(), controller.clone(), router.replicas.clone());
         (NodeService::new(&config, router.clone(), controller, voter_readiness.into(), leadership), tasks)
     }
 
-    fn voter_readiness(router: &Router) -> VoterRecoveryReadinessGate {
+    fn voter_readiness(router: &GroupRequestRouter) -> VoterRecoveryReadinessGate {
         VoterRecoveryReadinessGate::new(router.host.node(), router.host.incarnation(), true)
     }
 
@@ -580,7 +586,7 @@ mod tests {
             items: vec![Item { stamp: None, operation: Operation::Get { key: b"k" } }],
         };
         let batch = request::Operation::Batch { message: proto::encode(&request).into(), after: Vec::new() };
-        frontend.send(Request::new(DEFAULT_SPACE, Instant::now(), 0, batch)).await.unwrap();
+        frontend.execute_request(Request::new(DEFAULT_SPACE, Instant::now(), 0, batch)).await.unwrap();
         let (text, id) = (log.text(), "id=0000000000000000000000000000feed");
         for span in [format!("batch{{{id}}}"), format!("forwarded{{{id} group=")] {
             assert!(text.contains(&span), "{span}: {text}");

@@ -7,10 +7,10 @@ use crate::routing::retry::execute_with_retries;
 use crate::service::{BatchWithDeadline, Operation, Reply};
 use access::display_key;
 use bytes::Bytes;
-use proto::{Code, Error, Level, SpaceId, request};
+use proto::{Code, Error, FormatLevel, SpaceId, request};
 
 impl NodeService {
-    pub(super) async fn last_change(
+    pub(super) async fn last_change_of_key(
         &self,
         named: RequestMetadata<&str>,
         key: Bytes,
@@ -60,7 +60,7 @@ impl NodeService {
         let audited = self.router.authenticator.audited_spaces().unwrap_or_default();
         if !audited.iter().any(|name| name == space) {
             "audit.writes does not name the space on this node"
-        } else if self.router.cluster_format_level() < Level::AUDIT {
+        } else if self.router.cluster_format_level() < FormatLevel::AUDIT {
             "audit.writes takes effect after `flotilla upgrade finish`"
         } else if key_exists {
             "audit.writes was not in effect for the space when a node received that write"

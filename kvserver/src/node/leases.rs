@@ -32,7 +32,7 @@ impl NodeService {
         };
         let terms = BatchRoutingOptions::new(SpaceId::SYSTEM, deadline, lease.0.into());
         let RoutedReplies { answers, .. } =
-            self.router.route_batch(&[Item { stamp: None, operation: scan }], terms).await;
+            self.router.execute_batch_once(&[Item { stamp: None, operation: scan }], terms).await;
         let records = match answers[0].decode()? {
             Reply::Page { records, .. } => records,
             other => unreachable!("a scan is answered with a page, not {other:?}"),

@@ -11,7 +11,7 @@ use crate::config::NodeConfig;
 use crate::http;
 use cgroup::Cgroup;
 use pressure::{MemoryHeadroom, MemoryLimitUsage, MemoryPressureTracker};
-use raftstore::{ResourceShortage, WriteAdmissionGate};
+use raftstore::{ScarceResourceKind, WriteAdmissionGate};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,25 +49,25 @@ pub(crate) struct MemoryMonitor {
 impl MemoryMonitor {
     /// Creates a monitor for this process's limits; `told` is the configured limit.
     pub(crate) fn for_process(configured_limit: u64) -> Self {
-        Self::with_root(Path::new("/"), configured_limit)
+        Self::with_filesystem_root(Path::new("/"), configured_limit)
     }
 
-    fn with_root(root: &Path, configured: u64) -> Self {
+    fn with_filesystem_root(root: &Path, configured: u64) -> Self {
         Self { configured_limit: configured, groups: Cgroup::find_for_process(root), root: root.to_owned() }
     }
 
     /// The limit with the least headroom; `None` if the system reports no limit.
-    fn tightest_limit(&self) -> Option<MemoryLimitUsage> {
+    fn least_headroom_limit(&self) -> Option<MemoryLimitUsage> {
         self.read_limits()
-            .min_by_key(|bound| i128::from(bound.free_bytes()) - i128::from(bound.reserved_bytes()))
+            .min_by_key(|bound| i128::from(bound.free_bytes()) - i128::from(bound.headroom_bytes()))
     }
 
     fn read_limits(&self) -> impl Iterator<Item = MemoryLimitUsage> {
         self.groups
             .iter()
-            .filter_map(Cgroup::read_limit)
-            .chain(self.machine_limit())
-            .chain(self.configured_limit())
+            .filter_map(Cgroup::read_limit_and_usage)
+            .chain(self.machine_memory_usage())
+            .chain(self.configured_limit_usage())
     }
 
     fn smallest_limit(&self) -> Option<(u64, &'static str)> {
@@ -103,7 +103,7 @@ impl MemoryMonitor {
         intake: Arc<WriteAdmissionGate>,
         data_bytes: impl Fn() -> u64 + Send + Sync + 'static,
     ) {
-        let looking = Arc::new(move || (self.tightest_limit(), data_bytes()));
+        let looking = Arc::new(move || (self.least_headroom_limit(), data_bytes()));
         let (mut stand, mut room) = (MemoryPressureTracker::default(), MemoryHeadroom::default());
         loop {
             let look = looking.clone();
@@ -115,8 +115,8 @@ impl MemoryMonitor {
             };
             let before = mem::replace(&mut room, stand.update_headroom(&bound, data));
             match room {
-                MemoryHeadroom::None => intake.refuse(ResourceShortage::Memory, bound.to_string()),
-                MemoryHeadroom::Scarce | MemoryHeadroom::Plenty => intake.resume(ResourceShortage::Memory),
+                MemoryHeadroom::None => intake.refuse(ScarceResourceKind::Memory, bound.to_string()),
+                MemoryHeadroom::Scarce | MemoryHeadroom::Plenty => intake.resume(ScarceResourceKind::Memory),
             }
             if (before, room) == (MemoryHeadroom::Plenty, MemoryHeadroom::Scarce) {
                 tracing::warn!(%bound, "memory runs short: new data will be refused once a quarter is left");
@@ -125,14 +125,14 @@ impl MemoryMonitor {
         }
     }
 
-    fn configured_limit(&self) -> Option<MemoryLimitUsage> {
+    fn configured_limit_usage(&self) -> Option<MemoryLimitUsage> {
         let taken =
             (self.configured_limit > 0).then(|| self.read_proc_bytes("proc/self/status", "RssAnon"))??;
         Some(MemoryLimitUsage { what: "memory_bytes_max", limit: self.configured_limit, taken })
     }
 
     /// The machine's memory, including swap.
-    fn machine_limit(&self) -> Option<MemoryLimitUsage> {
+    fn machine_memory_usage(&self) -> Option<MemoryLimitUsage> {
         let bytes = |name| self.read_proc_bytes("proc/meminfo", name);
         let limit = bytes("MemTotal")? + bytes("SwapTotal")?;
         let left = bytes("MemAvailable")? + bytes("SwapFree")?;
@@ -149,7 +149,7 @@ impl MemoryMonitor {
 
 /// The time until the next poll: less than new data needs to fill the headroom.
 fn poll_interval(bound: &MemoryLimitUsage) -> Duration {
-    let free = bound.free_bytes().saturating_sub(bound.reserved_bytes());
+    let free = bound.free_bytes().saturating_sub(bound.headroom_bytes());
     Duration::from_millis(free.saturating_mul(1_000) / GROWTH_BYTES_PER_SECOND)
         .clamp(POLL_INTERVAL_RANGE.0, POLL_INTERVAL_RANGE.1)
 }
@@ -158,7 +158,7 @@ fn poll_interval(bound: &MemoryLimitUsage) -> Duration {
 mod tests {
     use super::*;
     use proto::NodeId;
-    use raftstore::Address;
+    use raftstore::RaftMemberAddresses;
     use std::collections::BTreeMap;
 
     const MIB: u64 = 1 << 20;
@@ -183,11 +183,13 @@ mod tests {
         fs::create_dir_all(root.path().join("proc/self")).unwrap();
         fs::write(root.path().join("proc/self/status"), "VmRSS:\t 9000 kB\nRssAnon:\t   2048 kB\n").unwrap();
         fs::write(root.path().join("proc/meminfo"), page).unwrap();
-        let machine = MemoryMonitor::with_root(root.path(), 0).tightest_limit().unwrap();
+        let machine = MemoryMonitor::with_filesystem_root(root.path(), 0).least_headroom_limit().unwrap();
         assert_eq!((machine.what, machine.limit, machine.taken), ("machine", 10 * MIB, 5 * MIB));
-        let configured = MemoryMonitor::with_root(root.path(), MIB).tightest_limit().unwrap();
+        let configured =
+            MemoryMonitor::with_filesystem_root(root.path(), MIB).least_headroom_limit().unwrap();
         assert_eq!((configured.what, configured.limit, configured.taken), ("memory_bytes_max", MIB, 2 * MIB));
-        let smallest = |configured| MemoryMonitor::with_root(root.path(), configured).smallest_limit();
+        let smallest =
+            |configured| MemoryMonitor::with_filesystem_root(root.path(), configured).smallest_limit();
         assert_eq!(
             (smallest(0), smallest(MIB)),
             (Some((10 * MIB, "machine")), Some((MIB, "memory_bytes_max")))
@@ -197,13 +199,14 @@ mod tests {
     /// The fitted configuration is valid however little memory there is, and unchanged if there is plenty.
     #[test]
     fn every_bound_makes_a_configuration() {
-        let address = Address { peer: "a:1".into(), http: "a:2".into() };
+        let address = RaftMemberAddresses { peer: "a:1".into(), http: "a:2".into() };
         let config = NodeConfig::founder("test", NodeId(1), BTreeMap::from([(NodeId(1), address)]));
         let root = tempfile::tempdir().unwrap();
         fs::create_dir_all(root.path().join("proc/self")).unwrap();
         fs::write(root.path().join("proc/self/status"), "RssAnon:\t   2048 kB\n").unwrap();
-        let fit =
-            |mib: u64| MemoryMonitor::with_root(root.path(), mib * MIB).cap_config_to_limit(config.clone());
+        let fit = |mib: u64| {
+            MemoryMonitor::with_filesystem_root(root.path(), mib * MIB).cap_config_to_limit(config.clone())
+        };
         for mib in [1, 64, 256, 1 << 10] {
             assert_eq!(fit(mib).validate(), Ok(()), "{mib} MiB");
         }

@@ -8,7 +8,7 @@ use super::frontend::NodeService;
 use crate::encoded::EncodedReply;
 use crate::service::{SpaceJson, SpacesJson};
 use proto::{
-    Code, DEFAULT_SPACE, Error, FailureOutcome, GroupId, Level, SpaceAccessMode, SpaceId, SpaceLimits,
+    Code, DEFAULT_SPACE, Error, FailureOutcome, FormatLevel, GroupId, SpaceAccessMode, SpaceId, SpaceLimits,
     SpaceLookupStatus,
 };
 use std::time::Duration;
@@ -23,7 +23,7 @@ impl NodeService {
     /// # Errors
     /// [`Code::UnknownSpace`], or [`Code::Unavailable`] if the controller is unreachable.
     pub(super) async fn resolve_space(&self, name: &str, deadline: Instant) -> Result<SpaceId, Error> {
-        match self.known_space(name) {
+        match self.lookup_space_id(name) {
             Some(space) => Ok(space),
             // Rare: boxing keeps it out of every request's future.
             None => Box::pin(self.look_up_space(name, deadline)).await,
@@ -40,16 +40,16 @@ impl NodeService {
         if !self.controller.learns_of(latest.epoch, left()).await {
             return Err(unavailable("this node has not received the latest map yet".into()));
         }
-        let space = self.known_space(name);
+        let space = self.lookup_space_id(name);
         // Below this level, the cluster may have nodes that do not support spaces.
         if space.is_none() {
-            self.router.require_level(Level::SPACES)?;
+            self.router.require_level(FormatLevel::SPACES)?;
         }
         space.ok_or_else(|| Error::new(Code::UnknownSpace, format!("there is no space {name}")))
     }
 
     /// The space of that name, as far as this node knows.
-    pub(super) fn known_space(&self, name: &str) -> Option<SpaceId> {
+    pub(super) fn lookup_space_id(&self, name: &str) -> Option<SpaceId> {
         match name {
             DEFAULT_SPACE => Some(SpaceId::DEFAULT),
             _ => self.router.spaces.space_list().named(name).map(|(space, _)| space),
@@ -64,7 +64,7 @@ impl NodeService {
         deadline: Instant,
     ) {
         for answer in answers {
-            if let Some(error) = answer.error() {
+            if let Some(error) = answer.decode_error() {
                 *answer = EncodedReply::from_error(
                     self.translate_space_error(space.1, space.0, error, deadline).await,
                 );
@@ -90,13 +90,13 @@ impl NodeService {
     /// Whether the name now belongs to a different space.
     async fn is_space_recreated(&self, name: &str, space: SpaceId, deadline: Instant) -> bool {
         // This node's list may be the stale one.
-        if self.known_space(name) == Some(space) {
+        if self.lookup_space_id(name) == Some(space) {
             let left = deadline.saturating_duration_since(Instant::now());
             if let Ok(latest) = self.controller.history(None, left).await {
                 self.controller.learns_of(latest.epoch, left).await;
             }
         }
-        self.known_space(name).is_some_and(|known| known != space)
+        self.lookup_space_id(name).is_some_and(|known| known != space)
     }
 
     /// Waits, at most until the deadline, for all groups to learn that a space was created or dropped. After that no group
@@ -126,7 +126,7 @@ impl NodeService {
     pub(super) async fn all_spaces(&self) -> Result<SpacesJson, Error> {
         let map = self.router.routes.cluster_map()?;
         self.router.refresh_space_usage(&map).await;
-        let (list, held) = (self.router.spaces.space_list(), self.router.spaces.total_usage());
+        let (list, held) = (self.router.spaces.space_list(), self.router.spaces.cached_usage_by_space());
         let default = (SpaceId::DEFAULT, DEFAULT_SPACE, SpaceLimits::default(), SpaceAccessMode::Full);
         let others = list.live.iter().map(|(id, space)| (*id, &*space.name, space.limits, space.access));
         let spaces = [default].into_iter().chain(others).map(|(id, name, limits, access)| {

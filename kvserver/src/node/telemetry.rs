@@ -3,13 +3,13 @@
 use crate::machine::{KvMachine, SpaceUsage, StoreUsage};
 use crate::replica::Replica;
 use crate::request::space_name;
-use crate::routing::router::Router;
+use crate::routing::router::GroupRequestRouter;
 use crate::routing::shard_traffic::ShardTrafficCounters;
 use crate::service::{MetricKind, MetricsText};
 use proto::{GroupId, ShardId, SpaceId};
 use raftstore::{
     DiskSpaceMeasurement, Group, GroupStatus, Host, LATENCY_BUCKETS, LaneStats, RaftRole, RaftRpcCounts,
-    ResourceShortage, StorageStats,
+    ScarceResourceKind, StorageStats,
 };
 use shardctrler::ControllerMachine;
 use std::cmp::Reverse;
@@ -98,7 +98,7 @@ const LANE: &[LaneSample] = &[
 
 /// Appends the metrics of the node's groups, log and transport; `own` is its replica of the controller's group.
 pub(crate) fn write_node_metrics(
-    router: &Router,
+    router: &GroupRequestRouter,
     own: Option<Group<ControllerMachine>>,
     into: &mut MetricsText,
 ) {
@@ -172,7 +172,7 @@ fn write_group_samples<T>(samples: &[GroupMetric<T>], groups: &[(String, T)], in
 }
 
 /// Each replica's usage per space. Dropped spaces are omitted, because they have no name.
-fn write_space_metrics(router: &Router, replicas: &[Arc<Replica>], into: &mut MetricsText) {
+fn write_space_metrics(router: &GroupRequestRouter, replicas: &[Arc<Replica>], into: &mut MetricsText) {
     let list = router.spaces.space_list();
     let name = |space| space_name(&list, space);
     let of = |replica: &Arc<Replica>| {
@@ -279,7 +279,7 @@ fn write_disk_space_metrics(host: &Host, into: &mut MetricsText) {
     }
     let (name, reasons) = ("flotilla_refuses_data", host.intake().reasons());
     into.family(name, MetricKind::Gauge, "1 while the node takes no new data because of this shortage.");
-    for shortage in ResourceShortage::ALL {
+    for shortage in ScarceResourceKind::ALL {
         let refuses = u64::from(reasons.contains_key(&shortage));
         into.sample(name, &[("shortage", shortage.name())], refuses);
     }

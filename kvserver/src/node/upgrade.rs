@@ -12,7 +12,7 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 
 impl NodeService {
     /// The map, and the builds that its nodes report.
-    pub(super) async fn fetch_builds(
+    pub(super) async fn fetch_map_and_builds(
         &self,
         deadline: Instant,
     ) -> Result<(Arc<ClusterMap>, NodeBuilds), Error> {
@@ -36,8 +36,10 @@ impl NodeService {
                 let left = deadline.saturating_duration_since(Instant::now());
                 self.controller.learns_of(expect, left.min(LEARN_TIME_MAX)).await;
             }
-            let (map, builds) =
-                self.fetch_builds(deadline).await.map_err(|error| ExecuteError::Unreached(error.message))?;
+            let (map, builds) = self
+                .fetch_map_and_builds(deadline)
+                .await
+                .map_err(|error| ExecuteError::Unreached(error.message))?;
             let queried_epoch = check_queried_epoch(map.shard_map.epoch, expect)?;
             check_all_support_level(&builds, *level)?;
             return Ok(Some(queried_epoch));

@@ -53,7 +53,7 @@ impl IdleNodeWorkAssigner {
             let obstacle = match self.add_group_blocker(&map) {
                 None if since.elapsed() >= QUIET_TIME => {
                     unchanged = None;
-                    match self.add_group(&map).await {
+                    match self.try_add_group(&map).await {
                         Ok(Some(obstacle)) => Some(obstacle),
                         Ok(None) => continue,
                         Err(error) => {
@@ -67,12 +67,12 @@ impl IdleNodeWorkAssigner {
                 obstacle => obstacle,
             };
             if logged.replace((epoch, obstacle)).is_none_or(|(_, previous)| previous != obstacle) {
-                self.log_idleness(obstacle);
+                self.log_idle_node(obstacle);
             }
         }
     }
 
-    fn log_idleness(&self, obstacle: Option<&str>) {
+    fn log_idle_node(&self, obstacle: Option<&str>) {
         let outlook = match obstacle {
             Some(obstacle) => format!("it adds no group by itself because {obstacle}"),
             None => format!("it adds a group by itself after {} s without changes", QUIET_TIME.as_secs()),
@@ -103,7 +103,7 @@ impl IdleNodeWorkAssigner {
     }
 
     /// Adds one group, unless that would undo an operator's decision; then it returns that obstacle.
-    async fn add_group(&self, map: &ClusterMap) -> Result<Option<&'static str>, ExecuteError> {
+    async fn try_add_group(&self, map: &ClusterMap) -> Result<Option<&'static str>, ExecuteError> {
         let expect = Some(map.shard_map.epoch);
         let plan = self.controller.plan(expect, ControllerChange::ShardRebalance, CONTROLLER_TIMEOUT).await?;
         if !plan.moves.is_empty() {

@@ -5,15 +5,15 @@
 //! raftstore to make them safe: a successor may repeat any step, and a step based on a stale map is rejected or harmless.
 //! Must never run two steps at once in one group.
 
-use crate::leadership::transfer::LeaderTransferService;
+use crate::leadership::transfer::LeaderTransferHandler;
 use crate::replica::{LocalReplicas, Replica};
 use proto::{
     ClusterMap, ControllerChange, Epoch, GroupId, GroupView, Incarnation, MembersReport, NodeId, NodeSpec,
     NodeState,
 };
-use raftstore::{Address, Group, GroupStatus, Machine, Member, MemberError, RaftRole};
+use raftstore::{Group, GroupStatus, Machine, Member, MemberError, RaftMemberAddresses, RaftRole};
 use shardctrler::{
-    ControllerHandle, ControllerMachine, GroupMembership, MembershipStep, NodeIncarnationStatus,
+    ControllerHandle, ControllerMachine, MembershipStep, NodeIncarnationStatus, ReportedGroupMembership,
     next_membership_step,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,7 +47,7 @@ const LAG_ENTRIES_MAX: u64 = 1_000;
 pub(crate) struct MembershipDriver {
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
-    pub(crate) leadership: Arc<LeaderTransferService>,
+    pub(crate) leadership: Arc<LeaderTransferHandler>,
 }
 
 impl MembershipDriver {
@@ -59,7 +59,7 @@ impl MembershipDriver {
     /// Whether an action may run now: leadership does not go to a slow node, nor against an operator's choice.
     fn allows_action(&self, duty: &MembershipAction, status: &GroupStatus) -> bool {
         let MembershipAction::TransferLeader(to) = duty else { return true };
-        self.leadership.allows_rebalance(status.group, status.term, *to)
+        self.leadership.may_transfer_to_preferred(status.group, status.term, *to)
     }
 
     /// Runs until it is dropped, which also cancels its steps.
@@ -90,14 +90,14 @@ impl MembershipDriver {
             let known = map.borrow().clone();
             if let Some(map) = known {
                 for held in self.local_groups() {
-                    let group = held.id();
+                    let group = held.group_id();
                     if !held.is_leader() {
                         led_since.remove(&group);
                         reported.remove(&group);
                         lost.remove(&group);
                         continue;
                     }
-                    let status = held.status();
+                    let status = held.group_status();
                     if status.role != RaftRole::Leader {
                         continue;
                     }
@@ -106,12 +106,12 @@ impl MembershipDriver {
                         *since = (status.term, Instant::now());
                     }
                     let rested = since.1.elapsed() >= TRANSFER_DELAY;
-                    if in_flight.contains(group) || !status.settled || status.joint {
+                    if in_flight.has_step_for_group(group) || !status.settled || status.joint {
                         continue;
                     }
                     // A probe's result is void once the membership has changed.
                     let found = lost.get(&group).filter(|found| found.members_at == status.membership_index);
-                    let silent = silent_members(&map, &status);
+                    let silent = unresponsive_live_members(&map, &status);
                     if !silent.is_empty()
                         && since.1.elapsed() >= PROBE_DELAY
                         && found.is_none_or(|found| found.searched.elapsed() >= PROBE_INTERVAL)
@@ -147,7 +147,7 @@ struct LostMembersProbeResult {
 }
 
 /// The members that do not answer their leader although their nodes are alive.
-fn silent_members(map: &ClusterMap, status: &GroupStatus) -> BTreeSet<NodeId> {
+fn unresponsive_live_members(map: &ClusterMap, status: &GroupStatus) -> BTreeSet<NodeId> {
     let is_up =
         |node: &NodeId| map.nodes.iter().any(|view| view.node == *node && view.state != NodeState::Dead);
     let others = status.members.keys().filter(|node| **node != status.node);
@@ -175,7 +175,7 @@ struct InflightMembershipSteps {
 }
 
 impl InflightMembershipSteps {
-    fn contains(&self, group: GroupId) -> bool {
+    fn has_step_for_group(&self, group: GroupId) -> bool {
         self.groups.contains_key(&group)
     }
 
@@ -213,7 +213,7 @@ enum LocalGroupHandle {
 }
 
 impl LocalGroupHandle {
-    fn id(&self) -> GroupId {
+    fn group_id(&self) -> GroupId {
         match self {
             Self::Data(replica) => replica.group.id(),
             Self::Controller(group) => group.id(),
@@ -227,7 +227,7 @@ impl LocalGroupHandle {
         }
     }
 
-    fn status(&self) -> GroupStatus {
+    fn group_status(&self) -> GroupStatus {
         match self {
             Self::Data(replica) => replica.group.status(),
             Self::Controller(group) => group.status(),
@@ -241,11 +241,11 @@ impl LocalGroupHandle {
         members_at: Option<u64>,
     ) -> MembershipActionResult {
         let nodes = match self {
-            Self::Data(replica) => replica.group.lost_members(&silent, PROBE_TIMEOUT).await,
-            Self::Controller(group) => group.lost_members(&silent, PROBE_TIMEOUT).await,
+            Self::Data(replica) => replica.group.query_lost_members(&silent, PROBE_TIMEOUT).await,
+            Self::Controller(group) => group.query_lost_members(&silent, PROBE_TIMEOUT).await,
         };
         if !nodes.is_empty() {
-            tracing::info!(group = %self.id(), nodes = %format_node_ids(&nodes), "members have lost their replicas, and are replaced");
+            tracing::info!(group = %self.group_id(), nodes = %format_node_ids(&nodes), "members have lost their replicas, and are replaced");
         }
         MembershipActionResult::Probed(LostMembersProbeResult { nodes, members_at, searched: Instant::now() })
     }
@@ -262,7 +262,7 @@ impl LocalGroupHandle {
                 if let (MembershipAction::Step(_), Err(missing)) =
                     (&duty, replica.wait_until_ready(Duration::ZERO).await)
                 {
-                    tracing::debug!(group = %self.id(), missing, "members do not change yet");
+                    tracing::debug!(group = %self.group_id(), missing, "members do not change yet");
                     return MembershipActionResult::Postponed;
                 }
                 execute_action(controller, &replica.group, duty).await
@@ -286,7 +286,7 @@ enum ConfChange {
     AddLearner(NodeId, Member),
     ChangeVoters(BTreeSet<NodeId>),
     Remove(NodeId),
-    SetAddress(NodeId, Address),
+    SetAddress(NodeId, RaftMemberAddresses),
 }
 
 impl fmt::Display for MembershipAction {
@@ -359,14 +359,14 @@ fn next_action(
         members.into_iter().map(disk).collect()
     };
     let (voters, learners) = (present(voters), present(learners));
-    let members = GroupMembership { voters: &voters, learners: &learners, leader: Some(status.node) };
+    let members = ReportedGroupMembership { voters: &voters, learners: &learners, leader: Some(status.node) };
     let is_spent = shardctrler::drained_groups(map).any(|spent| spent == view.group);
     let step = next_membership_step(&view.replicas, &members, &disks.collect()).filter(|_| !is_spent);
     if let Some(step) = step {
         return Some(MembershipAction::Step(match step {
             MembershipStep::AddLearner { node, incarnation } => {
                 let spec = &map.nodes.iter().find(|view| view.node == node)?.spec;
-                let address = Address { peer: spec.peer.clone(), http: spec.http.clone() };
+                let address = RaftMemberAddresses { peer: spec.peer.clone(), http: spec.http.clone() };
                 ConfChange::AddLearner(node, Member { address, incarnation })
             }
             MembershipStep::Promote { node, replacing } => {
@@ -393,8 +393,12 @@ fn next_action(
 
 /// A member's new address, if the group knows another. It does not matter that a different disk may be there: the group
 /// still addresses the original replica.
-fn changed_address(spec: &NodeSpec, known: &Address, node: NodeId) -> Option<(NodeId, Address)> {
-    let address = Address { peer: spec.peer.clone(), http: spec.http.clone() };
+fn changed_address(
+    spec: &NodeSpec,
+    known: &RaftMemberAddresses,
+    node: NodeId,
+) -> Option<(NodeId, RaftMemberAddresses)> {
+    let address = RaftMemberAddresses { peer: spec.peer.clone(), http: spec.http.clone() };
     (!address.peer.is_empty() && address != *known).then_some((node, address))
 }
 
@@ -474,7 +478,7 @@ mod tests {
     fn due(controller: &Controller) -> Option<MembershipAction> {
         let members = NODES.map(|node| {
             let NodeSpec { peer, http, .. } = spec(node);
-            (NodeId(node), Address { peer, http })
+            (NodeId(node), RaftMemberAddresses { peer, http })
         });
         let status = GroupStatus {
             group: GroupId(1),
@@ -524,7 +528,7 @@ mod tests {
         let mut join = |spec: NodeSpec| apply(ControllerChange::NodeJoin { node: NodeId(3), spec });
         assert_eq!(join(NodeSpec { peer: String::new(), ..spec(3) }), None);
         let there = |peer: &str, http: &str| {
-            let address = Address { peer: peer.into(), http: http.into() };
+            let address = RaftMemberAddresses { peer: peer.into(), http: http.into() };
             Some(MembershipAction::Step(ConfChange::SetAddress(NodeId(3), address)))
         };
         assert_eq!(join(NodeSpec { peer: "m3:1".into(), ..spec(3) }), there("m3:1", "n3:2"));
@@ -543,11 +547,11 @@ mod tests {
         let report = MembersReport { group: quick, term: 1, index: 1, voters, learners, leader: None };
         in_flight.spawn_step(quick, ready(MembershipActionResult::Reported(report.clone())));
         let mut outcomes = Vec::new();
-        while in_flight.contains(lost) || in_flight.contains(quick) {
+        while in_flight.has_step_for_group(lost) || in_flight.has_step_for_group(quick) {
             outcomes.extend(in_flight.take_finished());
             tokio::task::yield_now().await;
         }
         assert_eq!(outcomes, [(quick, MembershipActionResult::Reported(report))]);
-        assert!(in_flight.contains(slow));
+        assert!(in_flight.has_step_for_group(slow));
     }
 }

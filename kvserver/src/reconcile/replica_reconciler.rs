@@ -6,12 +6,12 @@
 //! ever justifies a drop. The controller's own replica, which supplies the map where it exists, follows the same rules.
 
 use crate::machine::KvMachine;
-use crate::replica::{LocalReplicas, Replica, ReplicaLimits};
+use crate::replica::{LocalReplicas, Replica, ReplicaSizeLimits};
 use crate::startup::cluster_shape::BootstrapClusterShape;
 use crate::startup::known_peers::PersistedPeerList;
 use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
 use proto::{ClusterMap, Epoch, GroupId, GroupView, Incarnation, NodeId, ShardId, ShardSet};
-use raftstore::{Address, Disk, Fatal, Group, Host, Member, RaftRole};
+use raftstore::{Disk, FatalNodeError, Group, Host, Member, RaftMemberAddresses, RaftRole};
 use shardctrler::{ControllerHandle, ControllerMachine};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub(crate) struct ReplicaReconciler {
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) voter_readiness: Arc<VoterRecoveryReadinessGate>,
-    pub(crate) bounds: ReplicaLimits,
+    pub(crate) bounds: ReplicaSizeLimits,
     /// The cluster's initial shape, from this node's settings or its disk.
     pub(crate) initial_shape: BootstrapClusterShape,
     /// The peers stored on disk.
@@ -85,17 +85,17 @@ impl ReplicaReconciler {
     }
 
     /// Persists the map's nodes before anything acts on the map.
-    async fn persist_peers(&mut self, map: &ClusterMap) -> Result<(), Fatal> {
+    async fn persist_peers(&mut self, map: &ClusterMap) -> Result<(), FatalNodeError> {
         let node = self.host.node();
         if self.controller.was_removed() {
             let why = format!(
                 "{node} was removed from the cluster; to have it join again, start it with an empty data directory"
             );
-            return Err(Fatal::Config(why));
+            return Err(FatalNodeError::Config(why));
         }
         check_cluster_shape(self.initial_shape, map)?;
         // The next write makes the disk no longer new, so its waiting state must be stored first.
-        self.voter_readiness.save(&self.disk).await?;
+        self.voter_readiness.save_waiting_flag(&self.disk).await?;
         let before = self.known_peers.as_ref();
         let after = before.cloned().unwrap_or_default().updated_from(map, node, self.controller.named());
         if before != Some(&after) {
@@ -112,7 +112,7 @@ impl ReplicaReconciler {
     async fn reconcile_replicas(&self, map: &ClusterMap, births: &mut JoinSet<()>) -> bool {
         let wanted: BTreeSet<GroupId> = expected_groups(map, &self.host).collect();
         let (is_vouched, stored) = (self.host.is_vouched(), self.host.stored_groups());
-        let mut done = self.reconcile_controller(map).await;
+        let mut done = self.reconcile_controller_replica(map).await;
         for view in map.groups.iter().filter(|view| wanted.contains(&view.group)) {
             if let Some(replica) = self.replicas.get(view.group) {
                 if replica.group.status().role != RaftRole::Stopped {
@@ -124,7 +124,7 @@ impl ReplicaReconciler {
                     done = false;
                     continue;
                 }
-                self.replicas.remove(view.group);
+                self.replicas.remove_replica(view.group);
             }
             // The disk may be an older copy of one that has had a replica since.
             if !is_vouched && !stored.contains(&view.group) {
@@ -144,14 +144,14 @@ impl ReplicaReconciler {
         let stored = self.host.stored_groups().into_iter().filter(|group| *group != GroupId::CONTROLLER);
         let held: BTreeSet<GroupId> = stored.chain(open).collect();
         for group in held.difference(&wanted) {
-            done &= self.drop_unneeded(map, *group).await;
+            done &= self.drop_replica_if_safe(map, *group).await;
         }
         done
     }
 
     /// Opens the controller's replica as a learner, or drops it; returns whether nothing is left to do. Its initial members
     /// open theirs at startup, and no other node opens one until the map knows the group.
-    async fn reconcile_controller(&self, map: &ClusterMap) -> bool {
+    async fn reconcile_controller_replica(&self, map: &ClusterMap) -> bool {
         let Some(view) = map.groups.iter().find(|view| view.group == GroupId::CONTROLLER) else {
             return true;
         };
@@ -172,14 +172,14 @@ impl ReplicaReconciler {
                 }
             }
             (false, _) if self.host.stored_groups().contains(&GroupId::CONTROLLER) => {
-                self.drop_unneeded(map, GroupId::CONTROLLER).await
+                self.drop_replica_if_safe(map, GroupId::CONTROLLER).await
             }
             (false, _) => true,
         }
     }
 
     /// Opens a replica as an initial member, if it is one and has not been replaced, or else as a learner.
-    async fn open_replica(&self, map: &ClusterMap, view: &GroupView) -> Result<Arc<Replica>, Fatal> {
+    async fn open_replica(&self, map: &ClusterMap, view: &GroupView) -> Result<Arc<Replica>, FatalNodeError> {
         let (node, incarnation) = (self.host.node(), self.host.incarnation());
         let mut is_first =
             view.first.get(&node) == Some(&incarnation) && view.voters.get(&node) == Some(&incarnation);
@@ -210,10 +210,10 @@ impl ReplicaReconciler {
     }
 
     /// Drops a replica if that is safe; returns whether it did.
-    async fn drop_unneeded(&self, map: &ClusterMap, group: GroupId) -> bool {
+    async fn drop_replica_if_safe(&self, map: &ClusterMap, group: GroupId) -> bool {
         let node = self.host.node();
         // From here on no leader can add the replica: a request for its identity gets no answer.
-        let Ok(claim) = self.host.begin_drop(group) else { return false };
+        let Ok(claim) = self.host.claim_replica_for_drop(group) else { return false };
         let view = map.groups.iter().find(|view| view.group == group);
         let ended = match view {
             // The group serves nothing and will not be wanted again.
@@ -233,11 +233,11 @@ impl ReplicaReconciler {
         if !(ended && self.controller.is_current(map.shard_map.epoch, REQUEST_TIMEOUT).await) {
             return false;
         }
-        let removed = self.replicas.remove(group);
+        let removed = self.replicas.remove_replica(group);
         if group == GroupId::CONTROLLER {
             self.controller.set_group(None);
         }
-        match self.host.finish_drop(claim).await {
+        match self.host.drop_claimed_group(claim).await {
             Ok(()) => {
                 tracing::info!(%node, %group, "replica is dropped");
                 true
@@ -255,13 +255,15 @@ impl ReplicaReconciler {
 /// Checks that this node's bootstrap settings match the cluster's.
 ///
 /// # Errors
-/// [`Fatal::Config`] that names what differs.
-fn check_cluster_shape(born: BootstrapClusterShape, map: &ClusterMap) -> Result<(), Fatal> {
+/// [`FatalNodeError::Config`] that names what differs.
+fn check_cluster_shape(born: BootstrapClusterShape, map: &ClusterMap) -> Result<(), FatalNodeError> {
     let (shards, groups) = (map.shard_map.shards, map.groups_at_birth);
     for (field, here, there) in [("shards", born.shards, shards), ("groups", born.groups, groups)] {
         let joined = field == "groups" && here == 0;
         if here != there && !joined {
-            return Err(Fatal::Config(format!("{field} is {here} here, the cluster was born with {there}")));
+            return Err(FatalNodeError::Config(format!(
+                "{field} is {here} here, the cluster was born with {there}"
+            )));
         }
     }
     Ok(())
@@ -279,7 +281,7 @@ fn initial_shards(map: &ClusterMap, group: GroupId) -> ShardSet {
 fn initial_members(map: &ClusterMap, view: &GroupView) -> BTreeMap<NodeId, Member> {
     let address = |node: &NodeId| {
         let view = map.nodes.iter().find(|view| view.node == *node);
-        view.map(|view| Address { peer: view.spec.peer.clone(), http: view.spec.http.clone() })
+        view.map(|view| RaftMemberAddresses { peer: view.spec.peer.clone(), http: view.spec.http.clone() })
             .unwrap_or_default()
     };
     let member = |(node, incarnation): (&NodeId, &Incarnation)| {

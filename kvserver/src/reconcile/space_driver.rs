@@ -7,7 +7,7 @@ use crate::machine::KvMachine;
 use crate::replica::{LocalReplicas, Replica};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use proto::{Command, KnownSpaces, Spaces};
+use proto::{Command, GroupKnownSpaces, Spaces};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -52,7 +52,7 @@ impl SpaceListPropagator {
 }
 
 /// Whether a machine lacks part of the list, or holds keys of dropped spaces.
-fn needs_space_update(replica: &Replica, known: &KnownSpaces) -> bool {
+fn needs_space_update(replica: &Replica, known: &GroupKnownSpaces) -> bool {
     replica.group.read_stale(|machine: &KvMachine| {
         let mut merged = machine.spaces().clone();
         merged.merge(known);
@@ -61,7 +61,7 @@ fn needs_space_update(replica: &Replica, known: &KnownSpaces) -> bool {
 }
 
 /// Proposes the list; returns whether it was applied.
-async fn propose_space_list(replica: &Replica, known: &KnownSpaces) -> bool {
+async fn propose_space_list(replica: &Replica, known: &GroupKnownSpaces) -> bool {
     let command = Bytes::from(proto::encode(&Command::Spaces(known.clone())));
     let group = replica.group.id();
     let result = timeout(STEP_TIMEOUT, replica.group.propose(command)).await;

@@ -23,7 +23,7 @@ struct InflightWrites {
 
 impl InflightWrites {
     /// The in-flight writes to a key.
-    fn writes_to(&self, space: SpaceId, key: &[u8]) -> Option<&InflightKeyWrites> {
+    fn writes_to_key(&self, space: SpaceId, key: &[u8]) -> Option<&InflightKeyWrites> {
         match space {
             SpaceId::DEFAULT => self.default.get(key),
             _ => self.others.get(&space)?.get(key),
@@ -31,7 +31,7 @@ impl InflightWrites {
     }
 
     /// A space's map, created if necessary; empty maps are not kept.
-    fn space_mut(&mut self, space: SpaceId) -> &mut InflightWritesByKey {
+    fn space_writes_or_insert(&mut self, space: SpaceId) -> &mut InflightWritesByKey {
         match space {
             SpaceId::DEFAULT => &mut self.default,
             _ => self.others.entry(space).or_default(),
@@ -99,7 +99,7 @@ impl InflightKeyWrites {
         self.puts.binary_search_by_key(&length, |(length, _)| *length)
     }
 
-    fn add_write(&mut self, change: ValueLengthChange) {
+    fn record_length_change(&mut self, change: ValueLengthChange) {
         match change {
             ValueLengthChange::To(length) => match self.search_put_length(length) {
                 Ok(at) => self.puts[at].1 += 1,
@@ -131,7 +131,7 @@ impl InflightValueSizeLimiter {
     /// # Errors
     /// `value_too_large` if this write alone exceeds the limit; `overloaded` if it does so only with in-flight writes, which
     /// may still fail.
-    pub(crate) fn admit_write(
+    pub(crate) fn admit_if_value_fits(
         &self,
         group: &Group<KvMachine>,
         (shard, space): (ShardId, SpaceId),
@@ -144,9 +144,9 @@ impl InflightValueSizeLimiter {
             _ => return Ok(None),
         };
         // The lock comes first: an append that is applied in between is counted twice rather than not at all.
-        let mut in_flight_writes = lock(&self.in_flight);
+        let mut in_flight_writes = lock_inflight_writes(&self.in_flight);
         let nothing = InflightKeyWrites::default();
-        let writes = in_flight_writes.writes_to(space, key).unwrap_or(&nothing);
+        let writes = in_flight_writes.writes_to_key(space, key).unwrap_or(&nothing);
         // A put without concurrent appends need not read the machine.
         if matches!(change, ValueLengthChange::By(_)) || writes.append_bytes > 0 {
             let (present, answered) = group.read_stale(|machine| {
@@ -159,15 +159,19 @@ impl InflightValueSizeLimiter {
             writes.check_fits(present, change, bytes_max)?;
         }
         let key: Arc<[u8]> = key.into();
-        in_flight_writes.space_mut(space).entry(key.clone()).or_default().add_write(change);
+        in_flight_writes
+            .space_writes_or_insert(space)
+            .entry(key.clone())
+            .or_default()
+            .record_length_change(change);
         Ok(Some(InflightWriteGuard { in_flight: self.in_flight.clone(), space, key, change }))
     }
 }
 
 impl Drop for InflightWriteGuard {
     fn drop(&mut self) {
-        let mut in_flight = lock(&self.in_flight);
-        let of_space = in_flight.space_mut(self.space);
+        let mut in_flight = lock_inflight_writes(&self.in_flight);
+        let of_space = in_flight.space_writes_or_insert(self.space);
         let writes = of_space.get_mut(&self.key).expect("a key with an in-flight write is counted");
         writes.remove_write(self.change);
         if writes.append_bytes == 0 && writes.puts.is_empty() {
@@ -179,7 +183,7 @@ impl Drop for InflightWriteGuard {
     }
 }
 
-fn lock(in_flight: &Mutex<InflightWrites>) -> MutexGuard<'_, InflightWrites> {
+fn lock_inflight_writes(in_flight: &Mutex<InflightWrites>) -> MutexGuard<'_, InflightWrites> {
     in_flight.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -193,7 +197,7 @@ mod tests {
         let mut writes = InflightKeyWrites::default();
         let mut admit = |change: &ValueLengthChange| {
             writes.check_fits(present, *change, 10).map_err(|error| error.code)?;
-            writes.add_write(*change);
+            writes.record_length_change(*change);
             Ok(())
         };
         changes.iter().map(&mut admit).collect()
@@ -223,7 +227,7 @@ mod tests {
     fn what_is_answered_is_forgotten() {
         let mut writes = InflightKeyWrites::default();
         let changes = [To(3), By(2), To(3), To(10), By(5)];
-        changes.iter().for_each(|change| writes.add_write(*change));
+        changes.iter().for_each(|change| writes.record_length_change(*change));
         changes.iter().for_each(|change| writes.remove_write(*change));
         assert_eq!(writes, InflightKeyWrites::default());
     }

@@ -4,7 +4,7 @@
 
 use super::{INITIAL_EPOCH, LocalReplicas, Replica};
 use crate::machine::KvMachine;
-use crate::service::{BACKUP_PIECE_BYTES_MAX, BackupOperation, BackupReply, ReplicaBackupRequest};
+use crate::service::{BACKUP_PIECE_BYTES_MAX, BackupOperation, ReplicaBackupReply, ReplicaBackupRequest};
 use bytes::Bytes;
 use proto::{Command, ShardCopyId, ShardSet};
 use raftstore::{CallRejection, RaftRole};
@@ -35,37 +35,39 @@ struct BackupCopyCursor {
 }
 
 impl BackupCopyRegistry {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ShardCopyId, BackupCopyCursor>> {
+    fn lock_cursors(&self) -> MutexGuard<'_, BTreeMap<ShardCopyId, BackupCopyCursor>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn begin_copy(&self, machine: &KvMachine, copy: ShardCopyId) -> BackupReply {
+    fn begin_copy(&self, machine: &KvMachine, copy: ShardCopyId) -> ReplicaBackupReply {
         if let Err(refused) = machine.backup_begin(copy) {
-            return BackupReply::Refused(refused.to_string());
+            return ReplicaBackupReply::Refused(refused.to_string());
         }
         let begun = BackupCopyCursor { next: 0, last: Bytes::new(), last_request_at: Instant::now() };
-        self.lock().entry(copy).or_insert(begun);
-        BackupReply::Begun { bytes: machine.usage().bytes }
+        self.lock_cursors().entry(copy).or_insert(begun);
+        ReplicaBackupReply::Begun { bytes: machine.usage().bytes }
     }
 
     /// The reply with chunk `number`.
-    fn fetch_chunk(&self, machine: &KvMachine, token: ShardCopyId, number: u64, bytes_max: u32) -> Bytes {
-        let ended = || encode_backup_reply(&BackupReply::Ended);
-        let mut copies = self.lock();
+    fn serve_chunk(&self, machine: &KvMachine, token: ShardCopyId, number: u64, bytes_max: u32) -> Bytes {
+        let ended = || encode_backup_reply(&ReplicaBackupReply::Ended);
+        let mut copies = self.lock_cursors();
         let Some(copy) = copies.get_mut(&token) else { return ended() };
         copy.last_request_at = Instant::now();
         if number == copy.next {
             let bytes_max = bytes_max.clamp(1, BACKUP_PIECE_BYTES_MAX) as usize;
             let Ok(step) = machine.backup_next(token, bytes_max) else { return ended() };
-            copy.last =
-                encode_backup_reply(&BackupReply::Piece { bytes: step.bytes, remaining: step.remaining });
+            copy.last = encode_backup_reply(&ReplicaBackupReply::Piece {
+                bytes: step.bytes,
+                remaining: step.remaining,
+            });
             copy.next += 1;
         }
         if number.checked_add(1) == Some(copy.next) { copy.last.clone() } else { ended() }
     }
 
     fn take_idle_copies(&self) -> Vec<ShardCopyId> {
-        let mut copies = self.lock();
+        let mut copies = self.lock_cursors();
         copies
             .extract_if(.., |_, copy| copy.last_request_at.elapsed() >= IDLE_TIMEOUT)
             .map(|(token, _)| token)
@@ -73,7 +75,7 @@ impl BackupCopyRegistry {
     }
 }
 
-fn encode_backup_reply(word: &BackupReply) -> Bytes {
+fn encode_backup_reply(word: &ReplicaBackupReply) -> Bytes {
     Bytes::from(proto::encode(word))
 }
 
@@ -84,28 +86,28 @@ impl Replica {
                 encode_backup_reply(&self.group.read_stale(|machine| self.copies.begin_copy(machine, copy)))
             }
             BackupOperation::Next { copy, number, bytes_max, is_exact } => {
-                let next = |machine: &KvMachine| self.copies.fetch_chunk(machine, copy, number, bytes_max);
+                let next = |machine: &KvMachine| self.copies.serve_chunk(machine, copy, number, bytes_max);
                 if !is_exact {
                     return self.group.read_stale(next);
                 }
                 match timeout(CONFIRM_TIMEOUT, self.group.read_following(CONFIRM_TIMEOUT, next)).await {
                     Ok(Ok(answer)) => answer,
-                    Ok(Err(error)) => encode_backup_reply(&BackupReply::Refused(error.to_string())),
-                    Err(_) => encode_backup_reply(&BackupReply::Refused(
+                    Ok(Err(error)) => encode_backup_reply(&ReplicaBackupReply::Refused(error.to_string())),
+                    Err(_) => encode_backup_reply(&ReplicaBackupReply::Refused(
                         "the leader has not confirmed a read in time".into(),
                     )),
                 }
             }
             BackupOperation::End(copy) => {
                 self.end_backup(copy);
-                encode_backup_reply(&BackupReply::Done)
+                encode_backup_reply(&ReplicaBackupReply::Done)
             }
             BackupOperation::Hold { hold, time_ms } => {
                 encode_backup_reply(&match self.pause_writes(hold, time_ms).await {
-                    Ok(()) => BackupReply::Held,
+                    Ok(()) => ReplicaBackupReply::Held,
                     Err(why) => {
-                        drop(self.gate.take_pause(hold));
-                        BackupReply::Refused(why)
+                        drop(self.gate.claim_pause_guard(hold));
+                        ReplicaBackupReply::Refused(why)
                     }
                 })
             }
@@ -129,7 +131,7 @@ impl Replica {
             let mut applied = self.group.applied();
             loop {
                 applied.borrow_and_update();
-                if let Some(shards) = self.group.read_stale(KvMachine::quiescent_shards) {
+                if let Some(shards) = self.group.read_stale(KvMachine::served_shards_if_unlocked) {
                     return self.gate.mark_quiescent(hold, shards);
                 }
                 applied.changed().await.map_err(|_| "the replica has stopped".to_owned())?;
@@ -141,22 +143,23 @@ impl Replica {
 
     /// Resumes writes and reports whether the group stayed quiescent: no other node led since the pause began, and no shard
     /// arrived.
-    async fn resume_writes(&self, hold: u64) -> BackupReply {
-        let held = self.gate.take_pause(hold);
+    async fn resume_writes(&self, hold: u64) -> ReplicaBackupReply {
+        let held = self.gate.claim_pause_guard(hold);
         let was_still = match &held {
             Some(held) => {
-                let shards = timeout(CONFIRM_TIMEOUT, self.group.read(KvMachine::quiescent_shards)).await;
+                let shards =
+                    timeout(CONFIRM_TIMEOUT, self.group.read(KvMachine::served_shards_if_unlocked)).await;
                 let shards = shards.ok().and_then(Result::ok).flatten();
                 held.stayed_quiescent(self.group.status().term, shards.as_deref())
             }
             None => false,
         };
         drop(held);
-        BackupReply::Released { was_still }
+        ReplicaBackupReply::Released { was_still }
     }
 
     fn end_backup(&self, copy: ShardCopyId) {
-        self.copies.lock().remove(&copy);
+        self.copies.lock_cursors().remove(&copy);
         self.group.read_stale(|machine| machine.shard_copy_end(copy));
     }
 }
@@ -171,9 +174,10 @@ impl LocalReplicas {
             proto::decode(question).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         Ok(match self.get(question.group) {
             Some(replica) => replica.handle_backup_request(question.ask).await,
-            None => {
-                encode_backup_reply(&BackupReply::Refused(format!("{} has no replica here", question.group)))
-            }
+            None => encode_backup_reply(&ReplicaBackupReply::Refused(format!(
+                "{} has no replica here",
+                question.group
+            ))),
         })
     }
 

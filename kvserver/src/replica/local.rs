@@ -29,7 +29,7 @@ impl LocalReplicas {
     }
 
     /// The approximate memory use of all keys and values. Blocks while a replica is busy.
-    pub(crate) fn data_bytes(&self) -> u64 {
+    pub(crate) fn data_memory_bytes(&self) -> u64 {
         let taken = |replica: &Arc<Replica>| {
             let usage = replica.group.read_stale(KvMachine::usage);
             usage.bytes + KEY_OVERHEAD_BYTES * usage.keys
@@ -42,7 +42,7 @@ impl LocalReplicas {
         self.0.write().unwrap_or_else(PoisonError::into_inner).insert(group, replica);
     }
 
-    pub(crate) fn remove(&self, group: GroupId) -> Option<Arc<Replica>> {
+    pub(crate) fn remove_replica(&self, group: GroupId) -> Option<Arc<Replica>> {
         self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&group)
     }
 }

@@ -4,7 +4,7 @@
 //! on, so no election would replace the leader.
 
 use crate::machine::KvMachine;
-use raftstore::{Group, GroupStatus, ProcessPauseTimer, RaftRole};
+use raftstore::{Group, GroupStatus, ProcessPauseStopwatch, RaftRole};
 use std::pin::pin;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -21,11 +21,11 @@ const HANDOVER_INTERVAL_MIN: Duration = Duration::from_secs(30);
 
 /// See the [module](self).
 #[derive(Default)]
-pub(super) struct WriteStallDetector {
+pub(super) struct StalledLeaderHandover {
     last_handover: Mutex<Option<Instant>>,
 }
 
-impl WriteStallDetector {
+impl StalledLeaderHandover {
     /// Waits for `proposals` until `deadline`; returns whether they completed.
     pub(super) async fn wait_for_proposals(
         &self,
@@ -35,7 +35,7 @@ impl WriteStallDetector {
     ) -> bool {
         let (mut proposals, mut idle_at) = (pin!(proposals), None);
         loop {
-            let pauses = ProcessPauseTimer::start();
+            let pauses = ProcessPauseStopwatch::start();
             let check_at = deadline.min(Instant::now() + CHECK_INTERVAL);
             if timeout_at(check_at, &mut proposals).await.is_ok() {
                 return true;
@@ -45,7 +45,7 @@ impl WriteStallDetector {
             }
             let before = std::mem::replace(&mut idle_at, idle_leader_last_index(&group.status()));
             // A process that was suspended had no chance to append.
-            let was_running = pauses.paused_for().is_zero();
+            let was_running = pauses.total_paused_time().is_zero();
             if was_running && before.is_some() && before == idle_at && self.try_start_handover() {
                 tokio::spawn(hand_over_leadership(group.clone()));
             }

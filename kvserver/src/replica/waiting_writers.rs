@@ -10,7 +10,7 @@
 //!   orders would block both forever.
 //! - A plain write blocks all later ones, because it holds no locks itself.
 
-use crate::machine::{KeyRange, LockKey};
+use crate::machine::{KeyRange, TransactionLockKey};
 use proto::{Operation, SessionStamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -55,17 +55,17 @@ pub(super) struct LockWaiterTracker {
 
 #[derive(Debug, Default)]
 struct LockWaitQueueState {
-    writers: BTreeMap<WriterId, WaitingWriter>,
+    writers: BTreeMap<WriterId, LockBlockedWriter>,
     /// The writers that wait for each key; no entry is empty.
-    keys: BTreeMap<LockKey, BTreeSet<WriterId>>,
+    keys: BTreeMap<TransactionLockKey, BTreeSet<WriterId>>,
     sweep_at: Option<Instant>,
 }
 
 #[derive(Debug)]
-struct WaitingWriter {
+struct LockBlockedWriter {
     since: Instant,
     last_tried: Instant,
-    keys: BTreeSet<LockKey>,
+    keys: BTreeSet<TransactionLockKey>,
 }
 
 impl LockWaiterTracker {
@@ -75,7 +75,7 @@ impl LockWaiterTracker {
     }
 
     /// Records that a writer was rejected because transactions have locked `keys`.
-    pub(super) fn enqueue_writer(&self, writer: WriterId, keys: Vec<LockKey>) {
+    pub(super) fn enqueue_writer(&self, writer: WriterId, keys: Vec<TransactionLockKey>) {
         if keys.is_empty() {
             return;
         }
@@ -85,7 +85,7 @@ impl LockWaiterTracker {
             return;
         }
         let LockWaitQueueState { writers, keys: by_key, .. } = &mut *queue;
-        let waiting = writers.entry(writer).or_insert_with(|| WaitingWriter {
+        let waiting = writers.entry(writer).or_insert_with(|| LockBlockedWriter {
             since: now,
             last_tried: now,
             keys: BTreeSet::new(),
@@ -101,7 +101,7 @@ impl LockWaiterTracker {
 
     /// Records that a writer has acquired `keys`. It keeps its place in the order: a transaction may have to retry because
     /// of other keys.
-    pub(super) fn stop_waiting_for(&self, writer: WriterId, keys: &[LockKey]) {
+    pub(super) fn stop_waiting_for(&self, writer: WriterId, keys: &[TransactionLockKey]) {
         let mut queue = self.lock_and_prune();
         let LockWaitQueueState { writers, keys: by_key, .. } = &mut *queue;
         let Some(waiting) = writers.get_mut(&writer) else { return };
@@ -111,7 +111,11 @@ impl LockWaiterTracker {
     }
 
     /// Whether a transaction that wants these locks, each exclusive or shared, must yield to earlier writers.
-    pub(super) fn must_yield(&self, writer: WriterId, locks: impl Iterator<Item = (LockKey, bool)>) -> bool {
+    pub(super) fn must_yield(
+        &self,
+        writer: WriterId,
+        locks: impl Iterator<Item = (TransactionLockKey, bool)>,
+    ) -> bool {
         let queue = self.lock_and_prune();
         let since = queue.writers.get(&writer).map(|waiting| waiting.since);
         let is_earlier = |other: &WriterId| {
@@ -121,9 +125,14 @@ impl LockWaiterTracker {
         let mut locks = locks;
         locks.any(|(key, is_exclusive)| {
             if let Some(range) = KeyRange::from_guard_key(key.space, &key.key) {
-                let first = LockKey { shard: key.shard, space: range.space, key: range.lower_bound().into() };
-                let is_inside =
-                    |other: &LockKey| other.shard == key.shard && range.contains(other.space, &other.key);
+                let first = TransactionLockKey {
+                    shard: key.shard,
+                    space: range.space,
+                    key: range.lower_bound().into(),
+                };
+                let is_inside = |other: &TransactionLockKey| {
+                    other.shard == key.shard && range.contains(other.space, &other.key)
+                };
                 let inside = queue.keys.range(first..).take_while(|(other, _)| is_inside(other));
                 return inside.flat_map(|(_, writers)| writers).any(is_earlier);
             }
@@ -153,7 +162,11 @@ impl LockWaiterTracker {
     }
 }
 
-fn remove_waiter(keys: &mut BTreeMap<LockKey, BTreeSet<WriterId>>, key: &LockKey, writer: WriterId) {
+fn remove_waiter(
+    keys: &mut BTreeMap<TransactionLockKey, BTreeSet<WriterId>>,
+    key: &TransactionLockKey,
+    writer: WriterId,
+) {
     if let Some(writers) = keys.get_mut(key) {
         writers.remove(&writer);
         if writers.is_empty() {

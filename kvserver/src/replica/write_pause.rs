@@ -61,7 +61,7 @@ impl WritePauseState {
     }
 
     /// Prevents any further pause with this id.
-    fn retire_id(&mut self, hold: u64) {
+    fn retire_pause_id(&mut self, hold: u64) {
         if !self.past.contains(&hold) {
             self.past.truncate(PAST_MAX - 1);
             self.past.push_front(hold);
@@ -109,7 +109,7 @@ enum WritePauseTreatment {
     Never,
 }
 
-fn pause_policy(operation: &Operation<'_>) -> WritePauseTreatment {
+fn classify_for_write_pause(operation: &Operation<'_>) -> WritePauseTreatment {
     match operation {
         Operation::Conclude { .. } => WritePauseTreatment::Always,
         Operation::Transact { step, .. } => match proto::decode(step) {
@@ -138,7 +138,7 @@ impl WritePauseGate {
         if let Ok(way) = self.write_lock.try_read() {
             return Ok(Some(way));
         }
-        match items.map(|item| pause_policy(&item.operation)).max() {
+        match items.map(|item| classify_for_write_pause(&item.operation)).max() {
             None | Some(WritePauseTreatment::Always) => Ok(None),
             Some(WritePauseTreatment::Never) => {
                 Err(Error::new(Code::Contended, "a backup has paused writes briefly"))
@@ -152,8 +152,9 @@ impl WritePauseGate {
         let mut way = pin!(self.write_lock.read());
         loop {
             // A pause may begin while this waits.
-            let held = self.lock().active.as_ref().map(|held| held.until);
-            let until = held.unwrap_or_else(|| Instant::now() + pause_duration(HOLD_MS_MAX)).min(deadline);
+            let held = self.lock_state().active.as_ref().map(|held| held.until);
+            let until =
+                held.unwrap_or_else(|| Instant::now() + capped_pause_duration(HOLD_MS_MAX)).min(deadline);
             match timeout_at(until, &mut way).await {
                 Ok(way) => return Ok(way),
                 Err(_) if Instant::now() >= deadline => {
@@ -169,18 +170,18 @@ impl WritePauseGate {
     /// # Errors
     /// Why writes could not be paused.
     pub(super) async fn pause_writes(&self, hold: u64, term: u64, time_ms: u32) -> Result<(), String> {
-        if self.lock().is_active(hold, term)? {
+        if self.lock_state().is_active(hold, term)? {
             return Ok(());
         }
         self.expire_overdue_pause();
-        let time = pause_duration(time_ms);
+        let time = capped_pause_duration(time_ms);
         let way = timeout_at(Instant::now() + time, self.write_lock.clone().write_owned()).await;
         let way = way.map_err(|_| "in-flight writes did not finish in time".to_owned())?;
-        let mut holds = self.lock();
+        let mut holds = self.lock_state();
         // Another request with the same id may have come first.
         holds.is_active(hold, term)?;
         holds.charge_pause_budget(time)?;
-        holds.retire_id(hold);
+        holds.retire_pause_id(hold);
         holds.active = Some(WritePauseGuard {
             hold,
             term,
@@ -196,7 +197,7 @@ impl WritePauseGate {
     /// # Errors
     /// If the pause has ended.
     pub(super) fn mark_quiescent(&self, hold: u64, shards: Vec<(ShardId, Epoch)>) -> Result<(), String> {
-        let mut holds = self.lock();
+        let mut holds = self.lock_state();
         let held = holds.active.as_mut().filter(|held| held.hold == hold).ok_or(ENDED)?;
         // A repeated request keeps the first record.
         held.quiescent_shards.get_or_insert(shards);
@@ -204,9 +205,9 @@ impl WritePauseGate {
     }
 
     /// Takes the pause, if it is active; it lasts until the result is dropped. Its id cannot be used again.
-    pub(super) fn take_pause(&self, hold: u64) -> Option<WritePauseGuard> {
-        let mut holds = self.lock();
-        holds.retire_id(hold);
+    pub(super) fn claim_pause_guard(&self, hold: u64) -> Option<WritePauseGuard> {
+        let mut holds = self.lock_state();
+        holds.retire_pause_id(hold);
         let held = holds.active.take_if(|held| held.hold == hold)?;
         let unused = held.until.saturating_duration_since(Instant::now());
         holds.repaid_at = holds.repaid_at.map(|at| at - 2 * unused);
@@ -214,16 +215,16 @@ impl WritePauseGate {
     }
 
     fn expire_overdue_pause(&self) {
-        let ended = self.lock().active.take_if(|held| held.until <= Instant::now());
+        let ended = self.lock_state().active.take_if(|held| held.until <= Instant::now());
         drop(ended);
     }
 
-    fn lock(&self) -> MutexGuard<'_, WritePauseState> {
+    fn lock_state(&self) -> MutexGuard<'_, WritePauseState> {
         self.holds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn pause_duration(ms: u32) -> Duration {
+fn capped_pause_duration(ms: u32) -> Duration {
     Duration::from_millis(ms.min(HOLD_MS_MAX).into())
 }
 
@@ -267,10 +268,10 @@ mod tests {
         let began = Instant::now();
         assert_eq!(code(&gate, &put).await, Ok(()));
         assert!((100..200).contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
-        assert!(gate.take_pause(7).is_none(), "it has ended");
+        assert!(gate.claim_pause_guard(7).is_none(), "it has ended");
         assert_eq!(gate.pause_writes(8, 1, 100).await, Ok(()));
-        assert!(gate.take_pause(7).is_none());
-        drop(gate.take_pause(8).expect("it goes on"));
+        assert!(gate.claim_pause_guard(7).is_none());
+        drop(gate.claim_pause_guard(8).expect("it goes on"));
         assert_eq!(code(&gate, &put).now_or_never(), Some(Ok(())));
     }
 
@@ -288,7 +289,7 @@ mod tests {
         let gate = WritePauseGate::default();
         for hold in 0..100 {
             assert_eq!(gate.pause_writes(hold, 1, 1_000).await, Ok(()));
-            drop(gate.take_pause(hold));
+            drop(gate.claim_pause_guard(hold));
         }
         let mut held_seconds = 0;
         for hold in 100..300 {
@@ -308,9 +309,9 @@ mod tests {
         assert_eq!(code(&gate, &put()).await, Ok(()), "its time is over");
         assert_eq!(gate.pause_writes(7, 1, 100).await, ended);
         assert_eq!(gate.pause_writes(8, 1, 100).await, Ok(()));
-        drop(gate.take_pause(8).expect("it goes on"));
+        drop(gate.claim_pause_guard(8).expect("it goes on"));
         assert_eq!(gate.pause_writes(8, 1, 100).await, ended);
-        assert!(gate.take_pause(9).is_none());
+        assert!(gate.claim_pause_guard(9).is_none());
         assert_eq!(gate.pause_writes(9, 1, 100).await, ended);
         assert_eq!(code(&gate, &put()).now_or_never(), Some(Ok(())), "none of them holds anything up");
     }
@@ -326,7 +327,7 @@ mod tests {
         assert_eq!(gate.mark_quiescent(7, before.clone()), Ok(()));
         assert_eq!(gate.mark_quiescent(7, after.clone()), Ok(()), "asked twice");
         assert!(gate.mark_quiescent(8, before.clone()).is_err());
-        let held = gate.take_pause(7).expect("it goes on");
+        let held = gate.claim_pause_guard(7).expect("it goes on");
         assert!(held.stayed_quiescent(3, Some(&before)));
         assert!(
             !held.stayed_quiescent(3, Some(&after))

@@ -1,14 +1,14 @@
 //! Forwards a backup request to the node of its replica.
 
 use crate::replica::BACKUP_SERVICE;
-use crate::routing::router::Router;
+use crate::routing::router::GroupRequestRouter;
 use crate::routing::routes::RoutingTable;
 use crate::service::ReplicaBackupRequest;
 use bytes::Bytes;
 use proto::{Code, Error};
 use tokio::time::Instant;
 
-impl Router {
+impl GroupRequestRouter {
     /// Passes an encoded [`ReplicaBackupRequest`] to its node, and returns the encoded answer.
     pub(crate) async fn forward_backup_request(
         &self,

@@ -9,13 +9,17 @@ use proto::{Code, Epoch, Error, Operation, Record, Reply, ShardId, ShardSet};
 /// group's error fails the scan, because a page with holes would look complete. So does a shard that is missing or
 /// duplicated because it moved during the scan; the caller then retries.
 pub(crate) fn merge_group_pages(scan: &Operation<'_>, shares: &[EncodedReply], shards: u32) -> EncodedReply {
-    match merge_page(scan, shares, shards) {
+    match merge_scan_pages(scan, shares, shards) {
         Ok(page) => EncodedReply::encode(&Ok(page)),
         Err(error) => EncodedReply::from_error(error),
     }
 }
 
-fn merge_page<'a>(scan: &Operation<'_>, shares: &'a [EncodedReply], shards: u32) -> Result<Reply<'a>, Error> {
+fn merge_scan_pages<'a>(
+    scan: &Operation<'_>,
+    shares: &'a [EncodedReply],
+    shards: u32,
+) -> Result<Reply<'a>, Error> {
     let Operation::Scan { limit, bytes_max, .. } = *scan else {
         return Err(Error::new(Code::BadRequest, "only scans have pages"));
     };

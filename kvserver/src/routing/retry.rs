@@ -6,14 +6,14 @@
 //! never restamp a write once an attempt may have taken effect, nor report "no effect" in that case.
 
 use crate::encoded::EncodedReply;
-use crate::request::{BatchRoutingOptions, ReadAfterWriteTokens};
+use crate::request::{BatchRoutingOptions, ReadAfterWriteBarrier};
 use crate::routing::router::BatchRouter;
 use crate::routing::stamps::{OpenSequenceGuard, SessionStampAllocator, SessionWindowPermit};
 use crate::service::{Answer, BatchWithDeadline, IdempotencyKey, Operation, Reply};
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::FuturesUnordered;
-use proto::{ClientId, Code, Error, FailureOutcome, Item, Sequence, SessionStamp, ShardId, SpaceId};
+use proto::{ClientSessionId, Code, Error, FailureOutcome, Item, Sequence, SessionStamp, ShardId, SpaceId};
 use raftstore::random;
 use rand::RngExt;
 use sha2::{Digest, Sha256};
@@ -51,9 +51,9 @@ impl SessionStampSource {
     }
 
     /// Records that the machine has answered, and so knows the session.
-    fn confirm_session(&self) {
+    fn mark_session_confirmed(&self) {
         if let Self::Own(_, ticket) = self {
-            ticket.confirm_session();
+            ticket.mark_session_confirmed();
         }
     }
 }
@@ -76,7 +76,7 @@ enum RetryDecision {
     Final(Error),
 }
 
-struct BatchRetryState<'a> {
+struct StampedBatchRetryDriver<'a> {
     stamps: &'a SessionStampAllocator,
     call: &'a BatchWithDeadline,
     /// One future for each shard in `turns` that still waits for its permit.
@@ -96,28 +96,28 @@ pub(crate) async fn execute_with_retries(
     shards: u32,
     space: SpaceId,
     call: &BatchWithDeadline,
-    after: Option<&ReadAfterWriteTokens>,
+    after: Option<&ReadAfterWriteBarrier>,
 ) -> (Vec<Answer>, Duration) {
     let terms = BatchRoutingOptions::new(space, call.deadline, call.request_id);
     let terms = BatchRoutingOptions { consistency: call.consistency, after, ..terms };
-    let (mut settlement, mut pending) = BatchRetryState::for_batch(space, stamps, shards, call);
+    let (mut settlement, mut pending) = StampedBatchRetryDriver::for_batch(space, stamps, shards, call);
     let (mut lag, mut pause) = (Duration::ZERO, RETRY_MIN);
     while !pending.is_empty() {
         let (ready, waiting) = settlement.assign_stamps(pending);
         if ready.is_empty() {
             settlement.wait_for_permit(terms.deadline).await;
         }
-        let (mut again, of) = settlement.send_once(route, ready, terms, pause).await;
+        let (mut again, of) = settlement.send_ready_once(route, ready, terms, pause).await;
         lag = lag.max(of);
         // If everything sent is answered, waiting writes may get stamps at once.
         let at_once = again.is_empty();
-        again.extend(settlement.keep_waiting(waiting, terms.time_left() <= pause));
+        again.extend(settlement.requeue_or_fail_unstamped(waiting, terms.time_left() <= pause));
         pending = again;
         if !pending.is_empty() && !at_once {
             if pending.iter().all(|open| open.moving) {
                 pause = RETRY_MIN;
             }
-            tokio::time::sleep(add_jitter(pause)).await;
+            tokio::time::sleep(shorten_by_jitter(pause)).await;
             pause = (pause * 2).min(RETRY_MAX);
         }
     }
@@ -125,7 +125,7 @@ pub(crate) async fn execute_with_retries(
     (settlement.answers.into_iter().map(answer).collect(), lag)
 }
 
-impl<'a> BatchRetryState<'a> {
+impl<'a> StampedBatchRetryDriver<'a> {
     /// Starts with no replies; writes under the front end's own sessions await their stamps.
     fn for_batch(
         space: SpaceId,
@@ -188,7 +188,7 @@ impl<'a> BatchRetryState<'a> {
         if ticket.is_none() {
             let stamps = self.stamps;
             // Otherwise tokio may defer a task that has used its budget, before it has even joined the queue.
-            let turn = unconstrained(async move { (shard, stamps.acquire_permit(shard).await) });
+            let turn = unconstrained(async move { (shard, stamps.acquire_window_permit(shard).await) });
             self.queue.push(turn.boxed());
             self.turns.insert(shard, None);
             self.collect_permits();
@@ -215,7 +215,7 @@ impl<'a> BatchRetryState<'a> {
     }
 
     /// Sends all of `ready` once; returns those to send again, and the largest lag.
-    async fn send_once(
+    async fn send_ready_once(
         &mut self,
         route: &impl BatchRouter,
         ready: Vec<PendingOperation>,
@@ -230,17 +230,22 @@ impl<'a> BatchRetryState<'a> {
             .iter()
             .map(|open| Item { stamp: open.stamped.stamp(), operation: operations[open.at].to_wire() })
             .collect();
-        let routed = route.route_batch(&items, terms).await;
+        let routed = route.execute_batch_once(&items, terms).await;
         assert_eq!(routed.answers.len(), ready.len(), "every item is answered");
         let last = terms.time_left() <= pause;
         let judged = ready.into_iter().zip(routed.answers);
-        let mut again = judged.filter_map(|(open, answer)| self.handle_reply(open, &answer, last)).collect();
+        let mut again =
+            judged.filter_map(|(open, answer)| self.finish_or_retry(open, &answer, last)).collect();
         self.fail_pending_reads(&mut again);
         (again, routed.lag)
     }
 
     /// Keeps unstamped writes waiting or, if it is too late, fails them without effect.
-    fn keep_waiting(&mut self, waiting: Vec<PendingOperation>, last: bool) -> Vec<PendingOperation> {
+    fn requeue_or_fail_unstamped(
+        &mut self,
+        waiting: Vec<PendingOperation>,
+        last: bool,
+    ) -> Vec<PendingOperation> {
         if !last {
             return waiting;
         }
@@ -252,7 +257,7 @@ impl<'a> BatchRetryState<'a> {
     }
 
     /// Stores a final reply, or returns the operation for a retry.
-    fn handle_reply(
+    fn finish_or_retry(
         &mut self,
         mut open: PendingOperation,
         encoded: &EncodedReply,
@@ -260,8 +265,8 @@ impl<'a> BatchRetryState<'a> {
     ) -> Option<PendingOperation> {
         let answer = match encoded.decode() {
             Ok(reply) => {
-                open.stamped.confirm_session();
-                self.charge_reply_budget(Reply::from_wire(encoded.bytes(), &reply))
+                open.stamped.mark_session_confirmed();
+                self.charge_reply_budget(Reply::from_borrowed(encoded.bytes(), &reply))
             }
             Err(error) => match self.classify_error(&mut open, error) {
                 RetryDecision::Retry(_) if !last => return Some(open),
@@ -282,10 +287,10 @@ impl<'a> BatchRetryState<'a> {
             Code::NotFound | Code::VersionMismatch { .. } | Code::LeaseEnded
                 if error.outcome == FailureOutcome::None =>
             {
-                open.stamped.confirm_session();
+                open.stamped.mark_session_confirmed();
                 RetryDecision::Final(error)
             }
-            Code::SessionExpired if !is_read => self.renew_session(open),
+            Code::SessionExpired if !is_read => self.replace_expired_session(open),
             _ => {
                 open.unknown |= !is_read && error.outcome == FailureOutcome::Unknown;
                 // That the last attempt had no effect says nothing about earlier ones.
@@ -305,7 +310,7 @@ impl<'a> BatchRetryState<'a> {
 
     /// Replaces a session that the machine has expired; this attempt had no effect. If an earlier attempt may have had one,
     /// that can no longer be detected, so the write is not retried.
-    fn renew_session(&self, open: &mut PendingOperation) -> RetryDecision {
+    fn replace_expired_session(&self, open: &mut PendingOperation) -> RetryDecision {
         let forgotten = "the session that the write was sent under is forgotten";
         if open.unknown {
             let why = format!("{forgotten}, and an earlier attempt was not answered");
@@ -374,10 +379,10 @@ fn idempotency_stamp(
     let enough = "a sha256 digest has 32 bytes";
     let client = u128::from_le_bytes(*named.first_chunk().expect(enough));
     let sequence = Sequence(u64::from_le_bytes(*digest.first_chunk().expect(enough)).max(1));
-    SessionStamp { client: ClientId::named(client), sequence, lowest_open: sequence }
+    SessionStamp { client: ClientSessionId::named(client), sequence, lowest_open: sequence }
 }
 
-fn add_jitter(pause: Duration) -> Duration {
+fn shorten_by_jitter(pause: Duration) -> Duration {
     pause.mul_f64(random().random_range(0.5..1.0))
 }
 

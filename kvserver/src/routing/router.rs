@@ -27,13 +27,13 @@ use crate::request::{BatchRoutingOptions, ITEMS_MAX, RoutedReplies};
 use crate::routing::routes::RoutingTable;
 use crate::routing::shard_traffic::ShardTrafficCounters;
 use crate::routing::spaces::{SpaceAdmissionRules, SpaceDirectory};
-use crate::stages::{SlowLogRateLimiter, StageTimings};
+use crate::stages::{RequestStageTimings, SlowLogRateLimiter};
 use access::Authenticator;
 use bytes::Bytes;
 use envelope::ForwardedBatch;
 use futures_util::future::join_all;
 use proto::{
-    BatchRequest, ClusterMap, Code, Consistency, ControllerError, Error, GroupId, Item, Level, Limits,
+    BatchRequest, ClusterMap, Code, Consistency, ControllerError, Error, FormatLevel, GroupId, Item, Limits,
     Operation, ShardId, ShardState, SpaceId,
 };
 use raftstore::mutation::{Mutation, is_on};
@@ -64,7 +64,7 @@ const REROUTE_TIME_SHARED: Duration = Duration::from_millis(100);
 /// Executes batches: the router, or a test's stub.
 pub(crate) trait BatchRouter: Sync {
     /// Executes each item independently and once; retries are up to the caller.
-    fn route_batch(
+    fn execute_batch_once(
         &self,
         items: &[Item<'_>],
         terms: BatchRoutingOptions<'_>,
@@ -72,14 +72,14 @@ pub(crate) trait BatchRouter: Sync {
 }
 
 /// Routes requests to the groups on this node and on all others.
-pub(crate) struct Router {
+pub(crate) struct GroupRequestRouter {
     pub(crate) host: Arc<Host>,
     /// The replicas on this node.
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) routes: RoutingTable,
     pub(crate) spaces: SpaceDirectory,
     /// The cluster's format level.
-    pub(crate) level: watch::Receiver<Level>,
+    pub(crate) level: watch::Receiver<FormatLevel>,
     /// The cluster's shard count, fixed at bootstrap.
     pub(crate) shards: u32,
     pub(crate) traffic: ShardTrafficCounters,
@@ -98,8 +98,8 @@ pub(crate) struct Router {
     pub(crate) stopping: AtomicBool,
 }
 
-impl BatchRouter for Router {
-    async fn route_batch(&self, items: &[Item<'_>], terms: BatchRoutingOptions<'_>) -> RoutedReplies {
+impl BatchRouter for GroupRequestRouter {
+    async fn execute_batch_once(&self, items: &[Item<'_>], terms: BatchRoutingOptions<'_>) -> RoutedReplies {
         self.route_and_count_forwards(items, terms).await.0
     }
 }
@@ -112,7 +112,7 @@ struct RoutingAttemptResult {
 }
 
 impl RoutingAttemptResult {
-    fn not_forwarded(routed: RoutedReplies) -> Self {
+    fn with_none_forwarded(routed: RoutedReplies) -> Self {
         let sent_on = vec![false; routed.answers.len()];
         Self { routed, forwarded: sent_on }
     }
@@ -128,7 +128,7 @@ impl RoutingAttemptResult {
     }
 }
 
-impl Router {
+impl GroupRequestRouter {
     /// Executes each item, and counts those for groups led elsewhere, which the sender could have sent there directly.
     pub(crate) async fn route_and_count_forwards(
         &self,
@@ -138,7 +138,7 @@ impl Router {
         let began = Instant::now();
         let author = self.audit_author(items, terms.space);
         let terms = BatchRoutingOptions { author: author.as_deref(), ..terms };
-        let mut all = self.route_once(items, terms).await;
+        let mut all = self.route_items_once(items, terms).await;
         let mut pause = Duration::ZERO;
         loop {
             let comes_again = |at: &usize| {
@@ -153,7 +153,7 @@ impl Router {
             tokio::time::sleep(pause.mul_f64(random().random_range(0.5..=1.0))).await;
             pause = (pause * 2).clamp(REROUTE_BACKOFF_MIN, REROUTE_BACKOFF_MAX);
             let again: Vec<Item<'_>> = at.iter().map(|&at| items[at].clone()).collect();
-            let more = self.route_once(&again, terms).await;
+            let more = self.route_items_once(&again, terms).await;
             all.routed.lag = all.routed.lag.max(more.routed.lag);
             let more = more.routed.answers.into_iter().zip(more.forwarded);
             at.into_iter().zip(more).for_each(|(at, (answer, sent_on))| all.set_reply(at, answer, sent_on));
@@ -164,16 +164,19 @@ impl Router {
 
     /// The author of `items`, if they change an audited space and the cluster's level supports authors.
     fn audit_author(&self, items: &[Item<'_>], space: SpaceId) -> Option<Box<WriteAuthor>> {
-        let audited =
-            self.authenticator.audited_spaces().filter(|_| self.cluster_format_level() >= Level::AUDIT)?;
+        let audited = self
+            .authenticator
+            .audited_spaces()
+            .filter(|_| self.cluster_format_level() >= FormatLevel::AUDIT)?;
         let spaces = (&*audited, &*self.spaces.space_list());
-        audit::author_of((items, space), spaces, &self.authenticator, || self.host.clock_ms()).map(Box::new)
+        audit::author_if_audited((items, space), spaces, &self.authenticator, || self.host.clock_ms())
+            .map(Box::new)
     }
 
     /// Whether a reply is a redirect without effect: a shard has moved, or a group without a local replica has another
     /// leader.
     fn is_misdirected(&self, answer: &EncodedReply) -> bool {
-        match answer.error().map(|error| error.code) {
+        match answer.decode_error().map(|error| error.code) {
             Some(Code::WrongGroup { .. }) => true,
             Some(Code::NotLeader { group, .. }) => self.replica_of(group).is_none(),
             _ => false,
@@ -186,13 +189,13 @@ impl Router {
     }
 
     /// The cluster's format level, as far as this node knows.
-    pub(crate) fn cluster_format_level(&self) -> Level {
+    pub(crate) fn cluster_format_level(&self) -> FormatLevel {
         *self.level.borrow()
     }
 
     /// Rejects a feature above the cluster's level, at which a node of an earlier build would stop. Retrying is useless
     /// until an operator raises the level.
-    pub(crate) fn require_level(&self, needed: Level) -> Result<(), Error> {
+    pub(crate) fn require_level(&self, needed: FormatLevel) -> Result<(), Error> {
         let level = self.cluster_format_level();
         match level < needed {
             true => {
@@ -208,13 +211,17 @@ impl Router {
     }
 
     /// Routes each item once, by the current routes.
-    async fn route_once(&self, items: &[Item<'_>], terms: BatchRoutingOptions<'_>) -> RoutingAttemptResult {
+    async fn route_items_once(
+        &self,
+        items: &[Item<'_>],
+        terms: BatchRoutingOptions<'_>,
+    ) -> RoutingAttemptResult {
         let known = self.routes.cluster_map().and_then(|map| Ok((map, self.space_rules(terms.space)?)));
         let (map, rules) = match known {
             Ok(known) => known,
             Err(error) => {
                 let items: Vec<&Item<'_>> = items.iter().collect();
-                return RoutingAttemptResult::not_forwarded(RoutedReplies::from_errors(&items, |_| {
+                return RoutingAttemptResult::with_none_forwarded(RoutedReplies::from_errors(&items, |_| {
                     error.clone()
                 }));
             }
@@ -222,19 +229,20 @@ impl Router {
         let mut by_group: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
         let mut scans = Vec::new();
         let answers = vec![EncodedReply::default(); items.len()];
-        let mut all = RoutingAttemptResult::not_forwarded(RoutedReplies { answers, lag: Duration::ZERO });
+        let mut all =
+            RoutingAttemptResult::with_none_forwarded(RoutedReplies { answers, lag: Duration::ZERO });
         for (at, item) in items.iter().enumerate() {
             let admitted = check_size_limits(&self.limits, &item.operation);
             // Its sender may have learned of a raised level just before this node.
             let soon = |error| Error { code: Code::Unavailable, ..error };
             let admitted = admitted.and_then(|()| self.require_level(item.operation.level()).map_err(soon));
-            let admitted =
-                admitted.and_then(|()| rules.map_or(Ok(()), |rules| rules.admit_operation(&item.operation)));
+            let admitted = admitted
+                .and_then(|()| rules.map_or(Ok(()), |rules| rules.check_operation_allowed(&item.operation)));
             match (admitted, item.operation.key()) {
                 (Err(error), _) => all.set_reply(at, EncodedReply::from_error(error), false),
                 (Ok(()), Some(key)) => {
                     let shard = proto::shard_of(key, self.shards);
-                    match self.routes.group_of(&map, shard) {
+                    match self.routes.group_of_shard(&map, shard) {
                         Some(group) => by_group.entry(group).or_default().push(at),
                         None => {
                             all.set_reply(at, EncodedReply::from_error(unmapped_shard_error(shard)), false)
@@ -285,7 +293,7 @@ impl Router {
     fn limit_reply_bytes(&self, items: &[Item<'_>], answers: &mut [EncodedReply]) {
         let mut left = self.payload_bytes_max;
         for (_, answer) in items.iter().zip(answers).filter(|(item, _)| item.operation.is_read()) {
-            match left.checked_sub(answer.len()) {
+            match left.checked_sub(answer.encoded_len()) {
                 Some(rest) => left = rest,
                 None if left == self.payload_bytes_max => left = 0,
                 None => *answer = reply_limit_error(),
@@ -306,7 +314,7 @@ impl Router {
             None if terms.forward => (self.forward_to_leader(map, id, None, items, terms).await, true),
             None => (RoutedReplies::from_errors(items, |_| not_leader_error(id, None)), false),
         };
-        for error in routed.answers.iter().filter_map(EncodedReply::error) {
+        for error in routed.answers.iter().filter_map(EncodedReply::decode_error) {
             self.routes.learn_from_error(id, &error.code);
         }
         (routed, sent_on)
@@ -338,7 +346,7 @@ impl Router {
             return (routed, false);
         }
         // A removed replica learns of no leader after its last one.
-        if !terms.forward || (leader.is_none() && RoutingTable::is_member(map, id, node)) {
+        if !terms.forward || (leader.is_none() && RoutingTable::is_group_member(map, id, node)) {
             return (RoutedReplies::from_errors(items, |_| not_leader_error(id, leader)), false);
         }
         let leader = leader.filter(|leader| *leader != node);
@@ -393,8 +401,8 @@ impl Router {
         for (item, shard) in items.iter().zip(&shards) {
             shard.iter().for_each(|shard| self.traffic.record_operation(*shard, item.operation.is_read()));
         }
-        let is_expected = |shard: &ShardId| self.routes.group_of(map, *shard) == Some(group);
-        if !self.routes.is_moving(map) && shards.iter().flatten().all(is_expected) {
+        let is_expected = |shard: &ShardId| self.routes.group_of_shard(map, *shard) == Some(group);
+        if !self.routes.any_shard_moving(map) && shards.iter().flatten().all(is_expected) {
             return replica.execute_batch(items, terms).await;
         }
         Box::pin(self.execute_during_move(replica, items, shards, terms)).await
@@ -481,7 +489,8 @@ impl Router {
             span.set("flotilla.group", group.0);
             span.set("flotilla.request_id", format!("{:032x}", terms.request_id));
         }
-        let (routed, stages) = StageTimings::collect_stage_timings(traced, answering.instrument(span)).await;
+        let (routed, stages) =
+            RequestStageTimings::collect_stage_timings(traced, answering.instrument(span)).await;
         let took = began.elapsed();
         if let Some(unsaid) = self.slow_log.should_log(took) {
             let (id, took_ms) = (format_args!("{:032x}", terms.request_id), took.as_millis());
@@ -489,7 +498,7 @@ impl Router {
             tracing::warn!(%id, %group, operations, took_ms, %stages, unsaid, "request of another node was slow");
         }
         let mut answers = routed.answers;
-        if self.cluster_format_level() < Level::SPACES {
+        if self.cluster_format_level() < FormatLevel::SPACES {
             answers.iter_mut().for_each(downgrade_error_code);
         }
         Ok(encoded::join_replies(&answers, routed.lag))
@@ -499,7 +508,7 @@ impl Router {
 /// Whether a plain write hit a transaction's lock, which ends soon. Transactions do not wait like this, because they could
 /// deadlock.
 fn is_blocked_by_lock(item: &Item<'_>, answer: &EncodedReply) -> bool {
-    !item.operation.is_internal() && answer.error().is_some_and(|error| error.code == Code::Contended)
+    !item.operation.is_internal() && answer.decode_error().is_some_and(|error| error.code == Code::Contended)
 }
 
 /// The one shard that an operation concerns; none for a scan over several.
@@ -531,12 +540,12 @@ async fn execute_on_served_shards(
         return replica.execute_batch(items, terms).await;
     }
     let routed = replica.execute_batch(&admitted_items(items, &refusals), terms).await;
-    merge_rejections(refusals, routed)
+    merge_rejections_with_replies(refusals, routed)
 }
 
 /// Reports insufficient storage as `overloaded`, because a node of the first release treats an unknown code as corruption.
 fn downgrade_error_code(answer: &mut EncodedReply) {
-    if let Some(error) = answer.error().filter(|error| error.code == Code::InsufficientStorage) {
+    if let Some(error) = answer.decode_error().filter(|error| error.code == Code::InsufficientStorage) {
         *answer = EncodedReply::from_error(Error { code: Code::Overloaded, ..error });
     }
 }
@@ -548,7 +557,7 @@ fn admitted_items<'i, 'a>(items: &[&'i Item<'a>], refusals: &[Option<Error>]) ->
 }
 
 /// Merges the rejections and the replies to the other items, in item order.
-fn merge_rejections(refusals: Vec<Option<Error>>, rest: RoutedReplies) -> RoutedReplies {
+fn merge_rejections_with_replies(refusals: Vec<Option<Error>>, rest: RoutedReplies) -> RoutedReplies {
     let mut answered = rest.answers.into_iter();
     let mut next = || answered.next().expect("every item that is not refused is answered");
     let answers =
@@ -574,7 +583,7 @@ async fn read_oversized_locally(
     terms: BatchRoutingOptions<'_>,
 ) -> RoutedReplies {
     let too_large =
-        |answer: &EncodedReply| answer.error().is_some_and(|error| error.code == Code::ValueTooLarge);
+        |answer: &EncodedReply| answer.decode_error().is_some_and(|error| error.code == Code::ValueTooLarge);
     let unsent = |at: &usize| items[*at].operation.is_read() && too_large(&routed.answers[*at]);
     let at: Vec<usize> = (0..items.len()).filter(unsent).collect();
     if !at.is_empty() {

@@ -68,7 +68,7 @@ impl RoutingTable {
     }
 
     /// The group that serves a shard, as far as this node knows.
-    pub(crate) fn group_of(&self, map: &ClusterMap, shard: ShardId) -> Option<GroupId> {
+    pub(crate) fn group_of_shard(&self, map: &ClusterMap, shard: ShardId) -> Option<GroupId> {
         let mut learnt = self.lock_hints();
         if let Some(&(epoch, to)) = learnt.moved.get(&shard) {
             if is_hint_newer_than_map(map, shard, epoch) {
@@ -91,7 +91,7 @@ impl RoutingTable {
     }
 
     /// Whether any shard may be moving, as far as this node knows.
-    pub(crate) fn is_moving(&self, map: &ClusterMap) -> bool {
+    pub(crate) fn any_shard_moving(&self, map: &ClusterMap) -> bool {
         !map.moves.is_empty() || !self.lock_hints().moved.is_empty()
     }
 
@@ -146,7 +146,7 @@ impl RoutingTable {
     }
 
     /// Whether the map wants or knows a replica of `group` on `node`.
-    pub(crate) fn is_member(map: &ClusterMap, group: GroupId, node: NodeId) -> bool {
+    pub(crate) fn is_group_member(map: &ClusterMap, group: GroupId, node: NodeId) -> bool {
         let view = map.groups.iter().find(|view| view.group == group);
         view.is_some_and(|view| {
             [&view.replicas, &view.voters, &view.learners].iter().any(|members| members.contains_key(&node))
@@ -198,7 +198,7 @@ fn is_hint_newer_than_map(map: &ClusterMap, shard: ShardId, epoch: Epoch) -> boo
 mod tests {
     use super::*;
     use proto::{
-        ClusterSettings, GroupState, GroupView, Incarnation, MoveState, MoveView, ShardMap,
+        ClusterSettings, GroupState, GroupView, Incarnation, MoveCancellationState, MoveView, ShardMap,
         ShardRangeAssignment,
     };
 
@@ -206,7 +206,7 @@ mod tests {
 
     fn map(epoch: u64, owner: u64, moving: Option<u64>) -> ClusterMap {
         let owner = GroupId(owner);
-        let (from, to, state) = (GroupId(1), GroupId(2), MoveState::Running);
+        let (from, to, state) = (GroupId(1), GroupId(2), MoveCancellationState::Running);
         let moving = moving.map(|id| MoveView { shard: SHARD, from, to, id: Epoch(id), state });
         let runs = vec![ShardRangeAssignment { first: ShardId(0), count: 2, owner, target: owner }];
         ClusterMap {
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn moves_are_followed_before_the_map_knows() {
         let routes = RoutingTable::new(watch::Sender::new(None).subscribe());
-        let group = |map: ClusterMap| routes.group_of(&map, SHARD).map(|group| group.0);
+        let group = |map: ClusterMap| routes.group_of_shard(&map, SHARD).map(|group| group.0);
         assert_eq!(group(map(4, 1, None)), Some(1));
         routes.learn_from_error(GroupId(1), &wrong(Some(2), 5));
         assert_eq!(group(map(4, 1, None)), Some(2), "the map is older than the move");
@@ -294,8 +294,8 @@ mod tests {
         routes.suspect_leader(group, NodeId(3));
         assert_eq!(ask(&map, &[]), Some(2));
         assert!(
-            RoutingTable::is_member(&map, group, NodeId(4))
-                && !RoutingTable::is_member(&map, group, NodeId(3))
+            RoutingTable::is_group_member(&map, group, NodeId(4))
+                && !RoutingTable::is_group_member(&map, group, NodeId(3))
         );
         assert!(routes.cluster_map().is_err());
     }

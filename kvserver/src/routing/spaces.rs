@@ -11,7 +11,7 @@ use bincode::{Decode, Encode};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::{
-    Caller, ClusterMap, Code, Error, GroupId, KnownSpaces, NodeId, NodeState, Operation, Right,
+    Caller, ClusterMap, Code, Error, GroupId, GroupKnownSpaces, NodeId, NodeState, Operation, Right,
     SpaceAccessMode, SpaceId, SpaceLimits, SpaceLookupStatus, Spaces, permit,
 };
 use raftstore::Host;
@@ -35,7 +35,7 @@ pub(crate) type UsageBySpace = BTreeMap<SpaceId, SpaceUsage>;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct GroupSpaceUsageReport {
     /// The spaces that its machine knows.
-    known: KnownSpaces,
+    known: GroupKnownSpaces,
     held: UsageBySpace,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct SpaceAdmissionRules {
 
 impl SpaceAdmissionRules {
     /// Rejects an operation that the space does not allow, or whose value is too long for it.
-    pub(crate) fn admit_operation(&self, operation: &Operation<'_>) -> Result<(), Error> {
+    pub(crate) fn check_operation_allowed(&self, operation: &Operation<'_>) -> Result<(), Error> {
         let needs = if operation.is_read() { Right::Read } else { Right::Write };
         permit(&Caller::Anonymous, needs, self.access).map_err(|error| {
             let Some(key) = operation.key().filter(|key| !key.is_empty()) else { return error };
@@ -116,7 +116,7 @@ struct UsageRefreshState {
 
 /// Which nodes a refresh waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum UsageRefreshWaitScope {
+pub(crate) enum UsageRefreshAwaitedNodes {
     /// All nodes.
     AllNodes,
     /// Those that answered last time; the others are polled about once a second in the background.
@@ -168,7 +168,7 @@ impl SpaceDirectory {
     }
 
     /// Each space's cached usage in all groups.
-    pub(crate) fn total_usage(&self) -> UsageBySpace {
+    pub(crate) fn cached_usage_by_space(&self) -> UsageBySpace {
         let mut all = UsageBySpace::new();
         for (space, held) in self.lock_usage_reports().values().flat_map(|group| &group.held) {
             *all.entry(*space).or_default() += *held;
@@ -194,18 +194,18 @@ impl SpaceDirectory {
         host: &Host,
         replicas: &LocalReplicas,
         map: &ClusterMap,
-        wait_scope: UsageRefreshWaitScope,
+        wait_scope: UsageRefreshAwaitedNodes,
     ) {
         let wanted = Instant::now();
         let mut last_refresh = self.last_refresh.lock().await;
-        if wait_scope == UsageRefreshWaitScope::ResponsiveNodes
+        if wait_scope == UsageRefreshAwaitedNodes::ResponsiveNodes
             && last_refresh.at.is_some_and(|at| at > wanted)
         {
             return;
         }
         let began = Instant::now();
         let spared = |node: NodeId| {
-            wait_scope == UsageRefreshWaitScope::ResponsiveNodes && last_refresh.silent.contains(&node)
+            wait_scope == UsageRefreshAwaitedNodes::ResponsiveNodes && last_refresh.silent.contains(&node)
         };
         let others = map
             .nodes
@@ -289,7 +289,7 @@ mod tests {
         let code = |access, space, operation: Operation<'_>| {
             let rules =
                 directory(access, limits).admission_rules(SpaceId(space)).map_err(|error| error.code)?;
-            rules.admit_operation(&operation).map_err(|error| error.code)
+            rules.check_operation_allowed(&operation).map_err(|error| error.code)
         };
         assert_eq!(code(SpaceAccessMode::Full, 2, put(b"vv")), Ok(()));
         assert_eq!(code(SpaceAccessMode::Full, 2, put(b"vvv")), Err(Code::ValueTooLarge));
@@ -321,7 +321,7 @@ mod tests {
         hold(1, usage(2, 50));
         hold(2, usage(2, 49));
         assert!(takes(usage(1, 1)) && !takes(usage(2, 1)) && !takes(usage(1, 2)));
-        assert_eq!(directory.total_usage(), [(SpaceId(2), usage(4, 99))].into());
+        assert_eq!(directory.cached_usage_by_space(), [(SpaceId(2), usage(4, 99))].into());
         hold(2, usage(9, 60));
         assert!(takes(usage(0, 0)) && !takes(usage(1, 0)) && !takes(usage(0, 1)));
     }
@@ -340,7 +340,7 @@ mod tests {
     #[test]
     fn golden_usages() {
         let held = UsageBySpace::from([(SpaceId(2), SpaceUsage { keys: 3, bytes: 4 })]);
-        let known = KnownSpaces { last: SpaceId(5), live: [SpaceId(2)].into() };
+        let known = GroupKnownSpaces { last: SpaceId(5), live: [SpaceId(2)].into() };
         let reports = BTreeMap::from([(GroupId(1), GroupSpaceUsageReport { known, held })]);
         assert_eq!(proto::encode(&reports), [1, 1, 1, 5, 1, 2, 1, 2, 3, 4]);
         assert_eq!(proto::decode(&[1, 1, 1, 5, 1, 2, 1, 2, 3, 4]), Ok(reports));

@@ -15,7 +15,7 @@
 
 use crate::http::TIMEOUT_MAX;
 use crate::machine::bounds::SESSION_IDLE_MIN_MS;
-use proto::{ClientId, Sequence, SessionStamp, ShardId};
+use proto::{ClientSessionId, Sequence, SessionStamp, ShardId};
 use raftstore::random;
 use rand::Rng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,7 +44,7 @@ pub(crate) struct SessionStampAllocator {
 
 #[derive(Debug)]
 struct FrontendSession {
-    client: ClientId,
+    client: ClientSessionId,
     /// The next sequence to hand out; from 1, never goes back.
     next: u64,
     /// The issued sequence numbers whose tickets are alive.
@@ -60,7 +60,7 @@ struct FrontendSession {
 
 impl FrontendSession {
     fn new() -> Self {
-        let client = ClientId(u128::from(random().next_u64()) << 64 | u128::from(random().next_u64()));
+        let client = ClientSessionId(u128::from(random().next_u64()) << 64 | u128::from(random().next_u64()));
         Self {
             client,
             next: 1,
@@ -72,7 +72,7 @@ impl FrontendSession {
     }
 
     /// Whether the session can still issue a stamp, now or later, that a machine would accept.
-    fn is_usable(&self) -> bool {
+    fn can_issue_stamps(&self) -> bool {
         match self.confirmed {
             Some(at) => at.elapsed() < IDLE_TIMEOUT,
             None => self.next <= WINDOW as u64 || !self.open.is_empty(),
@@ -87,7 +87,7 @@ impl FrontendSession {
         SessionStamp { client: self.client, sequence: Sequence(sequence), lowest_open: Sequence(self.lowest) }
     }
 
-    fn mark_confirmed(&mut self, opened_at: Instant) {
+    fn mark_session_confirmed(&mut self, opened_at: Instant) {
         self.confirmed = self.confirmed.max(Some(opened_at));
         self.advance_window();
     }
@@ -108,7 +108,7 @@ impl FrontendSession {
     }
 
     fn replace_if_unusable(&mut self) {
-        if !self.is_usable() {
+        if !self.can_issue_stamps() {
             self.start_new_session();
         }
     }
@@ -123,7 +123,7 @@ impl FrontendSession {
 /// The right to open one sequence of a session; given back when dropped.
 #[derive(Debug)]
 pub(crate) struct SessionWindowPermit {
-    client: ClientId,
+    client: ClientSessionId,
     permit: OwnedSemaphorePermit,
 }
 
@@ -139,7 +139,7 @@ pub(crate) struct OpenSequenceGuard {
 impl SessionStampAllocator {
     /// Opens the next sequence with `shard`; `None` while the window is full or others wait.
     pub(crate) fn try_issue_stamp(&self, shard: ShardId) -> Option<OpenSequenceGuard> {
-        let mut sessions = lock(&self.sessions);
+        let mut sessions = lock_sessions(&self.sessions);
         let session = current_session(&mut sessions, shard);
         let turn = session.window.clone().try_acquire_owned().ok()?;
         let stamp = session.issue_stamp(turn);
@@ -148,10 +148,10 @@ impl SessionStampAllocator {
     }
 
     /// Waits for a permit for `shard`, behind all waiters that queued before the first poll.
-    pub(crate) async fn acquire_permit(&self, shard: ShardId) -> SessionWindowPermit {
+    pub(crate) async fn acquire_window_permit(&self, shard: ShardId) -> SessionWindowPermit {
         loop {
             let (client, window) = {
-                let mut sessions = lock(&self.sessions);
+                let mut sessions = lock_sessions(&self.sessions);
                 let session = current_session(&mut sessions, shard);
                 (session.client, session.window.clone())
             };
@@ -168,7 +168,7 @@ impl SessionStampAllocator {
         shard: ShardId,
         turn: SessionWindowPermit,
     ) -> Option<OpenSequenceGuard> {
-        let mut sessions = lock(&self.sessions);
+        let mut sessions = lock_sessions(&self.sessions);
         let session =
             Some(current_session(&mut sessions, shard)).filter(|session| session.client == turn.client)?;
         let stamp = session.issue_stamp(turn.permit);
@@ -182,7 +182,7 @@ impl SessionStampAllocator {
 
     /// Replaces the session of `stamp`, which a machine has expired.
     pub(crate) fn replace_session(&self, shard: ShardId, stamp: SessionStamp) {
-        let mut sessions = lock(&self.sessions);
+        let mut sessions = lock_sessions(&self.sessions);
         if let Some(session) = sessions.get_mut(&shard).filter(|session| session.client == stamp.client) {
             session.start_new_session();
         }
@@ -206,10 +206,10 @@ impl OpenSequenceGuard {
     }
 
     /// Records that a machine has answered the stamp, and so knows the session.
-    pub(crate) fn confirm_session(&self) {
-        let mut sessions = lock(&self.sessions);
+    pub(crate) fn mark_session_confirmed(&self) {
+        let mut sessions = lock_sessions(&self.sessions);
         if let Some(session) = self.session_unless_replaced(&mut sessions) {
-            session.mark_confirmed(self.opened_at);
+            session.mark_session_confirmed(self.opened_at);
         }
     }
 
@@ -224,7 +224,7 @@ impl OpenSequenceGuard {
 
 impl Drop for OpenSequenceGuard {
     fn drop(&mut self) {
-        let mut sessions = lock(&self.sessions);
+        let mut sessions = lock_sessions(&self.sessions);
         if let Some(session) = self.session_unless_replaced(&mut sessions) {
             session.close_sequence(self.stamp.sequence);
             // Otherwise a waiter for the old session would never get a permit.
@@ -233,7 +233,7 @@ impl Drop for OpenSequenceGuard {
     }
 }
 
-fn lock(
+fn lock_sessions(
     sessions: &Mutex<BTreeMap<ShardId, FrontendSession>>,
 ) -> MutexGuard<'_, BTreeMap<ShardId, FrontendSession>> {
     sessions.lock().unwrap_or_else(PoisonError::into_inner)
@@ -252,7 +252,7 @@ mod tests {
         let open = || stamps.try_issue_stamp(ShardId(1)).unwrap();
         let (first, second) = (open(), open());
         assert_eq!((first.session_stamp().sequence.0, second.session_stamp().lowest_open.0), (1, 1));
-        second.confirm_session();
+        second.mark_session_confirmed();
         drop(second);
         assert_eq!(open().session_stamp().lowest_open.0, 1);
         drop(first);
@@ -275,7 +275,7 @@ mod tests {
     fn the_window_is_bounded() {
         let stamps = SessionStampAllocator::default();
         let mut tickets: Vec<_> = (0..WINDOW).map(|_| stamps.try_issue_stamp(ShardId(1)).unwrap()).collect();
-        tickets[1].confirm_session();
+        tickets[1].mark_session_confirmed();
         assert!(stamps.try_issue_stamp(ShardId(1)).is_none());
         tickets.remove(1);
         assert!(stamps.try_issue_stamp(ShardId(1)).is_none());
@@ -289,11 +289,11 @@ mod tests {
     async fn turns_come_in_order() {
         let stamps = SessionStampAllocator::default();
         let mut open: VecDeque<_> = std::iter::from_fn(|| stamps.try_issue_stamp(ShardId(1))).collect();
-        let mut turns: Vec<_> = (0..4).map(|_| Box::pin(stamps.acquire_permit(ShardId(1)))).collect();
+        let mut turns: Vec<_> = (0..4).map(|_| Box::pin(stamps.acquire_window_permit(ShardId(1)))).collect();
         for turn in &mut turns {
             assert!(poll!(turn).is_pending());
         }
-        open[0].confirm_session();
+        open[0].mark_session_confirmed();
         let [first, mut second, third, mut fourth] = turns.try_into().ok().unwrap();
         open.pop_front();
         assert!(stamps.try_issue_stamp(ShardId(1)).is_none(), "a waiter is not overtaken");
@@ -310,7 +310,7 @@ mod tests {
         drop(fourth.await);
         assert!(stamps.try_issue_stamp(ShardId(1)).is_some(), "all who waited have had their turn");
         assert!(
-            poll!(&mut Box::pin(stamps.acquire_permit(ShardId(2)))).is_ready(),
+            poll!(&mut Box::pin(stamps.acquire_window_permit(ShardId(2)))).is_ready(),
             "other shards have other queues"
         );
     }
@@ -320,10 +320,12 @@ mod tests {
     async fn turns_outlive_a_session() {
         let stamps = SessionStampAllocator::default();
         let mut open: Vec<_> = std::iter::from_fn(|| stamps.try_issue_stamp(ShardId(1))).collect();
-        open[0].confirm_session();
+        open[0].mark_session_confirmed();
         let old = open[0].session_stamp();
-        let (mut came, mut waits) =
-            (Box::pin(stamps.acquire_permit(ShardId(1))), Box::pin(stamps.acquire_permit(ShardId(1))));
+        let (mut came, mut waits) = (
+            Box::pin(stamps.acquire_window_permit(ShardId(1))),
+            Box::pin(stamps.acquire_window_permit(ShardId(1))),
+        );
         assert!(poll!(&mut came).is_pending() && poll!(&mut waits).is_pending());
         drop(open.remove(0));
         let came = came.await;
@@ -345,7 +347,7 @@ mod tests {
         drop(open());
         let (second, third) = (open(), open());
         assert_eq!((numbers(&second), numbers(&third)), ((2, 1), (3, 1)));
-        third.confirm_session();
+        third.mark_session_confirmed();
         assert_eq!(numbers(&open()), (4, 2));
     }
 
@@ -355,7 +357,7 @@ mod tests {
     async fn an_unconfirmed_session_is_replaced() {
         let stamps = SessionStampAllocator::default();
         let mut open: Vec<_> = std::iter::from_fn(|| stamps.try_issue_stamp(ShardId(1))).collect();
-        let (old, mut waits) = (open[0].session_stamp(), Box::pin(stamps.acquire_permit(ShardId(1))));
+        let (old, mut waits) = (open[0].session_stamp(), Box::pin(stamps.acquire_window_permit(ShardId(1))));
         open.truncate(1);
         assert!(poll!(&mut waits).is_pending() && stamps.try_issue_stamp(ShardId(1)).is_none());
         open.clear();
@@ -372,7 +374,7 @@ mod tests {
         let last = open.pop().unwrap();
         drop(open);
         assert!(stamps.try_issue_stamp(ShardId(1)).is_none());
-        last.confirm_session();
+        last.mark_session_confirmed();
         let next = stamps.try_issue_stamp(ShardId(1)).unwrap();
         assert_eq!(next.session_stamp().client, last.session_stamp().client);
         assert_eq!(
@@ -387,7 +389,7 @@ mod tests {
         let stamps = SessionStampAllocator::default();
         let answered = || {
             let ticket = stamps.try_issue_stamp(ShardId(1)).unwrap();
-            ticket.confirm_session();
+            ticket.mark_session_confirmed();
             ticket.session_stamp()
         };
         let first = answered();

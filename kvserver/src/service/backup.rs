@@ -59,7 +59,7 @@ pub enum BackupOperation {
 
 /// A replica's reply.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum BackupReply {
+pub enum ReplicaBackupReply {
     /// The copy has started.
     Begun {
         /// The approximate number of bytes to copy.
@@ -108,13 +108,13 @@ mod tests {
             assert_eq!(proto::decode(&bytes), Ok(question(ask)));
         }
         for (word, bytes) in [
-            (BackupReply::Begun { bytes: 9 }, vec![1, 0, 9]),
-            (BackupReply::Piece { bytes: vec![8, 9], remaining: 1 }, vec![1, 1, 2, 8, 9, 1]),
-            (BackupReply::Ended, vec![1, 2]),
-            (BackupReply::Held, vec![1, 3]),
-            (BackupReply::Released { was_still: true }, vec![1, 4, 1]),
-            (BackupReply::Done, vec![1, 5]),
-            (BackupReply::Refused("n".into()), vec![1, 6, 1, b'n']),
+            (ReplicaBackupReply::Begun { bytes: 9 }, vec![1, 0, 9]),
+            (ReplicaBackupReply::Piece { bytes: vec![8, 9], remaining: 1 }, vec![1, 1, 2, 8, 9, 1]),
+            (ReplicaBackupReply::Ended, vec![1, 2]),
+            (ReplicaBackupReply::Held, vec![1, 3]),
+            (ReplicaBackupReply::Released { was_still: true }, vec![1, 4, 1]),
+            (ReplicaBackupReply::Done, vec![1, 5]),
+            (ReplicaBackupReply::Refused("n".into()), vec![1, 6, 1, b'n']),
         ] {
             assert_eq!(proto::encode(&word), bytes, "{word:?}");
             assert_eq!(proto::decode(&bytes), Ok(word));

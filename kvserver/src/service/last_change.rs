@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "LastChange")]
 #[non_exhaustive]
-pub struct LastChangeJson {
+pub struct KeyLastChangeJson {
     /// The token's name; `anybody` for a caller without one.
     pub who: String,
     /// When the node received the write, in milliseconds since 1970.
@@ -21,7 +21,7 @@ pub struct LastChangeJson {
     pub revision: u64,
 }
 
-impl From<LastWriterRecord> for LastChangeJson {
+impl From<LastWriterRecord> for KeyLastChangeJson {
     fn from(LastWriterRecord { token: who, at_ms, version, revision }: LastWriterRecord) -> Self {
         let (deleted, version) = (version.is_none(), version.unwrap_or_default().0);
         Self { who, at_ms, deleted, version, revision: revision.0 }

@@ -1,6 +1,6 @@
 //! The JSON of `/v1/spaces`. Field names are part of the HTTP API: add fields, never rename them.
 
-use crate::json_integer::{deserialize_nullable, deserialize_optional};
+use crate::json_integer::{deserialize_nullable, deserialize_optional_integer};
 use proto::{Space, SpaceAccessMode, SpaceChange, SpaceLimits};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -48,13 +48,13 @@ pub struct NewSpaceJson {
     #[serde(default)]
     pub access: AccessJson,
     /// The most keys; null for no limit.
-    #[serde(default, deserialize_with = "deserialize_optional")]
+    #[serde(default, deserialize_with = "deserialize_optional_integer")]
     pub keys_max: Option<u64>,
     /// The most bytes of keys and values; null for no limit.
-    #[serde(default, deserialize_with = "deserialize_optional")]
+    #[serde(default, deserialize_with = "deserialize_optional_integer")]
     pub bytes_max: Option<u64>,
     /// The longest value, in bytes; null for the nodes' limit.
-    #[serde(default, deserialize_with = "deserialize_optional")]
+    #[serde(default, deserialize_with = "deserialize_optional_integer")]
     pub value_bytes_max: Option<u64>,
 }
 

@@ -1,6 +1,6 @@
 //! The JSON of tokens and of the audit log.
 
-use crate::json_integer::deserialize_optional;
+use crate::json_integer::deserialize_optional_integer;
 use access::Role;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "TokenRequest")]
-pub struct NewTokenJson {
+pub struct CreateTokenRequestJson {
     /// Lowercase letters, digits and dashes.
     #[schemars(regex(pattern = "^[a-z0-9-]{1,40}$"))]
     pub name: String,
@@ -23,7 +23,7 @@ pub struct NewTokenJson {
     #[serde(default)]
     pub services: Vec<String>,
     /// Its lifetime in milliseconds; no expiry if null or omitted.
-    #[serde(default, deserialize_with = "deserialize_optional")]
+    #[serde(default, deserialize_with = "deserialize_optional_integer")]
     pub lasts_ms: Option<u64>,
 }
 
@@ -67,7 +67,7 @@ pub struct TokensJson {
 /// The audit log of admin actions.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Audit")]
-pub struct AuditJson {
+pub struct AuditLogJson {
     /// The entries, oldest first.
     pub deeds: Vec<AuditEntryJson>,
 }

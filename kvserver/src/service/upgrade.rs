@@ -1,6 +1,6 @@
 //! The JSON of `/v1/cluster/upgrade`. Field names are part of the HTTP API: add fields, never rename them.
 
-use proto::{ClusterMap, Level};
+use proto::{ClusterMap, FormatLevel};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use shardctrler::{NodeBuilds, check_all_support_level};
@@ -34,9 +34,10 @@ pub struct NodeBuildJson {
 }
 
 impl UpgradeJson {
-    pub(crate) fn from_builds(map: &ClusterMap, level: Level, builds: &NodeBuilds) -> Self {
-        let hindrance =
-            check_all_support_level(builds, Level::LATEST).err().filter(|_| level < Level::LATEST);
+    pub(crate) fn from_builds(map: &ClusterMap, level: FormatLevel, builds: &NodeBuilds) -> Self {
+        let hindrance = check_all_support_level(builds, FormatLevel::LATEST)
+            .err()
+            .filter(|_| level < FormatLevel::LATEST);
         let nodes = builds.iter().map(|(node, build)| NodeBuildJson {
             id: node.0,
             version: build
@@ -49,7 +50,7 @@ impl UpgradeJson {
         Self {
             epoch: map.shard_map.epoch.0,
             level: level.0,
-            latest: Level::LATEST.0,
+            latest: FormatLevel::LATEST.0,
             hindrance: hindrance.map(|error| error.to_string()),
             nodes: nodes.collect(),
         }

@@ -1,7 +1,9 @@
 //! Long polls on an open watch.
 
 use bytes::Bytes;
-use proto::request::{Operation, Watch, WatchLongPollResult, WatchNotification, WatchRequest, WatchTarget};
+use proto::request::{
+    Operation, WatchLongPollResult, WatchNotification, WatchRequest, WatchStream, WatchTarget,
+};
 use proto::{Code, Error};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -31,7 +33,7 @@ impl From<WatchOptions<'_>> for Operation {
 
 /// The answer to a long poll: the first changes, or none after `wait`. A watch with a token begins `is_behind`.
 pub(crate) async fn wait_for_changes(
-    mut watch: Box<dyn Watch>,
+    mut watch: Box<dyn WatchStream>,
     began: Instant,
     wait: Duration,
     mut is_behind: bool,

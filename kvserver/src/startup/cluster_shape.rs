@@ -7,7 +7,7 @@
 
 use super::disk_cell::run_disk_task;
 use crate::error::StartError;
-use raftstore::{Disk, DiskError, Fatal};
+use raftstore::{Disk, DiskError, FatalNodeError};
 use std::sync::Arc;
 
 const CELL: &str = "shard_map";
@@ -40,8 +40,10 @@ pub(crate) async fn check_or_store_shape(
 /// The stored shape, if any.
 ///
 /// # Errors
-/// [`Fatal::Storage`] if the disk fails or its cell is damaged.
-pub(crate) async fn load_shape(disk: &Arc<dyn Disk>) -> Result<Option<BootstrapClusterShape>, Fatal> {
+/// [`FatalNodeError::Storage`] if the disk fails or its cell is damaged.
+pub(crate) async fn load_shape(
+    disk: &Arc<dyn Disk>,
+) -> Result<Option<BootstrapClusterShape>, FatalNodeError> {
     run_disk_task(disk, |disk| disk.read_cell(CELL)?.map(|cell| parse_shape_cell(&cell)).transpose()).await
 }
 

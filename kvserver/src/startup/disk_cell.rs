@@ -6,7 +6,7 @@
 //! ```
 
 use bincode::{BorrowDecode, Encode};
-use raftstore::{Disk, DiskError, Fatal};
+use raftstore::{Disk, DiskError, FatalNodeError};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
@@ -17,12 +17,12 @@ const OVER: &[u8] = b"over";
 pub(super) async fn run_disk_task<T: Send + 'static>(
     disk: &Arc<dyn Disk>,
     work: impl FnOnce(&dyn Disk) -> Result<T, DiskError> + Send + 'static,
-) -> Result<T, Fatal> {
+) -> Result<T, FatalNodeError> {
     let (done, outcome) = oneshot::channel();
     let of = disk.clone();
     disk.offload(Box::pin(async move { drop(done.send(work(&*of))) })).await;
     let gone = Err(DiskError::Gone("the thread that worked on it was lost"));
-    outcome.await.unwrap_or(gone).map_err(Fatal::from)
+    outcome.await.unwrap_or(gone).map_err(FatalNodeError::from)
 }
 
 /// Encodes `message` as a checksummed cell.
@@ -57,10 +57,10 @@ impl DurableFlag {
     /// Whether the flag is set on disk.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] if the disk fails or the cell is damaged.
-    pub(super) async fn is_set(self, disk: &Arc<dyn Disk>) -> Result<bool, Fatal> {
+    /// [`FatalNodeError::Storage`] if the disk fails or the cell is damaged.
+    pub(super) async fn is_set(self, disk: &Arc<dyn Disk>) -> Result<bool, FatalNodeError> {
         run_disk_task(disk, move |disk| {
-            let raised = disk.read_cell(self.cell)?.map(|cell| self.decode(&cell)).transpose()?;
+            let raised = disk.read_cell(self.cell)?.map(|cell| self.decode_flag(&cell)).transpose()?;
             Ok(raised.unwrap_or(false))
         })
         .await
@@ -69,24 +69,24 @@ impl DurableFlag {
     /// Whether the flag's cell exists.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] if the disk fails.
-    pub(super) async fn is_stored(self, disk: &Arc<dyn Disk>) -> Result<bool, Fatal> {
+    /// [`FatalNodeError::Storage`] if the disk fails.
+    pub(super) async fn is_set_on_disk(self, disk: &Arc<dyn Disk>) -> Result<bool, FatalNodeError> {
         run_disk_task(disk, move |disk| Ok(disk.read_cell(self.cell)?.is_some())).await
     }
 
     /// Stores the flag.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] if the disk fails.
-    pub(super) async fn store_flag(self, disk: &Arc<dyn Disk>, raised: bool) -> Result<(), Fatal> {
-        run_disk_task(disk, move |disk| disk.write_cell(self.cell, &self.encode(raised))).await
+    /// [`FatalNodeError::Storage`] if the disk fails.
+    pub(super) async fn store_flag(self, disk: &Arc<dyn Disk>, raised: bool) -> Result<(), FatalNodeError> {
+        run_disk_task(disk, move |disk| disk.write_cell(self.cell, &self.encode_flag(raised))).await
     }
 
-    fn encode(self, raised: bool) -> Vec<u8> {
+    fn encode_flag(self, raised: bool) -> Vec<u8> {
         [&[VERSION][..], if raised { self.word } else { OVER }].concat()
     }
 
-    fn decode(self, cell: &[u8]) -> Result<bool, DiskError> {
+    fn decode_flag(self, cell: &[u8]) -> Result<bool, DiskError> {
         let unread = |why: String| DiskError::Damaged { what: format!("cell {}", self.cell), why };
         match cell.split_first() {
             Some((&VERSION, word)) if word == self.word => Ok(true),
@@ -116,18 +116,18 @@ mod tests {
         ] {
             assert_eq!(flag.cell, name);
             for (raised, golden) in [(true, golden), (false, b"\x01over")] {
-                assert_eq!(flag.encode(raised), golden);
-                assert_eq!(flag.decode(golden).unwrap(), raised);
+                assert_eq!(flag.encode_flag(raised), golden);
+                assert_eq!(flag.decode_flag(golden).unwrap(), raised);
                 for bit in 0..golden.len() * 8 {
                     let mut flipped = golden.to_vec();
                     flipped[bit / 8] ^= 1 << (bit % 8);
-                    assert!(flag.decode(&flipped).is_err(), "{name}: bit {bit}");
+                    assert!(flag.decode_flag(&flipped).is_err(), "{name}: bit {bit}");
                 }
                 for length in 0..golden.len() {
-                    assert!(flag.decode(&golden[..length]).is_err(), "{name}: {length} bytes");
+                    assert!(flag.decode_flag(&golden[..length]).is_err(), "{name}: {length} bytes");
                 }
             }
-            let why = flag.decode(b"\x02due").unwrap_err().to_string();
+            let why = flag.decode_flag(b"\x02due").unwrap_err().to_string();
             assert!(why.contains("format version 2, this build reads 1"), "{why}");
         }
     }

@@ -5,25 +5,25 @@
 //! has never seen the map. If the others know this node by another disk, its controller replica is recreated as a learner.
 
 use proto::NodeId;
-use raftstore::{Address, Fatal, Group, Host};
+use raftstore::{FatalNodeError, Group, Host, RaftMemberAddresses};
 use shardctrler::{ControllerHandle, ControllerMachine};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Contacts the other initial nodes and initializes the controller group's members, unless it has some. A failure is
 /// fatal to the host, which stops the node.
-pub(crate) async fn form_cluster(
+pub(crate) async fn init_controller_members(
     host: Arc<Host>,
     controller: Arc<ControllerHandle>,
     group: Group<ControllerMachine>,
-    members: BTreeMap<NodeId, Address>,
+    members: BTreeMap<NodeId, RaftMemberAddresses>,
 ) {
     let formed = match host.form(&members).await {
         Ok(()) => group.bootstrap(&members).await,
         Err(fatal) => Err(fatal),
     };
     let formed = match formed {
-        Err(Fatal::Amnesia { node, by }) => {
+        Err(FatalNodeError::Amnesia { node, by }) => {
             tracing::warn!(%node, %by, "the cluster knows this node by a disk that is lost: it joins anew");
             reopen_as_learner(&host, &controller, group).await
         }
@@ -40,7 +40,7 @@ async fn reopen_as_learner(
     host: &Host,
     controller: &ControllerHandle,
     group: Group<ControllerMachine>,
-) -> Result<(), Fatal> {
+) -> Result<(), FatalNodeError> {
     controller.set_group(None);
     host.drop_group(group.id()).await?;
     controller.set_group(Some(host.open_learner(group.id(), ControllerMachine::new).await?));

@@ -9,8 +9,12 @@ use crate::error::{NO_SEED_ANSWERED, StartError};
 use crate::startup::cluster_shape::BootstrapClusterShape;
 use crate::startup::known_peers::PersistedPeerList;
 use proto::{ClusterMap, Epoch, NodeId, NodeState};
-use raftstore::{Address, Clock, Fatal, Host, HostConfig, Network, SimulatedDisk};
-use shardctrler::{ControllerHandle, SeedError, fetch_cluster_map, fetch_extended_map, fetch_heartbeat_age};
+use raftstore::{
+    FatalNodeError, Host, HostConfig, Network, RaftMemberAddresses, SimulatedDisk, WallClockSource,
+};
+use shardctrler::{
+    ControllerHandle, SeedQueryError, fetch_cluster_map, fetch_extended_map, fetch_heartbeat_age,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +45,7 @@ const STRAGGLER_TIME: Duration = Duration::from_secs(1);
 const ANONYMOUS_NODE: NodeId = NodeId(u64::MAX);
 
 /// What a node knows of its cluster before it has joined.
-pub(crate) struct DiscoveredClusterInfo {
+pub(crate) struct PreJoinClusterInfo {
     pub(crate) shape: BootstrapClusterShape,
     pub(crate) peers: PersistedPeerList,
 }
@@ -55,8 +59,8 @@ pub(crate) async fn discover_cluster(
     join: &JoinConfig,
     host_config: HostConfig,
     network: Arc<dyn Network>,
-    clock: Arc<dyn Clock>,
-) -> Result<DiscoveredClusterInfo, StartError> {
+    clock: Arc<dyn WallClockSource>,
+) -> Result<PreJoinClusterInfo, StartError> {
     let seeds = join.other_seeds().collect::<Vec<_>>().join(", ");
     tracing::info!(node = %config.node, %seeds, "node asks for the map of the cluster that it is to join");
     let (stranger, again) =
@@ -78,7 +82,7 @@ pub(crate) async fn discover_cluster(
     };
     // The groups were bootstrapped long ago, without this node.
     let born = BootstrapClusterShape { shards: map.shard_map.shards, groups: 0 };
-    Ok(DiscoveredClusterInfo {
+    Ok(PreJoinClusterInfo {
         shape: born,
         peers: PersistedPeerList::default().updated_from(&map, config.node, Epoch(0)),
     })
@@ -106,7 +110,7 @@ async fn wait_until_joinable(
     let mut map = fetch_map_from_seeds(host, join).await?;
     let node = config.node;
     for other in map.nodes.iter().filter(|view| view.node != node && view.state != NodeState::Dead) {
-        let Address { peer, http } = &join.address;
+        let RaftMemberAddresses { peer, http } = &join.address;
         let addresses =
             [(peer, &other.spec.peer, "--peer-listen"), (http, &other.spec.http, "--http-listen")];
         if let Some((address, _, flag)) = addresses.into_iter().find(|(own, its, _)| own == its) {
@@ -152,9 +156,9 @@ async fn fetch_map_from_seeds(host: &Host, join: &JoinConfig) -> Result<ClusterM
         for seed in join.other_seeds() {
             match fetch_cluster_map(host, seed).await {
                 Ok(map) => return Ok(map),
-                Err(SeedError::Refused(why)) => return Err(JoinRejection::Other(why)),
-                Err(SeedError::NumberInUse(why)) => return Err(JoinRejection::IdInUse(why)),
-                Err(SeedError::Unreached(why)) => drop(unreached.insert(seed, why)),
+                Err(SeedQueryError::Refused(why)) => return Err(JoinRejection::Other(why)),
+                Err(SeedQueryError::NumberInUse(why)) => return Err(JoinRejection::IdInUse(why)),
+                Err(SeedQueryError::Unreached(why)) => drop(unreached.insert(seed, why)),
             }
         }
         let why = unreached.into_values().collect::<Vec<_>>().join("; ");
@@ -194,8 +198,12 @@ async fn find_foreign_seed<'a>(
 ///
 /// A node with contact polls until a seed proves to be of the same cluster. The directory may hold a separate cluster of the
 /// same name, which would look healthy while the operator waits for the node elsewhere.
-pub(crate) async fn poll_seeds(host: Arc<Host>, controller: Arc<ControllerHandle>, join: JoinConfig) {
-    let mut logged_errors: BTreeMap<&str, SeedError> = BTreeMap::new();
+pub(crate) async fn poll_seeds_while_isolated(
+    host: Arc<Host>,
+    controller: Arc<ControllerHandle>,
+    join: JoinConfig,
+) {
+    let mut logged_errors: BTreeMap<&str, SeedQueryError> = BTreeMap::new();
     let (mut is_known, mut strange) = (false, 0);
     loop {
         sleep(SEED_POLL_INTERVAL).await;
@@ -210,7 +218,7 @@ pub(crate) async fn poll_seeds(host: Arc<Host>, controller: Arc<ControllerHandle
                 // A map may be stale.
                 Some(Some(_)) if strange < FOREIGN_MAPS_MAX => strange += 1,
                 Some(Some(seed)) => {
-                    return host.fail(Fatal::Config(format!(
+                    return host.fail(FatalNodeError::Config(format!(
                         "join: {seed} is of another cluster by the same name, and the data directory holds one of its own; to \
                          join, give --data an empty directory"
                     )));

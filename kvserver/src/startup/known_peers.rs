@@ -9,7 +9,7 @@
 use super::disk_cell::{decode_checksummed, encode_checksummed, run_disk_task};
 use bincode::{Decode, Encode};
 use proto::{ClusterMap, Epoch, NodeId};
-use raftstore::{Disk, DiskError, Fatal};
+use raftstore::{Disk, DiskError, FatalNodeError};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -28,16 +28,16 @@ impl PersistedPeerList {
     /// Loads the stored peers; `None` if the node has never seen a formed cluster.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] if the disk fails or its cell is damaged.
-    pub(crate) async fn load(disk: &Arc<dyn Disk>) -> Result<Option<Self>, Fatal> {
+    /// [`FatalNodeError::Storage`] if the disk fails or its cell is damaged.
+    pub(crate) async fn load(disk: &Arc<dyn Disk>) -> Result<Option<Self>, FatalNodeError> {
         run_disk_task(disk, |disk| disk.read_cell(CELL)?.map(|cell| Self::decode(&cell)).transpose()).await
     }
 
     /// Stores the peers.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] if the disk fails.
-    pub(crate) async fn save(&self, disk: &Arc<dyn Disk>) -> Result<(), Fatal> {
+    /// [`FatalNodeError::Storage`] if the disk fails.
+    pub(crate) async fn save(&self, disk: &Arc<dyn Disk>) -> Result<(), FatalNodeError> {
         let cell = self.encode();
         run_disk_task(disk, move |disk| disk.write_cell(CELL, &cell)).await
     }

@@ -11,8 +11,8 @@
 //! node may have run such a build for a while beside nodes of the first release.
 
 use super::disk_cell::{DurableFlag, run_disk_task};
-use proto::Level;
-use raftstore::{Disk, Fatal};
+use proto::FormatLevel;
+use raftstore::{Disk, FatalNodeError};
 use std::sync::Arc;
 
 pub(super) const IMPLIED: DurableFlag = DurableFlag { cell: "levels", word: b"implied" };
@@ -23,23 +23,23 @@ const STARTS: &str = "position";
 /// The level that this disk implies. Must be called before the node's host starts, which writes that cell.
 ///
 /// # Errors
-/// [`Fatal::Storage`] where the disk fails or its cell is damaged.
-pub(crate) async fn implied_level(disk: &Arc<dyn Disk>) -> Result<Level, Fatal> {
-    if !IMPLIED.is_stored(disk).await? {
+/// [`FatalNodeError::Storage`] where the disk fails or its cell is damaged.
+pub(crate) async fn level_implied_by_disk(disk: &Arc<dyn Disk>) -> Result<FormatLevel, FatalNodeError> {
+    if !IMPLIED.is_set_on_disk(disk).await? {
         let had_starts = run_disk_task(disk, |disk| Ok(disk.read_cell(STARTS)?.is_some())).await?;
         IMPLIED.store_flag(disk, had_starts).await?;
     }
-    Ok(if IMPLIED.is_set(disk).await? { Level::SPACES } else { Level::FIRST })
+    Ok(if IMPLIED.is_set(disk).await? { FormatLevel::SPACES } else { FormatLevel::FIRST })
 }
 
 /// Stores the cluster's level once it is known.
-pub(crate) async fn persist_level(disk: Arc<dyn Disk>, found: impl Future<Output = Level>) {
-    let is_there = found.await >= Level::SPACES;
+pub(crate) async fn persist_cluster_level(disk: Arc<dyn Disk>, found: impl Future<Output = FormatLevel>) {
+    let is_there = found.await >= FormatLevel::SPACES;
     let kept = async {
         if IMPLIED.is_set(&disk).await? != is_there {
             IMPLIED.store_flag(&disk, is_there).await?;
         }
-        Ok::<_, Fatal>(())
+        Ok::<_, FatalNodeError>(())
     };
     if let Err(fatal) = kept.await {
         tracing::warn!(%fatal, "the disk does not store the cluster's level yet; the write is retried after the next start");
@@ -55,17 +55,17 @@ mod tests {
     /// cluster's level is known.
     #[tokio::test]
     async fn only_earlier_starts_count() {
-        for (had_starts, level) in [(false, Level::FIRST), (true, Level::SPACES)] {
+        for (had_starts, level) in [(false, FormatLevel::FIRST), (true, FormatLevel::SPACES)] {
             let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
             if had_starts {
                 disk.write_cell(STARTS, b"1").unwrap();
             }
-            assert_eq!(implied_level(&disk).await.unwrap(), level);
+            assert_eq!(level_implied_by_disk(&disk).await.unwrap(), level);
             disk.write_cell(STARTS, b"2").unwrap();
-            assert_eq!(implied_level(&disk).await.unwrap(), level);
-            for found in [Level::SPACES, Level::FIRST] {
-                persist_level(disk.clone(), async move { found }).await;
-                assert_eq!(implied_level(&disk).await.unwrap(), found);
+            assert_eq!(level_implied_by_disk(&disk).await.unwrap(), level);
+            for found in [FormatLevel::SPACES, FormatLevel::FIRST] {
+                persist_cluster_level(disk.clone(), async move { found }).await;
+                assert_eq!(level_implied_by_disk(&disk).await.unwrap(), found);
             }
         }
     }

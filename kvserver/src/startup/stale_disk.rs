@@ -15,8 +15,8 @@ use super::disk_cell::{DurableFlag, decode_checksummed, encode_checksummed, run_
 use super::known_peers::PersistedPeerList;
 use crate::replica::LocalReplicas;
 use proto::{Epoch, GroupId, NodeId};
-use raftstore::{Clock, Disk, Fatal, Host, HostConfig, Network, SimulatedDisk};
-use shardctrler::{ControllerHandle, fetch_cluster_map, has_leader};
+use raftstore::{Disk, FatalNodeError, Host, HostConfig, Network, SimulatedDisk, WallClockSource};
+use shardctrler::{ControllerHandle, fetch_cluster_map, has_other_leader};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -35,13 +35,13 @@ const GROUPS: &str = "renewal_groups";
 /// Cancels a pending wipe if the disk's groups no longer have leaders. The node then decides again whether to wipe.
 ///
 /// # Errors
-/// [`Fatal`] where the disk fails or a cell is damaged, or the node cannot listen for others.
+/// [`FatalNodeError`] where the disk fails or a cell is damaged, or the node cannot listen for others.
 pub(crate) async fn recheck_pending_wipe(
     disk: &Arc<dyn Disk>,
     config: &HostConfig,
     network: &Arc<dyn Network>,
-    clock: &Arc<dyn Clock>,
-) -> Result<(), Fatal> {
+    clock: &Arc<dyn WallClockSource>,
+) -> Result<(), FatalNodeError> {
     let groups = load_wipe_groups(disk).await?;
     if groups.is_empty() || !DUE.is_set(disk).await? {
         return Ok(());
@@ -68,7 +68,7 @@ async fn leaderless_groups(host: &Host, known: &PersistedPeerList, mut groups: V
             let Ok(map) = fetch_cluster_map(host, address).await else { continue };
             let mut left = Vec::new();
             for group in groups {
-                if !has_leader(host, &map, group).await {
+                if !has_other_leader(host, &map, group).await {
                     left.push(group);
                 }
             }
@@ -81,13 +81,13 @@ async fn leaderless_groups(host: &Host, known: &PersistedPeerList, mut groups: V
     }
 }
 
-async fn load_wipe_groups(disk: &Arc<dyn Disk>) -> Result<Vec<GroupId>, Fatal> {
+async fn load_wipe_groups(disk: &Arc<dyn Disk>) -> Result<Vec<GroupId>, FatalNodeError> {
     let read =
         |disk: &dyn Disk| disk.read_cell(GROUPS)?.map(|cell| decode_checksummed(GROUPS, &cell)).transpose();
     Ok(run_disk_task(disk, read).await?.unwrap_or_default())
 }
 
-async fn save_wipe_groups(disk: &Arc<dyn Disk>, groups: Vec<GroupId>) -> Result<(), Fatal> {
+async fn save_wipe_groups(disk: &Arc<dyn Disk>, groups: Vec<GroupId>) -> Result<(), FatalNodeError> {
     run_disk_task(disk, move |disk| disk.write_cell(GROUPS, &encode_checksummed(&groups))).await
 }
 
@@ -99,8 +99,8 @@ fn format_group_ids(groups: &[GroupId]) -> String {
 /// knows its peers.
 ///
 /// # Errors
-/// [`Fatal::Storage`] where the disk fails or its cell is damaged.
-pub(crate) async fn wipe_if_pending(disk: &Arc<dyn Disk>, node: NodeId) -> Result<bool, Fatal> {
+/// [`FatalNodeError::Storage`] where the disk fails or its cell is damaged.
+pub(crate) async fn wipe_if_pending(disk: &Arc<dyn Disk>, node: NodeId) -> Result<bool, FatalNodeError> {
     if !DUE.is_set(disk).await? {
         return Ok(false);
     }
@@ -122,12 +122,12 @@ pub(crate) struct StaleDiskWipeScheduler {
 
 impl StaleDiskWipeScheduler {
     /// Runs until it is dropped or stops the node.
-    pub(crate) async fn run(self) {
+    pub(crate) async fn schedule_wipe_when_safe(self) {
         self.host.disproved().await;
         let node = self.host.node();
         let mut last_logged = Vec::new();
         loop {
-            let needing = self.unconfirmed_groups().await;
+            let needing = self.groups_needing_this_node().await;
             if needing.is_empty() {
                 break;
             }
@@ -143,11 +143,11 @@ impl StaleDiskWipeScheduler {
             failed => failed,
         };
         let why = self.host.doubt().unwrap_or_default();
-        self.host.fail(saved.err().unwrap_or(Fatal::Outdated { node, why }));
+        self.host.fail(saved.err().unwrap_or(FatalNodeError::Outdated { node, why }));
     }
 
     /// The groups that are not known to work without this node.
-    async fn unconfirmed_groups(&self) -> Vec<GroupId> {
+    async fn groups_needing_this_node(&self) -> Vec<GroupId> {
         let mut needing = Vec::new();
         for group in self.host.stored_groups() {
             let status = match group {
@@ -177,7 +177,7 @@ impl StaleDiskWipeScheduler {
 mod tests {
     use super::*;
     use raftstore::{
-        RaftConfig, SimulatedNetwork, StorageConfig, SyncFrequency, SystemClock, TransportConfig,
+        ExpectedSyncFrequency, RaftConfig, SimulatedNetwork, StorageConfig, SystemClock, TransportConfig,
     };
     use std::collections::BTreeMap;
 
@@ -185,7 +185,7 @@ mod tests {
     #[tokio::test]
     async fn a_disk_is_emptied_when_it_is_due() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-        disk.create("log-1", SyncFrequency::Often).unwrap();
+        disk.create("log-1", ExpectedSyncFrequency::Often).unwrap();
         let peers = BTreeMap::from([(NodeId(2), "a:1".to_owned())]);
         PersistedPeerList { named: Epoch(7), peers: peers.clone() }.save(&disk).await.unwrap();
         assert!(!wipe_if_pending(&disk, NodeId(1)).await.unwrap());
@@ -215,7 +215,8 @@ mod tests {
             storage: StorageConfig::default(),
             transport: TransportConfig::default(),
         };
-        let (network, clock) = (SimulatedNetwork::new().host("a"), Arc::new(SystemClock) as Arc<dyn Clock>);
+        let (network, clock) =
+            (SimulatedNetwork::new().host("a"), Arc::new(SystemClock) as Arc<dyn WallClockSource>);
         for (groups, is_due) in [(vec![GroupId(1)], false), (vec![], true)] {
             save_wipe_groups(&disk, groups).await.unwrap();
             DUE.store_flag(&disk, true).await.unwrap();

@@ -14,7 +14,7 @@
 
 use super::disk_cell::DurableFlag;
 use proto::{ClusterMap, GroupId, Incarnation, NodeId};
-use raftstore::Fatal;
+use raftstore::FatalNodeError;
 use shardctrler::{NodeIncarnationStatus, has_quorum};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -59,13 +59,13 @@ impl VoterRecoveryReadinessGate {
     /// Loads the state at startup; `is_new` says that no map has listed this disk before.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] if the disk fails or its cell is damaged.
+    /// [`FatalNodeError::Storage`] if the disk fails or its cell is damaged.
     pub(crate) async fn load(
         of: &Arc<dyn raftstore::Disk>,
         node: NodeId,
         disk: Incarnation,
         is_new: bool,
-    ) -> Result<Self, Fatal> {
+    ) -> Result<Self, FatalNodeError> {
         let waits = WAITS.is_set(of).await?;
         Ok(Self { is_persisted: AtomicBool::new(waits), ..Self::new(node, disk, is_new || waits) })
     }
@@ -74,8 +74,11 @@ impl VoterRecoveryReadinessGate {
     /// else shows that it was new.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] if the disk fails.
-    pub(crate) async fn save(&self, to: &Arc<dyn raftstore::Disk>) -> Result<(), Fatal> {
+    /// [`FatalNodeError::Storage`] if the disk fails.
+    pub(crate) async fn save_waiting_flag(
+        &self,
+        to: &Arc<dyn raftstore::Disk>,
+    ) -> Result<(), FatalNodeError> {
         let waits = self.is_new && !self.is_done();
         if waits != self.is_persisted.load(Ordering::Relaxed) {
             WAITS.store_flag(to, waits).await?;
@@ -91,11 +94,12 @@ impl VoterRecoveryReadinessGate {
     /// Marks the node ready for the rest of this process if the map shows nothing lacking. Ignores a map that does not know
     /// this disk yet.
     pub(crate) fn observe_map(&self, map: &ClusterMap) {
-        let is_known = node_disks(map).get(&self.node).is_some_and(|disk| disk.incarnation == self.disk);
+        let is_known =
+            node_incarnations(map).get(&self.node).is_some_and(|disk| disk.incarnation == self.disk);
         if !is_known || self.is_done() {
             return;
         }
-        let lacking = self.shortfalls(map);
+        let lacking = self.voter_shortfalls(map);
         if lacking.iter().any(|lack| lack.has_quorum) {
             return;
         }
@@ -112,12 +116,12 @@ impl VoterRecoveryReadinessGate {
         if self.is_done() {
             return Vec::new();
         }
-        let lacking = self.shortfalls(map).into_iter().filter(|lack| lack.has_quorum);
+        let lacking = self.voter_shortfalls(map).into_iter().filter(|lack| lack.has_quorum);
         lacking.map(|lack| lack.to_string()).collect()
     }
 
-    fn shortfalls(&self, map: &ClusterMap) -> Vec<VoterShortfall> {
-        let disks = node_disks(map);
+    fn voter_shortfalls(&self, map: &ClusterMap) -> Vec<VoterShortfall> {
+        let disks = node_incarnations(map);
         let spent: Vec<GroupId> = shardctrler::drained_groups(map).collect();
         let groups = map.groups.iter().filter(|view| !spent.contains(&view.group));
         let lacking = groups.filter_map(|view| {
@@ -138,7 +142,7 @@ impl VoterRecoveryReadinessGate {
 }
 
 /// Each node's disk. A temporarily dead node still has its disk.
-fn node_disks(map: &ClusterMap) -> BTreeMap<NodeId, NodeIncarnationStatus> {
+fn node_incarnations(map: &ClusterMap) -> BTreeMap<NodeId, NodeIncarnationStatus> {
     let disk = |incarnation| NodeIncarnationStatus { incarnation, live: true };
     map.nodes.iter().map(|view| (view.node, disk(view.spec.incarnation))).collect()
 }
@@ -260,12 +264,12 @@ mod tests {
         for is_new in [true, false, false] {
             let waits = start(is_new).await;
             waits.observe_map(&short);
-            waits.save(&disk).await.expect("the disk is written");
+            waits.save_waiting_flag(&disk).await.expect("the disk is written");
             assert_eq!(waits.describe_shortfalls(&short), ["g1 has 2 of 3 voters"]);
         }
         let waits = start(false).await;
         waits.observe_map(&whole);
-        waits.save(&disk).await.expect("the disk is written");
+        waits.save_waiting_flag(&disk).await.expect("the disk is written");
         assert!(waits.describe_shortfalls(&short).is_empty(), "it is in service");
         assert!(start(false).await.describe_shortfalls(&short).is_empty(), "it was in service");
     }
@@ -279,7 +283,7 @@ mod tests {
             .await
             .expect("the disk is read");
         comes.observe_map(&map(BEFORE, vec![group(0, BEFORE, BEFORE)]));
-        comes.save(&of).await.expect("nothing is written");
+        comes.save_waiting_flag(&of).await.expect("nothing is written");
         assert_eq!(disk.counters().operations, 0);
     }
 

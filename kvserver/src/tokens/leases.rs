@@ -4,7 +4,7 @@
 //! lease's shard that is attached to the lease and expires with it. No owner is recorded for tokens that may write all keys,
 //! nor by nodes of an earlier build.
 //!
-//! A lease that holds a key of a protected space has the note [`LeaseOwnerKeys::PROTECTED`] instead: ending it deletes that key.
+//! A lease that holds a key of a protected space has the note [`LeaseOwnerKeyBuilder::PROTECTED`] instead: ending it deletes that key.
 
 use crate::service::QualifiedKey;
 use access::SPACE;
@@ -16,13 +16,13 @@ use std::sync::OnceLock;
 const LEASES: &str = "leases/";
 
 /// See the module.
-pub(crate) struct LeaseOwnerKeys {
+pub(crate) struct LeaseOwnerKeyBuilder {
     shards: u32,
     /// For each shard, a hash tag that maps to it.
     tags: OnceLock<Vec<Vec<u8>>>,
 }
 
-impl LeaseOwnerKeys {
+impl LeaseOwnerKeyBuilder {
     /// The owner of a lease that only admins may end. No token can have this name.
     pub(crate) const PROTECTED: &str = "*admins";
 
@@ -53,13 +53,13 @@ mod tests {
     /// An owner record is in its lease's shard, so that both expire together, and names the lease.
     #[test]
     fn notes_are_beside_their_leases() {
-        let leases = LeaseOwnerKeys::new(16);
+        let leases = LeaseOwnerKeyBuilder::new(16);
         for shard in (0..16).map(ShardId) {
             let lease = LeaseId::new(shard, 3);
             let key = leases.owner_key(lease);
             assert_eq!(proto::shard_of(&key, 16), shard);
             assert!(key.ends_with(format!("/{}", lease.0).as_bytes()), "{key:?}");
-            assert!(LeaseOwnerKeys::is_owner_record(&QualifiedKey { space: SPACE.to_owned(), key }));
+            assert!(LeaseOwnerKeyBuilder::is_owner_record(&QualifiedKey { space: SPACE.to_owned(), key }));
         }
     }
 }

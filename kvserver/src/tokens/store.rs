@@ -1,6 +1,6 @@
 //! Stores token records and the audit log in the cluster.
 
-use crate::service::{Operation, Reply, SequencedKey, Service, WriteLeaseOptions};
+use crate::service::{NodeApi, Operation, Reply, SequencedKey, WriteLeaseOptions};
 use access::{
     AdminAuditEvent, Authenticator, Grant, NODE_PREFIX, Role, SECRET_BYTES, SPACE, StoredSecret, Token,
     TokenRecord, is_last_admin,
@@ -8,7 +8,7 @@ use access::{
 use bytes::Bytes;
 use proto::request::{self, Request};
 use proto::{Code, ControllerChange, Error, Space, Version, WritePrecondition};
-use raftstore::Clock;
+use raftstore::WallClockSource;
 use rand::Rng;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -43,9 +43,9 @@ const LAST_ADMIN: &str = "this is the last admin's token, and without it nobody 
 /// See the module.
 #[derive(Clone)]
 pub(crate) struct TokenStore {
-    pub(crate) service: Arc<dyn Service>,
-    /// This machine's wall clock. Read it through [`now_ms`](Self::now_ms).
-    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) service: Arc<dyn NodeApi>,
+    /// This machine's wall clock. Read it through [`majority_wall_clock_ms`](Self::majority_wall_clock_ms).
+    pub(crate) clock: Arc<dyn WallClockSource>,
     pub(crate) authenticator: Arc<Authenticator>,
 }
 
@@ -66,14 +66,15 @@ pub(crate) struct StoredAuditEntry {
 
 impl TokenStore {
     /// The time of day that most nodes agree on, in milliseconds since 1970.
-    pub(super) fn now_ms(&self) -> u64 {
+    pub(super) fn majority_wall_clock_ms(&self) -> u64 {
         self.authenticator.corrected_time_ms(self.clock.now_ms())
     }
 
     /// Creates the space if it does not exist.
-    pub(super) async fn ensure_space(&self, deadline: Instant) -> Result<(), Error> {
-        let resolve =
-            || self.service.send(Request::new(SPACE, deadline, 0, request::Operation::ResolveSpace));
+    pub(super) async fn ensure_token_space(&self, deadline: Instant) -> Result<(), Error> {
+        let resolve = || {
+            self.service.execute_request(Request::new(SPACE, deadline, 0, request::Operation::ResolveSpace))
+        };
         match resolve().await {
             Err(error) if error.code == Code::UnknownSpace => {}
             found => return found.map(drop),
@@ -113,14 +114,14 @@ impl TokenStore {
     }
 
     /// Creates a token that is valid for `lasts`, or without expiry.
-    pub(crate) async fn create(
+    pub(crate) async fn create_token(
         &self,
         name: &str,
         grant: Grant,
         lasts: Option<Duration>,
         deadline: Instant,
     ) -> Result<IssuedToken, Error> {
-        self.ensure_space(deadline).await?;
+        self.ensure_token_space(deadline).await?;
         if self.list(deadline).await?.len() >= TOKENS_MAX {
             return Err(Error::new(
                 Code::BadRequest,
@@ -129,7 +130,7 @@ impl TokenStore {
         }
         let token = fresh_token(name);
         let record = self.new_token_record(&token, grant, lasts);
-        self.mark_imported(&token, &record.grant, deadline).await?;
+        self.mark_secret_imported(&token, &record.grant, deadline).await?;
         self.put_token_record(name, &record, WritePrecondition::Absent, deadline).await?;
         Ok(IssuedToken { token, record })
     }
@@ -145,7 +146,7 @@ impl TokenStore {
     ) -> Result<IssuedToken, Error> {
         loop {
             let (mut record, version) = self.read_token_record(name, deadline).await?;
-            let (token, now_ms) = (fresh_token(name), self.now_ms());
+            let (token, now_ms) = (fresh_token(name), self.majority_wall_clock_ms());
             let lasts_ms = match lasts {
                 Some(lasts) => Some(saturating_millis(lasts)).filter(|lasts_ms| *lasts_ms > 0),
                 None => record.lifetime_ms(),
@@ -155,9 +156,9 @@ impl TokenStore {
                 secret.until_ms = Some(secret.until_ms.map_or(ends_ms, |until| until.min(ends_ms)));
             }
             record.secrets.retain(|secret| secret.is_good(now_ms));
-            record.secrets.push(secret_record(&token, now_ms, lasts_ms));
+            record.secrets.push(new_stored_secret(&token, now_ms, lasts_ms));
             record.created_ms = now_ms;
-            self.mark_imported(&token, &record.grant, deadline).await?;
+            self.mark_secret_imported(&token, &record.grant, deadline).await?;
             match self.put_token_record(name, &record, WritePrecondition::Version(version), deadline).await {
                 Ok(()) => return Ok(IssuedToken { token, record }),
                 // Another admin changed it in between.
@@ -169,14 +170,14 @@ impl TokenStore {
 
     /// Fails if this is the last token that can create others.
     pub(crate) async fn check_not_last_admin(&self, name: &str, deadline: Instant) -> Result<(), Error> {
-        match is_last_admin(name, &self.list(deadline).await?, self.now_ms()) {
+        match is_last_admin(name, &self.list(deadline).await?, self.majority_wall_clock_ms()) {
             true => Err(Error::new(Code::BadRequest, LAST_ADMIN)),
             false => Ok(()),
         }
     }
 
     /// Deletes a token.
-    pub(crate) async fn revoke(&self, name: &str, deadline: Instant) -> Result<(), Error> {
+    pub(crate) async fn revoke_token(&self, name: &str, deadline: Instant) -> Result<(), Error> {
         let delete = Operation::Delete { key: prefixed_key(TOKENS, name), expect: WritePrecondition::Any };
         self.execute_operation(delete, deadline).await.map(drop)
     }
@@ -198,10 +199,10 @@ impl TokenStore {
     }
 
     fn new_token_record(&self, token: &Token, grant: Grant, lasts: Option<Duration>) -> TokenRecord {
-        let created_ms = self.now_ms();
+        let created_ms = self.majority_wall_clock_ms();
         TokenRecord {
             grant,
-            secrets: vec![secret_record(token, created_ms, lasts.map(saturating_millis))],
+            secrets: vec![new_stored_secret(token, created_ms, lasts.map(saturating_millis))],
             created_ms,
         }
     }
@@ -245,7 +246,12 @@ impl TokenStore {
     }
 
     /// Marks a new admin secret as imported, so that a first-token file cannot restore it after it is revoked.
-    async fn mark_imported(&self, token: &Token, grant: &Grant, deadline: Instant) -> Result<(), Error> {
+    async fn mark_secret_imported(
+        &self,
+        token: &Token,
+        grant: &Grant,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         if grant.role != Role::Admin {
             return Ok(());
         }
@@ -264,7 +270,7 @@ impl TokenStore {
         deadline: Instant,
     ) -> Result<(), Error> {
         let AdminAuditEvent { who, what, status } = deed;
-        let noted = StoredAuditEntry { at_ms: self.now_ms(), who, what, status };
+        let noted = StoredAuditEntry { at_ms: self.majority_wall_clock_ms(), who, what, status };
         let value = serde_json::to_vec(&noted).expect("text and numbers are JSON").into();
         let put =
             request::Operation::PutNext { prefix: AUDIT.into(), value, terms: WriteLeaseOptions::default() };
@@ -313,7 +319,7 @@ impl TokenStore {
                 let why = |error| Error::new(Code::Internal, format!("malformed token record: {error}"));
                 Ok((serde_json::from_slice(&value).map_err(why)?, version))
             }
-            _ => Err(unexpected_reply()),
+            _ => Err(unexpected_reply_error()),
         }
     }
 
@@ -343,7 +349,7 @@ impl TokenStore {
             Reply::Page { records, more } => {
                 Ok((records.into_iter().map(|record| (record.key, record.value)).collect(), more))
             }
-            _ => Err(unexpected_reply()),
+            _ => Err(unexpected_reply_error()),
         }
     }
 
@@ -353,12 +359,12 @@ impl TokenStore {
 }
 
 /// The stored digest and expiry of a secret created at `now_ms`.
-fn secret_record(token: &Token, now_ms: u64, lasts_ms: Option<u64>) -> StoredSecret {
+fn new_stored_secret(token: &Token, now_ms: u64, lasts_ms: Option<u64>) -> StoredSecret {
     let until_ms = lasts_ms.map(|lasts_ms| now_ms.saturating_add(lasts_ms));
     StoredSecret { sha256: token.digest(), until_ms }
 }
 
-fn unexpected_reply() -> Error {
+fn unexpected_reply_error() -> Error {
     Error::unknown(Code::Internal, "unexpected reply type")
 }
 

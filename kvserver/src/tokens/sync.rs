@@ -1,11 +1,11 @@
 //! Keeps this node's token cache in sync with the cluster.
 
 use super::store::{TOKENS, TokenStore};
-use crate::service::{Watch, WatchNotification, WatchOptions, WatchTarget};
+use crate::service::{WatchNotification, WatchOptions, WatchStream, WatchTarget};
 use access::{AdminAuditEvent, Authenticator, Grant, Role, SPACE, Token, TokenMode, TokenRecord};
 use bytes::Bytes;
 use proto::request::Request;
-use proto::{Error, Level};
+use proto::{Error, FormatLevel};
 use shardctrler::ControllerHandle;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -81,7 +81,7 @@ impl TokenSyncTask {
         let mut changes = self.authenticator.changes();
         loop {
             changes.borrow_and_update();
-            let now_ms = self.store.now_ms();
+            let now_ms = self.store.majority_wall_clock_ms();
             let next = self.authenticator.expire(now_ms);
             let remaining = next.map_or(EXPIRY_INTERVAL, |ends_ms| Duration::from_millis(ends_ms - now_ms));
             tokio::select! {
@@ -105,13 +105,13 @@ impl TokenSyncTask {
 
     async fn watch_tokens(&self) -> Result<Infallible, Error> {
         self.wait_for_upgrade().await;
-        self.store.ensure_space(request_deadline()).await?;
+        self.store.ensure_token_space(request_deadline()).await?;
         let mut map = self.controller.map();
         let mut is_written = self.try_register_tokens().await?;
         let watched = WatchTarget::Prefix(Bytes::from_static(TOKENS.as_bytes()));
         let wanted = WatchOptions { watched, values: false, token: None };
         // The watch starts before the tokens are read, so it misses no change.
-        let mut watch: Box<dyn Watch> =
+        let mut watch: Box<dyn WatchStream> =
             self.store.service.send_typed(Request::new(SPACE, request_deadline(), 0, wanted.into())).await?;
         loop {
             let records = self.store.list(request_deadline()).await?;
@@ -121,7 +121,7 @@ impl TokenSyncTask {
                 );
                 is_written = false;
             }
-            self.authenticator.learn(records, self.store.now_ms());
+            self.authenticator.learn(records, self.store.majority_wall_clock_ms());
             if !is_written {
                 map.mark_unchanged();
                 is_written = self.try_register_tokens().await?;
@@ -138,7 +138,7 @@ impl TokenSyncTask {
     /// Stores this node's token and the first token; returns whether this node's was stored. A cluster that rejects new data
     /// stores neither, but its tokens must still be read.
     async fn try_register_tokens(&self) -> Result<bool, Error> {
-        match self.register_tokens().await {
+        match self.write_tokens_to_cluster().await {
             Ok(is_written) => Ok(is_written),
             Err(error) if error.retryable() => Err(error),
             Err(error) => {
@@ -150,8 +150,8 @@ impl TokenSyncTask {
 
     /// Writes both tokens, but this node's only if it is a member: a node started with an id in use would lock out the real
     /// node's services. Returns whether this node's was written.
-    async fn register_tokens(&self) -> Result<bool, Error> {
-        let (own, is_member) = (self.authenticator.own(), self.is_member().await);
+    async fn write_tokens_to_cluster(&self) -> Result<bool, Error> {
+        let (own, is_member) = (self.authenticator.own(), self.is_cluster_member().await);
         if let Some(own) = own.filter(|_| is_member) {
             self.store.register_node_token(own, Grant::everything(Role::Write), request_deadline()).await?;
         }
@@ -169,7 +169,7 @@ impl TokenSyncTask {
 
     /// Whether this node's incarnation is a member, by the controller's latest map; an older map may still list a removed or
     /// replaced node. Falls back to the local map if the controller does not respond.
-    async fn is_member(&self) -> bool {
+    async fn is_cluster_member(&self) -> bool {
         let latest = self.controller.history(None, CONFIRMING_TIME).await;
         if let Ok(latest) = latest
             && !self.controller.learns_of(latest.epoch, CONFIRMING_TIME).await
@@ -193,13 +193,13 @@ impl TokenSyncTask {
     async fn wait_for_upgrade(&self) {
         let service = &self.store.service;
         let mut logged = false;
-        while service.cluster_map().is_ok() && service.level() < Level::SPACES {
+        while service.cluster_map().is_ok() && service.level() < FormatLevel::SPACES {
             if !std::mem::replace(&mut logged, true) {
                 let own = self.authenticator.own().map(|own| (own, Role::Write));
                 let given = own.into_iter().chain(self.first.iter().map(|first| (first, Role::Admin)));
                 let records =
                     given.map(|(token, role)| self.store.local_token_record(token, Grant::everything(role)));
-                self.authenticator.learn(records, self.store.now_ms());
+                self.authenticator.learn(records, self.store.majority_wall_clock_ms());
                 tracing::warn!(
                     "only the first token is known until the upgrade is finished, see `flotilla upgrade`"
                 );
@@ -210,7 +210,7 @@ impl TokenSyncTask {
 }
 
 /// Waits for a token change, at most until `until`.
-async fn wait_for_token_change(watch: &mut dyn Watch, until: Instant) -> Result<(), Error> {
+async fn wait_for_token_change(watch: &mut dyn WatchStream, until: Instant) -> Result<(), Error> {
     while let Ok(notification) = timeout_at(until, watch.next()).await {
         if !matches!(notification?, WatchNotification::Progress) {
             break;

@@ -5,14 +5,14 @@
 //! that shard went unanswered.
 
 use super::backoff::Backoff;
-use super::plan::{PlannedWrite, SpaceKey, TransactionPlan, planned_writes};
+use super::plan::{ConditionalWritePlan, PlannedWrite, SpaceKey, planned_writes};
 use super::sequence_cache::LastSequenceNumberCache;
-use super::{InternalShardClient, random_transaction_id, transaction_status};
+use super::{InternalShardClient, decode_transaction_status, random_transaction_id};
 use crate::audit::WriterIdentity;
 use crate::machine::{BULK_ID_BITS, BULK_PREPARE_MS, SpaceUsage, meets_condition};
 use crate::moves::failpoint::{Failpoint, hit_failpoint};
 use crate::rejection::check_size_limits;
-use crate::routing::spaces::UsageRefreshWaitScope;
+use crate::routing::spaces::UsageRefreshAwaitedNodes;
 use crate::service::{
     Answer, BULK_ACTIONS_MAX, BULK_BYTES_MAX, BatchWithDeadline, KeyAction, KeyCondition, KeyReadResult,
     Operation, Reply, TRANSACTION_ACTIONS_MAX, Transaction, TransactionResult,
@@ -64,7 +64,7 @@ pub(super) struct TransactionExecution {
 }
 
 /// Why an attempt failed. It had no effect, unless the error says otherwise.
-pub(super) enum AttemptFailure {
+pub(super) enum TransactionAttemptFailure {
     /// An immediate retry may succeed.
     Retryable(Error),
     Final(Error),
@@ -132,13 +132,13 @@ impl TransactionCoordinator {
                 tracing::debug!("a transaction has ended, but its caller did not wait for it");
             }
             if let Some((transaction, others, decider)) = rest {
-                shards.finish_transaction(transaction, &others, Some(decider)).await;
+                shards.broadcast_decision(transaction, &others, Some(decider)).await;
             }
         };
         {
             let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
             while tasks.try_join_next().is_some() {}
-            tasks.spawn(WriterIdentity::run_as_writer(WriterIdentity::current(), task));
+            tasks.spawn(WriterIdentity::run_as_writer(WriterIdentity::current_writer(), task));
         }
         let stopped =
             || Error::unknown(Code::Unavailable, "the node stopped in the middle of the transaction");
@@ -186,7 +186,7 @@ impl TransactionExecution {
     }
 
     /// Repeats `attempt`, which gets its number, until it succeeds, fails for good or has no time left.
-    pub(super) async fn retry_attempts<T, F: Future<Output = Result<T, AttemptFailure>>>(
+    pub(super) async fn retry_attempts<T, F: Future<Output = Result<T, TransactionAttemptFailure>>>(
         &self,
         attempt: impl Fn(u32) -> F,
     ) -> Result<T, Error> {
@@ -237,13 +237,13 @@ impl TransactionExecution {
     ) -> Result<(), Error> {
         let router = &self.shards.router;
         check_size_limits(&router.limits, operation)?;
-        router.space_rules(place.space)?.map_or(Ok(()), |rules| rules.admit_operation(operation))
+        router.space_rules(place.space)?.map_or(Ok(()), |rules| rules.check_operation_allowed(operation))
     }
 
     async fn run_attempt(
         &self,
         attempt: u32,
-    ) -> Result<(TransactionResult, PendingNotification), AttemptFailure> {
+    ) -> Result<(TransactionResult, PendingNotification), TransactionAttemptFailure> {
         if let Some(plan) = self.plan_without_reads() {
             return Ok(match self.commit_if_guards_hold(&plan, None).await? {
                 CommitOutcome::Committed(_, rest) => {
@@ -257,7 +257,7 @@ impl TransactionExecution {
         let keys = self.keys_to_read();
         let seen = match attempt {
             0..=LOCK_FREE_ATTEMPTS => self.read_keys(&keys).await?,
-            _ => self.read_locked(&keys).await?,
+            _ => self.read_under_locks(&keys).await?,
         };
         let (answer, plan) = self.build_result_and_plan(&seen);
         if plan.changes.is_empty() && plan.leases.is_empty() {
@@ -269,20 +269,24 @@ impl TransactionExecution {
             }
             if plan.guards.iter().all(|(_, expect)| *expect != WritePrecondition::Absent) {
                 let is_snapshot = self.read_keys(&keys).await? == seen;
-                return if is_snapshot { Ok((answer, None)) } else { Err(AttemptFailure::read_conflict()) };
+                return if is_snapshot {
+                    Ok((answer, None))
+                } else {
+                    Err(TransactionAttemptFailure::read_conflict())
+                };
             }
         }
         self.check_quota(&plan.changes, &seen).await?;
         match self.commit_if_guards_hold(&plan, None).await? {
             CommitOutcome::Committed(_, rest) => Ok((answer, rest)),
             CommitOutcome::GuardFailed | CommitOutcome::SequenceMismatch(_) => {
-                Err(AttemptFailure::read_conflict())
+                Err(TransactionAttemptFailure::read_conflict())
             }
         }
     }
 
     /// A plan that needs no reads, if the shards can check all conditions and the reply is only whether they held.
-    fn plan_without_reads(&self) -> Option<TransactionPlan> {
+    fn plan_without_reads(&self) -> Option<ConditionalWritePlan> {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
         let guards = conditions.iter().map(|(place, test)| match test {
             KeyCondition::Is(expect) => Some((place.clone(), *expect)),
@@ -299,11 +303,11 @@ impl TransactionExecution {
             return None;
         }
         let leases = self.transaction.leases.clone();
-        Some(TransactionPlan {
+        Some(ConditionalWritePlan {
             guards: guards.collect::<Option<_>>()?,
             changes: planned_writes(then),
             leases,
-            ..TransactionPlan::default()
+            ..ConditionalWritePlan::default()
         })
     }
 
@@ -324,7 +328,10 @@ impl TransactionExecution {
     }
 
     /// Reads keys linearizably.
-    pub(super) async fn read_keys(&self, keys: &BTreeSet<SpaceKey>) -> Result<ReadSet, AttemptFailure> {
+    pub(super) async fn read_keys(
+        &self,
+        keys: &BTreeSet<SpaceKey>,
+    ) -> Result<ReadSet, TransactionAttemptFailure> {
         let mut by_space: BTreeMap<SpaceId, Vec<&SpaceKey>> = BTreeMap::new();
         keys.iter().for_each(|key| by_space.entry(key.space).or_default().push(key));
         let reads = by_space.into_iter().map(|(space, keys)| async move {
@@ -350,11 +357,11 @@ impl TransactionExecution {
     }
 
     /// The transaction's reply and plan for the values in `seen`.
-    fn build_result_and_plan(&self, seen: &ReadSet) -> (TransactionResult, TransactionPlan) {
+    fn build_result_and_plan(&self, seen: &ReadSet) -> (TransactionResult, ConditionalWritePlan) {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
         let holds = |(place, test): &(SpaceKey, KeyCondition)| match test {
             KeyCondition::Holds(value) => seen[place].as_ref().is_some_and(|found| found.value == value),
-            KeyCondition::Is(expect) => meets_expectation(seen[place].as_ref(), *expect),
+            KeyCondition::Is(expect) => meets_precondition(seen[place].as_ref(), *expect),
         };
         let held = conditions.iter().all(holds);
         let actions = if held { then } else { otherwise };
@@ -371,11 +378,11 @@ impl TransactionExecution {
         let leases = self.transaction.leases.clone();
         (
             TransactionResult { held, results },
-            TransactionPlan {
+            ConditionalWritePlan {
                 guards,
                 changes: planned_writes(actions),
                 leases,
-                ..TransactionPlan::default()
+                ..ConditionalWritePlan::default()
             },
         )
     }
@@ -393,7 +400,7 @@ impl TransactionExecution {
             let added = SpaceUsage { keys: u64::from(before.is_none()), bytes: more as u64 };
             *adds.entry(place.space).or_insert_with(SpaceUsage::default) += added;
         }
-        let held = |space| router.spaces.total_usage().get(&space).copied().unwrap_or_default();
+        let held = |space| router.spaces.cached_usage_by_space().get(&space).copied().unwrap_or_default();
         for (space, adds) in adds {
             let Some(rules) = router.space_rules(space)? else { continue };
             if rules.is_nearly_full(held(space)) {
@@ -404,7 +411,7 @@ impl TransactionExecution {
                         &router.host,
                         &router.replicas,
                         &map,
-                        UsageRefreshWaitScope::ResponsiveNodes,
+                        UsageRefreshAwaitedNodes::ResponsiveNodes,
                     )
                     .await;
             }
@@ -416,15 +423,15 @@ impl TransactionExecution {
     /// Commits a plan if all its guards hold; `decider` selects the deciding shard if that matters.
     pub(super) async fn commit_if_guards_hold(
         &self,
-        plan: &TransactionPlan,
+        plan: &ConditionalWritePlan,
         decider: Option<ShardId>,
-    ) -> Result<CommitOutcome, AttemptFailure> {
+    ) -> Result<CommitOutcome, TransactionAttemptFailure> {
         let (shards, request_id) = (&self.shards, self.transaction.request_id);
         let began_ms = shards.router.host.clock_ms();
         let mut parts = plan.split_by_shard(shards.router.shards);
         if let Some(lease) = parts.last_key_value().filter(|(last, _)| last.0 >= shards.router.shards) {
             let why = format!("there is no such lease: it would be in {}", lease.0);
-            return Err(AttemptFailure::Final(Error::new(Code::LeaseEnded, why)));
+            return Err(TransactionAttemptFailure::Final(Error::new(Code::LeaseEnded, why)));
         }
         let decided = decider.and_then(|shard| parts.remove_entry(&shard)).or_else(|| parts.pop_last());
         let (decider, last) = decided.expect("a plan changes something");
@@ -453,25 +460,30 @@ impl TransactionExecution {
         if !others.is_empty() {
             let time = if is_quick { PREPARE_TIMEOUT } else { BULK_PREPARE_TIMEOUT };
             let until = self.transaction.deadline.min(Instant::now() + time);
-            let mut prepares =
-                parts.iter().map(|(at, part)| part.prepare_operation(shards, *at, transaction, decider));
+            let mut prepares = parts
+                .iter()
+                .map(|(at, part)| part.build_prepare_operation(shards, *at, transaction, decider));
             let mut answers = Vec::new();
             if plan.is_gated {
-                answers = shards.execute_all(prepares.by_ref().take(1).collect(), until, request_id).await;
+                answers = shards
+                    .execute_operations_with_retries(prepares.by_ref().take(1).collect(), until, request_id)
+                    .await;
             }
             if answers.iter().all(Result::is_ok) {
-                answers.extend(shards.execute_all(prepares.collect(), until, request_id).await);
+                answers.extend(
+                    shards.execute_operations_with_retries(prepares.collect(), until, request_id).await,
+                );
             }
             let contacted = &others[..answers.len()];
             let answers: Vec<Result<ShardTransactionStatus, Error>> =
-                answers.into_iter().map(|answer| Ok(transaction_status(answer)?.0)).collect();
+                answers.into_iter().map(|answer| Ok(decode_transaction_status(answer)?.0)).collect();
             let overtaken = answers.iter().find_map(|answer| match answer {
                 Ok(ShardTransactionStatus::Overtaken { last }) => Some(*last),
                 _ => None,
             });
             let refused = answers.into_iter().find_map(Result::err);
             if overtaken.is_some() || refused.is_some() {
-                shards.finish_transaction(transaction, contacted, None).await;
+                shards.broadcast_decision(transaction, contacted, None).await;
             }
             if let Some(last) = overtaken {
                 return Ok(CommitOutcome::SequenceMismatch(last));
@@ -484,7 +496,7 @@ impl TransactionExecution {
         let commit = last.commit_operation(shards, decider, transaction, &others);
         let called_off = || Error::new(Code::Contended, "the transaction took too long and was called off");
         let decided = self.commit_at_decider(commit, began_ms, (transaction, &others, decider)).await?;
-        decided.ok_or_else(|| AttemptFailure::Retryable(called_off()))
+        decided.ok_or_else(|| TransactionAttemptFailure::Retryable(called_off()))
     }
 
     /// Asks the last shard to decide; the others have prepared since `began_ms`. `None` if it has aborted the transaction.
@@ -493,40 +505,40 @@ impl TransactionExecution {
         commit: Operation,
         began_ms: u64,
         (transaction, others, decider): (TransactionId, &[ShardId], ShardId),
-    ) -> Result<Option<CommitOutcome>, AttemptFailure> {
+    ) -> Result<Option<CommitOutcome>, TransactionAttemptFailure> {
         let (shards, Transaction { deadline, request_id, .. }) = (&self.shards, &self.transaction);
-        let decided =
-            match transaction_status(shards.send_commit(commit, began_ms, *deadline, *request_id).await) {
-                Ok((ShardTransactionStatus::Committed, revision)) => {
-                    let rest = (!others.is_empty()).then(|| (transaction, others.to_vec(), decider));
-                    if rest.is_some() {
-                        hit_failpoint(shards.router.host.node(), decider, Failpoint::TransactionCommitted)
-                            .await;
-                    }
-                    return Ok(Some(CommitOutcome::Committed(revision, rest)));
+        let decided = match decode_transaction_status(
+            shards.send_commit(commit, began_ms, *deadline, *request_id).await,
+        ) {
+            Ok((ShardTransactionStatus::Committed, revision)) => {
+                let rest = (!others.is_empty()).then(|| (transaction, others.to_vec(), decider));
+                if rest.is_some() {
+                    hit_failpoint(shards.router.host.node(), decider, Failpoint::TransactionCommitted).await;
                 }
-                // It may have committed; the other shards will ask the deciding one.
-                Err(error) if error.outcome == FailureOutcome::Unknown => {
-                    return Err(AttemptFailure::Final(error));
-                }
-                Ok((ShardTransactionStatus::Overtaken { last }, _)) => {
-                    Ok(Some(CommitOutcome::SequenceMismatch(last)))
-                }
-                Ok(_) => Ok(None),
-                Err(error) => classify_rejection(error).map(Some),
-            };
-        shards.finish_transaction(transaction, others, None).await;
+                return Ok(Some(CommitOutcome::Committed(revision, rest)));
+            }
+            // It may have committed; the other shards will ask the deciding one.
+            Err(error) if error.outcome == FailureOutcome::Unknown => {
+                return Err(TransactionAttemptFailure::Final(error));
+            }
+            Ok((ShardTransactionStatus::Overtaken { last }, _)) => {
+                Ok(Some(CommitOutcome::SequenceMismatch(last)))
+            }
+            Ok(_) => Ok(None),
+            Err(error) => classify_rejection(error).map(Some),
+        };
+        shards.broadcast_decision(transaction, others, None).await;
         decided
     }
 }
 
-impl From<Error> for AttemptFailure {
+impl From<Error> for TransactionAttemptFailure {
     fn from(error: Error) -> Self {
         Self::Final(error)
     }
 }
 
-impl AttemptFailure {
+impl TransactionAttemptFailure {
     /// Waits before the next attempt.
     ///
     /// # Errors
@@ -547,7 +559,7 @@ impl AttemptFailure {
 }
 
 /// Classifies a shard's rejection of a transaction that had no effect.
-fn classify_rejection(error: Error) -> Result<CommitOutcome, AttemptFailure> {
+fn classify_rejection(error: Error) -> Result<CommitOutcome, TransactionAttemptFailure> {
     match error.code {
         Code::VersionMismatch { .. } => Ok(CommitOutcome::GuardFailed),
         Code::Contended
@@ -555,8 +567,8 @@ fn classify_rejection(error: Error) -> Result<CommitOutcome, AttemptFailure> {
         | Code::Timeout
         | Code::NoLeader
         | Code::NotLeader { .. }
-        | Code::WrongGroup { .. } => Err(AttemptFailure::Retryable(error)),
-        _ => Err(AttemptFailure::Final(error)),
+        | Code::WrongGroup { .. } => Err(TransactionAttemptFailure::Retryable(error)),
+        _ => Err(TransactionAttemptFailure::Final(error)),
     }
 }
 
@@ -578,7 +590,7 @@ pub(super) fn unchanged_precondition(found: Option<&KeyReadResult>) -> WritePrec
 }
 
 /// Whether a key as read meets a condition.
-pub(super) fn meets_expectation(found: Option<&KeyReadResult>, expect: WritePrecondition) -> bool {
+pub(super) fn meets_precondition(found: Option<&KeyReadResult>, expect: WritePrecondition) -> bool {
     let (version, revision) = found.map_or_else(Default::default, |found| (found.version, found.revision));
     meets_condition(expect, version, revision)
 }

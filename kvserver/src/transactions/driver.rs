@@ -42,7 +42,7 @@ pub(crate) struct RecoveryAndExpiryDriver {
 
 impl RecoveryAndExpiryDriver {
     /// Runs until it is dropped. A group that waits for another delays only itself.
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run_recovery_and_expiry(self) {
         let (mut rounds, mut at_work) = (JoinSet::new(), BTreeSet::new());
         loop {
             sleep(POLL_INTERVAL).await;
@@ -82,7 +82,7 @@ async fn run_maintenance_round(
             let draw = random().random_range(0.0..1.0);
             let errands = |machine: &KvMachine| machine.errands(now_ms, TASKS_PER_SHARD_MAX, draw);
             let errands = replica.group.read_stale(errands);
-            let round = RecoveryPass { shards, silent: Mutex::default() };
+            let round = TransactionRecoveryPass { shards, silent: Mutex::default() };
             let run = |(shard, errand)| round.run_task(shard, errand);
             stream::iter(errands).for_each_concurrent(CONCURRENT_TASKS_MAX, run).await;
         }
@@ -92,13 +92,13 @@ async fn run_maintenance_round(
 
 /// One round of a group's recovery tasks. It waits for an unresponsive group only once, because that would delay all tasks
 /// queued behind.
-struct RecoveryPass {
+struct TransactionRecoveryPass {
     shards: InternalShardClient,
     /// The groups that have not answered.
     silent: Mutex<BTreeSet<GroupId>>,
 }
 
-impl RecoveryPass {
+impl TransactionRecoveryPass {
     /// Runs one recovery task, as far as other shards answer.
     async fn run_task(&self, shard: ShardId, errand: TransactionRecoveryTask) {
         let shards = &self.shards;
@@ -112,7 +112,7 @@ impl RecoveryPass {
                     Some(Ok(standing)) => standing == ShardTransactionStatus::Committed,
                     Some(Err(error)) => {
                         tracing::debug!(%transaction, %error, "a transaction's decision is not known yet");
-                        return self.mark_unresponsive(&[decider]);
+                        return self.mark_groups_unresponsive(&[decider]);
                     }
                     None => return,
                 };
@@ -129,12 +129,16 @@ impl RecoveryPass {
             TransactionRecoveryTask::Tell { transaction, others }
                 if !others.iter().any(|other| self.is_unresponsive(*other)) =>
             {
-                self.mark_unresponsive(&shards.finish_transaction(transaction, &others, Some(shard)).await);
+                self.mark_groups_unresponsive(
+                    &shards.broadcast_decision(transaction, &others, Some(shard)).await,
+                );
             }
             TransactionRecoveryTask::Release { lease, homes } => {
                 let (silent, answering): (Vec<_>, Vec<_>) =
                     homes.into_iter().partition(|home| self.is_unresponsive(*home));
-                self.mark_unresponsive(&shards.end_lease(lease, &answering, silent.is_empty()).await);
+                self.mark_groups_unresponsive(
+                    &shards.clean_up_ended_lease(lease, &answering, silent.is_empty()).await,
+                );
             }
             TransactionRecoveryTask::Ask { .. } | TransactionRecoveryTask::Tell { .. } => {}
         }
@@ -146,7 +150,7 @@ impl RecoveryPass {
     }
 
     /// Notes that the groups of these shards have not answered.
-    fn mark_unresponsive(&self, shards: &[ShardId]) {
+    fn mark_groups_unresponsive(&self, shards: &[ShardId]) {
         let groups = shards.iter().filter_map(|shard| self.shards.group_of(*shard));
         self.silent.lock().unwrap_or_else(PoisonError::into_inner).extend(groups);
     }
@@ -167,8 +171,10 @@ mod tests {
         let (here, other, silent) = (ShardId(0), ShardId(2), ShardId(3));
         let moved = Code::WrongGroup { shard: silent, to: Some(GroupId(9)), epoch: Epoch(9) };
         bench.router.routes.learn_from_error(SOURCE, &moved);
-        let round =
-            RecoveryPass { shards: InternalShardClient::new(bench.router.clone()), silent: Mutex::default() };
+        let round = TransactionRecoveryPass {
+            shards: InternalShardClient::new(bench.router.clone()),
+            silent: Mutex::default(),
+        };
         let ask =
             |number, decider| TransactionRecoveryTask::Ask { transaction: TransactionId(number), decider };
         round.run_task(here, ask(0, silent)).await;

@@ -2,10 +2,10 @@
 
 use super::backoff::Backoff;
 use super::coordinator::{
-    AttemptFailure, CommitOutcome, PendingNotification, TransactionCoordinator, TransactionExecution,
-    meets_expectation, unchanged_precondition,
+    CommitOutcome, PendingNotification, TransactionAttemptFailure, TransactionCoordinator,
+    TransactionExecution, meets_precondition, unchanged_precondition,
 };
-use super::plan::{SpaceKey, TransactionPlan};
+use super::plan::{ConditionalWritePlan, SpaceKey};
 use super::{CONCLUDE_TIMEOUT, InternalShardClient};
 use crate::request::RequestMetadata;
 use crate::service::{
@@ -42,7 +42,7 @@ impl TransactionCoordinator {
     }
 
     /// Executes a single-key write that involves a lease or a TTL.
-    pub(crate) async fn write_leased(
+    pub(crate) async fn execute_leased_write(
         &self,
         scope: RequestMetadata,
         operation: Operation,
@@ -50,7 +50,7 @@ impl TransactionCoordinator {
     ) -> Answer {
         let run = self.new_execution(scope.deadline, scope.request_id);
         self.run_to_completion(async move {
-            run.retry_attempts(|_| run.write_once(scope.space, &operation, terms)).await
+            run.retry_attempts(|_| run.write_if_unchanged(scope.space, &operation, terms)).await
         })
         .await
     }
@@ -58,12 +58,12 @@ impl TransactionCoordinator {
 
 impl TransactionExecution {
     /// Writes a key if it is unchanged since it was read and the lease is alive.
-    async fn write_once(
+    async fn write_if_unchanged(
         &self,
         space: SpaceId,
         operation: &Operation,
         terms: WriteLeaseOptions,
-    ) -> Result<(Reply, PendingNotification), AttemptFailure> {
+    ) -> Result<(Reply, PendingNotification), TransactionAttemptFailure> {
         let (key, expect, value) = match operation {
             Operation::Put { key, value, expect } | Operation::Append { key, value, expect } => {
                 (key, *expect, Some(value))
@@ -85,7 +85,7 @@ impl TransactionExecution {
             (None, _) => (None, KeyExpiry::Forever),
         };
         let current = found.map_or(Version(0), |found| found.version);
-        if !meets_expectation(found, expect) {
+        if !meets_precondition(found, expect) {
             let why = format!("condition does not hold, the key is at version {current}");
             return Err(Error::new(Code::VersionMismatch { current }, why).into());
         }
@@ -102,7 +102,8 @@ impl TransactionExecution {
         let changes = vec![(place, value, stay)];
         self.check_quota(&changes, &seen).await?;
         let leases = terms.demands.into_iter().collect();
-        let plan = TransactionPlan { guards: vec![guard], changes, leases, ..TransactionPlan::default() };
+        let plan =
+            ConditionalWritePlan { guards: vec![guard], changes, leases, ..ConditionalWritePlan::default() };
         match self.commit_if_guards_hold(&plan, Some(shard)).await? {
             CommitOutcome::Committed(revision, rest) => {
                 let reply = match length {
@@ -114,7 +115,7 @@ impl TransactionExecution {
                 Ok((reply, rest))
             }
             CommitOutcome::GuardFailed | CommitOutcome::SequenceMismatch(_) => {
-                Err(AttemptFailure::read_conflict())
+                Err(TransactionAttemptFailure::read_conflict())
             }
         }
     }
@@ -167,7 +168,9 @@ impl InternalShardClient {
             return;
         }
         let expire = due.iter().map(|shard| Operation::Expire { key: self.sample_key_of_shard(*shard) });
-        let answers = self.execute_all(expire.collect(), Instant::now() + CONCLUDE_TIMEOUT, 0).await;
+        let answers = self
+            .execute_operations_with_retries(expire.collect(), Instant::now() + CONCLUDE_TIMEOUT, 0)
+            .await;
         for (shard, error) in
             due.iter().zip(answers).filter_map(|(shard, answer)| Some((shard, answer.err()?)))
         {
@@ -177,7 +180,12 @@ impl InternalShardClient {
 
     /// Removes an ended lease's keys from these shards, and deletes the lease if they `are_all` that have any. Failures are
     /// retried later. Returns the shards that did not answer.
-    pub(super) async fn end_lease(&self, lease: LeaseId, homes: &[ShardId], are_all: bool) -> Vec<ShardId> {
+    pub(super) async fn clean_up_ended_lease(
+        &self,
+        lease: LeaseId,
+        homes: &[ShardId],
+        are_all: bool,
+    ) -> Vec<ShardId> {
         let until = Instant::now() + CONCLUDE_TIMEOUT;
         let LeaseCleanupProgress { is_done, silent } = self.remove_lease_keys(lease, homes, until).await;
         if is_done && are_all {
@@ -204,7 +212,8 @@ impl InternalShardClient {
             let word = LeaseCommand::Release(lease);
             let release =
                 left.iter().map(|home| Operation::Lease { key: self.sample_key_of_shard(*home), word });
-            let answers = self.execute_all(release.collect(), until, u128::from(lease.0)).await;
+            let answers =
+                self.execute_operations_with_retries(release.collect(), until, u128::from(lease.0)).await;
             let is_done = |answer: &Answer| matches!(answer, Ok(Reply::Released { more: false }));
             let open = left.into_iter().zip(answers).filter(|(_, answer)| !is_done(answer));
             let open: Vec<(ShardId, Answer)> = open.collect();

@@ -2,16 +2,16 @@
 //! range becomes a guard in each shard that may hold its keys, and a claim a tally in the shard of its prefix.
 
 use super::coordinator::{
-    AttemptFailure, CommitOutcome, PendingNotification, TransactionCoordinator, TransactionExecution,
-    TransactionSizeClass, validate_transaction,
+    CommitOutcome, PendingNotification, TransactionAttemptFailure, TransactionCoordinator,
+    TransactionExecution, TransactionSizeClass, validate_transaction,
 };
-use super::plan::{SpaceKey, TransactionPlan, planned_writes};
+use super::plan::{ConditionalWritePlan, SpaceKey, planned_writes};
 use crate::machine::KeyRange;
 use crate::service::{KeyAction, KeyCondition, SEQUENCE_NUMBER_MAX, TRANSACTION_ACTIONS_MAX, Transaction};
 use bytes::Bytes;
-use proto::request::{ScannedRangeCondition, SequenceNumberClaim, TransactionDependencies};
+use proto::request::{RangeAndSequenceDependencies, ScannedRangeCondition, SequenceNumberClaim};
 use proto::{
-    Code, Error, RangeDigest, SCANNED_KEYS_MAX, ShardId, SpaceId, TransactionDependenciesReply,
+    Code, Error, OptimisticTransactionReply, RangeDigest, SCANNED_KEYS_MAX, ShardId, SpaceId,
     WritePrecondition,
 };
 use std::collections::BTreeMap;
@@ -24,11 +24,11 @@ impl TransactionCoordinator {
     pub(crate) async fn commit_with_dependencies(
         &self,
         transaction: Transaction<SpaceId>,
-        reliance: TransactionDependencies,
+        reliance: RangeAndSequenceDependencies,
         id: &(impl Fn(Option<String>) -> SpaceId + Sync),
-    ) -> Result<TransactionDependenciesReply, Error> {
+    ) -> Result<OptimisticTransactionReply, Error> {
         validate_transaction(&transaction, TransactionSizeClass::Ordinary)?;
-        check_extension(&transaction, &reliance)?;
+        check_optimistic_transaction(&transaction, &reliance)?;
         let range = |ScannedRangeCondition { prefix, start, last, digests }: ScannedRangeCondition| {
             ScannedRangeCondition { prefix: prefix.map_space(id), start, last, digests }
         };
@@ -45,18 +45,18 @@ impl TransactionCoordinator {
             for sequence in &sequences {
                 positions.push(run.sequence_position(sequence).await?);
             }
-            let (held, rest) = run.retry_attempts(|_| run.commit_plan(&plan, &ranges)).await?;
-            Ok((TransactionDependenciesReply { held, positions }, rest))
+            let (held, rest) = run.retry_attempts(|_| run.try_commit_plan(&plan, &ranges)).await?;
+            Ok((OptimisticTransactionReply { held, positions }, rest))
         })
         .await
     }
 }
 
-fn check_extension(
+fn check_optimistic_transaction(
     transaction: &Transaction<SpaceId>,
-    reliance: &TransactionDependencies,
+    reliance: &RangeAndSequenceDependencies,
 ) -> Result<(), Error> {
-    let TransactionDependencies { ranges, claims, sequences } = reliance;
+    let RangeAndSequenceDependencies { ranges, claims, sequences } = reliance;
     let Transaction { then, otherwise, .. } = transaction;
     if !otherwise.is_empty() || then.iter().any(|action| matches!(action, KeyAction::Get(_))) {
         return Err(Error::new(
@@ -91,7 +91,7 @@ impl TransactionExecution {
         &self,
         ranges: &[ScannedRangeCondition<SpaceId>],
         numbers: Vec<(SpaceKey, u64, u64)>,
-    ) -> Result<TransactionPlan, Error> {
+    ) -> Result<ConditionalWritePlan, Error> {
         let Transaction { conditions, then, leases, .. } = &self.transaction;
         let guards = conditions.iter().map(|(place, test)| match test {
             KeyCondition::Is(expect) => Ok((place.clone(), *expect)),
@@ -99,13 +99,13 @@ impl TransactionExecution {
                 Err(Error::new(Code::BadRequest, "a transaction with scans or sequences compares no values"))
             }
         });
-        numbers.iter().try_for_each(|(prefix, ..)| self.admit_sequence(prefix))?;
-        let mut plan = TransactionPlan {
+        numbers.iter().try_for_each(|(prefix, ..)| self.check_sequence_writable(prefix))?;
+        let mut plan = ConditionalWritePlan {
             guards: guards.collect::<Result<_, _>>()?,
             changes: planned_writes(then),
             leases: leases.clone(),
             numbers,
-            ..TransactionPlan::default()
+            ..ConditionalWritePlan::default()
         };
         let mut bytes = plan.encoded_bytes();
         for range in ranges {
@@ -117,7 +117,7 @@ impl TransactionExecution {
                 bytes_max: 1,
             };
             self.check_operation_limits(&range.prefix, &scan)?;
-            let guards = range_guards(range, self.shards.router.shards);
+            let guards = range_conditions_per_shard(range, self.shards.router.shards);
             bytes += guards.iter().map(|(_, place, _)| place.key.len() + RANGE_GUARD_BYTES).sum::<usize>();
             let bytes_max = self.shards.router.limits.batch_bytes_max;
             if bytes > bytes_max {
@@ -139,11 +139,11 @@ impl TransactionExecution {
     }
 
     /// One attempt: whether the plan's conditions held, so that it took effect.
-    async fn commit_plan(
+    async fn try_commit_plan(
         &self,
-        plan: &TransactionPlan,
+        plan: &ConditionalWritePlan,
         ranges: &[ScannedRangeCondition<SpaceId>],
-    ) -> Result<(bool, PendingNotification), AttemptFailure> {
+    ) -> Result<(bool, PendingNotification), TransactionAttemptFailure> {
         if plan.is_empty() {
             return Ok((true, None));
         }
@@ -171,7 +171,8 @@ impl TransactionExecution {
         let mut left = expected.values().map(|digest| digest.keys).sum::<u64>() + 1;
         while left > 0 {
             let limit = u32::try_from(left).unwrap_or(u32::MAX);
-            let (records, more) = self.scan_page(&range.prefix, (range.start.clone(), after), limit).await?;
+            let (records, more) =
+                self.scan_prefix_page(&range.prefix, (range.start.clone(), after), limit).await?;
             let is_inside = |key: &Bytes| range.last.as_ref().is_none_or(|last| key <= last);
             for record in records.iter().take_while(|record| is_inside(&record.key)) {
                 let shard = proto::shard_of(&record.key, self.shards.router.shards);
@@ -185,7 +186,7 @@ impl TransactionExecution {
 }
 
 /// A guard for each shard that may hold a key of the range.
-fn range_guards(
+fn range_conditions_per_shard(
     range: &ScannedRangeCondition<SpaceId>,
     shards: u32,
 ) -> Vec<(ShardId, SpaceKey, WritePrecondition)> {
@@ -195,7 +196,11 @@ fn range_guards(
     let digests: BTreeMap<_, _> = digests.iter().copied().collect();
     let concerned = proto::shard_of_prefix(&prefix.key, shards).map_or(0..shards, |only| only.0..only.0 + 1);
     let guard = |shard| {
-        (shard, place.clone(), KeyRange::condition_for(digests.get(&shard).copied().unwrap_or_default()))
+        (
+            shard,
+            place.clone(),
+            KeyRange::precondition_for_digest(digests.get(&shard).copied().unwrap_or_default()),
+        )
     };
     concerned.map(ShardId).map(guard).collect()
 }

@@ -17,7 +17,7 @@ pub(super) type PlannedWrite = (SpaceKey, Option<Bytes>, KeyExpiry);
 
 /// A transaction's changes and the conditions that they rely on.
 #[derive(Default)]
-pub(super) struct TransactionPlan {
+pub(super) struct ConditionalWritePlan {
     pub(super) guards: Vec<(SpaceKey, WritePrecondition)>,
     pub(super) changes: Vec<PlannedWrite>,
     /// Leases that must be alive.
@@ -50,7 +50,7 @@ pub(super) fn planned_writes(actions: &[KeyAction<SpaceId>]) -> Vec<PlannedWrite
     actions.iter().filter_map(change).collect()
 }
 
-impl TransactionPlan {
+impl ConditionalWritePlan {
     /// Whether it concerns no shard.
     pub(super) fn is_empty(&self) -> bool {
         let Self { guards, changes, leases, numbers, ranges, .. } = self;
@@ -136,7 +136,7 @@ impl ShardTransactionPlan {
         }
     }
 
-    pub(super) fn prepare_operation(
+    pub(super) fn build_prepare_operation(
         &self,
         shards: &InternalShardClient,
         at: ShardId,

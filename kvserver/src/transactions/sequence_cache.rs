@@ -15,7 +15,7 @@ pub(super) type LastSequenceNumber = Arc<tokio::sync::Mutex<u64>>;
 pub(super) struct LastSequenceNumberCache(Mutex<BTreeMap<SpaceKey, LastSequenceNumber>>);
 
 impl LastSequenceNumberCache {
-    pub(super) fn last_number(&self, sequence: &SpaceKey) -> LastSequenceNumber {
+    pub(super) fn get_or_insert_entry(&self, sequence: &SpaceKey) -> LastSequenceNumber {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= CACHED_MAX {
             known.retain(|_, last| Arc::strong_count(last) > 1);

@@ -6,11 +6,11 @@
 
 use super::backoff::Backoff;
 use super::coordinator::{CommitOutcome, PendingNotification, TransactionCoordinator, TransactionExecution};
-use super::plan::{SpaceKey, TransactionPlan};
+use super::plan::{ConditionalWritePlan, SpaceKey};
 use crate::request::RequestMetadata;
 use crate::service::{Operation, Record, Reply, SEQUENCE_NUMBER_MAX, SequencedKey, WriteLeaseOptions};
 use bytes::Bytes;
-use proto::{Code, Error, SequencePosition, WritePrecondition};
+use proto::{Code, Error, SequenceCounterState, WritePrecondition};
 use std::collections::BTreeMap;
 use tokio::time::timeout_at;
 
@@ -37,7 +37,7 @@ fn parse_sequence_number(prefix: &Bytes, key: &[u8]) -> Option<u64> {
 
 impl TransactionCoordinator {
     /// Writes a value under a prefix and the next number.
-    pub(crate) async fn put_next(
+    pub(crate) async fn put_next_in_sequence(
         &self,
         scope: RequestMetadata,
         prefix: Bytes,
@@ -49,7 +49,7 @@ impl TransactionCoordinator {
         let longest = SpaceKey { space, key: sequence_key_for(&sequence.key, 0) };
         let put = proto::Operation::Put { key: &longest.key, value: &value, expect: WritePrecondition::Any };
         run.check_operation_limits(&longest, &put)?;
-        let last = self.numbers.last_number(&sequence);
+        let last = self.numbers.get_or_insert_entry(&sequence);
         let work = async move {
             let late = |_| Error::new(Code::Timeout, "too many others write to the sequence");
             let mut last = timeout_at(deadline, last.lock_owned()).await.map_err(late)?;
@@ -70,8 +70,10 @@ impl TransactionCoordinator {
         )?;
         let mut last = run.last_allocated_number(&sequence).await?;
         while last > 0 {
-            let plan =
-                TransactionPlan { numbers: vec![(sequence.clone(), last, 0)], ..TransactionPlan::default() };
+            let plan = ConditionalWritePlan {
+                numbers: vec![(sequence.clone(), last, 0)],
+                ..ConditionalWritePlan::default()
+            };
             match run.commit_with_retries(&plan).await? {
                 CommitOutcome::SequenceMismatch(at) => last = at,
                 CommitOutcome::Committed(..) | CommitOutcome::GuardFailed => break,
@@ -91,7 +93,7 @@ impl TransactionCoordinator {
             self.new_execution(scope.deadline, scope.request_id),
             SpaceKey { space: scope.space, key: prefix },
         );
-        run.admit_sequence(&sequence)?;
+        run.check_sequence_writable(&sequence)?;
         let mut last = run.last_allocated_number(&sequence).await?;
         loop {
             // The first number depends on the existing keys. Usually none is higher.
@@ -103,9 +105,9 @@ impl TransactionCoordinator {
             if next == last {
                 return Ok(last);
             }
-            let plan = TransactionPlan {
+            let plan = ConditionalWritePlan {
                 numbers: vec![(sequence.clone(), last, next)],
-                ..TransactionPlan::default()
+                ..ConditionalWritePlan::default()
             };
             match run.commit_with_retries(&plan).await? {
                 CommitOutcome::SequenceMismatch(at) => last = at,
@@ -117,7 +119,7 @@ impl TransactionCoordinator {
 
 impl TransactionExecution {
     /// Refuses a sequence whose keys could not be written.
-    pub(super) fn admit_sequence(&self, sequence: &SpaceKey) -> Result<(), Error> {
+    pub(super) fn check_sequence_writable(&self, sequence: &SpaceKey) -> Result<(), Error> {
         if sequence.key.is_empty() {
             return Err(Error::new(Code::BadRequest, "prefix is empty"));
         }
@@ -129,11 +131,11 @@ impl TransactionExecution {
     }
 
     /// The last number of a sequence, and the one that a write would take now.
-    pub(super) async fn sequence_position(&self, sequence: &SpaceKey) -> Result<SequencePosition, Error> {
-        self.admit_sequence(sequence)?;
+    pub(super) async fn sequence_position(&self, sequence: &SpaceKey) -> Result<SequenceCounterState, Error> {
+        self.check_sequence_writable(sequence)?;
         let last = self.last_allocated_number(sequence).await?;
         let next = self.first_free_number(sequence, self.next_number_after(sequence, last).await?).await?;
-        Ok(SequencePosition { last, next })
+        Ok(SequenceCounterState { last, next })
     }
 
     /// Writes a value under the next number; `last` is the last number known from the prefix's shard.
@@ -159,12 +161,12 @@ impl TransactionExecution {
             let home = proto::shard_of(&place.key, self.shards.router.shards);
             let changes = vec![(place.clone(), Some(value.clone()), terms.stay)];
             self.check_quota(&changes, &BTreeMap::from([(place.clone(), None)])).await?;
-            let plan = TransactionPlan {
+            let plan = ConditionalWritePlan {
                 guards: vec![(place.clone(), WritePrecondition::Absent)],
                 changes,
                 leases: terms.demands.into_iter().collect(),
                 numbers: vec![(sequence.clone(), *last, number)],
-                ..TransactionPlan::default()
+                ..ConditionalWritePlan::default()
             };
             match self.commit_if_guards_hold(&plan, Some(home)).await {
                 Ok(CommitOutcome::Committed(revision, rest)) => {
@@ -185,8 +187,10 @@ impl TransactionExecution {
     /// The last number taken, according to the prefix's shard; 0 for none.
     async fn last_allocated_number(&self, sequence: &SpaceKey) -> Result<u64, Error> {
         // No sequence reaches this number, so the shard replies with the current one.
-        let plan =
-            TransactionPlan { numbers: vec![(sequence.clone(), u64::MAX, 0)], ..TransactionPlan::default() };
+        let plan = ConditionalWritePlan {
+            numbers: vec![(sequence.clone(), u64::MAX, 0)],
+            ..ConditionalWritePlan::default()
+        };
         match self.commit_with_retries(&plan).await? {
             CommitOutcome::SequenceMismatch(last) => Ok(last),
             CommitOutcome::Committed(..) | CommitOutcome::GuardFailed => {
@@ -228,7 +232,7 @@ impl TransactionExecution {
         // The first key is enough, unless there are non-numeric keys.
         let (mut after, mut limit) = (None, 1);
         loop {
-            let (records, more) = self.scan_page(sequence, (start.clone(), after), limit).await?;
+            let (records, more) = self.scan_prefix_page(sequence, (start.clone(), after), limit).await?;
             if let Some(found) = records.iter().find_map(|record| parse_sequence_number(prefix, &record.key))
             {
                 return Ok(Some(found));
@@ -246,7 +250,7 @@ impl TransactionExecution {
         let prefix = &sequence.key;
         let (start, mut after) = (sequence_key_for(prefix, number), None);
         loop {
-            let (records, more) = self.scan_page(sequence, (start.clone(), after), PAGE).await?;
+            let (records, more) = self.scan_prefix_page(sequence, (start.clone(), after), PAGE).await?;
             for Record { key, .. } in &records {
                 let next = sequence_key_for(prefix, number);
                 if *key > next {
@@ -262,7 +266,7 @@ impl TransactionExecution {
     }
 
     /// One linearizable page of the keys under a prefix, from one key on or after another; whether there are more.
-    pub(super) async fn scan_page(
+    pub(super) async fn scan_prefix_page(
         &self,
         SpaceKey { space, key: prefix }: &SpaceKey,
         (start, after): (Bytes, Option<Bytes>),
@@ -277,7 +281,7 @@ impl TransactionExecution {
     }
 
     /// Commits a plan, retrying conflicts.
-    async fn commit_with_retries(&self, plan: &TransactionPlan) -> Result<CommitOutcome, Error> {
+    async fn commit_with_retries(&self, plan: &ConditionalWritePlan) -> Result<CommitOutcome, Error> {
         self.retry_attempts(|_| self.commit_if_guards_hold(plan, None)).await
     }
 }

@@ -4,27 +4,30 @@
 //! that concurrent readers queue and cannot deadlock.
 
 use super::backoff::Backoff;
-use super::coordinator::{AttemptFailure, ReadSet, TransactionExecution};
-use super::plan::{ShardTransactionPlan, SpaceKey, TransactionPlan};
-use super::{random_transaction_id, transaction_status};
+use super::coordinator::{ReadSet, TransactionAttemptFailure, TransactionExecution};
+use super::plan::{ConditionalWritePlan, ShardTransactionPlan, SpaceKey};
+use super::{decode_transaction_status, random_transaction_id};
 use crate::service::Operation;
 use proto::{Code, Error, FailureOutcome, ShardTransactionStatus, WritePrecondition};
 use std::collections::BTreeSet;
 
 impl TransactionExecution {
     /// Reads keys while they are locked.
-    pub(super) async fn read_locked(&self, keys: &BTreeSet<SpaceKey>) -> Result<ReadSet, AttemptFailure> {
+    pub(super) async fn read_under_locks(
+        &self,
+        keys: &BTreeSet<SpaceKey>,
+    ) -> Result<ReadSet, TransactionAttemptFailure> {
         let (shards, transaction) = (&self.shards, random_transaction_id());
         let began_ms = shards.router.host.clock_ms();
         let guards = keys.iter().map(|key| (key.clone(), WritePrecondition::Any)).collect();
-        let parts =
-            TransactionPlan { guards, ..TransactionPlan::default() }.split_by_shard(shards.router.shards);
+        let parts = ConditionalWritePlan { guards, ..ConditionalWritePlan::default() }
+            .split_by_shard(shards.router.shards);
         let Some(&decider) = parts.keys().next_back() else { return Ok(ReadSet::new()) };
         let mut held = Vec::new();
         let read = async {
             for (&at, part) in &parts {
                 held.push(at);
-                self.lock_keys(part.prepare_operation(shards, at, transaction, decider)).await?;
+                self.lock_keys(part.build_prepare_operation(shards, at, transaction, decider)).await?;
             }
             let seen = self.read_keys(keys).await?;
             // A shard that released its locks meanwhile has asked the deciding shard first, which then rejects this commit.
@@ -32,29 +35,34 @@ impl TransactionExecution {
                 ShardTransactionPlan::default().commit_operation(shards, decider, transaction, &held);
             let (deadline, request_id) = (self.transaction.deadline, self.transaction.request_id);
             let answer = shards.send_commit(commit, began_ms, deadline, request_id).await;
-            match transaction_status(answer) {
+            match decode_transaction_status(answer) {
                 Ok((ShardTransactionStatus::Committed, _)) => Ok(seen),
-                _ => Err(AttemptFailure::read_conflict()),
+                _ => Err(TransactionAttemptFailure::read_conflict()),
             }
         };
         let read = read.await;
         // The transaction changes nothing, whatever its decision.
-        shards.finish_transaction(transaction, &held, read.is_ok().then_some(decider)).await;
+        shards.broadcast_decision(transaction, &held, read.is_ok().then_some(decider)).await;
         read
     }
 
     /// Locks the keys of a shard's part, retrying until others release them.
-    async fn lock_keys(&self, prepare: Operation) -> Result<(), AttemptFailure> {
+    async fn lock_keys(&self, prepare: Operation) -> Result<(), TransactionAttemptFailure> {
         let (deadline, request_id) = (self.transaction.deadline, self.transaction.request_id);
         let mut backoff = Backoff::with_deadline(deadline);
         loop {
-            match transaction_status(self.shards.execute_one(prepare.clone(), deadline, request_id).await) {
+            match decode_transaction_status(
+                self.shards.execute_one(prepare.clone(), deadline, request_id).await,
+            ) {
                 Ok(_) => return Ok(()),
                 Err(error) if error.code == Code::Contended => {
                     backoff.wait_or_fail(error).await?;
                 }
                 Err(error) => {
-                    return Err(AttemptFailure::Final(Error { outcome: FailureOutcome::None, ..error }));
+                    return Err(TransactionAttemptFailure::Final(Error {
+                        outcome: FailureOutcome::None,
+                        ..error
+                    }));
                 }
             }
         }

@@ -7,10 +7,10 @@
 use crate::machine::KvMachine;
 use crate::replica::Replica;
 use crate::request::FRAME_RESERVED_BYTES;
-use crate::routing::router::Router;
+use crate::routing::router::GroupRequestRouter;
 use crate::routing::routes::RoutingTable;
 use crate::service::WatchTarget;
-use crate::watching::filter::WatchKeyFilter;
+use crate::watching::filter::NodeWatchKeyFilter;
 use crate::watching::poll::{
     FilteredWatchPollRequest, ShardWatchCursor, ShardWatchPollResult, WatchPollRequest, collect_changes,
 };
@@ -69,7 +69,7 @@ const WATCHERS_MAX: usize = 100_000;
 
 /// See the [module](self).
 pub(crate) struct WatchDispatcher {
-    router: Arc<Router>,
+    router: Arc<GroupRequestRouter>,
     registry: Mutex<WatcherRegistry>,
     /// Signals that there are new queries.
     queries_changed: watch::Sender<()>,
@@ -78,7 +78,7 @@ pub(crate) struct WatchDispatcher {
 }
 
 impl WatchDispatcher {
-    pub(crate) fn new(router: Arc<Router>) -> Self {
+    pub(crate) fn new(router: Arc<GroupRequestRouter>) -> Self {
         Self {
             router,
             registry: Mutex::default(),
@@ -112,7 +112,7 @@ impl WatchDispatcher {
 
     /// Whether changes of `shards` reach this node: each group has a local replica in recent contact with its leader, or another
     /// node has answered for it after `since`.
-    pub(super) fn is_current(&self, shards: &[ShardId], since: Instant) -> bool {
+    pub(super) fn is_receiving_changes(&self, shards: &[ShardId], since: Instant) -> bool {
         // Well before the replica is skipped, so that a caller's timeout starts early.
         let lag_max = self.router.touch_max * 2 / 3;
         let homes = self.lock_registry().groups_of_shards(shards);
@@ -127,13 +127,13 @@ impl WatchDispatcher {
     ///
     /// # Errors
     /// [`Code::Overloaded`] with too many watchers, [`Code::Unavailable`] if a shard's group is unknown.
-    pub(super) fn register(
+    pub(super) fn register_watcher(
         &self,
         selection: WatchSelection,
         from: Vec<(ShardId, Option<Revision>)>,
     ) -> Result<(WatcherId, mpsc::Receiver<WatcherMessage>), Error> {
         let map = self.router.routes.cluster_map()?;
-        let home = |shard| self.router.routes.group_of(&map, shard);
+        let home = |shard| self.router.routes.group_of_shard(&map, shard);
         if let Some((shard, _)) = from.iter().find(|(shard, _)| home(*shard).is_none()) {
             return Err(Error::new(Code::Unavailable, format!("no group serves {shard}")));
         }
@@ -174,7 +174,7 @@ impl WatchDispatcher {
         loop {
             asks.borrow_and_update();
             for group in self.lock_registry().take_unpolled_groups() {
-                readers.spawn(self.clone().poll_group(group));
+                readers.spawn(self.clone().run_group_poller(group));
             }
             let is_watched = self.watcher_count() > 0;
             tokio::select! {
@@ -189,7 +189,7 @@ impl WatchDispatcher {
     }
 
     /// Polls one group for as long as it has watchers.
-    async fn poll_group(self: Arc<Self>, group: GroupId) {
+    async fn run_group_poller(self: Arc<Self>, group: GroupId) {
         let mut asks = self.queries_changed.subscribe();
         let mut was_given_up = false;
         let mut answered = Instant::now();
@@ -264,7 +264,7 @@ impl WatchDispatcher {
         &self,
         group: GroupId,
         mut questions: WatchQueries,
-        wanted: &WatchKeyFilter,
+        wanted: &NodeWatchKeyFilter,
         wait: Duration,
     ) -> bool {
         questions.truncate(QUERIES_MAX);
@@ -272,7 +272,7 @@ impl WatchDispatcher {
         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
         let question = WatchPollRequest { group, cursors, wait_ms };
         let found = self
-            .poll_members(FilteredWatchPollRequest { question, wanted: wanted.patterns().to_vec() })
+            .poll_remote_members(FilteredWatchPollRequest { question, wanted: wanted.patterns().to_vec() })
             .await;
         let is_answered = found.is_some();
         match found {
@@ -309,7 +309,7 @@ impl WatchDispatcher {
         let mut audience = self.lock_registry();
         let mut has_moved = false;
         for (shard, to) in astray {
-            let known = to.or_else(|| self.router.routes.group_of(&map, shard));
+            let known = to.or_else(|| self.router.routes.group_of_shard(&map, shard));
             has_moved |= audience.set_shard_group(shard, known.unwrap_or(group));
         }
         drop(audience);
@@ -319,7 +319,7 @@ impl WatchDispatcher {
     }
 
     /// Tries a group's members on other nodes in turn, the most likely first; `None` if none answers.
-    async fn poll_members(
+    async fn poll_remote_members(
         &self,
         mut question: FilteredWatchPollRequest,
     ) -> Option<Vec<ShardWatchPollResult>> {
@@ -384,7 +384,7 @@ async fn wait_for_new_queries(asks: &mut watch::Receiver<()>) {
 }
 
 /// Resolves once this node has a replica of `group` that is up to date.
-async fn wait_for_current_replica(router: &Router, group: GroupId) {
+async fn wait_for_current_replica(router: &GroupRequestRouter, group: GroupId) {
     loop {
         sleep(RETRY_DELAY).await;
         if current_local_replica(router, group).is_some() {
@@ -403,7 +403,7 @@ impl Drop for CloseWatchesGuard {
 }
 
 /// This node's replica of a group, unless it is catching up or partitioned and so sees changes late or never.
-fn current_local_replica(router: &Router, group: GroupId) -> Option<Arc<Replica>> {
+fn current_local_replica(router: &GroupRequestRouter, group: GroupId) -> Option<Arc<Replica>> {
     let is_up_to_date = |replica: &Arc<Replica>| {
         let lag = replica.group.lag();
         replica.group.has_recovered() && lag.is_some_and(|lag| lag <= router.touch_max)
@@ -418,18 +418,18 @@ fn current_local_replica(router: &Router, group: GroupId) -> Option<Arc<Replica>
 async fn read_replica_changes(
     group: &Group<KvMachine>,
     cursors: &[ShardWatchCursor],
-    wanted: Option<&WatchKeyFilter>,
+    wanted: Option<&NodeWatchKeyFilter>,
     payload_bytes_max: usize,
 ) -> Vec<ShardWatchPollResult> {
     let look = |machine: &KvMachine| collect_changes(machine, cursors, wanted, payload_bytes_max);
     let found = group.read_stale(look);
-    if !cursors.iter().zip(&found).any(|(cursor, found)| found.is_behind(cursor)) {
+    if !cursors.iter().zip(&found).any(|(cursor, found)| found.is_replica_behind(cursor)) {
         return found;
     }
     let confirmed = timeout(CONFIRM_TIMEOUT, group.read_following(CONFIRM_TIMEOUT, look)).await;
     let Ok(Ok(mut confirmed)) = confirmed else { return found };
     for (cursor, found) in cursors.iter().zip(&mut confirmed) {
-        if found.is_behind(cursor)
+        if found.is_replica_behind(cursor)
             && let ShardWatchPollResult::Changes { revision, .. } = *found
         {
             *found = ShardWatchPollResult::Forgotten { revision };
@@ -443,7 +443,7 @@ async fn read_replica_changes(
 /// # Errors
 /// [`CallRejection`]; another replica may answer.
 pub(crate) async fn serve_watch_poll(
-    router: &Router,
+    router: &GroupRequestRouter,
     body: &[u8],
     deadline: Duration,
 ) -> Result<Bytes, CallRejection> {
@@ -456,7 +456,7 @@ pub(crate) async fn serve_watch_poll(
 /// # Errors
 /// [`CallRejection`]; another replica may answer.
 pub(crate) async fn serve_filtered_watch_poll(
-    router: &Router,
+    router: &GroupRequestRouter,
     body: &[u8],
     deadline: Duration,
 ) -> Result<Bytes, CallRejection> {
@@ -466,9 +466,9 @@ pub(crate) async fn serve_filtered_watch_poll(
 }
 
 async fn long_poll_changes(
-    router: &Router,
+    router: &GroupRequestRouter,
     WatchPollRequest { group, cursors: requested, wait_ms }: WatchPollRequest,
-    wanted: Option<WatchKeyFilter>,
+    wanted: Option<NodeWatchKeyFilter>,
     deadline: Duration,
 ) -> Result<Bytes, CallRejection> {
     let replica = current_local_replica(router, group);

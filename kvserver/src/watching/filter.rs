@@ -23,12 +23,12 @@ pub(crate) struct WatchKeyPattern {
 }
 
 impl WatchKeyPattern {
-    fn prefix(space: SpaceId, text: &[u8]) -> Self {
+    fn for_prefix(space: SpaceId, text: &[u8]) -> Self {
         Self { space, text: text.to_vec(), is_prefix: true }
     }
 
     /// Whether it matches every key that `other` matches.
-    fn covers(&self, other: &Self) -> bool {
+    fn subsumes_pattern(&self, other: &Self) -> bool {
         self.matches(other.space, &other.text) && (self.is_prefix || !other.is_prefix)
     }
 
@@ -50,7 +50,7 @@ impl From<&WatchSelection> for WatchKeyPattern {
             WatchTarget::Prefix(prefix) => (prefix, true),
         };
         if text.len() > PATTERN_BYTES_MAX {
-            return Self::prefix(selection.space, &text[..PATTERN_BYTES_MAX]);
+            return Self::for_prefix(selection.space, &text[..PATTERN_BYTES_MAX]);
         }
         Self { space: selection.space, text: text.to_vec(), is_prefix }
     }
@@ -59,17 +59,20 @@ impl From<&WatchSelection> for WatchKeyPattern {
 /// See the [module](self). The patterns are sorted and none covers another, so only the last one at or before a key can
 /// match it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct WatchKeyFilter(Vec<WatchKeyPattern>);
+pub(crate) struct NodeWatchKeyFilter(Vec<WatchKeyPattern>);
 
-impl WatchKeyFilter {
+impl NodeWatchKeyFilter {
     /// Adds a pattern.
     pub(crate) fn add_pattern(&mut self, pattern: WatchKeyPattern) {
         let mut next = Some(pattern);
         while let Some(pattern) = next {
-            if self.floor_pattern(pattern.space, &pattern.text).is_some_and(|known| known.covers(&pattern)) {
+            if self
+                .pattern_at_or_before(pattern.space, &pattern.text)
+                .is_some_and(|known| known.subsumes_pattern(&pattern))
+            {
                 return;
             }
-            self.0.retain(|known| !pattern.covers(known));
+            self.0.retain(|known| !pattern.subsumes_pattern(known));
             let at = self.0.partition_point(|known| *known < pattern);
             self.0.insert(at, pattern);
             next = if self.0.len() > PATTERNS_MAX { self.longest_common_prefix() } else { None };
@@ -77,8 +80,8 @@ impl WatchKeyFilter {
     }
 
     /// Whether any watcher may want this key.
-    pub(crate) fn matches(&self, space: SpaceId, key: &[u8]) -> bool {
-        self.floor_pattern(space, key).is_some_and(|pattern| pattern.matches(space, key))
+    pub(crate) fn may_be_watched(&self, space: SpaceId, key: &[u8]) -> bool {
+        self.pattern_at_or_before(space, key).is_some_and(|pattern| pattern.matches(space, key))
     }
 
     /// The patterns, as sent to another node, which [collects](FromIterator) them again.
@@ -87,7 +90,7 @@ impl WatchKeyFilter {
     }
 
     /// The last pattern at or before `text`.
-    fn floor_pattern(&self, space: SpaceId, text: &[u8]) -> Option<&WatchKeyPattern> {
+    fn pattern_at_or_before(&self, space: SpaceId, text: &[u8]) -> Option<&WatchKeyPattern> {
         let behind = self.0.partition_point(|known| (known.space, &known.text[..]) <= (space, text));
         self.0[..behind].last()
     }
@@ -97,11 +100,11 @@ impl WatchKeyFilter {
         let pairs =
             self.0.windows(2).filter_map(|pair| Some((pair[0].common_prefix_len(&pair[1])?, &pair[0])));
         let (length, pattern) = pairs.max_by_key(|(length, _)| *length)?;
-        Some(WatchKeyPattern::prefix(pattern.space, &pattern.text[..length]))
+        Some(WatchKeyPattern::for_prefix(pattern.space, &pattern.text[..length]))
     }
 }
 
-impl FromIterator<WatchKeyPattern> for WatchKeyFilter {
+impl FromIterator<WatchKeyPattern> for NodeWatchKeyFilter {
     fn from_iter<T: IntoIterator<Item = WatchKeyPattern>>(patterns: T) -> Self {
         let mut filter = Self::default();
         patterns.into_iter().for_each(|pattern| filter.add_pattern(pattern));
@@ -130,7 +133,7 @@ mod tests {
     /// A few patterns match exactly, and only in their space.
     #[test]
     fn few_are_exact() {
-        let filter: WatchKeyFilter =
+        let filter: NodeWatchKeyFilter =
             [key(0, "job"), prefix(0, "jobs/"), key(0, "jobs/1"), prefix(2, ""), key(2, "x")]
                 .into_iter()
                 .collect();
@@ -146,7 +149,7 @@ mod tests {
             (2, "anything", true),
             (3, "jobs/7", false),
         ] {
-            assert_eq!(filter.matches(SpaceId(space), text.as_bytes()), is_wanted, "{space} {text}");
+            assert_eq!(filter.may_be_watched(SpaceId(space), text.as_bytes()), is_wanted, "{space} {text}");
         }
     }
 
@@ -154,12 +157,13 @@ mod tests {
     #[test]
     fn many_are_folded() {
         let locks = (0..10_000).map(|number| key(0, &format!("locks/{number:05}")));
-        let filter: WatchKeyFilter = locks.chain([prefix(0, "a/"), key(1, "b")]).collect();
+        let filter: NodeWatchKeyFilter = locks.chain([prefix(0, "a/"), key(1, "b")]).collect();
         assert!(filter.patterns().len() <= PATTERNS_MAX);
-        let wants = |space, text: &str| filter.matches(SpaceId(space), text.as_bytes());
+        let wants = |space, text: &str| filter.may_be_watched(SpaceId(space), text.as_bytes());
         assert!(wants(0, "locks/00000") && wants(0, "locks/09999") && wants(0, "a/1") && wants(1, "b"));
         assert!(!wants(0, "lock") && !wants(0, "jobs") && !wants(1, "locks/00000"));
-        let spaces: WatchKeyFilter = (0..200).flat_map(|space| [key(space, "a"), key(space, "b")]).collect();
+        let spaces: NodeWatchKeyFilter =
+            (0..200).flat_map(|space| [key(space, "a"), key(space, "b")]).collect();
         assert_eq!(spaces.patterns().len(), 200);
         let long = "k".repeat(PATTERN_BYTES_MAX + 1);
         assert_eq!(key(0, &long), prefix(0, &long[..PATTERN_BYTES_MAX]));
@@ -181,15 +185,15 @@ mod tests {
             patterns in prop::collection::vec(any_pattern(), 0..200),
             keys in prop::collection::vec((0_u32..3, prop::collection::vec(0_u8..3, 0..7)), 50),
         ) {
-            let filter: WatchKeyFilter = patterns.iter().cloned().collect();
+            let filter: NodeWatchKeyFilter = patterns.iter().cloned().collect();
             prop_assert!(filter.patterns().len() <= PATTERNS_MAX);
             prop_assert!(filter.patterns().is_sorted());
-            let again: WatchKeyFilter = filter.patterns().iter().cloned().collect();
+            let again: NodeWatchKeyFilter = filter.patterns().iter().cloned().collect();
             prop_assert_eq!(&again, &filter);
             for (space, key) in keys {
                 let space = SpaceId(space);
                 let is_wanted = patterns.iter().any(|pattern| pattern.matches(space, &key));
-                prop_assert!(filter.matches(space, &key) || !is_wanted, "{:?} {:?}", space, key);
+                prop_assert!(filter.may_be_watched(space, &key) || !is_wanted, "{:?} {:?}", space, key);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! The changes that a replica reports to watchers, locally or on another node.
 
 use crate::machine::{KeyEventKind, KvMachine};
-use crate::watching::filter::{WatchKeyFilter, WatchKeyPattern};
+use crate::watching::filter::{NodeWatchKeyFilter, WatchKeyPattern};
 use bincode::{Decode, Encode};
 use proto::{GroupId, Revision, ShardId, ShardState, SpaceId, Version};
 
@@ -75,7 +75,7 @@ impl ShardWatchPollResult {
     }
 
     /// Whether the replica's revision of the shard is below `cursor`.
-    pub(crate) fn is_behind(&self, cursor: &ShardWatchCursor) -> bool {
+    pub(crate) fn is_replica_behind(&self, cursor: &ShardWatchCursor) -> bool {
         matches!(self, Self::Changes { revision, .. } if cursor.after > Some(*revision))
     }
 
@@ -98,7 +98,7 @@ impl ShardWatchPollResult {
 pub(crate) fn collect_changes(
     machine: &KvMachine,
     cursors: &[ShardWatchCursor],
-    wanted: Option<&WatchKeyFilter>,
+    wanted: Option<&NodeWatchKeyFilter>,
     payload_bytes_max: usize,
 ) -> Vec<ShardWatchPollResult> {
     let mut bytes_left = BYTES_MAX;
@@ -109,12 +109,12 @@ pub(crate) fn collect_changes(
 fn collect_shard_changes(
     machine: &KvMachine,
     cursor: &ShardWatchCursor,
-    wanted: Option<&WatchKeyFilter>,
+    wanted: Option<&NodeWatchKeyFilter>,
     payload_bytes_max: usize,
     bytes_left: &mut usize,
 ) -> ShardWatchPollResult {
     let shard = cursor.shard;
-    let revision = match machine.watchable_revision(shard) {
+    let revision = match machine.serving_or_frozen_revision(shard) {
         Ok(revision) => revision,
         Err(state) => {
             let to = if let ShardState::Dropped { to, .. } = state { Some(to) } else { None };
@@ -131,7 +131,7 @@ fn collect_shard_changes(
             _ => ShardWatchPollResult::Changes { revision, changes: Vec::new() },
         };
     };
-    let Some(events) = machine.history_after(shard, after) else {
+    let Some(events) = machine.extended_events_after(shard, after) else {
         return ShardWatchPollResult::Forgotten { revision };
     };
     let (mut last_revision, mut changes) = (after, Vec::new());
@@ -139,11 +139,11 @@ fn collect_shard_changes(
         if passed == CHANGES_MAX {
             return ShardWatchPollResult::Changes { revision: last_revision, changes };
         }
-        if wanted.is_some_and(|wanted| !wanted.matches(event.space, event.key)) {
+        if wanted.is_some_and(|wanted| !wanted.may_be_watched(event.space, event.key)) {
             last_revision = event.revision;
             continue;
         }
-        let record = machine.watchable_record(shard, event.space, event.key);
+        let record = machine.serving_or_frozen_record(shard, event.space, event.key);
         let record = record.filter(|record| record.revision == event.revision);
         let value = record.as_ref().filter(|_| cursor.values).map(|record| record.value);
         let payload = event.key.len() + value.map_or(0, <[u8]>::len);
@@ -173,7 +173,7 @@ pub(crate) mod tests {
     use crate::service::WatchTarget;
     use crate::watching::selection::WatchSelection;
     use bytes::Bytes;
-    use proto::{Command, Epoch, KnownSpaces, Operation, Write, WritePrecondition};
+    use proto::{Command, Epoch, GroupKnownSpaces, Operation, Write, WritePrecondition};
     use raftstore::{ApplyContext, Machine};
 
     const SHARDS: u32 = 3;
@@ -183,30 +183,33 @@ pub(crate) mod tests {
     pub(crate) fn test_machine() -> KvMachine {
         let mut machine = KvMachine::new();
         let shards = (0..SHARDS).map(ShardId).collect();
-        apply_command(&mut machine, &Command::Own { shards, epoch: Epoch(1) });
-        apply_command(&mut machine, &Command::Spaces(KnownSpaces { last: OTHER, live: [OTHER].into() }));
+        apply_to_machine(&mut machine, &Command::Own { shards, epoch: Epoch(1) });
+        apply_to_machine(
+            &mut machine,
+            &Command::Spaces(GroupKnownSpaces { last: OTHER, live: [OTHER].into() }),
+        );
         machine
     }
 
-    fn apply_command(machine: &mut KvMachine, command: &Command<'_>) {
+    fn apply_to_machine(machine: &mut KvMachine, command: &Command<'_>) {
         machine.apply(ApplyContext { index: 1, time_ms: 1 }, &proto::encode(command));
     }
 
-    pub(crate) fn put_key(machine: &mut KvMachine, shard: u32, space: SpaceId, key: &str, value: &[u8]) {
+    pub(crate) fn apply_put(machine: &mut KvMachine, shard: u32, space: SpaceId, key: &str, value: &[u8]) {
         let operation = Operation::Put { key: key.as_bytes(), value, expect: WritePrecondition::Any };
         let write = Write { shard: ShardId(shard), stamp: None, operation };
         let command = match space {
             SpaceId::DEFAULT => Command::Write(write),
             space => Command::WriteIn { space, write },
         };
-        apply_command(machine, &command);
+        apply_to_machine(machine, &command);
     }
 
-    fn cursor_after(shard: u32, after: u64) -> ShardWatchCursor {
+    fn cursor_after_revision(shard: u32, after: u64) -> ShardWatchCursor {
         ShardWatchCursor { shard: ShardId(shard), after: Some(Revision(after)), values: true }
     }
 
-    fn jobs_filter() -> WatchKeyFilter {
+    fn jobs_filter() -> NodeWatchKeyFilter {
         let watched = WatchTarget::Prefix(Bytes::from_static(b"jobs/"));
         [WatchKeyPattern::from(&WatchSelection { space: SpaceId::DEFAULT, watched, values: true })]
             .into_iter()
@@ -231,27 +234,34 @@ pub(crate) mod tests {
             (SpaceId::DEFAULT, "a"),
             (SpaceId::DEFAULT, "jobs/3"),
         ];
-        changes.into_iter().for_each(|(space, key)| put_key(&mut machine, 0, space, key, b"v"));
-        put_key(&mut machine, 0, OTHER, "last", b"v");
-        let look = |after, wanted: Option<&WatchKeyFilter>| {
-            reported_revisions(&collect_changes(&machine, &[cursor_after(0, after)], wanted, usize::MAX)[0])
+        changes.into_iter().for_each(|(space, key)| apply_put(&mut machine, 0, space, key, b"v"));
+        apply_put(&mut machine, 0, OTHER, "last", b"v");
+        let look = |after, wanted: Option<&NodeWatchKeyFilter>| {
+            reported_revisions(
+                &collect_changes(&machine, &[cursor_after_revision(0, after)], wanted, usize::MAX)[0],
+            )
         };
         assert_eq!(look(0, None), (vec![1, 2, 3, 4, 5], 5));
         assert_eq!(look(0, Some(&jobs_filter())), (vec![1, 4], 5));
         assert_eq!(look(4, Some(&jobs_filter())), (vec![], 5));
-        assert_eq!(look(0, Some(&WatchKeyFilter::default())), (vec![], 5));
+        assert_eq!(look(0, Some(&NodeWatchKeyFilter::default())), (vec![], 5));
     }
 
     /// A poll is bounded even if nothing matches, and later polls reach the matches.
     #[test]
     fn polls_are_bounded_without_matches() {
         let mut machine = test_machine();
-        (0..2 * CHANGES_MAX).for_each(|_| put_key(&mut machine, 0, SpaceId::DEFAULT, "other", b""));
-        put_key(&mut machine, 0, SpaceId::DEFAULT, "jobs/1", b"");
+        (0..2 * CHANGES_MAX).for_each(|_| apply_put(&mut machine, 0, SpaceId::DEFAULT, "other", b""));
+        apply_put(&mut machine, 0, SpaceId::DEFAULT, "jobs/1", b"");
         let (mut after, mut looks) = (0, Vec::new());
         while after <= 2 * CHANGES_MAX as u64 {
             let (changes, reached) = reported_revisions(
-                &collect_changes(&machine, &[cursor_after(0, after)], Some(&jobs_filter()), usize::MAX)[0],
+                &collect_changes(
+                    &machine,
+                    &[cursor_after_revision(0, after)],
+                    Some(&jobs_filter()),
+                    usize::MAX,
+                )[0],
             );
             looks.push(changes);
             after = reached;
@@ -265,20 +275,20 @@ pub(crate) mod tests {
         let passed =
             |revision| ShardWatchPollResult::Changes { revision: Revision(revision), changes: vec![] };
         assert!(
-            !passed(7).should_reply_now(&cursor_after(0, 7))
-                && !passed(6 + SKIPPED_MAX).should_reply_now(&cursor_after(0, 7))
+            !passed(7).should_reply_now(&cursor_after_revision(0, 7))
+                && !passed(6 + SKIPPED_MAX).should_reply_now(&cursor_after_revision(0, 7))
         );
         assert!(
-            passed(7 + SKIPPED_MAX).should_reply_now(&cursor_after(0, 7))
-                && !passed(3).should_reply_now(&cursor_after(0, 7))
+            passed(7 + SKIPPED_MAX).should_reply_now(&cursor_after_revision(0, 7))
+                && !passed(3).should_reply_now(&cursor_after_revision(0, 7))
         );
-        assert!(passed(7).should_reply_now(&ShardWatchCursor { after: None, ..cursor_after(0, 0) }));
-        assert!(ShardWatchPollResult::Elsewhere { to: None }.should_reply_now(&cursor_after(0, 7)));
+        assert!(passed(7).should_reply_now(&ShardWatchCursor { after: None, ..cursor_after_revision(0, 0) }));
+        assert!(ShardWatchPollResult::Elsewhere { to: None }.should_reply_now(&cursor_after_revision(0, 7)));
         let mut machine = test_machine();
-        put_key(&mut machine, 0, SpaceId::DEFAULT, "jobs/1", b"");
+        apply_put(&mut machine, 0, SpaceId::DEFAULT, "jobs/1", b"");
         assert!(
-            collect_changes(&machine, &[cursor_after(0, 0)], Some(&jobs_filter()), usize::MAX)[0]
-                .should_reply_now(&cursor_after(0, 0))
+            collect_changes(&machine, &[cursor_after_revision(0, 0)], Some(&jobs_filter()), usize::MAX)[0]
+                .should_reply_now(&cursor_after_revision(0, 0))
         );
     }
 
@@ -287,24 +297,28 @@ pub(crate) mod tests {
     #[test]
     fn oversized_values_are_skipped() {
         let mut machine = test_machine();
-        put_key(&mut machine, 0, SpaceId::DEFAULT, "large", &[0; 100]);
-        put_key(&mut machine, 0, SpaceId::DEFAULT, "small", b"v");
+        apply_put(&mut machine, 0, SpaceId::DEFAULT, "large", &[0; 100]);
+        apply_put(&mut machine, 0, SpaceId::DEFAULT, "small", b"v");
         let look = |cursor, payload_bytes_max| {
             collect_changes(&machine, &[cursor], None, payload_bytes_max).remove(0)
         };
-        assert_eq!(look(cursor_after(0, 0), 104), ShardWatchPollResult::Forgotten { revision: Revision(2) });
-        assert_eq!(reported_revisions(&look(cursor_after(0, 1), 104)), (vec![2], 2));
-        assert_eq!(reported_revisions(&look(cursor_after(0, 0), 105)), (vec![1, 2], 2));
         assert_eq!(
-            reported_revisions(&look(ShardWatchCursor { values: false, ..cursor_after(0, 0) }, 104)),
+            look(cursor_after_revision(0, 0), 104),
+            ShardWatchPollResult::Forgotten { revision: Revision(2) }
+        );
+        assert_eq!(reported_revisions(&look(cursor_after_revision(0, 1), 104)), (vec![2], 2));
+        assert_eq!(reported_revisions(&look(cursor_after_revision(0, 0), 105)), (vec![1, 2], 2));
+        assert_eq!(
+            reported_revisions(&look(ShardWatchCursor { values: false, ..cursor_after_revision(0, 0) }, 104)),
             (vec![1, 2], 2)
         );
     }
 
     /// The wire format of the watch messages is stable.
     #[test]
-    fn golden_messages() {
-        let question = WatchPollRequest { group: GroupId(4), cursors: vec![cursor_after(2, 7)], wait_ms: 9 };
+    fn wire_format_is_stable() {
+        let question =
+            WatchPollRequest { group: GroupId(4), cursors: vec![cursor_after_revision(2, 7)], wait_ms: 9 };
         let bytes = vec![1, 4, 1, 2, 1, 7, 1, 9];
         assert_eq!(proto::encode(&question), bytes);
         let narrow = FilteredWatchPollRequest { question, wanted: jobs_filter().patterns().to_vec() };

@@ -9,7 +9,7 @@
 
 use crate::machine::KeyEventKind;
 use crate::service::{KeyChange, WatchTarget};
-use crate::watching::filter::{WatchKeyFilter, WatchKeyPattern};
+use crate::watching::filter::{NodeWatchKeyFilter, WatchKeyPattern};
 use crate::watching::poll::{PolledKeyChange, ShardWatchCursor, ShardWatchPollResult};
 use crate::watching::selection::WatchSelection;
 use crate::watching::token::WatchPositions;
@@ -27,7 +27,7 @@ const WATCHERS_PER_REBUILD_STEP: usize = 64;
 
 /// A batch of changes for one watcher.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ChangeBatch {
+pub(crate) struct WatcherChangeBatch {
     /// In order within each shard.
     pub(crate) changes: Vec<Arc<KeyChange>>,
     /// These shards are delivered completely up to these revisions.
@@ -40,7 +40,7 @@ pub(crate) struct ChangeBatch {
 #[derive(Clone, Debug)]
 pub(crate) enum WatcherMessage {
     /// Boxed, because each queue preallocates space for many messages.
-    Changes(Box<ChangeBatch>),
+    Changes(Box<WatcherChangeBatch>),
     /// Everything is delivered up to these revisions.
     Progress(Arc<WatchPositions>),
     /// Some changes have been compacted.
@@ -111,7 +111,7 @@ pub(crate) struct WatcherRegistry {
     turn: ShardQueryRank,
     spaces: HashMap<SpaceId, WatcherKeyIndex>,
     /// Matches everything that any watcher wants.
-    filter: Arc<WatchKeyFilter>,
+    filter: Arc<NodeWatchKeyFilter>,
     /// The number of requests since a watcher left and `wanted` became possibly too wide.
     outdated: Option<usize>,
     /// The groups that have a reader task.
@@ -262,7 +262,7 @@ impl WatcherRegistry {
 
     /// The filter for all watchers. Callers take it together with the [queries](Self::pending_queries), because shared results go
     /// only to the watchers registered at that moment.
-    pub(crate) fn combined_key_filter(&mut self) -> Arc<WatchKeyFilter> {
+    pub(crate) fn combined_key_filter(&mut self) -> Arc<NodeWatchKeyFilter> {
         if let Some(questions) = &mut self.outdated {
             *questions += 1;
             if *questions * WATCHERS_PER_REBUILD_STEP >= self.members.len() {
@@ -281,7 +281,7 @@ impl WatcherRegistry {
     }
 
     /// Moves the queries that had their turn in a reply to the back.
-    fn requeue_answered(&mut self, answered: &[AnsweredWatchQuery]) {
+    fn move_answered_to_back(&mut self, answered: &[AnsweredWatchQuery]) {
         let turn = self.next_query_order();
         let mut seen_changes = false;
         for ((watcher_id, ShardWatchCursor { shard, .. }), found) in answered {
@@ -310,7 +310,7 @@ impl WatcherRegistry {
         answered: impl IntoIterator<Item = AnsweredWatchQuery>,
     ) -> BTreeMap<ShardId, Option<GroupId>> {
         let mut answered: Vec<AnsweredWatchQuery> = answered.into_iter().collect();
-        self.requeue_answered(&answered);
+        self.move_answered_to_back(&answered);
         // Shared changes come before a watcher joins, which would otherwise get them twice.
         answered.sort_by_key(|((watcher_id, cursor), _)| (cursor.shard, *watcher_id));
         let mut astray = BTreeMap::new();
@@ -420,7 +420,7 @@ impl WatcherRegistry {
         shard: ShardId,
         revision: Revision,
         changes: Vec<PolledKeyChange>,
-        news: &mut BTreeMap<WatcherId, ChangeBatch>,
+        news: &mut BTreeMap<WatcherId, WatcherChangeBatch>,
     ) {
         let Some(member) = self.members.get(&id) else { return };
         let news = news.entry(id).or_default();
@@ -435,7 +435,7 @@ impl WatcherRegistry {
         shard: ShardId,
         revision: Revision,
         changes: Vec<PolledKeyChange>,
-        news: &mut BTreeMap<WatcherId, ChangeBatch>,
+        news: &mut BTreeMap<WatcherId, WatcherChangeBatch>,
     ) {
         let mut notified = BTreeSet::new();
         for change in changes {

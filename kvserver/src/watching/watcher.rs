@@ -3,10 +3,10 @@
 //! Owns the delivered position in each shard. The dispatcher drops a watcher that reads too slowly, and it resumes here from its
 //! position. The caller notices only if the missing changes have been compacted by then.
 
-use crate::service::{FreshnessCheck, KeyChange, Watch, WatchNotification};
-use crate::stages::IdleTimeGuard;
+use crate::service::{FreshnessCheck, KeyChange, WatchNotification, WatchStream};
+use crate::stages::RequestIdleGuard;
 use crate::watching::dispatcher::WatchDispatcher;
-use crate::watching::registry::{ChangeBatch, WatcherId, WatcherMessage};
+use crate::watching::registry::{WatcherChangeBatch, WatcherId, WatcherMessage};
 use crate::watching::selection::WatchSelection;
 use crate::watching::token::{ResumeTokenCodec, WatchPositions};
 use futures_util::future::BoxFuture;
@@ -45,7 +45,7 @@ impl WatchRegistrationGuard {
         selection: &WatchSelection,
         from: Vec<(ShardId, Option<Revision>)>,
     ) -> Result<Self, Error> {
-        let (id, messages) = hub.register(selection.clone(), from)?;
+        let (id, messages) = hub.register_watcher(selection.clone(), from)?;
         Ok(Self { hub: hub.clone(), id, messages, put_back: None })
     }
 
@@ -58,7 +58,7 @@ impl WatchRegistrationGuard {
     }
 
     /// The next message, if it is already queued and holds changes.
-    fn try_next_batch(&mut self) -> Option<ChangeBatch> {
+    fn try_next_batch(&mut self) -> Option<WatcherChangeBatch> {
         match self.put_back.take().or_else(|| self.messages.try_recv().ok())? {
             WatcherMessage::Changes(news) => Some(*news),
             other => {
@@ -111,7 +111,7 @@ impl ActiveWatchStream {
     }
 
     /// Adds the new changes to `told`.
-    fn apply_batch(&mut self, news: ChangeBatch, output: &mut Vec<Arc<KeyChange>>) {
+    fn collect_new_changes(&mut self, news: WatcherChangeBatch, output: &mut Vec<Arc<KeyChange>>) {
         let positions = &mut self.positions;
         let is_new = |change: &Arc<KeyChange>| {
             let known = positions.binary_search_by_key(&change.shard, |(shard, _)| *shard);
@@ -127,18 +127,18 @@ impl ActiveWatchStream {
     async fn next_event(&mut self) -> Result<WatchNotification, Error> {
         loop {
             // A watch that is behind waits for existing changes; any other is idle.
-            let idle = self.behind.is_empty().then(IdleTimeGuard::begin);
+            let idle = self.behind.is_empty().then(RequestIdleGuard::start_idle_timer);
             let message = self.entry.next().await;
             drop(idle);
             match message {
                 Some(WatcherMessage::Changes(news)) => {
                     let was_behind = !self.behind.is_empty();
                     let mut changes = Vec::new();
-                    self.apply_batch(*news, &mut changes);
+                    self.collect_new_changes(*news, &mut changes);
                     while changes.len() < CHANGES_MAX
                         && let Some(news) = self.entry.try_next_batch()
                     {
-                        self.apply_batch(news, &mut changes);
+                        self.collect_new_changes(news, &mut changes);
                     }
                     if !changes.is_empty() {
                         return Ok(WatchNotification::Changes(changes));
@@ -173,7 +173,7 @@ impl ActiveWatchStream {
     }
 }
 
-impl Watch for ActiveWatchStream {
+impl WatchStream for ActiveWatchStream {
     fn next(&mut self) -> BoxFuture<'_, Result<WatchNotification, Error>> {
         Box::pin(self.next_event())
     }
@@ -185,7 +185,7 @@ impl Watch for ActiveWatchStream {
     fn freshness_check(&self) -> Option<FreshnessCheck> {
         let hub = self.hub.clone();
         let shards: Vec<ShardId> = self.positions.iter().map(|(shard, _)| *shard).collect();
-        Some(Box::new(move |since| hub.is_current(&shards, since.into())))
+        Some(Box::new(move |since| hub.is_receiving_changes(&shards, since.into())))
     }
 }
 

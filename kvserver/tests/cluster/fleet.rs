@@ -5,7 +5,8 @@ pub(crate) use crate::wait::eventually;
 use kvserver::{HttpConfig, Node, NodeConfig, StartError};
 use proto::{GroupId, Limits, NodeId};
 use raftstore::{
-    Address, Clock, Disk, RaftConfig, SimulatedDisk, SimulatedNetwork, SystemClock, TransportConfig,
+    Disk, RaftConfig, RaftMemberAddresses, SimulatedDisk, SimulatedNetwork, SystemClock, TransportConfig,
+    WallClockSource,
 };
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,13 +85,13 @@ pub(crate) fn host(node: u64) -> String {
 }
 
 /// Where a node is, unless it has moved.
-pub(crate) fn address(node: u64) -> Address {
+pub(crate) fn address(node: u64) -> RaftMemberAddresses {
     at(&host(node))
 }
 
 /// The addresses of a node on `host`.
-pub(crate) fn at(host: &str) -> Address {
-    Address { peer: format!("{host}:1"), http: format!("{host}:2") }
+pub(crate) fn at(host: &str) -> RaftMemberAddresses {
+    RaftMemberAddresses { peer: format!("{host}:1"), http: format!("{host}:2") }
 }
 
 /// See the module.
@@ -99,7 +100,7 @@ pub(crate) struct Fleet {
     pub(crate) network: SimulatedNetwork,
     pub(crate) disks: BTreeMap<u64, SimulatedDisk>,
     /// The wall clock of all nodes.
-    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) clock: Arc<dyn WallClockSource>,
     nodes: BTreeMap<u64, Node>,
     doors: BTreeMap<u64, Door>,
 }

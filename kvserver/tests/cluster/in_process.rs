@@ -2,12 +2,12 @@
 
 use crate::fleet::{SHARDS, Settings, eventually};
 use bytes::Bytes;
-use kvserver::{Node, NodeDependencies, Service, send_from_service};
+use kvserver::{Node, NodeApi, NodeDependencies, send_from_service};
 use proto::request::{
     LeaseRequest, Operation, Request, SequencedKey, WatchLongPollResult, WatchRequest, WatchTarget,
     WriteLeaseOptions,
 };
-use proto::{Code, DEFAULT_SPACE, Level};
+use proto::{Code, DEFAULT_SPACE, FormatLevel};
 use raftstore::{SimulatedDisk, SimulatedNetwork};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use traces::Tracer;
 const TIME: Duration = Duration::from_secs(60);
 
 /// A cluster of one node, and what its services get of it.
-async fn start() -> (Node, Arc<dyn Service>) {
+async fn start() -> (Node, Arc<dyn NodeApi>) {
     let (sender, receiver) = mpsc::channel();
     let config = Settings::default().node_config(1, [1], SHARDS);
     let parts = NodeDependencies {
@@ -32,9 +32,9 @@ async fn start() -> (Node, Arc<dyn Service>) {
         ..NodeDependencies::default()
     };
     let node = Node::start_from(config, parts).await.unwrap();
-    let service: Arc<dyn Service> = receiver.recv().unwrap();
+    let service: Arc<dyn NodeApi> = receiver.recv().unwrap();
     node.ready(TIME).await.unwrap();
-    eventually("the level is raised", async || (service.level() == Level::LATEST).then_some(())).await;
+    eventually("the level is raised", async || (service.level() == FormatLevel::LATEST).then_some(())).await;
     (node, service)
 }
 
@@ -56,7 +56,7 @@ fn put_next(prefix: &'static str) -> Operation {
 async fn a_long_poll_gets_keep_alives_and_then_the_change() {
     let (node, service) = start().await;
     let first: WatchLongPollResult =
-        service.send(poll(None, Duration::ZERO)).await.unwrap().try_into().unwrap();
+        service.execute_request(poll(None, Duration::ZERO)).await.unwrap().try_into().unwrap();
     assert!(first.changes.is_empty());
     let kept_alive = Notify::new();
     let on_keep_alive = || kept_alive.notify_one();

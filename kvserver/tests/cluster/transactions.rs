@@ -4,7 +4,7 @@
 use crate::door::Door;
 use crate::fleet::{Fleet, NODES, Settings, eventually, keys_of_groups};
 use kvserver::moves::failpoint::{Failpoint, set_hook};
-use raftstore::{Clock, SystemClock};
+use raftstore::{SystemClock, WallClockSource};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::future::ready;
@@ -118,7 +118,7 @@ struct JumpingClock {
     jumps: u64,
 }
 
-impl Clock for JumpingClock {
+impl WallClockSource for JumpingClock {
     fn now_ms(&self) -> u64 {
         SystemClock.now_ms() + self.prepared.load(Ordering::Relaxed).min(self.jumps) * 600_000
     }

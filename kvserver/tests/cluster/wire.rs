@@ -3,8 +3,8 @@
 use crate::door::{Answer, Door};
 use crate::fleet::{Fleet, Settings, eventually, keys_of_groups, others};
 use proto::{
-    BatchReply, BatchRequest, ClientId, Code, Consistency, FailureOutcome, Item, Operation, Reply, Sequence,
-    SessionStamp, WritePrecondition,
+    BatchReply, BatchRequest, ClientSessionId, Code, Consistency, FailureOutcome, Item, Operation, Reply,
+    Sequence, SessionStamp, WritePrecondition,
 };
 use reqwest::Method;
 
@@ -30,7 +30,7 @@ async fn a_batch_sent_again_takes_effect_once() {
     let keys: Vec<String> = keys_of_groups("k", 3, 2).into_values().flatten().collect();
     let item = |(number, key)| Item {
         stamp: Some(SessionStamp {
-            client: ClientId(number as u128),
+            client: ClientSessionId(number as u128),
             sequence: Sequence(1),
             lowest_open: Sequence(1),
         }),

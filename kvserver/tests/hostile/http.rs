@@ -11,13 +11,13 @@ use futures_util::future::BoxFuture;
 use kvserver::HttpConfig;
 use kvserver::http::Server;
 use kvserver::service::{
-    Answer, BatchResults, ClusterView, EncodedBatchReply, LeaderTransferError, MetricsText, NodeStatus,
-    Operation, Record, Reply, Service, SpacesJson, UpgradeJson,
+    Answer, BatchResults, ClusterRoutingView, EncodedBatchReply, LeaderTransferError, MetricsText, NodeApi,
+    NodeStatus, Operation, Record, Reply, SpacesJson, UpgradeJson,
 };
 use proto::request::{self, Request};
 use proto::{
     ClusterMap, Code, ControllerChange, ControllerCommand, ControllerReply, DEFAULT_SPACE, Epoch, Error,
-    GroupId, Level, Limits, NodeId, Revision, ShardMap, Version,
+    FormatLevel, GroupId, Limits, NodeId, Revision, ShardMap, Version,
 };
 use raftstore::{Network, SimulatedNetwork};
 use shardctrler::{Controller, ExecuteError, ShardMovePlan};
@@ -99,8 +99,8 @@ fn reply(request: Request<'_>) -> Result<request::Reply, Error> {
     }
 }
 
-impl Service for Node {
-    fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<request::Reply, Error>> {
+impl NodeApi for Node {
+    fn execute_request<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<request::Reply, Error>> {
         async move { reply(request) }.boxed()
     }
 
@@ -122,8 +122,8 @@ impl Service for Node {
         async { Ok(UpgradeJson::default()) }.boxed()
     }
 
-    fn level(&self) -> Level {
-        Level::LATEST
+    fn level(&self) -> FormatLevel {
+        FormatLevel::LATEST
     }
 
     fn cluster_map(&self) -> Result<ClusterMap, Error> {
@@ -160,8 +160,8 @@ impl Service for Node {
         async move { plan }.boxed()
     }
 
-    fn cluster(&self) -> ClusterView {
-        ClusterView { cluster: "hostile".into(), shards: 16, ..ClusterView::default() }
+    fn cluster(&self) -> ClusterRoutingView {
+        ClusterRoutingView { cluster: "hostile".into(), shards: 16, ..ClusterRoutingView::default() }
     }
 
     fn status(&self) -> NodeStatus {

@@ -11,8 +11,8 @@ use agreements::agreements;
 use kvserver::machine::{KvMachine, backup_records};
 use later_build::is_of_a_later_build;
 use proto::{
-    AfterChunkAction, ClientId, Command, Epoch, GroupId, KnownSpaces, MoveCommand, MoveStep, Operation,
-    Sequence, SessionStamp, ShardCopyId, ShardId, SpaceId, Write, WritePrecondition,
+    AfterChunkAction, ClientSessionId, Command, Epoch, GroupId, GroupKnownSpaces, MoveCommand, MoveStep,
+    Operation, Sequence, SessionStamp, ShardCopyId, ShardId, SpaceId, Write, WritePrecondition,
 };
 use raftstore::{ApplyContext, Machine};
 
@@ -35,7 +35,7 @@ fn machine() -> KvMachine {
 pub fn commands() -> Vec<Vec<u8>> {
     let write = |number: u64, operation| {
         let stamp = SessionStamp {
-            client: ClientId(u128::from(number % 3) << 90),
+            client: ClientSessionId(u128::from(number % 3) << 90),
             sequence: Sequence(1 + number / 3),
             lowest_open: Sequence(1),
         };
@@ -46,7 +46,7 @@ pub fn commands() -> Vec<Vec<u8>> {
     let operation = Operation::Put { key: b"a", value, expect };
     let in_space = Write { shard: ShardId(1), stamp: None, operation };
     let mut commands = vec![
-        proto::encode(&Command::Spaces(KnownSpaces { last: space, live: [space].into() })),
+        proto::encode(&Command::Spaces(GroupKnownSpaces { last: space, live: [space].into() })),
         proto::encode(&Command::WriteIn { space, write: in_space }),
         write(0, Operation::Put { key: b"a", value, expect }),
         write(1, Operation::Append { key: b"a", value, expect }),

@@ -5,7 +5,7 @@ use crate::wire::{Answer, patiently};
 use ::access::{Authenticator, Grant, Role, SECRET_BYTES, StoredSecret, Token, TokenMode, TokenRecord};
 use axum::Router;
 use axum::routing::get;
-use kvserver::http::ServerDependencies;
+use kvserver::http::HttpServerDependencies;
 use proto::{BatchRequest, Consistency, Item, LeaseCommand, LeaseId, Operation, WritePrecondition};
 use serde_json::Value;
 use std::sync::Arc;
@@ -286,7 +286,8 @@ async fn what_waits_ends_with_its_token() {
     });
     let (mounted, known) = (Some(Router::new().route("/wait", wait)), Arc::clone(&authenticator));
     let stand =
-        Stand::beside(ServerDependencies { mounted, authenticator, ..ServerDependencies::default() }).await;
+        Stand::beside(HttpServerDependencies { mounted, authenticator, ..HttpServerDependencies::default() })
+            .await;
     let ask = async |line| patiently(stand.ask_as("app", line, b"")).await.status;
     let revoke = async |begun: &mut (dyn Future<Output = ()> + Unpin)| {
         begun.await;

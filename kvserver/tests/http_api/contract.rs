@@ -3,8 +3,8 @@
 use crate::Stand;
 use crate::wire::{Answer, Wire};
 use kvserver::{HttpConfig, Node, NodeConfig};
-use proto::{Code, ControllerError, Epoch, Error, GroupId, Level, NodeId};
-use raftstore::{Address, SimulatedDisk, SimulatedNetwork, SystemClock};
+use proto::{Code, ControllerError, Epoch, Error, FormatLevel, GroupId, NodeId};
+use raftstore::{RaftMemberAddresses, SimulatedDisk, SimulatedNetwork, SystemClock};
 use serde_json::Value;
 use shardctrler::ExecuteError;
 use std::collections::BTreeSet;
@@ -182,7 +182,7 @@ async fn back_up(stand: &Stand, document: &Value, served: &mut Served) {
 /// The path of backups in a cluster that is there, and whose upgrade is not finished.
 async fn back_up_too_early(stand: &Stand, document: &Value, served: &mut Served) {
     stand.fake.bear();
-    stand.fake.state.lock().unwrap().level = Some(Level::FIRST);
+    stand.fake.state.lock().unwrap().level = Some(FormatLevel::FIRST);
     let (line, binary) = ("POST /v1/backup", ("content-type", "application/vnd.flotilla.batch"));
     let refused = stand.ask(line, &[binary], b"q").await;
     assert_eq!((refused.status, &refused.json()["retryable"]), (409, &false.into()));
@@ -489,7 +489,7 @@ async fn blocked_status_reads_delay_no_other_request() {
 /// Every histogram of a complete node has a `+Inf` bucket, a sum and a count for each label set.
 #[tokio::test]
 async fn histograms() {
-    let address = Address { peer: "n1:1".into(), http: "n1:2".into() };
+    let address = RaftMemberAddresses { peer: "n1:1".into(), http: "n1:2".into() };
     let config = NodeConfig {
         http_listen: "127.0.0.1:0".into(),
         shards: 16,

@@ -5,14 +5,14 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use kvserver::service::{
-    Answer, BatchResults, BatchWithDeadline, ClusterView, EncodedBatchReply, LeaderTransferError,
-    LeaseRequest, LeaseTtlStatus, MetricKind, MetricsText, NodeStatus, Operation, QualifiedKey, Record,
-    Reply, SequencedKey, Service, SpacesJson, TransactionResult, UpgradeJson, Watch, WatchNotification,
+    Answer, BatchResults, BatchWithDeadline, ClusterRoutingView, EncodedBatchReply, LeaderTransferError,
+    LeaseRequest, LeaseTtlStatus, MetricKind, MetricsText, NodeApi, NodeStatus, Operation, QualifiedKey,
+    Record, Reply, SequencedKey, SpacesJson, TransactionResult, UpgradeJson, WatchNotification, WatchStream,
 };
-use proto::request::{self, LastWriterRecord, OperationBatch, Request};
+use proto::request::{self, LastWriterRecord, Request, SessionlessBatch};
 use proto::{
-    ClusterMap, Code, ControllerChange, ControllerCommand, ControllerReply, Epoch, Error, GroupId, KeyExpiry,
-    LeaseId, Level, Limits, NodeId, Revision, ShardMap, Space, Version, WritePrecondition,
+    ClusterMap, Code, ControllerChange, ControllerCommand, ControllerReply, Epoch, Error, FormatLevel,
+    GroupId, KeyExpiry, LeaseId, Limits, NodeId, Revision, ShardMap, Space, Version, WritePrecondition,
 };
 use shardctrler::{Controller, ExecuteError, ShardMovePlan};
 use std::collections::BTreeMap;
@@ -46,7 +46,7 @@ pub(crate) struct State {
     /// An error that every controller request returns instead of executing.
     pub(crate) controller_failure: Option<ExecuteError>,
     /// The cluster's, where it is not the latest.
-    pub(crate) level: Option<Level>,
+    pub(crate) level: Option<FormatLevel>,
     revision: u64,
 }
 
@@ -256,7 +256,7 @@ impl Drop for Silence {
     }
 }
 
-impl Watch for Silence {
+impl WatchStream for Silence {
     fn next(&mut self) -> BoxFuture<'_, Result<WatchNotification, Error>> {
         std::future::pending().boxed()
     }
@@ -352,15 +352,15 @@ impl Fake {
     }
 }
 
-impl Service for Fake {
+impl NodeApi for Fake {
     /// All spaces hold the same keys: what differs by space is not the front end's to know.
-    fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<request::Reply, Error>> {
+    fn execute_request<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<request::Reply, Error>> {
         let Request { space, deadline, request_id, operation, .. } = request;
         match operation {
             request::Operation::Batch { message, .. } => {
                 self.batch(message).map_ok(request::Reply::Batch).boxed()
             }
-            request::Operation::Items(OperationBatch {
+            request::Operation::Items(SessionlessBatch {
                 operations,
                 consistency,
                 idempotency_key,
@@ -392,8 +392,8 @@ impl Service for Fake {
         async move { self.spaces().await.map(|_| UpgradeJson::default()) }.boxed()
     }
 
-    fn level(&self) -> Level {
-        self.state.lock().unwrap().level.unwrap_or(Level::LATEST)
+    fn level(&self) -> FormatLevel {
+        self.state.lock().unwrap().level.unwrap_or(FormatLevel::LATEST)
     }
 
     fn cluster_map(&self) -> Result<ClusterMap, Error> {
@@ -449,9 +449,9 @@ impl Service for Fake {
         self.controller(plan).boxed()
     }
 
-    fn cluster(&self) -> ClusterView {
+    fn cluster(&self) -> ClusterRoutingView {
         self.look();
-        ClusterView { cluster: "test".into(), shards: 256, ..ClusterView::default() }
+        ClusterRoutingView { cluster: "test".into(), shards: 256, ..ClusterRoutingView::default() }
     }
 
     fn status(&self) -> NodeStatus {

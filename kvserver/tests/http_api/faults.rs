@@ -3,8 +3,8 @@
 use crate::Stand;
 use crate::wire::{Wire, patiently};
 use kvserver::HttpConfig;
-use kvserver::http::ServerDependencies;
-use raftstore::{Clock, SystemClock};
+use kvserver::http::HttpServerDependencies;
+use raftstore::{SystemClock, WallClockSource};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -256,7 +256,7 @@ async fn a_too_slow_reader_is_disconnected() {
 #[derive(Debug, Default)]
 struct SkewedClock(AtomicU64);
 
-impl Clock for SkewedClock {
+impl WallClockSource for SkewedClock {
     fn now_ms(&self) -> u64 {
         SystemClock.now_ms() + self.0.load(Ordering::Relaxed)
     }
@@ -268,7 +268,8 @@ impl Clock for SkewedClock {
 async fn requests_from_before_a_suspend_are_dropped() {
     let clock = Arc::new(SkewedClock::default());
     let stand =
-        Stand::beside(ServerDependencies { clock: clock.clone(), ..ServerDependencies::default() }).await;
+        Stand::beside(HttpServerDependencies { clock: clock.clone(), ..HttpServerDependencies::default() })
+            .await;
     let (mut idle, mut writing) = (Wire::connect(stand.address).await, Wire::connect(stand.address).await);
     assert_eq!(idle.ask("PUT /v1/kv/k", &[], b"new").await.status, 201);
     writing.send("PUT /v1/kv/k HTTP/1.1\r\nhost: test\r\ncontent-length: 3\r\n\r\nol").await;

@@ -29,7 +29,7 @@ mod wire;
 use ::access::Authenticator;
 use fake::Fake;
 use kvserver::HttpConfig;
-use kvserver::http::{Server, ServerDependencies};
+use kvserver::http::{HttpServerDependencies, Server};
 use raftstore::TcpNetwork;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -55,10 +55,10 @@ impl Stand {
 
     /// A front end whose callers need a token that `authenticator` knows.
     async fn asking(authenticator: Arc<Authenticator>) -> Self {
-        Self::beside(ServerDependencies { authenticator, ..ServerDependencies::default() }).await
+        Self::beside(HttpServerDependencies { authenticator, ..HttpServerDependencies::default() }).await
     }
 
-    async fn beside(beside: ServerDependencies) -> Self {
+    async fn beside(beside: HttpServerDependencies) -> Self {
         let (fake, network) = (Arc::new(Fake::default()), TcpNetwork::default());
         let (service, config) = (Arc::clone(&fake) as _, HttpConfig::default());
         let server = Server::bind_beside(&network, "127.0.0.1:0", config, service, beside).await.unwrap();

@@ -10,7 +10,7 @@ use axum::body::Body;
 use axum::routing::{get, post};
 use bytes::Bytes;
 use futures_util::stream;
-use kvserver::http::ServerDependencies;
+use kvserver::http::HttpServerDependencies;
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -29,10 +29,10 @@ fn restore(tokens: &Authenticator) {
 
 async fn stand(router: Router) -> (Stand, Arc<Authenticator>) {
     let tokens = authenticator();
-    let beside = ServerDependencies {
+    let beside = HttpServerDependencies {
         mounted: Some(router),
         authenticator: Arc::clone(&tokens),
-        ..ServerDependencies::default()
+        ..HttpServerDependencies::default()
     };
     (Stand::beside(beside).await, tokens)
 }
@@ -107,12 +107,12 @@ async fn tokens_use_the_corrected_clock() {
         created["about"]["created_ms"].as_u64().unwrap()
     };
     let local_ms = create(r#"{"name":"lasting","role":"admin"}"#).await;
-    tokens.correct_clock(-10 * DAY_MS as i64);
+    tokens.set_clock_offset(-10 * DAY_MS as i64);
     let corrected_ms = create(r#"{"name":"brief","role":"admin","lasts_ms":86400000}"#).await;
     assert!(corrected_ms.abs_diff(local_ms - 10 * DAY_MS) < DAY_MS / 24, "{local_ms} {corrected_ms}");
     let revoke = async || stand.ask_as("admin", "DELETE /v1/tokens/lasting", b"").await.status;
-    tokens.correct_clock(0);
+    tokens.set_clock_offset(0);
     assert_eq!(revoke().await, 400, "the other admin's token has expired");
-    tokens.correct_clock(-10 * DAY_MS as i64);
+    tokens.set_clock_offset(-10 * DAY_MS as i64);
     assert_eq!(revoke().await, 204);
 }

@@ -8,9 +8,9 @@ use axum::extract::Path;
 use axum::http::{Method, StatusCode};
 use axum::routing::get;
 use axum::{Extension, Router};
-use http_routes::{Permission, Problem, Route, RouteDoc};
+use http_routes::{Problem, Route, RouteDoc, RoutePermission};
 use kvserver::HttpConfig;
-use kvserver::http::{Server, ServerDependencies};
+use kvserver::http::{HttpServerDependencies, Server};
 use proto::Right;
 use raftstore::TcpNetwork;
 use std::sync::Arc;
@@ -26,12 +26,14 @@ async fn room(Path(room): Path<String>, Extension(caller): Extension<Caller>) ->
 
 /// A node that requires tokens, with one route of the service `chat`.
 async fn stand() -> Stand {
-    let permission = Permission::Service { name: "chat", right: Right::Read, reaches_all_keys: false };
+    let permission = RoutePermission::Service { name: "chat", right: Right::Read, reaches_all_keys: false };
     let route = Route::new(&[Method::GET], ROOM, permission, Router::new().route(ROOM, get(room)))
         .with_doc(RouteDoc::new("chatRoom", "Enter a room").with_tag("chat"));
     let (fake, network) = (Arc::new(Fake::default()), TcpNetwork::default());
-    let served =
-        (ServerDependencies { authenticator: authenticator(), ..ServerDependencies::default() }, vec![route]);
+    let served = (
+        HttpServerDependencies { authenticator: authenticator(), ..HttpServerDependencies::default() },
+        vec![route],
+    );
     let (config, service) = (HttpConfig::default(), Arc::clone(&fake) as _);
     let server = Server::bind_with_services(&network, "127.0.0.1:0", config, service, served).await;
     let server = server.expect("a free port");

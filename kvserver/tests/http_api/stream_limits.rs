@@ -7,7 +7,7 @@ use ::access::TokenMode;
 use axum::Router;
 use axum::routing::get;
 use kvserver::HttpConfig;
-use kvserver::http::{Server, ServerDependencies};
+use kvserver::http::{HttpServerDependencies, Server};
 use raftstore::TcpNetwork;
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ async fn stand(mode: TokenMode) -> Stand {
     let config = HttpConfig { connections_max: CONNECTIONS_MAX, ..HttpConfig::default() };
     let mounted = Some(Router::new().route("/echo", get(echo)));
     let beside =
-        ServerDependencies { mounted, authenticator: in_mode(mode), ..ServerDependencies::default() };
+        HttpServerDependencies { mounted, authenticator: in_mode(mode), ..HttpServerDependencies::default() };
     let server = Server::bind_beside(&network, "127.0.0.1:0", config, Arc::clone(&fake) as _, beside);
     let server = server.await.unwrap();
     Stand { address: server.local_addr(), server, fake }

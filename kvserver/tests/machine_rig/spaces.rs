@@ -2,7 +2,9 @@
 
 use crate::machine_rig::write;
 use kvserver::machine::KvMachine;
-use proto::{Command, KnownSpaces, Operation, SessionStamp, ShardId, ShardLifecycleResult, SpaceId, Write};
+use proto::{
+    Command, GroupKnownSpaces, Operation, SessionStamp, ShardId, ShardLifecycleResult, SpaceId, Write,
+};
 use raftstore::{ApplyContext, Machine};
 
 /// The bytes of a write's command in a space; that of `default` is a command of its own.
@@ -20,7 +22,7 @@ pub fn write_in(
 
 /// The state machine with `spaces` spaces besides `default`.
 pub fn with_spaces(mut machine: KvMachine, spaces: u32) -> KvMachine {
-    let known = KnownSpaces { last: SpaceId(spaces), live: (1..=spaces).map(SpaceId).collect() };
+    let known = GroupKnownSpaces { last: SpaceId(spaces), live: (1..=spaces).map(SpaceId).collect() };
     let answer =
         machine.apply(ApplyContext { index: 0, time_ms: 0 }, &proto::encode(&Command::Spaces(known)));
     assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(Ok(())));

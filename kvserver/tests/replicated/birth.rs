@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::{Epoch, GroupId, NodeId, NodeSpec};
 use raftstore::{
-    Address, CallRejection, Host, HostConfig, PeerRequestHandler, RaftConfig, SimulatedDisk,
+    CallRejection, Host, HostConfig, PeerRequestHandler, RaftConfig, RaftMemberAddresses, SimulatedDisk,
     SimulatedNetwork, StorageConfig, SystemClock, TransportConfig,
 };
 use shardctrler::{ControllerHandle, ControllerHandleConfig, ControllerMachine, InitialClusterLayout};
@@ -40,7 +40,7 @@ pub(crate) async fn disks(nodes: u64) -> BTreeMap<u64, SimulatedDisk> {
 
 async fn give_birth(disks: &BTreeMap<u64, SimulatedDisk>) {
     let network = SimulatedNetwork::new();
-    let members: BTreeMap<NodeId, Address> =
+    let members: BTreeMap<NodeId, RaftMemberAddresses> =
         disks.keys().map(|&node| (NodeId(node), address(node))).collect();
     let mut midwives = Vec::new();
     for (&node, disk) in disks {
@@ -83,7 +83,7 @@ impl Midwife {
         node: u64,
         disk: &SimulatedDisk,
         network: &SimulatedNetwork,
-        members: &BTreeMap<NodeId, Address>,
+        members: &BTreeMap<NodeId, RaftMemberAddresses>,
     ) -> Self {
         let config = HostConfig {
             cluster: "test".into(),
@@ -96,7 +96,7 @@ impl Midwife {
         let network = network.host(&host(node));
         let host = Host::start(config, Arc::new(disk.clone()), network, Arc::new(SystemClock)).await.unwrap();
         let group = host.open_group(GroupId::CONTROLLER, ControllerMachine::new).await.unwrap();
-        let Address { peer, http } = address(node);
+        let RaftMemberAddresses { peer, http } = address(node);
         let spec = NodeSpec { peer, http, zone: String::new(), weight: 1, incarnation: host.incarnation() };
         let birth = InitialClusterLayout { shards: SHARDS, groups: 1, replicas: members.len() as u32 };
         let mut seeds = members.clone();

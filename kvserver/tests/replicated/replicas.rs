@@ -14,8 +14,8 @@ use proto::{
     WritePrecondition,
 };
 use raftstore::{
-    Address, Group, GroupStatus, Host, HostConfig, LinkConfig, ProposeError, RaftConfig, SimulatedClock,
-    SimulatedDisk, SimulatedNetwork, StorageConfig, TransportConfig,
+    Group, GroupStatus, Host, HostConfig, LinkConfig, ProposeError, RaftConfig, RaftMemberAddresses,
+    SimulatedClock, SimulatedDisk, SimulatedNetwork, StorageConfig, TransportConfig,
 };
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,7 +67,7 @@ pub(crate) struct Replicas {
     history: Arc<History>,
 }
 
-fn members() -> BTreeMap<NodeId, Address> {
+fn members() -> BTreeMap<NodeId, RaftMemberAddresses> {
     (1..=REPLICAS).map(|node| (NodeId(node), address(node))).collect()
 }
 

@@ -5,7 +5,7 @@ use crate::faults::{Faults, survive};
 use crate::request::{Seen, What};
 use crate::wait::eventually;
 use proto::{
-    BatchReply, BatchRequest, ClientId, Consistency, Item, Operation, Reply, Sequence, SessionStamp,
+    BatchReply, BatchRequest, ClientSessionId, Consistency, Item, Operation, Reply, Sequence, SessionStamp,
     WritePrecondition,
 };
 use reqwest::Method;
@@ -28,7 +28,7 @@ const SNAPSHOTS: Faults = Faults { unreliable: false, partitions: false, restart
 /// Puts as a client does that keeps a session.
 async fn put_in_session(cluster: &Cluster, sequence: u64, value: &str) -> Option<u64> {
     let stamp = SessionStamp {
-        client: ClientId(u128::from(SESSION)),
+        client: ClientSessionId(u128::from(SESSION)),
         sequence: Sequence(sequence),
         lowest_open: Sequence(sequence),
     };

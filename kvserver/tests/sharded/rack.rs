@@ -8,7 +8,7 @@ use crate::form::seed_of;
 use crate::plug::{Plug, Plugged};
 use crate::wait::eventually;
 use kvserver::{Node, NodeConfig};
-use raftstore::{Disk, Fatal, LinkConfig, SimulatedDisk, SimulatedNetwork, SystemClock};
+use raftstore::{Disk, FatalNodeError, LinkConfig, SimulatedDisk, SimulatedNetwork, SystemClock};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -68,7 +68,7 @@ struct State {
     disks: BTreeMap<u64, SimulatedDisk>,
     running: BTreeMap<u64, Running>,
     /// The remaining tasks of crashed nodes.
-    ghosts: BTreeMap<u64, JoinHandle<Result<(), Fatal>>>,
+    ghosts: BTreeMap<u64, JoinHandle<Result<(), FatalNodeError>>>,
     is_unreliable: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Copies made while the machine works.
 
 use super::super::bounds::{EVENTS_MAX, KEY_BYTES_MAX, SESSION_TTL_MS, VALUE_BYTES_MAX};
-use super::super::chunk::{StateRecord, decode_records};
+use super::super::chunk::{MachineStateRecord, decode_records};
 use super::*;
 
 fn assert_equal(copy: &KvMachine, machine: &KvMachine) {
@@ -10,7 +10,7 @@ fn assert_equal(copy: &KvMachine, machine: &KvMachine) {
 }
 
 /// The records of some chunks.
-pub(super) fn records_of(pieces: &[Vec<u8>]) -> Vec<StateRecord<'_>> {
+pub(super) fn records_of(pieces: &[Vec<u8>]) -> Vec<MachineStateRecord<'_>> {
     pieces.iter().flat_map(|piece| decode_records(piece).unwrap()).map(|record| record.unwrap().1).collect()
 }
 
@@ -105,11 +105,11 @@ fn changes_behind_the_copy_follow() {
     assert_equal(&loaded(&pieces), &rig.machine);
     let records = records_of(&pieces);
     let times = |wanted: &[u8]| {
-        let of = |record: &&StateRecord<'_>| matches!(record, StateRecord::Key { key, .. } if *key == wanted);
+        let of = |record: &&MachineStateRecord<'_>| matches!(record, MachineStateRecord::Key { key, .. } if *key == wanted);
         records.iter().filter(of).count()
     };
     assert_eq!((times(b"key000"), times(b"key003"), times(b"key004"), times(b"key0")), (2, 1, 1, 1));
-    assert!(records.contains(&StateRecord::KeyGone { shard: S0, key: b"key004" }));
+    assert!(records.contains(&MachineStateRecord::KeyGone { shard: S0, key: b"key004" }));
 }
 
 /// Keys and sessions that come and go behind a copy leave no trace in it, so that its memory is bounded.
@@ -123,9 +123,9 @@ fn what_comes_and_goes_is_forgotten() {
         rig.write(delete(&number.to_be_bytes()));
     }
     let rest = remaining_chunks(&mut rig.machine, copy, usize::MAX);
-    assert!(records_of(&rest).iter().all(|record| !matches!(record, StateRecord::KeyGone { .. })));
+    assert!(records_of(&rest).iter().all(|record| !matches!(record, MachineStateRecord::KeyGone { .. })));
     let events =
-        records_of(&rest).iter().filter(|record| matches!(record, StateRecord::Event { .. })).count();
+        records_of(&rest).iter().filter(|record| matches!(record, MachineStateRecord::Event { .. })).count();
     assert_eq!(events, EVENTS_MAX);
     pieces.extend(rest);
     assert_equal(&loaded(&pieces), &rig.machine);

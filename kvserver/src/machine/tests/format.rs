@@ -1,7 +1,7 @@
 //! Golden bytes and validation of the copy format.
 
 use super::super::bounds::{COUNTER_MAX, KEY_BYTES_MAX, SHARDS_MAX, WINDOW};
-use super::super::chunk::{StateRecord, VERSION};
+use super::super::chunk::{MachineStateRecord, VERSION};
 use super::*;
 use proto::{
     GroupId, KeyExpiry, KeyMutation, LeaseCommand, LeaseId, MoveCommand, MoveStep, ShardTransactionStatus,
@@ -207,10 +207,10 @@ fn golden_digest() {
     assert_eq!(KvMachine::new().digest(), 0x0832_8807_b4eb_6fed);
 }
 
-fn load(records: &[StateRecord<'_>]) -> Result<(), LoadError> {
+fn load(records: &[MachineStateRecord<'_>]) -> Result<(), LoadError> {
     let state = ShardState::Serving { epoch: Epoch(1), fence: Epoch(1) };
     let mut piece = vec![VERSION];
-    StateRecord::State { shard: S0, state }.encode(&mut piece);
+    MachineStateRecord::State { shard: S0, state }.encode(&mut piece);
     records.iter().for_each(|record| record.encode(&mut piece));
     KvMachine::new().load(&piece)
 }
@@ -220,18 +220,18 @@ fn load(records: &[StateRecord<'_>]) -> Result<(), LoadError> {
 fn impossible_records_are_refused() {
     let key = |key, version, created, modified| {
         let (version, created, modified) = (Version(version), Revision(created), Revision(modified));
-        StateRecord::Key { shard: S0, key, value: b"", version, created, modified }
+        MachineStateRecord::Key { shard: S0, key, value: b"", version, created, modified }
     };
     let session = |lowest, answers| {
-        let (client, lowest) = (ClientId(1), Sequence(lowest));
-        StateRecord::Session { shard: S0, client, lowest, active_s: 0, answers }
+        let (client, lowest) = (ClientSessionId(1), Sequence(lowest));
+        MachineStateRecord::Session { shard: S0, client, lowest, active_s: 0, answers }
     };
-    let tail = |shard, floor, revision| StateRecord::Tail {
+    let tail = |shard, floor, revision| MachineStateRecord::Tail {
         shard,
         floor: Revision(floor),
         revision: Revision(revision),
     };
-    let event = |revision| StateRecord::Event {
+    let event = |revision| MachineStateRecord::Event {
         shard: S0,
         revision: Revision(revision),
         change: KeyEventKind::Written,
@@ -245,32 +245,32 @@ fn impossible_records_are_refused() {
     let mut far = bincode::encode_to_vec(WINDOW + 1, bincode::config::standard()).unwrap();
     far.push(2);
     let unknown = ShardId(1);
-    let state = |shard, state| StateRecord::State { shard, state };
+    let state = |shard, state| MachineStateRecord::State { shard, state };
     let served = ShardState::Serving { epoch: Epoch(1), fence: Epoch(1) };
     assert_eq!(load(&[state(unknown, served), tail(unknown, 0, 0)]), Ok(()));
-    let impossible: [&[StateRecord<'_>]; 24] = [
-        &[StateRecord::Time { time_ms: 2 }, StateRecord::Time { time_ms: 1 }],
+    let impossible: [&[MachineStateRecord<'_>]; 24] = [
+        &[MachineStateRecord::Time { time_ms: 2 }, MachineStateRecord::Time { time_ms: 1 }],
         &[key(&long, 1, 1, 1)],
         &[key(b"k", 0, 1, 1)],
         &[key(b"k", 1, 0, 1)],
         &[key(b"k", 1, 2, 1)],
         &[key(b"k", COUNTER_MAX + 1, 1, 1)],
         &[key(b"k", 1, 1, 2), key(b"k", 1, 1, 1)],
-        &[StateRecord::KeyGone { shard: S0, key: b"k" }],
-        &[key(b"k", 1, 1, 1), StateRecord::KeyAbsent { shard: S0, key: b"k" }],
+        &[MachineStateRecord::KeyGone { shard: S0, key: b"k" }],
+        &[key(b"k", 1, 1, 1), MachineStateRecord::KeyAbsent { shard: S0, key: b"k" }],
         &[session(0, b"")],
         &[session(1, b"\x00")],
         &[session(1, b"\x00\x07")],
         &[session(1, b"\x01\x02\x00\x02")],
         &[session(1, &far)],
         &[session(u64::MAX, b"\x01\x02")],
-        &[StateRecord::SessionGone { shard: S0, client: ClientId(1) }],
+        &[MachineStateRecord::SessionGone { shard: S0, client: ClientSessionId(1) }],
         &[event(2), event(2)],
         &[event(0)],
         &[event(COUNTER_MAX + 1)],
         &[tail(unknown, 0, 0)],
-        &[StateRecord::SessionGone { shard: unknown, client: ClientId(1) }],
-        &[StateRecord::Cleared { shard: unknown }],
+        &[MachineStateRecord::SessionGone { shard: unknown, client: ClientSessionId(1) }],
+        &[MachineStateRecord::Cleared { shard: unknown }],
         &[state(S0, ShardState::Absent)],
         &[state(ShardId(SHARDS_MAX), served)],
     ];

@@ -1,7 +1,7 @@
 //! The shard lifecycle: which steps apply in which state, which shards are served, and what is dropped.
 
 use super::super::bounds::{KEY_BYTES_MAX, SESSION_IDLE_MIN_MS, SESSION_TTL_MS, SHARDS_MAX};
-use super::super::chunk::{StateRecord, VERSION};
+use super::super::chunk::{MachineStateRecord, VERSION};
 use super::super::copy::EXPORT_BYTES_MAX;
 use super::copies::records_of;
 use super::*;
@@ -98,7 +98,7 @@ fn named_sessions_count_in_their_shards_group() {
     let mut here = MachineHarness::over(owning(KvMachine::with_session_limits(bounds), [0, 1]));
     let mut there = MachineHarness::over(owning(KvMachine::with_session_limits(bounds), [2]));
     let ask = |rig: &mut MachineHarness, shard, number| {
-        rig.apply(ShardId(shard), Some(stamp(ClientId::named(number).0, 50, 50)), append(b"k", b"x"))
+        rig.apply(ShardId(shard), Some(stamp(ClientSessionId::named(number).0, 50, 50)), append(b"k", b"x"))
     };
     for number in 1..=2 {
         written(&ask(&mut here, 0, number));
@@ -217,7 +217,7 @@ fn partial_scans_name_their_shards() {
     let mut rig = MachineHarness::over(owning(KvMachine::new(), [0, 1, 70]));
     rig.write(put(b"k", b"v"));
     let share = |rig: &MachineHarness| {
-        let all = ScanRange { prefix: b"", after: None, start: b"", limit: 9, bytes_max: 9 };
+        let all = ScanParams { prefix: b"", after: None, start: b"", limit: 9, bytes_max: 9 };
         let Reply::Share { shards, records, .. } = rig.machine.scan(&all) else { panic!("a share") };
         (shards.iter().map(|shard| shard.0).collect::<Vec<_>>(), records.len())
     };
@@ -307,22 +307,22 @@ fn a_malformed_piece_voids_the_copy() {
     other.machine.shard_copy_begin(ShardId(1), TWO).unwrap();
     let of_another = other.machine.shard_copy_next(TWO, 1000).unwrap().bytes;
     let whole = super::copy_chunks(&mut other.machine, usize::MAX).concat();
-    let session = StateRecord::Session {
+    let session = MachineStateRecord::Session {
         shard: S0,
-        client: ClientId(1),
+        client: ClientSessionId(1),
         lowest: Sequence(1),
         active_s: 0,
         answers: b"",
     };
-    let gone = StateRecord::KeyGone { shard: S0, key: b"never was" };
-    let with = |records: &[StateRecord<'_>]| {
+    let gone = MachineStateRecord::KeyGone { shard: S0, key: b"never was" };
+    let with = |records: &[MachineStateRecord<'_>]| {
         let mut piece = vec![VERSION];
         records.iter().for_each(|record| record.encode(&mut piece));
         piece
     };
-    let good = with(&[StateRecord::Time { time_ms: 1 }, session.clone()]);
+    let good = with(&[MachineStateRecord::Time { time_ms: 1 }, session.clone()]);
     let cut = &good[..good.len() - 1];
-    let cleared = with(&[StateRecord::Cleared { shard: S0 }]);
+    let cleared = with(&[MachineStateRecord::Cleared { shard: S0 }]);
     let bad = [cut, &of_another, &whole, &with(&[session]), &with(&[gone]), &cleared];
     for bad in bad {
         let mut rig = in_state("importing");
@@ -349,14 +349,14 @@ fn retries_are_answered_by_the_new_owner() {
     let mut there = MachineHarness::empty();
     there.time_ms = 40_000;
     let first: Vec<Bytes> = (1..=3).map(|sequence| source.stamped(1, sequence, 1)).collect();
-    let named = source.stamped(ClientId::named(7).0, 99, 99);
+    let named = source.stamped(ClientSessionId::named(7).0, 99, 99);
     source.hand_over(&mut there, 5);
     for (sequence, first) in (1..).zip(&first) {
         assert_eq!(there.stamped(1, sequence, 1), *first);
         let gone = refused(&source.stamped(1, sequence, 1));
         assert!(matches!(gone.code, Code::WrongGroup { to: Some(THERE), .. }));
     }
-    assert_eq!(there.stamped(ClientId::named(7).0, 99, 99), named);
+    assert_eq!(there.stamped(ClientSessionId::named(7).0, 99, 99), named);
     assert_eq!(written(&there.stamped(1, 4, 4)), (5, 5, 5));
     there.hand_over(&mut source, 6);
     assert_eq!(written(&source.stamped(1, 5, 4)), (6, 6, 6));
@@ -493,7 +493,7 @@ fn copies_of_one_shard() {
     let bytes: Vec<Vec<u8>> = pieces.into_iter().map(|step| step.bytes).collect();
     let records = records_of(&bytes);
     assert!(records.iter().all(|record| record.shard().is_none_or(|shard| shard == ShardId(1))));
-    assert!(!records.iter().any(|record| matches!(record, StateRecord::State { .. })));
+    assert!(!records.iter().any(|record| matches!(record, MachineStateRecord::State { .. })));
     let ended = rig.machine.shard_copy_next(ONE, 300).unwrap();
     assert_eq!((ended.bytes.len(), ended.remaining), (0, 0));
 
@@ -545,7 +545,7 @@ fn copies_follow_shards() {
 #[test]
 fn the_largest_record_travels() {
     let (key, value) = ([b'k'; bounds::KEY_BYTES_MAX], vec![7; bounds::VALUE_BYTES_MAX]);
-    let key_record = StateRecord::Key {
+    let key_record = MachineStateRecord::Key {
         shard: ShardId(SHARDS_MAX - 1),
         key: &key,
         value: &value,
@@ -554,7 +554,7 @@ fn the_largest_record_travels() {
         modified: Revision(u64::MAX),
     };
     let mut bytes = vec![VERSION];
-    StateRecord::Time { time_ms: u64::MAX }.encode(&mut bytes);
+    MachineStateRecord::Time { time_ms: u64::MAX }.encode(&mut bytes);
     key_record.encode(&mut bytes);
     let step = piece(ShardCopyId(u64::MAX), u64::MAX, AfterChunkAction::Activate, &bytes);
     let shard = ShardId(SHARDS_MAX - 1);

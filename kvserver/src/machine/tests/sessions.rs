@@ -176,7 +176,7 @@ fn eviction_spares_clients_that_may_retry() {
 #[test]
 fn a_name_is_for_one_request() {
     let mut rig = MachineHarness::new();
-    let name = ClientId::named(7).0;
+    let name = ClientSessionId::named(7).0;
     for (digest, shard) in [(1, ShardId(0)), (5_000, ShardId(1)), (u64::MAX, ShardId(2))] {
         let ask = |rig: &mut MachineHarness, digest: u64, operation| {
             rig.apply(shard, Some(stamp(name, digest, digest)), operation)
@@ -207,7 +207,7 @@ fn with_few_places() -> MachineHarness {
 
 /// A request named by `number`.
 fn ask(rig: &mut MachineHarness, number: u128) -> Bytes {
-    rig.stamped(ClientId::named(number).0, 50, 50)
+    rig.stamped(ClientSessionId::named(number).0, 50, 50)
 }
 
 fn assert_full(answer: &[u8]) {
@@ -217,9 +217,9 @@ fn assert_full(answer: &[u8]) {
 
 /// The names and the other clients that have a session with shard 0.
 fn present(rig: &MachineHarness) -> (Vec<u128>, Vec<u128>) {
-    let (named, others): (Vec<ClientId>, Vec<ClientId>) =
+    let (named, others): (Vec<ClientSessionId>, Vec<ClientSessionId>) =
         rig.machine.shards[&S0].sessions.keys().partition(|client| client.is_named());
-    let number = |client: &ClientId| client.0 ^ ClientId::named(0).0;
+    let number = |client: &ClientSessionId| client.0 ^ ClientSessionId::named(0).0;
     (named.iter().map(number).collect(), others.iter().map(|client| client.0).collect())
 }
 

@@ -146,7 +146,7 @@ fn scanned() -> (MachineHarness, Vec<u8>, WritePrecondition) {
     let (mut rig, mut digest) = (MachineHarness::new(), RangeDigest::default());
     rig.write(put(b"r/c", b"1"));
     digest.add_key(b"r/c", Revision(1));
-    (rig, RANGE.guard_key(), KeyRange::condition_for(digest))
+    (rig, RANGE.guard_key(), KeyRange::precondition_for_digest(digest))
 }
 
 /// A range guard fails after an insert, an update or a delete within its bounds, and after no other write.

@@ -12,7 +12,9 @@ use crate::machine::CopyResumePoint;
 use damage::damaged;
 use memory::Bound;
 use proptest::prelude::*;
-use proto::{ClientId, Epoch, GroupId, MoveStepError, NodeId, Revision, ShardCopyId, ShardId, SpaceId};
+use proto::{
+    ClientSessionId, Epoch, GroupId, MoveStepError, NodeId, Revision, ShardCopyId, ShardId, SpaceId,
+};
 use read_back::read_back;
 
 /// The memory that decoding may use: what a message's lengths may reserve, or an error's text.
@@ -20,7 +22,7 @@ const BOUND: Bound = Bound { own: 1 << 10, each: 64 };
 
 fn sample_messages() -> Vec<Vec<u8>> {
     let (group, shard, copy, epoch) = (GroupId(1), ShardId(2), ShardCopyId(300), Epoch(5));
-    let (key, session) = (Some(b"key".to_vec()), Some(ClientId(9 << 64)));
+    let (key, session) = (Some(b"key".to_vec()), Some(ClientSessionId(9 << 64)));
     let held = CopyResumePoint { space: SpaceId(3), key, session, revision: Revision(7), bytes: 8 };
     let questions = [
         MoveSourceRequest::Begin { group, shard, epoch },
@@ -52,7 +54,7 @@ proptest! {
 
     /// Arbitrary and corrupted bytes either decode or fail, with memory proportional to their length.
     #[test]
-    fn any_bytes(bytes in prop::collection::vec(any::<u8>(), 0..100), damaged in damaged(sample_messages())) {
+    fn arbitrary_bytes_decode_safely(bytes in prop::collection::vec(any::<u8>(), 0..100), damaged in damaged(sample_messages())) {
         decode_request_and_reply(&[&[proto::VERSION][..], &bytes].concat());
         decode_request_and_reply(&damaged);
     }

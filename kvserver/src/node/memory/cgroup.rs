@@ -60,7 +60,7 @@ impl Cgroup {
     }
 
     /// This cgroup's limit and usage, if it has a limit.
-    pub(super) fn read_limit(&self) -> Option<MemoryLimitUsage> {
+    pub(super) fn read_limit_and_usage(&self) -> Option<MemoryLimitUsage> {
         let limits = self.version.limits.iter().filter_map(|name| self.read_number(name));
         let limit = limits.min().filter(|limit| *limit < UNLIMITED_BYTES)?;
         let taken = self.read_number(self.version.usage)?;
@@ -128,7 +128,11 @@ mod tests {
     fn bounds(files: &[(&str, &str)]) -> Vec<(u64, u64)> {
         let root = system(files);
         let groups = Cgroup::find_for_process(root.path());
-        groups.iter().filter_map(Cgroup::read_limit).map(|bound| (bound.limit, bound.taken)).collect()
+        groups
+            .iter()
+            .filter_map(Cgroup::read_limit_and_usage)
+            .map(|bound| (bound.limit, bound.taken))
+            .collect()
     }
 
     /// In a version 2 container the limit is at the mount's root, and the page cache does not count as used.

@@ -22,7 +22,7 @@ pub(super) struct MemoryLimitUsage {
 impl MemoryLimitUsage {
     /// The memory withheld from new data: a quarter. Queues and caches may still grow after data is first rejected, deletes
     /// pass through them too, and the next snapshot needs memory.
-    pub(super) fn reserved_bytes(&self) -> u64 {
+    pub(super) fn headroom_bytes(&self) -> u64 {
         let reserve = (self.limit / 4).min(RESERVE_BYTES_MAX);
         // A machine's free memory depends on other processes, so only a small reserve applies there.
         if self.what == "machine" { reserve / 4 } else { reserve }
@@ -64,7 +64,7 @@ impl MemoryPressureTracker {
     /// Processes a usage sample, of which `data` bytes are data. Hysteresis keeps the node from switching between accepting
     /// and rejecting with every key.
     pub(super) fn update_headroom(&mut self, bound: &MemoryLimitUsage, data: u64) -> MemoryHeadroom {
-        let (left, reserve) = (bound.free_bytes(), bound.reserved_bytes());
+        let (left, reserve) = (bound.free_bytes(), bound.headroom_bytes());
         let reusable =
             self.overhead_bytes.map_or(0, |beside| bound.taken.saturating_sub(beside.saturating_add(data)));
         let room = classify_headroom(self.room, left.saturating_add(reusable), reserve);

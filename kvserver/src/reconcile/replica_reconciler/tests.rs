@@ -38,12 +38,12 @@ impl ReconcilerHarness {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
         let network = SimulatedNetwork::new().host("n1");
         let host = Host::start(config, disk.clone(), network, Arc::new(SystemClock)).await.unwrap();
-        let address = Address { peer: "n1:1".into(), http: "n1:2".into() };
+        let address = RaftMemberAddresses { peer: "n1:1".into(), http: "n1:2".into() };
         let members = BTreeMap::from([(NodeId(1), address.clone())]);
         host.form(&members).await.unwrap();
         let own = host.open_group(GroupId::CONTROLLER, ControllerMachine::new).await.unwrap();
         own.bootstrap(&members).await.unwrap();
-        let Address { peer, http } = address;
+        let RaftMemberAddresses { peer, http } = address;
         let spec = NodeSpec { peer, http, zone: String::new(), weight: 1, incarnation: host.incarnation() };
         let birth = Some(InitialClusterLayout { shards: SHARDS, groups: 1, replicas: 3 });
         let settings = ControllerHandleConfig { seeds: BTreeMap::new(), named: Epoch(0), spec, birth };
@@ -56,7 +56,7 @@ impl ReconcilerHarness {
             controller,
             replicas: Arc::default(),
             voter_readiness: Arc::new(voter_readiness),
-            bounds: ReplicaLimits {
+            bounds: ReplicaSizeLimits {
                 shards: SHARDS,
                 value_bytes_max: 100,
                 answer_bytes_max: 1_000,

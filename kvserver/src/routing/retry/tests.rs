@@ -27,7 +27,7 @@ impl ScriptedRouter {
 }
 
 impl BatchRouter for ScriptedRouter {
-    async fn route_batch(&self, items: &[Item<'_>], _terms: BatchRoutingOptions<'_>) -> RoutedReplies {
+    async fn execute_batch_once(&self, items: &[Item<'_>], _terms: BatchRoutingOptions<'_>) -> RoutedReplies {
         self.sent.lock().unwrap().push(items.iter().map(|item| item.stamp).collect());
         let mut answers = self.answers.lock().unwrap();
         let attempt = if answers.len() > 1 { answers.pop_front().unwrap() } else { answers[0].clone() };
@@ -200,7 +200,7 @@ async fn calls_take_turns() {
     let shard = proto::shard_of(b"k", 256);
     let mut full: VecDeque<OpenSequenceGuard> =
         std::iter::from_fn(|| stamps.try_issue_stamp(shard)).collect();
-    full[0].confirm_session();
+    full[0].mark_session_confirmed();
     let scripts = [(); 3].map(|()| ScriptedRouter::new([vec![written()]]));
     let calls = [3, 1, 1].map(|writes| call(vec![put("k"); writes]));
     let settle = |(script, call)| settle(script, &stamps, 256, call).boxed().fuse();
@@ -232,9 +232,9 @@ async fn a_turn_that_came_is_taken_first() {
     let [mut full, _never_leaves] = [a, b].map(|shard| {
         std::iter::from_fn(|| stamps.try_issue_stamp(shard)).collect::<Vec<OpenSequenceGuard>>()
     });
-    full[0].confirm_session();
+    full[0].mark_session_confirmed();
     let call = call(keys.map(put).into());
-    let (mut settlement, pending) = BatchRetryState::for_batch(SpaceId::DEFAULT, &stamps, 256, &call);
+    let (mut settlement, pending) = StampedBatchRetryDriver::for_batch(SpaceId::DEFAULT, &stamps, 256, &call);
     let (ready, waiting) = settlement.assign_stamps(pending);
     assert_eq!((ready.len(), waiting.len()), (0, 2));
     // Another call ends between two looks at the queue, as it may on another thread.
@@ -257,7 +257,8 @@ async fn a_forgotten_session_is_renewed() {
         vec![written()],
     ]);
     assert!(single_reply(&script, put("k")).await.is_ok());
-    let clients: Vec<ClientId> = script.sent().iter().map(|stamps| stamps[0].unwrap().client).collect();
+    let clients: Vec<ClientSessionId> =
+        script.sent().iter().map(|stamps| stamps[0].unwrap().client).collect();
     assert_eq!(clients[0], clients[1]);
     assert_ne!(clients[1], clients[2]);
     assert_eq!(clients[2], clients[3]);

@@ -1,6 +1,6 @@
 //! Forwards items to the node that leads their group.
 
-use super::{Router, envelope};
+use super::{GroupRequestRouter, envelope};
 use crate::encoded::{self, EncodedReply};
 use crate::rejection::{from_call_error, lost_reply_error, not_leader_error};
 use crate::replica::Replica;
@@ -25,7 +25,7 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The most nodes that the router asks in turn for a group's leader.
 const NODES_TRIED_MAX: usize = 5;
 
-impl Router {
+impl GroupRequestRouter {
     /// Forwards items to their group's leader: first to `first`, the last known one, then after a redirect to the named
     /// leader or to other members. Tries each node at most once.
     pub(super) async fn forward_to_leader(
@@ -36,7 +36,7 @@ impl Router {
         items: &[&Item<'_>],
         terms: BatchRoutingOptions<'_>,
     ) -> RoutedReplies {
-        let terms = terms.for_leader();
+        let terms = terms.for_forwarding();
         let mut tried = BTreeSet::from([self.host.node()]);
         let mut all = RoutedReplies::from_errors(items, |_| not_leader_error(group, None));
         let mut open: Vec<usize> = (0..items.len()).collect();
@@ -55,12 +55,12 @@ impl Router {
             let (routed, word) = self.forward_to_node(group, leader, &address, &of, terms).await;
             all.lag = all.lag.max(routed.lag);
             // The leader may have become suspect meanwhile, because it did not answer one part.
-            if word == SenderLeadershipEvidence::Confirmed {
+            if word == ReplierLeadershipEvidence::Confirmed {
                 self.routes.record_leader(group, leader);
             }
             let mut declined = Vec::new();
             for (at, answer) in open.into_iter().zip(routed.answers) {
-                if let Some(code) = redirect_code(&answer) {
+                if let Some(code) = try_elsewhere_code(&answer) {
                     self.routes.learn_from_error(group, &code);
                     declined.push(at);
                 }
@@ -83,14 +83,14 @@ impl Router {
         address: &str,
         items: &[&Item<'_>],
         terms: BatchRoutingOptions<'_>,
-    ) -> (RoutedReplies, SenderLeadershipEvidence) {
+    ) -> (RoutedReplies, ReplierLeadershipEvidence) {
         let messages = split_into_messages(items, self.payload_bytes_max);
         if let [all] = messages[..] {
             return self.send_batch(group, leader, address, all, terms).await;
         }
         let sent = messages.iter().map(|items| self.send_batch(group, leader, address, items, terms));
         let mut routed = RoutedReplies { answers: Vec::with_capacity(items.len()), lag: Duration::ZERO };
-        let mut last = SenderLeadershipEvidence::Inconclusive;
+        let mut last = ReplierLeadershipEvidence::Inconclusive;
         for (part, word) in join_all(sent).await {
             routed.answers.extend(part.answers);
             routed.lag = routed.lag.max(part.lag);
@@ -108,7 +108,7 @@ impl Router {
         address: &str,
         items: &[&Item<'_>],
         terms: BatchRoutingOptions<'_>,
-    ) -> (RoutedReplies, SenderLeadershipEvidence) {
+    ) -> (RoutedReplies, ReplierLeadershipEvidence) {
         let left = terms.time_left();
         let request = BatchRequest {
             deadline_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX),
@@ -150,19 +150,19 @@ impl Router {
                 let words = items.iter().zip(&routed.answers);
                 let last =
                     words.map(|(item, answer)| leadership_evidence(item, answer, terms.consistency)).max();
-                (routed, last.unwrap_or(SenderLeadershipEvidence::Inconclusive))
+                (routed, last.unwrap_or(ReplierLeadershipEvidence::Inconclusive))
             }
             Err(error) => {
                 let is_full = matches!(error, CallError::Refused(CallRejection::Overloaded(_)));
                 let word = if is_full {
-                    SenderLeadershipEvidence::Inconclusive
+                    ReplierLeadershipEvidence::Inconclusive
                 } else {
-                    SenderLeadershipEvidence::Unconfirmed
+                    ReplierLeadershipEvidence::Unconfirmed
                 };
                 (RoutedReplies::from_errors(items, |item| from_call_error(leader, item, &error)), word)
             }
         };
-        if word == SenderLeadershipEvidence::Unconfirmed {
+        if word == ReplierLeadershipEvidence::Unconfirmed {
             self.routes.suspect_leader(group, leader);
         }
         (routed, word)
@@ -188,7 +188,7 @@ impl Router {
 
 /// What a reply shows about its sender's leadership; among several, the greatest counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum SenderLeadershipEvidence {
+enum ReplierLeadershipEvidence {
     Inconclusive,
     /// The node may only believe that it leads.
     Unconfirmed,
@@ -200,18 +200,18 @@ fn leadership_evidence(
     item: &Item<'_>,
     answer: &EncodedReply,
     consistency: Consistency,
-) -> SenderLeadershipEvidence {
+) -> ReplierLeadershipEvidence {
     let is_confirmed = consistency == Consistency::Linearizable || !item.operation.is_read();
-    let Some(refusal) = answer.error() else {
+    let Some(refusal) = answer.decode_error() else {
         return if is_confirmed {
-            SenderLeadershipEvidence::Confirmed
+            ReplierLeadershipEvidence::Confirmed
         } else {
-            SenderLeadershipEvidence::Inconclusive
+            ReplierLeadershipEvidence::Inconclusive
         };
     };
     match refusal.code {
-        _ if refusal.outcome == FailureOutcome::Unknown => SenderLeadershipEvidence::Unconfirmed,
-        Code::Timeout => SenderLeadershipEvidence::Unconfirmed,
+        _ if refusal.outcome == FailureOutcome::Unknown => ReplierLeadershipEvidence::Unconfirmed,
+        Code::Timeout => ReplierLeadershipEvidence::Unconfirmed,
         // Only the machine returns these.
         Code::NotFound
         | Code::VersionMismatch { .. }
@@ -220,15 +220,15 @@ fn leadership_evidence(
         | Code::IdempotencyKeyReused
             if is_confirmed =>
         {
-            SenderLeadershipEvidence::Confirmed
+            ReplierLeadershipEvidence::Confirmed
         }
-        _ => SenderLeadershipEvidence::Inconclusive,
+        _ => ReplierLeadershipEvidence::Inconclusive,
     }
 }
 
 /// The error code, if the node does not lead the group or was not reached, so that another may answer.
-fn redirect_code(answer: &EncodedReply) -> Option<Code> {
-    let refusal = answer.error().filter(|error| error.outcome == FailureOutcome::None)?;
+fn try_elsewhere_code(answer: &EncodedReply) -> Option<Code> {
+    let refusal = answer.decode_error().filter(|error| error.outcome == FailureOutcome::None)?;
     let declines = matches!(refusal.code, Code::NotLeader { .. } | Code::NoLeader | Code::Unavailable);
     declines.then_some(refusal.code)
 }
@@ -254,13 +254,13 @@ mod tests {
     use super::*;
     use crate::request::FRAME_RESERVED_BYTES;
     use proto::{
-        ClientId, Error, Operation, Reply, Sequence, SessionStamp, SpaceId, Version, WritePrecondition,
+        ClientSessionId, Error, Operation, Reply, Sequence, SessionStamp, SpaceId, Version, WritePrecondition,
     };
 
     fn put(value: &[u8]) -> Item<'_> {
         let most = u64::MAX;
         let stamp = SessionStamp {
-            client: ClientId(u128::MAX),
+            client: ClientSessionId(u128::MAX),
             sequence: Sequence(most),
             lowest_open: Sequence(most),
         };
@@ -312,26 +312,26 @@ mod tests {
         };
         let (now, stale) = (Consistency::Linearizable, Consistency::Stale { lag_ms_max: None });
         let deleted = EncodedReply::encode(&Ok(Reply::Deleted { revision: Default::default() }));
-        assert_eq!(leadership_evidence(&put(b""), &deleted, stale), SenderLeadershipEvidence::Confirmed);
+        assert_eq!(leadership_evidence(&put(b""), &deleted, stale), ReplierLeadershipEvidence::Confirmed);
         assert_eq!(
             (leadership_evidence(&read, &deleted, now), leadership_evidence(&read, &deleted, stale)),
-            (SenderLeadershipEvidence::Confirmed, SenderLeadershipEvidence::Inconclusive)
+            (ReplierLeadershipEvidence::Confirmed, ReplierLeadershipEvidence::Inconclusive)
         );
         let mismatch = Code::VersionMismatch { current: Version(7) };
-        assert_eq!(of(&put(b""), Error::new(mismatch, ""), now), SenderLeadershipEvidence::Confirmed);
-        assert_eq!(of(&read, Error::new(Code::NotFound, ""), now), SenderLeadershipEvidence::Confirmed);
-        assert_eq!(of(&read, Error::new(Code::NotFound, ""), stale), SenderLeadershipEvidence::Inconclusive);
+        assert_eq!(of(&put(b""), Error::new(mismatch, ""), now), ReplierLeadershipEvidence::Confirmed);
+        assert_eq!(of(&read, Error::new(Code::NotFound, ""), now), ReplierLeadershipEvidence::Confirmed);
+        assert_eq!(of(&read, Error::new(Code::NotFound, ""), stale), ReplierLeadershipEvidence::Inconclusive);
         for silent in [Error::unknown(Code::Timeout, ""), Error::unknown(Code::Unavailable, "")] {
-            assert_eq!(of(&put(b""), silent, now), SenderLeadershipEvidence::Unconfirmed);
+            assert_eq!(of(&put(b""), silent, now), ReplierLeadershipEvidence::Unconfirmed);
         }
-        assert_eq!(of(&read, Error::new(Code::Timeout, ""), now), SenderLeadershipEvidence::Unconfirmed);
+        assert_eq!(of(&read, Error::new(Code::Timeout, ""), now), ReplierLeadershipEvidence::Unconfirmed);
         assert_eq!(
             of(&put(b""), Error::new(Code::Overloaded, ""), now),
-            SenderLeadershipEvidence::Inconclusive
+            ReplierLeadershipEvidence::Inconclusive
         );
         assert!(
-            SenderLeadershipEvidence::Confirmed > SenderLeadershipEvidence::Unconfirmed
-                && SenderLeadershipEvidence::Unconfirmed > SenderLeadershipEvidence::Inconclusive
+            ReplierLeadershipEvidence::Confirmed > ReplierLeadershipEvidence::Unconfirmed
+                && ReplierLeadershipEvidence::Unconfirmed > ReplierLeadershipEvidence::Inconclusive
         );
     }
 
@@ -339,7 +339,7 @@ mod tests {
     #[test]
     fn others_are_asked_where_nothing_was_done() {
         let group = GroupId(1);
-        let code = |error: Error| redirect_code(&EncodedReply::from_error(error));
+        let code = |error: Error| try_elsewhere_code(&EncodedReply::from_error(error));
         let hint = Code::NotLeader { group, leader: Some(NodeId(2)) };
         assert_eq!(code(Error::new(hint.clone(), "")), Some(hint));
         assert_eq!(code(Error::new(Code::NoLeader, "")), Some(Code::NoLeader));

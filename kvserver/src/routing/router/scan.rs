@@ -1,6 +1,6 @@
 //! Routes scans: to one group if the prefix selects it, otherwise to all groups, merging their results.
 
-use super::{Router, reply_limit_error, unmapped_shard_error};
+use super::{GroupRequestRouter, reply_limit_error, unmapped_shard_error};
 use crate::encoded::{ANSWER_OVERHEAD, EncodedReply};
 use crate::request::{BatchRoutingOptions, RoutedReplies};
 use crate::routing::merge;
@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The most records in one page of a scan, regardless of the requested limit.
 const PAGE_RECORDS_MAX: usize = 16 << 10;
 
-impl Router {
+impl GroupRequestRouter {
     /// Runs scans one after another until the deadline or the reply limit: each may fetch a page from every group.
     pub(super) async fn route_scans(
         &self,
@@ -28,7 +28,7 @@ impl Router {
                 Ok(()) => {
                     let (answer, of) = self.route_scan(map, &items[at], terms).await;
                     lag = lag.max(of);
-                    bytes_left = bytes_left.saturating_sub(answer.len());
+                    bytes_left = bytes_left.saturating_sub(answer.encoded_len());
                     answer
                 }
             };
@@ -45,10 +45,10 @@ impl Router {
         item: &Item<'_>,
         terms: BatchRoutingOptions<'_>,
     ) -> (EncodedReply, Duration) {
-        let item = &self.clamp_scan(item);
+        let item = &self.cap_scan_reply_size(item);
         let Operation::Scan { prefix, .. } = item.operation else { unreachable!("only scans have no key") };
         if let Some(shard) = proto::shard_of_prefix(prefix, self.shards) {
-            let Some(group) = self.routes.group_of(map, shard) else {
+            let Some(group) = self.routes.group_of_shard(map, shard) else {
                 return (EncodedReply::from_error(unmapped_shard_error(shard)), Duration::ZERO);
             };
             let (mut routed, _) = self.route_to_group(map, group, &[item], terms).await;
@@ -58,7 +58,7 @@ impl Router {
             self.routes.possible_serving_groups(map).into_iter().map(|(group, serves)| async move {
                 let (RoutedReplies { answers, lag }, _) =
                     self.route_to_group(map, group, &[item], terms).await;
-                let share = answers.into_iter().find(|answer| serves || answer.error().is_none());
+                let share = answers.into_iter().find(|answer| serves || answer.decode_error().is_none());
                 (share, lag)
             });
         let mut lag = Duration::ZERO;
@@ -71,7 +71,7 @@ impl Router {
     }
 
     /// The same scan, limited to what fits a reply with a margin.
-    fn clamp_scan<'a>(&self, scan: &Item<'a>) -> Item<'a> {
+    fn cap_scan_reply_size<'a>(&self, scan: &Item<'a>) -> Item<'a> {
         let half = self.payload_bytes_max / 2;
         let most = |bound: usize| u32::try_from(bound).unwrap_or(u32::MAX);
         let mut page = scan.clone();

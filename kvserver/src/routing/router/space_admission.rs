@@ -3,11 +3,11 @@
 //! A space is usable through any node as soon as it is created: a write waits here until the group knows it, as it would for
 //! a moving shard.
 
-use super::{ARRIVAL_WAIT, Router, admitted_items, merge_rejections};
+use super::{ARRIVAL_WAIT, GroupRequestRouter, admitted_items, merge_rejections_with_replies};
 use crate::machine::{KvMachine, SpaceUsage};
 use crate::replica::Replica;
 use crate::request::{BatchRoutingOptions, RoutedReplies};
-use crate::routing::spaces::{SpaceAdmissionRules, UsageRefreshWaitScope};
+use crate::routing::spaces::{SpaceAdmissionRules, UsageRefreshAwaitedNodes};
 use proto::{ClusterMap, Code, Error, Item, Operation, ShardState, SpaceId, SpaceLimits, SpaceLookupStatus};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,15 +16,16 @@ use tokio::time::{Instant, sleep};
 /// How often a node polls the usage of limited spaces.
 const USAGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Router {
+impl GroupRequestRouter {
     /// Fetches the usage of spaces from all groups' leaders.
     pub(crate) async fn refresh_space_usage(&self, map: &ClusterMap) {
-        self.spaces.refresh_usage(&self.host, &self.replicas, map, UsageRefreshWaitScope::AllNodes).await;
+        self.spaces.refresh_usage(&self.host, &self.replicas, map, UsageRefreshAwaitedNodes::AllNodes).await;
     }
 
     /// Rejects reads of a space that does not allow them.
     pub(crate) fn check_read_allowed(&self, space: SpaceId) -> Result<(), Error> {
-        self.space_rules(space)?.map_or(Ok(()), |rules| rules.admit_operation(&Operation::Get { key: b"" }))
+        self.space_rules(space)?
+            .map_or(Ok(()), |rules| rules.check_operation_allowed(&Operation::Get { key: b"" }))
     }
 
     /// Refreshes the usage while any space is limited; runs until it is dropped.
@@ -66,14 +67,14 @@ impl Router {
                 };
                 replica.group.read_stale(judge)
             }
-            false => items.iter().map(|item| rules.admit_operation(&item.operation).err()).collect(),
+            false => items.iter().map(|item| rules.check_operation_allowed(&item.operation).err()).collect(),
         };
         if refusals.iter().all(Option::is_none) {
             return self.execute_by_shard(map, replica, items, terms).await;
         }
         let rest = admitted_items(items, &refusals);
         let routed = self.execute_by_shard(map, replica, &rest, terms).await;
-        merge_rejections(refusals, routed)
+        merge_rejections_with_replies(refusals, routed)
     }
 
     /// A space's usage in all groups but the replica's own; refreshed first if the space is nearly full.
@@ -85,11 +86,11 @@ impl Router {
         space: SpaceId,
     ) -> SpaceUsage {
         let own = replica.group.id();
-        let mut held = replica.group.read_stale(|machine| machine.usage_in(space));
+        let mut held = replica.group.read_stale(|machine| machine.served_usage_of_space(space));
         held += self.spaces.usage_excluding(own, space);
         if rules.is_nearly_full(held) {
             self.spaces
-                .refresh_usage(&self.host, &self.replicas, map, UsageRefreshWaitScope::ResponsiveNodes)
+                .refresh_usage(&self.host, &self.replicas, map, UsageRefreshAwaitedNodes::ResponsiveNodes)
                 .await;
         }
         self.spaces.usage_excluding(own, space)
@@ -107,10 +108,10 @@ fn check_space_limits(
     rules: SpaceAdmissionRules,
     elsewhere: SpaceUsage,
 ) -> Vec<Option<Error>> {
-    let mut held = machine.usage_in(space);
+    let mut held = machine.served_usage_of_space(space);
     held += elsewhere;
     let mut judge = |item: &Item<'_>| -> Result<(), Error> {
-        rules.admit_operation(&item.operation)?;
+        rules.check_operation_allowed(&item.operation)?;
         let (key, value, grows) = match item.operation {
             Operation::Put { key, value, .. } => (key, value, false),
             Operation::Append { key, value, .. } => (key, value, true),

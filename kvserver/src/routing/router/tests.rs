@@ -5,20 +5,20 @@ mod spaces;
 
 use super::*;
 use crate::machine::bounds::KEY_BYTES_MAX;
-use crate::replica::ReplicaLimits;
+use crate::replica::ReplicaSizeLimits;
 use crate::routing::shard_traffic::ShardTrafficCounters;
 use crate::watching::dispatcher::{FILTERED_WATCH_SERVICE, serve_filtered_watch_poll};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use proto::{
-    AfterChunkAction, ClientId, ClusterSettings, Command, Epoch, FailureOutcome, GroupState, GroupView,
-    MoveCommand, MoveState, MoveStep, MoveView, NodeId, NodeSpec, NodeState, NodeView, OperationResult,
-    Reply, Sequence, SessionStamp, ShardCopyId, ShardLifecycleResult, ShardMap, ShardRangeAssignment,
-    ShardSet, Spaces, Version, WritePrecondition,
+    AfterChunkAction, ClientSessionId, ClusterSettings, Command, Epoch, FailureOutcome, GroupState,
+    GroupView, MoveCancellationState, MoveCommand, MoveStep, MoveView, NodeId, NodeSpec, NodeState, NodeView,
+    OperationResult, Reply, Sequence, SessionStamp, ShardCopyId, ShardLifecycleResult, ShardMap,
+    ShardRangeAssignment, ShardSet, Spaces, Version, WritePrecondition,
 };
 use raftstore::{
-    Address, HostConfig, PeerRequestHandler, RaftConfig, SimulatedDisk, SimulatedNetwork, StorageConfig,
-    SystemClock, TransportConfig,
+    HostConfig, PeerRequestHandler, RaftConfig, RaftMemberAddresses, SimulatedDisk, SimulatedNetwork,
+    StorageConfig, SystemClock, TransportConfig,
 };
 use std::io;
 use std::sync::Mutex;
@@ -42,14 +42,14 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const A_WHILE: Duration = Duration::from_millis(30);
 
 pub(crate) struct RouterHarness {
-    pub(crate) router: Arc<Router>,
+    pub(crate) router: Arc<GroupRequestRouter>,
     map: watch::Sender<Option<Arc<ClusterMap>>>,
     spaces: watch::Sender<Arc<Spaces>>,
     network: SimulatedNetwork,
 }
 
 /// Answers batches of other nodes, and what they watch.
-struct RouterPeerService(Arc<Router>);
+struct RouterPeerService(Arc<GroupRequestRouter>);
 
 impl PeerRequestHandler for RouterPeerService {
     fn call(
@@ -91,13 +91,13 @@ async fn node(
     map: watch::Receiver<Option<Arc<ClusterMap>>>,
     spaces: watch::Receiver<Arc<Spaces>>,
     tracer: Tracer,
-) -> Arc<Router> {
-    let router = Arc::new(Router {
+) -> Arc<GroupRequestRouter> {
+    let router = Arc::new(GroupRequestRouter {
         host: host(network, node).await,
         replicas: Arc::default(),
         routes: RoutingTable::new(map),
         spaces: SpaceDirectory::new(spaces),
-        level: watch::Sender::new(Level::LATEST).subscribe(),
+        level: watch::Sender::new(FormatLevel::LATEST).subscribe(),
         shards: SHARDS,
         traffic: ShardTrafficCounters::new(SHARDS),
         slow_log: SlowLogRateLimiter::new(Duration::ZERO),
@@ -113,7 +113,7 @@ async fn node(
     router
 }
 
-const BOUNDS: ReplicaLimits = ReplicaLimits {
+const BOUNDS: ReplicaSizeLimits = ReplicaSizeLimits {
     shards: SHARDS,
     value_bytes_max: 100,
     answer_bytes_max: 1 << 20,
@@ -128,7 +128,7 @@ fn map(epoch: Epoch, is_moving: bool, owner: GroupId) -> Arc<ClusterMap> {
         owner,
         target: owner,
     };
-    let (from, to, state) = (SOURCE, DESTINATION, MoveState::Running);
+    let (from, to, state) = (SOURCE, DESTINATION, MoveCancellationState::Running);
     let moving = MoveView { shard: SHARD, from, to, id: MOVE, state };
     Arc::new(ClusterMap {
         shard_map: ShardMap {
@@ -162,7 +162,7 @@ impl RouterHarness {
         let spaces = watch::Sender::<Arc<Spaces>>::default();
         let router = node(&network, 1, before.subscribe(), spaces.subscribe(), tracer).await;
         let host = &router.host;
-        let address = Address { peer: "n1:1".into(), http: String::new() };
+        let address = RaftMemberAddresses { peer: "n1:1".into(), http: String::new() };
         let members = BTreeMap::from([(NodeId(1), address)]);
         host.form(&members).await.unwrap();
         for id in [SOURCE, DESTINATION] {
@@ -178,11 +178,11 @@ impl RouterHarness {
     }
 
     /// Another node, on which a replica of the first group waits to be added.
-    pub(crate) async fn neighbour(&self) -> Arc<Router> {
+    pub(crate) async fn neighbour(&self) -> Arc<GroupRequestRouter> {
         self.neighbour_with(Tracer::default()).await
     }
 
-    async fn neighbour_with(&self, tracer: Tracer) -> Arc<Router> {
+    async fn neighbour_with(&self, tracer: Tracer) -> Arc<GroupRequestRouter> {
         let router = node(&self.network, 2, self.map.subscribe(), self.spaces.subscribe(), tracer).await;
         let mut map = ClusterMap::clone(&map(Epoch(2), false, SOURCE));
         let of = |node: u64, incarnation| NodeView {
@@ -256,7 +256,7 @@ impl RouterHarness {
     }
 
     async fn ask_within(&self, items: &[Item<'_>], time: Duration) -> Vec<EncodedReply> {
-        self.router.route_batch(items, request_options(time, Consistency::Linearizable)).await.answers
+        self.router.execute_batch_once(items, request_options(time, Consistency::Linearizable)).await.answers
     }
 
     fn log_of(&self, group: GroupId) -> Option<u64> {
@@ -285,7 +285,8 @@ fn key_of(shard: ShardId) -> &'static [u8] {
 }
 
 fn append(shard: ShardId, sequence: u64) -> Item<'static> {
-    let stamp = SessionStamp { client: ClientId(1), sequence: Sequence(sequence), lowest_open: Sequence(1) };
+    let stamp =
+        SessionStamp { client: ClientSessionId(1), sequence: Sequence(sequence), lowest_open: Sequence(1) };
     let operation = Operation::Append { key: key_of(shard), value: b"x", expect: WritePrecondition::Any };
     Item { stamp: Some(stamp), operation }
 }
@@ -470,20 +471,22 @@ async fn a_replica_that_waits_is_passed_over() {
         (3, Consistency::Stale { lag_ms_max: None }),
     ] {
         let items = [append(SHARD, sequence), get(SHARD)];
-        let answers = neighbour.route_batch(&items, request_options(TIMEOUT, consistency)).await.answers;
+        let answers =
+            neighbour.execute_batch_once(&items, request_options(TIMEOUT, consistency)).await.answers;
         assert_eq!(version_or_error(&answers[0]), Ok(sequence), "{consistency:?}");
-        let read = neighbour.route_batch(&items[1..], request_options(TIMEOUT, consistency)).await.answers;
+        let read =
+            neighbour.execute_batch_once(&items[1..], request_options(TIMEOUT, consistency)).await.answers;
         assert_eq!(version_or_error(&read[0]), Ok(sequence), "{consistency:?}");
     }
     // What was sent to it as the leader's node is not sent on.
     let sent = BatchRoutingOptions { forward: false, ..request_options(TIMEOUT, Consistency::Linearizable) };
-    let answers = neighbour.route_batch(&[get(SHARD)], sent).await.answers;
+    let answers = neighbour.execute_batch_once(&[get(SHARD)], sent).await.answers;
     assert_eq!(version_or_error(&answers[0]), Err((Code::NoLeader, FailureOutcome::None)));
 }
 
 /// A stub leader that fails single-item batches, and answers larger ones only if `answers_more` is set.
 struct PartlyFailingLeader {
-    leader: Arc<Router>,
+    leader: Arc<GroupRequestRouter>,
     answers_more: bool,
 }
 
@@ -513,13 +516,16 @@ impl PeerRequestHandler for PartlyFailingLeader {
 const UNEVEN: NodeId = NodeId(3);
 
 impl RouterHarness {
-    async fn uneven(&self, answers_more: bool) -> (Arc<Router>, Arc<Host>) {
+    async fn uneven(&self, answers_more: bool) -> (Arc<GroupRequestRouter>, Arc<Host>) {
         self.misled(Arc::new(PartlyFailingLeader { leader: self.router.clone(), answers_more })).await
     }
 
     /// A neighbour, and a third node that is said to lead the first group and answers as `services` do; the latter is there
     /// until it is dropped.
-    pub(crate) async fn misled(&self, services: Arc<dyn PeerRequestHandler>) -> (Arc<Router>, Arc<Host>) {
+    pub(crate) async fn misled(
+        &self,
+        services: Arc<dyn PeerRequestHandler>,
+    ) -> (Arc<GroupRequestRouter>, Arc<Host>) {
         let (neighbour, third) = (self.neighbour().await, host(&self.network, UNEVEN.0).await);
         third.set_services(services);
         let mut map = ClusterMap::clone(&self.router.routes.cluster_map().unwrap());
@@ -543,7 +549,7 @@ async fn a_leader_is_doubted_before_the_last_part_is_back() {
     let bench = RouterHarness::start().await;
     let (neighbour, _third) = bench.uneven(false).await;
     let items = two_parts();
-    let request = neighbour.route_batch(&items, request_options(TIMEOUT, Consistency::Linearizable));
+    let request = neighbour.execute_batch_once(&items, request_options(TIMEOUT, Consistency::Linearizable));
     let doubted = async {
         while !neighbour.routes.is_suspected(SOURCE, UNEVEN) {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -561,7 +567,7 @@ async fn a_leader_that_answers_a_part_is_not_doubted_in_the_end() {
     let bench = RouterHarness::start().await;
     let (neighbour, _third) = bench.uneven(true).await;
     let answers = neighbour
-        .route_batch(&two_parts(), request_options(TIMEOUT, Consistency::Linearizable))
+        .execute_batch_once(&two_parts(), request_options(TIMEOUT, Consistency::Linearizable))
         .await
         .answers;
     // The part that it did not answer went to another node next, which answered it.
@@ -613,7 +619,10 @@ async fn request_ids_travel() {
     let (log, _ends) = LogCapture::start();
     let id = 0x0123_4567_89ab_cdef_u128;
     let terms = BatchRoutingOptions { request_id: id, ..request_options(TIMEOUT, Consistency::Linearizable) };
-    assert_eq!(version_or_error(&neighbour.route_batch(&[append(SHARD, 1)], terms).await.answers[0]), Ok(1));
+    assert_eq!(
+        version_or_error(&neighbour.execute_batch_once(&[append(SHARD, 1)], terms).await.answers[0]),
+        Ok(1)
+    );
     let text = log.text();
     assert!(text.contains("forwarded{id=00000000000000000123456789abcdef group=g1}"), "{text}");
 }

@@ -2,7 +2,7 @@
 //!
 //! A node of an earlier build rejects that without effect. It then gets the plain message, at once and for a while.
 
-use super::Router;
+use super::GroupRequestRouter;
 use super::envelope::{TRACED_SERVICE, wrap_with_trace};
 use bytes::Bytes;
 use proto::NodeId;
@@ -21,18 +21,18 @@ const TRACE_RETRY_DELAY: Duration = Duration::from_secs(60);
 pub(crate) struct NodesWithoutTracing(Mutex<BTreeMap<NodeId, Instant>>);
 
 impl NodesWithoutTracing {
-    pub(super) fn contains(&self, node: NodeId) -> bool {
+    pub(super) fn contains_node(&self, node: NodeId) -> bool {
         let nodes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         nodes.get(&node).is_some_and(|until| Instant::now() < *until)
     }
 
-    fn add(&self, node: NodeId) {
+    fn add_node(&self, node: NodeId) {
         let mut nodes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         nodes.insert(node, Instant::now() + TRACE_RETRY_DELAY);
     }
 }
 
-impl Router {
+impl GroupRequestRouter {
     /// Like [`Host::call`](raftstore::Host::call), with the trace context of `span`.
     pub(super) async fn call_traced(
         &self,
@@ -42,12 +42,12 @@ impl Router {
         span: &Span,
     ) -> Result<Bytes, CallError> {
         let until = Instant::now() + deadline;
-        if !self.traceless.contains(node) {
+        if !self.traceless.contains_node(node) {
             let message = wrap_with_trace(&span.context(), service, &body);
             match self.host.call(node, address, TRACED_SERVICE, message, deadline).await {
                 Err(CallError::Refused(CallRejection::Unsupported(why))) => {
                     tracing::debug!(%node, why, "node takes no traces");
-                    self.traceless.add(node);
+                    self.traceless.add_node(node);
                 }
                 answered => return answered,
             }

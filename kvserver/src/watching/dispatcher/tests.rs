@@ -34,7 +34,7 @@ async fn the_silent_are_asked_once() {
     let enter = || {
         let watched = WatchTarget::Prefix(Bytes::new());
         let selection = WatchSelection { space: SpaceId::DEFAULT, watched, values: false };
-        hub.register(selection, vec![(ShardId(0), None)]).unwrap().1
+        hub.register_watcher(selection, vec![(ShardId(0), None)]).unwrap().1
     };
     let mut first = enter();
     let mut others = Vec::new();

@@ -1,7 +1,7 @@
 use super::*;
 use crate::machine::KvMachine;
 use crate::watching::poll::collect_changes;
-use crate::watching::poll::tests::{put_key, test_machine};
+use crate::watching::poll::tests::{apply_put, test_machine};
 use proto::{Version, shard_of};
 
 const GROUP: GroupId = GroupId(1);
@@ -178,7 +178,7 @@ fn what_is_watched_is_asked_for() {
     let (_, _of_key) = audience.register(key, vec![(ShardId(1), None)], |_| GROUP);
     let wanted = |audience: &mut WatcherRegistry| {
         let wanted = audience.combined_key_filter();
-        ["jobs/1", "b", "c"].map(|key| wanted.matches(SpaceId::DEFAULT, key.as_bytes()))
+        ["jobs/1", "b", "c"].map(|key| wanted.may_be_watched(SpaceId::DEFAULT, key.as_bytes()))
     };
     assert_eq!(wanted(&mut audience), [true, true, false]);
     audience.unregister(jobs);
@@ -224,7 +224,7 @@ fn poll_machine(audience: &mut WatcherRegistry, machine: &KvMachine, most: usize
 #[test]
 fn large_values_have_their_turn() {
     let mut machine = test_machine();
-    put_key(&mut machine, 0, SpaceId::DEFAULT, "large", &vec![0; 300 << 10]);
+    apply_put(&mut machine, 0, SpaceId::DEFAULT, "large", &vec![0; 300 << 10]);
     let (mut audience, shard) = (WatcherRegistry::default(), ShardId(0));
     let (_, mut of_all) = audience.register(prefix("busy"), vec![(shard, None)], |_| GROUP);
     poll_machine(&mut audience, &machine, usize::MAX);
@@ -233,7 +233,7 @@ fn large_values_have_their_turn() {
     let (_, mut first) = audience.register(selection, from, |_| GROUP);
     let mut others = Vec::new();
     let answers = (1..=10).find(|_| {
-        put_key(&mut machine, 0, SpaceId::DEFAULT, "busy", b"v");
+        apply_put(&mut machine, 0, SpaceId::DEFAULT, "busy", b"v");
         let (selection, from) = late();
         others.push(audience.register(selection, from, |_| GROUP));
         poll_machine(&mut audience, &machine, usize::MAX);
@@ -250,7 +250,7 @@ fn a_few_at_a_time() {
     let (mut audience, shards) = (WatcherRegistry::default(), [ShardId(0), ShardId(1), ShardId(2)]);
     let (_, _idle) = audience.register(prefix(""), shards.map(|shard| (shard, None)).into(), |_| GROUP);
     (0..2).for_each(|_| poll_machine(&mut audience, &machine, 2));
-    put_key(&mut machine, 2, SpaceId::DEFAULT, "a", b"v");
+    apply_put(&mut machine, 2, SpaceId::DEFAULT, "a", b"v");
     let (_, mut late) = audience.register(prefix("a"), vec![(shards[2], Some(Revision(0)))], |_| GROUP);
     let answers = (1..=4).find(|_| {
         poll_machine(&mut audience, &machine, 2);
@@ -264,7 +264,7 @@ fn a_few_at_a_time() {
 #[test]
 fn a_watcher_catches_up_before_it_joins() {
     let (mut machine, shard) = (test_machine(), ShardId(0));
-    (0..600).for_each(|_| put_key(&mut machine, 0, SpaceId::DEFAULT, "other", b""));
+    (0..600).for_each(|_| apply_put(&mut machine, 0, SpaceId::DEFAULT, "other", b""));
     let (mut audience, from) = (WatcherRegistry::default(), |at| vec![(shard, Some(Revision(at)))]);
     let (_, mut late) = audience.register(prefix("a"), from(0), |_| GROUP);
     let (_, mut ahead) = audience.register(prefix("a"), from(601), |_| GROUP);
@@ -281,7 +281,7 @@ fn a_watcher_catches_up_before_it_joins() {
     );
     poll_machine(&mut audience, &machine, usize::MAX);
     assert_eq!((joined(&mut late), joined(&mut ahead)), (Some(true), None));
-    put_key(&mut machine, 0, SpaceId::DEFAULT, "other", b"");
+    apply_put(&mut machine, 0, SpaceId::DEFAULT, "other", b"");
     poll_machine(&mut audience, &machine, usize::MAX);
     assert_eq!((joined(&mut late), joined(&mut ahead)), (None, Some(true)));
 }

@@ -11,11 +11,11 @@ fn tracer(first: u64) -> (Tracer, FinishedSpanReceiver) {
 }
 
 /// Sends a traced append through `router`; returns the new version.
-async fn appended(router: &Router) -> Result<u64, (Code, FailureOutcome)> {
+async fn appended(router: &GroupRequestRouter) -> Result<u64, (Code, FailureOutcome)> {
     let span = router.tracer.begin("request", SpanKind::Server);
     let items = [Item { stamp: None, ..append(SHARD, 1) }];
-    let request = router.route_batch(&items, request_options(TIMEOUT, Consistency::Linearizable));
-    let (routed, _ends) = StageTimings::collect_stage_timings(span, request).await;
+    let request = router.execute_batch_once(&items, request_options(TIMEOUT, Consistency::Linearizable));
+    let (routed, _ends) = RequestStageTimings::collect_stage_timings(span, request).await;
     version_or_error(&routed.answers[0])
 }
 
@@ -53,6 +53,6 @@ async fn earlier_builds_are_asked_without_a_trace() {
     for version in 1..4 {
         assert_eq!(appended(&neighbour).await, Ok(version));
     }
-    assert!(neighbour.traceless.contains(bench.router.host.node()));
+    assert!(neighbour.traceless.contains_node(bench.router.host.node()));
     assert!(here.ready(99).iter().all(|record| record.failure.is_none()));
 }

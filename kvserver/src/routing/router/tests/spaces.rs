@@ -1,7 +1,7 @@
 //! Routing to new, dropped and full spaces.
 
 use super::*;
-use proto::{KnownSpaces, Space, SpaceLimits};
+use proto::{GroupKnownSpaces, Space, SpaceLimits};
 use std::pin::pin;
 use tokio::time::timeout;
 
@@ -15,7 +15,7 @@ fn one_space() -> Spaces {
 }
 
 /// Proposes a list of spaces in a group.
-async fn announce_spaces(replica: &Replica, known: KnownSpaces) {
+async fn announce_spaces(replica: &Replica, known: GroupKnownSpaces) {
     let command = Bytes::from(proto::encode(&Command::Spaces(known)));
     let answer = replica.group.propose(command).await.unwrap();
     assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(Ok(())));
@@ -30,8 +30,8 @@ async fn a_new_space_is_waited_for() {
     let shard = ShardId(0);
     let in_space =
         || BatchRoutingOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
-    let result_from = async |router: &Router, item: Item<'_>| {
-        version_or_error(&router.route_batch(std::slice::from_ref(&item), in_space()).await.answers[0])
+    let result_from = async |router: &GroupRequestRouter, item: Item<'_>| {
+        version_or_error(&router.execute_batch_once(std::slice::from_ref(&item), in_space()).await.answers[0])
     };
     assert_eq!(result_from(&bench.router, get(shard)).await, Err((Code::Unavailable, FailureOutcome::None)));
     bench.spaces.send_replace(Arc::new(one_space()));
@@ -62,7 +62,9 @@ async fn a_dropped_space_is_refused() {
     let terms =
         || BatchRoutingOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
     let write = async || {
-        version_or_error(&bench.router.route_batch(std::slice::from_ref(&item), terms()).await.answers[0])
+        version_or_error(
+            &bench.router.execute_batch_once(std::slice::from_ref(&item), terms()).await.answers[0],
+        )
     };
     assert_eq!(write().await, Ok(1));
     let dropped = Spaces { live: BTreeMap::new(), ..one_space() };
@@ -91,7 +93,7 @@ async fn a_full_space_takes_no_more() {
         let items: Vec<Item<'_>> = items.collect();
         let terms =
             BatchRoutingOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
-        bench.router.route_batch(&items, terms).await.answers.iter().map(version_or_error).collect()
+        bench.router.execute_batch_once(&items, terms).await.answers.iter().map(version_or_error).collect()
     };
     let [first, second, third] = [0, 2, 3].map(|shard| key_of(ShardId(shard)));
     let expect = WritePrecondition::Any;
@@ -110,6 +112,6 @@ async fn a_full_space_takes_no_more() {
     let delete = Item { stamp: None, operation: Operation::Delete { key: first, expect } };
     let terms =
         BatchRoutingOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
-    assert!(bench.router.route_batch(&[delete], terms).await.answers[0].decode().is_ok());
+    assert!(bench.router.execute_batch_once(&[delete], terms).await.answers[0].decode().is_ok());
     assert_eq!(ask(&[put(third)]).await, [Ok(1)]);
 }
