@@ -12,8 +12,8 @@
 
 use bincode::{Decode, Encode};
 use proto::{
-    ClusterMap, ControllerCommand, ControllerError, ControllerResult, ControllerStateExtension, Epoch,
-    GroupId, Incarnation, Level, NodeId, PlannedMove, ShardMap,
+    ClusterMap, ControllerCommand, ControllerError, ControllerLevelAndSpaces, ControllerResult, Epoch,
+    FormatLevel, GroupId, Incarnation, NodeId, PlannedMove, ShardMap,
 };
 use std::collections::BTreeSet;
 
@@ -68,7 +68,7 @@ pub(crate) enum ControllerRpcRequest {
 pub struct NodeBuildInfo {
     /// The release; empty if the build does not report it.
     pub version: String,
-    /// The number of the highest [`Level`] that it reads, which this build may not know.
+    /// The number of the highest [`FormatLevel`] that it reads, which this build may not know.
     pub latest: u16,
     /// The cluster's level according to the node; 0 until it is known.
     pub level: u16,
@@ -76,15 +76,15 @@ pub struct NodeBuildInfo {
 
 impl NodeBuildInfo {
     /// This node's build, with the cluster's level if known.
-    pub(crate) fn current(level: Option<Level>) -> Self {
+    pub(crate) fn of_this_node(level: Option<FormatLevel>) -> Self {
         let level = level.map_or(0, |level| level.0);
-        Self { version: env!("CARGO_PKG_VERSION").to_owned(), latest: Level::LATEST.0, level }
+        Self { version: env!("CARGO_PKG_VERSION").to_owned(), latest: FormatLevel::LATEST.0, level }
     }
 
     /// A build that predates this request, with or without support for spaces. Neither can read a level raise.
-    pub(crate) fn legacy(knows_spaces: bool) -> Self {
-        let level = if knows_spaces { Level::SPACES } else { Level::FIRST };
-        Self { version: String::new(), latest: Level::FIRST.0, level: level.0 }
+    pub(crate) fn legacy_build(knows_spaces: bool) -> Self {
+        let level = if knows_spaces { FormatLevel::SPACES } else { FormatLevel::FIRST };
+        Self { version: String::new(), latest: FormatLevel::FIRST.0, level: level.0 }
     }
 }
 
@@ -134,7 +134,7 @@ pub(crate) enum ControllerRpcResponse {
     /// Milliseconds since the node's last heartbeat; `None` if the leader has received none.
     Silent(Option<u64>),
     /// The map, with state that the first release does not know.
-    ExtendedMap(Box<ClusterMap>, ControllerStateExtension),
+    ExtendedMap(Box<ClusterMap>, ControllerLevelAndSpaces),
     /// The node's build.
     Build(NodeBuildInfo),
 }
@@ -197,7 +197,7 @@ mod tests {
             (ControllerRpcResponse::Planned(Ok(plan)), vec![1, 9, 0, 4, 1, 7, 1, 2]),
             (ControllerRpcResponse::Silent(Some(7)), vec![1, 10, 1, 7]),
             (
-                ControllerRpcResponse::ExtendedMap(Box::new(map), ControllerStateExtension::implied(spaces)),
+                ControllerRpcResponse::ExtendedMap(Box::new(map), ControllerLevelAndSpaces::implied(spaces)),
                 vec![1, 11, 6, 4, 0, 0, 0, 0, 3, 1, 0, 0, 0, 0, 1, 1, 9, 0],
             ),
             (

@@ -24,8 +24,9 @@ mod view;
 use bincode::{Decode, Encode};
 use history::ShardMapHistory;
 use proto::{
-    AddGroupsSpec, ControllerChange, ControllerCommand, ControllerError, ControllerReply, ControllerResult,
-    ControllerStateExtension, Epoch, GroupId, GroupState, Level, NodeId, NodeSpec, PlannedMove, ShardId,
+    AddGroupsSpec, ControllerChange, ControllerCommand, ControllerError, ControllerLevelAndSpaces,
+    ControllerReply, ControllerResult, Epoch, FormatLevel, GroupId, GroupState, NodeId, NodeSpec,
+    PlannedMove, ShardId,
 };
 use state::{ClusterState, GroupLeaderHint};
 use std::collections::BTreeMap;
@@ -38,8 +39,8 @@ pub struct Controller {
     /// epoch.
     hints: BTreeMap<GroupId, GroupLeaderHint>,
     history: ShardMapHistory,
-    /// Outside the state, because it must be the last part of a snapshot; see [`ControllerStateExtension`].
-    extension: ControllerStateExtension,
+    /// Outside the state, because it must be the last part of a snapshot; see [`ControllerLevelAndSpaces`].
+    extension: ControllerLevelAndSpaces,
 }
 
 impl Controller {
@@ -54,12 +55,12 @@ impl Controller {
     }
 
     /// The format level that all nodes can read.
-    pub fn level(&self) -> Level {
+    pub fn level(&self) -> FormatLevel {
         self.extension.level
     }
 
     /// The state added since the first release.
-    pub fn extension(&self) -> &ControllerStateExtension {
+    pub fn extension(&self) -> &ControllerLevelAndSpaces {
         &self.extension
     }
 
@@ -79,7 +80,7 @@ impl Controller {
         next.reconcile_moves_and_leaders();
         let added = self.state.groups_added_in(&next);
         self.hints = hints;
-        self.commit_state(next, extension);
+        self.replace_state_if_changed(next, extension);
         let epoch = self.state.epoch;
         match command.change {
             ControllerChange::GroupAdd { .. } => Ok(ControllerReply::GroupsAdded { epoch, groups: added }),
@@ -91,11 +92,11 @@ impl Controller {
     }
 
     /// Replaces the state with `next`, unless state and extension differ only in the epoch.
-    fn commit_state(&mut self, mut next: ClusterState, extension: ControllerStateExtension) {
+    fn replace_state_if_changed(&mut self, mut next: ClusterState, extension: ControllerLevelAndSpaces) {
         let epoch = std::mem::replace(&mut next.epoch, self.state.epoch);
         if next != self.state || extension != self.extension {
             next.epoch = epoch;
-            self.history.record(epoch, &self.state.shards, &next.shards);
+            self.history.record_map_change(epoch, &self.state.shards, &next.shards);
             (self.state, self.extension) = (next, extension);
         }
     }
@@ -147,7 +148,7 @@ impl ClusterState {
         &mut self,
         change: &ControllerChange,
         hints: &mut BTreeMap<GroupId, GroupLeaderHint>,
-        extension: &mut ControllerStateExtension,
+        extension: &mut ControllerLevelAndSpaces,
     ) -> Result<(), ControllerError> {
         use ControllerChange as Change;
         match *change {
@@ -175,7 +176,7 @@ impl ClusterState {
             Change::ShardMove { shard, to } => self.request_shard_move(shard, to),
             Change::ShardRebalance => {
                 self.place_replicas();
-                self.balance_shards();
+                self.assign_shard_targets();
                 Ok(())
             }
             Change::MoveCancel { shard } => self.cancel_move(shard),
@@ -199,7 +200,7 @@ impl ClusterState {
             Change::SpaceAdd(ref space) => {
                 spaces::add_space(&mut extension.spaces, space)?;
                 // Nodes of earlier builds stop at this command, so all remaining nodes support spaces.
-                extension.level = extension.level.max(Level::SPACES);
+                extension.level = extension.level.max(FormatLevel::SPACES);
                 Ok(())
             }
             Change::SpaceSet { space, ref change } => {

@@ -19,10 +19,10 @@ use crate::machine::ControllerMachine;
 use bytes::Bytes;
 use map_sync::FOLLOW_TIME;
 use proto::{
-    ClusterMap, ControllerChange, ControllerCommand, ControllerError, ControllerReply, Epoch, GroupId,
-    Incarnation, Level, NodeId, NodeSpec, NodeView, ShardMap, Spaces,
+    ClusterMap, ControllerChange, ControllerCommand, ControllerError, ControllerReply, Epoch, FormatLevel,
+    GroupId, Incarnation, NodeId, NodeSpec, NodeView, ShardMap, Spaces,
 };
-use raftstore::{Address, CallRejection, Group, Host};
+use raftstore::{CallRejection, Group, Host, RaftMemberAddresses};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -63,7 +63,7 @@ pub enum ExecuteError {
 /// The configuration of a handle.
 pub struct ControllerHandleConfig {
     /// The configured peers through which this node finds the controller.
-    pub seeds: BTreeMap<NodeId, Address>,
+    pub seeds: BTreeMap<NodeId, RaftMemberAddresses>,
     /// The persisted epoch of a map that included this node; 0 if it never joined.
     pub named: Epoch,
     /// This node's description of itself.
@@ -94,13 +94,13 @@ pub struct ControllerHandle {
     /// The spaces of `map`, or of a later map.
     spaces: watch::Sender<Arc<Spaces>>,
     /// The cluster's level as far as this node knows; never decreases.
-    level: watch::Sender<Level>,
+    level: watch::Sender<FormatLevel>,
     /// Whether `level` is confirmed, rather than the initial value.
     is_level_found: watch::Sender<bool>,
     /// The level that this node's disk implies. Other nodes may override it.
-    supposed: Mutex<Level>,
+    supposed: Mutex<FormatLevel>,
     /// The level that the controller stores, according to the same map.
-    agreed: Mutex<Level>,
+    agreed: Mutex<FormatLevel>,
     /// The last known leader of group 0: another node named it, or it answered as the leader.
     leader: Mutex<Option<NodeId>>,
     /// The first node to try if no leader is known. It rotates, so an unreachable node delays only some requests.
@@ -142,10 +142,10 @@ impl ControllerHandle {
             standing,
             map: watch::Sender::new(None),
             spaces: watch::Sender::default(),
-            level: watch::Sender::new(Level::FIRST),
+            level: watch::Sender::new(FormatLevel::FIRST),
             is_level_found: watch::Sender::new(false),
-            supposed: Mutex::new(Level::FIRST),
-            agreed: Mutex::new(Level::FIRST),
+            supposed: Mutex::new(FormatLevel::FIRST),
+            agreed: Mutex::new(FormatLevel::FIRST),
             leader: Mutex::default(),
             turn: AtomicUsize::new(0),
             liveness: Mutex::default(),
@@ -153,7 +153,7 @@ impl ControllerHandle {
         let mut tasks = JoinSet::new();
         tasks.spawn(handle.clone().sync_map_from_replica());
         tasks.spawn(handle.clone().sync_map_from_peers());
-        tasks.spawn(handle.clone().discover_level());
+        tasks.spawn(handle.clone().discover_cluster_level());
         tasks.spawn(handle.clone().run_heartbeat_loop());
         tasks.spawn(handle.clone().run_leader_loop());
         (handle, tasks)
@@ -170,7 +170,7 @@ impl ControllerHandle {
     }
 
     /// Follows the cluster's level; the first until more is known.
-    pub fn level(&self) -> watch::Receiver<Level> {
+    pub fn level(&self) -> watch::Receiver<FormatLevel> {
         self.level.subscribe()
     }
 
@@ -193,12 +193,12 @@ impl ControllerHandle {
 
     /// The epoch of the latest map that named this node; 0 where none did.
     pub fn named(&self) -> Epoch {
-        self.lock_membership().named
+        self.lock_own_membership().named
     }
 
     /// Records that this node's membership is persisted on disk.
     pub fn remembered(&self) {
-        self.lock_membership().is_remembered = true;
+        self.lock_own_membership().is_remembered = true;
     }
 
     /// Whether this node was removed: a later map omits it, or lists another disk under its id while no group has this disk
@@ -220,12 +220,12 @@ impl ControllerHandle {
 
     /// Why the controller is rejecting this node's join or bootstrap, if it is.
     pub fn refused(&self) -> Option<String> {
-        self.lock_membership().join_rejection.clone()
+        self.lock_own_membership().join_rejection.clone()
     }
 
     /// Whether the controller's leader recently acknowledged a heartbeat.
     pub fn is_in_touch(&self) -> bool {
-        self.lock_membership()
+        self.lock_own_membership()
             .last_heartbeat_ack
             .is_some_and(|last_contact| last_contact.elapsed() < LEADER_CONTACT_TIMEOUT)
     }
@@ -337,7 +337,7 @@ impl ControllerHandle {
         Ok(Bytes::from(proto::encode(&word)))
     }
 
-    fn lock_membership(&self) -> std::sync::MutexGuard<'_, OwnMembershipState> {
+    fn lock_own_membership(&self) -> std::sync::MutexGuard<'_, OwnMembershipState> {
         self.standing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -110,18 +110,20 @@ pub use handle::{
 pub use liveness::drained_groups;
 pub use machine::ControllerMachine;
 pub use membership::{
-    GroupMembership, MembershipStep, NodeIncarnationStatus, has_quorum, next_membership_step,
+    MembershipStep, NodeIncarnationStatus, ReportedGroupMembership, has_quorum, next_membership_step,
 };
 pub use seed::{
-    SeedError, fetch_cluster_map, fetch_extended_map, fetch_heartbeat_age, fetch_map_and_spaces, has_leader,
+    SeedQueryError, fetch_cluster_map, fetch_extended_map, fetch_heartbeat_age, fetch_map_and_spaces,
+    has_other_leader,
 };
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    ControllerHandleConfig as Settings, GroupMembership as Members, InitialClusterLayout as Shape,
-    NodeBuildInfo as Build, NodeBuilds as Builds, NodeIncarnationStatus as Disk, ShardMovePlan as Plan,
-    check_all_support_level as all_read, drained_groups as spent, fetch_cluster_map as map_of,
-    fetch_extended_map as extended_map_of, fetch_heartbeat_age as silence_of,
-    fetch_map_and_spaces as map_and_spaces_of, next_membership_step as next_step,
+    ControllerHandleConfig as Settings, InitialClusterLayout as Shape, NodeBuildInfo as Build,
+    NodeBuilds as Builds, NodeIncarnationStatus as Disk, ReportedGroupMembership as Members,
+    SeedQueryError as SeedError, ShardMovePlan as Plan, check_all_support_level as all_read,
+    drained_groups as spent, fetch_cluster_map as map_of, fetch_extended_map as extended_map_of,
+    fetch_heartbeat_age as silence_of, fetch_map_and_spaces as map_and_spaces_of,
+    next_membership_step as next_step,
 };

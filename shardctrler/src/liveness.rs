@@ -53,7 +53,7 @@ impl NodeFailureDetector {
     /// The changes that the leader must submit, given its map. Call it several times per failure timeout. A long gap between
     /// calls means that this node was stalled (stopped, swapped out, starved) and heartbeats may be queued, so that time
     /// counts against no node.
-    pub(crate) fn detect_changes(&mut self, now: Instant, map: &ClusterMap) -> Vec<ControllerChange> {
+    pub(crate) fn changes_to_submit(&mut self, now: Instant, map: &ClusterMap) -> Vec<ControllerChange> {
         let dead_after = Duration::from_millis(map.settings.dead_after_ms);
         if now.saturating_duration_since(self.judged) >= dead_after / 2 {
             *self = Self::new(now);
@@ -162,7 +162,11 @@ mod tests {
         map: &ClusterMap,
     ) {
         for second in seconds {
-            assert_eq!(liveness.detect_changes(begin + Duration::from_secs(second), map), [], "at {second}");
+            assert_eq!(
+                liveness.changes_to_submit(begin + Duration::from_secs(second), map),
+                [],
+                "at {second}"
+            );
         }
     }
 
@@ -188,14 +192,14 @@ mod tests {
         let judged = map.shard_map.epoch;
         let (node, incarnation) = (NodeId(3), Incarnation(3));
         let dead = ControllerChange::NodeDead { node, incarnation, judged };
-        assert_eq!(liveness.detect_changes(at(10), &map), std::slice::from_ref(&dead));
+        assert_eq!(liveness.changes_to_submit(at(10), &map), std::slice::from_ref(&dead));
         execute_change(&mut controller, dead);
         let map = controller.cluster_map().unwrap();
-        assert_eq!(liveness.detect_changes(at(11), &map), []);
+        assert_eq!(liveness.changes_to_submit(at(11), &map), []);
         liveness.record_heartbeat(at(12), heartbeat_from(3, 3, &[]));
         let judged = map.shard_map.epoch;
         assert_eq!(
-            liveness.detect_changes(at(12), &map),
+            liveness.changes_to_submit(at(12), &map),
             [ControllerChange::NodeAlive { node, incarnation, judged }]
         );
     }
@@ -216,7 +220,7 @@ mod tests {
         let map = controller.cluster_map().unwrap();
         for second in 1..=100 {
             hear_all(&mut liveness, second);
-            assert_eq!(liveness.detect_changes(at(second), &map), []);
+            assert_eq!(liveness.changes_to_submit(at(second), &map), []);
         }
         let (peer, http) = ("n4:1".to_owned(), "n4:2".to_owned());
         let spec = NodeSpec { peer, http, zone: String::new(), weight: 1, incarnation: Incarnation(4) };
@@ -232,7 +236,7 @@ mod tests {
         );
         assert_eq!(liveness.time_since_heartbeat(at(107), NodeId(5), Incarnation(5)), None);
         assert_eq!(
-            liveness.detect_changes(at(107), &map),
+            liveness.changes_to_submit(at(107), &map),
             [],
             "a stranger that speaks in its name is not its death"
         );
@@ -241,7 +245,7 @@ mod tests {
         liveness.record_heartbeat(at(114), heartbeat_from(4, 99, &[]));
         let (node, incarnation, judged) = (NodeId(4), Incarnation(4), map.shard_map.epoch);
         assert_eq!(
-            liveness.detect_changes(at(115), &map),
+            liveness.changes_to_submit(at(115), &map),
             [ControllerChange::NodeDead { node, incarnation, judged }],
             "nor its life"
         );
@@ -260,10 +264,10 @@ mod tests {
         }
         assert_no_changes(&mut liveness, begin, 1..=2, &map);
         for woken in [14, 26, 31] {
-            assert_eq!(liveness.detect_changes(at(woken), &map), [], "it wakes at {woken}");
+            assert_eq!(liveness.changes_to_submit(at(woken), &map), [], "it wakes at {woken}");
         }
         assert_no_changes(&mut liveness, begin, 32..=40, &map);
-        assert_eq!(liveness.detect_changes(at(41), &map).len(), 3);
+        assert_eq!(liveness.changes_to_submit(at(41), &map).len(), 3);
     }
 
     /// A group is deleted once it is drained and every live node has reported that it holds no replica of it.
@@ -284,12 +288,15 @@ mod tests {
         let now = Instant::now();
         let mut liveness = NodeFailureDetector::new(now);
         for (node, groups) in [(1, &[1, 2][..]), (2, &[1, 2, 3]), (3, &[])] {
-            assert_eq!(liveness.detect_changes(now, &map), []);
+            assert_eq!(liveness.changes_to_submit(now, &map), []);
             liveness.record_heartbeat(now, heartbeat_from(node, node.into(), groups));
         }
-        assert_eq!(liveness.detect_changes(now, &map), []);
+        assert_eq!(liveness.changes_to_submit(now, &map), []);
         liveness.record_heartbeat(now, heartbeat_from(2, 2, &[1, 2]));
-        assert_eq!(liveness.detect_changes(now, &map), [ControllerChange::GroupGone { group: GroupId(3) }]);
+        assert_eq!(
+            liveness.changes_to_submit(now, &map),
+            [ControllerChange::GroupGone { group: GroupId(3) }]
+        );
         assert!(map.shard_map.epoch > Epoch(2));
     }
 }

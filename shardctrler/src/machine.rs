@@ -11,15 +11,15 @@ mod tests;
 use crate::controller::Controller;
 use bytes::Bytes;
 use proto::{ControllerCommand, ControllerResult};
-use raftstore::{ApplyContext, LoadError, Machine, SnapshotChunk, SnapshotCopyId};
-use snapshot::{ActiveSnapshots, SnapshotAssembler};
+use raftstore::{ApplyContext, LoadError, Machine, MachineCopyId, SnapshotChunk};
+use snapshot::{ControllerSnapshotAssembler, InProgressSnapshotCopies};
 
 /// The state machine of group 0.
 #[derive(Debug, Default)]
 pub struct ControllerMachine {
     controller: Controller,
-    copies: ActiveSnapshots,
-    loading: SnapshotAssembler,
+    copies: InProgressSnapshotCopies,
+    loading: ControllerSnapshotAssembler,
 }
 
 impl ControllerMachine {
@@ -33,7 +33,7 @@ impl ControllerMachine {
         &self.controller
     }
 
-    fn execute(&mut self, command: &ControllerCommand) -> ControllerResult {
+    fn execute_command(&mut self, command: &ControllerCommand) -> ControllerResult {
         let answer = self.controller.execute(command);
         if answer.is_ok() {
             self.copies.discard_all_snapshots();
@@ -46,7 +46,7 @@ impl Machine for ControllerMachine {
     fn apply(&mut self, at: ApplyContext, command: &[u8]) -> Bytes {
         let command =
             proto::decode(command).unwrap_or_else(|error| raftstore::panic_unreadable_command(at, &error));
-        Bytes::from(proto::encode(&self.execute(&command)))
+        Bytes::from(proto::encode(&self.execute_command(&command)))
     }
 
     /// The controller does not use time: its driver detects failures by its own clock and submits commands.
@@ -58,16 +58,16 @@ impl Machine for ControllerMachine {
         proto::encode(&self.controller).len() as u64
     }
 
-    fn copy_begin(&mut self) -> SnapshotCopyId {
-        self.copies.begin()
+    fn copy_begin(&mut self) -> MachineCopyId {
+        self.copies.begin_copy()
     }
 
-    fn copy_next(&mut self, copy: SnapshotCopyId, bytes_max: usize) -> SnapshotChunk {
+    fn copy_next(&mut self, copy: MachineCopyId, bytes_max: usize) -> SnapshotChunk {
         self.copies.next_chunk(copy, &self.controller, bytes_max)
     }
 
-    fn copy_end(&mut self, copy: SnapshotCopyId) {
-        self.copies.end(copy);
+    fn copy_end(&mut self, copy: MachineCopyId) {
+        self.copies.end_snapshot(copy);
     }
 
     fn load(&mut self, piece: &[u8]) -> Result<(), LoadError> {

@@ -46,7 +46,7 @@ pub enum MembershipStep {
 
 /// The members of a group, each with the disk that its replica is on, as last reported.
 #[derive(Clone, Copy, Debug)]
-pub struct GroupMembership<'a> {
+pub struct ReportedGroupMembership<'a> {
     /// Members with a vote.
     pub voters: &'a BTreeMap<NodeId, Incarnation>,
     /// Members without a vote.
@@ -80,10 +80,10 @@ fn is_live(node: NodeId, incarnation: Incarnation, disks: &BTreeMap<NodeId, Node
 /// The next step from `members` to `replicas`, given all nodes as they are now.
 pub fn next_membership_step(
     replicas: &BTreeMap<NodeId, Incarnation>,
-    members: &GroupMembership<'_>,
+    members: &ReportedGroupMembership<'_>,
     disks: &BTreeMap<NodeId, NodeIncarnationStatus>,
 ) -> Option<MembershipStep> {
-    let GroupMembership { voters, learners, leader } = *members;
+    let ReportedGroupMembership { voters, learners, leader } = *members;
     if replicas.is_empty() || !has_quorum(voters, disks) {
         return None;
     }

@@ -5,7 +5,7 @@
 
 use crate::api::{CONTROLLER_SERVICE, ControllerRpcRequest, ControllerRpcResponse};
 use bytes::Bytes;
-use proto::{ClusterMap, ControllerStateExtension, Epoch, GroupId, Incarnation, NodeId, Spaces};
+use proto::{ClusterMap, ControllerLevelAndSpaces, Epoch, GroupId, Incarnation, NodeId, Spaces};
 use raftstore::{CallError, HandshakeError, HandshakeRejection, Host};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a seed query failed, classified by what the caller should do next.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SeedError {
+pub enum SeedQueryError {
     /// The seed will never answer this node. Correct the seed or this node's identity.
     #[error("{0}")]
     Refused(String),
@@ -29,35 +29,38 @@ pub enum SeedError {
 /// Fetches the cluster map from the node at `address`, and records that node's address.
 ///
 /// # Errors
-/// [`SeedError`].
-pub async fn fetch_cluster_map(host: &Host, address: &str) -> Result<ClusterMap, SeedError> {
+/// [`SeedQueryError`].
+pub async fn fetch_cluster_map(host: &Host, address: &str) -> Result<ClusterMap, SeedQueryError> {
     fetch_extended_map(host, address).await.map(|(map, _)| map)
 }
 
 /// As [`fetch_cluster_map`], with the spaces of the map.
 ///
 /// # Errors
-/// [`SeedError`].
-pub async fn fetch_map_and_spaces(host: &Host, address: &str) -> Result<(ClusterMap, Spaces), SeedError> {
+/// [`SeedQueryError`].
+pub async fn fetch_map_and_spaces(
+    host: &Host,
+    address: &str,
+) -> Result<(ClusterMap, Spaces), SeedQueryError> {
     fetch_extended_map(host, address).await.map(|(map, extension)| (map, extension.spaces))
 }
 
 /// As [`fetch_cluster_map`], with the map's extension.
 ///
 /// # Errors
-/// [`SeedError`].
+/// [`SeedQueryError`].
 pub async fn fetch_extended_map(
     host: &Host,
     address: &str,
-) -> Result<(ClusterMap, ControllerStateExtension), SeedError> {
+) -> Result<(ClusterMap, ControllerLevelAndSpaces), SeedQueryError> {
     let seed = host.who_is(address).await.map_err(|error| classify_handshake_error(address, error))?;
     host.locate(seed, address);
     match call_node(host, seed, address, &ControllerRpcRequest::Follow { above: Epoch(0), wait_ms: 0 }).await
     {
-        Ok(ControllerRpcResponse::Map(map)) => Ok((*map, ControllerStateExtension::default())),
+        Ok(ControllerRpcResponse::Map(map)) => Ok((*map, ControllerLevelAndSpaces::default())),
         Ok(ControllerRpcResponse::ExtendedMap(map, extension)) => Ok((*map, extension)),
-        Ok(_) => Err(SeedError::Unreached(format!("{seed} at {address} does not know the map yet"))),
-        Err(error) => Err(SeedError::Unreached(format!("{seed} at {address}: {error}"))),
+        Ok(_) => Err(SeedQueryError::Unreached(format!("{seed} at {address} does not know the map yet"))),
+        Err(error) => Err(SeedQueryError::Unreached(format!("{seed} at {address}: {error}"))),
     }
 }
 
@@ -81,7 +84,7 @@ pub async fn fetch_heartbeat_age(
 }
 
 /// Whether a group has a leader among its other voters, as a quorum has just confirmed.
-pub async fn has_leader(host: &Host, map: &ClusterMap, group: GroupId) -> bool {
+pub async fn has_other_leader(host: &Host, map: &ClusterMap, group: GroupId) -> bool {
     let node = host.node();
     let view = map.groups.iter().find(|view| view.group == group);
     let is_other_voter = |of: &NodeId| *of != node && view.is_some_and(|view| view.voters.contains_key(of));
@@ -109,16 +112,16 @@ async fn call_node(
 }
 
 /// Classifies a failed handshake with the node at `address`.
-fn classify_handshake_error(address: &str, error: HandshakeError) -> SeedError {
+fn classify_handshake_error(address: &str, error: HandshakeError) -> SeedQueryError {
     let why = format!("{address}: {error}");
     match error {
         HandshakeError::Refused(HandshakeRejection::Protocol(_) | HandshakeRejection::Cluster(_))
-        | HandshakeError::ForClients => SeedError::Refused(why),
-        HandshakeError::Refused(HandshakeRejection::NumberInUse(_)) => SeedError::NumberInUse(why),
+        | HandshakeError::ForClients => SeedQueryError::Refused(why),
+        HandshakeError::Refused(HandshakeRejection::NumberInUse(_)) => SeedQueryError::NumberInUse(why),
         HandshakeError::Refused(
             HandshakeRejection::Node(_) | HandshakeRejection::Busy(_) | HandshakeRejection::Malformed(_),
         )
-        | HandshakeError::Unreached(_) => SeedError::Unreached(why),
+        | HandshakeError::Unreached(_) => SeedQueryError::Unreached(why),
     }
 }
 
@@ -129,7 +132,7 @@ mod tests {
     /// Only a failure that a retry cannot fix counts as a rejection.
     #[test]
     fn refusals_that_stay() {
-        let of = |error: HandshakeError| matches!(classify_handshake_error("a:1", error), SeedError::Refused(why) if why.starts_with("a:1: "));
+        let of = |error: HandshakeError| matches!(classify_handshake_error("a:1", error), SeedQueryError::Refused(why) if why.starts_with("a:1: "));
         let refused =
             |unwelcome: fn(String) -> HandshakeRejection| of(HandshakeError::Refused(unwelcome("no".into())));
         assert!(
@@ -141,7 +144,7 @@ mod tests {
             "a:1",
             HandshakeError::Refused(HandshakeRejection::NumberInUse("no".into())),
         );
-        assert!(matches!(in_use, SeedError::NumberInUse(_)));
+        assert!(matches!(in_use, SeedQueryError::NumberInUse(_)));
         for passes in [HandshakeRejection::Node, HandshakeRejection::Busy, HandshakeRejection::Malformed] {
             assert!(!refused(passes));
         }

@@ -13,7 +13,7 @@ use damage::damaged;
 use memory::Bound;
 use proptest::prelude::*;
 use proto::{
-    BootstrapConfig, ControllerChange, ControllerCommand, ControllerError, ControllerStateExtension, Epoch,
+    BootstrapConfig, ControllerChange, ControllerCommand, ControllerError, ControllerLevelAndSpaces, Epoch,
     GroupId, Incarnation, NodeId, NodeSpec, PlannedMove, ShardId, Space, SpaceId, Spaces,
 };
 use read_back::read_back;
@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The memory bound for decoding. Maps cost most: the first pair allocates for eleven.
 const BOUND: Bound = Bound { own: 4 << 10, each: 256 };
 
-fn samples() -> Vec<Vec<u8>> {
+fn sample_messages() -> Vec<Vec<u8>> {
     let (node, incarnation) = (NodeId(2), Incarnation(3 << 100));
     let spec = |node: u64| {
         let (peer, http, zone) = (format!("n{node}:1"), format!("n{node}:2"), "z".to_owned());
@@ -58,8 +58,8 @@ fn samples() -> Vec<Vec<u8>> {
         ControllerRpcResponse::Busy("why".into()),
         ControllerRpcResponse::History(Ok(map.shard_map.clone())),
         ControllerRpcResponse::Map(Box::new(map.clone())),
-        ControllerRpcResponse::ExtendedMap(Box::new(map), ControllerStateExtension::implied(spaces)),
-        ControllerRpcResponse::Build(NodeBuildInfo::legacy(false)),
+        ControllerRpcResponse::ExtendedMap(Box::new(map), ControllerLevelAndSpaces::implied(spaces)),
+        ControllerRpcResponse::Build(NodeBuildInfo::legacy_build(false)),
         ControllerRpcResponse::Planned(Ok(ShardMovePlan { epoch: Epoch(4), moves })),
         ControllerRpcResponse::Silent(Some(7)),
     ];
@@ -77,7 +77,7 @@ proptest! {
 
     /// Random bytes and corrupted messages either decode or fail, using memory in proportion to their length.
     #[test]
-    fn any_bytes(bytes in prop::collection::vec(any::<u8>(), 0..100), damaged in damaged(samples())) {
+    fn arbitrary_bytes_decode_safely(bytes in prop::collection::vec(any::<u8>(), 0..100), damaged in damaged(sample_messages())) {
         decode_request_and_response(&[&[proto::VERSION][..], &bytes].concat());
         decode_request_and_response(&damaged);
     }

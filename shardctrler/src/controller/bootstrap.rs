@@ -23,8 +23,9 @@ impl ClusterState {
         }
         self.settings.replicas = birth.replicas;
         self.create_groups((1..=u64::from(birth.groups)).map(GroupId), 1)?;
-        self.shards =
-            (0..birth.shards).map(|shard| ShardRecord::owned_by(initial_group(birth, shard))).collect();
+        self.shards = (0..birth.shards)
+            .map(|shard| ShardRecord::new_owned_by(initial_group_of_shard(birth, shard)))
+            .collect();
         self.birth = Some(birth.clone());
         Ok(())
     }
@@ -33,7 +34,7 @@ impl ClusterState {
     /// that the map still assigns to another node.
     pub(super) fn check_node_spec(&self, node: NodeId, spec: &NodeSpec) -> Result<(), ControllerError> {
         check_in_range("node id", node.0, u64::MAX)?;
-        let is_nowhere = spec.peer.is_empty() && self.is_registered(node, spec);
+        let is_nowhere = spec.peer.is_empty() && self.is_registered_with_disk(node, spec);
         if !is_nowhere {
             check_in_range("bytes of the peer address", spec.peer.len() as u64, ADDRESS_BYTES_MAX as u64)?;
         }
@@ -51,7 +52,7 @@ impl ClusterState {
     /// Checks that a new node's HTTP address is unused. A registered node may briefly share one, as when nodes restart at
     /// each other's addresses.
     pub(super) fn check_http_address(&self, node: NodeId, spec: &NodeSpec) -> Result<(), ControllerError> {
-        let is_newcomer = !self.is_registered(node, spec);
+        let is_newcomer = !self.is_registered_with_disk(node, spec);
         match self.other_live_nodes(node).find(|(_, other)| other.spec.http == spec.http && is_newcomer) {
             Some((other, _)) => Err(invalid_error(format!("http address {} is that of {other}", spec.http))),
             None => Ok(()),
@@ -59,7 +60,7 @@ impl ClusterState {
     }
 
     /// Whether `node` is on the map, on this disk.
-    fn is_registered(&self, node: NodeId, spec: &NodeSpec) -> bool {
+    fn is_registered_with_disk(&self, node: NodeId, spec: &NodeSpec) -> bool {
         self.nodes.get(&node).is_some_and(|known| known.spec.incarnation == spec.incarnation)
     }
 
@@ -91,7 +92,7 @@ impl ClusterState {
 }
 
 /// A shard's group at bootstrap. Ranges are contiguous, to match existing data in clusters that predate the controller.
-fn initial_group(birth: &BootstrapConfig, shard: u32) -> GroupId {
+fn initial_group_of_shard(birth: &BootstrapConfig, shard: u32) -> GroupId {
     GroupId(1 + u64::from(shard) * u64::from(birth.groups) / u64::from(birth.shards))
 }
 

@@ -8,7 +8,7 @@ use proto::{AddGroupsSpec, ControllerError, GroupId, GroupState, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl ShardRecord {
-    pub(super) fn owned_by(group: GroupId) -> Self {
+    pub(super) fn new_owned_by(group: GroupId) -> Self {
         Self { owner: group, target: group, origin: group, arrived: None }
     }
 }
@@ -44,7 +44,7 @@ impl ClusterState {
             }
         }
         self.create_groups(new.into_iter(), weight)?;
-        self.balance_shards();
+        self.assign_shard_targets();
         Ok(())
     }
 
@@ -98,7 +98,7 @@ impl ClusterState {
             return Err(ControllerError::LastGroup { group: id });
         }
         group.state = GroupState::Leaving;
-        self.balance_shards();
+        self.assign_shard_targets();
         Ok(())
     }
 
@@ -121,13 +121,13 @@ impl ClusterState {
 
     pub(super) fn set_group_weight(&mut self, id: GroupId, weight: u32) -> Result<(), ControllerError> {
         check_in_range("weight", u64::from(weight), u64::from(u32::MAX))?;
-        self.serving_group(id)?.weight = weight;
-        self.balance_shards();
+        self.require_serving_group(id)?.weight = weight;
+        self.assign_shard_targets();
         Ok(())
     }
 
     /// The group of that id, if it serves.
-    pub(super) fn serving_group(&mut self, id: GroupId) -> Result<&mut GroupRecord, ControllerError> {
+    pub(super) fn require_serving_group(&mut self, id: GroupId) -> Result<&mut GroupRecord, ControllerError> {
         reject_controller_group(id)?;
         match self.groups.get_mut(&id) {
             Some(group) if group.state == GroupState::Serving => Ok(group),
@@ -137,14 +137,14 @@ impl ClusterState {
     }
 
     /// Assigns each serving group its share of shards.
-    pub(super) fn balance_shards(&mut self) {
+    pub(super) fn assign_shard_targets(&mut self) {
         let serving = self.data_groups().filter(|(_, group)| group.state == GroupState::Serving);
         let weights = serving.map(|(&id, group)| (id, group.weight)).collect();
         let held = self
             .shards
             .iter()
             .zip(0..)
-            .map(|(shard, id)| shard.placement_info(self.moves.contains_key(&ShardId(id))));
+            .map(|(shard, id)| shard.current_placement(self.moves.contains_key(&ShardId(id))));
         let targets = placement::assign_shards(&held.collect::<Vec<_>>(), &weights);
         for (shard, target) in (0..).zip(targets) {
             self.set_shard_target(ShardId(shard), target);

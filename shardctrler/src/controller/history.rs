@@ -27,7 +27,7 @@ pub(super) struct ShardMapHistory {
 
 impl ShardMapHistory {
     /// Records that `after` replaces `before` at `epoch`, which must follow the last recorded one.
-    pub(super) fn record(&mut self, epoch: Epoch, before: &[ShardRecord], after: &[ShardRecord]) {
+    pub(super) fn record_map_change(&mut self, epoch: Epoch, before: &[ShardRecord], after: &[ShardRecord]) {
         if before.is_empty() {
             self.oldest = epoch;
             return;
@@ -60,7 +60,7 @@ impl ShardMapHistory {
         let mut assignments: Vec<Assignment> = now.iter().map(assignment_of_shard).collect();
         let kept = (epoch.0 - self.oldest.0) as usize;
         for run in self.replaced.iter().skip(kept).rev().flatten() {
-            assignments[shard_indices(run)].fill((run.owner, run.target));
+            assignments[shard_range_indices(run)].fill((run.owner, run.target));
         }
         Ok(coalesce_ranges((0..).map(ShardId).zip(assignments)))
     }
@@ -94,7 +94,7 @@ fn assignment_of_shard(shard: &ShardRecord) -> Assignment {
     (shard.owner, shard.target)
 }
 
-fn shard_indices(run: &ShardRangeAssignment) -> std::ops::Range<usize> {
+fn shard_range_indices(run: &ShardRangeAssignment) -> std::ops::Range<usize> {
     run.first.0 as usize..(run.first.0 + run.count) as usize
 }
 
@@ -119,7 +119,7 @@ mod tests {
     fn shards(targets: &[u64]) -> Vec<ShardRecord> {
         targets
             .iter()
-            .map(|&target| ShardRecord { target: GroupId(target), ..ShardRecord::owned_by(GroupId(1)) })
+            .map(|&target| ShardRecord { target: GroupId(target), ..ShardRecord::new_owned_by(GroupId(1)) })
             .collect()
     }
 
@@ -128,10 +128,10 @@ mod tests {
     fn epochs_are_forgotten() {
         let map = |epoch: u64| shards(&[1, 1 + epoch % 3, 1, 1 + epoch % 2]);
         let mut history = ShardMapHistory::default();
-        history.record(Epoch(1), &[], &map(1));
+        history.record_map_change(Epoch(1), &[], &map(1));
         let last = HISTORY_EPOCHS_MAX as u64 + 10;
         for epoch in 2..=last {
-            history.record(Epoch(epoch), &map(epoch - 1), &map(epoch));
+            history.record_map_change(Epoch(epoch), &map(epoch - 1), &map(epoch));
         }
         let oldest = Epoch(last - HISTORY_EPOCHS_MAX as u64);
         for epoch in 0..oldest.0 {
@@ -157,10 +157,10 @@ mod tests {
             shards(&targets)
         };
         let mut history = ShardMapHistory::default();
-        history.record(Epoch(1), &[], &map(0));
-        history.record(Epoch(2), &map(0), &map(1));
+        history.record_map_change(Epoch(1), &[], &map(0));
+        history.record_map_change(Epoch(2), &map(0), &map(1));
         assert_eq!(history.oldest, Epoch(1));
-        history.record(Epoch(3), &map(1), &map(0));
+        history.record_map_change(Epoch(3), &map(1), &map(0));
         assert_eq!((history.oldest, history.range_count()), (Epoch(2), count));
         assert!(history.is_within_bounds(count) && !history.is_within_bounds(count - 1));
     }

@@ -1,12 +1,12 @@
 //! State invariants, checked after loading a snapshot and after every command in tests.
 
 use super::Controller;
-use super::state::{ActiveMove, CONTROLLER_GROUP_ID, ClusterState, GroupRecord, NodeRecord};
+use super::state::{ActiveShardMove, CONTROLLER_GROUP_ID, ClusterState, GroupRecord, NodeRecord};
 use crate::bounds::{
     EPOCH_MAX, FORMER_MAX, GROUP_ID_MAX, GROUPS_MAX, MEMBERS_MAX, MOVES_MAX, NODES_MAX, REPLICAS_MAX,
     SHARDS_MAX, WHY_BYTES_MAX,
 };
-use proto::{GroupId, GroupState, MoveState, NodeId, ShardId};
+use proto::{GroupId, GroupState, MoveCancellationState, NodeId, ShardId};
 
 impl Controller {
     /// Whether this can be the state of a controller.
@@ -87,9 +87,9 @@ impl ClusterState {
         require(preferred, || format!("the preferred leader of {id} is none of its replicas"))
     }
 
-    fn check_move(&self, id: ShardId, moved: &ActiveMove) -> Result<(), String> {
+    fn check_move(&self, id: ShardId, moved: &ActiveShardMove) -> Result<(), String> {
         let shard = self.shards.get(id.0 as usize).ok_or_else(|| format!("{id} moves, but is unknown"))?;
-        let on_its_way = moved.state == MoveState::Cancelling || moved.to == shard.target;
+        let on_its_way = moved.state == MoveCancellationState::Cancelling || moved.to == shard.target;
         let known =
             moved.from == shard.owner && moved.from != moved.to && self.groups.contains_key(&moved.to);
         require(on_its_way && known && moved.id <= self.epoch, || format!("{id} moves astray: {moved:?}"))

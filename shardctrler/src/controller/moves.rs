@@ -12,15 +12,15 @@
 //! destination reports, and another may start under a new id.
 
 use super::nodes::stale_error;
-use super::state::{ActiveMove, ClusterState, CompletedMove, MoveFailures};
+use super::state::{ActiveShardMove, ClusterState, CompletedMove, MoveFailureRecord};
 use crate::bounds::{MOVES_PER_SIDE_MAX, WHY_BYTES_MAX};
-use proto::{ControllerError, Epoch, GroupId, GroupState, MoveState, ShardId};
+use proto::{ControllerError, Epoch, GroupId, GroupState, MoveCancellationState, ShardId};
 use std::collections::BTreeMap;
 
 impl ClusterState {
     pub(super) fn request_shard_move(&mut self, id: ShardId, to: GroupId) -> Result<(), ControllerError> {
         let owner = self.shard_mut(id)?.owner;
-        self.serving_group(to)?;
+        self.require_serving_group(to)?;
         if self.moves.contains_key(&id) {
             return Err(ControllerError::ShardMoving { shard: id });
         }
@@ -37,7 +37,7 @@ impl ClusterState {
         if !due && !self.moves.contains_key(&id) {
             return Err(ControllerError::ShardNotMoving { shard: id });
         }
-        self.serving_group(owner)?;
+        self.require_serving_group(owner)?;
         self.set_shard_target(id, owner);
         Ok(())
     }
@@ -53,7 +53,7 @@ impl ClusterState {
             return Ok(());
         }
         let CompletedMove { from, to, id: number } = arrival;
-        let is_it = |moved: &ActiveMove| (moved.from, moved.to, moved.id) == (from, to, number);
+        let is_it = |moved: &ActiveShardMove| (moved.from, moved.to, moved.id) == (from, to, number);
         if !moved.as_ref().is_some_and(is_it) {
             return stale_error(format!("{id} is not moving from {from} to {to} since {number}"));
         }
@@ -75,8 +75,9 @@ impl ClusterState {
             return stale_error(format!("{id} is not moving since {number}"));
         };
         self.moves.remove(&id);
-        if moved.state == MoveState::Running {
-            let setback = self.setbacks.entry(id).or_insert(MoveFailures { count: 0, why: String::new() });
+        if moved.state == MoveCancellationState::Running {
+            let setback =
+                self.setbacks.entry(id).or_insert(MoveFailureRecord { count: 0, why: String::new() });
             setback.count = setback.count.saturating_add(1);
             setback.why = why[..why.floor_char_boundary(WHY_BYTES_MAX)].to_owned();
         }
@@ -88,7 +89,7 @@ impl ClusterState {
         let shards = &self.shards;
         for (id, moved) in &mut self.moves {
             if shards.get(id.0 as usize).is_none_or(|shard| shard.target != moved.to) {
-                moved.state = MoveState::Cancelling;
+                moved.state = MoveCancellationState::Cancelling;
             }
         }
         self.setbacks.retain(|id, _| shards.get(id.0 as usize).is_some_and(|shard| shard.needs_move()));
@@ -99,12 +100,12 @@ impl ClusterState {
     }
 
     /// The due moves to start now, ordered by failure count and then shard, within the global and per-group limits.
-    pub(super) fn startable_moves(&self) -> Vec<(ShardId, ActiveMove)> {
+    pub(super) fn startable_moves(&self) -> Vec<(ShardId, ActiveShardMove)> {
         if self.settings.moves_paused {
             return Vec::new();
         }
         let mut sides = MoveCountsByGroup::default();
-        self.moves.values().for_each(|moved| sides.count_move(moved));
+        self.moves.values().for_each(|moved| sides.increment_move_counts(moved));
         let ids = (0..self.shards.len() as u32).map(ShardId);
         let due =
             ids.zip(&self.shards).filter(|(id, shard)| shard.needs_move() && !self.moves.contains_key(id));
@@ -112,13 +113,17 @@ impl ClusterState {
         due.sort_by_key(|(id, _)| (self.setbacks.get(id).map_or(0, |setback| setback.count), *id));
         let mut start = Vec::new();
         for (id, shard) in due {
-            let moved =
-                ActiveMove { from: shard.owner, to: shard.target, id: self.epoch, state: MoveState::Running };
+            let moved = ActiveShardMove {
+                from: shard.owner,
+                to: shard.target,
+                id: self.epoch,
+                state: MoveCancellationState::Running,
+            };
             if self.moves.len() + start.len() >= self.settings.moves_max as usize {
                 break;
             }
-            if sides.has_capacity(&moved) {
-                sides.count_move(&moved);
+            if sides.has_room_for_move(&moved) {
+                sides.increment_move_counts(&moved);
                 start.push((id, moved));
             }
         }
@@ -128,7 +133,7 @@ impl ClusterState {
     /// Whether each side has at most as many moves as allowed.
     pub(super) fn move_counts_within_limits(&self) -> bool {
         let mut sides = MoveCountsByGroup::default();
-        self.moves.values().for_each(|moved| sides.count_move(moved));
+        self.moves.values().for_each(|moved| sides.increment_move_counts(moved));
         sides.outgoing.values().chain(sides.incoming.values()).all(|&moves| moves <= MOVES_PER_SIDE_MAX)
     }
 
@@ -148,12 +153,12 @@ struct MoveCountsByGroup {
 }
 
 impl MoveCountsByGroup {
-    fn count_move(&mut self, moved: &ActiveMove) {
+    fn increment_move_counts(&mut self, moved: &ActiveShardMove) {
         *self.outgoing.entry(moved.from).or_default() += 1;
         *self.incoming.entry(moved.to).or_default() += 1;
     }
 
-    fn has_capacity(&self, moved: &ActiveMove) -> bool {
+    fn has_room_for_move(&self, moved: &ActiveShardMove) -> bool {
         let room = |side: &BTreeMap<GroupId, u32>, group| {
             side.get(group).is_none_or(|&moves| moves < MOVES_PER_SIDE_MAX)
         };

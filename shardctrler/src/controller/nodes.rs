@@ -152,7 +152,7 @@ impl ClusterState {
 
     /// Recomputes the placement of every group's replicas.
     pub(super) fn place_replicas(&mut self) {
-        self.place_groups(|id, _| id != CONTROLLER_GROUP_ID, NodeRecord::accepts_replicas);
+        self.recompute_replica_placement(|id, _| id != CONTROLLER_GROUP_ID, NodeRecord::accepts_replicas);
         self.place_controller_group();
     }
 
@@ -160,7 +160,7 @@ impl ClusterState {
     /// depend on each of their disks, and one may already be lost.
     pub(super) fn place_new_groups(&mut self, ids: &[GroupId]) {
         let wanted = self.settings.replicas as usize;
-        self.place_groups(
+        self.recompute_replica_placement(
             |id, group| ids.contains(&id) && group.replicas.len() < wanted,
             |node| node.dead && !node.draining || node.accepts_replicas(),
         );
@@ -168,7 +168,7 @@ impl ClusterState {
 
     /// Places the controller's own replicas. The placement of other groups ignores them.
     pub(super) fn place_controller_group(&mut self) {
-        self.place_groups(|id, _| id == CONTROLLER_GROUP_ID, NodeRecord::accepts_replicas);
+        self.recompute_replica_placement(|id, _| id == CONTROLLER_GROUP_ID, NodeRecord::accepts_replicas);
     }
 
     /// The nodes as placement input; only those that are `fit` may get replicas.
@@ -180,7 +180,7 @@ impl ClusterState {
     }
 
     /// Recomputes the placement of the selected groups' replicas.
-    fn place_groups(
+    fn recompute_replica_placement(
         &mut self,
         which: impl Fn(GroupId, &GroupRecord) -> bool,
         fit: impl Fn(&NodeRecord) -> bool,

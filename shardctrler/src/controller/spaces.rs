@@ -14,7 +14,7 @@ impl Controller {
 }
 
 pub(super) fn add_space(spaces: &mut Spaces, space: &Space) -> Result<(), ControllerError> {
-    check_name(&space.name).map_err(invalid_error)?;
+    validate_space_name(&space.name).map_err(invalid_error)?;
     if spaces.named(&space.name).is_some() {
         return Err(ControllerError::SpaceNameUsed { name: space.name.clone() });
     }
@@ -49,7 +49,7 @@ pub(super) fn check_spaces(spaces: &Spaces) -> Result<(), String> {
         return Err(format!("{} spaces", spaces.live.len()));
     }
     for (id, space) in &spaces.live {
-        check_name(&space.name)?;
+        validate_space_name(&space.name)?;
         if *id == SpaceId::DEFAULT || *id > spaces.last {
             return Err(format!("{id} was never added"));
         }
@@ -60,7 +60,7 @@ pub(super) fn check_spaces(spaces: &Spaces) -> Result<(), String> {
     Ok(())
 }
 
-fn check_name(name: &str) -> Result<(), String> {
+fn validate_space_name(name: &str) -> Result<(), String> {
     if name == DEFAULT_SPACE {
         return Err(format!("the space {DEFAULT_SPACE} is always there"));
     }

@@ -6,8 +6,8 @@ use crate::membership::NodeIncarnationStatus;
 use crate::placement::CurrentShardPlacement;
 use bincode::{Decode, Encode};
 use proto::{
-    BootstrapConfig, ClusterSettings, Epoch, GroupId, GroupState, Incarnation, MoveState, NodeId, NodeSpec,
-    NodeState, ShardId,
+    BootstrapConfig, ClusterSettings, Epoch, GroupId, GroupState, Incarnation, MoveCancellationState, NodeId,
+    NodeSpec, NodeState, ShardId,
 };
 use std::collections::BTreeMap;
 
@@ -26,9 +26,9 @@ pub(super) struct ClusterState {
     /// One for each shard, by its id.
     pub(super) shards: Vec<ShardRecord>,
     /// The moves that have started.
-    pub(super) moves: BTreeMap<ShardId, ActiveMove>,
+    pub(super) moves: BTreeMap<ShardId, ActiveShardMove>,
     /// Failed moves, only of shards that still need to move.
-    pub(super) setbacks: BTreeMap<ShardId, MoveFailures>,
+    pub(super) setbacks: BTreeMap<ShardId, MoveFailureRecord>,
 }
 
 impl Default for ClusterState {
@@ -139,7 +139,7 @@ impl ShardRecord {
         self.owner != self.target
     }
 
-    pub(super) fn placement_info(&self, moving: bool) -> CurrentShardPlacement {
+    pub(super) fn current_placement(&self, moving: bool) -> CurrentShardPlacement {
         CurrentShardPlacement { target: self.target, owner: self.owner, origin: self.origin, moving }
     }
 }
@@ -153,16 +153,16 @@ pub(super) struct CompletedMove {
 
 /// A move that has started. `from` is the shard's owner; `to` is its target while the move is running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct ActiveMove {
+pub(super) struct ActiveShardMove {
     pub(super) from: GroupId,
     pub(super) to: GroupId,
     /// The epoch at which it started: a shard starts at most one move at each.
     pub(super) id: Epoch,
-    pub(super) state: MoveState,
+    pub(super) state: MoveCancellationState,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct MoveFailures {
+pub(super) struct MoveFailureRecord {
     pub(super) count: u32,
     pub(super) why: String,
 }

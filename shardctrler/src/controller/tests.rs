@@ -10,10 +10,10 @@ mod random;
 mod spaces;
 
 use super::*;
-use crate::membership::{GroupMembership, MembershipStep, next_membership_step};
+use crate::membership::{MembershipStep, ReportedGroupMembership, next_membership_step};
 use proto::{
-    AddGroupsSpec, BootstrapConfig, Incarnation, MembersReport, MoveState, MoveView, NodeId, NodeSpec,
-    NodeState, ShardMap,
+    AddGroupsSpec, BootstrapConfig, Incarnation, MembersReport, MoveCancellationState, MoveView, NodeId,
+    NodeSpec, NodeState, ShardMap,
 };
 use std::collections::BTreeSet;
 
@@ -26,7 +26,7 @@ impl Controller {
         let leader = self.hints.get(&group).and_then(|hint| hint.leader);
         let group = self.state.groups.get(&group)?;
         let (voters, learners) = group.voters_and_learners();
-        let members = GroupMembership { voters: &voters, learners: &learners, leader };
+        let members = ReportedGroupMembership { voters: &voters, learners: &learners, leader };
         next_membership_step(&group.replicas, &members, &self.state.node_disk_statuses())
     }
 
@@ -88,7 +88,7 @@ impl ControllerFixture {
         self.controller.check_invariants().unwrap();
         let state = &self.controller.state;
         assert_eq!(state.startable_moves(), [], "whatever can start has started");
-        let judged = |moved: &&state::ActiveMove| moved.state == MoveState::Running;
+        let judged = |moved: &&state::ActiveShardMove| moved.state == MoveCancellationState::Running;
         assert!(state.moves.values().filter(judged).all(|moved| moved.id <= state.epoch));
     }
 

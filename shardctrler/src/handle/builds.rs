@@ -5,7 +5,7 @@ use super::ControllerHandle;
 use crate::api::{ControllerRpcRequest, ControllerRpcResponse, NodeBuildInfo, SPACE_USAGE_SERVICE};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use proto::{ClusterMap, ControllerError, Level, NodeId, NodeSpec, NodeState, NodeView};
+use proto::{ClusterMap, ControllerError, FormatLevel, NodeId, NodeSpec, NodeState, NodeView};
 use raftstore::{CallError, CallRejection};
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
@@ -25,11 +25,11 @@ impl ControllerHandle {
     /// Fetches the build of every node on the map. A build that predates the request is only assumed to read the first
     /// release's formats.
     pub async fn builds(&self, map: &ClusterMap, deadline: Duration) -> NodeBuilds {
-        self.fetch_builds(map.nodes.iter().map(|view| (view.node, &*view.spec.peer)), deadline).await
+        self.fetch_build_infos(map.nodes.iter().map(|view| (view.node, &*view.spec.peer)), deadline).await
     }
 
     /// As [`builds`](Self::builds), of nodes that are reached at these addresses.
-    pub(super) async fn fetch_builds(
+    pub(super) async fn fetch_build_infos(
         &self,
         nodes: impl Iterator<Item = (NodeId, &str)>,
         deadline: Duration,
@@ -55,7 +55,7 @@ impl ControllerHandle {
     /// This node's build.
     pub(super) fn own_build(&self) -> NodeBuildInfo {
         let is_found = *self.is_level_found.borrow();
-        NodeBuildInfo::current(is_found.then(|| *self.level.borrow()))
+        NodeBuildInfo::of_this_node(is_found.then(|| *self.level.borrow()))
     }
 
     /// Probes a build that predates levels: either it supports spaces, which puts its cluster at their level, or it is the
@@ -68,27 +68,27 @@ impl ControllerHandle {
     ) -> Result<NodeBuildInfo, String> {
         let left = until.saturating_duration_since(Instant::now());
         match self.host.call(node, peer, SPACE_USAGE_SERVICE, Bytes::new(), left).await {
-            Ok(_) => Ok(NodeBuildInfo::legacy(true)),
-            Err(CallError::Refused(CallRejection::Unsupported(_))) => Ok(NodeBuildInfo::legacy(false)),
+            Ok(_) => Ok(NodeBuildInfo::legacy_build(true)),
+            Err(CallError::Refused(CallRejection::Unsupported(_))) => Ok(NodeBuildInfo::legacy_build(false)),
             Err(error) => Err(error.to_string()),
         }
     }
 
     /// Records that all nodes read `level`, according to the map.
-    pub fn vouch(&self, level: Level) {
-        if level > Level::FIRST {
+    pub fn vouch(&self, level: FormatLevel) {
+        if level > FormatLevel::FIRST {
             self.raise_known_level(level);
         }
     }
 
     /// Records the level that this node's disk implies, from membership in a cluster before levels were stored. Other disks
     /// may disagree, so a node that knows the level overrides it.
-    pub fn suppose(&self, level: Level) {
+    pub fn suppose(&self, level: FormatLevel) {
         *self.supposed.lock().unwrap_or_else(PoisonError::into_inner) = level;
     }
 
     /// The cluster's level, once this node has found out. It may rise later.
-    pub async fn found_level(self: Arc<Self>) -> Level {
+    pub async fn found_level(self: Arc<Self>) -> FormatLevel {
         let mut is_found = self.is_level_found.subscribe();
         while !*is_found.borrow_and_update() {
             is_found.changed().await.expect("the handle keeps the sender");
@@ -96,7 +96,7 @@ impl ControllerHandle {
         *self.level.borrow()
     }
 
-    fn raise_known_level(&self, level: Level) {
+    fn raise_known_level(&self, level: FormatLevel) {
         self.level.send_if_modified(|known| {
             let rises = level > *known;
             *known = level.max(*known);
@@ -107,7 +107,7 @@ impl ControllerHandle {
 
     /// Discovers the cluster's level if the map shows the first level, as it also does for builds that stored none. Once the
     /// level is confirmed as the first, only the map raises it.
-    pub(super) async fn discover_level(self: Arc<Self>) {
+    pub(super) async fn discover_cluster_level(self: Arc<Self>) {
         let (mut is_found, mut map) = (self.is_level_found.subscribe(), self.map.subscribe());
         loop {
             let known = map.wait_for(Option::is_some).await.ok().and_then(|map| map.clone());
@@ -136,7 +136,7 @@ impl ControllerHandle {
         if level == *self.agreed.lock().unwrap_or_else(PoisonError::into_inner) || spec.peer.is_empty() {
             return Ok(());
         }
-        let builds = self.fetch_builds(std::iter::once((node, &*spec.peer)), NEWCOMER_TIME_MAX).await;
+        let builds = self.fetch_build_infos(std::iter::once((node, &*spec.peer)), NEWCOMER_TIME_MAX).await;
         let reads = |build: &NodeBuildInfo| build.latest.max(build.level) >= level.0;
         match builds.values().flatten().all(reads) {
             true => Ok(()),
@@ -154,12 +154,12 @@ impl ControllerHandle {
 ///
 /// # Errors
 /// Names the members that have not reported their level.
-pub(super) fn common_level(builds: &NodeBuilds) -> Result<Level, String> {
+pub(super) fn common_level(builds: &NodeBuilds) -> Result<FormatLevel, String> {
     if let Some((node, _)) = builds.iter().find(|(_, build)| build.is_err()) {
         return Err(format!("{node} has not said yet which build it runs"));
     }
-    let lowest = builds.values().flatten().map(|build| Level(build.latest)).min();
-    Ok(lowest.unwrap_or(Level::LATEST).clamp(Level::FIRST, Level::LATEST))
+    let lowest = builds.values().flatten().map(|build| FormatLevel(build.latest)).min();
+    Ok(lowest.unwrap_or(FormatLevel::LATEST).clamp(FormatLevel::FIRST, FormatLevel::LATEST))
 }
 
 /// Infers the level of a cluster whose map shows the first level, from the nodes' reports and the level that the local disk
@@ -168,24 +168,24 @@ pub(super) fn common_level(builds: &NodeBuilds) -> Result<Level, String> {
 /// A node that reports the first level wins, since the first release knows no other. Next comes a node that has confirmed a
 /// higher level. The rest are hints: a disk, or a build with spaces but no levels. These may be isolated cases, so they
 /// count only once all live nodes have answered.
-fn infer_cluster_level(map: &ClusterMap, builds: &NodeBuilds, supposed: Level) -> Option<Level> {
+fn infer_cluster_level(map: &ClusterMap, builds: &NodeBuilds, supposed: FormatLevel) -> Option<FormatLevel> {
     let reported = || builds.values().flatten();
-    if reported().any(|build| build.level == Level::FIRST.0) {
-        return Some(Level::FIRST);
+    if reported().any(|build| build.level == FormatLevel::FIRST.0) {
+        return Some(FormatLevel::FIRST);
     }
-    let is_there = |build: &&NodeBuildInfo| build.level >= Level::SPACES.0;
-    let is_found = reported().filter(is_there).any(|build| build.latest >= Level::SPACES.0);
-    let is_sign = supposed >= Level::SPACES || reported().any(|build| is_there(&build));
+    let is_there = |build: &&NodeBuildInfo| build.level >= FormatLevel::SPACES.0;
+    let is_found = reported().filter(is_there).any(|build| build.latest >= FormatLevel::SPACES.0);
+    let is_sign = supposed >= FormatLevel::SPACES || reported().any(|build| is_there(&build));
     let has_answered = |view: &NodeView| matches!(builds.get(&view.node), Some(Ok(_)));
     let all_reported = map.nodes.iter().all(|view| view.state == NodeState::Dead || has_answered(view));
-    (is_found || is_sign && all_reported).then_some(Level::SPACES)
+    (is_found || is_sign && all_reported).then_some(FormatLevel::SPACES)
 }
 
 /// Rejects a level that some node does not, or may not, support.
 ///
 /// # Errors
 /// [`ControllerError::EarlierBuild`] names the nodes.
-pub fn check_all_support_level(builds: &NodeBuilds, level: Level) -> Result<(), ControllerError> {
+pub fn check_all_support_level(builds: &NodeBuilds, level: FormatLevel) -> Result<(), ControllerError> {
     let hindrance = |(node, build): (&NodeId, &Result<NodeBuildInfo, String>)| match build {
         Ok(build) if build.latest >= level.0 => None,
         Ok(_) => Some(format!("{node} runs an earlier build")),
@@ -207,34 +207,34 @@ mod tests {
     /// The level rises only if every node has reported that it supports it; later builds do.
     #[test]
     fn every_node_counts() {
-        let later = NodeBuildInfo { version: "9".into(), latest: Level::LATEST.0 + 7, level: 1 };
+        let later = NodeBuildInfo { version: "9".into(), latest: FormatLevel::LATEST.0 + 7, level: 1 };
         let mut builds =
-            NodeBuilds::from([(NodeId(1), Ok(NodeBuildInfo::current(None))), (NodeId(2), Ok(later))]);
-        assert_eq!(check_all_support_level(&builds, Level::LATEST), Ok(()));
-        builds.insert(NodeId(3), Ok(NodeBuildInfo::legacy(true)));
+            NodeBuilds::from([(NodeId(1), Ok(NodeBuildInfo::of_this_node(None))), (NodeId(2), Ok(later))]);
+        assert_eq!(check_all_support_level(&builds, FormatLevel::LATEST), Ok(()));
+        builds.insert(NodeId(3), Ok(NodeBuildInfo::legacy_build(true)));
         builds.insert(NodeId(4), Err("no route".into()));
         let why = "n3 runs an earlier build; n4 does not say which build it runs (no route); start it, or remove it";
         assert_eq!(
-            check_all_support_level(&builds, Level::LATEST),
+            check_all_support_level(&builds, FormatLevel::LATEST),
             Err(ControllerError::EarlierBuild { why: why.into() })
         );
         builds.remove(&NodeId(4));
-        assert_eq!(check_all_support_level(&builds, Level::FIRST), Ok(()));
+        assert_eq!(check_all_support_level(&builds, FormatLevel::FIRST), Ok(()));
     }
 
     /// A cluster bootstraps at the highest level that all initial nodes support, once each has reported it.
     #[test]
     fn first_nodes_agree() {
         let mut builds = NodeBuilds::from([
-            (NodeId(1), Ok(NodeBuildInfo::current(None))),
+            (NodeId(1), Ok(NodeBuildInfo::of_this_node(None))),
             (NodeId(2), Err("no route".into())),
         ]);
         assert_eq!(common_level(&builds), Err("n2 has not said yet which build it runs".to_owned()));
-        let release = NodeBuildInfo { latest: Level::SPACES.0, ..NodeBuildInfo::current(None) };
+        let release = NodeBuildInfo { latest: FormatLevel::SPACES.0, ..NodeBuildInfo::of_this_node(None) };
         for (second, level) in [
-            (NodeBuildInfo::current(None), Level::LATEST),
-            (release, Level::SPACES),
-            (NodeBuildInfo::legacy(true), Level::FIRST),
+            (NodeBuildInfo::of_this_node(None), FormatLevel::LATEST),
+            (release, FormatLevel::SPACES),
+            (NodeBuildInfo::legacy_build(true), FormatLevel::FIRST),
         ] {
             builds.insert(NodeId(2), Ok(second));
             assert_eq!(common_level(&builds), Ok(level));
@@ -254,20 +254,21 @@ mod tests {
         let command = ControllerCommand { expect: None, change: ControllerChange::Birth(birth) };
         controller.execute(&command).unwrap();
         let mut map = controller.cluster_map().unwrap();
-        let own = |level| Ok(NodeBuildInfo::current(level));
-        let (first, knows_spaces) = (Ok(NodeBuildInfo::legacy(false)), Ok(NodeBuildInfo::legacy(true)));
+        let own = |level| Ok(NodeBuildInfo::of_this_node(level));
+        let (first, knows_spaces) =
+            (Ok(NodeBuildInfo::legacy_build(false)), Ok(NodeBuildInfo::legacy_build(true)));
         let silent = || Err("no route".to_owned());
-        let (nothing, disk) = (Level::FIRST, Level::SPACES);
+        let (nothing, disk) = (FormatLevel::FIRST, FormatLevel::SPACES);
         for (supposed, others, level) in [
             (nothing, [own(None), own(None)], None),
-            (disk, [own(None), own(None)], Some(Level::SPACES)),
+            (disk, [own(None), own(None)], Some(FormatLevel::SPACES)),
             (disk, [own(None), silent()], None),
-            (disk, [own(None), first.clone()], Some(Level::FIRST)),
-            (disk, [own(None), own(Some(Level::FIRST))], Some(Level::FIRST)),
-            (nothing, [knows_spaces.clone(), knows_spaces.clone()], Some(Level::SPACES)),
+            (disk, [own(None), first.clone()], Some(FormatLevel::FIRST)),
+            (disk, [own(None), own(Some(FormatLevel::FIRST))], Some(FormatLevel::FIRST)),
+            (nothing, [knows_spaces.clone(), knows_spaces.clone()], Some(FormatLevel::SPACES)),
             (nothing, [knows_spaces.clone(), silent()], None),
-            (nothing, [knows_spaces, first], Some(Level::FIRST)),
-            (nothing, [own(Some(Level::SPACES)), silent()], Some(Level::SPACES)),
+            (nothing, [knows_spaces, first], Some(FormatLevel::FIRST)),
+            (nothing, [own(Some(FormatLevel::SPACES)), silent()], Some(FormatLevel::SPACES)),
         ] {
             let builds: NodeBuilds = (1..).map(NodeId).zip([own(None)].into_iter().chain(others)).collect();
             assert_eq!(infer_cluster_level(&map, &builds, supposed), level, "{supposed}: {builds:?}");
@@ -275,6 +276,6 @@ mod tests {
         map.nodes[2].state = NodeState::Dead;
         let builds =
             NodeBuilds::from([(NodeId(1), own(None)), (NodeId(2), own(None)), (NodeId(3), silent())]);
-        assert_eq!(infer_cluster_level(&map, &builds, disk), Some(Level::SPACES));
+        assert_eq!(infer_cluster_level(&map, &builds, disk), Some(FormatLevel::SPACES));
     }
 }

@@ -12,10 +12,10 @@ use super::{
 use crate::api::{ControllerRpcRequest, NodeHeartbeat};
 use crate::liveness::NodeFailureDetector;
 use proto::{
-    BootstrapConfig, ClusterMap, ControllerChange, ControllerError, Epoch, GroupId, Level, NodeId, NodeSpec,
-    NodeState,
+    BootstrapConfig, ClusterMap, ControllerChange, ControllerError, Epoch, FormatLevel, GroupId, NodeId,
+    NodeSpec, NodeState,
 };
-use raftstore::Address;
+use raftstore::RaftMemberAddresses;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -29,7 +29,7 @@ impl ControllerHandle {
                 self.join_cluster(epoch).await;
             }
             // A heartbeat shows the leader that the node will not rejoin once removed.
-            let is_member = self.lock_membership().is_remembered;
+            let is_member = self.lock_own_membership().is_remembered;
             if is_member {
                 self.send_heartbeat().await;
             }
@@ -44,7 +44,7 @@ impl ControllerHandle {
             groups: self.host.stored_groups().into_iter().filter(|group| *group != GroupId(0)).collect(),
         };
         match self.call_leader(&ControllerRpcRequest::Alive(sign), HEARTBEAT_INTERVAL).await {
-            Ok(_) => self.lock_membership().last_heartbeat_ack = Some(Instant::now()),
+            Ok(_) => self.lock_own_membership().last_heartbeat_ack = Some(Instant::now()),
             Err(error) => tracing::debug!(%error, "no heartbeat was given to the controller"),
         }
     }
@@ -68,7 +68,7 @@ impl ControllerHandle {
                 why => break why.map(|error| error.to_string()),
             }
         };
-        let is_news = self.record_rejection(why.as_deref());
+        let is_news = self.record_own_rejection(why.as_deref());
         match why {
             Some(why) if is_news => {
                 tracing::warn!(%node, %why, "node has not joined the cluster yet");
@@ -88,8 +88,8 @@ impl ControllerHandle {
     }
 
     /// Records why the controller rejects this node; returns whether the reason changed.
-    fn record_rejection(&self, why: Option<&str>) -> bool {
-        let refused = &mut self.lock_membership().join_rejection;
+    fn record_own_rejection(&self, why: Option<&str>) -> bool {
+        let refused = &mut self.lock_own_membership().join_rejection;
         let is_news = refused.as_deref() != why;
         *refused = why.map(str::to_owned);
         is_news
@@ -126,7 +126,7 @@ impl ControllerHandle {
             let next = Instant::now() + self.leader_loop_interval();
             let map = self.map.borrow().clone();
             match map {
-                Some(map) => self.detect_failures(&map).await,
+                Some(map) => self.submit_liveness_changes(&map).await,
                 None => self.bootstrap_cluster().await,
             }
             sleep_until(next).await;
@@ -145,24 +145,24 @@ impl ControllerHandle {
         let (Some(shape), Some(group)) = (self.settings.birth, group) else { return };
         let status = group.status();
         let members = status.members.iter().map(|(node, address)| (*node, &*address.peer));
-        let builds = self.fetch_builds(members, ATTEMPT_TIME_MAX).await;
+        let builds = self.fetch_build_infos(members, ATTEMPT_TIME_MAX).await;
         let level = match common_level(&builds) {
             Ok(level) => level,
             Err(why) => {
-                if self.record_rejection(Some(&why)) {
+                if self.record_own_rejection(Some(&why)) {
                     tracing::info!(%why, "the cluster is not born yet");
                 }
                 return;
             }
         };
-        match self.execute(None, bootstrap_change(shape, &status, level), ATTEMPT_TIME_MAX).await {
+        match self.execute(None, bootstrap_command(shape, &status, level), ATTEMPT_TIME_MAX).await {
             // If the cluster was bootstrapped differently, this node will see that map.
             Ok(_) | Err(ExecuteError::Refused(ControllerError::Born)) => {
-                self.record_rejection(None);
+                self.record_own_rejection(None);
             }
             Err(ExecuteError::Refused(why)) => {
                 let why = why.to_string();
-                if self.record_rejection(Some(&why)) {
+                if self.record_own_rejection(Some(&why)) {
                     tracing::error!(%why, "cannot bootstrap the cluster with this configuration");
                 }
             }
@@ -171,11 +171,11 @@ impl ControllerHandle {
     }
 
     /// Submits the liveness changes that are due.
-    async fn detect_failures(&self, map: &ClusterMap) {
+    async fn submit_liveness_changes(&self, map: &ClusterMap) {
         for change in self.liveness_changes(map) {
             // The previous change may have been slow, and this node may have lost leadership.
             if self.liveness_changes(map).contains(&change) {
-                self.submit_change(change).await;
+                self.submit_change_best_effort(change).await;
             }
         }
     }
@@ -190,10 +190,10 @@ impl ControllerHandle {
             *liveness = None;
             return Vec::new();
         }
-        liveness.get_or_insert_with(|| NodeFailureDetector::new(now)).detect_changes(now, map)
+        liveness.get_or_insert_with(|| NodeFailureDetector::new(now)).changes_to_submit(now, map)
     }
 
-    async fn submit_change(&self, change: ControllerChange) {
+    async fn submit_change_best_effort(&self, change: ControllerChange) {
         if let Err(error) = self.execute(None, change.clone(), ATTEMPT_TIME_MAX).await {
             tracing::debug!(?change, %error, "failed to submit a change to the controller");
         }
@@ -205,12 +205,12 @@ impl ControllerHandle {
 }
 
 /// The command that bootstraps a cluster of group 0's members at `level`.
-fn bootstrap_change(
+fn bootstrap_command(
     shape: InitialClusterLayout,
     status: &raftstore::GroupStatus,
-    level: Level,
+    level: FormatLevel,
 ) -> ControllerChange {
-    let spec = |(node, address): (&NodeId, &Address)| {
+    let spec = |(node, address): (&NodeId, &RaftMemberAddresses)| {
         let incarnation = status.incarnations.get(node).copied().unwrap_or_default();
         let (peer, http) = (address.peer.clone(), address.http.clone());
         (*node, NodeSpec { peer, http, zone: String::new(), weight: 1, incarnation })
@@ -219,7 +219,7 @@ fn bootstrap_change(
     let birth =
         BootstrapConfig { shards: shape.shards, groups: shape.groups, replicas: shape.replicas, nodes };
     match level {
-        Level::FIRST => ControllerChange::Birth(birth),
+        FormatLevel::FIRST => ControllerChange::Birth(birth),
         _ => ControllerChange::BirthAt { birth, level },
     }
 }

@@ -99,11 +99,13 @@ impl ControllerHandle {
                         .check_http_address(*newcomer, spec)
                         .map_err(|refused| ControllerRpcResponse::Executed(Err(refused)))
                 };
-                propose_fenced(group, command, admit).await
+                propose_at_checked_epoch(group, command, admit).await
             }
             ControllerChange::NodeRemove { node: leaver } => {
-                propose_fenced(group, command, |controller| self.check_node_removable(controller, *leaver))
-                    .await
+                propose_at_checked_epoch(group, command, |controller| {
+                    self.check_node_removable(controller, *leaver)
+                })
+                .await
             }
             ControllerChange::GroupAdd { .. } => {
                 let admit = |machine: &ControllerMachine| machine.controller().check_group_ids(change);
@@ -238,7 +240,7 @@ impl ControllerHandle {
 }
 
 /// Executes a command only at an epoch at which `check` passes.
-async fn propose_fenced(
+async fn propose_at_checked_epoch(
     group: &Group<ControllerMachine>,
     command: &ControllerCommand,
     check: impl Fn(&Controller) -> Result<(), ControllerRpcResponse>,

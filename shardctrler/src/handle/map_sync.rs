@@ -5,7 +5,7 @@
 use super::{ATTEMPT_TIME_MAX, ControllerHandle, HEARTBEAT_INTERVAL, has_leader_contact};
 use crate::api::{ControllerRpcRequest, ControllerRpcResponse};
 use crate::machine::ControllerMachine;
-use proto::{ClusterMap, ControllerStateExtension, Epoch, NodeId, NodeView, Spaces};
+use proto::{ClusterMap, ControllerLevelAndSpaces, Epoch, NodeId, NodeView, Spaces};
 use raftstore::{CallError, Group};
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
@@ -18,23 +18,23 @@ pub(super) const FOLLOW_TIME: Duration = Duration::from_secs(5);
 impl ControllerHandle {
     /// Installs a map without an extension, unless a later one is known.
     pub fn learn(&self, map: ClusterMap) {
-        self.learn_extended(map, ControllerStateExtension::default());
+        self.learn_extended(map, ControllerLevelAndSpaces::default());
     }
 
     /// Installs a map and its spaces, unless a later one is known.
     pub fn learn_with_spaces(&self, map: ClusterMap, spaces: Spaces) {
-        self.learn_extended(map, ControllerStateExtension::implied(spaces));
+        self.learn_extended(map, ControllerLevelAndSpaces::implied(spaces));
     }
 
     /// Installs a map and its extension, unless a later one is known. A reader that sees the map also sees its spaces.
     pub fn learn_extended(
         &self,
         map: ClusterMap,
-        ControllerStateExtension { level, spaces }: ControllerStateExtension,
+        ControllerLevelAndSpaces { level, spaces }: ControllerLevelAndSpaces,
     ) {
         let epoch = map.shard_map.epoch;
         if self.own_node_view(&map).is_some_and(|view| view.spec.incarnation == self.host.incarnation()) {
-            let mut standing = self.lock_membership();
+            let mut standing = self.lock_own_membership();
             standing.named = standing.named.max(epoch);
         }
         self.map.send_if_modified(|known| {
@@ -72,8 +72,8 @@ impl ControllerHandle {
             return ControllerRpcResponse::Nothing;
         };
         let level = *self.agreed.lock().unwrap_or_else(PoisonError::into_inner);
-        let extension = ControllerStateExtension { level, spaces: Spaces::clone(&self.spaces.borrow()) };
-        match extension == ControllerStateExtension::default() {
+        let extension = ControllerLevelAndSpaces { level, spaces: Spaces::clone(&self.spaces.borrow()) };
+        match extension == ControllerLevelAndSpaces::default() {
             true => ControllerRpcResponse::Map(map),
             false => ControllerRpcResponse::ExtendedMap(map, extension),
         }

@@ -12,12 +12,12 @@ use tokio::time::{sleep, timeout_at};
 
 const NODES: u64 = 3;
 
-fn address(node: u64) -> Address {
-    Address { peer: format!("h{node}:1"), http: format!("h{node}:2") }
+fn address(node: u64) -> RaftMemberAddresses {
+    RaftMemberAddresses { peer: format!("h{node}:1"), http: format!("h{node}:2") }
 }
 
 fn spec(node: u64) -> NodeSpec {
-    let Address { peer, http } = address(node);
+    let RaftMemberAddresses { peer, http } = address(node);
     NodeSpec { peer, http, zone: String::new(), weight: 1, incarnation: Incarnation(node.into()) }
 }
 

@@ -9,7 +9,7 @@
 //! A chunk at offset 0 starts a new snapshot and discards any partial one.
 
 use crate::controller::Controller;
-use raftstore::{SnapshotChunk, SnapshotCopyId};
+use raftstore::{MachineCopyId, SnapshotChunk};
 use std::collections::BTreeMap;
 
 const VERSION: u8 = 1;
@@ -25,10 +25,10 @@ const SNAPSHOT_BYTES_MAX: usize = 64 << 20;
 
 /// The copies in progress. The caller bounds their number.
 #[derive(Debug, Default)]
-pub(super) struct ActiveSnapshots {
+pub(super) struct InProgressSnapshotCopies {
     /// How many were ever begun; ids are never used again.
     begun: u64,
-    running: BTreeMap<SnapshotCopyId, Option<OutgoingControllerSnapshot>>,
+    running: BTreeMap<MachineCopyId, Option<OutgoingControllerSnapshot>>,
 }
 
 /// An encoded state, and how much of it was sent.
@@ -38,15 +38,15 @@ struct OutgoingControllerSnapshot {
     bytes_sent: usize,
 }
 
-impl ActiveSnapshots {
-    pub(super) fn begin(&mut self) -> SnapshotCopyId {
+impl InProgressSnapshotCopies {
+    pub(super) fn begin_copy(&mut self) -> MachineCopyId {
         self.begun += 1;
-        let id = SnapshotCopyId(self.begun);
+        let id = MachineCopyId(self.begun);
         self.running.insert(id, None);
         id
     }
 
-    pub(super) fn end(&mut self, id: SnapshotCopyId) {
+    pub(super) fn end_snapshot(&mut self, id: MachineCopyId) {
         self.running.remove(&id);
     }
 
@@ -58,7 +58,7 @@ impl ActiveSnapshots {
     /// The next chunk of copy `id`, from the current state.
     pub(super) fn next_chunk(
         &mut self,
-        id: SnapshotCopyId,
+        id: MachineCopyId,
         controller: &Controller,
         bytes_max: usize,
     ) -> SnapshotChunk {
@@ -88,12 +88,12 @@ impl OutgoingControllerSnapshot {
 
 /// Reassembles a snapshot from its chunks.
 #[derive(Debug, Default)]
-pub(super) struct SnapshotAssembler {
+pub(super) struct ControllerSnapshotAssembler {
     gathered: Vec<u8>,
     whole: usize,
 }
 
-impl SnapshotAssembler {
+impl ControllerSnapshotAssembler {
     /// Adds a chunk; returns the snapshot once it is complete.
     pub(super) fn add_chunk(&mut self, piece: &[u8]) -> Result<Option<Vec<u8>>, String> {
         let Some((&[version, ref head @ ..], bytes)) = piece.split_first_chunk::<HEAD_BYTES>() else {

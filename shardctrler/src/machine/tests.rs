@@ -50,7 +50,7 @@ fn populated_machine() -> ControllerMachine {
 }
 
 /// The pieces of a copy that are left.
-fn remaining_chunks(machine: &mut ControllerMachine, copy: SnapshotCopyId, bytes_max: usize) -> Vec<Vec<u8>> {
+fn remaining_chunks(machine: &mut ControllerMachine, copy: MachineCopyId, bytes_max: usize) -> Vec<Vec<u8>> {
     let mut pieces = Vec::new();
     loop {
         let step = machine.copy_next(copy, bytes_max);

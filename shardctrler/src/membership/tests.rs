@@ -44,7 +44,8 @@ impl GroupModel {
     }
 
     fn next(&self) -> Option<MembershipStep> {
-        let members = GroupMembership { voters: &self.voters, learners: &self.learners, leader: self.leader };
+        let members =
+            ReportedGroupMembership { voters: &self.voters, learners: &self.learners, leader: self.leader };
         next_membership_step(&self.replicas, &members, &self.disks)
     }
 

@@ -116,7 +116,7 @@ impl ReplicaPlacementPlanner<'_> {
         placed: &BTreeMap<GroupId, BTreeSet<NodeId>>,
         groups: &BTreeSet<GroupId>,
     ) -> Option<CandidateReplicaMove> {
-        let zones = self.ranked_zones();
+        let zones = self.ranked_nodes_by_zone();
         let exchanges = groups.iter().filter_map(|group| {
             let replicas =
                 placed.get(group).filter(|replicas| replicas.iter().all(|node| self.is_eligible(node)))?;
@@ -126,7 +126,8 @@ impl ReplicaPlacementPlanner<'_> {
             let exchange = |(from, to)| {
                 let crowd =
                     |node| self.replicas_in_zone(replicas.iter().filter(|other| **other != from), node);
-                let (left, joined) = (Reverse(self.node_load(from, 0)), self.node_load(to, 1));
+                let (left, joined) =
+                    (Reverse(self.projected_node_load(from, 0)), self.projected_node_load(to, 1));
                 CandidateReplicaMove {
                     crowding: crowd(to) - crowd(from),
                     left,
@@ -142,12 +143,14 @@ impl ReplicaPlacementPlanner<'_> {
     }
 
     /// The eligible nodes of each zone, the least loaded first.
-    fn ranked_zones(&self) -> Vec<Vec<NodeId>> {
+    fn ranked_nodes_by_zone(&self) -> Vec<Vec<NodeId>> {
         let mut zones: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
         for (&node, site) in self.sites.iter().filter(|(_, site)| site.fit) {
             zones.entry(site.zone).or_default().push(node);
         }
-        zones.values_mut().for_each(|nodes| nodes.sort_by_key(|&node| (self.node_load(node, 1), node)));
+        zones
+            .values_mut()
+            .for_each(|nodes| nodes.sort_by_key(|&node| (self.projected_node_load(node, 1), node)));
         zones.into_values().collect()
     }
 
@@ -160,7 +163,7 @@ impl ReplicaPlacementPlanner<'_> {
         let free = self.sites.iter().filter(|(node, site)| site.fit && !replicas.contains(node));
         let crowd =
             |node| self.replicas_in_zone(replicas.iter().filter(|other| self.is_eligible(other)), node);
-        free.map(|(&node, _)| node).min_by_key(|&node| (crowd(node), self.node_load(node, 1), node))
+        free.map(|(&node, _)| node).min_by_key(|&node| (crowd(node), self.projected_node_load(node, 1), node))
     }
 
     /// How many of `replicas` share their zone with `node`.
@@ -170,7 +173,7 @@ impl ReplicaPlacementPlanner<'_> {
     }
 
     /// The load that `node` would have with this many more replicas.
-    fn node_load(&self, node: NodeId, more: u64) -> WeightedReplicaLoad {
+    fn projected_node_load(&self, node: NodeId, more: u64) -> WeightedReplicaLoad {
         let replicas = self.loads.get(&node).copied().unwrap_or(0) + more;
         WeightedReplicaLoad { replicas, weight: self.sites.get(&node).map_or(1, |site| site.weight) }
     }

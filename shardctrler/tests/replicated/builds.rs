@@ -1,7 +1,7 @@
 //! At which level a cluster is while some of its nodes may run the first release.
 
 use crate::cluster::{Cluster, Says, eventually};
-use proto::{ControllerChange, Level, NodeId};
+use proto::{ControllerChange, FormatLevel, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -18,9 +18,11 @@ fn two_say(says: Says) -> BTreeMap<u64, Says> {
 /// first release has it begin at the first level, whatever the disk of another speaks for.
 #[tokio::test(start_paused = true)]
 async fn a_birth_waits_for_all_first_nodes() {
-    for (seed, says, level) in [(51, None, Level::LATEST), (52, Some(Says::FirstRelease), Level::FIRST)] {
+    for (seed, says, level) in
+        [(51, None, FormatLevel::LATEST), (52, Some(Says::FirstRelease), FormatLevel::FIRST)]
+    {
         let cluster = Cluster::start_mixed(3, 1, two_say(Says::Nothing), seed).await;
-        cluster.handle(1).suppose(Level::SPACES);
+        cluster.handle(1).suppose(FormatLevel::SPACES);
         sleep(LONG).await;
         assert_eq!(cluster.known(1), None);
         let reason = (1..=3).find_map(|node| cluster.handle(node).refused()).unwrap();
@@ -54,7 +56,7 @@ async fn who_cannot_read_a_cluster_does_not_join_it() {
         cluster.say(node, None);
     }
     for node in cluster.up() {
-        cluster.handle(node).vouch(Level::SPACES);
+        cluster.handle(node).vouch(FormatLevel::SPACES);
     }
     cluster.say(4, Some(Says::FirstRelease));
     cluster.boot(4).await;

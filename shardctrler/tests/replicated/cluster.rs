@@ -6,8 +6,8 @@ use proto::{
     NodeId, NodeSpec, ShardMap,
 };
 use raftstore::{
-    Address, CallRejection, Host, HostConfig, LinkConfig, PeerRequestHandler, RaftConfig, RaftRole,
-    SimulatedClock, SimulatedDisk, SimulatedNetwork, StorageConfig, TransportConfig,
+    CallRejection, Host, HostConfig, LinkConfig, PeerRequestHandler, RaftConfig, RaftMemberAddresses,
+    RaftRole, SimulatedClock, SimulatedDisk, SimulatedNetwork, StorageConfig, TransportConfig,
 };
 use shardctrler::{
     CONTROLLER_SERVICE, ControllerHandle, ControllerHandleConfig, ControllerMachine, ExecuteError,
@@ -97,8 +97,8 @@ fn host(node: u64) -> String {
     format!("h{node}")
 }
 
-fn address(node: u64) -> Address {
-    Address { peer: format!("{}:1", host(node)), http: format!("{}:2", host(node)) }
+fn address(node: u64) -> RaftMemberAddresses {
+    RaftMemberAddresses { peer: format!("{}:1", host(node)), http: format!("{}:2", host(node)) }
 }
 
 /// Waits until `condition` gives something, and panics with `what` where it never does.
@@ -171,7 +171,7 @@ impl Cluster {
         let disk = Arc::new(self.disks.borrow()[&node].clone());
         let clock = Arc::new(SimulatedClock::starting_at(node * 1_000_000));
         let host = Host::start(config, disk, self.network.host(&host(node)), clock).await.unwrap();
-        let addresses = |nodes: u64| -> BTreeMap<NodeId, Address> {
+        let addresses = |nodes: u64| -> BTreeMap<NodeId, RaftMemberAddresses> {
             (1..=nodes).map(|node| (NodeId(node), address(node))).collect()
         };
         let members = addresses(self.members);
@@ -179,7 +179,7 @@ impl Cluster {
             true => Some(host.open_group(GroupId::CONTROLLER, ControllerMachine::new).await.unwrap()),
             false => None,
         };
-        let Address { peer, http } = address(node);
+        let RaftMemberAddresses { peer, http } = address(node);
         let spec = NodeSpec { peer, http, zone: String::new(), weight: 1, incarnation: host.incarnation() };
         let mut seeds = addresses(NODES);
         seeds.remove(&NodeId(node));

@@ -58,7 +58,7 @@ fn a_group_leaves_before_it_came() {
     let moves = rig.moves();
     assert_eq!(moves.len(), 2, "a group takes two at a time");
     rig.apply_change(remove(4)).unwrap();
-    assert!(rig.moves().iter().all(|moved| moved.state == MoveState::Cancelling));
+    assert!(rig.moves().iter().all(|moved| moved.state == MoveCancellationState::Cancelling));
     let gone = ControllerChange::GroupGone { group: GroupId(4) };
     assert_eq!(rig.apply_change(gone.clone()), Err(ControllerError::GroupInUse { group: GroupId(4) }));
     let (shard, id, why) = (moves[0].shard, moves[0].id, String::new());

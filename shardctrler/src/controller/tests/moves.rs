@@ -172,14 +172,14 @@ fn a_cancelled_move_is_called_off_or_undone() {
             Err(ControllerError::ShardMoving { shard: ShardId(shard) })
         );
     }
-    assert!(rig.moves().iter().all(|moved| moved.state == MoveState::Cancelling));
+    assert!(rig.moves().iter().all(|moved| moved.state == MoveCancellationState::Cancelling));
     rig.apply_change(aborted(&moves[0], "asked to")).unwrap();
     assert_eq!(rig.controller.cluster_map().unwrap().setbacks, [], "that was no failure");
     rig.finish_move(&moves[1]).unwrap();
     let back = rig.moves();
     assert_eq!(back.len(), 1);
     assert_eq!((back[0].shard, back[0].from, back[0].to), (ShardId(1), GroupId(2), GroupId(1)));
-    assert_eq!(back[0].state, MoveState::Running);
+    assert_eq!(back[0].state, MoveCancellationState::Running);
     rig.finish_all();
     assert_eq!(rig.controller.shard_map(None).unwrap().runs, rig.recorded[&Epoch(1)].runs);
 }

@@ -80,7 +80,7 @@ fn snapshots_include_spaces() {
     let after = proto::encode(&rig.controller);
     assert_eq!(
         proto::decode::<Controller>(&before).map(|controller| controller.extension),
-        Ok(ControllerStateExtension::default())
+        Ok(ControllerLevelAndSpaces::default())
     );
     assert_eq!(proto::decode::<Controller>(&after).as_ref(), Ok(&rig.controller));
 }
@@ -89,24 +89,27 @@ fn snapshots_include_spaces() {
 #[test]
 fn levels_rise() {
     let mut rig = ControllerFixture::bootstrapped(3, 3);
-    assert_eq!(rig.controller.level(), Level::FIRST);
+    assert_eq!(rig.controller.level(), FormatLevel::FIRST);
     let epoch = rig.controller.epoch();
-    assert_eq!(rig.apply_change(ControllerChange::Raise { level: Level::FIRST }).unwrap().epoch(), epoch);
+    assert_eq!(
+        rig.apply_change(ControllerChange::Raise { level: FormatLevel::FIRST }).unwrap().epoch(),
+        epoch
+    );
     let mut with_spaces = rig.clone();
     with_spaces.apply_change(add("billing")).unwrap();
-    assert_eq!(with_spaces.controller.level(), Level::SPACES);
-    let raised = rig.apply_change(ControllerChange::Raise { level: Level::SPACES }).unwrap();
-    assert_eq!((raised.epoch().0, rig.controller.level()), (epoch.0 + 1, Level::SPACES));
+    assert_eq!(with_spaces.controller.level(), FormatLevel::SPACES);
+    let raised = rig.apply_change(ControllerChange::Raise { level: FormatLevel::SPACES }).unwrap();
+    assert_eq!((raised.epoch().0, rig.controller.level()), (epoch.0 + 1, FormatLevel::SPACES));
     for rig in [&mut rig, &mut with_spaces] {
-        rig.apply_change(ControllerChange::Raise { level: Level::FIRST }).unwrap();
+        rig.apply_change(ControllerChange::Raise { level: FormatLevel::FIRST }).unwrap();
         let copy: Controller = proto::decode(&proto::encode(&rig.controller)).unwrap();
-        assert_eq!(copy.level(), Level::SPACES);
+        assert_eq!(copy.level(), FormatLevel::SPACES);
     }
     let nodes = (1..=3).map(|id| (node(id), spec(id, "", 1))).collect();
     let birth = BootstrapConfig { shards: 8, groups: 1, replicas: 3, nodes };
     let mut born = Controller::new();
-    let change = ControllerChange::BirthAt { birth, level: Level::SPACES };
+    let change = ControllerChange::BirthAt { birth, level: FormatLevel::SPACES };
     let command = ControllerCommand { expect: None, change };
     assert_eq!(born.execute(&command), Ok(ControllerReply::Done { epoch: Epoch(1) }));
-    assert_eq!((born.execute(&command).unwrap().epoch(), born.level()), (Epoch(1), Level::SPACES));
+    assert_eq!((born.execute(&command).unwrap().epoch(), born.level()), (Epoch(1), FormatLevel::SPACES));
 }
