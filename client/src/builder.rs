@@ -94,7 +94,7 @@ impl Builder {
         Self { authority: Some(file.as_ref().to_owned()), ..self }
     }
 
-    /// See [`Config::credentials`]. [`token`](Self::token) and [`authority`](Self::tls_ca_file) override their parts of these.
+    /// See [`Config::credentials`]. [`token`](Self::token) and [`tls_ca_file`](Self::tls_ca_file) override their parts of these.
     #[must_use]
     pub fn credentials(self, credentials: Credentials) -> Self {
         Self { credentials: Some(credentials), ..self }
@@ -108,7 +108,7 @@ impl Builder {
 
     /// Embeds the client in a node, which it reaches through `local`.
     #[must_use]
-    pub fn local_transport(self, local: Arc<dyn LocalTransport>) -> Self {
+    pub fn with_local_transport(self, local: Arc<dyn LocalTransport>) -> Self {
         Self { local: Some(local), ..self }
     }
 
@@ -136,7 +136,7 @@ impl Builder {
     }
 
     /// The configuration with all overrides.
-    fn merged_config(&self) -> Result<Config, Error> {
+    fn config_with_overrides(&self) -> Result<Config, Error> {
         let mut config = self.config.clone();
         config.seeds.extend_from_slice(&self.seeds);
         config.deadline = self.deadline.unwrap_or(config.deadline);
@@ -153,7 +153,7 @@ impl Builder {
     }
 
     fn build_context(self) -> Result<Arc<SharedClientContext>, Error> {
-        let config = self.merged_config()?;
+        let config = self.config_with_overrides()?;
         let transport = match self.transport {
             Some(transport) => transport,
             None => Arc::new(Http::new(&config)?),
@@ -194,7 +194,7 @@ mod tests {
             let rotated = steps.iter().cycle().skip(first).take(steps.len());
             let builder = rotated.fold(Client::builder(), |builder, step| step(builder));
             assert!(!format!("{builder:?}").contains("0123"));
-            let config = builder.merged_config().unwrap();
+            let config = builder.config_with_overrides().unwrap();
             assert_eq!(
                 (config.seeds, config.deadline.as_secs(), config.in_flight_max),
                 (vec!["a:1".into()], 3, 7)

@@ -9,12 +9,12 @@
 //! stamp.
 
 use crate::directory::{NodePreference, NodeRouter, TriedNodes};
-use crate::fault::{AttemptFailure, FailureCause};
+use crate::fault::{AttemptFailure, AttemptFailureCause};
 use crate::lane::{AttemptReply, CallAttempt, NodeSendQueue, SharedClientContext};
 use crate::operation::{AnyOperationReply, Operation};
 use crate::principal::AuditPrincipal;
-use crate::read_your_writes::{LatestWriteTracker, WriteWatermark};
-use crate::session::{OpenWriteGuard, SessionTable};
+use crate::read_your_writes::{LatestWriteTracker, ReadAfterWriteWatermark};
+use crate::session::{OpenWriteGuard, ShardSessionTable};
 use crate::space::SelectedSpaceName;
 use crate::{ClusterTimeSource, Error};
 use bytes::Bytes;
@@ -34,7 +34,7 @@ const RESTAMPS_MAX: u32 = 3;
 pub(crate) struct SharedCallState {
     pub(crate) shared: Arc<SharedClientContext>,
     pub(crate) directory: Arc<NodeRouter>,
-    sessions: SessionTable,
+    sessions: ShardSessionTable,
     /// One permit per call in flight.
     calls: Semaphore,
     /// One permit per byte in flight.
@@ -75,7 +75,7 @@ impl CallOptions {
 impl SharedCallState {
     pub(crate) fn new(shared: Arc<SharedClientContext>, directory: NodeRouter) -> Self {
         Self {
-            sessions: SessionTable::new(directory.cluster().shards),
+            sessions: ShardSessionTable::new(directory.cached_topology().shards),
             calls: Semaphore::new(shared.config.in_flight_max),
             bytes: Semaphore::new(shared.config.in_flight_bytes_max),
             keys: OnceLock::new(),
@@ -86,7 +86,8 @@ impl SharedCallState {
 
     /// A key in `shard`, which need not exist; `None` if the shard does not exist.
     pub(crate) fn key_in_shard(&self, shard: ShardId) -> Option<Bytes> {
-        let all = || keys_of_shards(self.directory.cluster().shards).into_iter().map(Bytes::from).collect();
+        let all =
+            || keys_of_shards(self.directory.cached_topology().shards).into_iter().map(Bytes::from).collect();
         self.keys.get_or_init(all).get(shard.0 as usize).cloned()
     }
 
@@ -116,11 +117,11 @@ impl SharedCallState {
     }
 
     pub(crate) fn shard_of(&self, key: &[u8]) -> ShardId {
-        shard_of(key, self.directory.cluster().shards)
+        shard_of(key, self.directory.cached_topology().shards)
     }
 
     /// The consistency of a read, and the write that it must observe.
-    fn read_consistency(
+    fn consistency_and_write_token(
         &self,
         operation: &Operation,
         options: &CallOptions,
@@ -132,8 +133,8 @@ impl SharedCallState {
         let (shard, any) = (self.shard_of(key), Consistency::Stale { lag_ms_max: None });
         match following.watermark(shard) {
             None => (any, None),
-            Some(WriteWatermark::Revision(revision)) => (any, Some(WriteToken { shard, revision })),
-            Some(WriteWatermark::Transaction(_)) => (Consistency::Linearizable, None),
+            Some(ReadAfterWriteWatermark::Revision(revision)) => (any, Some(WriteToken { shard, revision })),
+            Some(ReadAfterWriteWatermark::Transaction(_)) => (Consistency::Linearizable, None),
         }
     }
 
@@ -175,11 +176,11 @@ impl<'c> RetryingCall<'c> {
     ) -> Self {
         Self {
             core,
-            read_consistency: core.read_consistency(&operation, options),
+            read_consistency: core.consistency_and_write_token(&operation, options),
             operation,
             options,
             deadline,
-            spin: core.shared.random.random_offset(),
+            spin: core.shared.random.tie_break_offset(),
             tried: TriedNodes::default(),
             attempts: 0,
             unsettled: false,
@@ -197,9 +198,9 @@ impl<'c> RetryingCall<'c> {
     async fn run_call(&mut self) -> Result<AnyOperationReply, Error> {
         let core = self.core;
         for _ in 0..=RESTAMPS_MAX {
-            let ticket = self.open_write().await;
+            let ticket = self.open_session_write().await;
             let call_permit = core.calls.acquire().await;
-            let weight = self.operation.batch_bytes().min(core.shared.config.in_flight_bytes_max);
+            let weight = self.operation.bytes_in_batch().min(core.shared.config.in_flight_bytes_max);
             let byte_permit = core.bytes.acquire_many(u32::try_from(weight).unwrap_or(u32::MAX)).await;
             let turn = self.retry_with_stamp(ticket.as_ref()).await;
             drop((byte_permit, call_permit, ticket));
@@ -212,7 +213,7 @@ impl<'c> RetryingCall<'c> {
     }
 
     /// Opens the write in its session; `None` for reads.
-    async fn open_write(&self) -> Option<OpenWriteGuard> {
+    async fn open_session_write(&self) -> Option<OpenWriteGuard> {
         let wire = self.operation.as_wire();
         let key = wire.key().filter(|_| !wire.is_read())?;
         let shard = self.core.shard_of(key);
@@ -226,14 +227,14 @@ impl<'c> RetryingCall<'c> {
         ticket: Option<&OpenWriteGuard>,
     ) -> Result<Option<AnyOperationReply>, Error> {
         loop {
-            if ticket.is_some_and(OpenWriteGuard::is_lost) {
+            if ticket.is_some_and(OpenWriteGuard::is_session_lost) {
                 return if self.unsettled { Err(self.unanswered_error()) } else { Ok(None) };
             }
             let aim = self.choose_routing_target();
             let lane = self.core.directory.pick_node(aim, &self.tried, self.spin);
             let fault = match self.send_attempt(&lane, ticket).await {
                 Ok(AttemptReply { answered, forwarded }) => {
-                    ticket.inspect(|ticket| ticket.confirm_session());
+                    ticket.inspect(|ticket| ticket.mark_session_confirmed());
                     if forwarded {
                         self.core.directory.mark_stale_if_forwarded(aim, &lane);
                     } else if self.attempts > 1 {
@@ -253,13 +254,13 @@ impl<'c> RetryingCall<'c> {
             }
             self.unsettled |= self.is_write() && fault.outcome == FailureOutcome::Unknown;
             if fault.is_state_machine_result() {
-                ticket.inspect(|ticket| ticket.confirm_session());
+                ticket.inspect(|ticket| ticket.mark_session_confirmed());
                 return Err(fault_to_error(fault));
             }
-            if fault.cause == FailureCause::UnknownPath {
+            if fault.cause == AttemptFailureCause::UnknownPath {
                 // A node with a later build may support the operation.
-                self.tried.record_attempt(&lane);
-                self.tried.include_silent();
+                self.tried.count_attempt(&lane);
+                self.tried.allow_silent_nodes();
                 if self.core.directory.has_untried_node(&self.tried) {
                     self.last = Some(fault);
                     continue;
@@ -281,7 +282,7 @@ impl<'c> RetryingCall<'c> {
                 _ => true,
             };
             if others_may_help {
-                self.tried.record_attempt(&lane);
+                self.tried.count_attempt(&lane);
             }
             let named = directory.update_view_after_failure(aim, &lane, &fault);
             let unsent = fault.node_failed && fault.outcome == FailureOutcome::None;
@@ -298,7 +299,7 @@ impl<'c> RetryingCall<'c> {
     fn choose_routing_target(&self) -> NodePreference {
         let wire = self.operation.as_wire();
         let Some(key) = wire.key() else { return NodePreference::Any };
-        let cluster = self.core.directory.cluster();
+        let cluster = self.core.directory.cached_topology();
         let group = cluster.group_of(cluster.shard_of(key));
         let leader = self.is_write() || self.read_consistency().0 == Consistency::Linearizable;
         if leader { NodePreference::Leader(group) } else { NodePreference::Replica(group) }

@@ -1,6 +1,6 @@
 //! Reads the cluster time: from the client's time source, or by a request to any node.
 
-use crate::failover::RetryPolicy;
+use crate::failover::RetryAndTimeoutPolicy;
 use crate::fault::AttemptFailure;
 use crate::lane::NodeSendQueue;
 use crate::{Client, ClusterTime, Error};
@@ -24,9 +24,9 @@ impl Client {
     /// # Errors
     /// [`Error::Unavailable`] if no node reaches a quorum in time, [`Error::Rejected`] if the token is rejected.
     pub async fn time(&self) -> Result<ClusterTime, Error> {
-        match self.options.time_source.as_ref().and_then(|source| source.cached_time()) {
+        match self.options.time_source.as_ref().and_then(|source| source.time_if_known()) {
             Some(time) => Ok(time),
-            None => self.fresh_time().await,
+            None => self.fetch_uncached_time().await,
         }
     }
 
@@ -35,7 +35,7 @@ impl Client {
     ///
     /// # Errors
     /// As [`time`](Self::time).
-    pub async fn fresh_time(&self) -> Result<ClusterTime, Error> {
+    pub async fn fetch_uncached_time(&self) -> Result<ClusterTime, Error> {
         let fetch = match &self.options.time_source {
             Some(source) => source.fetch_time(),
             None => Box::pin(self.fetch_cluster_time()),
@@ -52,7 +52,7 @@ impl Client {
         let (sent, time) = match self.get_json_timed(TIME_PATH).await {
             Err(Error::Rejected { code: Code::NotFound, .. }) => {
                 let (sent, StatusClockJson { clock_ms }) = self.get_json_timed(STATUS_PATH).await?;
-                (sent, ClusterTime::exactly(clock_ms))
+                (sent, ClusterTime::from_exact_ms(clock_ms))
             }
             answer => answer?,
         };
@@ -65,10 +65,10 @@ impl Client {
     async fn get_json_timed<T: DeserializeOwned>(&self, path: &str) -> Result<(Instant, T), Error> {
         let deadline = self.options.deadline_from_now();
         let attempt = |lane: Arc<NodeSendQueue>| async move {
-            let timing = self.prepare_attempt_timing(&lane, RetryPolicy::Safe, deadline).await?;
-            let (sent, body) = (Instant::now(), lane.send_http(path, None, None, timing).await?);
+            let timing = self.prepare_attempt_timing(&lane, RetryAndTimeoutPolicy::Safe, deadline).await?;
+            let (sent, body) = (Instant::now(), lane.call_http_route(path, None, None, timing).await?);
             Ok((sent, serde_json::from_slice(&body).map_err(AttemptFailure::malformed_response)?))
         };
-        self.run_with_failover(RetryPolicy::Safe, deadline, attempt).await
+        self.run_with_failover(RetryAndTimeoutPolicy::Safe, deadline, attempt).await
     }
 }

@@ -16,14 +16,14 @@ pub(crate) const NO_TLS: &str =
 pub struct Credentials {
     /// The value of the `Authorization` header.
     token: Option<HeaderValue>,
-    encryption: TlsMode,
+    encryption: ClientTlsSetup,
     /// Whether the client belongs to a node's services.
     is_node: bool,
 }
 
 /// How connections are encrypted.
 #[derive(Clone, Default)]
-enum TlsMode {
+enum ClientTlsSetup {
     #[default]
     Off,
     /// A fixed set of trusted authorities.
@@ -59,7 +59,7 @@ impl Credentials {
     pub fn with_authority(self, file: &Path) -> Result<Self, Error> {
         let refused = |error: tls::Error| Error::Config { field: "authority", reason: error.to_string() };
         let config = tls::client_config_with_ca(file).map_err(refused)?;
-        Ok(Self { encryption: TlsMode::Trusting(Arc::new(config)), ..self })
+        Ok(Self { encryption: ClientTlsSetup::Trusting(Arc::new(config)), ..self })
     }
 
     /// Enables TLS in builds with the feature `tls`.
@@ -75,7 +75,7 @@ impl Credentials {
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn with_tls(self, tls: Arc<Tls>) -> Self {
-        Self { encryption: TlsMode::OfNode(tls), ..self }
+        Self { encryption: ClientTlsSetup::OfNode(tls), ..self }
     }
 
     /// Marks requests as those of a node's own services. Where callers have no tokens, nodes count the watches of such requests
@@ -105,9 +105,11 @@ impl Credentials {
             .redirect(reqwest::redirect::Policy::none())
             .no_proxy();
         match &self.encryption {
-            TlsMode::Off => builder.tls_backend_preconfigured(tls::plaintext_client_config()),
-            TlsMode::Trusting(config) => builder.tls_backend_preconfigured(ClientConfig::clone(config)),
-            TlsMode::OfNode(tls) => builder.tls_backend_preconfigured(tls.client_config()),
+            ClientTlsSetup::Off => builder.tls_backend_preconfigured(tls::plaintext_client_config()),
+            ClientTlsSetup::Trusting(config) => {
+                builder.tls_backend_preconfigured(ClientConfig::clone(config))
+            }
+            ClientTlsSetup::OfNode(tls) => builder.tls_backend_preconfigured(tls.client_config()),
         }
     }
 
@@ -119,11 +121,11 @@ impl Credentials {
     /// Whether connections are encrypted.
     pub fn encrypts(&self) -> bool {
         match &self.encryption {
-            TlsMode::Off => false,
+            ClientTlsSetup::Off => false,
             #[cfg(feature = "tls")]
-            TlsMode::Trusting(_) => true,
+            ClientTlsSetup::Trusting(_) => true,
             #[cfg(feature = "tls")]
-            TlsMode::OfNode(tls) => tls.mode().connects_securely(),
+            ClientTlsSetup::OfNode(tls) => tls.mode().connects_securely(),
         }
     }
 }

@@ -6,8 +6,8 @@
 
 use crate::Error;
 use crate::credentials::NO_TLS;
-use crate::fault::{AttemptFailure, FailureCause};
-use crate::lane::{AttemptTiming, NodeSendQueue, SharedClientContext};
+use crate::fault::{AttemptFailure, AttemptFailureCause};
+use crate::lane::{AttemptTimeouts, NodeSendQueue, SharedClientContext};
 use crate::sync::lock_ignoring_poison;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -58,7 +58,7 @@ pub(crate) struct TriedNodes {
 }
 
 impl TriedNodes {
-    pub(crate) fn record_attempt(&mut self, lane: &Arc<NodeSendQueue>) {
+    pub(crate) fn count_attempt(&mut self, lane: &Arc<NodeSendQueue>) {
         match self.lanes.iter_mut().find(|(tried, _)| Arc::ptr_eq(tried, lane)) {
             Some((_, times)) => *times += 1,
             None => self.lanes.push((lane.clone(), 1)),
@@ -66,7 +66,7 @@ impl TriedNodes {
     }
 
     /// Lets the call try silent nodes too: one of them may be the only node that serves the request.
-    pub(crate) fn include_silent(&mut self) {
+    pub(crate) fn allow_silent_nodes(&mut self) {
         self.includes_silent = true;
     }
 
@@ -146,7 +146,7 @@ impl NodeRouter {
                 if let Some(cluster) = fetch_view_hedged(&shared, || unasked.next(), accept).await {
                     return Some(cluster);
                 }
-                if auth_error(&faults).is_some()
+                if find_token_rejection(&faults).is_some()
                     || (!shared.config.awaits_seeds && is_permanent_failure(&faults))
                 {
                     return None;
@@ -164,8 +164,10 @@ impl NodeRouter {
         };
         match tokio::time::timeout_at(deadline, search).await {
             Ok(Some(cluster)) => Ok(Self::new(shared, seeds, cluster)),
-            Ok(None) => Err(auth_error(&faults).unwrap_or_else(|| connect_error(attempts, &faults))),
-            Err(_) => Err(connect_error(attempts, &faults)),
+            Ok(None) => {
+                Err(find_token_rejection(&faults).unwrap_or_else(|| no_seed_error(attempts, &faults)))
+            }
+            Err(_) => Err(no_seed_error(attempts, &faults)),
         }
     }
 
@@ -206,7 +208,7 @@ impl NodeRouter {
         Self { shared, seeds, view: Mutex::new(view), fetching: Arc::default() }
     }
 
-    pub(crate) fn cluster(&self) -> Arc<ClusterTopology> {
+    pub(crate) fn cached_topology(&self) -> Arc<ClusterTopology> {
         lock_ignoring_poison(&self.view).cluster.clone()
     }
 
@@ -241,7 +243,7 @@ impl NodeRouter {
     }
 
     /// Whether calls skip the node at `lane`.
-    pub(crate) fn should_avoid(&self, lane: &NodeSendQueue) -> bool {
+    pub(crate) fn should_skip_node(&self, lane: &NodeSendQueue) -> bool {
         lock_ignoring_poison(&self.view).should_avoid(lane, &TriedNodes::default())
     }
 
@@ -301,7 +303,7 @@ impl NodeRouter {
     }
 
     /// The lane to the node that embeds this client.
-    pub(crate) fn local_queue(&self) -> Option<&Arc<NodeSendQueue>> {
+    pub(crate) fn local_node_queue(&self) -> Option<&Arc<NodeSendQueue>> {
         self.seeds.iter().find(|seed| seed.is_local())
     }
 
@@ -386,7 +388,7 @@ impl NodeRouter {
         &self,
         mut first: Option<Arc<NodeSendQueue>>,
     ) -> Result<Arc<ClusterTopology>, Error> {
-        let spin = self.shared.random.random_offset();
+        let spin = self.shared.random.tie_break_offset();
         let (mut tried, mut attempts, mut last) = (TriedNodes::default(), 0, String::new());
         let mut older: Option<ClusterTopology> = None;
         let next = || {
@@ -394,14 +396,14 @@ impl NodeRouter {
                 let lane = first.take().unwrap_or_else(|| {
                     lock_ignoring_poison(&self.view).pick_node(NodePreference::Any, &tried, spin)
                 });
-                tried.record_attempt(&lane);
+                tried.count_attempt(&lane);
                 attempts += 1;
                 lane
             })
         };
         let accept = |lane: &NodeSendQueue, fetched: Result<ClusterTopology, AttemptFailure>| {
             match fetched.and_then(|cluster| self.check_same_cluster(cluster)) {
-                Ok(cluster) if cluster.epoch >= self.cluster().epoch => return Some(cluster),
+                Ok(cluster) if cluster.epoch >= self.cached_topology().epoch => return Some(cluster),
                 Ok(cluster) if older.as_ref().is_some_and(|older| older.epoch >= cluster.epoch) => {}
                 Ok(cluster) => older = Some(cluster),
                 Err(fault) => last = format!("{}: {}", lane.address(), describe_fault(&fault)),
@@ -414,7 +416,7 @@ impl NodeRouter {
 
     /// Rejects a fetched view that belongs to another cluster.
     fn check_same_cluster(&self, cluster: ClusterTopology) -> Result<ClusterTopology, AttemptFailure> {
-        let ours = self.cluster();
+        let ours = self.cached_topology();
         if (&cluster.name, cluster.shards) != (&ours.name, ours.shards) {
             tracing::warn!(ours = %ours.name, theirs = %cluster.name, "node belongs to another cluster");
             let why = format!("node belongs to another cluster: {} of {}", cluster.name, cluster.shards);
@@ -439,7 +441,7 @@ impl CachedRoutingTable {
         seeds: &[Arc<NodeSendQueue>],
         shared: &Arc<SharedClientContext>,
     ) {
-        let brings_news = self.has_changes(&cluster);
+        let brings_news = self.is_changed_by(&cluster);
         self.pauses = if brings_news { 1 } else { self.pauses.saturating_mul(2) };
         let old = std::mem::take(&mut self.peers);
         let lane_to = |address: &str| {
@@ -470,7 +472,7 @@ impl CachedRoutingTable {
     }
 
     /// Whether `cluster` has a different map or new leaders.
-    fn has_changes(&self, cluster: &ClusterTopology) -> bool {
+    fn is_changed_by(&self, cluster: &ClusterTopology) -> bool {
         let is_new = |group: &TopologyGroup| {
             let known = self.leaders.get(&group.id).copied().unwrap_or_default();
             group.term >= known.term && group.leader.is_some() && group.leader != known.node
@@ -508,7 +510,7 @@ impl CachedRoutingTable {
     /// A silent node is skipped while another one responds.
     fn should_avoid(&self, lane: &NodeSendQueue, tried: &TriedNodes) -> bool {
         let has_substitute = || self.peers.iter().any(|peer| peer.lane.health.is_responsive());
-        lane.health.is_silent() && !tried.includes_silent && has_substitute()
+        lane.health.check_silent_and_probe() && !tried.includes_silent && has_substitute()
     }
 
     fn pick_node(&self, aim: NodePreference, tried: &TriedNodes, spin: usize) -> Arc<NodeSendQueue> {
@@ -530,7 +532,7 @@ impl CachedRoutingTable {
             let is_replica =
                 group.is_some_and(|group| peer.node.is_some_and(|id| group.replicas.contains(&id)));
             let class = (peer.node.is_none(), !is_leader, !is_replica, !peer.lane.is_local());
-            let is_suspect = peer.lane.is_suspect() || peer.lane.health.is_silent();
+            let is_suspect = peer.lane.is_suspect() || peer.lane.health.check_silent_and_probe();
             (
                 self.should_avoid(&peer.lane, tried),
                 tried.attempts_on_node(&peer.lane),
@@ -564,7 +566,7 @@ fn known_seed_faults<'a>(faults: &'a SeedFaults<'_>) -> impl Iterator<Item = &'a
 }
 
 /// The error if a seed has rejected the client's token; a retry will not help.
-fn auth_error(faults: &SeedFaults<'_>) -> Option<Error> {
+fn find_token_rejection(faults: &SeedFaults<'_>) -> Option<Error> {
     let fault =
         known_seed_faults(faults).find(|fault| matches!(fault.code, Code::Unauthorized | Code::Forbidden))?;
     Some(Error::rejected(fault.code.clone(), &fault.message))
@@ -572,19 +574,19 @@ fn auth_error(faults: &SeedFaults<'_>) -> Option<Error> {
 
 /// Whether an immediate retry of the seeds is unlikely to help.
 fn is_permanent_failure(faults: &SeedFaults<'_>) -> bool {
-    known_seed_faults(faults).all(|fault| fault.cause == FailureCause::ConnectionRefused)
+    known_seed_faults(faults).all(|fault| fault.cause == AttemptFailureCause::ConnectionRefused)
         || find_wrong_setting(faults).is_some()
 }
 
 fn find_wrong_setting(faults: &SeedFaults<'_>) -> Option<&'static str> {
     known_seed_faults(faults).find_map(|fault| match &fault.cause {
-        FailureCause::Tls(misfit) => Some(misfit.setting()),
+        AttemptFailureCause::Tls(misfit) => Some(misfit.setting()),
         _ => None,
     })
 }
 
 /// The error when no seed has returned the cluster view. It names the wrong setting, if there is one.
-fn connect_error(attempts: u32, faults: &SeedFaults<'_>) -> Error {
+fn no_seed_error(attempts: u32, faults: &SeedFaults<'_>) -> Error {
     let last = format_seed_faults(faults);
     match find_wrong_setting(faults) {
         Some(field) if cfg!(feature = "tls") => Error::Config { field, reason: last },
@@ -608,7 +610,7 @@ fn format_seed_faults(faults: &SeedFaults<'_>) -> String {
 
 /// Describes a fault, with its code only if a node sent one.
 fn describe_fault(fault: &AttemptFailure) -> String {
-    if fault.has_response() && fault.cause != FailureCause::Malformed {
+    if fault.has_response() && fault.cause != AttemptFailureCause::Malformed {
         fault.describe_failure()
     } else {
         fault.message.clone()
@@ -661,7 +663,7 @@ async fn fetch_cluster_view(
     lane: &NodeSendQueue,
     shared: &SharedClientContext,
 ) -> Result<ClusterTopology, AttemptFailure> {
-    let timing = AttemptTiming::new(shared.answer_timeout(), Duration::ZERO, None);
+    let timing = AttemptTimeouts::new(shared.answer_timeout(), Duration::ZERO, None);
     let request =
         Request::new(DEFAULT_SPACE, timing.deadline, shared.random.new_request_id(), Operation::Cluster);
     lane.send_request(request, timing, || {}).await?.try_into().map_err(AttemptFailure::malformed_response)

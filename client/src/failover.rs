@@ -1,11 +1,11 @@
 //! The retry loop for everything except batch items: it tries one node after another until one answers.
 //!
-//! It resends a request that may have taken effect only if its [`RetryPolicy`] allows that.
+//! It resends a request that may have taken effect only if its [`RetryAndTimeoutPolicy`] allows that.
 
 use crate::directory::{NodePreference, TriedNodes};
-use crate::fault::{AttemptFailure, FailureCause};
+use crate::fault::{AttemptFailure, AttemptFailureCause};
 use crate::health::ResponseWaitKind;
-use crate::lane::{ANSWER_GRACE, AttemptTiming, NodeSendQueue};
+use crate::lane::{ANSWER_GRACE, AttemptTimeouts, NodeSendQueue};
 use crate::{Client, Error};
 use proto::request::{Operation, Reply, Request};
 use proto::{Code, FailureOutcome};
@@ -27,7 +27,7 @@ const LONG_POLL_PAUSE: Duration = Duration::from_millis(200);
 
 /// Whether the client retries an attempt that may have taken effect, and how long it waits for a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RetryPolicy {
+pub(crate) enum RetryAndTimeoutPolicy {
     /// A read that tries each node at most once.
     EachNodeOnce,
     /// A read that a node may hold for this long. The call's deadline counts from the moment that all nodes have failed.
@@ -47,7 +47,7 @@ impl Client {
     pub(crate) async fn send_operation<T: TryFrom<Reply, Error = proto::Error>>(
         &self,
         operation: Operation,
-        retry: RetryPolicy,
+        retry: RetryAndTimeoutPolicy,
     ) -> Result<T, Error> {
         self.send_operation_until(operation, retry, self.options.deadline_from_now())
             .await?
@@ -55,18 +55,18 @@ impl Client {
             .map_err(Error::malformed_reply)
     }
 
-    /// As [`send_request`](Self::send_operation), with another deadline and any reply.
+    /// As [`send_operation`](Self::send_operation), with another deadline and any reply.
     pub(crate) async fn send_operation_until(
         &self,
         operation: Operation,
-        retry: RetryPolicy,
+        retry: RetryAndTimeoutPolicy,
         deadline: Instant,
     ) -> Result<Reply, Error> {
         let (space, request_id) =
             (self.options.space.checked_name()?, self.core.shared.random.new_request_id());
         // Only a service's own node grants it the higher limits of a transaction.
         let pinned =
-            self.core.directory.local_queue().filter(|_| matches!(operation, Operation::Transaction(_)));
+            self.core.directory.local_node_queue().filter(|_| matches!(operation, Operation::Transaction(_)));
         let request =
             &Request { trace: self.options.trace(), ..Request::new(space, deadline, request_id, operation) };
         let attempt = |lane| async move {
@@ -81,7 +81,7 @@ impl Client {
     /// Runs `attempt` on one node after another, until it succeeds or `retry` and `deadline` allow no further one.
     pub(crate) async fn run_with_failover<T, F>(
         &self,
-        retry: RetryPolicy,
+        retry: RetryAndTimeoutPolicy,
         deadline: Instant,
         attempt: impl Fn(Arc<NodeSendQueue>) -> F,
     ) -> Result<T, Error>
@@ -89,9 +89,9 @@ impl Client {
         F: Future<Output = Result<T, AttemptFailure>>,
     {
         let directory = &self.core.directory;
-        let is_long_poll = matches!(retry, RetryPolicy::LongPoll(_));
-        let is_read = is_long_poll || retry == RetryPolicy::EachNodeOnce;
-        let (spin, mut tried) = (self.core.shared.random.random_offset(), TriedNodes::default());
+        let is_long_poll = matches!(retry, RetryAndTimeoutPolicy::LongPoll(_));
+        let is_read = is_long_poll || retry == RetryAndTimeoutPolicy::EachNodeOnce;
+        let (spin, mut tried) = (self.core.shared.random.tie_break_offset(), TriedNodes::default());
         let (mut attempts, mut last, mut all_failed_at) = (0, "deadline passed".to_owned(), None);
         // Whether a node of this round may serve the request later.
         let mut may_recover = false;
@@ -100,7 +100,7 @@ impl Client {
         let mut next = None;
         while is_long_poll || Instant::now() < deadline {
             let lane = next.take().unwrap_or_else(|| directory.pick_node(NodePreference::Any, &tried, spin));
-            tried.record_attempt(&lane);
+            tried.count_attempt(&lane);
             attempts += 1;
             let fault = match attempt(lane.clone()).await {
                 Ok(answer) => return Ok(answer),
@@ -108,26 +108,26 @@ impl Client {
             };
             // Only a service's own node creates a missing space for it.
             let lacks_space = fault.code == Code::UnknownSpace && fault.outcome == FailureOutcome::None;
-            next = directory.local_queue().filter(|_| lacks_space && !lane.is_local()).cloned();
+            next = directory.local_node_queue().filter(|_| lacks_space && !lane.is_local()).cloned();
             match fault.cause {
                 _ if next.is_some() => continue,
-                FailureCause::NotFound if !is_read => return Err(Error::NotFound),
-                FailureCause::Malformed if is_long_poll => return Err(fault.into_error()),
-                FailureCause::Malformed => return Err(Error::malformed_reply(fault.message)),
-                FailureCause::UnknownPath => tried.include_silent(),
+                AttemptFailureCause::NotFound if !is_read => return Err(Error::NotFound),
+                AttemptFailureCause::Malformed if is_long_poll => return Err(fault.into_error()),
+                AttemptFailureCause::Malformed => return Err(Error::malformed_reply(fault.message)),
+                AttemptFailureCause::UnknownPath => tried.allow_silent_nodes(),
                 _ => last = format!("{}: {}", lane.address(), fault.describe_failure()),
             }
             is_unsettled |= fault.outcome == FailureOutcome::Unknown
-                && matches!(retry, RetryPolicy::Idempotent | RetryPolicy::Never);
+                && matches!(retry, RetryAndTimeoutPolicy::Idempotent | RetryAndTimeoutPolicy::Never);
             may_recover |= fault.retryable;
             let has_untried = directory.has_untried_node(&tried);
             // Another node may have a later build or more services.
-            let may_retry = if fault.cause == FailureCause::UnknownPath {
+            let may_retry = if fault.cause == AttemptFailureCause::UnknownPath {
                 may_recover || has_untried
             } else {
                 fault.retryable
             };
-            if is_unsettled && (retry == RetryPolicy::Never || !may_retry) {
+            if is_unsettled && (retry == RetryAndTimeoutPolicy::Never || !may_retry) {
                 break;
             }
             if !may_retry {
@@ -137,10 +137,10 @@ impl Client {
                 (tried, may_recover) = (TriedNodes::default(), false);
                 let failing_for = all_failed_at.get_or_insert_with(Instant::now).elapsed();
                 match retry {
-                    RetryPolicy::LongPoll(_) if failing_for < self.options.deadline => {
+                    RetryAndTimeoutPolicy::LongPoll(_) if failing_for < self.options.deadline => {
                         sleep(LONG_POLL_PAUSE).await
                     }
-                    RetryPolicy::LongPoll(_) | RetryPolicy::EachNodeOnce => break,
+                    RetryAndTimeoutPolicy::LongPoll(_) | RetryAndTimeoutPolicy::EachNodeOnce => break,
                     _ => self.back_off(attempts, deadline).await,
                 }
             }
@@ -152,18 +152,18 @@ impl Client {
     pub(crate) async fn prepare_attempt_timing(
         &self,
         lane: &NodeSendQueue,
-        retry: RetryPolicy,
+        retry: RetryAndTimeoutPolicy,
         deadline: Instant,
-    ) -> Result<AttemptTiming, AttemptFailure> {
+    ) -> Result<AttemptTimeouts, AttemptFailure> {
         let shared = &self.core.shared;
         let left = || deadline.saturating_duration_since(Instant::now());
-        if retry == RetryPolicy::Never && !lane.is_local() && lane.health.may_hang_unnoticed() {
-            let timing = AttemptTiming::new(
+        if retry == RetryAndTimeoutPolicy::Never && !lane.is_local() && lane.health.may_hang_unnoticed() {
+            let timing = AttemptTimeouts::new(
                 left().min(shared.answer_timeout()),
                 Duration::ZERO,
                 Some(ResponseWaitKind::REPLY),
             );
-            if let Err(fault) = lane.send_http(LIVENESS_PATH, None, None, timing).await
+            if let Err(fault) = lane.call_http_route(LIVENESS_PATH, None, None, timing).await
                 && !fault.has_response()
             {
                 return Err(AttemptFailure::not_sent(format!("liveness check failed: {}", fault.message)));
@@ -171,22 +171,22 @@ impl Client {
         }
         let attempt_timeout = shared.config.attempt_timeout;
         let within =
-            |most| AttemptTiming::new(left().min(most), ANSWER_GRACE, lane.reply_wait_kind(Duration::ZERO));
+            |most| AttemptTimeouts::new(left().min(most), ANSWER_GRACE, lane.reply_wait_kind(Duration::ZERO));
         Ok(match retry {
-            RetryPolicy::EachNodeOnce => {
-                AttemptTiming { wait: Some(ResponseWaitKind::REPLY), ..within(attempt_timeout) }
+            RetryAndTimeoutPolicy::EachNodeOnce => {
+                AttemptTimeouts { wait: Some(ResponseWaitKind::REPLY), ..within(attempt_timeout) }
             }
-            RetryPolicy::LongPoll(wait) => {
+            RetryAndTimeoutPolicy::LongPoll(wait) => {
                 let wait_kind = ResponseWaitKind::LongPoll { keep_alive_at: Arc::default() };
-                AttemptTiming::new(
+                AttemptTimeouts::new(
                     WATCH_START_TIME,
                     wait + LONG_POLL_GRACE - WATCH_START_TIME,
                     Some(wait_kind),
                 )
             }
-            RetryPolicy::Safe | RetryPolicy::Idempotent => within(attempt_timeout),
-            RetryPolicy::SafeWithin(most) => within(most),
-            RetryPolicy::Never => AttemptTiming::new(
+            RetryAndTimeoutPolicy::Safe | RetryAndTimeoutPolicy::Idempotent => within(attempt_timeout),
+            RetryAndTimeoutPolicy::SafeWithin(most) => within(most),
+            RetryAndTimeoutPolicy::Never => AttemptTimeouts::new(
                 left(),
                 shared.answer_timeout(),
                 lane.reply_wait_kind(shared.detector.silent_node_timeout()),

@@ -27,14 +27,14 @@ pub(crate) struct AttemptFailure {
     pub(crate) message: String,
     /// The node sent no response, or an unhealthy one, so other nodes are preferred.
     pub(crate) node_failed: bool,
-    pub(crate) cause: FailureCause,
+    pub(crate) cause: AttemptFailureCause,
     /// Known once a batch carried the attempt.
     pub(crate) request_id: Option<NonZeroU128>,
 }
 
 /// The kinds of failure that callers treat differently.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum FailureCause {
+pub(crate) enum AttemptFailureCause {
     /// The node answered with an error that none of the next three describes.
     Rejection,
     /// The node does not serve the path. One with a later build or more services may.
@@ -90,20 +90,26 @@ impl AttemptFailure {
             retry_after: None,
             message,
             node_failed: true,
-            cause: FailureCause::NoResponse,
+            cause: AttemptFailureCause::NoResponse,
             request_id: None,
         }
     }
 
     /// A response with status 200 cannot be decoded.
     pub(crate) fn malformed_response(why: impl ToString) -> Self {
-        Self { cause: FailureCause::Malformed, ..Self::no_answer(why.to_string()) }
+        Self { cause: AttemptFailureCause::Malformed, ..Self::no_answer(why.to_string()) }
     }
 
     /// The node answered this item of a batch with an error.
     pub(crate) fn from_reply_error(error: proto::Error) -> Self {
         let (retryable, fault) = (error.retryable(), Self::transport_failure(error.outcome, error.message));
-        Self { retryable, code: error.code, node_failed: false, cause: FailureCause::Rejection, ..fault }
+        Self {
+            retryable,
+            code: error.code,
+            node_failed: false,
+            cause: AttemptFailureCause::Rejection,
+            ..fault
+        }
     }
 
     /// The node rejected a whole request. A rejection without details, such as a proxy's, counts as having no effect only if
@@ -121,7 +127,7 @@ impl AttemptFailure {
                     }
                     _ => Self::no_answer(message),
                 };
-                fault.with_status(response.status)
+                fault.with_cause_from_status(response.status)
             }
         };
         Self { retry_after: response.retry_after.map(|wait| wait.min(RETRY_AFTER_MAX)), ..fault }
@@ -139,15 +145,19 @@ impl AttemptFailure {
         ProblemDetailsJson { code, detail, retryable, outcome }: ProblemDetailsJson,
     ) -> Self {
         let fault = Self::transport_failure(outcome, format!("status {status}: {detail}"));
-        let fault = Self { code: parse_error_code(&code, retryable), retryable, ..fault }.with_status(status);
-        Self { cause: if code == UNKNOWN_PATH { FailureCause::UnknownPath } else { fault.cause }, ..fault }
+        let fault = Self { code: parse_error_code(&code, retryable), retryable, ..fault }
+            .with_cause_from_status(status);
+        Self {
+            cause: if code == UNKNOWN_PATH { AttemptFailureCause::UnknownPath } else { fault.cause },
+            ..fault
+        }
     }
 
-    fn with_status(self, status: u16) -> Self {
+    fn with_cause_from_status(self, status: u16) -> Self {
         let cause = match status {
-            404 if self.code == Code::BadRequest => FailureCause::NotFound,
-            413 => FailureCause::Oversize,
-            _ => FailureCause::Rejection,
+            404 if self.code == Code::BadRequest => AttemptFailureCause::NotFound,
+            413 => AttemptFailureCause::Oversize,
+            _ => AttemptFailureCause::Rejection,
         };
         let node_failed = !matches!(self.code, Code::Overloaded | Code::TooStale) && self.retryable;
         Self { cause, node_failed, ..self }
@@ -157,7 +167,9 @@ impl AttemptFailure {
     pub(crate) fn has_response(&self) -> bool {
         !matches!(
             self.cause,
-            FailureCause::NoResponse | FailureCause::ConnectionRefused | FailureCause::Tls(_)
+            AttemptFailureCause::NoResponse
+                | AttemptFailureCause::ConnectionRefused
+                | AttemptFailureCause::Tls(_)
         )
     }
 
@@ -171,7 +183,7 @@ impl AttemptFailure {
     pub(crate) fn into_error(self) -> Error {
         match self.retryable {
             true => Error::unavailable(self.describe_failure()),
-            false if self.cause == FailureCause::UnknownPath => {
+            false if self.cause == AttemptFailureCause::UnknownPath => {
                 Error::rejected(Code::NotFound, format!("no node does this: {}", self.message))
             }
             false => Error::rejected(self.code, self.message),
@@ -193,14 +205,14 @@ impl From<TransportError> for AttemptFailure {
         match error {
             TransportError::NotSent(_) => Self::not_sent(message),
             TransportError::Refused(_) => {
-                Self { cause: FailureCause::ConnectionRefused, ..Self::not_sent(message) }
+                Self { cause: AttemptFailureCause::ConnectionRefused, ..Self::not_sent(message) }
             }
             TransportError::Misfit(misfit) => {
-                Self { cause: FailureCause::Tls(misfit.into()), ..Self::not_sent(message) }
+                Self { cause: AttemptFailureCause::Tls(misfit.into()), ..Self::not_sent(message) }
             }
             TransportError::NoAnswer(_) => Self::no_answer(message),
             TransportError::TooLarge { .. } => {
-                Self { node_failed: false, cause: FailureCause::Oversize, ..Self::no_answer(message) }
+                Self { node_failed: false, cause: AttemptFailureCause::Oversize, ..Self::no_answer(message) }
             }
         }
     }

@@ -6,9 +6,9 @@ use crate::space::SelectedSpaceName;
 use proto::request::QualifiedKey;
 use proto::{Code, Revision, Version, WritePrecondition};
 
-/// Identifies one acquisition of a lock; obtained from [`Held::fence`](crate::Held::fence) or
+/// Identifies one acquisition of a lock; obtained from [`Held::fencing_condition`](crate::Held::fencing_condition) or
 /// [`Lock::fence_for_token`](crate::Lock::fence_for_token). A transaction that is conditional on it
-/// ([`Draft::when_held`](crate::Draft::when_held)) commits only while that holder has the lock.
+/// ([`Draft::require_lock_held`](crate::Draft::require_lock_held)) commits only while that holder has the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
     pub(crate) space: SelectedSpaceName,
@@ -20,7 +20,7 @@ pub struct Fence {
 
 impl Fence {
     /// The holder's key, and the precondition on it.
-    pub(crate) fn condition(&self) -> (QualifiedKey<SelectedSpaceName>, WritePrecondition) {
+    pub(crate) fn holder_precondition(&self) -> (QualifiedKey<SelectedSpaceName>, WritePrecondition) {
         let key = QualifiedKey { space: self.space.clone(), key: copy_to_bytes(&self.key) };
         (key, WritePrecondition::Exactly { version: Version(1), revision: Revision(self.token) })
     }

@@ -124,14 +124,14 @@ impl NodeHealth {
     }
 
     /// Records that a request from `began` got no response. A deadline may have ended it before the detector could.
-    pub(crate) fn record_failure(&self, began: Instant) {
+    pub(crate) fn record_unanswered_request(&self, began: Instant) {
         let mut state = lock_ignoring_poison(&self.state);
         state.is_unreachable = true;
         state.is_silent |= began.elapsed() >= self.detector.step && state.answered_at < Some(began);
     }
 
     /// Whether to avoid the node. The call also starts a probe, which may find that the node has recovered.
-    pub(crate) fn is_silent(self: &Arc<Self>) -> bool {
+    pub(crate) fn check_silent_and_probe(self: &Arc<Self>) -> bool {
         let is_silent = self.state_snapshot().is_silent;
         if is_silent {
             self.start_probe();
@@ -222,10 +222,10 @@ impl NodeHealth {
     fn last_heartbeat(&self, wait: &ResponseWaitKind) -> Option<Instant> {
         match wait {
             ResponseWaitKind::LongPoll { keep_alive_at } => {
-                lock_ignoring_poison(keep_alive_at).or_else(|| self.state_snapshot().last_heartbeat(wait))
+                lock_ignoring_poison(keep_alive_at).or_else(|| self.state_snapshot().last_sign_of_life(wait))
             }
             ResponseWaitKind::Reply { .. } | ResponseWaitKind::Event => {
-                self.state_snapshot().last_heartbeat(wait)
+                self.state_snapshot().last_sign_of_life(wait)
             }
         }
     }
@@ -234,7 +234,7 @@ impl NodeHealth {
     /// request would not show that this node is the slower one.
     fn has_responsive_alternative(&self, wait: &ResponseWaitKind, since: Instant) -> bool {
         let mut others = self.other_nodes().into_iter().map(|other| other.state_snapshot());
-        others.any(|other| other.answered_probe_began.min(other.last_heartbeat(wait)) >= Some(since))
+        others.any(|other| other.answered_probe_began.min(other.last_sign_of_life(wait)) >= Some(since))
     }
 
     fn probe_other_nodes(&self) {
@@ -286,7 +286,7 @@ impl NodeHealth {
 }
 
 impl NodeHealthState {
-    fn last_heartbeat(&self, wait: &ResponseWaitKind) -> Option<Instant> {
+    fn last_sign_of_life(&self, wait: &ResponseWaitKind) -> Option<Instant> {
         match wait {
             ResponseWaitKind::Reply { .. } | ResponseWaitKind::Event => self.answered_at,
             ResponseWaitKind::LongPoll { .. } => self.ready_at,

@@ -58,7 +58,7 @@ impl<P: ConnectionPool> Transport for P {
         Box::pin(send_and_read(self, request, Some(trace), &|| {}))
     }
 
-    fn long_poll<'a>(
+    fn send_long_poll<'a>(
         &'a self,
         request: Request<'a>,
         on_keep_alive: &'a (dyn Fn() + Sync),
@@ -118,7 +118,7 @@ fn request_headers(request: &Request<'_>, trace: Option<&TraceContext>) -> Heade
 }
 
 /// A response without its body.
-fn response_head(status: u16, headers: &HeaderMap) -> Response {
+fn response_without_body(status: u16, headers: &HeaderMap) -> Response {
     Response {
         status,
         retry_after: parse_numeric_header(headers, RETRY_AFTER.as_str()).map(Duration::from_secs),
@@ -135,8 +135,8 @@ fn parse_numeric_header<T: FromStr>(headers: &HeaderMap, name: &str) -> Option<T
 
 /// A failure to connect: the request was not sent. Only the innermost cause adds useful detail.
 fn connect_failure(error: &(dyn Error + 'static)) -> TransportError {
-    let why = format!("cannot connect: {}", error_chain(error).last().unwrap_or(error));
-    let mut io_errors = error_chain(error).filter_map(|cause| cause.downcast_ref::<io::Error>());
+    let why = format!("cannot connect: {}", iter_error_sources(error).last().unwrap_or(error));
+    let mut io_errors = iter_error_sources(error).filter_map(|cause| cause.downcast_ref::<io::Error>());
     match io_errors.any(|cause| cause.kind() == io::ErrorKind::ConnectionRefused) {
         true => TransportError::Refused(why),
         false => TransportError::NotSent(why),
@@ -145,9 +145,11 @@ fn connect_failure(error: &(dyn Error + 'static)) -> TransportError {
 
 /// An error and all its causes in one line.
 fn format_error_chain(error: &(dyn Error + 'static)) -> String {
-    error_chain(error).map(ToString::to_string).collect::<Vec<_>>().join(": ")
+    iter_error_sources(error).map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
-fn error_chain<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+fn iter_error_sources<'a>(
+    error: &'a (dyn Error + 'static),
+) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     successors(Some(error), |&error| error.source())
 }

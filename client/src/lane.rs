@@ -10,9 +10,9 @@
 
 mod send;
 
-pub(crate) use send::AttemptTiming;
+pub(crate) use send::AttemptTimeouts;
 
-use crate::fault::{AttemptFailure, FailureCause};
+use crate::fault::{AttemptFailure, AttemptFailureCause};
 use crate::health::{FailureDetector, NodeHealth};
 use crate::operation::{AnyOperationReply, Operation};
 use crate::principal::AuditPrincipal;
@@ -210,7 +210,7 @@ impl NodeSendQueue {
             state.waiting.retain(|waiting| !waiting.attempt.is_withdrawn());
         }
         state.waiting.push_back(QueuedAttempt { attempt, verdict });
-        let next = self.reserve_sender(&mut state);
+        let next = self.reserve_sender_task(&mut state);
         drop(state);
         spawn_sender(next);
         receiver
@@ -218,7 +218,7 @@ impl NodeSendQueue {
 
     /// Reserves a sender task if another batch may be sent and no sender is about to send one.
     #[must_use = "start it once the lane's lock is released"]
-    fn reserve_sender(self: &Arc<Self>, state: &mut SendQueueState) -> Option<BatchSenderTask> {
+    fn reserve_sender_task(self: &Arc<Self>, state: &mut SendQueueState) -> Option<BatchSenderTask> {
         if !state.can_send_batch()
             || state.gathering > 0
             || state.drivers >= self.shared.config.batches_per_node
@@ -261,12 +261,12 @@ impl NodeSendQueue {
         batch.items
     }
 
-    /// Sends a batch and answers its attempts. `when_slow` as in [`send_request`](Self::send).
+    /// Sends a batch and answers its attempts. `when_slow` as in [`send`](Self::send).
     async fn send_batch(&self, batch: Vec<QueuedAttempt>, when_slow: impl FnOnce()) {
         let (request_id, time) = (self.shared.random.new_request_id(), self.batch_timeout(&batch));
         let message = encode_batch(&batch, request_id, time);
         let after = latest_token_per_shard(batch.iter().filter_map(|waiting| waiting.attempt.seen));
-        let timing = AttemptTiming::new(time, ANSWER_GRACE, self.reply_wait_kind(Duration::ZERO));
+        let timing = AttemptTimeouts::new(time, ANSWER_GRACE, self.reply_wait_kind(Duration::ZERO));
         let CallAttempt { space, principal, .. } = &*batch[0].attempt;
         let operation = request::Operation::Batch { message, after };
         let request = Request {
@@ -293,7 +293,7 @@ impl NodeSendQueue {
     fn batch_timeout(&self, batch: &[QueuedAttempt]) -> Duration {
         let now = Instant::now();
         let left = batch.iter().map(|waiting| waiting.attempt.deadline.saturating_duration_since(now)).max();
-        let bytes: usize = batch.iter().map(|waiting| waiting.attempt.operation.batch_bytes()).sum();
+        let bytes: usize = batch.iter().map(|waiting| waiting.attempt.operation.bytes_in_batch()).sum();
         let max = self.shared.config.attempt_timeout + transfer_time(bytes);
         // Nodes receive whole milliseconds, though an attempt may have less than one left.
         left.unwrap_or_default().min(max).max(Duration::from_millis(1))
@@ -338,7 +338,8 @@ impl NodeSendQueue {
         let message = format!("{}: {}", self.address, fault.message);
         let mut fault = AttemptFailure { request_id: NonZeroU128::new(request_id), message, ..fault };
         // A node rejects a whole batch for one forbidden key. Smaller batches isolate the call that named it.
-        if (fault.cause == FailureCause::Oversize || fault.code == Code::Forbidden) && batch.len() > 1 {
+        if (fault.cause == AttemptFailureCause::Oversize || fault.code == Code::Forbidden) && batch.len() > 1
+        {
             lock_ignoring_poison(&self.state).items_max = (batch.len() / 2).max(1);
             fault.retryable = true;
         }
@@ -440,13 +441,13 @@ impl BatchSenderTask {
         state: &mut SendQueueState,
         stage: BatchSenderPhase,
     ) -> Option<BatchSenderTask> {
-        std::mem::replace(&mut self.stage, stage).release_counts(state);
+        std::mem::replace(&mut self.stage, stage).decrement_queue_counts(state);
         match self.stage {
             BatchSenderPhase::Gathering => state.gathering += 1,
             BatchSenderPhase::Sending { ahead } => state.ahead += ahead,
             BatchSenderPhase::Ended => state.drivers -= 1,
         }
-        self.lane.reserve_sender(state)
+        self.lane.reserve_sender_task(state)
     }
 }
 
@@ -458,7 +459,7 @@ fn spawn_sender(driver: Option<BatchSenderTask>) {
 }
 
 impl BatchSenderPhase {
-    fn release_counts(self, state: &mut SendQueueState) {
+    fn decrement_queue_counts(self, state: &mut SendQueueState) {
         match self {
             Self::Gathering => state.gathering -= 1,
             Self::Sending { ahead } => state.ahead -= ahead,
@@ -474,7 +475,7 @@ impl Drop for BatchSenderTask {
         match std::mem::replace(&mut self.stage, BatchSenderPhase::Ended) {
             BatchSenderPhase::Ended => {}
             stage => {
-                stage.release_counts(&mut state);
+                stage.decrement_queue_counts(&mut state);
                 state.drivers -= 1;
             }
         }
@@ -499,7 +500,7 @@ impl BatchBuilder {
     fn has_room_for(&self, attempt: &CallAttempt) -> bool {
         let mixed = matches!((self.consistency, attempt.consistency), (Some(ours), Some(its)) if ours != its);
         let crowded = attempt.seen.is_some() && self.items.len() >= SEEN_MAX;
-        let full = self.items_left == 0 || attempt.operation.batch_bytes() > self.bytes_left || crowded;
+        let full = self.items_left == 0 || attempt.operation.bytes_in_batch() > self.bytes_left || crowded;
         // Reads with write tokens may wait for a replica to catch up, so they get their own batch.
         let elsewhere = |first: &QueuedAttempt| {
             (&first.attempt.space, first.attempt.seen.is_some()) != (&attempt.space, attempt.seen.is_some())
@@ -509,7 +510,7 @@ impl BatchBuilder {
     }
 
     fn add_attempt(&mut self, waiting: QueuedAttempt) {
-        self.bytes_left = self.bytes_left.saturating_sub(waiting.attempt.operation.batch_bytes());
+        self.bytes_left = self.bytes_left.saturating_sub(waiting.attempt.operation.bytes_in_batch());
         self.items_left -= 1;
         self.consistency = self.consistency.or(waiting.attempt.consistency);
         self.items.push(waiting);

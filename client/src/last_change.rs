@@ -1,6 +1,6 @@
 //! Reads the write audit's record of a key.
 
-use crate::failover::RetryPolicy;
+use crate::failover::RetryAndTimeoutPolicy;
 use crate::operation::copy_to_bytes;
 use crate::{Client, Error};
 use proto::request::{LastWriterRecord, Operation};
@@ -11,9 +11,10 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`] with the reason if the change was not recorded; [`Error::Unavailable`].
     pub async fn last_change_audit_record(&self, key: impl AsRef<[u8]>) -> Result<LastWriterRecord, Error> {
-        self.within_deadline(
-            self.send_operation(Operation::LastChange { key: copy_to_bytes(key) }, RetryPolicy::EachNodeOnce),
-        )
+        self.within_deadline(self.send_operation(
+            Operation::LastChange { key: copy_to_bytes(key) },
+            RetryAndTimeoutPolicy::EachNodeOnce,
+        ))
         .await
     }
 }

@@ -1,8 +1,8 @@
 //! Leases: claims that expire unless they are renewed, together with their attached keys.
 
-use crate::failover::RetryPolicy;
-use crate::fault::FailureCause;
-use crate::lane::AttemptTiming;
+use crate::failover::RetryAndTimeoutPolicy;
+use crate::fault::AttemptFailureCause;
+use crate::lane::AttemptTimeouts;
 use crate::operation::{
     self, AnyBatchOperation, AnyOperationReply, copy_to_bytes, panic_on_unexpected_reply,
 };
@@ -31,7 +31,7 @@ pub struct Lease {
 /// A lease's TTL and remaining time, measured in cluster time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct LeaseTtl {
+pub struct LeaseTimeLeft {
     /// The TTL that each renewal grants, in milliseconds.
     pub ttl_ms: u64,
     /// The time remaining when its shard replied, in milliseconds.
@@ -73,9 +73,9 @@ impl Client {
     ///
     /// # Errors
     /// As [`look`](Self::look).
-    pub async fn lease_ttl(&self, address: &str, lease: LeaseId) -> Result<Option<LeaseTtl>, Error> {
+    pub async fn lease_ttl(&self, address: &str, lease: LeaseId) -> Result<Option<LeaseTimeLeft>, Error> {
         let lane = self.core.directory.queue_for_address(address).await?;
-        let timing = AttemptTiming::new(self.options.deadline, Duration::ZERO, None);
+        let timing = AttemptTimeouts::new(self.options.deadline, Duration::ZERO, None);
         let (request_id, operation) =
             (self.core.shared.random.new_request_id(), Operation::Lease(LeaseRequest::Look(lease)));
         match lane
@@ -85,9 +85,9 @@ impl Client {
             Ok(reply) => {
                 let LeaseTtlStatus { ttl_ms, left_ms, .. } =
                     reply.try_into().map_err(Error::malformed_reply)?;
-                Ok(Some(LeaseTtl { ttl_ms, left_ms }))
+                Ok(Some(LeaseTimeLeft { ttl_ms, left_ms }))
             }
-            Err(fault) if fault.cause == FailureCause::NotFound => Ok(None),
+            Err(fault) if fault.cause == AttemptFailureCause::NotFound => Ok(None),
             Err(fault) => Err(fault.into_error()),
         }
     }
@@ -97,7 +97,7 @@ impl Client {
         let grant = LeaseRequest::Grant { ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX), near };
         // If the grant's reply is lost, the lease simply expires.
         let LeaseTtlStatus { lease, ttl_ms, .. } =
-            client.send_operation(Operation::Lease(grant), RetryPolicy::Safe).await?;
+            client.send_operation(Operation::Lease(grant), RetryAndTimeoutPolicy::Safe).await?;
         let ttl = Duration::from_millis(ttl_ms);
         client.options.trace = None;
         Ok(Lease { client, id: lease, ttl, until: began + ttl })
@@ -137,8 +137,9 @@ impl Lease {
             // Any node that answers will do: it finds the leader, or says why it cannot.
             Err(_) => {
                 let renew = Operation::Lease(LeaseRequest::KeepAlive(self.id));
-                let reply =
-                    client.send_operation_until(renew, RetryPolicy::SafeWithin(timeout), deadline).await?;
+                let reply = client
+                    .send_operation_until(renew, RetryAndTimeoutPolicy::SafeWithin(timeout), deadline)
+                    .await?;
                 Duration::from_millis(LeaseTtlStatus::try_from(reply).map_err(Error::malformed_reply)?.ttl_ms)
             }
         };
@@ -166,7 +167,10 @@ impl Lease {
     pub async fn revoke(self) -> Result<(), Error> {
         match self
             .client
-            .send_operation(Operation::Lease(LeaseRequest::Revoke(self.id)), RetryPolicy::Idempotent)
+            .send_operation(
+                Operation::Lease(LeaseRequest::Revoke(self.id)),
+                RetryAndTimeoutPolicy::Idempotent,
+            )
             .await
         {
             Ok(LeaseTtlStatus { .. }) | Err(Error::NotFound) => Ok(()),

@@ -132,7 +132,7 @@ pub use fence::Fence;
 pub use http::hyper_pool::Http;
 #[cfg(feature = "tls")]
 pub use http::reqwest_pool::Http;
-pub use lease::{Lease, LeaseTtl};
+pub use lease::{Lease, LeaseTimeLeft};
 pub use operation::{Deleted, Operation, Reply, Value, Written};
 pub use principal::AuditPrincipal;
 pub use proto::request::item::Record;
@@ -144,23 +144,24 @@ pub use proto::{
 pub use recipes::{Election, Held, HolderInfo, Lock};
 pub use scan::{PAGE_BYTES, PAGE_RECORDS, Page, Range, Scan};
 pub use seeds::IntoSeeds;
-pub use sequence::Numbered;
+pub use sequence::SequencedWriteResult;
 pub use session::{IDLE_MAX, WINDOW};
 pub use time::{ClusterTime, ClusterTimeSource};
 pub use tls_mismatch::TlsMismatch;
 pub use topics::{Message, MessageOrLoss, Published, Subscription};
 pub use traces::{ParseTraceContextError, TraceContext};
-pub use transaction::{Transacted, Transaction};
+pub use transaction::{Transaction, TransactionCommitResult};
 pub use transport::{
     BATCH_CONTENT_TYPE, EPOCH_HEADER, FORWARDED_HEADER, LocalTransport, REQUEST_ID_HEADER, Request, Response,
     StreamingResponse, Transport, TransportError,
 };
-pub use watch::{Change, ChangeKind, Changes, Watch, WatchTarget};
+pub use watch::{Change, ChangeKind, Watch, WatchChanges, WatchKeysAndOptions};
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
     ClusterTopology as Cluster, FailureOutcome as Outcome, ParseTraceContextError as NoContext,
-    StreamingResponse as Listening, TlsMismatch as Misfit, TopologyGroup as Group, TopologyNode as Node,
-    WatchTarget as Watched, WritePrecondition as Expect,
+    SequencedWriteResult as Numbered, StreamingResponse as Listening, TlsMismatch as Misfit,
+    TopologyGroup as Group, TopologyNode as Node, TransactionCommitResult as Transacted,
+    WatchChanges as Changes, WatchKeysAndOptions as Watched, WritePrecondition as Expect,
 };

@@ -62,7 +62,7 @@ impl Operation {
 
     /// The operation's share of a batch's byte limit. A scan includes its requested page size, so a few large pages fill a
     /// batch.
-    pub(crate) fn batch_bytes(&self) -> usize {
+    pub(crate) fn bytes_in_batch(&self) -> usize {
         let page = match self.0 {
             AnyBatchOperation::Item(Item::Scan { bytes_max, .. })
             | AnyBatchOperation::Last { bytes_max, .. } => bytes_max as usize,

@@ -32,7 +32,7 @@ impl AuditPrincipal {
         self.audited_spaces.iter().any(|audited| audited == space)
     }
 
-    /// The principal of the enclosing [`scope`](Self::run_as_principal).
+    /// The principal of the enclosing [`run_as_principal`](Self::run_as_principal).
     pub fn current() -> Option<Self> {
         PRINCIPAL.try_with(Clone::clone).ok().flatten()
     }

@@ -1,7 +1,7 @@
 //! The client's only source of randomness: ids, jitter and tie-breaking. A seed makes it deterministic.
 
 use crate::sync::lock_ignoring_poison;
-use proto::ClientId;
+use proto::ClientSessionId;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::sync::Mutex;
@@ -19,8 +19,8 @@ impl ClientRng {
     }
 
     /// A new session's id: 128 random bits, so that no two clients ever share one.
-    pub(crate) fn new_client_id(&self) -> ClientId {
-        ClientId(lock_ignoring_poison(&self.0).random())
+    pub(crate) fn new_client_id(&self) -> ClientSessionId {
+        ClientSessionId(lock_ignoring_poison(&self.0).random())
     }
 
     pub(crate) fn new_request_id(&self) -> u128 {
@@ -28,7 +28,7 @@ impl ClientRng {
     }
 
     /// A random offset for breaking ties.
-    pub(crate) fn random_offset(&self) -> usize {
+    pub(crate) fn tie_break_offset(&self) -> usize {
         usize::from(lock_ignoring_poison(&self.0).random::<u16>())
     }
 

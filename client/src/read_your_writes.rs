@@ -13,7 +13,7 @@ use std::sync::Mutex;
 
 /// What a replica must have applied to serve a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WriteWatermark {
+pub(crate) enum ReadAfterWriteWatermark {
     /// This revision of the shard.
     Revision(Revision),
     /// This client's nth transaction.
@@ -26,7 +26,7 @@ pub(crate) struct LatestWriteTracker(Mutex<WriteTrackerState>);
 
 #[derive(Debug, Default)]
 struct WriteTrackerState {
-    marks: BTreeMap<ShardId, WriteWatermark>,
+    marks: BTreeMap<ShardId, ReadAfterWriteWatermark>,
     transactions: u64,
 }
 
@@ -42,45 +42,55 @@ impl LatestWriteTracker {
         Ok(Self(Mutex::new(WriteTrackerState { marks, transactions: 0 })))
     }
 
-    pub(crate) fn watermark(&self, shard: ShardId) -> Option<WriteWatermark> {
+    pub(crate) fn watermark(&self, shard: ShardId) -> Option<ReadAfterWriteWatermark> {
         lock_ignoring_poison(&self.0).marks.get(&shard).copied()
     }
 
     /// Records a write at `revision`. `before` is the shard's mark when the write began, since the write may precede a
     /// transaction that finished meanwhile.
-    pub(crate) fn record_write(&self, shard: ShardId, revision: Revision, before: Option<WriteWatermark>) {
+    pub(crate) fn record_write(
+        &self,
+        shard: ShardId,
+        revision: Revision,
+        before: Option<ReadAfterWriteWatermark>,
+    ) {
         let marks = &mut lock_ignoring_poison(&self.0).marks;
         match marks.get(&shard) {
-            Some(WriteWatermark::Transaction(_)) if marks.get(&shard) != before.as_ref() => {}
-            Some(WriteWatermark::Transaction(_)) => {
-                marks.insert(shard, WriteWatermark::Revision(revision));
+            Some(ReadAfterWriteWatermark::Transaction(_)) if marks.get(&shard) != before.as_ref() => {}
+            Some(ReadAfterWriteWatermark::Transaction(_)) => {
+                marks.insert(shard, ReadAfterWriteWatermark::Revision(revision));
             }
             _ => raise_watermark(marks, (shard, revision)),
         }
     }
 
     /// Records that a transaction or a sequence write has changed these shards.
-    pub(crate) fn record_transaction(&self, shards: impl IntoIterator<Item = ShardId>) {
+    pub(crate) fn record_changed_shards(&self, shards: impl IntoIterator<Item = ShardId>) {
         let WriteTrackerState { marks, transactions } = &mut *lock_ignoring_poison(&self.0);
         *transactions += 1;
-        marks.extend(shards.into_iter().map(|shard| (shard, WriteWatermark::Transaction(*transactions))));
+        marks.extend(
+            shards.into_iter().map(|shard| (shard, ReadAfterWriteWatermark::Transaction(*transactions))),
+        );
     }
 
     /// The tokens of all writes; `None` if a write has no token.
     pub(crate) fn encoded_write_tokens(&self) -> Option<String> {
-        let token = |(&shard, &mark): (&ShardId, &WriteWatermark)| match mark {
-            WriteWatermark::Revision(revision) => Some(WriteToken { shard, revision }),
-            WriteWatermark::Transaction(_) => None,
+        let token = |(&shard, &mark): (&ShardId, &ReadAfterWriteWatermark)| match mark {
+            ReadAfterWriteWatermark::Revision(revision) => Some(WriteToken { shard, revision }),
+            ReadAfterWriteWatermark::Transaction(_) => None,
         };
         let seen = lock_ignoring_poison(&self.0).marks.iter().map(token).collect::<Option<Vec<_>>>()?;
         Some(join_tokens(&seen))
     }
 }
 
-fn raise_watermark(marks: &mut BTreeMap<ShardId, WriteWatermark>, (shard, revision): (ShardId, Revision)) {
-    let mark = marks.entry(shard).or_insert(WriteWatermark::Revision(revision));
-    if matches!(mark, WriteWatermark::Revision(known) if *known < revision) {
-        *mark = WriteWatermark::Revision(revision);
+fn raise_watermark(
+    marks: &mut BTreeMap<ShardId, ReadAfterWriteWatermark>,
+    (shard, revision): (ShardId, Revision),
+) {
+    let mark = marks.entry(shard).or_insert(ReadAfterWriteWatermark::Revision(revision));
+    if matches!(mark, ReadAfterWriteWatermark::Revision(known) if *known < revision) {
+        *mark = ReadAfterWriteWatermark::Revision(revision);
     }
 }
 
@@ -98,8 +108,8 @@ mod tests {
 
     const SHARD: ShardId = ShardId(7);
 
-    fn revision(number: u64) -> Option<WriteWatermark> {
-        Some(WriteWatermark::Revision(Revision(number)))
+    fn revision(number: u64) -> Option<ReadAfterWriteWatermark> {
+        Some(ReadAfterWriteWatermark::Revision(Revision(number)))
     }
 
     /// The latest write of each shard counts, in whatever order writes are recorded, and its token is sent once.
@@ -120,16 +130,16 @@ mod tests {
     fn transactions_hide_revisions() {
         let following = LatestWriteTracker::default();
         let before = following.watermark(SHARD);
-        following.record_transaction([SHARD]);
+        following.record_changed_shards([SHARD]);
         following.record_write(SHARD, Revision(4), before);
         assert_eq!(
             (following.watermark(SHARD), following.encoded_write_tokens()),
-            (Some(WriteWatermark::Transaction(1)), None)
+            (Some(ReadAfterWriteWatermark::Transaction(1)), None)
         );
         let before = following.watermark(SHARD);
-        following.record_transaction([SHARD]);
+        following.record_changed_shards([SHARD]);
         following.record_write(SHARD, Revision(5), before);
-        assert_eq!(following.watermark(SHARD), Some(WriteWatermark::Transaction(2)));
+        assert_eq!(following.watermark(SHARD), Some(ReadAfterWriteWatermark::Transaction(2)));
         following.record_write(SHARD, Revision(6), following.watermark(SHARD));
         assert_eq!(following.watermark(SHARD), revision(6));
     }

@@ -1,8 +1,8 @@
 //! Calls to HTTP routes other than store operations: a node's status, and the routes of services.
 
-use crate::failover::RetryPolicy;
+use crate::failover::RetryAndTimeoutPolicy;
 use crate::fault::AttemptFailure;
-use crate::lane::AttemptTiming;
+use crate::lane::AttemptTimeouts;
 use crate::{Client, Error};
 use bytes::Bytes;
 use proto::Code;
@@ -16,11 +16,11 @@ impl Client {
     /// [`Error::Rejected`] if no node has that address or the node rejects the request; [`Error::Unavailable`] if it does
     /// not respond.
     pub async fn look(&self, address: &str, path: &str) -> Result<Bytes, Error> {
-        check_path(path)?;
+        check_path_keeps_host(path)?;
         self.within_deadline(async {
             let lane = self.core.directory.queue_for_address(address).await?;
-            let timing = AttemptTiming::new(self.core.shared.answer_timeout(), Duration::ZERO, None);
-            lane.send_http(path, None, None, timing).await.map_err(AttemptFailure::into_error)
+            let timing = AttemptTimeouts::new(self.core.shared.answer_timeout(), Duration::ZERO, None);
+            lane.call_http_route(path, None, None, timing).await.map_err(AttemptFailure::into_error)
         })
         .await
     }
@@ -30,8 +30,8 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`] if a node rejects the request or none serves the path; [`Error::Unavailable`] if none responds.
     pub async fn get_from_any_node(&self, path: &str) -> Result<Bytes, Error> {
-        check_path(path)?;
-        self.within_deadline(self.send_http(path, None, RetryPolicy::EachNodeOnce)).await
+        check_path_keeps_host(path)?;
+        self.within_deadline(self.send_http(path, None, RetryAndTimeoutPolicy::EachNodeOnce)).await
     }
 
     /// Posts an internal flotilla message to `path` on any node, failing over if the node does not respond. The message must
@@ -41,7 +41,7 @@ impl Client {
     /// [`Error::Rejected`] if a node rejects it permanently, [`Error::NotFound`] if no node serves the path,
     /// [`Error::Indeterminate`] if none responded in time, [`Error::Unavailable`] if none received it.
     pub async fn post(&self, path: &'static str, message: Bytes) -> Result<Bytes, Error> {
-        match self.send_http(path, Some(message), RetryPolicy::Idempotent).await {
+        match self.send_http(path, Some(message), RetryAndTimeoutPolicy::Idempotent).await {
             Err(Error::Rejected { code: Code::NotFound, .. }) => Err(Error::NotFound),
             answered => answered,
         }
@@ -52,19 +52,20 @@ impl Client {
         &self,
         path: &str,
         body: Option<Bytes>,
-        retry: RetryPolicy,
+        retry: RetryAndTimeoutPolicy,
     ) -> Result<Bytes, Error> {
         let (deadline, body) = (self.options.deadline_from_now(), &body);
         self.run_with_failover(retry, deadline, |lane| async move {
             let timing = self.prepare_attempt_timing(&lane, retry, deadline).await?;
-            lane.send_http(path, body.clone(), body.as_ref().and_then(|_| self.options.trace()), timing).await
+            lane.call_http_route(path, body.clone(), body.as_ref().and_then(|_| self.options.trace()), timing)
+                .await
         })
         .await
     }
 }
 
 /// Refuses a path that could change the host of a URL.
-fn check_path(path: &str) -> Result<(), Error> {
+fn check_path_keeps_host(path: &str) -> Result<(), Error> {
     match path.starts_with('/') {
         true => Ok(()),
         false => Err(Error::rejected(Code::BadRequest, format!("path must start with a slash: {path}"))),

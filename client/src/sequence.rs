@@ -1,6 +1,6 @@
 //! Sequences: writes under the next number, and raising the counter.
 
-use crate::failover::RetryPolicy;
+use crate::failover::RetryAndTimeoutPolicy;
 use crate::operation::copy_to_bytes;
 use crate::{Client, Error};
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use proto::request::{Operation, SequencedKey, WriteLeaseOptions};
 
 /// The result of a write under a sequence number.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Numbered {
+pub struct SequencedWriteResult {
     /// The whole key.
     pub key: Bytes,
     /// The number, from 1.
@@ -28,18 +28,18 @@ impl Client {
         &self,
         prefix: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
-    ) -> Result<Numbered, Error> {
+    ) -> Result<SequencedWriteResult, Error> {
         let operation = Operation::PutNext {
             prefix: copy_to_bytes(prefix),
             value: copy_to_bytes(value),
             terms: WriteLeaseOptions::default(),
         };
         let SequencedKey { key, number, revision, .. } =
-            self.send_operation(operation, RetryPolicy::Never).await?;
+            self.send_operation(operation, RetryAndTimeoutPolicy::Never).await?;
         if let Some(following) = &self.options.following {
-            following.record_transaction([self.core.shard_of(&key)]);
+            following.record_changed_shards([self.core.shard_of(&key)]);
         }
-        Ok(Numbered { key, number, revision })
+        Ok(SequencedWriteResult { key, number, revision })
     }
 
     /// Raises the sequence under `prefix` so that its next number exceeds `last` (1 to 9,999,999,999); it never lowers it.
@@ -51,7 +51,7 @@ impl Client {
     pub async fn raise_sequence(&self, prefix: impl AsRef<[u8]>, last: u64) -> Result<u64, Error> {
         self.send_operation(
             Operation::RaiseSequence { prefix: copy_to_bytes(prefix), last },
-            RetryPolicy::Idempotent,
+            RetryAndTimeoutPolicy::Idempotent,
         )
         .await
     }

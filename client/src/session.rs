@@ -1,6 +1,6 @@
 //! The client's half of exactly-once writes: issues stamps and tracks open writes.
 //!
-//! For each shard there is one [`Session`], named by a client id of its own. It relies on the server's rules: a
+//! For each shard there is one [`ShardWriteSession`], named by a client id of its own. It relies on the server's rules: a
 //! stamp whose lowest open sequence is 1 creates the session there, any other stamp of an unknown session is
 //! refused as expired, and answers are kept from the lowest open sequence up. It must never hand out a sequence
 //! twice, nor close one that may still be sent again.
@@ -13,7 +13,7 @@ use crate::config::{ATTEMPT_TIMEOUT_MAX, DEADLINE_MAX};
 use crate::lane::TRANSFER_TIME_MAX;
 use crate::random::ClientRng;
 use crate::sync::lock_ignoring_poison;
-use proto::{ClientId, Sequence, SessionStamp, ShardId};
+use proto::{ClientSessionId, Sequence, SessionStamp, ShardId};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -40,9 +40,9 @@ const _: () = assert!(
 
 /// The sessions of one client, one for each shard.
 #[derive(Debug)]
-pub(crate) struct SessionTable(Vec<Mutex<Option<Arc<Session>>>>);
+pub(crate) struct ShardSessionTable(Vec<Mutex<Option<Arc<ShardWriteSession>>>>);
 
-impl SessionTable {
+impl ShardSessionTable {
     pub(crate) fn new(shards: u32) -> Self {
         Self((0..shards).map(|_| Mutex::new(None)).collect())
     }
@@ -64,19 +64,19 @@ impl SessionTable {
     }
 
     /// The shard's session that takes new writes.
-    fn current_session(&self, shard: ShardId, random: &ClientRng) -> Arc<Session> {
+    fn current_session(&self, shard: ShardId, random: &ClientRng) -> Arc<ShardWriteSession> {
         let mut slot = lock_ignoring_poison(&self.0[shard.0 as usize]);
         match &*slot {
             Some(session) if session.accepts_writes() => session.clone(),
-            _ => slot.insert(Arc::new(Session::new(random.new_client_id()))).clone(),
+            _ => slot.insert(Arc::new(ShardWriteSession::new(random.new_client_id()))).clone(),
         }
     }
 }
 
 /// A client's numbering of its writes to one shard.
 #[derive(Debug)]
-struct Session {
-    client: ClientId,
+struct ShardWriteSession {
+    client: ClientSessionId,
     /// One permit for each sequence that may still be handed out: `lowest_open + WINDOW - next` of them. Closed
     /// when the session takes no new writes.
     window: Semaphore,
@@ -97,8 +97,8 @@ struct SessionSequenceWindow {
     lost: bool,
 }
 
-impl Session {
-    fn new(client: ClientId) -> Self {
+impl ShardWriteSession {
+    fn new(client: ClientSessionId) -> Self {
         let state = SessionSequenceWindow {
             next: 1,
             lowest_open: 1,
@@ -167,7 +167,7 @@ impl SessionSequenceWindow {
 /// only then may the lowest open sequence pass it.
 #[derive(Debug)]
 pub(crate) struct OpenWriteGuard {
-    session: Arc<Session>,
+    session: Arc<ShardWriteSession>,
     stamp: SessionStamp,
     opened_at: Instant,
 }
@@ -179,20 +179,20 @@ impl OpenWriteGuard {
     }
 
     /// Records that the state machine has answered this write, so the server knows the session.
-    pub(crate) fn confirm_session(&self) {
+    pub(crate) fn mark_session_confirmed(&self) {
         let mut state = lock_ignoring_poison(&self.session.state);
         state.confirmed = state.confirmed.max(Some(self.opened_at));
     }
 
     /// Records that the server has lost the session: new writes start a new one, and open ones see
-    /// [`is_lost`](Self::is_lost).
+    /// [`is_session_lost`](Self::is_session_lost).
     pub(crate) fn mark_session_lost(&self) {
         lock_ignoring_poison(&self.session.state).lost = true;
         self.session.window.close();
     }
 
     /// Whether the server has lost this write's session.
-    pub(crate) fn is_lost(&self) -> bool {
+    pub(crate) fn is_session_lost(&self) -> bool {
         lock_ignoring_poison(&self.session.state).lost
     }
 }
@@ -209,8 +209,8 @@ mod tests {
 
     const SHARD: ShardId = ShardId(0);
 
-    fn table() -> (SessionTable, ClientRng) {
-        (SessionTable::new(1), ClientRng::new(Some(1)))
+    fn table() -> (ShardSessionTable, ClientRng) {
+        (ShardSessionTable::new(1), ClientRng::new(Some(1)))
     }
 
     fn numbers(ticket: &OpenWriteGuard) -> (u64, u64) {
@@ -224,7 +224,7 @@ mod tests {
         let first = table.open_write(SHARD, &random).await;
         let second = table.open_write(SHARD, &random).await;
         assert_eq!((numbers(&first), numbers(&second)), ((1, 1), (2, 1)));
-        second.confirm_session();
+        second.mark_session_confirmed();
         drop(second);
         let third = table.open_write(SHARD, &random).await;
         assert_eq!(numbers(&third), (3, 1));
@@ -241,7 +241,7 @@ mod tests {
         for _ in 0..WINDOW {
             open.push(table.open_write(SHARD, &random).await);
         }
-        open[0].confirm_session();
+        open[0].mark_session_confirmed();
         assert!(next().await.is_err());
         open.remove(5);
         assert!(next().await.is_err(), "the window starts at the lowest open write");
@@ -260,7 +260,7 @@ mod tests {
         let third = table.open_write(SHARD, &random).await;
         assert_ne!(third.stamp.client, second.stamp.client);
         assert_eq!(numbers(&third), (1, 1));
-        assert!(!second.is_lost(), "what is under way in the old session may still be retried");
+        assert!(!second.is_session_lost(), "what is under way in the old session may still be retried");
     }
 
     /// A long time without confirmation starts a new session, before servers forget the old one.
@@ -268,7 +268,7 @@ mod tests {
     async fn an_idle_session_is_superseded() {
         let (table, random) = table();
         let stamp = |ticket: OpenWriteGuard| {
-            ticket.confirm_session();
+            ticket.mark_session_confirmed();
             ticket.stamp
         };
         let first = stamp(table.open_write(SHARD, &random).await);
@@ -293,7 +293,7 @@ mod tests {
         tokio::pin!(waiter);
         assert!(tokio::time::timeout(Duration::from_secs(1), waiter.as_mut()).await.is_err());
         open[7].mark_session_lost();
-        assert!(open.iter().all(OpenWriteGuard::is_lost));
+        assert!(open.iter().all(OpenWriteGuard::is_session_lost));
         let moved = waiter.await;
         assert_eq!(numbers(&moved), (1, 1));
         assert_ne!(moved.stamp.client, open[0].stamp.client);

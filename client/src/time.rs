@@ -12,7 +12,7 @@ use std::time::Duration;
 /// and stands still while the cluster is down. A reading is an interval, usually a few milliseconds wide. Nothing expires
 /// early if deadlines count from [`latest_ms`](Self::latest_ms) and are judged by [`has_passed`](Self::has_passed).
 ///
-/// The time of day is [`wall_ms`](Self::wall_ms). It steps when most nodes' clocks do, so it must not measure durations.
+/// The time of day is [`agreed_unix_ms`](Self::agreed_unix_ms). It steps when most nodes' clocks do, so it must not measure durations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterTime {
     earliest_ms: u64,
@@ -23,7 +23,7 @@ pub struct ClusterTime {
 /// Supplies [`Client::time`](crate::Client::time) without a request to a node; the service host uses it for its cache.
 pub trait ClusterTimeSource: fmt::Debug + Send + Sync + 'static {
     /// The time, if it is known without waiting.
-    fn cached_time(&self) -> Option<ClusterTime>;
+    fn time_if_known(&self) -> Option<ClusterTime>;
 
     /// Reads the time with a request that starts after this call.
     fn fetch_time(&self) -> BoxFuture<'_, Result<ClusterTime, Error>>;
@@ -36,7 +36,7 @@ impl ClusterTime {
     }
 
     /// A time without uncertainty that is also the time of day.
-    pub fn exactly(ms: u64) -> Self {
+    pub fn from_exact_ms(ms: u64) -> Self {
         Self::new(ms, ms, 0)
     }
 
@@ -56,7 +56,7 @@ impl ClusterTime {
     }
 
     /// The Unix time that most nodes agree on.
-    pub fn wall_ms(self) -> u64 {
+    pub fn agreed_unix_ms(self) -> u64 {
         self.to_wall_ms(self.earliest_ms)
     }
 
@@ -94,6 +94,6 @@ mod tests {
         let time = ClusterTime::new(1_000, 1_010, -300);
         assert!(time.has_passed(1_000) && !time.has_passed(1_001));
         assert!(time.advanced_by(Duration::from_millis(10)).has_passed(time.latest_ms()));
-        assert_eq!((time.wall_ms(), time.to_cluster_ms(700), time.to_wall_ms(100)), (700, 1_000, 0));
+        assert_eq!((time.agreed_unix_ms(), time.to_cluster_ms(700), time.to_wall_ms(100)), (700, 1_000, 0));
     }
 }

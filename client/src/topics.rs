@@ -1,8 +1,8 @@
 //! Publish/subscribe: messages reach subscribers on any node. Topics are live or retained by the cluster. A subscription
 //! fails over when its node stops responding.
 
-use crate::failover::RetryPolicy;
-use crate::fault::{AttemptFailure, FailureCause};
+use crate::failover::RetryAndTimeoutPolicy;
+use crate::fault::{AttemptFailure, AttemptFailureCause};
 use crate::health::{NodeHealth, ResponseWaitKind};
 use crate::lane::NodeSendQueue;
 use crate::operation::copy_to_bytes;
@@ -66,7 +66,7 @@ pub enum MessageOrLoss {
 
 /// An event of a subscription's stream.
 #[derive(Debug, Deserialize)]
-struct EventJson {
+struct SubscriptionEventJson {
     topic: Option<String>,
     data: Option<String>,
     b64: Option<String>,
@@ -122,7 +122,8 @@ impl Client {
     ) -> Result<Published, Error> {
         let stamp = stamp.map(|stamp| format!("?stamp={}", url_escape(stamp))).unwrap_or_default();
         let path = format!("/v1/pubsub/topics/{}{stamp}", url_escape(topic));
-        let answer = self.send_http(&path, Some(copy_to_bytes(payload)), RetryPolicy::Never).await?;
+        let answer =
+            self.send_http(&path, Some(copy_to_bytes(payload)), RetryAndTimeoutPolicy::Never).await?;
         serde_json::from_slice(&answer).map_err(Error::malformed_reply)
     }
 
@@ -146,7 +147,7 @@ impl Client {
 
 impl Subscription {
     /// Joins a consumer group, in which each message goes to one member. On a retained topic, a member receives more only as
-    /// it acknowledges messages with [`done`](Self::done); see [`prefetch`](Self::prefetch).
+    /// it acknowledges messages with [`done`](Self::done); see [`with_unacked_max`](Self::with_unacked_max).
     #[must_use]
     pub fn group(self, name: &str) -> Self {
         Self { group: Some(name.to_owned()), ..self }
@@ -154,7 +155,7 @@ impl Subscription {
 
     /// The most unacknowledged messages that this member of a [group](Self::group) holds: 1 to 256, default 8.
     #[must_use]
-    pub fn prefetch(self, count: u16) -> Self {
+    pub fn with_unacked_max(self, count: u16) -> Self {
         Self { prefetch: Some(count), ..self }
     }
 
@@ -208,8 +209,10 @@ impl Subscription {
         loop {
             self.begin().await?;
             match self.read_event().await {
-                Ok(Some(EventJson { lost: Some(count), .. })) => return Ok(MessageOrLoss::Lost(count)),
-                Ok(Some(EventJson { topic: Some(topic), data, b64, reply, number, .. })) => {
+                Ok(Some(SubscriptionEventJson { lost: Some(count), .. })) => {
+                    return Ok(MessageOrLoss::Lost(count));
+                }
+                Ok(Some(SubscriptionEventJson { topic: Some(topic), data, b64, reply, number, .. })) => {
                     let payload = match (data, b64) {
                         (Some(text), _) => text.into(),
                         (None, Some(b64)) => STANDARD.decode(b64).map_err(Error::malformed_reply)?.into(),
@@ -218,7 +221,7 @@ impl Subscription {
                     let lost = std::mem::take(&mut self.lost);
                     return Ok(MessageOrLoss::Message(Message { topic, payload, reply, number, lost }));
                 }
-                Ok(Some(EventJson { ended: None, .. })) => {}
+                Ok(Some(SubscriptionEventJson { ended: None, .. })) => {}
                 Ok(_) | Err(_) => self.stream = None,
             }
         }
@@ -233,7 +236,7 @@ impl Subscription {
     pub async fn done(&self, message: &Message) -> Result<(), Error> {
         let path =
             format!("/v1/pubsub/acks{}&number={}", self.query_string(), message.number.unwrap_or_default());
-        self.client.send_http(&path, Some(Bytes::new()), RetryPolicy::Idempotent).await.map(drop)
+        self.client.send_http(&path, Some(Bytes::new()), RetryAndTimeoutPolicy::Idempotent).await.map(drop)
     }
 
     fn query_string(&self) -> String {
@@ -253,7 +256,7 @@ impl Subscription {
             self.turn += 1;
             // The node may have left the cluster meanwhile.
             if let Ok(lane) = directory.queue_for_address(&node.http).await
-                && (self.unserved > 0 || !directory.should_avoid(&lane))
+                && (self.unserved > 0 || !directory.should_skip_node(&lane))
             {
                 return Some(lane);
             }
@@ -262,7 +265,7 @@ impl Subscription {
     }
 
     async fn open_event_stream(&mut self) -> Result<(), Error> {
-        let nodes = self.client.core.directory.cluster().nodes.clone();
+        let nodes = self.client.core.directory.cached_topology().nodes.clone();
         let lane =
             self.next_node_queue(&nodes).await.ok_or_else(|| Error::unavailable("no node responds"))?;
         let from = self.from.map(|from| format!("&from={from}")).unwrap_or_default();
@@ -276,12 +279,15 @@ impl Subscription {
         if status != 200 {
             let body = pieces.next().await.and_then(Result::ok).unwrap_or_default();
             let fault = AttemptFailure::from_rejection(&Response { status, body, ..Response::default() });
-            self.unserved = if fault.cause == FailureCause::UnknownPath { self.unserved + 1 } else { 0 };
+            self.unserved =
+                if fault.cause == AttemptFailureCause::UnknownPath { self.unserved + 1 } else { 0 };
             // Another node may have more services, or a later build.
-            return Err(match fault.cause == FailureCause::UnknownPath && self.unserved < nodes.len() {
-                true => Error::unavailable(fault.describe_failure()),
-                false => fault.into_error(),
-            });
+            return Err(
+                match fault.cause == AttemptFailureCause::UnknownPath && self.unserved < nodes.len() {
+                    true => Error::unavailable(fault.describe_failure()),
+                    false => fault.into_error(),
+                },
+            );
         }
         self.unserved = 0;
         self.arrived.clear();
@@ -292,7 +298,7 @@ impl Subscription {
     }
 
     /// The next event of the stream; `None` if it cannot be parsed.
-    async fn read_event(&mut self) -> Result<Option<EventJson>, TransportError> {
+    async fn read_event(&mut self) -> Result<Option<SubscriptionEventJson>, TransportError> {
         let broken = |why: &str| TransportError::NoAnswer(why.to_owned());
         loop {
             if let Some(end) = self.arrived.windows(2).position(|two| two == b"\n\n") {

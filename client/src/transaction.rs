@@ -1,18 +1,18 @@
 //! Atomic transactions over any keys in any spaces. They use no session because their result depends on the stored data, so
 //! an unanswered transaction that writes is never resent.
 
-use crate::failover::RetryPolicy;
+use crate::failover::RetryAndTimeoutPolicy;
 use crate::fence::Fence;
 use crate::operation::copy_to_bytes;
 use crate::space::{SelectedSpaceName, check_name};
 use crate::{Client, Error, Value};
 use proto::request::{self, KeyAction, KeyCondition, KeyReadResult, Operation, QualifiedKey, Reply};
-use proto::{Code, KeyExpiry, LEASE_TTL_MS_MAX, LeaseId, TransactionDependenciesReply, WritePrecondition};
+use proto::{Code, KeyExpiry, LEASE_TTL_MS_MAX, LeaseId, OptimisticTransactionReply, WritePrecondition};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Conditions, with actions for when they hold and for when they do not. Created by
-/// [`Client::transaction`](crate::Client::transaction) and executed by [`commit`](Self::send_transaction).
+/// [`Client::transaction`](crate::Client::transaction) and executed by [`send_transaction`](Self::send_transaction).
 #[derive(Clone, Debug)]
 #[must_use = "a transaction does nothing until it is committed"]
 pub struct Transaction {
@@ -29,7 +29,7 @@ pub(crate) type Key = QualifiedKey<SelectedSpaceName>;
 
 /// The result of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Transacted {
+pub struct TransactionCommitResult {
     /// Whether all conditions held.
     pub held: bool,
     /// One entry per executed action, in order: the value read, or `None` for a write or an absent key.
@@ -72,17 +72,20 @@ impl Client {
             writes.map(|action| self.core.shard_of(&action.qualified_key().key)).collect()
         };
         let (then, otherwise) = (written_shards(&transaction.then), written_shards(&transaction.otherwise));
-        let retry =
-            if then.is_empty() && otherwise.is_empty() { RetryPolicy::Safe } else { RetryPolicy::Never };
+        let retry = if then.is_empty() && otherwise.is_empty() {
+            RetryAndTimeoutPolicy::Safe
+        } else {
+            RetryAndTimeoutPolicy::Never
+        };
         let reply = self.send_operation_until(Operation::Transaction(transaction), retry, deadline).await;
         let reply = reply.map_err(explain_unknown_extension)?;
         let held = matches!(
             reply,
             Reply::Transaction(request::TransactionResult { held: true, .. })
-                | Reply::Extended(TransactionDependenciesReply { held: true, .. })
+                | Reply::Extended(OptimisticTransactionReply { held: true, .. })
         );
         if let Some(following) = &self.options.following {
-            following.record_transaction(if held { then } else { otherwise });
+            following.record_changed_shards(if held { then } else { otherwise });
         }
         Ok((held, reply))
     }
@@ -111,7 +114,7 @@ impl Transaction {
 
     /// The holder of `fence` must still have its lock.
     pub fn when_held(mut self, fence: &Fence) -> Self {
-        let (key, expect) = fence.condition();
+        let (key, expect) = fence.holder_precondition();
         self.request.conditions.push((self.client.omit_own_space(key), KeyCondition::Is(expect)));
         self
     }
@@ -173,13 +176,16 @@ impl Transaction {
     ///
     /// # Errors
     /// [`Error::Indeterminate`] if it may have taken effect; [`Error::Unavailable`] or [`Error::Rejected`] if it did not.
-    pub async fn commit(self) -> Result<Transacted, Error> {
+    pub async fn commit(self) -> Result<TransactionCommitResult, Error> {
         let deadline = self.client.options.deadline_from_now();
         let (_, reply) = self.client.send_transaction(self.request, deadline).await?;
         let request::TransactionResult { held, results } =
             reply.try_into().map_err(Error::malformed_reply)?;
         let value = |KeyReadResult { value, version, revision }| Value { bytes: value, version, revision };
-        Ok(Transacted { held, results: results.into_iter().map(|found| found.map(value)).collect() })
+        Ok(TransactionCommitResult {
+            held,
+            results: results.into_iter().map(|found| found.map(value)).collect(),
+        })
     }
 }
 

@@ -95,7 +95,7 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
 
     /// Sends a long poll and calls `on_keep_alive` for each chunk of the response body. The default implementation sends a
     /// plain request; the client then probes the node while it waits.
-    fn long_poll<'a>(
+    fn send_long_poll<'a>(
         &'a self,
         request: Request<'a>,
         _on_keep_alive: &'a (dyn Fn() + Sync),

@@ -1,7 +1,7 @@
 //! Watches on keys. A watch long-polls any node for changes after its token, so it survives node and connection failures
 //! without gaps or duplicates. It fails over when a node's keep-alives stop.
 
-use crate::failover::RetryPolicy;
+use crate::failover::RetryAndTimeoutPolicy;
 use crate::operation::copy_to_bytes;
 use crate::sync::lock_ignoring_poison;
 use crate::{Client, Error};
@@ -22,12 +22,12 @@ const WAIT: Duration = Duration::from_secs(20);
 
 /// The keys to watch, and whether to include values.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WatchTarget {
+pub struct WatchKeysAndOptions {
     keys: Keys,
     values: bool,
 }
 
-impl WatchTarget {
+impl WatchKeysAndOptions {
     /// One key.
     pub fn key(key: impl AsRef<[u8]>) -> Self {
         Self { keys: Keys::Key(copy_to_bytes(key)), values: false }
@@ -75,7 +75,7 @@ pub struct Change {
 
 /// A batch of changes delivered by a watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Changes {
+pub struct WatchChanges {
     /// The changes, in order for each key.
     pub changes: Vec<Change>,
     /// Whether changes were lost because the watch fell too far behind. Scan the keys to resynchronise; the watch delivers
@@ -87,7 +87,7 @@ pub struct Changes {
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
-    watched: WatchTarget,
+    watched: WatchKeysAndOptions,
     token: String,
     in_flight: Option<InflightWatchPoll>,
 }
@@ -119,7 +119,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Unavailable`] or [`Error::Rejected`].
-    pub async fn watch(&self, watched: WatchTarget) -> Result<Watch, Error> {
+    pub async fn watch(&self, watched: WatchKeysAndOptions) -> Result<Watch, Error> {
         if matches!(&watched.keys, Keys::Key(key) if key.is_empty()) {
             return Err(Error::rejected(Code::BadRequest, "a key has at least one byte"));
         }
@@ -129,7 +129,7 @@ impl Client {
     }
 
     /// Resumes an earlier watch of the same keys from its [`Watch::token`].
-    pub fn watch_from(&self, watched: WatchTarget, token: impl Into<String>) -> Watch {
+    pub fn watch_from(&self, watched: WatchKeysAndOptions, token: impl Into<String>) -> Watch {
         Watch { client: self.clone(), watched, token: token.into(), in_flight: None }
     }
 }
@@ -145,7 +145,7 @@ impl Watch {
     /// # Errors
     /// [`Error::Unavailable`] if no node responded for a whole call deadline; the watch can continue. [`Error::Rejected`] if
     /// it cannot.
-    pub async fn next(&mut self) -> Result<Changes, Error> {
+    pub async fn next(&mut self) -> Result<WatchChanges, Error> {
         loop {
             let changes = self.long_poll(WAIT).await?;
             if changes.compacted || !changes.changes.is_empty() {
@@ -155,21 +155,21 @@ impl Watch {
     }
 
     /// The results of [`next`](Self::next) as a stream that ends at the first error.
-    pub fn stream(self) -> impl Stream<Item = Result<Changes, Error>> + Send {
+    pub fn stream(self) -> impl Stream<Item = Result<WatchChanges, Error>> + Send {
         try_unfold(self, |mut watch| async move {
             let changes = watch.next().await?;
             Ok(Some((changes, watch)))
         })
     }
 
-    async fn long_poll(&mut self, wait: Duration) -> Result<Changes, Error> {
-        let WatchTarget { keys, values } = &self.watched;
+    async fn long_poll(&mut self, wait: Duration) -> Result<WatchChanges, Error> {
+        let WatchKeysAndOptions { keys, values } = &self.watched;
         let InflightWatchPoll(poll) = self.in_flight.get_or_insert_with(|| {
             let token = (!self.token.is_empty()).then(|| copy_to_bytes(&self.token));
             let request = WatchRequest { watched: keys.clone(), values: *values, token, wait: Some(wait) };
             let client = self.client.clone();
             let poll = async move {
-                client.send_operation(Operation::Watch(request), RetryPolicy::LongPoll(wait)).await
+                client.send_operation(Operation::Watch(request), RetryAndTimeoutPolicy::LongPoll(wait)).await
             };
             InflightWatchPoll(Mutex::new(Box::pin(poll)))
         });
@@ -177,7 +177,7 @@ impl Watch {
         self.in_flight = None;
         let request::WatchLongPollResult { changes, compacted, token } = reply?;
         self.token = token;
-        Ok(Changes {
+        Ok(WatchChanges {
             changes: changes.iter().map(|change| Change::new(change, *values)).collect(),
             compacted,
         })

@@ -13,9 +13,9 @@ use proto::request::{
     TopologyNode, Transaction, TransactionResult, WatchLongPollResult, WatchRequest, WatchTarget,
 };
 use proto::{
-    Condition, ConditionPredicate, DEFAULT_SPACE, Epoch, LeaseId, Limits, NodeId, QualifiedKeyRef,
-    RangeCondition, Revision, SequenceClaim, ShardId, TransactionAction, TransactionDependenciesRef,
-    TransactionReadValue, TransactionReply, TransactionRequest, Version, WriteToken,
+    Condition, ConditionPredicate, ConditionalSequenceAdvance, DEFAULT_SPACE, Epoch, LeaseId, Limits, NodeId,
+    QualifiedKeyRef, RangeAndSequenceDependenciesRef, RangeCondition, Revision, ShardId, TransactionAction,
+    TransactionReadValue, TransactionRequest, TransactionResultRef, Version, WriteToken,
 };
 use serde::Deserialize;
 use serde_json::{from_slice, json};
@@ -56,7 +56,7 @@ pub(crate) fn encode_request(request: &Request<'_>) -> EncodedHttpRequest {
                 (space, []) => format!("/v1/spaces/{space}/batch").into(),
                 (_, after) => format!("{}/batch?token={}", base(), join_tokens(after)).into(),
             };
-            EncodedHttpRequest { path, body: Some(message.clone()), decode: decode_batch }
+            EncodedHttpRequest { path, body: Some(message.clone()), decode: decode_batch_response }
         }
         Operation::Transaction(transaction) => {
             let body = encode_transaction(request, transaction, u32::try_from(timeout()).unwrap_or(u32::MAX));
@@ -143,15 +143,19 @@ fn encode_transaction<'a>(request: &Request<'a>, transaction: &'a Transaction, d
         digests: range.digests.clone(),
     });
     let claims = reliance.claims.iter();
-    let claims = claims.map(|it| SequenceClaim { prefix: place(&it.prefix), last: it.last, taken: it.taken });
+    let claims = claims.map(|it| ConditionalSequenceAdvance {
+        prefix: place(&it.prefix),
+        last: it.last,
+        taken: it.taken,
+    });
     let sequences = reliance.sequences.iter().map(place).collect();
     proto::encode(&(
         message,
-        TransactionDependenciesRef { ranges: ranges.collect(), claims: claims.collect(), sequences },
+        RangeAndSequenceDependenciesRef { ranges: ranges.collect(), claims: claims.collect(), sequences },
     ))
 }
 
-fn decode_batch(Response { body, epoch, forwarded, .. }: Response) -> Decoded {
+fn decode_batch_response(Response { body, epoch, forwarded, .. }: Response) -> Decoded {
     Ok(Reply::Batch(EncodedBatchReply {
         reply: body,
         epoch: epoch.map(Epoch),
@@ -160,7 +164,7 @@ fn decode_batch(Response { body, epoch, forwarded, .. }: Response) -> Decoded {
 }
 
 fn decode_transaction_reply(response: Response) -> Decoded {
-    let TransactionReply { held, results } = proto::decode(&response.body)?;
+    let TransactionResultRef { held, results } = proto::decode(&response.body)?;
     let found = |TransactionReadValue { value, version, revision }| KeyReadResult {
         value: copy_to_bytes(value),
         version,
@@ -191,7 +195,7 @@ fn decode_lease(response: Response) -> Decoded {
 
 fn decode_numbered_put(response: Response) -> Decoded {
     #[derive(Deserialize)]
-    struct NumberedPutJson {
+    struct NumberedPutResponseJson {
         key: String,
         #[serde(default)]
         b64: bool,
@@ -200,7 +204,7 @@ fn decode_numbered_put(response: Response) -> Decoded {
         #[serde(default)]
         length: u64,
     }
-    let NumberedPutJson { key, b64, number, revision, length } = from_slice(&response.body)?;
+    let NumberedPutResponseJson { key, b64, number, revision, length } = from_slice(&response.body)?;
     Ok(Reply::Numbered(SequencedKey {
         key: decode_json_bytes(key, b64)?,
         number,
@@ -219,14 +223,14 @@ fn decode_raised_sequence(response: Response) -> Decoded {
 
 fn decode_changes(response: Response) -> Decoded {
     #[derive(Deserialize)]
-    struct ChangesJson {
-        changes: Vec<ChangeJson>,
+    struct WatchResponseJson {
+        changes: Vec<WatchChangeJson>,
         #[serde(default)]
         compacted: bool,
         token: String,
     }
     #[derive(Deserialize)]
-    struct ChangeJson {
+    struct WatchChangeJson {
         r#type: String,
         key: String,
         shard: u32,
@@ -236,7 +240,7 @@ fn decode_changes(response: Response) -> Decoded {
         #[serde(default)]
         b64: bool,
     }
-    let change = |json: ChangeJson| {
+    let change = |json: WatchChangeJson| {
         Ok(Arc::new(KeyChange {
             shard: ShardId(json.shard),
             revision: Revision(json.revision),
@@ -246,7 +250,7 @@ fn decode_changes(response: Response) -> Decoded {
             value: json.value.map(|value| decode_json_bytes(value, json.b64)).transpose()?,
         }))
     };
-    let ChangesJson { changes, compacted, token } = from_slice(&response.body)?;
+    let WatchResponseJson { changes, compacted, token } = from_slice(&response.body)?;
     let changes = changes.into_iter().map(change).collect::<Result<_, base64::DecodeError>>()?;
     Ok(Reply::Changes(WatchLongPollResult { changes, compacted, token }))
 }

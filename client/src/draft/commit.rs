@@ -7,7 +7,8 @@ use crate::transaction::Key;
 use crate::{Client, Error, Value};
 use futures_util::future::try_join_all;
 use proto::request::{
-    KeyAction, KeyCondition, ScannedRangeCondition, SequenceNumberClaim, Transaction, TransactionDependencies,
+    KeyAction, KeyCondition, RangeAndSequenceDependencies, ScannedRangeCondition, SequenceNumberClaim,
+    Transaction,
 };
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -86,7 +87,7 @@ where
             if on_error == ClosureErrorPolicy::Return || state.has_failed_read {
                 return result;
             }
-            state.discard_effects();
+            state.discard_writes_keep_reads();
         }
         if draft.try_commit(deadline).await? {
             return result;
@@ -153,7 +154,10 @@ impl Draft {
     }
 
     /// The ranges that the draft scanned and the numbers that it took, if any.
-    fn range_and_sequence_dependencies(&self, state: &DraftState) -> Option<Box<TransactionDependencies>> {
+    fn range_and_sequence_dependencies(
+        &self,
+        state: &DraftState,
+    ) -> Option<Box<RangeAndSequenceDependencies>> {
         let ranges =
             state.ranges.iter().cloned().map(|ScannedRangeCondition { prefix, start, last, digests }| {
                 ScannedRangeCondition { prefix: self.client.omit_own_space(prefix), start, last, digests }
@@ -164,7 +168,8 @@ impl Draft {
             taken: position.next.saturating_sub(1),
         });
         let claims = claims.filter(|claim| claim.taken > claim.last).collect();
-        let reliance = TransactionDependencies { ranges: ranges.collect(), claims, sequences: Vec::new() };
+        let reliance =
+            RangeAndSequenceDependencies { ranges: ranges.collect(), claims, sequences: Vec::new() };
         (!reliance.ranges.is_empty() || !reliance.claims.is_empty()).then(|| reliance.into())
     }
 

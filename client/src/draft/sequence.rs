@@ -9,8 +9,8 @@ use crate::sync::lock_ignoring_poison;
 use crate::transaction::Key;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use proto::request::{Transaction, TransactionDependencies};
-use proto::{KeyExpiry, TransactionDependenciesReply, numbered_key};
+use proto::request::{RangeAndSequenceDependencies, Transaction};
+use proto::{KeyExpiry, OptimisticTransactionReply, numbered_key};
 
 /// The key that [`Draft::put_next`] writes if the transaction commits.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,21 +53,21 @@ impl Draft {
             return Ok(());
         }
         let client = &self.client;
-        let query = TransactionDependencies {
+        let query = RangeAndSequenceDependencies {
             sequences: vec![client.omit_own_space(prefix.clone())],
             ..Default::default()
         };
         let query = Transaction { reliance: Some(query.into()), ..Transaction::default() };
         let (_, reply) = client.send_transaction(query, client.options.deadline_from_now()).await?;
         let [position] =
-            TransactionDependenciesReply::try_from(reply).map_err(Error::malformed_reply)?.positions[..]
+            OptimisticTransactionReply::try_from(reply).map_err(Error::malformed_reply)?.positions[..]
         else {
             return Err(Error::unavailable("the reply lacks the sequence's position"));
         };
         let mut state = lock_ignoring_poison(&self.state);
         state.sequences.entry(prefix.clone()).or_insert(position);
         // The node has seen that this key is absent.
-        state.reads.entry(sequence_key(prefix, position.next)).or_insert(None);
+        state.reads.entry(numbered_sequence_key(prefix, position.next)).or_insert(None);
         Ok(())
     }
 }
@@ -80,7 +80,7 @@ fn buffer_under_next_number(
 ) -> Result<TentativeSequenceKey, Key> {
     loop {
         let number = state.sequences[prefix].next;
-        let key = sequence_key(prefix, number);
+        let key = numbered_sequence_key(prefix, number);
         let Some(existing) = state.visible_value(&key) else { return Err(key) };
         state.sequences.entry(prefix.clone()).and_modify(|position| position.next = number.saturating_add(1));
         if existing.is_none() {
@@ -90,6 +90,6 @@ fn buffer_under_next_number(
     }
 }
 
-fn sequence_key(prefix: &Key, number: u64) -> Key {
+fn numbered_sequence_key(prefix: &Key, number: u64) -> Key {
     Key { space: prefix.space.clone(), key: numbered_key(&prefix.key, number).into() }
 }

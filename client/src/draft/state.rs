@@ -7,7 +7,7 @@ use crate::space::SelectedSpaceName;
 use crate::transaction::Key;
 use bytes::Bytes;
 use proto::request::ScannedRangeCondition;
-use proto::{KeyExpiry, LeaseId, SequencePosition, Version, WritePrecondition};
+use proto::{KeyExpiry, LeaseId, SequenceCounterState, Version, WritePrecondition};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
@@ -16,7 +16,7 @@ pub(super) struct DraftState {
     pub(super) reads: BTreeMap<Key, Option<Value>>,
     pub(super) ranges: Vec<ScannedRangeCondition<SelectedSpaceName>>,
     /// By prefix. `next` advances as the draft takes numbers.
-    pub(super) sequences: BTreeMap<Key, SequencePosition>,
+    pub(super) sequences: BTreeMap<Key, SequenceCounterState>,
     pub(super) writes: BTreeMap<Key, BufferedWrite>,
     pub(super) preconditions: Vec<DraftPrecondition>,
     pub(super) leases: BTreeSet<LeaseId>,
@@ -66,7 +66,7 @@ impl DraftState {
     }
 
     /// Leaves only the read set, so that a commit validates it and changes nothing.
-    pub(super) fn discard_effects(&mut self) {
+    pub(super) fn discard_writes_keep_reads(&mut self) {
         let Self { reads, ranges, .. } = std::mem::take(self);
         *self = Self { reads, ranges, ..Self::default() };
     }
@@ -95,7 +95,7 @@ impl DraftPrecondition {
     pub(super) fn to_key_condition(&self) -> (Key, WritePrecondition) {
         match self {
             Self::Key(key, expect) => (key.clone(), *expect),
-            Self::Held(fence) => fence.condition(),
+            Self::Held(fence) => fence.holder_precondition(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! The connection pool of a build without the feature `tls`: hyper's. It exists because reqwest's URL parser alone needs about
 //! 30 crates.
 
-use super::{Chunk, ConnectionPool, IDLE_MAX, connect_failure, format_error_chain, response_head};
+use super::{Chunk, ConnectionPool, IDLE_MAX, connect_failure, format_error_chain, response_without_body};
 use crate::dns::DnsCache;
 use crate::transport::{Response, TransportError};
 use crate::{Config, Credentials, Error};
@@ -81,7 +81,7 @@ impl ConnectionPool for Http {
             true => connect_failure(&error),
             false => TransportError::NoAnswer(format_error_chain(&error)),
         })?;
-        let head = response_head(response.status().as_u16(), response.headers());
+        let head = response_without_body(response.status().as_u16(), response.headers());
         let chunks = BodyDataStream::new(response.into_body());
         Ok((head, chunks.map_err(|error| TransportError::NoAnswer(format_error_chain(&error)))))
     }

@@ -1,6 +1,6 @@
 //! The connection pool of a build with the feature `tls`: reqwest's.
 
-use super::{Chunk, ConnectionPool, IDLE_MAX, connect_failure, format_error_chain, response_head};
+use super::{Chunk, ConnectionPool, IDLE_MAX, connect_failure, format_error_chain, response_without_body};
 use crate::dns::DnsCache;
 use crate::transport::{Response, TransportError};
 use crate::{Config, Credentials, Error};
@@ -70,7 +70,7 @@ impl ConnectionPool for Http {
             Ok(response) => response,
             Err(error) => return Err(self.diagnose_failure(address, is_read, error).await),
         };
-        let head = response_head(response.status().as_u16(), response.headers());
+        let head = response_without_body(response.status().as_u16(), response.headers());
         Ok((head, response.bytes_stream().map_err(to_transport_error)))
     }
 }

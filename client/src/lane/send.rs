@@ -15,7 +15,7 @@ use traces::TraceContext;
 
 /// How long the client waits for one attempt.
 #[derive(Debug)]
-pub(crate) struct AttemptTiming {
+pub(crate) struct AttemptTimeouts {
     /// The deadline that the node receives.
     pub(crate) deadline: Instant,
     /// When the client stops waiting, from the start of the attempt.
@@ -24,7 +24,7 @@ pub(crate) struct AttemptTiming {
     pub(crate) wait: Option<ResponseWaitKind>,
 }
 
-impl AttemptTiming {
+impl AttemptTimeouts {
     /// Gives the node `time` from now, and waits `grace` longer for it to report the request's outcome.
     pub(crate) fn new(time: Duration, grace: Duration, wait: Option<ResponseWaitKind>) -> Self {
         Self { deadline: Instant::now() + time, timeout: time + grace, wait }
@@ -44,7 +44,7 @@ impl NodeSendQueue {
     pub(crate) async fn send_request(
         &self,
         request: Request<'_>,
-        mut timing: AttemptTiming,
+        mut timing: AttemptTimeouts,
         when_slow: impl FnOnce(),
     ) -> Result<Reply, AttemptFailure> {
         let is_batch = matches!(request.operation, Operation::Batch { .. });
@@ -66,12 +66,12 @@ impl NodeSendQueue {
     }
 
     /// Calls a route that is not a store operation: a `POST` if there is a body, else a `GET`. Returns the response body.
-    pub(crate) async fn send_http(
+    pub(crate) async fn call_http_route(
         &self,
         path: &str,
         body: Option<Bytes>,
         trace: Option<TraceContext>,
-        mut timing: AttemptTiming,
+        mut timing: AttemptTimeouts,
     ) -> Result<Bytes, AttemptFailure> {
         let response = self.send_via_transport(
             (path, body),
@@ -92,7 +92,7 @@ impl NodeSendQueue {
         &'a self,
         (path, body): (&'a str, Option<Bytes>),
         (request_id, trace): (u128, Option<TraceContext>),
-        timing: &mut AttemptTiming,
+        timing: &mut AttemptTimeouts,
         on_keep_alive: &'a (dyn Fn() + Sync),
     ) -> impl Future<Output = Result<Response, AttemptFailure>> + Unpin + use<'a> {
         timing.add_transfer_time(body.as_deref().unwrap_or_default());
@@ -100,7 +100,7 @@ impl NodeSendQueue {
             transport::Request { address: &self.address, path, body, request_id, timeout: timing.timeout };
         let response = match (trace, &timing.wait) {
             (_, Some(ResponseWaitKind::LongPoll { .. })) => {
-                self.shared.transport.long_poll(request, on_keep_alive)
+                self.shared.transport.send_long_poll(request, on_keep_alive)
             }
             (Some(trace), _) => self.shared.transport.send_traced(request, trace),
             (None, _) => self.shared.transport.send(request),
@@ -117,7 +117,7 @@ impl NodeSendQueue {
     async fn await_and_record_health<T>(
         &self,
         mut answer: impl Future<Output = Result<T, AttemptFailure>> + Unpin,
-        AttemptTiming { timeout, wait, .. }: AttemptTiming,
+        AttemptTimeouts { timeout, wait, .. }: AttemptTimeouts,
         is_batch: bool,
         when_slow: impl FnOnce(),
     ) -> Result<T, AttemptFailure> {
@@ -136,7 +136,7 @@ impl NodeSendQueue {
                 tracing::debug!(address = %self.address, error = fault.message, "node did not answer");
                 self.record_availability(false);
                 if !self.is_local() {
-                    self.health.record_failure(began);
+                    self.health.record_unanswered_request(began);
                 }
             }
             // The client's own node has answered in place of this one.

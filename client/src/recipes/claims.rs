@@ -13,7 +13,7 @@ const KINDS: [(&str, &str); 4] = [
 
 /// A lock, leadership or semaphore permit that is currently held.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClaimInfo {
+pub struct HeldClaimInfo {
     /// The kind of claim, such as `lock` or `election`.
     pub kind: &'static str,
     /// Its name.
@@ -28,7 +28,7 @@ pub struct ClaimInfo {
 ///
 /// # Errors
 /// As [`Client::scan`].
-pub async fn claims(client: &Client, most: usize) -> Result<Vec<ClaimInfo>, Error> {
+pub async fn claims(client: &Client, most: usize) -> Result<Vec<HeldClaimInfo>, Error> {
     let mut claims = Vec::new();
     for (prefix, kind) in KINDS {
         let mut pages = linearizable_client(client).scan(Range::prefix(prefix));
@@ -44,9 +44,9 @@ pub async fn claims(client: &Client, most: usize) -> Result<Vec<ClaimInfo>, Erro
     Ok(claims)
 }
 
-fn parse_claim(prefix: &str, kind: &'static str, record: &Record) -> Option<ClaimInfo> {
+fn parse_claim(prefix: &str, kind: &'static str, record: &Record) -> Option<HeldClaimInfo> {
     let holder = HolderInfo::from_record(record)?;
     let key = String::from_utf8_lossy(&record.key).into_owned();
     let (name, _) = key[prefix.len()..].strip_prefix('{')?.rsplit_once("}/")?;
-    Some(ClaimInfo { kind, name: name.to_owned(), holder, key })
+    Some(HeldClaimInfo { kind, name: name.to_owned(), holder, key })
 }

@@ -19,7 +19,7 @@ impl Client {
 impl Election {
     /// The election of that name, in which this process stands as `candidate`.
     pub fn new(client: &Client, name: &str, candidate: &str) -> Self {
-        Self(Lock::with_prefix(client, format!("elections/{{{name}}}/"), candidate.to_owned()))
+        Self(Lock::from_prefix_and_name(client, format!("elections/{{{name}}}/"), candidate.to_owned()))
     }
 
     /// Sets how long a leader stays in office without renewing its lease.

@@ -1,6 +1,6 @@
 //! Acquires and holds a key that is attached to a lease.
 
-use super::lease_renewer::{LeaseRenewalGuard, RETRY_PAUSE};
+use super::lease_renewer::{AutoRenewedLeaseGuard, RETRY_PAUSE};
 use super::wait_queue::WaitQueue;
 use super::wakeups::retry_on_change;
 use crate::{Client, Code, Error, Fence, LeaseId, Record, Revision, Value, WritePrecondition};
@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 /// background.
 #[derive(Debug)]
 pub struct Held {
-    keeper: LeaseRenewalGuard,
+    keeper: AutoRenewedLeaseGuard,
     fence: Fence,
 }
 
@@ -30,10 +30,10 @@ pub struct HolderInfo {
 impl Held {
     pub(super) fn new(
         client: &Client,
-        keeper: LeaseRenewalGuard,
+        keeper: AutoRenewedLeaseGuard,
         (key, revision): (String, Revision),
     ) -> Self {
-        keeper.guard_key(key.clone(), revision);
+        keeper.lose_on_key_change(key.clone(), revision);
         Self { keeper, fence: Fence { space: client.options.space.clone(), key, token: revision.0 } }
     }
 
@@ -42,8 +42,8 @@ impl Held {
         self.fence.token
     }
 
-    /// The fencing token as a condition for [`Draft::when_held`](crate::Draft::when_held).
-    pub fn fence(&self) -> Fence {
+    /// The fencing token as a condition for [`Draft::require_lock_held`](crate::Draft::require_lock_held).
+    pub fn fencing_condition(&self) -> Fence {
         self.fence.clone()
     }
 
@@ -55,7 +55,7 @@ impl Held {
     /// A transaction condition that holds only while this claim is held. It is stricter than the lease, because an operator
     /// can revoke the claim by deleting its key.
     pub fn guard(&self) -> (&str, WritePrecondition) {
-        (&self.fence.key, self.fence.condition().1)
+        (&self.fence.key, self.fence.holder_precondition().1)
     }
 
     /// Resolves when the claim is lost or about to be. Work that depends on it must stop immediately.
@@ -161,7 +161,7 @@ pub(super) async fn try_acquire_claim<'a>(
     ttl: Duration,
     attempt: impl FnOnce(LeaseId) -> BoxFuture<'a, Result<Option<(String, Revision)>, Error>>,
 ) -> Result<Option<Held>, Error> {
-    let mut keeper = LeaseRenewalGuard::grant_and_keep_renewing(client, near, ttl).await?;
+    let mut keeper = AutoRenewedLeaseGuard::grant_and_keep_renewing(client, near, ttl).await?;
     let lease = keeper.lease();
     let taken = tokio::select! {
         taken = attempt(lease) => taken?,
@@ -199,7 +199,7 @@ where
     F: Future<Output = Result<(String, Revision), Error>>,
 {
     loop {
-        let mut keeper = LeaseRenewalGuard::grant_and_keep_renewing(client, near, ttl).await?;
+        let mut keeper = AutoRenewedLeaseGuard::grant_and_keep_renewing(client, near, ttl).await?;
         let taken = tokio::select! {
             taken = wait(keeper.lease()) => taken,
             // Another process may acquire the claim before a new lease is granted.

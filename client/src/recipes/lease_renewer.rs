@@ -45,14 +45,14 @@ type RevokeReplySender = oneshot::Sender<Result<(), Error>>;
 
 /// Renews a lease. Dropping it revokes the lease in the background.
 #[derive(Debug)]
-pub(super) struct LeaseRenewalGuard {
+pub(super) struct AutoRenewedLeaseGuard {
     lease: LeaseId,
     outlook: watch::Receiver<LeaseValidity>,
     rests: GuardedKey,
     revoke: oneshot::Sender<RevokeReplySender>,
 }
 
-impl LeaseRenewalGuard {
+impl AutoRenewedLeaseGuard {
     /// Grants a lease in the shard of a key, and starts renewing it.
     pub(super) async fn grant_and_keep_renewing(
         client: &Client,
@@ -72,7 +72,7 @@ impl LeaseRenewalGuard {
     }
 
     /// Also treats the lease as lost once `key` changes after that revision.
-    pub(super) fn guard_key(&self, key: String, revision: Revision) {
+    pub(super) fn lose_on_key_change(&self, key: String, revision: Revision) {
         self.rests.get_or_init(|| (key, revision));
     }
 
@@ -185,7 +185,7 @@ mod tests {
         let after = |seconds| Instant::now() + Duration::from_secs(seconds);
         let (_task, outlook) =
             watch::channel(LeaseValidity { lost: false, until: after(8), warn_at: after(6) });
-        let mut keeper = LeaseRenewalGuard {
+        let mut keeper = AutoRenewedLeaseGuard {
             lease: LeaseId(1),
             outlook,
             rests: GuardedKey::default(),

@@ -28,11 +28,11 @@ impl Client {
 impl Lock {
     /// The lock of that name.
     pub fn new(client: &Client, name: &str) -> Self {
-        Self::with_prefix(client, format!("locks/{{{name}}}/"), default_holder_name())
+        Self::from_prefix_and_name(client, format!("locks/{{{name}}}/"), default_holder_name())
     }
 
     /// A lock with a custom key prefix and holder name.
-    pub(super) fn with_prefix(client: &Client, prefix: String, name: String) -> Self {
+    pub(super) fn from_prefix_and_name(client: &Client, prefix: String, name: String) -> Self {
         Self { client: linearizable_client(client), prefix, ttl: TTL_DEFAULT, name }
     }
 
@@ -42,7 +42,7 @@ impl Lock {
         Self { ttl, ..self }
     }
 
-    pub(super) fn key(&self) -> String {
+    pub(super) fn holder_key(&self) -> String {
         format!("{}holder", self.prefix)
     }
 
@@ -51,12 +51,12 @@ impl Lock {
     /// # Errors
     /// As [`Client::get`].
     pub async fn holder(&self) -> Result<Option<HolderInfo>, Error> {
-        Ok(self.client.get(self.key()).await?.as_ref().and_then(HolderInfo::from_value))
+        Ok(self.client.get(self.holder_key()).await?.as_ref().and_then(HolderInfo::from_value))
     }
 
     /// The fence of the holder with this [token](Held::token), for a process that got the number from the holder.
     pub fn fence_for_token(&self, token: u64) -> Fence {
-        Fence { space: self.client.options.space.clone(), key: self.key(), token }
+        Fence { space: self.client.options.space.clone(), key: self.holder_key(), token }
     }
 
     /// Acquires the lock if it is free.
@@ -64,7 +64,7 @@ impl Lock {
     /// # Errors
     /// Fails if the cluster is unreachable.
     pub async fn try_acquire(&self) -> Result<Option<Held>, Error> {
-        try_acquire_claim(&self.client, &self.key(), self.ttl, |lease| self.try_claim(lease)).await
+        try_acquire_claim(&self.client, &self.holder_key(), self.ttl, |lease| self.try_claim(lease)).await
     }
 
     /// Waits for the lock and acquires it.
@@ -72,8 +72,9 @@ impl Lock {
     /// # Errors
     /// Fails if the cluster is unreachable for a whole call deadline.
     pub async fn acquire(&self) -> Result<Held, Error> {
-        let queue = WaitQueue::new(&self.prefix, self.key());
-        let aim = &KeyClaimRequest { queue: Some(queue.clone()), ..KeyClaimRequest::for_key(self.key()) };
+        let queue = WaitQueue::new(&self.prefix, self.holder_key());
+        let aim =
+            &KeyClaimRequest { queue: Some(queue.clone()), ..KeyClaimRequest::for_key(self.holder_key()) };
         acquire_with_new_lease(&self.client, &aim.key, self.ttl, |lease| {
             queue.retry_while_queued(&self.client, lease, move || {
                 Box::pin(aim.clone().read_then_try_claim(self.client.clone(), self.name.clone(), lease))
@@ -83,7 +84,7 @@ impl Lock {
     }
 
     fn try_claim(&self, lease: LeaseId) -> BoxFuture<'static, Result<Option<(String, Revision)>, Error>> {
-        Box::pin(KeyClaimRequest::for_key(self.key()).try_claim(
+        Box::pin(KeyClaimRequest::for_key(self.holder_key()).try_claim(
             self.client.clone(),
             self.name.clone(),
             lease,

@@ -28,7 +28,7 @@ impl RwLock {
 
     /// The lock among writers, which keeps readers out.
     fn writer_lock(&self) -> Lock {
-        Lock::with_prefix(&self.client, self.prefix.clone(), default_holder_name()).ttl(self.ttl)
+        Lock::from_prefix_and_name(&self.client, self.prefix.clone(), default_holder_name()).ttl(self.ttl)
     }
 
     fn readers_prefix(&self) -> String {
@@ -40,7 +40,7 @@ impl RwLock {
     /// # Errors
     /// Fails if the cluster is unreachable for a whole call deadline.
     pub async fn read(&self) -> Result<Held, Error> {
-        let writer = self.writer_lock().key();
+        let writer = self.writer_lock().holder_key();
         acquire_claim(&self.client, &writer, self.ttl, |lease| {
             let key = format!("{}{lease}", self.readers_prefix());
             let aim = KeyClaimRequest {

@@ -34,7 +34,7 @@ impl Semaphore {
     /// # Errors
     /// Fails if the cluster is unreachable for a whole call deadline.
     pub async fn acquire(&self) -> Result<Held, Error> {
-        let queue = self.wait_queue();
+        let queue = self.new_wait_queue();
         acquire_with_new_lease(&self.client, &self.prefix, self.ttl, |lease| {
             queue.retry_while_queued(&self.client, lease, move || Box::pin(self.try_claim(lease)))
         })
@@ -49,12 +49,12 @@ impl Semaphore {
         try_acquire_claim(&self.client, &self.prefix, self.ttl, |lease| Box::pin(self.try_claim(lease))).await
     }
 
-    fn wait_queue(&self) -> WaitQueue {
+    fn new_wait_queue(&self) -> WaitQueue {
         WaitQueue::new(&self.prefix, self.prefix.clone())
     }
 
     /// The keys of the held permits. The waiters' keys sort after them, so the scan stops early.
-    async fn held_permits(&self) -> Result<Vec<Record>, Error> {
+    async fn list_held_permits(&self) -> Result<Vec<Record>, Error> {
         let waiters = format!("{}{WAITERS}", self.prefix);
         let page_records = self.places.saturating_add(1).min(crate::PAGE_RECORDS);
         let mut pages = self.client.scan(Range { page_records, ..Range::prefix(&self.prefix) });
@@ -71,7 +71,7 @@ impl Semaphore {
     }
 
     async fn try_claim(&self, lease: LeaseId) -> Result<Option<(String, Revision)>, Error> {
-        let held = self.held_permits().await?;
+        let held = self.list_held_permits().await?;
         // An earlier attempt with an unknown outcome may have acquired a permit for this lease.
         let is_own =
             |record: &&Record| HolderInfo::from_record(record).is_some_and(|holder| holder.lease == lease);
@@ -81,7 +81,7 @@ impl Semaphore {
         let held: BTreeSet<&[u8]> = held.iter().map(|record| &*record.key).collect();
         let places = (0..self.places).map(|place| format!("{}{place}", self.prefix));
         for key in places.filter(|key| !held.contains(key.as_bytes())) {
-            let aim = KeyClaimRequest { queue: Some(self.wait_queue()), ..KeyClaimRequest::for_key(key) };
+            let aim = KeyClaimRequest { queue: Some(self.new_wait_queue()), ..KeyClaimRequest::for_key(key) };
             let taken = aim.try_claim(self.client.clone(), default_holder_name(), lease).await?;
             if taken.is_some() {
                 return Ok(taken);

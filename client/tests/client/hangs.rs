@@ -3,7 +3,8 @@
 use crate::network::Network;
 use bytes::Bytes;
 use flotilla_client::{
-    Client, Config, Error, Request, Response, StreamingResponse, Transport, TransportError, WatchTarget,
+    Client, Config, Error, Request, Response, StreamingResponse, Transport, TransportError,
+    WatchKeysAndOptions,
 };
 use futures_util::future::{BoxFuture, pending};
 use futures_util::stream::{self, StreamExt};
@@ -92,7 +93,7 @@ impl Transport for Nodes {
         })
     }
 
-    fn long_poll<'a>(
+    fn send_long_poll<'a>(
         &'a self,
         request: Request<'a>,
         on_keep_alive: &'a (dyn Fn() + Sync),
@@ -134,7 +135,7 @@ impl Transport for Nodes {
 async fn a_watch_leaves_a_node_that_hangs() {
     for (sends_keep_alives, is_frozen) in [(true, true), (true, false), (false, true), (false, false)] {
         let (client, nodes) = Nodes::connect(sends_keep_alives, 1).await;
-        let mut watch = client.watch_from(WatchTarget::key("k"), "t");
+        let mut watch = client.watch_from(WatchKeysAndOptions::key("k"), "t");
         assert!(timeout(10 * SECOND, watch.next()).await.is_err());
         let [node] = nodes.asked("/v1/watch")[..] else { panic!("the watch left a healthy node") };
         assert_eq!(nodes.asked("/readyz").is_empty(), sends_keep_alives, "keep-alives replace probes");

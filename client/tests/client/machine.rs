@@ -2,8 +2,8 @@
 //! tokens can be counted afterwards.
 
 use proto::{
-    ClientId, Code, Error, Item, Operation, OperationResult, Record, Reply, Revision, SessionStamp, ShardId,
-    Version, WritePrecondition,
+    ClientSessionId, Code, Error, Item, Operation, OperationResult, Record, Reply, Revision, SessionStamp,
+    ShardId, Version, WritePrecondition,
 };
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -49,7 +49,7 @@ struct Session {
 #[derive(Debug, Default)]
 pub struct Machine {
     pub data: BTreeMap<Vec<u8>, (Vec<u8>, u64)>,
-    sessions: BTreeMap<(ClientId, ShardId), Session>,
+    sessions: BTreeMap<(ClientSessionId, ShardId), Session>,
     /// Every stamp that was applied for the first time, in order.
     pub applied: Vec<SessionStamp>,
 }
