@@ -13,7 +13,7 @@ pub struct AuditedSpaces {
 
 impl AuditedSpaces {
     /// The names, or `None` if there are none.
-    pub fn get(&self) -> Option<Arc<[String]>> {
+    pub fn names(&self) -> Option<Arc<[String]>> {
         let names = || self.names.read().unwrap_or_else(PoisonError::into_inner).clone();
         self.is_enabled.load(Ordering::Acquire).then(names)
     }

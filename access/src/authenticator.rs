@@ -65,7 +65,7 @@ pub struct Authenticator {
 #[derive(Debug)]
 struct TokenSecretTable {
     /// By token name. Expired secrets stay: they become valid again if `now_ms` came from a clock that was ahead.
-    secrets: HashMap<Box<str>, Vec<SecretWithExpiry>>,
+    secrets: HashMap<Box<str>, Vec<TokenHolderWithExpiry>>,
     now_ms: u64,
 }
 
@@ -73,14 +73,14 @@ impl TokenSecretTable {
     /// The holders of the valid secrets of the token `name`.
     fn valid_holders(&self, name: &str) -> impl Iterator<Item = &Arc<TokenHolder>> {
         let is_valid =
-            |secret: &&SecretWithExpiry| secret.until_ms.is_none_or(|until_ms| self.now_ms < until_ms);
+            |secret: &&TokenHolderWithExpiry| secret.until_ms.is_none_or(|until_ms| self.now_ms < until_ms);
         self.secrets.get(name).into_iter().flatten().filter(is_valid).map(|secret| &secret.holder)
     }
 }
 
 /// A secret with its expiry.
 #[derive(Debug)]
-struct SecretWithExpiry {
+struct TokenHolderWithExpiry {
     holder: Arc<TokenHolder>,
     /// The expiry, in milliseconds since 1970.
     until_ms: Option<u64>,
@@ -129,7 +129,7 @@ impl Authenticator {
 
     /// The spaces whose writes this node records, or `None` if there are none.
     pub fn audited_spaces(&self) -> Option<Arc<[String]>> {
-        self.audited_spaces.get()
+        self.audited_spaces.names()
     }
 
     /// Rejects a grant for a service that does not exist.
@@ -219,7 +219,7 @@ impl Authenticator {
             let name: Box<str> = name.into();
             let good = record.secrets.iter();
             let holder = |digest| TokenHolder { token: name.clone(), grant: record.grant.clone(), digest };
-            let good = good.map(|secret| SecretWithExpiry {
+            let good = good.map(|secret| TokenHolderWithExpiry {
                 holder: Arc::new(holder(secret.sha256)),
                 until_ms: secret.until_ms,
             });
@@ -249,12 +249,12 @@ impl Authenticator {
 
     /// Sets what to add to this machine's wall clock to get the time that most nodes agree on. Call it after every measurement,
     /// also with an unchanged offset: for 30 s after a call, steps of the wall clock do not affect tokens.
-    pub fn correct_clock(&self, offset_ms: i64) {
+    pub fn set_clock_offset(&self, offset_ms: i64) {
         self.clock.set_offset(offset_ms);
         self.clock_corrected.notify_one();
     }
 
-    /// Waits for the next [`correct_clock`](Self::correct_clock), or returns at once if there was one since the last call.
+    /// Waits for the next [`set_clock_offset`](Self::set_clock_offset), or returns at once if there was one since the last call.
     /// Only the task that calls [`expire`](Self::expire) may use it.
     pub async fn wait_for_correction(&self) {
         self.clock_corrected.notified().await;
@@ -262,7 +262,7 @@ impl Authenticator {
 
     /// The time for tokens and audit entries in milliseconds since 1970, given that this machine's wall clock shows `local_ms`.
     pub fn corrected_time_ms(&self, local_ms: u64) -> u64 {
-        self.clock.now_ms(local_ms)
+        self.clock.corrected_now_ms(local_ms)
     }
 
     /// A receiver that is notified whenever the tokens change.

@@ -90,7 +90,7 @@ impl Caller {
     }
 
     /// Whether the caller has a node's own token.
-    pub fn is_node(&self) -> bool {
+    pub fn has_node_token(&self) -> bool {
         matches!(self, Self::Holder(holder) if holder.is_node())
     }
 
@@ -114,7 +114,7 @@ impl TokenHolder {
     }
 
     /// The right that `needs` becomes in a protected space.
-    fn required_right(&self, needs: Right, what: PermissionTarget<'_>) -> Right {
+    fn effective_required_right(&self, needs: Right, what: PermissionTarget<'_>) -> Right {
         let (PermissionTarget::Key(space, _)
         | PermissionTarget::Keys(space, _)
         | PermissionTarget::SomeKeys(space)) = what
@@ -127,7 +127,7 @@ impl TokenHolder {
 
     fn check_permission(&self, needs: Right, what: PermissionTarget<'_>) -> Result<(), Error> {
         let Self { token, grant, .. } = self;
-        let required = self.required_right(needs, what);
+        let required = self.effective_required_right(needs, what);
         let reason = if required > Right::from(grant.role) {
             let role = if required == Right::Admin { Role::Admin } else { Role::Write };
             format!("that needs the role {role}, and it has the role {}", grant.token_role())
@@ -148,7 +148,7 @@ impl TokenHolder {
             PermissionTarget::Key(space, key) | PermissionTarget::Keys(space, key) => {
                 self.grant.covers_key_prefix(space, key)
             }
-            PermissionTarget::KeyAnywhere(key) => self.grant.covers_anywhere(key),
+            PermissionTarget::KeyAnywhere(key) => self.grant.covers_in_any_space(key),
             PermissionTarget::SomeKeys(space) => self.grant.covers_some_keys(space),
             PermissionTarget::AllKeys => self.grant.covers_all_keys(),
             PermissionTarget::Service(name) => self.grant.covers_service(name),

@@ -29,7 +29,7 @@ impl TokenExpiryClock {
     }
 
     /// The corrected time, given that the wall clock shows `local_ms` now.
-    pub(crate) fn now_ms(&self, local_ms: u64) -> u64 {
+    pub(crate) fn corrected_now_ms(&self, local_ms: u64) -> u64 {
         let mut correction = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(WallClockCorrection { offset_ms, anchor }) = &mut *correction else { return local_ms };
         let corrected_ms = local_ms.saturating_add_signed(*offset_ms);
@@ -50,13 +50,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn steps_between_corrections_are_ignored() {
         let clock = TokenExpiryClock::default();
-        assert_eq!(clock.now_ms(9_000), 9_000);
+        assert_eq!(clock.corrected_now_ms(9_000), 9_000);
         clock.set_offset(-4_000);
-        assert_eq!(clock.now_ms(9_000), 5_000);
+        assert_eq!(clock.corrected_now_ms(9_000), 5_000);
         advance(Duration::from_secs(1)).await;
-        assert_eq!((clock.now_ms(7_210_000), clock.now_ms(0)), (6_000, 6_000));
+        assert_eq!((clock.corrected_now_ms(7_210_000), clock.corrected_now_ms(0)), (6_000, 6_000));
         clock.set_offset(-7_204_000);
-        assert_eq!(clock.now_ms(7_210_000), 6_000);
+        assert_eq!(clock.corrected_now_ms(7_210_000), 6_000);
     }
 
     /// A node that receives no more corrections follows its wall clock with the last offset.
@@ -64,8 +64,8 @@ mod tests {
     async fn the_last_offset_stays() {
         let clock = TokenExpiryClock::default();
         clock.set_offset(500);
-        assert_eq!(clock.now_ms(1_000), 1_500);
+        assert_eq!(clock.corrected_now_ms(1_000), 1_500);
         advance(ANCHOR_AGE_MAX + Duration::from_millis(1)).await;
-        assert_eq!(clock.now_ms(900_000), 900_500);
+        assert_eq!(clock.corrected_now_ms(900_000), 900_500);
     }
 }

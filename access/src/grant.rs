@@ -64,7 +64,7 @@ impl Grant {
     }
 
     /// Whether it covers `key` in some space.
-    pub(crate) fn covers_anywhere(&self, key: &[u8]) -> bool {
+    pub(crate) fn covers_in_any_space(&self, key: &[u8]) -> bool {
         !self.is_limited() || self.keys.iter().any(|keys| key.starts_with(keys.prefix.as_bytes()))
     }
 

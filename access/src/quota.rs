@@ -57,9 +57,10 @@ impl StreamQuotaKey {
     pub fn new(caller: &Caller, address: Option<IpAddr>, claims_to_be_node: bool) -> Self {
         let address = StreamOwnerIdentity::Address(address.map(|address| address.to_canonical()));
         match caller {
-            Caller::Holder(holder) => {
-                Self { identity: StreamOwnerIdentity::Token(holder.token.clone()), is_node: caller.is_node() }
-            }
+            Caller::Holder(holder) => Self {
+                identity: StreamOwnerIdentity::Token(holder.token.clone()),
+                is_node: caller.has_node_token(),
+            },
             Caller::Anybody => Self { identity: address, is_node: claims_to_be_node },
             Caller::Nobody => Self { identity: address, is_node: false },
         }
@@ -88,7 +89,7 @@ impl StreamQuota {
     /// # Errors
     /// [`Code::Overloaded`] if no stream is free, or `owner` holds its share.
     pub fn acquire_stream(self: &Arc<Self>, owner: StreamQuotaKey) -> Result<StreamPermit, Error> {
-        let mut usage = self.lock_usage();
+        let mut usage = self.lock_open_counts();
         let free = self.streams_max - usage.total;
         if free == 0 {
             let message = format!("streams have reached their limit of {}", self.streams_max);
@@ -109,18 +110,18 @@ impl StreamQuota {
     }
 
     /// How many streams all callers hold.
-    pub fn open_streams(&self) -> usize {
-        self.lock_usage().total
+    pub fn total_open_streams(&self) -> usize {
+        self.lock_open_counts().total
     }
 
-    fn lock_usage(&self) -> MutexGuard<'_, OpenStreamCounts> {
+    fn lock_open_counts(&self) -> MutexGuard<'_, OpenStreamCounts> {
         self.lock_usage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for StreamPermit {
     fn drop(&mut self) {
-        let mut usage = self.quota.lock_usage();
+        let mut usage = self.quota.lock_open_counts();
         usage.total -= 1;
         match usage.by_owner.get_mut(&self.owner) {
             Some(held @ 2..) => *held -= 1,
@@ -151,7 +152,7 @@ mod tests {
         assert!(refusal.code == Code::Overloaded && refusal.message.contains("10.0.0.1"), "{refusal}");
         assert!(quota.acquire_stream(owner(5, false)).is_ok());
         drop(permits);
-        assert_eq!((quota.open_streams(), quota.lock_usage().by_owner.len()), (0, 0));
+        assert_eq!((quota.total_open_streams(), quota.lock_open_counts().by_owner.len()), (0, 0));
     }
 
     /// A user whose every stream costs the node a watch is refused while the node's services still have room.
@@ -171,6 +172,6 @@ mod tests {
         let quota = StreamQuota::new(3, 2);
         let permits: Vec<_> =
             (1..=9).filter_map(|host| quota.acquire_stream(owner(host, false)).ok()).collect();
-        assert_eq!((permits.len(), quota.open_streams()), (3, 3));
+        assert_eq!((permits.len(), quota.total_open_streams()), (3, 3));
     }
 }

@@ -1,7 +1,7 @@
 //! The stored form of a token: a JSON value in the space [`SPACE`](crate::SPACE).
 
 use crate::grant::{Grant, Role};
-use crate::token::{Digest, decode_hex, encode_hex};
+use crate::token::{Digest, decode_hex_32_bytes, encode_hex};
 use serde::{Deserialize, Serialize};
 
 /// The stored form of a token.
@@ -61,7 +61,7 @@ impl Serialize for Digest {
 impl<'de> Deserialize<'de> for Digest {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        decode_hex(&text)
+        decode_hex_32_bytes(&text)
             .map(Self)
             .ok_or_else(|| serde::de::Error::custom("a digest has 64 hexadecimal digits"))
     }

@@ -63,7 +63,7 @@ impl FromStr for Token {
     fn from_str(text: &str) -> Result<Self, &'static str> {
         const WRONG: &str = "it is no token: those look like fl_name_ and 64 hexadecimal digits";
         let (name, secret) = text.strip_prefix(PREFIX).and_then(|rest| rest.split_once('_')).ok_or(WRONG)?;
-        let secret = decode_hex(secret).filter(|_| is_token_name(name)).ok_or(WRONG)?;
+        let secret = decode_hex_32_bytes(secret).filter(|_| is_token_name(name)).ok_or(WRONG)?;
         Ok(Self { name: name.into(), secret })
     }
 }
@@ -92,7 +92,7 @@ pub(crate) fn encode_hex(bytes: &[u8]) -> String {
 }
 
 /// Decodes 64 hexadecimal digits. Only lowercase is accepted, so that a token has one spelling.
-pub(crate) fn decode_hex(text: &str) -> Option<[u8; 32]> {
+pub(crate) fn decode_hex_32_bytes(text: &str) -> Option<[u8; 32]> {
     let digits = text.as_bytes();
     let digit = |byte: u8| match byte {
         b'0'..=b'9' => Some(byte - b'0'),

@@ -99,7 +99,7 @@ mod tests {
         let golden = r#"{"role":"read","services":["cluster","role:backup"]}"#;
         assert_eq!(serde_json::to_string(&grant).unwrap(), golden);
         assert_eq!(serde_json::from_str::<Grant>(golden).unwrap().token_role(), AssignableTokenRole::Backup);
-        assert!(!grant.covers_anywhere(b"k") && !grant.covers_some_keys("default"));
+        assert!(!grant.covers_in_any_space(b"k") && !grant.covers_some_keys("default"));
     }
 
     /// No other grant counts as a backup token, and the role takes no limits.
