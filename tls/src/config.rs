@@ -74,7 +74,7 @@ impl Tls {
     /// # Errors
     /// Names the invalid file.
     pub fn new(mode: TlsMode, settings: impl Into<TlsSettings>) -> Result<Self, Error> {
-        Ok(Self(RwLock::new(LoadedTlsState::default().load_next(mode, settings.into())?)))
+        Ok(Self(RwLock::new(LoadedTlsState::default().reloaded_with(mode, settings.into())?)))
     }
 
     /// Applies the mode, settings and current files; returns whether anything changed. On error nothing changes. It is also
@@ -83,7 +83,7 @@ impl Tls {
     /// # Errors
     /// Names the invalid file.
     pub fn reload(&self, mode: TlsMode, settings: impl Into<TlsSettings>) -> Result<bool, Error> {
-        let next = self.state().load_next(mode, settings.into())?;
+        let next = self.read_state().reloaded_with(mode, settings.into())?;
         let mut state = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let has_changed = (state.mode, state.digest) != (next.mode, next.digest);
         if state.digest != next.digest {
@@ -99,7 +99,7 @@ impl Tls {
     /// As [`reload`](Self::reload).
     pub fn refresh(&self) -> Result<bool, Error> {
         let (mode, settings) = {
-            let state = self.state();
+            let state = self.read_state();
             (state.mode, state.settings.clone())
         };
         self.reload(mode, settings)
@@ -107,40 +107,40 @@ impl Tls {
 
     /// The current TLS mode.
     pub fn mode(&self) -> TlsMode {
-        self.state().mode
+        self.read_state().mode
     }
 
     /// The earliest expiry in this process's certificate chain, in Unix seconds; `None` without a certificate.
     pub fn expires(&self) -> Option<i64> {
-        Some(self.state().identity.as_ref()?.validity?.expires)
+        Some(self.read_state().identity.as_ref()?.validity?.expires)
     }
 
     /// The start of that certificate's validity, in Unix seconds.
     pub fn not_before(&self) -> Option<i64> {
-        Some(self.state().identity.as_ref()?.validity?.not_before)
+        Some(self.read_state().identity.as_ref()?.validity?.not_before)
     }
 
     /// Whether nodes with the same settings accept this node's certificate name.
     pub fn is_peer(&self) -> bool {
-        self.state().identity.as_ref().is_none_or(|identity| identity.is_peer)
+        self.read_state().identity.as_ref().is_none_or(|identity| identity.is_peer)
     }
 
     /// Why a peer that trusts this process's CA would reject its certificate; `None` if it would not.
     pub fn flaw(&self) -> Option<Error> {
-        let state = self.state();
+        let state = self.read_state();
         Some(state.to_error(state.certificate_problem()?))
     }
 
     /// The `hosts` that this process's certificate does not cover. Clients that connect through them reject it.
     pub fn unnamed<'a>(&self, hosts: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
-        let state = self.state();
+        let state = self.read_state();
         let Some(identity) = &state.identity else { return Vec::new() };
         hosts.into_iter().filter(|host| !identity.self_check.covers_host(host)).collect()
     }
 
     /// The configuration for accepting connections; `None` if TLS is off.
     pub(crate) fn server_config(&self, audience: TlsListenerAudience) -> Option<Arc<ServerConfig>> {
-        let state = self.state();
+        let state = self.read_state();
         let identity = state.identity.as_ref()?;
         Some(match audience {
             TlsListenerAudience::Clients => identity.for_clients.clone(),
@@ -150,7 +150,7 @@ impl Tls {
 
     /// The connector for other nodes; `None` if those connections are plain.
     pub fn connector(&self) -> Option<tokio_rustls::TlsConnector> {
-        let state = self.state();
+        let state = self.read_state();
         let identity = state.identity.as_ref().filter(|_| state.mode.connects_securely())?;
         Some(identity.to_nodes.clone().into())
     }
@@ -158,24 +158,26 @@ impl Tls {
     /// A configuration for an HTTP client that follows reloads.
     pub fn client_config(self: &Arc<Self>) -> ClientConfig {
         let tls = self.clone();
-        verifier::client_config_with_authorities(move || Some(tls.state().identity.as_ref()?.trusted.clone()))
+        verifier::client_config_with_authorities(move || {
+            Some(tls.read_state().identity.as_ref()?.trusted.clone())
+        })
     }
 
-    fn state(&self) -> RwLockReadGuard<'_, LoadedTlsState> {
+    fn read_state(&self) -> RwLockReadGuard<'_, LoadedTlsState> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl LoadedTlsState {
     /// Builds the state from the mode, settings and current files.
-    fn load_next(&self, mode: TlsMode, settings: TlsSettings) -> Result<Self, Error> {
+    fn reloaded_with(&self, mode: TlsMode, settings: TlsSettings) -> Result<Self, Error> {
         let (digest, identity) = match mode {
             TlsMode::Off => (None, None),
             _ => {
                 let digest = settings_digest(&settings)?;
                 let identity = self
-                    .cached_identity(digest)
-                    .map_or_else(|| LoadedRustlsConfigs::load_identity(&settings), Ok)?;
+                    .identity_matching_digest(digest)
+                    .map_or_else(|| LoadedRustlsConfigs::load_from_settings(&settings), Ok)?;
                 (Some(digest), Some(identity))
             }
         };
@@ -201,7 +203,7 @@ impl LoadedTlsState {
     }
 
     /// The current identity, if it was loaded from files with this digest.
-    fn cached_identity(&self, digest: [u8; 32]) -> Option<LoadedRustlsConfigs> {
+    fn identity_matching_digest(&self, digest: [u8; 32]) -> Option<LoadedRustlsConfigs> {
         self.identity.clone().filter(|_| self.digest == Some(digest))
     }
 }
@@ -215,7 +217,7 @@ pub fn client_config_with_ca(authority: &Path) -> Result<ClientConfig, Error> {
 }
 
 impl LoadedRustlsConfigs {
-    fn load_identity(TlsSettings { files, peer_hostnames }: &TlsSettings) -> Result<Self, Error> {
+    fn load_from_settings(TlsSettings { files, peer_hostnames }: &TlsSettings) -> Result<Self, Error> {
         let (chain, own) = (load_certificates(&files.certificate)?, load_private_key(&files.key)?);
         let roots = Arc::new(load_root_store(&files.authority)?);
         let mismatch = |error: rustls::Error| match error {

@@ -87,7 +87,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
         matches!(self.phase, TlsDetectionState::Secure(_))
     }
 
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_handshake_done(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             match &mut self.phase {
                 TlsDetectionState::Plain(_) | TlsDetectionState::Secure(_) => return Poll::Ready(Ok(())),
@@ -136,7 +136,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
 
     /// Like `poll_ready`, for a server with data to send that the client may be waiting for.
     fn poll_ready_to_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let Poll::Ready(is_ready) = self.poll_ready(cx) {
+        if let Poll::Ready(is_ready) = self.poll_handshake_done(cx) {
             return Poll::Ready(is_ready);
         }
         let TlsDetectionState::New { silence: Some(silence), .. } = &mut self.phase else {
@@ -163,7 +163,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for MaybeTlsStream<S> {
         cx: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        ready!(self.poll_ready(cx))?;
+        ready!(self.poll_handshake_done(cx))?;
         match &mut self.phase {
             TlsDetectionState::Secure(stream) => match ready!(Pin::new(stream).poll_read(cx, into)) {
                 // Treat a close without `close_notify` as a normal end of stream.
