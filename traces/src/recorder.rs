@@ -34,7 +34,7 @@ pub(crate) struct RecorderSharedState {
 }
 
 /// The sending end of the queue.
-pub(crate) struct SpanRecorder {
+pub(crate) struct SpanQueueSender {
     queue: mpsc::Sender<SpanRecord>,
     shared: Arc<RecorderSharedState>,
 }
@@ -45,7 +45,7 @@ pub struct FinishedSpanReceiver {
     shared: Arc<RecorderSharedState>,
 }
 
-impl SpanRecorder {
+impl SpanQueueSender {
     pub(crate) fn new(clock: NumberSource, random: NumberSource) -> (Self, FinishedSpanReceiver) {
         let (sender, queue) = mpsc::channel(QUEUE_MAX);
         let (sent, dropped, failed) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
@@ -54,7 +54,7 @@ impl SpanRecorder {
     }
 
     /// Enqueues a finished span, or counts it as dropped.
-    pub(crate) fn enqueue(&self, record: SpanRecord) {
+    pub(crate) fn enqueue_span(&self, record: SpanRecord) {
         if self.queue.try_send(record).is_err() {
             self.shared.dropped.fetch_add(1, Ordering::Relaxed);
         }
@@ -80,7 +80,7 @@ impl SpanRecorder {
         SpanId(NonZeroU64::new(self.random_u64()).unwrap_or(NonZeroU64::MIN))
     }
 
-    pub(crate) fn counts(&self) -> SpanExportCounts {
+    pub(crate) fn export_counts(&self) -> SpanExportCounts {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         let RecorderSharedState { sent, dropped, failed, .. } = &*self.shared;
         SpanExportCounts { sent: read(sent), dropped: read(dropped), failed: read(failed) }

@@ -1,7 +1,7 @@
 //! Spans. A span ends when it is dropped, even if its request was cancelled.
 
 use crate::record::{AttributeValue, ParentSpanRef, SpanKind, SpanRecord};
-use crate::recorder::SpanRecorder;
+use crate::recorder::SpanQueueSender;
 use proto::trace::{SpanId, TraceContext, TraceId, TraceState};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 /// One timed operation of a traced request.
 pub struct Span {
-    recorder: Arc<SpanRecorder>,
+    recorder: Arc<SpanQueueSender>,
     anchor: ClockAnchor,
     /// `None` only while this is dropped.
     record: Option<SpanRecord>,
@@ -39,7 +39,7 @@ impl ClockAnchor {
 impl Span {
     /// The first local span of a trace. It continues the context `came`, or starts a trace.
     pub(crate) fn new_local_root(
-        recorder: Arc<SpanRecorder>,
+        recorder: Arc<SpanQueueSender>,
         came: Option<TraceContext>,
         name: Cow<'static, str>,
         kind: SpanKind,
@@ -56,7 +56,7 @@ impl Span {
     }
 
     fn new(
-        recorder: Arc<SpanRecorder>,
+        recorder: Arc<SpanQueueSender>,
         anchor: ClockAnchor,
         (trace, state, parent): (TraceId, TraceState, Option<ParentSpanRef>),
         name: Cow<'static, str>,
@@ -109,7 +109,7 @@ impl Span {
         let mut child = self.child_started_at(name.into(), SpanKind::Internal, began);
         if let Some(mut record) = child.record.take().filter(|_| !self.is_discarded) {
             record.ended_ns = self.anchor.unix_ns(ended);
-            self.recorder.enqueue(record);
+            self.recorder.enqueue_span(record);
         }
     }
 
@@ -152,7 +152,7 @@ impl Drop for Span {
     fn drop(&mut self) {
         if let Some(mut record) = self.record.take().filter(|_| !self.is_discarded) {
             record.ended_ns = self.anchor.unix_ns(Instant::now());
-            self.recorder.enqueue(record);
+            self.recorder.enqueue_span(record);
         }
     }
 }

@@ -2,7 +2,7 @@
 //! configured ratio.
 
 use crate::record::SpanKind;
-use crate::recorder::{FinishedSpanReceiver, SpanExportCounts, SpanRecorder};
+use crate::recorder::{FinishedSpanReceiver, SpanExportCounts, SpanQueueSender};
 use crate::span::Span;
 use proto::trace::TraceContext;
 use std::borrow::Cow;
@@ -15,7 +15,7 @@ pub struct Tracer(Option<EnabledTracerState>);
 
 #[derive(Clone)]
 struct EnabledTracerState {
-    recorder: Arc<SpanRecorder>,
+    recorder: Arc<SpanQueueSender>,
     /// A request without a context is traced if its random number is below this; 2⁶⁴ traces all.
     sample_threshold: u128,
 }
@@ -28,7 +28,7 @@ impl Tracer {
         clock: impl Fn() -> u64 + Send + Sync + 'static,
         random: impl Fn() -> u64 + Send + Sync + 'static,
     ) -> (Self, FinishedSpanReceiver) {
-        let (recorder, ended) = SpanRecorder::new(Box::new(clock), Box::new(random));
+        let (recorder, ended) = SpanQueueSender::new(Box::new(clock), Box::new(random));
         // A ratio that is out of range or NaN is clamped.
         let drawn_below = (share.min(1.0) * 2_f64.powi(64)) as u128;
         (
@@ -77,7 +77,7 @@ impl Tracer {
 
     /// The export counts of its spans so far.
     pub fn counts(&self) -> SpanExportCounts {
-        self.0.as_ref().map(|tracing| tracing.recorder.counts()).unwrap_or_default()
+        self.0.as_ref().map(|tracing| tracing.recorder.export_counts()).unwrap_or_default()
     }
 }
 

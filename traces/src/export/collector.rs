@@ -42,7 +42,7 @@ impl HttpCollector {
         Self { client, url: url.into() }
     }
 
-    async fn post(&self, body: Bytes) -> Result<CollectorResponse, reqwest::Error> {
+    async fn post_spans(&self, body: Bytes) -> Result<CollectorResponse, reqwest::Error> {
         let posted = self.client.post(&self.url).header(CONTENT_TYPE, "application/x-protobuf");
         let mut response = posted.timeout(RESPONSE_TIMEOUT).body(body).send().await?;
         let status = response.status().as_u16();
@@ -68,7 +68,7 @@ impl HttpCollector {
 
 impl Collector for HttpCollector {
     fn take(&self, body: Bytes) -> BoxFuture<'_, Result<CollectorResponse, String>> {
-        Box::pin(async move { self.post(body).await.map_err(|error| root_cause_message(&error)) })
+        Box::pin(async move { self.post_spans(body).await.map_err(|error| root_cause_message(&error)) })
     }
 }
 

@@ -118,13 +118,15 @@ impl SpanBatchSender {
         loop {
             let answered = self.collector.take(body.clone()).await;
             let (why, wait) = match classify_response(answered, self.ended.now_ns()) {
-                ExportOutcome::Accepted(refused) => return self.record_accepted(count, refused.min(count)),
+                ExportOutcome::Accepted(refused) => {
+                    return self.record_collector_reply(count, refused.min(count));
+                }
                 ExportOutcome::Rejected(why) => (why, None),
                 ExportOutcome::Retry(why, retry_after) => {
-                    (why, Some(retry_after.unwrap_or_else(|| self.add_jitter(pause))))
+                    (why, Some(retry_after.unwrap_or_else(|| self.shorten_by_jitter(pause))))
                 }
             };
-            self.warn_once(&why);
+            self.warn_once_per_outage(&why);
             self.not_before = wait.map(|wait| Instant::now() + wait);
             if self.is_stopping() || self.not_before.is_none_or(|again| again >= until) {
                 return self.ended.failed(count);
@@ -143,7 +145,7 @@ impl SpanBatchSender {
         }
     }
 
-    fn record_accepted(&mut self, count: u64, refused: u64) {
+    fn record_collector_reply(&mut self, count: u64, refused: u64) {
         self.ended.sent(count - refused);
         self.ended.failed(refused);
         if refused > 0 {
@@ -155,7 +157,7 @@ impl SpanBatchSender {
     }
 
     /// Logs a warning once per outage.
-    fn warn_once(&mut self, why: &str) {
+    fn warn_once_per_outage(&mut self, why: &str) {
         if !std::mem::replace(&mut self.has_warned, true) {
             tracing::warn!(
                 "traces do not reach their collector and will be dropped if this continues: {why}"
@@ -164,7 +166,7 @@ impl SpanBatchSender {
     }
 
     /// Between half of `pause` and all of it, so that nodes do not retry in lockstep.
-    fn add_jitter(&self, pause: Duration) -> Duration {
+    fn shorten_by_jitter(&self, pause: Duration) -> Duration {
         let part = (self.ended.draw() >> 32) as f64 / 2_f64.powi(32);
         pause.mul_f64(0.5 + part / 2.0)
     }
