@@ -1,7 +1,7 @@
 //! Converts between routes and an axum [`Router`], for programs that embed a node or host services without one. A node's own
 //! services need neither conversion: the node takes their routes directly.
 
-use crate::permission::{Permission, sign_in_redirect};
+use crate::permission::{RoutePermission, sign_in_redirect};
 use crate::problem::Problem;
 use crate::table::{Route, RouteTable};
 use access::{AuditGuard, Authenticator, Caller};
@@ -17,16 +17,16 @@ pub type ServiceRoute = Route<Router>;
 
 /// One route for each path of `router`. The router checks methods and permissions itself.
 pub fn routes_from_router(router: &Router) -> Vec<ServiceRoute> {
-    let mut paths = router_paths(router);
+    let mut paths = registered_path_patterns(router);
     if format!("{router:?}").contains("default_fallback: false") {
         paths.push("/{**path}".to_owned());
     }
-    let route = |path| Route::new(&[], path, Permission::Open { is_audited: false }, router.clone());
+    let route = |path| Route::new(&[], path, RoutePermission::Open { is_audited: false }, router.clone());
     paths.into_iter().map(route).collect()
 }
 
 /// The path patterns of `router`. axum shows them only in its `Debug` output; the test below notices if that changes.
-pub fn router_paths(router: &Router) -> Vec<String> {
+pub fn registered_path_patterns(router: &Router) -> Vec<String> {
     let description = format!("{router:?}");
     let routes = description.split("fallback_router").next().unwrap_or_default();
     routes.split('"').filter(|part| part.starts_with('/')).map(str::to_owned).collect()
@@ -78,7 +78,7 @@ mod tests {
             Router::new().route("/a/{*rest}", get("").put("")).merge(inner.clone()).nest("/b", inner);
         assert_eq!(routes_from_router(&router).len(), 3);
         let router = router.fallback("");
-        let mut paths = router_paths(&router);
+        let mut paths = registered_path_patterns(&router);
         paths.sort();
         assert_eq!(paths, ["/a/{*rest}", "/b/{id}", "/{id}"]);
         assert_eq!(routes_from_router(&router).last().unwrap().path, "/{**path}");

@@ -51,7 +51,7 @@ impl RouteDoc {
     }
 
     /// Adds a member to the top level of the document.
-    pub fn with_extension(mut self, name: &'static str, value: Value) -> Self {
+    pub fn with_top_level_extension(mut self, name: &'static str, value: Value) -> Self {
         self.extensions.push((name, value));
         self
     }
@@ -79,12 +79,12 @@ impl RouteDoc {
     }
 
     /// Sets a body that may be left out.
-    pub fn optional_body(self, content: BodyContentDoc) -> Self {
+    pub fn with_optional_body(self, content: BodyContentDoc) -> Self {
         Self { body: Some((content, false)), ..self }
     }
 
     /// Adds a response whose body is the JSON of a `T`.
-    pub fn json_response<T: JsonSchema>(self, status: u16, description: &'static str) -> Self {
+    pub fn with_json_response<T: JsonSchema>(self, status: u16, description: &'static str) -> Self {
         self.with_responses(&[ResponseDoc::json::<T>(status, description)])
     }
 
@@ -95,14 +95,14 @@ impl RouteDoc {
     }
 
     /// Adds those of `responses` whose status has none yet.
-    pub fn default_responses(mut self, responses: &[ResponseDoc]) -> Self {
+    pub fn with_default_responses(mut self, responses: &[ResponseDoc]) -> Self {
         for response in responses {
             self.responses.entry(response.status).or_insert(*response);
         }
         self
     }
 
-    /// The names of the query parameters in [`parameters`](Self::with_parameters).
+    /// The names of the query parameters in [`with_parameters`](Self::with_parameters).
     #[inline]
     pub fn query_names(&self) -> impl Iterator<Item = &'static str> + Clone {
         let in_query =
@@ -134,19 +134,34 @@ pub struct ParameterDoc {
 
 impl ParameterDoc {
     /// An optional parameter in the query.
-    pub const fn query(name: &'static str, description: &'static str, schema: fn() -> Value) -> Self {
+    pub const fn optional_query(
+        name: &'static str,
+        description: &'static str,
+        schema: fn() -> Value,
+    ) -> Self {
         let location = ParameterLocation::Query;
         Self { name, location, description, schema, example: None, component: None, is_required: false }
     }
 
     /// A placeholder of the path.
-    pub const fn path(name: &'static str, description: &'static str, schema: fn() -> Value) -> Self {
-        Self { location: ParameterLocation::Path, ..Self::query(name, description, schema).required() }
+    pub const fn path_parameter(
+        name: &'static str,
+        description: &'static str,
+        schema: fn() -> Value,
+    ) -> Self {
+        Self {
+            location: ParameterLocation::Path,
+            ..Self::optional_query(name, description, schema).required()
+        }
     }
 
     /// An optional header.
-    pub const fn header(name: &'static str, description: &'static str, schema: fn() -> Value) -> Self {
-        Self { location: ParameterLocation::Header, ..Self::query(name, description, schema) }
+    pub const fn optional_header(
+        name: &'static str,
+        description: &'static str,
+        schema: fn() -> Value,
+    ) -> Self {
+        Self { location: ParameterLocation::Header, ..Self::optional_query(name, description, schema) }
     }
 
     /// Makes generated clients always send it.
@@ -258,8 +273,8 @@ impl ResponseDoc {
         Self { component: Some(component), ..self }
     }
 
-    /// The name that [`shared`](Self::shared_as_component) set.
-    pub fn component_name(&self) -> Option<&'static str> {
+    /// The name that [`shared_as_component`](Self::shared_as_component) set.
+    pub fn shared_component_name(&self) -> Option<&'static str> {
         self.component
     }
 }

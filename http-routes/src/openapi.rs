@@ -2,7 +2,7 @@
 
 use crate::doc::{BodyContentDoc, ParameterDoc, ParameterLocation, ResponseDoc, ResponseHeaderDoc, RouteDoc};
 use crate::pattern::PathPattern;
-use crate::schemas::{SchemaDirection, SchemaRegistry, make_portable, without_null};
+use crate::schemas::{SchemaDirection, SchemaRegistry, adapt_for_generators, without_null};
 use crate::table::RouteTable;
 use axum::http::Method;
 use serde_json::{Map, Value, json};
@@ -14,7 +14,7 @@ const DESCRIPTION: &str = "A replicated key/value store. Besides what is listed 
     connection over the limit 503; the connection closes after those. An operation without a request body rejects any but \
     an empty one or `{}` with 400.";
 
-const REQUEST_ID_PARAMETER: ParameterDoc = ParameterDoc::header(
+const REQUEST_ID_PARAMETER: ParameterDoc = ParameterDoc::optional_header(
     "Flotilla-Request-Id",
     "32 hexadecimal digits; any other form is replaced. Appears in responses, logs and traces. X-Request-Id is also accepted.",
     || json!({"type": "string"}),
@@ -151,7 +151,7 @@ impl ComponentRegistry {
         };
         let headers = [REQUEST_ID_HEADER].iter().chain(response.headers).chain(read_headers);
         let headers: Map<String, Value> =
-            headers.map(|header| (header.name.into(), self.header_object(header))).collect();
+            headers.map(|header| (header.name.into(), self.register_header(header))).collect();
         let mut object = json!({"description": response.description, "headers": headers});
         // A generated client would try to parse the body that a response to HEAD does not have.
         let omits_body = method == Method::HEAD && response.content.is_some();
@@ -167,8 +167,8 @@ impl ComponentRegistry {
         }
     }
 
-    fn header_object(&mut self, header: &ResponseHeaderDoc) -> Value {
-        let schema = make_portable((header.schema)(), SchemaDirection::Response);
+    fn register_header(&mut self, header: &ResponseHeaderDoc) -> Value {
+        let schema = adapt_for_generators((header.schema)(), SchemaDirection::Response);
         let object = json!({"description": header.description, "schema": schema});
         register_component(&mut self.headers, "headers", header.component, object)
     }
@@ -180,7 +180,7 @@ impl ComponentRegistry {
 
 /// A parameter as OpenAPI writes it; the description moves out of `schema`.
 fn parameter_object(name: &str, location: ParameterLocation, schema: Value, is_required: bool) -> Value {
-    let mut schema = make_portable(without_null(schema), SchemaDirection::Request);
+    let mut schema = adapt_for_generators(without_null(schema), SchemaDirection::Request);
     let description = schema.as_object_mut().and_then(|keywords| keywords.remove("description"));
     let mut object = json!({"name": name, "in": location, "schema": schema});
     if is_required {
@@ -201,7 +201,7 @@ fn register_component(components: &mut Map<String, Value>, kind: &str, name: &st
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::permission::Permission;
+    use crate::permission::RoutePermission;
     use crate::table::Route;
     use schemars::JsonSchema;
 
@@ -218,9 +218,10 @@ mod tests {
             .with_tag("dns")
             .with_query_type::<Filter>()
             .with_required_body(BodyContentDoc::json_request_body::<Filter>());
-        let doc =
-            doc.json_response::<Filter>(200, "Found.").with_responses(&[ResponseDoc::problem(409, "Busy.")]);
-        let route = Route::new(&[Method::POST], "/v1/dns/{*name}", Permission::Public, ()).with_doc(doc);
+        let doc = doc
+            .with_json_response::<Filter>(200, "Found.")
+            .with_responses(&[ResponseDoc::problem(409, "Busy.")]);
+        let route = Route::new(&[Method::POST], "/v1/dns/{*name}", RoutePermission::Public, ()).with_doc(doc);
         let document = generate_openapi(&RouteTable::new(vec![], vec![route]));
         let operation = &document["paths"]["/v1/dns/{name}"]["post"];
         assert_eq!((&operation["operationId"], &operation["tags"]), (&json!("dnsFind"), &json!(["dns"])));

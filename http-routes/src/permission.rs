@@ -15,7 +15,7 @@ pub const SIGN_IN: &str = "/sign-in";
 /// What a route demands of its callers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Permission {
+pub enum RoutePermission {
     /// Nothing; a token is not even read. For health probes.
     Public,
     /// Any caller, with a valid token or none. The handler decides the rest.
@@ -40,7 +40,7 @@ pub enum Permission {
     },
 }
 
-impl Permission {
+impl RoutePermission {
     /// Checks `caller`. `space` returns the space that the request's path names.
     ///
     /// # Errors

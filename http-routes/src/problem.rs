@@ -147,11 +147,11 @@ impl Problem {
     /// The request had no effect, and will fail again. The code is the name of the status: `payload_too_large`.
     pub fn new(status: StatusCode, detail: impl Into<String>) -> Self {
         let code = status.canonical_reason().unwrap_or("error").to_lowercase().replace([' ', '-'], "_");
-        Self::with_code(status, code, detail)
+        Self::new_with_code(status, code, detail)
     }
 
     /// As [`new`](Self::new), with a more specific code.
-    pub fn with_code(
+    pub fn new_with_code(
         status: StatusCode,
         code: impl Into<Cow<'static, str>>,
         detail: impl Into<String>,
@@ -172,7 +172,7 @@ impl Problem {
 
     /// No route has this path.
     pub fn unknown_path() -> Self {
-        Self::with_code(StatusCode::NOT_FOUND, "unknown_path", "nothing is served under this path")
+        Self::new_with_code(StatusCode::NOT_FOUND, "unknown_path", "nothing is served under this path")
     }
 
     /// The path has only the methods `allow`.
@@ -286,7 +286,7 @@ impl<E: IntoError> From<E> for Problem {
             retryable,
             outcome: error.outcome,
             current,
-            ..Self::with_code(status, error.code.name(), error.message)
+            ..Self::new_with_code(status, error.code.name(), error.message)
         }
     }
 }

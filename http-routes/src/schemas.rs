@@ -71,7 +71,7 @@ impl SchemaRegistry {
 
     fn finalize_schema(&self, mut schema: Value, direction: SchemaDirection) -> Value {
         self.rename_references(&mut schema, direction);
-        make_portable(schema, direction)
+        adapt_for_generators(schema, direction)
     }
 
     fn rename_references(&self, value: &mut Value, direction: SchemaDirection) {
@@ -92,7 +92,7 @@ impl SchemaRegistry {
 }
 
 /// Rewrites `schema` and the schemas in it for generators.
-pub(crate) fn make_portable(mut schema: Value, direction: SchemaDirection) -> Value {
+pub(crate) fn adapt_for_generators(mut schema: Value, direction: SchemaDirection) -> Value {
     rewrite_schema(&mut schema, direction);
     schema
 }
@@ -129,8 +129,8 @@ fn rewrite_schema(schema: &mut Value, direction: SchemaDirection) {
                     (_, value) => rewrite_schema(value, direction),
                 }
             }
-            widen_integer(keywords, direction);
-            describe_default(keywords, direction);
+            widen_to_int64(keywords, direction);
+            move_default_to_description(keywords, direction);
             tuple_as_array(keywords);
             constants_as_enum(keywords);
             flatten_variants(keywords);
@@ -146,7 +146,7 @@ fn rewrite_schema(schema: &mut Value, direction: SchemaDirection) {
 }
 
 /// Without `int64`, Go and Java clients use 32 bits, which hold neither a lease nor a timestamp.
-fn widen_integer(keywords: &mut Map<String, Value>, direction: SchemaDirection) {
+fn widen_to_int64(keywords: &mut Map<String, Value>, direction: SchemaDirection) {
     let is_integer = match keywords.get("type") {
         Some(Value::Array(types)) => types.iter().any(|kind| kind == "integer"),
         kind => kind.is_some_and(|kind| kind == "integer"),
@@ -167,7 +167,7 @@ fn widen_integer(keywords: &mut Map<String, Value>, direction: SchemaDirection) 
 
 /// Moves `default` into the description. openapi-typescript makes a field with a default required, and openapi-python-client
 /// sends the default, which overrides the node's own setting.
-fn describe_default(keywords: &mut Map<String, Value>, direction: SchemaDirection) {
+fn move_default_to_description(keywords: &mut Map<String, Value>, direction: SchemaDirection) {
     let default = keywords.remove("default").filter(|default| !default.is_null());
     if let Some(default) = default.filter(|_| direction == SchemaDirection::Request) {
         let description = keywords.get("description").and_then(Value::as_str).unwrap_or_default();
@@ -201,7 +201,7 @@ fn flatten_variants(keywords: &mut Map<String, Value>) {
     let is_optional = keywords.get("anyOf").is_some_and(|choices| choices[1]["type"] == "null");
     let keyword = if keywords.contains_key("oneOf") || is_optional { "oneOf" } else { "anyOf" };
     let Some(Value::Array(variants)) = keywords.remove(keyword) else { return };
-    let forms: Vec<String> = variants.iter().map(describe_variant).collect();
+    let forms: Vec<String> = variants.iter().map(summarize_variant).collect();
     let description = keywords.get("description").and_then(Value::as_str).unwrap_or_default();
     let description = format!("{description} One of: {}.", forms.join("; "));
     keywords.insert("description".into(), description.trim_start().into());
@@ -222,7 +222,7 @@ fn flatten_variants(keywords: &mut Map<String, Value>) {
 }
 
 /// A variant in short, such as `"words"` or `{state: "failed", failure}`.
-fn describe_variant(variant: &Value) -> String {
+fn summarize_variant(variant: &Value) -> String {
     let Some(fields) = variant["properties"].as_object() else {
         return variant
             .get("const")
@@ -251,13 +251,13 @@ mod tests {
             "description": r#"One of: {state: "waiting"}; {state: "failed", why}."#,
             "properties": {"state": {"type": "string", "enum": ["waiting", "failed"]}, "why": {"type": "string"}},
         });
-        assert_eq!(make_portable(tagged, SchemaDirection::Response), flat);
+        assert_eq!(adapt_for_generators(tagged, SchemaDirection::Response), flat);
         let mixed = json!({"oneOf": [{"const": "words"}, {"properties": {"grep": {}}}]});
         assert_eq!(
-            make_portable(mixed, SchemaDirection::Request),
+            adapt_for_generators(mixed, SchemaDirection::Request),
             json!({"description": r#"One of: "words"; {grep}."#})
         );
         let optional = json!({"anyOf": [{"$ref": "#/a"}, {"type": "null"}]});
-        assert_eq!(make_portable(optional.clone(), SchemaDirection::Request), optional);
+        assert_eq!(adapt_for_generators(optional.clone(), SchemaDirection::Request), optional);
     }
 }

@@ -15,13 +15,13 @@ pub trait DocumentedHandler<A> {
     type Output: DocumentedOutput;
 
     /// Documents the parameters and body that the arguments extract.
-    fn document(doc: RouteDoc) -> RouteDoc;
+    fn document_arguments(doc: RouteDoc) -> RouteDoc;
 }
 
 /// An extractor that documents what it reads from a request.
 pub trait DocumentedInput {
     /// Adds its parameters or its body; by default it has neither.
-    fn document(doc: RouteDoc) -> RouteDoc {
+    fn document_input(doc: RouteDoc) -> RouteDoc {
         doc
     }
 }
@@ -54,8 +54,8 @@ macro_rules! documented_handler {
         {
             type Output = R::Output;
 
-            fn document(doc: RouteDoc) -> RouteDoc {
-                $(let doc = $argument::document(doc);)*
+            fn document_arguments(doc: RouteDoc) -> RouteDoc {
+                $(let doc = $argument::document_input(doc);)*
                 doc
             }
         }
@@ -76,33 +76,33 @@ impl DocumentedInput for HeaderMap {}
 impl DocumentedInput for Uri {}
 
 impl<T: JsonSchema> DocumentedInput for Path<T> {
-    fn document(doc: RouteDoc) -> RouteDoc {
+    fn document_input(doc: RouteDoc) -> RouteDoc {
         doc.with_path_type::<T>()
     }
 }
 
 impl<T: JsonSchema> DocumentedInput for Query<T> {
-    fn document(doc: RouteDoc) -> RouteDoc {
+    fn document_input(doc: RouteDoc) -> RouteDoc {
         doc.with_query_type::<T>()
     }
 }
 
 impl<T: JsonSchema> DocumentedInput for Json<T> {
-    fn document(doc: RouteDoc) -> RouteDoc {
+    fn document_input(doc: RouteDoc) -> RouteDoc {
         doc.with_required_body(BodyContentDoc::json_request_body::<T>())
     }
 }
 
 impl DocumentedInput for Bytes {
-    fn document(doc: RouteDoc) -> RouteDoc {
-        doc.optional_body(BodyContentDoc::BYTES)
+    fn document_input(doc: RouteDoc) -> RouteDoc {
+        doc.with_optional_body(BodyContentDoc::BYTES)
     }
 }
 
 /// As bytes, because openapi-python-client skips an operation whose body is `text/plain`.
 impl DocumentedInput for String {
-    fn document(doc: RouteDoc) -> RouteDoc {
-        Bytes::document(doc)
+    fn document_input(doc: RouteDoc) -> RouteDoc {
+        Bytes::document_input(doc)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::doc::RouteDoc;
 use crate::pattern::PathPattern;
-use crate::permission::Permission;
+use crate::permission::RoutePermission;
 use crate::problem::Problem;
 use axum::http::Method;
 use proto::Right;
@@ -16,7 +16,7 @@ pub struct Route<H> {
     /// A pattern: `{name}` matches a segment, `{*name}` the rest, `{**name}` the rest even if it is empty.
     pub path: String,
     /// Checked before the handler runs.
-    pub permission: Permission,
+    pub permission: RoutePermission,
     /// `None` keeps the route out of `/openapi.json`.
     pub doc: Option<RouteDoc>,
     /// Answers the request.
@@ -25,7 +25,7 @@ pub struct Route<H> {
 
 impl<H> Route<H> {
     /// An undocumented route.
-    pub fn new(methods: &[Method], path: impl Into<String>, permission: Permission, handler: H) -> Self {
+    pub fn new(methods: &[Method], path: impl Into<String>, permission: RoutePermission, handler: H) -> Self {
         Self { methods: methods.to_vec(), path: path.into(), permission, doc: None, handler }
     }
 
@@ -135,13 +135,13 @@ impl<H> RouteTable<H> {
 
     /// What the caller needs for the route, or to get the 404 or 405. The node reveals its own paths only to callers with a token;
     /// services also have pages for callers without one.
-    pub fn required_permission(&self, lookup: RouteLookupResult) -> Permission {
+    pub fn required_permission(&self, lookup: RouteLookupResult) -> RoutePermission {
         let is_service =
             || self.path_entry(lookup).or(self.paths.last()).is_some_and(|entry| entry.is_service);
         match self.matched_route(lookup) {
             Some(route) => route.permission,
-            None if is_service() => Permission::Open { is_audited: false },
-            None => Permission::Anything(Right::Read),
+            None if is_service() => RoutePermission::Open { is_audited: false },
+            None => RoutePermission::Anything(Right::Read),
         }
     }
 }
@@ -173,7 +173,7 @@ mod tests {
 
     fn routes(method: Method, paths: &[&'static str]) -> Vec<Route<&'static str>> {
         let methods = [method];
-        paths.iter().map(|path| Route::new(&methods, *path, Permission::Public, *path)).collect()
+        paths.iter().map(|path| Route::new(&methods, *path, RoutePermission::Public, *path)).collect()
     }
 
     /// The node's paths win over services', and among those the most specific, whatever their order.
