@@ -87,7 +87,7 @@ impl ClusterHealth {
             members.into_iter().map(|(id, nodes)| (id, (nodes, Views::new()))).collect();
         let mut shortages = BTreeMap::new();
         for status in statuses {
-            shortages.extend(ResourceShortage::from_status(status).map(|shortage| (status.id, shortage)));
+            shortages.extend(ResourceShortage::worst_in_status(status).map(|shortage| (status.id, shortage)));
             for group in &status.groups {
                 groups.entry(group.id).or_default().1.insert(status.id, group);
             }
@@ -105,7 +105,7 @@ impl ClusterHealth {
 
 impl ResourceShortage {
     /// The worst shortage that `status` reports.
-    pub fn from_status(status: &NodeStatus) -> Option<Self> {
+    pub fn worst_in_status(status: &NodeStatus) -> Option<Self> {
         if !status.refuses_data.is_empty() {
             return Some(Self::RefusesData(status.refuses_data.clone()));
         }
@@ -132,7 +132,7 @@ impl GroupHealth {
     }
 
     fn from_views(id: u64, views: &Views<'_>, members: &[u64]) -> Self {
-        let term = newest_term(views);
+        let term = newest_effective_term(views);
         let leader = leader_of_term(views, term);
         let (state, leader_id) = match (leader, find_unreachable_leader(views, term)) {
             (Some((node, view)), _) if view.serving => (GroupAvailability::Serving, Some(node)),
@@ -150,7 +150,7 @@ impl GroupHealth {
 }
 
 /// The highest term, but not that of an isolated candidate while a quorum confirms the leader of the others.
-fn newest_term(views: &Views<'_>) -> u64 {
+fn newest_effective_term(views: &Views<'_>) -> u64 {
     let is_isolated = |view: &GroupReplicaStatus| view.role == Role::Candidate && !view.serving;
     let settled = views.values().filter(|view| !is_isolated(view)).map(|view| view.term).max();
     let confirmed = settled.filter(|term| leader_of_term(views, *term).is_some_and(|(_, view)| view.serving));

@@ -2,8 +2,8 @@
 //! never rename them.
 
 use proto::{
-    ClusterMap, GroupId, GroupState, GroupView, MoveState, MoveView, NodeState, NodeView, PlannedMove,
-    ShardMap,
+    ClusterMap, GroupId, GroupState, GroupView, MoveCancellationState, MoveView, NodeState, NodeView,
+    PlannedMove, ShardMap,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -174,7 +174,7 @@ impl ControllerMapJson {
 
 impl ShardMapJson {
     /// The group that serves `shard`.
-    pub fn group_of(&self, shard: u32) -> Option<u64> {
+    pub fn group_of_shard(&self, shard: u32) -> Option<u64> {
         let run = self.shard_runs.iter().find(|(first, last, ..)| (*first..=*last).contains(&shard));
         run.map(|(_, _, group, _)| *group)
     }
@@ -259,8 +259,8 @@ impl From<&GroupView> for GroupJson {
 impl From<&MoveView> for MoveJson {
     fn from(view: &MoveView) -> Self {
         let state = match view.state {
-            MoveState::Running => "running",
-            MoveState::Cancelling => "cancelling",
+            MoveCancellationState::Running => "running",
+            MoveCancellationState::Cancelling => "cancelling",
         };
         let (shard, from, to, id) = (view.shard.0, view.from.0, view.to.0, view.id.0);
         Self { shard, from, to, id, state: state.into() }
@@ -326,7 +326,7 @@ mod tests {
                 from: GroupId(1),
                 to: GroupId(2),
                 id: Epoch(6),
-                state: MoveState::Cancelling,
+                state: MoveCancellationState::Cancelling,
             }],
             setbacks: vec![ShardMoveFailuresView { shard: ShardId(3), count: 1, why: "full".into() }],
             groups_at_birth: 1,

@@ -63,7 +63,7 @@ fn parse_quoted(text: &str) -> Option<(String, &str)> {
 
 impl ScrapedMetrics {
     /// Reads a page in Prometheus' text format.
-    pub fn parse_page(page: &str) -> Self {
+    pub fn parse_prometheus_text(page: &str) -> Self {
         let samples = page.lines().filter(|line| !line.starts_with('#')).filter_map(MetricSample::parse_line);
         Self(samples.collect())
     }
@@ -121,7 +121,7 @@ impl LatencyHistogram {
 
     /// The observations since `earlier`; all of them if the node restarted and reset its counters.
     pub fn delta_since(&self, earlier: &Self) -> Self {
-        if self.count() < earlier.count() {
+        if self.observation_count() < earlier.observation_count() {
             return self.clone();
         }
         let mut since = self.clone();
@@ -130,13 +130,13 @@ impl LatencyHistogram {
     }
 
     /// How many observations there are.
-    pub fn count(&self) -> f64 {
+    pub fn observation_count(&self) -> f64 {
         self.0.last().map_or(0.0, |(_, count)| *count)
     }
 
     /// The `share` quantile, interpolated linearly within a bucket; `None` without observations.
     pub fn quantile(&self, share: f64) -> Option<Duration> {
-        let rank = share * self.count();
+        let rank = share * self.observation_count();
         let mut lower = (0.0, 0.0);
         for (bound, count) in &self.0 {
             if *count > 0.0 && *count >= rank {
@@ -164,7 +164,7 @@ mod tests {
     #[test]
     fn samples() {
         let page = "# HELP a What {it} is.\na{route=\"/v1/kv/{key}\",x=\"q\\\"\\\\\\n,}\"} 7\na 2 1700000000\nb{le=\"1\"\nc\nd x\n";
-        let metrics = ScrapedMetrics::parse_page(page);
+        let metrics = ScrapedMetrics::parse_prometheus_text(page);
         assert_eq!(metrics.0.len(), 2);
         let first = metrics.samples_named("a").next().expect("a sample");
         assert_eq!(
@@ -184,7 +184,7 @@ mod tests {
             };
             let of =
                 |route| line(route, "0.001", fast) + &line(route, "0.1", all) + &line(route, "+Inf", all);
-            ScrapedMetrics::parse_page(&(of("a") + &of("b")))
+            ScrapedMetrics::parse_prometheus_text(&(of("a") + &of("b")))
                 .merged_histogram("t", |sample| sample.label("route") == "a")
         };
         assert_eq!(page(0, 0).quantile(0.5), None);
@@ -194,7 +194,7 @@ mod tests {
         assert_eq!(page(10, 0).delta_since(&later), page(10, 0));
         let mut both = page(50, 0);
         both.merge(&page(50, 0));
-        assert_eq!(both.count(), 100.0);
+        assert_eq!(both.observation_count(), 100.0);
     }
 
     fn requests([fast, slow, all]: [u64; 3]) -> LatencyHistogram {
@@ -209,16 +209,16 @@ mod tests {
             series("/v1/status", "+Inf", 1000),
             series("/healthz", "+Inf", 1000),
         ];
-        ScrapedMetrics::parse_page(&page.concat()).request_latencies()
+        ScrapedMetrics::parse_prometheus_text(&page.concat()).request_latencies()
     }
 
     /// Requests are counted with their latency, except those that inspect the cluster.
     #[test]
     fn latencies_of_a_page() {
         let load = requests([80, 100, 100]);
-        assert_eq!(load.count(), 100.0);
+        assert_eq!(load.observation_count(), 100.0);
         assert_eq!((load.quantile_us(0.5), load.quantile_us(0.9)), (Some(625), Some(5_500)));
         assert_eq!(requests([0, 0, 7]).quantile_us(0.5), Some(10_000), "beyond the last bound");
-        assert_eq!(requests([5, 7, 9]).delta_since(&requests([1, 2, 3])).count(), 6.0);
+        assert_eq!(requests([5, 7, 9]).delta_since(&requests([1, 2, 3])).observation_count(), 6.0);
     }
 }

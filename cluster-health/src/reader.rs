@@ -35,7 +35,7 @@ pub trait NodeHttpFetcher: Sync {
     /// The node's metrics, if it answers.
     fn fetch_metrics(&self, address: &str) -> impl Future<Output = Option<ScrapedMetrics>> + Send {
         async move {
-            Some(ScrapedMetrics::parse_page(&String::from_utf8_lossy(
+            Some(ScrapedMetrics::parse_prometheus_text(&String::from_utf8_lossy(
                 &self.get_bytes(address, "/metrics").await.ok()?,
             )))
         }
@@ -71,7 +71,7 @@ mod tests {
         let map =
             r#"{"epoch":7,"shards":4,"shard_runs":[[0,2,1,1],[3,3,1,2]],"nodes":[{"id":1,"http":"a:1"}]}"#;
         let map: ControllerMapJson = serde_json::from_str(map).unwrap();
-        assert_eq!((map.shard_map.group_of(3), map.shard_map.group_of(4)), (Some(1), None));
+        assert_eq!((map.shard_map.group_of_shard(3), map.shard_map.group_of_shard(4)), (Some(1), None));
     }
 
     /// Another program's JSON is neither a status nor a map.

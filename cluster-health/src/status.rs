@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// The nodes, groups and shards: all that a client needs to send a request straight to its leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Cluster")]
-pub struct ClusterView {
+pub struct ClusterRoutingView {
     /// The cluster's name, fixed at bootstrap.
     pub cluster: String,
     /// The epoch of the node's shard map; 0 if it has none yet.
@@ -17,7 +17,7 @@ pub struct ClusterView {
     /// The size limits of this node.
     pub limits: RequestByteLimits,
     /// The nodes, by id.
-    pub nodes: Vec<ClusterViewNode>,
+    pub nodes: Vec<ClusterNodeAddress>,
     /// The groups, by id.
     pub groups: Vec<ClusterViewGroup>,
     /// `[first_shard, last_shard, group]` ranges, ascending; together they cover every shard.
@@ -39,7 +39,7 @@ pub struct RequestByteLimits {
 /// A node's address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ClusterNode")]
-pub struct ClusterViewNode {
+pub struct ClusterNodeAddress {
     /// The node's id.
     pub id: u64,
     /// `host:port` of its HTTP front end.
@@ -298,12 +298,12 @@ mod tests {
     /// The cluster's JSON keeps the format that clients rely on.
     #[test]
     fn golden_cluster() {
-        let view = ClusterView {
+        let view = ClusterRoutingView {
             cluster: "home".into(),
             epoch: 7,
             shards: 256,
             limits: RequestByteLimits { key_bytes_max: 4, value_bytes_max: 5, batch_bytes_max: 9 },
-            nodes: vec![ClusterViewNode { id: 1, http: "127.0.0.1:7101".into() }],
+            nodes: vec![ClusterNodeAddress { id: 1, http: "127.0.0.1:7101".into() }],
             groups: vec![
                 ClusterViewGroup { id: 1, leader: Some(1), term: 3, serving: true, replicas: vec![1, 2, 3] },
                 ClusterViewGroup { id: 2, leader: None, term: 0, serving: false, replicas: vec![1] },
@@ -312,6 +312,6 @@ mod tests {
         };
         let golden = r#"{"cluster":"home","epoch":7,"shards":256,"limits":{"key_bytes_max":4,"value_bytes_max":5,"batch_bytes_max":9},"nodes":[{"id":1,"http":"127.0.0.1:7101"}],"groups":[{"id":1,"leader":1,"term":3,"serving":true,"replicas":[1,2,3]},{"id":2,"leader":null,"term":0,"serving":false,"replicas":[1]}],"shard_groups":[[0,255,1]]}"#;
         assert_eq!(serde_json::to_string(&view).unwrap(), golden);
-        assert_eq!(serde_json::from_str::<ClusterView>(golden).unwrap(), view);
+        assert_eq!(serde_json::from_str::<ClusterRoutingView>(golden).unwrap(), view);
     }
 }
