@@ -132,7 +132,7 @@ impl RoomStore {
         let texts =
             build_command(&[b"hset", room_texts_key(room).as_bytes(), place.as_bytes(), text.as_bytes()]);
         let stamp = stamp.map(|stamp| format!("stamp:{{{room}}}:{}:{stamp}", who.identity));
-        let wall_ms = self.host.cluster_time().await?.wall_ms();
+        let wall_ms = self.host.cluster_time().await?.agreed_unix_ms();
         let mut commands = vec![xadd_event_command(room, who, kind, place.as_bytes(), None, wall_ms), texts];
         if kind == "topic" {
             commands.push(build_command(&[b"set", format!("topic:{{{room}}}").as_bytes(), text.as_bytes()]));
@@ -217,7 +217,7 @@ impl RoomStore {
             kind,
             &found.place,
             Some(number),
-            self.host.cluster_time().await?.wall_ms(),
+            self.host.cluster_time().await?.agreed_unix_ms(),
         );
         self.append_event(author, vec![event, change], None).await
     }

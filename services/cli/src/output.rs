@@ -157,7 +157,7 @@ mod tests {
             } else if !path.ends_with("cli/src/output.rs") {
                 let harmless = [
                     "().is_terminal()",
-                    "Target::stdout()",
+                    "ExportSink::stdout()",
                     "fn stdout()",
                     "ProgressDrawTarget::stderr()",
                     "use_stderr()",

@@ -38,7 +38,7 @@ impl TrafficHistory {
             let apart_ms = at_ms.saturating_sub(*before_ms);
             if (1..=APART_MAX_MS).contains(&apart_ms) {
                 let new = traffic.delta_since(before);
-                rate = Some(new.count() * 1000.0 / apart_ms as f64);
+                rate = Some(new.observation_count() * 1000.0 / apart_ms as f64);
                 self.since.merge(&new);
             }
         }
@@ -71,7 +71,7 @@ impl TrafficHistory {
 
     /// Whether no sampled node has served a request yet.
     pub(crate) fn has_no_traffic(&self) -> bool {
-        self.nodes.values().all(|(_, traffic, _)| traffic.count() == 0.0)
+        self.nodes.values().all(|(_, traffic, _)| traffic.observation_count() == 0.0)
     }
 
     pub(crate) fn points(&self) -> impl DoubleEndedIterator<Item = &TrafficPoint> + Clone {
@@ -85,7 +85,8 @@ mod tests {
 
     fn answered(count: u64) -> LatencyHistogram {
         let series = "flotilla_http_request_seconds_bucket{route=\"/v1/kv\",le=\"+Inf\"}";
-        cluster_health::ScrapedMetrics::parse_page(&format!("{series} {count}\n")).request_latencies()
+        cluster_health::ScrapedMetrics::parse_prometheus_text(&format!("{series} {count}\n"))
+            .request_latencies()
     }
 
     /// A point sums the nodes that answer; a gap in sampling adds no point, and old points are evicted.

@@ -4,7 +4,9 @@ use crate::response::ConsulApiError;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use client::{Client, Error, Range, Record, Revision, Transacted, Transaction, Version, WritePrecondition};
+use client::{
+    Client, Error, Range, Record, Revision, Transaction, TransactionCommitResult, Version, WritePrecondition,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -126,7 +128,7 @@ pub(crate) async fn list_entries(
 /// Whether a transaction took effect. An unknown outcome returns false, for a retry, if `may_repeat` is set. Otherwise it is
 /// an error, because a retry would mistake its own change for a conflict.
 pub(crate) fn is_committed(
-    committed: Result<Transacted, Error>,
+    committed: Result<TransactionCommitResult, Error>,
     may_repeat: bool,
 ) -> Result<bool, ConsulApiError> {
     match committed {

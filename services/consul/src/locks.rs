@@ -104,7 +104,7 @@ impl<'a> EndedSessionLockReleaser<'a> {
     async fn ended_ms(&mut self) -> Result<u64, ConsulApiError> {
         match self.ended_ms {
             Some(ended_ms) => Ok(ended_ms),
-            None => Ok(*self.ended_ms.insert(self.keys.fresh_time().await?.latest_ms())),
+            None => Ok(*self.ended_ms.insert(self.keys.fetch_uncached_time().await?.latest_ms())),
         }
     }
 }

@@ -34,7 +34,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
 }
 
 impl<T: JsonSchema> DocumentedInput for JsonBody<T> {
-    fn document(doc: RouteDoc) -> RouteDoc {
+    fn document_input(doc: RouteDoc) -> RouteDoc {
         doc.with_required_body(BodyContentDoc::json_request_body::<T>())
     }
 }

@@ -5,7 +5,7 @@
 //! stays closed unless `access.public` names the service.
 
 use access::{Authenticator, Caller};
-use http_routes::Permission;
+use http_routes::RoutePermission;
 use proto::{Code, DEFAULT_SPACE, Error};
 use std::fmt;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub struct NodeAccessConfig {
 pub(crate) struct ListenerAccessPolicy {
     pub(crate) access: NodeAccessConfig,
     pub(crate) service: &'static str,
-    pub(crate) permission: Permission,
+    pub(crate) permission: RoutePermission,
 }
 
 impl ListenerAccessPolicy {

@@ -269,7 +269,8 @@ impl ClusterClock {
 fn corrected_wall_offset(majority: WallTimeBounds, reading: ClusterClockSample) -> Option<i64> {
     let now = Instant::now();
     let (majority, time) = (majority.extrapolate(now), reading.extrapolate(now));
-    let own = WallTimeBounds { low_ms: time.wall_ms(), high_ms: time.to_wall_ms(time.latest_ms()), at: now };
+    let own =
+        WallTimeBounds { low_ms: time.agreed_unix_ms(), high_ms: time.to_wall_ms(time.latest_ms()), at: now };
     let lead_ms = majority.lead_ms(own);
     (lead_ms.unsigned_abs() > OFFSET_TOLERANCE_MS).then(|| {
         // Use the lower bounds, so that the wall time errs late rather than early.
@@ -293,7 +294,7 @@ impl ClockReadingCache {
 }
 
 impl ClusterTimeSource for ClusterClock {
-    fn cached_time(&self) -> Option<ClusterTime> {
+    fn time_if_known(&self) -> Option<ClusterTime> {
         let (pause_count, mut cache) = (self.pauses.pause_count(), self.cache.lock());
         let (time, age) = cache.valid_time(pause_count)?;
         if age > REFRESH_AGE {

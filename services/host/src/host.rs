@@ -17,7 +17,7 @@ use access::Caller;
 use bytes::Bytes;
 use client::{Client, ClusterTime, Transport};
 use futures_util::future::BoxFuture;
-use http_routes::Permission;
+use http_routes::RoutePermission;
 use parking_lot::Mutex;
 use proto::{NodeId, Right};
 use std::any::{Any, TypeId};
@@ -104,7 +104,7 @@ impl Host {
     /// # Errors
     /// As [`Client::time`].
     pub async fn fresh_time(&self) -> Result<ClusterTime, client::Error> {
-        self.client().fresh_time().await
+        self.client().fetch_uncached_time().await
     }
 
     /// How often this process has been paused for more than a second, a pause that has just ended included.
@@ -262,10 +262,10 @@ impl Host {
     }
 
     /// The permission that a caller needs for `right` at this service.
-    pub(crate) fn required_permission(&self, right: Right) -> Permission {
+    pub(crate) fn required_permission(&self, right: Right) -> RoutePermission {
         match self.name() {
-            OWN_NAME => Permission::Cluster(right),
-            name => Permission::Service { name, right, reaches_all_keys: self.service.reaches_all_keys },
+            OWN_NAME => RoutePermission::Cluster(right),
+            name => RoutePermission::Service { name, right, reaches_all_keys: self.service.reaches_all_keys },
         }
     }
 
@@ -323,7 +323,7 @@ impl SharedNodeState {
     /// Detects pauses and compares the nodes' clocks, until it is dropped.
     pub(crate) async fn watch_clocks(self: Arc<Self>) {
         let authenticator = &self.context.access.authenticator;
-        let correct_tokens = |skew_ms: i64| authenticator.correct_clock(skew_ms.saturating_neg());
+        let correct_tokens = |skew_ms: i64| authenticator.set_clock_offset(skew_ms.saturating_neg());
         tokio::select! {
             biased;
             never = self.pauses.run_ticker() => match never {},

@@ -21,7 +21,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{any, on};
 use client::AuditPrincipal;
 use futures_util::StreamExt;
-use http_routes::{Problem, router_paths};
+use http_routes::{Problem, registered_path_patterns};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -66,7 +66,7 @@ impl Listener {
     /// bodies over [`BODY_BYTES_MAX`] unless the router sets a `DefaultBodyLimit`.
     pub fn http(name: &'static str, needs: Right, router: Router) -> Self {
         let undocumented = |path: String| ("ANY".to_owned(), path.clone(), json!({"summary": path}));
-        let docs = router_paths(&router).into_iter().map(undocumented).collect();
+        let docs = registered_path_patterns(&router).into_iter().map(undocumented).collect();
         Self::documented_http(name, needs, ListenerRoutes { router, docs, reference: "" })
     }
 

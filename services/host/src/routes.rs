@@ -8,7 +8,7 @@ use axum::handler::Handler;
 use axum::http::{Method, StatusCode};
 use axum::routing::{MethodFilter, MethodRouter, any, on};
 use axum::{Extension, Router};
-use http_routes::{BodyContentDoc, DocumentedHandler, DocumentedOutput, Permission, Problem};
+use http_routes::{BodyContentDoc, DocumentedHandler, DocumentedOutput, Problem, RoutePermission};
 use http_routes::{ResponseBodyDoc, ResponseDoc, RouteDoc, ServiceRoute};
 use proto::Right;
 use schemars::JsonSchema;
@@ -63,7 +63,8 @@ impl Routes {
         self.on(method_filter(method), path, needs, handler)
             .with_success_status(H::Output::STATUS)
             .update_last_route(|route| {
-                (route.doc, route.response) = (H::document(RouteDoc::new(id, summary)), H::Output::BODY);
+                (route.doc, route.response) =
+                    (H::document_arguments(RouteDoc::new(id, summary)), H::Output::BODY);
             })
     }
 
@@ -198,7 +199,7 @@ impl UnmountedRoute {
         // Links to pages carry parameters that are not meant for the server.
         self.adapter.input.query |= is_page;
         let permission = match self.is_open {
-            true => Permission::Open { is_audited: self.needs == Right::Admin },
+            true => RoutePermission::Open { is_audited: self.needs == Right::Admin },
             false => host.required_permission(self.needs),
         };
         let doc = self.complete_doc(host.name(), permission, is_page);
@@ -206,17 +207,17 @@ impl UnmountedRoute {
         ServiceRoute::new(&self.methods, path, permission, handler).with_doc(doc)
     }
 
-    fn complete_doc(&self, service: &'static str, permission: Permission, is_page: bool) -> RouteDoc {
+    fn complete_doc(&self, service: &'static str, permission: RoutePermission, is_page: bool) -> RouteDoc {
         let status = self.adapter.status;
         let success = ResponseDoc::new(status.as_u16(), status.canonical_reason().unwrap_or_default());
-        let mut doc = self.doc.clone().with_tag(service).default_responses(&[match self.response {
+        let mut doc = self.doc.clone().with_tag(service).with_default_responses(&[match self.response {
             ResponseBodyDoc::Empty => success,
             ResponseBodyDoc::Known(content) => success.with_content(content),
             ResponseBodyDoc::Unknown if is_page => success.with_content(BodyContentDoc::text("text/html")),
             ResponseBodyDoc::Unknown => success.with_content(BodyContentDoc::BYTES),
         }]);
         if is_page {
-            doc = doc.default_responses(&[ResponseDoc::new(303, "Redirects to another page.")]);
+            doc = doc.with_default_responses(&[ResponseDoc::new(303, "Redirects to another page.")]);
             doc.body = doc.body.map(|(_, is_required)| (BodyContentDoc::FORM, is_required));
         }
         let (initial, rest) = doc.id.split_at_checked(1).unwrap_or(("", &doc.id));
@@ -230,7 +231,7 @@ impl UnmountedRoute {
 pub(crate) fn disabled_service_routes(service: &str) -> [ServiceRoute; 2] {
     let detail =
         format!("the service {service} is off on this node: services.{service}.enabled = true turns it on");
-    let problem = Problem::with_code(StatusCode::NOT_FOUND, "unknown_path", detail);
+    let problem = Problem::new_with_code(StatusCode::NOT_FOUND, "unknown_path", detail);
     [format!("/v1/{service}"), format!("/v1/{service}/{{*path}}")]
         .map(|path| rejecting_route(path, problem.clone()))
 }
@@ -238,5 +239,5 @@ pub(crate) fn disabled_service_routes(service: &str) -> [ServiceRoute; 2] {
 /// A route that responds to every method of `path` with `problem`, even without a token.
 pub(crate) fn rejecting_route(path: String, problem: Problem) -> ServiceRoute {
     let handler = Router::new().route(&path, any(problem));
-    ServiceRoute::new(&[], path, Permission::Open { is_audited: false }, handler)
+    ServiceRoute::new(&[], path, RoutePermission::Open { is_audited: false }, handler)
 }

@@ -45,7 +45,7 @@ pub trait Service: Send + Sync + 'static {
         Vec::from_iter(self.command().map(|command| command.into_cli(self.name())))
     }
 
-    /// Its extension of a service that it depends on. That service defines the type, and finds the value by [`link`](Self::receive_service_list).
+    /// Its extension of a service that it depends on. That service defines the type, and finds the value by [`receive_service_list`](Self::receive_service_list).
     fn extension_for_dependency(&self) -> Option<Box<dyn Any>> {
         None
     }

@@ -61,7 +61,7 @@ struct PartStatusList {
 
 impl Services {
     /// Collects the parts of each enabled service and returns a router for their routes. Listeners and tasks wait for
-    /// [`start`](Self::start_service_parts).
+    /// [`start_service_parts`](Self::start_service_parts).
     ///
     /// # Panics
     /// If two services share a name or a path, or a name is invalid.
@@ -291,7 +291,7 @@ fn status_routes(
         .route("GET /metrics", Read, metrics, "getMetrics", "The same as Prometheus metrics")
         .route("GET /clock", Read, clock, "getClock", "Read this node's clock and its skew")
         .route("GET /routes", Read, list_routes, "listRoutes", "List the services' routes and pages")
-        .extend_route_doc(|doc| doc.with_extension("x-endpoints", endpoints.into()))
+        .extend_route_doc(|doc| doc.with_top_level_extension("x-endpoints", endpoints.into()))
         .route("GET /time", Read, cluster_time, "getTime", "Read the cluster's time")
         .open()
 }

@@ -314,7 +314,7 @@ mod tests {
             let job = Job::new(Map::Lines, None, vec!["in".to_owned()], "/out");
             let end = Some(JobOutcome {
                 is_tidy: true,
-                ..JobOutcome::ended_at(JobState::Done, None, ClusterTime::exactly(0))
+                ..JobOutcome::ended_at(JobState::Done, None, ClusterTime::from_exact_ms(0))
             });
             // The first job is from an older release.
             let (since_ms, cluster_ms) = (1_000 - number, (number > 0).then_some(number));

@@ -96,7 +96,7 @@ impl MapReduceClient {
         };
         let secret = format!("{:032x}", rand::random::<u128>());
         let time = self.store.cluster_time().await?;
-        let (since_ms, cluster_ms) = (time.wall_ms(), Some(time.latest_ms()));
+        let (since_ms, cluster_ms) = (time.agreed_unix_ms(), Some(time.latest_ms()));
         let record = JobRecord { job: job.clone(), secret, since_ms, cluster_ms, is_whole: false, end: None };
         self.store.create_job(&id, &record).await?;
         Ok(id)

@@ -76,7 +76,7 @@ impl JobState {
 impl JobOutcome {
     /// An outcome at `time`, with the cleanup still pending.
     pub(crate) fn ended_at(state: JobState, why: Option<String>, time: ClusterTime) -> Self {
-        Self { at_ms: time.wall_ms(), state, why, counters: Counters::new(), is_tidy: false }
+        Self { at_ms: time.agreed_unix_ms(), state, why, counters: Counters::new(), is_tidy: false }
     }
 }
 

@@ -252,7 +252,7 @@ mod tests {
             ..OldestEntriesSnapshot::default()
         };
         let goes = |setting: TopicRetentionSetting| {
-            head.entries_to_trim(&setting, Some(ClusterTime::exactly(1_005))).len()
+            head.entries_to_trim(&setting, Some(ClusterTime::from_exact_ms(1_005))).len()
         };
         let (count, bytes) =
             (TopicRetentionSetting { count_max: Some(60), ..TopicRetentionSetting::default() }, Some(10_000));
@@ -289,17 +289,17 @@ mod tests {
             assert!(!is_removed(&head, START_MS + HOUR_MS - 1, offset_hours));
             assert!(is_removed(&head, START_MS + HOUR_MS + 1, offset_hours));
         }
-        assert!(!head.needs_checkpoint(ClusterTime::exactly(START_MS + 1)));
+        assert!(!head.needs_checkpoint(ClusterTime::from_exact_ms(START_MS + 1)));
     }
 
     /// A message that the previous release stamped years ahead expires one retention period after its checkpoint.
     #[test]
     fn a_checkpoint_bounds_stamps_from_the_future() {
         let mut head = log_with(2 * START_MS, None);
-        assert!(head.needs_checkpoint(ClusterTime::exactly(START_MS)));
+        assert!(head.needs_checkpoint(ClusterTime::from_exact_ms(START_MS)));
         head.checkpoint =
             PublishTimeCheckpoint::checkpoint_from_reply(&Reply::Bulk(format!("1 {START_MS}").into()));
-        assert!(!head.needs_checkpoint(ClusterTime::exactly(START_MS)));
+        assert!(!head.needs_checkpoint(ClusterTime::from_exact_ms(START_MS)));
         assert!(!is_removed(&head, START_MS + HOUR_MS - 1, 0));
         assert!(is_removed(&head, START_MS + HOUR_MS + 1, 0));
     }

@@ -147,7 +147,7 @@ impl TopicBroker {
             (Some(_), None) => build_command(&[b"del", bytes.as_bytes()]),
             _ => build_command(&[b"incrby", bytes.as_bytes(), message_size(payload).to_string().as_bytes()]),
         };
-        let (wall_ms, cluster_ms) = (now.wall_ms().to_string(), now.latest_ms().to_string());
+        let (wall_ms, cluster_ms) = (now.agreed_unix_ms().to_string(), now.latest_ms().to_string());
         let mut add = build_command(&[b"xadd", log.as_bytes(), b"0-*", b"p", payload]);
         add.extend(build_command(&[b"t", wall_ms.as_bytes(), b"c", cluster_ms.as_bytes()]));
         if !reply.is_empty() {

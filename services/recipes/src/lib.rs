@@ -24,8 +24,8 @@ mod singleton;
 
 pub use any_node::get_from_any_node;
 pub use client::recipes::{
-    Barrier, ClaimInfo, ClaimedItem, Election, Held, HolderInfo, Lock, Queue, RwLock, Semaphore, TTL_DEFAULT,
-    claims, default_holder_name,
+    Barrier, ClaimedItem, Election, Held, HeldClaimInfo, HolderInfo, Lock, Queue, RwLock, Semaphore,
+    TTL_DEFAULT, claims, default_holder_name,
 };
 pub use clock::now_ms;
 pub use command::commands;
@@ -41,7 +41,7 @@ use client::{Client, Consistency};
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    ClaimInfo as Claim, ClaimedItem as Taken, HolderInfo as Holder, MirrorEntry as Mirrored,
+    ClaimedItem as Taken, HeldClaimInfo as Claim, HolderInfo as Holder, MirrorEntry as Mirrored,
     SingletonClaim as OnDuty, SingletonTask as Duty, default_holder_name as whoami,
     get_from_any_node as look_anywhere, stable_hash as draw,
 };

@@ -4,7 +4,9 @@
 //! write based on a mirror must therefore be conditional on the mirrored revision.
 
 use crate::journal::{ChangedKeyJournal, MirrorCursor};
-use client::{Change, ChangeKind, Changes, Client, Code, Error, Range, Record, Revision, WatchTarget};
+use client::{
+    Change, ChangeKind, Client, Code, Error, Range, Record, Revision, WatchChanges, WatchKeysAndOptions,
+};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -59,7 +61,7 @@ impl<T> Mirror<T> {
     }
 
     async fn follow_once(&self, client: &Client, prefix: &str) -> Result<Infallible, Error> {
-        let mut watch = client.watch(WatchTarget::prefix(prefix).with_values()).await?;
+        let mut watch = client.watch(WatchKeysAndOptions::prefix(prefix).with_values()).await?;
         let mut is_listed = false;
         loop {
             if !is_listed {
@@ -91,7 +93,7 @@ impl<T> Mirror<T> {
     }
 
     /// Applies the changes of a watch with values. [`follow`](Self::follow) does this by itself.
-    pub fn apply_changes(&self, batch: Changes) {
+    pub fn apply_changes(&self, batch: WatchChanges) {
         if batch.changes.is_empty() {
             return;
         }
@@ -205,7 +207,7 @@ mod tests {
             Change { kind: ChangeKind::Delete, ..put("b", 6, None) },
             Change { kind: ChangeKind::Delete, ..put("a/1", 11, None) },
         ];
-        mirror.apply_changes(Changes { changes, compacted: false });
+        mirror.apply_changes(WatchChanges { changes, compacted: false });
         let mut seen = Vec::new();
         mirror.each("a/", |key, item| seen.push((key.to_vec(), item.value)));
         assert_eq!((seen, mirror.get("b")), (vec![(b"a/2".to_vec(), 8)], Some(7)));

@@ -80,7 +80,7 @@ impl FakeStore {
         let (store, counted) = (self.clone(), cost.clone());
         let read = move |needs| Some(store.serve_reads(needs, &counted));
         for runs in 1.. {
-            let mut view = TxnView::new_blocking(&mut known, &read, ClusterTime::exactly(1_000));
+            let mut view = TxnView::new_blocking(&mut known, &read, ClusterTime::from_exact_ms(1_000));
             (view.script_time_left, view.rewrites) = (Duration::from_secs(600), renews.clone());
             let execute = |words: &Vec<Bytes>| {
                 let entry = find_command(&words[0]).expect("the command exists");

@@ -51,7 +51,7 @@ mod tests {
     fn execute(commands: &[(ClusterTime, &str)]) -> Reply {
         let mut known = ReadCache::default();
         known.insert_key((0, crate::key_layout::encode_head_key(b"k")), None);
-        let mut view = TxnView::new(&known, ClusterTime::exactly(0));
+        let mut view = TxnView::new(&known, ClusterTime::from_exact_ms(0));
         let replies = commands.iter().map(|(time, line)| {
             view.time = *time;
             let words: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
@@ -82,7 +82,7 @@ mod tests {
     fn ttl_never_exceeds_what_was_set() {
         for width_ms in 0..=UNCERTAINTY_MS + COMMIT_WAIT_MS_MAX {
             let written = ClusterTime::new(NOW_MS, NOW_MS + width_ms, 0);
-            let read = ClusterTime::exactly(NOW_MS).advanced_by(commit_wait_duration(written));
+            let read = ClusterTime::from_exact_ms(NOW_MS).advanced_by(commit_wait_duration(written));
             let reply = execute(&[(written, "set k v ex 10"), (read, "pttl k")]);
             assert!(matches!(reply, Reply::Integer(9_990..=10_000)), "{width_ms}: {reply:?}");
             assert_eq!(execute(&[(written, "set k v ex 10"), (read, "ttl k")]), Reply::Integer(10));

@@ -219,7 +219,7 @@ impl CommandEngine {
             let shows_idle_times = matches!(command.spec.name, "xpending" | "xinfo");
             let time = match shows_idle_times || known.found_entries().any(has_deadline) {
                 true => self.store.database_client(command.db).time().await?,
-                false => ClusterTime::exactly(0),
+                false => ClusterTime::from_exact_ms(0),
             };
             let mut view = TxnView::new(known, time);
             view.random_seed = luck;

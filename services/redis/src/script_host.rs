@@ -55,7 +55,7 @@ impl SharedScriptState {
         inputs.bus.get_or_insert_with(|| Bus::of(host));
         if inputs.time.is_none_or(|(_, pauses_before)| pauses_before != pause_count) {
             // The cluster's clock counts ms. Random µs keep the times of different nodes apart.
-            let time_us = time.wall_ms() * 1_000 + rand::random_range(0..1_000);
+            let time_us = time.agreed_unix_ms() * 1_000 + rand::random_range(0..1_000);
             inputs.time = Some((next_unique_time_us(self.last_time_us.load(Relaxed), time_us), pause_count));
         }
     }

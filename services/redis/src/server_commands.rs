@@ -217,7 +217,7 @@ pub(crate) fn register_script_commands(node: &Arc<RedisNodeState>) {
 /// The cluster's wall time, in ms.
 async fn wall_ms(node: &RedisNodeState) -> Result<u64, CommandError> {
     match node.host.cluster_time().await {
-        Ok(time) => Ok(time.wall_ms()),
+        Ok(time) => Ok(time.agreed_unix_ms()),
         Err(error) => reject_command(error_text(&error)),
     }
 }

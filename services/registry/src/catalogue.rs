@@ -203,7 +203,7 @@ impl RegistryCache {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use client::{Change, ChangeKind, Changes, ShardId, Version};
+    use client::{Change, ChangeKind, ShardId, Version, WatchChanges};
 
     /// A catalogue that a test writes to in place of the cluster.
     #[derive(Default)]
@@ -240,7 +240,7 @@ pub(crate) mod tests {
                 version,
                 value: Some(value.into()),
             };
-            self.catalogue.mirror.apply_changes(Changes { changes: vec![change], compacted: false });
+            self.catalogue.mirror.apply_changes(WatchChanges { changes: vec![change], compacted: false });
         }
     }
 

@@ -92,7 +92,7 @@ impl CheckRunner {
         if finding.status == HealthStatus::Critical {
             // A pause that local clocks missed may have broken the probe's connection. Reading the time makes the host
             // detect the pause and drop the runner.
-            self.context.registry.client.fresh_time().await?;
+            self.context.registry.client.fetch_uncached_time().await?;
         }
         let before_probe = self.known.1;
         let Some(state) = self.refresh_state().await?.filter(|_| self.known.1 == before_probe) else {
@@ -118,7 +118,7 @@ impl CheckRunner {
         };
         let registry = &self.context.registry;
         let Some(since_ms) = state.critical_since_ms() else {
-            let now_ms = registry.client.fresh_time().await?.latest_ms();
+            let now_ms = registry.client.fetch_uncached_time().await?.latest_ms();
             self.critical_since_ms = Some(now_ms);
             return registry.mark_critical(&state, now_ms, fence).await;
         };

@@ -39,7 +39,7 @@ impl ClockStepDetector {
 
     /// Like `read`, but bypasses the node's cache, which lags after a pause that no local clock shows.
     pub(crate) async fn read_fresh(&self, client: &Client) -> Result<TimeWithLastStep, Error> {
-        Ok(self.detect_step(client.fresh_time().await?))
+        Ok(self.detect_step(client.fetch_uncached_time().await?))
     }
 
     fn detect_step(&self, time: ClusterTime) -> TimeWithLastStep {
@@ -49,7 +49,7 @@ impl ClockStepDetector {
             // corrects later.
             let expected_ms = before.time.to_wall_ms(before.time.advanced_by(read_at.elapsed()).latest_ms());
             // A paused machine's monotonic clock may have stood still, too; then the offset is unchanged.
-            let has_stepped = time.wall_ms() >= expected_ms.saturating_add(STEP_MS_MIN)
+            let has_stepped = time.agreed_unix_ms() >= expected_ms.saturating_add(STEP_MS_MIN)
                 && time.wall_offset_ms() >= before.time.wall_offset_ms().saturating_add_unsigned(STEP_MS_MIN);
             if has_stepped { Some(time.earliest_ms()) } else { before.stepped_at_ms }
         });

@@ -34,7 +34,7 @@ pub enum ApplyOutcome {
 }
 
 impl SchedulerClient {
-    /// As [`apply`](Self::apply_schedule), without the outcome.
+    /// As [`apply_schedule`](Self::apply_schedule), without the outcome.
     ///
     /// # Errors
     /// [`Error::Rejected`] with the reason if the schedule is invalid.
@@ -55,10 +55,11 @@ impl SchedulerClient {
             if found.as_ref().is_some_and(|found| found.schedule == *schedule) {
                 return Ok(ApplyOutcome::Unchanged);
             }
-            let time = self.root.fresh_time().await?;
+            let time = self.root.fetch_uncached_time().await?;
             // Unchanged times may be in the past.
             let has_same_times = found.as_ref().is_some_and(|found| found.schedule.when == schedule.when);
-            schedule.validate_and_parse_trigger(name, if has_same_times { 0 } else { time.wall_ms() })?;
+            schedule
+                .validate_and_parse_trigger(name, if has_same_times { 0 } else { time.agreed_unix_ms() })?;
             self.check_inputs(&schedule.target).await?;
             let predecessors = self.transitive_predecessors(name, &schedule.when).await?;
             if found.is_none() {
@@ -88,10 +89,10 @@ impl SchedulerClient {
         }
     }
 
-    /// Checks a schedule as [`apply`](Self::apply_schedule) checks a new one, and writes nothing.
+    /// Checks a schedule as [`apply_schedule`](Self::apply_schedule) checks a new one, and writes nothing.
     ///
     /// # Errors
-    /// As [`apply`](Self::apply_schedule).
+    /// As [`apply_schedule`](Self::apply_schedule).
     pub async fn validate_schedule(&self, name: &str, schedule: &Schedule) -> Result<(), Error> {
         let schedule = Schedule { when: schedule.when.normalized(), ..schedule.clone() };
         schedule.validate_and_parse_trigger(name, self.now_ms().await?)?;
@@ -168,7 +169,7 @@ impl SchedulerClient {
         Ok(())
     }
 
-    /// As [`delete`](Self::delete_schedule) without `force`.
+    /// As [`delete_schedule`](Self::delete_schedule) without `force`.
     ///
     /// # Errors
     /// As `delete`.
@@ -228,7 +229,7 @@ fn next_state(
     has_same_times: bool,
     time: ClusterTime,
 ) -> (ScheduleState, WallClockHistory) {
-    let now_ms = time.wall_ms();
+    let now_ms = time.agreed_unix_ms();
     match found.map(|found| found.clock_adjusted_state(time.into())) {
         Some(adjusted) if has_same_times => adjusted,
         Some((state, timeline)) => {

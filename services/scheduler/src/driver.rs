@@ -150,7 +150,7 @@ impl ScheduleDriver {
             self.wait_for_schedules().await;
             self.shared.is_in_use.send_replace(true);
             let heartbeat = async {
-                let now_ms = self.read_clock().await?.time.wall_ms();
+                let now_ms = self.read_clock().await?.time.agreed_unix_ms();
                 space.transaction().put_for(&key, now_ms.to_string(), MEMBERSHIP_TTL).commit().await
             };
             match heartbeat.await {
@@ -261,7 +261,7 @@ impl ScheduleDriver {
         let VersionedSchedule { schedule, state, .. } = &found;
         // Read after the state, so that it is no earlier than the time at which that was decided.
         let reading = self.read_clock().await?;
-        let now_ms = reading.time.wall_ms();
+        let now_ms = reading.time.agreed_unix_ms();
         let (adjusted, timeline) = found.repaired_state(reading);
         if adjusted != *state || found.timeline.as_ref() != Some(&timeline) {
             // With a lagging cache, another node's recent decision would appear to be in the future and be repeated.
@@ -466,10 +466,10 @@ impl ScheduleDriver {
             let next_ms = found.state.next_decision_ms(&found.schedule, times).unwrap_or(u64::MAX);
             loop {
                 let TimeWithLastStep { time, .. } = self.read_clock().await?;
-                if next_ms <= time.wall_ms() || timeline.is_outdated(time) {
+                if next_ms <= time.agreed_unix_ms() || timeline.is_outdated(time) {
                     return Ok(());
                 }
-                sleep(Duration::from_millis(next_ms - time.wall_ms()).min(SLEEP_MAX)).await;
+                sleep(Duration::from_millis(next_ms - time.agreed_unix_ms()).min(SLEEP_MAX)).await;
             }
         };
         let changed = async {

@@ -415,7 +415,7 @@ mod tests {
 
     fn timetable(schedule: &Schedule, state: &ScheduleState) -> AdjustedDueTimes {
         let times = ParsedTrigger::new(&schedule.when, state.since_ms).unwrap();
-        AdjustedDueTimes::new(times, WallClockHistory::new(state, ClusterTime::exactly(state.since_ms)))
+        AdjustedDueTimes::new(times, WallClockHistory::new(state, ClusterTime::from_exact_ms(state.since_ms)))
     }
 
     /// Repeats decisions until the state stops changing.

@@ -104,7 +104,7 @@ fn into_no_content(result: Result<(), client::Error>, name: &str) -> Result<NoCo
 
 /// Clients of older releases ask every node for the time.
 async fn get_time(State(host): State<Host>) -> Result<String, Problem> {
-    Ok(host.cluster_time().await?.wall_ms().to_string())
+    Ok(host.cluster_time().await?.agreed_unix_ms().to_string())
 }
 
 /// Also creates the service's space, if it is missing.

@@ -363,7 +363,7 @@ mod tests {
             (json!({"cron": "0 0 0 1 1 * 2027"}), program.clone(), "cannot read"),
             (json!({"cron": "* * * * *", "zone": "Oslo"}), program.clone(), "zone"),
             (json!({"every_ms": 1}), program.clone(), "every_ms"),
-            (json!({"at": "soon"}), program.clone(), "moment"),
+            (json!({"at": "soon"}), program.clone(), "expected a time"),
             (json!({"at": "1970-01-01T00:00:00Z"}), program.clone(), "never"),
             (json!({"after": "backup"}), program, "itself"),
             (json!({"every_ms": 5000}), json!({"program": {"command": []}}), "empty"),

@@ -141,7 +141,7 @@ impl VersionedSchedule {
     /// Like `adjusted`, and also [repaired](WallClockHistory::rewind_if_far_ahead).
     pub(crate) fn repaired_state(&self, reading: TimeWithLastStep) -> (ScheduleState, WallClockHistory) {
         let (mut state, mut timeline) = self.clock_adjusted_state(reading);
-        timeline.rewind_if_far_ahead(&mut state, &self.schedule.when, reading.time.wall_ms());
+        timeline.rewind_if_far_ahead(&mut state, &self.schedule.when, reading.time.agreed_unix_ms());
         (state, timeline)
     }
 
@@ -181,7 +181,7 @@ impl SchedulerClient {
     /// # Errors
     /// If no node is reachable.
     pub async fn now_ms(&self) -> Result<u64, Error> {
-        Ok(self.root.time().await?.wall_ms())
+        Ok(self.root.time().await?.agreed_unix_ms())
     }
 
     pub(crate) async fn load_schedule(&self, name: &str) -> Result<Option<VersionedSchedule>, Error> {
@@ -318,9 +318,9 @@ impl SchedulerClient {
             if self.space.get(format!("{}{id}", runs_key_prefix(name))).await?.is_some() {
                 return Ok(());
             }
-            let time = self.root.fresh_time().await?;
+            let time = self.root.fetch_uncached_time().await?;
             let (state, timeline) = found.clock_adjusted_state(time.into());
-            let decided = state.with_unscheduled_run(&found.schedule, id, time.wall_ms());
+            let decided = state.with_unscheduled_run(&found.schedule, id, time.agreed_unix_ms());
             if decided.state == state
                 || self.commit_decision(name, &found, (&decided, &timeline), cause).await?
             {
@@ -355,9 +355,9 @@ impl SchedulerClient {
         check_name(name)?;
         loop {
             let found = self.load_schedule(name).await?.ok_or(Error::NotFound)?;
-            let time = self.root.fresh_time().await?;
+            let time = self.root.fetch_uncached_time().await?;
             let (state, timeline) = found.clock_adjusted_state(time.into());
-            let decided = ScheduleDecision { state: change(state, time.wall_ms()), ended: Vec::new() };
+            let decided = ScheduleDecision { state: change(state, time.agreed_unix_ms()), ended: Vec::new() };
             if self.commit_decision(name, &found, (&decided, &timeline), None).await? {
                 return Ok(());
             }
@@ -431,7 +431,9 @@ fn build_schedule_info(
 }
 
 /// Whether a transaction's conditions held. An unknown outcome counts as false, so the caller reads again.
-pub(crate) async fn did_commit(result: Result<client::Transacted, Error>) -> Result<bool, Error> {
+pub(crate) async fn did_commit(
+    result: Result<client::TransactionCommitResult, Error>,
+) -> Result<bool, Error> {
     match result {
         Ok(transacted) => Ok(transacted.held),
         Err(Error::Indeterminate { .. }) => {

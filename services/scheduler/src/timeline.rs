@@ -125,7 +125,7 @@ impl WallClockHistory {
         is_interval: bool,
         TimeWithLastStep { time, stepped_at_ms }: TimeWithLastStep,
     ) {
-        let (now_ms, new_offset_ms) = (time.wall_ms(), time.wall_offset_ms());
+        let (now_ms, new_offset_ms) = (time.agreed_unix_ms(), time.wall_offset_ms());
         let shift_ms = new_offset_ms.saturating_sub(self.offset_ms);
         let is_large = shift_ms.unsigned_abs() > LATE_MS;
         // The clock was behind and has been corrected: the times up to there are already decided.

@@ -90,7 +90,7 @@ impl HeaderRules {
         Self { index: PatternIndex::new(blocks.iter().map(|block| &block.source)), blocks, is_legacy }
     }
 
-    /// The text that [`parse`](Self::parse_headers_file) reads as the same rules.
+    /// The text that [`parse_headers_file`](Self::parse_headers_file) reads as the same rules.
     pub(crate) fn to_text(&self) -> String {
         let mut text = String::new();
         for block in &self.blocks {

@@ -88,7 +88,7 @@ impl RedirectRules {
         Self { has_forced: rules.iter().any(|rule| rule.is_forced), rules, index }
     }
 
-    /// The text that [`parse`](Self::parse_redirects_file) reads as the same rules.
+    /// The text that [`parse_redirects_file`](Self::parse_redirects_file) reads as the same rules.
     pub(crate) fn to_text(&self) -> String {
         self.rules.iter().flat_map(|rule| [rule.line.as_str(), "\n"]).collect()
     }

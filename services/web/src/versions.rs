@@ -166,7 +166,7 @@ impl<'a> SiteVersionStore<'a> {
 
     /// The agreed wall time, in seconds since 1970.
     async fn wall_time_seconds(&self) -> Result<u64, Error> {
-        Ok(self.client.time().await?.wall_ms() / 1_000)
+        Ok(self.client.time().await?.agreed_unix_ms() / 1_000)
     }
 
     async fn current_version(&self, host: &str) -> Result<Option<(u64, SiteRecord)>, Error> {

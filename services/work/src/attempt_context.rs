@@ -101,14 +101,14 @@ impl AttemptContext {
         &self.0.folder
     }
 
-    /// Adds a line to the attempt's output, as [`write`](Self::write_output) to stdout does.
+    /// Adds a line to the attempt's output, as [`write_output`](Self::write_output) to stdout does.
     pub fn say(&self, line: &str) {
         self.write_output(OutputStream::Stdout, format!("{line}\n").as_bytes());
     }
 
     /// Adds bytes to the attempt's output. The cluster keeps the last 2 MiB exactly, and readers learn how much precedes them.
     pub fn write_output(&self, stream: OutputStream, bytes: &[u8]) {
-        self.0.report.lock().journal.write(self.0.claim.clock.now().wall_ms(), stream, bytes);
+        self.0.report.lock().journal.write(self.0.claim.clock.now().agreed_unix_ms(), stream, bytes);
     }
 
     /// Reports the attempt's progress as any JSON value. It is published at most once a second.

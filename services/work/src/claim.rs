@@ -63,10 +63,10 @@ pub(crate) async fn claim_task(
     let ClaimCandidate { task_id: place, open, expect } = free;
     let time = clock.now();
     if open.left == 0 {
-        return fail_lost_task(client, free, time.wall_ms()).await.map(|()| None);
+        return fail_lost_task(client, free, time.agreed_unix_ms()).await.map(|()| None);
     }
     let (attempt, left) = (open.attempt + 1, open.left - 1);
-    let (since_ms, cluster_ms) = (time.wall_ms(), Some(time.latest_ms()));
+    let (since_ms, cluster_ms) = (time.agreed_unix_ms(), Some(time.latest_ms()));
     let begun = AttemptStartRecord { attempt, worker: worker.to_owned(), since_ms, cluster_ms };
     let (next, key) =
         (TaskQueueEntry { attempt, left, ..open.clone() }, place.state_key(TaskKeyKind::Running));
@@ -254,7 +254,7 @@ impl TaskClaim {
     ) -> Result<(), Error> {
         let Self { task_id: place, attempt, .. } = self;
         let mut record = TaskRecord { attempt: *attempt, progress: progress.clone(), ..self.record.clone() };
-        let over = |state| Some(TaskOutcome { at_ms: self.clock.now().wall_ms(), state });
+        let over = |state| Some(TaskOutcome { at_ms: self.clock.now().agreed_unix_ms(), state });
         let mut pause = None;
         match ending {
             AttemptOutcome::Retry(why, after) => {

@@ -48,7 +48,7 @@ struct UploadMetadata {
 
 impl UploadMetadata {
     fn new(bytes: u64, pieces: usize, life: Option<u64>, time: ClusterTime) -> Self {
-        Self { bytes, pieces, sent_ms: time.wall_ms(), cluster_ms: Some(time.latest_ms()), life }
+        Self { bytes, pieces, sent_ms: time.agreed_unix_ms(), cluster_ms: Some(time.latest_ms()), life }
     }
 
     /// Whether the file has stayed long enough for its sender to submit a job that needs it.
@@ -110,7 +110,8 @@ pub(crate) async fn upload_file(
             }
             (found, head) => {
                 let life = head.and_then(|head| head.life);
-                let begun = UploadMetadata::new(sent.bytes, pieces.len(), life, client.fresh_time().await?);
+                let begun =
+                    UploadMetadata::new(sent.bytes, pieces.len(), life, client.fetch_uncached_time().await?);
                 match client.put_if(&key, to_json(&begun), Value::unchanged(found.as_ref())).await {
                     Ok(_) if life.is_some() => return Ok(sent),
                     Ok(Written { version, revision, .. }) => {
@@ -162,8 +163,12 @@ pub(crate) async fn retain_file(client: &Client, digest: &str, of: &str) -> Resu
             return Err(bad_request(format!("file was not sent, or is gone since: {digest}")));
         };
         // Rewrite the metadata, so that a concurrent removal fails its condition.
-        let head =
-            to_json(&UploadMetadata::new(head.bytes, head.pieces, head.life, client.fresh_time().await?));
+        let head = to_json(&UploadMetadata::new(
+            head.bytes,
+            head.pieces,
+            head.life,
+            client.fetch_uncached_time().await?,
+        ));
         let unchanged = client.transaction().when(&key, Value::unchanged(found.as_ref()));
         match unchanged.put(&key, head).put(&own, "").commit().await {
             Ok(transacted) if transacted.held => return Ok(()),

@@ -3,7 +3,7 @@
 
 use crate::SPACE;
 use crate::key_layout::{self, TaskKeyKind};
-use client::{Changes, Client, Code, Error, WatchTarget};
+use client::{Client, Code, Error, WatchChanges, WatchKeysAndOptions};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -50,15 +50,16 @@ impl JobChangeNotifier {
     }
 
     async fn watch_until_error(&self, space: &Client, prefix: &str) -> Result<Infallible, Error> {
-        let mut watch = space.watch(WatchTarget::prefix(key_layout::jobs_states_prefix(prefix))).await?;
+        let mut watch =
+            space.watch(WatchKeysAndOptions::prefix(key_layout::jobs_states_prefix(prefix))).await?;
         // Any job may have changed while no watch was open.
-        self.notify(&Changes { changes: Vec::new(), compacted: true });
+        self.notify(&WatchChanges { changes: Vec::new(), compacted: true });
         loop {
             self.notify(&watch.next().await?);
         }
     }
 
-    fn notify(&self, Changes { changes, compacted }: &Changes) {
+    fn notify(&self, WatchChanges { changes, compacted }: &WatchChanges) {
         let jobs = self.0.lock();
         if *compacted {
             jobs.values().for_each(|subscribers| subscribers.send_replace(()));
@@ -96,11 +97,11 @@ mod tests {
     use client::{Change, ChangeKind, Revision, ShardId};
     use futures_util::FutureExt;
 
-    fn change_of(job: &str, part: TaskKeyKind) -> Changes {
+    fn change_of(job: &str, part: TaskKeyKind) -> WatchChanges {
         let key = TaskId::new(job, "run").state_key(part).into();
         let (kind, shard, revision) = (ChangeKind::Put, ShardId(1), Revision(1));
         let change = Change { kind, key, shard, revision, version: None, value: None };
-        Changes { changes: vec![change], compacted: false }
+        WatchChanges { changes: vec![change], compacted: false }
     }
 
     /// A change wakes only its job's subscribers, a gap in the watch wakes all, and ended subscriptions leave nothing behind.
@@ -108,14 +109,14 @@ mod tests {
     fn changes_reach_their_subscribers() {
         let watch = JobChangeNotifier::default();
         let mut subscriptions = ["s/a", "s/a", "s/b"].map(|job| watch.subscribe(job));
-        let mut woken_by = |changes: Changes| {
+        let mut woken_by = |changes: WatchChanges| {
             watch.notify(&changes);
             subscriptions.each_mut().map(|subscription| subscription.changed().now_or_never().is_some())
         };
         assert_eq!(woken_by(change_of("s/a", TaskKeyKind::Record)), [true, true, false]);
         assert_eq!(woken_by(change_of("s/b", TaskKeyKind::Running)), [false, false, true]);
         assert_eq!(woken_by(change_of("s/a", TaskKeyKind::Progress)), [false; 3]);
-        assert_eq!(woken_by(Changes { changes: Vec::new(), compacted: true }), [true; 3]);
+        assert_eq!(woken_by(WatchChanges { changes: Vec::new(), compacted: true }), [true; 3]);
         drop(subscriptions);
         assert!(watch.0.lock().is_empty());
     }

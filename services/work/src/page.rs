@@ -145,8 +145,10 @@ mod tests {
     use serde_json::json;
 
     fn task_info(name: &str, state: TaskState) -> TaskInfo {
-        let record =
-            TaskRecord::new(TaskSpec::new("a", name, "program", json!(1)), client::ClusterTime::exactly(5));
+        let record = TaskRecord::new(
+            TaskSpec::new("a", name, "program", json!(1)),
+            client::ClusterTime::from_exact_ms(5),
+        );
         TaskInfo { state, ..record.into_info(None, None, false) }
     }
 

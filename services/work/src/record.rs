@@ -73,7 +73,7 @@ pub(crate) struct TaskQueueEntry {
 
 impl TaskRecord {
     pub(crate) fn new(order: TaskSpec, time: ClusterTime) -> Self {
-        let (since_ms, cluster_ms) = (time.wall_ms(), Some(time.latest_ms()));
+        let (since_ms, cluster_ms) = (time.agreed_unix_ms(), Some(time.latest_ms()));
         Self { order, since_ms, cluster_ms, attempt: 0, progress: Value::Null, why: None, end: None }
     }
 
@@ -134,7 +134,8 @@ mod tests {
     /// A task is running while it has a claim and has not ended, and its attempt number never decreases.
     #[test]
     fn status_follows_from_keys() {
-        let record = TaskRecord::new(TaskSpec::new("a", "b", "program", json!(1)), ClusterTime::exactly(5));
+        let record =
+            TaskRecord::new(TaskSpec::new("a", "b", "program", json!(1)), ClusterTime::from_exact_ms(5));
         let begun = AttemptStartRecord { attempt: 2, worker: "w".into(), since_ms: 7, cluster_ms: None };
         let running = TaskState::Running { worker: "w".into(), since_ms: 7 };
         assert_eq!(record.clone().into_info(None, None, false).state, TaskState::Waiting);

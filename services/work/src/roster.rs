@@ -197,7 +197,8 @@ mod tests {
     #[test]
     fn the_last_attempt_is_named() {
         let roster = roster(&[("w", r#"{"slots":1,"kinds":["program"],"running":0}"#)]);
-        let record = TaskRecord::new(TaskSpec::new("a", "b", "program", json!(1)), ClusterTime::exactly(5));
+        let record =
+            TaskRecord::new(TaskSpec::new("a", "b", "program", json!(1)), ClusterTime::from_exact_ms(5));
         let record = TaskRecord { attempt: 1, why: Some("took longer than 5 ms".into()), ..record };
         let task = |attempt| {
             let begun = AttemptStartRecord { attempt, worker: "w".into(), since_ms: 7, cluster_ms: None };

@@ -6,7 +6,7 @@
 use crate::key_layout::{self, TaskKeyKind};
 use crate::record::{AttemptStartRecord, TaskRecord};
 use crate::task::TaskInfo;
-use client::{Change, ChangeKind, Client, Code, Error, Record as Found, WatchTarget};
+use client::{Change, ChangeKind, Client, Code, Error, Record as Found, WatchKeysAndOptions};
 use parking_lot::Mutex;
 use serde_json::Value;
 use service_recipes::{from_json, scan_prefix};
@@ -251,7 +251,8 @@ async fn watch_job(
     job: &str,
     sender: &watch::Sender<CacheState>,
 ) -> Result<Infallible, Error> {
-    let mut watch = client.watch(WatchTarget::prefix(key_layout::states_prefix(job)).with_values()).await?;
+    let mut watch =
+        client.watch(WatchKeysAndOptions::prefix(key_layout::states_prefix(job)).with_values()).await?;
     let mut is_listed = false;
     loop {
         if !is_listed {
@@ -295,7 +296,8 @@ mod tests {
     #[test]
     fn task_states_never_regress() {
         let place = TaskId::new("a", "b");
-        let record = TaskRecord::new(TaskSpec::new("a", "b", "program", json!(1)), ClusterTime::exactly(5));
+        let record =
+            TaskRecord::new(TaskSpec::new("a", "b", "program", json!(1)), ClusterTime::from_exact_ms(5));
         let found = Found {
             key: place.state_key(TaskKeyKind::Record).into(),
             value: to_json(&record).into(),

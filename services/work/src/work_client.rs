@@ -13,7 +13,8 @@ use crate::task::{TaskInfo, TaskSpec, TaskState, UploadedFile, WORKER_LOST, chec
 use crate::task_cache::{CachedJobTasks, JobTaskCaches, scan_tasks};
 use bytes::Bytes;
 use client::{
-    Client, Code, Error, Operation, Range, Reply, Transacted, Transaction, Value, WritePrecondition,
+    Client, Code, Error, Operation, Range, Reply, Transaction, TransactionCommitResult, Value,
+    WritePrecondition,
 };
 use futures_util::{TryStreamExt, stream};
 use schemars::JsonSchema;
@@ -92,7 +93,10 @@ impl WorkClient {
     }
 
     /// Commits a transaction; fails if the fence is among the conditions that did not hold.
-    async fn commit_fenced_transaction(&self, transaction: Transaction) -> Result<Transacted, Error> {
+    async fn commit_fenced_transaction(
+        &self,
+        transaction: Transaction,
+    ) -> Result<TransactionCommitResult, Error> {
         let transacted = transaction.commit().await?;
         if let Some(fence) = self.fence.as_ref().filter(|_| !transacted.held) {
             fence.check(&self.space).await?;
@@ -135,7 +139,8 @@ impl WorkClient {
         for job in orders.iter().map(|order| &*order.job).collect::<BTreeSet<_>>() {
             let absent =
                 self.begin_fenced_transaction().when(key_layout::job_key(job), WritePrecondition::Absent);
-            self.commit_idempotent(absent.put(key_layout::job_key(job), time.wall_ms().to_string())).await?;
+            self.commit_idempotent(absent.put(key_layout::job_key(job), time.agreed_unix_ms().to_string()))
+                .await?;
         }
         files::retain_task_files(&self.space, orders).await?;
         let mut some = Vec::new();
@@ -264,7 +269,7 @@ impl WorkClient {
     /// If some tasks may not have been cancelled; retry.
     pub async fn cancel(&self, job: &str, name: Option<&str>) -> Result<(), Error> {
         let places = self.task_ids(job, name).await?.into_iter().map(Ok);
-        let at_ms = self.root.time().await?.wall_ms();
+        let at_ms = self.root.time().await?.agreed_unix_ms();
         stream::iter(places)
             .try_for_each_concurrent(CONCURRENCY, |place| self.cancel_task(place, at_ms))
             .await
@@ -309,7 +314,7 @@ impl WorkClient {
         let open = found.as_ref().and_then(|found| from_json::<TaskQueueEntry>(&found.bytes));
         let Some(open) = open.filter(|open| open.left == 0) else { return Ok(()) };
         let free = ClaimCandidate { task_id: place, open, expect: Value::unchanged(found.as_ref()) };
-        fail_lost_task(&self.space, &free, self.root.time().await?.wall_ms()).await
+        fail_lost_task(&self.space, &free, self.root.time().await?.agreed_unix_ms()).await
     }
 
     /// The ids of a job's tasks, or of the named one.

@@ -259,7 +259,7 @@ impl KeyEditorPage<'_> {
 
     fn render_metadata(&self, fleet: &ClusterView) -> Markup {
         let shard = (fleet.map.shard_map.shards > 0).then(|| shard_of(self.key, fleet.map.shard_map.shards));
-        let group = shard.and_then(|shard| fleet.map.shard_map.group_of(shard.0));
+        let group = shard.and_then(|shard| fleet.map.shard_map.group_of_shard(shard.0));
         let leader = group.and_then(|group| fleet.group(GroupId(group))?.leader);
         html! {
             dl.facts {

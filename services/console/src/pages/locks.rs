@@ -5,7 +5,7 @@ use crate::form::build_url;
 use crate::format;
 use client::{Client, Error};
 use maud::{Markup, html};
-use service_recipes::{ClaimInfo, claims};
+use service_recipes::{HeldClaimInfo, claims};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ pub(crate) async fn render_page(client: &Client, fleet: &ClusterView) -> Markup 
     }
 }
 
-fn render_claims(held: &Result<Vec<ClaimInfo>, Error>, fleet: &ClusterView) -> Markup {
+fn render_claims(held: &Result<Vec<HeldClaimInfo>, Error>, fleet: &ClusterView) -> Markup {
     let left = |lease: u64| {
         let reports = fleet.nodes.iter().filter_map(|node| node.report.as_ref());
         let found = reports.flat_map(|report| &report.leases).find(|found| found.lease == lease)?;

@@ -66,7 +66,7 @@ pub(crate) fn render_overview(scene: &ClusterViewSnapshot, own: NodeId) -> Marku
 fn render_write_timeline(fleet: &ClusterView, strokes: &WriteProbeTimeline) -> Markup {
     let shard = (fleet.map.shard_map.shards > 0)
         .then(|| shard_of(write_probe::KEY.as_bytes(), fleet.map.shard_map.shards));
-    let group = shard.and_then(|shard| fleet.group(GroupId(fleet.map.shard_map.group_of(shard.0)?)));
+    let group = shard.and_then(|shard| fleet.group(GroupId(fleet.map.shard_map.group_of_shard(shard.0)?)));
     let percent = |at_ms: u64| format!("{:.2}%", at_ms as f64 * 100.0 / WINDOW_MS as f64);
     let longest = strokes.gaps().map(|(from, to)| to - from).max();
     let named = labelled_gaps(strokes);

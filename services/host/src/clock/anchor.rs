@@ -4,7 +4,7 @@
 //! what remains. The key also holds the offset to the time of day. Every write of the key is conditional.
 
 use super::estimate::ClusterClockSample;
-use client::{Client, Consistency, Error, LeaseId, LeaseTtl, Value, WritePrecondition};
+use client::{Client, Consistency, Error, LeaseId, LeaseTimeLeft, Value, WritePrecondition};
 use proto::LEASE_TTL_MS_MAX;
 use serde::{Deserialize, Serialize};
 use service_recipes::missing_space_as_empty;
@@ -113,7 +113,7 @@ impl AnchorStore {
         for address in addresses {
             let sent = Instant::now();
             match reader.lease_ttl(address, LeaseId(anchor.lease)).await {
-                Ok(Some(LeaseTtl { ttl_ms, left_ms, .. })) if ttl_ms == anchor.ttl_ms && left_ms > 0 => {
+                Ok(Some(LeaseTimeLeft { ttl_ms, left_ms, .. })) if ttl_ms == anchor.ttl_ms && left_ms > 0 => {
                     let time_ms = anchor.end_ms.saturating_sub(left_ms);
                     return Ok(Some(ClusterClockSample::from_round_trip(
                         sent,

@@ -55,7 +55,8 @@ impl ClusterClockSample {
         time_ms: u64,
         wall_offset_ms: i64,
     ) -> Self {
-        let latest = ClusterTime::exactly(time_ms).advanced_by(received - sent + Duration::from_millis(1));
+        let latest =
+            ClusterTime::from_exact_ms(time_ms).advanced_by(received - sent + Duration::from_millis(1));
         Self { time: ClusterTime::new(time_ms, latest.latest_ms(), wall_offset_ms), at: received }
     }
 
@@ -79,7 +80,7 @@ impl ClusterClockSample {
 
 impl ClusterTimeEstimator {
     pub(super) fn new(reading: ClusterClockSample) -> Self {
-        Self { readings: [reading].into(), combined: reading, floor: ClusterTime::exactly(0) }
+        Self { readings: [reading].into(), combined: reading, floor: ClusterTime::from_exact_ms(0) }
     }
 
     /// The time since the last reading.
@@ -144,7 +145,7 @@ mod tests {
         let (start, mut random) = (Instant::now(), StdRng::seed_from_u64(1));
         let mut estimate =
             ClusterTimeEstimator::new(ClusterClockSample::from_round_trip(start, start, BEGIN_MS, 0));
-        let (mut now, mut last) = (0, ClusterTime::exactly(0));
+        let (mut now, mut last) = (0, ClusterTime::from_exact_ms(0));
         for _ in 0..2_000 {
             let sent = now + random.random_range(0..1_000);
             let applied = sent + random.random_range(0..200);
@@ -219,7 +220,7 @@ mod tests {
             1_400,
         ));
         for at in (2_000..5_000).step_by(100) {
-            let wall_ms = estimate.time_at(start + ms(at)).wall_ms();
+            let wall_ms = estimate.time_at(start + ms(at)).agreed_unix_ms();
             assert!((BEGIN_MS + at - 5..=BEGIN_MS + at).contains(&wall_ms), "{wall_ms} at {at}");
         }
     }

@@ -114,7 +114,7 @@ async fn assert_current(cluster: &FakeCluster, host: &Host) {
     let time = host.cluster_time().await.expect("the time is known");
     let now_ms = cluster.now_ms();
     assert!((now_ms - 1_000..=now_ms).contains(&time.earliest_ms()), "{time:?} at {now_ms}");
-    assert!((now_ms - 1_000..=now_ms).contains(&time.wall_ms()), "{time:?} at {now_ms}");
+    assert!((now_ms - 1_000..=now_ms).contains(&time.agreed_unix_ms()), "{time:?} at {now_ms}");
 }
 
 /// A clock that no service asks for is not created; any number of callers cost two readings a second.

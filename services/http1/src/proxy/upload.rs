@@ -21,7 +21,7 @@ pub struct RequestBodyForwarder<'a, S> {
     /// Whether the client has sent the whole body.
     is_read: bool,
     trailers: Option<HeaderMap>,
-    /// Whether the latest [`run`](Self::forward_body) sent the whole body.
+    /// Whether the latest [`forward_body`](Self::forward_body) sent the whole body.
     pub(super) is_sent: bool,
 }
 

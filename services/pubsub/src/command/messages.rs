@@ -61,7 +61,7 @@ pub(super) async fn subscribe(args: SubArgs) -> Result<(), Failure> {
         subscription = subscription.group(group);
     }
     if let Some(count) = args.prefetch {
-        subscription = subscription.prefetch(count);
+        subscription = subscription.with_unacked_max(count);
     }
     if let Some(name) = &args.name {
         subscription = subscription.named(name);

@@ -296,7 +296,7 @@ mod tests {
         known: &ReadCache,
         schedule: LaneExecutionMode,
     ) -> Result<EvaluationResult, SlowUnitPosition> {
-        let time = ClusterTime::exactly(NOW);
+        let time = ClusterTime::from_exact_ms(NOW);
         let context =
             EvaluationContext { time, rewrites: BTreeSet::new(), random_seed: 0, schedule, round: 0 };
         evaluate_units(units.iter_mut(), TxnView::new(known, time), context)
@@ -309,7 +309,7 @@ mod tests {
         else {
             panic!("no unit is slow")
         };
-        let time = ClusterTime::exactly(NOW);
+        let time = ClusterTime::from_exact_ms(NOW);
         UncommittedBatch {
             replies: unit_replies,
             effects: viewed,
@@ -361,7 +361,7 @@ mod tests {
             (100, 0, RECOMPUTES_MAX, Some(false)),
             (100, 1, RECOMPUTES_MAX, None),
         ] {
-            let now = ClusterTime::exactly(NOW + elapsed_ms);
+            let now = ClusterTime::from_exact_ms(NOW + elapsed_ms);
             assert_eq!(
                 tried.must_be_recomputed(now, pause_count, recomputes).ok(),
                 expected,

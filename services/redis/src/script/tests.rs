@@ -34,7 +34,7 @@ fn execute(mut time_left: Duration, words: &[&[u8]], listed: &[String]) -> Final
     let mut known = ReadCache::default();
     known.script_inputs.time = Some((1_700_000_000_999_999, 0));
     for runs in 1.. {
-        let mut view = TxnView::new(&known, ClusterTime::exactly(1));
+        let mut view = TxnView::new(&known, ClusterTime::from_exact_ms(1));
         view.script_time_left = time_left;
         let reply = execute_command(&mut view, &command);
         time_left = view.script_time_left;

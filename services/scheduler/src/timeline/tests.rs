@@ -41,7 +41,7 @@ impl ScheduleSimulation {
         let target = RunTarget::Message(MessageTarget { topic: "t".into(), payload: None });
         let schedule = Schedule { overlap: OverlapPolicy::Allow, missed, ..Schedule::new(when, target) };
         let time = ClusterTime::new(START, START, offset_ms);
-        let state = ScheduleState::new(time.wall_ms());
+        let state = ScheduleState::new(time.agreed_unix_ms());
         let timeline = WallClockHistory::new(&state, time);
         let (cluster_ms, runs) = (START, Vec::new());
         Self { schedule, state, timeline, cluster_ms, offset_ms, stepped_at_ms: None, runs_end: true, runs }
@@ -73,14 +73,14 @@ impl ScheduleSimulation {
             when,
             TimeWithLastStep { time, stepped_at_ms: self.stepped_at_ms },
         );
-        self.timeline.rewind_if_far_ahead(&mut self.state, when, time.wall_ms());
+        self.timeline.rewind_if_far_ahead(&mut self.state, when, time.agreed_unix_ms());
         let times = AdjustedDueTimes::new(
             ParsedTrigger::new(when, self.state.since_ms).unwrap(),
             self.timeline.clone(),
         );
         let done = RunTaskResult { is_done: true, code: None, attempts: 1, why: String::new() };
         let fate = |_: &_| self.runs_end.then(|| done.clone());
-        self.state = self.state.decide_next_state(&self.schedule, &times, time.wall_ms(), fate).state;
+        self.state = self.state.decide_next_state(&self.schedule, &times, time.agreed_unix_ms(), fate).state;
         let begun = self
             .state
             .runs
