@@ -63,7 +63,7 @@ impl AdminConnectionArgs {
     }
 
     /// A copy without `--expect`, for the reads that follow a change.
-    pub(crate) fn without_expect(&self) -> Self {
+    pub(crate) fn without_expect_flag(&self) -> Self {
         Self { nodes: self.nodes.clone(), expect: None, ..*self }
     }
 }
@@ -86,11 +86,11 @@ pub(crate) struct AdminRequest {
 }
 
 impl AdminRequest {
-    pub(crate) fn get(path: impl Into<String>) -> Self {
+    pub(crate) fn new_get(path: impl Into<String>) -> Self {
         Self { method: Method::GET, path: path.into(), query: String::new(), body: None }
     }
 
-    pub(crate) fn post(path: impl Into<String>, body: impl Into<Option<Value>>) -> Self {
+    pub(crate) fn new_post(path: impl Into<String>, body: impl Into<Option<Value>>) -> Self {
         Self { method: Method::POST, path: path.into(), query: String::new(), body: body.into() }
     }
 
@@ -115,7 +115,7 @@ pub(crate) async fn request_and_print<T: DeserializeOwned>(
     text: impl FnOnce(&T) -> String,
 ) -> Result<(), Failure> {
     let answer = send_admin_request(args, &asking).await?;
-    print_response(args, &answer, || Ok(text(&parse_response(&asking, &answer)?)))
+    print_response(args, &answer, || Ok(text(&parse_json_response(&asking, &answer)?)))
 }
 
 /// Returns the response of the first reachable node.
@@ -123,7 +123,7 @@ pub(crate) async fn get_from_any_node<T: DeserializeOwned>(
     args: &AdminConnectionArgs,
     asking: AdminRequest,
 ) -> Result<T, Failure> {
-    parse_response(&asking, &send_admin_request(args, &asking).await?)
+    parse_json_response(&asking, &send_admin_request(args, &asking).await?)
 }
 
 /// Sends a request whose response is empty, and prints `done`.
@@ -182,7 +182,7 @@ pub(crate) async fn wait_for_map_or(
     loop {
         let check = async {
             let map: ControllerMapJson =
-                get_from_any_node(args, AdminRequest::get("/v1/cluster/map")).await?;
+                get_from_any_node(args, AdminRequest::new_get("/v1/cluster/map")).await?;
             let why = match missing(&map) {
                 None if !has_later_map(args, map.shard_map.epoch).await? => return Ok(map),
                 None => "the node is behind the controller's map".to_owned(),
@@ -203,27 +203,27 @@ pub(crate) async fn wait_for_map_or(
 
 /// Whether the controller's map is past `epoch`. The controller rejects requests for future epochs.
 async fn has_later_map(args: &AdminConnectionArgs, epoch: u64) -> Result<bool, Failure> {
-    let asking = AdminRequest::get("/v1/cluster/map").with_param("epoch", epoch.saturating_add(1));
+    let asking = AdminRequest::new_get("/v1/cluster/map").with_param("epoch", epoch.saturating_add(1));
     match send_to_first_reachable(args, &asking).await? {
-        AdminResponse::Success(_) => Ok(true),
-        AdminResponse::Rejection { code, .. } if code == EPOCH_AHEAD => Ok(false),
-        AdminResponse::Rejection { failure, .. } => Err(failure),
+        AdminSuccessOrRejection::Success(_) => Ok(true),
+        AdminSuccessOrRejection::Rejection { code, .. } if code == EPOCH_AHEAD => Ok(false),
+        AdminSuccessOrRejection::Rejection { failure, .. } => Err(failure),
     }
 }
 
-fn parse_response<T: DeserializeOwned>(asking: &AdminRequest, answer: &str) -> Result<T, Failure> {
+fn parse_json_response<T: DeserializeOwned>(asking: &AdminRequest, answer: &str) -> Result<T, Failure> {
     serde_json::from_str(answer)
         .map_err(|error| unknown_outcome_failure(asking, format!("invalid response: {error}")))
 }
 
 async fn send_admin_request(args: &AdminConnectionArgs, asking: &AdminRequest) -> Result<String, Failure> {
     match send_to_first_reachable(args, asking).await? {
-        AdminResponse::Success(body) => Ok(body),
-        AdminResponse::Rejection { failure, .. } => Err(failure),
+        AdminSuccessOrRejection::Success(body) => Ok(body),
+        AdminSuccessOrRejection::Rejection { failure, .. } => Err(failure),
     }
 }
 
-enum AdminResponse {
+enum AdminSuccessOrRejection {
     Success(String),
     Rejection { code: String, failure: Failure },
 }
@@ -231,7 +231,7 @@ enum AdminResponse {
 async fn send_to_first_reachable(
     args: &AdminConnectionArgs,
     asking: &AdminRequest,
-) -> Result<AdminResponse, Failure> {
+) -> Result<AdminSuccessOrRejection, Failure> {
     if args.expect.is_some() && asking.method == Method::GET {
         return Err(Failure::Usage("--expect applies only to commands that change the map".into()));
     }
@@ -288,7 +288,7 @@ async fn read_response(
     asking: &AdminRequest,
     node: &str,
     response: reqwest::Response,
-) -> Result<AdminResponse, Failure> {
+) -> Result<AdminSuccessOrRejection, Failure> {
     let status = response.status();
     let is_empty = status == StatusCode::NO_CONTENT;
     if !is_empty && response.content_length().is_none_or(|length| length > RESPONSE_BYTES_MAX) {
@@ -299,7 +299,7 @@ async fn read_response(
         .await
         .map_err(|error| unknown_outcome_failure(asking, cause::format_error_chain(error)))?;
     if status.is_success() {
-        return Ok(AdminResponse::Success(body));
+        return Ok(AdminSuccessOrRejection::Success(body));
     }
     if let Some(cause) = RequestFailureCause::https_required(status, body.as_bytes()) {
         return Err(Failure::Failed(format!("{node}: {}", cause.with_advice())));
@@ -314,7 +314,7 @@ async fn read_response(
         _ => unknown_outcome_failure(asking, format!("answered {status}: {detail}")),
     };
     let code = problem["code"].as_str().unwrap_or_default().to_owned();
-    Ok(AdminResponse::Rejection { code, failure })
+    Ok(AdminSuccessOrRejection::Rejection { code, failure })
 }
 
 /// Only a change can have an unknown outcome; a read just fails.
@@ -369,7 +369,7 @@ mod tests {
             matches!(unknown_outcome_failure(&asking, "lost".into()), Failure::Unknown(_))
         };
         assert!(of(AdminRequest::delete("/v1/cluster/groups/1")));
-        assert!(!of(AdminRequest::get("/v1/cluster/map")));
-        assert!(!of(AdminRequest::post("/v1/cluster/plan", None)));
+        assert!(!of(AdminRequest::new_get("/v1/cluster/map")));
+        assert!(!of(AdminRequest::new_post("/v1/cluster/plan", None)));
     }
 }

@@ -52,7 +52,7 @@ impl AtomicFile {
             Err(error) => return Err(error),
         };
         let new = Self::create(place, mode)?;
-        keep_owner(&new.place, new.file.get_ref())?;
+        copy_owner_if_root(&new.place, new.file.get_ref())?;
         Ok(new)
     }
 
@@ -84,7 +84,7 @@ fn descriptor_path(file: &File) -> PathBuf {
 
 /// Gives `file` the owner of the file at `place` if root replaces that one: a node must still be able to read a key that root
 /// has renewed. Not in a directory such as /tmp, where any user may have created the old file to receive the secret.
-fn keep_owner(place: &Path, file: &File) -> io::Result<()> {
+fn copy_owner_if_root(place: &Path, file: &File) -> io::Result<()> {
     let is_shared = fs::metadata(parent_folder(place))?.mode() & 0o002 != 0;
     if is_shared || !rustix::process::geteuid().is_root() {
         return Ok(());

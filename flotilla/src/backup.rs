@@ -23,20 +23,20 @@ mod tests;
 mod throttle;
 
 use crate::kv::progress::progress_bar;
-use assembly::BackupTotals;
+use assembly::ClusterDataTotals;
 use base::BaseBackup;
 use clap::{Args, Subcommand};
 use client::{Client, ClusterTopology};
-use cluster_copy::{ClusterCopier, ClusterSnapshot, SnapshotMetadata};
-pub(crate) use entry::{BackupEntry, BackupKeyExpiry, EntrySortKey, KeyOrSequenceValue};
+use cluster_copy::{BackupClusterMetadata, ClusterCopier, ClusterSnapshot};
+pub(crate) use entry::{BackupEntryOrTombstone, BackupKeyExpiry, EntrySortKey, KeyOrSequenceValue};
 pub(crate) use group::random_u64;
 use kvserver::service::SpaceJson;
 pub(crate) use manifest::StoredBackup;
-use manifest::{BackupOrderPosition, Manifest, PartialBackupGuard};
+use manifest::{BackupManifest, BackupOrderPosition, PartialBackupGuard};
 use merge::EntryMerger;
 pub(crate) use merge::SortedEntrySource;
 use parts::{BackupPartReader, PartChecksum};
-use raftstore::{Clock, SystemClock};
+use raftstore::{SystemClock, WallClockSource};
 use retention::DatedBackupsFolder;
 use rustix::process::{getpriority_process, setpriority_process};
 use serde_json::json;
@@ -142,7 +142,7 @@ pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
         match (&args.command, &args.folder) {
             (Some(BackupCommand::Check { folder }), _) => check_backup(folder, args.output).await,
             (Some(BackupCommand::List { folder }), _) => listing::print_backups(folder, args.output),
-            (None, Some(folder)) => back_up(&args, folder).await,
+            (None, Some(folder)) => run_backup_command(&args, folder).await,
             (None, None) => unreachable!("clap demands a folder"),
         }
     };
@@ -169,12 +169,13 @@ impl SourceCluster {
     }
 }
 
-async fn back_up(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
+async fn run_backup_command(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
     let is_since_last = args.since.as_ref().is_some_and(|since| since.as_os_str() == "last");
     if is_since_last && !args.dated {
         return Err(Failure::Usage("--since last is for --dated; ./last is a folder of that name".into()));
     }
-    let named = args.since.as_deref().filter(|_| !is_since_last).map(BaseBackup::open_named).transpose()?;
+    let named =
+        args.since.as_deref().filter(|_| !is_since_last).map(BaseBackup::open_user_specified).transpose()?;
     // Before contacting the cluster, so that an existing folder is reported at once.
     let undated = (!args.dated).then(|| PartialBackupGuard::new(folder)).transpose()?;
     let (source, shelf) =
@@ -186,15 +187,15 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
             let draft = PartialBackupGuard::new(&shelf.new_backup_path(now_ms)?)?;
             let timeline = shelf.list_in_order(now_ms)?;
             let base = if is_since_last { shelf.choose_base(&timeline) } else { named };
-            (draft, Some(timeline.next_position()), base)
+            (draft, Some(timeline.next_backup_position()), base)
         }
     };
     let place = draft.final_path().to_owned();
-    let manifest = create_backup(args, source, draft, position, base).await?;
+    let manifest = write_backup_contents(args, source, draft, position, base).await?;
     if args.dated {
         shelf.prune_old_backups(&place)?;
     }
-    let Manifest { keys, bytes, .. } = manifest;
+    let BackupManifest { keys, bytes, .. } = manifest;
     let text = format!("{keys} keys, {}: {}", format_bytes(bytes), place.display());
     Ok(args
         .output
@@ -202,16 +203,16 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
 }
 
 /// Writes everything that `base` lacks to `draft`, and completes it.
-async fn create_backup(
+async fn write_backup_contents(
     args: &BackupArgs,
     source: SourceCluster,
     mut draft: PartialBackupGuard,
     position: Option<BackupOrderPosition>,
     base: Option<BaseBackup>,
-) -> Result<Manifest, Failure> {
+) -> Result<BackupManifest, Failure> {
     let SourceCluster { client, cluster, clock_offset_ms } = source;
     let mut base = match base {
-        Some(base) => base.check_compatible(cluster.shards)?,
+        Some(base) => base.into_usable_base(cluster.shards)?,
         None => None,
     };
     let progress = progress_bar(Some(0), "bytes");
@@ -231,17 +232,17 @@ async fn create_backup(
         progress.tick();
         pace.charge_and_wait(written).await;
     };
-    let (BackupTotals { keys, bytes }, parts) =
+    let (ClusterDataTotals { keys, bytes }, parts) =
         write_backup(&mut copied, &mut base, &mut draft, step).await?;
-    let SnapshotMetadata { taken_ms, listed: spaces, .. } = copied.moment;
-    let manifest = Manifest {
+    let BackupClusterMetadata { taken_ms, listed: spaces, .. } = copied.moment;
+    let manifest = BackupManifest {
         format: manifest::FORMAT,
         id: format!("{:016x}{:016x}", random_u64(), random_u64()),
         cluster: cluster.name,
         shards: cluster.shards,
         taken_ms,
         taken: retention::format_utc(taken_ms, "%Y-%m-%dT%H:%M:%SZ")?,
-        since: base.as_ref().map(|base| base.reference_from(draft.final_path())).transpose()?,
+        since: base.as_ref().map(|base| base.reference_relative_to(draft.final_path())).transpose()?,
         keys,
         bytes,
         spaces,
@@ -260,14 +261,16 @@ async fn write_backup(
     base: &mut Option<BaseBackup>,
     draft: &mut PartialBackupGuard,
     mut step: impl AsyncFnMut(u64),
-) -> Result<(BackupTotals, Vec<PartChecksum>), Failure> {
+) -> Result<(ClusterDataTotals, Vec<PartChecksum>), Failure> {
     loop {
         let chain = base.as_ref().map_or(&[][..], BaseBackup::chain);
-        let failure = match assembly::write_entries(copied, chain, draft.temporary_folder(), &mut step).await
-        {
-            Ok(written) => return Ok(written),
-            Err(failure) => failure,
-        };
+        let failure =
+            match assembly::write_entries_and_tombstones(copied, chain, draft.temporary_folder(), &mut step)
+                .await
+            {
+                Ok(written) => return Ok(written),
+                Err(failure) => failure,
+            };
         match base.take() {
             Some(base) => base.fall_back_to_full(failure).await?,
             None => return Err(failure),
@@ -308,7 +311,7 @@ pub(crate) async fn verify_backups(backups: &[StoredBackup]) -> Result<(), Failu
 }
 
 async fn check_backup(folder: &Path, output: OutputFormat) -> Result<(), Failure> {
-    let chain = StoredBackup::open_backup(folder)?.locked_chain()?;
+    let chain = StoredBackup::open_backup(folder)?.lock_with_ancestors()?;
     verify_backups(&chain).await?;
     let (mut entries, mut keys, mut count) = (merge_chain(&chain)?, 0_u64, 0_u64);
     while let Some(entry) = entries.next()? {
@@ -318,7 +321,7 @@ async fn check_backup(folder: &Path, output: OutputFormat) -> Result<(), Failure
             tokio::task::yield_now().await;
         }
     }
-    let Manifest { keys: expected_keys, taken, .. } = &chain[0].manifest;
+    let BackupManifest { keys: expected_keys, taken, .. } = &chain[0].manifest;
     if keys != *expected_keys {
         return Err(Failure::Failed(format!("{} holds {keys} keys, not {expected_keys}", folder.display())));
     }

@@ -6,7 +6,7 @@ use crate::atomic_file::{AtomicFile, OPEN, SECRET};
 use crate::ownership::print_required_owner;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
-use raftstore::{Clock, SystemClock};
+use raftstore::{SystemClock, WallClockSource};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, date_time_ymd,
@@ -42,7 +42,7 @@ pub(crate) struct CertArgs {
     /// The folder for the files; created if missing
     folder: PathBuf,
     /// A node: the name of its files, and the hosts at which it is reached
-    #[arg(value_name = "NAME=HOST,HOST", required = true, value_parser = parse_node)]
+    #[arg(value_name = "NAME=HOST,HOST", required = true, value_parser = parse_node_cert_spec)]
     nodes: Vec<NodeCertSpec>,
     /// Validity period of the certificates: 90d, 2160h
     #[arg(long, value_name = "TIME", default_value = "365d", value_parser = parse_duration)]
@@ -55,7 +55,7 @@ struct NodeCertSpec {
     hosts: Vec<String>,
 }
 
-fn parse_node(text: &str) -> Result<NodeCertSpec, String> {
+fn parse_node_cert_spec(text: &str) -> Result<NodeCertSpec, String> {
     let wrong = || format!("expected a name and the node's hosts, as in n1=10.0.0.1,db1.example.com: {text}");
     let (name, hosts) = text.split_once('=').ok_or_else(wrong)?;
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
@@ -202,7 +202,7 @@ mod tests {
     /// A node's hosts may be separated by spaces, and an invalid host is named.
     #[test]
     fn nodes_are_read() {
-        let node = parse_node("n1=a, 10.0.0.1,[::1]").expect("a node");
+        let node = parse_node_cert_spec("n1=a, 10.0.0.1,[::1]").expect("a node");
         assert_eq!(node.hosts, ["a", "10.0.0.1", "::1"]);
         for (text, why) in [
             ("n1=", "as in n1="),
@@ -210,7 +210,7 @@ mod tests {
             ("n1=a,,b", "missing"),
             ("n1=a:1", "leave the port out"),
         ] {
-            let error = parse_node(text).expect_err(text);
+            let error = parse_node_cert_spec(text).expect_err(text);
             assert!(error.contains(why), "{text}: {error}");
         }
     }

@@ -26,15 +26,15 @@ pub(crate) use layers::{ConfigOverrides, load_config};
 pub(crate) use members::FoundingMembers;
 pub(crate) use otel_variables::VARIABLES as STANDARD_VARIABLES;
 pub(crate) use sample::sample_config;
-pub(crate) use schema::list_fields;
+pub(crate) use schema::list_settings_with_values;
 pub(crate) use services::ServicesConfig;
-pub(crate) use systemd_unit::{LoadedConfig, SystemdUnitPaths};
+pub(crate) use systemd_unit::{ConfigWithSources, SystemdUnitSettings};
 
 use crate::logging;
 use audit::AuditConfig;
 use kvserver::{JoinConfig, NodeConfig, http};
 use proto::{Limits, NodeId, SHARDS_DEFAULT, SHARDS_MAX};
-use raftstore::{Address, RaftConfig, StorageConfig, TransportConfig};
+use raftstore::{RaftConfig, RaftMemberAddresses, StorageConfig, TransportConfig};
 use service_cli::Failure;
 use shardctrler::bounds::{GROUPS_MAX, ZONE_BYTES_MAX};
 use std::collections::BTreeMap;
@@ -83,8 +83,8 @@ proto::settings! {
         pub(crate) zone: String = String::new(),
         /// Relative capacity. A node of weight 2 gets twice as many replicas.
         pub(crate) weight: u32 = 1; range = 1..,
-        /// On joining, adds a group if no replica is available. Turn it off on a spare node, and on one that replaces a
-        /// machine.
+        /// Whether a joining node adds a group when the cluster has no replica to give it. Turn it off on a spare node, and
+        /// on one that replaces a machine.
         pub(crate) spread_groups: bool = true,
         /// Data groups of a new cluster. All founding members must agree and keep the value, or they do not start;
         /// `flotilla group` does not change it. More groups use more cores and disks, and each costs a little when idle.
@@ -141,12 +141,12 @@ impl Config {
             format!("must have at most {ZONE_BYTES_MAX} bytes, not {}", self.zone.len())
         })?;
         self.traces.validate().map_err(|what| format!("traces.{what}"))?;
-        self.check_addresses()?;
+        self.validate_sections_and_addresses()?;
         self.check_join()?;
         sections::check_sections(self)
     }
 
-    fn check_addresses(&self) -> Result<(), String> {
+    fn validate_sections_and_addresses(&self) -> Result<(), String> {
         self.services.validate()?;
         self.access.validate(self.services.0.keys()).map_err(|what| format!("access.{what}"))?;
         self.audit.validate().map_err(|what| format!("audit.{what}"))?;
@@ -169,7 +169,7 @@ impl Config {
             })?;
         }
         let mut seen: BTreeMap<&str, NodeId> = BTreeMap::new();
-        for (id, Address { peer, http }) in &self.members.0 {
+        for (id, RaftMemberAddresses { peer, http }) in &self.members.0 {
             for (field, address) in [("peer", peer), ("http", http)] {
                 let path = format!("members.{}.{field}", id.0);
                 let (_, port) = split_host_port(address).map_err(|why| format!("{path} {why}"))?;
@@ -191,7 +191,8 @@ impl Config {
 
     /// The paths of the settings that differ in `other` and that SIGHUP does not apply, sorted.
     pub(crate) fn changes_needing_restart(&self, other: &Self) -> Vec<String> {
-        let pairs = list_fields(self.clone()).into_iter().zip(list_fields(other.clone()));
+        let pairs =
+            list_settings_with_values(self.clone()).into_iter().zip(list_settings_with_values(other.clone()));
         let changed = pairs.filter(|(old, new)| old.value != new.value && !old.setting.is_reloadable);
         let mut paths: Vec<String> = changed.map(|(old, _)| old.path).collect();
         paths.sort();
@@ -225,13 +226,13 @@ impl Config {
                 })?;
             }
         }
-        self.check_reachable()
+        self.check_address_routable()
     }
 
     /// Rejects a loopback or unspecified address when peers are on other machines: the node would join, receive replicas and
     /// be declared dead.
-    fn check_reachable(&self) -> Result<(), String> {
-        let own = self.own_address();
+    fn check_address_routable(&self) -> Result<(), String> {
+        let own = self.own_advertised_address();
         let others = self.members.0.iter().filter(|(id, _)| id.0 != self.node);
         let mut others = others.map(|(_, address)| &address.peer).chain(&self.join);
         let elsewhere = others.find(|peer| split_host_port(peer).is_ok_and(|(host, _)| !is_loopback(host)));
@@ -253,16 +254,16 @@ impl Config {
     }
 
     /// The address at which others reach this node.
-    pub(crate) fn own_address(&self) -> Address {
-        self.members.0.get(&NodeId(self.node)).cloned().unwrap_or_else(|| self.advertised_address())
+    pub(crate) fn own_advertised_address(&self) -> RaftMemberAddresses {
+        self.members.0.get(&NodeId(self.node)).cloned().unwrap_or_else(|| self.own_address_from_settings())
     }
 
     /// This node's address if `members` does not list it.
-    fn advertised_address(&self) -> Address {
+    fn own_address_from_settings(&self) -> RaftMemberAddresses {
         let or = |advertised: &String, listen: &String| {
             if advertised.is_empty() { listen } else { advertised }.clone()
         };
-        Address {
+        RaftMemberAddresses {
             peer: or(&self.peer_advertise, &self.peer_listen),
             http: or(&self.http_advertise, &self.http_listen),
         }
@@ -274,9 +275,10 @@ impl From<&Config> for NodeConfig {
         let node = NodeId(config.node);
         let mut members = config.members.0.clone();
         let seeds = config.join.clone();
-        let join = (!seeds.is_empty()).then(|| JoinConfig { seeds, address: config.advertised_address() });
+        let join =
+            (!seeds.is_empty()).then(|| JoinConfig { seeds, address: config.own_address_from_settings() });
         if members.is_empty() && join.is_none() {
-            members.insert(node, config.advertised_address());
+            members.insert(node, config.own_address_from_settings());
         }
         Self {
             cluster: config.cluster.clone(),
@@ -344,7 +346,7 @@ mod tests {
         other.tls.key = "key.pem".into();
         other.audit.writes.push("default".into());
         other.raft.heartbeat_interval_ms += 1;
-        other.members.0.insert(NodeId(1), Address::default());
+        other.members.0.insert(NodeId(1), RaftMemberAddresses::default());
         let paths = ["members", "node", "raft.heartbeat_interval_ms"];
         assert_eq!(Config::default().changes_needing_restart(&other), paths);
         assert!(other.changes_needing_restart(&other).is_empty());
@@ -422,8 +424,8 @@ mod tests {
         };
         let members = |c: &mut Config, text: &str| c.members = text.parse().expect("members");
         for (field, refused) in [
-            ("peer_advertise must be said", with(&|c| c.peer_listen = "0.0.0.0:7201".into())),
-            ("http_advertise must be said", with(&|c| c.http_listen = "[::]:7101".into())),
+            ("peer_advertise must be set", with(&|c| c.peer_listen = "0.0.0.0:7201".into())),
+            ("http_advertise must be set", with(&|c| c.http_listen = "[::]:7101".into())),
             ("peer_advertise must be an address", with(&far)),
             (
                 "http_advertise must be an address",

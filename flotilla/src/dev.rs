@@ -20,12 +20,12 @@ pub(crate) use directory::{DevDirectory, is_dev_directory};
 use crate::config::{Config, FoundingMembers, ServicesConfig, TracesConfig};
 use crate::descriptors;
 use crate::node_lifecycle::{self, RunningNode};
-use crate::services::ServiceDependencies;
+use crate::services::ServiceStartupContext;
 use control::DevClusterControl;
 use driver::{DevNodeDriver, TAKEN_PORT_ADVICE};
 use kvserver::NodeConfig;
 use proto::NodeId;
-use raftstore::Address;
+use raftstore::RaftMemberAddresses;
 use service_cli::Failure;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_text;
@@ -84,8 +84,8 @@ impl DevArgs {
     }
 
     /// The services of node `node`.
-    fn node_services(&self, node: u16) -> ServicesConfig {
-        services::service_settings(self.port + node, &self.only)
+    fn node_services_config(&self, node: u16) -> ServicesConfig {
+        services::dev_services_config(self.port + node, &self.only)
     }
 
     /// A dev cluster has few requests, so all are sampled.
@@ -100,7 +100,7 @@ impl DevArgs {
     /// Fails if a port is in use, before anything is created.
     pub(crate) fn check_ports(&self) -> Result<(), Failure> {
         let of_node = |node| {
-            let services = self.node_services(node);
+            let services = self.node_services_config(node);
             let services = services.listen_addresses().map(|(_, address)| (node, address.to_owned()));
             [(node, self.http_address(node)), (node, self.peer_address(node))]
                 .into_iter()
@@ -110,12 +110,13 @@ impl DevArgs {
         let addresses: Vec<(u16, String)> = (1..=self.nodes).flat_map(of_node).collect();
         let addresses: Vec<(NodeId, &str)> =
             addresses.iter().map(|(node, address)| (NodeId((*node).into()), address.as_str())).collect();
-        node_lifecycle::check_addresses(&addresses, TAKEN_PORT_ADVICE)
+        node_lifecycle::check_addresses_bindable(&addresses, TAKEN_PORT_ADVICE)
     }
 
     /// Node `node`'s configuration, with its data below `data`.
     fn node_config(&self, node: u16, data: &Path) -> Config {
-        let address = |node| Address { peer: self.peer_address(node), http: self.http_address(node) };
+        let address =
+            |node| RaftMemberAddresses { peer: self.peer_address(node), http: self.http_address(node) };
         Config {
             cluster: "dev".into(),
             node: node.into(),
@@ -126,7 +127,7 @@ impl DevArgs {
             members: FoundingMembers(
                 (1..=self.nodes).map(|node| (NodeId(node.into()), address(node))).collect(),
             ),
-            services: self.node_services(node),
+            services: self.node_services_config(node),
             traces: self.traces_config(),
             ..Config::default()
         }
@@ -201,7 +202,7 @@ fn create_drivers(
         let traces = config.traces.export_config().map_err(Failure::Usage)?;
         let mut node_config: NodeConfig = (&config).into();
         descriptors::cap_connections(files, &mut node_config);
-        let surroundings = ServiceDependencies {
+        let surroundings = ServiceStartupContext {
             custom_settings: config.services.1,
             settings: config.services.0,
             log: log.clone(),
@@ -255,7 +256,7 @@ fn ready_message(args: &DevArgs, data: &Path) -> String {
     let urls: Vec<String> = nodes.clone().map(|node| format!("http://{}", args.http_address(node))).collect();
     let kept = if args.data.is_some() { "kept" } else { "removed at the end" };
     let mut text = format!("ready: {}  (data in {}, {kept}; Ctrl-C stops)\n", urls.join(" "), data.display());
-    let services: Vec<ServicesConfig> = nodes.map(|node| args.node_services(node)).collect();
+    let services: Vec<ServicesConfig> = nodes.map(|node| args.node_services_config(node)).collect();
     for (index, (name, _)) in services[0].listen_addresses().enumerate() {
         let addresses =
             services.iter().filter_map(|services| Some(services.listen_addresses().nth(index)?.1));

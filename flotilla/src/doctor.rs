@@ -9,14 +9,14 @@ mod formation;
 mod machine;
 mod service_user;
 
-use crate::config::LoadedConfig;
+use crate::config::ConfigWithSources;
 use crate::status::survey::{ClusterStatusCollector, ReqwestNodeFetcher};
-use cluster::{MeasuredClockOffset, NodeProbeResult};
+use cluster::{MeasuredClockOffset, NodeDiagnosticData};
 use cluster_health::NodeHttpFetcher;
 use finding::{DoctorFinding, FindingSeverity};
 use formation::OwnAddressValidity;
-use kvserver::service::{ClusterView, NodeStatus};
-use raftstore::{Clock, SystemClock};
+use kvserver::service::{ClusterRoutingView, NodeStatus};
+use raftstore::{SystemClock, WallClockSource};
 use service_cli::arguments::parse_timeout;
 use service_cli::output::OutputFormat;
 use service_cli::readyz::unready_nodes;
@@ -90,7 +90,7 @@ pub(crate) async fn check_cluster(args: DoctorArgs) -> Result<ExitCode, Failure>
 
 /// Examines this machine for the configured node; `files` is the open-file limit.
 pub(crate) async fn check_machine(
-    LoadedConfig { config, warnings, files: sources, unit }: LoadedConfig<'_>,
+    ConfigWithSources { config, warnings, files: sources, unit }: ConfigWithSources<'_>,
     files: usize,
     output: OutputFormat,
 ) -> Result<ExitCode, Failure> {
@@ -112,7 +112,7 @@ pub(crate) async fn check_machine(
     let about = format!("n{} of cluster {}, data in {}", config.node, config.cluster, config.data.display());
     findings.push(DoctorFinding::ok("settings", format!("{about}; read {sources}")));
     if let Some(unit) = &unit {
-        findings.extend(service_user::check_permissions(&config, unit).await?);
+        findings.extend(service_user::check_file_access(&config, unit).await?);
     }
     let peers = formation::probe_peers(&config).await;
     // Its peer port needs no token, and takes the node's own certificate.
@@ -134,9 +134,10 @@ fn print_findings(findings: &[DoctorFinding], output: OutputFormat) -> Result<Ex
 }
 
 /// Reads a node's metrics, limits and clock offset.
-async fn probe_node(reader: &ReqwestNodeFetcher, address: &str) -> NodeProbeResult {
+async fn probe_node(reader: &ReqwestNodeFetcher, address: &str) -> NodeDiagnosticData {
     let metrics = reader.fetch_metrics(address).await.unwrap_or_default();
-    let limits = reader.get_json::<ClusterView>(address, "/v1/cluster").await.ok().map(|view| view.limits);
+    let limits =
+        reader.get_json::<ClusterRoutingView>(address, "/v1/cluster").await.ok().map(|view| view.limits);
     let mut clock: Option<MeasuredClockOffset> = None;
     for _ in 0..CLOCK_SAMPLES {
         let before = SystemClock.now_ms();
@@ -144,7 +145,7 @@ async fn probe_node(reader: &ReqwestNodeFetcher, address: &str) -> NodeProbeResu
         let looked = estimate_clock_offset(before, status.clock_ms, SystemClock.now_ms());
         clock = clock.into_iter().chain(looked).min_by_key(|ahead| ahead.within_ms);
     }
-    NodeProbeResult { clock, metrics, limits }
+    NodeDiagnosticData { clock, metrics, limits }
 }
 
 /// The offset of a clock that read `told` between the local times `before` and `after`; `None` if the node reported no time.

@@ -34,7 +34,7 @@ pub(crate) async fn wait_until_drained(
         }
         Some(progress)
     };
-    let map = admin::wait_for_map_or(&admin.without_expect(), timeout, pending, |why| {
+    let map = admin::wait_for_map_or(&admin.without_expect_flag(), timeout, pending, |why| {
         let waited = format_duration_ms(to_millis(timeout));
         format!("n{node} is not drained after {waited}: {why}. The drain continues; `flotilla node undrain n{node}` cancels it")
     })

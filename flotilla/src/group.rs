@@ -69,7 +69,7 @@ pub(crate) async fn run(args: AdminCommandArgs<GroupCommand>) -> Result<(), Fail
             };
             admin::request_and_print(
                 &admin,
-                AdminRequest::post("/v1/cluster/groups", body),
+                AdminRequest::new_post("/v1/cluster/groups", body),
                 format_added_groups,
             )
             .await
@@ -81,7 +81,7 @@ pub(crate) async fn run(args: AdminCommandArgs<GroupCommand>) -> Result<(), Fail
         }
         GroupCommand::Lead { group, node } => {
             let request =
-                AdminRequest::post(format!("/v1/cluster/groups/{group}/lead"), json!({ "node": node }));
+                AdminRequest::new_post(format!("/v1/cluster/groups/{group}/lead"), json!({ "node": node }));
             let text = |led: &LeaderTransferResultJson| {
                 format!("n{} leads g{} (term {})\n", led.leader, led.group, led.term)
             };

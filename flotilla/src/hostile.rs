@@ -5,7 +5,7 @@ pub(crate) mod damage;
 #[path = "../../proto/tests/hostile/memory.rs"]
 pub(crate) mod memory;
 
-use crate::config::{Config, ConfigOverrides, list_fields, load_config, sample_config};
+use crate::config::{Config, ConfigOverrides, list_settings_with_values, load_config, sample_config};
 use damage::damaged;
 use kvserver::NodeConfig;
 use memory::Bound;
@@ -18,12 +18,12 @@ use std::io::Write;
 const BOUND: Bound = Bound { own: 1 << 20, each: 1 << 10 };
 
 /// Loads a file and asserts that any error names it.
-fn load_file(bytes: &[u8]) -> Result<Config, String> {
+fn load_config_checked(bytes: &[u8]) -> Result<Config, String> {
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
     file.write_all(bytes).expect("written");
     let path = file.path().display().to_string();
     match BOUND.hold(bytes, || load_config(Some(file.path()), &ConfigOverrides::default())) {
-        Ok((config, _)) => Ok(assert_valid(config)),
+        Ok((config, _)) => Ok(assert_config_valid(config)),
         Err(Failure::Usage(why)) => {
             assert!(why.contains(&path), "{why}");
             Err(why)
@@ -33,7 +33,7 @@ fn load_file(bytes: &[u8]) -> Result<Config, String> {
 }
 
 /// Asserts that an accepted configuration validates again and converts to a node's.
-fn assert_valid(config: Config) -> Config {
+fn assert_config_valid(config: Config) -> Config {
     config.validate().expect("it was valid");
     drop(NodeConfig::from(&config));
     config
@@ -52,7 +52,7 @@ fn sample_configs() -> Vec<Vec<u8>> {
 #[test]
 fn samples_are_taken() {
     for sample in [vec![], sample_config().into_bytes()].into_iter().chain(sample_configs()) {
-        if let Err(why) = load_file(&sample) {
+        if let Err(why) = load_config_checked(&sample) {
             panic!("{why}: {}", sample.escape_ascii());
         }
     }
@@ -76,7 +76,7 @@ fn depth_and_length_are_refused() {
         "[raft]\n".repeat(COUNT),
         "\u{feff}".repeat(COUNT),
     ] {
-        let why = load_file(text.as_bytes()).expect_err("it makes no sense");
+        let why = load_config_checked(text.as_bytes()).expect_err("it makes no sense");
         println!("{:.40}… is refused: {:.120}", text, why);
     }
 }
@@ -89,8 +89,8 @@ fn boundary_number() -> impl Strategy<Value = i64> {
 }
 
 /// The names of all fields that hold a number.
-fn number_fields() -> Vec<String> {
-    list_fields(Config::default())
+fn numeric_field_names() -> Vec<String> {
+    list_settings_with_values(Config::default())
         .into_iter()
         .filter(|field| field.value.is_integer())
         .map(|field| field.path)
@@ -102,7 +102,7 @@ proptest! {
 
     /// Random bytes, damaged samples and random TOML tokens.
     #[test]
-    fn any_file(
+    fn any_file_never_panics(
         any in prop::collection::vec(any::<u8>(), 0..200),
         damaged in damaged(sample_configs()),
         words in prop::collection::vec(
@@ -115,16 +115,16 @@ proptest! {
         ),
     ) {
         for bytes in [any, damaged, words.concat().into_bytes()] {
-            drop(load_file(&bytes));
+            drop(load_config_checked(&bytes));
         }
     }
 
     /// Any numbers in any fields are accepted or rejected without overflow.
     #[test]
-    fn any_numbers(numbers in prop::collection::vec((select(number_fields()), boundary_number()), 1..6)) {
+    fn any_numbers_never_overflow(numbers in prop::collection::vec((select(numeric_field_names()), boundary_number()), 1..6)) {
         let lines: Vec<String> = numbers.iter().map(|(field, number)| format!("{field}={number}")).collect();
         match load_config(None, &ConfigOverrides { flags: &lines, ..ConfigOverrides::default() }) {
-            Ok((config, _)) => drop(assert_valid(config)),
+            Ok((config, _)) => drop(assert_config_valid(config)),
             Err(error) => prop_assert!(matches!(error, Failure::Usage(_)), "{error}"),
         }
     }
@@ -146,7 +146,7 @@ proptest! {
         let both = ConfigOverrides { environment: vec![variable.clone()], flags: &flag };
         for layers in [ConfigOverrides { environment: vec![variable], flags: &[] }, both] {
             match BOUND.hold(text.as_bytes(), || load_config(None, &layers)) {
-                Ok((config, _)) => drop(assert_valid(config)),
+                Ok((config, _)) => drop(assert_config_valid(config)),
                 Err(error) => prop_assert!(matches!(error, Failure::Usage(_)), "{error}"),
             }
         }

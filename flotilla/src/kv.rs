@@ -15,7 +15,7 @@ mod who;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
-pub(crate) use delete::{ask_confirmation, check_terminal};
+pub(crate) use delete::{ask_confirmation, require_terminal};
 use service_cli::arguments::parse_duration;
 use service_cli::output::OutputFormat;
 use service_cli::{Failure, NodesFlag};
@@ -169,9 +169,9 @@ pub(crate) async fn run(args: KvArgs) -> Result<(), Failure> {
             single::put_next(&client, output, &argument_bytes(prefix), value).await
         }
         KvCommand::Txn(text) => transaction::run(&client, output, (&space, text)).await,
-        KvCommand::Lease(command) => lease::run(&client, output, command).await,
+        KvCommand::Lease(command) => lease::run_lease_command(&client, output, command).await,
         KvCommand::Append { key, value } => {
-            single::append(&client, output, &argument_bytes(key), value).await
+            single::append_to_key(&client, output, &argument_bytes(key), value).await
         }
         KvCommand::Cas { key, version, value } => {
             single::compare_and_set(&client, output, &argument_bytes(key), version, value).await
@@ -182,7 +182,7 @@ pub(crate) async fn run(args: KvArgs) -> Result<(), Failure> {
                 start: argument_bytes(start).into(),
                 ..client::Range::prefix(argument_bytes(prefix))
             };
-            single::scan(&client, output, range, limit, keys_only).await
+            single::print_scan(&client, output, range, limit, keys_only).await
         }
         KvCommand::Watch(args) => watch::run(&client, output, args).await,
         KvCommand::Who { key } => {

@@ -36,13 +36,13 @@ type FilterReloader = dyn Fn(EnvFilter) -> Result<(), tracing_subscriber::reload
 const TAIL_LINES_MAX: usize = 2_000;
 
 /// A handle to the running log.
-pub(crate) struct LogHandle {
+pub(crate) struct LoggerHandle {
     set_filter: Box<FilterReloader>,
     tail: Arc<LogTail>,
 }
 
 /// Starts logging with `filter`, or `default` if it is empty.
-pub(crate) fn init_logging(filter: &str, default: &str, in_colours: bool) -> Result<LogHandle, Failure> {
+pub(crate) fn init_logging(filter: &str, default: &str, in_colours: bool) -> Result<LoggerHandle, Failure> {
     let builder = tracing_subscriber::fmt()
         .fmt_fields(EscapingFieldFormatter)
         .with_env_filter(parse_filter(filter, default)?)
@@ -55,12 +55,12 @@ pub(crate) fn init_logging(filter: &str, default: &str, in_colours: bool) -> Res
     let tail = Arc::new(LogTail::new(TAIL_LINES_MAX));
     let log = builder.finish().with(LogTailLayer(tail.clone()));
     log.try_init().map_err(|error| Failure::Failed(format!("cannot start the log: {error}")))?;
-    Ok(LogHandle { set_filter: Box::new(move |filter| handle.reload(filter)), tail })
+    Ok(LoggerHandle { set_filter: Box::new(move |filter| handle.reload(filter)), tail })
 }
 
-impl LogHandle {
+impl LoggerHandle {
     /// The buffer of recent lines.
-    pub(crate) fn tail(&self) -> Arc<LogTail> {
+    pub(crate) fn tail_buffer(&self) -> Arc<LogTail> {
         self.tail.clone()
     }
 

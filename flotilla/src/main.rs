@@ -77,10 +77,10 @@ fn all_commands() -> Vec<CliCommand> {
         CliCommand::new("top", Cluster, "Watch requests and latencies live", top::run),
         CliCommand::new("node", Cluster, "List, drain and remove nodes", node_command::run),
         CliCommand::new("group", Cluster, "Add and remove Raft groups", group::run),
-        CliCommand::new("shard", Cluster, "Show and move shards", shard::run),
-        CliCommand::new("upgrade", Cluster, "Guide a rolling upgrade", upgrade::run),
+        CliCommand::new("shard", Cluster, "Show and move shards", shard::run_shard_command),
+        CliCommand::new("upgrade", Cluster, "Guide a rolling upgrade", upgrade::run_upgrade_command),
         CliCommand::new_standalone("cert", Cluster, "Create TLS certificates", |args, invocation| {
-            start_log(&invocation, logging::COMMAND_FILTER)?;
+            start_logging(&invocation, logging::COMMAND_FILTER)?;
             cert::run(&args)
         }),
         CliCommand::new("token", Cluster, "Create and revoke access tokens", token::run),
@@ -88,7 +88,7 @@ fn all_commands() -> Vec<CliCommand> {
         CliCommand::new("kv", Keys, "Read and write keys", kv::run),
         CliCommand::new("space", Keys, "Create, limit and remove key spaces", space::run),
         CliCommand::new_standalone("backup", Keys, "Back up a running cluster", |args, invocation| {
-            start_client(&invocation)?;
+            init_client_process(&invocation)?;
             backup::lower_priority();
             block_on(1, backup::run(args))?
         }),
@@ -102,7 +102,7 @@ fn all_commands() -> Vec<CliCommand> {
 
 /// The flotilla and OpenTelemetry variables. A non-UTF-8 value is an error for ours, and skipped for OpenTelemetry's. Empty
 /// counts as unset.
-fn read_environment() -> Result<Vec<(String, String)>, Failure> {
+fn collect_env_vars() -> Result<Vec<(String, String)>, Failure> {
     let mut ours = Vec::new();
     for (name, value) in std::env::vars_os() {
         let Ok(name) = name.into_string() else { continue };
@@ -133,24 +133,27 @@ fn parse_and_run_command() -> Result<ExitCode, Failure> {
     let mut matches =
         synonyms::parse_command_line(help::root_command(&commands), std::env::args_os().collect());
     let mut invocation = GlobalFlagsAndEnv::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    invocation.environment = read_environment()?;
+    invocation.environment = collect_env_vars()?;
     let (name, matches) = matches.remove_subcommand().expect("clap requires a command");
     let command = commands.into_iter().find(|command| command.definition.get_name() == name);
     let command = command.expect("clap knows no other command");
     if command.is_client {
-        start_client(&invocation)?;
+        init_client_process(&invocation)?;
     }
     command.run(matches, invocation)
 }
 
 /// Prepares this process to use a cluster.
-fn start_client(invocation: &GlobalFlagsAndEnv) -> Result<(), Failure> {
-    start_log(invocation, logging::COMMAND_FILTER)?;
+fn init_client_process(invocation: &GlobalFlagsAndEnv) -> Result<(), Failure> {
+    start_logging(invocation, logging::COMMAND_FILTER)?;
     descriptors::raise_open_file_limit();
     credentials::load_credentials(invocation)
 }
 
-fn start_log(invocation: &GlobalFlagsAndEnv, default: &'static str) -> Result<logging::LogHandle, Failure> {
+fn start_logging(
+    invocation: &GlobalFlagsAndEnv,
+    default: &'static str,
+) -> Result<logging::LoggerHandle, Failure> {
     let filter = invocation.log.as_deref().or(invocation.env_var("FLOTILLA_LOG"));
     logging::init_logging(filter.unwrap_or_default(), default, should_use_colours())
 }
@@ -163,12 +166,12 @@ fn should_use_colours() -> bool {
 }
 
 fn run_dev(args: dev::DevArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode, Failure> {
-    let log = start_log(&invocation, logging::DEV_FILTER)?;
+    let log = start_logging(&invocation, logging::DEV_FILTER)?;
     node_lifecycle::restrict_umask();
     args.check_ports()?;
     // Dropped after the runtime, when nothing writes there any more.
     let mut place = None;
-    match block_on(0, dev::run(args, &mut place, descriptors::raise_open_file_limit(), log.tail()))? {
+    match block_on(0, dev::run(args, &mut place, descriptors::raise_open_file_limit(), log.tail_buffer()))? {
         // Nothing supervises it.
         Err(Failure::Permanent(why)) => Err(Failure::Failed(why)),
         ended => ended,
@@ -177,14 +180,15 @@ fn run_dev(args: dev::DevArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode
 
 /// Examines the cluster, or this machine as a node with the same settings would.
 fn run_doctor(args: doctor::DoctorArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode, Failure> {
-    start_log(&invocation, logging::COMMAND_FILTER)?;
+    start_logging(&invocation, logging::COMMAND_FILTER)?;
     credentials::load_credentials(&invocation)?;
     let files = descriptors::raise_open_file_limit();
     if !args.machine {
         return block_on(0, doctor::check_cluster(args))?;
     }
     let layers = config::ConfigOverrides { environment: invocation.environment, flags: &args.set };
-    let loaded = config::SystemdUnitPaths::packaged().load_config(args.config.as_deref(), layers)?;
+    let loaded =
+        config::SystemdUnitSettings::of_packaged_unit().load_unit_config(args.config.as_deref(), layers)?;
     block_on(0, doctor::check_machine(loaded, files, args.output))?
 }
 
@@ -205,7 +209,7 @@ fn run_server(args: server::ServerArgs, invocation: GlobalFlagsAndEnv) -> Result
         }
     }
     node_lifecycle::restrict_umask();
-    let tail = log.tail();
+    let tail = log.tail_buffer();
     let reload = reload::ConfigReloader::new(origin, config.clone(), log)?;
     let supervisor = SystemdNotifier::new(std::env::var_os("NOTIFY_SOCKET"));
     let threads = config.worker_threads;

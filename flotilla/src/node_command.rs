@@ -62,11 +62,15 @@ pub(crate) async fn run(args: AdminCommandArgs<NodeCommand>) -> Result<(), Failu
     let AdminCommandArgs { admin, command } = args;
     let (asking, done) = match command {
         NodeCommand::List => {
-            return admin::request_and_print(&admin, AdminRequest::get("/v1/cluster/map"), format_nodes)
-                .await;
+            return admin::request_and_print(
+                &admin,
+                AdminRequest::new_get("/v1/cluster/map"),
+                format_node_table,
+            )
+            .await;
         }
         NodeCommand::Drain { node, wait, time_max } => {
-            let asking = AdminRequest::post(format!("/v1/cluster/nodes/{node}/drain"), None);
+            let asking = AdminRequest::new_post(format!("/v1/cluster/nodes/{node}/drain"), None);
             if wait {
                 let changed: MapChangeResponseJson = admin::get_from_any_node(&admin, asking).await?;
                 return drain::wait_until_drained(&admin, node, changed.epoch, time_max).await;
@@ -74,7 +78,7 @@ pub(crate) async fn run(args: AdminCommandArgs<NodeCommand>) -> Result<(), Failu
             (asking, format!("n{node} gives its replicas away"))
         }
         NodeCommand::Undrain { node } => {
-            let asking = AdminRequest::post(format!("/v1/cluster/nodes/{node}/undrain"), None);
+            let asking = AdminRequest::new_post(format!("/v1/cluster/nodes/{node}/undrain"), None);
             (asking, format!("n{node} keeps its replicas"))
         }
         NodeCommand::Remove { node } => {
@@ -95,7 +99,7 @@ fn format_dead_after(ms: u64) -> String {
     if ms.is_multiple_of(1_000) { format_duration_ms(ms) } else { format!("{ms}ms") }
 }
 
-fn format_nodes(map: &ControllerMapJson) -> String {
+fn format_node_table(map: &ControllerMapJson) -> String {
     let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
     let rows = map.nodes.iter().map(|of| {
         let (id, weight) = (format!("n{}", of.id), of.weight.to_string());
@@ -119,7 +123,7 @@ mod tests {
             "nodes":[{"id":1,"peer":"a:1","http":"a:2","state":"up","zone":"r1","weight":1},
             {"id":12,"peer":"","http":"b:2","state":"dead","zone":"","weight":2}],
             "groups":[],"moves":[],"setbacks":[]}"#;
-        let text = format_nodes(&serde_json::from_str(json).expect("a map"));
+        let text = format_node_table(&serde_json::from_str(json).expect("a map"));
         let want = "epoch 7, a node counts as dead after 1m30s of silence\n\n\
                     NODE  STATE  ADDRESS  PEER ADDRESS  ZONE  WEIGHT\n\
                     n1    up     a:2      a:1           r1    1\n\

@@ -2,8 +2,8 @@
 
 use crate::descriptors::FdLimitedNetwork;
 use crate::peer_check::PeerProber;
-use crate::readiness::{NodeReadiness, StartupWaitTimers};
-use crate::services::{self, ServiceDependencies};
+use crate::readiness::{ReadinessProbeState, StartupWaitTimers};
+use crate::services::{self, ServiceStartupContext};
 use crate::tls_network;
 use crate::trace_export::TraceExportHandle;
 use crate::unready_report;
@@ -11,8 +11,8 @@ use access::Authenticator;
 use futures_util::FutureExt;
 use kvserver::service::{ExtraMetricsHook, MetricKind};
 use kvserver::{Node, NodeConfig, NodeDependencies, StartError};
-use proto::{Level, NodeId};
-use raftstore::{Fatal, SledDisk};
+use proto::{FormatLevel, NodeId};
+use raftstore::{FatalNodeError, SledDisk};
 use rustix::fs::Mode;
 use service_cli::Failure;
 use service_host::{Services, SharedClockSkew};
@@ -51,7 +51,7 @@ pub(crate) fn restrict_umask() {
 
 /// Fails with `advice` if an address cannot be bound, before a data directory is created for a node that cannot start.
 /// [`start_node`] handles an address taken in between.
-pub(crate) fn check_addresses(addresses: &[(NodeId, &str)], advice: &str) -> Result<(), Failure> {
+pub(crate) fn check_addresses_bindable(addresses: &[(NodeId, &str)], advice: &str) -> Result<(), Failure> {
     let mut listeners = Vec::new();
     for (node, address) in addresses {
         let listener = TcpListener::bind(address).map_err(|error| {
@@ -72,7 +72,7 @@ pub(crate) struct RunningNode {
     services: Services,
     exporting: TraceExportHandle,
     authenticator: Arc<Authenticator>,
-    readiness: Arc<NodeReadiness>,
+    readiness: Arc<ReadinessProbeState>,
     peer_check: PeerProber,
     tls: Arc<Tls>,
 }
@@ -90,16 +90,18 @@ impl RunningNode {
     pub(crate) async fn wait_ready(&self, deadline: Duration) -> Result<(), String> {
         let until = Instant::now() + deadline;
         self.node.ready(deadline).await?;
-        timeout_at(until, self.open_endpoints()).await.or_else(|_| self.readiness.check_ready(Ok(())))
+        timeout_at(until, self.start_services_and_readiness())
+            .await
+            .or_else(|_| self.readiness.combine_readiness(Ok(())))
     }
 
     /// Starts the services, waits for them and the tokens, and updates `/readyz`. Services stay off while nodes of the first
     /// release may be in the cluster, since their writes would stop those nodes.
-    async fn open_endpoints(&self) {
+    async fn start_services_and_readiness(&self) {
         let mut waits = StartupWaitTimers::default();
         loop {
             let mut missing = waits.token_wait_reason(&self.authenticator);
-            if self.node.reaches(Level::SPACES).now_or_never().is_some() {
+            if self.node.reaches(FormatLevel::SPACES).now_or_never().is_some() {
                 self.services.start().await;
                 missing = missing.or_else(|| waits.endpoint_wait_reason(&self.services));
             }
@@ -111,7 +113,7 @@ impl RunningNode {
     }
 
     /// Stops the services, then the node, each within about `deadline`, then flushes traces.
-    pub(crate) async fn shutdown_node(self, deadline: Duration) -> Result<(), Fatal> {
+    pub(crate) async fn shutdown_node(self, deadline: Duration) -> Result<(), FatalNodeError> {
         self.services.stop(deadline.min(SERVICES_STOP_DEADLINE)).await;
         let stopped = self.node.shutdown(deadline).await;
         self.exporting.flush_and_stop().await;
@@ -123,17 +125,17 @@ impl RunningNode {
 pub(crate) async fn start_node(
     config: NodeConfig,
     parts: NodeDependencies,
-    surroundings: ServiceDependencies,
+    surroundings: ServiceStartupContext,
     advice: &str,
 ) -> Result<RunningNode, Failure> {
     let node = config.node;
-    raftstore::detect_pauses()
+    raftstore::spawn_pause_detector()
         .map_err(|error| Failure::Failed(format!("{node} cannot start a thread: {error}")))?;
     let (authenticator, tls) = (surroundings.access.authenticator.clone(), surroundings.tls.clone());
     let (tracer, exporting) = TraceExportHandle::start_exporter(surroundings.traces.clone(), &config)?;
     let clock_skew = SharedClockSkew::default();
     let (hooks, services) =
-        services::mount_services(&config, surroundings, tracer.clone(), clock_skew.clone())?;
+        services::create_service_hooks(&config, surroundings, tracer.clone(), clock_skew.clone())?;
     // An operator may not know the working directory later.
     let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
     let NodeConfig { cluster, http_listen, peer_listen, .. } = &config;
@@ -158,9 +160,9 @@ pub(crate) async fn start_node(
         clients,
         ..parts
     };
-    let readiness = Arc::new(NodeReadiness::new());
+    let readiness = Arc::new(ReadinessProbeState::new());
     let checked = readiness.clone();
-    let hooks = hooks.with_readiness(Arc::new(move |replicas| checked.check_ready(replicas)));
+    let hooks = hooks.with_readiness(Arc::new(move |replicas| checked.combine_readiness(replicas)));
     let started = Node::start_with_services(config, parts, hooks).await;
     let node = started.map_err(|error| start_failure(node, error, &data, advice))?;
     let services = services.await.expect("a node that has started has asked for its services");
@@ -172,13 +174,15 @@ fn start_failure(node: NodeId, error: StartError, data: &Path, advice: &str) -> 
     let kind = if error.is_permanent() { Failure::Permanent } else { Failure::Failed };
     let with_directory = || format!("{node} cannot start: {error}; its data is in {}", data.display());
     match &error {
-        StartError::Config(what) | StartError::Host(Fatal::Config(what)) => Failure::Usage(what.clone()),
-        StartError::Http(_) | StartError::Host(Fatal::Listen { .. }) => {
+        StartError::Config(what) | StartError::Host(FatalNodeError::Config(what)) => {
+            Failure::Usage(what.clone())
+        }
+        StartError::Http(_) | StartError::Host(FatalNodeError::Listen { .. }) => {
             kind(format!("{node} cannot start: {error}; {advice}"))
         }
-        StartError::Host(Fatal::Full(_)) => Failure::Full(with_directory()),
+        StartError::Host(FatalNodeError::Full(_)) => Failure::Full(with_directory()),
         StartError::Join(_) => kind(format!("{node} {error}")),
-        StartError::Host(Fatal::Storage(_)) => kind(with_directory()),
+        StartError::Host(FatalNodeError::Storage(_)) => kind(with_directory()),
         StartError::Host(_) => kind(format!("{node} cannot start: {error}")),
     }
 }
@@ -207,7 +211,7 @@ pub(crate) async fn run_until_stopped(
     let failure = tokio::select! {
         failure = node.failure() => Some(failure),
         never = start_services_when_ready(&node) => match never {},
-        never = unready_report::report_unreadiness(&node, &node.readiness, &node.peer_check, &node.tls) => match never {},
+        never = unready_report::log_unreadiness_loop(&node, &node.readiness, &node.peer_check, &node.tls) => match never {},
         // A dropped sender also means stop.
         _ = stop.wait_for(|stop| *stop) => None,
     };
@@ -225,10 +229,10 @@ pub(crate) async fn run_until_stopped(
     let why = format!("{id} had to stop: {failure}");
     // A failed node may never release its files: only a new process is sure to find the directory free.
     Err(match failure {
-        kvserver::NodeFailure::Full(_) => Failure::Full(why),
-        kvserver::NodeFailure::Outdated(_) => Failure::Outdated(why),
-        kvserver::NodeFailure::Other(_) if is_permanent => Failure::Permanent(why),
-        kvserver::NodeFailure::Other(_) => Failure::Failed(why),
+        kvserver::NodeStopReason::Full(_) => Failure::Full(why),
+        kvserver::NodeStopReason::Outdated(_) => Failure::Outdated(why),
+        kvserver::NodeStopReason::Other(_) if is_permanent => Failure::Permanent(why),
+        kvserver::NodeStopReason::Other(_) => Failure::Failed(why),
     })
 }
 
@@ -239,14 +243,14 @@ async fn start_services_when_ready(node: &RunningNode) -> Infallible {
     while node.replica_readiness().is_err() {
         sleep(READY_POLL_INTERVAL).await;
     }
-    node.readiness.set_explanation(None);
-    node.open_endpoints().await;
+    node.readiness.override_unready_reason(None);
+    node.start_services_and_readiness().await;
     tracing::info!(node = %id, "node is ready");
     let loading = node.services.loading_services();
-    if node.reaches(Level::SPACES).now_or_never().is_some() && !loading.is_empty() {
+    if node.reaches(FormatLevel::SPACES).now_or_never().is_some() && !loading.is_empty() {
         tracing::warn!(node = %id, "these services have not loaded their state yet: {}", loading.join(", "));
     }
-    let mut upgraded = node.reaches(Level::SPACES);
+    let mut upgraded = node.reaches(FormatLevel::SPACES);
     if (&mut upgraded).now_or_never().is_none() {
         tracing::warn!(node = %id, "services wait for the end of the upgrade, see `flotilla upgrade`");
         upgraded.await;

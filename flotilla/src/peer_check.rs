@@ -26,7 +26,7 @@ pub(crate) struct PeerProber {
 
 /// The circumstances of one check.
 #[derive(Clone, Copy)]
-pub(crate) struct ProbingNodeState {
+pub(crate) struct PeerCheckContext {
     /// Whether the node listens, and so should answer at its own address.
     pub(crate) is_running: bool,
     /// Whether it connects to other nodes with TLS.
@@ -46,7 +46,7 @@ pub(crate) struct PeerProbeResult {
 
 /// The result of one check.
 #[derive(Debug, Default)]
-pub(crate) struct PeerDiagnosis {
+pub(crate) struct PeerCheckFindings {
     /// The nodes that were not reached, each with address and reason.
     pub(crate) absent: Vec<String>,
     /// Each includes advice.
@@ -83,9 +83,9 @@ impl PeerProber {
     pub(crate) fn diagnose_peers(
         &self,
         observations: &[PeerProbeResult],
-        situation: ProbingNodeState,
-    ) -> PeerDiagnosis {
-        let mut diagnosis = PeerDiagnosis::default();
+        situation: PeerCheckContext,
+    ) -> PeerCheckFindings {
+        let mut diagnosis = PeerCheckFindings::default();
         for observation in observations {
             if observation.expected == Some(self.config.node) {
                 diagnosis.mistakes.extend(self.find_own_mistake(observation, situation));
@@ -101,7 +101,7 @@ impl PeerProber {
     fn find_own_mistake(
         &self,
         PeerProbeResult { address, answer, .. }: &PeerProbeResult,
-        situation: ProbingNodeState,
+        situation: PeerCheckContext,
     ) -> Option<String> {
         let NodeConfig { node, peer_listen, .. } = &self.config;
         let setting = if self.config.join.is_some() { "peer_advertise" } else { "members" };
@@ -129,7 +129,7 @@ impl PeerProber {
     fn find_peer_mistake(
         &self,
         observation: &PeerProbeResult,
-        situation: ProbingNodeState,
+        situation: PeerCheckContext,
     ) -> Option<String> {
         let (NodeConfig { node, members, peer_listen, .. }, address) = (&self.config, &observation.address);
         match (&observation.answer, observation.expected) {
@@ -167,7 +167,7 @@ impl PeerProber {
     }
 }
 
-impl PeerDiagnosis {
+impl PeerCheckFindings {
     /// `state`, followed by the nodes that are waited for and the mistakes.
     pub(crate) fn describe_with_state(&self, state: &str) -> String {
         let mut text = state.to_owned();
@@ -209,7 +209,7 @@ fn describe_http_port_mistake(address: &str) -> String {
 fn describe_tls_mistake(
     address: &str,
     error: &HandshakeError,
-    situation: ProbingNodeState,
+    situation: PeerCheckContext,
 ) -> Option<String> {
     let why = error.to_string();
     let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| why.contains(phrase));
@@ -238,7 +238,7 @@ fn format_node_ids<'a>(nodes: impl Iterator<Item = &'a NodeId>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raftstore::{Address, SimulatedNetwork};
+    use raftstore::{RaftMemberAddresses, SimulatedNetwork};
 
     /// The diagnosis by n1, in a cluster of three, of `answer` from the address of `expected`.
     fn describe(
@@ -247,7 +247,7 @@ mod tests {
         members: &[u64],
         is_running: bool,
     ) -> String {
-        let address = |id| Address { peer: format!("h{id}:1"), http: format!("h{id}:2") };
+        let address = |id| RaftMemberAddresses { peer: format!("h{id}:1"), http: format!("h{id}:2") };
         let config =
             NodeConfig::founder("c", NodeId(1), (1..=3).map(|id| (NodeId(id), address(id))).collect());
         let check = PeerProber { config, network: SimulatedNetwork::new().host("h1") };
@@ -258,7 +258,7 @@ mod tests {
             members: (!members.is_empty()).then(|| members.iter().copied().map(NodeId).collect()),
         };
         check
-            .diagnose_peers(&[observation], ProbingNodeState { is_running, uses_tls: false })
+            .diagnose_peers(&[observation], PeerCheckContext { is_running, uses_tls: false })
             .describe_with_state("")
     }
 

@@ -17,14 +17,14 @@ const FIRST_TOKEN_WAIT_MAX: Duration = Duration::from_secs(3);
 const LOADING_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The answer of `/readyz`, shared between the node's front end and the task that starts its services.
-pub(crate) struct NodeReadiness {
+pub(crate) struct ReadinessProbeState {
     /// The unmet condition besides the replicas; `None` permanently once all are met.
     missing: Mutex<Option<String>>,
     /// Why the replicas were not ready when their peers were last probed.
     explanation: Mutex<Option<String>>,
 }
 
-impl NodeReadiness {
+impl ReadinessProbeState {
     pub(crate) fn new() -> Self {
         Self {
             missing: Mutex::new(Some("services have not started yet".to_owned())),
@@ -33,19 +33,19 @@ impl NodeReadiness {
     }
 
     /// Adds the conditions of this module to the readiness of the node's `replicas`.
-    pub(crate) fn check_ready(&self, replicas: Result<(), String>) -> Result<(), String> {
-        replicas.map_err(|missing| lock(&self.explanation).clone().unwrap_or(missing))?;
-        lock(&self.missing).clone().map_or(Ok(()), Err)
+    pub(crate) fn combine_readiness(&self, replicas: Result<(), String>) -> Result<(), String> {
+        replicas.map_err(|missing| lock_mutex(&self.explanation).clone().unwrap_or(missing))?;
+        lock_mutex(&self.missing).clone().map_or(Ok(()), Err)
     }
 
     /// Sets the text that stands in for the replicas' own reason while they are not ready.
-    pub(crate) fn set_explanation(&self, explanation: Option<String>) {
-        *lock(&self.explanation) = explanation;
+    pub(crate) fn override_unready_reason(&self, explanation: Option<String>) {
+        *lock_mutex(&self.explanation) = explanation;
     }
 
     /// Records the unmet condition; returns whether all have been met, now or earlier.
     pub(crate) fn set_unmet_condition(&self, missing: Option<String>) -> bool {
-        let mut known = lock(&self.missing);
+        let mut known = lock_mutex(&self.missing);
         if known.is_some() {
             *known = missing;
         }
@@ -93,7 +93,7 @@ fn describe_closed_listener(listener: &PartStatus) -> String {
     format!("the {} endpoint of service {} does not listen: {why}", listener.name, listener.service)
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_mutex<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -104,15 +104,15 @@ mod tests {
     /// Tokens and endpoints delay only the first 200; replicas affect readiness at any time.
     #[test]
     fn only_the_start_is_held_back() {
-        let readiness = NodeReadiness::new();
-        assert!(readiness.check_ready(Ok(())).is_err());
+        let readiness = ReadinessProbeState::new();
+        assert!(readiness.combine_readiness(Ok(())).is_err());
         assert!(!readiness.set_unmet_condition(Some("no tokens".into())));
-        assert_eq!(readiness.check_ready(Ok(())), Err("no tokens".into()));
+        assert_eq!(readiness.combine_readiness(Ok(())), Err("no tokens".into()));
         assert!(
             readiness.set_unmet_condition(None) && readiness.set_unmet_condition(Some("no tokens".into()))
         );
-        assert_eq!(readiness.check_ready(Ok(())), Ok(()));
-        assert_eq!(readiness.check_ready(Err("no leader".into())), Err("no leader".into()));
+        assert_eq!(readiness.combine_readiness(Ok(())), Ok(()));
+        assert_eq!(readiness.combine_readiness(Err("no leader".into())), Err("no leader".into()));
     }
 
     /// A node waits for the tokens indefinitely, and for a first admin token only until a timeout.

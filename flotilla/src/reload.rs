@@ -3,9 +3,9 @@
 //! restart.
 
 use crate::config::{self, Config, ConfigOverrides};
-use crate::logging::{LogHandle, NODE_FILTER};
+use crate::logging::{LoggerHandle, NODE_FILTER};
 use access::AuditedSpaces;
-use raftstore::{Clock, SystemClock};
+use raftstore::{SystemClock, WallClockSource};
 use service_cli::Failure;
 use service_cli::credentials::permission_hint;
 use service_cli::signals::install_handler;
@@ -41,7 +41,7 @@ impl ConfigSources {
     }
 
     /// The flag or variable that overrides the file's `log`, if any.
-    fn log_override(&self) -> Option<&'static str> {
+    fn log_filter_override(&self) -> Option<&'static str> {
         if self.flags.iter().any(|flag| flag.starts_with("log=")) {
             return Some("--log");
         }
@@ -53,7 +53,7 @@ impl ConfigSources {
 pub(crate) struct ConfigReloader {
     origin: ConfigSources,
     running: Config,
-    log: LogHandle,
+    log: LoggerHandle,
     tls: Arc<Tls>,
     audited_spaces: Arc<AuditedSpaces>,
     /// The last certificate problem logged, and when.
@@ -65,7 +65,7 @@ impl ConfigReloader {
     ///
     /// # Errors
     /// If a certificate or key is unusable.
-    pub(crate) fn new(origin: ConfigSources, running: Config, log: LogHandle) -> Result<Self, Failure> {
+    pub(crate) fn new(origin: ConfigSources, running: Config, log: LoggerHandle) -> Result<Self, Failure> {
         let tls = Tls::new(running.tls.mode, running.tls.to_tls_settings());
         let refused =
             |error: tls::Error| Failure::Usage(format!("tls: {error}{}", permission_hint(&error.path)));
@@ -203,7 +203,7 @@ impl ConfigReloader {
     fn log_changes(&self, config: &Config) {
         let shown = |log: &str| if log.is_empty() { "default".to_owned() } else { log.to_owned() };
         let (before, log) = (shown(&self.running.log), shown(&config.log));
-        match (self.origin.log_override(), before == log) {
+        match (self.origin.log_filter_override(), before == log) {
             (Some(by), _) => {
                 tracing::info!(log, "SIGHUP: configuration was read again; the log stays as {by} has it")
             }

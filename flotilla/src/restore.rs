@@ -12,9 +12,9 @@ mod sequences;
 mod spaces;
 
 use crate::admin::AdminConnectionArgs;
-use crate::backup::{self, BackupEntry, KeyOrSequenceValue, SortedEntrySource, StoredBackup};
+use crate::backup::{self, BackupEntryOrTombstone, KeyOrSequenceValue, SortedEntrySource, StoredBackup};
 use crate::kv::progress::progress_bar;
-use checkpoint::{PreRestoreState, RestoreCheckpoint, RestoreRunClaim};
+use checkpoint::{PreRestoreState, RestoreCheckpoint, RestoreOwnershipClaim};
 use clap::Args;
 use client::{Client, WritePrecondition};
 use kvserver::service::SpaceJson;
@@ -116,7 +116,7 @@ async fn finish_restore(
         )
     };
     let mut ending =
-        pin!(async { spaces.finish_restore().await.map_err(|why| Failure::Failed(unended(&why))) });
+        pin!(async { spaces.remove_restore_space().await.map_err(|why| Failure::Failed(unended(&why))) });
     let signal = tokio::select! {
         ended = &mut ending => return ended,
         signal = signals.recv() => signal,
@@ -132,11 +132,11 @@ async fn finish_restore(
 /// Reinstates the rules of spaces that the restore lifted, or logs how to do so.
 async fn reinstate_space_rules(spaces: &mut SpaceRuleLifter, signals: &mut ShutdownSignalReceiver) {
     tokio::select! {
-        () = spaces.reinstate_rules() => {}
+        () = spaces.reinstate_previous_rules() => {}
         () = sleep(CLEANUP_TIMEOUT) => {}
         _ = signals.recv_force_quit() => {}
     }
-    for (name, command) in spaces.pending_spaces() {
+    for (name, command) in spaces.spaces_with_lifted_rules() {
         tracing::warn!(
             "the space {name} may be open still: `{command}` gives it back the rules that it had, and so does the \
              next restore where this one was not brought to its end"
@@ -149,7 +149,7 @@ async fn restore_until_last_step(
     args: &RestoreArgs,
     opened: &mut Option<SpaceRuleLifter>,
 ) -> Result<String, Failure> {
-    let chain = StoredBackup::open_backup(&args.folder)?.locked_chain()?;
+    let chain = StoredBackup::open_backup(&args.folder)?.lock_with_ancestors()?;
     let manifest = &chain[0].manifest;
     let selection = SpaceSelection::new(&manifest.spaces, &args.space, args.new_name.as_deref())?;
     let selection = selection.as_ref();
@@ -165,7 +165,7 @@ async fn restore_until_last_step(
         if !args.into_existing {
             require_empty(&client, &own, &there, selection).await?;
         }
-        let has_begun = begin_restore(args, (&chain, &id), &client, &there).await?;
+        let has_begun = try_record_restore_start(args, (&chain, &id), &client, &there).await?;
         there = backup::fetch_spaces(&client, &args.nodes).await?;
         noted = checkpoint::read_checkpoint(&client, &there).await?;
         if has_begun && !args.into_existing {
@@ -187,12 +187,12 @@ async fn restore_until_last_step(
     let wanted: Vec<&SpaceJson> = selected.iter().filter(is_wanted).collect();
     let spaces = opened.insert(SpaceRuleLifter::new(args.nodes.clone(), client.clone(), there, before, run));
     note.check_same_backup(&id)?;
-    let run = spaces.take_over().await?;
+    let run = spaces.take_over_restore().await?;
     if let Some(full) = full {
-        spaces.finish_restore().await?;
+        spaces.remove_restore_space().await?;
         return Err(full);
     }
-    spaces.lift_rules(&wanted).await?;
+    spaces.create_spaces_without_rules(&wanted).await?;
     if selection.is_none() {
         clock::restore_cluster_time(&chain, &client, is_new).await?;
     }
@@ -209,7 +209,7 @@ async fn restore_until_last_step(
 }
 
 /// Records the start of a restore; returns false if another command did so first.
-async fn begin_restore(
+async fn try_record_restore_start(
     args: &RestoreArgs,
     (chain, id): (&[StoredBackup], &str),
     client: &Client,
@@ -222,12 +222,12 @@ async fn begin_restore(
         before.is_new && args.space.is_empty() && there.iter().any(|space| space.name == access::SPACE);
     let audited = manifest.spaces.iter().filter(|space| has_audit && space.name == access::SPACE);
     sequences::raise_sequences(chain, client, &audited.collect::<Vec<_>>()).await?;
-    spaces::create_space(
+    spaces::create_unrestricted_space(
         &AdminConnectionArgs::for_nodes(args.nodes.clone(), REQUEST_TIMEOUT),
         checkpoint::SPACE,
     )
     .await?;
-    checkpoint::create_checkpoint(client, id, &before).await
+    checkpoint::try_create_checkpoint(client, id, &before).await
 }
 
 /// Fails if the cluster, or the `selection`, holds keys. Scans each space, because the nodes' key counts omit groups that do
@@ -265,7 +265,7 @@ async fn put_keys(
     client: &Client,
     (wanted, own): (&[&SpaceJson], &NodeKeyFilter),
     expect: WritePrecondition,
-    (note, run): (&mut RestoreCheckpoint, &RestoreRunClaim),
+    (note, run): (&mut RestoreCheckpoint, &RestoreOwnershipClaim),
 ) -> Result<u64, Failure> {
     let manifest = &chain[0].manifest;
     let home = |space: &&SpaceJson| (space.id, (space.name.clone(), client.space(&space.name)));
@@ -274,7 +274,7 @@ async fn put_keys(
         (progress_bar(Some(manifest.keys), "keys"), RestoreWriter::new(manifest.taken_ms));
     let (after, mut entries) = (note.resume_position().cloned(), backup::merge_chain(chain)?);
     let mut keys = 0;
-    while let Some(BackupEntry { place, held }) = entries.next()? {
+    while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
         consume_budget().await;
         let Some(KeyOrSequenceValue::Key { value, stay, .. }) = held else { continue };
         progress.inc(1);

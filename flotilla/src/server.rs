@@ -5,9 +5,9 @@ use crate::descriptors;
 use crate::dev::is_dev_directory;
 use crate::node_lifecycle;
 use crate::ownership;
-use crate::peer_check::{PeerDiagnosis, PeerProber, ProbingNodeState};
+use crate::peer_check::{PeerCheckContext, PeerCheckFindings, PeerProber};
 use crate::reload::{ConfigReloader, ConfigSources};
-use crate::services::ServiceDependencies;
+use crate::services::ServiceStartupContext;
 use crate::status::survey::ReqwestNodeFetcher;
 use crate::supervisor::SystemdNotifier;
 use crate::tls_network::TlsNetwork;
@@ -133,7 +133,7 @@ pub(crate) async fn run_node(
     supervisor: SystemdNotifier,
 ) -> Result<ExitCode, Failure> {
     let data = config.data.clone();
-    let why = match serve_once(config, reload, files, log, supervisor).await {
+    let why = match serve_until_stopped(config, reload, files, log, supervisor).await {
         Err(Failure::Full(why)) => why,
         ended => return ended,
     };
@@ -144,7 +144,7 @@ pub(crate) async fn run_node(
     }
 }
 
-async fn serve_once(
+async fn serve_until_stopped(
     config: Config,
     reload: ConfigReloader,
     files: usize,
@@ -164,7 +164,7 @@ async fn serve_once(
     let nodes = [config.peer_listen.as_str(), &config.http_listen];
     let addresses = nodes.into_iter().chain(config.services.listen_addresses().map(|(_, address)| address));
     let addresses: Vec<_> = addresses.map(|address| (id, address)).collect();
-    node_lifecycle::check_addresses(&addresses, TAKEN_ADDRESS_ADVICE)?;
+    node_lifecycle::check_addresses_bindable(&addresses, TAKEN_ADDRESS_ADVICE)?;
     ownership::check_data_writable(id, &config.data)
         .map_err(|error| Failure::Permanent(error.to_string()))?;
     let mut node_config: NodeConfig = (&config).into();
@@ -178,14 +178,14 @@ async fn serve_once(
     let parts = NodeDependencies { first_token, network, clients, ..NodeDependencies::default() };
     let traces = config.traces.export_config().map_err(|what| Failure::Usage(format!("traces.{what}")))?;
     let surroundings =
-        ServiceDependencies { settings, custom_settings, log, playground: None, access, tls, traces };
+        ServiceStartupContext { settings, custom_settings, log, playground: None, access, tls, traces };
     let node = tokio::select! {
         node = node_lifecycle::start_node(node_config, parts, surroundings, TAKEN_ADDRESS_ADVICE) => match node {
             Ok(node) => node,
             Err(Failure::Failed(why)) if !config.join.is_empty() => {
-                let situation = ProbingNodeState { is_running: false, uses_tls: config.tls.mode.connects_securely() };
+                let situation = PeerCheckContext { is_running: false, uses_tls: config.tls.mode.connects_securely() };
                 let found = peer_check.diagnose_peers(&peer_check.probe_peers(None).await, situation);
-                let why = PeerDiagnosis { absent: Vec::new(), ..found }.describe_with_state(&why);
+                let why = PeerCheckFindings { absent: Vec::new(), ..found }.describe_with_state(&why);
                 return Err(add_join_hint(Failure::Failed(why), &config.join).await);
             }
             Err(Failure::Permanent(why)) if why.contains(FOREIGN_DATA) => {

@@ -21,7 +21,7 @@ use traces::Tracer;
 
 /// The settings and dependencies of a node's services.
 #[derive(Clone)]
-pub(crate) struct ServiceDependencies {
+pub(crate) struct ServiceStartupContext {
     /// By service name.
     pub(crate) settings: BTreeMap<String, Settings>,
     /// Service-specific settings, by service name.
@@ -43,13 +43,13 @@ pub(crate) struct ServiceDependencies {
 ///
 /// # Errors
 /// If the HTTP client cannot be created.
-pub(crate) fn mount_services(
+pub(crate) fn create_service_hooks(
     config: &NodeConfig,
-    surroundings: ServiceDependencies,
+    surroundings: ServiceStartupContext,
     tracer: Tracer,
     clock_skew: SharedClockSkew,
 ) -> Result<(ServiceHttpHooks, oneshot::Receiver<Services>), Failure> {
-    let ServiceDependencies { mut settings, custom_settings, log, playground, access, tls, .. } =
+    let ServiceStartupContext { mut settings, custom_settings, log, playground, access, tls, .. } =
         surroundings;
     let node = config.node;
     let refused = |error| Failure::Failed(format!("{node} cannot ask other nodes by HTTP: {error}"));
@@ -59,12 +59,13 @@ pub(crate) fn mount_services(
     };
     // Even if TLS is off now: SIGHUP may turn it on.
     let credentials = credentials.with_tls(tls.clone()).mark_as_node_service();
-    let client = client::Config { seeds: own_addresses(config), credentials, ..client::Config::default() };
+    let client =
+        client::Config { seeds: own_node_dial_addresses(config), credentials, ..client::Config::default() };
     let http = client::Http::new(&client).map_err(refused)?;
     let http_config = config.http.clone();
     let (sender, receiver) = oneshot::channel();
-    let mount = move |service: Arc<dyn kvserver::Service>| {
-        let guard = Arc::new(kvserver::OriginGuard::new(&http_config, service.clone()));
+    let mount = move |service: Arc<dyn kvserver::NodeApi>| {
+        let guard = Arc::new(kvserver::OriginChecker::new(&http_config, service.clone()));
         let (local, remote) = ((service.clone(), tracer.clone()), (Arc::new(http.clone()) as _, client));
         let [client, founder] =
             InProcessTransport::create_clients(node, local, remote, http_config.connections_max);
@@ -92,7 +93,7 @@ pub(crate) fn mount_services(
 
 /// The addresses at which services reach their own node: first the advertised one, which its certificate names, then the
 /// listen address as a fallback.
-fn own_addresses(config: &NodeConfig) -> Vec<String> {
+fn own_node_dial_addresses(config: &NodeConfig) -> Vec<String> {
     let known = match &config.join {
         Some(join) => Some(&join.address),
         None => config.members.get(&config.node),
@@ -105,20 +106,20 @@ mod tests {
     use super::*;
     use kvserver::JoinConfig;
     use proto::NodeId;
-    use raftstore::Address;
+    use raftstore::RaftMemberAddresses;
 
     /// Services try the advertised address before the listen address.
     #[test]
     fn services_ask_a_node_as_others_do() {
-        let address = |http: &str| Address { peer: "db1:7201".to_owned(), http: http.to_owned() };
+        let address = |http: &str| RaftMemberAddresses { peer: "db1:7201".to_owned(), http: http.to_owned() };
         let members = BTreeMap::from([(NodeId(1), address("db1:7101")), (NodeId(2), address("db2:7101"))]);
         let first = NodeConfig {
             http_listen: "0.0.0.0:7101".to_owned(),
             ..NodeConfig::founder("a", NodeId(1), members)
         };
-        assert_eq!(own_addresses(&first), ["db1:7101", "0.0.0.0:7101"]);
+        assert_eq!(own_node_dial_addresses(&first), ["db1:7101", "0.0.0.0:7101"]);
         let join = Some(JoinConfig { seeds: vec!["db2:7201".to_owned()], address: address("db3:7101") });
         let later = NodeConfig { node: NodeId(3), members: BTreeMap::new(), join, ..first };
-        assert_eq!(own_addresses(&later), ["db3:7101", "0.0.0.0:7101"]);
+        assert_eq!(own_node_dial_addresses(&later), ["db3:7101", "0.0.0.0:7101"]);
     }
 }

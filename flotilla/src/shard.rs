@@ -74,14 +74,14 @@ pub(crate) struct ShardPlanArgs {
 }
 
 /// Runs the command.
-pub(crate) async fn run(args: AdminCommandArgs<ShardCommand>) -> Result<(), Failure> {
+pub(crate) async fn run_shard_command(args: AdminCommandArgs<ShardCommand>) -> Result<(), Failure> {
     let AdminCommandArgs { admin, command } = args;
     match command {
         ShardCommand::Map { epoch: None } => {
-            admin::request_and_print(&admin, AdminRequest::get("/v1/cluster/map"), format_map).await
+            admin::request_and_print(&admin, AdminRequest::new_get("/v1/cluster/map"), format_shard_map).await
         }
         ShardCommand::Map { epoch: Some(epoch) } => {
-            let asking = AdminRequest::get("/v1/cluster/map").with_param("epoch", epoch);
+            let asking = AdminRequest::new_get("/v1/cluster/map").with_param("epoch", epoch);
             admin::request_and_print(&admin, asking, |map: &ShardMapJson| format_shard_table(map, "")).await
         }
         ShardCommand::Plan { of } => {
@@ -89,10 +89,12 @@ pub(crate) async fn run(args: AdminCommandArgs<ShardCommand>) -> Result<(), Fail
                 Some(group) => json!({ "remove_group": group }),
                 None => json!({ "add_groups": of.add_groups }),
             };
-            admin::request_and_print(&admin, AdminRequest::post("/v1/cluster/plan", body), format_plan).await
+            admin::request_and_print(&admin, AdminRequest::new_post("/v1/cluster/plan", body), format_plan)
+                .await
         }
         ShardCommand::Move { shard, to } => {
-            let asking = AdminRequest::post(format!("/v1/cluster/shards/{shard}/move"), json!({ "to": to }));
+            let asking =
+                AdminRequest::new_post(format!("/v1/cluster/shards/{shard}/move"), json!({ "to": to }));
             admin::request_map_change(&admin, asking, &format!("shard {shard} moves to g{to}")).await
         }
         ShardCommand::Cancel { shard } => {
@@ -107,7 +109,7 @@ pub(crate) async fn run(args: AdminCommandArgs<ShardCommand>) -> Result<(), Fail
         ShardCommand::Rebalance => {
             admin::request_map_change(
                 &admin,
-                AdminRequest::post("/v1/cluster/rebalance", None),
+                AdminRequest::new_post("/v1/cluster/rebalance", None),
                 "shards are balanced",
             )
             .await
@@ -163,7 +165,7 @@ fn format_shard_table(map: &ShardMapJson, paused: &str) -> String {
 }
 
 /// Formats the shard assignment and the moves in progress.
-fn format_map(map: &ControllerMapJson) -> String {
+fn format_shard_map(map: &ControllerMapJson) -> String {
     let paused = if map.settings.moves_paused { ", moves are paused" } else { "" };
     let mut text = format_shard_table(&map.shard_map, paused);
     if !map.moves.is_empty() {
@@ -202,7 +204,7 @@ mod tests {
             "dead_after_ms":9},"nodes":[],"groups":[],
             "moves":[{"shard":3,"from":1,"to":2,"id":6,"state":"running"}],
             "setbacks":[{"shard":3,"count":2,"why":"full"}]}"#;
-        let text = format_map(&serde_json::from_str(json).unwrap());
+        let text = format_shard_map(&serde_json::from_str(json).unwrap());
         let want = "epoch 7, 4 shards, moves are paused\n\nSHARDS  GROUP  TO\n0-2     g1     -\n3       g1     g2\n\n\
                     MOVE  FROM  TO  STATE\n3     g1    g2  running\n\nshard 3 failed to move 2 times: full\n";
         assert_eq!(text, want);

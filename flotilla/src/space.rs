@@ -1,7 +1,7 @@
 //! `flotilla space …`: manages named keyspaces with their own limits and permissions.
 
 use crate::admin::{self, AdminCommandArgs, AdminRequest};
-use crate::kv::{ask_confirmation, check_terminal};
+use crate::kv::{ask_confirmation, require_terminal};
 use clap::{Subcommand, ValueEnum};
 use kvserver::service::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
 use serde_json::json;
@@ -45,13 +45,13 @@ pub(crate) struct SpaceRuleArgs {
     #[arg(long, value_enum)]
     access: Option<SpaceAccessArg>,
     /// Approximate limit on the number of keys, or none for no limit
-    #[arg(long, value_name = "COUNT", value_parser = parse_count)]
+    #[arg(long, value_name = "COUNT", value_parser = parse_count_limit)]
     keys_max: Option<OptionalLimitArg>,
     /// Approximate limit on the bytes of keys and values, as 8388608 or 8MiB, or none for no limit
-    #[arg(long, value_name = "BYTES", value_parser = parse_size)]
+    #[arg(long, value_name = "BYTES", value_parser = parse_size_limit)]
     bytes_max: Option<OptionalLimitArg>,
     /// Maximum value size, below the nodes' limit, or none for the nodes' limit
-    #[arg(long, value_name = "BYTES", value_parser = parse_size)]
+    #[arg(long, value_name = "BYTES", value_parser = parse_size_limit)]
     value_bytes_max: Option<OptionalLimitArg>,
 }
 
@@ -59,11 +59,11 @@ pub(crate) struct SpaceRuleArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct OptionalLimitArg(Option<u64>);
 
-fn parse_count(text: &str) -> Result<OptionalLimitArg, String> {
+fn parse_count_limit(text: &str) -> Result<OptionalLimitArg, String> {
     parse_limit(text, |text| text.parse().map_err(|_| format!("expected a number, or none: {text}")))
 }
 
-fn parse_size(text: &str) -> Result<OptionalLimitArg, String> {
+fn parse_size_limit(text: &str) -> Result<OptionalLimitArg, String> {
     parse_limit(text, parse_bytes)
 }
 
@@ -115,7 +115,7 @@ pub(crate) async fn run(args: AdminCommandArgs<SpaceCommand>) -> Result<(), Fail
     let AdminCommandArgs { admin, command } = args;
     match command {
         SpaceCommand::List => {
-            admin::request_and_print(&admin, AdminRequest::get("/v1/spaces"), |response: &SpacesJson| {
+            admin::request_and_print(&admin, AdminRequest::new_get("/v1/spaces"), |response: &SpacesJson| {
                 format_spaces(&response.spaces)
             })
             .await
@@ -124,7 +124,7 @@ pub(crate) async fn run(args: AdminCommandArgs<SpaceCommand>) -> Result<(), Fail
             let done = format!("{name} is there");
             admin::request_map_change(
                 &admin,
-                AdminRequest::post("/v1/spaces", json!(rules.into_new_space(name))),
+                AdminRequest::new_post("/v1/spaces", json!(rules.into_new_space(name))),
                 &done,
             )
             .await
@@ -136,7 +136,7 @@ pub(crate) async fn run(args: AdminCommandArgs<SpaceCommand>) -> Result<(), Fail
         SpaceCommand::Remove { name, yes } => {
             let asking = AdminRequest::delete(space_path(&name)?);
             if !yes {
-                check_terminal(format!("every key in {name}"))?;
+                require_terminal(format!("every key in {name}"))?;
                 ask_confirmation(format!("Remove the space {name} with all its keys? [y/N] ")).await?;
             }
             admin::request_map_change(&admin, asking, &format!("{name} is gone, its keys are being freed"))
@@ -222,9 +222,13 @@ mod tests {
     #[test]
     fn limits_are_numbers_or_none() {
         let of = |most| Ok(OptionalLimitArg(most));
-        assert_eq!((parse_count("7"), parse_count("none")), (of(Some(7)), of(None)));
-        assert_eq!((parse_size("8KiB"), parse_size("none")), (of(Some(8_192)), of(None)));
-        assert!(parse_count("8KiB").is_err() && parse_count("-1").is_err() && parse_size("").is_err());
+        assert_eq!((parse_count_limit("7"), parse_count_limit("none")), (of(Some(7)), of(None)));
+        assert_eq!((parse_size_limit("8KiB"), parse_size_limit("none")), (of(Some(8_192)), of(None)));
+        assert!(
+            parse_count_limit("8KiB").is_err()
+                && parse_count_limit("-1").is_err()
+                && parse_size_limit("").is_err()
+        );
     }
 
     /// A name cannot escape the space's path.

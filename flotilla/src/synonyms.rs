@@ -116,7 +116,7 @@ fn add_suggestions(error: &mut clap::Error, words: &[&str], top: &clap::Command)
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
     } else if error.get(ContextKind::SuggestedSubcommand).is_none() {
         // clap misses transposed letters in short words.
-        let of = top.find_subcommand(parent_command(&word, words)).unwrap_or(top);
+        let of = top.find_subcommand(expected_parent_command(&word, words)).unwrap_or(top);
         if let Some(near) = closest_match(&word, of.get_subcommands().map(clap::Command::get_name)) {
             error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(near.to_owned()));
         }
@@ -124,13 +124,13 @@ fn add_suggestions(error: &mut clap::Error, words: &[&str], top: &clap::Command)
 }
 
 /// The command of which `word` should be a subcommand; empty for the first one.
-fn parent_command<'a>(word: &str, words: &[&'a str]) -> &'a str {
+fn expected_parent_command<'a>(word: &str, words: &[&'a str]) -> &'a str {
     let is_parent = |word: &&str| COMMANDS.iter().any(|(parent, ..)| parent == word);
     words.iter().copied().take_while(|before| *before != word).find(is_parent).unwrap_or_default()
 }
 
 fn suggest_commands(word: &str, words: &[&str]) -> Option<&'static [&'static str]> {
-    let parent = parent_command(word, words);
+    let parent = expected_parent_command(word, words);
     let known = COMMANDS.iter().find(|(of, known, _)| *of == parent && known.contains(&word));
     known.map(|(_, _, ours)| *ours)
 }

@@ -6,7 +6,7 @@ use crate::ownership::print_required_owner;
 use access::{AssignableTokenRole, Grant, KeyScope, NODE_PREFIX, is_token_name};
 use clap::Subcommand;
 use kvserver::fresh_token;
-use kvserver::service::{AuditEntryJson, AuditJson, IssuedTokenJson, TokenJson, TokensJson};
+use kvserver::service::{AuditEntryJson, AuditLogJson, IssuedTokenJson, TokenJson, TokensJson};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::{parse_duration, to_millis};
@@ -30,7 +30,7 @@ pub(crate) enum TokenCommand {
     /// Create a token and print it; it is shown only once
     Create {
         /// The token's name: lowercase letters, digits and dashes
-        #[arg(value_parser = parse_name)]
+        #[arg(value_parser = parse_token_name)]
         name: String,
         /// The role: read, write, admin, or backup (take backups, change nothing)
         #[arg(long, value_name = "ROLE")]
@@ -61,7 +61,7 @@ pub(crate) enum TokenCommand {
     /// Give a token a new secret and print it; it is shown only once
     Rotate {
         /// The token's name
-        #[arg(value_parser = parse_name)]
+        #[arg(value_parser = parse_token_name)]
         name: String,
         /// How long the old secret stays valid: 10m, 1h
         #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "0")]
@@ -75,7 +75,7 @@ pub(crate) enum TokenCommand {
     /// Generate the first admin token for access.first_token_file, without contacting a node
     First {
         /// The token's name
-        #[arg(value_parser = parse_name, default_value = "first")]
+        #[arg(value_parser = parse_token_name, default_value = "first")]
         name: String,
         #[command(flatten)]
         goal: TokenOutputArgs,
@@ -93,7 +93,7 @@ pub(crate) struct AuditArgs {
     limit: u64,
 }
 
-fn parse_name(name: &str) -> Result<String, String> {
+fn parse_token_name(name: &str) -> Result<String, String> {
     match is_token_name(name) && !name.starts_with(NODE_PREFIX) {
         true => Ok(name.to_owned()),
         false => Err(format!(
@@ -115,10 +115,10 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
     match command {
         TokenCommand::Create { name, role, keys, service: services, lasts, goal } => {
             let new = json!({"name": name, "role": role, "keys": keys, "services": services, "lasts_ms": lasts.map(to_millis)});
-            issue_token(&admin, AdminRequest::post("/v1/tokens", new), goal).await
+            issue_token(&admin, AdminRequest::new_post("/v1/tokens", new), goal).await
         }
         TokenCommand::List => {
-            admin::request_and_print(&admin, AdminRequest::get("/v1/tokens"), |response: &TokensJson| {
+            admin::request_and_print(&admin, AdminRequest::new_get("/v1/tokens"), |response: &TokensJson| {
                 format_tokens(&response.tokens)
             })
             .await
@@ -130,7 +130,7 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
             admin::request_and_confirm(&admin, asking, &format!("{name} is refused from now on")).await
         }
         TokenCommand::Rotate { name, keep, lasts, goal } => {
-            let asking = AdminRequest::post(format!("/v1/tokens/{name}/rotate"), None)
+            let asking = AdminRequest::new_post(format!("/v1/tokens/{name}/rotate"), None)
                 .with_param("keep", to_millis(keep));
             let asking = match lasts {
                 Some(lasts) => asking.with_param("lasts", to_millis(lasts)),
@@ -145,7 +145,7 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
                 Some(file) => {
                     let written = AtomicFile::create_replacement(&file, SECRET)
                         .and_then(|place| place.append_and_commit(&token));
-                    written.map_err(|error| write_failure(&file, &error))?;
+                    written.map_err(|error| token_write_failure(&file, &error))?;
                     print_text(&format!("{name} is in {}\n", file.display()))?;
                     print_required_owner("this file", &file)
                 }
@@ -166,26 +166,26 @@ async fn issue_token(
             .await;
     };
     let place =
-        AtomicFile::create_replacement(&file, SECRET).map_err(|error| write_failure(&file, &error))?;
+        AtomicFile::create_replacement(&file, SECRET).map_err(|error| token_write_failure(&file, &error))?;
     let IssuedTokenJson { token, about } = admin::get_from_any_node(admin, asking).await?;
     let token = format!("{token}\n");
     if let Err(error) = place.append_and_commit(&token) {
         // The cluster reveals it only once.
         print_text(&token)?;
-        return Err(Failure::Failed(format!("{}, and so was printed", write_failure(&file, &error))));
+        return Err(Failure::Failed(format!("{}, and so was printed", token_write_failure(&file, &error))));
     }
     let message = format!("{} is in {}\n", about.name, file.display());
     admin::print_response(admin, &json!(about).to_string(), || Ok(message))
 }
 
-fn write_failure(file: &Path, error: &io::Error) -> Failure {
+fn token_write_failure(file: &Path, error: &io::Error) -> Failure {
     Failure::Failed(format!("the token cannot be written to {}: {error}", file.display()))
 }
 
 /// Runs `flotilla audit`.
 pub(crate) async fn run_audit(args: AuditArgs) -> Result<(), Failure> {
-    let asking = AdminRequest::get("/v1/audit").with_param("limit", args.limit);
-    admin::request_and_print(&args.admin, asking, |response: &AuditJson| format_audit_log(&response.deeds))
+    let asking = AdminRequest::new_get("/v1/audit").with_param("limit", args.limit);
+    admin::request_and_print(&args.admin, asking, |response: &AuditLogJson| format_audit_log(&response.deeds))
         .await
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kvserver::NodeConfig;
-use raftstore::{Clock, SystemClock, random};
+use raftstore::{SystemClock, WallClockSource, random};
 use rand::Rng;
 use reqwest::Url;
 use reqwest::redirect::Policy;

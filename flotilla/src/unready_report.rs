@@ -1,7 +1,7 @@
 //! Reports why a node is not ready: continuously at `/readyz`, and in the log once a minute.
 
-use crate::peer_check::{NOT_FORMED, PeerDiagnosis, PeerProber, ProbingNodeState};
-use crate::readiness::NodeReadiness;
+use crate::peer_check::{NOT_FORMED, PeerCheckContext, PeerCheckFindings, PeerProber};
+use crate::readiness::ReadinessProbeState;
 use kvserver::Node;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -21,21 +21,21 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 const EARLY_MISTAKES_MAX: usize = 16;
 
 /// Runs as long as the node does.
-pub(crate) async fn report_unreadiness(
+pub(crate) async fn log_unreadiness_loop(
     node: &Node,
-    readiness: &NodeReadiness,
+    readiness: &ReadinessProbeState,
     check: &PeerProber,
     tls: &Tls,
 ) -> Infallible {
     if node.peer_addresses().is_none() {
-        readiness.set_explanation(Some(format!("{NOT_FORMED} yet")));
+        readiness.override_unready_reason(Some(format!("{NOT_FORMED} yet")));
     }
     let mut schedule = UnreadyLogSchedule::default();
     loop {
         sleep(CHECK_INTERVAL).await;
-        let mut diagnosis = PeerDiagnosis::default();
+        let mut diagnosis = PeerCheckFindings::default();
         if node.replica_readiness().is_err() {
-            let situation = ProbingNodeState { is_running: true, uses_tls: tls.mode().connects_securely() };
+            let situation = PeerCheckContext { is_running: true, uses_tls: tls.mode().connects_securely() };
             diagnosis = check.diagnose_peers(&check.probe_peers(node.peer_addresses()).await, situation);
         }
         // Read again: the state may have changed during the probes.
@@ -46,10 +46,10 @@ pub(crate) async fn report_unreadiness(
             )),
             None => diagnosis.describe_with_state(NOT_FORMED),
         });
-        readiness.set_explanation(explanation);
-        match readiness.check_ready(node.replica_readiness()) {
+        readiness.override_unready_reason(explanation);
+        match readiness.combine_readiness(node.replica_readiness()) {
             Ok(()) => schedule = UnreadyLogSchedule::default(),
-            Err(missing) if schedule.is_due(&diagnosis.mistakes) => {
+            Err(missing) if schedule.should_log_now(&diagnosis.mistakes) => {
                 tracing::warn!(node = %node.node(), "node is not ready: {missing}");
             }
             Err(_) => {}
@@ -67,7 +67,7 @@ struct UnreadyLogSchedule {
 
 impl UnreadyLogSchedule {
     /// Whether to log now: after the first delay, once an interval, and when a mistake shows for the first time.
-    fn is_due(&mut self, mistakes: &[String]) -> bool {
+    fn should_log_now(&mut self, mistakes: &[String]) -> bool {
         if self.began.get_or_insert_with(Instant::now).elapsed() + CHECK_INTERVAL < FIRST_REPORT_DELAY {
             return false;
         }
@@ -98,7 +98,7 @@ mod tests {
             sleep(CHECK_INTERVAL).await;
             let seconds = began.elapsed().as_secs();
             let mistakes = Vec::from_iter((seconds >= 100).then(|| "wrong id".to_owned()));
-            if schedule.is_due(&mistakes) {
+            if schedule.should_log_now(&mistakes) {
                 logged.push(seconds);
             }
         }

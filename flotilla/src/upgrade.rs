@@ -25,11 +25,13 @@ enum UpgradeCommand {
 }
 
 /// Runs the command.
-pub(crate) async fn run(args: UpgradeArgs) -> Result<(), Failure> {
+pub(crate) async fn run_upgrade_command(args: UpgradeArgs) -> Result<(), Failure> {
     match args.command {
-        None => admin::request_and_print(&args.admin, AdminRequest::get(PATH), format_upgrade_status).await,
+        None => {
+            admin::request_and_print(&args.admin, AdminRequest::new_get(PATH), format_upgrade_status).await
+        }
         Some(UpgradeCommand::Finish) => {
-            let asking = AdminRequest::post(format!("{PATH}/finish"), None);
+            let asking = AdminRequest::new_post(format!("{PATH}/finish"), None);
             admin::request_map_change(&args.admin, asking, "the upgrade is finished").await
         }
     }

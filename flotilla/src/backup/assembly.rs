@@ -1,8 +1,8 @@
 //! Turns the group copies into sorted backup entries with expiries; for an incremental backup, only the changes.
 
-use super::cluster_copy::{ClusterSnapshot, SnapshotMetadata};
+use super::cluster_copy::{BackupClusterMetadata, ClusterSnapshot};
 use super::entry::{
-    BackupEntry, BackupKeyExpiry, Encodable, EntrySortKey, KeyOrSequenceKind, KeyOrSequenceValue,
+    BackupEntryOrTombstone, BackupKeyExpiry, Encodable, EntrySortKey, KeyOrSequenceKind, KeyOrSequenceValue,
 };
 use super::group::KeyExpiryCause;
 use super::manifest::StoredBackup;
@@ -10,7 +10,7 @@ use super::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
 use super::merge_chain;
 use super::parts::{BackupPartReader, BackupPartWriter, PartChecksum};
 use super::spool::SpoolRunReader;
-use proto::{KnownSpaces, LeaseId, SpaceId, SpaceLookupStatus};
+use proto::{GroupKnownSpaces, LeaseId, SpaceId, SpaceLookupStatus};
 use service_cli::Failure;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,7 +27,7 @@ type Earlier = PeekableEntries<EntryMerger<BackupPartReader>>;
 
 /// The cluster's key and byte counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct BackupTotals {
+pub(crate) struct ClusterDataTotals {
     pub(crate) keys: u64,
     pub(crate) bytes: u64,
 }
@@ -42,21 +42,22 @@ struct GroupSnapshotReader<'a> {
 }
 
 /// Iterates over the entries of a cluster snapshot.
-struct SnapshotEntryIter<'a> {
+struct ClusterSnapshotEntryIter<'a> {
     groups: Vec<GroupSnapshotReader<'a>>,
     owners: &'a [usize],
     taken_ms: u64,
-    spaces: &'a KnownSpaces,
+    spaces: &'a GroupKnownSpaces,
     /// The position at which the search for the next entry starts.
     at: (KeyOrSequenceKind, usize),
-    total: BackupTotals,
+    total: ClusterDataTotals,
 }
 
-impl<'a> SnapshotEntryIter<'a> {
+impl<'a> ClusterSnapshotEntryIter<'a> {
     /// # Errors
     /// If the temporary files cannot be read.
     fn new(copied: &'a mut ClusterSnapshot) -> Result<Self, Failure> {
-        let ClusterSnapshot { groups, moment: SnapshotMetadata { owners, taken_ms, spaces, .. } } = copied;
+        let ClusterSnapshot { groups, moment: BackupClusterMetadata { owners, taken_ms, spaces, .. } } =
+            copied;
         let groups = groups.iter_mut().map(|snapshot| {
             Ok(GroupSnapshotReader {
                 time_ms: snapshot.time_ms,
@@ -73,12 +74,12 @@ impl<'a> SnapshotEntryIter<'a> {
             taken_ms: *taken_ms,
             spaces,
             at: (KeyOrSequenceKind::Key, 0),
-            total: BackupTotals::default(),
+            total: ClusterDataTotals::default(),
         })
     }
 
     /// Whether the space exists. A removed space may still have keys, since groups free them gradually.
-    fn space_exists(&self, space: u32) -> Result<bool, Failure> {
+    fn is_space_live(&self, space: u32) -> Result<bool, Failure> {
         match self.spaces.standing(SpaceId(space)) {
             SpaceLookupStatus::Live => Ok(true),
             SpaceLookupStatus::Dropped => Ok(false),
@@ -90,7 +91,10 @@ impl<'a> SnapshotEntryIter<'a> {
     }
 
     /// The next key of a shard, at the group that served it.
-    fn next_key_entry(&mut self, shard: u32) -> Result<Option<BackupEntry<KeyOrSequenceValue>>, Failure> {
+    fn next_key_entry(
+        &mut self,
+        shard: u32,
+    ) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>, Failure> {
         let owner = self.owners[shard as usize];
         while let Some((place, (version, value))) = next_in_shard(&mut self.groups[owner].keys, shard)? {
             let group = &mut self.groups[owner];
@@ -100,13 +104,15 @@ impl<'a> SnapshotEntryIter<'a> {
                 Some(KeyExpiryCause::At(until_ms)) => Some(BackupKeyExpiry::Until(
                     self.taken_ms.saturating_add(until_ms.saturating_sub(time_ms)),
                 )),
-                Some(KeyExpiryCause::WithLease(lease)) => self.ttl_ms(lease).map(BackupKeyExpiry::Lease),
+                Some(KeyExpiryCause::WithLease(lease)) => {
+                    self.lease_ttl_ms(lease).map(BackupKeyExpiry::Lease)
+                }
             };
             // A key whose lease has ended is about to be deleted.
-            if let (true, Some(stay)) = (self.space_exists(place.space)?, stay) {
+            if let (true, Some(stay)) = (self.is_space_live(place.space)?, stay) {
                 self.total.keys += 1;
                 self.total.bytes += (place.key.len() + value.len()) as u64;
-                return Ok(Some(BackupEntry {
+                return Ok(Some(BackupEntryOrTombstone {
                     place,
                     held: Some(KeyOrSequenceValue::Key { value, version, stay }),
                 }));
@@ -118,17 +124,20 @@ impl<'a> SnapshotEntryIter<'a> {
     fn next_sequence_entry(
         &mut self,
         shard: u32,
-    ) -> Result<Option<BackupEntry<KeyOrSequenceValue>>, Failure> {
+    ) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>, Failure> {
         let owner = self.owners[shard as usize];
         while let Some((place, last)) = next_in_shard(&mut self.groups[owner].sequences, shard)? {
-            if self.space_exists(place.space)? {
-                return Ok(Some(BackupEntry { place, held: Some(KeyOrSequenceValue::Sequence(last)) }));
+            if self.is_space_live(place.space)? {
+                return Ok(Some(BackupEntryOrTombstone {
+                    place,
+                    held: Some(KeyOrSequenceValue::Sequence(last)),
+                }));
             }
         }
         Ok(None)
     }
 
-    fn ttl_ms(&self, lease: LeaseId) -> Option<u64> {
+    fn lease_ttl_ms(&self, lease: LeaseId) -> Option<u64> {
         let owner = self.owners.get(lease.shard().0 as usize)?;
         self.groups[*owner].leases.get(&lease).copied()
     }
@@ -143,10 +152,10 @@ fn next_in_shard<T: Encodable>(
     entries.next_if(|place| place.shard == shard)
 }
 
-impl SortedEntrySource for SnapshotEntryIter<'_> {
+impl SortedEntrySource for ClusterSnapshotEntryIter<'_> {
     type Held = KeyOrSequenceValue;
 
-    fn next(&mut self) -> Result<Option<BackupEntry<KeyOrSequenceValue>>, Failure> {
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>, Failure> {
         loop {
             let (kind, at) = self.at;
             let Ok(shard) = u32::try_from(at) else { return Ok(None) };
@@ -174,13 +183,13 @@ impl SortedEntrySource for SnapshotEntryIter<'_> {
 ///
 /// # Errors
 /// If a read or write fails.
-pub(crate) async fn write_entries(
+pub(crate) async fn write_entries_and_tombstones(
     copied: &mut ClusterSnapshot,
     earlier: &[StoredBackup],
     folder: &Path,
     mut progress: impl AsyncFnMut(u64),
-) -> Result<(BackupTotals, Vec<PartChecksum>), Failure> {
-    let (mut now, mut parts) = (SnapshotEntryIter::new(copied)?, BackupPartWriter::new(folder));
+) -> Result<(ClusterDataTotals, Vec<PartChecksum>), Failure> {
+    let (mut now, mut parts) = (ClusterSnapshotEntryIter::new(copied)?, BackupPartWriter::new(folder));
     let mut earlier = PeekableEntries::new(merge_chain(earlier)?)?;
     let (mut count, mut reported_bytes, mut written) = (0_u64, 0, 0);
     loop {
@@ -214,7 +223,7 @@ async fn write_tombstones_before(
 ) -> Result<Option<KeyOrSequenceValue>, Failure> {
     let mut count = 0_u64;
     while let Some((gone, _)) = earlier.next_if(|next| place.is_none_or(|place| next < place))? {
-        parts.append_entry(&BackupEntry { place: gone, held: None })?;
+        parts.append_entry(&BackupEntryOrTombstone { place: gone, held: None })?;
         count += 1;
         if count.is_multiple_of(STRIDE) {
             yield_now().await;

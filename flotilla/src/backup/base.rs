@@ -19,8 +19,8 @@ impl BaseBackup {
     ///
     /// # Errors
     /// If it or an ancestor is missing.
-    pub(super) fn open_named(folder: &Path) -> Result<Self, Failure> {
-        Ok(Self { chain: StoredBackup::open_backup(folder)?.locked_chain()?, is_latest: false })
+    pub(super) fn open_user_specified(folder: &Path) -> Result<Self, Failure> {
+        Ok(Self { chain: StoredBackup::open_backup(folder)?.lock_with_ancestors()?, is_latest: false })
     }
 
     pub(super) fn from_latest_chain(chain: Vec<StoredBackup>) -> Self {
@@ -35,7 +35,7 @@ impl BaseBackup {
     ///
     /// # Errors
     /// If it is unusable and the user named it.
-    pub(super) fn check_compatible(self, shards: u32) -> Result<Option<Self>, Failure> {
+    pub(super) fn into_usable_base(self, shards: u32) -> Result<Option<Self>, Failure> {
         let folder = self.chain[0].folder.display();
         let why = match &self.chain[0].manifest {
             last if last.shards != shards => format!("{folder} is of a cluster with other shards"),
@@ -69,9 +69,9 @@ impl BaseBackup {
     ///
     /// # Errors
     /// If the base no longer exists.
-    pub(super) fn reference_from(&self, place: &Path) -> Result<BaseBackupRef, Failure> {
+    pub(super) fn reference_relative_to(&self, place: &Path) -> Result<BaseBackupRef, Failure> {
         let last = &self.chain[0];
-        Ok(BaseBackupRef { id: last.manifest.id.clone(), folder: base_path(place, &last.folder)? })
+        Ok(BaseBackupRef { id: last.manifest.id.clone(), folder: base_reference_path(place, &last.folder)? })
     }
 }
 
@@ -82,7 +82,7 @@ pub(super) fn warn_full_backup(why: &dyn std::fmt::Display) {
 
 /// The path by which a backup at `place` refers to `folder`: just the name if they are siblings, so that they can be moved
 /// together.
-fn base_path(place: &Path, folder: &Path) -> Result<PathBuf, Failure> {
+fn base_reference_path(place: &Path, folder: &Path) -> Result<PathBuf, Failure> {
     let whole = |path: &Path| path.canonicalize().map_err(|error| Failure::on_path("find", path, error));
     let folder = whole(folder)?;
     let name = folder

@@ -44,7 +44,7 @@ fn needs_keepalive<C: ChunkedCopy>(copy: &C) -> bool {
     copy.last_request_at().elapsed() >= IDLE_MAX
 }
 
-pub(super) struct CatchUpProgress {
+pub(super) struct CatchUpChunkFetcher {
     bytes: u64,
     /// Limit on the bytes copied.
     bytes_max: u64,
@@ -63,7 +63,7 @@ struct CatchUpPass {
     end: u64,
 }
 
-impl CatchUpProgress {
+impl CatchUpChunkFetcher {
     pub(super) fn new(rate: Option<u64>, progress: ProgressBar) -> Self {
         let pace = ByteThrottle::new(rate.unwrap_or(throttle::PER_SECOND));
         Self {
@@ -110,7 +110,7 @@ impl CatchUpProgress {
                 "keys are written faster than they are copied: a higher --rate, or a quieter hour, may help";
             return Err(Failure::Failed(why.to_owned()).into());
         }
-        self.pace.charge(bytes);
+        self.pace.charge_bytes(bytes);
         Ok(())
     }
 
@@ -118,7 +118,7 @@ impl CatchUpProgress {
     ///
     /// # Errors
     /// If a replica does not respond.
-    pub(super) async fn keep_alive<C: ChunkedCopy>(
+    pub(super) async fn keep_copies_alive<C: ChunkedCopy>(
         &mut self,
         copies: &mut [C],
     ) -> Result<(), BackupCopyError> {
@@ -129,7 +129,10 @@ impl CatchUpProgress {
     ///
     /// # Errors
     /// If a chunk is not received, or the copy exceeds its limit.
-    pub(super) async fn catch_up<C: ChunkedCopy>(&mut self, copies: &mut [C]) -> Result<(), BackupCopyError> {
+    pub(super) async fn copy_until_nearly_done<C: ChunkedCopy>(
+        &mut self,
+        copies: &mut [C],
+    ) -> Result<(), BackupCopyError> {
         let left = |copies: &[C]| copies.iter().map(C::remaining_bytes).sum::<u64>();
         self.start_with_total(left(copies));
         loop {
@@ -139,7 +142,7 @@ impl CatchUpProgress {
                 copies.iter_mut().filter(|copy| all_near || is_far_behind(*copy) || needs_keepalive(*copy));
             self.fetch_chunks(turn, CHUNK_BYTES).await?;
             while !self.pace.wait_until_due(IDLE_MAX).await {
-                self.keep_alive(copies).await?;
+                self.keep_copies_alive(copies).await?;
             }
             if !all_near {
                 self.adjust_rate(left(copies));
@@ -191,7 +194,7 @@ mod tests {
     }
 
     async fn copy(rate: Option<u64>, mut replicas: Vec<Replica>) -> Result<(), BackupCopyError> {
-        CatchUpProgress::new(rate, ProgressBar::hidden()).catch_up(&mut replicas).await
+        CatchUpChunkFetcher::new(rate, ProgressBar::hidden()).copy_until_nearly_done(&mut replicas).await
     }
 
     /// A copy speeds up to overtake writes, unless the user set a rate.

@@ -5,7 +5,7 @@
 use client::{Client, TopologyNode};
 use futures_util::future::join_all;
 use kvserver::service::NodeStatus;
-use raftstore::{Clock, SystemClock};
+use raftstore::{SystemClock, WallClockSource};
 use service_cli::Failure;
 use service_cli::terminal::format_duration_ms;
 use std::time::Duration;

@@ -7,7 +7,7 @@
 //!
 //! A pause takes as long as a few commits, whatever the cluster's size.
 
-use super::catch_up::CatchUpProgress;
+use super::catch_up::CatchUpChunkFetcher;
 use super::error::BackupCopyError;
 use super::group::{
     GroupCopyDownload, PartialGroupSnapshot, random_u64, rejection_error, send_backup_request,
@@ -18,9 +18,9 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use indicatif::ProgressBar;
-use kvserver::service::{BackupOperation, BackupReply, SpaceJson};
-use proto::{Epoch, GroupId, KnownSpaces, NodeId, ShardId, ShardState};
-use raftstore::{Clock, SystemClock};
+use kvserver::service::{BackupOperation, ReplicaBackupReply, SpaceJson};
+use proto::{Epoch, GroupId, GroupKnownSpaces, NodeId, ShardId, ShardState};
+use raftstore::{SystemClock, WallClockSource};
 use service_cli::Failure;
 use std::path::Path;
 use std::time::Duration;
@@ -39,18 +39,18 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub(crate) struct ClusterSnapshot {
     pub(crate) groups: Vec<PartialGroupSnapshot>,
     /// Cluster-wide metadata.
-    pub(crate) moment: SnapshotMetadata,
+    pub(crate) moment: BackupClusterMetadata,
 }
 
 /// The cluster's metadata while writes were paused.
-pub(crate) struct SnapshotMetadata {
+pub(crate) struct BackupClusterMetadata {
     /// For each shard, the index of the group that served it.
     pub(crate) owners: Vec<usize>,
     pub(crate) taken_ms: u64,
     /// The spaces, with their limits and permissions.
     pub(crate) listed: Vec<SpaceJson>,
     /// The spaces as the groups know them, including dropped ones.
-    pub(crate) spaces: KnownSpaces,
+    pub(crate) spaces: GroupKnownSpaces,
 }
 
 /// A group, and the nodes that may lead it.
@@ -86,8 +86,11 @@ impl ClusterCopier<'_> {
         })
     }
 
-    async fn copy_groups(&self, groups: &mut Vec<GroupCopyDownload>) -> Result<SnapshotMetadata, Failure> {
-        let mut way = CatchUpProgress::new(self.rate, self.progress.clone());
+    async fn copy_groups(
+        &self,
+        groups: &mut Vec<GroupCopyDownload>,
+    ) -> Result<BackupClusterMetadata, Failure> {
+        let mut way = CatchUpChunkFetcher::new(self.rate, self.progress.clone());
         let mut tries = 0;
         loop {
             let why = match self.try_copy(groups, &mut way).await {
@@ -107,8 +110,8 @@ impl ClusterCopier<'_> {
     async fn try_copy(
         &self,
         groups: &mut Vec<GroupCopyDownload>,
-        way: &mut CatchUpProgress,
-    ) -> Result<SnapshotMetadata, BackupCopyError> {
+        way: &mut CatchUpChunkFetcher,
+    ) -> Result<BackupClusterMetadata, BackupCopyError> {
         self.catch_up_groups(groups, way).await?;
         self.pause_and_finish(groups).await
     }
@@ -117,23 +120,23 @@ impl ClusterCopier<'_> {
     async fn catch_up_groups(
         &self,
         groups: &mut Vec<GroupCopyDownload>,
-        way: &mut CatchUpProgress,
+        way: &mut CatchUpChunkFetcher,
     ) -> Result<(), BackupCopyError> {
-        groups.retain(|copy| !copy.is_lost());
+        groups.retain(|copy| !copy.must_restart_copy());
         // This may repeat while a group has no leader or a node is down.
-        way.keep_alive(groups).await?;
+        way.keep_copies_alive(groups).await?;
         let leaders = self.possible_leaders().await?;
         groups.retain(|copy| leaders.iter().any(|(group, _)| *group == copy.group));
         for possible in &leaders {
             if !groups.iter().any(|copy| copy.group == possible.0) {
                 // A node that is down may take long to time out.
-                way.keep_alive(groups).await?;
+                way.keep_copies_alive(groups).await?;
                 groups.push(self.begin_group_copy(possible).await?);
             }
         }
         // Fail early, before copying much.
         self.fetch_spaces().await?;
-        way.catch_up(groups).await
+        way.copy_until_nearly_done(groups).await
     }
 
     /// The data groups and their leaders. A node without a replica may report a stale leader; then all of the group's nodes
@@ -180,7 +183,7 @@ impl ClusterCopier<'_> {
         let (mut requests, mut why) = (requests.collect::<FuturesUnordered<_>>(), no_leader_error(*group));
         while let Some((node, held)) = requests.next().await {
             why = match held {
-                Ok(BackupReply::Held) => return Ok(node),
+                Ok(ReplicaBackupReply::Held) => return Ok(node),
                 Ok(other) => rejection_error(*group, &other),
                 Err(setback) => setback,
             };
@@ -208,7 +211,7 @@ impl ClusterCopier<'_> {
     async fn pause_and_finish(
         &self,
         groups: &mut [GroupCopyDownload],
-    ) -> Result<SnapshotMetadata, BackupCopyError> {
+    ) -> Result<BackupClusterMetadata, BackupCopyError> {
         let (possible, hold) = (self.possible_leaders().await?, random_u64());
         let held = join_all(possible.iter().map(|group| self.pause_writes(group, hold))).await;
         let (mut leaders, mut refusal) = (Vec::new(), None);
@@ -225,7 +228,7 @@ impl ClusterCopier<'_> {
         let taken_ms = SystemClock.now_ms();
         let finished: Result<(), BackupCopyError> = match refusal {
             Some(setback) => Err(setback),
-            None => join_all(groups.iter_mut().map(GroupCopyDownload::fetch_remainder))
+            None => join_all(groups.iter_mut().map(GroupCopyDownload::fetch_rest_while_paused))
                 .await
                 .into_iter()
                 .collect(),
@@ -233,7 +236,7 @@ impl ClusterCopier<'_> {
         let release = |leader: &_| send_backup_request(self.client, *leader, BackupOperation::Release(hold));
         let released = join_all(leaders.iter().map(release)).await;
         finished?;
-        let was_still = |word| matches!(word, Ok(BackupReply::Released { was_still: true }));
+        let was_still = |word| matches!(word, Ok(ReplicaBackupReply::Released { was_still: true }));
         if !released.into_iter().all(was_still) || leaders.len() != groups.len() {
             return Err(BackupCopyError::Transient(
                 "not all groups paused writes for long enough".to_owned(),
@@ -241,12 +244,12 @@ impl ClusterCopier<'_> {
         }
         let owners =
             shard_owners(&groups.iter().map(|copy| &copy.snapshot).collect::<Vec<_>>(), self.shards)?;
-        let mut spaces = KnownSpaces::default();
+        let mut spaces = GroupKnownSpaces::default();
         groups.iter().for_each(|copy| spaces.merge(&copy.snapshot.spaces));
         // Read after writes resume; comparing with the groups' view reveals later changes.
         let listed = self.fetch_spaces().await?;
-        space_list::check_consistent(&listed, &spaces)?;
-        Ok(SnapshotMetadata { owners, taken_ms, listed, spaces })
+        space_list::check_matches_known_spaces(&listed, &spaces)?;
+        Ok(BackupClusterMetadata { owners, taken_ms, listed, spaces })
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) enum KeyOrSequenceKind {
 
 /// The content at a position; `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct BackupEntry<T> {
+pub(crate) struct BackupEntryOrTombstone<T> {
     pub(crate) place: EntrySortKey,
     pub(crate) held: Option<T>,
 }
@@ -85,7 +85,7 @@ impl KeyOrSequenceValue {
 pub(crate) trait Encodable: Encode + for<'a> BorrowDecode<'a, ()> {}
 impl<T: Encode + for<'a> BorrowDecode<'a, ()>> Encodable for T {}
 
-impl<T: Encodable> BackupEntry<T> {
+impl<T: Encodable> BackupEntryOrTombstone<T> {
     /// Writes the entry with a length prefix and returns the bytes written.
     pub(crate) fn write_entry(&self, to: &mut impl Write) -> std::io::Result<u64> {
         let bytes = proto::encode(self);

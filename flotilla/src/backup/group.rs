@@ -7,8 +7,8 @@ use super::spool::EntrySpool;
 use bytes::Bytes;
 use client::Client;
 use kvserver::machine::{BackupRecord, KeyExpiry, backup_records};
-use kvserver::service::{BackupOperation, BackupReply, ReplicaBackupRequest};
-use proto::{GroupId, KnownSpaces, LeaseId, NodeId, ShardCopyId, ShardId, ShardState};
+use kvserver::service::{BackupOperation, ReplicaBackupReply, ReplicaBackupRequest};
+use proto::{GroupId, GroupKnownSpaces, LeaseId, NodeId, ShardCopyId, ShardId, ShardState};
 use service_cli::Failure;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,7 +25,7 @@ pub(crate) struct PartialGroupSnapshot {
     /// The group's time, in milliseconds.
     pub(crate) time_ms: u64,
     /// The spaces that the group knows.
-    pub(crate) spaces: KnownSpaces,
+    pub(crate) spaces: GroupKnownSpaces,
     pub(crate) shards: BTreeMap<ShardId, ShardState>,
     /// Versions and values.
     pub(crate) keys: EntrySpool<(u64, Vec<u8>)>,
@@ -52,7 +52,7 @@ impl PartialGroupSnapshot {
     pub(crate) fn new(folder: &Path) -> Result<Self, Failure> {
         Ok(Self {
             time_ms: 0,
-            spaces: KnownSpaces::default(),
+            spaces: GroupKnownSpaces::default(),
             shards: BTreeMap::new(),
             keys: EntrySpool::new(folder)?,
             stays: EntrySpool::new(folder)?,
@@ -118,21 +118,21 @@ struct GroupCopyHealth {
 }
 
 impl GroupCopyHealth {
-    fn record_reply(&mut self, answer: Option<&BackupReply>, is_exact: bool) {
+    fn update_from_reply(&mut self, answer: Option<&ReplicaBackupReply>, is_exact: bool) {
         match answer {
-            Some(BackupReply::Piece { .. }) => {
+            Some(ReplicaBackupReply::Piece { .. }) => {
                 self.silent = 0;
                 if is_exact {
                     self.unconfirmed = 0;
                 }
             }
-            Some(BackupReply::Refused(_)) if is_exact => self.unconfirmed += 1,
+            Some(ReplicaBackupReply::Refused(_)) if is_exact => self.unconfirmed += 1,
             Some(_) => self.has_ended = true,
             None => self.silent += 1,
         }
     }
 
-    fn is_lost(&self) -> bool {
+    fn must_restart_copy(&self) -> bool {
         self.has_ended || self.silent.max(self.unconfirmed) >= FAILURES_MAX
     }
 }
@@ -161,7 +161,7 @@ pub(super) async fn send_backup_request(
     client: &Client,
     (node, group): (NodeId, GroupId),
     ask: BackupOperation,
-) -> Result<BackupReply, BackupCopyError> {
+) -> Result<ReplicaBackupReply, BackupCopyError> {
     let question = Bytes::from(proto::encode(&ReplicaBackupRequest { node, group, ask }));
     let answer = client.post(PATH, question).await.map_err(|error| match error {
         client::Error::NotFound => {
@@ -185,7 +185,7 @@ impl GroupCopyDownload {
     ) -> Result<Self, BackupCopyError> {
         let copy = ShardCopyId(random_u64());
         match send_backup_request(client, (node, group), BackupOperation::Begin(copy)).await? {
-            BackupReply::Begun { bytes } => Ok(Self {
+            ReplicaBackupReply::Begun { bytes } => Ok(Self {
                 client: client.clone(),
                 group,
                 node,
@@ -201,8 +201,8 @@ impl GroupCopyDownload {
     }
 
     /// Whether the replica dropped the copy or is unreachable, so that the copy must restart.
-    pub(super) fn is_lost(&self) -> bool {
-        self.health.is_lost()
+    pub(super) fn must_restart_copy(&self) -> bool {
+        self.health.must_restart_copy()
     }
 
     /// Fetches the next chunk and returns its size. An exact chunk reflects all previously acknowledged writes.
@@ -210,9 +210,9 @@ impl GroupCopyDownload {
         let next = BackupOperation::Next { copy: self.copy, number: self.number, bytes_max, is_exact };
         self.last_request_at = Instant::now();
         let answer = send_backup_request(&self.client, (self.node, self.group), next).await;
-        self.health.record_reply(answer.as_ref().ok(), is_exact);
+        self.health.update_from_reply(answer.as_ref().ok(), is_exact);
         match answer? {
-            BackupReply::Piece { bytes, remaining } => {
+            ReplicaBackupReply::Piece { bytes, remaining } => {
                 self.snapshot.apply_chunk(&bytes)?;
                 self.number += 1;
                 self.remaining = remaining;
@@ -226,7 +226,7 @@ impl GroupCopyDownload {
     ///
     /// # Errors
     /// If a chunk is not received.
-    pub(super) async fn fetch_remainder(&mut self) -> Result<(), BackupCopyError> {
+    pub(super) async fn fetch_rest_while_paused(&mut self) -> Result<(), BackupCopyError> {
         loop {
             self.fetch_next_chunk(CHUNK_BYTES, true).await?;
             if self.remaining == 0 {
@@ -259,10 +259,10 @@ impl ChunkedCopy for GroupCopyDownload {
     }
 }
 
-pub(super) fn rejection_error(group: GroupId, word: &BackupReply) -> BackupCopyError {
+pub(super) fn rejection_error(group: GroupId, word: &ReplicaBackupReply) -> BackupCopyError {
     BackupCopyError::Transient(match word {
-        BackupReply::Refused(why) => why.clone(),
-        BackupReply::Ended => {
+        ReplicaBackupReply::Refused(why) => why.clone(),
+        ReplicaBackupReply::Ended => {
             format!("the replica of {group} was replaced, or has not been asked for a minute")
         }
         _ => format!("{group} sent an unexpected reply"),
@@ -282,18 +282,18 @@ mod tests {
     /// partitioned.
     #[test]
     fn copies_leave_replicas_that_are_cut_off() {
-        let piece = || Some(BackupReply::Piece { bytes: vec![], remaining: 1 });
-        let refused = || Some(BackupReply::Refused("no leader".into()));
-        let is_lost = |answers: &[(Option<BackupReply>, bool)]| {
+        let piece = || Some(ReplicaBackupReply::Piece { bytes: vec![], remaining: 1 });
+        let refused = || Some(ReplicaBackupReply::Refused("no leader".into()));
+        let is_lost = |answers: &[(Option<ReplicaBackupReply>, bool)]| {
             let mut all = GroupCopyHealth::default();
-            answers.iter().for_each(|(answer, is_exact)| all.record_reply(answer.as_ref(), *is_exact));
-            all.is_lost()
+            answers.iter().for_each(|(answer, is_exact)| all.update_from_reply(answer.as_ref(), *is_exact));
+            all.must_restart_copy()
         };
         let (silence, cut_off) = ((None, false), (refused(), true));
         assert!(!is_lost(&[silence.clone(), silence.clone(), (piece(), false), silence.clone()]));
         assert!(is_lost(&[silence.clone(), silence.clone(), silence]));
         assert!(!is_lost(&[cut_off.clone(), cut_off.clone(), (piece(), true), cut_off.clone()]));
         assert!(is_lost(&[cut_off.clone(), (piece(), false), cut_off.clone(), (piece(), false), cut_off]));
-        assert!(is_lost(&[(Some(BackupReply::Ended), true)]) && is_lost(&[(refused(), false)]));
+        assert!(is_lost(&[(Some(ReplicaBackupReply::Ended), true)]) && is_lost(&[(refused(), false)]));
     }
 }

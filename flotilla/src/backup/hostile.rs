@@ -1,15 +1,17 @@
 //! Fuzz target for backup entries: any input is decoded or rejected, and decoded entries round-trip.
 
-use super::entry::{BackupEntry, BackupKeyExpiry, EntrySortKey, KeyOrSequenceValue};
+use super::entry::{BackupEntryOrTombstone, BackupKeyExpiry, EntrySortKey, KeyOrSequenceValue};
 
 /// Reads entries up to the first invalid one.
 pub(crate) fn read_entries(mut bytes: &[u8]) {
     let mut last = bytes;
-    while let Ok(Some(entry)) = BackupEntry::<KeyOrSequenceValue>::read_entry(&mut bytes) {
+    while let Ok(Some(entry)) = BackupEntryOrTombstone::<KeyOrSequenceValue>::read_entry(&mut bytes) {
         let mut again = Vec::new();
         entry.write_entry(&mut again).expect("there is room in memory");
-        let same: BackupEntry<KeyOrSequenceValue> =
-            BackupEntry::read_entry(&mut &again[..]).expect("it was written").expect("there is one");
+        let same: BackupEntryOrTombstone<KeyOrSequenceValue> =
+            BackupEntryOrTombstone::read_entry(&mut &again[..])
+                .expect("it was written")
+                .expect("there is one");
         assert!(same == entry && bytes.len() < last.len());
         last = bytes;
     }
@@ -28,7 +30,9 @@ pub(crate) fn sample_entries() -> Vec<Vec<u8>> {
     let place = EntrySortKey { shard: 3, space: 1, key: b"key".to_vec(), ..EntrySortKey::default() };
     let written = held.into_iter().map(|held| {
         let mut bytes = Vec::new();
-        BackupEntry { place: place.clone(), held }.write_entry(&mut bytes).expect("there is room in memory");
+        BackupEntryOrTombstone { place: place.clone(), held }
+            .write_entry(&mut bytes)
+            .expect("there is room in memory");
         bytes
     });
     let one_by_one: Vec<Vec<u8>> = written.collect();

@@ -2,7 +2,7 @@
 
 use super::order::RankedBackup;
 use super::retention::DatedBackupsFolder;
-use raftstore::{Clock, SystemClock};
+use raftstore::{SystemClock, WallClockSource};
 use serde_json::{Value, json};
 use service_cli::Failure;
 use service_cli::output::OutputFormat;
@@ -12,7 +12,7 @@ use std::path::Path;
 /// Prints the backups, the newest last. Those whose place is unknown come first.
 pub(super) fn print_backups(folder: &Path, output: OutputFormat) -> Result<(), Failure> {
     let timeline = DatedBackupsFolder::new(folder, None).list_in_order(SystemClock.now_ms())?;
-    let mut backups: Vec<&RankedBackup> = timeline.iter().rev().collect();
+    let mut backups: Vec<&RankedBackup> = timeline.newest_first().rev().collect();
     backups.sort_by_key(|ranked| !ranked.is_order_unknown);
     let text = format_table(
         &["BACKUP", "NUMBER", "KEYS", "BYTES", "BUILDS ON"],

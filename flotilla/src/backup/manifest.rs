@@ -35,7 +35,7 @@ const MODE: u32 = 0o700;
 
 /// A backup's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Manifest {
+pub(crate) struct BackupManifest {
     pub(crate) format: u32,
     /// A random id, by which later backups refer to this one.
     pub(crate) id: String,
@@ -127,7 +127,11 @@ impl PartialBackupGuard {
     ///
     /// # Errors
     /// If the write fails, or the path has been taken meanwhile.
-    pub(crate) fn commit_backup(self, manifest: &Manifest, parts: Vec<PartChecksum>) -> Result<(), Failure> {
+    pub(crate) fn commit_backup(
+        self,
+        manifest: &BackupManifest,
+        parts: Vec<PartChecksum>,
+    ) -> Result<(), Failure> {
         let (folder, place) = (self.folder.path(), &self.final_path);
         let put = || -> io::Result<()> {
             let path = folder.join(MANIFEST);
@@ -154,7 +158,7 @@ impl PartialBackupGuard {
 #[derive(Clone, Debug)]
 pub(crate) struct StoredBackup {
     pub(crate) folder: PathBuf,
-    pub(crate) manifest: Manifest,
+    pub(crate) manifest: BackupManifest,
     /// A lock on the manifest, which keeps other commands from removing the backup.
     pub(crate) _lock: Option<Arc<File>>,
 }
@@ -171,7 +175,8 @@ impl StoredBackup {
             _ => Failure::on_path("read", &path, error),
         })?;
         let damaged = |why: String| Failure::Failed(format!("{} is damaged: {why}", path.display()));
-        let manifest: Manifest = serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
+        let manifest: BackupManifest =
+            serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
         if manifest.format != FORMAT {
             let why = format!("has format {}, this build reads {FORMAT}", manifest.format);
             return Err(Failure::Failed(format!("{} {why}", path.display())));
@@ -199,7 +204,7 @@ impl StoredBackup {
     ///
     /// # Errors
     /// If an ancestor is missing.
-    pub(crate) fn locked_chain(self) -> Result<Vec<Self>, Failure> {
+    pub(crate) fn lock_with_ancestors(self) -> Result<Vec<Self>, Failure> {
         match self.available_chain() {
             (chain, None) => chain.into_iter().map(Self::lock_shared).collect(),
             (_, Some(missing)) => Err(missing),

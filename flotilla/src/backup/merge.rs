@@ -1,6 +1,6 @@
 //! Merges sorted runs of entries; for a key in several runs, the latest run wins.
 
-use super::entry::{BackupEntry, EntrySortKey};
+use super::entry::{BackupEntryOrTombstone, EntrySortKey};
 use service_cli::Failure;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -15,7 +15,7 @@ pub(crate) trait SortedEntrySource {
     ///
     /// # Errors
     /// Names the file that cannot be read.
-    fn next(&mut self) -> Result<Option<BackupEntry<Self::Held>>, Failure>;
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<Self::Held>>, Failure>;
 }
 
 /// A k-way merge of sorted runs.
@@ -27,7 +27,7 @@ pub(crate) struct EntryMerger<R: SortedEntrySource> {
 
 /// The next entry of a run.
 struct MergeHeapItem<T> {
-    entry: BackupEntry<T>,
+    entry: BackupEntryOrTombstone<T>,
     run: usize,
 }
 
@@ -69,7 +69,7 @@ impl<R: SortedEntrySource> EntryMerger<R> {
     }
 
     /// Pops the first head and replaces it with its run's next entry.
-    fn pop_smallest(&mut self) -> Result<Option<BackupEntry<R::Held>>, Failure> {
+    fn pop_smallest(&mut self) -> Result<Option<BackupEntryOrTombstone<R::Held>>, Failure> {
         let Some(mut head) = self.heads.peek_mut() else { return Ok(None) };
         Ok(Some(match self.runs[head.run].next()? {
             Some(next) => std::mem::replace(&mut head.entry, next),
@@ -81,7 +81,7 @@ impl<R: SortedEntrySource> EntryMerger<R> {
 impl<R: SortedEntrySource> SortedEntrySource for EntryMerger<R> {
     type Held = R::Held;
 
-    fn next(&mut self) -> Result<Option<BackupEntry<R::Held>>, Failure> {
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<R::Held>>, Failure> {
         let Some(entry) = self.pop_smallest()? else { return Ok(None) };
         while self.heads.peek().is_some_and(|head| head.entry.place == entry.place) {
             drop(self.pop_smallest()?);
@@ -101,13 +101,13 @@ impl<E: SortedEntrySource> PeekableEntries<E> {
     /// If the entries cannot be read.
     pub(crate) fn new(entries: E) -> Result<Self, Failure> {
         let mut ahead = Self { entries, next: None };
-        ahead.advance()?;
+        ahead.load_next_entry()?;
         Ok(ahead)
     }
 
-    fn advance(&mut self) -> Result<(), Failure> {
+    fn load_next_entry(&mut self) -> Result<(), Failure> {
         self.next = None;
-        while let Some(BackupEntry { place, held }) = self.entries.next()? {
+        while let Some(BackupEntryOrTombstone { place, held }) = self.entries.next()? {
             if let Some(held) = held {
                 self.next = Some((place, held));
                 break;
@@ -133,7 +133,7 @@ impl<E: SortedEntrySource> PeekableEntries<E> {
             return Ok(None);
         }
         let next = self.next.take();
-        self.advance()?;
+        self.load_next_entry()?;
         Ok(next)
     }
 

@@ -14,12 +14,12 @@ pub(super) struct RankedBackup {
     /// It has no number and is dated after a backup that followed it. One of the two clocks was wrong, so it may be the newest
     /// of the unnumbered backups or the oldest.
     pub(super) is_order_unknown: bool,
-    rank: BackupSortKey,
+    rank: BackupAgeSortKey,
 }
 
 /// Sorts from the oldest to the newest.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct BackupSortKey {
+struct BackupAgeSortKey {
     /// Its number; without one, that of the backup that followed it.
     number: u64,
     is_numbered: bool,
@@ -37,18 +37,18 @@ impl SortedBackupList {
     }
 
     /// The backups, the newest first.
-    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &RankedBackup> {
+    pub(super) fn newest_first(&self) -> impl DoubleEndedIterator<Item = &RankedBackup> {
         self.0.iter()
     }
 
     /// The newest backup whose place is known.
     pub(super) fn newest(&self) -> Option<&StoredBackup> {
-        self.iter().find(|ranked| !ranked.is_order_unknown).map(|ranked| &ranked.backup)
+        self.newest_first().find(|ranked| !ranked.is_order_unknown).map(|ranked| &ranked.backup)
     }
 
     /// The position of the next backup.
-    pub(super) fn next_position(&self) -> BackupOrderPosition {
-        let backups = || self.iter().map(|ranked| &ranked.backup);
+    pub(super) fn next_backup_position(&self) -> BackupOrderPosition {
+        let backups = || self.newest_first().map(|ranked| &ranked.backup);
         let unnumbered = backups().filter(|backup| backup.number().is_none());
         BackupOrderPosition {
             number: backups().filter_map(StoredBackup::number).max().unwrap_or(0).saturating_add(1),
@@ -60,7 +60,7 @@ impl SortedBackupList {
 fn rank_backup(backup: &StoredBackup, all: &[StoredBackup], now: &str) -> RankedBackup {
     let name = backup.folder_name();
     if let Some(number) = backup.number() {
-        let rank = BackupSortKey { number, is_numbered: true, date: name, chain_length: 0 };
+        let rank = BackupAgeSortKey { number, is_numbered: true, date: name, chain_length: 0 };
         return RankedBackup { backup: backup.clone(), is_order_unknown: false, rank };
     }
     let successors = all.iter().filter_map(|other| {
@@ -72,7 +72,7 @@ fn rank_backup(backup: &StoredBackup, all: &[StoredBackup], now: &str) -> Ranked
     let is_order_unknown = name > date_max;
     let base_dates =
         chain.iter().map(StoredBackup::folder_name).filter(|date| is_dated_name(date) && *date <= date_max);
-    let rank = BackupSortKey {
+    let rank = BackupAgeSortKey {
         number,
         is_numbered: false,
         date: base_dates.fold(name, Ord::max),

@@ -6,7 +6,7 @@
 //!
 //! Sort keys must be strictly increasing: merging relies on it.
 
-use super::entry::{BackupEntry, EntrySortKey, KeyOrSequenceValue};
+use super::entry::{BackupEntryOrTombstone, EntrySortKey, KeyOrSequenceValue};
 use super::merge::SortedEntrySource;
 use flate2::Compression;
 use flate2::bufread::GzDecoder;
@@ -96,7 +96,10 @@ impl BackupPartWriter {
     ///
     /// # Errors
     /// If the write fails.
-    pub(crate) fn append_entry(&mut self, entry: &BackupEntry<KeyOrSequenceValue>) -> Result<(), Failure> {
+    pub(crate) fn append_entry(
+        &mut self,
+        entry: &BackupEntryOrTombstone<KeyOrSequenceValue>,
+    ) -> Result<(), Failure> {
         let mut open = match self.open.take() {
             Some(open) => open,
             None => self.start_part()?,
@@ -184,7 +187,7 @@ fn open_part(path: &Path) -> Result<GzDecoder<BufReader<File>>, Failure> {
 impl SortedEntrySource for BackupPartReader {
     type Held = KeyOrSequenceValue;
 
-    fn next(&mut self) -> Result<Option<BackupEntry<KeyOrSequenceValue>>, Failure> {
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>, Failure> {
         loop {
             let (path, file) = match &mut self.open {
                 Some(open) => open,
@@ -194,8 +197,8 @@ impl SortedEntrySource for BackupPartReader {
                     self.open.insert((path, file))
                 }
             };
-            let entry: Option<BackupEntry<KeyOrSequenceValue>> =
-                BackupEntry::read_entry(file).map_err(|why| corruption_error(path, why))?;
+            let entry: Option<BackupEntryOrTombstone<KeyOrSequenceValue>> =
+                BackupEntryOrTombstone::read_entry(file).map_err(|why| corruption_error(path, why))?;
             let Some(entry) = entry else {
                 self.open = None;
                 continue;

@@ -44,7 +44,7 @@ impl DatedBackupsFolder {
 
     /// The path for a backup taken at `now_ms`, or at the next second whose name is free.
     pub(super) fn new_backup_path(&self, mut now_ms: u64) -> Result<PathBuf, Failure> {
-        make_folder(&self.folder).map_err(|error| self.io_failure(&error))?;
+        create_folders_durably(&self.folder).map_err(|error| self.io_failure(&error))?;
         loop {
             let place = self.folder.join(format_utc(now_ms, NAME)?);
             if place.symlink_metadata().is_err() {
@@ -56,13 +56,13 @@ impl DatedBackupsFolder {
 
     /// The dated backups that can be read, in the order in which they were taken.
     pub(super) fn list_in_order(&self, now_ms: u64) -> Result<SortedBackupList, Failure> {
-        let names = self.list_names()?;
+        let names = self.list_entry_names()?;
         let dated = names.iter().filter(|name| is_dated_name(name)).filter_map(|name| self.open_backup(name));
         Ok(SortedBackupList::new(&dated.collect::<Vec<_>>(), &format_utc(now_ms, NAME)?))
     }
 
     /// The folder's entries, by name in descending order.
-    fn list_names(&self) -> Result<Vec<String>, Failure> {
+    fn list_entry_names(&self) -> Result<Vec<String>, Failure> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(&self.folder).map_err(|error| self.io_failure(&error))? {
             names.extend(entry.map_err(|error| self.io_failure(&error))?.file_name().into_string().ok());
@@ -74,7 +74,7 @@ impl DatedBackupsFolder {
     /// The base for the next backup; `None` for a full backup.
     pub(super) fn choose_base(&self, timeline: &SortedBackupList) -> Option<BaseBackup> {
         let most = CHAIN_MAX.min(self.keep.unwrap_or(CHAIN_DEFAULT) as usize);
-        match timeline.newest()?.clone().locked_chain() {
+        match timeline.newest()?.clone().lock_with_ancestors() {
             Ok(chain) => (chain.len() < most).then(|| BaseBackup::from_latest_chain(chain)),
             // Later backups build on this full backup.
             Err(why) => {
@@ -87,7 +87,7 @@ impl DatedBackupsFolder {
     /// Removes dated backups except the one just `made`, the latest others, and the ancestors of any backup that stays.
     pub(super) fn prune_old_backups(&self, made: &Path) -> Result<(), Failure> {
         let Some(keep) = self.keep else { return Ok(()) };
-        let names = self.list_names()?;
+        let names = self.list_entry_names()?;
         let is_removed = |name: &&String| {
             name.strip_prefix('.').and_then(|name| name.strip_suffix(REMOVED)).is_some_and(is_dated_name)
         };
@@ -105,7 +105,7 @@ impl DatedBackupsFolder {
             readable.partition(|backup| is_dated_name(&backup.folder_name()));
         let (mut old, mut left) = (Vec::new(), keep - 1);
         let timeline = SortedBackupList::new(&dated, &made.folder_name());
-        for RankedBackup { backup, is_order_unknown, .. } in timeline.iter() {
+        for RankedBackup { backup, is_order_unknown, .. } in timeline.newest_first() {
             // Two commands that run at the same time must not remove each other's backups.
             let is_concurrent = made.number().is_some() && backup.number() >= made.number();
             let may_go = backup.folder != made.folder && !is_concurrent;
@@ -147,12 +147,12 @@ impl DatedBackupsFolder {
 }
 
 /// Durably creates a folder and its parents.
-fn make_folder(folder: &Path) -> io::Result<()> {
+fn create_folders_durably(folder: &Path) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());
     }
     let above = parent_folder(folder);
-    make_folder(above)?;
+    create_folders_durably(above)?;
     match std::fs::create_dir(folder) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !folder.is_dir() => Err(error),
         _ => File::open(above)?.sync_all(),
@@ -161,7 +161,7 @@ fn make_folder(folder: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::manifest::{BackupOrderPosition, BaseBackupRef, Manifest, PartialBackupGuard};
+    use super::super::manifest::{BackupManifest, BackupOrderPosition, BaseBackupRef, PartialBackupGuard};
     use super::*;
 
     /// Names are timestamps and sort chronologically; retention never mistakes another folder for a backup.
@@ -193,7 +193,7 @@ mod tests {
     /// Simulates `backup --dated --keep` at the time `name`.
     fn take(folder: &Path, name: &str, keep: u32) {
         let shelf = DatedBackupsFolder::new(folder, Some(keep));
-        let position = shelf.list_in_order(NOW_MS).expect("a folder").next_position();
+        let position = shelf.list_in_order(NOW_MS).expect("a folder").next_backup_position();
         shelf.prune_old_backups(&put_at(Some(position), folder, name, None)).expect("tidy");
     }
 
@@ -213,12 +213,12 @@ mod tests {
         since: Option<&str>,
     ) -> PathBuf {
         let since = since.map(|since| BaseBackupRef { id: since.to_owned(), folder: since.into() });
-        let manifest = Manifest {
+        let manifest = BackupManifest {
             format: super::super::manifest::FORMAT,
             id: name.to_owned(),
             since,
             position,
-            ..Manifest::default()
+            ..BackupManifest::default()
         };
         let place = folder.join(name);
         PartialBackupGuard::new(&place)
@@ -228,7 +228,7 @@ mod tests {
     }
 
     fn names(folder: &Path) -> Vec<String> {
-        let mut names = DatedBackupsFolder::new(folder, None).list_names().expect("a folder");
+        let mut names = DatedBackupsFolder::new(folder, None).list_entry_names().expect("a folder");
         names.reverse();
         names
     }
@@ -283,8 +283,9 @@ mod tests {
         put(path, &day(1), None);
         let read = put(path, &day(2), Some(&day(1)));
         let made = put(path, &day(3), None);
-        let reading =
-            StoredBackup::open_backup(&read).and_then(StoredBackup::locked_chain).expect("a good backup");
+        let reading = StoredBackup::open_backup(&read)
+            .and_then(StoredBackup::lock_with_ancestors)
+            .expect("a good backup");
         let shelf = DatedBackupsFolder::new(path, Some(1));
         shelf.prune_old_backups(&made).expect("tidy");
         assert_eq!(names(path), [day(1), day(2), day(3)]);
@@ -371,7 +372,7 @@ mod tests {
     fn concurrent_backups_both_stay() {
         let folder = tempfile::tempdir().unwrap();
         let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1)));
-        let position = shelf.list_in_order(NOW_MS).unwrap().next_position();
+        let position = shelf.list_in_order(NOW_MS).unwrap().next_backup_position();
         let made = [(); 2].map(|()| {
             let place = shelf.new_backup_path(NOW_MS).unwrap();
             put_at(Some(position.clone()), path, place.file_name().unwrap().to_str().unwrap(), None)

@@ -7,7 +7,7 @@ use super::error::BackupCopyError;
 use crate::admin::{self, AdminConnectionArgs, AdminRequest};
 use client::Client;
 use kvserver::service::{SpaceJson, SpacesJson};
-use proto::{KnownSpaces, SpaceId};
+use proto::{GroupKnownSpaces, SpaceId};
 use service_cli::{Failure, NodesFlag};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -46,7 +46,7 @@ async fn fetch_spaces_from(nodes: String) -> Result<Vec<SpaceJson>, Failure> {
     let asking = AdminConnectionArgs::for_nodes(nodes.into(), NODE_TIMEOUT);
     let latest = admin::wait_for_map(&asking, NODE_TIMEOUT, |_| None).await?.shard_map.epoch;
     let SpacesJson { epoch, spaces } =
-        admin::get_from_any_node(&asking, AdminRequest::get("/v1/spaces")).await?;
+        admin::get_from_any_node(&asking, AdminRequest::new_get("/v1/spaces")).await?;
     match epoch >= latest {
         true => Ok(spaces),
         false => Err(Failure::Failed(format!("a node reports epoch {epoch}, the controller is at {latest}"))),
@@ -57,7 +57,10 @@ async fn fetch_spaces_from(nodes: String) -> Result<Vec<SpaceJson>, Failure> {
 ///
 /// # Errors
 /// If a space was just created or removed and a group has not learned of it.
-pub(super) fn check_consistent(listed: &[SpaceJson], known: &KnownSpaces) -> Result<(), BackupCopyError> {
+pub(super) fn check_matches_known_spaces(
+    listed: &[SpaceJson],
+    known: &GroupKnownSpaces,
+) -> Result<(), BackupCopyError> {
     let ids = listed.iter().map(|space| SpaceId(space.id)).filter(|space| *space != SpaceId::DEFAULT);
     let listed: BTreeSet<SpaceId> = ids.collect();
     match listed.symmetric_difference(&known.live).next() {
@@ -76,9 +79,9 @@ mod tests {
     #[test]
     fn lists_must_agree() {
         let space = |id| SpaceJson { id, ..SpaceJson::default() };
-        let known = KnownSpaces { last: SpaceId(3), live: [SpaceId(1), SpaceId(3)].into() };
+        let known = GroupKnownSpaces { last: SpaceId(3), live: [SpaceId(1), SpaceId(3)].into() };
         let is_believed = |ids: &[u32]| {
-            check_consistent(&ids.iter().copied().map(space).collect::<Vec<_>>(), &known).is_ok()
+            check_matches_known_spaces(&ids.iter().copied().map(space).collect::<Vec<_>>(), &known).is_ok()
         };
         assert!(is_believed(&[0, 1, 3]));
         assert!(!is_believed(&[0, 1]) && !is_believed(&[0]) && !is_believed(&[0, 1, 3, 4]));

@@ -2,7 +2,7 @@
 //!
 //! The file is unlinked, so it disappears however the process exits.
 
-use super::entry::{BackupEntry, Encodable, EntrySortKey};
+use super::entry::{BackupEntryOrTombstone, Encodable, EntrySortKey};
 use super::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
 use service_cli::Failure;
 use std::collections::BTreeMap;
@@ -69,7 +69,7 @@ impl<T: Encodable> EntrySpool<T> {
         if self.last.as_ref().is_none_or(|last| *last >= place) {
             self.runs.push(self.bytes);
         }
-        let entry = BackupEntry { place, held };
+        let entry = BackupEntryOrTombstone { place, held };
         self.bytes +=
             entry.write_entry(&mut self.file).map_err(|error| spool_failure(&self.folder, &error))?;
         self.last = Some(entry.place);
@@ -135,11 +135,12 @@ pub(crate) struct SpoolRunReader<T> {
 impl<T: Encodable> SortedEntrySource for SpoolRunReader<T> {
     type Held = T;
 
-    fn next(&mut self) -> Result<Option<BackupEntry<T>>, Failure> {
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<T>>, Failure> {
         loop {
-            let entry: Option<BackupEntry<T>> = BackupEntry::read_entry(&mut self.bytes)
-                .map_err(|why| spool_failure(&self.folder, &io::Error::other(why)))?;
-            let is_void = |entry: &BackupEntry<T>| {
+            let entry: Option<BackupEntryOrTombstone<T>> =
+                BackupEntryOrTombstone::read_entry(&mut self.bytes)
+                    .map_err(|why| spool_failure(&self.folder, &io::Error::other(why)))?;
+            let is_void = |entry: &BackupEntryOrTombstone<T>| {
                 self.cleared.get(&entry.place.shard).is_some_and(|since| self.number < *since)
             };
             if !entry.as_ref().is_some_and(is_void) {

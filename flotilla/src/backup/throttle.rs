@@ -25,7 +25,7 @@ impl ByteThrottle {
     }
 
     /// Delays the next bytes by the time that `bytes` take at this rate. Idle time earns no burst.
-    pub(super) fn charge(&mut self, bytes: u64) {
+    pub(super) fn charge_bytes(&mut self, bytes: u64) {
         let time = Duration::from_secs_f64(bytes as f64 / self.per_second as f64);
         self.due = (self.due + time).max(Instant::now());
     }
@@ -39,7 +39,7 @@ impl ByteThrottle {
 
     /// Charges `bytes` and waits until the next are due.
     pub(super) async fn charge_and_wait(&mut self, bytes: u64) {
-        self.charge(bytes);
+        self.charge_bytes(bytes);
         sleep_until(self.due).await;
     }
 }

@@ -85,7 +85,7 @@ mod tests {
             ("127.0.0.1:7201", "leave the port out"),
             ("n1.example.com:7201", "leave the port out"),
             ("[::1]:7201", "leave the port out"),
-            ("https://n1.example.com", "no URL"),
+            ("https://n1.example.com", "not a URL"),
             ("10.0.0.999", "no IPv4 address"),
             ("10.0.0", "no IPv4 address"),
             ("[::1", "no IPv6 address"),

@@ -81,7 +81,7 @@ fn compose_runs_a_cluster() {
 
 /// The port mappings that publish a node's listeners where `flotilla dev` has them.
 fn ports_as_in_dev(config: &Config) -> BTreeSet<String> {
-    let dev = crate::dev::services::service_settings(
+    let dev = crate::dev::services::dev_services_config(
         7100 + u16::try_from(config.node).expect("a small number"),
         &[],
     );

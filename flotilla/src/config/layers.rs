@@ -2,7 +2,7 @@
 //! was given. Reads only the file.
 
 use super::precedence::{self, SettingLayer};
-use super::schema::{ConfigField, list_fields, section_of};
+use super::schema::{ConfigField, list_settings_with_values, section_of};
 use super::{Config, FoundingMembers, otel_variables};
 use crate::suggestion::closest_match;
 use serde::Deserialize;
@@ -36,7 +36,7 @@ pub(crate) fn load_config(
     layers: &ConfigOverrides<'_>,
 ) -> Result<(Config, Vec<String>), Failure> {
     let text = file.map(read_config_file).transpose()?.unwrap_or_default();
-    let mut fields = list_fields(Config::default());
+    let mut fields = list_settings_with_values(Config::default());
     fields.sort_by(|one, other| one.path.cmp(&other.path));
     let mut loader = ConfigLoader { fields: &fields, config: Config::default(), origins: BTreeMap::new() };
     let loaded = loader.apply_layers(&text, layers).map(|warnings| (loader.config, warnings));
@@ -104,7 +104,7 @@ impl<'a> ConfigLoader<'a> {
         }
         let layer_of = |path: &str| self.origins.get(path).map_or(SettingLayer::Default, |it| it.layer());
         warnings.extend(precedence::resolve_overlaps(&mut self.config, &layer_of));
-        self.config.check_values().map_err(|message| (self.origin_of(&message), message))?;
+        self.config.check_values().map_err(|message| (self.origin_of_error(&message), message))?;
         Ok(warnings)
     }
 
@@ -122,7 +122,7 @@ impl<'a> ConfigLoader<'a> {
                 _ if path == "members" => {
                     self.config.members =
                         FoundingMembers::deserialize(deserializer).map_err(locate_toml_error)?;
-                    self.record_entries(&path, value.get_ref());
+                    self.record_entry_origins(&path, value.get_ref());
                 }
                 _ => {
                     let field = self.find_field(&path, origin)?;
@@ -138,10 +138,10 @@ impl<'a> ConfigLoader<'a> {
         Ok(())
     }
 
-    fn record_entries(&mut self, path: &str, value: &DeValue<'_>) {
+    fn record_entry_origins(&mut self, path: &str, value: &DeValue<'_>) {
         for (name, inner) in value.as_table().into_iter().flatten() {
             let path = format!("{path}.{}", name.get_ref());
-            self.record_entries(&path, inner.get_ref());
+            self.record_entry_origins(&path, inner.get_ref());
             self.origins.insert(path, SettingOrigin::File(name.span().start));
         }
     }
@@ -188,7 +188,7 @@ impl<'a> ConfigLoader<'a> {
 
     /// The origin of the path that starts `message`: the last layer that sets the path or an enclosing table. Within that
     /// layer, the innermost match wins.
-    fn origin_of(&self, message: &str) -> Option<SettingOrigin<'a>> {
+    fn origin_of_error(&self, message: &str) -> Option<SettingOrigin<'a>> {
         let path = message.split(' ').next()?;
         let outer = path.match_indices('.').map(|(at, _)| &path[..at]);
         outer.chain([path]).filter_map(|path| self.origins.get(path).copied()).max_by_key(|it| it.layer())

@@ -1,7 +1,7 @@
 //! Parses the founding members: a table in the file, or one line in a variable or flag.
 
 use proto::NodeId;
-use raftstore::Address;
+use raftstore::RaftMemberAddresses;
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use service_cli::arguments::parse_node;
@@ -10,7 +10,7 @@ use std::fmt;
 
 /// Where each member is reached, by its id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct FoundingMembers(pub(crate) BTreeMap<NodeId, Address>);
+pub(crate) struct FoundingMembers(pub(crate) BTreeMap<NodeId, RaftMemberAddresses>);
 
 /// One member in the file; a private copy of the type, so that unknown fields are rejected.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -30,7 +30,7 @@ impl std::str::FromStr for FoundingMembers {
             let wrong = || format!("a member is written id=peer_host:port/http_host:port, not \"{part}\"");
             let (id, addresses) = part.split_once('=').ok_or_else(wrong)?;
             let (peer, http) = addresses.split_once('/').ok_or_else(wrong)?;
-            let address = Address { peer: peer.trim().to_owned(), http: http.trim().to_owned() };
+            let address = RaftMemberAddresses { peer: peer.trim().to_owned(), http: http.trim().to_owned() };
             if members.insert(parse_member_id(id)?, address).is_some() {
                 return Err(format!("member {} is named twice", id.trim()));
             }
@@ -81,7 +81,7 @@ impl<'de> Visitor<'de> for MembersVisitor {
         let mut members = BTreeMap::new();
         while let Some((id, member)) = map.next_entry::<String, MemberAddresses>()? {
             let id = parse_member_id(&id).map_err(A::Error::custom)?;
-            members.insert(id, Address { peer: member.peer, http: member.http });
+            members.insert(id, RaftMemberAddresses { peer: member.peer, http: member.http });
         }
         Ok(FoundingMembers(members))
     }

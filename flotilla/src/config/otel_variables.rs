@@ -31,7 +31,7 @@ pub(crate) const VARIABLES: [&str; 9] = [
 /// The valid `[traces]` settings in `environment`, and warnings about ignored values.
 pub(super) fn read_trace_settings(environment: &[(String, String)]) -> (Table, Vec<String>) {
     let mut reading = OtelVariableReader { environment, warnings: Vec::new() };
-    let endpoint = if reading.is_off() { Some(String::new()) } else { reading.collector_url() };
+    let endpoint = if reading.are_traces_off() { Some(String::new()) } else { reading.collector_url() };
     let settings = [
         ("endpoint", endpoint.map(Value::String)),
         ("service", reading.service_name().map(Value::String)),
@@ -48,7 +48,7 @@ struct OtelVariableReader<'e> {
 }
 
 impl<'e> OtelVariableReader<'e> {
-    fn variable(&self, name: &str) -> Option<&'e str> {
+    fn env_var(&self, name: &str) -> Option<&'e str> {
         self.environment.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
@@ -57,8 +57,8 @@ impl<'e> OtelVariableReader<'e> {
     }
 
     /// Whether any variable turns traces off.
-    fn is_off(&mut self) -> bool {
-        let is_disabled = match self.variable(DISABLED) {
+    fn are_traces_off(&mut self) -> bool {
+        let is_disabled = match self.env_var(DISABLED) {
             Some(value) if value.eq_ignore_ascii_case("true") => true,
             Some(value) if !value.eq_ignore_ascii_case("false") => {
                 self.warn_ignored(DISABLED, format!("it is true or false, not {value}"));
@@ -66,7 +66,7 @@ impl<'e> OtelVariableReader<'e> {
             }
             _ => false,
         };
-        let exports_none = match self.variable(EXPORTER) {
+        let exports_none = match self.env_var(EXPORTER) {
             Some("none") => true,
             Some(value) if value.split(',').all(|exporter| exporter.trim() != "otlp") => {
                 self.warn_ignored(EXPORTER, format!("{value} is not known here"));
@@ -74,16 +74,16 @@ impl<'e> OtelVariableReader<'e> {
             }
             _ => false,
         };
-        is_disabled || exports_none || self.variable(SAMPLER) == Some("always_off")
+        is_disabled || exports_none || self.env_var(SAMPLER) == Some("always_off")
     }
 
     /// The collector's URL from the first usable variable.
     fn collector_url(&mut self) -> Option<String> {
         let protocol =
-            [TRACES_PROTOCOL, PROTOCOL].into_iter().find_map(|name| Some((name, self.variable(name)?)));
+            [TRACES_PROTOCOL, PROTOCOL].into_iter().find_map(|name| Some((name, self.env_var(name)?)));
         let endpoints = [
-            (TRACES_ENDPOINT, self.variable(TRACES_ENDPOINT).map(signal_endpoint)),
-            (ENDPOINT, self.variable(ENDPOINT).map(append_traces_path)),
+            (TRACES_ENDPOINT, self.env_var(TRACES_ENDPOINT).map(signal_endpoint)),
+            (ENDPOINT, self.env_var(ENDPOINT).map(append_traces_path)),
         ];
         for (name, endpoint) in endpoints {
             let Some(endpoint) = endpoint else { continue };
@@ -100,7 +100,7 @@ impl<'e> OtelVariableReader<'e> {
     }
 
     fn service_name(&mut self) -> Option<String> {
-        let service = self.variable(SERVICE)?.to_owned();
+        let service = self.env_var(SERVICE)?.to_owned();
         match (TracesConfig { service: service.clone(), ..TracesConfig::default() }).validate() {
             Ok(()) => Some(service),
             Err(why) => {
@@ -112,10 +112,10 @@ impl<'e> OtelVariableReader<'e> {
 
     /// The sampling ratio for requests without a trace context. With any sampler, the others follow their caller's decision.
     fn sampling_ratio(&mut self) -> Option<f64> {
-        match self.variable(SAMPLER)? {
+        match self.env_var(SAMPLER)? {
             "always_on" | "parentbased_always_on" => Some(1.0),
             "parentbased_always_off" => Some(0.0),
-            "traceidratio" | "parentbased_traceidratio" => Some(self.parse_ratio().unwrap_or(1.0)),
+            "traceidratio" | "parentbased_traceidratio" => Some(self.read_sampling_ratio().unwrap_or(1.0)),
             "always_off" => None,
             other => {
                 self.warn_ignored(SAMPLER, format!("{other} is not known here"));
@@ -124,8 +124,8 @@ impl<'e> OtelVariableReader<'e> {
         }
     }
 
-    fn parse_ratio(&mut self) -> Option<f64> {
-        let value = self.variable(SAMPLER_ARGUMENT)?;
+    fn read_sampling_ratio(&mut self) -> Option<f64> {
+        let value = self.env_var(SAMPLER_ARGUMENT)?;
         let ratio = value.parse().ok().filter(|ratio| (0.0..=1.0).contains(ratio));
         if ratio.is_none() {
             self.warn_ignored(SAMPLER_ARGUMENT, format!("it is a number from 0 to 1, not {value}"));

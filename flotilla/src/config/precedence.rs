@@ -4,7 +4,7 @@
 use super::{Config, is_loopback, is_unspecified};
 use crate::ownership::NEW_ID_ADVICE;
 use proto::{NodeId, split_address};
-use raftstore::Address;
+use raftstore::RaftMemberAddresses;
 use std::net::IpAddr;
 
 /// Where a setting comes from, in ascending precedence.
@@ -26,7 +26,7 @@ struct AddressSettingPair {
     advertise: &'static str,
     /// The values of `listen` and `advertise`.
     settings: fn(&mut Config) -> (&String, &mut String),
-    of_member: fn(&mut Address) -> &mut String,
+    of_member: fn(&mut RaftMemberAddresses) -> &mut String,
 }
 
 const ENDPOINTS: [AddressSettingPair; 2] = [
@@ -116,8 +116,8 @@ impl AddressSettingPair {
                  have the same node id; correct node, {listen_field} or members ({NEW_ID_ADVICE})"
             ));
         }
-        let Some(moved) =
-            moved_address(listed, listen).filter(|_| layer_of(self.listen) > layer_of("members"))
+        let Some(moved) = replacement_for_listed_address(listed, listen)
+            .filter(|_| layer_of(self.listen) > layer_of("members"))
         else {
             return Some(format!(
                 "{listen_field} is {listen}, but members lists {node} at {listed}, where others look for it: correct one of them, \
@@ -157,7 +157,7 @@ fn can_reach_listener(advertised: &str, listen: &str) -> bool {
 
 /// The address that replaces `listed` when the node listens at `listen`. `None` if `listed` is probably forwarded:
 /// by a container's port mapping, a local proxy, or the NAT in front of a private network.
-fn moved_address(listed: &str, listen: &str) -> Option<String> {
+fn replacement_for_listed_address(listed: &str, listen: &str) -> Option<String> {
     let ((host, _), (listen_host, listen_port)) = (split_address(listed)?, split_address(listen)?);
     if is_unspecified(listen_host) || is_loopback(listen_host) != is_loopback(host) {
         return None;
@@ -222,7 +222,7 @@ mod tests {
             let joining =
                 resolved(listed, "", &[("FLOTILLA_JOIN", "10.0.0.1:1")], &[&format!("peer_listen={listen}")]);
             for (config, warnings) in [by_flag, by_variable, joining] {
-                assert_eq!(config.own_address().peer, advertised, "{listed} {listen}");
+                assert_eq!(config.own_advertised_address().peer, advertised, "{listed} {listen}");
                 assert!(
                     warnings.contains(warning) && warnings.is_empty() == warning.is_empty(),
                     "{warnings}"
@@ -230,23 +230,26 @@ mod tests {
             }
         }
         let (config, _) = resolved("10.0.0.2:1", "", &[], &["http_listen=10.0.0.2:8"]);
-        assert_eq!(config.own_address().http, "10.0.0.2:8");
+        assert_eq!(config.own_advertised_address().http, "10.0.0.2:8");
         let (config, warnings) = resolved("10.0.0.2:1", "peer_listen = '10.0.0.2:9'", &[], &[]);
-        assert!(config.own_address().peer == "10.0.0.2:1" && warnings.contains("but members"), "{warnings}");
+        assert!(
+            config.own_advertised_address().peer == "10.0.0.2:1" && warnings.contains("but members"),
+            "{warnings}"
+        );
     }
 
     /// The later layer decides between an advertised address and `members`; equal addresses confirm forwarding.
     #[test]
     fn advertised_addresses_follow_the_layers() {
         let (config, warnings) = resolved("10.0.0.2:1", "", &[], &["peer_advertise=db9:9"]);
-        assert_eq!((config.own_address().peer.as_str(), warnings.as_str()), ("db9:9", ""));
+        assert_eq!((config.own_advertised_address().peer.as_str(), warnings.as_str()), ("db9:9", ""));
         let (config, warnings) =
             resolved("10.0.0.2:1", "peer_advertise = '10.0.0.2:1'", &[], &["peer_listen=10.0.0.9:9"]);
-        assert_eq!((config.own_address().peer.as_str(), warnings.as_str()), ("10.0.0.2:1", ""));
+        assert_eq!((config.own_advertised_address().peer.as_str(), warnings.as_str()), ("10.0.0.2:1", ""));
         let (config, warnings) =
             resolved("10.0.0.2:1", "peer_advertise = 'db9:9'", &[], &["members=2=db2:1/db2:2"]);
         assert!(
-            config.own_address().peer == "db2:1" && warnings.contains("overrides peer_advertise"),
+            config.own_advertised_address().peer == "db2:1" && warnings.contains("overrides peer_advertise"),
             "{warnings}"
         );
         let flags = ["members=", "peer_listen=10.0.0.2:8", "http_advertise=db9:2"];

@@ -2,7 +2,7 @@
 //! docs/reference/configuration.md.
 
 use super::Config;
-use super::schema::{ConfigField, list_fields};
+use super::schema::{ConfigField, list_settings_with_values};
 use crate::services;
 
 const HEADER: &str = "\
@@ -16,7 +16,9 @@ const HEADER: &str = "\
 /// What `flotilla server --sample-config` prints: every setting with its default and its description.
 pub(crate) fn sample_config() -> String {
     let mut text = HEADER.to_owned();
-    for section in list_fields(Config::default()).chunk_by(|one, next| one.section() == next.section()) {
+    for section in
+        list_settings_with_values(Config::default()).chunk_by(|one, next| one.section() == next.section())
+    {
         text += &format_heading(section[0].section());
         text.extend(section.iter().map(format_setting));
     }
@@ -75,7 +77,7 @@ mod tests {
     fn sample_holds_and_explains_every_field() {
         let sample = sample_config();
         let table = toml::Value::Table(sample.parse().unwrap());
-        for ConfigField { path, value, .. } in list_fields(Config::default()) {
+        for ConfigField { path, value, .. } in list_settings_with_values(Config::default()) {
             assert_eq!(path.split('.').try_fold(&table, |at, name| at.get(name)), Some(&value), "{path}");
         }
         for (above, line) in sample.lines().zip(sample.lines().skip(1)) {
@@ -102,8 +104,9 @@ mod tests {
     fn tables() -> String {
         let mut config = Config::default();
         config.services.0 = [("NAME".to_owned(), service_host::Settings::listening(""))].into();
-        let (tuning, main): (Vec<ConfigField>, Vec<ConfigField>) =
-            list_fields(config).into_iter().partition(|field| TUNING_SECTIONS.contains(&field.section()));
+        let (tuning, main): (Vec<ConfigField>, Vec<ConfigField>) = list_settings_with_values(config)
+            .into_iter()
+            .partition(|field| TUNING_SECTIONS.contains(&field.section()));
         let mut text = "\n| Setting | Default | Meaning |\n|---|---|---|\n".to_owned();
         for field in &main {
             let description = field.setting.description.split_whitespace().collect::<Vec<_>>().join(" ");

@@ -32,7 +32,7 @@ impl ConfigField {
         section_of(&self.path)
     }
 
-    /// Converts the `text` of a variable or flag to this field's type if it can; [`set`](Self::store_in_config) refuses the rest.
+    /// Converts the `text` of a variable or flag to this field's type if it can; [`store_in_config`](Self::store_in_config) refuses the rest.
     pub(super) fn parse_value(&self, text: &str) -> Value {
         let parsed = match &self.value {
             Value::Integer(_) => text.replace('_', "").parse().ok().map(Value::Integer),
@@ -53,14 +53,14 @@ impl ConfigField {
         let mut stored = Ok(());
         walk_settings(config, &mut |section, setting, slot| {
             if (section, setting.name) == (self.section(), self.setting.name) {
-                stored = slot.set(value.clone());
+                stored = slot.set_value(value.clone());
             }
         });
-        stored.map_err(|error| self.type_error(&value, error.message()))
+        stored.map_err(|error| self.type_mismatch_message(&value, error.message()))
     }
 
     /// Says why `value` does not fit, given serde's `refusal`.
-    fn type_error(&self, value: &Value, refusal: &str) -> String {
+    fn type_mismatch_message(&self, value: &Value, refusal: &str) -> String {
         let variants =
             refusal.strip_prefix("unknown variant ").and_then(|rest| rest.split_once(", expected "));
         let wanted = match (&self.value, value, variants) {
@@ -83,14 +83,14 @@ pub(super) fn section_of(path: &str) -> &str {
 }
 
 /// Every setting with its value in `config`, in the order of declaration.
-pub(crate) fn list_fields(mut config: Config) -> Vec<ConfigField> {
+pub(crate) fn list_settings_with_values(mut config: Config) -> Vec<ConfigField> {
     let mut fields = Vec::new();
     walk_settings(&mut config, &mut |section, setting, slot| {
         let dot = if section.is_empty() { "" } else { "." };
         fields.push(ConfigField {
             path: format!("{section}{dot}{}", setting.name),
             setting,
-            value: slot.get(),
+            value: slot.get_value(),
         });
     });
     fields
@@ -111,8 +111,8 @@ struct SettingsWalker<'a> {
 
 /// The storage of one setting.
 trait SettingSlot {
-    fn get(&self) -> Value;
-    fn set(&mut self, value: Value) -> Result<(), toml::de::Error>;
+    fn get_value(&self) -> Value;
+    fn set_value(&mut self, value: Value) -> Result<(), toml::de::Error>;
 }
 
 /// The type of a setting, as opposed to that of a section.
@@ -130,22 +130,22 @@ impl ScalarSetting for access::TokenMode {}
 impl ScalarSetting for tls::TlsMode {}
 
 impl<T: ScalarSetting> SettingSlot for T {
-    fn get(&self) -> Value {
+    fn get_value(&self) -> Value {
         Value::try_from(self).expect("settings are plain data that TOML can hold")
     }
 
-    fn set(&mut self, value: Value) -> Result<(), toml::de::Error> {
+    fn set_value(&mut self, value: Value) -> Result<(), toml::de::Error> {
         value.try_into().map(|value| *self = value)
     }
 }
 
 /// A list is written as an array, or as one line with commas.
 impl SettingSlot for List {
-    fn get(&self) -> Value {
+    fn get_value(&self) -> Value {
         self.join(",").into()
     }
 
-    fn set(&mut self, value: Value) -> Result<(), toml::de::Error> {
+    fn set_value(&mut self, value: Value) -> Result<(), toml::de::Error> {
         *self = match value {
             Value::String(line) => {
                 line.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
@@ -157,14 +157,14 @@ impl SettingSlot for List {
 }
 
 /// The text of a service's custom setting, which the service parses. The file may also give a list, a number or a flag.
-struct ServiceSettingSlot<'a>(&'a mut String);
+struct ServiceSettingText<'a>(&'a mut String);
 
-impl SettingSlot for ServiceSettingSlot<'_> {
-    fn get(&self) -> Value {
-        self.0.get()
+impl SettingSlot for ServiceSettingText<'_> {
+    fn get_value(&self) -> Value {
+        self.0.get_value()
     }
 
-    fn set(&mut self, value: Value) -> Result<(), toml::de::Error> {
+    fn set_value(&mut self, value: Value) -> Result<(), toml::de::Error> {
         *self.0 = match value {
             Value::Integer(_) | Value::Float(_) | Value::Boolean(_) => value.to_string(),
             Value::Array(_) => value.try_into::<List>()?.join(","),
@@ -175,7 +175,7 @@ impl SettingSlot for ServiceSettingSlot<'_> {
 }
 
 impl<T: SettingSlot> SettingVisitor<T> for SettingsWalker<'_> {
-    fn visit(&mut self, setting: SettingDescriptor, value: &mut T) {
+    fn visit_setting(&mut self, setting: SettingDescriptor, value: &mut T) {
         (self.callback)(self.section, setting, value);
     }
 }
@@ -184,7 +184,7 @@ impl<T: SettingSlot> SettingVisitor<T> for SettingsWalker<'_> {
 macro_rules! sections {
     ($($type:ty),*) => {$(
         impl SettingVisitor<$type> for SettingsWalker<'_> {
-            fn visit(&mut self, setting: SettingDescriptor, section: &mut $type) {
+            fn visit_setting(&mut self, setting: SettingDescriptor, section: &mut $type) {
                 section.visit(&mut SettingsWalker { section: setting.name, callback: self.callback });
             }
         }
@@ -195,7 +195,7 @@ sections!(proto::Limits, raftstore::RaftConfig, raftstore::StorageConfig, raftst
 sections!(kvserver::http::Config, super::TlsConfig, TracesConfig, super::AccessConfig, super::AuditConfig);
 
 impl SettingVisitor<ServicesConfig> for SettingsWalker<'_> {
-    fn visit(&mut self, _: SettingDescriptor, ServicesConfig(common, custom): &mut ServicesConfig) {
+    fn visit_setting(&mut self, _: SettingDescriptor, ServicesConfig(common, custom): &mut ServicesConfig) {
         for (name, settings) in common {
             let section = &format!("services.{name}");
             (self.callback)(section, ENABLED, &mut settings.is_enabled);
@@ -203,7 +203,7 @@ impl SettingVisitor<ServicesConfig> for SettingsWalker<'_> {
                 listeners.visit(&mut SettingsWalker { section, callback: self.callback });
             }
             for custom in custom.get_mut(name).into_iter().flatten() {
-                (self.callback)(section, custom.setting, &mut ServiceSettingSlot(custom.value.to_mut()));
+                (self.callback)(section, custom.setting, &mut ServiceSettingText(custom.value.to_mut()));
             }
         }
     }
@@ -217,15 +217,17 @@ mod tests {
 
     fn set(path: &str, value: impl Into<Value>) -> Result<Config, String> {
         let mut config = Config::default();
-        let field =
-            list_fields(config.clone()).into_iter().find(|field| field.path == path).expect("a field");
+        let field = list_settings_with_values(config.clone())
+            .into_iter()
+            .find(|field| field.path == path)
+            .expect("a field");
         field.store_in_config(&mut config, value.into()).map(|()| config)
     }
 
     /// No two fields share an environment variable, though sections and fields are joined by one underscore.
     #[test]
     fn variables_are_distinct() {
-        let fields = list_fields(Config::default());
+        let fields = list_settings_with_values(Config::default());
         let variables: BTreeSet<String> = fields.iter().map(ConfigField::variable_name).collect();
         assert_eq!(variables.len(), fields.len());
         assert!(variables.contains("FLOTILLA_RAFT_HEARTBEAT_INTERVAL_MS"));

@@ -13,7 +13,7 @@ pub(super) fn check_sections(
 ) -> Result<(), String> {
     check_limits(limits, raft).map_err(|what| format!("limits.{what}"))?;
     raft.validate().map_err(|error| match error {
-        raftstore::Fatal::Config(what) => format!("raft.{what}"),
+        raftstore::FatalNodeError::Config(what) => format!("raft.{what}"),
         other => format!("raft {other}"),
     })?;
     storage.validate().map_err(|what| format!("storage.{what}"))?;

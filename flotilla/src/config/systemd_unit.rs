@@ -6,7 +6,7 @@ use service_cli::Failure;
 use std::path::{Path, PathBuf};
 
 /// The paths and user of a node's systemd unit.
-pub(crate) struct SystemdUnitPaths<'a> {
+pub(crate) struct SystemdUnitSettings<'a> {
     pub(crate) config: &'a Path,
     pub(crate) environment_file: &'a Path,
     /// The working directory, which systemd creates and gives to `user`.
@@ -15,18 +15,18 @@ pub(crate) struct SystemdUnitPaths<'a> {
 }
 
 /// A configuration, and where it comes from.
-pub(crate) struct LoadedConfig<'a> {
+pub(crate) struct ConfigWithSources<'a> {
     pub(crate) config: Config,
     pub(crate) warnings: Vec<String>,
     /// The files that were read.
     pub(crate) files: Vec<PathBuf>,
     /// The unit, if the configuration is its node's.
-    pub(crate) unit: Option<SystemdUnitPaths<'a>>,
+    pub(crate) unit: Option<SystemdUnitSettings<'a>>,
 }
 
-impl<'a> SystemdUnitPaths<'a> {
+impl<'a> SystemdUnitSettings<'a> {
     /// The unit that comes with flotilla.
-    pub(crate) fn packaged() -> Self {
+    pub(crate) fn of_packaged_unit() -> Self {
         Self {
             config: Path::new("/etc/flotilla/flotilla.toml"),
             environment_file: Path::new("/etc/default/flotilla"),
@@ -37,20 +37,20 @@ impl<'a> SystemdUnitPaths<'a> {
 
     /// Loads `file`, by default the unit's if that exists. The unit's environment file applies to the unit's file only, and
     /// `layers` override it.
-    pub(crate) fn load_config(
+    pub(crate) fn load_unit_config(
         self,
         file: Option<&Path>,
         mut layers: ConfigOverrides<'_>,
-    ) -> Result<LoadedConfig<'a>, Failure> {
+    ) -> Result<ConfigWithSources<'a>, Failure> {
         let file = file.or_else(|| may_exist(self.config).then_some(self.config));
         let mut files: Vec<PathBuf> = file.map(Path::to_owned).into_iter().collect();
         if !file.is_some_and(|file| is_same_file(file, self.config)) {
             let (config, warnings) = layers::load_config(file, &layers)?;
-            return Ok(LoadedConfig { config, warnings, files, unit: None });
+            return Ok(ConfigWithSources { config, warnings, files, unit: None });
         }
         let mut ignored = Vec::new();
         if may_exist(self.environment_file) {
-            ignored = self.add_variables(&mut layers.environment)?;
+            ignored = self.add_missing_env_vars(&mut layers.environment)?;
             files.push(self.environment_file.to_owned());
         }
         let (mut config, mut warnings) =
@@ -69,11 +69,11 @@ impl<'a> SystemdUnitPaths<'a> {
                 *path = self.state_directory.join(&path);
             }
         }
-        Ok(LoadedConfig { config, warnings, files, unit: Some(self) })
+        Ok(ConfigWithSources { config, warnings, files, unit: Some(self) })
     }
 
     /// Adds the node's variables that `environment` lacks. Returns warnings about those that systemd ignores.
-    fn add_variables(&self, environment: &mut Vec<(String, String)>) -> Result<Vec<String>, Failure> {
+    fn add_missing_env_vars(&self, environment: &mut Vec<(String, String)>) -> Result<Vec<String>, Failure> {
         let mut warnings = Vec::new();
         for (name, value) in
             environment_file::parse_assignments(&layers::read_config_file(self.environment_file)?)
@@ -107,8 +107,10 @@ mod tests {
     /// The paths and the user are those of the unit file.
     #[test]
     fn the_packaged_unit_is_described() {
-        let (unit, text) =
-            (SystemdUnitPaths::packaged(), include_str!("../../../deploy/debian/flotilla.service"));
+        let (unit, text) = (
+            SystemdUnitSettings::of_packaged_unit(),
+            include_str!("../../../deploy/debian/flotilla.service"),
+        );
         for line in [
             format!("ExecStart=/usr/bin/flotilla server --config {}", unit.config.display()),
             format!("EnvironmentFile=-{}", unit.environment_file.display()),
@@ -126,8 +128,12 @@ mod tests {
         let [config, variables, other] =
             ["unit.toml", "default", "other.toml"].map(|name| folder.path().join(name));
         let load = |file: Option<&Path>, layers: ConfigOverrides<'_>| {
-            SystemdUnitPaths { config: &config, environment_file: &variables, ..SystemdUnitPaths::packaged() }
-                .load_config(file, layers)
+            SystemdUnitSettings {
+                config: &config,
+                environment_file: &variables,
+                ..SystemdUnitSettings::of_packaged_unit()
+            }
+            .load_unit_config(file, layers)
         };
         let node =
             |file: Option<&Path>, layers: ConfigOverrides<'_>| load(file, layers).expect("valid").config.node;

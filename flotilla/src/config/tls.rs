@@ -52,7 +52,7 @@ impl TlsConfig {
 #[cfg(test)]
 mod tests {
     use crate::config::Config;
-    use crate::config::schema::{ConfigField, list_fields};
+    use crate::config::schema::{ConfigField, list_settings_with_values};
 
     /// Peer hostnames come as a list or a line; an invalid one is rejected with the field's name.
     #[test]
@@ -60,7 +60,7 @@ mod tests {
         let read = |text: &str| {
             let mut config = Config::default();
             let is_wanted = |field: &ConfigField| field.path == "tls.peer_allowed_hostnames";
-            let field = list_fields(config.clone()).into_iter().find(is_wanted).unwrap();
+            let field = list_settings_with_values(config.clone()).into_iter().find(is_wanted).unwrap();
             field.store_in_config(&mut config, text.parse().unwrap()).unwrap();
             config.tls
         };

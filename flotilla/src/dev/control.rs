@@ -22,7 +22,7 @@ struct DevNodeHandle {
 }
 
 /// The driver's end of a node's channels.
-pub(super) struct NodeDriverChannels {
+pub(super) struct NodeDriverChannelEnds {
     pub(super) state: watch::Sender<NodeState>,
     orders: mpsc::Receiver<DevNodeCommand>,
 }
@@ -35,18 +35,23 @@ pub(super) struct DevNodeCommand {
 
 impl DevClusterControl {
     /// Creates handles for these ids and HTTP addresses, and the drivers' ends.
-    pub(super) fn new(nodes: impl IntoIterator<Item = (NodeId, String)>) -> (Self, Vec<NodeDriverChannels>) {
+    pub(super) fn new(
+        nodes: impl IntoIterator<Item = (NodeId, String)>,
+    ) -> (Self, Vec<NodeDriverChannelEnds>) {
         let join = |(id, http)| {
             let (state, state_rx) = watch::channel(NodeState::Running);
             let (order, orders) = mpsc::channel(COMMANDS_MAX);
-            (DevNodeHandle { id, http, state: state_rx, orders: order }, NodeDriverChannels { state, orders })
+            (
+                DevNodeHandle { id, http, state: state_rx, orders: order },
+                NodeDriverChannelEnds { state, orders },
+            )
         };
         let (members, seats) = nodes.into_iter().map(join).unzip();
         (Self { members }, seats)
     }
 }
 
-impl NodeDriverChannels {
+impl NodeDriverChannelEnds {
     /// Waits for the next command.
     pub(super) async fn next_command(&mut self) -> DevNodeCommand {
         match self.orders.recv().await {

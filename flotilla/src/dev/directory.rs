@@ -38,7 +38,7 @@ impl Drop for DevDirectory {
 
 /// The arguments that must be the same when a directory is reused.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-struct DevClusterLayout {
+struct DevClusterShape {
     nodes: u16,
     groups: u32,
     port: u16,
@@ -65,7 +65,7 @@ impl DevDirectory {
                 Ok(Self { path: temporary.path().to_owned(), temporary: Some(temporary) })
             }
             Some(path) => {
-                let birth = DevClusterLayout { nodes: args.nodes, groups: args.groups, port: args.port };
+                let birth = DevClusterShape { nodes: args.nodes, groups: args.groups, port: args.port };
                 record_or_check_layout(path, &birth)?;
                 Ok(Self { path: path.clone(), temporary: None })
             }
@@ -78,13 +78,13 @@ impl DevDirectory {
     }
 }
 
-fn record_or_check_layout(path: &Path, birth: &DevClusterLayout) -> Result<(), Failure> {
+fn record_or_check_layout(path: &Path, birth: &DevClusterShape) -> Result<(), Failure> {
     let refuse = |what: &str, why: String| Failure::on_path(what, path, why);
     std::fs::create_dir_all(path).map_err(|error| refuse("make", error.to_string()))?;
     let file = path.join(LAYOUT_FILE);
     match std::fs::read_to_string(&file) {
         Ok(text) => {
-            let first: DevClusterLayout = toml::from_str(&text).map_err(|error| {
+            let first: DevClusterShape = toml::from_str(&text).map_err(|error| {
                 refuse("use", format!("its {LAYOUT_FILE} is damaged: {}", error.message()))
             })?;
             if first == *birth {

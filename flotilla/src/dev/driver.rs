@@ -8,10 +8,10 @@
 //! A paused node receives nothing from peers or clients. A node that is cut off still answers clients, which shows how it
 //! behaves in a partition.
 
-use super::control::{DevNodeCommand, NodeDriverChannels};
+use super::control::{DevNodeCommand, NodeDriverChannelEnds};
 use super::switch::{FaultInjectingNetwork, LinkState};
 use crate::node_lifecycle::{self, RunningNode};
-use crate::services::ServiceDependencies;
+use crate::services::ServiceStartupContext;
 use kvserver::{NodeConfig, NodeDependencies};
 use raftstore::{DiskError, SledDisk, TcpNetwork};
 use service_cli::Failure;
@@ -42,8 +42,8 @@ const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Runs one dev node and executes the commands for it.
 pub(super) struct DevNodeDriver {
     config: NodeConfig,
-    surroundings: ServiceDependencies,
-    seat: NodeDriverChannels,
+    surroundings: ServiceStartupContext,
+    seat: NodeDriverChannelEnds,
     peers: FaultInjectingNetwork,
     clients: FaultInjectingNetwork,
 }
@@ -52,8 +52,8 @@ impl DevNodeDriver {
     /// Creates a driver without starting the node.
     pub(super) fn new(
         config: NodeConfig,
-        surroundings: ServiceDependencies,
-        seat: NodeDriverChannels,
+        surroundings: ServiceStartupContext,
+        seat: NodeDriverChannelEnds,
     ) -> Self {
         let network = Arc::new(TcpNetwork::default());
         let (peers, clients) =
@@ -82,8 +82,8 @@ impl DevNodeDriver {
             ready = node.wait_ready(READY_DEADLINE) => ready
                 .map_err(|missing| Failure::Failed(format!("{id} is not ready after {READY_DEADLINE:?}: {missing}"))),
             failure = node.failure() => match failure {
-                kvserver::NodeFailure::Outdated(_) => Ok(()),
-                kvserver::NodeFailure::Full(why) | kvserver::NodeFailure::Other(why) => Err(Failure::Failed(format!("{id} had to stop: {why}"))),
+                kvserver::NodeStopReason::Outdated(_) => Ok(()),
+                kvserver::NodeStopReason::Full(why) | kvserver::NodeStopReason::Other(why) => Err(Failure::Failed(format!("{id} had to stop: {why}"))),
             },
         }
     }
@@ -139,7 +139,7 @@ impl DevNodeDriver {
     async fn handle_commands(&mut self) {
         loop {
             let DevNodeCommand { action, answer } = self.seat.next_command().await;
-            let state = match self.next_state(action) {
+            let state = match self.state_after_action(action) {
                 Ok(state) => state,
                 Err(why) => {
                     send_reply(answer, Err(why));
@@ -178,7 +178,7 @@ impl DevNodeDriver {
         }
         loop {
             let DevNodeCommand { action, answer } = self.seat.next_command().await;
-            let outcome = match self.next_state(action) {
+            let outcome = match self.state_after_action(action) {
                 Ok(NodeState::Running) => match self.restart_node().await {
                     Ok(node) => {
                         send_reply(answer, Ok(()));
@@ -204,7 +204,7 @@ impl DevNodeDriver {
     }
 
     /// The node's state after `action`, or why it is not allowed.
-    fn next_state(&self, action: Action) -> Result<NodeState, String> {
+    fn state_after_action(&self, action: Action) -> Result<NodeState, String> {
         next_node_state(*self.seat.state.borrow(), action)
             .map_err(|why| format!("{} is {why}", self.config.node))
     }

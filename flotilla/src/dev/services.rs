@@ -18,7 +18,7 @@ pub(super) fn service_name_parser() -> PossibleValuesParser {
 
 /// The services of the node that serves HTTP on `http_port`: those in `only` and their dependencies, or all if `only` is
 /// empty. A service has the same port whichever others run.
-pub(crate) fn service_settings(http_port: u16, only: &[String]) -> ServicesConfig {
+pub(crate) fn dev_services_config(http_port: u16, only: &[String]) -> ServicesConfig {
     let selected = with_dependencies(only);
     let mut services = ServicesConfig::default();
     let mut offsets =
@@ -59,7 +59,7 @@ mod tests {
     fn ports_are_apart() {
         let mut ports: BTreeSet<u16> = (7101..=7109).chain(7201..=7209).collect();
         for node in 1..=9 {
-            let services = service_settings(7100 + node, &[]);
+            let services = dev_services_config(7100 + node, &[]);
             assert!(services.0.values().all(|settings| settings.is_enabled));
             for (name, address) in services.listen_addresses() {
                 let (_, port) = proto::split_address(address).unwrap();
@@ -71,7 +71,7 @@ mod tests {
     /// `--only` runs the named services and what they require, each on its usual port.
     #[test]
     fn only_selects_services_and_keeps_their_ports() {
-        let services = service_settings(7101, &["redis".to_owned(), "schedule".to_owned()]);
+        let services = dev_services_config(7101, &["redis".to_owned(), "schedule".to_owned()]);
         let enabled = services.0.iter().filter(|(_, settings)| settings.is_enabled);
         let enabled: Vec<&String> = enabled.map(|(name, _)| name).collect();
         assert_eq!(enabled, ["bus", "mapreduce", "redis", "schedule", "work"]);

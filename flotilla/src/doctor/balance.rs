@@ -57,7 +57,7 @@ impl fmt::Display for NodeLatency {
 }
 
 /// The findings on latency and idle nodes, from each node's metrics.
-pub(super) fn check_balance<'a>(
+pub(super) fn check_latency_and_idleness<'a>(
     metrics: impl Iterator<Item = (u64, &'a ScrapedMetrics)>,
     map: Option<&ControllerMapJson>,
 ) -> Vec<DoctorFinding> {
@@ -115,7 +115,7 @@ mod tests {
             let line = |(resource, ms): (&str, f64)| {
                 format!("flotilla_node_latency_seconds{{resource=\"{resource}\"}} {}\n", ms / 1e3)
             };
-            ScrapedMetrics::parse_page(
+            ScrapedMetrics::parse_prometheus_text(
                 &["disk", "cpu", "network"].into_iter().zip(ms).map(line).collect::<String>(),
             )
         };
@@ -125,7 +125,7 @@ mod tests {
             "groups": [{"id": 1, "state": "serving", "weight": 1, "replicas": [1, 2, 3], "voters": [1, 2, 3],
                 "learners": [], "leader": 1}]});
         let (pages, map) = (nodes.map(page), serde_json::from_value(map).expect("a map"));
-        let mut findings = check_balance((1..).zip(&pages), Some(&map));
+        let mut findings = check_latency_and_idleness((1..).zip(&pages), Some(&map));
         findings.retain(|finding| finding.level != FindingSeverity::Ok);
         findings
     }

@@ -14,7 +14,7 @@ const VERY_SOON_PART: f64 = 0.1;
 const ADVICE: &str = "make new ones, as by flotilla cert, and put them in the place of the old: they hold within seconds, without a restart";
 
 /// The finding for `whom`'s first certificate to expire, with `left` seconds of its `lifetime` (infinite if unknown).
-pub(super) fn check_expiry(subject: &str, left: f64, lifetime: f64) -> DoctorFinding {
+pub(super) fn certificate_expiry_finding(subject: &str, left: f64, lifetime: f64) -> DoctorFinding {
     let time = format_duration_ms((left.abs() * 1e3) as u64);
     let saw = match left > 0.0 {
         true => format!("{subject} shows a certificate that is good for {time}"),
@@ -37,7 +37,8 @@ mod tests {
     /// Severity rises towards expiry, by days and by the fraction of the lifetime left.
     #[test]
     fn severity_rises_towards_expiry() {
-        let of = |days: f64, lifetime: f64| check_expiry("n1", days * 86_400.0, lifetime * 86_400.0);
+        let of =
+            |days: f64, lifetime: f64| certificate_expiry_finding("n1", days * 86_400.0, lifetime * 86_400.0);
         let judged = |days: f64| of(days, f64::INFINITY);
         let levels = [90.0, 13.0, 2.0, -2.0].map(|days| judged(days).level);
         assert_eq!(

@@ -27,7 +27,7 @@ pub(crate) struct MeasuredClockOffset {
 
 /// A node's data beyond its status.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct NodeProbeResult {
+pub(crate) struct NodeDiagnosticData {
     /// `None` if the node reports no time.
     pub(crate) clock: Option<MeasuredClockOffset>,
     pub(crate) metrics: ScrapedMetrics,
@@ -38,18 +38,22 @@ pub(crate) struct NodeProbeResult {
 pub(crate) fn evaluate_cluster(
     survey: &ClusterStatusReports,
     map: Option<&ControllerMapJson>,
-    answers: &BTreeMap<u64, NodeProbeResult>,
+    answers: &BTreeMap<u64, NodeDiagnosticData>,
 ) -> Vec<DoctorFinding> {
     let mut findings = check_reachability(&survey.reports, map);
     let statuses: Vec<NodeStatus> = survey.statuses().cloned().collect();
     findings.push(check_groups(&survey.health()));
-    findings
-        .extend(balance::check_balance(answers.iter().map(|(node, answers)| (*node, &answers.metrics)), map));
+    findings.extend(balance::check_latency_and_idleness(
+        answers.iter().map(|(node, answers)| (*node, &answers.metrics)),
+        map,
+    ));
     findings.push(check_clocks(answers, survey.reports.len()));
     findings.extend(statuses.iter().map(check_memory_and_disk));
     findings.extend(answers.iter().filter_map(|(node, answers)| check_sync_latency(*node, &answers.metrics)));
     findings.extend(answers.iter().filter_map(|(node, answers)| check_open_files(*node, &answers.metrics)));
-    findings.extend(answers.iter().filter_map(|(node, answers)| check_certificate(*node, &answers.metrics)));
+    findings.extend(
+        answers.iter().filter_map(|(node, answers)| check_certificate_expiry(*node, &answers.metrics)),
+    );
     findings.extend(check_settings_match(&statuses, answers));
     findings
 }
@@ -139,12 +143,12 @@ fn clock_outliers(clocks: &[(u64, MeasuredClockOffset)], node_count: usize) -> O
 
 /// Names the nodes whose clocks differ from the majority's. Without an agreeing majority, uses the nodes' own measurements,
 /// or else reports the clocks furthest apart.
-fn check_clocks(answers: &BTreeMap<u64, NodeProbeResult>, node_count: usize) -> DoctorFinding {
+fn check_clocks(answers: &BTreeMap<u64, NodeDiagnosticData>, node_count: usize) -> DoctorFinding {
     let advice = "have chrony or systemd-timesyncd set the clocks; data is safe, and so are schedules while most clocks are right";
     let clocks = answers.iter().filter_map(|(node, answers)| Some((*node, answers.clock?)));
     let clocks: Vec<(u64, MeasuredClockOffset)> = clocks.collect();
     let skews = clock_outliers(&clocks, node_count).unwrap_or_else(|| {
-        let own_skew_ms = |answers: &NodeProbeResult| {
+        let own_skew_ms = |answers: &NodeDiagnosticData| {
             Some((answers.metrics.sum_series("flotilla_clock_skew_seconds")? * 1e3) as i64)
         };
         answers.iter().filter_map(|(node, answers)| Some((*node, own_skew_ms(answers)?))).collect()
@@ -177,7 +181,7 @@ fn check_memory_and_disk(status: &NodeStatus) -> DoctorFinding {
         let left = format_bytes(room.room_bytes.saturating_sub(room.needed_bytes));
         saw += &format!(", and has {left} of disk left for new data");
     }
-    match ResourceShortage::from_status(status) {
+    match ResourceShortage::worst_in_status(status) {
         Some(ResourceShortage::RefusesData(reasons)) => {
             let advice = "delete keys, or give the node more: it resumes accepting writes automatically";
             DoctorFinding::bad("room", format!("n{node} takes no new data: {}", reasons.join("; ")), advice)
@@ -217,19 +221,19 @@ fn check_open_files(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding
 }
 
 /// Checks certificate expiry by the node's own clock; `None` if it has no certificate.
-fn check_certificate(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
+fn check_certificate_expiry(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
     let expires = metrics.sum_series("flotilla_certificate_expires_timestamp_seconds")?;
     let left = expires - metrics.sum_series("flotilla_clock_seconds")?;
     // Older builds do not report this.
     let not_before = metrics.sum_series("flotilla_certificate_not_before_timestamp_seconds");
     let lifetime = expires - not_before.unwrap_or(f64::NEG_INFINITY);
-    left.is_finite().then(|| certificates::check_expiry(&format!("n{node}"), left, lifetime))
+    left.is_finite().then(|| certificates::certificate_expiry_finding(&format!("n{node}"), left, lifetime))
 }
 
 /// Checks the settings that must be equal on all nodes.
 fn check_settings_match(
     statuses: &[NodeStatus],
-    answers: &BTreeMap<u64, NodeProbeResult>,
+    answers: &BTreeMap<u64, NodeDiagnosticData>,
 ) -> Vec<DoctorFinding> {
     let mut findings = Vec::new();
     let releases = group_nodes_by_value(statuses.iter().map(|status| (status.id, status.version.clone())));
@@ -276,11 +280,11 @@ mod tests {
     use kvserver::service::DiskSpaceStatus;
     use service_cli::cause::RequestFailureCause;
 
-    fn answers(ms: i64, page: &str) -> NodeProbeResult {
+    fn answers(ms: i64, page: &str) -> NodeDiagnosticData {
         let clock = Some(MeasuredClockOffset { ms, within_ms: 5 });
-        NodeProbeResult {
+        NodeDiagnosticData {
             clock,
-            metrics: ScrapedMetrics::parse_page(page),
+            metrics: ScrapedMetrics::parse_prometheus_text(page),
             limits: Some(RequestByteLimits::default()),
         }
     }
@@ -323,7 +327,7 @@ mod tests {
         );
         let page = "process_open_fds 95\nprocess_max_fds 100\nflotilla_log_sync_seconds_bucket{le=\"0.5\"} 9\n\
                     flotilla_log_sync_seconds_bucket{le=\"+Inf\"} 9\n";
-        let metrics = ScrapedMetrics::parse_page(page);
+        let metrics = ScrapedMetrics::parse_prometheus_text(page);
         for finding in [check_sync_latency(1, &metrics), check_open_files(1, &metrics)] {
             let finding = finding.expect("the page tells");
             assert!(finding.level == FindingSeverity::Warning && finding.advice.is_some(), "{finding:?}");
@@ -344,7 +348,8 @@ mod tests {
             let page = format!(
                 "flotilla_clock_seconds 1000000.5\nflotilla_certificate_expires_timestamp_seconds {expires}\n"
             );
-            check_certificate(1, &ScrapedMetrics::parse_page(&page)).map(|finding| finding.level)
+            check_certificate_expiry(1, &ScrapedMetrics::parse_prometheus_text(&page))
+                .map(|finding| finding.level)
         };
         assert_eq!(
             (level("9000000"), level("1600000"), level("+Inf")),
@@ -395,7 +400,7 @@ mod tests {
         let statuses = [status(1, "0.1.0"), status(2, "0.2.0"), status(3, "0.1.0")];
         let larger = RequestByteLimits { value_bytes_max: 7, ..RequestByteLimits::default() };
         let answers =
-            [(1, answers(0, "")), (2, NodeProbeResult { limits: Some(larger), ..answers(0, "") })].into();
+            [(1, answers(0, "")), (2, NodeDiagnosticData { limits: Some(larger), ..answers(0, "") })].into();
         let found = check_settings_match(&statuses, &answers);
         assert_eq!(found[0].saw, "releases differ: 0.1.0 on n1, n3; 0.2.0 on n2");
         assert_eq!(found[1].saw, "limits of keys/values/batches differ: 0/0/0 on n1; 0/7/0 on n2");

@@ -4,7 +4,7 @@
 use super::finding::{DoctorFinding, FindingSeverity};
 use crate::config::Config;
 use crate::ownership::NEW_ID_ADVICE;
-use crate::peer_check::{LIKELY_MISTAKE, NOT_FORMED, PeerProber, ProbingNodeState};
+use crate::peer_check::{LIKELY_MISTAKE, NOT_FORMED, PeerCheckContext, PeerProber};
 use crate::tls_network::TlsNetwork;
 use proto::{NodeId, split_address};
 use raftstore::{SledDisk, TcpNetwork};
@@ -59,7 +59,7 @@ pub(super) async fn probe_peers(config: &Config) -> PeerProbeFindings {
         return PeerProbeFindings::default();
     };
     let (node, uses_tls) = (NodeId(config.node), config.tls.mode.connects_securely());
-    let own_peer = config.own_address().peer;
+    let own_peer = config.own_advertised_address().peer;
     let is_certified = !uses_tls || tls.unnamed(split_address(&own_peer).map(|(host, _)| host)).is_empty();
     let network =
         TlsNetwork { tcp: TcpNetwork::default(), tls: Arc::new(tls), audience: TlsListenerAudience::Nodes };
@@ -68,7 +68,7 @@ pub(super) async fn probe_peers(config: &Config) -> PeerProbeFindings {
         TcpListener::bind(&config.peer_listen).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
     let observations = check.probe_peers(None).await;
     let diagnosis =
-        check.diagnose_peers(&observations, ProbingNodeState { is_running: is_listening, uses_tls });
+        check.diagnose_peers(&observations, PeerCheckContext { is_running: is_listening, uses_tls });
     let own =
         observations.iter().find(|own| own.expected == Some(node) && own.answer == Ok(node) && is_listening);
     // Once a node knows its cluster, its `members` may be out of date without harm.

@@ -10,7 +10,7 @@ use crate::trace_export;
 use kvserver::memory_bound;
 use kvserver::service::NodeStatus;
 use proto::{NodeId, split_address};
-use raftstore::{Address, Clock, SledDisk, SystemClock};
+use raftstore::{RaftMemberAddresses, SledDisk, SystemClock, WallClockSource};
 use service_cli::terminal::format_bytes;
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -54,7 +54,7 @@ pub(super) async fn run_machine_checks(
     findings.extend(check_disk(config, &data));
     findings.push(check_open_file_limit(files));
     findings.extend(check_memory(config));
-    findings.extend(check_certificate(config, own_address));
+    findings.extend(check_tls_files(config, own_address));
     findings.extend(check_token_file(config));
     findings.push(check_clock_sync().await);
     findings.extend(check_trace_collector(config).await);
@@ -210,7 +210,7 @@ fn check_memory(config: &Config) -> Option<DoctorFinding> {
 
 /// Checks that the TLS files are usable, and that the certificate is acceptable to others and not expiring; `None` without
 /// TLS.
-fn check_certificate(config: &Config, own_address: OwnAddressValidity) -> Option<DoctorFinding> {
+fn check_tls_files(config: &Config, own_address: OwnAddressValidity) -> Option<DoctorFinding> {
     match Tls::new(config.tls.mode, config.tls.to_tls_settings()) {
         Ok(tls) if !tls.is_peer() => Some(DoctorFinding::warning(
             "certificates",
@@ -220,7 +220,8 @@ fn check_certificate(config: &Config, own_address: OwnAddressValidity) -> Option
         Ok(tls) => {
             let now = SystemClock.now_ms() as f64 / 1e3;
             let (expires, not_before) = (tls.expires()? as f64, tls.not_before()? as f64);
-            let lasting = certificates::check_expiry("the node", expires - now, expires - not_before);
+            let lasting =
+                certificates::certificate_expiry_finding("the node", expires - now, expires - not_before);
             Some(if expires < now {
                 lasting
             } else {
@@ -244,7 +245,7 @@ fn check_certificate_accepted(
         let advice = "other nodes refuse this one with it, and so does any client that trusts tls.authority";
         return Some(DoctorFinding::bad("certificates", flaw.to_string(), advice));
     }
-    let Address { peer, http } = config.own_address();
+    let RaftMemberAddresses { peer, http } = config.own_advertised_address();
     let hosts: BTreeSet<&str> =
         [&peer, &http].into_iter().filter_map(|at| Some(split_address(at)?.0)).collect();
     let unnamed = tls.unnamed(hosts);
@@ -327,8 +328,7 @@ mod tests {
             let tls = config::TlsConfig { mode, certificate, key, authority, peer_allowed_hostnames };
             let members = "1=n1.nodes.test:1/n1.nodes.test:2".parse().expect("members");
             let config = Config { tls, members, ..Config::default() };
-            let found =
-                super::check_certificate(&config, OwnAddressValidity::Plausible).expect("it encrypts");
+            let found = super::check_tls_files(&config, OwnAddressValidity::Plausible).expect("it encrypts");
             assert_eq!(found.level, level, "{found:?}");
         }
     }
@@ -352,19 +352,19 @@ mod tests {
         config.tls.key = path(&scratch, "key.pem");
         config.tls.authority = path(&scratch, "own.pem");
         config.members = "1=10.0.0.1:1/db1:2".parse().expect("members");
-        let found = check_certificate(&config, OwnAddressValidity::Plausible).expect("it encrypts");
+        let found = check_tls_files(&config, OwnAddressValidity::Plausible).expect("it encrypts");
         assert!(found.level == FindingSeverity::Bad && found.saw.contains(" is not for db1,"), "{found:?}");
         assert_eq!(
-            check_certificate(&config, OwnAddressValidity::Wrong).expect("it encrypts").level,
+            check_tls_files(&config, OwnAddressValidity::Wrong).expect("it encrypts").level,
             FindingSeverity::Ok
         );
         config.members = "1=10.0.0.1:1/10.0.0.1:2".parse().expect("members");
         assert_eq!(
-            check_certificate(&config, OwnAddressValidity::Plausible).expect("it encrypts").level,
+            check_tls_files(&config, OwnAddressValidity::Plausible).expect("it encrypts").level,
             FindingSeverity::Ok
         );
         config.tls.authority = path(&other, "own.pem");
-        let found = check_certificate(&config, OwnAddressValidity::Plausible).expect("it encrypts");
+        let found = check_tls_files(&config, OwnAddressValidity::Plausible).expect("it encrypts");
         assert!(found.level == FindingSeverity::Bad && found.saw.contains("none of those in"), "{found:?}");
     }
 

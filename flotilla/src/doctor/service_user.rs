@@ -1,7 +1,7 @@
 //! Checks that the systemd unit's user can access the node's files. It compares owners and modes, since root can access any file.
 
 use super::finding::DoctorFinding;
-use crate::config::{Config, SystemdUnitPaths};
+use crate::config::{Config, SystemdUnitSettings};
 use crate::ownership;
 use proto::NodeId;
 use service_cli::Failure;
@@ -25,9 +25,9 @@ struct SystemdServiceAccount<'a> {
 }
 
 /// Checks the files and the data directory of the unit's node. Fails if this process runs as a third user who cannot examine them.
-pub(super) async fn check_permissions(
+pub(super) async fn check_file_access(
     config: &Config,
-    unit: &SystemdUnitPaths<'_>,
+    unit: &SystemdUnitSettings<'_>,
 ) -> Result<Vec<DoctorFinding>, Failure> {
     let name = unit.user;
     let Some(user) = SystemdServiceAccount::look_up_account(name).await else {
@@ -70,7 +70,7 @@ impl<'a> SystemdServiceAccount<'a> {
 
     /// Whether the mode of `path` denies the user any of `rights`. A missing file denies nothing, and an access control list is
     /// assumed to grant what the mode does not.
-    fn is_denied(&self, path: &Path, rights: u32) -> bool {
+    fn lacks_file_rights(&self, path: &Path, rights: u32) -> bool {
         let Ok(metadata) = path.metadata() else { return false };
         let shift = if metadata.uid() == self.uid {
             6
@@ -90,13 +90,13 @@ impl<'a> SystemdServiceAccount<'a> {
 
     /// A finding if the user may not enter a directory above `path`.
     fn check_parents_searchable(&self, path: &Path) -> Option<DoctorFinding> {
-        let closed = path.ancestors().skip(1).find(|folder| self.is_denied(folder, ENTER))?.display();
+        let closed = path.ancestors().skip(1).find(|folder| self.lacks_file_rights(folder, ENTER))?.display();
         let saw = format!("user {} may not enter {closed}, which holds {}", self.name, path.display());
         Some(DoctorFinding::bad(CHECK, saw, format!("move it elsewhere, or: chmod a+x {closed}")))
     }
 
     fn check_readable(&self, file: &Path) -> Option<DoctorFinding> {
-        if !self.is_denied(file, READ) {
+        if !self.lacks_file_rights(file, READ) {
             return self.check_parents_searchable(file);
         }
         let (name, path) = (self.name, file.display());
@@ -116,13 +116,13 @@ impl<'a> SystemdServiceAccount<'a> {
         }
         let (name, path) = (self.name, data.display());
         let existing = data.ancestors().find(|folder| folder.exists())?;
-        if existing != data && self.is_denied(existing, WRITE | ENTER) {
+        if existing != data && self.lacks_file_rights(existing, WRITE | ENTER) {
             let saw = format!("user {name}, who runs the node, may not create {path}");
             return Some(DoctorFinding::bad(CHECK, saw, format!("mkdir -p {path} && chown {name}: {path}")));
         }
         let rights = |entry: &Path| READ | WRITE | if entry.is_dir() { ENTER } else { 0 };
         let Some(denied) =
-            list_data_files(data).into_iter().find(|entry| self.is_denied(entry, rights(entry)))
+            list_data_files(data).into_iter().find(|entry| self.lacks_file_rights(entry, rights(entry)))
         else {
             return self.check_parents_searchable(data);
         };

@@ -71,7 +71,11 @@ fn prefix_parser() -> impl TypedValueParser<Value = OsString> {
 impl DeleteArgs {
     /// Fails early if confirmation is needed and there is no terminal.
     pub(crate) fn check_can_confirm(&self) -> Result<(), Failure> {
-        if self.key.is_some() || self.yes { Ok(()) } else { check_terminal(PrefixToDelete::from_args(self)) }
+        if self.key.is_some() || self.yes {
+            Ok(())
+        } else {
+            require_terminal(PrefixToDelete::from_args(self))
+        }
     }
 }
 
@@ -133,7 +137,7 @@ fn format_key(key: &[u8]) -> String {
 }
 
 /// Refuses to remove `what` if there is no terminal on which to [`ask_confirmation`] it.
-pub(crate) fn check_terminal(what: impl std::fmt::Display) -> Result<(), Failure> {
+pub(crate) fn require_terminal(what: impl std::fmt::Display) -> Result<(), Failure> {
     if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
         return Ok(());
     }

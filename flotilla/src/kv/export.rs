@@ -56,7 +56,7 @@ pub(crate) async fn run(client: &Client, output: OutputFormat, args: ExportArgs)
     }
     // Only a file needs cleanup. Catch signals before creating it.
     let mut signals = ShutdownSignalReceiver::install_handlers()?;
-    let target = ExportSink::file(&file)?;
+    let target = ExportSink::create_file(&file)?;
     let keys = tokio::select! {
         keys = export_keys(client, target, &prefix, format, rendering) => keys?,
         signal = signals.recv() => {

@@ -48,11 +48,11 @@ impl KvFileFormat {
 /// Whether a cell starts like a spreadsheet formula and is not a negative number. Leading apostrophes are ignored.
 pub(crate) fn reads_as_formula(text: &str) -> bool {
     let text = text.trim_start_matches('\'');
-    text.trim_start().starts_with(['=', '+', '-', '@']) && !is_number(text)
+    text.trim_start().starts_with(['=', '+', '-', '@']) && !looks_numeric(text)
 }
 
 /// Whether `text` consists of digits, points and commas, with an optional minus.
-pub(crate) fn is_number(text: &str) -> bool {
+pub(crate) fn looks_numeric(text: &str) -> bool {
     let digits = text.strip_prefix('-').unwrap_or(text);
     digits.starts_with(|first: char| first.is_ascii_digit())
         && digits.chars().all(|it| it.is_ascii_digit() || it == '.' || it == ',')
@@ -81,7 +81,7 @@ impl KeyValueLineJson {
     }
 
     /// Decodes the key and value.
-    pub(crate) fn into_bytes(self) -> Result<(Vec<u8>, Vec<u8>), String> {
+    pub(crate) fn decode_key_and_value(self) -> Result<(Vec<u8>, Vec<u8>), String> {
         let decode = |text: String| match self.b64 {
             true => STANDARD.decode(&text).map_err(|error| format!("base64 is malformed: {error}")),
             false => Ok(text.into_bytes()),
@@ -132,7 +132,7 @@ mod tests {
             assert_eq!(pair.b64, b64);
             let text = serde_json::to_string(&pair).unwrap();
             let again: KeyValueLineJson = serde_json::from_str(&text).unwrap();
-            assert_eq!(again.into_bytes().unwrap(), (key.to_vec(), value.to_vec()));
+            assert_eq!(again.decode_key_and_value().unwrap(), (key.to_vec(), value.to_vec()));
         }
     }
 }

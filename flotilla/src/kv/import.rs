@@ -29,7 +29,7 @@ use client::Client;
 use fault::ImportReadError;
 use options::ImportParseOptions;
 use puts::PutPipeline;
-use records::{ImportRecord, ImportRecordReader};
+use records::{ImportRecordReader, ImportRecordResult};
 use service_cli::Failure;
 use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
@@ -77,12 +77,12 @@ pub(crate) async fn run(client: &Client, output: OutputFormat, args: ImportArgs)
     let (source, bytes) = open_input(&file)?;
     let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
     let progress = progress_bar(bytes, "bytes");
-    let first_line = reading.first_line();
+    let first_line = reading.first_line_number();
     let thread = tokio::task::spawn_blocking({
         let source = Box::new(progress.wrap_read(source));
         move || match ImportRecordReader::open_import_file(source, &file, &reading) {
-            Ok(records) => send_chunks(records, &sender),
-            Err(why) => send_rejection(why, &sender),
+            Ok(records) => send_chunks_to_channel(records, &sender),
+            Err(why) => send_file_rejection(why, &sender),
         }
     });
     let mut puts = PutPipeline::new(client, concurrency.into(), first_line);
@@ -112,12 +112,16 @@ fn open_input(file: &Path) -> Result<(Box<dyn Read + Send>, Option<u64>), Failur
 
 /// Sends records in chunks until the input ends or fails or the receiver is gone, and returns remarks for the user. Flushes
 /// before blocking on input. If the file is rejected within the first chunk, sends only the error.
-fn send_chunks(mut records: ImportRecordReader, sender: &mpsc::Sender<Vec<ImportRecord>>) -> Vec<String> {
+fn send_chunks_to_channel(
+    mut records: ImportRecordReader,
+    sender: &mpsc::Sender<Vec<ImportRecordResult>>,
+) -> Vec<String> {
     let mut is_first = true;
     loop {
         let mut chunk = Vec::new();
         let end = fill_chunk(&mut chunk, &mut records);
-        if is_first && let Some(ImportRecord { pair: Err(ImportReadError::File(_)), .. }) = chunk.last() {
+        if is_first && let Some(ImportRecordResult { pair: Err(ImportReadError::File(_)), .. }) = chunk.last()
+        {
             chunk.drain(..chunk.len() - 1);
         }
         is_first = false;
@@ -129,7 +133,7 @@ fn send_chunks(mut records: ImportRecordReader, sender: &mpsc::Sender<Vec<Import
 }
 
 /// Fills `chunk` until it is full or reading would block; returns whether the input has ended.
-fn fill_chunk(chunk: &mut Vec<ImportRecord>, records: &mut ImportRecordReader) -> bool {
+fn fill_chunk(chunk: &mut Vec<ImportRecordResult>, records: &mut ImportRecordReader) -> bool {
     let mut bytes = 0;
     while chunk.is_empty()
         || chunk.len() < CHUNK_RECORDS && bytes < CHUNK_BYTES && records.has_buffered_input()
@@ -137,9 +141,10 @@ fn fill_chunk(chunk: &mut Vec<ImportRecord>, records: &mut ImportRecordReader) -
         let record = match records.read_record() {
             Ok(Some(record)) => record,
             Ok(None) => return true,
-            Err(error) => {
-                ImportRecord::file_rejection(records.next_line(), format!("reading stopped: {error}"))
-            }
+            Err(error) => ImportRecordResult::file_rejection(
+                records.next_line_number(),
+                format!("reading stopped: {error}"),
+            ),
         };
         if let Ok(Some((key, value))) = &record.pair {
             bytes += key.len() + value.len();
@@ -154,8 +159,8 @@ fn fill_chunk(chunk: &mut Vec<ImportRecord>, records: &mut ImportRecordReader) -
 }
 
 /// Sends the reason why the whole file is rejected.
-fn send_rejection(why: String, sender: &mpsc::Sender<Vec<ImportRecord>>) -> Vec<String> {
-    match sender.blocking_send(vec![ImportRecord::file_rejection(0, why)]) {
+fn send_file_rejection(why: String, sender: &mpsc::Sender<Vec<ImportRecordResult>>) -> Vec<String> {
+    match sender.blocking_send(vec![ImportRecordResult::file_rejection(0, why)]) {
         // An interrupted receiver reports that itself.
         Ok(()) | Err(_) => Vec::new(),
     }
@@ -174,8 +179,8 @@ mod tests {
         let (sender, mut receiver) = mpsc::channel(CHUNKS_AHEAD);
         let reading = ImportParseOptions { format: Some(format), ..ImportParseOptions::default() };
         let records = ImportRecordReader::open_import_file(Box::new(reader), Path::new("-"), &reading);
-        send_chunks(records.expect("it can be read"), &sender);
-        let chunks: Vec<Vec<ImportRecord>> = std::iter::from_fn(|| receiver.try_recv().ok()).collect();
+        send_chunks_to_channel(records.expect("it can be read"), &sender);
+        let chunks: Vec<Vec<ImportRecordResult>> = std::iter::from_fn(|| receiver.try_recv().ok()).collect();
         let last = chunks.last().and_then(|chunk| chunk.last()).and_then(|record| record.pair.clone().err());
         (chunks.iter().map(Vec::len).collect(), last)
     }

@@ -52,7 +52,11 @@ struct LeaseTtlResponse {
     left_ms: u64,
 }
 
-pub(super) async fn run(client: &Client, output: OutputFormat, command: LeaseCommand) -> Result<(), Failure> {
+pub(super) async fn run_lease_command(
+    client: &Client,
+    output: OutputFormat,
+    command: LeaseCommand,
+) -> Result<(), Failure> {
     match command {
         LeaseCommand::Grant { ttl, near } => {
             let lease = match near {

@@ -118,7 +118,7 @@ pub(crate) async fn put_next(
     Ok(())
 }
 
-pub(crate) async fn append(
+pub(crate) async fn append_to_key(
     client: &Client,
     output: OutputFormat,
     key: &[u8],
@@ -162,7 +162,7 @@ pub(crate) async fn delete(
 }
 
 /// Lists page by page, so that the first lines come at once and memory stays bounded.
-pub(crate) async fn scan(
+pub(crate) async fn print_scan(
     client: &Client,
     output: OutputFormat,
     range: Range,
@@ -177,7 +177,7 @@ pub(crate) async fn scan(
     {
         let mut lines = Vec::new();
         for record in page.records.iter().take(usize::try_from(left).unwrap_or(usize::MAX)) {
-            format_record(output, record, keys_only, &mut lines);
+            append_formatted_record(output, record, keys_only, &mut lines);
             left -= 1;
         }
         write_bytes(&lines)?;
@@ -185,7 +185,7 @@ pub(crate) async fn scan(
     Ok(())
 }
 
-fn format_record(output: OutputFormat, record: &Record, keys_only: bool, lines: &mut Vec<u8>) {
+fn append_formatted_record(output: OutputFormat, record: &Record, keys_only: bool, lines: &mut Vec<u8>) {
     match output {
         OutputFormat::Text => {
             lines.extend_from_slice(&escape_field(&record.key));

@@ -78,7 +78,7 @@ fn decode_field(text: &str, b64: bool) -> Result<Vec<u8>, Failure> {
 }
 
 impl TxnConditionJson {
-    fn add_to(&self, transaction: Transaction) -> Result<Transaction, Failure> {
+    fn add_condition_to(&self, transaction: Transaction) -> Result<Transaction, Failure> {
         let key = decode_field(&self.key, self.b64)?;
         let expect = match (self.exists, &self.value, self.version, self.revision) {
             (Some(true), None, None, None) => WritePrecondition::Present,
@@ -97,7 +97,7 @@ impl TxnConditionJson {
 }
 
 impl TxnActionJson {
-    fn add_to(&self, transaction: Transaction) -> Result<Transaction, Failure> {
+    fn add_to_transaction(&self, transaction: Transaction) -> Result<Transaction, Failure> {
         let key = decode_field(&self.key, self.b64)?;
         let value = self.value.as_deref().map(|value| decode_field(value, self.b64)).transpose()?;
         Ok(match (self.op, value, self.lease, self.ttl) {
@@ -131,14 +131,14 @@ pub(super) async fn run(
     let mut transaction =
         input.leases.iter().fold(client.transaction(), |all, lease| all.while_alive(LeaseId(*lease)));
     for condition in &input.conditions {
-        transaction = condition.add_to(in_space(transaction, &condition.space))?;
+        transaction = condition.add_condition_to(in_space(transaction, &condition.space))?;
     }
     for action in &input.then {
-        transaction = action.add_to(in_space(transaction, &action.space))?;
+        transaction = action.add_to_transaction(in_space(transaction, &action.space))?;
     }
     transaction = transaction.otherwise();
     for action in input.otherwise.iter().flatten() {
-        transaction = action.add_to(in_space(transaction, &action.space))?;
+        transaction = action.add_to_transaction(in_space(transaction, &action.space))?;
     }
     let done = transaction.commit().await?;
     let none = Vec::new();

@@ -1,7 +1,7 @@
 //! `flotilla kv who`: who changed a key last, and when.
 
 use client::Client;
-use kvserver::service::LastChangeJson;
+use kvserver::service::KeyLastChangeJson;
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::output::OutputFormat;
@@ -20,12 +20,12 @@ pub(super) async fn show_last_change_author(
     if !proto::is_space_name(space) {
         return Err(Failure::Usage(format!("no space can have this name: {space}")));
     }
-    let change = LastChangeJson::from(client.space(space).last_change_audit_record(key).await?);
+    let change = KeyLastChangeJson::from(client.space(space).last_change_audit_record(key).await?);
     Ok(output.write_text_or_json(format_last_change(&change), json!(change))?)
 }
 
 fn format_last_change(
-    LastChangeJson { who, at_ms, deleted, version, revision, .. }: &LastChangeJson,
+    KeyLastChangeJson { who, at_ms, deleted, version, revision, .. }: &KeyLastChangeJson,
 ) -> String {
     let time = i64::try_from(*at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     let time = time.map_or_else(|| format!("{at_ms} ms"), |time| time.to_string());

@@ -109,7 +109,7 @@ fn normalize_directive(part: &str) -> Result<String, String> {
     let brackets = part.rfind(']').map_or(0, |at| at + 1);
     match part[brackets..].find('=').map(|at| part.split_at(brackets + at)) {
         Some((module, level)) => {
-            check_module(module)?;
+            reject_misspelled_module(module)?;
             let level = level[1..].trim();
             // As in `EnvFilter`, a module without a level logs everything.
             let level = if level.is_empty() { "trace" } else { self::parse_level(level)? };
@@ -117,7 +117,7 @@ fn normalize_directive(part: &str) -> Result<String, String> {
         }
         None => match self::parse_level(part) {
             Ok(level) => Ok(level.to_owned()),
-            Err(_) if brackets > 0 || part.contains("::") || is_module(part) => Ok(part.to_owned()),
+            Err(_) if brackets > 0 || part.contains("::") || is_known_module(part) => Ok(part.to_owned()),
             Err(why) => Err(why),
         },
     }
@@ -136,12 +136,12 @@ fn parse_level(text: &str) -> Result<&'static str, String> {
     })
 }
 
-fn is_module(name: &str) -> bool {
+fn is_known_module(name: &str) -> bool {
     OWN_MODULES.iter().chain(&OTHER_MODULES).any(|module| *module == name)
 }
 
 /// Rejects a near miss of one of our modules, which would never match.
-fn check_module(path: &str) -> Result<(), String> {
+fn reject_misspelled_module(path: &str) -> Result<(), String> {
     let name = path.split([':', '[']).next().unwrap_or(path).trim();
     // The filter matches names by prefix.
     let begins_one = OWN_MODULES.iter().chain(&OTHER_MODULES).any(|module| module.starts_with(name));

@@ -1,6 +1,6 @@
 //! Copies log events, as plain text, into the tail that the console shows.
 
-use raftstore::{Clock, SystemClock};
+use raftstore::{SystemClock, WallClockSource};
 use service_cli::escape;
 use service_host::{LogLine, LogTail};
 use std::fmt::{self, Debug, Write};
@@ -35,7 +35,7 @@ struct LogFieldVisitor {
     /// The field `node`, which most of our own events have.
     node: Option<String>,
     /// The message, then the other fields as `name=value`.
-    text: EscapingLineWriter,
+    text: EscapedLineBuffer,
 }
 
 impl Visit for LogFieldVisitor {
@@ -55,9 +55,9 @@ impl Visit for LogFieldVisitor {
 
 /// A line with control characters escaped.
 #[derive(Default)]
-struct EscapingLineWriter(String);
+struct EscapedLineBuffer(String);
 
-impl Write for EscapingLineWriter {
+impl Write for EscapedLineBuffer {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         for char in text.chars() {
             match escape::is_control(char) {

@@ -7,14 +7,14 @@ pub(super) use crate::backup::RESTORE_SPACE as SPACE;
 use crate::backup::{EntrySortKey, random_u64};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
-use client::{Client, Code, Error, Transacted, Transaction, WritePrecondition};
+use client::{Client, Code, Error, Transaction, TransactionCommitResult, WritePrecondition};
 use kvserver::service::SpaceJson;
 use serde::{Deserialize, Serialize};
 use service_cli::Failure;
 
 const KEY: &str = "note";
 
-/// The key of the id of the [`RestoreRunClaim`] that may write.
+/// The key of the id of the [`RestoreOwnershipClaim`] that may write.
 const RUN: &str = "run";
 
 /// The key of [`PreRestoreState`], as JSON.
@@ -40,7 +40,7 @@ pub(super) struct PreRestoreState {
 
 /// One command's claim to run the restore.
 #[derive(Clone, Debug)]
-pub(super) struct RestoreRunClaim {
+pub(super) struct RestoreOwnershipClaim {
     /// A client for the checkpoint's space.
     client: Client,
     /// `None` if no command has taken over yet, or only one of an earlier build.
@@ -51,7 +51,7 @@ pub(super) struct RestoreRunClaim {
 pub(super) async fn read_checkpoint(
     client: &Client,
     spaces: &[SpaceJson],
-) -> Result<Option<(RestoreCheckpoint, PreRestoreState, RestoreRunClaim)>, Failure> {
+) -> Result<Option<(RestoreCheckpoint, PreRestoreState, RestoreOwnershipClaim)>, Failure> {
     if spaces.iter().all(|space| space.name != SPACE) {
         return Ok(None);
     }
@@ -67,11 +67,11 @@ pub(super) async fn read_checkpoint(
         // An earlier build began it.
         None => PreRestoreState::default(),
     };
-    Ok(Some((note, before, RestoreRunClaim { client, number })))
+    Ok(Some((note, before, RestoreOwnershipClaim { client, number })))
 }
 
 /// Records the start of a restore of `backup`; returns false if one has begun already.
-pub(super) async fn create_checkpoint(
+pub(super) async fn try_create_checkpoint(
     client: &Client,
     backup: &str,
     before: &PreRestoreState,
@@ -82,7 +82,7 @@ pub(super) async fn create_checkpoint(
     Ok(begun.held)
 }
 
-impl RestoreRunClaim {
+impl RestoreOwnershipClaim {
     /// A transaction that commits only if no other run has taken over.
     fn fenced_transaction(&self) -> Transaction {
         let change = self.client.transaction();
@@ -96,7 +96,7 @@ impl RestoreRunClaim {
     ///
     /// # Errors
     /// If another run took over first.
-    pub(super) async fn take_over(&mut self) -> Result<(), Failure> {
+    pub(super) async fn take_over_restore(&mut self) -> Result<(), Failure> {
         let number = Bytes::from(format!("{:016x}", random_u64()));
         check_not_superseded(self.fenced_transaction().put(RUN, &number).commit().await)?;
         self.number = Some(number);
@@ -116,15 +116,15 @@ impl RestoreRunClaim {
     ///
     /// # Errors
     /// Also if the checkpoint's space is gone.
-    pub(super) async fn is_current(&self) -> Result<bool, Failure> {
+    pub(super) async fn still_owns_restore(&self) -> Result<bool, Failure> {
         Ok(self.client.get(RUN).await?.map(|number| number.bytes) == self.number)
     }
 }
 
 /// Converts the result of a fenced transaction.
-fn check_not_superseded(change: Result<Transacted, Error>) -> Result<(), Failure> {
+fn check_not_superseded(change: Result<TransactionCommitResult, Error>) -> Result<(), Failure> {
     match change {
-        Ok(Transacted { held: true, .. }) => Ok(()),
+        Ok(TransactionCommitResult { held: true, .. }) => Ok(()),
         Ok(_) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Err(Failure::Failed(
             "another `flotilla restore` has gone on with this restore, or brought it to its end".to_owned(),
         )),
@@ -158,7 +158,7 @@ impl RestoreCheckpoint {
     /// Also if another run has taken over.
     pub(super) async fn save_checkpoint(
         &mut self,
-        run: &RestoreRunClaim,
+        run: &RestoreOwnershipClaim,
         place: Option<EntrySortKey>,
     ) -> Result<(), Failure> {
         self.place = place.or(self.place.take());
@@ -169,7 +169,7 @@ impl RestoreCheckpoint {
 impl PreRestoreState {
     /// # Errors
     /// As [`RestoreCheckpoint::save_checkpoint`].
-    pub(super) async fn save_prior_state(&self, run: &RestoreRunClaim) -> Result<(), Failure> {
+    pub(super) async fn save_prior_state(&self, run: &RestoreOwnershipClaim) -> Result<(), Failure> {
         run.fenced_put(BEFORE, self.to_json().as_bytes()).await
     }
 

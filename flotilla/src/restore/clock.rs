@@ -3,7 +3,7 @@
 //! Services store deadlines in cluster time, which lags the time of day by as long as their cluster was down. The clock must
 //! therefore come before any other key: by a new cluster's own time those deadlines would pass early.
 
-use crate::backup::{self, BackupEntry, KeyOrSequenceValue, SortedEntrySource, StoredBackup};
+use crate::backup::{self, BackupEntryOrTombstone, KeyOrSequenceValue, SortedEntrySource, StoredBackup};
 use client::{Client, Error, WritePrecondition};
 use service_cli::Failure;
 use service_host::{CLOCK_KEY, CLOCK_SPACE};
@@ -22,7 +22,7 @@ pub(super) async fn restore_cluster_time(
         return Ok(());
     };
     let mut entries = backup::merge_chain(chain)?;
-    while let Some(BackupEntry { place, held }) = entries.next()? {
+    while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
         consume_budget().await;
         if let Some(KeyOrSequenceValue::Key { value, .. }) = held
             && place.space == space.id

@@ -46,7 +46,7 @@ impl SpaceSelection {
             let [space] = &mut spaces[..] else {
                 return Err(Failure::Usage("--as renames one space: give --space once".to_owned()));
             };
-            *space = rename_space(space, new_name)?;
+            *space = renamed_space(space, new_name)?;
             options.push(format!("--as {new_name}"));
         }
         Ok(Some(Self { spaces, options: options.join(" ") }))
@@ -66,7 +66,7 @@ fn find_space(backup: &[SpaceJson], name: &str) -> Result<SpaceJson, Failure> {
     })
 }
 
-fn rename_space(space: &SpaceJson, name: &str) -> Result<SpaceJson, Failure> {
+fn renamed_space(space: &SpaceJson, name: &str) -> Result<SpaceJson, Failure> {
     if !is_space_name(name) {
         return Err(Failure::Usage(format!("no space can have this name: {name}")));
     }

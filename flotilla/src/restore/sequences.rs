@@ -2,7 +2,7 @@
 //!
 //! This must precede restoring keys: otherwise a client could take the number of a key that is yet to be restored.
 
-use crate::backup::{self, BackupEntry, KeyOrSequenceValue, SortedEntrySource, StoredBackup};
+use crate::backup::{self, BackupEntryOrTombstone, KeyOrSequenceValue, SortedEntrySource, StoredBackup};
 use client::{Client, Code, Error};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -30,7 +30,7 @@ pub(super) async fn raise_sequences(
         spaces.iter().map(|space| (space.id, client.space(&space.name))).collect();
     let ends = chain.iter().map(parts_with_sequences).collect::<Result<Vec<_>, _>>()?;
     let (mut entries, mut raising) = (backup::merge_chain(&ends)?, FuturesUnordered::new());
-    while let Some(BackupEntry { place, held }) = entries.next()? {
+    while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
         consume_budget().await;
         let (Some(KeyOrSequenceValue::Sequence(last)), Some(client)) = (held, homes.get(&place.space)) else {
             continue;
@@ -61,7 +61,7 @@ fn parts_with_sequences(backup: &StoredBackup) -> Result<StoredBackup, Failure> 
     for name in std::mem::take(&mut end.manifest.parts).into_iter().rev() {
         end.manifest.parts.insert(0, name);
         // A tombstone does not show what kind of value it replaced.
-        if let Some(BackupEntry { held: Some(KeyOrSequenceValue::Key { .. }), .. }) =
+        if let Some(BackupEntryOrTombstone { held: Some(KeyOrSequenceValue::Key { .. }), .. }) =
             end.read_entries().next()?
         {
             break;
@@ -97,7 +97,7 @@ mod tests {
             file.write_all(b"flotilla backup 1\n").expect("written");
             for (key, held) in entries {
                 let place = EntrySortKey { key: key.as_bytes().into(), ..EntrySortKey::default() };
-                BackupEntry { place, held: held.clone() }.write_entry(&mut file).expect("written");
+                BackupEntryOrTombstone { place, held: held.clone() }.write_entry(&mut file).expect("written");
             }
             file.finish().expect("written");
         }

@@ -3,7 +3,7 @@
 //! The rules are recorded before they are lifted and reinstated however the restore ends; after a kill, the next restore
 //! does so. Changes that others made to a space meanwhile are left alone.
 
-use super::checkpoint::{self, PreRestoreState, RestoreRunClaim};
+use super::checkpoint::{self, PreRestoreState, RestoreOwnershipClaim};
 use crate::admin::{self, AdminConnectionArgs, AdminRequest};
 use crate::backup;
 use crate::space::set_rules_command;
@@ -20,7 +20,7 @@ pub(super) struct SpaceRuleLifter {
     /// The spaces when the command began.
     existing: Vec<SpaceJson>,
     before: PreRestoreState,
-    run: RestoreRunClaim,
+    run: RestoreOwnershipClaim,
     /// Those that were given the backup's rules.
     settled: Vec<SpaceJson>,
 }
@@ -32,7 +32,7 @@ impl SpaceRuleLifter {
         client: Client,
         there: Vec<SpaceJson>,
         mut before: PreRestoreState,
-        run: RestoreRunClaim,
+        run: RestoreOwnershipClaim,
     ) -> Self {
         // If the space has rules, they were set after that restore.
         before.spaces.retain(|space| find_space(&there, &space.name).is_some_and(is_unrestricted));
@@ -43,22 +43,22 @@ impl SpaceRuleLifter {
     /// Takes over the restore from any previous run.
     ///
     /// # Errors
-    /// As [`RestoreRunClaim::take_over`].
-    pub(super) async fn take_over(&mut self) -> Result<RestoreRunClaim, Failure> {
-        self.run.take_over().await?;
+    /// As [`RestoreOwnershipClaim::take_over_restore`].
+    pub(super) async fn take_over_restore(&mut self) -> Result<RestoreOwnershipClaim, Failure> {
+        self.run.take_over_restore().await?;
         Ok(self.run.clone())
     }
 
     /// Creates the backup's spaces and lifts their rules.
-    pub(super) async fn lift_rules(&mut self, wanted: &[&SpaceJson]) -> Result<(), Failure> {
+    pub(super) async fn create_spaces_without_rules(&mut self, wanted: &[&SpaceJson]) -> Result<(), Failure> {
         self.before.spaces =
             rules_to_reinstate(&self.existing, wanted, std::mem::take(&mut self.before.spaces));
         self.before.save_prior_state(&self.run).await?;
         for space in wanted {
             match find_space(&self.existing, &space.name) {
-                None => create_space(&self.admin, &space.name).await?,
+                None => create_unrestricted_space(&self.admin, &space.name).await?,
                 Some(known) if !is_unrestricted(known) => {
-                    set_rules(&self.admin, &unrestricted_space(&space.name)).await?
+                    set_limits_and_access(&self.admin, &unrestricted_space_json(&space.name)).await?
                 }
                 Some(_) => {}
             }
@@ -70,7 +70,7 @@ impl SpaceRuleLifter {
     pub(super) async fn apply_backup_rules(&mut self, wanted: &[&SpaceJson]) -> Result<(), Failure> {
         for space in wanted.iter().filter(|space| !is_unrestricted(space)) {
             self.settled.push((*space).clone());
-            set_rules(&self.admin, space).await?;
+            set_limits_and_access(&self.admin, space).await?;
         }
         self.before.spaces.clear();
         Ok(())
@@ -80,7 +80,7 @@ impl SpaceRuleLifter {
     ///
     /// # Errors
     /// If the removal is not confirmed.
-    pub(super) async fn finish_restore(&self) -> Result<(), Failure> {
+    pub(super) async fn remove_restore_space(&self) -> Result<(), Failure> {
         let removal = AdminRequest::delete(format!("/v1/spaces/{}", checkpoint::SPACE));
         let Err(failure) = admin::get_from_any_node::<MapChangeResponseJson>(&self.admin, removal).await
         else {
@@ -106,21 +106,21 @@ impl SpaceRuleLifter {
             is_unrestricted(space) || given.is_some_and(|given| rules_of(given) == rules_of(space))
         };
         self.before.spaces.retain(|space| find_space(&there, &space.name).is_some_and(is_as_left));
-        if !self.run.is_current().await? {
+        if !self.run.still_owns_restore().await? {
             self.before.spaces.clear();
         }
         Ok(())
     }
 
-    /// Reinstates the previous rules. Spaces not done remain in [`pending_spaces`](Self::pending_spaces), even if this future is dropped.
-    pub(super) async fn reinstate_rules(&mut self) {
+    /// Reinstates the previous rules. Spaces not done remain in [`spaces_with_lifted_rules`](Self::spaces_with_lifted_rules), even if this future is dropped.
+    pub(super) async fn reinstate_previous_rules(&mut self) {
         if let Err(error) = self.exclude_changed_spaces().await {
             tracing::debug!(%error, "cannot determine which spaces need their rules back");
             return;
         }
         let mut at = 0;
         while let Some(space) = self.before.spaces.get(at) {
-            let ruled = set_rules(&self.admin, space).await;
+            let ruled = set_limits_and_access(&self.admin, space).await;
             match ruled {
                 Ok(()) => drop(self.before.spaces.remove(at)),
                 Err(error) => {
@@ -135,7 +135,7 @@ impl SpaceRuleLifter {
     }
 
     /// The spaces still without their rules, each with the command that reinstates them.
-    pub(super) fn pending_spaces(&self) -> impl Iterator<Item = (&str, String)> {
+    pub(super) fn spaces_with_lifted_rules(&self) -> impl Iterator<Item = (&str, String)> {
         self.before.spaces.iter().map(|space| (space.name.as_str(), set_rules_command(space)))
     }
 
@@ -145,22 +145,25 @@ impl SpaceRuleLifter {
 }
 
 /// Creates a space without rules.
-pub(super) async fn create_space(admin: &AdminConnectionArgs, name: &str) -> Result<(), Failure> {
+pub(super) async fn create_unrestricted_space(
+    admin: &AdminConnectionArgs,
+    name: &str,
+) -> Result<(), Failure> {
     let new = NewSpaceJson { name: name.to_owned(), ..NewSpaceJson::default() };
     match admin::get_from_any_node::<MapChangeResponseJson>(
         admin,
-        AdminRequest::post("/v1/spaces", json!(new)),
+        AdminRequest::new_post("/v1/spaces", json!(new)),
     )
     .await
     {
         Ok(_) => Ok(()),
         // A service or another restore may have created it meanwhile.
-        Err(_) => set_rules(admin, &unrestricted_space(name)).await,
+        Err(_) => set_limits_and_access(admin, &unrestricted_space_json(name)).await,
     }
 }
 
 /// Sets a space's limits and access.
-async fn set_rules(admin: &AdminConnectionArgs, space: &SpaceJson) -> Result<(), Failure> {
+async fn set_limits_and_access(admin: &AdminConnectionArgs, space: &SpaceJson) -> Result<(), Failure> {
     let asking = AdminRequest::put(format!("/v1/spaces/{}", space.name), json!(rules_of(space)));
     admin::get_from_any_node::<MapChangeResponseJson>(admin, asking).await.map(drop)
 }
@@ -178,7 +181,7 @@ fn find_space<'a>(spaces: &'a [SpaceJson], name: &str) -> Option<&'a SpaceJson> 
     spaces.iter().find(|space| space.name == name)
 }
 
-fn unrestricted_space(name: &str) -> SpaceJson {
+fn unrestricted_space_json(name: &str) -> SpaceJson {
     SpaceJson { name: name.to_owned(), ..SpaceJson::default() }
 }
 
@@ -201,13 +204,13 @@ mod tests {
     use super::*;
 
     fn limited(name: &str, keys_max: u64) -> SpaceJson {
-        SpaceJson { keys_max: Some(keys_max), ..unrestricted_space(name) }
+        SpaceJson { keys_max: Some(keys_max), ..unrestricted_space_json(name) }
     }
 
     /// After an interruption a space gets its earlier rules, or the backup's if it is new; one without rules gets none.
     #[test]
     fn old_rules_are_known() {
-        let there = [limited("limited", 1), unrestricted_space("left"), unrestricted_space("open")];
+        let there = [limited("limited", 1), unrestricted_space_json("left"), unrestricted_space_json("open")];
         let wanted = ["limited", "left", "open", "new"].map(|name| limited(name, 9));
         let wanted: Vec<&SpaceJson> = wanted.iter().collect();
         let rules = rules_to_reinstate(&there, &wanted, vec![limited("left", 2)]);

@@ -9,7 +9,7 @@ use client::{
     AuditPrincipal, Client, ClusterTopology, Config, LocalTransport, TopologyGroup, TopologyNode, Transport,
 };
 use futures_util::future::BoxFuture;
-use kvserver::{Service, send_from_service};
+use kvserver::{NodeApi, send_from_service};
 use proto::request::{Operation, Reply, Request};
 use proto::{Code, ControllerChange, DEFAULT_SPACE, Error, GroupId, NodeId, Space};
 use std::fmt;
@@ -25,7 +25,7 @@ const CREATE_SPACE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Passes services' requests directly to their node.
 #[derive(Clone)]
 pub(super) struct InProcessTransport {
-    node: Arc<dyn Service>,
+    node: Arc<dyn NodeApi>,
     tracer: Tracer,
     address: String,
     /// Whether a missing space is created on first use.
@@ -41,7 +41,7 @@ impl InProcessTransport {
     /// it is for the services' own spaces, not for those that a caller names. Until the node knows the shard map, their calls wait.
     pub(super) fn create_clients(
         id: NodeId,
-        (node, tracer): (Arc<dyn Service>, Tracer),
+        (node, tracer): (Arc<dyn NodeApi>, Tracer),
         (http, config): (Arc<dyn Transport>, Config),
         watches_max: usize,
     ) -> [Client; 2] {
@@ -62,7 +62,7 @@ impl InProcessTransport {
         [false, true].map(|creates_spaces| {
             let local = Arc::new(Self { creates_spaces, ..transport.clone() });
             let builder =
-                Client::builder().config(config.clone()).transport(http.clone()).local_transport(local);
+                Client::builder().config(config.clone()).transport(http.clone()).with_local_transport(local);
             builder
                 .start(cluster.clone())
                 .expect("the settings are the defaults, and the view has a group for each shard")
@@ -101,11 +101,13 @@ impl InProcessTransport {
     }
 
     /// Sends a request that has no space, on a blocking thread: the cluster view needs locks that may be held for long.
-    async fn execute_offloaded(&self, request: Request<'_>) -> Result<Reply, Error> {
+    async fn execute_on_blocking_thread(&self, request: Request<'_>) -> Result<Reply, Error> {
         let request = Request::new(DEFAULT_SPACE, request.deadline, request.request_id, request.operation);
         let (node, (sender, receiver)) = (self.node.clone(), oneshot::channel());
         // The receiver is gone only if the caller has given up.
-        self.node.offload(Box::pin(async move { drop(sender.send(node.send(request).await)) })).await;
+        self.node
+            .offload(Box::pin(async move { drop(sender.send(node.execute_request(request).await)) }))
+            .await;
         receiver.await.map_err(|error| Error::new(Code::Unavailable, error.to_string()))?
     }
 }
@@ -121,7 +123,7 @@ impl LocalTransport for InProcessTransport {
         on_keep_alive: &'a (dyn Fn() + Sync),
     ) -> BoxFuture<'a, Result<Reply, Error>> {
         match request.operation {
-            Operation::Cluster => Box::pin(self.execute_offloaded(request)),
+            Operation::Cluster => Box::pin(self.execute_on_blocking_thread(request)),
             _ => Box::pin(self.execute_as_caller(request, on_keep_alive)),
         }
     }

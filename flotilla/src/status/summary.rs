@@ -74,7 +74,7 @@ pub(crate) fn describe_lagging_replicas(group: &GroupHealth) -> Option<String> {
 }
 
 /// `g0 g1`, or `-` for none.
-pub(crate) fn group_names(groups: &[u64]) -> String {
+pub(crate) fn format_group_names(groups: &[u64]) -> String {
     let names: Vec<String> = groups.iter().map(|group| format!("g{group}")).collect();
     if names.is_empty() { "-".into() } else { names.join(" ") }
 }
@@ -163,7 +163,7 @@ fn status_row(address: &str, status: &NodeStatus) -> Vec<String> {
         format_bytes(status.disk_bytes),
         format_bytes(status.memory_rss_bytes),
         status.groups.len().to_string(),
-        group_names(&status.led_groups()),
+        format_group_names(&status.led_groups()),
     ]
 }
 
@@ -171,14 +171,14 @@ fn status_row(address: &str, status: &NodeStatus) -> Vec<String> {
 mod tests {
     use super::*;
     use cluster_health::status::{
-        ClusterView, ClusterViewGroup, DiskSpaceStatus, FollowerStatus, GroupReplicaStatus,
+        ClusterRoutingView, ClusterViewGroup, DiskSpaceStatus, FollowerStatus, GroupReplicaStatus,
     };
 
     const CONTROLLER: u64 = 0;
 
     fn summary_of(reports: Vec<NodeStatusReport>, groups: &[ClusterViewGroup]) -> ClusterStatusSummary {
         ClusterStatusSummary::from_survey(ClusterStatusReports {
-            cluster: ClusterView { groups: groups.to_vec(), ..ClusterView::default() },
+            cluster: ClusterRoutingView { groups: groups.to_vec(), ..ClusterRoutingView::default() },
             reports,
         })
     }

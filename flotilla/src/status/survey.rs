@@ -1,7 +1,7 @@
 //! Collects node reports for `status`, `doctor` and `top`. Queries all nodes concurrently with a timeout, which bounds the
 //! cost of a dead node.
 
-use cluster_health::status::{ClusterView, NodeStatus};
+use cluster_health::status::{ClusterRoutingView, NodeStatus};
 use cluster_health::{ClusterHealth, NodeHttpFetcher};
 use futures_util::future::join_all;
 use serde::Serialize;
@@ -26,7 +26,7 @@ const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 /// The cluster, and one report for each of its nodes, by id.
 pub(crate) struct ClusterStatusReports {
-    pub(crate) cluster: ClusterView,
+    pub(crate) cluster: ClusterRoutingView,
     pub(crate) reports: Vec<NodeStatusReport>,
 }
 
@@ -160,13 +160,13 @@ impl NodeHttpFetcher for ReqwestNodeFetcher {
 
 /// The view with the latest map among the seeds that respond promptly; empty if none does. A partitioned or lagging seed
 /// would list outdated members.
-async fn fetch_latest_view(reader: &ReqwestNodeFetcher, seeds: &BTreeSet<String>) -> ClusterView {
+async fn fetch_latest_view(reader: &ReqwestNodeFetcher, seeds: &BTreeSet<String>) -> ClusterRoutingView {
     let mut asking = JoinSet::new();
     for seed in seeds {
         let (reader, seed) = (reader.clone(), seed.clone());
-        asking.spawn(async move { reader.get_json::<ClusterView>(&seed, "/v1/cluster").await });
+        asking.spawn(async move { reader.get_json::<ClusterRoutingView>(&seed, "/v1/cluster").await });
     }
-    let mut latest: Option<ClusterView> = None;
+    let mut latest: Option<ClusterRoutingView> = None;
     let mut until = None;
     loop {
         let answer = match until {
@@ -185,7 +185,10 @@ async fn fetch_latest_view(reader: &ReqwestNodeFetcher, seeds: &BTreeSet<String>
 }
 
 /// The addresses to query: the members' with their ids, and other seeds, which may be the only route to a member.
-fn addresses_to_query(cluster: &ClusterView, seeds: &BTreeSet<String>) -> BTreeMap<String, Option<u64>> {
+fn addresses_to_query(
+    cluster: &ClusterRoutingView,
+    seeds: &BTreeSet<String>,
+) -> BTreeMap<String, Option<u64>> {
     let nodes = cluster.nodes.iter().take(NODES_MAX).map(|node| (node.http.clone(), Some(node.id)));
     // A seed that is a member's address is known by its id.
     seeds.iter().map(|seed| (seed.clone(), None)).chain(nodes).collect()
@@ -193,7 +196,7 @@ fn addresses_to_query(cluster: &ClusterView, seeds: &BTreeSet<String>) -> BTreeM
 
 /// Keeps one report per node, sorted by id, unknown ids last. Prefers one with a status, then the advertised address. If the
 /// members are known, drops non-members.
-fn dedup_reports(cluster: &ClusterView, mut reports: Vec<NodeStatusReport>) -> Vec<NodeStatusReport> {
+fn dedup_reports(cluster: &ClusterRoutingView, mut reports: Vec<NodeStatusReport>) -> Vec<NodeStatusReport> {
     let is_member = |report: &NodeStatusReport| {
         let of_ours = report.status.as_ref().is_none_or(|status| status.cluster == cluster.cluster);
         of_ours && cluster.nodes.iter().any(|node| report.id == Some(node.id))
@@ -224,7 +227,7 @@ fn all_unreachable_message(reports: &[NodeStatusReport]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvserver::service::ClusterViewNode;
+    use kvserver::service::ClusterNodeAddress;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
@@ -237,7 +240,7 @@ mod tests {
             let mut head = [0; 1 << 12];
             let read = stream.read(&mut head).await.expect("a request");
             assert!(head[..read].starts_with(b"GET /v1/cluster "));
-            let view = ClusterView { epoch, ..ClusterView::default() };
+            let view = ClusterRoutingView { epoch, ..ClusterRoutingView::default() };
             let body = serde_json::to_string(&view).expect("plain data");
             let length = body.len();
             let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{body}");
@@ -256,13 +259,13 @@ mod tests {
                 .map(|cluster| NodeStatus { cluster: cluster.to_owned(), ..NodeStatus::default() }),
             error: cluster.is_none().then(|| "connection refused".to_owned().into()),
         };
-        let shown = |cluster: &ClusterView, reports: &[NodeStatusReport]| -> Vec<String> {
+        let shown = |cluster: &ClusterRoutingView, reports: &[NodeStatusReport]| -> Vec<String> {
             dedup_reports(cluster, reports.to_vec()).into_iter().map(|report| report.address).collect()
         };
         // n1 is known by an inner address, and reached through a tunnel; n2 by both of its.
-        let node = |id, http: &str| ClusterViewNode { id, http: http.to_owned() };
+        let node = |id, http: &str| ClusterNodeAddress { id, http: http.to_owned() };
         let nodes = vec![node(1, "inner:1"), node(2, "n2:1")];
-        let cluster = ClusterView { cluster: "c".to_owned(), nodes, ..ClusterView::default() };
+        let cluster = ClusterRoutingView { cluster: "c".to_owned(), nodes, ..ClusterRoutingView::default() };
         let reports = [
             report(Some(1), "inner:1", None),
             report(Some(1), "localhost:9", Some("c")),
@@ -273,7 +276,7 @@ mod tests {
             report(Some(3), "removed:1", Some("c")),
         ];
         assert_eq!(shown(&cluster, &reports), ["localhost:9", "n2:1"]);
-        assert_eq!(shown(&ClusterView::default(), &reports[2..3]), ["stranger:1"]);
+        assert_eq!(shown(&ClusterRoutingView::default(), &reports[2..3]), ["stranger:1"]);
     }
 
     /// The view with the latest map wins, in any order of arrival.

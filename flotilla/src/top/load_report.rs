@@ -1,6 +1,6 @@
 //! Computes the load between two samples of a cluster and formats it as tables or JSON. No I/O.
 
-use crate::status::summary::{group_names, groups_table};
+use crate::status::summary::{format_group_names, groups_table};
 use crate::status::survey::{ClusterStatusReports, NodeStatusReport};
 use cluster_health::{LatencyHistogram, MetricSample, ScrapedMetrics};
 use serde::Serialize;
@@ -28,7 +28,7 @@ pub(super) struct ClusterLoadReport {
     requests: RateAndLatency,
     nodes: Vec<NodeLoad>,
     /// The members that `nodes` lacks.
-    down: Vec<DownNode>,
+    down: Vec<NodeWithoutMetrics>,
     /// The busiest first.
     shards: Vec<ShardLoad>,
     #[serde(skip)]
@@ -62,14 +62,14 @@ struct NodeLoad {
 
 /// A node without metrics.
 #[derive(Debug, Serialize)]
-struct DownNode {
+struct NodeWithoutMetrics {
     /// None for a seed whose id is not known.
     id: Option<u64>,
     address: String,
     error: String,
 }
 
-impl DownNode {
+impl NodeWithoutMetrics {
     fn from_report(report: &NodeStatusReport) -> Self {
         let error = report.error.as_ref().map_or("it does not answer /metrics", |error| &error.why);
         Self { id: report.id, address: report.address.clone(), error: error.to_owned() }
@@ -94,7 +94,7 @@ struct ShardLoad {
 impl RateAndLatency {
     fn from_histogram(times: &LatencyHistogram, seconds: f64) -> Self {
         Self {
-            per_second: times.count() / seconds,
+            per_second: times.observation_count() / seconds,
             median_us: times.quantile_us(0.5),
             p99_us: times.quantile_us(0.99),
         }
@@ -132,7 +132,7 @@ impl ClusterLoadReport {
         let nodes: Vec<NodeLoad> = nodes.collect();
         let down =
             after.survey.reports.iter().filter(|report| nodes.iter().all(|node| Some(node.id) != report.id));
-        let down = down.map(DownNode::from_report).collect();
+        let down = down.map(NodeWithoutMetrics::from_report).collect();
         Self {
             cluster: after.survey.cluster.cluster.clone(),
             requests: RateAndLatency::from_histogram(&all, seconds),
@@ -253,7 +253,7 @@ impl NodeLoad {
             format!("{:.2}", self.processors),
             format_bytes(self.memory_bytes),
             self.connections.to_string(),
-            group_names(&self.leads),
+            format_group_names(&self.leads),
         ]);
         row
     }
@@ -278,21 +278,21 @@ fn format_rate(per_second: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvserver::service::{ClusterView, NodeStatus};
+    use kvserver::service::{ClusterRoutingView, NodeStatus};
 
     fn moment(at: Instant, page: &str) -> ClusterMetricsSample {
         let status = NodeStatus { id: 1, ..NodeStatus::default() };
         let report =
             NodeStatusReport { id: Some(1), address: "h:1".into(), status: Some(status), error: None };
-        let cluster = ClusterView {
+        let cluster = ClusterRoutingView {
             cluster: "c".into(),
             shard_groups: vec![(0, 7, 1), (8, 9, 2)],
-            ..ClusterView::default()
+            ..ClusterRoutingView::default()
         };
         ClusterMetricsSample {
             at,
             survey: ClusterStatusReports { cluster, reports: vec![report] },
-            metrics: [(1, ScrapedMetrics::parse_page(page))].into(),
+            metrics: [(1, ScrapedMetrics::parse_prometheus_text(page))].into(),
         }
     }
 

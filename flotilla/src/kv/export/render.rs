@@ -32,9 +32,11 @@ impl ExportFormatter {
         lines: &mut Vec<u8>,
     ) -> Result<(), String> {
         let added = match self.format {
-            KvFileFormat::Jsonl => add_json(key, value, lines),
-            format if self.is_raw && format.supports_raw() => self.add_raw(key, value, lines),
-            KvFileFormat::Lines | KvFileFormat::Tsv | KvFileFormat::Csv => self.add_text(key, value, lines),
+            KvFileFormat::Jsonl => append_key_value_json(key, value, lines),
+            format if self.is_raw && format.supports_raw() => self.append_raw_line(key, value, lines),
+            KvFileFormat::Lines | KvFileFormat::Tsv | KvFileFormat::Csv => {
+                self.append_text_record(key, value, lines)
+            }
         };
         self.keys += 1;
         lines.push(b'\n');
@@ -42,7 +44,7 @@ impl ExportFormatter {
         added.map_err(|cause| format!("{cause}, use --format jsonl{or_raw}: {}", key.escape_ascii()))
     }
 
-    fn add_raw(&self, key: &[u8], value: &[u8], lines: &mut Vec<u8>) -> Result<(), String> {
+    fn append_raw_line(&self, key: &[u8], value: &[u8], lines: &mut Vec<u8>) -> Result<(), String> {
         if key.contains(&b'\n') {
             return Err("key holds a line break".into());
         }
@@ -57,7 +59,7 @@ impl ExportFormatter {
         Ok(())
     }
 
-    fn add_text(&self, key: &[u8], value: &[u8], lines: &mut Vec<u8>) -> Result<(), String> {
+    fn append_text_record(&self, key: &[u8], value: &[u8], lines: &mut Vec<u8>) -> Result<(), String> {
         let text = |bytes| std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
         let value = if self.format == KvFileFormat::Lines { b"" } else { value };
         let (Some(key), Some(value)) = (text(key), text(value)) else {
@@ -86,7 +88,7 @@ impl ExportFormatter {
     }
 }
 
-fn add_json(key: &[u8], value: &[u8], lines: &mut Vec<u8>) -> Result<(), String> {
+fn append_key_value_json(key: &[u8], value: &[u8], lines: &mut Vec<u8>) -> Result<(), String> {
     let json = serde_json::to_vec(&KeyValueLineJson::new(key, value)).map_err(|error| error.to_string())?;
     lines.extend_from_slice(&json);
     Ok(())

@@ -20,7 +20,7 @@ impl ExportSink {
     }
 
     /// A file that replaces `place`, or its link target.
-    pub(super) fn file(place: &Path) -> Result<Self, Failure> {
+    pub(super) fn create_file(place: &Path) -> Result<Self, Failure> {
         let place = resolve_target_path(place)?;
         AtomicFile::create(place.clone(), MODE).map(Self::File).map_err(|error| io_failure(&place, &error))
     }
@@ -72,14 +72,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let place = folder.path().join("words");
         std::fs::write(&place, "earlier").unwrap();
-        let mut target = ExportSink::file(&place).unwrap();
+        let mut target = ExportSink::create_file(&place).unwrap();
         target.write(b"new").unwrap();
         let is_seen = crate::atomic_file::open_unnamed_file(folder.path(), MODE).is_none();
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1 + usize::from(is_seen));
         drop(target);
         assert_eq!(std::fs::read(&place).unwrap(), b"earlier");
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
-        let mut target = ExportSink::file(&place).unwrap();
+        let mut target = ExportSink::create_file(&place).unwrap();
         target.write(b"new").unwrap();
         target.flush_and_commit().unwrap();
         assert_eq!(std::fs::read(&place).unwrap(), b"new");
@@ -93,7 +93,7 @@ mod tests {
         let (link, place) = (folder.path().join("link"), elsewhere.path().join("words"));
         std::fs::write(&place, "earlier").unwrap();
         std::os::unix::fs::symlink(&place, &link).unwrap();
-        let mut target = ExportSink::file(&link).unwrap();
+        let mut target = ExportSink::create_file(&link).unwrap();
         target.write(b"new").unwrap();
         target.flush_and_commit().unwrap();
         assert!(link.is_symlink());
@@ -108,7 +108,7 @@ mod tests {
         std::os::unix::fs::symlink("nothing", &link).unwrap();
         let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
         for place in [Path::new("/dev/null"), folder.path(), &link, &socket, Path::new("..")] {
-            assert!(matches!(ExportSink::file(place), Err(Failure::Usage(_))), "{}", place.display());
+            assert!(matches!(ExportSink::create_file(place), Err(Failure::Usage(_))), "{}", place.display());
         }
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);
     }

@@ -25,7 +25,7 @@ impl<R: Read> LookaheadReader<R> {
     /// so callers must not rely on the excess.
     pub(super) fn peek_until(&mut self, is_enough: impl Fn(&[u8]) -> bool) -> &[u8] {
         let mut more = [0; 8 << 10];
-        while !self.is_over && self.buffered().len() < BYTES_MAX && !is_enough(self.buffered()) {
+        while !self.is_over && self.peek_buffered().len() < BYTES_MAX && !is_enough(self.peek_buffered()) {
             match self.rest.read(&mut more) {
                 Ok(0) => self.is_over = true,
                 Ok(read) => self.seen.extend_from_slice(&more[..read]),
@@ -36,16 +36,16 @@ impl<R: Read> LookaheadReader<R> {
                 }
             }
         }
-        self.buffered()
+        self.peek_buffered()
     }
 
     /// Skips `bytes` that were already peeked.
-    pub(super) fn skip(&mut self, bytes: usize) {
+    pub(super) fn skip_peeked(&mut self, bytes: usize) {
         assert!(self.read + bytes <= self.seen.len(), "only what was seen is skipped");
         self.read += bytes;
     }
 
-    fn buffered(&self) -> &[u8] {
+    fn peek_buffered(&self) -> &[u8] {
         let coming = &self.seen[self.read..];
         &coming[..coming.len().min(BYTES_MAX)]
     }
@@ -87,7 +87,7 @@ mod tests {
         }
         let mut ahead = LookaheadReader::new(Pieces(vec!["ab", "cd", "ef"]));
         assert_eq!(ahead.peek_until(|seen| seen.len() >= 3), b"abcd");
-        ahead.skip(1);
+        ahead.skip_peeked(1);
         assert_eq!(ahead.peek_until(|_| false), b"bcdef");
         let mut read = Vec::new();
         assert_eq!(ahead.read_to_end(&mut read).unwrap_err().to_string(), "pulled out");

@@ -1,7 +1,7 @@
 //! Detects a table's delimiter, header, title lines and key and value columns from its first lines. Ambiguity is an error
 //! that names the option to resolve it.
 
-use super::format::{KvFileFormat, is_number, matches_column_name};
+use super::format::{KvFileFormat, looks_numeric, matches_column_name};
 use super::lines::{LineEnding, LineReader};
 use super::options::ImportParseOptions;
 use super::rows::CsvRowReader;
@@ -54,7 +54,7 @@ impl SampledRow {
     }
 
     /// Whether the row may precede a table: blank, a title or a comment.
-    fn is_title(&self) -> bool {
+    fn may_be_preamble(&self) -> bool {
         let filled = self.cells.iter().filter(|cell| !cell.trim().is_empty()).count();
         filled < 2 || self.cells[0].starts_with('#')
     }
@@ -90,7 +90,7 @@ pub(super) fn detect_layout(
     let mut rows = sample_rows(head, ends, delimiter);
     rows.retain(|row| hint.is_none() || row.number > 1);
     let first_line = if hint.is_some() { 2 } else { 1 };
-    let is_padded = delimiter != b'\t' && is_padded(&rows);
+    let is_padded = delimiter != b'\t' && has_space_after_delimiters(&rows);
     if let Some((row, key, value)) = find_header(&rows, is_plain, reading)? {
         let (width, first_line) = (row.width_without_trailing_blanks(), row.next);
         let remark = Some(row.header_remark([key, value]));
@@ -105,7 +105,7 @@ pub(super) fn detect_layout(
             is_padded,
         });
     }
-    let from_line = reading.first_line();
+    let from_line = reading.first_line_number();
     let rows: Vec<SampledRow> =
         rows.into_iter().skip_while(|row| row.number < from_line || row.is_blank()).collect();
     if !reading.no_header {
@@ -124,14 +124,14 @@ pub(super) fn detect_layout(
 
 /// The lines to examine, once `head` holds them all.
 pub(super) fn first_lines(head: &[u8], ends: LineEnding) -> Option<&[u8]> {
-    let ended = |(at, byte): (usize, &u8)| (*byte == ends.last_byte()).then_some(at + 1);
+    let ended = |(at, byte): (usize, &u8)| (*byte == ends.terminator_byte()).then_some(at + 1);
     head.iter().enumerate().filter_map(ended).nth(LINES - 1).map(|length| &head[..length])
 }
 
 /// Whether a complete line of `head` is certainly data or a header: two tab-separated cells, and not a comment.
 pub(super) fn has_data_line(head: &[u8], ends: LineEnding) -> bool {
-    let lines = head.split_inclusive(|byte| *byte == ends.last_byte());
-    lines.filter(|line| line.ends_with(&[ends.last_byte()]) && !line.starts_with(b"#")).any(|line| {
+    let lines = head.split_inclusive(|byte| *byte == ends.terminator_byte());
+    lines.filter(|line| line.ends_with(&[ends.terminator_byte()]) && !line.starts_with(b"#")).any(|line| {
         line.split(|byte| *byte == b'\t').filter(|cell| !cell.trim_ascii().is_empty()).count() > 1
     })
 }
@@ -240,13 +240,15 @@ fn find_header<'r>(
         }
         // With `--header`, `,count` and `#word,count` are headers; `Report` and `# made, today` are not.
         let is_remark = row.width_without_trailing_blanks() < 2 || row.cells[0].starts_with("# ");
-        if row.is_title() && (is_remark || !reading.header || columns_in_header(row, requested).is_none()) {
+        if row.may_be_preamble()
+            && (is_remark || !reading.header || columns_in_header(row, requested).is_none())
+        {
             continue;
         }
         if is_expected && let Some((key, value)) = columns_in_header(row, requested) {
             return Ok(Some((row, key, value)));
         }
-        if !is_plain && !reading.header && row.number < reading.first_line() {
+        if !is_plain && !reading.header && row.number < reading.first_line_number() {
             continue;
         }
         return match is_expected {
@@ -320,7 +322,7 @@ fn columns_by_number(reading: &ImportParseOptions, width: usize) -> Result<(usiz
 /// Rejects a table whose first non-empty row may be a title or header, if no option decides.
 fn reject_ambiguous_first_row(rows: &[SampledRow], is_plain: bool) -> Result<(), String> {
     let [first, below @ ..] = rows else { return Ok(()) };
-    if first.is_title() && below.first().is_some_and(|row| row.cells.iter().all(String::is_empty)) {
+    if first.may_be_preamble() && below.first().is_some_and(|row| row.cells.iter().all(String::is_empty)) {
         let next = below.iter().find(|row| !row.is_blank()).map_or(first.next, |row| row.number);
         return Err(format!(
             "line {} looks like a title: --from-line {next} leaves it out, --no-header puts it, too",
@@ -338,7 +340,7 @@ fn reject_ambiguous_first_row(rows: &[SampledRow], is_plain: bool) -> Result<(),
             names.number, first.number
         ));
     }
-    let has_number = |row: &SampledRow| row.cells.get(1).is_some_and(|value| is_number(value.trim()));
+    let has_number = |row: &SampledRow| row.cells.get(1).is_some_and(|value| looks_numeric(value.trim()));
     let below: Vec<&SampledRow> = below.iter().filter(|row| !row.is_blank()).collect();
     if below.len() >= NUMBERS_BELOW && below.iter().all(|row| has_number(row)) && !has_number(first) {
         return Err(format!(
@@ -352,7 +354,7 @@ fn reject_ambiguous_first_row(rows: &[SampledRow], is_plain: bool) -> Result<(),
 }
 
 /// Whether a blank follows each delimiter, in more than one row.
-fn is_padded(rows: &[SampledRow]) -> bool {
+fn has_space_after_delimiters(rows: &[SampledRow]) -> bool {
     let mut padded = rows.iter().filter_map(|row| row.is_padded);
     rows.len() > 1 && padded.next() == Some(true) && padded.all(|is_padded| is_padded)
 }

@@ -52,7 +52,7 @@ impl LineEnding {
     }
 
     /// The last byte of each line.
-    pub(super) fn last_byte(self) -> u8 {
+    pub(super) fn terminator_byte(self) -> u8 {
         match self {
             Self::LineFeed | Self::Windows => b'\n',
             Self::Return => b'\r',
@@ -76,7 +76,11 @@ pub(super) struct LineReader<R> {
 
 impl<R: Read> LineReader<R> {
     pub(super) fn new(reader: R, ends: LineEnding) -> Self {
-        Self { reader: BufReader::with_capacity(256 << 10, reader), last_byte: ends.last_byte(), count: 0 }
+        Self {
+            reader: BufReader::with_capacity(256 << 10, reader),
+            last_byte: ends.terminator_byte(),
+            count: 0,
+        }
     }
 
     /// The number of the line that comes next, from 1.

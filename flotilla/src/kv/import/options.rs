@@ -19,7 +19,7 @@ pub(crate) struct ImportParseOptions {
     #[arg(long, value_enum)]
     pub(super) format: Option<KvFileFormat>,
     /// Text encoding: windows-1252, latin1, utf-16le, … [default: from the byte-order mark, or else utf-8]
-    #[arg(long, value_name = "NAME", alias = "charset", value_parser = parse_encoding)]
+    #[arg(long, value_name = "NAME", alias = "charset", value_parser = parse_charset_label)]
     pub(super) encoding: Option<&'static Encoding>,
     /// Column delimiter of a csv: a comma, a semicolon, tab or another character [default: detected]
     #[arg(long, value_name = "CHARACTER", alias = "separator", value_parser = parse_delimiter)]
@@ -49,7 +49,7 @@ pub(crate) struct ImportParseOptions {
 
 impl ImportParseOptions {
     /// The first line to import.
-    pub(super) fn first_line(&self) -> u64 {
+    pub(super) fn first_line_number(&self) -> u64 {
         self.from_line.unwrap_or(1)
     }
 
@@ -61,7 +61,7 @@ impl ImportParseOptions {
 }
 
 /// Parses a WHATWG encoding label, tolerating other hyphenation.
-fn parse_encoding(name: &str) -> Result<&'static Encoding, String> {
+fn parse_charset_label(name: &str) -> Result<&'static Encoding, String> {
     let known = |name: &str| Encoding::for_label_no_replacement(name.as_bytes());
     let plain = name.to_ascii_lowercase().replace(['-', '_', ' '], "");
     let usual = match &*plain {
@@ -103,9 +103,9 @@ mod tests {
             ("UTF16LE", "UTF-16LE"),
             ("utf8", "UTF-8"),
         ] {
-            assert_eq!(parse_encoding(name).map(Encoding::name), Ok(encoding), "{name}");
+            assert_eq!(parse_charset_label(name).map(Encoding::name), Ok(encoding), "{name}");
         }
-        assert!(parse_encoding("excel").is_err());
+        assert!(parse_charset_label("excel").is_err());
         for (text, byte) in [(";", b';'), ("tab", b'\t'), ("\\t", b'\t'), ("\t", b'\t'), ("Comma", b',')] {
             assert_eq!(parse_delimiter(text), Ok(byte), "{text}");
         }

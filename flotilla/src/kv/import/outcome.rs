@@ -77,7 +77,7 @@ impl ImportOutcome {
     }
 
     /// Records that the puts from `line` on have an unknown outcome.
-    pub(super) fn mark_unconfirmed(&mut self, line: u64) {
+    pub(super) fn mark_unconfirmed_from(&mut self, line: u64) {
         self.next_line = line;
         self.is_unknown = true;
     }
@@ -98,7 +98,7 @@ impl ImportOutcome {
     }
 
     /// The first unconfirmed line, if any.
-    fn resume_line(&self) -> Option<u64> {
+    fn first_unconfirmed_line(&self) -> Option<u64> {
         let failed = self.named.first().map(|(line, _)| *line);
         let untried = (self.end != ImportStopReason::Read).then_some(self.next_line);
         failed.into_iter().chain(untried).min()
@@ -119,7 +119,7 @@ impl ImportOutcome {
                     "confirmed": confirmed, "created": created, "replaced": replaced, "skipped": skipped,
                     "failed": failures,
                 });
-                if let Some(line) = self.resume_line() {
+                if let Some(line) = self.first_unconfirmed_line() {
                     summary["from_line"] = line.into();
                 }
                 summary.to_string()
@@ -128,7 +128,7 @@ impl ImportOutcome {
     }
 
     fn to_failure(&self) -> Option<Failure> {
-        let from_line = self.resume_line()?;
+        let from_line = self.first_unconfirmed_line()?;
         let failures = match self.failures {
             0 => String::new(),
             failures => format!(", {failures} failed"),
@@ -205,7 +205,7 @@ mod tests {
                 "1 failed; all other lines are done\n  line 2: too large",
             ),
         ] {
-            assert_eq!(outcome.resume_line(), Some(line), "{outcome:?}");
+            assert_eq!(outcome.first_unconfirmed_line(), Some(line), "{outcome:?}");
             let failure = outcome.to_failure().expect("it is incomplete").to_string();
             assert!(failure.contains(expected), "{failure}");
             let summary: serde_json::Value =

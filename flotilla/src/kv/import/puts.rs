@@ -2,7 +2,7 @@
 
 use super::fault::ImportReadError;
 use super::outcome::{ImportOutcome, ImportStopReason};
-use super::records::ImportRecord;
+use super::records::ImportRecordResult;
 use super::table::Pair;
 use client::{Client, Error, Written};
 use futures_util::future::BoxFuture;
@@ -52,7 +52,7 @@ pub(super) struct PutPipeline<'c> {
     /// Tracks `in_flight`.
     window: InflightPutWindow,
     /// Records received and not yet put.
-    waiting: VecDeque<ImportRecord>,
+    waiting: VecDeque<ImportRecordResult>,
     outcome: ImportOutcome,
 }
 
@@ -71,7 +71,7 @@ impl<'c> PutPipeline<'c> {
     /// signal.
     pub(super) async fn put_all(
         &mut self,
-        records: mpsc::Receiver<Vec<ImportRecord>>,
+        records: mpsc::Receiver<Vec<ImportRecordResult>>,
         signals: &mut ShutdownSignalReceiver,
     ) {
         self.outcome.end = self.put_until_end(records, signals).await;
@@ -90,7 +90,7 @@ impl<'c> PutPipeline<'c> {
 
     async fn put_until_end(
         &mut self,
-        mut records: mpsc::Receiver<Vec<ImportRecord>>,
+        mut records: mpsc::Receiver<Vec<ImportRecordResult>>,
         signals: &mut ShutdownSignalReceiver,
     ) -> ImportStopReason {
         loop {
@@ -116,7 +116,7 @@ impl<'c> PutPipeline<'c> {
             }
             match record.pair {
                 Ok(Some(pair)) if !self.window.has_capacity(&pair) => {
-                    self.waiting.push_front(ImportRecord { pair: Ok(Some(pair)), ..record });
+                    self.waiting.push_front(ImportRecordResult { pair: Ok(Some(pair)), ..record });
                     return None;
                 }
                 Ok(Some(pair)) => self.start_put(record.line, pair),
@@ -155,7 +155,7 @@ impl<'c> PutPipeline<'c> {
     /// The outcome; puts still in flight count as unconfirmed.
     pub(super) fn into_outcome(mut self) -> ImportOutcome {
         if let Some(first) = self.window.keys.values().min() {
-            self.outcome.mark_unconfirmed(*first);
+            self.outcome.mark_unconfirmed_from(*first);
         }
         self.outcome
     }

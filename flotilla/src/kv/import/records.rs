@@ -7,14 +7,14 @@ use super::format::{KeyValueLineJson, KvFileFormat};
 use super::lines::{LineEnding, LineReader, SEPARATORS, strip_line_ending};
 use super::options::{ImportParseOptions, WhitespacePolicy};
 use super::rows::CsvRowReader;
-use super::table::{Pair, TablePairReader, WhitespaceTrimmer};
+use super::table::{CsvPairReader, Pair, WhitespaceTrimmer};
 use super::text::{self, Text, Utf8Validator};
 use std::io::{self, Read};
 use std::path::Path;
 
 /// One record of an import file.
 #[derive(Debug)]
-pub(crate) struct ImportRecord {
+pub(crate) struct ImportRecordResult {
     /// Its line, or the first of several.
     pub(crate) line: u64,
     /// The line that follows it.
@@ -23,7 +23,7 @@ pub(crate) struct ImportRecord {
     pub(crate) pair: Result<Option<Pair>, ImportReadError>,
 }
 
-impl ImportRecord {
+impl ImportRecordResult {
     /// A record that rejects the file from `line` on; 0 means the whole file.
     pub(crate) fn file_rejection(line: u64, why: String) -> Self {
         Self { line, next_line: line, pair: Err(ImportReadError::File(why)) }
@@ -31,22 +31,22 @@ impl ImportRecord {
 }
 
 pub(crate) struct ImportRecordReader {
-    source: RecordSource,
+    source: ImportFileReader,
     letters: Utf8Validator,
 }
 
-enum RecordSource {
-    Table(Box<TablePairReader<Text>>),
+enum ImportFileReader {
+    Table(Box<CsvPairReader<Text>>),
     /// One record per line.
     Lines {
         lines: LineReader<Text>,
-        kind: LineFormat,
+        kind: ImportLineSyntax,
         /// The current line.
         line: Vec<u8>,
     },
 }
 
-enum LineFormat {
+enum ImportLineSyntax {
     /// The line is the key, and its number is the value.
     Word(WhitespaceTrimmer),
     Json,
@@ -63,27 +63,27 @@ impl ImportRecordReader {
     ) -> Result<Self, String> {
         let format = reading.format.or_else(|| KvFileFormat::from_extension(file));
         let mut source = match reading.raw {
-            true => open_raw(source, format)?,
+            true => open_for_raw_import(source, format)?,
             false => open_text(source, format, reading)?,
         };
         let first_line = match &source {
-            RecordSource::Table(table) => table.columns.first_line,
-            RecordSource::Lines { .. } => 1,
+            ImportFileReader::Table(table) => table.columns.first_line,
+            ImportFileReader::Lines { .. } => 1,
         };
-        let from_line = reading.first_line().max(first_line);
-        source.line_reader().skip_to(from_line).map_err(|error| error.to_string())?;
-        if source.line_reader().next_line_number() < from_line {
+        let from_line = reading.first_line_number().max(first_line);
+        source.line_reader_mut().skip_to(from_line).map_err(|error| error.to_string())?;
+        if source.line_reader_mut().next_line_number() < from_line {
             return Err(format!("the file ends before line {from_line}"));
         }
         Ok(Self { source, letters: Utf8Validator::default() })
     }
 
     /// The next record, if there is one.
-    pub(crate) fn read_record(&mut self) -> io::Result<Option<ImportRecord>> {
-        let number = self.next_line();
+    pub(crate) fn read_record(&mut self) -> io::Result<Option<ImportRecordResult>> {
+        let number = self.next_line_number();
         let pair = match &mut self.source {
-            RecordSource::Table(table) => table.read_pair(&mut self.letters)?,
-            RecordSource::Lines { lines, kind, line } => {
+            ImportFileReader::Table(table) => table.read_pair(&mut self.letters)?,
+            ImportFileReader::Lines { lines, kind, line } => {
                 line.clear();
                 let read = lines.read_line(line)?;
                 read.map(|read| read.and_then(|()| kind.parse_line(number, line, &mut self.letters)))
@@ -94,25 +94,25 @@ impl ImportRecordReader {
             Ok(Some((key, _))) if key.is_empty() => Err(ImportReadError::Line("line has no key".into())),
             pair => pair,
         };
-        Ok(Some(ImportRecord { line: number, next_line: self.next_line(), pair }))
+        Ok(Some(ImportRecordResult { line: number, next_line: self.next_line_number(), pair }))
     }
 
     /// The number of the line that the next record begins with.
-    pub(crate) fn next_line(&mut self) -> u64 {
-        self.source.line_reader().next_line_number()
+    pub(crate) fn next_line_number(&mut self) -> u64 {
+        self.source.line_reader_mut().next_line_number()
     }
 
     /// Whether part of the next record is buffered.
     pub(crate) fn has_buffered_input(&mut self) -> bool {
-        self.source.line_reader().has_buffered_input()
+        self.source.line_reader_mut().has_buffered_input()
     }
 
     /// Remarks for the user on how the file was parsed.
     pub(crate) fn parsing_remarks(&self) -> Vec<String> {
         let (columns, blanks) = match &self.source {
-            RecordSource::Table(table) => (table.columns.remark.clone(), table.blanks.kept),
-            RecordSource::Lines { kind: LineFormat::Word(blanks), .. } => (None, blanks.kept),
-            RecordSource::Lines { .. } => (None, 0),
+            ImportFileReader::Table(table) => (table.columns.remark.clone(), table.blanks.kept),
+            ImportFileReader::Lines { kind: ImportLineSyntax::Word(blanks), .. } => (None, blanks.kept),
+            ImportFileReader::Lines { .. } => (None, 0),
         };
         let blanks = (blanks > 0).then(|| {
             format!("{blanks} keys or values begin or end in blanks (--spaces trim leaves them out)")
@@ -121,8 +121,8 @@ impl ImportRecordReader {
     }
 }
 
-impl RecordSource {
-    fn line_reader(&mut self) -> &mut LineReader<Text> {
+impl ImportFileReader {
+    fn line_reader_mut(&mut self) -> &mut LineReader<Text> {
         match self {
             Self::Table(table) => table.rows.line_reader(),
             Self::Lines { lines, .. } => lines,
@@ -130,7 +130,7 @@ impl RecordSource {
     }
 }
 
-impl LineFormat {
+impl ImportLineSyntax {
     /// Parses line `number`.
     fn parse_line(
         &mut self,
@@ -139,13 +139,13 @@ impl LineFormat {
         letters: &mut Utf8Validator,
     ) -> Result<Option<Pair>, ImportReadError> {
         match self {
-            Self::Raw(format) => parse_raw(*format, number, line.strip_suffix(b"\n").unwrap_or(line))
+            Self::Raw(format) => parse_raw_line(*format, number, line.strip_suffix(b"\n").unwrap_or(line))
                 .map_err(ImportReadError::Line),
-            Self::Json => match letters.validate_line(line)?.trim() {
+            Self::Json => match letters.decode_utf8_line(line)?.trim() {
                 "" => Ok(None),
-                text => parse_json(text).map(Some).map_err(ImportReadError::Line),
+                text => parse_json_line(text).map(Some).map_err(ImportReadError::Line),
             },
-            Self::Word(blanks) => match letters.validate_line(strip_line_ending(line))? {
+            Self::Word(blanks) => match letters.decode_utf8_line(strip_line_ending(line))? {
                 text if text.trim().is_empty() => Ok(None),
                 text if text.contains(['\r', '\n']) => Err(ImportReadError::File(
                     "a carriage return or a line feed stands within the line and may end it; --raw keeps it"
@@ -160,17 +160,20 @@ impl LineFormat {
 }
 
 /// Opens the source for `--raw`.
-fn open_raw(source: Box<dyn Read + Send>, format: Option<KvFileFormat>) -> Result<RecordSource, String> {
+fn open_for_raw_import(
+    source: Box<dyn Read + Send>,
+    format: Option<KvFileFormat>,
+) -> Result<ImportFileReader, String> {
     match format {
         Some(format @ (KvFileFormat::Tsv | KvFileFormat::Lines)) => {
             let lines = LineReader::new(LookaheadReader::new(source), LineEnding::LineFeed);
-            Ok(RecordSource::Lines { lines, kind: LineFormat::Raw(format), line: Vec::new() })
+            Ok(ImportFileReader::Lines { lines, kind: ImportLineSyntax::Raw(format), line: Vec::new() })
         }
         _ => Err("--raw is for --format tsv and --format lines".into()),
     }
 }
 
-fn parse_raw(format: KvFileFormat, number: u64, line: &[u8]) -> Result<Option<Pair>, String> {
+fn parse_raw_line(format: KvFileFormat, number: u64, line: &[u8]) -> Result<Option<Pair>, String> {
     if line.is_empty() {
         return Ok(None);
     }
@@ -181,14 +184,14 @@ fn parse_raw(format: KvFileFormat, number: u64, line: &[u8]) -> Result<Option<Pa
     Ok(Some((line[..tab].to_vec(), line[tab + 1..].to_vec())))
 }
 
-fn parse_json(text: &str) -> Result<Pair, String> {
+fn parse_json_line(text: &str) -> Result<Pair, String> {
     let pair: KeyValueLineJson = serde_json::from_str(text).map_err(|error| {
         let what = error.to_string();
         // serde's line number is relative to this line.
         let what = what.split(" at line ").next().unwrap_or_default();
         format!("line is not {{\"key\": \"…\", \"value\": \"…\"}}: {what} at column {}", error.column())
     })?;
-    pair.into_bytes()
+    pair.decode_key_and_value()
 }
 
 /// Opens the source as text, detecting its layout from the first lines.
@@ -196,7 +199,7 @@ fn open_text(
     source: Box<dyn Read + Send>,
     format: Option<KvFileFormat>,
     reading: &ImportParseOptions,
-) -> Result<RecordSource, String> {
+) -> Result<ImportFileReader, String> {
     let (mut text, has_mark) = text::open_decoded(source, reading.encoding)?;
     let separators = match format {
         Some(KvFileFormat::Tsv) if reading.delimiter.is_none() => &b"\t"[..],
@@ -206,8 +209,10 @@ fn open_text(
         text.peek_until(|head| LineEnding::try_detect(head, separators).is_some()),
         separators,
     );
-    let first =
-        first_line(text.peek_until(|head| first_line(head, ends).ends_with(&[ends.last_byte()])), ends);
+    let first = first_nonblank_line(
+        text.peek_until(|head| first_nonblank_line(head, ends).ends_with(&[ends.terminator_byte()])),
+        ends,
+    );
     let first = strip_line_ending(first).to_vec();
     let format = match format {
         Some(format) => format,
@@ -217,30 +222,34 @@ fn open_text(
     let (spaces, line) = (reading.spaces, Vec::new());
     match format {
         KvFileFormat::Lines => {
-            let kind = LineFormat::Word(WhitespaceTrimmer { spaces, kept: 0 });
-            Ok(RecordSource::Lines { lines: LineReader::new(text, ends), kind, line })
+            let kind = ImportLineSyntax::Word(WhitespaceTrimmer { spaces, kept: 0 });
+            Ok(ImportFileReader::Lines { lines: LineReader::new(text, ends), kind, line })
         }
         KvFileFormat::Jsonl => {
-            if reading.first_line() == 1 {
-                check_json(&first)?;
+            if reading.first_line_number() == 1 {
+                check_json_lines_format(&first)?;
             }
-            Ok(RecordSource::Lines { lines: LineReader::new(text, ends), kind: LineFormat::Json, line })
+            Ok(ImportFileReader::Lines {
+                lines: LineReader::new(text, ends),
+                kind: ImportLineSyntax::Json,
+                line,
+            })
         }
         KvFileFormat::Tsv | KvFileFormat::Csv => {
             let is_plain = format == KvFileFormat::Tsv && ends == LineEnding::LineFeed && !has_mark;
-            open_table(text, ends, format, is_plain, reading)
-                .map(|table| RecordSource::Table(Box::new(table)))
+            open_csv_reader(text, ends, format, is_plain, reading)
+                .map(|table| ImportFileReader::Table(Box::new(table)))
         }
     }
 }
 
-fn open_table(
+fn open_csv_reader(
     mut text: Text,
     ends: LineEnding,
     format: KvFileFormat,
     is_plain: bool,
     reading: &ImportParseOptions,
-) -> Result<TablePairReader<Text>, String> {
+) -> Result<CsvPairReader<Text>, String> {
     // If the first line settles the layout, do not wait for more: a program may be writing line by line.
     let is_enough = |head: &[u8]| {
         columns::first_lines(head, ends).is_some() || is_plain && columns::has_data_line(head, ends)
@@ -254,7 +263,7 @@ fn open_table(
     let blanks =
         WhitespaceTrimmer { spaces: reading.spaces.or(keeps.then_some(WhitespacePolicy::Keep)), kept: 0 };
     let is_csv = format == KvFileFormat::Csv;
-    Ok(TablePairReader {
+    Ok(CsvPairReader {
         rows: CsvRowReader::new(LineReader::new(text, ends), columns.delimiter),
         columns,
         is_csv,
@@ -264,8 +273,8 @@ fn open_table(
 }
 
 /// The first non-blank line of `head`, with its ending if present.
-fn first_line(head: &[u8], ends: LineEnding) -> &[u8] {
-    let mut lines = head.split_inclusive(|byte| *byte == ends.last_byte());
+fn first_nonblank_line(head: &[u8], ends: LineEnding) -> &[u8] {
+    let mut lines = head.split_inclusive(|byte| *byte == ends.terminator_byte());
     lines.find(|line| !line.trim_ascii().is_empty()).unwrap_or_default()
 }
 
@@ -293,7 +302,7 @@ fn detect_format(
 }
 
 /// Rejects JSON that is not one object per line, rather than failing on every line.
-fn check_json(first: &[u8]) -> Result<(), String> {
+fn check_json_lines_format(first: &[u8]) -> Result<(), String> {
     match first.trim_ascii() {
         [b'[', ..] => {
             Err("the file is a JSON array, not an object a line: jq -c '.[]' makes lines of it".into())

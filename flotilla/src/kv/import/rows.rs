@@ -40,7 +40,7 @@ impl<R: Read> CsvRowReader<R> {
     }
 
     /// The raw bytes of the current row.
-    pub(super) fn raw_row(&self) -> &[u8] {
+    pub(super) fn current_row_bytes(&self) -> &[u8] {
         &self.raw
     }
 

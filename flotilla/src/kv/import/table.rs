@@ -11,7 +11,7 @@ use std::io::{self, Read};
 /// A key and its value.
 pub(super) type Pair = (Vec<u8>, Vec<u8>);
 
-pub(super) struct TablePairReader<R> {
+pub(super) struct CsvPairReader<R> {
     pub(super) rows: CsvRowReader<R>,
     pub(super) columns: CsvColumnLayout,
     /// Only in a csv may an apostrophe escape a formula.
@@ -21,7 +21,7 @@ pub(super) struct TablePairReader<R> {
     pub(super) blanks: WhitespaceTrimmer,
 }
 
-impl<R: Read> TablePairReader<R> {
+impl<R: Read> CsvPairReader<R> {
     /// The next row's key and value; no pair for an empty row.
     pub(super) fn read_pair(
         &mut self,
@@ -31,7 +31,7 @@ impl<R: Read> TablePairReader<R> {
             None => None,
             Some(Err(fault)) => Some(Err(fault)),
             Some(Ok(())) => {
-                let is_text = letters.validate_line(self.rows.raw_row()).map(|_| ());
+                let is_text = letters.decode_utf8_line(self.rows.current_row_bytes()).map(|_| ());
                 Some(is_text.and_then(|()| self.current_pair()))
             }
         })

@@ -39,7 +39,7 @@ pub(super) fn open_decoded(
     }
     let mark = Encoding::for_bom(head);
     if let Some((_, length)) = mark {
-        source.skip(length);
+        source.skip_peeked(length);
     }
     let encoding = mark.map(|(encoding, _)| encoding).or(encoding).unwrap_or(UTF_8);
     let text: Box<dyn Read + Send> =
@@ -135,7 +135,7 @@ pub(super) struct Utf8Validator {
 
 impl Utf8Validator {
     /// Returns `line` as text, or an error with the likely encoding.
-    pub(super) fn validate_line<'l>(&mut self, line: &'l [u8]) -> Result<&'l str, ImportReadError> {
+    pub(super) fn decode_utf8_line<'l>(&mut self, line: &'l [u8]) -> Result<&'l str, ImportReadError> {
         let text = match std::str::from_utf8(line) {
             Ok(text) if !text.contains('\0') => text,
             Ok(_) => return Err(ImportReadError::File(explain_nul(line))),
@@ -250,8 +250,8 @@ mod tests {
         let why = |lines: &[&[u8]]| {
             let mut letters = Utf8Validator::default();
             let (last, others) = lines.split_last().expect("a line");
-            assert!(others.iter().all(|line| letters.validate_line(line).is_ok()));
-            match letters.validate_line(last) {
+            assert!(others.iter().all(|line| letters.decode_utf8_line(line).is_ok()));
+            match letters.decode_utf8_line(last) {
                 Err(ImportReadError::File(why)) => why,
                 other => panic!("{other:?}"),
             }
