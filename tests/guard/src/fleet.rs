@@ -5,7 +5,7 @@ use anyhow::{Context, Result, anyhow};
 use client::{Client, Config};
 use kvserver::{Node, NodeConfig};
 use proto::NodeId;
-use raftstore::{Address, LinkConfig, SimulatedClock, SimulatedDisk, SimulatedNetwork};
+use raftstore::{LinkConfig, RaftMemberAddresses, SimulatedClock, SimulatedDisk, SimulatedNetwork};
 use simulated_http::Http;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,8 +28,8 @@ fn host(node: u64) -> String {
     format!("10.0.0.{node}")
 }
 
-fn address(node: u64) -> Address {
-    Address { peer: format!("{}:7201", host(node)), http: format!("{}:7101", host(node)) }
+fn address(node: u64) -> RaftMemberAddresses {
+    RaftMemberAddresses { peer: format!("{}:7201", host(node)), http: format!("{}:7101", host(node)) }
 }
 
 fn config(node: u64) -> NodeConfig {

@@ -199,7 +199,7 @@ impl Transport for Http {
         })
     }
 
-    fn long_poll<'a>(
+    fn send_long_poll<'a>(
         &'a self,
         request: Request<'a>,
         on_keep_alive: &'a (dyn Fn() + Sync),

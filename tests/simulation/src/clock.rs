@@ -1,6 +1,6 @@
 //! A node's wall clock, which has an offset, drifts, and jumps on request.
 
-use raftstore::Clock;
+use raftstore::WallClockSource;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use tokio::time::Instant;
@@ -29,7 +29,7 @@ impl SkewedClock {
     }
 }
 
-impl Clock for SkewedClock {
+impl WallClockSource for SkewedClock {
     fn now_ms(&self) -> u64 {
         let passed_ms = i64::try_from(self.started.elapsed().as_millis()).unwrap_or(i64::MAX / 2);
         let gained_ms = passed_ms.saturating_mul(self.rate_ppm) / 1_000_000;

@@ -4,7 +4,7 @@ use crate::trace::Trace;
 use crate::wire::Plug;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use raftstore::{Disk, DiskError, DiskSpace, SimulatedDisk, SyncFrequency, Table};
+use raftstore::{Disk, DiskError, DiskSpace, ExpectedSyncFrequency, NumberKeyedTable, SimulatedDisk};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -66,18 +66,22 @@ impl TracedDisk {
         done
     }
 
-    fn table(&self, name: &str, table: Arc<dyn Table>) -> Arc<dyn Table> {
+    fn table(&self, name: &str, table: Arc<dyn NumberKeyedTable>) -> Arc<dyn NumberKeyedTable> {
         Arc::new(TracedTable { table, name: name.into(), disk: self.clone() })
     }
 }
 
 impl Disk for TracedDisk {
-    fn create(&self, table: &str, syncs: SyncFrequency) -> Result<Arc<dyn Table>, DiskError> {
+    fn create(
+        &self,
+        table: &str,
+        syncs: ExpectedSyncFrequency,
+    ) -> Result<Arc<dyn NumberKeyedTable>, DiskError> {
         let created = self.note("create", table, &[], self.disk.create(table, syncs))?;
         Ok(self.table(table, created))
     }
 
-    fn open(&self, table: &str) -> Result<Arc<dyn Table>, DiskError> {
+    fn open(&self, table: &str) -> Result<Arc<dyn NumberKeyedTable>, DiskError> {
         Ok(self.table(table, self.disk.open(table)?))
     }
 
@@ -89,7 +93,7 @@ impl Disk for TracedDisk {
         self.disk.remove_leftovers()
     }
 
-    fn release(&self, table: Arc<dyn Table>) {
+    fn release(&self, table: Arc<dyn NumberKeyedTable>) {
         self.disk.release(table);
     }
 
@@ -140,12 +144,12 @@ impl Disk for TracedDisk {
 
 #[derive(Debug)]
 struct TracedTable {
-    table: Arc<dyn Table>,
+    table: Arc<dyn NumberKeyedTable>,
     name: Box<str>,
     disk: TracedDisk,
 }
 
-impl Table for TracedTable {
+impl NumberKeyedTable for TracedTable {
     fn put(&self, key: u64, value: &[u8]) -> Result<(), DiskError> {
         self.disk.note("put", &self.name, value, self.table.put(key, value))
     }

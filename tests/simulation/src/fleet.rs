@@ -12,7 +12,7 @@ use futures_util::FutureExt;
 use kvserver::moves::watch::TestReplicaInspector;
 use kvserver::{JoinConfig, Node, NodeConfig, StartError};
 use proto::NodeId;
-use raftstore::{Address, Disk, GroupStatus, SimulatedDisk, SimulatedNetwork};
+use raftstore::{Disk, GroupStatus, RaftMemberAddresses, SimulatedDisk, SimulatedNetwork};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -201,7 +201,7 @@ impl Fleet {
 
     fn config(&self, node: u64) -> NodeConfig {
         let plan = &self.plan;
-        let address = |node| Address { peer: peer_address(node), http: http_address(node) };
+        let address = |node| RaftMemberAddresses { peer: peer_address(node), http: http_address(node) };
         let first = 1..=plan.nodes;
         let (members, join) = match first.contains(&node) {
             true => (first.map(|node| (NodeId(node), address(node))).collect(), None),

@@ -70,13 +70,13 @@ async fn a_wrong_clock_is_outvoted_and_reported() {
     assert_eq!(warns, [false, true, false]);
 
     cluster.node(3).stop().await;
-    assert_near(time_at(&cluster, 2).await.wall_ms(), true_ms());
+    assert_near(time_at(&cluster, 2).await.agreed_unix_ms(), true_ms());
     cluster.node(2).stop().await;
     cluster.node(2).start();
     for id in [2, 1] {
         let time = time_at(&cluster, id).await;
         assert_near(time.earliest_ms(), true_ms());
-        assert_near(time.wall_ms(), true_ms());
+        assert_near(time.agreed_unix_ms(), true_ms());
     }
     cluster.start_all().await;
     let says = async |words: &str| cluster.nodes()[1].log().matches(words).count();
@@ -106,7 +106,7 @@ async fn cluster_time_is_continuous() {
     cluster.start_all().await;
     let time = time_at(&cluster, 1).await;
     assert!((first.earliest_ms()..=expected_ms()).contains(&time.earliest_ms()), "{first:?} {time:?}");
-    assert_near(time.wall_ms(), true_ms());
+    assert_near(time.agreed_unix_ms(), true_ms());
 
     let client = Client::connect(cluster.seeds()).await.unwrap();
     let lease = async || {
@@ -134,5 +134,5 @@ async fn cluster_time_is_continuous() {
     let restored = eventually("the restored clock is read", || async {
         Some(time_at(&new, 1).await).filter(|time| time.earliest_ms().abs_diff(expected_ms()) < SLACK_MS)
     });
-    assert_near(restored.await.wall_ms(), true_ms());
+    assert_near(restored.await.agreed_unix_ms(), true_ms());
 }

@@ -68,7 +68,7 @@ async fn members_share_a_backlog() {
     let mut socket = Peer::websocket(nodes.http(1), "/v1/pubsub/socket").await;
     socket.send_json(json!({"sub": "jobs", "group": "g", "prefetch": 1})).await;
     assert_eq!(socket.json_with("data").await["number"], 11);
-    let mut events = client(&nodes).await.subscribe("jobs").group("g").prefetch(1);
+    let mut events = client(&nodes).await.subscribe("jobs").group("g").with_unacked_max(1);
     let held = timeout(PATIENCE, events.next()).await.expect("in time").expect("a message");
     assert_eq!(held.number, Some(12));
 

@@ -16,7 +16,7 @@ use client::{Client, Config};
 use futures_util::future::BoxFuture;
 use kvserver::NodeConfig;
 use proto::NodeId;
-use raftstore::{Address, LinkConfig, Network, SimulatedDisk, SimulatedNetwork};
+use raftstore::{LinkConfig, Network, RaftMemberAddresses, SimulatedDisk, SimulatedNetwork};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -193,7 +193,7 @@ fn address(node: usize, port: Port) -> io::Result<String> {
 }
 
 fn node_config(id: u64, node_count: u64, groups: u32) -> NodeConfig {
-    let member = |id| (NodeId(id), Address { peer: peer_address(id), http: http_address(id) });
+    let member = |id| (NodeId(id), RaftMemberAddresses { peer: peer_address(id), http: http_address(id) });
     let founder = NodeConfig::founder("simulation", NodeId(id), (1..=node_count).map(member).collect());
     NodeConfig { groups, shards: SHARDS, ..founder }
 }

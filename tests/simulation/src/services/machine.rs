@@ -5,7 +5,7 @@
 //! the world, is never paused. It has the clients and the network, and its clock is the true time.
 
 use crate::lock;
-use raftstore::Clock;
+use raftstore::WallClockSource;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -136,7 +136,7 @@ impl Machine {
     }
 }
 
-impl Clock for Machine {
+impl WallClockSource for Machine {
     fn now_ms(&self) -> u64 {
         let state = lock(&self.state);
         (START_MS + state.elapsed_ms - state.lag_ms).saturating_add_signed(state.offset_ms)

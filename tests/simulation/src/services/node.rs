@@ -6,8 +6,8 @@ use super::machine::Machine;
 use super::sockets::{DatagramNetwork, SimulatedSockets};
 use crate::fleet::host;
 use kvserver::{Node, NodeConfig, NodeDependencies, ServiceHttpHooks};
-use proto::{Level, PROGRAM_HEADER};
-use raftstore::{Clock, Network, SimulatedDisk};
+use proto::{FormatLevel, PROGRAM_HEADER};
+use raftstore::{Network, SimulatedDisk, WallClockSource};
 use service_host::{Failure, Guard, HostEnvironment, LogTail, NodeAccessConfig, NodeContext, Services};
 use simulated_http::Http;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ pub(super) async fn start(config: NodeConfig, hardware: Hardware) -> Result<(Nod
     let node = Node::start_with_services(config, parts, hooks).await?;
     let services = services.await?;
     node.ready(READY_TIMEOUT).await?;
-    node.reaches(Level::SPACES).await;
+    node.reaches(FormatLevel::SPACES).await;
     services.start().await;
     Ok((node, services))
 }
@@ -64,7 +64,7 @@ fn mount(
         .with_sockets(Arc::new(sockets))
         .with_transport(transport.clone());
     let (sender, receiver) = oneshot::channel();
-    let mount = move |frontend: Arc<dyn kvserver::Service>| {
+    let mount = move |frontend: Arc<dyn kvserver::NodeApi>| {
         let (local, remote) = ((frontend.clone(), Tracer::default()), (transport as _, client_config));
         let [client, founder] =
             InProcessTransport::create_clients(node, local, remote, http_config.connections_max);
@@ -82,7 +82,7 @@ fn mount(
             let settings = catalog::settings(&*service, &host(node.0));
             (service, settings)
         });
-        let environment = environment.with_guard(guard(kvserver::OriginGuard::new(&http_config, frontend)));
+        let environment = environment.with_guard(guard(kvserver::OriginChecker::new(&http_config, frontend)));
         let (services, routes) = Services::assemble_with(environment, context, enabled);
         // The receiver is gone only if the start was given up.
         drop(sender.send(services));
@@ -91,7 +91,7 @@ fn mount(
     Ok((ServiceHttpHooks::new(mount), receiver))
 }
 
-fn guard(guard: kvserver::OriginGuard) -> Arc<Guard> {
+fn guard(guard: kvserver::OriginChecker) -> Arc<Guard> {
     let guard = Arc::new(guard);
     Arc::new(move |head| {
         let guard = guard.clone();

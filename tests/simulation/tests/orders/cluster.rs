@@ -6,7 +6,7 @@ use hyper::Method;
 use kvserver::{JoinConfig, Node, NodeConfig};
 use proto::{NodeId, ShardId, shard_of};
 use raftstore::mutation::Mutation;
-use raftstore::{Address, LinkConfig, SimulatedClock, SimulatedDisk, SimulatedNetwork};
+use raftstore::{LinkConfig, RaftMemberAddresses, SimulatedClock, SimulatedDisk, SimulatedNetwork};
 use serde_json::Value;
 use simulated_http::{Http, Message, Reply};
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,8 +78,8 @@ pub struct Cluster {
     operator: Http,
 }
 
-fn address(node: u64) -> Address {
-    Address { peer: format!("10.0.0.{node}:7201"), http: format!("10.0.0.{node}:7101") }
+fn address(node: u64) -> RaftMemberAddresses {
+    RaftMemberAddresses { peer: format!("10.0.0.{node}:7201"), http: format!("10.0.0.{node}:7101") }
 }
 
 impl Cluster {
@@ -113,7 +113,7 @@ impl Cluster {
         let members = FOUNDERS.into_iter().filter(|_| is_founder).map(|node| (NodeId(node), address(node)));
         let seeds = FOUNDERS.map(|node| address(node).peer).to_vec();
         let join = (!is_founder).then(|| JoinConfig { seeds, address: address(node) });
-        let Address { peer, http } = address(node);
+        let RaftMemberAddresses { peer, http } = address(node);
         let mut config = NodeConfig {
             peer_listen: peer,
             http_listen: http,
