@@ -356,7 +356,7 @@ impl NodeSendQueue {
         let waiting = std::mem::take(&mut lock_ignoring_poison(&self.state).waiting);
         for waiting in waiting {
             waiting.deliver_result(Err(AttemptFailure::not_sent(format!(
-                "not sent behind a failure: {}",
+                "not sent after an earlier failure: {}",
                 fault.message
             ))));
         }

@@ -33,7 +33,7 @@ struct WriteTrackerState {
 impl LatestWriteTracker {
     /// A tracker that starts with the writes named by `tokens`.
     pub(crate) fn new(tokens: &str) -> Result<Self, Error> {
-        let bad = || Error::rejected(Code::BadRequest, format!("no tokens of writes: {tokens:?}"));
+        let bad = || Error::rejected(Code::BadRequest, format!("invalid write tokens: {tokens:?}"));
         let mut marks = BTreeMap::new();
         for token in tokens.split(',').map(str::trim).filter(|token| !token.is_empty()) {
             let WriteToken { shard, revision } = token.parse().map_err(|_| bad())?;

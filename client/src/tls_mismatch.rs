@@ -4,7 +4,7 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsMismatch {
     /// The node requires TLS, but the client does not use it.
-    #[error("it takes encrypted connections alone (https)")]
+    #[error("it accepts only encrypted connections (https)")]
     Encrypted,
     /// The client uses TLS, but the node does not.
     #[error("it does not encrypt")]
@@ -13,7 +13,7 @@ pub enum TlsMismatch {
     #[error("its certificate was signed by no authority that is trusted here")]
     Untrusted,
     /// The node's certificate is invalid, or not valid for this address.
-    #[error("its certificate is not good: {0}")]
+    #[error("its certificate is not valid: {0}")]
     Certificate(String),
 }
 

@@ -23,7 +23,7 @@ pub trait NodeHttpFetcher: Sync {
         address: &str,
         path: &str,
     ) -> impl Future<Output = Result<T, Self::Error>> + Send {
-        let malformed = |error| format!("answered what is no status of a node: {error}").into();
+        let malformed = |error| format!("sent a reply that is not a node status: {error}").into();
         async move { serde_json::from_slice(&self.get_bytes(address, path).await?).map_err(malformed) }
     }
 

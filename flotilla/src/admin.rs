@@ -167,7 +167,7 @@ pub(crate) async fn wait_for_map(
     time_max: Duration,
     missing: impl Fn(&ControllerMapJson) -> Option<String>,
 ) -> Result<ControllerMapJson, Failure> {
-    let timed_out = |why| format!("it has not come to that in {} s: {why}", time_max.as_secs());
+    let timed_out = |why| format!("the expected state was not reached in {} s: {why}", time_max.as_secs());
     wait_for_map_or(args, time_max, missing, timed_out).await
 }
 

@@ -47,7 +47,7 @@ impl AtomicFile {
     pub(crate) fn create_replacement(place: &Path, mode: u32) -> io::Result<Self> {
         let place = match fs::metadata(place) {
             Ok(found) if found.is_file() => place.canonicalize()?,
-            Ok(_) => return Err(Error::new(ErrorKind::InvalidInput, "it is no file")),
+            Ok(_) => return Err(Error::new(ErrorKind::InvalidInput, "it is not a file")),
             Err(error) if error.kind() == ErrorKind::NotFound => place.to_path_buf(),
             Err(error) => return Err(error),
         };

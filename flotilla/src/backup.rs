@@ -131,7 +131,7 @@ pub(crate) fn lower_priority() {
         false => Ok(()),
     });
     if let Err(error) = lowered {
-        tracing::debug!(%error, "the command keeps its priority");
+        tracing::debug!(%error, "cannot lower the command's priority");
     }
 }
 

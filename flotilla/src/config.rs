@@ -182,7 +182,7 @@ impl Config {
         let named = self.members.0.is_empty() || self.members.0.contains_key(&NodeId(self.node));
         ensure_field(named, "members", || {
             format!(
-                "must name this node too, which is node {}: those are the nodes that the cluster is born with. One that comes later \
+                "must name this node too, which is node {}: those are the cluster's initial nodes. A node added later \
                  joins them: --join and the peer address of any of them, in place of members",
                 self.node
             )
@@ -203,7 +203,7 @@ impl Config {
     fn check_join(&self) -> Result<(), String> {
         let (joins, is_first) = (!self.join.is_empty(), !self.members.0.is_empty());
         ensure_field(!(joins && is_first), "join", || {
-            "and members exclude each other: members are those that the cluster is born with, join is for a node that \
+            "and members exclude each other: members lists the cluster's initial nodes, join is for a node that \
              comes later"
                 .into()
         })?;

@@ -168,7 +168,7 @@ pub(crate) async fn run(
             Err(reason)
         }
         signal = signals.recv() => {
-            tracing::info!(%signal, "nodes stop, again to stop at once");
+            tracing::info!(%signal, "nodes stopping; signal again to stop at once");
             end.send_replace(true);
             tokio::select! {
                 results = running.join_all() => results.into_iter().collect::<Result<(), _>>().map(|()| ExitCode::SUCCESS),

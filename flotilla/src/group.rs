@@ -89,8 +89,12 @@ pub(crate) async fn run(args: AdminCommandArgs<GroupCommand>) -> Result<(), Fail
         }
         GroupCommand::Remove { group } => {
             let asking = AdminRequest::delete(format!("/v1/cluster/groups/{group}"));
-            admin::request_map_change(&admin, asking, &format!("g{group} gives its shards away, then ends"))
-                .await
+            admin::request_map_change(
+                &admin,
+                asking,
+                &format!("g{group} is handing over its shards and will then be removed"),
+            )
+            .await
         }
     }
 }

@@ -72,7 +72,7 @@ impl LoggerHandle {
 }
 
 fn parse_filter(filter: &str, default: &str) -> Result<EnvFilter, Failure> {
-    let refuse = |why: String| Failure::Usage(format!("log filter \"{filter}\" makes no sense: it {why}"));
+    let refuse = |why: String| Failure::Usage(format!("log filter \"{filter}\" is invalid: it {why}"));
     let known = normalize_filter(filter).map_err(refuse)?;
     let known = if known.is_empty() { default.to_owned() } else { filter::with_quiet_libraries(&known) };
     EnvFilter::try_new(known).map_err(|error| refuse(format!("cannot be read: {error}")))

@@ -189,7 +189,7 @@ fn start_failure(node: NodeId, error: StartError, data: &Path, advice: &str) -> 
 
 /// Waits until the full disk of `data` may have enough space for a start.
 pub(crate) async fn wait_for_disk_space(data: &Path, why: &str) {
-    tracing::error!(data = %data.display(), why, "disk is full: node starts again once there is room");
+    tracing::error!(data = %data.display(), why, "disk is full: the node restarts once space is free");
     loop {
         sleep(DISK_POLL_INTERVAL).await;
         match SledDisk::room_in(data) {

@@ -23,7 +23,7 @@ pub(crate) fn check_data_writable(node: NodeId, data: &Path) -> Result<(), Failu
     let (own, folder) = (rustix::process::geteuid().as_raw(), folder.display());
     Err(Failure::Failed(format!(
         "{node} may not write to {folder}, which belongs to {owner}, and this process runs as user {own}: give it to that \
-         user (chown {own} {folder}), or run as the one that it belongs to"
+         user (chown {own} {folder}), or run as its owner"
     )))
 }
 

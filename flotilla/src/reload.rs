@@ -106,10 +106,9 @@ impl ConfigReloader {
                 };
                 match stray {
                     None => self.reload_config(),
-                    Some(signal) => tracing::info!(
-                        signal,
-                        "signal means nothing here; SIGHUP reads the configuration again"
-                    ),
+                    Some(signal) => {
+                        tracing::info!(signal, "signal ignored; SIGHUP reloads the configuration")
+                    }
                 }
             }
         })
@@ -124,9 +123,9 @@ impl ConfigReloader {
                 (self.tls.expires(), i64::try_from(SystemClock.now_ms()).unwrap_or(i64::MAX));
             let left = expires.map_or(0, |expires| expires.saturating_mul(1_000).saturating_sub(now));
             let good_for = format_duration_ms(u64::try_from(left).unwrap_or(0));
-            tracing::info!(good_for, "certificates were read again, and hold for new connections");
+            tracing::info!(good_for, "certificates were read again, and apply to new connections");
             if expires < before {
-                tracing::warn!(good_for, "the new certificate ends before the one whose place it has taken");
+                tracing::warn!(good_for, "the new certificate expires before the one it replaced");
             }
         }
         self.log_certificate_problems(refreshed.err());
@@ -136,7 +135,7 @@ impl ConfigReloader {
     /// reject the current certificate.
     fn log_certificate_problems(&mut self, untaken: Option<tls::Error>) {
         let untaken =
-            untaken.map(|error| format!("certificates were not taken, keeping the previous ones: {error}"));
+            untaken.map(|error| format!("certificates were not loaded, keeping the previous ones: {error}"));
         let refused = self.tls.flaw().map(|flaw| format!("others refuse this node's certificate {flaw}"));
         let trouble: Vec<String> = untaken.into_iter().chain(refused).collect();
         let trouble = trouble.join("; ");
@@ -161,7 +160,9 @@ impl ConfigReloader {
         match self.origin.load_config() {
             Ok((config, _)) => self.apply_config(config),
             Err(error) => {
-                tracing::error!("SIGHUP: the configuration was not taken, keeping the previous one: {error}");
+                tracing::error!(
+                    "SIGHUP: the configuration was not loaded, keeping the previous one: {error}"
+                );
             }
         }
     }
@@ -192,7 +193,7 @@ impl ConfigReloader {
             Ok(false) => {}
             Err(error) => {
                 return tracing::error!(
-                    "SIGHUP: certificates were not taken, keeping the previous ones: {error}"
+                    "SIGHUP: certificates were not loaded, keeping the previous ones: {error}"
                 );
             }
         }

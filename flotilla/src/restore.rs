@@ -86,7 +86,7 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     let restored = tokio::select! {
         restored = restore_until_last_step(&args, &mut opened) => restored,
         signal = signals.recv() => {
-            let why = format!("ended by {signal}: the same command goes on where it was");
+            let why = format!("ended by {signal}: run the same command to resume");
             Err(Failure::Interrupted(signal, why))
         }
     };
@@ -139,7 +139,7 @@ async fn reinstate_space_rules(spaces: &mut SpaceRuleLifter, signals: &mut Shutd
     for (name, command) in spaces.spaces_with_lifted_rules() {
         tracing::warn!(
             "the space {name} may be open still: `{command}` gives it back the rules that it had, and so does the \
-             next restore where this one was not brought to its end"
+             next restore if this one did not finish"
         );
     }
 }

@@ -248,7 +248,7 @@ pub(crate) fn read_first_token(config: &Config) -> Result<Option<Token>, Failure
     let refused = |why| Failure::Usage(format!("access.first_token_file {}: {why}", file.display()));
     let token: Token = token.parse().map_err(refused)?;
     if token.name().starts_with(NODE_PREFIX) {
-        return Err(refused("nodes make their own tokens: name it otherwise"));
+        return Err(refused("nodes make their own tokens: choose another name"));
     }
     Ok(Some(token))
 }

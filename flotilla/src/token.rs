@@ -97,7 +97,7 @@ fn parse_token_name(name: &str) -> Result<String, String> {
     match is_token_name(name) && !name.starts_with(NODE_PREFIX) {
         true => Ok(name.to_owned()),
         false => Err(format!(
-            "expected 1 to 40 lowercase letters, digits and dashes, and not {NODE_PREFIX} first: {name}"
+            "expected 1 to 40 lowercase letters, digits and dashes, not starting with {NODE_PREFIX}: {name}"
         )),
     }
 }

@@ -57,7 +57,8 @@ fn next_upgrade_step(upgrade: &UpgradeJson) -> String {
         }
         Some(hindrance) => format!("Wait: {hindrance}."),
         None if upgrade.level < upgrade.latest => {
-            "Next: `flotilla upgrade finish`, once no node is to go back to the earlier build.".to_owned()
+            "Next: `flotilla upgrade finish`, once you are sure that no node will need the earlier build."
+                .to_owned()
         }
         None => "Nothing to do.".to_owned(),
     }

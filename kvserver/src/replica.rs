@@ -305,7 +305,10 @@ impl Replica {
             let refused = match self.check_stale_read(lag_ms_max) {
                 Ok(lag) => match self.group.read_stale(&mut look) {
                     Some(answers) => return (answers, lag),
-                    None => Error::new(Code::TooStale, "this replica has not come to what the read must see"),
+                    None => Error::new(
+                        Code::TooStale,
+                        "this replica has not reached the revision that the read requires",
+                    ),
                 },
                 // The leader may still be able to answer.
                 Err((error, _)) => Error { code: Code::TooStale, ..error },

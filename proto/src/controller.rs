@@ -339,7 +339,7 @@ pub enum ControllerError {
         group: GroupId,
     },
     /// Add a group first: some group must hold the shards.
-    #[error("group is the last that serves: {group}")]
+    #[error("group is the last serving group: {group}")]
     LastGroup {
         /// The group.
         group: GroupId,
@@ -391,7 +391,7 @@ pub enum ControllerError {
         shard: ShardId,
     },
     /// Request another epoch: the map has not reached this one.
-    #[error("the map has not come to that epoch, it is at epoch {}", .current.0)]
+    #[error("the map has not reached that epoch, it is at epoch {}", .current.0)]
     EpochAhead {
         /// The epoch of the map.
         current: Epoch,

@@ -229,7 +229,7 @@ pub enum MoveStepError {
         shard: ShardId,
     },
     /// Correct the command: it lists too many spaces.
-    #[error("spaces are too many: {count}")]
+    #[error("too many spaces: {count}")]
     Spaces {
         /// The number of spaces listed.
         count: u64,

@@ -16,7 +16,7 @@ pub enum ProposeError {
         leader: Option<NodeId>,
     },
     /// The proposer's queue is full. The proposal had no effect and will have none.
-    #[error("proposals of {0} queue up to their limit")]
+    #[error("the proposal queue of {0} is full")]
     Overloaded(GroupId),
     /// The command is larger than an entry may be. It had no effect and will have none.
     #[error("command of {bytes} bytes exceeds the limit of {bytes_max}")]
@@ -60,7 +60,7 @@ pub enum ReadError {
     #[error("leadership of {0} was not confirmed by a quorum in time")]
     NoQuorum(GroupId),
     /// Too many reads wait already.
-    #[error("reads of {0} queue up to their limit")]
+    #[error("the read queue of {0} is full")]
     Overloaded(GroupId),
     /// The group stopped.
     #[error("{0} has stopped")]
@@ -116,7 +116,7 @@ pub enum MemberError {
     #[error("{0} would be left without a voter")]
     NoVoter(GroupId),
     /// The change is invalid.
-    #[error("members of {group} cannot change so: {why}")]
+    #[error("members of {group} cannot be changed as requested: {why}")]
     Refused {
         /// The group.
         group: GroupId,

@@ -243,7 +243,7 @@ async fn small_value_limits_split_logs_and_fail_long_results() {
     site.hand_in("a", "long", "", json!({"what": {"command": command}, "attempts_max": 1})).await;
     let task = site.at("a", "long", "failed").await;
     let why = task["failure"].as_str().expect("a reason");
-    assert!(why.starts_with("the cluster does not take what came of it: "), "{why}");
+    assert!(why.starts_with("the cluster rejected the attempt's result: "), "{why}");
 }
 
 /// A program cannot see its worker's token, and gets the one that the worker's operator lends it.

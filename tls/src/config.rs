@@ -222,7 +222,7 @@ impl LoadedRustlsConfigs {
         let roots = Arc::new(load_root_store(&files.authority)?);
         let mismatch = |error: rustls::Error| match error {
             rustls::Error::InconsistentKeys(_) => {
-                Error::new(&files.certificate, format!("its key is another than {}", files.key.display()))
+                Error::new(&files.certificate, format!("its key does not match {}", files.key.display()))
             }
             _ => Error::new(&files.certificate, format!("with its key: {error}")),
         };

@@ -31,7 +31,7 @@ fn describe_tls_error(error: &Error) -> Option<&'static str> {
             "the other side refuses this one's certificate: it is not for the address by which this one is known"
         }
         Error::AlertReceived(Alert::CertificateRequired) | Error::NoCertificatesPresented => {
-            "a certificate is missing: nodes show one to each other"
+            "a certificate is missing: nodes must present one to each other"
         }
         Error::InvalidCertificate(Of::UnknownIssuer | Of::BadSignature) => {
             "the other side's certificate is refused: it is not signed by a CA in tls.authority"

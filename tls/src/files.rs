@@ -50,12 +50,12 @@ pub(crate) fn load_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Er
 fn describe_pem_error(error: pem::Error, what: &str) -> String {
     let damaged = |how| format!("it is damaged, copy it again: {how}");
     match error {
-        pem::Error::MissingSectionEnd { .. } => damaged("a line -----END is missing"),
-        pem::Error::IllegalSectionStart { .. } => damaged("a line -----BEGIN is not whole"),
-        pem::Error::Base64Decode(_) => damaged("what stands between -----BEGIN and -----END is no base64"),
+        pem::Error::MissingSectionEnd { .. } => damaged("an -----END line is missing"),
+        pem::Error::IllegalSectionStart { .. } => damaged("a -----BEGIN line is incomplete"),
+        pem::Error::Base64Decode(_) => damaged("the text between -----BEGIN and -----END is not base64"),
         pem::Error::NoItemsFound => format!("there is no {what} in it"),
         pem::Error::Io(error) => error.to_string(),
-        _ => damaged("it is no PEM"),
+        _ => damaged("it is not valid PEM"),
     }
 }
 

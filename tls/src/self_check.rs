@@ -74,11 +74,11 @@ fn describe_certificate_error(error: &Error, authority: &Path) -> String {
             "it is not valid yet: see whether this machine's clock is right".to_owned()
         }
         Of::UnknownIssuer | Of::BadSignature => format!(
-            "none of those in {} has signed it: take one that they have signed, or add its authority there, on all nodes",
+            "no CA in {} has signed it: use a certificate from one of those CAs, or add its authority there, on all nodes",
             authority.display()
         ),
         Of::InvalidPurpose | Of::InvalidPurposeContext { .. } => {
-            format!("{why}: a node's certificate is for servers and for clients")
+            format!("{why}: a node's certificate must be valid for servers and for clients")
         }
         _ => why.to_string(),
     }

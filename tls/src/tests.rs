@@ -256,9 +256,7 @@ async fn reload_rejects_certificates_that_peers_would_reject() {
     fs::write(&files.authority, trusted).unwrap();
     let tls = Tls::new(TlsMode::Required, files.clone()).unwrap();
     assert_eq!(tls.flaw(), None);
-    for (bad, why) in
-        [(expired, "it has expired"), (early, "it is not valid yet"), (foreign, "none of those in")]
-    {
+    for (bad, why) in [(expired, "it has expired"), (early, "it is not valid yet"), (foreign, "no CA in")] {
         replace_certificate(&files, bad);
         let Err(refused) = tls.refresh() else { panic!("it was taken: {why}") };
         assert!(refused.path == files.certificate && refused.why.starts_with(why), "{refused}");
@@ -314,7 +312,7 @@ fn damaged_files_are_named() {
         (
             &files.certificate,
             "-----BEGIN CERTIFICATE-----\nTUlJ",
-            "it is damaged, copy it again: a line -----END",
+            "it is damaged, copy it again: an -----END line",
         ),
         (&files.certificate, "TUlJ", "there is no certificate in it"),
         (&files.key, "-----BEGIN PRIVATE KEY-----\nTU!J\n-----END PRIVATE KEY-----", "it is damaged"),

@@ -200,7 +200,7 @@ impl ClusterCopier<'_> {
         match listed.iter().any(|space| space.name == RESTORE_SPACE) {
             false => Ok(listed),
             true => Err(Failure::Failed(format!(
-                "a restore is under way here, or was broken off: let it come to its end, or remove the space \
+                "a restore is under way here, or was interrupted: let it finish, or remove the space \
                  {RESTORE_SPACE}"
             ))
             .into()),

@@ -185,7 +185,7 @@ impl StoredBackup {
             matches!(&Path::new(name).components().collect::<Vec<_>>()[..], [Component::Normal(_)])
         };
         match manifest.parts.iter().find(|name| !is_name(name)) {
-            Some(name) => Err(damaged(format!("{name:?} is no file of this folder"))),
+            Some(name) => Err(damaged(format!("{name:?} is not a file in this folder"))),
             None => Ok(Self { folder: folder.to_owned(), manifest, _lock: None }),
         }
     }
@@ -264,7 +264,7 @@ impl StoredBackup {
         };
         Some(match Self::open_backup(&folder) {
             Ok(earlier) if earlier.manifest.id == since.id => Ok(earlier),
-            Ok(_) => Err(missing(&"another backup is there by now")),
+            Ok(_) => Err(missing(&"it has been replaced by another backup")),
             Err(failure) => Err(missing(&failure)),
         })
     }
@@ -287,7 +287,7 @@ impl StoredBackup {
         let names = [MANIFEST].into_iter().chain(self.manifest.parts.iter().map(String::as_str));
         Ok(names.map(move |name| match sums.get(name) {
             Some(sum) => self.verify_file(name, sum),
-            None => Some(format!("{} is damaged: it lacks the sum of {name}", path.display())),
+            None => Some(format!("{} is damaged: it lacks the checksum of {name}", path.display())),
         }))
     }
 

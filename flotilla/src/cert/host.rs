@@ -21,7 +21,7 @@ pub(super) fn parse_host(text: &str) -> Result<String, String> {
         return Ok(address.to_string());
     }
     if host.is_empty() {
-        return Err("a host is missing, as where two commas stand together".to_owned());
+        return Err("a host is missing: check for an extra comma".to_owned());
     }
     if host.contains('/') {
         return refused("expected a host, not a URL");
@@ -33,15 +33,15 @@ pub(super) fn parse_host(text: &str) -> Result<String, String> {
         return refused("a certificate is for a host at all its ports: leave the port out");
     }
     if host.contains([':', '[', ']']) {
-        return refused("this is no IPv6 address");
+        return refused("this is not a valid IPv6 address");
     }
     let last = host.rsplit('.').next().unwrap_or(host);
     if !last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit()) {
-        return refused("this is no IPv4 address, and no name ends in a number");
+        return refused("this is not a valid IPv4 address, and a host name cannot end in a number");
     }
     match is_dns_name(host) {
         true => Ok(host.to_owned()),
-        false => refused("names have letters, digits and dashes between dots, and *. at most before them"),
+        false => refused("names have letters, digits and dashes between dots, and may start with *."),
     }
 }
 
@@ -86,11 +86,11 @@ mod tests {
             ("n1.example.com:7201", "leave the port out"),
             ("[::1]:7201", "leave the port out"),
             ("https://n1.example.com", "not a URL"),
-            ("10.0.0.999", "no IPv4 address"),
-            ("10.0.0", "no IPv4 address"),
-            ("[::1", "no IPv6 address"),
-            ("[10.0.0.1]", "no IPv6 address"),
-            ("fe80::1%eth0", "no IPv6 address"),
+            ("10.0.0.999", "not a valid IPv4 address"),
+            ("10.0.0", "not a valid IPv4 address"),
+            ("[::1", "not a valid IPv6 address"),
+            ("[10.0.0.1]", "not a valid IPv6 address"),
+            ("fe80::1%eth0", "not a valid IPv6 address"),
             (" ", "missing"),
             ("n1 n2", "names have"),
             ("n1.", "names have"),

@@ -250,9 +250,9 @@ fn unknown_variable_warning(name: &str, fields: &[ConfigField]) -> String {
     let variables: Vec<String> = fields.iter().map(ConfigField::variable_name).collect();
     match closest_match(name, variables.iter().map(String::as_str)) {
         Some(near) => {
-            format!("environment variable {name} is no setting and is ignored, did you mean {near}?")
+            format!("environment variable {name} is not a setting and is ignored, did you mean {near}?")
         }
-        None => format!("environment variable {name} is no setting and is ignored"),
+        None => format!("environment variable {name} is not a setting and is ignored"),
     }
 }
 

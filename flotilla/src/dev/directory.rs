@@ -91,7 +91,7 @@ fn record_or_check_layout(path: &Path, birth: &DevClusterShape) -> Result<(), Fa
                 return Ok(());
             }
             Err(Failure::Usage(format!(
-                "{} was made with --nodes {} --groups {} --port {}: say the same again, or give another directory",
+                "{} was made with --nodes {} --groups {} --port {}: use the same options, or give another directory",
                 path.display(),
                 first.nodes,
                 first.groups,

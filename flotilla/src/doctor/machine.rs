@@ -365,7 +365,7 @@ mod tests {
         );
         config.tls.authority = path(&other, "own.pem");
         let found = check_tls_files(&config, OwnAddressValidity::Plausible).expect("it encrypts");
-        assert!(found.level == FindingSeverity::Bad && found.saw.contains("none of those in"), "{found:?}");
+        assert!(found.level == FindingSeverity::Bad && found.saw.contains("no CA in"), "{found:?}");
     }
 
     /// The check reports a missing or invalid first-token file before the node rejects it.

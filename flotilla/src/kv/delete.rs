@@ -209,13 +209,14 @@ async fn delete_keys(
 }
 
 fn interrupted_failure(signal: ShutdownSignal, what: &PrefixToDelete, removed: u64) -> Failure {
-    let why =
-        format!("{signal} ended it: {removed} keys were deleted, not yet {what}; the same command goes on");
+    let why = format!(
+        "{signal} ended it: {removed} keys were deleted, not yet {what}; run the same command to continue"
+    );
     Failure::Interrupted(signal, why)
 }
 
 fn incomplete_failure(error: &Error, removed: u64) -> Failure {
-    let why = format!("{removed} keys were deleted, then: {error}; the same command goes on");
+    let why = format!("{removed} keys were deleted, then: {error}; run the same command to continue");
     if error.outcome() == FailureOutcome::Unknown { Failure::Unknown(why) } else { Failure::Failed(why) }
 }
 

@@ -73,7 +73,7 @@ fn format_from_extension(file: &Path) -> Result<KvFileFormat, Failure> {
         (Some(format), _) => Ok(format),
         (None, None) => Ok(KvFileFormat::Jsonl),
         (None, Some(ending)) => Err(Failure::Usage(format!(
-            "the ending .{} stands for no format: .csv, .tsv and .jsonl do, and --format lines, tsv, csv or jsonl \
+            "the extension .{} is not a known format: .csv, .tsv and .jsonl are, and --format lines, tsv, csv or jsonl \
             goes with any file name",
             ending.to_string_lossy()
         ))),
@@ -122,7 +122,7 @@ async fn export_keys(
 fn parse_line_number(key: &[u8], value: &[u8]) -> Result<u64, String> {
     let number = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
     number.ok_or_else(|| {
-        format!("value is no line number, use another --format or --prefix: {}", key.escape_ascii())
+        format!("value is not a line number, use another --format or --prefix: {}", key.escape_ascii())
     })
 }
 

@@ -112,7 +112,7 @@ impl TxnActionJson {
             }
             _ => {
                 return Err(invalid_transaction(
-                    "put has a value, and a lease or a ttl or neither; others have nothing but a key",
+                    "put has a value, and optionally a lease or a ttl; other actions have only a key",
                 ));
             }
         })

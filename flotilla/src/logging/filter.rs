@@ -146,7 +146,7 @@ fn reject_misspelled_module(path: &str) -> Result<(), String> {
     // The filter matches names by prefix.
     let begins_one = OWN_MODULES.iter().chain(&OTHER_MODULES).any(|module| module.starts_with(name));
     match closest_match(name, OWN_MODULES).filter(|_| !begins_one) {
-        Some(near) => Err(format!("\"{name}\" is no module, did you mean {near}?")),
+        Some(near) => Err(format!("\"{name}\" is not a module, did you mean {near}?")),
         None => Ok(()),
     }
 }
@@ -191,7 +191,7 @@ mod tests {
             ("loudest", "\"loudest\" is no level"),
             ("6", "\"6\" is no level"),
             ("debug raftstore", "is no level"),
-            ("raftsotre=debug", "\"raftsotre\" is no module, did you mean raftstore?"),
+            ("raftsotre=debug", "\"raftsotre\" is not a module, did you mean raftstore?"),
         ] {
             let refused = normalize_filter(text).expect_err(text);
             assert!(

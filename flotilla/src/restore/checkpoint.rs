@@ -143,7 +143,7 @@ impl RestoreCheckpoint {
         let options =
             if options.is_empty() { "for all spaces".to_owned() } else { format!("with {options}") };
         Err(Failure::Failed(format!(
-            "the restore of {which} was begun here, {options}: go on with that one, or leave it half done by `flotilla space \
+            "the restore of {which} was begun here, {options}: resume that one, or abandon it half done with `flotilla space \
              remove {SPACE}`"
         )))
     }

@@ -45,7 +45,10 @@ impl<'a> RequestContext<'a> {
         let answers: BatchResults =
             self.authorize_and_send(self.build_request(deadline, Operation::Items(items))).await?;
         if answers.answers.len() != count {
-            return Err(Problem::internal("answers do not match the operations in number", outcome));
+            return Err(Problem::internal(
+                "the number of replies differs from the number of operations",
+                outcome,
+            ));
         }
         Ok(answers)
     }

@@ -18,7 +18,7 @@ pub(crate) fn reject_partial_write(headers: &HeaderMap) -> Result<(), Problem> {
     match not_taken.into_iter().find(|name| headers.contains_key(name)) {
         None => Ok(()),
         Some(name) => {
-            let why = "a write takes the body whole, on if-match or if-none-match alone";
+            let why = "a write takes the whole body, and supports only if-match and if-none-match";
             Err(Problem::bad_request(format!("header cannot go with a write: {name}; {why}")))
         }
     }
@@ -28,7 +28,7 @@ pub(crate) fn reject_partial_write(headers: &HeaderMap) -> Result<(), Problem> {
 pub(crate) fn parse_expected_epoch(headers: &HeaderMap) -> Result<Option<Epoch>, Problem> {
     let not_taken = [IF_NONE_MATCH, IF_MODIFIED_SINCE, IF_UNMODIFIED_SINCE];
     if let Some(name) = not_taken.into_iter().find(|name| headers.contains_key(name)) {
-        let why = "it goes on if-match with one epoch alone";
+        let why = "only if-match with one epoch is supported";
         return Err(Problem::bad_request(format!(
             "header cannot go with a change of the map: {name}; {why}"
         )));
@@ -159,7 +159,7 @@ impl<'a> EntityTagList<'a> {
             let refused = |given: &str| {
                 Problem::bad_request(format!("{name} must be * or entity tags in double quotes, not {given}"))
             };
-            let line = line.to_str().map_err(|_| refused("what is not visible ascii"))?;
+            let line = line.to_str().map_err(|_| refused("text that is not visible ascii"))?;
             if line.trim() == "*" {
                 any = true;
             } else {

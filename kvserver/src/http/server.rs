@@ -253,7 +253,7 @@ async fn accept_loop(
             }
             _ = pace.tick() => {
                 if visit.server.suspension.tick_and_detect() {
-                    tracing::warn!("the process did not run for a while: connections from before are closed");
+                    tracing::warn!("the process was paused: closing connections opened before the pause");
                     visit.slots.evict_all();
                 }
                 continue;

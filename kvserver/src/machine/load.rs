@@ -54,13 +54,15 @@ impl KvMachine {
             MachineStateRecord::SessionGone { shard, client }
                 if !self.require_shard(shard)?.sessions.contains_key(&client) =>
             {
-                Err("a session is gone that never was".into())
+                Err("removal of a session that does not exist".into())
             }
             MachineStateRecord::KeyAbsent { .. } => {
                 Err("the copy of a machine is made by one machine".into())
             }
             record => {
-                let Some(shard) = record.shard() else { return Err("a record of no shard".into()) };
+                let Some(shard) = record.shard() else {
+                    return Err("a record that belongs to no shard".into());
+                };
                 self.require_shard(shard)?;
                 self.update_shard(shard, |home, copies| load_shard_record(shard, home, space, record, copies))
             }
@@ -148,7 +150,7 @@ fn load_shard_record(
         }
         MachineStateRecord::KeyGone { key, .. } => {
             if !shard.update_key_and_indexes(space, key, |keys| keys.remove_unconditionally(key)) {
-                return Err("a key is gone that never was".into());
+                return Err("removal of a key that does not exist".into());
             }
             copies.record_change(id, &CopyPositionInShard::Key(space, Cow::Borrowed(key)), true, false);
         }
@@ -181,7 +183,7 @@ fn load_shard_record(
         | MachineStateRecord::Cleared { .. }
         | MachineStateRecord::Space { .. }
         | MachineStateRecord::Spaces { .. } => {
-            return Err("a record that is none of a shard's contents".into());
+            return Err("a record that is not part of a shard's contents".into());
         }
     }
     Ok(())

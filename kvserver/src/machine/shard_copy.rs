@@ -42,7 +42,7 @@ pub enum ShardCopyRefused {
         copy: ShardCopyId,
     },
     /// The shard was not exported for this copy, or its changes were not all tracked; begin another copy.
-    #[error("copy cannot be gone on with here: {copy}")]
+    #[error("copy cannot be resumed here: {copy}")]
     NotExported {
         /// The copy.
         copy: ShardCopyId,

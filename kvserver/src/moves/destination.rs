@@ -208,7 +208,7 @@ impl IncomingMoveDriver {
                 Ok(_) | Err(ExecuteError::Refused(_)) => {
                     tracing::info!(
                         step = "reported", %shard, %from, %to, %id,
-                        "controller knows of a move's end"
+                        "reported the end of a move to the controller"
                     );
                     break;
                 }

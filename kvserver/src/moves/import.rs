@@ -127,7 +127,7 @@ impl IncomingMoveDriver {
                 return self.commit_move_step(MoveStep::Activate { copy }).await;
             }
             ShardState::Importing { epoch, copy, next, .. } if epoch == id && self.lost != Some(copy) => {
-                tracing::info!(step = "resume", %shard, %id, %copy, next, "copy of a shard goes on");
+                tracing::info!(step = "resume", %shard, %id, %copy, next, "shard copy is in progress");
                 ShardImportProgress::new(copy, next, false, None)
             }
             ShardState::Importing { epoch, copy, next, .. } if epoch == id => {

@@ -323,7 +323,7 @@ async fn resolve_frozen_in_group(replica: Arc<Replica>, map: &ClusterMap) {
                 tracing::info!(step, %group, %shard, id = %epoch, "a move has ended at its source");
                 hit_failpoint(node, shard, after).await;
             }
-            Ok(Err(refused)) => tracing::debug!(%group, %shard, %epoch, %refused, "a move does not end"),
+            Ok(Err(refused)) => tracing::debug!(%group, %shard, %epoch, %refused, "cannot finish a move"),
             Err(error) => {
                 tracing::debug!(%group, %shard, %epoch, %error, "cannot finish the move at its source yet")
             }

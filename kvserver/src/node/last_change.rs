@@ -65,7 +65,7 @@ impl NodeService {
         } else if key_exists {
             "audit.writes was not in effect for the space when a node received that write"
         } else {
-            "the key never existed, went with its TTL or lease, or was deleted without audit.writes or too long ago"
+            "the key never existed, expired with its TTL or lease, or was deleted without audit.writes or too long ago"
         }
     }
 }

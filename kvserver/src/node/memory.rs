@@ -119,7 +119,7 @@ impl MemoryMonitor {
                 MemoryHeadroom::Scarce | MemoryHeadroom::Plenty => intake.resume(ScarceResourceKind::Memory),
             }
             if (before, room) == (MemoryHeadroom::Plenty, MemoryHeadroom::Scarce) {
-                tracing::warn!(%bound, "memory runs short: new data will be refused once a quarter is left");
+                tracing::warn!(%bound, "memory is running low: new data will be refused once a quarter is left");
             }
             tokio::time::sleep(poll_interval(&bound)).await;
         }

@@ -82,7 +82,7 @@ impl NodeService {
     ) -> Error {
         let is_gone = error.code == Code::UnknownSpace && error.outcome == FailureOutcome::None;
         match is_gone && self.is_space_recreated(name, space, deadline).await {
-            true => Error::new(Code::Unavailable, format!("the space {name} was created anew meanwhile")),
+            true => Error::new(Code::Unavailable, format!("the space {name} was recreated in the meantime")),
             false => error,
         }
     }

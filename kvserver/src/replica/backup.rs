@@ -137,7 +137,7 @@ impl Replica {
                 applied.changed().await.map_err(|_| "the replica has stopped".to_owned())?;
             }
         };
-        let late = |_| "writes did not come to a standstill in time".to_owned();
+        let late = |_| "writes did not pause in time".to_owned();
         timeout_at(until, still).await.map_err(late)?
     }
 

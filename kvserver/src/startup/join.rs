@@ -114,8 +114,10 @@ async fn wait_until_joinable(
         let addresses =
             [(peer, &other.spec.peer, "--peer-listen"), (http, &other.spec.http, "--http-listen")];
         if let Some((address, _, flag)) = addresses.into_iter().find(|(own, its, _)| own == its) {
-            let why =
-                format!("the address {address} is that of {} already; {flag} takes another", other.node);
+            let why = format!(
+                "the address {address} is already used by {}; choose another with {flag}",
+                other.node
+            );
             return Err(JoinRejection::Other(why));
         }
     }

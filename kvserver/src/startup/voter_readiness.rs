@@ -105,7 +105,10 @@ impl VoterRecoveryReadinessGate {
         }
         for lack in lacking {
             let node = self.node;
-            tracing::warn!(%node, "{lack} left, no quorum: it gets no others, and readiness does not wait for it");
+            tracing::warn!(
+                %node,
+                "{lack} left, no quorum: it cannot get new voters, and readiness does not wait for it"
+            );
         }
         self.is_done.store(true, Ordering::Relaxed);
     }

@@ -125,7 +125,7 @@ impl TokenStore {
         if self.list(deadline).await?.len() >= TOKENS_MAX {
             return Err(Error::new(
                 Code::BadRequest,
-                format!("there are {TOKENS_MAX} tokens, and no more may be"),
+                format!("there are {TOKENS_MAX} tokens, which is the limit"),
             ));
         }
         let token = fresh_token(name);
@@ -224,7 +224,7 @@ impl TokenStore {
             .await
         {
             Ok(()) => {
-                tracing::info!(token = token.name(), "the first token was taken in");
+                tracing::info!(token = token.name(), "the first token was imported");
                 true
             }
             Err(Error { code: Code::VersionMismatch { .. }, .. }) => {

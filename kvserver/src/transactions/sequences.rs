@@ -154,7 +154,7 @@ impl TransactionExecution {
         let mut backoff = Backoff::with_deadline(self.transaction.deadline);
         loop {
             if number > SEQUENCE_NUMBER_MAX {
-                let why = format!("the sequence has come to its last number, {SEQUENCE_NUMBER_MAX}");
+                let why = format!("the sequence has reached its last number, {SEQUENCE_NUMBER_MAX}");
                 return Err(Error::new(Code::BadRequest, why));
             }
             let place = SpaceKey { space, key: sequence_key_for(&sequence.key, number) };

@@ -56,7 +56,7 @@ impl ResumeTokenCodec<'_> {
             return Err("token is cut short");
         };
         if version != VERSION {
-            return Err("token is of another release");
+            return Err("token is from another release");
         }
         if self.checksum(rest) != u32::from_le_bytes([a, b, c, d]) {
             return Err("token is damaged or belongs to another watch");

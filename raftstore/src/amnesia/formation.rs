@@ -90,7 +90,7 @@ impl IncarnationAndInitialMembers {
         let formed = match take_u8(&mut answer, what)? {
             0 => false,
             1 => true,
-            _ => return Err(DecodeError { what, why: "neither formed nor not" }),
+            _ => return Err(DecodeError { what, why: "the formed flag is neither 0 nor 1" }),
         };
         let mut members = BTreeMap::new();
         for _ in 0..take_u16(&mut answer, what)? {

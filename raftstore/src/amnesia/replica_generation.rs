@@ -78,7 +78,7 @@ impl ReplicaGenerationTable {
             let forgotten = match take_u8(&mut rest, what)? {
                 0 => false,
                 1 => true,
-                _ => return refuse("neither forgotten nor not"),
+                _ => return refuse("the forgotten flag is neither 0 nor 1"),
             };
             generations.insert(group, DroppedGroupGeneration { number, forgotten });
         }

@@ -403,7 +403,7 @@ impl DiskRollbackDetector {
             // The peer's build does not track disk positions.
             Err(CallError::Refused(CallRejection::Unsupported(_))) => Some(DiskHistoryPosition::default()),
             Err(error) => {
-                tracing::debug!(%node, %error, "it has not said yet how far it knows this disk to have come");
+                tracing::debug!(%node, %error, "it has not yet reported the last position it saw for this disk");
                 None
             }
         };

@@ -77,7 +77,7 @@ impl WriteAdmissionGate {
     pub fn resume(&self, shortage: ScarceResourceKind) {
         let mut reasons = lock_mutex(&self.reasons);
         if reasons.remove(&shortage).is_some() {
-            tracing::info!(%shortage, "node has enough of it again to take new data");
+            tracing::info!(%shortage, "the shortage is over, node accepts new data again");
         }
         self.refuses.store(!reasons.is_empty(), Ordering::Relaxed);
     }

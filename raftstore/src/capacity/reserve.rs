@@ -219,7 +219,7 @@ impl DiskReserve {
             Err(error) => {
                 let why = error.to_string();
                 if keeping.failed.as_ref() != Some(&why) {
-                    tracing::warn!(%error, "room on the disk is not known, nothing is set aside");
+                    tracing::warn!(%error, "free disk space is unknown, so none is reserved");
                     keeping.failed = Some(why);
                 }
             }

@@ -360,7 +360,7 @@ impl SnapshotBuilder {
                 Ok(None) => tracing::info!(%group, "snapshot given up: the leader sends one"),
                 Err(error) if error.is_full() => {
                     drop(slot);
-                    tracing::info!(%group, %error, "snapshot waits for room");
+                    tracing::info!(%group, %error, "snapshot is waiting for disk space");
                     self.snapshots.wait_for_space(|| self.shared.data_bytes()).await?;
                 }
                 Err(error) => return Err(error.into()),

@@ -308,7 +308,7 @@ impl Disk for SledDisk {
         match greatest {
             // Nothing whole, but nothing else either: its creation was cut short.
             None if bytes.iter().all(|&byte| byte == 0) => Ok(None),
-            None => Err(DiskError::damaged(path.display().to_string(), "neither copy is whole")),
+            None => Err(DiskError::damaged(path.display().to_string(), "neither copy is intact")),
             Some(mark) => Ok(Some(mark)),
         }
     }

@@ -186,7 +186,7 @@ impl<M: Machine + ?Sized> Group<M> {
         let Some(to) = self.pick_successor_with_capacity() else { return };
         let group = self.id();
         match self.hand_over(Some(to), TRANSFER_TIMEOUT).await {
-            Ok(()) => tracing::info!(%group, %to, "leadership goes where there is room for new data"),
+            Ok(()) => tracing::info!(%group, %to, "handing leadership to a node that has room for new data"),
             Err(error) => {
                 *lock_mutex(&self.inner.admission.last_failed_transfer) = Some(Instant::now());
                 tracing::info!(%group, %to, %error, "leadership was not taken, new data is refused");

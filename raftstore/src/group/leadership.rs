@@ -35,7 +35,7 @@ impl<M: Machine + ?Sized> Group<M> {
         // The successor may have just started, and would resume from the last command's time.
         let timed = tokio::time::timeout(deadline / 2, self.propose_time(Duration::ZERO)).await;
         if !matches!(timed, Ok(Ok(()))) {
-            tracing::debug!(group = %self.inner.id, ?timed, "leadership is handed over without the time");
+            tracing::debug!(group = %self.inner.id, ?timed, "handing leadership over without logging the current time");
         }
         let status = self.status();
         if status.role != RaftRole::Leader {

@@ -429,7 +429,7 @@ impl<M: Machine + ?Sized> Group<M> {
         let ended: Result<_, ChangeError> =
             self.inner.raft.change_membership_if(nothing_more, false, [unchanged]).await;
         if let Err(error) = &ended {
-            tracing::debug!(group = %self.id(), %error, "joint configuration is not ended yet");
+            tracing::debug!(group = %self.id(), %error, "joint configuration has not ended yet");
         }
         ended.is_ok()
     }

@@ -29,7 +29,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
 /// Why receiving a snapshot was aborted.
-const OUTVOTED: &str = "its sender leads no more, or the replica has stopped";
+const OUTVOTED: &str = "its sender is no longer the leader, or the replica has stopped";
 
 /// The error for a log that no elected leader can have; openraft relies on never seeing one.
 const CONTRADICTS: &str = "the leader's log contradicts what was committed and applied here";

@@ -68,8 +68,9 @@ impl Host {
             Bytes::new(),
             BOOTSTRAP_POLL_INTERVAL,
         );
-        let answer =
-            call.await.inspect_err(|error| tracing::debug!(%other, %error, "first member is not met yet"));
+        let answer = call
+            .await
+            .inspect_err(|error| tracing::debug!(%other, %error, "a first member has not been reached yet"));
         IncarnationAndInitialMembers::decode_reply(answer.ok()?).ok()
     }
 

@@ -262,7 +262,10 @@ pub(crate) fn decode_snapshot_begin(mut from: Bytes) -> DecodeResult<(Vote, Snap
     let meta = decode_snapshot_meta(&mut from)?;
     check_leader_vote("snapshot begin", &vote, meta.last_log_id)?;
     if *meta.last_membership.log_id() > meta.last_log_id {
-        return Err(DecodeError { what: "snapshot begin", why: "its members are of after its end" });
+        return Err(DecodeError {
+            what: "snapshot begin",
+            why: "its membership is newer than its last entry",
+        });
     }
     expect_end(&from, "snapshot begin", (vote, meta))
 }

@@ -73,7 +73,7 @@ impl ReachabilityTracker {
         let (node, is_news) = (self.node, self.is_new_failure(peer, address, error));
         let was_reached = lock_mutex(&self.peers).get(&peer).is_some_and(|peer| peer.was_reached);
         match error {
-            _ if !is_news => tracing::debug!(%node, %peer, %address, "peer is still not reached: {error}"),
+            _ if !is_news => tracing::debug!(%node, %peer, %address, "peer is still unreachable: {error}"),
             // Nodes are started one after another.
             HandshakeError::Unreached(_) if !was_reached => {
                 tracing::info!(%node, %peer, %address, "peer is not reached yet: {error}");

@@ -346,7 +346,7 @@ impl InboundConnection {
                 };
                 self.spawn_reply(&frame, hold, done);
             }
-            _ => return Err(DecodeError { what: "message", why: "a kind that asks nothing" }),
+            _ => return Err(DecodeError { what: "message", why: "this frame kind is not a request" }),
         }
         Ok(())
     }

@@ -98,7 +98,7 @@ impl SnapshotReceiver {
                 }
                 Some(SnapshotTransferFrame::End(pieces, hold)) if pieces == self.pieces => break hold,
                 Some(SnapshotTransferFrame::End(pieces, _)) => {
-                    return Err(io::Error::other(format!("{} pieces came of {pieces}", self.pieces)));
+                    return Err(io::Error::other(format!("received {} pieces of {pieces}", self.pieces)));
                 }
             }
         };

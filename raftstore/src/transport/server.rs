@@ -110,7 +110,7 @@ async fn accept_connections(
                 Ok((_, name)) => shared.log_rejection(&name, HandshakeRejection::Busy("too many connections".into())),
                 Err(error) => {
                     if !std::mem::replace(&mut refused, true) {
-                        tracing::warn!(node = %shared.local.node, "cannot accept, tries again until it can: {error}");
+                        tracing::warn!(node = %shared.local.node, "cannot accept connections, retrying: {error}");
                     }
                     tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }

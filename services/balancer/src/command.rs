@@ -30,7 +30,7 @@ pub(crate) async fn run(client: Client, words: Vec<String>) -> Result<String, Fa
                 revision,
             )
         }
-        _ => return Err("say nothing, set FILE, or back REVISION".into()),
+        _ => return Err("expected no arguments, set FILE, or back REVISION".into()),
     };
     Ok(format!("revision {revision}: {what}\n"))
 }

@@ -224,7 +224,7 @@ impl Pool {
             return Err("it needs a service or backends, and not both".to_owned());
         }
         if self.tag.is_some() && self.service.is_none() {
-            return Err("tag chooses among the instances of a service".to_owned());
+            return Err("tag needs a service: it selects among the instances of a service".to_owned());
         }
         if self.backends.len() > ENTRIES_MAX {
             return Err(format!("there are more than {ENTRIES_MAX} backends"));

@@ -9,7 +9,7 @@ use std::sync::Weak;
 
 /// `/balancer` in the console.
 pub(crate) async fn render_page(balancer: Weak<BalancerState>) -> Result<Markup, Failure> {
-    let balancer = balancer.upgrade().ok_or("the balancer on this node has ended")?;
+    let balancer = balancer.upgrade().ok_or("the balancer on this node has stopped")?;
     let BalancerStatus { revision, pools, .. } = BalancerStatus::from_balancer(&balancer);
     Ok(html! {
         @if revision == 0 {

@@ -42,8 +42,7 @@ impl<'a> RoutedRequest<'a> {
         }
         let target = request.origin_form();
         let route = table.find_route(request.host, &target).cloned();
-        let route =
-            route.ok_or(HttpRejection { status: 404, why: "no route leads from this host and path" })?;
+        let route = route.ok_or(HttpRejection { status: 404, why: "no route matches this host and path" })?;
         let behind = caller.forwarded_client(request.headers_of(FORWARDED_FOR));
         let address = behind.unwrap_or(caller.address);
         if route.limit.as_ref().is_some_and(|limit| !limit.try_admit(address)) {

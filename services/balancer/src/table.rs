@@ -210,8 +210,8 @@ impl BackendPool {
         let busy = backends().filter(|backend| most != 0 && backend.in_flight() >= most).count();
         let resting = || backends().filter(|backend| backend.is_ejected());
         let mut why = format!(
-            "pool {name} has no available backend of {count}: {unwell} are unhealthy, {} are ejected after failures, {busy} have all \
-             that they take",
+            "pool {name} has no available backend of {count}: {unwell} are unhealthy, {} are ejected after failures, {busy} are at \
+             their limit",
             resting().count()
         );
         let checks = summarize_failures(
@@ -300,7 +300,7 @@ mod tests {
         let (one, _work) = pool.choose_backend(0, &[]).unwrap();
         let (other, work) = pool.choose_backend(0, &[one]).unwrap();
         let why = pool.choose_backend(0, &[]).unwrap_err();
-        assert!(why.contains("of 3") && why.contains("2 have all"), "{why}");
+        assert!(why.contains("of 3") && why.contains("2 are at their limit"), "{why}");
         drop(work);
         assert_eq!(pool.choose_backend(0, &[]).ok().map(|(chosen, _)| chosen), Some(other));
         (0..20).for_each(|_| pool.record_failure(one, BackendFailureKind::Status(503)));

@@ -15,7 +15,9 @@ pub(crate) async fn proxy_connection(
 ) -> Result<(), Failure> {
     balancer.count_connection();
     let table = balancer.routing_table();
-    let Some(pool) = table.ports.get(port) else { return Err(format!("no pool is behind {port}").into()) };
+    let Some(pool) = table.ports.get(port) else {
+        return Err(format!("no pool is configured for {port}").into());
+    };
     let caller = ClientInfo::new(connection.peer(), connection.local()?, &table.trusts);
     let mut tried = Vec::new();
     loop {
@@ -35,7 +37,7 @@ pub(crate) async fn proxy_connection(
             Err(error) if error.kind() == io::ErrorKind::QuotaExceeded => return Err(error.into()),
             // No bytes were forwarded yet, so a retry is safe.
             Err(error) => {
-                tracing::debug!(backend = backend.address, %error, "a backend accepts no connection");
+                tracing::debug!(backend = backend.address, %error, "cannot connect to a backend");
                 pool.record_failure(member, BackendFailureKind::from_error(&error));
                 tried.push(member);
             }

@@ -96,7 +96,7 @@ async fn stream_feed(
                 }
             };
             bus.set_silent(node.id, false);
-            arrived.extend_from_slice(&piece.ok_or("the other node has ended it")??);
+            arrived.extend_from_slice(&piece.ok_or("the other node closed the link")??);
             while let Some(frame) = decode_frame(&mut arrived)? {
                 match frame {
                     (b'm', message) => bus.deliver_remote_message(ForwardedMessage::decode(message)),

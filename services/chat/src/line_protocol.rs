@@ -103,7 +103,7 @@ async fn handle_line(
         first
             .trim_start_matches('#')
             .parse::<u64>()
-            .map_err(|_| Problem::bad_request(format!("this is no number: {first}")))
+            .map_err(|_| Problem::bad_request(format!("no number could be parsed from: {first}")))
     };
     match command {
         "help" => return Ok(HELP.lines().map(str::to_owned).collect()),

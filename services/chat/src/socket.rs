@@ -150,7 +150,7 @@ fn notification_to_json(notification: &ChatNotification) -> Value {
 async fn handle_request(person: &mut ChatSession, text: &str) -> Value {
     let request: ChatRequest = match serde_json::from_str(text) {
         Ok(request) => request,
-        Err(error) => return json!({"error": format!("this is no command: {error}")}),
+        Err(error) => return json!({"error": format!("invalid command: {error}")}),
     };
     let id = request.id.clone();
     let mut answer = match execute_request(person, &request).await {

@@ -117,7 +117,7 @@ pub fn permission_hint(file: &Path) -> String {
 fn trim_token(text: &str) -> Result<&str, &'static str> {
     let token = text.trim_start_matches(BYTE_ORDER_MARK).trim();
     match token.starts_with(QUOTES) || token.ends_with(QUOTES) {
-        true => Err("the token stands in quotes: leave them out"),
+        true => Err("the token is in quotes: remove them"),
         false => Ok(token),
     }
 }

@@ -82,7 +82,7 @@ fn parse_nodes(list: &str) -> Result<Vec<String>, Failure> {
     for part in list.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let bare = match part.strip_prefix("https://") {
             Some(_) if !credentials::process_credentials().encrypts() => {
-                let advice = "--ca-file (FLOTILLA_CA_FILE) names the authority that it takes";
+                let advice = "--ca-file (FLOTILLA_CA_FILE) names the certificate authority to trust";
                 return Err(Failure::Usage(format!("{part} requires TLS: {advice}")));
             }
             secure => secure.or_else(|| part.strip_prefix("http://")).unwrap_or(part),
@@ -103,7 +103,7 @@ fn parse_nodes(list: &str) -> Result<Vec<String>, Failure> {
 fn address_advice(bare: &str) -> String {
     let with_port = format!("{bare}:7101");
     match bare.parse::<Ipv6Addr>() {
-        Ok(_) => format!("; an IPv6 address stands in brackets, as in [{bare}]:7101"),
+        Ok(_) => format!("; an IPv6 address must be in brackets, as in [{bare}]:7101"),
         _ if bare.parse::<u16>().is_ok() => format!("; the host is missing, as in 127.0.0.1:{bare}"),
         _ if !bare.contains(':') && split_address(&with_port).is_some() => {
             format!("; the port is missing, as in {with_port}")

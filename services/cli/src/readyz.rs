@@ -63,7 +63,7 @@ pub async fn probe(http: &reqwest::Client, node: &str) -> Result<(), RequestFail
         other => {
             match RequestFailureCause::https_required(other, &response.bytes().await.map_err(unanswered)?) {
                 Some(cause) => Err(RequestFailureCause { why: format!("did not answer: {cause}"), ..cause }),
-                None => Err(format!("answered {other}: it is no node of flotilla").into()),
+                None => Err(format!("answered {other}: it is not a flotilla node").into()),
             }
         }
     }

@@ -49,7 +49,7 @@ impl ConnectionAdvice {
             }
             Self::Plain => "leave --ca-file and FLOTILLA_CA_FILE out",
             Self::Certificate => {
-                "make a new one with flotilla cert, for the host that clients connect to, and put it in the place of the old"
+                "make a new one with flotilla cert, for the host that clients connect to, and replace the old one"
             }
             Self::Token => "--token-file or FLOTILLA_TOKEN_FILE names the file of a token that may do this",
         }

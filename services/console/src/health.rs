@@ -98,7 +98,7 @@ fn check_resource_shortages(fleet: &ClusterView) -> Option<HealthSummary> {
             format!("Reads and deletes go on: {}.", reasons[0]),
         ),
         (node, ResourceShortage::DiskLow(room)) => HealthSummary {
-            trouble: Some(format!("Node {node} runs out of disk.")),
+            trouble: Some(format!("Node {node} is running out of disk.")),
             rest: "All groups serve.".into(),
             meaning: format!(
                 "{} are left. Without more room it will refuse new data.",

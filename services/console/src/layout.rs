@@ -85,7 +85,7 @@ impl PageLayout {
                     footer.foot {
                         a href="/openapi.json" { "API" }
                         a href="/metrics" { "Metrics" }
-                        noscript { span { "Without a script this page stands still: load it again for what is so now." } }
+                        noscript { span { "Without JavaScript this page does not update: reload it to see the current state." } }
                     }
                 }
             }

@@ -255,14 +255,14 @@ async fn run_playground_action(
     sent: Bytes,
 ) -> Result<Response, Problem> {
     let playground =
-        desk.host.playground().ok_or_else(|| Problem::not_found("this cluster is no playground"))?;
+        desk.host.playground().ok_or_else(|| Problem::not_found("this cluster is not a playground"))?;
     let sent = FormFields::parse(sent);
     let node =
-        sent.field_number("node").map(NodeId).ok_or_else(|| Problem::bad_request("which node is missing"))?;
+        sent.field_number("node").map(NodeId).ok_or_else(|| Problem::bad_request("no node was specified"))?;
     let (_, action) = ACTIONS
         .into_iter()
         .find(|(name, _)| *name == sent.field_text("do"))
-        .ok_or_else(|| Problem::bad_request("what to do is missing"))?;
+        .ok_or_else(|| Problem::bad_request("no action was specified"))?;
     let is_script = headers.get(ACCEPT).is_some_and(|kinds| kinds == "application/json");
     let is_going = node == desk.host.node() && matches!(action, Action::Stop | Action::Pause);
     // Resolve this first: the node has little time to respond after the action.

@@ -54,7 +54,7 @@ impl FilterExpression {
         let filter = reading.parse_or()?;
         match reading.tokens.next() {
             None => Ok(filter),
-            Some(token) => Err(format!("it goes on behind its end with {token:?}")),
+            Some(token) => Err(format!("it has unexpected trailing input: {token:?}")),
         }
     }
 
@@ -166,7 +166,7 @@ impl FilterParser {
         {
             let is_not = self.accept_keyword("not");
             if !self.accept_keyword("in") {
-                return Err("a value is followed by in".to_owned());
+                return Err("a value must be followed by `in`".to_owned());
             }
             let has = FilterExpression::Has(self.parse_selector(None)?, token_value(first)?);
             return Ok(negate_if(is_not, has));
@@ -182,7 +182,7 @@ impl FilterParser {
             let is_not = self.accept_keyword("not");
             return match self.accept_keyword("empty") {
                 true => Ok(negate_if(is_not, FilterExpression::IsEmpty(at))),
-                false => Err("is must be followed by empty or not empty".to_owned()),
+                false => Err("`is` must be followed by `empty` or `not empty`".to_owned()),
             };
         }
         let is_not = self.accept_keyword("not");

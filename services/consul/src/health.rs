@@ -170,7 +170,7 @@ async fn list_checks_in_state(
     params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
     if !matches!(status.as_str(), "any" | "passing" | "warning" | "critical" | "unknown" | "maintenance") {
-        return Err(ConsulApiError::bad_request(format!("no state of a check: {status}")));
+        return Err(ConsulApiError::bad_request(format!("unknown check state: {status}")));
     }
     let build_response = |known: &RegistrySnapshot| {
         let mut rows = checks_on_nodes(&params, known, |node| matches_node_meta(&params, node, known));

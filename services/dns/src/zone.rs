@@ -46,7 +46,7 @@ impl ZoneRegistryCache {
         let publish = async {
             // The first change that `follow` makes is its listing.
             if timeout(LISTING_WAIT_MAX, changes.changed()).await.is_err() {
-                tracing::debug!("the registry is not listed yet; DNS answers may be old");
+                tracing::debug!("the registry has not been read yet; DNS answers may be stale");
             }
             self.listed_after_pauses.send_replace(pauses);
             std::future::pending().await

@@ -75,7 +75,7 @@ async fn run_handler(
         catch_panic(async { Ok(AuditPrincipal::run_as_principal(principal, next.run(request)).await) }).await;
     let mut response = response.map_err(|panic| {
         tracing::error!(node = %host.node(), service = host.name(), "request failed: {panic}");
-        Error::unknown(Code::Internal, "the service failed over this request")
+        Error::unknown(Code::Internal, "the service failed while handling this request")
     })?;
     if response.status() == StatusCode::OK {
         *response.status_mut() = adapter.status;

@@ -106,7 +106,7 @@ impl ConnectionAuth {
         let parts = line.and_then(|line| line.trim().split_once(' '));
         match parts.filter(|(word, _)| word.eq_ignore_ascii_case("auth")) {
             Some((_, token)) => self.show(token.trim()),
-            None => Err(Error::new(Code::Unauthorized, "say first who you are: auth fl_name_…")),
+            None => Err(Error::new(Code::Unauthorized, "authenticate first: auth fl_name_…")),
         }
     }
 

@@ -128,7 +128,7 @@ impl Connection {
                 let line = self.arrived.split_to(end + 1);
                 let line = line[..end].strip_suffix(b"\r").unwrap_or(&line[..end]);
                 let line = std::str::from_utf8(line)
-                    .map_err(|error| invalid_data(format!("line is no UTF-8: {error}")))?;
+                    .map_err(|error| invalid_data(format!("line is not UTF-8: {error}")))?;
                 let is_first = std::mem::replace(&mut self.is_new, false);
                 if is_first && (line.ends_with(" HTTP/1.1") || line.ends_with(" HTTP/1.0")) {
                     return Err(invalid_data("this listener does not speak HTTP".to_owned()));

@@ -226,7 +226,8 @@ async fn handle_request(
         Err(panic) => {
             let (node, service) = (host.node(), host.name());
             tracing::error!(%node, service, "request failed: {panic}");
-            (StatusCode::INTERNAL_SERVER_ERROR, "the service failed over this request").into_response()
+            (StatusCode::INTERNAL_SERVER_ERROR, "the service failed while handling this request")
+                .into_response()
         }
     }
 }

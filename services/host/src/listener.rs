@@ -178,7 +178,7 @@ impl Listener {
     ) -> Result<(), Failure> {
         let entrance = Arc::new(host.access_policy(self.needs));
         if self.is_blocked_by_access(host) {
-            let why = "callers need a token and this protocol cannot carry one: name the service in access.public to let all in";
+            let why = "callers need a token and this protocol cannot carry one: name the service in access.public to allow access without one";
             return Err(why.into());
         }
         let places = Arc::new(Semaphore::new(settings.connections_max));
@@ -404,6 +404,6 @@ async fn close_gracefully(mut stream: connection::Socket) {
     match timeout(LINGER_TIMEOUT, parting).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "peer closed first"),
-        Err(_) => tracing::debug!("peer goes on sending, closing"),
+        Err(_) => tracing::debug!("peer keeps sending; closing the connection"),
     }
 }

@@ -116,7 +116,7 @@ impl ListenerSettings {
         for (_, address) in self.addresses() {
             match proto::split_address(address) {
                 Some((_, 1..)) => {}
-                Some(_) => return Err(format!("listen needs a port that others know, not {address}")),
+                Some(_) => return Err(format!("listen needs a fixed port, not {address}")),
                 None => return Err(format!("listen must be host:port or name=host:port, not \"{address}\"")),
             }
         }

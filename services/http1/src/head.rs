@@ -153,7 +153,7 @@ impl<'b> FramingAndConnectionHeaders<'b> {
                     if !value.eq_ignore_ascii_case(b"chunked") {
                         return Err(HttpRejection {
                             status: 501,
-                            why: "no transfer-encoding but chunked is known",
+                            why: "only chunked transfer-encoding is supported",
                         });
                     }
                     control.is_chunked = true;

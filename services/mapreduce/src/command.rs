@@ -259,7 +259,7 @@ impl RunJobArgs {
                 Ok((map.map_or(Map::Lines, Map::Program), reduce.map(Reduce::Program).or(sorted)))
             }
             [other, ..] => {
-                let known = "wordcount, grep PATTERN, sort and index are known";
+                let known = "the known functions are wordcount, grep PATTERN, sort and index";
                 Err(Failure::Usage(format!("{known}, not {other}")))
             }
         }

@@ -107,7 +107,7 @@ fn add_path(
         stop.check_cancelled()?;
         if depth == 0 {
             return Err(Error::Permanent(format!(
-                "folders are too deep, or a link leads back: {}",
+                "folders are too deep, or a symbolic link forms a loop: {}",
                 path.display()
             )));
         }

@@ -111,7 +111,7 @@ impl GossipHandle {
             return Err(format!("an event has at most {EVENT_BYTES_MAX} bytes"));
         }
         let result = self.inputs.send(GossipCommand::Broadcast(name.to_owned(), text.to_owned())).await;
-        result.map_err(|_| "the gossip has ended".to_owned())
+        result.map_err(|_| "gossip has stopped".to_owned())
     }
 
     /// Subscribes to the other members and their states.

@@ -161,7 +161,7 @@ async fn run_node_gossip(ear: Arc<MembershipServiceState>, host: Host) -> Result
         }
     };
     tokio::select! {
-        () = work => Err("the gossip has ended".into()),
+        () = work => Err("gossip has stopped".into()),
         never = roll => never,
     }
 }

@@ -105,13 +105,14 @@ async fn handle_line(talk: &mut PubSubSession, line: &str) -> Result<String, Pro
         }
         "ACK" => {
             let number = text.trim().trim_start_matches('#').parse();
-            let number = number.map_err(|_| Problem::bad_request(format!("this is no number: {text}")))?;
+            let number = number
+                .map_err(|_| Problem::bad_request(format!("no number could be parsed from: {text}")))?;
             talk.acknowledge(topic, number).await?;
             Ok("OK\n".to_owned())
         }
         "PING" => Ok("PONG\n".to_owned()),
         "HELP" => Ok(HELP.to_owned()),
-        other => Err(Problem::bad_request(format!("this is no command, HELP lists them: {other}"))),
+        other => Err(Problem::bad_request(format!("unknown command, see HELP: {other}"))),
     }
 }
 
@@ -145,7 +146,7 @@ fn parse_subscribe_request(topic: &str, options: &str) -> Result<SubscribeReques
 }
 
 fn parse_number<T: FromStr>(value: &str) -> Result<T, Problem> {
-    value.parse().map_err(|_| Problem::bad_request(format!("this is no number: {value}")))
+    value.parse().map_err(|_| Problem::bad_request(format!("no number could be parsed from: {value}")))
 }
 
 #[cfg(test)]

@@ -118,7 +118,7 @@ pub(crate) fn event_to_json(event: SubscriptionEvent) -> Value {
 async fn handle_request(talk: &mut PubSubSession, text: &str) -> Value {
     let request: WebSocketRequest = match serde_json::from_str(text) {
         Ok(request) => request,
-        Err(error) => return json!({"error": format!("this is no command: {error}")}),
+        Err(error) => return json!({"error": format!("invalid command: {error}")}),
     };
     let id = request.id.clone();
     let mut answer = match execute_request(talk, request).await {

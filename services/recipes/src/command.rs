@@ -146,10 +146,10 @@ async fn run_elect_command(args: ElectArgs) -> Result<ExitCode, Failure> {
             None if is_stopping => {
                 return Err(Failure::Exit(
                     EXIT_LOST,
-                    "the lead was lost while the program was ending".into(),
+                    "leadership was lost while the program was ending".into(),
                 ));
             }
-            None => tracing::warn!(name, "the lead was lost, and the program was ended"),
+            None => tracing::warn!(name, "leadership was lost, and the program was ended"),
         }
     }
 }

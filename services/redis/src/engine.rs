@@ -186,7 +186,9 @@ impl CommandEngine {
         if read_ahead_count(command.spec.name) == 0 {
             match self.store.read_heads_atomically(&heads).await {
                 Ok(mut known) => return Ok(self.execute_read_only(command, &mut known).await?.0),
-                Err(error) => tracing::debug!(%error, "no snapshot of keys that change; the lane reads them"),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot snapshot keys that keep changing; reading them in the lane")
+                }
             }
         }
         let replies = self.execute_writes(vec![command.clone()], Vec::new()).await;

@@ -87,7 +87,7 @@ impl DecodedRegistryValue {
         } else {
             return None;
         };
-        item.inspect_err(|error| tracing::warn!(key, %error, "this key does not hold what it should")).ok()
+        item.inspect_err(|error| tracing::warn!(key, %error, "this key holds an invalid value")).ok()
     }
 }
 

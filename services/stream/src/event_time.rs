@@ -25,28 +25,28 @@ pub(crate) fn parse_timestamp(value: &Value, format: Option<&str>) -> Result<i64
         (Value::String(text), Some(format)) => return parse_with_format(text, format),
         (number, _) => {
             return FixedDecimal::from_json(number)
-                .ok_or_else(|| format!("no time: {number}"))
+                .ok_or_else(|| format!("invalid time: {number}"))
                 .and_then(parse_epoch_number);
         }
     };
     text.parse::<Timestamp>()
         .map(Timestamp::as_millisecond)
-        .map_err(|_| format!("no time, as 2030-01-31T12:00:00Z: {text}"))
+        .map_err(|_| format!("not a time like 2030-01-31T12:00:00Z: {text}"))
 }
 
 fn parse_epoch_number(amount: FixedDecimal) -> Result<i64, String> {
-    let number: f64 = amount.to_string().parse().map_err(|_| format!("no time: {amount}"))?;
+    let number: f64 = amount.to_string().parse().map_err(|_| format!("invalid time: {amount}"))?;
     let ms = if number.abs() >= MS_FROM { number } else { number * 1_000.0 };
     match ms.abs() < 1e15 {
         // Below 2⁵³ and rounded: nothing is lost.
         true => Ok(ms.round() as i64),
-        false => Err(format!("no time: {amount}")),
+        false => Err(format!("invalid time: {amount}")),
     }
 }
 
 /// Parses with an explicit format. The default zone is UTC.
 fn parse_with_format(text: &str, format: &str) -> Result<i64, String> {
-    let wrong = |error: jiff::Error| format!("no time of the form {format}: {text}: {error}");
+    let wrong = |error: jiff::Error| format!("not a time of the form {format}: {text}: {error}");
     let broken_down = strtime::parse(format, text).map_err(wrong)?;
     if broken_down.offset().is_some() {
         return broken_down.to_timestamp().map(Timestamp::as_millisecond).map_err(wrong);

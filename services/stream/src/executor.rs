@@ -87,7 +87,7 @@ async fn run_with_retries(
             Err(AttemptError::Again(why)) => why,
             ended => return ended,
         };
-        turn.say(&format!("goes on from the last commit: {why}"));
+        turn.say(&format!("resuming from the last commit: {why}"));
         turn.progress(json!({ "retrying": why }));
         setbacks += 1;
         if what.batch.is_some() && setbacks >= FAILURES_MAX {
@@ -208,7 +208,8 @@ async fn initial_checkpoint(
             layer: SourcePassLayer::Batch(base),
         };
         let head = read_checkpoint(&client.space(crate::SPACE), &place).await?;
-        let head = head.ok_or_else(|| AttemptError::Again("the batch before has gone".to_owned()))?;
+        let head =
+            head.ok_or_else(|| AttemptError::Again("the previous batch no longer exists".to_owned()))?;
         position_after_batch(&head.position)
     };
     let file_bytes = sink::sink_file_length(plan, what.part).await?;
@@ -224,7 +225,7 @@ impl StreamAttemptState<'_> {
         let too_many = |_| {
             let most = crate::machine::CELLS_MAX;
             AttemptError::Never(format!(
-                "more than {most} groups are open: a wider key or shorter windows make fewer"
+                "more than {most} groups are open: use a coarser key or shorter windows"
             ))
         };
         while self.run.apply_entries(entries).map_err(too_many)? {

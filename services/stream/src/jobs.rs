@@ -335,7 +335,7 @@ impl StreamJobClient {
                 // A file sink allows one writer at a time; with other sinks a batch may run beside its stream.
                 let is_alone = matches!(plan.sink, SinkPlan::File(_));
                 if running.any(|task| is_alone || is_batch(task) == (pace == ProcessingMode::Batch)) {
-                    return Err(invalid_request(format!("{name} runs already: it can be stopped first")));
+                    return Err(invalid_request(format!("{name} is already running: stop it first")));
                 }
             }
             let begun = known.map_or(0, |known| known.begun) + 1;

@@ -89,7 +89,9 @@ impl StreamJobPlan {
             return Err(format!("parts: must be 1 to {PARTS_MAX}, not {parts}"));
         }
         if *parts > 1 && key.all().is_empty() {
-            return Err("parts: only groups can be shared, and there is no key that makes them".to_owned());
+            return Err(
+                "parts: only groups can be divided among parts, and there is no key to group by".to_owned()
+            );
         }
         let (origin, format) = source.compile_source()?;
         let steps = map.iter().enumerate().map(|(number, step)| {
@@ -335,7 +337,7 @@ impl MapStep {
             }
             (None, true, Some(field), []) => {
                 if by.as_ref().is_some_and(String::is_empty) {
-                    return Err("by: must be a text that stands between the parts".to_owned());
+                    return Err("by: must be a non-empty separator".to_owned());
                 }
                 let to = to.as_ref().unwrap_or(field).clone();
                 Ok(CompiledMapStep::Step(BuiltinMapStep::Split { field: field.clone(), by: by.clone(), to }))
@@ -370,7 +372,9 @@ impl WindowConfig {
                 WindowKind::Every { size, every }
             }
             (None, Some(_), None) => return Err("window.every: goes with window.size".to_owned()),
-            _ => return Err("window: has size for windows of a length, or gap for sessions".to_owned()),
+            _ => {
+                return Err("window: set either size for fixed-length windows, or gap for sessions".to_owned());
+            }
         };
         let is_timeless = window == WindowKind::None;
         if self.time.is_none() && !is_timeless {

@@ -24,7 +24,7 @@ pub(crate) fn committed_cells(
     for record in records {
         let Some((key, place)) = record.key.get(prefix.len()..).and_then(parse_cell_key) else { continue };
         let Ok((of, cell)) = serde_json::from_slice::<VersionedCell>(&record.value) else {
-            tracing::warn!(key = %String::from_utf8_lossy(&record.key), "this key does not hold what it should");
+            tracing::warn!(key = %String::from_utf8_lossy(&record.key), "this key holds an invalid value");
             continue;
         };
         if of <= number && latest.get(&key).is_none_or(|(last, _)| *last < of) {

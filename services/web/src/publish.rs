@@ -87,7 +87,7 @@ impl BlobUploader<'_> {
         }
         match hex_digest(hasher) == hash {
             true => Ok(hash),
-            false => Err("it has changed while it was published".into()),
+            false => Err("it changed while it was being published".into()),
         }
     }
 

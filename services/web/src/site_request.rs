@@ -43,7 +43,7 @@ impl<'a> SiteRequest<'a> {
     /// If the target is not a valid path within a site.
     pub(crate) fn new(request: &'a Request<'a, 'a>, is_encrypted: bool) -> Result<Self, HttpRejection> {
         let path = RequestPath::parse(request.target)
-            .ok_or(HttpRejection { status: 400, why: "this is no path" })?;
+            .ok_or(HttpRejection { status: 400, why: "the path is invalid" })?;
         if request.target.len() - path.query.len() > PATH_BYTES_MAX {
             return Err(HttpRejection { status: 414, why: "the path is too long" });
         }

@@ -231,7 +231,7 @@ impl TaskClaim {
     ) -> Result<(), Error> {
         match self.write_outcome(client, ending, progress, piece).await {
             Err(Error::Rejected { message, .. }) => {
-                let why = format!("the cluster does not take what came of it: {message}");
+                let why = format!("the cluster rejected the attempt's result: {message}");
                 self.write_outcome(
                     client,
                     &AttemptOutcome::Finished(TaskState::Failed { why }),

@@ -160,7 +160,7 @@ pub(crate) async fn retain_file(client: &Client, digest: &str, of: &str) -> Resu
         let found = client.get(&key).await?;
         let head = found.as_ref().and_then(|found| from_json::<UploadMetadata>(&found.bytes));
         let Some(head) = head.filter(|head| head.life.is_some()) else {
-            return Err(bad_request(format!("file was not sent, or is gone since: {digest}")));
+            return Err(bad_request(format!("file was not sent, or has since been removed: {digest}")));
         };
         // Rewrite the metadata, so that a concurrent removal fails its condition.
         let head = to_json(&UploadMetadata::new(

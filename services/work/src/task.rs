@@ -227,7 +227,7 @@ impl UploadedFile {
         let is_plain = |part: Component<'_>| matches!(part, Component::Normal(_));
         let (path, name) = (Path::new(&self.name), &self.name);
         if name.is_empty() || name.contains('\0') || name.ends_with('/') || !path.components().all(is_plain) {
-            return Err(bad_request(format!("file has no name in a folder: {name:?}")));
+            return Err(bad_request(format!("file name must be a relative path inside a folder: {name:?}")));
         }
         let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
         if self.digest.len() != 64 || !self.digest.bytes().all(is_digit) {

@@ -45,7 +45,7 @@ impl ControllerHandle {
         };
         match self.call_leader(&ControllerRpcRequest::Alive(sign), HEARTBEAT_INTERVAL).await {
             Ok(_) => self.lock_own_membership().last_heartbeat_ack = Some(Instant::now()),
-            Err(error) => tracing::debug!(%error, "no heartbeat was given to the controller"),
+            Err(error) => tracing::debug!(%error, "failed to send a heartbeat to the controller"),
         }
     }
 

@@ -115,7 +115,7 @@ async fn mapreduce_jobs_are_honest() {
     site.expect(&format!("kill {}", worker.id().expect("it runs")), 0, &[]).await;
     worker.wait().await.expect("it ends");
     site.until_prints("flotilla mapreduce list", "waiting for a worker: none is running").await;
-    site.interrupt(waiting, "was called off").await;
+    site.interrupt(waiting, "was cancelled").await;
 }
 
 /// A batch reads UTF-16 with a header, reports each kind of skipped input, fails with the reason when it cannot succeed, says that it

@@ -152,7 +152,7 @@ async fn jobs_are_rejected_and_cancelled() {
     };
     let text = ["--input", "text", "--output", "out"];
     let with = |more: &[&'static str]| [&text[..], more].concat();
-    assert!(why(&with(&["--map", "cat"])).await.contains("no worker is there"));
+    assert!(why(&with(&["--map", "cat"])).await.contains("no worker is available for the job"));
     let _worker = site.worker("one");
     site.workers(1).await;
     let reason = why(&with(&["--map", "echo broken >&2; exit 3"])).await;

@@ -38,7 +38,7 @@ async fn sighup_reads_the_configuration_again() {
     node.signal("HUP");
     said(&node, "node.toml:4: log must be a level").await;
     node.signal("USR1");
-    said(&node, "signal means nothing here").await;
+    said(&node, "signal ignored").await;
     write(&file, ports, "log = 'off'");
     node.signal("HUP");
     said(&node, "the log has changed log=\"off\" before=\"notice\"").await;

@@ -130,7 +130,7 @@ async fn impossible_changes_are_rejected() {
         (&["node", "remove", "1"], 1, "n1"),
         (&["node", "remove", "9"], 1, "n9"),
         (&["shard", "throttle", "--moves-max", "0"], 2, "moves_max"),
-        (&["shard", "map", "--epoch", "999"], 1, "has not come to that epoch"),
+        (&["shard", "map", "--epoch", "999"], 1, "has not reached that epoch"),
         (&["shard", "map", "--expect", "1"], 2, "--expect"),
     ] {
         let refused = flotilla(&nodes, command).await;

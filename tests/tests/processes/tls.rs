@@ -129,7 +129,7 @@ async fn a_cluster_changes_over_while_it_works() {
     };
     assert_eq!(run_cli(&["--ca-file", &authority.display().to_string()]).await.code(), Some(0));
     let refused = run_cli(&[]).await;
-    let has_hint = refused.stderr.contains("it takes encrypted connections alone")
+    let has_hint = refused.stderr.contains("it accepts only encrypted connections")
         && refused.stderr.contains("--ca-file");
     assert!(refused.code() == Some(1) && has_hint, "{}", refused.stderr);
     let other = tempfile::tempdir().expect("a directory");

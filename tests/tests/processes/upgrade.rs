@@ -39,7 +39,7 @@ async fn what_is_new_waits_for_the_end_of_an_upgrade() {
     assert!(refused.code() == Some(125) && names_it, "{}", refused.stderr);
     let (code, output) = upgrade(&cluster, &[]).await;
     assert!(code == Some(0) && output.starts_with("the cluster is at level 1\n"), "{output}");
-    assert!(output.ends_with("once no node is to go back to the earlier build.\n"), "{output}");
+    assert!(output.ends_with("once you are sure that no node will need the earlier build.\n"), "{output}");
     let spaces = cluster.nodes()[0].get_json("/v1/spaces").await.expect("spaces");
     assert_eq!(spaces["spaces"].as_array().map(Vec::len), Some(1), "{spaces}");
     let services = cluster.nodes()[1].get_json("/v1/services").await.expect("services");

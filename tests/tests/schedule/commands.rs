@@ -201,7 +201,7 @@ async fn statuses_are_honest() {
     tokio::join!(
         shell.wait_for("slow", "was still waiting for a worker"),
         shell.wait_for("relative", "must be absolute"),
-        shell.wait_for("misnamed", "failed: bad_request: file has no name"),
+        shell.wait_for("misnamed", "failed: bad_request: file name must be a relative path"),
         shell.run_once("job", "--mapreduce job.json", WAITING),
         shell.run_once(
             "late",

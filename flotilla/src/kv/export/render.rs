@@ -63,7 +63,7 @@ impl ExportFormatter {
         let text = |bytes| std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
         let value = if self.format == KvFileFormat::Lines { b"" } else { value };
         let (Some(key), Some(value)) = (text(key), text(value)) else {
-            return Err("key or value is no text".into());
+            return Err("key or value is not text".into());
         };
         if self.format == KvFileFormat::Csv {
             add_csv_cell(key, lines);
@@ -72,7 +72,7 @@ impl ExportFormatter {
             return Ok(());
         }
         if self.keys == 0 && key.starts_with(BYTE_ORDER_MARK) {
-            return Err("first key begins as a byte-order mark does".into());
+            return Err("first key begins with a byte-order mark".into());
         }
         if self.format == KvFileFormat::Lines {
             return add_key_line(key, lines);

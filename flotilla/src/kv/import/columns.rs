@@ -314,7 +314,7 @@ fn columns_by_number(reading: &ImportParseOptions, width: usize) -> Result<(usiz
         (None, None) if width <= 2 => Ok((0, 1)),
         _ => Err(format!(
             "the table has {width} columns: --key-column and --value-column say which are meant, by number or by name; in a \
-            tsv whose values hold tabs, --raw takes all behind the first one"
+            tsv whose values hold tabs, --raw takes everything after the first tab"
         )),
     }
 }

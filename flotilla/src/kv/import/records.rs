@@ -148,7 +148,7 @@ impl ImportLineSyntax {
             Self::Word(blanks) => match letters.decode_utf8_line(strip_line_ending(line))? {
                 text if text.trim().is_empty() => Ok(None),
                 text if text.contains(['\r', '\n']) => Err(ImportReadError::File(
-                    "a carriage return or a line feed stands within the line and may end it; --raw keeps it"
+                    "a carriage return or a line feed occurs within the line and may be a line ending; --raw keeps it"
                         .into(),
                 )),
                 text => {

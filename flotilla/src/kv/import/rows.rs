@@ -216,7 +216,7 @@ fn length_in_quotes(raw: &[u8], text: &[u8]) -> Option<usize> {
 
 fn stray_line_break_error() -> ImportReadError {
     ImportReadError::File(
-        "a carriage return or a line feed stands within the line, in no quotes, and may end it".into(),
+        "a carriage return or a line feed occurs within the line, unquoted, and may be a line ending".into(),
     )
 }
 

@@ -61,8 +61,8 @@ impl<R: Read> CsvPairReader<R> {
     fn too_many_columns_message(&self, width: usize) -> String {
         let CsvColumnLayout { width: most, delimiter, .. } = self.columns;
         let remedy = match self.is_plain {
-            true => "--raw takes all behind the first tab for the value",
-            false => "a value with one stands in quotes",
+            true => "--raw takes everything after the first tab as the value",
+            false => "a value that contains one must be quoted",
         };
         format!(
             "line has {width} columns instead of {most}, separated by {}: {remedy}",

@@ -171,9 +171,9 @@ fn explain_nul(line: &[u8]) -> String {
     let order = match line {
         [0, 1..=255, ..] => " If the file is UTF-16, add --encoding utf-16be",
         [1..=255, 0, ..] => " If the file is UTF-16, add --encoding utf-16le",
-        _ => " Values with such bytes belong into jsonl",
+        _ => " Values with such bytes belong in jsonl",
     };
-    format!("line holds NUL bytes, which are no text.{order}")
+    format!("line holds NUL bytes, which are not text.{order}")
 }
 
 /// The word that spans the end of `before` and the start of `after`, shortened for a message.

@@ -74,7 +74,10 @@ impl BallastFile {
                     step /= 2;
                 }
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
-                    tracing::warn!(path = %self.path.display(), "file system sets no room aside: others may take it");
+                    tracing::warn!(
+                        path = %self.path.display(),
+                        "file system does not reserve disk space: other programs may use it up"
+                    );
                     self.is_unsupported.store(true, Ordering::Relaxed);
                     return self.resize(0);
                 }

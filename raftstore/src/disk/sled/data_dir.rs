@@ -45,7 +45,10 @@ pub(super) fn restrict_permissions(root: &Path) {
         own.iter().filter(|path| path.exists()).try_for_each(|path| restrict_recursively(path, &mut closed))
     });
     if closed > 0 {
-        tracing::warn!(data = %root.display(), closed, "data directory was open to other users, and is so no more");
+        tracing::warn!(
+            data = %root.display(), closed,
+            "data directory was open to other users; their access was removed"
+        );
     }
     if let Err(error) = outcome {
         tracing::warn!(data = %root.display(), %error, "data directory cannot be closed to other users");

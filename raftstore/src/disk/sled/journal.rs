@@ -131,7 +131,7 @@ impl TableJournal {
         let most = JOURNAL_BYTES as u64 + 1;
         file.take(most).read_to_end(&mut bytes).map_err(super::io_error_for("read", path))?;
         let frames = bytes.strip_prefix(&FORMAT).filter(|_| bytes.len() == JOURNAL_BYTES);
-        let why = "it has not the beginning and the length of a journal that this build knows";
+        let why = "its header or length does not match a journal format that this build reads";
         let frames = frames.ok_or_else(|| DiskError::damaged(path.display().to_string(), why))?;
         Ok(Some(decode_lap_values(frames)))
     }

@@ -257,7 +257,7 @@ pub(crate) fn decode_part(key: u64, mut value: Bytes) -> Result<RecordPart, Deco
         return refuse("unknown version");
     }
     if key != part_table_key(sequence, part) || part >= parts {
-        return refuse("part stands in another's place");
+        return refuse("record part is in the wrong position");
     }
     Ok(RecordPart { part, parts, body: value })
 }

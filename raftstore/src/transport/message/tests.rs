@@ -151,7 +151,10 @@ fn impossible_snapshots_are_refused() {
         refused(Vote::new_committed(2, 1), id(2, 1)),
         Some("the log is of a later term than its leader")
     );
-    assert_eq!(refused(Vote::new_committed(3, 1), id(3, 8)), Some("its members are of after its end"));
+    assert_eq!(
+        refused(Vote::new_committed(3, 1), id(3, 8)),
+        Some("its membership is newer than its last entry")
+    );
 }
 
 /// A count of entries that are not there reserves nothing to speak of.

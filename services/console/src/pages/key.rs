@@ -146,7 +146,7 @@ pub(crate) async fn save_or_delete_key(
     }
     let notation = ByteNotation::from_name(sent.field_text("as")).unwrap_or(ByteNotation::Text);
     let Some(written) = sent.field_bytes("value").and_then(|value| str::from_utf8(value).ok()) else {
-        return bad_request_page("The form has no value, or one that is no text in UTF-8.");
+        return bad_request_page("The form has no value, or one that is not UTF-8 text.");
     };
     let written = written.to_owned();
     let word = match notation.decode(&written) {

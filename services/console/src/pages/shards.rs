@@ -40,7 +40,7 @@ fn format_headline(fleet: &ClusterView) -> String {
             format!("{} in {groups}.", format::format_count_with_noun(map.shard_map.shards.into(), "shard"))
         }
         (0, left) if map.settings.moves_paused => {
-            format!("{} to move once moves go on.", format::format_count_with_noun(left, "shard"))
+            format!("{} to move once moves resume.", format::format_count_with_noun(left, "shard"))
         }
         (0, left) => format!("{} to move.", format::format_count_with_noun(left, "shard")),
         (moving, 0) => format!("{} on the move.", format::format_count_with_noun(moving, "shard")),
@@ -158,7 +158,7 @@ fn render_add_group_form(fleet: &ClusterView) -> Markup {
     let is_alone = fleet.data_groups().count() == 1;
     html! {
         section {
-            h2 { @if is_alone { "Watch them move" } @else { "Have more of them move" } }
+            h2 { @if is_alone { "Watch them move" } @else { "Move more shards" } }
             p.soft.below {
                 "Add a group, and it takes over its share of the shards while everything goes on. From the command line that is "
                 code { "flotilla group add" } "."

@@ -53,7 +53,7 @@ impl<'a, S: BodySource> RequestBodyForwarder<'a, S> {
         loop {
             self.progress.record_progress(AwaitedPeer::Upstream);
             if let Err(error) = sink.send(part).await {
-                tracing::debug!(%error, "an upstream takes no more of a request");
+                tracing::debug!(%error, "an upstream stopped reading a request");
                 return Ok(());
             }
             if self.is_read {

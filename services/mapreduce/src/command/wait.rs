@@ -29,7 +29,7 @@ pub(super) async fn check_workers(client: &Client) -> Result<(), Failure> {
         }
         if Instant::now() >= until {
             let why =
-                "no worker is there to do the job, so it was not submitted: `flotilla worker` starts one";
+                "no worker is available for the job, so it was not submitted: `flotilla worker` starts one";
             return Err(Failure::Failed(why.to_owned()));
         }
         notice.report_delay_reason("mapreduce", Some("waiting for a worker"));
@@ -59,7 +59,7 @@ pub(super) async fn wait_for_job(
 pub(super) async fn cancel_job(jobs: &MapReduceClient, id: &str) -> Result<String, Error> {
     jobs.cancel(id).await?;
     Ok(match jobs.look(id).await?.ok_or(Error::NotFound)?.state {
-        JobState::Cancelled => format!("job {id} was called off"),
+        JobState::Cancelled => format!("job {id} was cancelled"),
         JobState::Failed => format!("job {id} had already failed"),
         JobState::Done | JobState::Running => format!("job {id} had already written its output, which stays"),
     })
@@ -87,7 +87,7 @@ pub(super) fn report_outcome(ended: &JobStatus) -> Result<(), Failure> {
                 folder.display()
             ))?)
         }
-        JobState::Cancelled => Err(Failure::Failed(format!("job {id} was called off"))),
+        JobState::Cancelled => Err(Failure::Failed(format!("job {id} was cancelled"))),
         JobState::Failed | JobState::Running => {
             let why = escape::escape_line(ended.why.as_deref().unwrap_or("no reason was recorded"));
             Err(Failure::Failed(format!(

@@ -77,8 +77,8 @@ async fn expand_glob(pattern: &str, skipped: &mut SkipReasonCounts) -> Result<Ve
         has_wildcard = true;
         let escaped: String = part.chars().map(glob_char_to_regex).collect();
         let names = Regex::new(&format!("^{escaped}$"));
-        let names =
-            names.map_err(|error| AttemptError::Never(format!("no pattern of files: {pattern}: {error}")))?;
+        let names = names
+            .map_err(|error| AttemptError::Never(format!("invalid file pattern: {pattern}: {error}")))?;
         let mut below = Vec::new();
         for path in found {
             let mut entries = match fs::read_dir(&path).await {
@@ -95,7 +95,7 @@ async fn expand_glob(pattern: &str, skipped: &mut SkipReasonCounts) -> Result<Ve
                     continue;
                 }
                 if name.as_encoded_bytes().starts_with(b".") && !part.starts_with('.') {
-                    skipped.add(&format!("the name starts with a point: {}", entry.path().display()));
+                    skipped.add(&format!("the name starts with a dot: {}", entry.path().display()));
                 } else {
                     below.push(path.join(name));
                 }
