@@ -22,7 +22,7 @@ type DnsResult = Result<Vec<SocketAddr>, String>;
 type LookUp = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
 #[derive(Default)]
-struct DnsCacheEntry {
+struct HostLookupState {
     /// The addresses from the last successful lookup.
     addresses: Vec<SocketAddr>,
     /// Set while a lookup is in flight.
@@ -32,7 +32,7 @@ struct DnsCacheEntry {
 /// A DNS cache shared by its clones, with one entry per node name ever seen.
 #[derive(Clone)]
 pub(crate) struct DnsCache {
-    known: Arc<Mutex<BTreeMap<String, DnsCacheEntry>>>,
+    known: Arc<Mutex<BTreeMap<String, HostLookupState>>>,
     look_up: Arc<LookUp>,
 }
 

@@ -24,8 +24,8 @@ pub(crate) const NODE_FILTER: &str =
 /// The default for `flotilla dev`: [`NODE_FILTER`] without the messages on absent peers, connection caps, listeners and
 /// leaders, which are noise when all nodes share a process.
 pub(crate) const DEV_FILTER: &str = "warn,flotilla=info,flotilla::descriptors=error,kvserver=info,raftstore=info,raftstore::host=warn,\
-    service=info,service_host::door=warn,traces=info,\
-    raftstore::transport::reach=error,raftstore::group::leader_log::follower=off,openraft=off";
+    service=info,service_host::listener=warn,traces=info,\
+    raftstore::transport::reachability=error,raftstore::group::leader_log::follower=off,openraft=off";
 
 /// The default for client commands: only warnings and errors.
 pub(crate) const COMMAND_FILTER: &str = "warn";
@@ -110,6 +110,21 @@ mod tests {
             ("info,openraft=info,rustls=info", "own library warning dump"),
         ] {
             assert_eq!(logged(filter), events, "{filter}");
+        }
+    }
+
+    /// A filter on a module that was renamed would match nothing, without an error.
+    #[test]
+    fn the_dev_filter_names_existing_modules() {
+        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        for (target, _) in DEV_FILTER.split(',').filter_map(|directive| directive.split_once('=')) {
+            // `follower` is an explicit target within its module.
+            let Some((name, module)) = target.trim_end_matches("::follower").split_once("::") else {
+                continue;
+            };
+            let file =
+                format!("{}/src/{}.rs", name.replace("service_", "services/"), module.replace("::", "/"));
+            assert!(root.join(&file).exists(), "{target}: no {file}");
         }
     }
 

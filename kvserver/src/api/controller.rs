@@ -60,14 +60,14 @@ pub(super) const fn shard_parameter(name: &'static str) -> ParameterDoc {
 }
 
 /// The options of a map change: its timeout and expected epoch.
-pub(super) struct MapChangeContext<'a> {
+pub(super) struct MapChangeOptions<'a> {
     server: &'a HttpServerState,
     query: QueryParams<'a>,
     /// The epoch that the map must be at.
     expect: Option<Epoch>,
 }
 
-impl<'a> MapChangeContext<'a> {
+impl<'a> MapChangeOptions<'a> {
     pub(super) fn from_context(context: &RequestContext<'a>) -> Result<Self, Problem> {
         let query = context.parse_query()?;
         context.server.request_deadline(&query)?;

@@ -1,6 +1,6 @@
 //! `/v1/cluster/groups`: adds, reweights and removes data groups.
 
-use crate::api::controller::{self, ID, MapChangeContext, map_change_doc};
+use crate::api::controller::{self, ID, MapChangeOptions, map_change_doc};
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, POST, PUT, Route, limited_handler};
@@ -66,7 +66,7 @@ fn default_one() -> u32 {
 }
 
 async fn add_groups(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeContext::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let AddGroupsRequest { count, ids, weight } = controller::parse_body(&mut context).await?;
     let groups = match (count, ids) {
         (Some(_), Some(_)) => return Err(Problem::bad_request("body must hold either count or ids")),
@@ -77,14 +77,14 @@ async fn add_groups(mut context: RequestContext<'_>) -> Result<Response, Problem
 }
 
 async fn set_group_weight(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeContext::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let group = GroupId(controller::parse_path_id(&context, "id")?);
     let GroupWeightRequest { weight } = controller::parse_body(&mut context).await?;
     changing.send_map_change(ControllerChange::GroupWeight { group, weight }).await
 }
 
 async fn remove_group(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeContext::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let group = GroupId(controller::parse_path_id(&context, "id")?);
     changing.send_map_change(ControllerChange::GroupRemove { group }).await
 }

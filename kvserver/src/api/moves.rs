@@ -1,6 +1,6 @@
 //! `/v1/cluster/moves`: pauses, resumes, throttles and cancels shard moves.
 
-use crate::api::controller::{self, MapChangeContext, map_change_doc};
+use crate::api::controller::{self, MapChangeOptions, map_change_doc};
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, PUT, Route, limited_handler};
@@ -46,7 +46,7 @@ struct MoveSettingsRequest {
 }
 
 async fn set_move_settings(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeContext::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let pace: MoveSettingsRequest = controller::parse_body(&mut context).await?;
     let change = match (pace.paused, pace.copy_bytes_per_second, pace.moves_max) {
         (Some(true), None, None) => ControllerChange::MovesPause,
@@ -64,7 +64,7 @@ async fn set_move_settings(mut context: RequestContext<'_>) -> Result<Response, 
 }
 
 async fn cancel_move(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeContext::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let shard = ShardId(controller::parse_path_id(&context, "shard")?);
     changing.send_map_change(ControllerChange::MoveCancel { shard }).await
 }

@@ -1,6 +1,6 @@
 //! `/v1/cluster/nodes`: drains and removes nodes, and sets the dead-node timeout.
 
-use crate::api::controller::{self, ID, MapChangeContext, map_change_doc};
+use crate::api::controller::{self, ID, MapChangeOptions, map_change_doc};
 use crate::api::tokens::revoke_node_token;
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
@@ -50,7 +50,7 @@ struct DeadNodeTimeoutJson {
 }
 
 async fn set_dead_timeout(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeContext::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let DeadNodeTimeoutJson { dead_after_ms } = controller::parse_body(&mut context).await?;
     changing.send_map_change(ControllerChange::DeadAfter { ms: dead_after_ms }).await
 }
@@ -73,6 +73,6 @@ async fn undrain_node(context: RequestContext<'_>) -> Result<Response, Problem> 
 }
 
 /// Parses the change's options and the node id in the path.
-fn parse_node_request<'a>(context: &RequestContext<'a>) -> Result<(MapChangeContext<'a>, NodeId), Problem> {
-    Ok((MapChangeContext::from_context(context)?, NodeId(controller::parse_path_id(context, "id")?)))
+fn parse_node_request<'a>(context: &RequestContext<'a>) -> Result<(MapChangeOptions<'a>, NodeId), Problem> {
+    Ok((MapChangeOptions::from_context(context)?, NodeId(controller::parse_path_id(context, "id")?)))
 }

@@ -1,6 +1,6 @@
 //! `/v1/cluster/rebalance` and `/v1/cluster/plan`: rebalances shards and replicas, and previews a change's moves.
 
-use crate::api::controller::{self, MapChangeContext, map_change_doc};
+use crate::api::controller::{self, MapChangeOptions, map_change_doc};
 use crate::api::headers;
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
@@ -42,11 +42,11 @@ struct MovePreviewRequest {
 }
 
 async fn start_rebalance(context: RequestContext<'_>) -> Result<Response, Problem> {
-    MapChangeContext::from_context(&context)?.send_map_change(ControllerChange::ShardRebalance).await
+    MapChangeOptions::from_context(&context)?.send_map_change(ControllerChange::ShardRebalance).await
 }
 
 async fn preview_moves(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeContext::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let MovePreviewRequest { add_groups, remove_group } = controller::parse_body(&mut context).await?;
     let change = match (add_groups, remove_group) {
         (Some(count), None) => ControllerChange::GroupAdd { groups: AddGroupsSpec::Count(count), weight: 1 },

@@ -1,6 +1,6 @@
 //! `/v1/cluster/shards`: moves shards between groups.
 
-use crate::api::controller::{self, MapChangeContext, map_change_doc};
+use crate::api::controller::{self, MapChangeOptions, map_change_doc};
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited_handler};
@@ -33,7 +33,7 @@ struct MoveShardRequest {
 }
 
 async fn move_shard(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeContext::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let shard = ShardId(controller::parse_path_id(&context, "id")?);
     let MoveShardRequest { to } = controller::parse_body(&mut context).await?;
     changing.send_map_change(ControllerChange::ShardMove { shard, to: GroupId(to) }).await

@@ -1,6 +1,6 @@
 //! `/v1/spaces`: lists, creates, changes and removes spaces, and adds the per-space variants of key routes.
 
-use crate::api::controller::{self, MapChangeContext, json_with_epoch, map_change_doc};
+use crate::api::controller::{self, MapChangeOptions, json_with_epoch, map_change_doc};
 use crate::api::error_responses::{
     KEY_OR_SPACE_NOT_FOUND, NOT_FOUND, TOO_MANY_REQUESTS, UNAVAILABLE, UNKNOWN_SPACE,
 };
@@ -78,20 +78,20 @@ async fn list_spaces(context: RequestContext<'_>) -> Result<Response, Problem> {
 }
 
 async fn create_space(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeContext::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let new: NewSpaceJson = controller::parse_body(&mut context).await?;
     changing.send_map_change(ControllerChange::SpaceAdd(new.into())).await
 }
 
 async fn update_space(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeContext::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let change: SpaceChangeJson = controller::parse_body(&mut context).await?;
     let space = changing.resolve_modifiable_space(context.path_parameter("space")).await?;
     changing.send_map_change(ControllerChange::SpaceSet { space, change: change.into() }).await
 }
 
 async fn remove_space(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeContext::from_context(&context)?;
+    let changing = MapChangeOptions::from_context(&context)?;
     let space = changing.resolve_modifiable_space(context.path_parameter("space")).await?;
     changing.send_map_change(ControllerChange::SpaceDrop { space }).await
 }

@@ -1,6 +1,6 @@
 //! `/v1/cluster/upgrade`: which builds the nodes run, and the end of an upgrade.
 
-use crate::api::controller::{MapChangeContext, map_change_doc};
+use crate::api::controller::{MapChangeOptions, map_change_doc};
 use crate::api::error_responses::{TOO_MANY_REQUESTS, UNAVAILABLE};
 use crate::api::parameters::TIMEOUT;
 use crate::http::context::RequestContext;
@@ -48,7 +48,7 @@ async fn get_upgrade_status(context: RequestContext<'_>) -> Result<Response, Pro
 }
 
 async fn finish_upgrade(context: RequestContext<'_>) -> Result<Response, Problem> {
-    MapChangeContext::from_context(&context)?
+    MapChangeOptions::from_context(&context)?
         .send_map_change(ControllerChange::Raise { level: FormatLevel::LATEST })
         .await
 }

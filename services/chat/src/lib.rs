@@ -85,7 +85,7 @@ impl Service for ChatService {
         Parts::new()
             .routes(routes)
             .site(Routes::new().route("GET /chat", Right::Read, page::serve_page, "getPage", "The chat page"))
-            .door(Listener::tcp("lines", Right::Write, move |_, connection| {
+            .listener(Listener::tcp("lines", Right::Write, move |_, connection| {
                 line_protocol::serve_connection(rooms.clone(), connection)
             }))
             .task(Task::on_every_node("follow", follow))

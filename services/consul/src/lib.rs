@@ -94,7 +94,7 @@ impl Service for Consul {
             // The watch resumes from its token and decides nothing; a restart would wake every blocking query.
             .task(Task::on_every_node("watch", watch).survive_pauses())
             .task(Task::on_one_node("sessions", sweep))
-            .door(Listener::documented_http("http", Right::Write, routes(state)))
+            .listener(Listener::documented_http("http", Right::Write, routes(state)))
     }
 }
 

@@ -60,10 +60,10 @@ impl Service for Dns {
         Parts::new()
             .task(Task::on_every_node("follow", follow))
             .task(Task::on_every_node("servers", servers))
-            .door(Listener::udp("udp", Right::Read, move |host, datagram| {
+            .listener(Listener::udp("udp", Right::Read, move |host, datagram| {
                 serve_datagram(by_datagram.clone(), host, datagram)
             }))
-            .door(tcp.for_the_public())
+            .listener(tcp.for_the_public())
             .ready_when(move || zone.is_loaded())
     }
 }

@@ -96,9 +96,16 @@ impl Parts {
 
     /// Adds a listener.
     #[must_use]
-    pub fn door(mut self, door: Listener) -> Self {
-        self.listeners.push(door);
+    pub fn listener(mut self, listener: Listener) -> Self {
+        self.listeners.push(listener);
         self
+    }
+
+    // The name in the last release, which programs may still use.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn door(self, listener: Listener) -> Self {
+        self.listener(listener)
     }
 
     /// Adds a background task.

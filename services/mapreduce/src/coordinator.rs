@@ -8,7 +8,7 @@ use crate::SPACE;
 use crate::record::{
     Counters, JobOutcome, JobPhase, JobRecord, JobState, MapOutputLocation, StagedOutputFile, TaskParams,
 };
-use crate::scheduling::{CoordinatorAction, JobSnapshot, TaskSchedulingView, find_plan, next_actions};
+use crate::scheduling::{CoordinatorAction, JobSnapshot, SchedulableTask, find_plan, next_actions};
 use crate::store::{JobStore, TaskOutputKind, WORK_PREFIX, work_job_name};
 use client::Error;
 use service_host::{Failure, Host};
@@ -136,7 +136,7 @@ impl JobCoordinator {
             let outputs =
                 self.store.load_committed_outputs::<StagedOutputFile>(id, TaskOutputKind::Outputs).await?;
             let steps = next_actions(&JobSnapshot {
-                orders: &TaskSchedulingView::from_tasks(&orders),
+                orders: &SchedulableTask::from_tasks(&orders),
                 runs: &runs.iter().map(|(number, runs)| (*number, runs.name.clone())).collect(),
                 outputs: &outputs.keys().copied().collect(),
                 now_ms,
@@ -219,7 +219,7 @@ impl JobCoordinator {
             let what = TaskParams {
                 step: JobPhase::Tidy,
                 number: 0,
-                plan: find_plan(&TaskSchedulingView::from_tasks(&orders)),
+                plan: find_plan(&SchedulableTask::from_tasks(&orders)),
             };
             fenced.hand_in(&[build_task_spec(id, record, CLEANUP_TASK.to_owned(), what)]).await?;
             // A client waiting for the job may want to reuse the output folder. Without a worker, the folder is left as it

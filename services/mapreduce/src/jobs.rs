@@ -3,7 +3,7 @@
 use crate::engine::keys::KeyFieldSettings;
 use crate::job::Job;
 use crate::record::{Counters, JobOutcome, JobPhase, JobRecord, JobState, TIMED_OUT};
-use crate::scheduling::{TaskSchedulingView, find_plan, parse_task_name, plan_result};
+use crate::scheduling::{SchedulableTask, find_plan, parse_task_name, plan_result};
 use crate::skipped::{SKIPPED_FILES, SkippedFiles};
 use crate::store::{JobStore, work_job_name};
 use client::{Client, ClusterTime, Error};
@@ -256,7 +256,7 @@ impl JobStatus {
 }
 
 pub(crate) fn skipped_files(tasks: &[TaskInfo]) -> SkippedFiles {
-    plan_result(&TaskSchedulingView::from_tasks(tasks)).unwrap_or_default().skipped
+    plan_result(&SchedulableTask::from_tasks(tasks)).unwrap_or_default().skipped
 }
 
 /// Ids are used in paths and folder names.
@@ -310,7 +310,7 @@ impl Job {
 /// Builds a job's status from its record and, if given, its tasks at some time.
 fn build_job_status(id: &str, record: JobRecord, tasks: Option<(&[TaskInfo], ClusterTime)>) -> JobStatus {
     let (orders, time) = tasks.unzip();
-    let plan = orders.and_then(|orders| find_plan(&TaskSchedulingView::from_tasks(orders)));
+    let plan = orders.and_then(|orders| find_plan(&SchedulableTask::from_tasks(orders)));
     let share = |step, all| phase_progress(orders.unwrap_or_default(), step, all, record.state());
     let maps = plan.map(|plan| share(JobPhase::Map, plan.maps));
     let reduces = plan.filter(|plan| plan.reducers > 0).map(|plan| share(JobPhase::Reduce, plan.reducers));

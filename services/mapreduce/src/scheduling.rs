@@ -22,14 +22,14 @@ const SLOW_MS_MIN: u64 = 10_000;
 
 /// The fields of a submitted task that scheduling needs.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct TaskSchedulingView<'a> {
+pub(crate) struct SchedulableTask<'a> {
     pub(crate) name: &'a str,
     pub(crate) state: &'a Task,
     /// When its running attempt started, in cluster time.
     pub(crate) started_ms: Option<u64>,
 }
 
-impl<'a> TaskSchedulingView<'a> {
+impl<'a> SchedulableTask<'a> {
     pub(crate) fn from_tasks(known: &'a [TaskInfo]) -> Vec<Self> {
         known
             .iter()
@@ -44,7 +44,7 @@ impl<'a> TaskSchedulingView<'a> {
 
 /// A snapshot of a job's state. The tasks are read first, so all output that they report is already committed.
 pub(crate) struct JobSnapshot<'a> {
-    pub(crate) orders: &'a [TaskSchedulingView<'a>],
+    pub(crate) orders: &'a [SchedulableTask<'a>],
     /// Map tasks with committed runs, and the names of their folders.
     pub(crate) runs: &'a BTreeMap<u32, String>,
     /// Tasks with committed output files: reducers, or map tasks in a map-only job.
@@ -71,7 +71,7 @@ pub(crate) enum CoordinatorAction {
 #[derive(Default)]
 struct TaskExecutionSummary<'a> {
     last: u32,
-    in_flight: Vec<TaskSchedulingView<'a>>,
+    in_flight: Vec<SchedulableTask<'a>>,
     failed: Option<&'a str>,
 }
 
@@ -105,12 +105,12 @@ fn parse_task_result(result: &Value) -> PhaseTaskResult {
 }
 
 /// The job's plan, once planning is done.
-pub(crate) fn find_plan(orders: &[TaskSchedulingView<'_>]) -> Option<JobPlan> {
+pub(crate) fn find_plan(orders: &[SchedulableTask<'_>]) -> Option<JobPlan> {
     plan_result(orders)?.plan
 }
 
 /// The result of the planning task, once it is done.
-pub(crate) fn plan_result(orders: &[TaskSchedulingView<'_>]) -> Option<PhaseTaskResult> {
+pub(crate) fn plan_result(orders: &[SchedulableTask<'_>]) -> Option<PhaseTaskResult> {
     let order = orders.iter().find(|task| task.name == "plan")?;
     match order.state {
         Task::Done { result } => Some(parse_task_result(result)),
@@ -220,7 +220,7 @@ impl JobSnapshot<'_> {
                     format!("{} was lost with its workers each time", format_task_name(step, *number, last));
                 return vec![CoordinatorAction::End(JobState::Failed, Some(why))];
             }
-            let is_slow = |task: &TaskSchedulingView<'_>| {
+            let is_slow = |task: &SchedulableTask<'_>| {
                 task.started_ms.is_some_and(|started_ms| self.now_ms.saturating_sub(started_ms) > slow_ms)
             };
             let wants_turn = match running.as_slice() {
@@ -245,9 +245,9 @@ impl JobSnapshot<'_> {
     /// The duration after which a task is slow, from the median of finished tasks; unlimited until half of them are done.
     fn slow_threshold_ms(&self, step: JobPhase) -> u64 {
         let of_step =
-            |task: &&TaskSchedulingView<'_>| parse_task_name(task.name).is_some_and(|(of, ..)| of == step);
-        let orders: Vec<&TaskSchedulingView<'_>> = self.orders.iter().filter(of_step).collect();
-        let took = |task: &&TaskSchedulingView<'_>| match task.state {
+            |task: &&SchedulableTask<'_>| parse_task_name(task.name).is_some_and(|(of, ..)| of == step);
+        let orders: Vec<&SchedulableTask<'_>> = self.orders.iter().filter(of_step).collect();
+        let took = |task: &&SchedulableTask<'_>| match task.state {
             Task::Done { result } => Some(parse_task_result(result).took_ms),
             _ => None,
         };
@@ -261,7 +261,7 @@ impl JobSnapshot<'_> {
 
     /// Cancels map and reduce tasks that still run although all output is committed.
     fn cancel_redundant_tasks(&self) -> Vec<CoordinatorAction> {
-        let is_left = |task: &&TaskSchedulingView<'_>| {
+        let is_left = |task: &&SchedulableTask<'_>| {
             !task.state.is_over()
                 && matches!(parse_task_name(task.name), Some((JobPhase::Map | JobPhase::Reduce, ..)))
         };

@@ -108,7 +108,7 @@ impl Service for Membership {
         let note = with_state(&ear, async |ear, host| renewal::publish_heartbeats(&ear, &host).await);
         Parts::new()
             .routes(routes::routes(&ear))
-            .door(Listener::udp("udp", Right::Write, move |host, datagram| {
+            .listener(Listener::udp("udp", Right::Write, move |host, datagram| {
                 handle_datagram(udp_state.clone(), host, datagram)
             }))
             // Each write checks the age of its heartbeat. A restart would drop renewals that live senders depend on.

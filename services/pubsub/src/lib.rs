@@ -82,7 +82,7 @@ impl Service for PubSubService {
         let talk = topics.clone();
         Parts::new()
             .routes(routes::routes(&topics))
-            .door(Listener::tcp("lines", Right::Write, move |_, connection| {
+            .listener(Listener::tcp("lines", Right::Write, move |_, connection| {
                 line_protocol::serve_connection(talk.clone(), connection)
             }))
             .task(Task::on_every_node("follow", follow))

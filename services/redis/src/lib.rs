@@ -130,7 +130,7 @@ impl Service for RedisService {
         .asking_itself();
         Parts::new()
             .routes(client_command::peer_query_routes())
-            .door(listener)
+            .listener(listener)
             .task(writes)
             .task(sweep::sweep_task(keys::DATABASES))
             .page(ConsolePage::new("Redis", render_console_page))

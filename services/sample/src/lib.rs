@@ -6,10 +6,8 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use client::{Client, Error, Version};
 use futures_util::{Stream, stream};
 use maud::html;
-use service_host::{
-    Command, Connection, ConsolePage, ConsolePageRequest, Failure, Host, Listener, Markup, Parts, Problem,
-};
-use service_host::{Right, Routes, Service, Settings, Task};
+use service_host::{Command, Connection, ConsolePage, ConsolePageRequest, Failure, Host, Listener, Markup};
+use service_host::{Parts, Problem, Right, Routes, Service, Settings, Task};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::time::sleep;
@@ -51,18 +49,12 @@ impl Service for Sample {
     fn parts(&self, _host: &Host) -> Parts {
         let routes = Routes::new()
             .route("GET /", Right::Read, get_board, "listNotices", "Read the board")
-            .route(
-                "POST /",
-                Right::Write,
-                post_notice,
-                "addNotice",
-                "Pin a notice, which is one line of text",
-            )
+            .route("POST /", Right::Write, post_notice, "addNotice", "Pin a one-line notice")
             .with_success_status(201)
             .route("GET /events", Right::Read, stream_board, "watch", "Stream the board after each change");
         Parts::new()
             .routes(routes)
-            .door(Listener::tcp("lines", Right::Write, serve_connection))
+            .listener(Listener::tcp("lines", Right::Write, serve_connection))
             .task(Task::on_one_node("trim", trim_board))
             .page(ConsolePage::new("Notices", render_page))
     }
@@ -152,7 +144,5 @@ async fn trim_board(host: Host) -> Result<(), Failure> {
 /// `/sample` in the console.
 async fn render_page(host: Host, _request: ConsolePageRequest) -> Result<Markup, Failure> {
     let (text, _) = read_board(&host.space()).await?;
-    Ok(html! {
-        ul { @for notice in text.lines().rev() { li { (notice) } } }
-    })
+    Ok(html! { ul { @for notice in text.lines().rev() { li { (notice) } } } })
 }

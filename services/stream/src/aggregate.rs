@@ -3,8 +3,7 @@
 
 use crate::datum::{DATUM_BYTES_MAX, FieldValue};
 use crate::decimal::FixedDecimal;
-use crate::fields::{RecordFields, value_text};
-use crate::plan::with_field_context;
+use crate::fields::{RecordFields, value_text, with_field_context};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};

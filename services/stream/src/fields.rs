@@ -162,6 +162,11 @@ pub(crate) fn csv_reader(separator: u8) -> SharedCsvReader {
     SharedCsvReader(Arc::new(Mutex::new(ReaderBuilder::new().delimiter(separator).build())))
 }
 
+/// Prefixes an error with the name of the field that caused it.
+pub(crate) fn with_field_context<T>(field: &str, found: Result<T, String>) -> Result<T, String> {
+    found.map_err(|why| format!("{field}: {why}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,7 +3,7 @@
 use crate::aggregate::AggregateFunction;
 use crate::description::{MapStep, SinkConfig, SourceConfig, StreamJobDescription, WindowConfig};
 use crate::event_time;
-use crate::fields::{RecordFields, RecordFormat, csv_reader};
+use crate::fields::{RecordFields, RecordFormat, csv_reader, with_field_context};
 use crate::machine::{CommitLimits, ReducedRecord, WindowingRules};
 use crate::run::{MapStageOutput, ParsedRecord};
 use crate::steps::{BuiltinMapStep, RecordFilter};
@@ -70,10 +70,6 @@ pub(crate) enum SinkPlan {
 pub(crate) enum CompiledMapStep {
     Step(BuiltinMapStep),
     Program { command: Vec<String>, format: RecordFormat },
-}
-
-pub(crate) fn with_field_context<T>(field: &str, found: Result<T, String>) -> Result<T, String> {
-    found.map_err(|why| format!("{field}: {why}"))
 }
 
 impl StreamJobPlan {
@@ -373,7 +369,9 @@ impl WindowConfig {
             }
             (None, Some(_), None) => return Err("window.every: goes with window.size".to_owned()),
             _ => {
-                return Err("window: set either size for fixed-length windows, or gap for sessions".to_owned());
+                return Err(
+                    "window: set either size for fixed-length windows, or gap for sessions".to_owned()
+                );
             }
         };
         let is_timeless = window == WindowKind::None;

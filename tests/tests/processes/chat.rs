@@ -33,7 +33,7 @@ async fn a_resumed_node_reads_again() {
     nodes.cluster.node(3).signal("CONT");
 
     assert_eq!(publisher.line().await, "OK #1");
-    old_ann.line_with("ann is somebody else").await;
+    old_ann.line_with("the name ann is taken").await;
     while old_ann.try_line().await.is_some() {}
     bob.send("still here").await;
     assert_eq!(ann.line().await, "lobby #1 <bob> still here");
@@ -90,7 +90,7 @@ async fn terminals_get_no_control_characters() {
     assert_eq!(tom.line().await, event);
     assert_eq!(tom.ask("/search a").await, event);
     assert_eq!(tom.ask("/join lobby").await, r"You are in lobby: a\x1b[2K\xc2\x9b\x7f\nb");
-    assert!(tom.ask("/\x1b[2K").await.ends_with(r"not /\x1b[2K"));
+    assert!(tom.ask("/\x1b[2K").await.ends_with(r"unknown command /\x1b[2K; see /help"));
     assert!(tom.ask("/msg \x07 hi").await.ends_with(r"\x07 is not here"));
 }
 

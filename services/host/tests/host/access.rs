@@ -62,7 +62,7 @@ async fn node(make_listener: fn() -> Listener, access: NodeAccessConfig) -> Node
             .get("/open", Right::Read, "open")
             .open()
     };
-    let parts = move |_: &Host| Parts::new().door(make_listener()).routes(routes());
+    let parts = move |_: &Host| Parts::new().listener(make_listener()).routes(routes());
     let node = Node::with_access(&Network::calm(), 1, settings, access, parts).await;
     node.services.start().await;
     node
@@ -220,7 +220,7 @@ async fn revocation_ends_http_requests() {
 async fn one_token_cannot_fill_a_listener() {
     let mut settings = Settings { is_enabled: true, ..Settings::listening("127.0.0.1:0") };
     settings.doors.as_mut().expect("it listens").connections_max = 16;
-    let parts = |_: &Host| Parts::new().door(streaming_listener());
+    let parts = |_: &Host| Parts::new().listener(streaming_listener());
     let node = Node::with_access(&Network::calm(), 1, settings, access(&[]), parts).await;
     node.services.start().await;
     let (address, mut requests) = (address(&node).await, Vec::new());

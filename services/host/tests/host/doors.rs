@@ -21,7 +21,7 @@ async fn node(bounds: impl FnOnce(&mut ListenerSettings)) -> (Node, String) {
     let mut settings = Settings::listening("127.0.0.1:0");
     settings.is_enabled = true;
     bounds(settings.doors.as_mut().expect("it listens"));
-    let parts = |_: &Host| Parts::new().door(Listener::tcp("lines", Right::Write, echo));
+    let parts = |_: &Host| Parts::new().listener(Listener::tcp("lines", Right::Write, echo));
     let node = Node::new(&Network::calm(), 1, settings, parts).await;
     node.services.start().await;
     let listens = || Some(node.part("lines")).filter(|part| part.state == "running")?.listen;
@@ -115,7 +115,7 @@ async fn datagrams_are_answered() {
             datagram.reply(&datagram.bytes.repeat(2)).await?;
             Ok(())
         });
-        Parts::new().door(beats).door(Listener::tcp("closed", Right::Write, echo))
+        Parts::new().listener(beats).listener(Listener::tcp("closed", Right::Write, echo))
     };
     let node = Node::new(&Network::calm(), 1, settings, parts).await;
     node.services.start().await;

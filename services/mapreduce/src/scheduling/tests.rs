@@ -21,9 +21,9 @@ impl SimulatedJob {
         let Self { orders, runs, outputs, now_ms } = self;
         // All attempts start at cluster time 0.
         let started_ms = |state: &Task| matches!(state, Task::Running { .. }).then_some(0);
-        let orders: Vec<TaskSchedulingView<'_>> = orders
+        let orders: Vec<SchedulableTask<'_>> = orders
             .iter()
-            .map(|(name, state)| TaskSchedulingView { name, state, started_ms: started_ms(state) })
+            .map(|(name, state)| SchedulableTask { name, state, started_ms: started_ms(state) })
             .collect();
         next_actions(&JobSnapshot { orders: &orders, runs, outputs, now_ms: *now_ms })
     }
