@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 /// The timeout of one request: longer than any node may take, and short enough for another poll within
-/// [`PATIENCE`](crate::PATIENCE).
+/// [`TEST_TIMEOUT`](crate::TEST_TIMEOUT).
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 
 /// The one client of all tests of a process. It goes through no proxy, whatever the environment says, and keeps no

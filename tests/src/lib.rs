@@ -25,5 +25,5 @@ pub use http::http;
 pub use node::{Node, Program, Run, run};
 pub use operator::{ShardView, ShardView as Place, owner_and_target};
 pub use ports::Ports;
-pub use wait::{PATIENCE, eventually};
+pub use wait::{TEST_TIMEOUT, eventually};
 pub use wall_clock::WallClock;

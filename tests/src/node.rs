@@ -30,11 +30,11 @@ impl Run {
 /// Runs `flotilla` with `args` to its end.
 ///
 /// # Panics
-/// If it cannot be started, or does not end within [`PATIENCE`](crate::PATIENCE); it is killed then.
+/// If it cannot be started, or does not end within [`TEST_TIMEOUT`](crate::TEST_TIMEOUT); it is killed then.
 pub async fn run<S: AsRef<std::ffi::OsStr>>(args: impl IntoIterator<Item = S>) -> Run {
     let mut command = tokio::process::Command::from(command(binary()));
     let command = command.args(args).stdin(Stdio::null()).kill_on_drop(true).output();
-    let output = tokio::time::timeout(crate::PATIENCE, command).await;
+    let output = tokio::time::timeout(crate::TEST_TIMEOUT, command).await;
     let output = output.expect("the command ends in time").expect("the binary can be started");
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     Run { status: output.status, stdout: output.stdout, stderr }
@@ -160,7 +160,7 @@ impl Node {
     /// SIGTERM, and waits for the end.
     ///
     /// # Panics
-    /// If it does not run, or takes longer than [`PATIENCE`](crate::PATIENCE).
+    /// If it does not run, or takes longer than [`TEST_TIMEOUT`](crate::TEST_TIMEOUT).
     pub async fn stop(&mut self) -> ExitStatus {
         self.signal("TERM");
         self.ended().await
@@ -180,7 +180,7 @@ impl Node {
     /// Waits until the process ends by itself.
     ///
     /// # Panics
-    /// If it does not run, or takes longer than [`PATIENCE`](crate::PATIENCE).
+    /// If it does not run, or takes longer than [`TEST_TIMEOUT`](crate::TEST_TIMEOUT).
     pub async fn ended(&mut self) -> ExitStatus {
         let child = self.child.as_mut().expect("only a running node can end");
         let status = eventually(&format!("n{} has ended", self.id), || {

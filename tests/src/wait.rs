@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 /// How long a condition may take that a working cluster reaches in seconds. Long, because the machine may be busy
 /// with other things; a test that runs into it has failed.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The interval between polls of a condition.
 const PACE: Duration = Duration::from_millis(20);
@@ -14,17 +14,17 @@ const PACE: Duration = Duration::from_millis(20);
 /// Polls `look` until it returns a value.
 ///
 /// # Panics
-/// If no poll returns a value within [`PATIENCE`]; `what` describes the condition.
+/// If no poll returns a value within [`TEST_TIMEOUT`]; `what` describes the condition.
 pub async fn eventually<T, F>(what: &str, mut look: impl FnMut() -> F) -> T
 where
     F: Future<Output = Option<T>>,
 {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TEST_TIMEOUT;
     loop {
         if let Ok(Some(found)) = tokio::time::timeout_at(until, look()).await {
             return found;
         }
-        assert!(Instant::now() < until, "waited {PATIENCE:?} in vain until {what}");
+        assert!(Instant::now() < until, "waited {TEST_TIMEOUT:?} in vain until {what}");
         tokio::time::sleep(PACE).await;
     }
 }

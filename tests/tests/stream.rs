@@ -223,7 +223,8 @@ async fn streams_equal_batches_whoever_dies() {
     let mut subscription = client.subscribe("sales").from(1);
     let mut received = BTreeMap::new();
     while !all_of(&received) {
-        let message = tokio::time::timeout(tests::PATIENCE, subscription.next()).await.expect("told in time");
+        let message =
+            tokio::time::timeout(tests::TEST_TIMEOUT, subscription.next()).await.expect("told in time");
         let (key, result) = keyed(&serde_json::from_slice(&message.expect("told").payload).expect("JSON"));
         assert_eq!(received.insert(key.clone(), result), None, "{key} is told once");
     }

@@ -15,7 +15,7 @@ fn key(number: u32) -> String {
 async fn write_all(fleet: &Fleet, node: u64, value: &str) {
     let puts: Vec<Value> =
         (0..KEYS).map(|number| json!({"op": "put", "key": key(number), "value": value})).collect();
-    let answers = fleet.door(node).batch(&json!(puts)).await.json();
+    let answers = fleet.http_client(node).batch(&json!(puts)).await.json();
     let answers = answers["answers"].as_array().unwrap();
     assert!(answers.iter().all(|of| [200, 201].contains(&of["status"].as_u64().unwrap())), "{answers:?}");
 }
@@ -23,7 +23,7 @@ async fn write_all(fleet: &Fleet, node: u64, value: &str) {
 async fn assert_all(fleet: &Fleet, value: &str) {
     for node in NODES {
         let gets: Vec<Value> = (0..KEYS).map(|number| json!({"op": "get", "key": key(number)})).collect();
-        let answers = fleet.door(node).batch(&json!(gets)).await.json();
+        let answers = fleet.http_client(node).batch(&json!(gets)).await.json();
         let answers = answers["answers"].as_array().unwrap();
         let wrong: Vec<&Value> = answers.iter().filter(|of| of["value"] != value).collect();
         assert!(answers.len() == KEYS as usize && wrong.is_empty(), "n{node}: {wrong:?}");
@@ -32,7 +32,7 @@ async fn assert_all(fleet: &Fleet, value: &str) {
 
 /// Sends a change to a node and returns the response.
 async fn change(fleet: &Fleet, node: u64, method: Method, path: &str, body: &'static str) -> Value {
-    let answer = fleet.door(node).ask(method, path, &[], body).await;
+    let answer = fleet.http_client(node).ask(method, path, &[], body).await;
     assert_eq!(answer.status, 200, "{}", answer.text());
     answer.json()
 }
@@ -42,7 +42,7 @@ async fn settled(fleet: &Fleet, epoch: &Value) -> Value {
     eventually("no shard moves pending", async || {
         let mut map = Value::Null;
         for node in NODES {
-            map = fleet.door(node).get("/v1/cluster/map").await.json();
+            map = fleet.http_client(node).get("/v1/cluster/map").await.json();
             let runs = map["shard_runs"].as_array()?;
             let rests = map["moves"] == json!([]) && runs.iter().all(|run| run[2] == run[3]);
             if !rests || map["epoch"].as_u64() < epoch.as_u64() {
@@ -69,7 +69,7 @@ async fn the_controllers_group_is_shown() {
         let led = if node == leader { "leader" } else { "follower" };
         assert_eq!((&replica["role"], &replica["serving"]), (&json!(led), &json!(true)), "{replica}");
         assert!(replica["applied_index"].as_u64() > Some(0) && replica["keys"] == 0, "{replica}");
-        let page = fleet.door(node).get("/metrics").await;
+        let page = fleet.http_client(node).get("/metrics").await;
         let leads = format!("flotilla_group_is_leader{{group=\"0\"}} {}\n", u8::from(node == leader));
         assert!(page.text().contains(&leads), "{}", page.text());
         assert!(page.text().contains("flotilla_group_lag_seconds{group=\"0\"}"), "{}", page.text());
@@ -86,9 +86,9 @@ async fn a_node_shows_the_change_that_it_answered() {
         for node in NODES {
             let ms = 60_000 + round * 10 + node;
             let body = json!({ "dead_after_ms": ms }).to_string();
-            let answer = fleet.door(node).ask(Method::PUT, "/v1/cluster/nodes", &[], body).await;
+            let answer = fleet.http_client(node).ask(Method::PUT, "/v1/cluster/nodes", &[], body).await;
             assert_eq!(answer.status, 200, "{}", answer.text());
-            let map = fleet.door(node).get("/v1/cluster/map").await.json();
+            let map = fleet.http_client(node).get("/v1/cluster/map").await.json();
             // Nodes that settle down after their start change the map as well, in between.
             let [shown, answered] = [&map, &answer.json()].map(|json| json["epoch"].as_u64().unwrap());
             assert!(shown >= answered, "{map}");
@@ -103,7 +103,7 @@ async fn a_node_shows_the_change_that_it_answered() {
 async fn groups_come_and_go() {
     let fleet = Fleet::start(Settings::groups(2)).await;
     write_all(&fleet, 1, "first").await;
-    let born = fleet.door(1).get("/v1/cluster/map").await.json();
+    let born = fleet.http_client(1).get("/v1/cluster/map").await.json();
     assert_eq!(owners(&born), [1, 2].into());
 
     let plan = change(&fleet, 2, Method::POST, "/v1/cluster/plan", r#"{"add_groups":1}"#).await;
@@ -125,16 +125,16 @@ async fn groups_come_and_go() {
     write_all(&fleet, 2, "third").await;
     assert_all(&fleet, "third").await;
     eventually("the group is gone", async || {
-        let map = fleet.door(1).get("/v1/cluster/map").await.json();
+        let map = fleet.http_client(1).get("/v1/cluster/map").await.json();
         (map["groups"].as_array().unwrap().len() == 2).then_some(())
     })
     .await;
 
     for node in NODES {
         let path = format!("/v1/cluster/map?epoch={}", born["epoch"]);
-        let then = fleet.door(node).get(&path).await.json();
+        let then = fleet.http_client(node).get(&path).await.json();
         assert_eq!(then["shard_runs"], born["shard_runs"]);
         let path = format!("/v1/cluster/map?epoch={}", grown["epoch"]);
-        assert_eq!(fleet.door(node).get(&path).await.json()["shard_runs"], grown["shard_runs"]);
+        assert_eq!(fleet.http_client(node).get(&path).await.json()["shard_runs"], grown["shard_runs"]);
     }
 }

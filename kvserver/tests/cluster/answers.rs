@@ -1,14 +1,14 @@
 //! Write outcomes are accurate: acknowledged writes persist, `none` never takes effect, and `unknown` may.
 
-use crate::door::{Answer, Door};
 use crate::fleet::{Fleet, NODES, Settings, others};
+use crate::http_client::{Answer, NodeHttpClient};
 use reqwest::Method;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Puts a fresh key through `door` within `timeout_ms`.
-async fn put(door: &Door, key: &str, timeout_ms: u64) -> Answer {
-    door.ask(Method::PUT, &format!("/v1/kv/{key}?timeout={timeout_ms}"), &[], key.to_owned()).await
+async fn put(http_client: &NodeHttpClient, key: &str, timeout_ms: u64) -> Answer {
+    http_client.ask(Method::PUT, &format!("/v1/kv/{key}?timeout={timeout_ms}"), &[], key.to_owned()).await
 }
 
 /// While the leader is partitioned, writes through it are rejected or unknown and writes through other nodes succeed. After
@@ -23,10 +23,10 @@ async fn a_partitioned_leader_reports_accurate_outcomes() {
         let key = |node: u64, number: usize| format!("r{round}-n{node}-{number}");
         // These writes race with the partition: some arrive before it, some during it, some after it.
         let before = (0..40).map(|number| {
-            let (key, door) = (key(leader, number), fleet.door(leader).clone());
+            let (key, http_client) = (key(leader, number), fleet.http_client(leader).clone());
             async move {
                 tokio::time::sleep(Duration::from_millis(number as u64)).await;
-                let answer = put(&door, &key, 700).await;
+                let answer = put(&http_client, &key, 700).await;
                 (key, answer)
             }
         });
@@ -37,22 +37,22 @@ async fn a_partitioned_leader_reports_accurate_outcomes() {
             fleet.isolate(leader);
         };
         let (before, ()) = tokio::join!(futures_util::future::join_all(before), cut);
-        let late = put(fleet.door(leader), &key(leader, 99), 300).await;
+        let late = put(fleet.http_client(leader), &key(leader, 99), 300).await;
         assert!(!late.is_done(), "a leader without a quorum acknowledged: {late:?}");
         responses.extend(before);
         responses.insert(key(leader, 99), late);
         for node in others(&[leader]) {
-            let answer = put(fleet.door(node), &key(node, 0), 10_000).await;
+            let answer = put(fleet.http_client(node), &key(node, 0), 10_000).await;
             assert_eq!(answer.status, 201, "a majority goes on: {}", answer.text());
             responses.insert(key(node, 0), answer);
         }
         fleet.heal();
         fleet.all_ready().await;
     }
-    let door = fleet.door(1);
+    let http_client = fleet.http_client(1);
     let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
     for (key, answer) in &responses {
-        let present = door.value(key).await.is_some();
+        let present = http_client.value(key).await.is_some();
         let kind = match answer.is_done() {
             true => "done".to_owned(),
             false => format!("{}, {}", answer.said().2, if present { "there" } else { "absent" }),
@@ -76,30 +76,35 @@ async fn keyed_appends_take_effect_once() {
     let fleet = Fleet::start(Settings::default()).await;
     for round in 0..3 {
         let leader = fleet.leader(1).await;
-        let appends = (0..12).map(|number| {
-            let clients = NODES.map(|node| fleet.door(node).clone());
-            async move {
-                let (key, token) = (format!("order-{round}-{number}"), format!("{round}/{number},"));
-                let headers = [("idempotency-key", key.as_str())];
-                let send = |door: Door| {
-                    let token = token.clone();
-                    async move { door.ask(Method::POST, "/v1/kv/log?timeout=400", &headers, token).await }
-                };
-                let mut done = 0;
-                for _ in 0..50 {
-                    let sent = clients.iter().cloned().map(send);
-                    let answers = futures_util::future::join_all(sent).await;
-                    done += answers.iter().filter(|answer| answer.is_done()).count();
-                    if done >= 3 {
-                        let length = |answer: &Answer| answer.header("flotilla-length").map(str::to_owned);
-                        let lengths: Vec<_> = answers.iter().filter(|a| a.is_done()).map(length).collect();
-                        assert!(lengths.iter().all(|length| *length == lengths[0]), "{lengths:?}");
-                        return;
+        let appends =
+            (0..12).map(|number| {
+                let clients = NODES.map(|node| fleet.http_client(node).clone());
+                async move {
+                    let (key, token) = (format!("order-{round}-{number}"), format!("{round}/{number},"));
+                    let headers = [("idempotency-key", key.as_str())];
+                    let send = |http_client: NodeHttpClient| {
+                        let token = token.clone();
+                        async move {
+                            http_client.ask(Method::POST, "/v1/kv/log?timeout=400", &headers, token).await
+                        }
+                    };
+                    let mut done = 0;
+                    for _ in 0..50 {
+                        let sent = clients.iter().cloned().map(send);
+                        let answers = futures_util::future::join_all(sent).await;
+                        done += answers.iter().filter(|answer| answer.is_done()).count();
+                        if done >= 3 {
+                            let length =
+                                |answer: &Answer| answer.header("flotilla-length").map(str::to_owned);
+                            let lengths: Vec<_> =
+                                answers.iter().filter(|a| a.is_done()).map(length).collect();
+                            assert!(lengths.iter().all(|length| *length == lengths[0]), "{lengths:?}");
+                            return;
+                        }
                     }
+                    panic!("{token} was never acknowledged");
                 }
-                panic!("{token} was never acknowledged");
-            }
-        });
+            });
         let faults = async {
             tokio::time::sleep(Duration::from_millis(5)).await;
             fleet.isolate(leader);
@@ -109,7 +114,7 @@ async fn keyed_appends_take_effect_once() {
         tokio::join!(futures_util::future::join_all(appends), faults);
         fleet.all_ready().await;
     }
-    let log = fleet.door(1).value("log").await.unwrap();
+    let log = fleet.http_client(1).value("log").await.unwrap();
     let mut tokens: Vec<&str> = std::str::from_utf8(&log).unwrap().trim_end_matches(',').split(',').collect();
     tokens.sort_unstable();
     let mut expected: Vec<String> =
@@ -125,11 +130,11 @@ async fn idempotency_key_reuse_is_rejected() {
     let fleet = Fleet::start(Settings::groups(2)).await;
     let named =
         |node: u64, method: Method, key: &'static str, condition: &'static str, value: &'static str| {
-            let door = fleet.door(node).clone();
+            let http_client = fleet.http_client(node).clone();
             async move {
                 let headers = [("idempotency-key", "order-17"), ("if-none-match", condition)];
                 let headers = if condition.is_empty() { &headers[..1] } else { &headers[..] };
-                door.ask(method, &format!("/v1/kv/{key}"), headers, value).await
+                http_client.ask(method, &format!("/v1/kv/{key}"), headers, value).await
             }
         };
     assert_eq!(named(1, Method::POST, "a", "", "once,").await.status, 201);
@@ -150,7 +155,7 @@ async fn idempotency_key_reuse_is_rejected() {
         {"op":"append","key":"c","value":"x"}]}"#;
     let headers = [("content-type", "application/json"), ("idempotency-key", "order-17")];
     let statuses = async |body: String| -> Vec<u64> {
-        let answers = fleet.door(3).ask(Method::POST, "/v1/batch", &headers, body).await.json();
+        let answers = fleet.http_client(3).ask(Method::POST, "/v1/batch", &headers, body).await.json();
         answers["answers"].as_array().unwrap().iter().map(|of| of["status"].as_u64().unwrap()).collect()
     };
     for _ in 0..2 {
@@ -158,7 +163,7 @@ async fn idempotency_key_reuse_is_rejected() {
     }
     assert_eq!(statuses(body.replace("\"x\"", "\"y\"")).await, [201, 422, 422]);
     for (key, value) in [("a", "once,"), ("b", "once,x"), ("c", "x")] {
-        assert_eq!(fleet.door(1).value(key).await.unwrap(), value);
+        assert_eq!(fleet.http_client(1).value(key).await.unwrap(), value);
     }
 }
 
@@ -171,11 +176,11 @@ async fn retried_appends_take_effect_once() {
     for round in 0..3 {
         let leader = fleet.leader(1).await;
         let appends = (0..24).map(|number: usize| {
-            let door = fleet.door(NODES[number % 3]).clone();
+            let http_client = fleet.http_client(NODES[number % 3]).clone();
             async move {
                 tokio::time::sleep(Duration::from_millis(number as u64 * 2)).await;
                 let token = format!("{round}/{number},");
-                let answer = door.append("log", token.clone()).await;
+                let answer = http_client.append("log", token.clone()).await;
                 (token, answer)
             }
         });
@@ -188,7 +193,7 @@ async fn retried_appends_take_effect_once() {
         responses.extend(tokio::join!(futures_util::future::join_all(appends), faults).0);
         fleet.all_ready().await;
     }
-    let log = fleet.door(1).value("log").await.unwrap();
+    let log = fleet.http_client(1).value("log").await.unwrap();
     let log = std::str::from_utf8(&log).unwrap();
     for (token, answer) in &responses {
         let times = log.split_inclusive(',').filter(|part| part == token).count();

@@ -8,28 +8,28 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// The time within which a node that must stop reports it.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A node with a wiped disk does not vote while the cluster still counts on the lost disk, and reports what it waits for;
 /// the others continue without its vote.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_node_stays_out() {
     let mut fleet = Fleet::start(Settings::default()).await;
-    assert!(fleet.door(1).put("k", "v").await.is_done());
+    assert!(fleet.http_client(1).put("k", "v").await.is_done());
     fleet.stop(2).await;
     fleet.disks.insert(2, SimulatedDisk::new());
     fleet.start_node(2).await;
     eventually("n2 says what it waits for", async || {
-        let answer = fleet.door(2).get("/readyz").await;
+        let answer = fleet.http_client(2).get("/readyz").await;
         (answer.status == 503 && answer.text().contains("n2 is in use, on the disk")).then_some(())
     })
     .await;
     for node in others(&[2]) {
-        assert_eq!(fleet.door(node).value("k").await.unwrap(), "v");
-        assert!(fleet.door(node).put("k", "v").await.is_done());
+        assert_eq!(fleet.http_client(node).value("k").await.unwrap(), "v");
+        assert!(fleet.http_client(node).put("k", "v").await.is_done());
     }
     fleet.stop(3).await;
-    let alone = fleet.door(1).ask(Method::PUT, "/v1/kv/k?timeout=2000", &[], "w").await;
+    let alone = fleet.http_client(1).ask(Method::PUT, "/v1/kv/k?timeout=2000", &[], "w").await;
     assert!(!alone.is_done(), "n1 is one of three, with an old voter whose disk is lost: {alone:?}");
 }
 
@@ -38,21 +38,25 @@ async fn a_wiped_node_stays_out() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_node_is_ready_with_its_votes() {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
-    let set = fleet.door(1).ask(Method::PUT, "/v1/cluster/nodes", &[], r#"{"dead_after_ms":5000}"#).await;
+    let set =
+        fleet.http_client(1).ask(Method::PUT, "/v1/cluster/nodes", &[], r#"{"dead_after_ms":5000}"#).await;
     assert!(set.is_done(), "{set:?}");
-    assert!(fleet.door(1).put("k", "v").await.is_done());
+    assert!(fleet.http_client(1).put("k", "v").await.is_done());
     fleet.stop(2).await;
     fleet.disks.insert(2, SimulatedDisk::new());
     fleet.start_node(2).await;
-    eventually("n2 is ready", async || (fleet.door(2).get("/readyz").await.status == 200).then_some(()))
-        .await;
+    eventually("n2 is ready", async || {
+        (fleet.http_client(2).get("/readyz").await.status == 200).then_some(())
+    })
+    .await;
     fleet.stop(3).await;
     let keys = keys_of_groups("k", 2, 1);
     for key in keys.values().flatten() {
-        assert!(fleet.door(1).put(key, "w").await.is_done(), "{key}");
-        assert_eq!(fleet.door(2).value(key).await.unwrap(), "w");
+        assert!(fleet.http_client(1).put(key, "w").await.is_done(), "{key}");
+        assert_eq!(fleet.http_client(2).value(key).await.unwrap(), "w");
     }
-    let set = fleet.door(1).ask(Method::PUT, "/v1/cluster/nodes", &[], r#"{"dead_after_ms":6000}"#).await;
+    let set =
+        fleet.http_client(1).ask(Method::PUT, "/v1/cluster/nodes", &[], r#"{"dead_after_ms":6000}"#).await;
     assert!(set.is_done(), "the controller decides: {set:?}");
 }
 
@@ -64,12 +68,12 @@ async fn an_older_copy_is_kept_as_long_as_it_may_be_the_last() {
     fleet.stop(3).await;
     let older = fleet.disks[&3].duplicate();
     fleet.start_all().await;
-    assert!(fleet.door(1).put("k", "v").await.is_done());
+    assert!(fleet.http_client(1).put("k", "v").await.is_done());
     fleet.stop(3).await;
     fleet.disks.insert(3, older);
     fleet.start_node(3).await;
     let found_out = async |fleet: &Fleet| {
-        let why = timeout(3 * PATIENCE, fleet.node(3).failed()).await.expect("it is to be emptied");
+        let why = timeout(3 * TEST_TIMEOUT, fleet.node(3).failed()).await.expect("it is to be emptied");
         assert!(why.contains("put back from an older copy"), "{why}");
     };
     found_out(&fleet).await;
@@ -83,7 +87,7 @@ async fn an_older_copy_is_kept_as_long_as_it_may_be_the_last() {
     fleet.stop(3).await;
     fleet.start_node(3).await;
     eventually("the directory is emptied", async || {
-        let answer = fleet.door(3).get("/readyz").await;
+        let answer = fleet.http_client(3).get("/readyz").await;
         answer.text().contains("was put back from an older copy and was emptied").then_some(())
     })
     .await;
@@ -97,11 +101,11 @@ async fn a_failed_disk_stops_its_node() {
         let fleet = Fleet::start(Settings::default()).await;
         let leader = fleet.leader(1).await;
         let failing = if leads { leader } else { others(&[leader])[0] };
-        let writer = fleet.door(others(&[leader, failing])[0]);
+        let writer = fleet.http_client(others(&[leader, failing])[0]);
         assert!(writer.put("before", "v").await.is_done());
         fleet.disks[&failing].fail_sync(0, DiskFault::Failed);
         assert!(writer.put("after", "v").await.is_done());
-        let why = timeout(PATIENCE, fleet.node(failing).failed()).await.unwrap();
+        let why = timeout(TEST_TIMEOUT, fleet.node(failing).failed()).await.unwrap();
         // Either the log writer or the group that waits for it reports the error first.
         assert!(why.contains("input/output error"), "{why}");
         for key in ["before", "after"] {
@@ -115,7 +119,7 @@ async fn a_failed_disk_stops_its_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_shape_of_a_cluster_is_fixed() {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
-    assert!(fleet.door(1).put("k", "v").await.is_done());
+    assert!(fleet.http_client(1).put("k", "v").await.is_done());
     fleet.stop(3).await;
     let config = fleet.config(3);
     for (changed, field) in [
@@ -127,7 +131,7 @@ async fn the_shape_of_a_cluster_is_fixed() {
     }
     fleet.start_node(3).await;
     fleet.all_ready().await;
-    assert_eq!(fleet.door(3).value("k").await.unwrap(), "v");
+    assert_eq!(fleet.http_client(3).value("k").await.unwrap(), "v");
 }
 
 /// Initial members configured with different group counts never serve a shard twice: a node that disagrees with the
@@ -141,7 +145,7 @@ async fn initial_members_must_agree_on_the_group_count() {
         fleet.try_start(node, NodeConfig { groups, ..config }).await.unwrap();
     }
     let born = eventually("the cluster is born", async || {
-        let map = fleet.door(1).get("/v1/cluster/map").await.json();
+        let map = fleet.http_client(1).get("/v1/cluster/map").await.json();
         Some(map["groups"].as_array()?.len())
     })
     .await;
@@ -150,10 +154,10 @@ async fn initial_members_must_agree_on_the_group_count() {
         if groups == born {
             continue;
         }
-        let why = timeout(PATIENCE, fleet.node(node).failed()).await.unwrap();
+        let why = timeout(TEST_TIMEOUT, fleet.node(node).failed()).await.unwrap();
         let expected = format!("groups is {groups} here, the cluster was born with {born}");
         assert!(why.contains(&expected), "n{node}: {why}");
-        let status = fleet.door(node).get("/v1/status").await.json();
+        let status = fleet.http_client(node).get("/v1/status").await.json();
         let open: Vec<_> = status["groups"].as_array().unwrap().iter().map(|group| &group["id"]).collect();
         assert_eq!(open, [0], "it has no part in any group of data");
     }
@@ -164,7 +168,7 @@ async fn initial_members_must_agree_on_the_group_count() {
 async fn a_node_becomes_ready_under_load() {
     let mut fleet = Fleet::start(Settings::default()).await;
     let back = others(&[fleet.leader(1).await])[0];
-    let client = fleet.door(others(&[back])[0]).clone();
+    let client = fleet.http_client(others(&[back])[0]).clone();
     fleet.stop(back).await;
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let writers: Vec<_> = (0..4)
@@ -179,12 +183,12 @@ async fn a_node_becomes_ready_under_load() {
         .collect();
     fleet.start_node(back).await;
     eventually("the node is ready", async || {
-        (fleet.door(back).get("/readyz").await.status == 200).then_some(())
+        (fleet.http_client(back).get("/readyz").await.status == 200).then_some(())
     })
     .await;
     stop.send_replace(true);
     for writer in writers {
         writer.await.unwrap();
     }
-    assert!(fleet.door(back).get("/v1/kv/w0-0?consistency=follower").await.is_done());
+    assert!(fleet.http_client(back).get("/v1/kv/w0-0?consistency=follower").await.is_done());
 }

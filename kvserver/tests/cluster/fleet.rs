@@ -1,6 +1,6 @@
 //! A harness that starts, partitions, stops, wipes and inspects nodes.
 
-use crate::door::Door;
+use crate::http_client::NodeHttpClient;
 pub(crate) use crate::wait::eventually;
 use kvserver::{HttpConfig, Node, NodeConfig, StartError};
 use proto::{GroupId, Limits, NodeId};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The timeout for conditions, long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) const NODES: [u64; 3] = [1, 2, 3];
 
@@ -102,7 +102,7 @@ pub(crate) struct Fleet {
     /// The wall clock of all nodes.
     pub(crate) clock: Arc<dyn WallClockSource>,
     nodes: BTreeMap<u64, Node>,
-    doors: BTreeMap<u64, Door>,
+    http_clients: BTreeMap<u64, NodeHttpClient>,
 }
 
 impl Fleet {
@@ -121,7 +121,7 @@ impl Fleet {
             network: SimulatedNetwork::new(),
             clock: Arc::new(SystemClock),
             nodes: BTreeMap::new(),
-            doors: BTreeMap::new(),
+            http_clients: BTreeMap::new(),
         }
     }
 
@@ -139,8 +139,9 @@ impl Fleet {
         // It is on the host on which it listens.
         let network = self.network.host(config.peer_listen.split(':').next().unwrap());
         let started = Node::start_on(config, disk, network, self.clock.clone());
-        let started = tokio::time::timeout(2 * PATIENCE, started).await.expect("a start comes to an end")?;
-        self.doors.insert(node, Door::new(started.http_address()));
+        let started =
+            tokio::time::timeout(2 * TEST_TIMEOUT, started).await.expect("a start comes to an end")?;
+        self.http_clients.insert(node, NodeHttpClient::new(started.http_address()));
         self.nodes.insert(node, started);
         Ok(())
     }
@@ -157,11 +158,11 @@ impl Fleet {
 
     pub(crate) async fn all_ready(&self) {
         for node in self.nodes.values() {
-            node.ready(PATIENCE).await.unwrap();
+            node.ready(TEST_TIMEOUT).await.unwrap();
         }
-        for (node, door) in &self.doors {
+        for (node, http_client) in &self.http_clients {
             eventually(&format!("n{node} is ready"), async || {
-                (door.get("/readyz").await.status == 200).then_some(())
+                (http_client.get("/readyz").await.status == 200).then_some(())
             })
             .await;
         }
@@ -171,13 +172,13 @@ impl Fleet {
         &self.nodes[&node]
     }
 
-    pub(crate) fn door(&self, node: u64) -> &Door {
-        &self.doors[&node]
+    pub(crate) fn http_client(&self, node: u64) -> &NodeHttpClient {
+        &self.http_clients[&node]
     }
 
     /// Removes a node from the fleet, so that it can be stopped while others serve requests.
     pub(crate) fn take(&mut self, node: u64) -> Node {
-        self.doors.remove(&node);
+        self.http_clients.remove(&node);
         self.nodes.remove(&node).unwrap()
     }
 
@@ -187,7 +188,7 @@ impl Fleet {
 
     /// Stops all at once.
     pub(crate) async fn stop_all(&mut self) {
-        self.doors.clear();
+        self.http_clients.clear();
         let nodes = std::mem::take(&mut self.nodes).into_values();
         let stops = nodes.map(|node| node.shutdown(Duration::from_millis(200)));
         for stopped in futures_util::future::join_all(stops).await {
@@ -218,7 +219,7 @@ impl Fleet {
 
     /// One replica's status, as its node reports it.
     pub(crate) async fn replica(&self, node: u64, group: u64) -> Value {
-        let status = self.door(node).get("/v1/status").await.json();
+        let status = self.http_client(node).get("/v1/status").await.json();
         let groups = status["groups"].as_array().unwrap();
         groups.iter().find(|of| of["id"] == group).unwrap().clone()
     }

@@ -1,7 +1,7 @@
 //! Nodes join a running cluster, and are drained, removed, wiped, replaced, and restarted at other addresses.
 
-use crate::door::Door;
 use crate::fleet::{Fleet, NODES, SHARDS, Settings, address, at, eventually};
+use crate::http_client::NodeHttpClient;
 use crate::watching::event;
 use kvserver::{JoinConfig, NodeConfig, StartError};
 use proto::NodeId;
@@ -47,17 +47,17 @@ async fn refused(fleet: &mut Fleet, node: u64, config: NodeConfig) -> String {
     }
 }
 
-async fn map(door: &Door) -> Value {
-    door.get("/v1/cluster/map").await.json()
+async fn map(http_client: &NodeHttpClient) -> Value {
+    http_client.get("/v1/cluster/map").await.json()
 }
 
-async fn ask(door: &Door, method: Method, path: &str, body: &'static str) -> (u16, Value) {
-    let answer = door.ask(method, path, &[], body).await;
+async fn ask(http_client: &NodeHttpClient, method: Method, path: &str, body: &'static str) -> (u16, Value) {
+    let answer = http_client.ask(method, path, &[], body).await;
     (answer.status, answer.json())
 }
 
-async fn dead_after(door: &Door, body: &'static str) {
-    assert_eq!(ask(door, Method::PUT, "/v1/cluster/nodes", body).await.0, 200);
+async fn dead_after(http_client: &NodeHttpClient, body: &'static str) {
+    assert_eq!(ask(http_client, Method::PUT, "/v1/cluster/nodes", body).await.0, 200);
 }
 
 fn ids(of: &Value) -> BTreeSet<u64> {
@@ -65,9 +65,9 @@ fn ids(of: &Value) -> BTreeSet<u64> {
 }
 
 /// Waits until all groups, the controller's own among them, have exactly these voters, and no other members.
-async fn voters_are(door: &Door, voters: &[u64]) -> Value {
+async fn voters_are(http_client: &NodeHttpClient, voters: &[u64]) -> Value {
     eventually(&format!("the voters of all groups are {voters:?}"), async || {
-        let map = map(door).await;
+        let map = map(http_client).await;
         let own = map.get("controller").filter(|own| own.is_object())?;
         let settled = map["groups"].as_array()?.iter().chain([own]).all(|group| {
             ids(&group["voters"]) == voters.iter().copied().collect() && ids(&group["learners"]).is_empty()
@@ -78,9 +78,10 @@ async fn voters_are(door: &Door, voters: &[u64]) -> Value {
 }
 
 /// Removes a node once no group needs it, including the controller.
-async fn remove(door: &Door, node: u64) {
+async fn remove(http_client: &NodeHttpClient, node: u64) {
     eventually(&format!("n{node} can be removed"), async || {
-        let (status, answer) = ask(door, Method::DELETE, &format!("/v1/cluster/nodes/{node}"), "").await;
+        let (status, answer) =
+            ask(http_client, Method::DELETE, &format!("/v1/cluster/nodes/{node}"), "").await;
         match status {
             200 => Some(()),
             _ => {
@@ -100,17 +101,17 @@ struct Writer {
 }
 
 impl Writer {
-    fn start(door: &Door, key: &str) -> Self {
+    fn start(http_client: &NodeHttpClient, key: &str) -> Self {
         let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
         let (stopped, count) = (stop.clone(), done.clone());
-        let (door, path, key) = (door.clone(), format!("/v1/kv/{key}"), key.to_owned());
+        let (http_client, path, key) = (http_client.clone(), format!("/v1/kv/{key}"), key.to_owned());
         let task = tokio::spawn(async move {
             while !stopped.load(Ordering::Relaxed) {
                 let number = count.load(Ordering::Relaxed);
                 let stamp = format!("{key}-{number}");
                 loop {
                     let headers = [("Idempotency-Key", stamp.as_str())];
-                    let answer = door.ask(Method::POST, &path, &headers, format!("{number},")).await;
+                    let answer = http_client.ask(Method::POST, &path, &headers, format!("{number},")).await;
                     if [200, 201].contains(&answer.status) {
                         break;
                     }
@@ -144,15 +145,15 @@ impl Writer {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_joins_and_returns() {
     let mut fleet = Fleet::start(Settings::groups(4)).await;
-    assert!(fleet.door(1).put("k", "v").await.is_done());
+    assert!(fleet.http_client(1).put("k", "v").await.is_done());
     join(&mut fleet, 4, &[3]).await;
-    assert_eq!(fleet.door(4).value("k").await.unwrap(), "v");
+    assert_eq!(fleet.http_client(4).value("k").await.unwrap(), "v");
     let map = eventually("every node has its share of replicas and leaders", async || {
-        let map = map(fleet.door(4)).await;
+        let map = map(fleet.http_client(4)).await;
         let groups = map["groups"].as_array()?.clone();
         for node in 1..=4 {
             let held = groups.iter().filter(|group| ids(&group["voters"]).contains(&node)).count();
-            let status = fleet.door(node).get("/v1/status").await.json();
+            let status = fleet.http_client(node).get("/v1/status").await.json();
             let data = status["groups"].as_array()?.iter().filter(|group| group["id"] != 0);
             let led = data.filter(|group| group["role"] == "leader").count();
             if (held, led) != (3, 1) {
@@ -168,7 +169,7 @@ async fn a_node_joins_and_returns() {
     let alone = joiner(&fleet, 4, &[9]);
     fleet.try_start(4, alone).await.unwrap();
     fleet.node(4).ready(Duration::from_secs(60)).await.unwrap();
-    assert!(fleet.door(4).put("k", "w").await.is_done());
+    assert!(fleet.http_client(4).put("k", "w").await.is_done());
 }
 
 /// A bad join is rejected before anything is stored, and the map is unchanged: an unresponsive seed, another cluster, an id
@@ -176,14 +177,14 @@ async fn a_node_joins_and_returns() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_joins_are_refused() {
     let mut fleet = Fleet::start(Settings::default()).await;
-    let before = map(fleet.door(1)).await["nodes"].clone();
+    let before = map(fleet.http_client(1)).await["nodes"].clone();
     let no_seed = joiner(&fleet, 4, &[9]);
     let other_cluster = NodeConfig { cluster: "other".into(), ..joiner(&fleet, 4, &[1]) };
     let mut taken_address = joiner(&fleet, 4, &[1]);
     taken_address.join.as_mut().unwrap().address.peer = "n2:1".into();
     let mut taken_http = joiner(&fleet, 4, &[1]);
     taken_http.join.as_mut().unwrap().address.http =
-        map(fleet.door(1)).await["nodes"][1]["http"].as_str().unwrap().to_owned();
+        map(fleet.http_client(1)).await["nodes"][1]["http"].as_str().unwrap().to_owned();
     for (config, reason) in [
         (no_seed, "no seed has answered: n9:1"),
         (other_cluster, r#"n1:1: cluster does not match: you are of "other", this node is of "test""#),
@@ -209,7 +210,7 @@ async fn bad_joins_are_refused() {
             other => panic!("n{taken} lives: {:?}", other.map(|node| node.node())),
         }
     }
-    assert_eq!(map(fleet.door(1)).await["nodes"], before);
+    assert_eq!(map(fleet.http_client(1)).await["nodes"], before);
     fleet.node(3).ready(Duration::from_secs(30)).await.unwrap();
     // The disk that was refused belongs to no node: another id takes it.
     fleet.disks.insert(5, fleet.disks[&4].clone());
@@ -221,20 +222,20 @@ async fn bad_joins_are_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_drains_and_removals_are_refused() {
     let fleet = Fleet::start(Settings::default()).await;
-    let door = fleet.door(2);
-    let before = voters_are(door, &NODES).await;
+    let http_client = fleet.http_client(2);
+    let before = voters_are(http_client, &NODES).await;
     for (method, path, code) in [
         (Method::POST, "/v1/cluster/nodes/1/drain", "no_place"),
         (Method::POST, "/v1/cluster/nodes/9/drain", "unknown_node"),
         (Method::DELETE, "/v1/cluster/nodes/1", "node_in_use"),
         (Method::DELETE, "/v1/cluster/groups/0", "invalid"),
     ] {
-        let (status, answer) = ask(door, method, path, "").await;
+        let (status, answer) = ask(http_client, method, path, "").await;
         assert!(status >= 400 && answer["code"] == code && answer["outcome"] == "none", "{path}: {answer}");
     }
-    let after = map(door).await;
+    let after = map(http_client).await;
     assert_eq!((&after["nodes"], &after["shard_runs"]), (&before["nodes"], &before["shard_runs"]));
-    voters_are(door, &NODES).await;
+    voters_are(http_client, &NODES).await;
 }
 
 /// All initial nodes are replaced one by one, including the controller's replicas, while a client writes: nothing is lost or
@@ -245,30 +246,31 @@ async fn every_node_is_replaced() {
     for node in 4..=6 {
         join(&mut fleet, node, &[1, 2]).await;
     }
-    let door = fleet.door(4).clone();
-    let writer = Writer::start(&door, "log");
+    let http_client = fleet.http_client(4).clone();
+    let writer = Writer::start(&http_client, "log");
     for node in NODES {
-        let (status, answer) = ask(&door, Method::POST, &format!("/v1/cluster/nodes/{node}/drain"), "").await;
+        let (status, answer) =
+            ask(&http_client, Method::POST, &format!("/v1/cluster/nodes/{node}/drain"), "").await;
         assert_eq!(status, 200, "{answer}");
-        remove(&door, node).await;
+        remove(&http_client, node).await;
         let why = timeout(Duration::from_secs(30), fleet.node(node).failed()).await.unwrap();
         assert!(why.contains(&format!("n{node} was removed from the cluster")), "{why}");
         fleet.stop(node).await;
         writer.goes_on(20).await;
     }
-    let last = voters_are(&door, &[4, 5, 6]).await;
+    let last = voters_are(&http_client, &[4, 5, 6]).await;
     assert_eq!(last["nodes"].as_array().unwrap().len(), 3);
     let expected = writer.finish().await;
     for node in 4..=6 {
-        assert_eq!(fleet.door(node).value("log").await.unwrap(), expected, "n{node}");
+        assert_eq!(fleet.http_client(node).value("log").await.unwrap(), expected, "n{node}");
     }
     // One more change of each kind: the controller has moved with its nodes.
-    assert_eq!(ask(&door, Method::POST, "/v1/cluster/groups", r#"{"count":1}"#).await.0, 200);
+    assert_eq!(ask(&http_client, Method::POST, "/v1/cluster/groups", r#"{"count":1}"#).await.0, 200);
     let config = fleet.config(1);
     fleet.try_start(1, config).await.unwrap();
     let why = timeout(Duration::from_secs(30), fleet.node(1).failed()).await.unwrap();
     assert!(why.contains("n1 was removed from the cluster"), "{why}");
-    assert!(map(&door).await["nodes"].as_array().unwrap().iter().all(|node| node["id"] != 1));
+    assert!(map(&http_client).await["nodes"].as_array().unwrap().iter().all(|node| node["id"] != 1));
 }
 
 /// A first member whose disk was lost comes back by itself once its old disk counts as dead: as a learner
@@ -276,22 +278,25 @@ async fn every_node_is_replaced() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_node_comes_back() {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
-    dead_after(fleet.door(1), r#"{"dead_after_ms":5000}"#).await;
-    let writer = Writer::start(fleet.door(1), "log");
+    dead_after(fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
+    let writer = Writer::start(fleet.http_client(1), "log");
     writer.goes_on(20).await;
     fleet.stop(3).await;
     fleet.disks.insert(3, SimulatedDisk::new());
     fleet.start_node(3).await;
     fleet.node(3).ready(Duration::from_secs(60)).await.unwrap();
-    voters_are(fleet.door(3), &NODES).await;
+    voters_are(fleet.http_client(3), &NODES).await;
     writer.goes_on(20).await;
     let expected = writer.finish().await;
     // With the new disk a quorum by itself of either other: n3's voice counts again.
     fleet.stop(2).await;
-    eventually("n1 and n3 serve alone", async || fleet.door(3).put("k", "v").await.is_done().then_some(()))
-        .await;
-    assert_eq!(fleet.door(3).value("log").await.unwrap(), expected);
-    let changed = ask(fleet.door(3), Method::PUT, "/v1/cluster/nodes", r#"{"dead_after_ms":60000}"#).await;
+    eventually("n1 and n3 serve alone", async || {
+        fleet.http_client(3).put("k", "v").await.is_done().then_some(())
+    })
+    .await;
+    assert_eq!(fleet.http_client(3).value("log").await.unwrap(), expected);
+    let changed =
+        ask(fleet.http_client(3), Method::PUT, "/v1/cluster/nodes", r#"{"dead_after_ms":60000}"#).await;
     assert_eq!(changed.0, 200, "the controller has a quorum: {}", changed.1);
 }
 
@@ -300,7 +305,7 @@ async fn a_wiped_node_comes_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_replaced_stops() {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
-    dead_after(fleet.door(1), r#"{"dead_after_ms":5000}"#).await;
+    dead_after(fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
     fleet.isolate(3);
     let old = fleet.take(3);
     fleet.disks.insert(3, SimulatedDisk::new());
@@ -309,12 +314,12 @@ async fn a_node_that_was_replaced_stops() {
     let config = NodeConfig { peer_listen: elsewhere.peer, join, ..joiner(&fleet, 3, &[1]) };
     fleet.try_start(3, config).await.unwrap();
     fleet.node(3).ready(Duration::from_secs(60)).await.unwrap();
-    voters_are(fleet.door(1), &NODES).await;
+    voters_are(fleet.http_client(1), &NODES).await;
     fleet.heal();
     let why = timeout(Duration::from_secs(60), old.failed()).await.unwrap();
     assert!(why.contains("n3 was removed from the cluster"), "{why}");
     old.shutdown(Duration::from_secs(5)).await.unwrap();
-    assert!(fleet.door(3).put("k", "v").await.is_done());
+    assert!(fleet.http_client(3).put("k", "v").await.is_done());
 }
 
 /// A data directory from when its node was a cluster by itself is emptied once the others find that node, and
@@ -325,16 +330,16 @@ async fn a_copy_from_when_a_node_was_alone_is_emptied() {
     let config = fleet.settings.node_config(1, [1], SHARDS);
     fleet.try_start(1, config.clone()).await.unwrap();
     fleet.node(1).ready(Duration::from_secs(60)).await.unwrap();
-    assert!(fleet.door(1).put("k", "old").await.is_done());
+    assert!(fleet.http_client(1).put("k", "old").await.is_done());
     fleet.stop(1).await;
     let copy = fleet.disks[&1].duplicate();
     fleet.try_start(1, config.clone()).await.unwrap();
     for node in [2, 3] {
         join(&mut fleet, node, &[1]).await;
     }
-    voters_are(fleet.door(2), &NODES).await;
-    dead_after(fleet.door(2), r#"{"dead_after_ms":5000}"#).await;
-    assert!(fleet.door(2).put("k", "new").await.is_done());
+    voters_are(fleet.http_client(2), &NODES).await;
+    dead_after(fleet.http_client(2), r#"{"dead_after_ms":5000}"#).await;
+    assert!(fleet.http_client(2).put("k", "new").await.is_done());
     fleet.stop(1).await;
 
     fleet.disks.insert(1, copy);
@@ -346,8 +351,8 @@ async fn a_copy_from_when_a_node_was_alone_is_emptied() {
     }
     fleet.try_start(1, config).await.unwrap();
     fleet.node(1).ready(Duration::from_secs(60)).await.unwrap();
-    voters_are(fleet.door(1), &NODES).await;
-    assert_eq!(fleet.door(1).value("k").await.unwrap(), "new");
+    voters_are(fleet.http_client(1), &NODES).await;
+    assert_eq!(fleet.http_client(1).value("k").await.unwrap(), "new");
 }
 
 /// A node on a new disk is not ready until its lost replicas are rebuilt, even if that happens on another node, and even if
@@ -356,8 +361,8 @@ async fn a_copy_from_when_a_node_was_alone_is_emptied() {
 async fn a_wiped_node_that_is_started_again_waits() {
     let mut fleet = Fleet::start(Settings::default()).await;
     join(&mut fleet, 4, &[1]).await;
-    voters_are(fleet.door(1), &NODES).await;
-    dead_after(fleet.door(1), r#"{"dead_after_ms":5000}"#).await;
+    voters_are(fleet.http_client(1), &NODES).await;
+    dead_after(fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
     // What n3 loses is rebuilt on n4, which comes to hold none of it.
     fleet.disks[&4].set_sync_delay(Duration::from_secs(3_600));
     fleet.stop(3).await;
@@ -365,11 +370,11 @@ async fn a_wiped_node_that_is_started_again_waits() {
     for start in ["first", "second"] {
         fleet.start_node(3).await;
         eventually(&format!("n3 waits at its {start} start"), async || {
-            let answer = fleet.door(3).get("/readyz").await;
+            let answer = fleet.http_client(3).get("/readyz").await;
             (answer.status == 503 && answer.text().contains("g1 has 2 of 3 voters")).then_some(())
         })
         .await;
-        assert_eq!(ids(&map(fleet.door(3)).await["groups"][0]["replicas"]), [1, 2, 4].into());
+        assert_eq!(ids(&map(fleet.http_client(3)).await["groups"][0]["replicas"]), [1, 2, 4].into());
         fleet.stop(3).await;
     }
 }
@@ -379,19 +384,19 @@ async fn a_wiped_node_that_is_started_again_waits() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_newcomer_comes_back() {
     let mut fleet = Fleet::start(Settings::groups(4)).await;
-    dead_after(fleet.door(1), r#"{"dead_after_ms":5000}"#).await;
+    dead_after(fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
     join(&mut fleet, 4, &[1]).await;
-    assert!(fleet.door(4).put("k", "v").await.is_done());
+    assert!(fleet.http_client(4).put("k", "v").await.is_done());
     fleet.stop(4).await;
     fleet.disks.insert(4, SimulatedDisk::new());
     join(&mut fleet, 4, &[1]).await;
     eventually("it is a voter again", async || {
-        let map = map(fleet.door(4)).await;
+        let map = map(fleet.http_client(4)).await;
         let held = map["groups"].as_array()?.iter().filter(|group| ids(&group["voters"]).contains(&4));
         (held.count() == 3).then_some(())
     })
     .await;
-    assert_eq!(fleet.door(4).value("k").await.unwrap(), "v");
+    assert_eq!(fleet.http_client(4).value("k").await.unwrap(), "v");
 }
 
 /// The cluster replaces a node that stays dead for too long by itself, in the controller's group as well;
@@ -400,24 +405,24 @@ async fn a_wiped_newcomer_comes_back() {
 async fn a_dead_node_is_replaced() {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
     join(&mut fleet, 4, &[1]).await;
-    let door = fleet.door(1).clone();
-    dead_after(&door, r#"{"dead_after_ms":5000}"#).await;
-    assert_eq!(map(&door).await["settings"]["dead_after_ms"], DEAD_AFTER_MS);
-    let writer = Writer::start(&door, "log");
+    let http_client = fleet.http_client(1).clone();
+    dead_after(&http_client, r#"{"dead_after_ms":5000}"#).await;
+    assert_eq!(map(&http_client).await["settings"]["dead_after_ms"], DEAD_AFTER_MS);
+    let writer = Writer::start(&http_client, "log");
     writer.goes_on(20).await;
     fleet.stop(2).await;
-    voters_are(&door, &[1, 3, 4]).await;
+    voters_are(&http_client, &[1, 3, 4]).await;
     writer.goes_on(20).await;
     fleet.start_node(2).await;
     eventually("it lives again", async || {
-        let map = map(&door).await;
+        let map = map(&http_client).await;
         map["nodes"].as_array()?.iter().any(|node| node["id"] == 2 && node["state"] == "up").then_some(())
     })
     .await;
     writer.goes_on(20).await;
     let expected = writer.finish().await;
     for node in 1..=4 {
-        assert_eq!(fleet.door(node).value("log").await.unwrap(), expected, "n{node}");
+        assert_eq!(fleet.http_client(node).value("log").await.unwrap(), expected, "n{node}");
     }
 }
 
@@ -435,7 +440,7 @@ async fn an_idle_cluster_writes_nothing() {
     let entries = async || {
         let mut sum = 0;
         for node in NODES {
-            let page = fleet.door(node).get("/metrics").await;
+            let page = fleet.http_client(node).get("/metrics").await;
             let line = page.text().lines().find_map(|line| line.strip_prefix("flotilla_log_entries_total "));
             sum += line.unwrap().parse::<u64>().unwrap();
         }
@@ -476,7 +481,7 @@ async fn come_back(fleet: &mut Fleet, configs: Vec<NodeConfig>) {
 async fn all_are_found(fleet: &mut Fleet, hosts: [&str; 3], configs: [NodeConfig; 3]) {
     for looker in NODES {
         eventually(&format!("n{looker} knows every address"), async || {
-            let map = map(fleet.door(looker)).await;
+            let map = map(fleet.http_client(looker)).await;
             let peers = map["nodes"].as_array()?.iter().map(|node| node["peer"].as_str().unwrap().to_owned());
             (peers.collect::<Vec<_>>() == hosts.map(|host| at(host).peer)).then_some(())
         })
@@ -486,7 +491,7 @@ async fn all_are_found(fleet: &mut Fleet, hosts: [&str; 3], configs: [NodeConfig
     for config in configs {
         let node = config.node.0;
         fleet.stop(node).await;
-        let other = fleet.door(node % 3 + 1).clone();
+        let other = fleet.http_client(node % 3 + 1).clone();
         eventually("two of three serve", async || other.put("k", "v").await.is_done().then_some(())).await;
         fleet.try_start(node, config).await.unwrap();
         fleet.all_ready().await;
@@ -498,7 +503,7 @@ async fn all_are_found(fleet: &mut Fleet, hosts: [&str; 3], configs: [NodeConfig
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_comes_back_elsewhere() {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
-    let writer = Writer::start(fleet.door(1), "log");
+    let writer = Writer::start(fleet.http_client(1), "log");
     writer.goes_on(20).await;
     fleet.stop(3).await;
     fleet.network.partition(&["n3"], &["n1", "n2", "m3"]);
@@ -509,7 +514,7 @@ async fn a_node_comes_back_elsewhere() {
     let expected = writer.finish().await;
     all_are_found(&mut fleet, ["n1", "n2", "m3"], configs).await;
     for node in NODES {
-        assert_eq!(fleet.door(node).value("log").await.unwrap(), expected, "n{node}");
+        assert_eq!(fleet.http_client(node).value("log").await.unwrap(), expected, "n{node}");
     }
 }
 
@@ -518,26 +523,26 @@ async fn a_node_comes_back_elsewhere() {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_come_back_elsewhere_at_once() {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
-    assert!(fleet.door(1).put("before", "v").await.is_done());
+    assert!(fleet.http_client(1).put("before", "v").await.is_done());
     fleet.stop(2).await;
     fleet.stop(3).await;
     let configs = vec![moved(&fleet, 2, "m2"), moved(&fleet, 3, "m3")];
     come_back(&mut fleet, configs.clone()).await;
     let configs = [fleet.config(1), configs[0].clone(), configs[1].clone()];
     all_are_found(&mut fleet, ["n1", "m2", "m3"], configs).await;
-    assert_eq!(fleet.door(2).value("before").await.unwrap(), "v");
+    assert_eq!(fleet.http_client(2).value("before").await.unwrap(), "v");
 }
 
 /// Restarts all three nodes at once on `hosts`, with configurations changed by `told`; they find each other and keep their
 /// data.
 async fn all_come_back(hosts: [&str; 3], configure: impl Fn(NodeConfig) -> NodeConfig) {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
-    assert!(fleet.door(1).put("before", "v").await.is_done());
+    assert!(fleet.http_client(1).put("before", "v").await.is_done());
     fleet.stop_all().await;
     let configs = NODES.map(|node| configure(moved(&fleet, node, hosts[node as usize - 1])));
     come_back(&mut fleet, configs.to_vec()).await;
     all_are_found(&mut fleet, hosts, configs).await;
-    assert_eq!(fleet.door(2).value("before").await.unwrap(), "v");
+    assert_eq!(fleet.http_client(2).value("before").await.unwrap(), "v");
 }
 
 /// The same, with all new addresses in `members`.
@@ -589,15 +594,15 @@ async fn streams_outlive_replicas() {
     let url = format!("http://{}/v1/watch?key=k", fleet.node(3).http_address());
     let (mut stream, mut read) = (crate::http().get(url).send().await.unwrap(), String::new());
     assert_eq!(event(&mut stream, &mut read).await.0, "progress");
-    let door = fleet.door(1).clone();
-    assert_eq!(ask(&door, Method::POST, "/v1/cluster/nodes/3/drain", "").await.0, 200);
-    voters_are(&door, &[1, 2, 4]).await;
+    let http_client = fleet.http_client(1).clone();
+    assert_eq!(ask(&http_client, Method::POST, "/v1/cluster/nodes/3/drain", "").await.0, 200);
+    voters_are(&http_client, &[1, 2, 4]).await;
     eventually("n3 has no replica", async || {
-        let status = fleet.door(3).get("/v1/status").await.json();
+        let status = fleet.http_client(3).get("/v1/status").await.json();
         status["groups"].as_array()?.is_empty().then_some(())
     })
     .await;
-    assert!(door.put("k", "v").await.is_done());
+    assert!(http_client.put("k", "v").await.is_done());
     let next_message = async { while event(&mut stream, &mut read).await.0 != "message" {} };
     timeout(Duration::from_secs(30), next_message).await.unwrap();
 }

@@ -17,13 +17,13 @@ async fn readiness_needs_a_quorum() {
     let leader = fleet.leader(1).await;
     fleet.isolate(leader);
     eventually("the old leader is not ready, for want of a quorum of g1", async || {
-        let answer = fleet.door(leader).get("/readyz").await;
+        let answer = fleet.http_client(leader).get("/readyz").await;
         (answer.status == 503 && answer.text().contains("g1 has a leader")).then_some(())
     })
     .await;
     for node in others(&[leader]) {
         eventually("the others are ready", async || {
-            (fleet.door(node).get("/readyz").await.status == 200).then_some(())
+            (fleet.http_client(node).get("/readyz").await.status == 200).then_some(())
         })
         .await;
     }
@@ -34,7 +34,7 @@ async fn readiness_needs_a_quorum() {
         fleet.stop(node).await;
     }
     eventually("the last one is not ready", async || {
-        (fleet.door(stays).get("/readyz").await.status == 503).then_some(())
+        (fleet.http_client(stays).get("/readyz").await.status == 503).then_some(())
     })
     .await;
 }
@@ -46,7 +46,7 @@ struct Timeless {
     nodes: Vec<Node>,
 }
 
-fn door(node: u64) -> String {
+fn http_client(node: u64) -> String {
     format!("10.0.0.{node}:80")
 }
 
@@ -59,7 +59,7 @@ impl Timeless {
             nodes: Vec::new(),
         };
         for node in NODES {
-            let config = NodeConfig { http_listen: door(node), ..fleet.config(node) };
+            let config = NodeConfig { http_listen: http_client(node), ..fleet.config(node) };
             let (peers, clients) =
                 (fleet.network.host(&format!("n{node}")), fleet.network.host(&format!("10.0.0.{node}")));
             let (disk, clock) = (Arc::new(fleet.disks[&node].clone()), Arc::new(SystemClock));
@@ -81,7 +81,7 @@ impl Timeless {
 
 /// Asks a node; its status and the body.
 async fn ask(network: &dyn Network, node: u64, request: &str) -> (u16, String) {
-    let mut stream = network.connect(&door(node)).await.unwrap();
+    let mut stream = network.connect(&http_client(node)).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await.unwrap();

@@ -10,14 +10,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 async fn a_listing_misses_nothing() {
     let mut fleet = Fleet::start(Settings::groups(3)).await;
     let leaving = fleet.leader(1).await;
-    let client = fleet.door(others(&[leaving])[0]).clone();
+    let client = fleet.http_client(others(&[leaving])[0]).clone();
     let stays: Vec<String> = (0..120).map(|number| format!("stay{number:03}")).collect();
     for key in &stays {
         assert_eq!(client.put(key, key.clone()).await.status, 201);
     }
     let stop = Arc::new(AtomicBool::new(false));
     let churn = {
-        let (stop, client) = (stop.clone(), fleet.door(others(&[leaving])[1]).clone());
+        let (stop, client) = (stop.clone(), fleet.http_client(others(&[leaving])[1]).clone());
         tokio::spawn(async move {
             for round in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
                 let key = format!("stay{:03}-comes-and-goes", round % 120);
@@ -58,7 +58,7 @@ async fn a_listing_misses_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tagged_listing_asks_one_group() {
     let fleet = Fleet::start(Settings::groups(3)).await;
-    let client = fleet.door(1);
+    let client = fleet.http_client(1);
     for tag in ["a", "b", "c", "d", "e"] {
         for number in 0..5 {
             assert_eq!(client.put(&format!("%7B{tag}%7D/{number}"), "v").await.status, 201);

@@ -6,8 +6,8 @@
 mod admin;
 mod answers;
 mod disks;
-mod door;
 mod fleet;
+mod http_client;
 mod in_process;
 mod joining;
 mod largest;

@@ -1,7 +1,7 @@
 //! How fresh reads are, and when they are refused.
 
-use crate::door::Answer;
 use crate::fleet::{Fleet, Settings, eventually, others};
+use crate::http_client::Answer;
 
 fn lag_ms(answer: &Answer) -> u64 {
     answer.header("flotilla-lag-ms").unwrap_or_else(|| panic!("{answer:?}")).parse().unwrap()
@@ -13,9 +13,9 @@ async fn follower_reads_see_what_was_acknowledged() {
     let fleet = Fleet::start(Settings::default()).await;
     let leader = fleet.leader(1).await;
     for round in 0..30 {
-        assert!(fleet.door(leader).put("k", round.to_string()).await.is_done());
+        assert!(fleet.http_client(leader).put("k", round.to_string()).await.is_done());
         for node in others(&[leader]) {
-            let answer = fleet.door(node).get("/v1/kv/k?consistency=follower").await;
+            let answer = fleet.http_client(node).get("/v1/kv/k?consistency=follower").await;
             assert_eq!((answer.status, answer.text()), (200, round.to_string().as_str()));
             assert_eq!(answer.header("flotilla-node"), Some(node.to_string().as_str()));
             assert_eq!(lag_ms(&answer), 0);
@@ -30,35 +30,37 @@ async fn a_cut_off_follower_knows_its_lag() {
     let fleet = Fleet::start(Settings::default()).await;
     let leader = fleet.leader(1).await;
     let follower = others(&[leader])[0];
-    let door = fleet.door(follower);
-    assert!(fleet.door(leader).put("k", "before").await.is_done());
+    let http_client = fleet.http_client(follower);
+    assert!(fleet.http_client(leader).put("k", "before").await.is_done());
     eventually("the follower holds the value", async || {
-        let answer = door.get("/v1/kv/k?consistency=stale").await;
+        let answer = http_client.get("/v1/kv/k?consistency=stale").await;
         (answer.status == 200 && answer.text() == "before").then_some(())
     })
     .await;
     fleet.isolate(follower);
-    assert!(fleet.door(leader).put("k", "after").await.is_done());
+    assert!(fleet.http_client(leader).put("k", "after").await.is_done());
     for consistency in ["linearizable", "follower"] {
-        let answer = door.get(&format!("/v1/kv/k?consistency={consistency}&timeout=500")).await;
+        let answer = http_client.get(&format!("/v1/kv/k?consistency={consistency}&timeout=500")).await;
         let (status, _, outcome) = answer.said();
         assert!([503, 504].contains(&status) && outcome == "none", "{consistency}: {answer:?}");
     }
-    let first = door.get("/v1/kv/k?consistency=stale").await;
+    let first = http_client.get("/v1/kv/k?consistency=stale").await;
     assert_eq!(first.text(), "before");
     eventually("the lag grows", async || {
-        let answer = door.get("/v1/kv/k?consistency=stale").await;
+        let answer = http_client.get("/v1/kv/k?consistency=stale").await;
         (lag_ms(&answer) > lag_ms(&first) + 100).then_some(())
     })
     .await;
-    let refused = door.get("/v1/kv/k?consistency=stale&max-lag=100").await;
+    let refused = http_client.get("/v1/kv/k?consistency=stale&max-lag=100").await;
     assert_eq!(refused.said().1, "too_stale");
     assert!(lag_ms(&refused) > 100, "{refused:?}");
-    eventually("the follower is not ready", async || (door.get("/readyz").await.status == 503).then_some(()))
-        .await;
+    eventually("the follower is not ready", async || {
+        (http_client.get("/readyz").await.status == 503).then_some(())
+    })
+    .await;
     fleet.heal();
     eventually("the follower is fresh again", async || {
-        let answer = door.get("/v1/kv/k?consistency=stale&max-lag=1000").await;
+        let answer = http_client.get("/v1/kv/k?consistency=stale&max-lag=1000").await;
         (answer.status == 200 && answer.text() == "after").then_some(())
     })
     .await;
@@ -71,16 +73,16 @@ async fn a_cut_off_follower_knows_its_lag() {
 async fn stale_reads_wait_for_recovery() {
     let mut fleet = Fleet::start(Settings::default()).await;
     for number in 0..40 {
-        assert!(fleet.door(1).put("k", format!("{number:02}")).await.is_done());
+        assert!(fleet.http_client(1).put("k", format!("{number:02}")).await.is_done());
     }
     eventually("n2 shows the last value", async || {
-        (fleet.door(2).get("/v1/kv/k?consistency=stale").await.text() == "39").then_some(())
+        (fleet.http_client(2).get("/v1/kv/k?consistency=stale").await.text() == "39").then_some(())
     })
     .await;
     fleet.stop_all().await;
     fleet.start_node(2).await;
     for _ in 0..20 {
-        let answer = fleet.door(2).get("/v1/kv/k?consistency=stale&timeout=20").await;
+        let answer = fleet.http_client(2).get("/v1/kv/k?consistency=stale&timeout=20").await;
         // The node forwards the read: to the leader that it remembers, which is down, or it remembers none.
         let (status, code, outcome) = answer.said();
         assert!(
@@ -88,11 +90,11 @@ async fn stale_reads_wait_for_recovery() {
             "{answer:?}"
         );
     }
-    let ready = fleet.door(2).get("/readyz").await;
+    let ready = fleet.http_client(2).get("/readyz").await;
     assert_eq!(ready.status, 503, "{ready:?}");
     fleet.start_node(1).await;
     eventually("n2 shows the last value again, and never an older one", async || {
-        let answer = fleet.door(2).get("/v1/kv/k?consistency=stale&timeout=20").await;
+        let answer = fleet.http_client(2).get("/v1/kv/k?consistency=stale&timeout=20").await;
         match answer.status {
             200 => assert_eq!(answer.text(), "39"),
             status => assert_eq!(status, 503, "{answer:?}"),

@@ -1,7 +1,7 @@
 //! Any node answers for any key while shards move, leaders change and not every node has every group.
 
-use crate::door::{Answer, Door};
 use crate::fleet::{Fleet, NODES, SHARDS, Settings, eventually, host};
+use crate::http_client::{Answer, NodeHttpClient};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -31,12 +31,12 @@ fn owner(map: &Value, shard: u32) -> u64 {
 }
 
 /// Begins a move of `shard`, and waits until the contacted node's map shows that it has ended.
-async fn move_shard(door: &Door, shard: u32, to: u64) {
+async fn move_shard(http_client: &NodeHttpClient, shard: u32, to: u64) {
     let path = format!("/v1/cluster/shards/{shard}/move");
-    let started = door.ask(Method::POST, &path, &[], format!("{{\"to\":{to}}}")).await;
+    let started = http_client.ask(Method::POST, &path, &[], format!("{{\"to\":{to}}}")).await;
     assert_eq!(started.status, 200, "{}", started.text());
     eventually("the shard has moved", async || {
-        let map = door.get("/v1/cluster/map").await.json();
+        let map = http_client.get("/v1/cluster/map").await.json();
         (map["moves"] == json!([]) && owner(&map, shard) == to).then_some(())
     })
     .await;
@@ -53,17 +53,17 @@ struct Told {
 
 /// Appends tokens to `key` through each node in turn, reading in between, until stopped. Every request must succeed: moves
 /// are invisible to callers.
-async fn caller(clients: Vec<Door>, key: String, name: usize, stop: Arc<AtomicBool>) -> Told {
+async fn caller(clients: Vec<NodeHttpClient>, key: String, name: usize, stop: Arc<AtomicBool>) -> Told {
     let mut report = Told::default();
     for number in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
-        let door = &clients[(name + number) % clients.len()];
+        let http_client = &clients[(name + number) % clients.len()];
         let (path, token) = (format!("/v1/kv/{key}"), format!("{name}/{number},"));
         let named = format!("{key}/{token}");
         let headers = [("idempotency-key", named.as_str())];
         // Every other append is named by its caller, and sent once more through another node.
         let headers = if number % 2 == 0 { &headers[..] } else { &[] };
         let began = Instant::now();
-        let answer = door.ask(Method::POST, &path, headers, token.clone()).await;
+        let answer = http_client.ask(Method::POST, &path, headers, token.clone()).await;
         report.took_us.push(began.elapsed().as_micros());
         assert!(answer.is_done(), "{key} {token}: {} {}", answer.status, answer.text());
         if number % 8 == 0 {
@@ -74,7 +74,7 @@ async fn caller(clients: Vec<Door>, key: String, name: usize, stop: Arc<AtomicBo
         }
         report.appended.entry(key.clone()).or_default().push(token);
         let began = Instant::now();
-        let read = door.get(&path).await;
+        let read = http_client.get(&path).await;
         report.took_us.push(began.elapsed().as_micros());
         assert_eq!(read.status, 200, "{}", read.text());
     }
@@ -93,7 +93,7 @@ fn times_of(what: &str, mut took_us: Vec<u128>) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_do_not_notice_moves() {
     let fleet = Fleet::start(Settings::groups(2)).await;
-    let clients: Vec<Door> = NODES.map(|node| fleet.door(node).clone()).into();
+    let clients: Vec<NodeHttpClient> = NODES.map(|node| fleet.http_client(node).clone()).into();
     let born = clients[0].get("/v1/cluster/map").await.json();
     let moving = 3;
     let resting = (0..SHARDS).find(|&shard| shard != moving && owner(&born, shard) == 2).unwrap();
@@ -142,7 +142,7 @@ async fn callers_do_not_notice_moves() {
 #[tokio::test(flavor = "multi_thread")]
 async fn listings_survive_moves() {
     let fleet = Fleet::start(Settings::groups(2)).await;
-    let clients: Vec<Door> = NODES.map(|node| fleet.door(node).clone()).into();
+    let clients: Vec<NodeHttpClient> = NODES.map(|node| fleet.http_client(node).clone()).into();
     let keys: Vec<String> = (0..120).map(|number| format!("key{number:03}")).collect();
     let puts: Vec<Value> = keys.iter().map(|key| json!({"op": "put", "key": key, "value": key})).collect();
     assert_eq!(clients[0].batch(&json!(puts)).await.status, 200);
@@ -152,9 +152,9 @@ async fn listings_survive_moves() {
         async move {
             let mut moved = 0;
             while !stop.load(Ordering::Relaxed) {
-                let (door, shard) = (&clients[moved % 3], (moved * 5) as u32 % SHARDS);
-                let to = 3 - owner(&door.get("/v1/cluster/map").await.json(), shard);
-                move_shard(door, shard, to).await;
+                let (http_client, shard) = (&clients[moved % 3], (moved * 5) as u32 % SHARDS);
+                let to = 3 - owner(&http_client.get("/v1/cluster/map").await.json(), shard);
+                move_shard(http_client, shard, to).await;
                 moved += 1;
             }
             moved
@@ -187,12 +187,12 @@ async fn listings_survive_moves() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cursors_outlive_groups() {
     let fleet = Fleet::start(Settings::groups(2)).await;
-    let door = fleet.door(1);
+    let http_client = fleet.http_client(1);
     let keys: Vec<String> = (0..40).map(|number| format!("key{number:03}")).collect();
     let puts: Vec<Value> = keys.iter().map(|key| json!({"op": "put", "key": key, "value": "v"})).collect();
-    assert_eq!(door.batch(&json!(puts)).await.status, 200);
+    assert_eq!(http_client.batch(&json!(puts)).await.status, 200);
     let page = async |node: u64, after: &str| -> (Vec<String>, Option<String>) {
-        let page = fleet.door(node).get(&format!("/v1/kv?prefix=key&limit=25{after}")).await;
+        let page = fleet.http_client(node).get(&format!("/v1/kv?prefix=key&limit=25{after}")).await;
         assert_eq!(page.status, 200, "n{node}: {}", page.text());
         let page = page.json();
         let keys = page["keys"].as_array().unwrap().iter();
@@ -202,14 +202,14 @@ async fn cursors_outlive_groups() {
     let (first, cursor) = page(1, "").await;
     assert_eq!(first, keys[..25]);
     let cursor = cursor.unwrap();
-    let removed = door.ask(Method::DELETE, "/v1/cluster/groups/2", &[], "").await;
+    let removed = http_client.ask(Method::DELETE, "/v1/cluster/groups/2", &[], "").await;
     assert_eq!(removed.status, 200, "{}", removed.text());
     // No client asks for a single key meanwhile: listings alone must find out that the group is gone.
     eventually("the group is gone, and listings go on", async || {
         for node in NODES {
             assert_eq!(page(node, &format!("&cursor={cursor}")).await, (keys[25..].to_vec(), None));
         }
-        let map = door.get("/v1/cluster/map").await.json();
+        let map = http_client.get("/v1/cluster/map").await.json();
         (map["groups"].as_array().unwrap().len() == 1).then_some(())
     })
     .await;
@@ -223,7 +223,7 @@ async fn cursors_outlive_groups() {
 #[tokio::test(flavor = "multi_thread")]
 async fn batches_survive_moves() {
     let fleet = Fleet::start(Settings::groups(2)).await;
-    let clients: Vec<Door> = NODES.map(|node| fleet.door(node).clone()).into();
+    let clients: Vec<NodeHttpClient> = NODES.map(|node| fleet.http_client(node).clone()).into();
     let keys: Vec<String> = (0..SHARDS).map(|shard| key_of("k", shard)).collect();
     let stop = Arc::new(AtomicBool::new(false));
     let batches = tokio::spawn({
@@ -238,8 +238,8 @@ async fn batches_survive_moves() {
                 let body = serde_json::to_vec(&json!({ "operations": appends })).unwrap();
                 let name = format!("batch-{sent}");
                 let headers = [("content-type", "application/json"), ("idempotency-key", name.as_str())];
-                let send = async |door: &Door| -> Answer {
-                    door.ask(Method::POST, "/v1/batch", &headers, body.clone()).await
+                let send = async |http_client: &NodeHttpClient| -> Answer {
+                    http_client.ask(Method::POST, "/v1/batch", &headers, body.clone()).await
                 };
                 let first = send(&clients[sent % 3]).await;
                 let answers = first.json();
@@ -272,22 +272,22 @@ async fn batches_survive_moves() {
 #[tokio::test(flavor = "multi_thread")]
 async fn idempotency_keys_move_with_their_shard() {
     let fleet = Fleet::start(Settings::groups(2)).await;
-    let (shard, born) = (5, fleet.door(1).get("/v1/cluster/map").await.json());
+    let (shard, born) = (5, fleet.http_client(1).get("/v1/cluster/map").await.json());
     let (key, home) = (key_of("k", shard), owner(&born, shard));
     let path = format!("/v1/kv/{key}");
     let headers = [("idempotency-key", "order-17")];
-    let first = fleet.door(1).ask(Method::POST, &path, &headers, "once,").await;
+    let first = fleet.http_client(1).ask(Method::POST, &path, &headers, "once,").await;
     assert_eq!(first.status, 201);
     for to in [3 - home, home] {
-        move_shard(fleet.door(2), shard, to).await;
+        move_shard(fleet.http_client(2), shard, to).await;
         for node in NODES {
-            let again = fleet.door(node).ask(Method::POST, &path, &headers, "once,").await;
+            let again = fleet.http_client(node).ask(Method::POST, &path, &headers, "once,").await;
             assert_eq!(again.essence(), first.essence(), "n{node}, in g{to}");
-            let other = fleet.door(node).ask(Method::PUT, &path, &headers, "other").await;
+            let other = fleet.http_client(node).ask(Method::PUT, &path, &headers, "other").await;
             assert_eq!(other.said(), (422, "idempotency_key_reused".into(), "none".into()));
         }
     }
-    assert_eq!(fleet.door(3).value(&key).await.unwrap(), "once,");
+    assert_eq!(fleet.http_client(3).value(&key).await.unwrap(), "once,");
 }
 
 /// More nodes than a group has replicas, all ready, and four groups.
@@ -307,7 +307,7 @@ async fn five_nodes() -> Fleet {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_is_cut_off_is_not_asked_again() {
     let mut fleet = five_nodes().await;
-    let map = fleet.door(1).get("/v1/cluster/map").await.json();
+    let map = fleet.http_client(1).get("/v1/cluster/map").await.json();
     let group = &map["groups"][0];
     let voters: Vec<u64> =
         group["voters"].as_array().unwrap().iter().map(|node| node.as_u64().unwrap()).collect();
@@ -316,7 +316,7 @@ async fn a_leader_that_is_cut_off_is_not_asked_again() {
     let leader = fleet.leader_among(id, &voters).await;
     let shard = (0..SHARDS).find(|&shard| owner(&map, shard) == id).unwrap();
     let path = format!("/v1/kv/{}?timeout=1000", key_of("k", shard));
-    let put = async || fleet.door(asker).ask(Method::PUT, &path, &[], "v").await;
+    let put = async || fleet.http_client(asker).ask(Method::PUT, &path, &[], "v").await;
     assert!(put().await.is_done(), "the asker knows the leader");
     let others: Vec<String> = (1..=5).filter(|node| ![leader, asker].contains(node)).map(host).collect();
     let others: Vec<&str> = others.iter().map(String::as_str).collect();
@@ -333,21 +333,21 @@ async fn a_leader_that_is_cut_off_is_not_asked_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_without_a_replica_answer_all_the_same() {
     let mut fleet = five_nodes().await;
-    let map = fleet.door(1).get("/v1/cluster/map").await.json();
+    let map = fleet.http_client(1).get("/v1/cluster/map").await.json();
     let groups = map["groups"].as_array().unwrap();
     assert!(groups.iter().all(|group| group["voters"].as_array().unwrap().len() == 3), "{groups:?}");
     let keys: Vec<String> = (0..SHARDS).map(|shard| key_of("k", shard)).collect();
     for node in 1..=5 {
         for key in &keys {
-            let answer = fleet.door(node).append(key, format!("{node}")).await;
+            let answer = fleet.http_client(node).append(key, format!("{node}")).await;
             assert!(answer.is_done(), "n{node} {key}: {}", answer.text());
         }
-        let listed = fleet.door(node).get("/v1/kv?prefix=k&limit=100").await.json();
+        let listed = fleet.http_client(node).get("/v1/kv?prefix=k&limit=100").await.json();
         assert_eq!(listed["keys"].as_array().unwrap().len(), keys.len(), "n{node}");
     }
     // A group that some other node than the one that stops has no replica of.
     let leader = eventually("the first group has a leader", async || {
-        let status = fleet.door(1).get("/v1/cluster").await.json();
+        let status = fleet.http_client(1).get("/v1/cluster").await.json();
         let group = status["groups"].as_array()?.iter().find(|group| group["id"] == 1)?.clone();
         group["leader"].as_u64()
     })
@@ -355,9 +355,9 @@ async fn nodes_without_a_replica_answer_all_the_same() {
     fleet.stop(leader).await;
     for node in (1..=5).filter(|node| *node != leader) {
         for key in &keys {
-            let answer = fleet.door(node).append(key, "x").await;
+            let answer = fleet.http_client(node).append(key, "x").await;
             assert!(answer.is_done(), "n{node} {key}: {}", answer.text());
-            let value = fleet.door(node).value(key).await.unwrap();
+            let value = fleet.http_client(node).value(key).await.unwrap();
             assert!(value.starts_with(b"12345"), "{value:?}");
         }
     }

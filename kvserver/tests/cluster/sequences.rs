@@ -13,13 +13,14 @@ async fn numbers_have_no_gap() {
     let fleet = Fleet::start(Settings::groups(2)).await;
     for prefix in ["jobs/", "%7Bjobs%7D/"] {
         for number in [5, 9] {
-            assert!(fleet.door(1).put(&format!("{prefix}{number:010}"), "mine").await.is_done());
+            assert!(fleet.http_client(1).put(&format!("{prefix}{number:010}"), "mine").await.is_done());
         }
-        let first = fleet.door(1).ask(Method::POST, &format!("/v1/sequences/{prefix}"), &[], "first").await;
+        let first =
+            fleet.http_client(1).ask(Method::POST, &format!("/v1/sequences/{prefix}"), &[], "first").await;
         assert_eq!((first.status, first.json()["number"].as_u64()), (200, Some(10)));
-        assert!(fleet.door(1).put(&format!("{prefix}0000000015"), "mine").await.is_done());
+        assert!(fleet.http_client(1).put(&format!("{prefix}0000000015"), "mine").await.is_done());
         let writers = NODES.map(|node| {
-            let client = fleet.door(node).clone();
+            let client = fleet.http_client(node).clone();
             tokio::spawn(async move {
                 let mut numbers = Vec::new();
                 for round in 0..EACH {
@@ -44,18 +45,23 @@ async fn numbers_have_no_gap() {
             assert!(numbers.is_sorted());
             for (number, value) in &numbers {
                 let key = format!("{prefix}{number:010}");
-                assert_eq!(fleet.door(1).value(&key).await.as_deref(), Some(value.as_bytes()));
+                assert_eq!(fleet.http_client(1).value(&key).await.as_deref(), Some(value.as_bytes()));
             }
             all.extend(numbers.into_iter().map(|(number, _)| number));
         }
         let expected: BTreeSet<u64> = (11..=3 * EACH + 11).filter(|number| *number != 15).collect();
         assert_eq!(all, expected);
-        assert_eq!(fleet.door(2).value(&format!("{prefix}0000000015")).await.as_deref(), Some(&b"mine"[..]));
+        assert_eq!(
+            fleet.http_client(2).value(&format!("{prefix}0000000015")).await.as_deref(),
+            Some(&b"mine"[..])
+        );
         // A sequence that is forgotten goes on behind the highest number all the same, whatever else stands among them.
-        assert!(fleet.door(1).put(&format!("{prefix}0000000abc"), "mine").await.is_done());
-        let forgotten = fleet.door(3).ask(Method::DELETE, &format!("/v1/sequences/{prefix}"), &[], "").await;
+        assert!(fleet.http_client(1).put(&format!("{prefix}0000000abc"), "mine").await.is_done());
+        let forgotten =
+            fleet.http_client(3).ask(Method::DELETE, &format!("/v1/sequences/{prefix}"), &[], "").await;
         assert_eq!(forgotten.status, 204);
-        let next = fleet.door(2).ask(Method::POST, &format!("/v1/sequences/{prefix}"), &[], "next").await;
+        let next =
+            fleet.http_client(2).ask(Method::POST, &format!("/v1/sequences/{prefix}"), &[], "next").await;
         assert_eq!(next.json()["number"].as_u64(), Some(3 * EACH + 12));
     }
 }
@@ -67,17 +73,17 @@ async fn no_number_is_lowered() {
     let fleet = Fleet::start(Settings::groups(2)).await;
     let raise = async |node: u64, last: u64| {
         let body = format!(r#"{{"prefix":"jobs/","last":{last}}}"#);
-        let answer = fleet.door(node).ask(Method::POST, "/v1/sequences", &[], body).await;
+        let answer = fleet.http_client(node).ask(Method::POST, "/v1/sequences", &[], body).await;
         assert_eq!(answer.status, 200, "{answer:?}");
         answer.json()["last"].as_u64().unwrap()
     };
     let next = async |node: u64| {
-        let answer = fleet.door(node).ask(Method::POST, "/v1/sequences/jobs/", &[], "job").await;
+        let answer = fleet.http_client(node).ask(Method::POST, "/v1/sequences/jobs/", &[], "job").await;
         answer.json()["number"].as_u64().unwrap()
     };
-    assert!(fleet.door(1).put("jobs/0000000005", "mine").await.is_done());
+    assert!(fleet.http_client(1).put("jobs/0000000005", "mine").await.is_done());
     assert_eq!(raise(1, 3).await, 5);
-    let gone = fleet.door(1).ask(Method::DELETE, "/v1/kv/jobs/0000000005", &[], "").await;
+    let gone = fleet.http_client(1).ask(Method::DELETE, "/v1/kv/jobs/0000000005", &[], "").await;
     assert_eq!((gone.status, next(2).await), (204, 6));
     assert_eq!((raise(3, 42).await, next(2).await), (42, 43));
     assert_eq!((raise(1, 7).await, next(3).await), (43, 44));
@@ -88,7 +94,7 @@ async fn no_number_is_lowered() {
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_without_a_number_do_not_hold_a_sequence_up() {
     let fleet = Fleet::start(Settings::groups(2)).await;
-    let client = fleet.door(1);
+    let client = fleet.http_client(1);
     let keys: Vec<u32> = (1..=20_000).collect();
     for keys in keys.chunks(1_000) {
         let put = |key: &u32| json!({"op": "put", "key": format!("users/{key}"), "value": "mine"});

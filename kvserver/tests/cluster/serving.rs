@@ -11,9 +11,9 @@ async fn any_node_serves_any_key() {
     let fleet = Fleet::start(Settings::groups(3)).await;
     for (keys, writer) in keys_of_groups("k", 3, 3).into_values().flat_map(|keys| keys.into_iter().zip(NODES))
     {
-        let written = fleet.door(writer).put(&keys, format!("value of {keys}")).await;
+        let written = fleet.http_client(writer).put(&keys, format!("value of {keys}")).await;
         assert_eq!((written.status, written.header("flotilla-version")), (201, Some("1")), "{written:?}");
-        let answers = [1, 2, 3].map(|node| fleet.door(node));
+        let answers = [1, 2, 3].map(|node| fleet.http_client(node));
         let mut seen = Vec::new();
         for client in answers {
             seen.push(client.get(&format!("/v1/kv/{keys}")).await);
@@ -25,7 +25,7 @@ async fn any_node_serves_any_key() {
         );
     }
     for node in NODES {
-        let missing = fleet.door(node).get("/v1/kv/missing").await.said();
+        let missing = fleet.http_client(node).get("/v1/kv/missing").await.said();
         assert_eq!(missing, (404, "not_found".into(), "none".into()));
     }
 }
@@ -36,7 +36,7 @@ async fn conditions_hold_through_a_follower() {
     let fleet = Fleet::start(Settings::default()).await;
     let leader = fleet.leader(1).await;
     for node in [leader, others(&[leader])[0]] {
-        let (client, path) = (fleet.door(node), format!("/v1/kv/of-{node}"));
+        let (client, path) = (fleet.http_client(node), format!("/v1/kv/of-{node}"));
         let ask = async |method: &Method, headers: &[(&str, &str)], body: &'static str| {
             client.ask(method.clone(), &path, headers, body).await
         };
@@ -72,12 +72,12 @@ async fn a_batch_spans_groups() {
             keys.iter().map(|key| json!({"op": "put", "key": key, "value": key})).collect();
         operations.push(json!({"op": "cas", "key": "absent", "value": "x", "version": 9}));
         operations.push(json!({"op": "get", "key": "absent"}));
-        let answers = fleet.door(node).batch(&json!(operations)).await.json();
+        let answers = fleet.http_client(node).batch(&json!(operations)).await.json();
         let statuses: Vec<u64> =
             answers["answers"].as_array().unwrap().iter().map(|of| of["status"].as_u64().unwrap()).collect();
         assert_eq!(statuses, [201, 201, 201, 201, 201, 201, 412, 404], "{answers}");
         let reads: Vec<Value> = keys.iter().map(|key| json!({"op": "get", "key": key})).collect();
-        let answers = fleet.door(others(&[node])[0]).batch(&json!(reads)).await.json();
+        let answers = fleet.http_client(others(&[node])[0]).batch(&json!(reads)).await.json();
         let values: Vec<&str> =
             answers["answers"].as_array().unwrap().iter().map(|of| of["value"].as_str().unwrap()).collect();
         assert_eq!(values, keys);
@@ -91,7 +91,7 @@ async fn batches_may_exceed_a_frame() {
     let limits = Limits { batch_bytes_max: 16 << 20, ..Limits::default() };
     let fleet = Fleet::start(Settings { limits, ..Settings::default() }).await;
     let leader = fleet.leader(1).await;
-    let client = fleet.door(others(&[leader])[0]);
+    let client = fleet.http_client(others(&[leader])[0]);
     let value = "v".repeat(1 << 20);
     let keys: Vec<String> = (0..10).map(|number| format!("large{number}")).collect();
     let writes: Vec<Value> =
@@ -102,7 +102,7 @@ async fn batches_may_exceed_a_frame() {
     assert!(written["answers"].as_array().unwrap().iter().all(|of| of["status"] == 201), "{written}");
     let reads: Vec<Value> = keys.iter().map(|key| json!({"op": "get", "key": key})).collect();
     for node in NODES {
-        let read = fleet.door(node).batch(&json!(reads)).await.json();
+        let read = fleet.http_client(node).batch(&json!(reads)).await.json();
         let answers = read["answers"].as_array().unwrap();
         let whole = answers.iter().filter(|of| of["value"] == value.as_str()).count();
         let refused = answers.iter().filter(|of| of["code"] == "batch_too_large").count();
@@ -116,14 +116,14 @@ async fn racing_appends_keep_to_the_limit() {
     let limits = Limits { value_bytes_max: 10_000, ..Limits::default() };
     let fleet = Fleet::start(Settings { limits, ..Settings::default() }).await;
     let appends = (0..48).map(|number| {
-        let client = fleet.door(NODES[number % 3]).clone();
+        let client = fleet.http_client(NODES[number % 3]).clone();
         async move { client.append("hot", vec![b'a'; 1_000]).await }
     });
     let answers = futures_util::future::join_all(appends).await;
     let done = answers.iter().filter(|answer| answer.is_done()).count();
     assert!(answers.iter().all(|answer| answer.is_done() || answer.said().2 == "none"), "{answers:?}");
     assert_eq!(done, 10);
-    assert_eq!(fleet.door(1).value("hot").await.unwrap().len(), 10_000);
+    assert_eq!(fleet.http_client(1).value("hot").await.unwrap().len(), 10_000);
 }
 
 /// A put that fills a value and an append beside it do not outgrow the limit together, whichever comes first.
@@ -135,10 +135,10 @@ async fn a_put_and_an_append_keep_to_the_limit() {
     for (key, operations, length) in [("k", ["put", "append"], 10_000), ("l", ["append", "put"], 4)] {
         let value = |op: &str| if op == "put" { whole.as_str() } else { "more" };
         let operations = operations.map(|op| json!({"op": op, "key": key, "value": value(op)}));
-        let answers = fleet.door(1).batch(&json!(operations)).await.json();
+        let answers = fleet.http_client(1).batch(&json!(operations)).await.json();
         let codes = [0, 1].map(|at| answers["answers"][at]["code"].as_str());
         assert_eq!(codes, [None, Some("overloaded")], "{answers}");
-        assert_eq!(fleet.door(1).value(key).await.unwrap().len(), length);
+        assert_eq!(fleet.http_client(1).value(key).await.unwrap().len(), length);
     }
 }
 
@@ -150,13 +150,13 @@ async fn a_batch_may_fill_one_shard() {
         .map(|number| json!({"op": "put", "key": format!("{{room1}}/{number:04}"), "value": "v"}))
         .collect();
     for node in NODES {
-        let answer = fleet.door(node).batch(&json!(puts)).await;
+        let answer = fleet.http_client(node).batch(&json!(puts)).await;
         let answers = answer.json();
         let answers = answers["answers"].as_array().unwrap();
         let refused: Vec<&Value> = answers.iter().filter(|of| of["status"].as_u64() > Some(201)).collect();
         assert_eq!(answers.len(), 1_000, "{}", answer.text());
         assert!(refused.is_empty(), "{} refused: {}", refused.len(), refused[0]);
     }
-    let page = fleet.door(1).get("/v1/kv?prefix=%7Broom1%7D&limit=1000").await.json();
+    let page = fleet.http_client(1).get("/v1/kv?prefix=%7Broom1%7D&limit=1000").await.json();
     assert_eq!(page["keys"].as_array().unwrap().len(), 1_000);
 }

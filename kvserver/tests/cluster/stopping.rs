@@ -26,7 +26,7 @@ fn slow_elections() -> Settings {
 async fn a_leader_leaves_unnoticed() {
     let mut fleet = Fleet::start(slow_elections()).await;
     let leader = fleet.leader(1).await;
-    let steady = fleet.door(others(&[leader])[0]).clone();
+    let steady = fleet.http_client(others(&[leader])[0]).clone();
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let writer = tokio::spawn(async move {
         let (mut longest, mut number) = (Duration::ZERO, 0_u64);
@@ -47,7 +47,7 @@ async fn a_leader_leaves_unnoticed() {
     // an error.
     let requests: Vec<_> = (0..4)
         .map(|number| {
-            let client = fleet.door(leader).clone();
+            let client = fleet.http_client(leader).clone();
             tokio::spawn(async move {
                 let mut acknowledged = Vec::new();
                 for round in 0.. {
@@ -67,7 +67,7 @@ async fn a_leader_leaves_unnoticed() {
     let (longest, number) = writer.await.unwrap();
     println!("{number} writes, the longest took {longest:?}");
     assert!(longest < Duration::from_secs(2), "the longest write of {number} took {longest:?}");
-    let client = fleet.door(others(&[leader])[1]);
+    let client = fleet.http_client(others(&[leader])[1]);
     for of in requests {
         for key in of.await.unwrap() {
             assert!(client.value(&key).await.is_some(), "{key} was acknowledged and is lost");
@@ -83,12 +83,12 @@ async fn requests_under_way_are_answered() {
     fleet.disks.values().for_each(|disk| disk.set_sync_delay(Duration::from_millis(300)));
     let requests: Vec<_> = (0..8)
         .map(|number| {
-            let client = fleet.door(leader).clone();
+            let client = fleet.http_client(leader).clone();
             tokio::spawn(async move { client.put(&format!("k{number}"), "v").await })
         })
         .collect();
     eventually("all are under way", async || {
-        let metrics = fleet.door(leader).get("/metrics").await;
+        let metrics = fleet.http_client(leader).get("/metrics").await;
         let in_flight = metrics.text().lines().find_map(|line| line.strip_prefix(IN_FLIGHT))?.to_owned();
         (in_flight.trim() == "8").then_some(())
     })
@@ -99,7 +99,7 @@ async fn requests_under_way_are_answered() {
         assert_eq!(answer.status, 201, "{}", answer.text());
     }
     for number in 0..8 {
-        assert!(fleet.door(others(&[leader])[0]).value(&format!("k{number}")).await.is_some());
+        assert!(fleet.http_client(others(&[leader])[0]).value(&format!("k{number}")).await.is_some());
     }
 }
 
@@ -110,18 +110,18 @@ async fn a_restart_keeps_everything() {
     let mut fleet = Fleet::start(Settings::groups(3)).await;
     let keyed = [("idempotency-key", "order-1")];
     let post = Method::POST;
-    let first = fleet.door(1).ask(post.clone(), "/v1/kv/log", &keyed, "once").await;
+    let first = fleet.http_client(1).ask(post.clone(), "/v1/kv/log", &keyed, "once").await;
     for number in 0..60 {
         let key = format!("k{number}");
-        assert_eq!(fleet.door(NODES[number % 3]).put(&key, key.clone()).await.status, 201);
+        assert_eq!(fleet.http_client(NODES[number % 3]).put(&key, key.clone()).await.status, 201);
     }
     fleet.stop_all().await;
     fleet.start_all().await;
-    let again = fleet.door(2).ask(post, "/v1/kv/log", &keyed, "once").await;
+    let again = fleet.http_client(2).ask(post, "/v1/kv/log", &keyed, "once").await;
     assert_eq!(again.essence(), first.essence());
-    assert_eq!(fleet.door(3).value("log").await.unwrap(), "once");
+    assert_eq!(fleet.http_client(3).value("log").await.unwrap(), "once");
     for number in 0..60 {
         let key = format!("k{number}");
-        assert_eq!(fleet.door(NODES[(number + 1) % 3]).value(&key).await.unwrap(), key);
+        assert_eq!(fleet.http_client(NODES[(number + 1) % 3]).value(&key).await.unwrap(), key);
     }
 }

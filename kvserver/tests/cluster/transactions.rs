@@ -1,8 +1,8 @@
 //! Transactions through any node: over one shard and several, with conditions and without, beside each other and beside
 //! coordinators that die.
 
-use crate::door::Door;
 use crate::fleet::{Fleet, NODES, Settings, eventually, keys_of_groups};
+use crate::http_client::NodeHttpClient;
 use kvserver::moves::failpoint::{Failpoint, set_hook};
 use raftstore::{SystemClock, WallClockSource};
 use reqwest::Method;
@@ -15,8 +15,8 @@ use tokio::runtime::Handle;
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 
-async fn transact(door: &Door, body: &Value) -> Value {
-    let answer = door.ask(Method::POST, "/v1/txn", &[JSON], body.to_string()).await;
+async fn transact(http_client: &NodeHttpClient, body: &Value) -> Value {
+    let answer = http_client.ask(Method::POST, "/v1/txn", &[JSON], body.to_string()).await;
     assert_eq!(answer.status, 200, "{answer:?}");
     answer.json()
 }
@@ -29,29 +29,32 @@ async fn conditions_choose_a_branch() {
     let keys: Vec<String> = keys_of_groups("k", 2, 2).into_values().flatten().collect();
     let [a, b, c, d] = &keys[..] else { unreachable!("two keys of two groups") };
     for (round, node) in NODES.into_iter().enumerate() {
-        let door = fleet.door(node);
+        let http_client = fleet.http_client(node);
         let begun = json!({"then": [
             {"op": "put", "key": a, "value": "1"},
             {"op": "put", "key": c, "value": "2"},
             {"op": "delete", "key": b},
         ]});
-        assert_eq!(transact(door, &begun).await, json!({"held": true, "results": [null, null, null]}));
+        assert_eq!(transact(http_client, &begun).await, json!({"held": true, "results": [null, null, null]}));
         let moved = json!({
             "if": [{"key": a, "value": "1"}, {"key": c, "exists": true}, {"key": b, "version": 0}],
             "then": [{"op": "get", "key": c}, {"op": "put", "key": c, "value": "3"}, {"op": "put", "key": d, "value": "4"}],
             "else": [{"op": "get", "key": a}],
         });
-        let response = transact(door, &moved).await;
+        let response = transact(http_client, &moved).await;
         assert_eq!((&response["held"], &response["results"][0]["value"]), (&json!(true), &json!("2")));
-        assert_eq!((door.value(c).await, door.value(d).await), (Some("3".into()), Some("4".into())));
+        assert_eq!(
+            (http_client.value(c).await, http_client.value(d).await),
+            (Some("3".into()), Some("4".into()))
+        );
         let changed = json!({"if": [{"key": a, "value": "9"}], "then": moved["then"], "else": moved["else"]});
-        let response = transact(door, &changed).await;
+        let response = transact(http_client, &changed).await;
         assert_eq!((&response["held"], &response["results"][0]["value"]), (&json!(false), &json!("1")));
         let nothing = json!({"if": [{"key": d, "version": 0}], "then": [{"op": "delete", "key": d}]});
-        assert_eq!(transact(door, &nothing).await, json!({"held": false, "results": []}));
+        assert_eq!(transact(http_client, &nothing).await, json!({"held": false, "results": []}));
         let absent = json!({"if": [{"key": "none", "version": 0.0, "revision": 0}], "then": [{"op": "get", "key": "none"}]});
-        assert_eq!(transact(door, &absent).await, json!({"held": true, "results": [null]}));
-        assert_eq!(door.value(d).await, Some("4".into()), "{round}");
+        assert_eq!(transact(http_client, &absent).await, json!({"held": true, "results": [null]}));
+        assert_eq!(http_client.value(d).await, Some("4".into()), "{round}");
     }
 }
 
@@ -69,11 +72,11 @@ async fn senseless_transactions_are_refused() {
         (json!({"then": vec![json!({"op": "get", "key": "k"}); 1_025]}), 413, "limit is 1024"),
     ];
     for (body, status, detail) in cases {
-        let answer = fleet.door(1).ask(Method::POST, "/v1/txn", &[JSON], body.to_string()).await;
+        let answer = fleet.http_client(1).ask(Method::POST, "/v1/txn", &[JSON], body.to_string()).await;
         assert_eq!(answer.status, status, "{answer:?}");
         assert!(answer.json()["detail"].as_str().unwrap().contains(detail), "{answer:?}");
     }
-    assert_eq!(fleet.door(1).value("k").await, None);
+    assert_eq!(fleet.http_client(1).value("k").await, None);
 }
 
 /// Keys locked by a coordinator whose node stopped are released soon, and none of its transactions is partly applied.
@@ -81,22 +84,24 @@ async fn senseless_transactions_are_refused() {
 async fn a_dead_coordinator_leaves_nothing_held() {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
     let keys: Vec<String> = keys_of_groups("k", 2, 1).into_values().flatten().collect();
-    let door = fleet.door(3).clone();
+    let http_client = fleet.http_client(3).clone();
     let writers: Vec<_> = (0..8)
         .map(|writer| {
-            let (door, keys) = (door.clone(), keys.clone());
+            let (http_client, keys) = (http_client.clone(), keys.clone());
             tokio::spawn(async move {
                 for round in 0.. {
                     let put = |key| json!({"op": "put", "key": key, "value": format!("{writer} {round}")});
                     let body = json!({"then": [put(&keys[0]), put(&keys[1])]}).to_string();
-                    if door.ask(Method::POST, "/v1/txn?timeout=1000", &[JSON], body).await.status != 200 {
+                    if http_client.ask(Method::POST, "/v1/txn?timeout=1000", &[JSON], body).await.status
+                        != 200
+                    {
                         break;
                     }
                 }
             })
         })
         .collect();
-    eventually("both are written", async || fleet.door(1).value(&keys[1]).await).await;
+    eventually("both are written", async || fleet.http_client(1).value(&keys[1]).await).await;
     fleet.isolate(3);
     for writer in writers {
         writer.await.unwrap();
@@ -104,10 +109,10 @@ async fn a_dead_coordinator_leaves_nothing_held() {
     fleet.stop(3).await;
     let both = json!({"then": [{"op": "get", "key": keys[0]}, {"op": "get", "key": keys[1]}]});
     let response =
-        tokio::time::timeout(Duration::from_secs(20), transact(fleet.door(1), &both)).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(20), transact(fleet.http_client(1), &both)).await.unwrap();
     assert_eq!(response["results"][0]["value"], response["results"][1]["value"], "{response}");
     for key in &keys {
-        assert!(fleet.door(2).put(key, "free").await.is_done());
+        assert!(fleet.http_client(2).put(key, "free").await.is_done());
     }
 }
 
@@ -143,11 +148,11 @@ async fn no_transaction_outlasts_a_sleep() {
     let then: Vec<Value> = keys.iter().map(|key| json!({"op": "put", "key": key, "value": "v"})).collect();
     let body = json!({"then": then}).to_string();
     // The node's front end has closed the connection by the time that there is an answer.
-    let result = fleet.door(1).try_ask(Method::POST, "/v1/txn", &[JSON], body).await;
+    let result = fleet.http_client(1).try_ask(Method::POST, "/v1/txn", &[JSON], body).await;
     assert!(result.is_err(), "{result:?}");
     for key in &keys {
         eventually("both are written", async || {
-            let read = fleet.door(2).try_ask(Method::GET, &format!("/v1/kv/{key}"), &[], "").await;
+            let read = fleet.http_client(2).try_ask(Method::GET, &format!("/v1/kv/{key}"), &[], "").await;
             read.ok().filter(|read| read.body == "v")
         })
         .await;

@@ -1,7 +1,7 @@
 //! Watches on any node deliver every change once across leader changes, restarts and shard moves.
 
-use crate::door::{Answer, Door};
 use crate::fleet::{Fleet, NODES, SHARDS, Settings, address, eventually, host, others};
+use crate::http_client::{Answer, NodeHttpClient};
 use kvserver::{JoinConfig, NodeConfig};
 use raftstore::LinkConfig;
 use reqwest::Method;
@@ -16,13 +16,13 @@ use tokio::time::{sleep, timeout};
 type Heard = BTreeMap<u64, Vec<(u64, String)>>;
 
 /// Watches all keys from `token`, at each node in turn, until it has received `last` changes.
-async fn follow(clients: Vec<Door>, mut token: String, last: Arc<AtomicU64>) -> Heard {
+async fn follow(clients: Vec<NodeHttpClient>, mut token: String, last: Arc<AtomicU64>) -> Heard {
     let mut received = Heard::new();
     let mut count = 0;
-    for door in clients.iter().cycle() {
+    for http_client in clients.iter().cycle() {
         let path = format!("/v1/watch?wait=300&from={token}");
         // A node may be down just now.
-        let Ok(answer) = door.try_ask(Method::GET, &path, &[], "").await else { continue };
+        let Ok(answer) = http_client.try_ask(Method::GET, &path, &[], "").await else { continue };
         if answer.status != 200 {
             assert_eq!(answer.json()["retryable"], true, "{answer:?}");
             continue;
@@ -50,7 +50,7 @@ async fn every_change_is_delivered_once() {
     const ROUNDS: usize = 60;
     let mut fleet = Fleet::start(Settings::groups(2)).await;
     // The address of a node that starts again is another: these callers know it by its first one, and go on with others.
-    let clients: Vec<Door> = NODES.map(|node| fleet.door(node).clone()).into();
+    let clients: Vec<NodeHttpClient> = NODES.map(|node| fleet.http_client(node).clone()).into();
     let begun = clients[0].get("/v1/watch?wait=0").await.json();
     assert_eq!(begun["changes"], json!([]));
     let token = begun["token"].as_str().unwrap();
@@ -84,7 +84,7 @@ async fn every_change_is_delivered_once() {
     fleet.start_node(3).await;
     let written = writer.await.unwrap();
     eventually("all shards have moved", async || {
-        let map = fleet.door(1).get("/v1/cluster/map").await.json();
+        let map = fleet.http_client(1).get("/v1/cluster/map").await.json();
         map["moves"].as_array()?.is_empty().then_some(())
     })
     .await;
@@ -118,9 +118,9 @@ pub(crate) async fn event(stream: &mut reqwest::Response, read: &mut String) -> 
 }
 
 /// Waits until the replica at `door` has applied a write of `key`, which another node may have acknowledged.
-async fn reach(door: &Door, key: &str, written: &Answer) {
+async fn reach(http_client: &NodeHttpClient, key: &str, written: &Answer) {
     let token = written.header("flotilla-token").unwrap();
-    let read = door.ask(Method::GET, &format!("/v1/kv/{key}"), &[("flotilla-token", token)], "").await;
+    let read = http_client.ask(Method::GET, &format!("/v1/kv/{key}"), &[("flotilla-token", token)], "").await;
     assert!([200, 404].contains(&read.status), "{}", read.text());
 }
 
@@ -129,7 +129,7 @@ async fn reach(door: &Door, key: &str, written: &Answer) {
 #[tokio::test(flavor = "multi_thread")]
 async fn events_go_on_where_they_stopped() {
     let fleet = Fleet::start(Settings::groups(2)).await;
-    let [first, second] = [1, 2].map(|node| fleet.door(node).clone());
+    let [first, second] = [1, 2].map(|node| fleet.http_client(node).clone());
     first.ask(Method::POST, "/v1/spaces", &[], r#"{"name":"work"}"#).await;
     let open = async |node: u64, query: &str, last: &str| {
         let url = format!("http://{}{query}", fleet.node(node).http_address());
@@ -177,8 +177,8 @@ async fn events_go_on_where_they_stopped() {
 }
 
 /// The token of a watch of `key` that begins now at `door`.
-async fn token_of(door: &Door, key: &str) -> String {
-    let begun = door.get(&format!("/v1/watch?key={key}&wait=0")).await.json();
+async fn token_of(http_client: &NodeHttpClient, key: &str) -> String {
+    let begun = http_client.get(&format!("/v1/watch?key={key}&wait=0")).await.json();
     begun["token"].as_str().unwrap().to_owned()
 }
 
@@ -186,17 +186,17 @@ async fn token_of(door: &Door, key: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_is_found_behind_many_others() {
     let fleet = Fleet::start(Settings::default()).await;
-    let door = fleet.door(1);
+    let http_client = fleet.http_client(1);
     let (key, path) = ("{t}key", "%7Bt%7Dkey");
-    let token = token_of(door, path).await;
+    let token = token_of(http_client, path).await;
     let neighbour = json!({"op": "put", "key": "{t}neighbour", "value": ""});
     assert_eq!(proto::shard_of(key.as_bytes(), SHARDS), proto::shard_of(b"{t}neighbour", SHARDS));
     let others = json!(vec![neighbour; 1_000]);
     for _ in 0..3 {
-        assert!(door.batch(&others).await.is_done());
+        assert!(http_client.batch(&others).await.is_done());
     }
-    reach(door, path, &door.put(path, "x").await).await;
-    let response = door.get(&format!("/v1/watch?key={path}&wait=0&from={token}")).await.json();
+    reach(http_client, path, &http_client.put(path, "x").await).await;
+    let response = http_client.get(&format!("/v1/watch?key={path}&wait=0&from={token}")).await.json();
     assert_eq!(response["changes"][0]["key"], key, "{response}");
 }
 
@@ -205,16 +205,16 @@ async fn a_change_is_found_behind_many_others() {
 async fn a_restored_cluster_says_that_changes_are_forgotten() {
     let (before, after) = (Fleet::start(Settings::default()).await, Fleet::start(Settings::default()).await);
     for number in 0..20 {
-        let written = before.door(1).put("k", format!("{number}")).await;
-        reach(before.door(1), "k", &written).await;
+        let written = before.http_client(1).put("k", format!("{number}")).await;
+        reach(before.http_client(1), "k", &written).await;
     }
-    let token = token_of(before.door(1), "k").await;
-    for door in NODES.map(|node| after.door(node)) {
-        let response = door.get(&format!("/v1/watch?key=k&wait=0&from={token}")).await.json();
+    let token = token_of(before.http_client(1), "k").await;
+    for http_client in NODES.map(|node| after.http_client(node)) {
+        let response = http_client.get(&format!("/v1/watch?key=k&wait=0&from={token}")).await.json();
         assert_eq!(response["compacted"], true, "{response}");
         let token = response["token"].as_str().unwrap();
-        assert!(door.put("k", "new").await.is_done());
-        let response = door.get(&format!("/v1/watch?key=k&wait=10000&from={token}")).await.json();
+        assert!(http_client.put("k", "new").await.is_done());
+        let response = http_client.get(&format!("/v1/watch?key=k&wait=10000&from={token}")).await.json();
         assert_eq!(response["changes"][0]["key"], "k", "{response}");
     }
 }
@@ -227,14 +227,15 @@ async fn a_watch_passes_by_a_replica_that_is_cut_off() {
     let leader = fleet.leader(1).await;
     let [reader, writer] = others(&[leader])[..] else { panic!("there are three nodes") };
     let watch = |token: &str| {
-        let (door, path) = (fleet.door(reader).clone(), format!("/v1/watch?key=k&wait=30000&from={token}"));
-        tokio::spawn(async move { door.get(&path).await })
+        let (http_client, path) =
+            (fleet.http_client(reader).clone(), format!("/v1/watch?key=k&wait=30000&from={token}"));
+        tokio::spawn(async move { http_client.get(&path).await })
     };
-    let watching = watch(&token_of(fleet.door(reader), "k").await);
+    let watching = watch(&token_of(fleet.http_client(reader), "k").await);
     // It waits at the reader's own replica.
     sleep(Duration::from_millis(300)).await;
     fleet.network.partition(&[&host(reader)], &[&host(leader)]);
-    assert!(fleet.door(writer).put("k", "v").await.is_done());
+    assert!(fleet.http_client(writer).put("k", "v").await.is_done());
     let response =
         timeout(Duration::from_secs(15), watching).await.expect("the change is heard").unwrap().json();
     assert_eq!(response["changes"][0]["key"], "k", "{response}");
@@ -252,25 +253,25 @@ async fn watches_go_on_while_a_replica_arrives() {
     fleet.disks.entry(4).or_default();
     fleet.try_start(4, NodeConfig { members: BTreeMap::new(), join, ..fleet.config(4) }).await.unwrap();
     fleet.node(4).ready(Duration::from_secs(60)).await.unwrap();
-    let door = fleet.door(1);
+    let http_client = fleet.http_client(1);
     for number in 0..4 {
-        assert!(door.put(&format!("large{number}"), vec![b'v'; 1 << 20]).await.is_done());
+        assert!(http_client.put(&format!("large{number}"), vec![b'v'; 1 << 20]).await.is_done());
     }
-    let token = token_of(fleet.door(4), "k").await;
+    let token = token_of(fleet.http_client(4), "k").await;
     let slow = LinkConfig { bytes_per_second: Some(100 << 10), ..LinkConfig::default() };
     NODES.iter().for_each(|node| fleet.network.set_link(&host(*node), &host(4), slow));
-    let drained = door.ask(Method::POST, "/v1/cluster/nodes/3/drain", &[], "").await;
+    let drained = http_client.ask(Method::POST, "/v1/cluster/nodes/3/drain", &[], "").await;
     assert!(drained.is_done(), "{drained:?}");
     let replica = async || {
-        let status = fleet.door(4).get("/v1/status").await.json();
+        let status = fleet.http_client(4).get("/v1/status").await.json();
         status["groups"].as_array()?.iter().find(|group| group["id"] == 1).cloned()
     };
     eventually("n4 has a replica that knows its leader", async || {
         replica().await.filter(|replica| !replica["leader"].is_null())
     })
     .await;
-    assert!(door.put("k", "v").await.is_done());
-    let response = fleet.door(4).get(&format!("/v1/watch?key=k&wait=5000&from={token}")).await;
+    assert!(http_client.put("k", "v").await.is_done());
+    let response = fleet.http_client(4).get(&format!("/v1/watch?key=k&wait=5000&from={token}")).await;
     assert_eq!(response.json()["changes"][0]["key"], "k", "{response:?}");
     assert_eq!(replica().await.unwrap()["serving"], false, "the replica has not arrived yet");
 }

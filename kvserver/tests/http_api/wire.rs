@@ -7,10 +7,10 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// A test that waits longer hangs: it fails here instead.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn patiently<T>(what: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, what).await.expect("this happens in time")
+    timeout(TEST_TIMEOUT, what).await.expect("this happens in time")
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@
 //! Two checks apply: this module checks each read at once by its tokens, and at the end the checker, which knows nothing of
 //! tokens, checks the whole history with every reply's version.
 
-use crate::door::{Answer, Door};
+use crate::http_client::{Answer, NodeHttpClient};
 use checker::{Limits, Operation, Recorder, Verdict};
 use rand::RngExt;
 use reqwest::Method;
@@ -28,7 +28,7 @@ const PACE: Duration = Duration::from_millis(4);
 const LAST_READER: u64 = u64::MAX;
 
 /// The nodes that clients may contact.
-pub(crate) type Doors = Arc<Mutex<BTreeMap<u64, Door>>>;
+pub(crate) type Doors = Arc<Mutex<BTreeMap<u64, NodeHttpClient>>>;
 
 /// What was acknowledged, by key.
 type Acknowledged = Arc<Mutex<BTreeMap<String, BTreeSet<String>>>>;
@@ -37,7 +37,7 @@ type Acknowledged = Arc<Mutex<BTreeMap<String, BTreeSet<String>>>>;
 pub(crate) struct Clients {
     acknowledged: Acknowledged,
     history: Recorder,
-    doors: Doors,
+    http_clients: Doors,
     /// Where the keys' paths begin.
     root: String,
     stop: watch::Sender<bool>,
@@ -53,12 +53,12 @@ async fn insist(
     body: &str,
 ) -> Answer {
     loop {
-        let door = {
+        let http_client = {
             let clients = clients.lock().unwrap();
             let at = raftstore::random().random_range(0..clients.len());
             clients.values().nth(at).unwrap().clone()
         };
-        let asking = door.try_ask(method.clone(), path, headers, body.to_owned());
+        let asking = http_client.try_ask(method.clone(), path, headers, body.to_owned());
         match timeout(ANSWER_TIME, asking).await {
             Ok(Ok(answer)) if answer.is_done() || answer.status == 404 => return answer,
             Ok(Ok(answer)) => {
@@ -109,7 +109,7 @@ fn check(key: &str, value: &str, must: &BTreeSet<String>) {
 
 impl Clients {
     /// Starts `count` of them on `keys`, whose paths begin with `root`.
-    pub(crate) fn start(doors: &Doors, root: &str, keys: &[String], count: usize) -> Self {
+    pub(crate) fn start(http_clients: &Doors, root: &str, keys: &[String], count: usize) -> Self {
         let acknowledged: Acknowledged =
             Arc::new(Mutex::new(keys.iter().map(|key| (key.clone(), BTreeSet::new())).collect()));
         let (stop, stopped) = watch::channel(false);
@@ -118,9 +118,9 @@ impl Clients {
             let (acknowledged, history) = (acknowledged.clone(), history.clone());
             let (root, keys) = (root.to_owned(), keys.to_vec());
             let client = Client { number: client as u64, root, keys, acknowledged, history };
-            tasks.spawn(client.run(doors.clone(), stopped.clone()));
+            tasks.spawn(client.run(http_clients.clone(), stopped.clone()));
         }
-        Self { acknowledged, history, doors: doors.clone(), root: root.to_owned(), stop, tasks }
+        Self { acknowledged, history, http_clients: http_clients.clone(), root: root.to_owned(), stop, tasks }
     }
 
     /// How many appends were acknowledged so far.
@@ -136,7 +136,7 @@ impl Clients {
         }
         let acknowledged = self.acknowledged.lock().unwrap().clone();
         for (key, must) in acknowledged {
-            let value = read(LAST_READER, &self.doors, &self.root, &key, &self.history).await;
+            let value = read(LAST_READER, &self.http_clients, &self.root, &key, &self.history).await;
             check(&key, &value, &must);
             // All that was sent was acknowledged in the end.
             assert_eq!(value.split_terminator(';').count(), must.len(), "{key}");

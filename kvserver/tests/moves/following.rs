@@ -17,10 +17,10 @@ async fn a_read_that_follows_a_write_sees_it_while_the_shard_moves_back() {
     let away = (1..=3).find(|group| world.leader(*group) == Some(route.controller_leader)).unwrap();
     let key = keys(3).into_iter().rfind(|key| proto::shard_of(key.as_bytes(), SHARDS).0 == shard).unwrap();
     let path = format!("/v1/kv/{key}");
-    let writer = world.fleet.door(route.controller_leader);
+    let writer = world.fleet.http_client(route.controller_leader);
     assert!(writer.put(&key, "old").await.is_done());
     eventually("the reader has the old value", async || {
-        let answer = world.fleet.door(reader).get(&format!("{path}?consistency=stale")).await;
+        let answer = world.fleet.http_client(reader).get(&format!("{path}?consistency=stale")).await;
         (answer.body == "old").then_some(())
     })
     .await;
@@ -38,7 +38,7 @@ async fn a_read_that_follows_a_write_sees_it_while_the_shard_moves_back() {
     let token = written.header("flotilla-token").unwrap().to_owned();
     let follow = async || {
         let headers = [("flotilla-token", &*token)];
-        world.fleet.door(reader).ask(Method::GET, &format!("{path}?timeout=2000"), &headers, "").await
+        world.fleet.http_client(reader).ask(Method::GET, &format!("{path}?timeout=2000"), &headers, "").await
     };
     assert_eq!(follow().await.body, "new", "while the shard is away");
 

@@ -6,11 +6,11 @@
 #![expect(clippy::print_stdout, reason = "a failing run shows which node was killed at which step")]
 
 #[allow(dead_code, reason = "other tests use all of it")]
-#[path = "../cluster/door.rs"]
-mod door;
-#[allow(dead_code, reason = "other tests use all of it")]
 #[path = "../cluster/fleet.rs"]
 mod fleet;
+#[allow(dead_code, reason = "other tests use all of it")]
+#[path = "../cluster/http_client.rs"]
+mod http_client;
 #[path = "../sharded/wait.rs"]
 mod wait;
 
@@ -20,10 +20,10 @@ mod connection;
 mod control;
 mod crashes;
 mod following;
+mod notifications;
 mod pause;
 mod resumption;
 mod sentinel;
 mod space;
 mod spaces;
-mod told;
 mod world;

@@ -6,7 +6,7 @@
 use crate::connection::Connection;
 use crate::fleet::{SHARDS, Settings, host};
 use crate::wait::eventually;
-use crate::world::{PATIENCE, at_rest, keys};
+use crate::world::{TEST_TIMEOUT, at_rest, keys};
 use hyper::Request;
 use kvserver::{Node, NodeConfig};
 use raftstore::{LinkConfig, SimulatedClock, SimulatedDisk, SimulatedNetwork};
@@ -49,7 +49,7 @@ async fn nodes(network: &SimulatedNetwork) -> Vec<Node> {
         nodes.push(Node::start_within(config, Arc::new(disk), peers, clients, clock).await.unwrap());
     }
     for node in &nodes {
-        node.ready(PATIENCE).await.unwrap();
+        node.ready(TEST_TIMEOUT).await.unwrap();
     }
     nodes
 }
@@ -102,7 +102,7 @@ async fn moves_have_writers_wait_for_50_ms_at_most() {
         let request = Request::post(format!("/v1/cluster/shards/{SHARD}/move"));
         let request = request.header("content-type", "application/json");
         operator.done(request, format!(r#"{{"to":{to}}}"#)).await;
-        timeout(PATIENCE, arrival(&mut operator, to)).await.expect("the shard arrives");
+        timeout(TEST_TIMEOUT, arrival(&mut operator, to)).await.expect("the shard arrives");
         let arrived = Instant::now();
         eventually("the shard is written again", async || {
             (written.lock().unwrap().back() > Some(&arrived)).then_some(())

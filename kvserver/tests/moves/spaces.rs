@@ -8,7 +8,7 @@ use reqwest::Method;
 const ROOT: &str = "/v1/spaces/billing/kv";
 
 async fn create(fleet: &Fleet) {
-    let client = fleet.door(fleet.settings.nodes[0]);
+    let client = fleet.http_client(fleet.settings.nodes[0]);
     let created = client.ask(Method::POST, "/v1/spaces", &[], r#"{"name":"billing"}"#).await;
     assert_eq!(created.status, 200, "{}", created.text());
 }
@@ -32,7 +32,11 @@ async fn a_space_moves_with_its_shards() {
     world.arrived(route.shard, route.from).await;
     world.served(50).await;
     for key in keys(2) {
-        assert_eq!(world.fleet.door(world.live()[0]).value(&key).await, None, "{key} is in the space alone");
+        assert_eq!(
+            world.fleet.http_client(world.live()[0]).value(&key).await,
+            None,
+            "{key} is in the space alone"
+        );
     }
     world.finish().await;
 }
@@ -43,7 +47,7 @@ async fn a_space_moves_with_its_shards() {
 async fn a_space_is_removed_while_its_shard_moves() {
     let world = World::start_at(Settings::groups(GROUPS), 1400, "/v1/kv", create).await;
     let route = world.route().await;
-    let client = world.fleet.door(world.live()[0]);
+    let client = world.fleet.http_client(world.live()[0]);
     let put = async |key: &str| client.ask(Method::PUT, &format!("{ROOT}/{key}"), &[], "v").await;
     for key in keys(2) {
         assert_eq!(put(&key).await.status, 201);

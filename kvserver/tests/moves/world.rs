@@ -20,7 +20,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 /// A test that waits longer hangs: it fails here instead.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How many data groups there are: one for each node to lead.
 pub(crate) const GROUPS: u32 = 3;
@@ -84,7 +84,7 @@ impl Route {
 /// See the module.
 pub(crate) struct World {
     pub(crate) fleet: Fleet,
-    pub(crate) doors: Doors,
+    pub(crate) http_clients: Doors,
     pub(crate) watches: Watches,
     pub(crate) clients: Clients,
     sentinel: Sentinel,
@@ -101,7 +101,7 @@ pub(crate) struct Gate {
 impl Gate {
     /// Waits until a node is held, and returns it.
     pub(crate) async fn reached(&mut self) -> u64 {
-        timeout(PATIENCE, &mut self.reached).await.expect("no node comes to the gate").unwrap().0
+        timeout(TEST_TIMEOUT, &mut self.reached).await.expect("no node comes to the gate").unwrap().0
     }
 
     /// Lets the held node through.
@@ -161,15 +161,15 @@ impl World {
         let nodes = [1, 2, 3].map(|node| number * WORLD_NODES + node);
         let fleet = Fleet::start(Settings { nodes, ..settings }).await;
         prepare(&fleet).await;
-        let doors = Doors::default();
+        let http_clients = Doors::default();
         let watches = Watches::default();
         for node in nodes {
-            doors.lock().unwrap().insert(node, fleet.door(node).clone());
+            http_clients.lock().unwrap().insert(node, fleet.http_client(node).clone());
             watches.lock().unwrap().insert(node, fleet.node(node).watch().clone());
         }
-        let clients = Clients::start(&doors, root, &keys(2), CLIENTS);
+        let clients = Clients::start(&http_clients, root, &keys(2), CLIENTS);
         let sentinel = Sentinel::start(&watches);
-        Self { fleet, doors, watches, clients, sentinel, number, seed }
+        Self { fleet, http_clients, watches, clients, sentinel, number, seed }
     }
 
     /// Holds the first driver that comes to `point` with `shard`, instead of at the gate before.
@@ -203,13 +203,13 @@ impl World {
 
     /// The map as a node that lives knows it.
     pub(crate) async fn map(&self) -> Value {
-        self.fleet.door(self.live()[0]).get("/v1/cluster/map").await.json()
+        self.fleet.http_client(self.live()[0]).get("/v1/cluster/map").await.json()
     }
 
     /// Sends a change to the controller, through any node that succeeds.
     pub(crate) async fn change(&self, method: Method, path: &str, body: &str) {
         eventually(path, async || {
-            let client = self.fleet.door(self.live()[0]);
+            let client = self.fleet.http_client(self.live()[0]);
             let answer = client.ask(method.clone(), path, &[], body.to_owned()).await;
             assert!(answer.status == 200 || answer.status >= 409, "{}", answer.text());
             (answer.status == 200).then_some(())
@@ -230,7 +230,7 @@ impl World {
     pub(crate) async fn all_know_of_the_cancel(&self, shard: u32) {
         eventually("all know of the cancel", async || {
             for node in self.live() {
-                let map = self.fleet.door(node).get("/v1/cluster/map").await.json();
+                let map = self.fleet.http_client(node).get("/v1/cluster/map").await.json();
                 let is_it = |moving: &&Value| moving["shard"] == shard && moving["state"] == "cancelling";
                 map["moves"].as_array()?.iter().find(is_it)?;
             }
@@ -269,7 +269,7 @@ impl World {
         let keys = (0..).map(|number| format!("big{number:05}"));
         let there = keys.filter(|key| proto::shard_of(key.as_bytes(), SHARDS) == ShardId(shard));
         for key in there.take(count) {
-            assert!(self.fleet.door(self.live()[0]).put(&key, vec![b'v'; bytes]).await.is_done());
+            assert!(self.fleet.http_client(self.live()[0]).put(&key, vec![b'v'; bytes]).await.is_done());
         }
     }
 
@@ -347,7 +347,7 @@ impl World {
     /// Cuts a node's power: what it did not sync is gone, or torn.
     pub(crate) async fn kill(&mut self, node: u64) {
         self.seed += 1;
-        self.doors.lock().unwrap().remove(&node);
+        self.http_clients.lock().unwrap().remove(&node);
         self.watches.lock().unwrap().remove(&node);
         self.fleet.isolate(node);
         let disk = self.fleet.disks[&node].crash(self.seed);
@@ -361,7 +361,7 @@ impl World {
     /// Starts a node again on what its disk kept.
     pub(crate) async fn revive(&mut self, node: u64) {
         self.fleet.start_all().await;
-        self.doors.lock().unwrap().insert(node, self.fleet.door(node).clone());
+        self.http_clients.lock().unwrap().insert(node, self.fleet.http_client(node).clone());
         self.watches.lock().unwrap().insert(node, self.fleet.node(node).watch().clone());
     }
 

@@ -3,9 +3,9 @@
 
 use crate::birth;
 use crate::clerk::Clerk;
-use crate::door::Door;
 use crate::fleet::host;
 use crate::history::History;
+use crate::http_client::NodeHttpClient;
 pub(crate) use crate::rack::Shape;
 use crate::rack::{Rack, SNAPSHOT_LOG_BYTES};
 use crate::wait::eventually;
@@ -95,7 +95,7 @@ impl Cluster {
     // Client access.
 
     /// The front ends of all nodes that run and are reached from here.
-    pub(crate) fn doors(&self) -> Vec<Door> {
+    pub(crate) fn http_clients(&self) -> Vec<NodeHttpClient> {
         self.doors_of(|node| self.reached.contains(node))
     }
 

@@ -22,13 +22,13 @@
 #[path = "../sharded/clerk.rs"]
 mod clerk;
 #[allow(dead_code, reason = "shared with the tests of a cluster, which use all of it")]
-#[path = "../cluster/door.rs"]
-mod door;
-#[allow(dead_code, reason = "shared with the tests of a cluster, which use all of it")]
 #[path = "../cluster/fleet.rs"]
 mod fleet;
 #[path = "../sharded/form.rs"]
 mod form;
+#[allow(dead_code, reason = "shared with the tests of a cluster, which use all of it")]
+#[path = "../cluster/http_client.rs"]
+mod http_client;
 #[allow(dead_code, reason = "shared with the tests of the machine, which use all of it")]
 #[path = "../machine_rig/mod.rs"]
 mod machine_rig;

@@ -40,7 +40,7 @@ async fn put_in_session(cluster: &Cluster, sequence: u64, value: &str) -> Option
         items: vec![Item { stamp: Some(stamp), operation }],
     };
     let headers = [("content-type", "application/vnd.flotilla.batch")];
-    let clients = cluster.doors();
+    let clients = cluster.http_clients();
     let node_client = &clients[sequence as usize % clients.len()];
     let answer = node_client.ask(Method::POST, "/v1/batch", &headers, proto::encode(&batch)).await;
     let reply: BatchReply<'_> = proto::decode(&answer.body).ok()?;

@@ -26,7 +26,7 @@ const DELAY_MAX: Duration = Duration::from_millis(2);
 const SYNC_TIME: Duration = Duration::from_millis(2);
 
 /// What must happen, happens within this time.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Where a node serves clients.
 fn front(node: u64) -> String {
@@ -55,7 +55,7 @@ async fn time_puts(shape: Shape) {
     }
     let mut connections = Vec::new();
     for (node, number) in nodes.iter().zip(shape.nodes()) {
-        node.ready(PATIENCE).await.unwrap();
+        node.ready(TEST_TIMEOUT).await.unwrap();
         connections.push(Connection::open(&network, &format!("{}:80", front(number))).await);
     }
     let history = History::new(shape.seed);

@@ -1,7 +1,7 @@
 //! A test client: one request at a time, retried with the same idempotency key until it is answered.
 
 use crate::cluster::Cluster;
-use crate::door::{Answer, Door};
+use crate::http_client::{Answer, NodeHttpClient};
 use crate::request::{Seen, What};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -17,7 +17,7 @@ const ATTEMPT_MS: u64 = 1_000;
 const PACE: Duration = Duration::from_millis(20);
 
 /// A request that is not answered within this time never will be. Longer than any fault of these tests lasts.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// On an unreliable network: the longest time on the way, and one in so many requests, and answers, that are lost.
 const DELAY_MS_MAX: u64 = 26;
@@ -88,7 +88,7 @@ impl Clerk {
         self.requests += 1;
         let history = self.cluster.history.clone();
         let invocation = history.invoke(self.id, key, what.clone());
-        let answered = timeout(PATIENCE, self.answered(&name, key, &what)).await;
+        let answered = timeout(TEST_TIMEOUT, self.answered(&name, key, &what)).await;
         let seen = answered.unwrap_or_else(|_| panic!("{name} is never answered: {what:?} of {key}"));
         let value = seen.value.clone();
         history.complete(invocation, seen);
@@ -115,8 +115,8 @@ impl Clerk {
 
     /// One attempt at a node that runs; `None` where no answer came.
     async fn attempt(&mut self, name: &str, key: &str, what: &What) -> Option<Answer> {
-        let clients = self.cluster.doors();
-        let door: &Door = clients.get(self.dice.random_range(0..clients.len().max(1)))?;
+        let clients = self.cluster.http_clients();
+        let http_client: &NodeHttpClient = clients.get(self.dice.random_range(0..clients.len().max(1)))?;
         let path = format!("/v1/kv/{key}?timeout={ATTEMPT_MS}");
         let once = self.named.then_some(("idempotency-key", name));
         let (method, headers, body) = match what {
@@ -131,7 +131,7 @@ impl Clerk {
                 return None;
             }
         }
-        let answer = door.try_ask(method, &path, headers.as_slice(), body).await.ok();
+        let answer = http_client.try_ask(method, &path, headers.as_slice(), body).await.ok();
         answer.filter(|_| !(unreliable && self.dice.random_ratio(1, LOSS)))
     }
 }

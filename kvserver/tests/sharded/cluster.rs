@@ -1,9 +1,9 @@
 //! A sharded cluster whose nodes are cut off and looked at, crash and start again, while clerks go on.
 
 use crate::clerk::Clerk;
-use crate::door::Door;
 use crate::fleet::{address, host};
 use crate::history::History;
+use crate::http_client::NodeHttpClient;
 use crate::map::Map;
 use crate::rack::Rack;
 pub(crate) use crate::rack::{SHARDS, Shape};
@@ -101,12 +101,12 @@ impl Cluster {
     }
 
     /// The front ends of all nodes that run.
-    pub(crate) fn doors(&self) -> Vec<Door> {
+    pub(crate) fn http_clients(&self) -> Vec<NodeHttpClient> {
         self.doors_of(|_| true)
     }
 
     /// The front ends of all nodes that run and are not cut off.
-    pub(crate) fn connected(&self) -> Vec<Door> {
+    pub(crate) fn connected(&self) -> Vec<NodeHttpClient> {
         let isolated = self.isolated();
         self.doors_of(|node| !isolated.contains(node))
     }
@@ -159,7 +159,7 @@ impl Cluster {
     pub(crate) async fn leader_if_any(&self, group: u64) -> Option<u64> {
         let mut leader = None;
         for node in self.connected_nodes() {
-            let status = self.door(node)?.get("/v1/status").await.json();
+            let status = self.http_client(node)?.get("/v1/status").await.json();
             let replicas = status["groups"].as_array()?;
             let replica = replicas.iter().find(|of| of["id"] == group && of["role"] == "leader");
             let term = replica.filter(|of| of["serving"] == true).and_then(|of| of["term"].as_u64());

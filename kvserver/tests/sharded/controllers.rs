@@ -57,7 +57,7 @@ async fn rival(cluster: Arc<Cluster>, number: u64) -> Vec<(u64, Outcome)> {
     let mut outcomes = Vec::new();
     for _ in 0..crate::rounds(30, 8) {
         let node = dice.random_range(cluster.nodes());
-        let client = cluster.door(node).unwrap();
+        let client = cluster.http_client(node).unwrap();
         let map = Map(client.get("/v1/cluster/map").await.json());
         let groups: Vec<u64> = map.groups("serving").into_iter().collect();
         let group = groups[dice.random_range(0..groups.len())];

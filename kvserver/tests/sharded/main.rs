@@ -18,11 +18,11 @@
 #![expect(clippy::print_stdout, reason = "a failing run tells its seed and its figures")]
 
 #[allow(dead_code, reason = "shared with the tests of a cluster, which use all of it")]
-#[path = "../cluster/door.rs"]
-mod door;
-#[allow(dead_code, reason = "shared with the tests of a cluster, which use all of it")]
 #[path = "../cluster/fleet.rs"]
 mod fleet;
+#[allow(dead_code, reason = "shared with the tests of a cluster, which use all of it")]
+#[path = "../cluster/http_client.rs"]
+mod http_client;
 
 #[allow(dead_code, reason = "shared with the tests of a replicated group, which use all of it")]
 mod rack;

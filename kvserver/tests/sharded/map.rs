@@ -1,7 +1,7 @@
 //! The controller's map as nodes report it, and a single operator's changes, retried until they apply.
 
 use crate::cluster::{Cluster, SHARDS};
-use crate::door::Answer;
+use crate::http_client::Answer;
 use crate::wait::eventually;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 const CHANGE_MS: u64 = 1_500;
 
 /// The timeout for a change to appear on the map, and the delay between retries.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 const PACE: Duration = Duration::from_millis(20);
 
 /// No shard moves are pending within this time.
@@ -24,9 +24,9 @@ const SETTLED_PATIENCE: Duration = Duration::from_secs(120);
 /// Every node's state, for a timeout's error message.
 async fn known(cluster: &Cluster) -> String {
     let mut known = String::new();
-    for door in cluster.connected() {
+    for http_client in cluster.connected() {
         for path in ["/v1/cluster/map", "/v1/status"] {
-            known += &format!("{path}: {}\n", door.get(path).await.json());
+            known += &format!("{path}: {}\n", http_client.get(path).await.json());
         }
     }
     known
@@ -41,8 +41,8 @@ impl Map {
     pub(crate) async fn newest(cluster: &Cluster) -> Self {
         eventually("some node knows the map", async || {
             let mut newest: Option<Self> = None;
-            for door in cluster.doors() {
-                let Ok(answer) = door.try_ask(Method::GET, "/v1/cluster/map", &[], "").await else {
+            for http_client in cluster.http_clients() {
+                let Ok(answer) = http_client.try_ask(Method::GET, "/v1/cluster/map", &[], "").await else {
                     continue;
                 };
                 let map = Some(Self(answer.json())).filter(|_| answer.status == 200);
@@ -58,8 +58,8 @@ impl Map {
     /// A map of `epoch` or later, from the first connected node that knows one.
     pub(crate) async fn since(cluster: &Cluster, epoch: u64) -> Self {
         eventually("some node knows the map", async || {
-            for door in cluster.connected() {
-                let Ok(answer) = door.try_ask(Method::GET, "/v1/cluster/map", &[], "").await else {
+            for http_client in cluster.connected() {
+                let Ok(answer) = http_client.try_ask(Method::GET, "/v1/cluster/map", &[], "").await else {
                     continue;
                 };
                 let map = Some(Self(answer.json())).filter(|_| answer.status == 200);
@@ -101,8 +101,8 @@ impl Map {
 
     async fn if_settled(cluster: &Cluster) -> Option<Self> {
         let mut settled: Option<Self> = None;
-        for door in cluster.connected() {
-            let map = Self(door.get("/v1/cluster/map").await.json());
+        for http_client in cluster.connected() {
+            let map = Self(http_client.get("/v1/cluster/map").await.json());
             let agrees = settled.as_ref().is_none_or(|settled| settled.0["epoch"] == map.0["epoch"]);
             if !(agrees && map.rests() && map.groups("leaving").is_empty()) {
                 return None;
@@ -214,11 +214,11 @@ pub(crate) async fn ask(
     expect: Option<u64>,
     (method, path, body): (Method, &str, &str),
 ) -> Option<Answer> {
-    let door = cluster.door(node)?;
+    let http_client = cluster.http_client(node)?;
     let tag = expect.map(|epoch| format!("\"{epoch}\""));
     let headers: Vec<(&str, &str)> = tag.iter().map(|tag| ("if-match", tag.as_str())).collect();
     let path = format!("{path}?timeout={CHANGE_MS}");
-    door.try_ask(method, &path, &headers, body.to_owned()).await.ok()
+    http_client.try_ask(method, &path, &headers, body.to_owned()).await.ok()
 }
 
 /// The only operator that adds and removes groups. Each change is conditional on a map's epoch, so a change whose reply was
@@ -248,7 +248,7 @@ impl Operator {
         (method, path, body): (Method, &str, &str),
         done: impl Fn(&Map) -> Option<T>,
     ) -> T {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TEST_TIMEOUT;
         loop {
             let map = self.look().await;
             if let Some(value) = done(&map) {

@@ -2,9 +2,9 @@
 //!
 //! Owns their power and how good the network is; tests cut the network apart by [`Rack::network`].
 
-use crate::door::Door;
 use crate::fleet::{Settings, host};
 use crate::form::seed_of;
+use crate::http_client::NodeHttpClient;
 use crate::plug::{Plug, Plugged};
 use crate::wait::eventually;
 use kvserver::{Node, NodeConfig};
@@ -59,7 +59,7 @@ impl Shape {
 
 struct Running {
     node: Node,
-    door: Door,
+    http_client: NodeHttpClient,
     plug: Plug,
 }
 
@@ -118,8 +118,8 @@ impl Rack {
         let config = self.shape.config(node);
         let started = Node::start_on(config, disk, Arc::new(network), Arc::new(SystemClock)).await;
         let started = started.unwrap_or_else(|error| panic!("n{node}: {error}"));
-        let door = Door::new(started.http_address());
-        let before = self.lock().running.insert(node, Running { node: started, door, plug });
+        let http_client = NodeHttpClient::new(started.http_address());
+        let before = self.lock().running.insert(node, Running { node: started, http_client, plug });
         assert!(before.is_none(), "n{node} runs already");
     }
 
@@ -163,15 +163,15 @@ impl Rack {
     }
 
     /// A running node's front end.
-    pub(crate) fn door(&self, node: u64) -> Option<Door> {
-        self.lock().running.get(&node).map(|running| running.door.clone())
+    pub(crate) fn http_client(&self, node: u64) -> Option<NodeHttpClient> {
+        self.lock().running.get(&node).map(|running| running.http_client.clone())
     }
 
     /// The front ends of the nodes that run, of those that are wanted.
-    pub(crate) fn doors_of(&self, is_wanted: impl Fn(&u64) -> bool) -> Vec<Door> {
+    pub(crate) fn doors_of(&self, is_wanted: impl Fn(&u64) -> bool) -> Vec<NodeHttpClient> {
         let state = self.lock();
         let wanted = state.running.iter().filter(|(node, _)| is_wanted(node));
-        wanted.map(|(_, running)| running.door.clone()).collect()
+        wanted.map(|(_, running)| running.http_client.clone()).collect()
     }
 
     /// Looks at each node that runs.
@@ -197,9 +197,9 @@ impl Rack {
     /// Waits until the nodes that run say that they are ready.
     pub(crate) async fn ready(&self) {
         for node in self.up() {
-            let door = self.door(node).unwrap();
+            let http_client = self.http_client(node).unwrap();
             eventually(&format!("n{node} is ready"), async || {
-                (door.get("/readyz").await.status == 200).then_some(())
+                (http_client.get("/readyz").await.status == 200).then_some(())
             })
             .await;
         }

@@ -133,7 +133,7 @@ async fn rejection() {
 async fn init_query() {
     let cluster = Cluster::start(Shape::new(1, 3).on_few_nodes()).await;
     let mut seen = BTreeSet::new();
-    for client in cluster.doors() {
+    for client in cluster.http_clients() {
         let first = eventually("the first epoch is told", async || {
             let answer = client.get("/v1/cluster/map?epoch=1").await;
             (answer.status == 200).then(|| Map(answer.json()))
@@ -184,7 +184,7 @@ async fn snapshot() {
     }
     Map::settled(&cluster).await;
     eventually("every group has made a snapshot", async || {
-        for client in cluster.doors() {
+        for client in cluster.http_clients() {
             let status = client.get("/v1/status").await.json();
             let mut replicas = status["groups"].as_array()?.iter().filter(|replica| replica["keys"] != 0);
             if !replicas.all(|replica| replica["snapshot"].is_object()) {

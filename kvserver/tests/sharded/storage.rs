@@ -26,7 +26,7 @@ const MOVE_BYTES_MAX: u64 = 10_000;
 /// What each replica of a data group stores, log and snapshot, as its node measures it; by node and group, in bytes.
 async fn stored_by_replica(cluster: &Cluster) -> BTreeMap<(usize, u64), u64> {
     let mut stored = BTreeMap::new();
-    for (node, client) in cluster.doors().into_iter().enumerate() {
+    for (node, client) in cluster.http_clients().into_iter().enumerate() {
         let status = client.get("/v1/status").await.json();
         for replica in status["groups"].as_array().unwrap().iter().filter(|replica| replica["id"] != 0) {
             let snapshot = replica["snapshot"]["bytes"].as_u64().unwrap_or(0);

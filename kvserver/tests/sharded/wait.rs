@@ -4,7 +4,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// The timeout for conditions, long enough for a busy machine and a lossy network.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The interval between polls of a condition.
 const LOOK: Duration = Duration::from_millis(20);
@@ -14,7 +14,7 @@ pub(crate) async fn eventually<T, F>(what: &str, mut condition: impl FnMut() -> 
 where
     F: Future<Output = Option<T>>,
 {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TEST_TIMEOUT;
     loop {
         if let Some(value) = condition().await {
             return value;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// The timeout for one step of the script, so that nothing waits for a dead node.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A short cluster lifecycle: bootstrap, writes, a leader change, snapshots, a purge, more writes. Ends early if `over`
 /// returns true.
@@ -37,7 +37,7 @@ async fn script(cluster: &Cluster, over: impl Fn() -> bool) {
 
 async fn hand_over(cluster: &Cluster) {
     if let Some(&leader) = cluster.leaders().first() {
-        cluster.group(leader).hand_over(None, PATIENCE).await.ok();
+        cluster.group(leader).hand_over(None, TEST_TIMEOUT).await.ok();
     }
 }
 
@@ -52,7 +52,7 @@ async fn write(cluster: &Cluster, count: u64, over: &impl Fn() -> bool) {
             sleep(5 * MS).await;
         }
         if let Some(&leader) = cluster.leaders().first() {
-            timeout(PATIENCE, cluster.propose(leader, cluster.fresh("s"))).await.ok();
+            timeout(TEST_TIMEOUT, cluster.propose(leader, cluster.fresh("s"))).await.ok();
         }
     }
 }

@@ -172,7 +172,7 @@ mod tests {
     use std::time::Duration;
     use tokio::time::timeout;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Participants that know one peer discover all others, receive broadcasts and notice departures.
     #[tokio::test]
@@ -194,19 +194,19 @@ mod tests {
             })
         };
         let mut seen = first.clone();
-        timeout(PATIENCE, seen.wait_for(|members| is_alive(members, &["hub", "two", "three"])))
+        timeout(TEST_TIMEOUT, seen.wait_for(|members| is_alive(members, &["hub", "two", "three"])))
             .await
             .unwrap()
             .unwrap();
         let mut events = others[1].events();
         hub.tell("deploy", "v2").await.unwrap();
-        let event = timeout(PATIENCE, events.recv()).await.unwrap().unwrap();
+        let event = timeout(TEST_TIMEOUT, events.recv()).await.unwrap().unwrap();
         assert_eq!((event.from.as_str(), event.name.as_str(), event.text.as_str()), ("hub", "deploy", "v2"));
         assert!(hub.tell("x", &"y".repeat(EVENT_BYTES_MAX)).await.is_err());
         drop(others.remove(0));
         let is_gone = |members: &Members| {
             members.get("two").is_none_or(|(_, standing)| *standing == GossipPeerState::Gone)
         };
-        timeout(PATIENCE, seen.wait_for(is_gone)).await.unwrap().unwrap();
+        timeout(TEST_TIMEOUT, seen.wait_for(is_gone)).await.unwrap().unwrap();
     }
 }

@@ -25,7 +25,7 @@ pub const NODES: u64 = 5;
 pub const SHARDS: u32 = 64;
 
 /// What must happen, happens within this time.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long one command may take before it is looked for on the map.
 const COMMAND_TIME: Duration = Duration::from_secs(2);
@@ -106,7 +106,7 @@ pub async fn eventually<T, F>(what: &str, mut condition: impl FnMut() -> F) -> T
 where
     F: Future<Output = Option<T>>,
 {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TEST_TIMEOUT;
     loop {
         if let Some(value) = condition().await {
             return value;

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// How long the operator waits for an answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most data groups at a time.
 const GROUPS_MAX: usize = 5;
@@ -56,7 +56,7 @@ impl Operator {
     ) -> Option<(u16, Bytes)> {
         let (address, body) = (http_address(node), body.into());
         let message = Message { address, method: method.clone(), path: path.to_owned(), headers, body };
-        let reply = timeout(PATIENCE, self.http.exchange(&message)).await.ok()?.ok()?;
+        let reply = timeout(TEST_TIMEOUT, self.http.exchange(&message)).await.ok()?.ok()?;
         let status = reply.status.as_u16();
         self.fleet.trace.note(format_args!("operator {method} {path} at n{node}: {status}"));
         Some((status, reply.body))

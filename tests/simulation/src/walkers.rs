@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// How long a walker waits for an answer.
-const PATIENCE: Duration = Duration::from_secs(4);
+const TEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The longest pause of a walker between two calls, in milliseconds.
 const PAUSE_MS_MAX: u64 = 80;
@@ -85,7 +85,7 @@ impl Walker {
         }
         let body = Bytes::copy_from_slice(body);
         let message = Message { address: http_address(node), method, path, headers: Vec::new(), body };
-        match timeout(PATIENCE, self.http.exchange(&message)).await {
+        match timeout(TEST_TIMEOUT, self.http.exchange(&message)).await {
             Ok(Ok(reply)) => told(operation, &reply),
             Ok(Err(TransportError::NotSent(_))) => Told::Nothing,
             Ok(Err(_)) | Err(_) => Told::Unknown,

@@ -286,8 +286,10 @@ async fn the_security_page_is_true() {
         listed.status.success().then_some(())
     })
     .await;
-    let ran =
-        timeout(tests::PATIENCE, shell(then).output()).await.expect("in time").expect("bash can be started");
+    let ran = timeout(tests::TEST_TIMEOUT, shell(then).output())
+        .await
+        .expect("in time")
+        .expect("bash can be started");
     assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
     let stdout = String::from_utf8_lossy(&ran.stdout).into_owned();
     assert!(stdout.contains("prometheus") && stdout.ends_with("hello"), "{stdout}");

@@ -1,7 +1,7 @@
 //! `docs/backup.md` on a cluster with TLS and tokens.
 
 use std::path::Path;
-use tests::{Cluster, PATIENCE, Shape, eventually};
+use tests::{Cluster, Shape, TEST_TIMEOUT, eventually};
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -33,8 +33,10 @@ async fn the_backup_page_is_true_with_tls_and_tokens() {
         bash.env("FLOTILLA_NODES", &address)
             .env("FLOTILLA_CA_FILE", "certs/authority.pem")
             .env("FLOTILLA_TOKEN_FILE", "first-token");
-        let output =
-            timeout(PATIENCE, bash.output()).await.unwrap_or_else(|_| panic!("timed out: {script}")).unwrap();
+        let output = timeout(TEST_TIMEOUT, bash.output())
+            .await
+            .unwrap_or_else(|_| panic!("timed out: {script}"))
+            .unwrap();
         match output.status.success() {
             true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
             false => Err(format!("{script}: {}", String::from_utf8_lossy(&output.stderr))),

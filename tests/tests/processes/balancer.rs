@@ -59,7 +59,7 @@ pub async fn start() -> (Cluster, Registry, Ports) {
     let mut cluster = Cluster::start(Shape::default().with_fast_elections()).await;
     for id in 1..=2 {
         let listen = format!("http={},tcp1={}", ports.address(id), ports.address(id + 4));
-        crate::doors::open(&mut cluster, id.into(), "balancer", &listen).await;
+        crate::listeners::open(&mut cluster, id.into(), "balancer", &listen).await;
     }
     let client = client::Client::connect(cluster.seeds()).await.expect("the nodes are ready");
     (cluster, Registry::new(client.space(SPACE)), ports)

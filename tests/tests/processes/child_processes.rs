@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::process::Stdio;
-use tests::{Cluster, PATIENCE, Shape, binary, eventually};
+use tests::{Cluster, Shape, TEST_TIMEOUT, binary, eventually};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
@@ -51,7 +51,11 @@ impl Wrapper {
     }
 
     async fn exit_code(&mut self) -> Option<i32> {
-        timeout(PATIENCE, self.process.wait()).await.expect("it exits in time").expect("it is a child").code()
+        timeout(TEST_TIMEOUT, self.process.wait())
+            .await
+            .expect("it exits in time")
+            .expect("it is a child")
+            .code()
     }
 }
 

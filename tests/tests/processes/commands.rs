@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use std::process::Stdio;
-use tests::{Cluster, Node, PATIENCE, Ports, Run, Shape, binary, eventually, run};
+use tests::{Cluster, Node, Ports, Run, Shape, TEST_TIMEOUT, binary, eventually, run};
 use tokio::process::Command;
 
 /// The text that `run` wrote.
@@ -128,7 +128,7 @@ async fn on_terminal(args: &[&str]) -> String {
     let mut script = Command::new("script");
     script.args(["-qc", &words.join(" "), "/dev/null"]).env("SHELL", "/bin/sh").env("TERM", "dumb");
     let output =
-        tokio::time::timeout(PATIENCE, script.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+        tokio::time::timeout(TEST_TIMEOUT, script.stdin(Stdio::null()).kill_on_drop(true).output()).await;
     let output = output.expect("the command ends in time").expect("script can be started");
     String::from_utf8(output.stdout).expect("a terminal receives UTF-8").replace("\r\n", "\n")
 }

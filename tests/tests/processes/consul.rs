@@ -12,7 +12,7 @@ async fn locks_go_with_their_sessions() {
     let ports = Ports::take(4);
     let mut cluster = Cluster::start(Shape::default().with_fast_elections()).await;
     for id in 1..=2 {
-        crate::doors::open(&mut cluster, id, "consul", &ports.address(id as u16)).await;
+        crate::listeners::open(&mut cluster, id, "consul", &ports.address(id as u16)).await;
     }
     let url = |node: u16, path: &str| format!("http://{}/v1/{path}", ports.address(node));
     let put = async |node: u16, path: &str, body: Value| {
@@ -52,7 +52,7 @@ impl Agent {
     async fn start() -> Self {
         let address = Ports::take(1).address(0);
         let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-        crate::doors::open(&mut cluster, 1, "consul", &address).await;
+        crate::listeners::open(&mut cluster, 1, "consul", &address).await;
         // The first use of the registry's own routes creates its space.
         eventually("the registry answers", || cluster.nodes()[0].get_json("/v1/registry")).await;
         Self { cluster, address }

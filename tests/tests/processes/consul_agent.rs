@@ -5,7 +5,7 @@ use reqwest::Method;
 use serde_json::{Map, Value, json};
 use service_registry::{Check, CheckResult, CheckSubject, Registration, Registry, SPACE};
 use std::net::Ipv4Addr;
-use tests::{Cluster, PATIENCE, Ports, Shape, eventually};
+use tests::{Cluster, Ports, Shape, TEST_TIMEOUT, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
@@ -17,7 +17,7 @@ struct Machine {
 
 impl Machine {
     fn new(number: u8, consul: &str) -> Self {
-        let http = reqwest::Client::builder().no_proxy().timeout(PATIENCE).pool_max_idle_per_host(0);
+        let http = reqwest::Client::builder().no_proxy().timeout(TEST_TIMEOUT).pool_max_idle_per_host(0);
         let http =
             http.local_address(Some(Ipv4Addr::new(127, 0, 0, number).into())).build().expect("a client");
         Self { http, consul: consul.to_owned() }
@@ -64,7 +64,7 @@ impl Machine {
 async fn the_agent_behaves_as_consuls_agents_do() {
     let address = Ports::take(1).address(0);
     let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    crate::doors::open(&mut cluster, 1, "consul", &address).await;
+    crate::listeners::open(&mut cluster, 1, "consul", &address).await;
     let [local, two, three] = [1, 2, 3].map(|number| Machine::new(number, &address));
     node_checks_affect_only_their_machine(&cluster, &two, &three).await;
     machines_may_use_the_same_id(&two, &three).await;

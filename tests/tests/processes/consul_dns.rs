@@ -12,7 +12,7 @@ async fn dns_answers_as_consul_does() {
     let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
     cluster.node(1).set("services.consul.enabled=true");
     cluster.node(1).set(&format!("services.consul.listen={}", ports.address(0)));
-    crate::doors::open(&mut cluster, 1, "dns", &ports.address(1)).await;
+    crate::listeners::open(&mut cluster, 1, "dns", &ports.address(1)).await;
     let put = async |path: &str, body: Value| {
         let url = format!("http://{}/v1/{path}", ports.address(0));
         let reply = eventually("the endpoint listens", || async {

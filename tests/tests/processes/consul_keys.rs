@@ -18,7 +18,7 @@ impl ConsulClient {
     async fn start() -> Self {
         let address = Ports::take(1).address(0);
         let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-        crate::doors::open(&mut cluster, 1, "consul", &address).await;
+        crate::listeners::open(&mut cluster, 1, "consul", &address).await;
         Self { cluster, address }
     }
 

@@ -1,6 +1,6 @@
 //! A node with a low file descriptor limit: connections must never take the descriptors that storage needs.
 
-use tests::{Cluster, Node, PATIENCE, Ports, Program, Shape, eventually, http};
+use tests::{Cluster, Node, Ports, Program, Shape, TEST_TIMEOUT, eventually, http};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -66,7 +66,7 @@ async fn idle_connections_leave_the_disk_its_files() {
 async fn ping(address: &str) -> Option<TcpStream> {
     let (mut stream, mut reply) = (TcpStream::connect(address).await.ok()?, [0; 7]);
     stream.write_all(b"PING\r\n").await.ok()?;
-    timeout(PATIENCE, stream.read_exact(&mut reply)).await.expect("a reply or a close in time").ok()?;
+    timeout(TEST_TIMEOUT, stream.read_exact(&mut reply)).await.expect("a reply or a close in time").ok()?;
     Some(stream)
 }
 

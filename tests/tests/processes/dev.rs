@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::path::Path;
 use std::process::Stdio;
-use tests::{PATIENCE, Ports, binary, eventually, http, run};
+use tests::{Ports, TEST_TIMEOUT, binary, eventually, http, run};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
@@ -27,7 +27,8 @@ pub(crate) async fn start(base: u16, scratch: &Path, more: &[&str]) -> (Child, S
         .spawn()
         .expect("the binary can be started");
     let mut lines = BufReader::new(child.stdout.take().expect("stdout is a pipe")).lines();
-    let line = tokio::time::timeout(PATIENCE, lines.next_line()).await.expect("the cluster is ready in time");
+    let line =
+        tokio::time::timeout(TEST_TIMEOUT, lines.next_line()).await.expect("the cluster is ready in time");
     let Some(line) = line.expect("stdout can be read") else {
         panic!("the cluster exited before it was ready: {:?}", std::fs::read_to_string(scratch.join(LOG)));
     };
@@ -47,7 +48,7 @@ pub(crate) async fn signal(child: &Child, name: &str) {
 }
 
 pub(crate) async fn exit_code(mut child: Child) -> Option<i32> {
-    tokio::time::timeout(PATIENCE, child.wait())
+    tokio::time::timeout(TEST_TIMEOUT, child.wait())
         .await
         .expect("it ends in time")
         .expect("it can be waited for")
@@ -109,7 +110,8 @@ async fn nohup_is_respected() {
         .spawn()
         .expect("nohup can be started");
     let mut lines = BufReader::new(child.stdout.take().expect("stdout is a pipe")).lines();
-    let line = tokio::time::timeout(PATIENCE, lines.next_line()).await.expect("the cluster is ready in time");
+    let line =
+        tokio::time::timeout(TEST_TIMEOUT, lines.next_line()).await.expect("the cluster is ready in time");
     let line = line.expect("stdout can be read").expect("a line before the end");
     assert!(line.contains("data in /tmp/flotilla-dev-"), "{line}");
     signal(&child, "-HUP").await;

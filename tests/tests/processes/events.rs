@@ -3,7 +3,7 @@
 use crate::messaging::{Messaging, Peer};
 use reqwest::Response;
 use serde_json::json;
-use tests::{PATIENCE, eventually, http};
+use tests::{TEST_TIMEOUT, eventually, http};
 use tokio::time::timeout;
 
 async fn open(nodes: &Messaging, path: &str, last_event_id: &str) -> Response {
@@ -19,7 +19,7 @@ async fn open(nodes: &Messaging, path: &str, last_event_id: &str) -> Response {
 async fn ids(stream: &mut Response, count: usize) -> Vec<String> {
     let mut text = String::new();
     while text.matches("id: ").count() < count || !text.ends_with("\n\n") {
-        let chunk = timeout(PATIENCE, stream.chunk()).await.expect("an event in time").expect("no error");
+        let chunk = timeout(TEST_TIMEOUT, stream.chunk()).await.expect("an event in time").expect("no error");
         text.push_str(&String::from_utf8_lossy(&chunk.expect("the stream is open")));
     }
     text.lines().filter_map(|line| line.strip_prefix("id: ")).map(str::to_owned).collect()

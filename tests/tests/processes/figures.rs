@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::time::Duration;
-use tests::{Cluster, Node, PATIENCE, Ports, Program, Shape, eventually, http, run};
+use tests::{Cluster, Node, Ports, Program, Shape, TEST_TIMEOUT, eventually, http, run};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -212,7 +212,7 @@ async fn the_service_manager_is_notified() {
     let (ports, scratch) = (Ports::take(2), tempfile::tempdir().expect("a directory"));
     let socket = scratch.path().join("notify");
     let listener = UnixDatagram::bind(&socket).expect("a socket");
-    listener.set_read_timeout(Some(PATIENCE)).expect("a time");
+    listener.set_read_timeout(Some(TEST_TIMEOUT)).expect("a time");
     let receive = || {
         let mut news = [0; 256];
         let length = listener.recv(&mut news).expect("news in time");

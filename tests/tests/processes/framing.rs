@@ -11,7 +11,7 @@ use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
 use std::convert::Infallible;
-use tests::{Cluster, PATIENCE, Ports, Shape, eventually, http};
+use tests::{Cluster, Ports, Shape, TEST_TIMEOUT, eventually, http};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -75,7 +75,7 @@ async fn by_http1(address: &str, head: &str, body: &str) -> String {
         let mut response = String::new();
         stream.read_to_string(&mut response).await.map(|_| response)
     };
-    timeout(PATIENCE, exchange).await.expect("answered in time").expect("answered")
+    timeout(TEST_TIMEOUT, exchange).await.expect("answered in time").expect("answered")
 }
 
 fn received(response: &str) -> Value {

@@ -4,7 +4,7 @@ use client::{Client, NodeId};
 use serde_json::{Value, json};
 use service_registry::{CheckId, CheckSubject, HealthStatus, Registry, SPACE};
 use std::time::Duration;
-use tests::{Cluster, PATIENCE, Ports, Shape, eventually, http};
+use tests::{Cluster, Ports, Shape, TEST_TIMEOUT, eventually, http};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::time::{sleep, timeout};
@@ -139,7 +139,7 @@ async fn a_late_removal_has_no_effect() {
 async fn old_heartbeats_bring_no_member_back() {
     let address = Ports::take(1).address(0);
     let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    crate::doors::open(&mut cluster, 1, "members", &address).await;
+    crate::listeners::open(&mut cluster, 1, "members", &address).await;
     let node = &cluster.nodes()[0];
     let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
     let beat = async |id: &str, ttl_ms: u64| {
@@ -168,7 +168,7 @@ async fn old_heartbeats_bring_no_member_back() {
 
     let mut text = String::new();
     while !text.contains("live") {
-        let chunk = timeout(PATIENCE, events.chunk()).await.expect("in time").expect("readable");
+        let chunk = timeout(TEST_TIMEOUT, events.chunk()).await.expect("in time").expect("readable");
         text += &String::from_utf8_lossy(&chunk.expect("the stream goes on"));
     }
     assert!(text.contains("seldom") && !text.contains("dead"), "{text}");

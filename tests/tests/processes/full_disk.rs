@@ -15,7 +15,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
-use tests::{Cluster, PATIENCE, Program, Shape, binary, eventually, http, run};
+use tests::{Cluster, Program, Shape, TEST_TIMEOUT, binary, eventually, http, run};
 use tokio::time::Instant;
 
 const KIB: usize = 1 << 10;
@@ -177,7 +177,7 @@ impl Known {
 
     /// Puts values until a response status satisfies `is_awaited`.
     async fn put_until(&mut self, cluster: &Cluster, key: &str, is_awaited: impl Fn(u16) -> bool) {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TEST_TIMEOUT;
         for number in 0.. {
             let answer = self.put(cluster, &format!("{key}-{number}"), VALUE_BYTES).await;
             if answer.as_ref().is_some_and(|(status, _)| is_awaited(*status)) {

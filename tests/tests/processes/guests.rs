@@ -1,7 +1,7 @@
 //! Commands that write or delete many keys in a shared cluster: they touch only their own keys and report their progress.
 
 use std::process::Stdio;
-use tests::{Cluster, PATIENCE, Run, Shape, binary, eventually, run};
+use tests::{Cluster, Run, Shape, TEST_TIMEOUT, binary, eventually, run};
 
 async fn cluster() -> (Cluster, String) {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
@@ -66,7 +66,8 @@ async fn benchmarks_remove_only_their_own_keys() {
     let id = endless.id().expect("it runs").to_string();
     let sent = tokio::process::Command::new("kill").args(["-TERM", &id]).status().await;
     assert!(sent.expect("kill can be started").success());
-    let ended = tokio::time::timeout(PATIENCE, endless.wait_with_output()).await.expect("it ends in time");
+    let ended =
+        tokio::time::timeout(TEST_TIMEOUT, endless.wait_with_output()).await.expect("it ends in time");
     let ended = ended.expect("it can be waited for");
     let stderr = String::from_utf8_lossy(&ended.stderr);
     assert!(ended.status.code() == Some(143) && stderr.contains("its keys are removed"), "{stderr}");

@@ -6,7 +6,7 @@ use service_recipes::{Lock, Semaphore, claims};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use tests::{Cluster, PATIENCE, Shape, eventually};
+use tests::{Cluster, Shape, TEST_TIMEOUT, eventually};
 use tokio::time::timeout;
 
 /// No lease needs a renewal during a test.
@@ -87,7 +87,7 @@ async fn a_waiter_depends_on_neither_predecessors_nor_watches() {
         for number in 0..dead {
             client.put(format!("{prefix}waiters/{number:020}"), "").await.expect("the node answers");
         }
-        let (second, ()) = tokio::join!(timeout(PATIENCE, lock.acquire()), async {
+        let (second, ()) = tokio::join!(timeout(TEST_TIMEOUT, lock.acquire()), async {
             await_waiters(&client, &prefix, dead + 1).await;
             first.release().await.expect("the node answers");
         });

@@ -8,7 +8,7 @@ use page::{Page, Step};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use tests::{PATIENCE, Ports};
+use tests::{Ports, TEST_TIMEOUT};
 use tokio::process::Command;
 
 /// The default of `flotilla dev --port`, which pages assume.
@@ -154,7 +154,7 @@ async fn run_steps(steps: &[Step], folder: &Path, ports: Ports) -> Result<String
         .spawn()
         .expect("bash can be started");
     let group = format!("-{}", bash.id().expect("a running child has an id"));
-    let failure = match tokio::time::timeout(PATIENCE, bash.wait()).await {
+    let failure = match tokio::time::timeout(TEST_TIMEOUT, bash.wait()).await {
         Ok(Ok(status)) if status.success() => return Ok(read(&stdout)),
         failure => format!("{failure:?}"),
     };

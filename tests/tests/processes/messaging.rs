@@ -1,7 +1,7 @@
 //! What the tests of topics and of the chat share: a cluster with both, and clients for their line protocols and WebSockets.
 
 use serde_json::Value;
-use tests::{Cluster, PATIENCE, Ports, Shape, eventually, http};
+use tests::{Cluster, Ports, Shape, TEST_TIMEOUT, eventually, http};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -73,7 +73,7 @@ impl Peer {
     /// The next line; `None` once the node has closed the connection.
     pub async fn try_line(&mut self) -> Option<String> {
         let mut line = String::new();
-        timeout(PATIENCE, self.0.read_line(&mut line)).await.expect("a line in time").expect("UTF-8");
+        timeout(TEST_TIMEOUT, self.0.read_line(&mut line)).await.expect("a line in time").expect("UTF-8");
         line.strip_suffix('\n').map(str::to_owned)
     }
 
@@ -127,7 +127,7 @@ impl Peer {
             self.0.read_exact(&mut payload).await?;
             std::io::Result::Ok((first & 0x0f, payload))
         };
-        timeout(PATIENCE, read).await.expect("a frame in time").expect("the connection is open")
+        timeout(TEST_TIMEOUT, read).await.expect("a frame in time").expect("the connection is open")
     }
 
     /// Skips frames up to an object that has `field`, and returns that one.
@@ -140,7 +140,7 @@ impl Peer {
                 }
             }
         };
-        timeout(PATIENCE, found).await.expect("the object in time")
+        timeout(TEST_TIMEOUT, found).await.expect("the object in time")
     }
 
     /// Skips frames up to the one that closes the connection, and returns its status code.

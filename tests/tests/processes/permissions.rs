@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
-use tests::{PATIENCE, Ports, Shape, eventually, http, run};
+use tests::{Ports, Shape, TEST_TIMEOUT, eventually, http, run};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
@@ -222,7 +222,7 @@ async fn door_result(door: &Value, protocol: &str, token: Option<&str>) -> &'sta
         ),
         _ => panic!("unknown protocol: {protocol}"),
     };
-    let answer = timeout(PATIENCE, exchange(address, request.as_bytes())).await.expect("in time");
+    let answer = timeout(TEST_TIMEOUT, exchange(address, request.as_bytes())).await.expect("in time");
     let answer = String::from_utf8(answer.expect("the door is open")).expect("text");
     results.iter().find(|(start, _)| answer.starts_with(start)).map_or("no answer", |(_, result)| result)
 }

@@ -2,7 +2,7 @@
 
 use client::{Client, Range};
 use std::time::Duration;
-use tests::{Cluster, Node, PATIENCE, Ports, Shape, WallClock, eventually, http, run};
+use tests::{Cluster, Node, Ports, Shape, TEST_TIMEOUT, WallClock, eventually, http, run};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -33,7 +33,10 @@ impl RedisConnection {
         let (mut values, mut left) = (Vec::new(), 1);
         while left > 0 {
             let mut line = String::new();
-            timeout(PATIENCE, self.0.read_line(&mut line)).await.expect("a reply in time").expect("a reply");
+            timeout(TEST_TIMEOUT, self.0.read_line(&mut line))
+                .await
+                .expect("a reply in time")
+                .expect("a reply");
             match line.trim_end().split_at_checked(1).expect("the connection is open") {
                 ("*", count) if count != "-1" => left += count.parse::<usize>().expect("a count"),
                 ("$", length) if length != "-1" => continue,
@@ -56,7 +59,7 @@ impl RedisConnection {
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        assert!(timeout(PATIENCE, repeat).await.is_ok(), "{command} never replied {expected}");
+        assert!(timeout(TEST_TIMEOUT, repeat).await.is_ok(), "{command} never replied {expected}");
     }
 
     pub(crate) async fn integer(&mut self, command: &str) -> i64 {
@@ -188,7 +191,7 @@ async fn unauthenticated_connections_time_out() {
     };
     let closed =
         async { tokio::join!(trickle("a"), trickle("PING\r\n"), trickle("AUTH wrong\r\n"), trickle("\r\n")) };
-    timeout(PATIENCE, closed).await.expect("all four are closed");
+    timeout(TEST_TIMEOUT, closed).await.expect("all four are closed");
     assert_eq!(authenticated.call("PING").await, "+PONG");
 }
 

@@ -9,7 +9,7 @@ use service_registry::{
 use service_work::{WorkClient, Worker, WorkerConfig};
 use std::process::Stdio;
 use std::time::Duration;
-use tests::{Cluster, PATIENCE, Ports, Shape, binary, eventually, http};
+use tests::{Cluster, Ports, Shape, TEST_TIMEOUT, binary, eventually, http};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::process::{Child, Command};
@@ -41,8 +41,11 @@ async fn programs_come_and_go() {
     let url = |node: usize, path: &str| format!("http://{}/v1/registry/{path}", cluster.nodes()[node].http());
     let mut events = http().get(url(2, "web?watch=true")).send().await.expect("answered");
     let mut next = async || {
-        let event =
-            timeout(PATIENCE, events.chunk()).await.expect("in time").expect("readable").expect("an event");
+        let event = timeout(TEST_TIMEOUT, events.chunk())
+            .await
+            .expect("in time")
+            .expect("readable")
+            .expect("an event");
         let text = String::from_utf8(event.to_vec()).expect("text");
         let list: Vec<Value> =
             serde_json::from_str(text.trim().strip_prefix("data: ").expect("data")).expect("JSON");
@@ -121,11 +124,11 @@ async fn a_program_is_found_while_it_runs() {
     eventually("it is registered", || async { (names().await == [address.to_string()]).then_some(()) }).await;
     let id = program.id().expect("it runs").to_string();
     assert!(Command::new("kill").args(["-TERM", &id]).status().await.expect("kill runs").success());
-    let ended = timeout(PATIENCE, program.wait()).await.expect("it ends in time").expect("it has run");
+    let ended = timeout(TEST_TIMEOUT, program.wait()).await.expect("it ends in time").expect("it has run");
     assert_eq!(ended.code(), Some(5));
 
     drop(taken);
-    let ended = timeout(PATIENCE, run(address.port(), "exit 7").wait()).await.expect("it ends in time");
+    let ended = timeout(TEST_TIMEOUT, run(address.port(), "exit 7").wait()).await.expect("it ends in time");
     assert_eq!((ended.expect("it has run").code(), names().await.len()), (Some(7), 0));
 }
 
@@ -141,7 +144,7 @@ async fn dig_finds_programs() {
         ..at(8082, Duration::from_secs(60))
     };
     registry.register("web", "b", &tagged).await.expect("registered");
-    crate::doors::open(&mut cluster, 1, "dns", &ports.address(1)).await;
+    crate::listeners::open(&mut cluster, 1, "dns", &ports.address(1)).await;
     let dig = async |question: &str| {
         let port = ports.port(1).to_string();
         let fixed = ["@127.0.0.1", "-p", &port, "+tries=1", "+time=10"];
@@ -291,7 +294,7 @@ async fn a_restart_replaces_a_killed_run(cluster: &Cluster, registry: &Registry)
         run
     };
     run_as("v1").await.kill().await.expect("killed");
-    timeout(PATIENCE, run_as("v2").await.wait()).await.expect("it ends in time").expect("it has run");
+    timeout(TEST_TIMEOUT, run_as("v2").await.wait()).await.expect("it ends in time").expect("it has run");
 }
 
 async fn a_second_run_leaves_the_first_registered(cluster: &Cluster, registry: &Registry, ttl: &str) {
@@ -304,12 +307,12 @@ async fn a_second_run_leaves_the_first_registered(cluster: &Cluster, registry: &
     let mut second = run();
     let mut log = BufReader::new(second.stderr.take().expect("it is piped")).lines();
     let mut next_line =
-        async || timeout(PATIENCE, log.next_line()).await.expect("in time").expect("readable");
+        async || timeout(TEST_TIMEOUT, log.next_line()).await.expect("in time").expect("readable");
     while !next_line().await.expect("a warning").contains("another process has registered") {}
     // Waiting closes the input.
-    timeout(PATIENCE, second.wait()).await.expect("it ends in time").expect("it has run");
+    timeout(TEST_TIMEOUT, second.wait()).await.expect("it ends in time").expect("it has run");
     assert_eq!(registry.instances(&service).await.expect("listed"), [registered]);
-    timeout(PATIENCE, first.wait()).await.expect("it ends in time").expect("it has run");
+    timeout(TEST_TIMEOUT, first.wait()).await.expect("it ends in time").expect("it has run");
 }
 
 async fn a_worker_outlives_its_namesake(cluster: &Cluster, client: &Client) {

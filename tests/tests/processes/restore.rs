@@ -457,7 +457,7 @@ async fn one_space_is_restored() {
     let barrier = Arc::new(Barrier::new(2));
     let node = waiting(&cluster.seeds()[0], "PUT /v1/spaces/billing", &barrier).await;
     let mut killed = start(&restore, &node);
-    tokio::time::timeout(tests::PATIENCE, barrier.wait()).await.expect("the restore reaches the rules");
+    tokio::time::timeout(tests::TEST_TIMEOUT, barrier.wait()).await.expect("the restore reaches the rules");
     killed.kill().await.unwrap();
     let other = ask(&cluster, 1, &["restore", &changes, "--into-existing"]).await;
     assert!(other.stderr.contains("with --space billing"), "{}", other.stderr);

@@ -4,7 +4,7 @@ use client::{Client, Code, Error, Range};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use tests::{Cluster, PATIENCE, Shape, eventually, run};
+use tests::{Cluster, Shape, TEST_TIMEOUT, eventually, run};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -109,7 +109,7 @@ impl OutsideCrate {
 
     /// Runs an example to its end.
     async fn run(&self, program: &Path, example: &str) -> String {
-        timeout(PATIENCE, output(self.command(program).arg(example))).await.expect("the example ends")
+        timeout(TEST_TIMEOUT, output(self.command(program).arg(example))).await.expect("the example ends")
     }
 }
 
@@ -169,12 +169,13 @@ async fn run_plain_examples(outside: &OutsideCrate, program: &Path, cluster: &mu
         assert_eq!(outside.run(program, example).await, expected);
     }
     let client =
-        Client::builder().seeds(cluster.seeds()).deadline(PATIENCE).connect().await.expect("a client");
+        Client::builder().seeds(cluster.seeds()).deadline(TEST_TIMEOUT).connect().await.expect("a client");
     assert_eq!(client.scan(Range::prefix("orders/")).collect(9).await.expect("a scan").len(), 1);
 
     let mut watch = outside.command(program).arg("watch").stdout(Stdio::piped()).spawn().expect("it starts");
     let mut lines = BufReader::new(watch.stdout.take().expect("a pipe")).lines();
-    let mut next_line = async || timeout(PATIENCE, lines.next_line()).await.expect("in time").expect("text");
+    let mut next_line =
+        async || timeout(TEST_TIMEOUT, lines.next_line()).await.expect("in time").expect("text");
     assert_eq!(next_line().await.as_deref(), Some("0 prices"));
     for id in 1..=3 {
         cluster.node(id).kill().await;

@@ -3,7 +3,7 @@
 use client::{Client, Code, Draft, Error, Range, Version, WritePrecondition};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use tests::{Cluster, PATIENCE, Shape, eventually};
+use tests::{Cluster, Shape, TEST_TIMEOUT, eventually};
 use tokio::task::JoinSet;
 
 #[derive(Debug, PartialEq)]
@@ -39,7 +39,7 @@ fn is_lease_ended(result: &Result<(), Error>) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn everything_works_inside_a_transaction() {
     let cluster = Cluster::start(Shape { groups: 2, ..Shape::default() }).await;
-    let client = Client::builder().seeds(cluster.seeds()).deadline(PATIENCE).connect().await.unwrap();
+    let client = Client::builder().seeds(cluster.seeds()).deadline(TEST_TIMEOUT).connect().await.unwrap();
     concurrent_orders_leave_no_gap(&client).await;
     an_error_rests_on_consistent_reads(&client).await;
     numbers_skip_existing_keys(&client).await;
@@ -191,7 +191,7 @@ async fn scans_see_own_writes(client: &Client) {
 
 /// Keys written with a lease or a TTL end with it, also after an append, and an ended lease fails the transaction.
 async fn keys_end_with_their_lease_or_ttl(client: &Client) {
-    let lease = client.lease(PATIENCE).await.expect("a lease");
+    let lease = client.lease(TEST_TIMEOUT).await.expect("a lease");
     let id = lease.id();
     let write = client.try_transact(async |t| {
         t.put_leased("ending/leased", "a", id);

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use std::process::Stdio;
-use tests::{Cluster, PATIENCE, Ports, Shape, binary, eventually, http, run};
+use tests::{Cluster, Ports, Shape, TEST_TIMEOUT, binary, eventually, http, run};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::Command;
@@ -17,7 +17,7 @@ async fn talk(address: &str, words: &str) -> String {
     stream.write_all(words.as_bytes()).await.expect("taken");
     stream.shutdown().await.expect("half closed");
     let mut received = String::new();
-    let read = timeout(PATIENCE, stream.read_to_string(&mut received)).await.expect("answered in time");
+    let read = timeout(TEST_TIMEOUT, stream.read_to_string(&mut received)).await.expect("answered in time");
     read.expect("a gentle end");
     received
 }
@@ -48,7 +48,7 @@ async fn the_page_shows_what_runs() {
             }
         }
     };
-    let listeners_line = timeout(PATIENCE, listeners_line).await.expect("the cluster is ready in time");
+    let listeners_line = timeout(TEST_TIMEOUT, listeners_line).await.expect("the cluster is ready in time");
     assert!((11..14).all(|port| listeners_line.contains(&ports.address(port))), "{listeners_line}");
 
     let block = PAGE.split("```sh\n").nth(1).and_then(|rest| rest.split("```").next()).expect("commands");
@@ -56,7 +56,8 @@ async fn the_page_shows_what_runs() {
         commands.replace(&format!("127.0.0.1:710{node}"), &ports.address(node))
     });
     let script = format!("curl() {{ command curl --silent --fail --noproxy '*' \"$@\"; }}\n{commands}");
-    let ran = timeout(PATIENCE, Command::new("bash").args(["-c", &script]).kill_on_drop(true).output()).await;
+    let ran =
+        timeout(TEST_TIMEOUT, Command::new("bash").args(["-c", &script]).kill_on_drop(true).output()).await;
     let ran = ran.expect("it ends in time").expect("bash can be started");
     assert_eq!(String::from_utf8_lossy(&ran.stdout), "the first notice\n");
 
@@ -64,7 +65,7 @@ async fn the_page_shows_what_runs() {
     let events = format!("http://{}/v1/sample/events", ports.address(2));
     let mut events = http().get(events).send().await.expect("answered");
     let first =
-        timeout(PATIENCE, events.chunk()).await.expect("at once").expect("readable").expect("an event");
+        timeout(TEST_TIMEOUT, events.chunk()).await.expect("at once").expect("readable").expect("an event");
     assert_eq!(first, "data: the first notice\ndata: by telephone\n\n");
 }
 

@@ -4,7 +4,7 @@ use client::{Client, Operation, WritePrecondition};
 use reqwest::Method;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tests::{Cluster, PATIENCE, Shape, eventually};
+use tests::{Cluster, Shape, TEST_TIMEOUT, eventually};
 use tokio::time::Instant;
 
 /// What the shard holds: 64 MiB. A batch of it fits a client's window.
@@ -110,7 +110,7 @@ impl Source<'_> {
                 return taken;
             }
             looks += 1;
-            let is_in_vain = looks >= LOOKS_MIN && since.elapsed() >= PATIENCE;
+            let is_in_vain = looks >= LOOKS_MIN && since.elapsed() >= TEST_TIMEOUT;
             assert!(!is_in_vain, "{looks} looks in vain until {what}: {taken:?}");
         }
     }
@@ -127,7 +127,7 @@ const MOVES_IN_PATH: &str = "%7Bmoves%7D";
 async fn a_shard_that_left_takes_no_memory_nor_disk() {
     let settings = SETTINGS.map(str::to_owned).to_vec();
     let cluster = Cluster::start(Shape { nodes: 6, groups: 2, settings, ..Shape::default() }).await;
-    let client = Client::builder().seeds(cluster.seeds()).deadline(PATIENCE).connect().await;
+    let client = Client::builder().seeds(cluster.seeds()).deadline(TEST_TIMEOUT).connect().await;
     let client = client.expect("a cluster that is ready");
     cluster.change(Method::PUT, "/v1/cluster/moves", r#"{"copy_bytes_per_second":null,"moves_max":4}"#).await;
     fill(&client, [format!("{MOVES}/0")].into_iter()).await;

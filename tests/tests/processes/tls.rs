@@ -6,7 +6,7 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use tests::{Cluster, Node, PATIENCE, Ports, Run, Shape, eventually, http, run};
+use tests::{Cluster, Node, Ports, Run, Shape, TEST_TIMEOUT, eventually, http, run};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -193,7 +193,7 @@ async fn programs_behind_the_balancer_do_not_notice() {
     }
     let mut stream = TcpStream::connect(ports.address(1)).await.expect("the door is open");
     let mut greeting = [0; 11];
-    timeout(PATIENCE, stream.read_exact(&mut greeting)).await.expect("in time").expect("a greeting");
+    timeout(TEST_TIMEOUT, stream.read_exact(&mut greeting)).await.expect("in time").expect("a greeting");
     assert_eq!(&greeting, b"220 hello\r\n");
 }
 

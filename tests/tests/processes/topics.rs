@@ -5,7 +5,7 @@ use client::{Client, MessageOrLoss};
 use reqwest::{Method, StatusCode};
 use serde_json::json;
 use std::ops::RangeInclusive;
-use tests::{PATIENCE, Shape, WallClock, eventually, http, run};
+use tests::{Shape, TEST_TIMEOUT, WallClock, eventually, http, run};
 use tokio::time::timeout;
 
 const HOUR_MS: i64 = 3_600_000;
@@ -69,11 +69,14 @@ async fn members_share_a_backlog() {
     socket.send_json(json!({"sub": "jobs", "group": "g", "prefetch": 1})).await;
     assert_eq!(socket.json_with("data").await["number"], 11);
     let mut events = client(&nodes).await.subscribe("jobs").group("g").with_unacked_max(1);
-    let held = timeout(PATIENCE, events.next()).await.expect("in time").expect("a message");
+    let held = timeout(TEST_TIMEOUT, events.next()).await.expect("in time").expect("a message");
     assert_eq!(held.number, Some(12));
 
     events.done(&held).await.expect("acknowledged");
-    assert_eq!(timeout(PATIENCE, events.next()).await.expect("in time").expect("a message").number, Some(13));
+    assert_eq!(
+        timeout(TEST_TIMEOUT, events.next()).await.expect("in time").expect("a message").number,
+        Some(13)
+    );
     socket.send_json(json!({"ack": "jobs", "number": 11})).await;
     assert_eq!(socket.json_with("data").await["number"], 14);
     ann.send("ACK jobs 2\nACK jobs 2").await;
@@ -148,13 +151,13 @@ async fn groups_learn_of_removed_messages() {
 
     let mut events = client(&nodes).await.subscribe("mail").group("g").named("ann");
     assert_eq!(
-        timeout(PATIENCE, events.next_message_or_loss()).await.expect("in time"),
+        timeout(TEST_TIMEOUT, events.next_message_or_loss()).await.expect("in time"),
         Ok(MessageOrLoss::Lost(20))
     );
     nodes.keep("mail", json!({})).await;
     let mut newcomer = subscribe(&nodes, 1, "mail").await;
     publish(&mut publisher, "mail", 21..=21).await;
-    let next = timeout(PATIENCE, events.next()).await.expect("in time").expect("a message");
+    let next = timeout(TEST_TIMEOUT, events.next()).await.expect("in time").expect("a message");
     assert_eq!((next.number, next.lost), (Some(21), 0));
     expect(&mut newcomer, "mail", [21]).await;
 }

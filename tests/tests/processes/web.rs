@@ -11,7 +11,7 @@ async fn a_site_is_published_as_a_whole() {
     let ports = Ports::take(4);
     let mut cluster = Cluster::start(Shape::default().with_fast_elections()).await;
     for id in 1..=2 {
-        crate::doors::open(&mut cluster, id, "web", &ports.address(id as u16)).await;
+        crate::listeners::open(&mut cluster, id, "web", &ports.address(id as u16)).await;
     }
     let site = tempfile::tempdir().expect("a directory");
     let write = |name: &str, text: &str| fs::write(site.path().join(name), text).expect("written");
@@ -57,7 +57,7 @@ async fn a_site_is_published_as_a_whole() {
 async fn a_publishers_clock_cannot_pin_a_version() {
     let ports = Ports::take(2);
     let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    crate::doors::open(&mut cluster, 1, "web", &ports.address(1)).await;
+    crate::listeners::open(&mut cluster, 1, "web", &ports.address(1)).await;
     let (site, nodes) = (tempfile::tempdir().expect("a directory"), &cluster.seeds()[0]);
     let get = async |headers: &[(&str, &str)]| {
         let request = http().get(format!("http://{}/", ports.address(1)));
@@ -113,7 +113,7 @@ async fn proxy_rules_reach_what_the_operator_allows() {
     let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
     let (web, api) = (ports.address(1), cluster.seeds()[0].clone());
     cluster.node(1).set(&format!("services.web.proxy_allow={web}"));
-    crate::doors::open(&mut cluster, 1, "web", &web).await;
+    crate::listeners::open(&mut cluster, 1, "web", &web).await;
     let site = tempfile::tempdir().expect("a directory");
     let rules = format!(
         "/via/* http://{web}/:splat 200\n/api/* http://{api}/:splat 200\n/loop http://{web}/loop 200\n"

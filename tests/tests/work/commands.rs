@@ -6,7 +6,7 @@ use std::fs::File;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Stdio;
-use tests::{PATIENCE, Run, binary, eventually, http, run};
+use tests::{Run, TEST_TIMEOUT, binary, eventually, http, run};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
@@ -52,7 +52,7 @@ impl RunningCommand {
     }
 
     async fn exit_code(&mut self) -> Option<i32> {
-        timeout(PATIENCE, self.child.wait()).await.expect("it ends in time").expect("it has run").code()
+        timeout(TEST_TIMEOUT, self.child.wait()).await.expect("it ends in time").expect("it has run").code()
     }
 }
 

@@ -5,7 +5,7 @@ extern crate client as flotilla_client;
 
 mod access;
 mod clock;
-mod doors;
+mod listeners;
 #[allow(dead_code, reason = "the client's tests use the rest")]
 #[path = "../../../../client/tests/client/machine.rs"]
 mod machine;

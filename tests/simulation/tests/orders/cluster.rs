@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// What is long enough for what must happen.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Names the guarantee that the cluster lacks, in the environment.
 pub const MUTATION: &str = "FLOTILLA_MUTATION";
@@ -103,7 +103,7 @@ impl Cluster {
             cluster.nodes.insert(node, started.await.unwrap());
         }
         for node in cluster.nodes.values() {
-            node.ready(PATIENCE).await.unwrap();
+            node.ready(TEST_TIMEOUT).await.unwrap();
         }
         cluster
     }
@@ -138,7 +138,7 @@ impl Cluster {
     }
 
     pub async fn ready(&self, node: u64) {
-        self.nodes[&node].ready(PATIENCE).await.unwrap();
+        self.nodes[&node].ready(TEST_TIMEOUT).await.unwrap();
     }
 
     /// Stops a node in an orderly way.

@@ -1,6 +1,6 @@
 //! One of three nodes freezes, or its disk stalls: no waiting client is delayed by more than three seconds.
 
-use crate::cluster::{Cluster, ClusterShape, PATIENCE};
+use crate::cluster::{Cluster, ClusterShape, TEST_TIMEOUT};
 use client::{Client, WatchKeysAndOptions};
 use futures_util::future::join_all;
 use hyper::Method;
@@ -95,12 +95,12 @@ async fn check(fault: Fault, hits_leader: bool) {
         sleep(Duration::from_millis(2_100)).await;
         match fault {
             Fault::Freeze => cluster.freeze(sick),
-            Fault::DiskStall | Fault::SnapshotStall => cluster.disk(sick).set_sync_delay(10 * PATIENCE),
+            Fault::DiskStall | Fault::SnapshotStall => cluster.disk(sick).set_sync_delay(10 * TEST_TIMEOUT),
         }
         let others = join_all((CLIENTS + 2..CLIENTS + 6).map(|number| use_leases(&cluster, number)));
         tokio::join!(write(&writer), others).0
     };
-    let all = tokio::time::timeout(PATIENCE, async { tokio::join!(writes, watches, polls) });
+    let all = tokio::time::timeout(TEST_TIMEOUT, async { tokio::join!(writes, watches, polls) });
     let (written, watched, polled) = all.await.expect("all changes arrive");
     for received in watched.iter().chain(&polled) {
         assert_eq!(received.len(), ROUNDS, "each change arrives once");

@@ -1,6 +1,6 @@
 //! Leadership moves on request and away from a slow node, and a new node gets work.
 
-use crate::cluster::{Cluster, ClusterShape, GroupMembers, PATIENCE};
+use crate::cluster::{Cluster, ClusterShape, GroupMembers, TEST_TIMEOUT};
 use futures_util::future::join_all;
 use hyper::Method;
 use raftstore::LinkConfig;
@@ -107,7 +107,7 @@ async fn a_transfer_lasts_or_is_refused() {
     }
     is_refused(&cluster, 1, 3, 409, "n3 lags behind").await;
     cluster.set_links(3, LinkConfig::default());
-    cluster.disk(3).set_sync_delay(PATIENCE);
+    cluster.disk(3).set_sync_delay(TEST_TIMEOUT);
     write_for(&cluster, 2).await;
     is_refused(&cluster, 1, 3, 409, "n3 does not acknowledge heartbeats").await;
     cluster.freeze(3);
@@ -186,7 +186,7 @@ async fn new_nodes_get_a_group() {
 async fn a_removed_group_stays_removed() {
     let mut cluster = Cluster::start(ClusterShape { groups: 2, shards: 4, ..ClusterShape::default() }).await;
     cluster.ask(Method::DELETE, "/v1/cluster/groups/2", "").await;
-    assert_eq!(cluster.lacking(PATIENCE, |group| group.id != 2).await, []);
+    assert_eq!(cluster.lacking(TEST_TIMEOUT, |group| group.id != 2).await, []);
     cluster.start_node(4).await;
     cluster.node(4).enable_group_spreading();
     assert_eq!(data_groups_after(&cluster, 40).await.len(), 1);

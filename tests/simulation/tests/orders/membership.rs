@@ -1,6 +1,6 @@
 //! A node that is given a replica of a group again while it still drops the one that it had.
 
-use crate::cluster::{Cluster, ClusterShape, GroupMembers, PATIENCE};
+use crate::cluster::{Cluster, ClusterShape, GroupMembers, TEST_TIMEOUT};
 use hyper::Method;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,7 @@ async fn cluster(shape: ClusterShape) -> Cluster {
     let mut cluster = Cluster::start(shape).await;
     cluster.start_node(4).await;
     cluster.ready(4).await;
-    assert_eq!(cluster.lacking(PATIENCE, GroupMembers::is_whole).await, []);
+    assert_eq!(cluster.lacking(TEST_TIMEOUT, GroupMembers::is_whole).await, []);
     cluster
 }
 
@@ -33,16 +33,16 @@ async fn a_node_that_comes_back_at_once_votes_again() {
         let spare = NODES.into_iter().find(|node| !replicas.contains(node)).unwrap();
         cluster.tell(leaver, "drain").await;
         assert_eq!(
-            cluster.lacking(PATIENCE, |group| group.id != 1 || !group.voters.contains(&leaver)).await,
+            cluster.lacking(TEST_TIMEOUT, |group| group.id != 1 || !group.voters.contains(&leaver)).await,
             []
         );
         sleep(Duration::from_millis(round * 20)).await;
         cluster.tell(leaver, "undrain").await;
         cluster.tell(spare, "drain").await;
-        let lacking = cluster.lacking(5 * PATIENCE, GroupMembers::is_whole).await;
+        let lacking = cluster.lacking(5 * TEST_TIMEOUT, GroupMembers::is_whole).await;
         assert_eq!(lacking, [], "round {round}, after n{leaver} came back");
         cluster.tell(spare, "undrain").await;
-        assert_eq!(cluster.lacking(PATIENCE, GroupMembers::is_whole).await, []);
+        assert_eq!(cluster.lacking(TEST_TIMEOUT, GroupMembers::is_whole).await, []);
     }
 }
 
@@ -54,7 +54,7 @@ async fn a_voter_is_there() {
     cluster.disk(3).delay_cell_writes(DROPS, Duration::from_secs(3));
     let votes = async |cluster: &Cluster, voters: [u64; 3]| {
         let voters = BTreeSet::from(voters);
-        let lacking = cluster.lacking(PATIENCE, |group| group.id != 0 || group.voters == voters).await;
+        let lacking = cluster.lacking(TEST_TIMEOUT, |group| group.id != 0 || group.voters == voters).await;
         assert_eq!(lacking, [], "of the controller {voters:?} should vote");
     };
     votes(&cluster, [1, 2, 3]).await;
@@ -65,9 +65,9 @@ async fn a_voter_is_there() {
     cluster.tell(3, "undrain").await;
     cluster.tell(4, "drain").await;
     votes(&cluster, [1, 2, 3]).await;
-    sleep(PATIENCE).await;
+    sleep(TEST_TIMEOUT).await;
     cluster.stop_node(2).await;
-    sleep(PATIENCE).await;
+    sleep(TEST_TIMEOUT).await;
     let (status, answer) = cluster.ask(Method::PUT, "/v1/cluster/nodes", r#"{"dead_after_ms":70000}"#).await;
     assert_eq!(status, 200, "of three voters two are up, and the controller changes nothing: {answer}");
 }
@@ -83,11 +83,11 @@ async fn all_groups_are_whole_again() {
     for round in 1..=12 {
         cluster.stop_node(3).await;
         let has_left = |group: &GroupMembers| !group.replicas.contains(&3) && !group.voters.contains(&3);
-        assert_eq!(cluster.lacking(10 * PATIENCE, has_left).await, []);
+        assert_eq!(cluster.lacking(10 * TEST_TIMEOUT, has_left).await, []);
         sleep(Duration::from_millis(round * 37)).await;
         cluster.start_node(3).await;
         sleep(Duration::from_secs(10)).await;
-        let lacking = cluster.lacking(10 * PATIENCE, GroupMembers::is_whole).await;
+        let lacking = cluster.lacking(10 * TEST_TIMEOUT, GroupMembers::is_whole).await;
         assert_eq!(lacking, [], "round {round}, after n3 came back");
     }
 }

@@ -7,7 +7,7 @@ use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
 use hyper::{Request, Response};
 use serde_json::{Map, Value, json};
-use tests::{Cluster, PATIENCE, Ports, Shape, eventually, http};
+use tests::{Cluster, Ports, Shape, TEST_TIMEOUT, eventually, http};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -161,5 +161,5 @@ pub async fn expect(stream: &mut TcpStream, end: &str) -> String {
 }
 
 pub async fn in_time<T>(work: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, work).await.expect("the peer acts in time")
+    timeout(TEST_TIMEOUT, work).await.expect("the peer acts in time")
 }

@@ -4,7 +4,7 @@ use super::*;
 use std::io::Write;
 use std::path::Path;
 
-const PATIENCE: Duration = Duration::from_millis(1);
+const TEST_TIMEOUT: Duration = Duration::from_millis(1);
 
 fn add(path: &Path, text: impl AsRef<[u8]>) {
     let file = std::fs::OpenOptions::new().create(true).append(true).open(path);
@@ -16,7 +16,7 @@ async fn lines(patterns: &[String], at: &mut FileSourcePosition) -> Vec<String> 
     let mut position = crate::position::SourcePosition::Files(at.clone());
     let (mut files, mut lines) = (FileSourceReader::new(patterns, at), Vec::new());
     loop {
-        let portion = files.next(PATIENCE).await.unwrap();
+        let portion = files.next(TEST_TIMEOUT).await.unwrap();
         if portion.items.is_empty() {
             let crate::position::SourcePosition::Files(passed) = position else {
                 panic!("it is one of files")
@@ -85,9 +85,9 @@ async fn a_batch_has_an_end() {
     let at = bounded_file_positions(&patterns).await.unwrap();
     add(&path, "three\n");
     let mut files = FileSourceReader::new(&patterns, &at);
-    let portion = files.next(PATIENCE).await.unwrap();
+    let portion = files.next(TEST_TIMEOUT).await.unwrap();
     assert_eq!(portion.items.iter().filter(|item| matches!(item, SourceItem::Record(_))).count(), 2);
-    assert!(files.next(PATIENCE).await.unwrap().is_last);
+    assert!(files.next(TEST_TIMEOUT).await.unwrap().is_last);
 }
 
 /// UTF-16 gives the same lines as UTF-8, also when it grows a byte at a time and each read resumes from the committed position.
@@ -121,7 +121,7 @@ async fn skipped_files_are_named() {
         add(&path(name), text);
     }
     let mut files = FileSourceReader::new(&patterns, &bounded_file_positions(&patterns).await.unwrap());
-    while !files.next(PATIENCE).await.unwrap().is_last {}
+    while !files.next(TEST_TIMEOUT).await.unwrap().is_last {}
     let notes = files.describe_skipped().await.unwrap();
     let names: Vec<&str> = notes.iter().filter_map(|note| note.rsplit('/').next()).collect();
     assert_eq!(names, ["a.log", "c.log", "gone", ".b.log"], "{notes:?}");
@@ -129,7 +129,7 @@ async fn skipped_files_are_named() {
     add(&path("z.gz"), b"\x1f\x8b\x08 a\nb\n");
     let (patterns, mut at) = ([path("z.gz").to_str().unwrap().to_owned()], FileSourcePosition::default());
     let mut files = FileSourceReader::new(&patterns, &bounded_file_positions(&patterns).await.unwrap());
-    assert!(matches!(files.next(PATIENCE).await, Err(AttemptError::Never(why)) if why.contains("gzip")));
+    assert!(matches!(files.next(TEST_TIMEOUT).await, Err(AttemptError::Never(why)) if why.contains("gzip")));
     assert!(matches!(&lines(&patterns, &mut at).await[..], [why] if why.contains("gzip")));
     add(&path("z.gz"), "c\n");
     assert!(lines(&patterns, &mut at).await.is_empty());

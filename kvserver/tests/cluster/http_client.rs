@@ -7,11 +7,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 /// A test that waits longer hangs: it fails here instead.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A client for one node.
 #[derive(Clone, Debug)]
-pub(crate) struct Door {
+pub(crate) struct NodeHttpClient {
     http: Client,
     address: SocketAddr,
 }
@@ -62,9 +62,9 @@ impl Answer {
     }
 }
 
-impl Door {
+impl NodeHttpClient {
     pub(crate) fn new(address: SocketAddr) -> Self {
-        Self { http: Client::builder().timeout(PATIENCE).no_proxy().build().unwrap(), address }
+        Self { http: Client::builder().timeout(TEST_TIMEOUT).no_proxy().build().unwrap(), address }
     }
 
     /// Sends a request; an error where no answer came.

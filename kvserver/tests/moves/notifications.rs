@@ -14,7 +14,7 @@ async fn a_watch_follows_its_shard_whatever_becomes_of_its_former_group() {
     let of_shard = |key: &String| proto::shard_of(key.as_bytes(), SHARDS).0 == route.shard;
     // No other client writes to it.
     let key = keys(3).into_iter().rfind(of_shard).unwrap();
-    let client = world.fleet.door(route.controller_leader);
+    let client = world.fleet.http_client(route.controller_leader);
     let token = client.get(&format!("/v1/watch?key={key}&wait=0")).await.json()["token"].clone();
     let watching = tokio::spawn({
         let (client, path) =
