@@ -40,7 +40,7 @@ pub struct LeaseTimeLeft {
 
 impl Client {
     /// Grants a lease that expires after `ttl` unless it is renewed. Keys can be attached to it (see
-    /// [`Transaction::put_leased`]), and writes can be conditional on it.
+    /// [`put_leased`](crate::Transaction::put_leased)), and writes can be conditional on it.
     ///
     /// # Errors
     /// [`Error::Unavailable`] or [`Error::Rejected`].

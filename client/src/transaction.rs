@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Conditions, with actions for when they hold and for when they do not. Created by
-/// [`Client::transaction`](crate::Client::transaction) and executed by [`send_transaction`](Self::send_transaction).
+/// [`Client::transaction`](crate::Client::transaction) and executed by [`commit`](Self::commit).
 #[derive(Clone, Debug)]
 #[must_use = "a transaction does nothing until it is committed"]
 pub struct Transaction {

@@ -3,8 +3,8 @@
 //!
 //! # Terms
 //!
-//! A [`Machine`] executes commands and returns replies. A [`GroupStorage`] is one machine replicated by Raft; each of its members
-//! is a *replica* on a *node*. A [`SimulatedHost`] holds what one node's replicas share: one log writer and its [`Disk`], one
+//! A [`Machine`] executes commands and returns replies. A [`Group`] is one machine replicated by Raft; each of its members
+//! is a *replica* on a *node*. A [`Host`] holds what one node's replicas share: one log writer and its [`Disk`], one
 //! transport over a [`Network`], one [`WallClockSource`]. Neither openraft nor sled is visible outside.
 //!
 //! # How a command travels
@@ -21,18 +21,18 @@
 //!
 //! # Guarantees
 //!
-//! - [`GroupStorage::propose`] returns a reply only once a quorum of disks holds the command. An error says whether the command may
+//! - [`Group::propose`] returns a reply only once a quorum of disks holds the command. An error says whether the command may
 //!   have taken effect: "unknown" means that it may, everything else that it did not and will not.
-//! - [`GroupStorage::read`] sees every command acknowledged before it was called, on the leader or, through
-//!   [`GroupStorage::read_following`], on any replica; neither trusts a clock.
-//! - A node whose disk fails or is corrupt stops and reports why ([`SimulatedHost::failed`]).
-//! - A node whose disk fills up keeps serving reads, deletes and consensus, and rejects new data ([`GroupStorage::admit`]) until
+//! - [`Group::read`] sees every command acknowledged before it was called, on the leader or, through
+//!   [`Group::read_following`], on any replica; neither trusts a clock.
+//! - A node whose disk fails or is corrupt stops and reports why ([`Host::failed`]).
+//! - A node whose disk fills up keeps serving reads, deletes and consensus, and rejects new data ([`Group::admit`]) until
 //!   there is space again.
-//! - Membership changes run while the group serves requests ([`GroupStorage::add_learner`], [`GroupStorage::promote`], [`GroupStorage::remove`]),
+//! - Membership changes run while the group serves requests ([`Group::add_learner`], [`Group::promote`], [`Group::remove`]),
 //!   one at a time, and are never left half done.
 //! - A replica that was lost, with its node's disk or by being dropped, never participates again, nor does another in its
-//!   name: its node votes and acknowledges only with a new replica, once that was added ([`SimulatedHost::form`],
-//!   [`SimulatedHost::open_learner`]).
+//!   name: its node votes and acknowledges only with a new replica, once that was added ([`Host::form`],
+//!   [`Host::open_learner`]).
 //!
 //! # An example
 //!

@@ -30,7 +30,7 @@ impl fmt::Display for RaftMemberAddresses {
 pub struct Member {
     /// Its addresses.
     pub address: RaftMemberAddresses,
-    /// Its disk's incarnation; see [`crate::SimulatedHost::incarnation`].
+    /// Its disk's incarnation; see [`crate::Host::incarnation`].
     pub incarnation: Incarnation,
 }
 

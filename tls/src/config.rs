@@ -69,7 +69,7 @@ struct LoadedRustlsConfigs {
 
 impl Tls {
     /// Loads the files if the mode needs them. A certificate that peers would reject is still loaded, as there is no better
-    /// one: see [`certificate_problem`](Self::certificate_problem).
+    /// one: see [`flaw`](Self::flaw).
     ///
     /// # Errors
     /// Names the invalid file.

@@ -43,7 +43,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The errors of `work`, of the draft's conditions and of [`Transaction::commit`]; [`Error::Unavailable`] if conflicts
+    /// The errors of `work`, of the draft's conditions and of [`commit`](crate::Transaction::commit); [`Error::Unavailable`] if conflicts
     /// persist until the deadline.
     pub async fn try_transact<T, E, W, F>(&self, work: W) -> Result<T, E>
     where

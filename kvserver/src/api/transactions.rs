@@ -60,6 +60,7 @@ struct TransactionRequestJson<'a> {
 /// beside `version`, both from an earlier response, a key that was deleted and created again does not match.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "Condition")]
 struct TransactionConditionJson<'a> {
     #[serde(borrow)]
     key: Cow<'a, str>,
@@ -80,6 +81,7 @@ struct TransactionConditionJson<'a> {
 /// transaction.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "Action")]
 struct TransactionActionJson<'a> {
     op: TransactionActionKind,
     #[serde(borrow)]

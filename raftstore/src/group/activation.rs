@@ -28,7 +28,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl<M: Machine + ?Sized> Group<M> {
     /// Makes the replica reachable for its peers as soon as that is safe. A prospective initial member has more to wait for;
-    /// see [`GroupStorage::bootstrap_pinned`].
+    /// see [`Group::bootstrap_pinned`].
     pub(super) async fn establish_once_confirmed(&self) {
         let Ok((view, _)) = self.membership_and_is_settled().await else { return };
         let has_voters = view.membership.voter_ids().next().is_some();

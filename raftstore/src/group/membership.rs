@@ -1,6 +1,6 @@
 //! A group's membership, how it changes, and why no replica can ever act as one that was lost.
 //!
-//! A member is a *replica*, not a node: a disk (its [incarnation](crate::SimulatedHost::incarnation)) plus the number of replicas of
+//! A member is a *replica*, not a node: a disk (its [incarnation](crate::Host::incarnation)) plus the number of replicas of
 //! the group that this disk has dropped before. The membership, which is stored in the log, names the replica of each
 //! member, and three rules follow:
 //!
@@ -70,7 +70,7 @@ impl MembershipView {
 
 impl<M: Machine + ?Sized> Group<M> {
     /// Adds a node as a learner, which starts catching up at once. The node must have opened its replica
-    /// ([`crate::SimulatedHost::open_learner`]) on the disk that `member` names. Succeeds if it is already a voter or learner.
+    /// ([`crate::Host::open_learner`]) on the disk that `member` names. Succeeds if it is already a voter or learner.
     ///
     /// # Errors
     /// [`MemberError`]; [`MemberError::Former`] if the node is a member through a replica that it has lost.

@@ -38,7 +38,7 @@ impl Host {
     }
 
     /// Like [`open_group`](Self::open_group), for an existing group: if the disk has no state for it, the replica waits for
-    /// [`GroupStorage::add_learner`] on the group's leader.
+    /// [`Group::add_learner`] on the group's leader.
     ///
     /// # Errors
     /// As [`open_group`](Self::open_group).

@@ -480,7 +480,7 @@ impl Cluster {
     }
 }
 
-/// Runs a node's steps to join its cluster; see the crate's documentation of [`SimulatedHost::form`].
+/// Runs a node's steps to join its cluster; see the crate's documentation of [`Host::form`].
 async fn form(
     host: Arc<Host>,
     groups: BTreeMap<GroupId, Group<Journal>>,

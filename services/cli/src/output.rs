@@ -30,7 +30,7 @@ impl OutputFormat {
     }
 }
 
-/// Writes text for people to stdout. Its line feeds and tabs count as layout: pass fields through [`escape::line`] first.
+/// Writes text for people to stdout. Its line feeds and tabs count as layout: pass fields through [`escape::escape_line`] first.
 pub fn write_text(text: &str) -> io::Result<()> {
     write_stdout(escape::escape_multiline(text).as_bytes())
 }

@@ -61,7 +61,7 @@ struct PartStatusList {
 
 impl Services {
     /// Collects the parts of each enabled service and returns a router for their routes. Listeners and tasks wait for
-    /// [`start_service_parts`](Self::start_service_parts).
+    /// [`start`](Self::start).
     ///
     /// # Panics
     /// If two services share a name or a path, or a name is invalid.
