@@ -2,9 +2,9 @@
 
 use proto::{Command, MoveCommand, MoveStep, Operation, TransactionStep};
 
-/// The snapshot chunk formats that this build reads: with only the space `default`, with other spaces, and with shards'
-/// internal records.
-const FORMATS: [u8; 3] = [2, 3, 4];
+/// The snapshot chunk formats that this build reads: with only the space `default`, with other spaces, with shards'
+/// internal records, and with the authors of changes.
+const FORMATS: [u8; 4] = [2, 3, 4, 5];
 
 /// Whether a command imports a chunk in another format, or has an invalid transaction step. A state machine stops at it, as
 /// at bytes that are no command.
