@@ -188,8 +188,8 @@ async fn bad_joins_are_refused() {
     for (config, reason) in [
         (no_seed, "no seed has answered: n9:1"),
         (other_cluster, r#"n1:1: cluster does not match: you are of "other", this node is of "test""#),
-        (taken_address, "the address n2:1 is that of n2 already"),
-        (taken_http, "is that of n2 already"),
+        (taken_address, "the address n2:1 is already used by n2"),
+        (taken_http, "is already used by n2"),
     ] {
         let why = refused(&mut fleet, 4, config).await;
         assert!(why.contains(reason), "{why}");

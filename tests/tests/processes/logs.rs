@@ -9,8 +9,15 @@ use tests::{Cluster, Shape, eventually, http, run};
 const DUMP_MARKS: [&str; 8] = ["Some(", "=None", "Ok(", "Err(", "Id(", " { ", "openraft", "log_id"];
 
 /// Values that may be logged with `Debug`: durations, quoted text, and the names of failpoints.
-const READABLE_DEBUG_VALUES: [&str; 7] =
-    ["took", "asked.elapsed", "pause", "rest", "warnings.to_string", "String::from_utf8_lossy", "point"];
+const READABLE_DEBUG_VALUES: [&str; 7] = [
+    "took",
+    "requested_at.elapsed",
+    "pause",
+    "rest",
+    "warnings.to_string",
+    "String::from_utf8_lossy",
+    "point",
+];
 
 /// The value of the field `name` in a log line.
 fn field<'a>(line: &'a str, name: &str) -> &'a str {
