@@ -184,7 +184,7 @@ impl AttemptFailure {
         match self.retryable {
             true => Error::unavailable(self.describe_failure()),
             false if self.cause == AttemptFailureCause::UnknownPath => {
-                Error::rejected(Code::NotFound, format!("no node serves this request: {}", self.message))
+                Error::rejected(Code::NotFound, format!("no node does this: {}", self.message))
             }
             false => Error::rejected(self.code, self.message),
         }

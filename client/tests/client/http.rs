@@ -115,7 +115,7 @@ async fn unsupported_requests_are_tried_on_other_nodes() {
     let (code, message) = refused(&[UNKNOWN, UNKNOWN]).await;
     assert_eq!(
         (code, message.as_str()),
-        (Code::NotFound, "no node serves this request: status 404: nothing is served here")
+        (Code::NotFound, "no node does this: status 404: nothing is served here")
     );
 }
 
