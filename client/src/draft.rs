@@ -89,7 +89,7 @@ impl Draft {
 
     /// Commits only while the holder of `fence` has its lock. Otherwise the transaction fails with
     /// [`Code::LeaseEnded`](crate::Code::LeaseEnded) and does not run again.
-    pub fn require_lock_held(&self, fence: &Fence) {
+    pub fn when_held(&self, fence: &Fence) {
         lock_ignoring_poison(&self.state).preconditions.push(DraftPrecondition::Held(fence.clone()));
     }
 

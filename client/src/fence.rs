@@ -6,9 +6,9 @@ use crate::space::SelectedSpaceName;
 use proto::request::QualifiedKey;
 use proto::{Code, Revision, Version, WritePrecondition};
 
-/// Identifies one acquisition of a lock; obtained from [`Held::fencing_condition`](crate::Held::fencing_condition) or
+/// Identifies one acquisition of a lock; obtained from [`Held::fence`](crate::Held::fence) or
 /// [`Lock::fence_for_token`](crate::Lock::fence_for_token). A transaction that is conditional on it
-/// ([`Draft::require_lock_held`](crate::Draft::require_lock_held)) commits only while that holder has the lock.
+/// ([`Draft::when_held`](crate::Draft::when_held)) commits only while that holder has the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
     pub(crate) space: SelectedSpaceName,

@@ -155,7 +155,7 @@ pub use transport::{
     BATCH_CONTENT_TYPE, EPOCH_HEADER, FORWARDED_HEADER, LocalTransport, REQUEST_ID_HEADER, Request, Response,
     StreamingResponse, Transport, TransportError,
 };
-pub use watch::{Change, ChangeKind, Watch, WatchChanges, WatchKeysAndOptions};
+pub use watch::{Change, ChangeKind, Watch, WatchChanges, WatchTarget};
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
@@ -163,5 +163,5 @@ pub use self::{
     ClusterTopology as Cluster, FailureOutcome as Outcome, ParseTraceContextError as NoContext,
     SequencedWriteResult as Numbered, StreamingResponse as Listening, TlsMismatch as Misfit,
     TopologyGroup as Group, TopologyNode as Node, TransactionCommitResult as Transacted,
-    WatchChanges as Changes, WatchKeysAndOptions as Watched, WritePrecondition as Expect,
+    WatchChanges as Changes, WatchTarget as Watched, WritePrecondition as Expect,
 };

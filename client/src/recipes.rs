@@ -12,7 +12,7 @@
 //! # Losing a lock
 //! A background task renews the holder's lease. If renewal fails, [`Held::lost`] resolves before the lease expires. A paused
 //! process may still resume later and continue. Its writes to the cluster then have no effect if they are conditional on its
-//! [fence](Held::fencing_condition); other systems must reject a [token](Held::token) lower than one they have seen.
+//! [fence](Held::fence); other systems must reject a [token](Held::token) lower than one they have seen.
 //!
 //! # Names
 //! A name is any text. Its keys start with the recipe and the name in braces, as in `locks/{deploy}/holder`, so they share a

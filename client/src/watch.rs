@@ -22,12 +22,12 @@ const WAIT: Duration = Duration::from_secs(20);
 
 /// The keys to watch, and whether to include values.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WatchKeysAndOptions {
+pub struct WatchTarget {
     keys: Keys,
     values: bool,
 }
 
-impl WatchKeysAndOptions {
+impl WatchTarget {
     /// One key.
     pub fn key(key: impl AsRef<[u8]>) -> Self {
         Self { keys: Keys::Key(copy_to_bytes(key)), values: false }
@@ -87,7 +87,7 @@ pub struct WatchChanges {
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
-    watched: WatchKeysAndOptions,
+    watched: WatchTarget,
     token: String,
     in_flight: Option<InflightWatchPoll>,
 }
@@ -119,7 +119,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Unavailable`] or [`Error::Rejected`].
-    pub async fn watch(&self, watched: WatchKeysAndOptions) -> Result<Watch, Error> {
+    pub async fn watch(&self, watched: WatchTarget) -> Result<Watch, Error> {
         if matches!(&watched.keys, Keys::Key(key) if key.is_empty()) {
             return Err(Error::rejected(Code::BadRequest, "a key has at least one byte"));
         }
@@ -129,7 +129,7 @@ impl Client {
     }
 
     /// Resumes an earlier watch of the same keys from its [`Watch::token`].
-    pub fn watch_from(&self, watched: WatchKeysAndOptions, token: impl Into<String>) -> Watch {
+    pub fn watch_from(&self, watched: WatchTarget, token: impl Into<String>) -> Watch {
         Watch { client: self.clone(), watched, token: token.into(), in_flight: None }
     }
 }
@@ -163,7 +163,7 @@ impl Watch {
     }
 
     async fn long_poll(&mut self, wait: Duration) -> Result<WatchChanges, Error> {
-        let WatchKeysAndOptions { keys, values } = &self.watched;
+        let WatchTarget { keys, values } = &self.watched;
         let InflightWatchPoll(poll) = self.in_flight.get_or_insert_with(|| {
             let token = (!self.token.is_empty()).then(|| copy_to_bytes(&self.token));
             let request = WatchRequest { watched: keys.clone(), values: *values, token, wait: Some(wait) };

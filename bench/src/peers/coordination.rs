@@ -4,7 +4,7 @@ use super::etcd_client;
 use super::store::NativeClient;
 use crate::measure::BenchWorker;
 use anyhow::{Context, Result, bail};
-use client::{Lease, WatchKeysAndOptions};
+use client::{Lease, WatchTarget};
 use futures_util::future::try_join_all;
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,7 +90,7 @@ impl WatcherGroup {
             let deliveries = deliveries.clone();
             match native {
                 NativeClient::Flotilla(client) => {
-                    let watch = client.watch(WatchKeysAndOptions::prefix(PREFIX)).await?;
+                    let watch = client.watch(WatchTarget::prefix(PREFIX)).await?;
                     listening.spawn(async move { consume_flotilla_watch(watch, &deliveries).await });
                 }
                 NativeClient::Etcd(kv) => {

@@ -42,8 +42,8 @@ impl Held {
         self.fence.token
     }
 
-    /// The fencing token as a condition for [`Draft::require_lock_held`](crate::Draft::require_lock_held).
-    pub fn fencing_condition(&self) -> Fence {
+    /// The fencing token as a condition for [`Draft::when_held`](crate::Draft::when_held).
+    pub fn fence(&self) -> Fence {
         self.fence.clone()
     }
 

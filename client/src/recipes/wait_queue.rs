@@ -9,7 +9,7 @@
 
 use super::lease_renewer::RETRY_PAUSE;
 use super::wakeups::{WakeupReason, WakeupStream, retry_on_change};
-use crate::{Client, Code, Error, LeaseId, Page, WatchKeysAndOptions};
+use crate::{Client, Code, Error, LeaseId, Page, WatchTarget};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -87,7 +87,7 @@ impl WaitQueue {
             Ok(Page { records, .. }) => Ok(records.first().map(|nearest| {
                 (
                     nearest.key.to_vec(),
-                    WakeupStream::watching(client, WatchKeysAndOptions::key(&nearest.key), RETRY_INTERVAL),
+                    WakeupStream::watching(client, WatchTarget::key(&nearest.key), RETRY_INTERVAL),
                 )
             })),
             // An empty name puts the keys into different shards, which `last` refuses: every waiter acts as the first.

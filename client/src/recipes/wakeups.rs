@@ -2,7 +2,7 @@
 //!
 //! The watch only shortens the wait. If a node rejects it (too many watches) or hangs, the interval still elapses.
 
-use crate::{Client, Error, Watch, WatchKeysAndOptions};
+use crate::{Client, Error, Watch, WatchTarget};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(super) struct WakeupStream {
 
 impl WakeupStream {
     /// Wakes when the watch has started, since the keys may have changed before that, and after each change.
-    pub(super) fn watching(client: &Client, watched: WatchKeysAndOptions, interval: Duration) -> Self {
+    pub(super) fn watching(client: &Client, watched: WatchTarget, interval: Duration) -> Self {
         let changes = stream::unfold((client.clone(), watched, None), async |(client, watched, watch)| {
             let watch = start_or_await_watch(&client, &watched, watch).await;
             Some(((), (client, watched, watch)))
@@ -57,7 +57,7 @@ pub(super) async fn retry_on_change<'a, T>(
     poll_interval: Duration,
     mut attempt: impl FnMut() -> BoxFuture<'a, Result<Option<T>, Error>>,
 ) -> Result<T, Error> {
-    let mut wakeups = WakeupStream::watching(client, WatchKeysAndOptions::prefix(prefix), poll_interval);
+    let mut wakeups = WakeupStream::watching(client, WatchTarget::prefix(prefix), poll_interval);
     loop {
         if let Some(taken) = attempt().await? {
             return Ok(taken);
@@ -67,11 +67,7 @@ pub(super) async fn retry_on_change<'a, T>(
 }
 
 /// Starts the watch or waits for its next change; `None` after a failure.
-async fn start_or_await_watch(
-    client: &Client,
-    watched: &WatchKeysAndOptions,
-    watch: Option<Watch>,
-) -> Option<Watch> {
+async fn start_or_await_watch(client: &Client, watched: &WatchTarget, watch: Option<Watch>) -> Option<Watch> {
     let advanced = match watch {
         None => client.watch(watched.clone()).await,
         Some(mut watch) => watch.next().await.map(|_| watch),

@@ -3,8 +3,7 @@
 use crate::network::Network;
 use bytes::Bytes;
 use flotilla_client::{
-    Client, Config, Error, Request, Response, StreamingResponse, Transport, TransportError,
-    WatchKeysAndOptions,
+    Client, Config, Error, Request, Response, StreamingResponse, Transport, TransportError, WatchTarget,
 };
 use futures_util::future::{BoxFuture, pending};
 use futures_util::stream::{self, StreamExt};
@@ -135,7 +134,7 @@ impl Transport for Nodes {
 async fn a_watch_leaves_a_node_that_hangs() {
     for (sends_keep_alives, is_frozen) in [(true, true), (true, false), (false, true), (false, false)] {
         let (client, nodes) = Nodes::connect(sends_keep_alives, 1).await;
-        let mut watch = client.watch_from(WatchKeysAndOptions::key("k"), "t");
+        let mut watch = client.watch_from(WatchTarget::key("k"), "t");
         assert!(timeout(10 * SECOND, watch.next()).await.is_err());
         let [node] = nodes.asked("/v1/watch")[..] else { panic!("the watch left a healthy node") };
         assert_eq!(nodes.asked("/readyz").is_empty(), sends_keep_alives, "keep-alives replace probes");

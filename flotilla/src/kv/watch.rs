@@ -2,7 +2,7 @@
 
 use super::argument_bytes;
 use super::format::KeyValueLineJson;
-use client::{Change, ChangeKind, Client, WatchKeysAndOptions};
+use client::{Change, ChangeKind, Client, WatchTarget};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::output::{OutputFormat, escape_field, write_bytes, write_line};
@@ -36,8 +36,8 @@ pub(super) struct KvWatchArgs {
 
 pub(super) async fn run(client: &Client, output: OutputFormat, args: KvWatchArgs) -> Result<(), Failure> {
     let watched = match (args.key, args.prefix) {
-        (Some(key), _) => WatchKeysAndOptions::key(argument_bytes(key)),
-        (None, prefix) => WatchKeysAndOptions::prefix(argument_bytes(prefix.unwrap_or_default())),
+        (Some(key), _) => WatchTarget::key(argument_bytes(key)),
+        (None, prefix) => WatchTarget::prefix(argument_bytes(prefix.unwrap_or_default())),
     };
     let watched = if args.keys_only { watched } else { watched.with_values() };
     let mut watch = match args.from {

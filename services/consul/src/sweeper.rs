@@ -9,7 +9,7 @@ use crate::response::ConsulApiError;
 use crate::session_checks::{SessionCheckRef, is_healthy};
 use crate::session_record::{self, SESSIONS, SessionRecord};
 use crate::state::ConsulApiState;
-use client::{Change, ChangeKind, Client, WatchKeysAndOptions};
+use client::{Change, ChangeKind, Client, WatchTarget};
 use service_registry::{CheckId, MirrorCursor};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -40,7 +40,7 @@ pub(crate) async fn sweep_sessions(state: &ConsulApiState) -> Result<(), ConsulA
 
 /// Makes a full pass, then follows changes until the next one is due.
 async fn sweep_from_listing(state: &ConsulApiState, keys: &Client) -> Result<(), ConsulApiError> {
-    let mut watch = keys.watch(WatchKeysAndOptions::prefix(SESSIONS).with_values()).await?;
+    let mut watch = keys.watch(WatchTarget::prefix(SESSIONS).with_values()).await?;
     let (mut registry_changes, mut cursor) = (state.catalogue.changes(), MirrorCursor::default());
     let (mut dependents, count) = build_session_index(keys).await?;
     let next_pass = Instant::now() + PASS_INTERVAL_MIN.max(PASS_INTERVAL_PER_SESSION.saturating_mul(count));

@@ -2,7 +2,7 @@
 //!
 //! A query subscribes, then reads, then waits. A wakeup only says that it should read again.
 
-use client::{Client, Error, WatchKeysAndOptions};
+use client::{Client, Error, WatchTarget};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -57,7 +57,7 @@ impl BlockingQueryWaiters {
 
     /// Runs the shared watch until it fails.
     pub(crate) async fn run_watch(&self, keys: &Client) -> Result<(), Error> {
-        let mut watch = keys.watch(WatchKeysAndOptions::prefix(ROOT)).await?;
+        let mut watch = keys.watch(WatchTarget::prefix(ROOT)).await?;
         // Keys may have changed while no watch ran.
         self.wake_all();
         loop {

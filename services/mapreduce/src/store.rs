@@ -350,6 +350,6 @@ impl JobStore {
 
     /// Watches all job records.
     pub(crate) async fn watch_jobs(&self) -> Result<client::Watch, Error> {
-        self.space.watch(client::WatchKeysAndOptions::prefix(JOBS)).await
+        self.space.watch(client::WatchTarget::prefix(JOBS)).await
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::MEMBERS_PREFIX;
 use axum::response::sse::Event;
-use client::{Change, ChangeKind, Client, Error, Version, Watch, WatchKeysAndOptions};
+use client::{Change, ChangeKind, Client, Error, Version, Watch, WatchTarget};
 use serde_json::json;
 use tokio::sync::{Mutex, broadcast};
 
@@ -25,7 +25,7 @@ impl MemberEventBroadcaster {
                 return Ok(receiver);
             }
         }
-        let watch = client.watch(WatchKeysAndOptions::prefix(MEMBERS_PREFIX)).await?;
+        let watch = client.watch(WatchTarget::prefix(MEMBERS_PREFIX)).await?;
         let (sender, receiver) = broadcast::channel(EVENTS_UNREAD_MAX);
         *running = Some(sender.downgrade());
         tokio::spawn(forward_member_events(watch, sender));

@@ -4,9 +4,7 @@
 //! write based on a mirror must therefore be conditional on the mirrored revision.
 
 use crate::journal::{ChangedKeyJournal, MirrorCursor};
-use client::{
-    Change, ChangeKind, Client, Code, Error, Range, Record, Revision, WatchChanges, WatchKeysAndOptions,
-};
+use client::{Change, ChangeKind, Client, Code, Error, Range, Record, Revision, WatchChanges, WatchTarget};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -61,7 +59,7 @@ impl<T> Mirror<T> {
     }
 
     async fn follow_once(&self, client: &Client, prefix: &str) -> Result<Infallible, Error> {
-        let mut watch = client.watch(WatchKeysAndOptions::prefix(prefix).with_values()).await?;
+        let mut watch = client.watch(WatchTarget::prefix(prefix).with_values()).await?;
         let mut is_listed = false;
         loop {
             if !is_listed {

@@ -4,7 +4,7 @@ use crate::check_id::CheckSubject;
 use crate::instance::{Instance, StoredInstance};
 use crate::keys::{CHECKS, MACHINES, PREFIX, REPORTS, instance_key, section_prefix, service_prefixes};
 use crate::snapshot::{DecodedRegistryValue, InstanceWithHealth, RegistrySnapshot, RegistrySnapshotBuilder};
-use client::{Client, Code, Error, LeaseId, Record, Transaction, Value, Watch, WatchKeysAndOptions};
+use client::{Client, Code, Error, LeaseId, Record, Transaction, Value, Watch, WatchTarget};
 use futures_util::future::select_all;
 use service_recipes::{bad_request, missing_space_as_empty, scan_prefix};
 use std::time::Duration;
@@ -215,7 +215,7 @@ impl Registry {
     /// As [`Client::watch`].
     pub async fn watch(&self, service: &str) -> Result<Watch, Error> {
         let [instances, ..] = service_prefixes(service)?;
-        self.client.watch(WatchKeysAndOptions::prefix(instances)).await
+        self.client.watch(WatchTarget::prefix(instances)).await
     }
 
     async fn instances_under(&self, prefix: String) -> Result<Vec<Instance>, Error> {

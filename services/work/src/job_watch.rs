@@ -3,7 +3,7 @@
 
 use crate::SPACE;
 use crate::key_layout::{self, TaskKeyKind};
-use client::{Client, Code, Error, WatchChanges, WatchKeysAndOptions};
+use client::{Client, Code, Error, WatchChanges, WatchTarget};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -50,8 +50,7 @@ impl JobChangeNotifier {
     }
 
     async fn watch_until_error(&self, space: &Client, prefix: &str) -> Result<Infallible, Error> {
-        let mut watch =
-            space.watch(WatchKeysAndOptions::prefix(key_layout::jobs_states_prefix(prefix))).await?;
+        let mut watch = space.watch(WatchTarget::prefix(key_layout::jobs_states_prefix(prefix))).await?;
         // Any job may have changed while no watch was open.
         self.notify(&WatchChanges { changes: Vec::new(), compacted: true });
         loop {

@@ -6,7 +6,7 @@
 use crate::key_layout::{self, TaskKeyKind};
 use crate::record::{AttemptStartRecord, TaskRecord};
 use crate::task::TaskInfo;
-use client::{Change, ChangeKind, Client, Code, Error, Record as Found, WatchKeysAndOptions};
+use client::{Change, ChangeKind, Client, Code, Error, Record as Found, WatchTarget};
 use parking_lot::Mutex;
 use serde_json::Value;
 use service_recipes::{from_json, scan_prefix};
@@ -251,8 +251,7 @@ async fn watch_job(
     job: &str,
     sender: &watch::Sender<CacheState>,
 ) -> Result<Infallible, Error> {
-    let mut watch =
-        client.watch(WatchKeysAndOptions::prefix(key_layout::states_prefix(job)).with_values()).await?;
+    let mut watch = client.watch(WatchTarget::prefix(key_layout::states_prefix(job)).with_values()).await?;
     let mut is_listed = false;
     loop {
         if !is_listed {

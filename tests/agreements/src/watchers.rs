@@ -1,7 +1,7 @@
 //! Watchers: each follows all keys from before the first write to the end, and must hear of every change once and in order.
 
 use crate::ground::{Ground, Promise, lock};
-use client::{Change, ChangeKind, Client, Error, Revision, ShardId, Watch, WatchKeysAndOptions};
+use client::{Change, ChangeKind, Client, Error, Revision, ShardId, Watch, WatchTarget};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -47,7 +47,7 @@ impl Watchers {
     pub async fn begin(ground: Arc<dyn Ground>, clients: Vec<Client>) -> Result<Self, Error> {
         let (heard, mut watching) = (Arc::new(Mutex::new(Heard::default())), JoinSet::new());
         for (number, client) in clients.into_iter().enumerate() {
-            let watch = client.watch(WatchKeysAndOptions::prefix("")).await?;
+            let watch = client.watch(WatchTarget::prefix("")).await?;
             lock(&heard).reached.push(Reached::default());
             watching.spawn(follow(ground.clone(), heard.clone(), number, watch));
         }

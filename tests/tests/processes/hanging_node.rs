@@ -1,6 +1,6 @@
 //! Waiting clients of real processes while one node is frozen (SIGSTOP). `tests/simulation` checks the exact bound.
 
-use client::{Client, WatchKeysAndOptions};
+use client::{Client, WatchTarget};
 use futures_util::future::join_all;
 use service_recipes::Lock;
 use std::time::Duration;
@@ -18,8 +18,7 @@ async fn waiting_clients_leave_a_frozen_node() {
     let (frozen, healthy): (Vec<_>, Vec<_>) = cluster.nodes().iter().partition(|node| node.id() == frozen);
     let connect = async || Client::connect(cluster.seeds()).await.expect("the nodes are ready");
     let (holder, waiter) = (connect().await, connect().await);
-    let watch =
-        async |_| connect().await.watch(WatchKeysAndOptions::key("order")).await.expect("a node answers");
+    let watch = async |_| connect().await.watch(WatchTarget::key("order")).await.expect("a node answers");
     let mut watches = join_all((0..8).map(watch)).await;
     let held = Lock::new(&holder, "a").ttl(Duration::from_secs(60)).acquire().await.expect("it is free");
     let mut lists = Vec::new();

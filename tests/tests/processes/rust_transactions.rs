@@ -216,7 +216,7 @@ async fn keys_end_with_their_lease_or_ttl(client: &Client) {
 async fn a_false_condition_ends_the_transaction(client: &Client) {
     let write = async |fence, value: &str| {
         let fenced = client.try_transact(async |t| {
-            t.require_lock_held(&fence);
+            t.when_held(&fence);
             t.put("fenced", value);
             Ok(())
         });
@@ -224,8 +224,8 @@ async fn a_false_condition_ends_the_transaction(client: &Client) {
     };
     let lock = client.lock("fenced");
     let first = lock.acquire().await.expect("a free lock");
-    let former = first.fencing_condition();
-    assert_eq!(write(first.fencing_condition(), "first").await, Ok(()));
+    let former = first.fence();
+    assert_eq!(write(first.fence(), "first").await, Ok(()));
     first.release().await.expect("a release");
     let second = lock.acquire().await.expect("a free lock");
     assert_eq!(write(lock.fence_for_token(second.token()), "second").await, Ok(()));

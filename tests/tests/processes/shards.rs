@@ -118,7 +118,7 @@ async fn impossible_changes_are_rejected() {
         (&["shard", "move", "0", "--to", "9"], 1, "g9"),
         (&["shard", "move", "256", "--to", "1"], 1, "s256"),
         (&["shard", "cancel", "0"], 1, "s0"),
-        (&["group", "remove", "1"], 1, "the last that serves: g1"),
+        (&["group", "remove", "1"], 1, "the last serving group: g1"),
         (&["group", "remove", "9"], 1, "g9"),
         (&["group", "add", "--expect", "999"], 1, "has changed meanwhile"),
         (&["group", "add", "--count", "0"], 2, "0"),

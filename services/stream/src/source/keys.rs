@@ -14,7 +14,7 @@ use crate::position::{KeyListingProgress, KeySourcePosition, PositionUpdate};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use client::{Change, ChangeKind, Client, Error, Range, Watch, WatchKeysAndOptions};
+use client::{Change, ChangeKind, Client, Error, Range, Watch, WatchTarget};
 use service_work::AttemptError;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -190,8 +190,8 @@ impl KeySourceReader {
     }
 }
 
-fn prefix_watch_spec(prefix: &str) -> WatchKeysAndOptions {
-    WatchKeysAndOptions::prefix(prefix).with_values()
+fn prefix_watch_spec(prefix: &str) -> WatchTarget {
+    WatchTarget::prefix(prefix).with_values()
 }
 
 fn record_from_value(key: &[u8], bytes: Bytes, revision: u64) -> SourceRecord {

@@ -2,9 +2,7 @@
 
 use super::in_process::InProcessTransport;
 use crate::fleet::{host, http_address, peer_address};
-use client::{
-    Client, Code, Config, Error, Request, Response, Transport, TransportError, WatchKeysAndOptions,
-};
+use client::{Client, Code, Config, Error, Request, Response, Transport, TransportError, WatchTarget};
 use futures_util::future::BoxFuture;
 use kvserver::{Node, NodeConfig, NodeDependencies};
 use proto::{FormatLevel, NodeId};
@@ -111,7 +109,7 @@ async fn services_send_no_http() {
     founder.space("batched").put("k", "v").await.unwrap();
 
     let service = founder.space("watched");
-    let mut watch = service.watch(WatchKeysAndOptions::key("k").with_values()).await.unwrap();
+    let mut watch = service.watch(WatchTarget::key("k").with_values()).await.unwrap();
     assert!(timeout(MINUTE, watch.next()).await.is_err(), "keep-alives replace probes in an idle watch");
     let mut lease = service.lease(MINUTE).await.unwrap();
     service.transaction().put_leased("k", "v", lease.id()).commit().await.unwrap();
@@ -147,15 +145,15 @@ async fn services_keep_the_limits() {
     let tokens = nodes[0].founder.space(access::SPACE);
     assert_eq!(code_of(tokens.get("k").await), Code::Forbidden);
     assert_eq!(code_of(tokens.put_next("k", "v").await), Code::Forbidden);
-    assert_eq!(code_of(tokens.watch(WatchKeysAndOptions::prefix("")).await), Code::Forbidden);
+    assert_eq!(code_of(tokens.watch(WatchTarget::prefix("")).await), Code::Forbidden);
     assert_eq!(code_of(client.transaction().space(access::SPACE).get("k").commit().await), Code::Forbidden);
 
     for _ in 0..WATCHES_MAX {
-        let mut watch = client.watch(WatchKeysAndOptions::key("k")).await.unwrap();
+        let mut watch = client.watch(WatchTarget::key("k")).await.unwrap();
         tokio::spawn(async move { watch.next().await });
     }
     sleep(Duration::from_secs(1)).await;
-    client.watch(WatchKeysAndOptions::key("k")).await.unwrap();
+    client.watch(WatchTarget::key("k")).await.unwrap();
     assert_eq!(nodes[0].http.take_paths().len(), 1, "another node serves the watch beyond the limit");
 }
 
@@ -166,7 +164,7 @@ async fn a_cut_off_service_fails_over() {
     let (service, other) = (&nodes[0].client, &nodes[1].client);
     service.cluster().await.unwrap();
     let mut lease = service.lease(10 * MINUTE).await.unwrap();
-    let mut watch = service.watch(WatchKeysAndOptions::key("k")).await.unwrap();
+    let mut watch = service.watch(WatchTarget::key("k")).await.unwrap();
     let changes = tokio::spawn(async move { watch.next().await });
     sleep(Duration::from_secs(3)).await;
     peers.partition(&[&host(1)], &[&host(2), &host(3)]);

@@ -1,7 +1,7 @@
 //! One of three nodes freezes, or its disk stalls: no waiting client is delayed by more than three seconds.
 
 use crate::cluster::{Cluster, ClusterShape, TEST_TIMEOUT};
-use client::{Client, WatchKeysAndOptions};
+use client::{Client, WatchTarget};
 use futures_util::future::join_all;
 use hyper::Method;
 use kvserver::NodeConfig;
@@ -125,8 +125,7 @@ async fn write(client: &Client) -> Vec<Instant> {
 
 /// When each change arrived.
 async fn watch(client: &Client) -> Vec<Instant> {
-    let (mut watch, mut received) =
-        (client.watch(WatchKeysAndOptions::key("log")).await.unwrap(), Vec::new());
+    let (mut watch, mut received) = (client.watch(WatchTarget::key("log")).await.unwrap(), Vec::new());
     while received.len() < ROUNDS {
         received.extend(watch.next().await.unwrap().changes.iter().map(|_| Instant::now()));
     }
