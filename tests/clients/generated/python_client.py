@@ -124,7 +124,7 @@ def test_spaces_and_tokens():
 
 def test_services():
     call("registry_register", "web", "w1", body=m.RegistryRegistrationInput(address="127.0.0.1", port=80, tags=["a"]))
-    call("registry_put_check", "web", "w1", "alive", body=m.RegistryCheckDefinitionInput(ttl_ms=60_000))
+    call("registry_put_check", "web", "w1", "alive", body=m.RegistryPutCheckBodyInput(ttl_ms=60_000))
     assert list(call("registry_get_instance", "web", "w1").checks.additional_keys) == ["alive"]
     assert [found.port for found in call("registry_list_instances", "web", tag="a")] == [80]
     assert send("registry_get_instance", "web", "w2").parsed.code == "not_found"
