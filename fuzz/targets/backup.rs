@@ -8,4 +8,4 @@ mod entry;
 #[path = "../../flotilla/src/backup/hostile.rs"]
 mod hostile;
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| hostile::read(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| hostile::read_entries(input));

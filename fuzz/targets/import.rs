@@ -28,4 +28,4 @@ mod table;
 #[path = "../../flotilla/src/kv/import/text.rs"]
 mod text;
 
-libfuzzer_sys::fuzz_target!(|file: &[u8]| hostile::read(file));
+libfuzzer_sys::fuzz_target!(|file: &[u8]| hostile::check_round_trip(file));
