@@ -7,7 +7,6 @@ mod ahead;
 mod columns;
 #[path = "../../flotilla/src/kv/import/fault.rs"]
 mod fault;
-#[expect(dead_code, reason = "what files are called by")]
 #[path = "../../flotilla/src/kv/format.rs"]
 mod format;
 #[path = "../../flotilla/src/kv/import/hostile.rs"]
