@@ -2,7 +2,7 @@
 
 use crate::host::Host;
 use crate::supervisor::catch_panic;
-use crate::unread_input::AcceptedRequestParts;
+use crate::unread_input::RouteInputSpec;
 use access::Caller;
 use axum::body::{Body, Bytes, HttpBody, to_bytes};
 use axum::extract::{DefaultBodyLimit, Extension, FromRequest, Request, State};
@@ -42,7 +42,7 @@ impl<T: JsonSchema> DocumentedInput for JsonBody<T> {
 /// The settings of one route.
 #[derive(Clone, Copy)]
 pub(crate) struct RouteHandlerSettings {
-    pub(crate) input: AcceptedRequestParts,
+    pub(crate) input: RouteInputSpec,
     pub(crate) body_bytes_max: usize,
     /// Replaces the handler's 200.
     pub(crate) status: StatusCode,

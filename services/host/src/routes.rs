@@ -3,7 +3,7 @@
 use crate::adapter::RouteHandlerSettings;
 use crate::host::Host;
 use crate::methods::{accepted_methods, method_filter};
-use crate::unread_input::AcceptedRequestParts;
+use crate::unread_input::RouteInputSpec;
 use axum::handler::Handler;
 use axum::http::{Method, StatusCode};
 use axum::routing::{MethodFilter, MethodRouter, any, on};
@@ -114,7 +114,7 @@ impl Routes {
         H: Handler<T, Host>,
         T: 'static,
     {
-        let (methods, input) = (accepted_methods(filter), AcceptedRequestParts::of_handler::<T>());
+        let (methods, input) = (accepted_methods(filter), RouteInputSpec::of_handler::<T>());
         let line = format!("{} {path}", methods[0]);
         let mut doc = RouteDoc::new(line.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_"), line);
         doc.body = input.body.then_some((BodyContentDoc::BYTES, false));

@@ -34,12 +34,12 @@ const QUERY_BLIND: [&str; 15] = [
 
 /// Which parts of a request a route accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct AcceptedRequestParts {
+pub(crate) struct RouteInputSpec {
     pub(crate) body: bool,
     pub(crate) query: bool,
 }
 
-impl AcceptedRequestParts {
+impl RouteInputSpec {
     /// What a `Handler<T, _>` can read.
     pub(crate) fn of_handler<T>() -> Self {
         let names = parse_tuple_members(type_name::<T>());
@@ -105,7 +105,7 @@ mod tests {
 
     /// Whether `handler` accepts a body, and a query.
     fn accepted<T>(_handler: impl Handler<T, ()>) -> (bool, bool) {
-        let AcceptedRequestParts { body, query } = AcceptedRequestParts::of_handler::<T>();
+        let RouteInputSpec { body, query } = RouteInputSpec::of_handler::<T>();
         (body, query)
     }
 

@@ -65,14 +65,14 @@ struct MapReduceAttempt {
 /// Why an attempt failed.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-enum AttemptFailure {
+enum TaskExecutionError {
     /// The task itself failed.
     Work(#[from] Error),
     /// A request to the cluster failed, which is not the task's fault.
     Cluster(#[from] client::Error),
 }
 
-impl From<std::io::Error> for AttemptFailure {
+impl From<std::io::Error> for TaskExecutionError {
     fn from(error: std::io::Error) -> Self {
         Self::Work(error.into())
     }
@@ -118,8 +118,8 @@ async fn run_attempt(depot: Arc<MapOutputStore>, turn: AttemptContext) -> Result
             Ok(serde_json::to_value(PhaseTaskResult { took_ms, ..made })
                 .expect("names and numbers are always JSON"))
         }
-        Err(AttemptFailure::Cluster(error)) => Err(error.into()),
-        Err(AttemptFailure::Work(error)) => Err(attempt.classify_error(error).await),
+        Err(TaskExecutionError::Cluster(error)) => Err(error.into()),
+        Err(TaskExecutionError::Work(error)) => Err(attempt.classify_error(error).await),
     }
 }
 
@@ -163,7 +163,7 @@ impl MapReduceAttempt {
     async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&TaskReporter, &CancelToken) -> Result<T, Error> + Send + 'static,
-    ) -> Result<(T, Counters), AttemptFailure> {
+    ) -> Result<(T, Counters), TaskExecutionError> {
         let turn = self.context.clone();
         let report = Arc::new(TaskReporter::new(move |bytes| turn.write_output(OutputStream::Stdout, bytes)));
         let end = CancelGuard(CancelToken::default());

@@ -25,7 +25,7 @@ pub(crate) struct DatagramArrivalTime {
 
 /// Timestamps datagrams, allowing for the time that they may have waited during a process pause.
 #[derive(Debug)]
-pub(crate) struct ArrivalTimeEstimator {
+pub(crate) struct DatagramTimestamper {
     pauses: u64,
     /// The process ran at this time, before any pause that `pauses` does not count.
     last_running: Instant,
@@ -34,7 +34,7 @@ pub(crate) struct ArrivalTimeEstimator {
     paused_at: Option<Instant>,
 }
 
-impl ArrivalTimeEstimator {
+impl DatagramTimestamper {
     pub(crate) fn new(pauses: u64) -> Self {
         let now = Instant::now();
         Self { pauses, last_running: now, drained_at: now, paused_at: None }
@@ -88,7 +88,7 @@ mod tests {
     /// A heartbeat that is read right after a pause is as old as the pause, and one read before it is not valid.
     #[tokio::test(start_paused = true)]
     async fn heartbeats_age_with_a_pause() {
-        let mut backlog = ArrivalTimeEstimator::new(0);
+        let mut backlog = DatagramTimestamper::new(0);
         let queued = backlog.timestamp_datagram(|| 0);
         advance(Duration::from_secs(3)).await;
         let waited = backlog.timestamp_datagram(|| 1);
@@ -107,7 +107,7 @@ mod tests {
     /// After a pause in which the monotonic clock stood still, no earlier heartbeat counts as valid.
     #[tokio::test(start_paused = true)]
     async fn a_pause_of_unknown_length_ends_all_heartbeats() {
-        let mut backlog = ArrivalTimeEstimator::new(0);
+        let mut backlog = DatagramTimestamper::new(0);
         let (queued, waited) = (backlog.timestamp_datagram(|| 0), backlog.timestamp_datagram(|| 1));
         assert_eq!([queued, waited].map(|arrival| backlog.time_left(arrival, TTL, || 1)), [None, None]);
     }

@@ -20,7 +20,7 @@ pub use gossip::{EVENT_BYTES_MAX, GossipHandle};
 pub use heartbeats::HeartbeatStats;
 pub use swim::{GossipEvent, GossipPeerState, Members};
 
-use arrival::ArrivalTimeEstimator;
+use arrival::DatagramTimestamper;
 use client::{Client, Error, Range};
 use heartbeats::{Heartbeat, HeartbeatTracker};
 use parking_lot::Mutex;
@@ -79,7 +79,7 @@ pub struct HeartbeatMemberRecord {
 #[derive(Debug)]
 pub(crate) struct MembershipServiceState {
     heartbeats: Mutex<HeartbeatTracker>,
-    arrivals: Mutex<ArrivalTimeEstimator>,
+    arrivals: Mutex<DatagramTimestamper>,
     /// Set once the node has joined the gossip, and replaced when its task restarts.
     gossip: Mutex<Option<GossipHandle>>,
 }
@@ -98,7 +98,7 @@ impl Service for Membership {
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        let backlog = Mutex::new(ArrivalTimeEstimator::new(host.pause_count()));
+        let backlog = Mutex::new(DatagramTimestamper::new(host.pause_count()));
         let ear = Arc::new(MembershipServiceState {
             heartbeats: Mutex::default(),
             arrivals: backlog,

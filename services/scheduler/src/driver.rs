@@ -16,7 +16,7 @@ use crate::store::{
     MIRRORED_PREFIX, NODES, SCHEDULES, STATES, SchedulerClient, TASK, VersionedSchedule, parse_key_name,
     run_job_name, schedule_key, state_key,
 };
-use crate::timeline::{AdjustedDueTimes, WallClockHistory};
+use crate::timeline::{UnskippedDueTimes, WallClockHistory};
 use crate::times::{ParsedTrigger, ScheduleTrigger};
 use client::{Client, Code, Error, Record, Revision, Value};
 use futures_util::future::{select_all, try_join_all};
@@ -272,7 +272,7 @@ impl ScheduleDriver {
             return Ok(true);
         }
         let times = match ParsedTrigger::new(&schedule.when, state.since_ms) {
-            Ok(times) => AdjustedDueTimes::new(times, timeline.clone()),
+            Ok(times) => UnskippedDueTimes::new(times, timeline.clone()),
             Err(why) => {
                 tracing::warn!(name, why, "this node cannot compute a schedule's due times");
                 sleep(SLEEP_MAX).await;
@@ -458,7 +458,7 @@ impl ScheduleDriver {
         &self,
         name: &str,
         found: &VersionedSchedule,
-        (times, timeline): (&AdjustedDueTimes, &WallClockHistory),
+        (times, timeline): (&UnskippedDueTimes, &WallClockHistory),
         jobs: Vec<String>,
     ) -> Result<(), Error> {
         let due = async {

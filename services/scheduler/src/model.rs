@@ -400,7 +400,7 @@ impl ScheduleDecision {
 mod tests {
     use super::*;
     use crate::schedule::{MessageTarget, RunTarget};
-    use crate::timeline::{AdjustedDueTimes, WallClockHistory};
+    use crate::timeline::{UnskippedDueTimes, WallClockHistory};
     use crate::times::{ParsedTrigger, ScheduleTrigger};
     use client::ClusterTime;
     use proptest::prelude::*;
@@ -413,9 +413,12 @@ mod tests {
         Schedule { overlap, missed, ..Schedule::new(ScheduleTrigger::Every { every_ms: MINUTE }, target) }
     }
 
-    fn timetable(schedule: &Schedule, state: &ScheduleState) -> AdjustedDueTimes {
+    fn timetable(schedule: &Schedule, state: &ScheduleState) -> UnskippedDueTimes {
         let times = ParsedTrigger::new(&schedule.when, state.since_ms).unwrap();
-        AdjustedDueTimes::new(times, WallClockHistory::new(state, ClusterTime::from_exact_ms(state.since_ms)))
+        UnskippedDueTimes::new(
+            times,
+            WallClockHistory::new(state, ClusterTime::from_exact_ms(state.since_ms)),
+        )
     }
 
     /// Repeats decisions until the state stops changing.

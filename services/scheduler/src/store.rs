@@ -14,7 +14,7 @@ use crate::clock::TimeWithLastStep;
 use crate::model::{DueTimes, EndedRun, ScheduleDecision, ScheduleState, StopReason};
 use crate::preview::SchedulePreview;
 use crate::schedule::{Schedule, check_name};
-use crate::timeline::{AdjustedDueTimes, WallClockHistory};
+use crate::timeline::{UnskippedDueTimes, WallClockHistory};
 use crate::times::{self, ParsedTrigger};
 use client::{Client, Code, Error, Operation, Reply, Transaction, Value, WritePrecondition};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -424,7 +424,7 @@ fn build_schedule_info(
 ) -> ScheduleWithState {
     let times = ParsedTrigger::new(&schedule.when, state.since_ms).ok().filter(|_| !state.is_paused);
     let next_ms = times.and_then(|times| match timeline {
-        Some(timeline) => AdjustedDueTimes::new(times, timeline).next_due_ms(state.decided_ms),
+        Some(timeline) => UnskippedDueTimes::new(times, timeline).next_due_ms(state.decided_ms),
         None => times.next_due_ms(state.decided_ms),
     });
     ScheduleWithState { name, schedule, state, next_ms }

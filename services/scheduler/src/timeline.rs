@@ -56,7 +56,7 @@ struct WallClockPeriod {
 
 /// The times at which a schedule is due, without those that its timeline skips.
 #[derive(Clone, Debug)]
-pub(crate) struct AdjustedDueTimes {
+pub(crate) struct UnskippedDueTimes {
     times: ParsedTrigger,
     timeline: WallClockHistory,
 }
@@ -194,13 +194,13 @@ impl WallClockHistory {
     }
 }
 
-impl AdjustedDueTimes {
+impl UnskippedDueTimes {
     pub(crate) fn new(times: ParsedTrigger, timeline: WallClockHistory) -> Self {
         Self { times, timeline }
     }
 }
 
-impl DueTimes for AdjustedDueTimes {
+impl DueTimes for UnskippedDueTimes {
     fn next_due_ms(&self, after_ms: u64) -> Option<u64> {
         let skipped_until_ms = match self.times {
             // An interval has moved with the step, so each of its times is new.

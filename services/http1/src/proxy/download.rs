@@ -1,7 +1,7 @@
 //! The response on its way to the client: interim heads, the final head, and each part of the body as soon as it arrives.
 
 use super::error::ExchangeError;
-use super::progress::{AwaitedPeer, LastUploadActivity};
+use super::progress::{AwaitedProxySide, LastUploadActivity};
 use super::request::ProxyRequest;
 use super::stream::{BodyPart, BodySource, Responder};
 use crate::head::{Framing, Response};
@@ -79,8 +79,8 @@ impl<'a, R: Responder> ResponseForwarder<'a, R> {
             output = read => output.map_err(ExchangeError::maybe_delivered),
             error = poll_fn(|context| self.responder.poll_cancelled(context)) => Err(ExchangeError::Client(error)),
             late = self.progress.wait_for_stall(since, limit, self.timer.as_mut()) => Err(match late {
-                AwaitedPeer::Client => ExchangeError::Client(io::ErrorKind::TimedOut.into()),
-                AwaitedPeer::Upstream => ExchangeError::maybe_delivered(io::ErrorKind::TimedOut.into()),
+                AwaitedProxySide::Client => ExchangeError::Client(io::ErrorKind::TimedOut.into()),
+                AwaitedProxySide::Upstream => ExchangeError::maybe_delivered(io::ErrorKind::TimedOut.into()),
             }),
         }
     }

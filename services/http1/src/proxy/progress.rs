@@ -7,18 +7,18 @@ use tokio::time::{Instant, Sleep};
 
 /// The party that an exchange waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AwaitedPeer {
+pub(super) enum AwaitedProxySide {
     Client,
     Upstream,
 }
 
 /// When the request last made progress, and which peer it waits for. The upload writes it and the download reads it.
 #[derive(Debug, Default)]
-pub struct LastUploadActivity(Mutex<Option<(Instant, AwaitedPeer)>>);
+pub struct LastUploadActivity(Mutex<Option<(Instant, AwaitedProxySide)>>);
 
 impl LastUploadActivity {
     /// Records that the request has made progress and now waits for `party`.
-    pub(super) fn record_progress(&self, party: AwaitedPeer) {
+    pub(super) fn record_progress(&self, party: AwaitedProxySide) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), party));
     }
 
@@ -28,7 +28,7 @@ impl LastUploadActivity {
         since: Option<Instant>,
         limit: Duration,
         mut timer: Pin<&mut Sleep>,
-    ) -> AwaitedPeer {
+    ) -> AwaitedProxySide {
         let mut since = since.unwrap_or_else(Instant::now);
         loop {
             timer.as_mut().reset(since + limit);
@@ -36,7 +36,7 @@ impl LastUploadActivity {
             let last = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
             match last {
                 Some((moved, _)) if moved > since => since = moved,
-                _ => return last.map_or(AwaitedPeer::Upstream, |(_, party)| party),
+                _ => return last.map_or(AwaitedProxySide::Upstream, |(_, party)| party),
             }
         }
     }
@@ -53,7 +53,7 @@ mod tests {
     /// An upload that makes progress may take many times the limit; the timeout then names the peer that stalled.
     #[tokio::test(start_paused = true)]
     async fn only_silence_times_out() {
-        for party in [AwaitedPeer::Client, AwaitedPeer::Upstream] {
+        for party in [AwaitedProxySide::Client, AwaitedProxySide::Upstream] {
             let (progress, started, timer) =
                 (LastUploadActivity::default(), Instant::now(), pin!(sleep(LIMIT)));
             let upload = async {

@@ -3,7 +3,7 @@
 //! The upstream sees the body end only after the client's last byte. The start of the body is kept, so that a request that an
 //! upstream declined can be sent to the next one.
 
-use super::progress::{AwaitedPeer, LastUploadActivity};
+use super::progress::{AwaitedProxySide, LastUploadActivity};
 use super::stream::{BodyPart, BodySink, BodySource};
 use bytes::Bytes;
 use http::HeaderMap;
@@ -51,17 +51,17 @@ impl<'a, S: BodySource> RequestBodyForwarder<'a, S> {
         let mut part = BodyPart { data, is_last: self.is_read, trailers: self.trailers.clone() };
         self.is_sent = false;
         loop {
-            self.progress.record_progress(AwaitedPeer::Upstream);
+            self.progress.record_progress(AwaitedProxySide::Upstream);
             if let Err(error) = sink.send(part).await {
                 tracing::debug!(%error, "an upstream stopped reading a request");
                 return Ok(());
             }
             if self.is_read {
                 self.is_sent = true;
-                self.progress.record_progress(AwaitedPeer::Upstream);
+                self.progress.record_progress(AwaitedProxySide::Upstream);
                 return Ok(());
             }
-            self.progress.record_progress(AwaitedPeer::Client);
+            self.progress.record_progress(AwaitedProxySide::Client);
             part = self.source.next().await?;
             self.buffer_for_replay(&part);
         }

@@ -4,7 +4,7 @@
 //! After the renames, a transaction marks the output complete, unless the job was cancelled first. Until then the [staging
 //! folder](JobRecord::staging_folder) exists, and the renames can be rolled back.
 
-use super::{AttemptFailure, MapReduceAttempt};
+use super::{MapReduceAttempt, TaskExecutionError};
 use crate::engine::cancel::CancelToken;
 use crate::engine::error::Error;
 use crate::record::{JobPlan, JobRecord, MapOutputLocation, PhaseTaskResult, StagedOutputFile};
@@ -19,7 +19,7 @@ use std::path::Path;
 const SUCCESS_MARKER: &str = "_SUCCESS";
 
 impl MapReduceAttempt {
-    pub(super) async fn run_finish(&self) -> Result<PhaseTaskResult, AttemptFailure> {
+    pub(super) async fn run_finish(&self) -> Result<PhaseTaskResult, TaskExecutionError> {
         let outputs =
             self.store.load_committed_outputs::<StagedOutputFile>(&self.id, TaskOutputKind::Outputs).await?;
         let runs =
@@ -45,7 +45,7 @@ impl MapReduceAttempt {
     }
 
     /// Removes the data of a failed or cancelled job. The output folder stays if it contains other files.
-    pub(super) async fn run_cleanup(&self) -> Result<PhaseTaskResult, AttemptFailure> {
+    pub(super) async fn run_cleanup(&self) -> Result<PhaseTaskResult, TaskExecutionError> {
         let (record, id, attempt) = (self.record.clone(), self.id.clone(), self.context.folder().to_owned());
         let files = self.params.plan.map_or(0, JobPlan::output_file_count);
         self.run_blocking(move |_, _| {

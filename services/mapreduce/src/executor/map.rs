@@ -1,6 +1,6 @@
 //! Runs a map task: its splits become local runs, or an output file in a map-only job.
 
-use super::{AttemptFailure, MapReduceAttempt, RemoveFolderGuard};
+use super::{MapReduceAttempt, RemoveFolderGuard, TaskExecutionError};
 use crate::engine::error::Error;
 use crate::engine::lines::LineWriter;
 use crate::engine::map::MapTask;
@@ -18,11 +18,11 @@ use std::fs::File;
 
 impl MapReduceAttempt {
     /// The plan in the task's parameters.
-    pub(super) fn require_plan(&self) -> Result<JobPlan, AttemptFailure> {
+    pub(super) fn require_plan(&self) -> Result<JobPlan, TaskExecutionError> {
         self.params.plan.ok_or_else(|| Error::Permanent("the task has no plan".to_owned()).into())
     }
 
-    pub(super) async fn run_map(&self) -> Result<PhaseTaskResult, AttemptFailure> {
+    pub(super) async fn run_map(&self) -> Result<PhaseTaskResult, TaskExecutionError> {
         let plan = self.require_plan()?;
         let MapTaskInput { mut parts, keys } =
             self.store.load_map_input(&self.id, plan, self.params.number).await?;
@@ -36,7 +36,7 @@ impl MapReduceAttempt {
         &self,
         plan: JobPlan,
         parts: Vec<InputSplit>,
-    ) -> Result<PhaseTaskResult, AttemptFailure> {
+    ) -> Result<PhaseTaskResult, TaskExecutionError> {
         let spread = match (
             self.keys.clone(),
             self.store.load_split_points::<Vec<JsonBytes>>(&self.id, plan).await?,
@@ -68,7 +68,7 @@ impl MapReduceAttempt {
         Ok(PhaseTaskResult::default())
     }
 
-    async fn map_to_output(&self, parts: Vec<InputSplit>) -> Result<PhaseTaskResult, AttemptFailure> {
+    async fn map_to_output(&self, parts: Vec<InputSplit>) -> Result<PhaseTaskResult, TaskExecutionError> {
         let name = self.unique_name();
         let path = self.record.staging_folder().join(&name);
         let spread = self.keys.clone().map_or(Partitioner::Hash, Partitioner::KeyFields);
@@ -86,7 +86,7 @@ impl MapReduceAttempt {
         spread: Partitioner,
         partitions: u32,
         run: impl FnOnce(MapTask<'_>) -> Result<T, Error> + Send + 'static,
-    ) -> Result<(T, Counters), AttemptFailure> {
+    ) -> Result<(T, Counters), TaskExecutionError> {
         let (record, program, memory) = (self.record.clone(), self.program_template(), self.memory_bytes());
         self.run_blocking(move |report, stop| {
             run(MapTask {
@@ -110,7 +110,7 @@ impl MapReduceAttempt {
     pub(super) async fn commit_output(
         &self,
         output: StagedOutputFile,
-    ) -> Result<PhaseTaskResult, AttemptFailure> {
+    ) -> Result<PhaseTaskResult, TaskExecutionError> {
         let turn = || self.context.transaction();
         match self
             .store
@@ -125,7 +125,7 @@ impl MapReduceAttempt {
     }
 
     /// Exports a key range to a file: each line of a value, preceded by its key and a tab.
-    async fn spool_keys(&self, keys: &KeyRangeSplit) -> Result<InputSplit, AttemptFailure> {
+    async fn spool_keys(&self, keys: &KeyRangeSplit) -> Result<InputSplit, TaskExecutionError> {
         let path = self.context.folder().join(format!("keys-{}", self.unique_name()));
         let mut file = LineWriter::new(File::create(&path)?);
         let range = Range {

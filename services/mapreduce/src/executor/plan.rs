@@ -1,6 +1,6 @@
 //! Finds and splits the input. This runs on a worker, because nodes need not see the files.
 
-use super::{AttemptFailure, MapReduceAttempt};
+use super::{MapReduceAttempt, TaskExecutionError};
 use crate::engine::error::Error;
 use crate::engine::partitioner::range_split_points;
 use crate::input::{
@@ -35,7 +35,7 @@ struct ResolvedInput {
 }
 
 impl MapReduceAttempt {
-    pub(super) async fn run_plan(&self) -> Result<PhaseTaskResult, AttemptFailure> {
+    pub(super) async fn run_plan(&self) -> Result<PhaseTaskResult, TaskExecutionError> {
         let mut input = ResolvedInput::default();
         for wanted in &self.record.job.input {
             if let Some(id) = wanted.strip_prefix("job:") {
@@ -71,7 +71,7 @@ impl MapReduceAttempt {
     }
 
     /// The output folder of an earlier job.
-    async fn earlier_job_output(&self, id: &str) -> Result<PathBuf, AttemptFailure> {
+    async fn earlier_job_output(&self, id: &str) -> Result<PathBuf, TaskExecutionError> {
         match self.store.get_job(id).await? {
             Some(record) if record.state() == JobState::Done => Ok(record.output_folder()),
             Some(record) => {
@@ -82,7 +82,11 @@ impl MapReduceAttempt {
     }
 
     /// Splits the keys of `NAME/PREFIX`.
-    async fn split_key_range(&self, wanted: &str, input: &mut ResolvedInput) -> Result<(), AttemptFailure> {
+    async fn split_key_range(
+        &self,
+        wanted: &str,
+        input: &mut ResolvedInput,
+    ) -> Result<(), TaskExecutionError> {
         let (space, prefix) = wanted.split_once('/').unwrap_or((wanted, ""));
         let mut pages = self.context.client().space(space).scan(Range::prefix(prefix));
         let (mut after, mut bytes, mut count) = (None, 0, 0_usize);
@@ -98,7 +102,7 @@ impl MapReduceAttempt {
         };
         let unknown = |error| match error {
             client::Error::Rejected { code: Code::UnknownSpace, .. } => {
-                AttemptFailure::from(Error::Permanent(format!("there is no space {space}")))
+                TaskExecutionError::from(Error::Permanent(format!("there is no space {space}")))
             }
             error => error.into(),
         };

@@ -1,6 +1,6 @@
 //! Runs a reduce task: its partition of all runs becomes an output file.
 
-use super::{AttemptFailure, MapReduceAttempt};
+use super::{MapReduceAttempt, TaskExecutionError};
 use crate::engine::error::Error;
 use crate::engine::reduce::ReduceTask;
 use crate::record::{MapOutputLocation, PhaseTaskResult, StagedOutputFile};
@@ -12,7 +12,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 const FETCH_CONCURRENCY: usize = 8;
 
 impl MapReduceAttempt {
-    pub(super) async fn run_reduce(&self) -> Result<PhaseTaskResult, AttemptFailure> {
+    pub(super) async fn run_reduce(&self) -> Result<PhaseTaskResult, TaskExecutionError> {
         let plan = self.require_plan()?;
         let all =
             self.store.load_committed_outputs::<MapOutputLocation>(&self.id, TaskOutputKind::Maps).await?;

@@ -74,7 +74,7 @@ impl ScheduleSimulation {
             TimeWithLastStep { time, stepped_at_ms: self.stepped_at_ms },
         );
         self.timeline.rewind_if_far_ahead(&mut self.state, when, time.agreed_unix_ms());
-        let times = AdjustedDueTimes::new(
+        let times = UnskippedDueTimes::new(
             ParsedTrigger::new(when, self.state.since_ms).unwrap(),
             self.timeline.clone(),
         );
