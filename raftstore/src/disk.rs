@@ -29,6 +29,10 @@ use tokio::sync::oneshot;
 /// The longest value of a table. Larger ones would leave the database's own file on [`SledDisk`], see there.
 pub const VALUE_BYTES_MAX: usize = 96 << 10;
 
+/// The folder in a data directory that holds the chunks of files. [`SledDisk`] neither lists nor resets it: it may hold millions of
+/// files, and a chunk never changes, so even one from a rolled-back disk is valid.
+pub const CHUNKS_FOLDER: &str = "chunks";
+
 /// Why a disk operation failed. None is worth a retry: after a failed write or sync, the file's contents are unknown.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum DiskError {
@@ -224,7 +228,7 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// If the disk fails.
     fn sync_mark(&self) -> Result<(), DiskError>;
 
-    /// The bytes that everything here takes on disk, but for the ballast.
+    /// The bytes that everything here takes on disk, but for the ballast and the [`CHUNKS_FOLDER`].
     ///
     /// # Errors
     /// If the disk fails.

@@ -24,7 +24,7 @@ use crate::runtime::WallClockSource;
 use crate::services::PeerRequestHandler;
 use crate::storage::{NodeIdentity, NodeStorage, StorageStats};
 use crate::transport::{
-    CallError, HandshakeError, PeerTransport, TransportConfig, TransportServer, TransportStats,
+    CallError, HandshakeError, LaneStats, PeerTransport, TransportConfig, TransportServer, TransportStats,
 };
 use bytes::Bytes;
 use dispatcher::InboundDispatcher;
@@ -236,6 +236,22 @@ impl Host {
         self.transport.call_peer_service(to, address, service, body, deadline).await
     }
 
+    /// As [`call`](Self::call), on the lane for file chunks. Request and reply may have
+    /// [`CHUNK_MESSAGE_BYTES_MAX`](crate::CHUNK_MESSAGE_BYTES_MAX) bytes, and the caller waits for room within `deadline`.
+    ///
+    /// # Errors
+    /// As [`call`](Self::call).
+    pub async fn call_on_chunk_lane(
+        &self,
+        to: NodeId,
+        address: &str,
+        service: u8,
+        body: Bytes,
+        deadline: Duration,
+    ) -> Result<Bytes, CallError> {
+        self.transport.call_on_chunk_lane(to, address, service, body, deadline).await
+    }
+
     /// Waits until other nodes have confirmed that this node's disk is up to date. Before that, a group with no state on the
     /// disk may have had a replica here that was lost.
     pub async fn vouched(&self) {
@@ -279,6 +295,11 @@ impl Host {
         self.storage.stats()
     }
 
+    /// The number of the log's last durable record. It only rises, and is cheap to read.
+    pub fn log_sequence(&self) -> u64 {
+        self.storage.durable_sequence()
+    }
+
     /// Runs work that may block, and waits for it: on a blocking thread, or inline if the disk is simulated.
     pub fn offload(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         self.disk.offload(work)
@@ -311,6 +332,11 @@ impl Host {
     /// Network traffic statistics.
     pub fn transport_stats(&self) -> TransportStats {
         self.transport.stats()
+    }
+
+    /// The same for the chunk lane.
+    pub fn chunk_lane_stats(&self) -> LaneStats {
+        self.transport.chunk_lane_stats()
     }
 
     /// Transfers this node's leaderships to other nodes so that writes continue at once; best effort within `deadline`.

@@ -137,8 +137,8 @@ pub use config::{RaftConfig, StorageConfig};
 pub use consensus::proposer::ProposalStageDurations;
 pub use consensus::state_machine::COPY_LAST_BYTES;
 pub use disk::{
-    Disk, DiskCounters, DiskError, DiskFault, DiskSpace, ExpectedSyncFrequency, InterruptedOperationOutcome,
-    NumberKeyedTable, SimulatedDisk, SledDisk, VALUE_BYTES_MAX,
+    CHUNKS_FOLDER, Disk, DiskCounters, DiskError, DiskFault, DiskSpace, ExpectedSyncFrequency,
+    InterruptedOperationOutcome, NumberKeyedTable, SimulatedDisk, SledDisk, VALUE_BYTES_MAX,
 };
 pub use error::{FatalNodeError, MemberError, ProposeError, ReadError, StorageError};
 pub use group::{Group, GroupStatus, RaftRole};
@@ -155,8 +155,8 @@ pub use services::PeerRequestHandler;
 pub use storage::snapshot::PIECE_BYTES_MAX;
 pub use storage::{LATENCY_BUCKETS, NodeIdentity, StorageStats};
 pub use transport::{
-    CallError, CallRejection, HandshakeError, HandshakeRejection, LaneStats, RaftRpcCounts, TransportConfig,
-    TransportStats,
+    CHUNK_MESSAGE_BYTES_MAX, CallError, CallRejection, HandshakeError, HandshakeRejection, LaneStats,
+    RaftRpcCounts, TransportConfig, TransportStats,
 };
 pub use types::{Member, RaftMemberAddresses};
 

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A **lane** is a connection for one kind of traffic, so that a snapshot never delays an entry and an entry never delays a
-//! heartbeat. A **call** is one request with one reply; a **stream** is a sequence of appends answered in order; a
+//! heartbeat. A fifth lane carries file chunks; see [`chunk_call`]. A **call** is one request with one reply; a **stream** is a sequence of appends answered in order; a
 //! **transfer** is a snapshot. Each has an id that the process never reuses, and none outlives the connection that carried
 //! any of it, so replies cannot be mixed up. Everything queued in a lane when the writer is free is sent in one write.
 //!
@@ -22,6 +22,7 @@ mod address_book;
 mod append;
 mod batch;
 mod call;
+mod chunk_call;
 mod config;
 mod dial;
 #[cfg(feature = "mutations")]
@@ -52,6 +53,7 @@ mod window;
 
 pub(crate) use append::ReplicationLogFloor;
 pub use call::CallError;
+pub use chunk_call::CHUNK_MESSAGE_BYTES_MAX;
 pub use config::TransportConfig;
 pub use handshake_error::{HandshakeError, HandshakeRejection};
 pub use inbound::CallRejection;
@@ -173,6 +175,23 @@ impl PeerTransport {
         call::call_once(&queue, &self.local.config, service, &body, deadline).await
     }
 
+    /// The same on the chunk lane, where a caller waits for room.
+    ///
+    /// # Errors
+    /// As [`call_peer_service`](Self::call_peer_service).
+    pub(crate) async fn call_on_chunk_lane(
+        &self,
+        target: NodeId,
+        address: &str,
+        service: u8,
+        body: Bytes,
+        deadline: Duration,
+    ) -> Result<Bytes, CallError> {
+        let peer = self.get_or_create_peer(target, address);
+        let queue = peer.lane_queue(&self.local, LaneKind::Chunks);
+        peer.chunk_window.call(&queue, service, body, deadline).await
+    }
+
     /// Sets this node's own address, which it sends on every connection that it makes from now on.
     ///
     /// # Panics
@@ -215,6 +234,11 @@ impl PeerTransport {
     /// Traffic counters since startup.
     pub(crate) fn stats(&self) -> TransportStats {
         self.local.counters.to_stats()
+    }
+
+    /// The same for the chunk lane.
+    pub(crate) fn chunk_lane_stats(&self) -> LaneStats {
+        self.local.counters.lane_counters(LaneKind::Chunks).to_stats()
     }
 
     /// Closes all lanes; queued and later requests fail. The server is stopped separately.

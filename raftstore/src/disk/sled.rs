@@ -41,7 +41,7 @@ mod table;
 mod tests;
 
 use super::durable_mark::{SLOT_BYTES, SLOT_OFFSETS, decode_slot, encode_slot};
-use super::{Disk, DiskError, DiskSpace, ExpectedSyncFrequency, NumberKeyedTable};
+use super::{CHUNKS_FOLDER, Disk, DiskError, DiskSpace, ExpectedSyncFrequency, NumberKeyedTable};
 use crate::locks::lock_mutex;
 use ballast::BallastFile;
 use bytes::Bytes;
@@ -338,7 +338,7 @@ impl Disk for SledDisk {
 
     fn bytes(&self) -> Result<u64, DiskError> {
         // Skip the ballast instead of subtracting it: it may be resized in between.
-        folder_bytes_excluding(&self.root.path, self.ballast.path())
+        folder_bytes_excluding(&self.root.path, &[self.ballast.path(), &self.root.path.join(CHUNKS_FOLDER)])
     }
 
     fn directory(&self) -> Option<PathBuf> {
@@ -413,8 +413,8 @@ fn sync_folder(syncer: &dyn FileSyncer, path: &Path) -> Result<(), DiskError> {
     File::open(path).and_then(|folder| syncer.sync_all(&folder, path)).map_err(io_error_for("sync", path))
 }
 
-/// The total size of a folder's files, except the one at `without`.
-fn folder_bytes_excluding(path: &Path, without: &Path) -> Result<u64, DiskError> {
+/// The total size of a folder's files, except the files and folders in `without`.
+fn folder_bytes_excluding(path: &Path, without: &[&Path]) -> Result<u64, DiskError> {
     let mut bytes = 0;
     // Files removed meanwhile count as zero.
     let gone = |error: &std::io::Error| error.kind() == ErrorKind::NotFound;
@@ -430,8 +430,8 @@ fn folder_bytes_excluding(path: &Path, without: &Path) -> Result<u64, DiskError>
             metadata => metadata.map_err(io_error_for("measure", path))?,
         };
         bytes += match metadata.is_dir() {
+            _ if without.contains(&at.as_path()) => 0,
             true => folder_bytes_excluding(&at, without)?,
-            false if at == without => 0,
             false => metadata.blocks() * 512,
         };
     }

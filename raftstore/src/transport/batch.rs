@@ -20,8 +20,21 @@ pub(crate) type CapacityPermit = Arc<OwnedSemaphorePermit>;
 pub(crate) struct OutgoingFrame {
     pub(crate) kind: FrameKind,
     pub(crate) bytes: Bytes,
+    /// The rest of the frame, where its sender avoids copying a large body.
+    pub(crate) tail: Bytes,
     /// Kept until the bytes are written.
     pub(crate) hold: Option<CapacityPermit>,
+}
+
+impl OutgoingFrame {
+    /// A frame that is whole in `bytes`.
+    pub(crate) fn new(kind: FrameKind, bytes: Bytes, hold: Option<CapacityPermit>) -> Self {
+        Self { kind, bytes, tail: Bytes::new(), hold }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.bytes.len() + self.tail.len()
+    }
 }
 
 /// Frames that are sent in one write.
@@ -53,14 +66,19 @@ impl FrameBatch {
     }
 
     pub(crate) fn push(&mut self, frame: OutgoingFrame) {
-        self.bytes += frame.bytes.len();
+        self.bytes += frame.len();
         self.frames += 1;
         self.holds.extend(frame.hold);
-        if frame.bytes.len() < COPIED_BYTES_MAX {
-            self.small.extend_from_slice(&frame.bytes);
+        self.push_segment(frame.bytes);
+        self.push_segment(frame.tail);
+    }
+
+    fn push_segment(&mut self, bytes: Bytes) {
+        if bytes.len() < COPIED_BYTES_MAX {
+            self.small.extend_from_slice(&bytes);
         } else {
             self.end_small_segment();
-            self.segments.push_back(frame.bytes);
+            self.segments.push_back(bytes);
         }
     }
 
@@ -144,7 +162,7 @@ mod tests {
     use super::*;
 
     fn frame(bytes: Vec<u8>) -> OutgoingFrame {
-        OutgoingFrame { kind: FrameKind::Reply, bytes: Bytes::from(bytes), hold: None }
+        OutgoingFrame::new(FrameKind::Reply, Bytes::from(bytes), None)
     }
 
     /// Small and large frames leave in the order in which they came, whatever the writer takes at a time.

@@ -7,7 +7,7 @@ use super::config::TransportConfig;
 use super::frame::{FrameKind, HEADER, ReceivedFrame};
 use super::inbound::CallRejection;
 use super::message::{encode_service_request, encode_truncated_text};
-use super::queue::LaneCallQueue;
+use super::queue::{LaneCallQueue, ReplyResult};
 use crate::codec::{DecodeError, decode_string, take_u8};
 use bytes::{BufMut, Bytes};
 use proto::GroupId;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The bytes of a request before its body.
-const REQUEST_OVERHEAD: usize = 1 + 4;
+pub(super) const REQUEST_OVERHEAD: usize = 1 + 4;
 
 /// Why a call has no reply, split by whether it may have been executed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,7 +55,12 @@ pub(crate) async fn call_once(
     let put = |into: &mut Vec<u8>| encode_service_request(into, service, deadline_ms, body);
     let call = queue.start_call(FrameKind::Request, GroupId(0), REQUEST_OVERHEAD + body.len(), put);
     let call = call.map_err(|failure| CallError::NotDelivered(failure.reason))?;
-    match call.wait_for_reply(deadline).await {
+    decode_call_result(call.wait_for_reply(deadline).await)
+}
+
+/// The reply's body, or why the call has none.
+pub(super) fn decode_call_result(result: ReplyResult) -> Result<Bytes, CallError> {
+    match result {
         Ok(ReceivedFrame { kind: FrameKind::Reply, payload, .. }) => Ok(payload),
         Ok(ReceivedFrame { payload, .. }) => Err(match decode_rejection(payload) {
             Ok(Some(refusal)) => CallError::Refused(refusal),

@@ -10,8 +10,10 @@
 //! receives under a fresh checksum: without this CRC a bit flipped in transit would become durable and look valid.
 //!
 //! A length is checked against the lane's bound before anything is allocated for it, and memory then grows only
-//! with the bytes that really arrive. Bad bytes end the connection, never the process.
+//! with the bytes that really arrive (on the chunk lane in one step). Bad bytes end the connection, never the process.
 
+use super::config::TransportConfig;
+use super::lane_kind::LaneKind;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use proto::GroupId;
 use std::io;
@@ -116,6 +118,18 @@ pub(crate) fn encode_frame(
     capacity: usize,
     put: impl FnOnce(&mut Vec<u8>),
 ) -> Bytes {
+    encode_frame_head(kind, group, id, capacity, put, &[])
+}
+
+/// The first bytes of a frame whose payload is what `put` writes, followed by `tail`. The caller sends `tail` after them.
+pub(crate) fn encode_frame_head(
+    kind: FrameKind,
+    group: GroupId,
+    id: u64,
+    capacity: usize,
+    put: impl FnOnce(&mut Vec<u8>),
+    tail: &[u8],
+) -> Bytes {
     let mut bytes = Vec::with_capacity(HEADER + capacity);
     bytes.put_u64_le(0);
     bytes.put_u8(VERSION);
@@ -123,11 +137,15 @@ pub(crate) fn encode_frame(
     bytes.put_u64_le(group.0);
     bytes.put_u64_le(id);
     put(&mut bytes);
-    let length =
-        u32::try_from(bytes.len() - 4).expect("senders hold frames below the lane's bound, far below 4 GiB");
-    let crc = crc32fast::hash(&bytes[8..]);
+    let length = u32::try_from(bytes.len() - 4 + tail.len())
+        .expect("senders hold frames below the lane's bound, far below 4 GiB");
+    let mut crc = crc32fast::Hasher::new();
+    crc.update(&bytes[8..]);
+    if !tail.is_empty() {
+        crc.update(tail);
+    }
     bytes[..4].copy_from_slice(&length.to_le_bytes());
-    bytes[4..8].copy_from_slice(&crc.to_le_bytes());
+    bytes[4..8].copy_from_slice(&crc.finalize().to_le_bytes());
     Bytes::from(bytes)
 }
 
@@ -160,13 +178,21 @@ pub(crate) struct FrameReader<R> {
     buffer: BytesMut,
     /// The largest frame to accept, header included.
     bytes_max: usize,
+    /// Whether a large frame gets all its memory once its first bytes have arrived, which saves copying it as it grows.
+    preallocates: bool,
     /// Total bytes read; shared with the task that checks the connection's liveness.
     received_counter: Arc<AtomicU64>,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub(crate) fn new(from: R, bytes_max: usize) -> Self {
-        Self { from, buffer: BytesMut::new(), bytes_max, received_counter: Arc::default() }
+        Self {
+            from,
+            buffer: BytesMut::new(),
+            bytes_max,
+            preallocates: false,
+            received_counter: Arc::default(),
+        }
     }
 
     /// Counts the bytes read so far.
@@ -174,9 +200,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self.received_counter.clone()
     }
 
-    /// Accepts frames up to `bytes_max` from now on: small before the handshake, the lane's limit after it.
-    pub(crate) fn set_bytes_max(&mut self, bytes_max: usize) {
-        self.bytes_max = bytes_max;
+    /// Accepts the frames of `lane` from now on; before the handshake only small ones pass.
+    pub(crate) fn set_lane(&mut self, lane: LaneKind, config: &TransportConfig) {
+        self.bytes_max = lane.frame_bytes_max(config);
+        self.preallocates = lane == LaneKind::Chunks;
     }
 
     /// The next frame; `None` where the stream ended between frames. Dropping the future loses nothing.
@@ -186,7 +213,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 Ok(frame) => return Ok(Some(frame)),
                 Err(missing) => missing,
             };
-            if !self.fill_buffer(missing.min(self.buffer.len().max(RESERVE_BYTES))).await? {
+            // Without preallocation the buffer at most doubles, and has room for the frames that usually follow at once.
+            let reserve = match self.preallocates && self.buffer.len() >= RESERVE_BYTES {
+                true => missing,
+                false => missing.min(self.buffer.len()).max(RESERVE_BYTES),
+            };
+            if !self.fill_buffer(reserve).await? {
                 return if self.buffer.is_empty() { Ok(None) } else { Err(FrameError::Cut) };
             }
         }
@@ -225,8 +257,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             return Err(FrameError::TooShort(length + 4));
         }
         if self.buffer.len() < 4 + length {
-            // Room for what is missing and for what usually follows at once.
-            return Ok(Err((4 + length - self.buffer.len()).max(RESERVE_BYTES)));
+            return Ok(Err(4 + length - self.buffer.len()));
         }
         self.buffer.advance(4);
         decode_frame(self.buffer.split_to(length).freeze()).map(Ok)

@@ -137,7 +137,7 @@ impl LaneConnectionTask {
             }
         }
         let mut connection = dialled?;
-        connection.reader.set_bytes_max(self.queue.kind.frame_bytes_max(&self.local.config));
+        connection.reader.set_lane(self.queue.kind, &self.local.config);
         Ok(connection)
     }
 

@@ -1,5 +1,6 @@
 //! The kinds of traffic between two nodes, each with a connection of its own.
 
+use super::chunk_call::CHUNK_FRAME_BYTES_MAX;
 use super::config::TransportConfig;
 
 /// A connection's purpose; traffic queued on one lane never delays another.
@@ -13,10 +14,13 @@ pub(crate) enum LaneKind {
     Bulk = 3,
     /// Calls between front ends.
     Request = 4,
+    /// Calls that carry file chunks.
+    Chunks = 5,
 }
 
 impl LaneKind {
-    pub(crate) const ALL: [Self; 4] = [Self::Entries, Self::Heartbeat, Self::Bulk, Self::Request];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Entries, Self::Heartbeat, Self::Bulk, Self::Request, Self::Chunks];
 
     pub(crate) fn from_byte(byte: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|lane| *lane as u8 == byte)
@@ -28,6 +32,7 @@ impl LaneKind {
             Self::Heartbeat => "heartbeat",
             Self::Bulk => "bulk",
             Self::Request => "request",
+            Self::Chunks => "chunks",
         }
     }
 
@@ -37,6 +42,7 @@ impl LaneKind {
             Self::Entries | Self::Bulk => config.frame_bytes_max,
             Self::Heartbeat => config.heartbeat_frame_bytes_max,
             Self::Request => config.request_frame_bytes_max,
+            Self::Chunks => CHUNK_FRAME_BYTES_MAX,
         }
     }
 }

@@ -2,9 +2,10 @@
 
 use super::batch::{CapacityPermit, FrameBatch, OutgoingFrame};
 use super::call::encode_rejection;
-use super::frame::{FrameKind, encode_frame};
+use super::frame::{FrameKind, encode_frame, encode_frame_head};
 use super::inbound::CallRejection;
 use crate::locks::lock_mutex;
+use bytes::Bytes;
 use proto::GroupId;
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -40,7 +41,21 @@ impl ReplyOutbox {
         put: impl FnOnce(&mut Vec<u8>),
     ) {
         let bytes = encode_frame(kind, group, id, 64, put);
-        lock_mutex(&self.state).frames.push_back(OutgoingFrame { kind, bytes, hold });
+        lock_mutex(&self.state).frames.push_back(OutgoingFrame::new(kind, bytes, hold));
+        self.wake.notify_one();
+    }
+
+    /// Queues the reply to a call, without copying `body`.
+    pub(super) fn push_uncopied_reply(
+        &self,
+        group: GroupId,
+        id: u64,
+        hold: Option<CapacityPermit>,
+        body: Bytes,
+    ) {
+        let kind = FrameKind::Reply;
+        let bytes = encode_frame_head(kind, group, id, 0, |_| (), &body);
+        lock_mutex(&self.state).frames.push_back(OutgoingFrame { kind, bytes, tail: body, hold });
         self.wake.notify_one();
     }
 
@@ -74,11 +89,11 @@ impl ReplyOutbox {
         let mut state = lock_mutex(&self.state);
         let mut taken = 0;
         if std::mem::take(&mut state.pong) {
-            batch.push(OutgoingFrame {
-                kind: FrameKind::Pong,
-                bytes: encode_frame(FrameKind::Pong, GroupId(0), 0, 0, |_| ()),
-                hold: None,
-            });
+            batch.push(OutgoingFrame::new(
+                FrameKind::Pong,
+                encode_frame(FrameKind::Pong, GroupId(0), 0, 0, |_| ()),
+                None,
+            ));
             taken += 1;
         }
         while !batch.is_full()

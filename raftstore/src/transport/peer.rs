@@ -1,6 +1,7 @@
 //! The outbound side of one peer: its lanes, each started when first needed, and the limits that all groups share towards
 //! it.
 
+use super::chunk_call::ChunkCallWindow;
 use super::config::TransportConfig;
 use super::lane::PeerLane;
 use super::lane_kind::LaneKind;
@@ -24,6 +25,7 @@ pub(crate) struct PeerConnectionState {
     pub(crate) id: NodeId,
     lanes: Mutex<PeerLaneSet>,
     pub(crate) window: PeerAppendWindow,
+    pub(super) chunk_window: ChunkCallWindow,
     /// Snapshots that may be sent at the same time.
     pub(crate) snapshots: Arc<Semaphore>,
 }
@@ -34,6 +36,7 @@ impl PeerConnectionState {
             id,
             lanes: Mutex::new(PeerLaneSet { closed, ..PeerLaneSet::default() }),
             window: PeerAppendWindow::new(config.window_bytes),
+            chunk_window: ChunkCallWindow::new(),
             snapshots: Arc::new(Semaphore::new(config.snapshots_max)),
         }
     }

@@ -5,9 +5,12 @@
 //! an await.
 
 use super::batch::{CapacityPermit, FrameBatch, OutgoingFrame};
+use super::call::REQUEST_OVERHEAD;
+use super::chunk_call::{CHUNK_BYTES_IN_PROGRESS_MAX, CHUNK_CALLS_IN_PROGRESS_MAX};
 use super::config::{STREAM_REQUESTS_MAX, TransportConfig};
-use super::frame::{FrameKind, ReceivedFrame, encode_frame};
+use super::frame::{FrameKind, ReceivedFrame, encode_frame, encode_frame_head};
 use super::lane_kind::LaneKind;
+use super::message::encode_service_request;
 use super::stats::{LaneCounters, TransportCounters, add_to_counter};
 use crate::locks::lock_mutex;
 use bytes::Bytes;
@@ -70,7 +73,7 @@ struct LaneQueueState {
     closed: bool,
 }
 
-/// The windows of appends and snapshots bound what they queue; their lanes have capacity for all of it.
+/// The windows of appends, snapshots and chunks bound what they queue; their lanes have capacity for all of it.
 fn lane_queue_bytes_max(kind: LaneKind, config: &TransportConfig) -> usize {
     match kind {
         LaneKind::Entries => config.queue_bytes_max + config.window_bytes,
@@ -79,6 +82,7 @@ fn lane_queue_bytes_max(kind: LaneKind, config: &TransportConfig) -> usize {
                 + config.snapshots_max * (config.snapshot_window_bytes + config.frame_bytes_max)
         }
         LaneKind::Heartbeat | LaneKind::Request => config.queue_bytes_max,
+        LaneKind::Chunks => CHUNK_BYTES_IN_PROGRESS_MAX,
     }
 }
 
@@ -110,7 +114,11 @@ impl LaneCallQueue {
             name,
             counters,
             ids,
-            pending_max: config.calls_max,
+            pending_max: if kind == LaneKind::Chunks {
+                CHUNK_CALLS_IN_PROGRESS_MAX
+            } else {
+                config.calls_max
+            },
             bytes_max: lane_queue_bytes_max(kind, config),
             state: Mutex::default(),
             wake: Notify::new(),
@@ -132,11 +140,38 @@ impl LaneCallQueue {
         capacity: usize,
         put: impl FnOnce(&mut Vec<u8>),
     ) -> Result<UnaryCallHandle, LaneCallError> {
+        self.start_call_with(|id| {
+            OutgoingFrame::new(kind, encode_frame(kind, group, id, capacity, put), None)
+        })
+    }
+
+    /// Starts a call to a service, without copying `body`.
+    ///
+    /// # Errors
+    /// As [`start_call`](Self::start_call).
+    pub(super) fn start_uncopied_request(
+        self: &Arc<Self>,
+        service: u8,
+        deadline: Duration,
+        body: Bytes,
+    ) -> Result<UnaryCallHandle, LaneCallError> {
+        let (kind, deadline_ms) =
+            (FrameKind::Request, u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX));
+        let put = |into: &mut Vec<u8>| encode_service_request(into, service, deadline_ms, &Bytes::new());
+        self.start_call_with(|id| {
+            let bytes = encode_frame_head(kind, GroupId(0), id, REQUEST_OVERHEAD, put, &body);
+            OutgoingFrame { kind, bytes, tail: body, hold: None }
+        })
+    }
+
+    fn start_call_with(
+        self: &Arc<Self>,
+        frame_for_id: impl FnOnce(u64) -> OutgoingFrame,
+    ) -> Result<UnaryCallHandle, LaneCallError> {
         let (reply, answer) = oneshot::channel();
         let id = self.register_call(ReplySender::Call(reply))?;
         let call = UnaryCallHandle { id, queue: self.clone(), wait_for_reply: answer };
-        let bytes = encode_frame(kind, group, id, capacity, put);
-        self.enqueue_stream_frame(id, OutgoingFrame { kind, bytes, hold: None })?;
+        self.enqueue_stream_frame(id, frame_for_id(id))?;
         Ok(call)
     }
 
@@ -176,10 +211,10 @@ impl LaneCallQueue {
                 let reason = format!("stream is over: {}", self.name);
                 return Err(LaneCallError { sent: true, timed_out: false, reason });
             }
-            if state.bytes + frame.bytes.len() > self.bytes_max {
+            if state.bytes + frame.len() > self.bytes_max {
                 return Err(self.record_unsent_error("too many bytes wait to be written"));
             }
-            state.bytes += frame.bytes.len();
+            state.bytes += frame.len();
             state.frames.push_back(QueuedFrame { owner, frame });
         }
         self.wake.notify_one();
@@ -204,7 +239,7 @@ impl LaneCallQueue {
         let state = &mut *lock_mutex(&self.state);
         while !batch.is_full() {
             let Some(QueuedFrame { owner, frame }) = state.frames.pop_front() else { return };
-            state.bytes -= frame.bytes.len();
+            state.bytes -= frame.len();
             match state.pending.get_mut(&owner) {
                 Some(pending) => pending.sent = true,
                 None => state.controls -= 1,
@@ -267,11 +302,11 @@ impl LaneCallQueue {
         self.fail_pending(reason, |pending| pending.sent);
     }
 
-    /// Records that the peer could not be reached. Front-end calls fail at once, because another node may serve them; Raft's
+    /// Records that the peer could not be reached. Front-end and chunk calls fail at once, because another node may serve them; Raft's
     /// calls wait for the next attempt until their deadline.
     pub(crate) fn fail_frontend_calls(&self, reason: &str) {
         lock_mutex(&self.state).unreachable = Some(reason.to_owned());
-        if self.kind == LaneKind::Request {
+        if matches!(self.kind, LaneKind::Request | LaneKind::Chunks) {
             self.fail_pending(reason, |_| true);
         }
     }
@@ -342,7 +377,7 @@ impl LaneQueueState {
         let bytes = encode_frame(kind, group, id, 0, |_| ());
         self.bytes += bytes.len();
         self.controls += 1;
-        self.frames.push_back(QueuedFrame { owner: 0, frame: OutgoingFrame { kind, bytes, hold: None } });
+        self.frames.push_back(QueuedFrame { owner: 0, frame: OutgoingFrame::new(kind, bytes, None) });
     }
 
     /// Drops frames of `id`, which is no longer pending.
@@ -350,7 +385,7 @@ impl LaneQueueState {
         let bytes = &mut self.bytes;
         self.frames.retain(|queued| {
             let keep = queued.owner != id;
-            *bytes -= if keep { 0 } else { queued.frame.bytes.len() };
+            *bytes -= if keep { 0 } else { queued.frame.len() };
             keep
         });
     }
@@ -360,7 +395,7 @@ impl LaneQueueState {
     fn drop_orphaned_frames(&mut self) {
         let pending = &self.pending;
         self.frames.retain(|queued| pending.contains_key(&queued.owner));
-        self.bytes = self.frames.iter().map(|queued| queued.frame.bytes.len()).sum();
+        self.bytes = self.frames.iter().map(|queued| queued.frame.len()).sum();
         self.controls = 0;
     }
 }
@@ -418,7 +453,7 @@ impl StreamCallHandle {
         bytes: Bytes,
         hold: Option<CapacityPermit>,
     ) -> Result<(), LaneCallError> {
-        self.queue.enqueue_stream_frame(self.id, OutgoingFrame { kind, bytes, hold })
+        self.queue.enqueue_stream_frame(self.id, OutgoingFrame::new(kind, bytes, hold))
     }
 
     /// The id that the stream's frames carry.

@@ -8,6 +8,7 @@
 
 use super::batch::{self, CapacityPermit};
 use super::call::{encode_rejection, encode_reply_too_large};
+use super::chunk_call::{CHUNK_BYTES_IN_PROGRESS_MAX, CHUNK_CALLS_IN_PROGRESS_MAX};
 use super::config::{STREAM_REQUESTS_MAX, TransportConfig};
 use super::frame::{FrameKind, FrameReader, HEADER, ReceivedFrame};
 use super::handshake::HelloMessage;
@@ -77,7 +78,12 @@ fn lane_receive_budget_bytes(lane: LaneKind, config: &TransportConfig) -> usize 
             LaneKind::Heartbeat => 64 * config.heartbeat_frame_bytes_max,
             LaneKind::Bulk => config.snapshots_max * (config.snapshot_window_bytes + config.frame_bytes_max),
             LaneKind::Request => config.queue_bytes_max + config.request_frame_bytes_max,
+            LaneKind::Chunks => CHUNK_BYTES_IN_PROGRESS_MAX,
         }
+}
+
+fn lane_calls_max(lane: LaneKind, config: &TransportConfig) -> usize {
+    if lane == LaneKind::Chunks { CHUNK_CALLS_IN_PROGRESS_MAX } else { config.calls_in_progress_max }
 }
 
 impl InboundConnection {
@@ -88,7 +94,7 @@ impl InboundConnection {
     ) -> Self {
         let HelloMessage { from, at, lane, .. } = hello;
         let budget_bytes = lane_receive_budget_bytes(lane, &local.config);
-        let calls = Arc::new(Semaphore::new(local.config.calls_in_progress_max));
+        let calls = Arc::new(Semaphore::new(lane_calls_max(lane, &local.config)));
         Self {
             local,
             inbound,
@@ -369,16 +375,16 @@ impl InboundConnection {
         };
         let deadline = Duration::from_millis(deadline_ms.into());
         let done = self.inbound.handle_service_call(self.from, service, body, deadline);
-        let (outbox, bytes_max) = (self.outbox.clone(), self.local.config.request_frame_bytes_max);
+        let (outbox, bytes_max) = (self.outbox.clone(), self.lane.frame_bytes_max(&self.local.config));
+        // A short request for a chunk has a long reply, so on that lane the reply keeps the call's slot until it is written.
+        let (hold, until_done) = if self.lane == LaneKind::Chunks { (slot, hold) } else { (hold, slot) };
         let hold = Some(Arc::new(hold));
         self.tasks.spawn(async move {
             // After the deadline the caller no longer waits for a reply.
             if let Ok(result) = tokio::time::timeout(deadline, done).await {
                 match result {
                     Ok(reply) if reply.len() + HEADER <= bytes_max => {
-                        outbox.push_reply_frame(FrameKind::Reply, group, id, hold, |into| {
-                            into.put_slice(&reply)
-                        });
+                        outbox.push_uncopied_reply(group, id, hold, reply);
                     }
                     Ok(reply) => outbox.push_reply_frame(FrameKind::Failed, group, id, hold, |into| {
                         encode_reply_too_large(into, reply.len())
@@ -388,7 +394,7 @@ impl InboundConnection {
                     }),
                 }
             }
-            drop(slot);
+            drop(until_done);
             0
         });
         Ok(())
@@ -397,7 +403,7 @@ impl InboundConnection {
     fn reply_overloaded(&self, id: u64) {
         let refusal =
             CallRejection::Overloaded(format!("{} has too many calls of yours in progress", self.local.node));
-        if self.outbox.len() < 2 * self.local.config.calls_in_progress_max {
+        if self.outbox.len() < 2 * lane_calls_max(self.lane, &self.local.config) {
             self.outbox.push_reply_frame(FrameKind::Failed, GroupId(0), id, None, |into| {
                 encode_rejection(into, &refusal)
             });

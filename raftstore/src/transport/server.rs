@@ -156,7 +156,7 @@ impl TransportServerState {
                 local.reachability.notify_connected(hello.from);
                 // A peer that only asks which node is here gets the welcome, and does not displace a lane's connection.
                 if welcome && hello.to != ANY_NODE {
-                    reader.set_bytes_max(hello.lane.frame_bytes_max(&local.config));
+                    reader.set_lane(hello.lane, &local.config);
                     self.serve_handshaken_connection(hello, reader, into).await;
                 }
             }

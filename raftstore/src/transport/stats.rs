@@ -14,7 +14,7 @@ macro_rules! counters {
         pub(crate) struct LaneCounters { $(pub(crate) $name: AtomicU64,)* }
 
         impl LaneCounters {
-            fn to_stats(&self) -> LaneStats {
+            pub(crate) fn to_stats(&self) -> LaneStats {
                 LaneStats { $($name: self.$name.load(Ordering::Relaxed),)* }
             }
         }
@@ -48,7 +48,7 @@ counters! {
     refused,
 }
 
-/// Everything that the transport counts.
+/// What the transport counts, except for the [chunk lane](crate::Host::chunk_lane_stats).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TransportStats {
     /// Appends and votes.

@@ -33,7 +33,7 @@ const SILENCE: Duration = Duration::from_secs(2);
 const ELECTION: Duration = Duration::from_secs(10);
 
 /// The first byte of a peer's input: a lane number, or any other value for bytes without a handshake.
-pub const LANES: std::ops::RangeInclusive<u8> = 1..=4;
+pub const LANES: std::ops::RangeInclusive<u8> = 1..=5;
 
 /// Added to a lane's number: the following bytes are not frames, and are sent verbatim after the handshake.
 pub const RAW: u8 = 0x80;

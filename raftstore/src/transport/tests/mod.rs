@@ -2,6 +2,7 @@
 
 mod addresses;
 mod calls;
+mod chunk_calls;
 mod lanes;
 mod names;
 mod reconnect;
