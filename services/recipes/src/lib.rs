@@ -16,6 +16,7 @@ mod any_node;
 mod clock;
 mod command;
 mod counter;
+mod file_url;
 mod hash;
 mod journal;
 mod mirror;
@@ -30,6 +31,7 @@ pub use client::recipes::{
 pub use clock::now_ms;
 pub use command::commands;
 pub use counter::Counter;
+pub use file_url::FileUrl;
 pub use hash::stable_hash;
 pub use journal::MirrorCursor;
 pub use mirror::{Mirror, MirrorEntry};

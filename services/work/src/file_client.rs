@@ -1,0 +1,234 @@
+//! Reads and writes the cluster's files for jobs. Workers run outside the nodes, so this uses `/v1/files` with the token of
+//! its client. Every request is idempotent, and is repeated at other nodes.
+
+mod transport;
+
+use access::PermissionTarget;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use client::{Client, Error};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::{Method, StatusCode};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use service_host::{Caller, Right};
+use service_recipes::{FileUrl, bad_request};
+use sha2::{Digest, Sha256};
+use std::ops::Range;
+use std::sync::Arc;
+use transport::{FileRequest, FileTransport, ROOT};
+
+/// A client for the cluster's files. Clones are cheap and share their connections.
+#[derive(Clone, Debug)]
+pub struct FileClient(Arc<FileTransport>);
+
+/// One version of a file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FileVersion {
+    /// `BUCKET/KEY`.
+    pub path: String,
+    /// Its length in bytes.
+    pub size: u64,
+    /// Changes with the content.
+    pub etag: String,
+}
+
+#[derive(Deserialize)]
+struct FileListPage {
+    files: Vec<FileVersion>,
+    next: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct StartedUpload {
+    id: String,
+}
+
+impl FileVersion {
+    /// The file's name in jobs and messages.
+    pub fn url(&self) -> String {
+        format!("{}{}", FileUrl::SCHEME, self.path)
+    }
+
+    /// The file's path below `folder`; `None` if it is elsewhere.
+    pub fn path_below(&self, folder: &FileUrl) -> Option<&str> {
+        self.path.strip_prefix(&folder.to_folder().path())
+    }
+}
+
+/// Refuses a caller who could not use `url` directly. Workers access files with their own token, so without this check a job
+/// would lend it to anybody.
+///
+/// # Errors
+/// [`Error::Rejected`], which names the missing right.
+pub fn check_file_access(caller: &Caller, right: Right, url: &FileUrl) -> Result<(), Error> {
+    let checked = caller.may(right, PermissionTarget::Service("files"));
+    let checked = checked.and_then(|()| caller.may_access_file(right, &url.path()));
+    checked.map_err(|error| Error::Rejected { code: error.code, message: error.message })
+}
+
+/// Methods fail with [`Error::Rejected`] if a node refuses the request, and with [`Error::Unavailable`] if no node serves it. In
+/// the second case the request may have taken effect.
+impl FileClient {
+    /// A client with the nodes and the token of `client`. It connects on first use.
+    pub fn new(client: &Client) -> Self {
+        Self(Arc::new(FileTransport::new(client.clone())))
+    }
+
+    /// The files in the folder `url` at any depth, by name; if it has none, the file `url`.
+    ///
+    /// # Errors
+    /// Also if there are more than `files_max`.
+    pub async fn find(&self, url: &FileUrl, files_max: usize) -> Result<Vec<FileVersion>, Error> {
+        let folder = url.to_folder();
+        let mut found = self.list_prefix(&folder, files_max.saturating_add(1)).await?;
+        if found.len() > files_max {
+            return Err(bad_request(format!("more than {files_max} files: {url}")));
+        }
+        // S3 tools mark a folder with an empty file of its name.
+        found.retain(|file| !(file.size == 0 && file.path.ends_with('/')));
+        if found.is_empty() && folder != *url {
+            found = self.list_prefix(url, 1).await?;
+            found.retain(|file| file.path == url.path());
+        }
+        Ok(found)
+    }
+
+    /// The first `limit` files whose keys start with that of `prefix`. A missing bucket has none.
+    ///
+    /// # Errors
+    /// As any method.
+    pub async fn list_prefix(&self, prefix: &FileUrl, limit: usize) -> Result<Vec<FileVersion>, Error> {
+        const PAGE_FILES_MAX: usize = 1_000;
+        let (mut files, mut after) = (Vec::new(), String::new());
+        while files.len() < limit {
+            let count = PAGE_FILES_MAX.min(limit - files.len());
+            let target =
+                format!("{ROOT}/{}?prefix={}&limit={count}{after}", prefix.bucket(), escape(prefix.key()));
+            let response = self.0.send(FileRequest::new(Method::GET, target)).await?;
+            if response.status == StatusCode::NOT_FOUND {
+                break;
+            }
+            let page: FileListPage = response.into_json()?;
+            files.extend(page.files);
+            let Some(next) = page.next else { break };
+            after = format!("&after={}", escape(&next));
+        }
+        Ok(files)
+    }
+
+    /// Reads a range of `file` into memory; `None` if that version was overwritten or deleted. The range ends at the file's end.
+    ///
+    /// # Errors
+    /// As any method.
+    pub async fn read(&self, file: &FileVersion, range: Range<u64>) -> Result<Option<Bytes>, Error> {
+        let (start, end) = (range.start, range.end.min(file.size));
+        if start >= end {
+            return Ok(Some(Bytes::new()));
+        }
+        let mut request = FileRequest::new(Method::GET, file_target(&file.path));
+        request.headers =
+            vec![("if-match", file.etag.clone()), ("range", format!("bytes={start}-{}", end - 1))];
+        let response = self.0.send(request).await?;
+        if matches!(response.status, StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED) {
+            return Ok(None);
+        }
+        let bytes = response.into_body()?;
+        if bytes.len() as u64 != end - start {
+            let last = format!("asked for {} bytes of {}, got {}", end - start, file.url(), bytes.len());
+            return Err(Error::Unavailable { attempts: 1, last });
+        }
+        Ok(Some(bytes))
+    }
+
+    /// Creates or replaces a small file, and its bucket if that is missing.
+    ///
+    /// # Errors
+    /// As any method.
+    pub async fn put(&self, url: &FileUrl, content: Bytes) -> Result<(), Error> {
+        self.put_with_digest(file_target(&url.path()), "repr-digest", content).await
+    }
+
+    /// Deletes a file, if it exists.
+    ///
+    /// # Errors
+    /// As any method.
+    pub async fn delete(&self, url: &FileUrl) -> Result<(), Error> {
+        self.delete_target(file_target(&url.path())).await
+    }
+
+    /// Checks that this client's token may write to `folder`, and that the cluster can store files. It leaves no file.
+    ///
+    /// # Errors
+    /// The node's refusal.
+    pub async fn check_writable(&self, folder: &FileUrl) -> Result<(), Error> {
+        self.abort_upload(&self.begin_upload(&folder.join("_probe"), 1).await?).await
+    }
+
+    /// Starts an upload and returns its id. The file does not exist until the upload is [completed](Self::complete_upload).
+    ///
+    /// # Errors
+    /// As any method.
+    pub async fn begin_upload(&self, url: &FileUrl, size: u64) -> Result<String, Error> {
+        // With a name, a repeated request finds the same upload.
+        let name = format!("job-{:032x}", rand::random::<u128>());
+        let mut request = FileRequest::new(Method::POST, format!("{ROOT}/-/uploads"));
+        request.headers = vec![("content-type", "application/json".to_owned())];
+        request.body = json!({ "path": url.path(), "size": size, "name": name }).to_string().into();
+        Ok(self.0.send(request).await?.into_json::<StartedUpload>()?.id)
+    }
+
+    /// Stores a part of an upload.
+    ///
+    /// # Errors
+    /// As any method.
+    pub async fn put_part(&self, upload: &str, offset: u64, content: Bytes) -> Result<(), Error> {
+        self.put_with_digest(format!("{}?offset={offset}", upload_target(upload)), "content-digest", content)
+            .await
+    }
+
+    /// Gives the uploaded file its name. A repeated call writes nothing.
+    ///
+    /// # Errors
+    /// Also if the upload was aborted or has expired.
+    pub async fn complete_upload(&self, upload: &str) -> Result<(), Error> {
+        let request = FileRequest::new(Method::POST, format!("{}/complete", upload_target(upload)));
+        self.0.send(request.slow()).await?.into_body().map(drop)
+    }
+
+    /// Discards an upload, so that it can never be completed. The file of a completed upload stays.
+    ///
+    /// # Errors
+    /// As any method.
+    pub async fn abort_upload(&self, upload: &str) -> Result<(), Error> {
+        self.delete_target(upload_target(upload)).await
+    }
+
+    async fn put_with_digest(&self, target: String, header: &'static str, body: Bytes) -> Result<(), Error> {
+        let mut request = FileRequest::new(Method::PUT, target);
+        request.headers = vec![(header, format!("sha-256=:{}:", STANDARD.encode(Sha256::digest(&body))))];
+        request.body = body;
+        self.0.send(request).await?.into_body().map(drop)
+    }
+
+    async fn delete_target(&self, target: String) -> Result<(), Error> {
+        let response = self.0.send(FileRequest::new(Method::DELETE, target)).await?;
+        if response.status == StatusCode::NOT_FOUND { Ok(()) } else { response.into_body().map(drop) }
+    }
+}
+
+fn escape(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}
+
+/// Slashes in the key are escaped too, or the HTTP client would resolve a segment `..`.
+fn file_target(path: &str) -> String {
+    let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
+    format!("{ROOT}/{bucket}/{}", escape(key))
+}
+
+fn upload_target(id: &str) -> String {
+    format!("{ROOT}/-/uploads/{id}")
+}
