@@ -1,1 +1,135 @@
-//! Objects.
+//! The file namespace that all file interfaces share: buckets, objects and uploads.
+//!
+//! An *object* is one key of the space [`SPACE`]. Its value holds the attributes and either the bytes, up to
+//! [`INLINE_BYTES_MAX`], or *extents* of blobs in the chunk store. A write has two steps: the bytes are *staged*, which makes
+//! them durable but invisible, and one transaction in one shard then gives them their name.
+//!
+//! ```text
+//! stage ─► ObjectWriter ─► Staged ─┬─ put ───────────────────────────────────────────► object
+//!                                  └─ put_part, put_part_at ─► upload ─ complete… ───► object
+//! ```
+//!
+//! Every committed blob has one owner, an object or a part. The transaction that drops an owner also releases its blobs, on
+//! condition that the owner is unchanged, so no crash or race leaks a blob or releases one in use.
+//!
+//! | Topic | Methods of [`Objects`] | File |
+//! |---|---|---|
+//! | buckets | `create_bucket`, `ensure_bucket`, `bucket`, `list_buckets`, `set_bucket_attribute`, `delete_bucket` | `bucket.rs` |
+//! | staging | `stage`, `stage_stream` | `staging.rs` |
+//! | writes | `put`, `put_bytes`, `put_stream`, `copy`, `set_attributes`, `delete` | `write.rs` |
+//! | reads | `get`, `read`, `read_all` | `read.rs` |
+//! | listings | `list`, `list_uploads` | `listing.rs` |
+//! | uploads | `create_upload`, `upload`, `set_upload_size`, `abort_upload` | `upload_lifecycle.rs` |
+//! | parts | `put_part`, `put_part_at`, `parts` | `parts.rs` |
+//! | completion | `complete_parts`, `complete`, `concatenate` | `completion.rs` |
+//! | cleanup | `sweeper_task`, `run_sweeper`, `sweep` | `sweeper.rs` |
+//!
+//! ```no_run
+//! # async fn example(host: &service_host::Host) -> Result<(), service_objects::Error> {
+//! use service_objects::{Attributes, ObjectPath, Objects};
+//! let objects = Objects::of(host)?;
+//! let path: ObjectPath = "notes/today.txt".parse()?;
+//! objects.ensure_bucket(path.bucket()).await?;
+//! objects.put_bytes(&path, "hello".into(), Attributes::with_content_type("text/plain")).await?;
+//! let object = objects.get(&path).await?;
+//! assert_eq!(objects.read_all(&object, 1 << 20).await?, "hello");
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! Every method that reaches the cluster can fail with [`Error::Store`]. This crate checks no permissions, keeps no old
+//! versions, and never shares a blob between objects: a copy copies the bytes.
+
+mod bucket;
+mod commit;
+mod completion;
+mod digest;
+mod error;
+mod keys;
+mod listing;
+mod object;
+mod parts;
+mod path;
+mod read;
+mod record;
+mod staging;
+mod sweeper;
+mod upload;
+mod upload_lifecycle;
+mod write;
+
+pub use bucket::Bucket;
+pub use digest::Hashes;
+pub use error::Error;
+pub use listing::{ListRequest, ListedObject, ListedUpload, Listing};
+pub use object::{Attributes, Condition, ETag, ETagMatch, Object, ObjectInfo, ObjectPart};
+pub use path::{ObjectPath, check_bucket_name};
+pub use read::ByteStream;
+pub use staging::{ObjectWriter, Staged};
+pub use upload::{Completion, NewUpload, Part, Upload, UploadId, UploadKind};
+
+use chunks::Chunks;
+use client::Client;
+use service_host::Host;
+use std::fmt;
+use std::time::Duration;
+
+/// The protected space that holds buckets, objects and uploads.
+pub const SPACE: &str = "flotilla-files";
+
+/// The longest key, in bytes of UTF-8.
+pub const KEY_BYTES_MAX: usize = 1024;
+
+/// The largest object: 5 TiB.
+pub const OBJECT_BYTES_MAX: u64 = 5 << 40;
+
+/// An object that is put in one piece of at most this size stays in its key.
+pub const INLINE_BYTES_MAX: usize = 4 << 10;
+
+/// The most parts of an upload of any kind, because the object's value lists them. A writer by offset must therefore choose
+/// parts of at least a 10,000th of the file.
+pub const PARTS_MAX: u32 = 10_000;
+
+/// The most bytes of names and values in an object's [`Attributes`].
+pub const ATTRIBUTE_BYTES_MAX: usize = 32 << 10;
+
+/// The most bytes of names and values in a [`Bucket`]'s attributes.
+pub const BUCKET_ATTRIBUTE_BYTES_MAX: usize = 128 << 10;
+
+/// The longest stored checksum of an object or a part.
+pub const CHECKSUM_BYTES_MAX: usize = 64;
+
+/// The most entries in one page of a listing.
+pub const LIST_ENTRIES_MAX: usize = 10_000;
+
+/// How long a completed upload still answers, for a client that missed the reply.
+pub const COMPLETED_UPLOAD_TTL: Duration = Duration::from_secs(24 * 3600);
+
+/// A handle to the namespace. It holds no state, so it is cheap to create and to clone.
+#[derive(Clone)]
+pub struct Objects {
+    /// In [`SPACE`].
+    client: Client,
+    chunks: Chunks,
+}
+
+impl Objects {
+    /// The namespace as `client` and `chunks` reach it. The client must create missing spaces, or [`SPACE`] must exist.
+    pub fn new(client: Client, chunks: Chunks) -> Self {
+        Self { client: client.space(SPACE), chunks }
+    }
+
+    /// The namespace of a service's cluster.
+    ///
+    /// # Errors
+    /// [`Error::Store`] in a host without a disk.
+    pub fn of(host: &Host) -> Result<Self, Error> {
+        Ok(Self::new(host.space(), host.chunks()?.clone()))
+    }
+}
+
+impl fmt::Debug for Objects {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Objects").finish_non_exhaustive()
+    }
+}

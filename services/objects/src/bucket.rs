@@ -1,0 +1,200 @@
+//! Buckets, and the protocol that keeps a put from landing in a deleted one.
+//!
+//! A bucket and its objects are in different shards, and a put must stay a transaction in one shard. So the deleter marks the
+//! bucket, scans for objects, and deletes the bucket if the mark is untouched; a writer reads the bucket after its commit and
+//! removes any mark. Either the scan sees the object, or the writer sees the mark or that the bucket is gone. In the last case
+//! the object is an *orphan*: the writer deletes it, or the sweeper does if the writer died.
+
+use crate::commit::{Backoff, Stored};
+use crate::object::check_length;
+use crate::record::{self, BucketRecord, ObjectRecord};
+use crate::{BUCKET_ATTRIBUTE_BYTES_MAX, Error, ListRequest, ObjectPath, Objects, check_bucket_name, keys};
+use client::{Range, WritePrecondition};
+use std::collections::BTreeMap;
+
+/// A bucket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Bucket {
+    /// Its name.
+    pub name: String,
+    /// When it was created, as Unix time in ms.
+    pub created_ms: u64,
+    /// Values that interfaces keep with it, such as tags and CORS rules.
+    pub attributes: BTreeMap<String, Vec<u8>>,
+}
+
+impl Bucket {
+    fn new(name: &str, record: BucketRecord) -> Self {
+        Self { name: name.to_owned(), created_ms: record.created_ms, attributes: record.attributes }
+    }
+}
+
+impl Objects {
+    /// Creates a bucket.
+    ///
+    /// # Errors
+    /// [`Error::InvalidBucketName`] or [`Error::BucketExists`].
+    pub async fn create_bucket(&self, name: &str) -> Result<Bucket, Error> {
+        check_bucket_name(name)?;
+        let created_ms = self.client.time().await?.agreed_unix_ms();
+        let record = BucketRecord { created_ms, is_deleting: false, attributes: BTreeMap::new() };
+        match self.replace_bucket(name, WritePrecondition::Absent, &record).await? {
+            Some(_) => Ok(Bucket::new(name, record)),
+            None => Err(Error::BucketExists),
+        }
+    }
+
+    /// Creates a bucket unless it exists, which costs one read.
+    ///
+    /// # Errors
+    /// [`Error::InvalidBucketName`].
+    pub async fn ensure_bucket(&self, name: &str) -> Result<(), Error> {
+        let result = match self.bucket(name).await {
+            Err(Error::NoSuchBucket) => self.create_bucket(name).await,
+            found => found,
+        };
+        match result {
+            Ok(_) | Err(Error::BucketExists) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Reads a bucket.
+    ///
+    /// # Errors
+    /// [`Error::InvalidBucketName`] or [`Error::NoSuchBucket`].
+    pub async fn bucket(&self, name: &str) -> Result<Bucket, Error> {
+        Ok(Bucket::new(name, self.load_bucket(name).await?.record))
+    }
+
+    /// The first `limit` buckets whose names sort after `after`, which may be empty.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn list_buckets(&self, after: &str, limit: usize) -> Result<Vec<Bucket>, Error> {
+        let range = Range { after: Some(keys::bucket(after).into()), ..Range::prefix(keys::BUCKETS) };
+        let entries = self.client.scan(range).collect(limit).await?;
+        let to_bucket = |entry: &client::Record| {
+            let name = String::from_utf8_lossy(&entry.key[keys::BUCKETS.len()..]);
+            Ok(Bucket::new(&name, record::decode(&entry.value)?))
+        };
+        entries.iter().map(to_bucket).collect()
+    }
+
+    /// Sets one attribute of a bucket, or removes it if `value` is `None`.
+    ///
+    /// # Errors
+    /// As [`bucket`](Self::bucket), and [`Error::AttributesTooLarge`].
+    pub async fn set_bucket_attribute(
+        &self,
+        name: &str,
+        attribute: &str,
+        value: Option<Vec<u8>>,
+    ) -> Result<(), Error> {
+        let mut backoff = Backoff::new();
+        loop {
+            let Stored { mut record, guard } = self.load_bucket(name).await?;
+            match &value {
+                Some(value) => record.attributes.insert(attribute.to_owned(), value.clone()),
+                None => record.attributes.remove(attribute),
+            };
+            let bytes = record.attributes.iter().map(|(name, value)| name.len() + value.len()).sum();
+            check_length(bytes, BUCKET_ATTRIBUTE_BYTES_MAX)?;
+            if self.replace_bucket(name, guard, &record).await?.is_some() {
+                return Ok(());
+            }
+            backoff.wait().await?;
+        }
+    }
+
+    /// Deletes a bucket that holds no objects, and aborts its open uploads.
+    ///
+    /// # Errors
+    /// As [`bucket`](Self::bucket), and [`Error::BucketNotEmpty`].
+    pub async fn delete_bucket(&self, name: &str) -> Result<(), Error> {
+        let mut backoff = Backoff::new();
+        let uploads = loop {
+            let Stored { record, guard } = self.load_bucket(name).await?;
+            self.check_empty(name).await?;
+            // Listed before the deletion: afterwards they could belong to a new bucket of this name.
+            let uploads = self.list_uploads(name, &ListRequest::default(), None).await?.entries;
+            let marked = BucketRecord { is_deleting: true, ..record };
+            if let Some(mark) = self.replace_bucket(name, guard, &marked).await? {
+                // A mark that stays behind is harmless: the next put removes it.
+                self.check_empty(name).await?;
+                match self.client.delete_if(keys::bucket(name), mark).await {
+                    Ok(_) => break uploads,
+                    Err(client::Error::VersionMismatch { .. } | client::Error::NotFound) => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            backoff.wait().await?;
+        };
+        for upload in uploads {
+            if let Err(error) = self.abort_upload(upload.id).await {
+                tracing::debug!(%error, "an upload of a deleted bucket was not aborted; it will expire");
+            }
+        }
+        Ok(())
+    }
+
+    /// The writer's half of the protocol, after it has committed the object at `path`.
+    pub(crate) async fn confirm_bucket(&self, path: &ObjectPath) -> Result<(), Error> {
+        self.cancel_deletion_or_undo(path).await.map_err(Error::after_commit)
+    }
+
+    async fn cancel_deletion_or_undo(&self, path: &ObjectPath) -> Result<(), Error> {
+        let mut backoff = Backoff::new();
+        loop {
+            match self.load::<BucketRecord>(&keys::bucket(path.bucket())).await? {
+                Some(bucket) if !bucket.record.is_deleting => return Ok(()),
+                Some(Stored { record, guard }) => {
+                    let unmarked = BucketRecord { is_deleting: false, ..record };
+                    if self.replace_bucket(path.bucket(), guard, &unmarked).await?.is_some() {
+                        return Ok(());
+                    }
+                }
+                None if self.delete_orphan(path).await? => return Err(Error::NoSuchBucket),
+                None => {}
+            }
+            backoff.wait().await?;
+        }
+    }
+
+    /// Deletes an object if its bucket does not exist; returns whether the object is gone. This rare transaction spans two
+    /// shards, so that it cannot hit an object in a new bucket of the same name.
+    pub(crate) async fn delete_orphan(&self, path: &ObjectPath) -> Result<bool, Error> {
+        let key = keys::object(path);
+        let Some(orphan) = self.load::<ObjectRecord>(&key).await? else { return Ok(true) };
+        let transaction = self.begin_release(path, Some(&orphan)).await?.delete(key);
+        Ok(transaction.when(keys::bucket(path.bucket()), WritePrecondition::Absent).commit().await?.held)
+    }
+
+    async fn load_bucket(&self, name: &str) -> Result<Stored<BucketRecord>, Error> {
+        check_bucket_name(name)?;
+        self.load(&keys::bucket(name)).await?.ok_or(Error::NoSuchBucket)
+    }
+
+    /// Writes a bucket if `guard` holds; returns the condition that it is unchanged since.
+    async fn replace_bucket(
+        &self,
+        name: &str,
+        guard: WritePrecondition,
+        record: &BucketRecord,
+    ) -> Result<Option<WritePrecondition>, Error> {
+        match self.client.put_if(keys::bucket(name), proto::encode(record), guard).await {
+            Ok(client::Written { version, revision, .. }) => {
+                Ok(Some(WritePrecondition::Exactly { version, revision }))
+            }
+            Err(client::Error::VersionMismatch { .. } | client::Error::NotFound) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn check_empty(&self, name: &str) -> Result<(), Error> {
+        let first =
+            self.client.scan(Range::prefix(keys::in_bucket(keys::OBJECTS, name, ""))).collect(1).await?;
+        if first.is_empty() { Ok(()) } else { Err(Error::BucketNotEmpty) }
+    }
+}

@@ -1,0 +1,79 @@
+//! Reads objects. A read follows the extents of the version that it was given, so it never mixes two versions.
+
+use crate::commit::Stored;
+use crate::record::{Content, Extent, ObjectRecord};
+use crate::{Error, Object, ObjectPath, Objects, keys};
+use bytes::{Bytes, BytesMut};
+use chunks::Blob;
+use futures_util::future::ready;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+use std::ops::Range;
+
+/// Verified bytes, in order. Stop at the first error.
+pub type ByteStream = BoxStream<'static, Result<Bytes, Error>>;
+
+impl Objects {
+    /// The current version of an object.
+    ///
+    /// # Errors
+    /// [`Error::NoSuchKey`] or [`Error::NoSuchBucket`].
+    pub async fn get(&self, path: &ObjectPath) -> Result<Object, Error> {
+        Ok(Object::new(path.clone(), self.load_object(path).await?.record))
+    }
+
+    /// The bytes of `object` in `range`, which is cut off at the object's end.
+    pub fn read(&self, object: &Object, range: Range<u64>) -> ByteStream {
+        let range = range.start..range.end.min(object.info.size);
+        match &object.content {
+            _ if range.is_empty() => stream::empty().boxed(),
+            Content::Inline(bytes) => {
+                let bytes = Bytes::copy_from_slice(&bytes[range.start as usize..range.end as usize]);
+                stream::once(ready(Ok(bytes))).boxed()
+            }
+            Content::Extents(extents) => self.read_extents(extents, range),
+        }
+    }
+
+    /// All bytes of `object`, in memory.
+    ///
+    /// # Errors
+    /// [`Error::TooLarge`] if it has more than `bytes_max`.
+    pub async fn read_all(&self, object: &Object, bytes_max: u64) -> Result<Bytes, Error> {
+        let size = usize::try_from(object.info.size).ok().filter(|_| object.info.size <= bytes_max);
+        let mut all = BytesMut::with_capacity(size.ok_or(Error::TooLarge { limit: bytes_max })?);
+        let mut pieces = self.read(object, 0..object.info.size);
+        while let Some(piece) = pieces.try_next().await? {
+            all.extend_from_slice(&piece);
+        }
+        Ok(all.freeze())
+    }
+
+    /// Reads the bucket only to tell why an object is missing, so a hit costs one round trip.
+    pub(crate) async fn load_object(&self, path: &ObjectPath) -> Result<Stored<ObjectRecord>, Error> {
+        match self.load(&keys::object(path)).await? {
+            Some(object) => Ok(object),
+            None => self.bucket(path.bucket()).await.and(Err(Error::NoSuchKey)),
+        }
+    }
+
+    /// `range` of the concatenation of `extents`.
+    pub(crate) fn read_extents(&self, extents: &[Extent], range: Range<u64>) -> ByteStream {
+        let chunks = self.chunks.clone();
+        let ranges = stream::iter(blob_ranges(extents, range));
+        ranges.flat_map(move |(blob, range)| chunks.read(blob, range)).err_into().boxed()
+    }
+}
+
+/// The non-empty ranges of blobs that make up `range` of the concatenation of `extents`.
+fn blob_ranges(extents: &[Extent], range: Range<u64>) -> Vec<(Blob, Range<u64>)> {
+    let mut extent_end = 0;
+    let clip = |extent: &Extent| {
+        let extent_start = extent_end;
+        extent_end += extent.length();
+        let (start, end) = (range.start.max(extent_start), range.end.min(extent_end));
+        let blob = extent.blob.filter(|_| start < end)?;
+        Some((blob, extent.skip + (start - extent_start)..extent.skip + (end - extent_start)))
+    };
+    extents.iter().filter_map(clip).collect()
+}

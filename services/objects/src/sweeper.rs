@@ -1,0 +1,143 @@
+//! Cleanup: removes the parts of closed uploads, expired uploads, and objects whose bucket is gone.
+//!
+//! Every step is a transaction that requires what it read to be unchanged, so a step may be interrupted, repeated, or run by
+//! several nodes at once.
+
+use crate::commit::Stored;
+use crate::record::{self, PartRecord, UploadRecord, UploadState};
+use crate::{Error, ObjectPath, Objects, UploadId, keys};
+use client::Range;
+use proto::Code;
+use service_host::{Host, Task};
+use std::convert::Infallible;
+use std::time::Duration;
+
+/// The pause between sweeps. They only finish what a crash or an absent client left, so they need not be prompt.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The keys that one transaction removes; it has a condition and a write for each.
+const BATCH_KEYS: usize = 500;
+
+impl Objects {
+    /// The one-node task that runs the sweeper. Every service that creates uploads adds it.
+    pub fn sweeper_task() -> Task {
+        Task::on_one_node("sweep-uploads", |host: Host| async move {
+            match host.chunks() {
+                // This client creates no space, so a cluster without files gets none.
+                Ok(chunks) => match Self::new(host.client().clone(), chunks.clone()).run_sweeper().await {},
+                Err(_) => std::future::pending().await,
+            }
+        })
+    }
+
+    /// Sweeps once a minute.
+    pub async fn run_sweeper(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(SWEEP_INTERVAL).await;
+            match self.sweep().await {
+                Ok(()) | Err(Error::Store(proto::Error { code: Code::UnknownSpace, .. })) => {}
+                Err(error) => tracing::warn!(%error, "cannot clean up uploads; retrying in a minute"),
+            }
+        }
+    }
+
+    /// Aborts expired uploads, finishes the cleanup of closed ones, and deletes objects whose bucket is gone.
+    ///
+    /// # Errors
+    /// The first error; an upload that fails does not keep the others from being swept.
+    pub async fn sweep(&self) -> Result<(), Error> {
+        let mut result = Ok(());
+        let mut scan = self.client.scan(Range::prefix(keys::UPLOADS));
+        while let Some(page) = scan.next_page().await? {
+            for entry in &page.records {
+                result = result.and(self.sweep_upload(entry).await);
+            }
+        }
+        result.and(self.sweep_orphans().await)
+    }
+
+    async fn sweep_upload(&self, entry: &client::Record) -> Result<(), Error> {
+        let stored = Stored::<UploadRecord>::from_entry(entry)?;
+        if stored.record.is_live(self.client.time().await?) {
+            self.clean(&stored, true).await
+        } else {
+            self.discard_upload(stored).await
+        }
+    }
+
+    /// Removes an upload in any state, unless it has changed since it was read.
+    pub(crate) async fn discard_upload(&self, stored: Stored<UploadRecord>) -> Result<(), Error> {
+        let id = stored.record.upload.id;
+        if stored.record.state != UploadState::Open {
+            self.clean(&stored, false).await
+        } else if self.close_as_aborted(stored).await? {
+            self.load_and_clean(id).await
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Cleans an upload that the caller has just closed. The caller has succeeded even if this fails.
+    pub(crate) async fn clean_or_leave_to_sweeper(&self, id: UploadId) {
+        if let Err(error) = self.load_and_clean(id).await {
+            tracing::debug!(%id, %error, "the sweeper will remove the parts of this upload");
+        }
+    }
+
+    async fn load_and_clean(&self, id: UploadId) -> Result<(), Error> {
+        match self.load::<UploadRecord>(&keys::upload(id)).await? {
+            Some(stored) => self.clean(&stored, stored.record.state != UploadState::Aborted).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Deletes a closed upload's parts and releases those that its object does not own. The last transaction marks the record
+    /// as clean if `keeps_record`, or else deletes it. Stops at a conflict, which means that another cleaner is at work.
+    async fn clean(&self, closed: &Stored<UploadRecord>, keeps_record: bool) -> Result<(), Error> {
+        let UploadRecord { upload, state, .. } = &closed.record;
+        if *state == UploadState::Open || (*state == UploadState::Clean && keeps_record) {
+            return Ok(());
+        }
+        let (upload_key, parts) = (keys::upload(upload.id), keys::parts(upload.id));
+        loop {
+            let entries =
+                self.client.scan(Range::prefix(keys::upload_data(upload.id))).collect(BATCH_KEYS).await?;
+            let mut transaction = self.client.transaction().when(&upload_key, closed.guard);
+            let mut unused = Vec::new();
+            for entry in &entries {
+                transaction =
+                    transaction.when(&entry.key, crate::commit::guard_of_entry(entry)).delete(&entry.key);
+                if entry.key.starts_with(&parts) {
+                    let PartRecord { part, blob } = record::decode(&entry.value)?;
+                    unused.extend(blob.filter(|_| !state.object_owns(&part)));
+                }
+            }
+            let is_last = entries.len() < BATCH_KEYS;
+            if is_last && keeps_record {
+                let clean = UploadRecord { state: UploadState::Clean, ..closed.record.clone() };
+                transaction = transaction.put(&upload_key, proto::encode(&clean));
+            } else if is_last {
+                transaction = transaction.delete(&upload_key);
+            }
+            let held = self.release(transaction, &upload.path, unused).await?.commit().await?.held;
+            if is_last || !held {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Visits the first object of each bucket, and all objects of a bucket that does not exist.
+    async fn sweep_orphans(&self) -> Result<(), Error> {
+        let mut after = None;
+        loop {
+            let first = self.client.scan(Range { after, ..Range::prefix(keys::OBJECTS) }).collect(1).await?;
+            let Some(entry) = first.first() else { return Ok(()) };
+            let path: ObjectPath = keys::unescape(&entry.key[keys::OBJECTS.len()..]).parse()?;
+            after = Some(match self.bucket(path.bucket()).await {
+                Ok(_) => keys::behind(keys::in_bucket(keys::OBJECTS, path.bucket(), "")).into(),
+                Err(Error::NoSuchBucket) => self.delete_orphan(&path).await.map(|_| entry.key.clone())?,
+                Err(error) => return Err(error),
+            });
+        }
+    }
+}
