@@ -37,6 +37,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Error code for a request about a future epoch.
 const EPOCH_AHEAD: &str = "epoch_ahead";
 
+/// Error code for a route that the node does not serve.
+const UNKNOWN_PATH: &str = "unknown_path";
+
 /// Maximum response size.
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
@@ -124,6 +127,18 @@ pub(crate) async fn get_from_any_node<T: DeserializeOwned>(
     asking: AdminRequest,
 ) -> Result<T, Failure> {
     parse_json_response(&asking, &send_admin_request(args, &asking).await?)
+}
+
+/// As [`get_from_any_node`]; `None` if the node runs an earlier release, which lacks the route.
+pub(crate) async fn get_if_served<T: DeserializeOwned>(
+    args: &AdminConnectionArgs,
+    asking: AdminRequest,
+) -> Result<Option<T>, Failure> {
+    match send_to_first_reachable(args, &asking).await? {
+        AdminSuccessOrRejection::Success(body) => parse_json_response(&asking, &body).map(Some),
+        AdminSuccessOrRejection::Rejection { code, .. } if code == UNKNOWN_PATH => Ok(None),
+        AdminSuccessOrRejection::Rejection { failure, .. } => Err(failure),
+    }
 }
 
 /// Sends a request whose response is empty, and prints `done`.

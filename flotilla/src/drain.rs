@@ -1,25 +1,37 @@
-//! `flotilla node drain --wait`: polls the map until a node holds no replica, and reports what blocks the drain.
+//! `flotilla node drain --wait`: polls until a node holds no replica and no file depends on it, and reports what blocks the drain.
 
-use crate::admin::{self, AdminConnectionArgs};
+use crate::admin::{self, AdminConnectionArgs, AdminRequest};
 use kvserver::service::{ControllerMapJson, GroupJson};
+use serde::Deserialize;
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::to_millis;
 use service_cli::terminal::{format_duration_ms, print_note};
 use std::cell::Cell;
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// The most groups whose state one message explains.
 const GROUPS_SHOWN_MAX: usize = 5;
 
-/// Waits until `node`, which drains since `epoch`, is a member of no group. Progress goes to stderr.
+/// Each check of chunks involves every node, so it is rarer than a poll of the map.
+const CHUNK_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The response to `GET /v1/services/chunks/nodes/{id}`.
+#[derive(Deserialize)]
+struct ChunkRemoval {
+    /// What is still to be copied; `None` if the node is removable.
+    reason: Option<String>,
+}
+
+/// Waits until `node`, which drains since `epoch`, is a member of no group and other nodes have its chunks. Progress goes to stderr.
 pub(crate) async fn wait_until_drained(
     admin: &AdminConnectionArgs,
     node: u64,
     epoch: u64,
     timeout: Duration,
 ) -> Result<(), Failure> {
-    let shown = Cell::new(0);
+    let (shown, until) = (Cell::new(0), Instant::now() + timeout);
     let pending = |map: &ControllerMapJson| {
         if map.shard_map.epoch < epoch {
             return Some("the node that replied has not applied the drain yet".to_owned());
@@ -34,19 +46,42 @@ pub(crate) async fn wait_until_drained(
         }
         Some(progress)
     };
-    let map = admin::wait_for_map_or(&admin.without_expect_flag(), timeout, pending, |why| {
+    let timed_out = |why: String| {
         let waited = format_duration_ms(to_millis(timeout));
-        format!("n{node} is not drained after {waited}: {why}. The drain continues; `flotilla node undrain n{node}` cancels it")
-    })
-    .await?;
-    let epoch = map.shard_map.epoch;
-    if node_state(&map, node) == Some("up") {
-        return Err(Failure::Failed(format!(
-            "the drain of n{node} was cancelled by `flotilla node undrain`"
-        )));
-    }
+        format!(
+            "n{node} is not drained after {waited}: {why}. The drain continues; `flotilla node undrain n{node}` cancels it"
+        )
+    };
+    let (reader, mut shown_chunks) = (admin.without_expect_flag(), String::new());
+    let epoch = loop {
+        let left = until.saturating_duration_since(Instant::now());
+        let map = admin::wait_for_map_or(&reader, left, &pending, timed_out).await?;
+        if node_state(&map, node) == Some("up") {
+            let why = format!("the drain of n{node} was cancelled by `flotilla node undrain`");
+            return Err(Failure::Failed(why));
+        }
+        let Some(why) = pending_chunks(&reader, node).await? else { break map.shard_map.epoch };
+        if Instant::now() >= until {
+            return Err(Failure::Failed(timed_out(why)));
+        }
+        if why != shown_chunks {
+            print_note(&why);
+            shown_chunks = why;
+        }
+        sleep(CHUNK_POLL_INTERVAL).await;
+    };
     let text = format!("n{node} is drained; `flotilla node remove n{node}` removes it (epoch {epoch})\n");
     admin::print_response(admin, &json!({ "epoch": epoch }).to_string(), || Ok(text))
+}
+
+/// Why files still depend on `node`, or why that is not known; `None` if they do not.
+async fn pending_chunks(admin: &AdminConnectionArgs, node: u64) -> Result<Option<String>, Failure> {
+    let asking = AdminRequest::new_get(format!("/v1/services/chunks/nodes/{node}"));
+    match admin::get_if_served::<ChunkRemoval>(admin, asking).await {
+        Ok(removal) => Ok(removal.and_then(|removal| removal.reason)),
+        Err(Failure::Failed(why)) => Ok(Some(why)),
+        Err(failure) => Err(failure),
+    }
 }
 
 fn node_state(map: &ControllerMapJson, node: u64) -> Option<&str> {

@@ -16,12 +16,12 @@ use std::time::Duration;
 pub(crate) enum NodeCommand {
     /// List the nodes with their addresses and states
     List,
-    /// Move all replicas off a node
+    /// Move all replicas, and the chunks of files, off a node
     Drain {
         /// The node, as n2 or 2
         #[arg(value_parser = parse_node)]
         node: u64,
-        /// Wait until the node holds no replica, with progress on stderr; on timeout, print the reason and exit with code 1
+        /// Wait until the node can be removed, with progress on stderr; on timeout, print the reason and exit with code 1
         #[arg(long)]
         wait: bool,
         /// How long to wait: 30s (or 30), 10m; at most 1440m. The drain continues afterwards
@@ -39,6 +39,9 @@ pub(crate) enum NodeCommand {
         /// The node, as n2 or 2
         #[arg(value_parser = parse_node)]
         node: u64,
+        /// Remove it even if files still depend on it. A file is lost if only this node has one of its chunks
+        #[arg(long)]
+        discard_chunks: bool,
     },
     /// Set how long a node may be silent before it counts as dead and its replicas are rebuilt elsewhere
     DeadAfter {
@@ -81,8 +84,9 @@ pub(crate) async fn run(args: AdminCommandArgs<NodeCommand>) -> Result<(), Failu
             let asking = AdminRequest::new_post(format!("/v1/cluster/nodes/{node}/undrain"), None);
             (asking, format!("n{node} keeps its replicas"))
         }
-        NodeCommand::Remove { node } => {
+        NodeCommand::Remove { node, discard_chunks } => {
             let asking = AdminRequest::delete(format!("/v1/cluster/nodes/{node}"));
+            let asking = if discard_chunks { asking.with_param("discard-chunks", true) } else { asking };
             (asking, format!("n{node} is forgotten"))
         }
         NodeCommand::DeadAfter { time } => {

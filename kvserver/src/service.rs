@@ -29,7 +29,8 @@ pub use proto::request::{
 };
 pub use spaces::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
 pub use tokens::{
-    AuditEntryJson, AuditLogJson, CreateTokenRequestJson, IssuedTokenJson, TokenJson, TokensJson,
+    AuditEntryJson, AuditLogJson, CreateTokenRequestJson, IssuedCredentialsJson, IssuedTokenJson, S3KeyJson,
+    TokenJson, TokensJson,
 };
 pub use transaction::{BULK_ACTIONS_MAX, BULK_BYTES_MAX, TRANSACTION_ACTIONS_MAX, Transaction};
 pub use upgrade::{NodeBuildJson, UpgradeJson};
@@ -149,6 +150,14 @@ pub trait NodeApi: Send + Sync + 'static {
     /// # Errors
     /// A readable description of what is missing.
     fn readiness(&self) -> Result<(), String>;
+
+    /// Whether the data that `node` holds outside its replicas is safe without it.
+    ///
+    /// # Errors
+    /// A readable description of what is still to be copied.
+    fn check_node_removable(&self, _node: NodeId, _deadline: Instant) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { Ok(()) })
+    }
 
     /// Appends the node's own gauges and counters to those of the front end.
     fn metrics(&self, into: &mut MetricsText);

@@ -5,13 +5,23 @@ use crate::api::tokens::revoke_node_token;
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, POST, PUT, Route, limited_handler};
+use crate::http::state::GRACE;
 use crate::json_integer::deserialize_integer;
 use http_routes::RoutePermission::Cluster;
-use http_routes::{BodyContentDoc, Problem};
+use http_routes::{BodyContentDoc, ParameterDoc, Problem};
+use hyper::StatusCode;
 use proto::{ControllerChange, NodeId, Right};
 use schemars::JsonSchema;
 use serde::Deserialize;
+use serde_json::json;
 use shardctrler::bounds::DEAD_AFTER_MIN_MS;
+use tokio::time::timeout_at;
+
+const DISCARD_CHUNKS: ParameterDoc = ParameterDoc::optional_query(
+    "discard-chunks",
+    "Removes the node even if chunks of files still depend on it. A file is lost if the node has the only copy of a chunk.",
+    || json!({"type": "boolean", "default": false}),
+);
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -25,7 +35,8 @@ pub(super) fn routes() -> Vec<Route> {
             ),
         Route::new(DELETE, "/v1/cluster/nodes/{id}", Cluster(Right::Admin), limited_handler(remove_node))
             .with_doc(
-                map_change_doc("removeNode", "Remove a node that holds no replica").with_parameters(&[ID]),
+                map_change_doc("removeNode", "Remove a node that holds no replica")
+                    .with_parameters(&[ID, DISCARD_CHUNKS]),
             ),
         Route::new(POST, "/v1/cluster/nodes/{id}/drain", Cluster(Right::Admin), limited_handler(drain_node))
             .with_doc(map_change_doc("drainNode", "Move all replicas off a node").with_parameters(&[ID])),
@@ -57,9 +68,30 @@ async fn set_dead_timeout(mut context: RequestContext<'_>) -> Result<Response, P
 
 async fn remove_node(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (changing, node) = parse_node_request(&context)?;
+    check_chunks_are_safe(&context, node).await?;
     let removed = changing.send_map_change(ControllerChange::NodeRemove { node }).await?;
     revoke_node_token(context.server, node).await;
     Ok(removed)
+}
+
+/// Refuses while files depend on `node`, unless the operator gives its chunks up.
+async fn check_chunks_are_safe(context: &RequestContext<'_>, node: NodeId) -> Result<(), Problem> {
+    let query = context.parse_query()?;
+    if query.parse_bool_param("discard-chunks")? {
+        return Ok(());
+    }
+    let deadline = context.server.request_deadline(&query)?;
+    let check = context.server.service.check_node_removable(node, deadline);
+    let why = match timeout_at(deadline + GRACE, check).await {
+        Ok(Ok(())) => return Ok(()),
+        Ok(Err(why)) => why,
+        Err(_) => "the nodes did not report their chunks in time".to_owned(),
+    };
+    let detail = format!(
+        "files may still depend on {node}: {why}. `flotilla node drain {node} --wait` waits until they do not; \
+         `flotilla node remove {node} --discard-chunks` removes it now, and loses any chunk that only {node} has"
+    );
+    Err(Problem::new_with_code(StatusCode::CONFLICT, "node_in_use", detail))
 }
 
 async fn drain_node(context: RequestContext<'_>) -> Result<Response, Problem> {
