@@ -8,12 +8,14 @@
 //!
 //! When to read is the caller's choice: a command reads all nodes once, the console polls each at its own pace.
 
+mod chunk_storage;
 mod health;
 pub mod map;
 mod metrics;
 mod reader;
 pub mod status;
 
+pub use chunk_storage::{ChunkStorageProblem, ChunkStorageStatus};
 pub use health::{ClusterHealth, GroupAvailability, GroupHealth, ReplicaHealth, ResourceShortage};
 pub use metrics::{LatencyHistogram, MetricSample, ScrapedMetrics};
 pub use reader::NodeHttpFetcher;

@@ -10,6 +10,7 @@ mod machine;
 mod service_user;
 
 use crate::config::ConfigWithSources;
+use crate::status::chunk_storage;
 use crate::status::survey::{ClusterStatusCollector, ReqwestNodeFetcher};
 use cluster::{MeasuredClockOffset, NodeDiagnosticData};
 use cluster_health::NodeHttpFetcher;
@@ -85,6 +86,10 @@ pub(crate) async fn check_cluster(args: DoctorArgs) -> Result<ExitCode, Failure>
     let has_groups = survey.cluster.epoch > 0 || findings.is_empty();
     let examined = cluster::evaluate_cluster(&survey, map.as_ref(), &answers);
     findings.extend(examined.into_iter().filter(|finding| has_groups || finding.check != "groups"));
+    let storage = chunk_storage::fetch(reader, &survey).await;
+    findings.extend(
+        chunk_storage::problems(&storage).map(|(saw, advice)| DoctorFinding::warning("files", saw, advice)),
+    );
     print_findings(&findings, args.output)
 }
 

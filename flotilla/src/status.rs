@@ -1,5 +1,6 @@
 //! `flotilla status`: a cluster overview. `survey` queries the nodes, and `summary` prints the result.
 
+pub(crate) mod chunk_storage;
 pub(crate) mod summary;
 pub(crate) mod survey;
 
@@ -15,7 +16,7 @@ use std::time::Duration;
 use summary::ClusterStatusSummary;
 use survey::ClusterStatusCollector;
 
-/// Show nodes, groups, leaders, terms, lag, disk, memory and spaces.
+/// Show nodes, groups, leaders, terms, lag, disk, memory, spaces and file storage.
 ///
 /// Gets the cluster's members from the given nodes, then each member's status, at its advertised address or the one given
 /// here (such as a tunnel). A node that does not answer in time is shown as unreachable, and so are its replicas. A group is
@@ -45,18 +46,20 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
     let (reader, survey) = (&surveyor.reader, surveyor.collect_reports().await?);
     // A survey has at least one answer.
     let first = survey.answering_addresses().swap_remove(0);
-    let (spaces, map, clock_skew_ms) = tokio::join!(
+    let (spaces, map, clock_skew_ms, chunk_storage) = tokio::join!(
         reader.get_json::<SpacesJson>(&first, "/v1/spaces"),
         reader.fetch_first_map(vec![first.clone()]),
         // Earlier builds do not report their skew.
         survey.query_each_node(|at| async move {
             Some(reader.get_json::<NodeClockResponse>(at, CLOCK_PATH).await.ok()?.skew_ms)
-        })
+        }),
+        chunk_storage::fetch(reader, &survey)
     );
     let summary = ClusterStatusSummary {
         spaces: spaces.unwrap_or_default().spaces,
         idle_nodes: map.unwrap_or_default().idle_nodes(),
         clock_skew_ms,
+        chunk_storage,
         ..ClusterStatusSummary::from_survey(survey)
     };
     print_text(&match args.output {

@@ -1,5 +1,6 @@
 //! Prints a cluster's health for `flotilla status`, as tables or JSON. `top` and `doctor` share its words for groups.
 
+use super::chunk_storage::{self, ChunkStorageByNode};
 use super::survey::{ClusterStatusReports, NodeStatusReport};
 use cluster_health::status::{MoveStatus, NodeStatus, Role};
 use cluster_health::{ClusterHealth, GroupAvailability, GroupHealth, ReplicaHealth, ResourceShortage};
@@ -29,6 +30,9 @@ pub(super) struct ClusterStatusSummary {
     pub(super) clock_skew_ms: BTreeMap<u64, i64>,
     /// The nodes that are up and hold no data.
     pub(super) idle_nodes: Vec<u64>,
+    /// Empty unless the cluster stores chunks.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) chunk_storage: ChunkStorageByNode,
 }
 
 impl ClusterStatusSummary {
@@ -40,7 +44,7 @@ impl ClusterStatusSummary {
         Self { cluster, health: survey.health(), moves, nodes: survey.reports, ..Self::default() }
     }
 
-    /// Tables of nodes and groups, plus spaces and moves if there are any besides `default`.
+    /// Tables of nodes and groups, plus spaces besides `default`, file storage and moves if there are any.
     pub(super) fn to_text(&self) -> String {
         let header = ["NODE", "ADDRESS", "VERSION", "UPTIME", "DISK", "MEMORY", "REPLICAS", "LEADS"];
         let nodes = format_table(&header, self.nodes.iter().map(NodeStatusReport::table_row));
@@ -52,6 +56,9 @@ impl ClusterStatusSummary {
         let mut text = format!("cluster {}\n\n{nodes}{words}\n{}", self.cluster, groups_table(&self.health));
         if self.spaces.len() > 1 {
             text += &format!("\n{}", crate::space::format_spaces(&self.spaces));
+        }
+        if !self.chunk_storage.is_empty() {
+            text += &format!("\n{}", chunk_storage::to_text(&self.chunk_storage));
         }
         if !self.moves.is_empty() {
             let header = ["MOVE", "FROM", "TO", "PHASE", "COPIED", "LEFT", "RATE", "TIME"];

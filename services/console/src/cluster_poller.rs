@@ -10,7 +10,7 @@ use crate::recent_events::RecentClusterEvents;
 use crate::write_probe::{WriteProbe, WriteProbeTimeline};
 use cluster_health::map::ControllerMapJson;
 use cluster_health::status::NodeStatus;
-use cluster_health::{LatencyHistogram, NodeHttpFetcher};
+use cluster_health::{ChunkStorageStatus, LatencyHistogram, NodeHttpFetcher};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use proto::NodeId;
@@ -56,6 +56,7 @@ pub(crate) struct ClusterPoller {
     began: Instant,
     map: Arc<ControllerMapJson>,
     reports: BTreeMap<NodeId, Arc<NodeStatus>>,
+    chunk_storage: BTreeMap<NodeId, ChunkStorageStatus>,
     /// Consecutive failed polls of each node.
     failures: BTreeMap<NodeId, u32>,
     history: TrafficHistory,
@@ -69,12 +70,14 @@ enum PollTarget {
     Map,
     Status(NodeId),
     Traffic(NodeId),
+    ChunkStorage(NodeId),
 }
 
 enum PollResponse {
     Map(ControllerMapJson),
     Status(NodeStatus),
     Traffic(LatencyHistogram),
+    ChunkStorage(ChunkStorageStatus),
 }
 
 type InflightPolls = FuturesUnordered<BoxFuture<'static, (PollTarget, Option<PollResponse>)>>;
@@ -131,6 +134,7 @@ impl ClusterPoller {
             began: Instant::now(),
             map: Arc::default(),
             reports: BTreeMap::new(),
+            chunk_storage: BTreeMap::new(),
             failures: BTreeMap::new(),
             history: TrafficHistory::default(),
             moments: RecentClusterEvents::default(),
@@ -148,12 +152,13 @@ impl ClusterPoller {
         nodes.all(|node| self.reports.contains_key(&node) || self.failures.contains_key(&node))
     }
 
-    /// Polls the status of every node on the map, and its traffic if `and_traffic` is set.
+    /// Polls the status of every node on the map, and its traffic and chunk storage if `and_traffic` is set.
     fn poll_all_nodes(&mut self, looks: &InflightPolls, and_traffic: bool) {
         for node in self.map.clone().nodes.iter().map(|place| NodeId(place.id)) {
             self.start_poll(looks, PollTarget::Status(node));
             if and_traffic {
                 self.start_poll(looks, PollTarget::Traffic(node));
+                self.start_poll(looks, PollTarget::ChunkStorage(node));
             }
         }
     }
@@ -190,6 +195,9 @@ impl ClusterPoller {
             (PollTarget::Traffic(node), Some(PollResponse::Traffic(traffic))) => {
                 self.history.record_sample(node.0, self.now_ms(), traffic);
             }
+            (PollTarget::ChunkStorage(node), Some(PollResponse::ChunkStorage(status))) => {
+                self.chunk_storage.insert(node, status);
+            }
             _ => {}
         }
     }
@@ -198,7 +206,8 @@ impl ClusterPoller {
         let playground = self.host.playground();
         let played: Vec<PlaygroundNode> =
             playground.iter().flat_map(|playground| playground.nodes()).collect();
-        let fleet = ClusterView::new(self.map.clone(), &self.reports, &played);
+        let fleet = ClusterView::new(self.map.clone(), &self.reports, &played)
+            .with_chunk_storage(&self.chunk_storage);
         let at_ms = self.now_ms();
         self.moments.record_changes(at_ms, &fleet);
         let (history, moments) = (self.history.clone(), self.moments.clone());
@@ -238,6 +247,9 @@ async fn poll_target(
         PollTarget::Status(node) => PollResponse::Status(reader.fetch_status(address(node)?).await.ok()?),
         PollTarget::Traffic(node) => {
             PollResponse::Traffic(reader.fetch_metrics(address(node)?).await?.request_latencies())
+        }
+        PollTarget::ChunkStorage(node) => {
+            PollResponse::ChunkStorage(reader.get_json(address(node)?, ChunkStorageStatus::PATH).await.ok()?)
         }
     })
 }

@@ -3,7 +3,7 @@
 
 use cluster_health::map::{ControllerMapJson, GroupJson};
 use cluster_health::status::{NodeStatus, Role};
-use cluster_health::{ClusterHealth, GroupHealth, ReplicaHealth, ResourceShortage};
+use cluster_health::{ChunkStorageStatus, ClusterHealth, GroupHealth, ReplicaHealth, ResourceShortage};
 use proto::{GroupId, NodeId};
 use service_host::{NodeState, PlaygroundNode};
 use std::collections::BTreeMap;
@@ -21,6 +21,8 @@ pub(crate) struct ClusterView {
     pub(crate) groups: Vec<GroupView>,
     /// By node.
     pub(crate) shortages: BTreeMap<u64, ResourceShortage>,
+    /// Of the nodes that answer; empty unless one of them stores chunks.
+    pub(crate) chunk_storage: BTreeMap<NodeId, ChunkStorageStatus>,
 }
 
 /// A node.
@@ -102,7 +104,18 @@ impl ClusterView {
             Some(GroupView::new(health.groups.iter().find(|group| group.id == members.id)?, members, &nodes))
         });
         let cluster = reports.values().next().map(|report| report.cluster.clone()).unwrap_or_default();
-        Self { cluster, groups: groups.collect(), shortages: health.shortages, nodes, map }
+        let (groups, chunk_storage) = (groups.collect(), BTreeMap::new());
+        Self { cluster, groups, shortages: health.shortages, chunk_storage, nodes, map }
+    }
+
+    /// Adds the chunk storage that each node reported last.
+    pub(crate) fn with_chunk_storage(mut self, reported: &BTreeMap<NodeId, ChunkStorageStatus>) -> Self {
+        let answering = self.nodes.iter().filter(|node| node.report.is_some());
+        self.chunk_storage = answering.filter_map(|node| Some((node.id, *reported.get(&node.id)?))).collect();
+        if !self.chunk_storage.values().any(ChunkStorageStatus::is_in_use) {
+            self.chunk_storage.clear();
+        }
+        self
     }
 
     /// The groups that hold data.

@@ -3,7 +3,7 @@
 
 use crate::cluster_view::{ClusterView, GroupView};
 use crate::format;
-use cluster_health::ResourceShortage;
+use cluster_health::{ChunkStorageProblem, ResourceShortage};
 use proto::GroupId;
 
 /// More names than this are counted instead.
@@ -31,6 +31,7 @@ impl HealthSummary {
         check_leaderless_groups(fleet)
             .or_else(|| check_unavailable_nodes(fleet))
             .or_else(|| check_resource_shortages(fleet))
+            .or_else(|| check_chunk_storage(fleet))
             .unwrap_or_else(|| healthy_summary(fleet))
     }
 
@@ -108,14 +109,37 @@ fn check_resource_shortages(fleet: &ClusterView) -> Option<HealthSummary> {
     })
 }
 
+fn check_chunk_storage(fleet: &ClusterView) -> Option<HealthSummary> {
+    let mut nodes = fleet.chunk_storage.iter();
+    let (node, problem) = nodes.find_map(|(node, status)| Some((node.0, status.problems().next()?)))?;
+    let (trouble, meaning) = match problem {
+        ChunkStorageProblem::NearlyFull { free_bytes } => (
+            format!("Node {node} is running out of room for files."),
+            format!(
+                "{} are left. Without more room it will refuse new files.",
+                format::format_bytes(free_bytes)
+            ),
+        ),
+        ChunkStorageProblem::CorruptCopies { count } => (
+            format!("Node {node} has found {}.", format::format_count_with_noun(count, "corrupt chunk")),
+            "It replaces corrupt chunks from other nodes. Check its disk.".to_owned(),
+        ),
+    };
+    Some(HealthSummary { trouble: Some(trouble), rest: "All groups serve.".into(), meaning })
+}
+
 fn healthy_summary(fleet: &ClusterView) -> HealthSummary {
     let moving = match fleet.map.moves.len() as u64 {
         0 => String::new(),
         moving => format!(" {} on the move.", format::format_count_with_noun(moving, "shard")),
     };
+    let copying = match fleet.chunk_storage.values().map(|status| status.missing_chunks).sum() {
+        0 => String::new(),
+        missing => format!(" {} to re-replicate.", format::format_count_with_noun(missing, "chunk")),
+    };
     HealthSummary {
         trouble: None,
-        rest: format!("All groups serve.{moving}"),
+        rest: format!("All groups serve.{moving}{copying}"),
         meaning: format_cluster_totals(fleet),
     }
 }

@@ -151,6 +151,15 @@ fn render_cluster_table(scene: &ClusterViewSnapshot, own: NodeId) -> Markup {
             cells_for(&|node| Some(format::format_bytes(node.report.as_ref()?.disk_room?.room_bytes))),
         ),
     ];
+    if !fleet.chunk_storage.is_empty() {
+        let of = |node: &NodeView| fleet.chunk_storage.get(&node.id);
+        rows.extend([
+            ("files", cells_for(&|node| Some(format::format_bytes(of(node)?.bytes)))),
+            ("left for files", cells_for(&|node| Some(format::format_bytes(of(node)?.free_bytes)))),
+            ("chunks to fetch", cells_for(&|node| Some(format::format_count(of(node)?.missing_chunks)))),
+            ("chunks to hand off", cells_for(&|node| Some(format::format_count(of(node)?.surplus_chunks)))),
+        ]);
+    }
     if is_long {
         // With few groups the leaders are easy to count.
         rows.push(("groups led", cells_for(&leads)));
