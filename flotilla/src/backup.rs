@@ -3,10 +3,13 @@
 mod assembly;
 mod base;
 mod catch_up;
+mod chunk_client;
 mod clock;
 mod cluster_copy;
+mod collection_hold;
 mod entry;
 mod error;
+mod files;
 mod group;
 #[cfg(test)]
 mod hostile;
@@ -14,10 +17,12 @@ mod listing;
 mod manifest;
 mod merge;
 mod order;
+mod packs;
 mod parts;
 mod retention;
 mod space_list;
 mod spool;
+mod stored_files;
 #[cfg(test)]
 mod tests;
 mod throttle;
@@ -25,29 +30,34 @@ mod throttle;
 use crate::kv::progress::progress_bar;
 use assembly::ClusterDataTotals;
 use base::BaseBackup;
+pub(crate) use chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient};
 use clap::{Args, Subcommand};
 use client::{Client, ClusterTopology};
 use cluster_copy::{BackupClusterMetadata, ClusterCopier, ClusterSnapshot};
+use collection_hold::CollectionHold;
 pub(crate) use entry::{BackupEntryOrTombstone, BackupKeyExpiry, EntrySortKey, KeyOrSequenceValue};
+pub(crate) use files::{FILES_SPACE, is_file_space};
 pub(crate) use group::random_u64;
 use kvserver::service::SpaceJson;
 pub(crate) use manifest::StoredBackup;
-use manifest::{BackupManifest, BackupOrderPosition, PartialBackupGuard};
+use manifest::{BackupFileContents, BackupManifest, BackupOrderPosition, PartialBackupGuard};
 use merge::EntryMerger;
 pub(crate) use merge::SortedEntrySource;
 use parts::{BackupPartReader, PartChecksum};
 use raftstore::{SystemClock, WallClockSource};
 use retention::DatedBackupsFolder;
 use rustix::process::{getpriority_process, setpriority_process};
-use serde_json::json;
+use serde_json::{Value, json};
 use service_cli::arguments::parse_bytes;
 use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::format_bytes;
 use service_cli::{Failure, NodesFlag};
+use service_host::chunks;
 pub(crate) use space_list::RESTORE_SPACE;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+pub(crate) use stored_files::StoredFiles;
 use throttle::ByteThrottle;
 
 /// Timeout of one request to a replica. Other replicas drop their copies after a minute without requests.
@@ -58,7 +68,7 @@ const NICENESS: i32 = 10;
 
 const HELP: &str = "The folder is a snapshot of the cluster at one instant: it has each transaction whole or not at all, and for any write
 that it has, all earlier ones. It holds all spaces with their limits, all keys with their values and versions,
-the keys' TTLs and leases, and the last numbers of sequences; also the services' keys, and tokens as the cluster
+the keys' TTLs and leases, and the last numbers of sequences; also files, the services' keys, and tokens as the cluster
 keeps them. `flotilla restore` loads all of it into any cluster.
 
 Writes continue, except for a few milliseconds at the end. The folder appears only when it is complete.
@@ -97,6 +107,9 @@ pub(crate) struct BackupArgs {
     /// if writes outpace the copy]
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     rate: Option<u64>,
+    /// Leave out buckets and files
+    #[arg(long)]
+    without_files: bool,
     #[command(flatten)]
     nodes: NodesFlag,
     /// Output format
@@ -191,21 +204,39 @@ async fn run_backup_command(args: &BackupArgs, folder: &Path) -> Result<(), Fail
         }
     };
     let place = draft.final_path().to_owned();
-    let manifest = write_backup_contents(args, source, draft, position, base).await?;
+    let (client, chunks) = (source.client.clone(), ChunkClient::new(&source.client, &args.nodes).await?);
+    let writing = Box::pin(write_backup_contents(args, (source, &chunks), draft, position, base));
+    let manifest = match args.without_files {
+        true => writing.await?,
+        false => CollectionHold::run_while_held(&client, &chunks, writing).await?,
+    };
     if args.dated {
         shelf.prune_old_backups(&place)?;
     }
     let BackupManifest { keys, bytes, .. } = manifest;
-    let text = format!("{keys} keys, {}: {}", format_bytes(bytes), place.display());
-    Ok(args
-        .output
-        .write_text_or_json(text, json!({"folder": place.to_string_lossy(), "keys": keys, "bytes": bytes}))?)
+    let text =
+        format!("{keys} keys, {}{}: {}", format_bytes(bytes), describe_files(&manifest), place.display());
+    let made = json!({"folder": place.to_string_lossy(), "keys": keys, "bytes": bytes});
+    Ok(args.output.write_text_or_json(text, with_file_bytes(made, &manifest))?)
+}
+
+/// The words that a summary gains if the backup has files.
+pub(crate) fn describe_files(manifest: &BackupManifest) -> String {
+    manifest.file_bytes().map(|bytes| format!(" and {} of files", format_bytes(bytes))).unwrap_or_default()
+}
+
+/// The JSON object `summary`, with the size of the backup's files if it has any.
+pub(crate) fn with_file_bytes(mut summary: Value, manifest: &BackupManifest) -> Value {
+    if let Some(bytes) = manifest.file_bytes() {
+        summary["file_bytes"] = bytes.into();
+    }
+    summary
 }
 
 /// Writes everything that `base` lacks to `draft`, and completes it.
 async fn write_backup_contents(
     args: &BackupArgs,
-    source: SourceCluster,
+    (source, chunk_client): (SourceCluster, &ChunkClient),
     mut draft: PartialBackupGuard,
     position: Option<BackupOrderPosition>,
     base: Option<BaseBackup>,
@@ -226,17 +257,31 @@ async fn write_backup_contents(
     };
     let mut copied = copying.take_cluster_snapshot().await?;
     copied.moment.taken_ms = copied.moment.taken_ms.saturating_add_signed(clock_offset_ms);
+    if args.without_files {
+        files::omit_files(&mut copied.moment);
+    }
     progress.set_message("writing");
     let mut pace = ByteThrottle::new(args.rate.unwrap_or(throttle::PER_SECOND));
     let step = async |written: u64| {
         progress.tick();
         pace.charge_and_wait(written).await;
     };
-    let (ClusterDataTotals { keys, bytes }, parts) =
+    let (ClusterDataTotals { keys, bytes, file_bytes }, parts) =
         write_backup(&mut copied, &mut base, &mut draft, step).await?;
+    progress.finish_and_clear();
+    // Frees the disk space of the groups' copies.
+    drop(copied.groups);
     let BackupClusterMetadata { taken_ms, listed: spaces, .. } = copied.moment;
+    let packs = match file_bytes.and(files::find_space_id(&spaces, chunks::SPACE)) {
+        Some(space) => {
+            files::copy_chunks(chunk_client, (draft.temporary_folder(), &parts), space, pace).await?
+        }
+        None => Vec::new(),
+    };
+    let names =
+        |files: &[PartChecksum]| -> Vec<String> { files.iter().map(|file| file.name.clone()).collect() };
     let manifest = BackupManifest {
-        format: manifest::FORMAT,
+        format: if file_bytes.is_some() { manifest::FORMAT_WITH_FILES } else { manifest::FORMAT },
         id: format!("{:016x}{:016x}", random_u64(), random_u64()),
         cluster: cluster.name,
         shards: cluster.shards,
@@ -246,11 +291,11 @@ async fn write_backup_contents(
         keys,
         bytes,
         spaces,
-        parts: parts.iter().map(|part| part.name.clone()).collect(),
+        parts: names(&parts),
         position,
+        files: file_bytes.map(|bytes| BackupFileContents { bytes, packs: names(&packs) }),
     };
-    draft.commit_backup(&manifest, parts)?;
-    progress.finish_and_clear();
+    draft.commit_backup(&manifest, [parts, packs].concat())?;
     Ok(manifest)
 }
 
@@ -325,6 +370,11 @@ async fn check_backup(folder: &Path, output: OutputFormat) -> Result<(), Failure
     if keys != *expected_keys {
         return Err(Failure::Failed(format!("{} holds {keys} keys, not {expected_keys}", folder.display())));
     }
-    let text = format!("{keys} keys as of {taken}, in {} good backups", chain.len());
-    Ok(output.write_text_or_json(text, json!({"keys": keys, "taken": taken, "backups": chain.len()}))?)
+    // Fails if a file lacks a chunk.
+    StoredFiles::from_chain(&chain).await?;
+    let manifest = &chain[0].manifest;
+    let text =
+        format!("{keys} keys{} as of {taken}, in {} good backups", describe_files(manifest), chain.len());
+    let checked = json!({"keys": keys, "taken": taken, "backups": chain.len()});
+    Ok(output.write_text_or_json(text, with_file_bytes(checked, manifest))?)
 }

@@ -5,6 +5,7 @@
 
 mod checkpoint;
 mod clock;
+mod files;
 mod node_keys;
 mod puts;
 mod selection;
@@ -13,6 +14,7 @@ mod spaces;
 
 use crate::admin::AdminConnectionArgs;
 use crate::backup::{self, BackupEntryOrTombstone, KeyOrSequenceValue, SortedEntrySource, StoredBackup};
+use crate::backup::{FILES_SPACE, StoredFiles};
 use crate::kv::progress::progress_bar;
 use checkpoint::{PreRestoreState, RestoreCheckpoint, RestoreOwnershipClaim};
 use clap::Args;
@@ -26,6 +28,7 @@ use service_cli::nodes::REQUEST_TIMEOUT;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::{Failure, NodesFlag};
+use service_host::chunks;
 use spaces::SpaceRuleLifter;
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -47,6 +50,8 @@ stay unchanged. A new cluster gets the backup's tokens in addition to its own.
 
 With --space only that space is restored, with its limits, access, sequences and TTLs; the cluster's other spaces and its tokens
 are not touched. The space must be missing or empty, unless --into-existing is given. --as restores it under another name.
+
+Files are restored only into a cluster that has none, even with --into-existing. --space flotilla-files restores only files.
 
 An interrupted restore resumes when it is started again. Restored keys get the versions of new keys, and expiring keys
 keep their remaining TTL.
@@ -72,6 +77,9 @@ pub(crate) struct RestoreArgs {
     /// Allow restoring into a non-empty cluster or, with --space, a non-empty space
     #[arg(long)]
     into_existing: bool,
+    /// Leave out the backup's buckets and files
+    #[arg(long, conflicts_with = "space")]
+    without_files: bool,
     #[command(flatten)]
     nodes: NodesFlag,
     /// Output format
@@ -153,9 +161,14 @@ async fn restore_until_last_step(
     let manifest = &chain[0].manifest;
     let selection = SpaceSelection::new(&manifest.spaces, &args.space, args.new_name.as_deref())?;
     let selection = selection.as_ref();
-    let id = selection
-        .map_or_else(|| manifest.id.clone(), |selection| format!("{} {}", manifest.id, selection.options));
+    let id = match selection {
+        Some(selection) => format!("{} {}", manifest.id, selection.options),
+        None if args.without_files => format!("{} --without-files", manifest.id),
+        None => manifest.id.clone(),
+    };
     backup::verify_backups(&chain).await?;
+    let wants_files = selection.map_or(!args.without_files, |selection| selection.writes_to(FILES_SPACE));
+    let stored_files = if wants_files { StoredFiles::from_chain(&chain).await? } else { None };
     let client = args.nodes.connect().await?;
     let own = NodeKeyFilter::new();
     let mut there = backup::fetch_spaces(&client, &args.nodes).await?;
@@ -164,6 +177,9 @@ async fn restore_until_last_step(
     if noted.is_none() {
         if !args.into_existing {
             require_empty(&client, &own, &there, selection).await?;
+        }
+        if stored_files.is_some() {
+            files::check_cluster_takes_files(&client, &args.nodes, &own, &there).await?;
         }
         let has_begun = try_record_restore_start(args, (&chain, &id), &client, &there).await?;
         there = backup::fetch_spaces(&client, &args.nodes).await?;
@@ -178,10 +194,11 @@ async fn restore_until_last_step(
     };
     let is_new = before.is_new && !args.into_existing;
     let is_wanted = |space: &&SpaceJson| match space.name.as_str() {
-        checkpoint::SPACE => false,
+        // A backup has the space of the signing key, but never the key.
+        checkpoint::SPACE | access::SIGNING_SPACE => false,
         // An existing cluster keeps its own tokens: the backup may hold revoked ones.
         access::SPACE => is_new,
-        _ => true,
+        name => wants_files || !backup::is_file_space(name),
     };
     let selected = selection.map_or(&manifest.spaces, |selection| &selection.spaces);
     let wanted: Vec<&SpaceJson> = selected.iter().filter(is_wanted).collect();
@@ -197,14 +214,25 @@ async fn restore_until_last_step(
         clock::restore_cluster_time(&chain, &client, is_new).await?;
     }
     sequences::raise_sequences(&chain, &client, &wanted).await?;
+    if let Some(stored) = &stored_files {
+        files::restore_blobs((&chain, stored), (&client, &args.nodes), &run).await?;
+    }
     // Keep what clients have written to a new cluster meanwhile, and its tokens, one of which this command may be using.
     let expect = if is_new { WritePrecondition::Absent } else { WritePrecondition::Any };
     let selected_keys = put_keys(&chain, &client, (&wanted, &own), expect, (&mut note, &run)).await?;
+    if stored_files.is_some() {
+        files::restore_uploads(&chain, &client).await?;
+    }
     spaces.apply_backup_rules(&wanted).await?;
-    let keys = if selection.is_some() { selected_keys } else { manifest.keys };
-    Ok(match args.output {
-        OutputFormat::Text => format!("{keys} keys as of {}", manifest.taken),
-        OutputFormat::Json => json!({"keys": keys, "taken": manifest.taken}).to_string(),
+    let keys = if selection.is_some() || args.without_files { selected_keys } else { manifest.keys };
+    let (taken, restored) = (&manifest.taken, json!({"keys": keys, "taken": manifest.taken}));
+    Ok(match (args.output, wants_files) {
+        (OutputFormat::Text, true) => {
+            format!("{keys} keys{} as of {taken}", backup::describe_files(manifest))
+        }
+        (OutputFormat::Text, false) => format!("{keys} keys as of {taken}"),
+        (OutputFormat::Json, true) => backup::with_file_bytes(restored, manifest).to_string(),
+        (OutputFormat::Json, false) => restored.to_string(),
     })
 }
 
@@ -241,7 +269,7 @@ async fn require_empty(
     let is_selected = |space: &&SpaceJson| match selection {
         Some(selection) => selection.writes_to(&space.name),
         // A cluster has tokens from the start.
-        None => ![access::SPACE, checkpoint::SPACE].contains(&space.name.as_str()),
+        None => ![access::SPACE, access::SIGNING_SPACE, checkpoint::SPACE].contains(&space.name.as_str()),
     };
     for SpaceJson { name, .. } in spaces.iter().filter(is_selected) {
         if !own.has_only_node_keys(client, name).await? {
@@ -283,6 +311,14 @@ async fn put_keys(
         if after.as_ref().is_some_and(|after| place <= *after) || own.is_node_key(space, &place.key) {
             continue;
         }
+        let expect = match space.as_str() {
+            // Its records were restored with the chunks.
+            chunks::SPACE => continue,
+            FILES_SPACE if files::is_restored_separately(&place.key) => continue,
+            // A file that a client has written meanwhile stays: replacing it would leak its blobs.
+            FILES_SPACE => WritePrecondition::Absent,
+            _ => expect,
+        };
         puts.start_put(home, place, (value, stay), expect).await?;
         if let Some(place) = puts.flush_if_due().await? {
             note.save_checkpoint(run, Some(place)).await?;

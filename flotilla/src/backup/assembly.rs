@@ -4,6 +4,7 @@ use super::cluster_copy::{BackupClusterMetadata, ClusterSnapshot};
 use super::entry::{
     BackupEntryOrTombstone, BackupKeyExpiry, Encodable, EntrySortKey, KeyOrSequenceKind, KeyOrSequenceValue,
 };
+use super::files::{BlobRecordFilter, find_space_id};
 use super::group::KeyExpiryCause;
 use super::manifest::StoredBackup;
 use super::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
@@ -12,6 +13,7 @@ use super::parts::{BackupPartReader, BackupPartWriter, PartChecksum};
 use super::spool::SpoolRunReader;
 use proto::{GroupKnownSpaces, LeaseId, SpaceId, SpaceLookupStatus};
 use service_cli::Failure;
+use service_host::chunks;
 use std::collections::BTreeMap;
 use std::path::Path;
 use tokio::task::yield_now;
@@ -30,6 +32,8 @@ type Earlier = PeekableEntries<EntryMerger<BackupPartReader>>;
 pub(crate) struct ClusterDataTotals {
     pub(crate) keys: u64,
     pub(crate) bytes: u64,
+    /// The size of the blobs that files name; `None` if there are none.
+    pub(crate) file_bytes: Option<u64>,
 }
 
 /// A reader of a group's copy.
@@ -47,6 +51,7 @@ struct ClusterSnapshotEntryIter<'a> {
     owners: &'a [usize],
     taken_ms: u64,
     spaces: &'a GroupKnownSpaces,
+    blob_records: &'a BlobRecordFilter,
     /// The position at which the search for the next entry starts.
     at: (KeyOrSequenceKind, usize),
     total: ClusterDataTotals,
@@ -55,7 +60,7 @@ struct ClusterSnapshotEntryIter<'a> {
 impl<'a> ClusterSnapshotEntryIter<'a> {
     /// # Errors
     /// If the temporary files cannot be read.
-    fn new(copied: &'a mut ClusterSnapshot) -> Result<Self, Failure> {
+    fn new(copied: &'a mut ClusterSnapshot, blob_records: &'a BlobRecordFilter) -> Result<Self, Failure> {
         let ClusterSnapshot { groups, moment: BackupClusterMetadata { owners, taken_ms, spaces, .. } } =
             copied;
         let groups = groups.iter_mut().map(|snapshot| {
@@ -73,6 +78,7 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
             owners,
             taken_ms: *taken_ms,
             spaces,
+            blob_records,
             at: (KeyOrSequenceKind::Key, 0),
             total: ClusterDataTotals::default(),
         })
@@ -110,6 +116,11 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
             };
             // A key whose lease has ended is about to be deleted.
             if let (true, Some(stay)) = (self.is_space_live(place.space)?, stay) {
+                if self.blob_records.is_in_chunk_space(&place) {
+                    let Some(blob) = self.blob_records.live_blob(&place.key, &value) else { continue };
+                    self.total.file_bytes =
+                        Some(blob.length.saturating_add(self.total.file_bytes.unwrap_or(0)));
+                }
                 self.total.keys += 1;
                 self.total.bytes += (place.key.len() + value.len()) as u64;
                 return Ok(Some(BackupEntryOrTombstone {
@@ -189,7 +200,18 @@ pub(crate) async fn write_entries_and_tombstones(
     folder: &Path,
     mut progress: impl AsyncFnMut(u64),
 ) -> Result<(ClusterDataTotals, Vec<PartChecksum>), Failure> {
-    let (mut now, mut parts) = (ClusterSnapshotEntryIter::new(copied)?, BackupPartWriter::new(folder));
+    let unfiltered = BlobRecordFilter::default();
+    let blob_records = match find_space_id(&copied.moment.listed, chunks::SPACE) {
+        Some(space) => {
+            BlobRecordFilter::from_snapshot(space, ClusterSnapshotEntryIter::new(copied, &unfiltered)?)
+                .await?
+        }
+        None => unfiltered,
+    };
+    // A backup by an earlier release may have a blob's record without its chunks.
+    let has_earlier_chunks = earlier.first().is_some_and(|base| base.manifest.files.is_some());
+    let (mut now, mut parts) =
+        (ClusterSnapshotEntryIter::new(copied, &blob_records)?, BackupPartWriter::new(folder));
     let mut earlier = PeekableEntries::new(merge_chain(earlier)?)?;
     let (mut count, mut reported_bytes, mut written) = (0_u64, 0, 0);
     loop {
@@ -200,7 +222,7 @@ pub(crate) async fn write_entries_and_tombstones(
         let Some(entry) = entry else { return Ok((now.total, parts.finish_parts()?)) };
         let is_known =
             before.is_some_and(|before| entry.held.as_ref().is_some_and(|held| held.is_unchanged(&before)));
-        if !is_known {
+        if !is_known || (!has_earlier_chunks && blob_records.is_in_chunk_space(&entry.place)) {
             parts.append_entry(&entry)?;
         }
         count += 1;

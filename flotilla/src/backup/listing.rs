@@ -31,19 +31,20 @@ fn backup_row(RankedBackup { backup, is_order_unknown, .. }: &RankedBackup) -> V
         backup.folder.display().to_string(),
         backup.number().map_or_else(|| unnumbered.to_owned(), |number| number.to_string()),
         manifest.keys.to_string(),
-        format_bytes(manifest.bytes),
+        format_bytes(manifest.bytes.saturating_add(manifest.file_bytes().unwrap_or(0))),
         manifest.since.as_ref().map_or_else(|| "-".to_owned(), |since| since.folder.display().to_string()),
     ]
 }
 
 fn backup_json(RankedBackup { backup, .. }: &RankedBackup) -> Value {
     let manifest = &backup.manifest;
-    json!({
+    let listed = json!({
         "folder": backup.folder.to_string_lossy(),
         "number": backup.number(),
         "taken": manifest.taken,
         "keys": manifest.keys,
         "bytes": manifest.bytes,
         "since": manifest.since.as_ref().map(|since| since.folder.to_string_lossy()),
-    })
+    });
+    super::with_file_bytes(listed, manifest)
 }

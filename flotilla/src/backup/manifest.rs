@@ -3,6 +3,7 @@
 //! ```text
 //! monday/manifest.json   what it is
 //! monday/part-00001.gz   its entries
+//! monday/chunks-00001    the contents of files, if there are any
 //! monday/SHA256SUMS      the sums of all of these, as sha256sum writes and checks them
 //! ```
 //!
@@ -24,8 +25,11 @@ use tempfile::TempDir;
 const MANIFEST: &str = "manifest.json";
 const SUMS: &str = "SHA256SUMS";
 
-/// The version of a manifest that this build writes and reads.
+/// The version of a manifest without [`BackupManifest::files`].
 pub(super) const FORMAT: u32 = 1;
+
+/// The version with them. Earlier releases refuse it, where they would restore files without their contents.
+pub(super) const FORMAT_WITH_FILES: u32 = 2;
 
 /// Maximum length of a chain of incremental backups; all are open while they are read.
 pub(super) const CHAIN_MAX: usize = 100;
@@ -58,6 +62,34 @@ pub(crate) struct BackupManifest {
     /// The position among the folder's dated backups; `None` if not dated, or taken by an earlier build.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) position: Option<BackupOrderPosition>,
+    /// `None` if no file had chunks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) files: Option<BackupFileContents>,
+}
+
+/// The contents of a backup's files.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BackupFileContents {
+    /// The size of all blobs, including those whose chunks are in earlier backups.
+    pub(crate) bytes: u64,
+    /// This folder's files of chunks.
+    pub(crate) packs: Vec<String>,
+}
+
+impl BackupManifest {
+    pub(super) fn pack_names(&self) -> impl Iterator<Item = &String> {
+        self.files.iter().flat_map(|files| &files.packs)
+    }
+
+    /// The size of all blobs; `None` without any.
+    pub(crate) fn file_bytes(&self) -> Option<u64> {
+        self.files.as_ref().map(|files| files.bytes)
+    }
+
+    /// The names of its parts and packs.
+    fn data_file_names(&self) -> impl Iterator<Item = &String> {
+        self.parts.iter().chain(self.pack_names())
+    }
 }
 
 /// A dated backup's place in its folder.
@@ -177,17 +209,18 @@ impl StoredBackup {
         let damaged = |why: String| Failure::Failed(format!("{} is damaged: {why}", path.display()));
         let manifest: BackupManifest =
             serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
-        if manifest.format != FORMAT {
-            let why = format!("has format {}, this build reads {FORMAT}", manifest.format);
+        if ![FORMAT, FORMAT_WITH_FILES].contains(&manifest.format) {
+            let why =
+                format!("has format {}, this build reads {FORMAT} and {FORMAT_WITH_FILES}", manifest.format);
             return Err(Failure::Failed(format!("{} {why}", path.display())));
         }
         let is_name = |name: &String| {
             matches!(&Path::new(name).components().collect::<Vec<_>>()[..], [Component::Normal(_)])
         };
-        match manifest.parts.iter().find(|name| !is_name(name)) {
-            Some(name) => Err(damaged(format!("{name:?} is not a file in this folder"))),
-            None => Ok(Self { folder: folder.to_owned(), manifest, _lock: None }),
+        if let Some(name) = manifest.data_file_names().find(|name| !is_name(name)) {
+            return Err(damaged(format!("{name:?} is not a file in this folder")));
         }
+        Ok(Self { folder: folder.to_owned(), manifest, _lock: None })
     }
 
     /// The name of its folder.
@@ -284,7 +317,7 @@ impl StoredBackup {
         let lines = text.lines().filter_map(|line| line.split_once("  "));
         let sums: HashMap<String, String> =
             lines.map(|(sum, name)| (name.to_owned(), sum.to_owned())).collect();
-        let names = [MANIFEST].into_iter().chain(self.manifest.parts.iter().map(String::as_str));
+        let names = [MANIFEST].into_iter().chain(self.manifest.data_file_names().map(String::as_str));
         Ok(names.map(move |name| match sums.get(name) {
             Some(sum) => self.verify_file(name, sum),
             None => Some(format!("{} is damaged: it lacks the checksum of {name}", path.display())),

@@ -50,11 +50,24 @@ struct OpenPartFile {
 }
 
 /// A file writer that hashes what it writes.
-struct ChecksumWriter {
+pub(super) struct ChecksumWriter {
     file: BufWriter<File>,
     sum: Sha256,
     /// Bytes written since the last sync.
     unsynced: usize,
+}
+
+impl ChecksumWriter {
+    /// Creates the file, which must not exist.
+    pub(super) fn create(path: &Path) -> io::Result<Self> {
+        Ok(Self { file: BufWriter::new(File::create_new(path)?), sum: Sha256::new(), unsynced: 0 })
+    }
+
+    /// Syncs the file and returns its SHA-256.
+    pub(super) fn finish(self) -> io::Result<String> {
+        self.file.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
+        Ok(encode_hex(&self.sum.finalize()))
+    }
 }
 
 impl Write for ChecksumWriter {
@@ -118,9 +131,7 @@ impl BackupPartWriter {
         let name = format!("part-{:05}.gz", self.written.len() + 1);
         let path = self.folder.join(&name);
         let begun = || -> io::Result<_> {
-            let file = BufWriter::new(File::create_new(&path)?);
-            let mut file =
-                GzEncoder::new(ChecksumWriter { file, sum: Sha256::new(), unsynced: 0 }, Compression::fast());
+            let mut file = GzEncoder::new(ChecksumWriter::create(&path)?, Compression::fast());
             file.write_all(MAGIC)?;
             Ok(file)
         };
@@ -130,12 +141,10 @@ impl BackupPartWriter {
 
     fn close_part(&mut self) -> Result<(), Failure> {
         let Some(OpenPartFile { name, path, file, .. }) = self.open.take() else { return Ok(()) };
-        let ended = || -> io::Result<_> {
-            let ChecksumWriter { file, sum, .. } = file.finish()?;
-            file.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
-            Ok(encode_hex(&sum.finalize()))
-        };
-        let sha256 = ended().map_err(|error| Failure::on_path("write", &path, error))?;
+        let sha256 = file
+            .finish()
+            .and_then(ChecksumWriter::finish)
+            .map_err(|error| Failure::on_path("write", &path, error))?;
         self.written.push(PartChecksum { name, sha256 });
         Ok(())
     }
@@ -166,7 +175,7 @@ impl BackupPartReader {
     }
 }
 
-fn corruption_error(path: &Path, why: impl std::fmt::Display) -> Failure {
+pub(super) fn corruption_error(path: &Path, why: impl std::fmt::Display) -> Failure {
     Failure::Failed(format!("{} is damaged: {why}", path.display()))
 }
 

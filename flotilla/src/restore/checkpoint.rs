@@ -20,6 +20,9 @@ const RUN: &str = "run";
 /// The key of [`PreRestoreState`], as JSON.
 const BEFORE: &str = "before";
 
+/// The key of the number of chunks restored so far. It is absent until all blobs have their records.
+const CHUNKS: &str = "chunks";
+
 /// A restore's progress.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct RestoreCheckpoint {
@@ -110,6 +113,18 @@ impl RestoreOwnershipClaim {
             Err(Error::Indeterminate { .. }) => write().await,
             written => written,
         })
+    }
+
+    /// How many chunks are restored; `None` if the blobs' records may be incomplete.
+    pub(super) async fn restored_chunks(&self) -> Result<Option<u64>, Failure> {
+        let count = self.client.get(CHUNKS).await?.map(|count| proto::decode(&count.bytes));
+        count.transpose().map_err(|error| unreadable_checkpoint_error(&error))
+    }
+
+    /// # Errors
+    /// As [`RestoreCheckpoint::save_checkpoint`].
+    pub(super) async fn save_restored_chunks(&self, count: u64) -> Result<(), Failure> {
+        self.fenced_put(CHUNKS, &proto::encode(&count)).await
     }
 
     /// Whether no other run has taken over.

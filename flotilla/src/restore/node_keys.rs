@@ -1,11 +1,11 @@
-//! Keys that nodes write about themselves: task ownership and gossip addresses in the services' spaces, and node tokens.
-//! Even a new cluster has them, and they are wrong in any other cluster.
+//! Keys that nodes write about themselves: task ownership and gossip addresses in the services' spaces, node tokens, and
+//! the placement of chunks. Even a new cluster has them, and they are wrong in any other cluster.
 
 use crate::services;
 use client::{Client, Range};
 use proto::Consistency;
 use service_cli::Failure;
-use service_host::CLOCK_SPACE;
+use service_host::{CLOCK_SPACE, chunks};
 use std::collections::BTreeSet;
 
 /// The keys' prefixes.
@@ -28,6 +28,7 @@ impl NodeKeyFilter {
             access::SPACE => kvserver::is_node_token(key),
             // Its key is restored apart from the others.
             CLOCK_SPACE => true,
+            chunks::SPACE => key.starts_with(b"nodes/"),
             _ => self.0.contains(space) && NODE_KEY_PREFIXES.iter().any(|own| key.starts_with(own)),
         }
     }

@@ -14,7 +14,7 @@ const KEYS_MAX: usize = 1_000;
 const BYTES_MAX: usize = 16 << 20;
 
 /// The checkpoint interval.
-const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The restore's puts in flight.
 pub(super) struct RestoreWriter {

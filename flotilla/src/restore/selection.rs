@@ -1,14 +1,14 @@
 //! Which spaces of a backup a restore writes, and under which names.
 
-use crate::backup::RESTORE_SPACE;
+use crate::backup::{FILES_SPACE, RESTORE_SPACE, is_file_space};
 use kvserver::service::SpaceJson;
 use proto::{DEFAULT_SPACE, is_space_name};
 use service_cli::Failure;
-use service_host::CLOCK_SPACE;
+use service_host::{CLOCK_SPACE, chunks};
 use std::collections::BTreeSet;
 
 /// Spaces that only make sense with the whole cluster: its tokens, its clock, and the notes of a restore.
-const WHOLE_CLUSTER_ONLY: [&str; 3] = [access::SPACE, CLOCK_SPACE, RESTORE_SPACE];
+const WHOLE_CLUSTER_ONLY: [&str; 4] = [access::SPACE, access::SIGNING_SPACE, CLOCK_SPACE, RESTORE_SPACE];
 
 /// The spaces that `--space` names.
 #[derive(Debug)]
@@ -40,7 +40,20 @@ impl SpaceSelection {
                 "the space {name} belongs to the cluster itself: --space and --as cannot name it"
             )));
         }
+        if new_name.is_some_and(|new_name| names.iter().copied().chain([new_name]).any(is_file_space)) {
+            return Err(Failure::Usage(
+                "files have fixed spaces: --as cannot rename or replace them".to_owned(),
+            ));
+        }
+        if names.contains(chunks::SPACE) && !names.contains(FILES_SPACE) {
+            let why =
+                format!("{} cannot be restored alone: --space {FILES_SPACE} includes it", chunks::SPACE);
+            return Err(Failure::Usage(why));
+        }
         let mut spaces = names.iter().map(|name| find_space(backup, name)).collect::<Result<Vec<_>, _>>()?;
+        if names.contains(FILES_SPACE) && !names.contains(chunks::SPACE) {
+            spaces.extend(backup.iter().find(|space| space.name == chunks::SPACE).cloned());
+        }
         let mut options: Vec<String> = names.iter().map(|name| format!("--space {name}")).collect();
         if let Some(new_name) = new_name {
             let [space] = &mut spaces[..] else {

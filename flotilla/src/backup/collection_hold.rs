@@ -1,0 +1,85 @@
+//! Keeps the cluster from deleting chunks while a backup runs: a file that is deleted after the snapshot must still be copied.
+//!
+//! A backup is complete because every chunk was read, not because the hold lasted. So a hold that cannot be written, as on a
+//! full disk, does not stop the backup; a chunk that is then gone does.
+
+use super::chunk_client::ChunkClient;
+use super::random_u64;
+use client::Client;
+use kvserver::service::SpacesJson;
+use service_host::chunks;
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// How long the hold outlives a command that is killed.
+const TTL: Duration = Duration::from_secs(120);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
+
+/// How long the finished command waits for the hold's end.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// One command's hold on collection.
+pub(super) struct CollectionHold<'a> {
+    client: &'a Client,
+    chunks: &'a ChunkClient,
+    holder: String,
+    /// Whether the cluster is known to store chunks. Until then nothing is written to it.
+    is_needed: AtomicBool,
+}
+
+impl<'a> CollectionHold<'a> {
+    /// Runs `work` while collection is held.
+    pub(super) async fn run_while_held<T>(
+        client: &'a Client,
+        chunks: &'a ChunkClient,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let holder = format!("backup-{:016x}", random_u64());
+        let hold = Self { client, chunks, holder, is_needed: AtomicBool::new(false) };
+        hold.renew().await;
+        let output = tokio::select! {
+            output = work => output,
+            never = hold.renew_forever() => match never {},
+        };
+        hold.release().await;
+        output
+    }
+
+    async fn renew_forever(&self) -> Infallible {
+        loop {
+            sleep(RENEWAL_INTERVAL).await;
+            self.renew().await;
+        }
+    }
+
+    async fn renew(&self) {
+        if !self.is_needed.load(Ordering::Relaxed) && !self.has_chunk_space().await {
+            return;
+        }
+        self.is_needed.store(true, Ordering::Relaxed);
+        if let Err(why) = self.chunks.hold_collection(&self.holder, TTL).await {
+            tracing::warn!(
+                "the backup fails if a file is deleted while it runs: cannot keep its chunks: {why}"
+            );
+        }
+    }
+
+    async fn has_chunk_space(&self) -> bool {
+        let body = self.client.get_from_any_node("/v1/spaces").await.unwrap_or_default();
+        let listed: SpacesJson = serde_json::from_slice(&body).unwrap_or_default();
+        listed.spaces.iter().any(|space| space.name == chunks::SPACE)
+    }
+
+    async fn release(&self) {
+        if !self.is_needed.load(Ordering::Relaxed) {
+            return;
+        }
+        let released =
+            timeout(RELEASE_TIMEOUT, self.chunks.hold_collection(&self.holder, Duration::ZERO)).await;
+        if !matches!(released, Ok(Ok(()))) {
+            tracing::debug!("the hold on deleted files ends when it expires");
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! The chunks of files in a backup: uncompressed, because most large files are compressed already.
+//!
+//! ```text
+//! chunks-00001: "flotilla chunks 1\n", then for each chunk:
+//!     blob id (32 hex digits), number (u32 LE), length (u32 LE), SHA-256 (32 bytes), data
+//! ```
+//!
+//! A blob's chunks follow each other in order, and may continue in the next pack.
+
+use super::parts::{ChecksumWriter, PartChecksum, corruption_error};
+use bytes::Bytes;
+use service_cli::Failure;
+use service_host::chunks::{BlobId, CHUNK_BYTES};
+use sha2::{Digest, Sha256};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::path::{Path, PathBuf};
+
+/// The header of each pack; its last digit is the format version.
+const MAGIC: &[u8; 18] = b"flotilla chunks 1\n";
+
+/// The size at which a pack is closed, so that damage is confined to one pack.
+const PACK_BYTES: usize = 64 << 20;
+
+/// Writes chunks to packs in a folder.
+pub(super) struct PackWriter {
+    folder: PathBuf,
+    written: Vec<PartChecksum>,
+    /// The open pack, and the bytes of chunks in it.
+    open: Option<(ChecksumWriter, usize)>,
+}
+
+impl PackWriter {
+    pub(super) fn new(folder: &Path) -> Self {
+        Self { folder: folder.to_owned(), written: Vec::new(), open: None }
+    }
+
+    /// Appends a chunk of at most [`CHUNK_BYTES`].
+    pub(super) fn append_chunk(&mut self, blob: BlobId, number: u32, data: &[u8]) -> Result<(), Failure> {
+        self.try_append(blob, number, data).map_err(|error| self.write_failure(error))
+    }
+
+    /// Closes the last pack; all packs are then durable.
+    pub(super) fn finish_packs(mut self) -> Result<Vec<PartChecksum>, Failure> {
+        self.close_pack().map_err(|error| self.write_failure(error))?;
+        Ok(self.written)
+    }
+
+    fn try_append(&mut self, blob: BlobId, number: u32, data: &[u8]) -> io::Result<()> {
+        assert!(data.len() <= CHUNK_BYTES, "the caller has checked the chunk's length");
+        let (mut file, bytes) = match self.open.take() {
+            Some(open) => open,
+            None => {
+                let mut file = ChecksumWriter::create(&self.folder.join(self.open_name()))?;
+                file.write_all(MAGIC)?;
+                (file, 0)
+            }
+        };
+        let (id, length, sha256) = (blob.to_string(), data.len() as u32, Sha256::digest(data));
+        for field in [id.as_bytes(), &number.to_le_bytes(), &length.to_le_bytes(), &sha256, data] {
+            file.write_all(field)?;
+        }
+        self.open = Some((file, bytes + data.len()));
+        if bytes + data.len() >= PACK_BYTES { self.close_pack() } else { Ok(()) }
+    }
+
+    fn close_pack(&mut self) -> io::Result<()> {
+        let Some((file, _)) = self.open.take() else { return Ok(()) };
+        self.written.push(PartChecksum { name: self.open_name(), sha256: file.finish()? });
+        Ok(())
+    }
+
+    fn open_name(&self) -> String {
+        format!("chunks-{:05}", self.written.len() + 1)
+    }
+
+    fn write_failure(&self, error: io::Error) -> Failure {
+        Failure::on_path("write", &self.folder.join(self.open_name()), error)
+    }
+}
+
+/// What precedes a chunk's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ChunkHeader {
+    pub(crate) blob: BlobId,
+    pub(crate) number: u32,
+    pub(crate) length: u32,
+    sha256: [u8; 32],
+}
+
+/// Reads one pack.
+pub(super) struct PackReader {
+    path: PathBuf,
+    file: BufReader<File>,
+    /// The length of the last header's data, unless it has been read.
+    unread_bytes: u32,
+}
+
+impl PackReader {
+    pub(super) fn open(path: PathBuf) -> Result<Self, Failure> {
+        let file = File::open(&path).map_err(|error| Failure::on_path("read", &path, error))?;
+        let mut pack = Self { path, file: BufReader::new(file), unread_bytes: 0 };
+        match pack.read_array()? == *MAGIC {
+            true => Ok(pack),
+            false => Err(corruption_error(&pack.path, "it holds no chunks")),
+        }
+    }
+
+    /// Skips to the next chunk; `None` at the end.
+    pub(super) fn next_header(&mut self) -> Result<Option<ChunkHeader>, Failure> {
+        let skipped = self.file.seek_relative(std::mem::take(&mut self.unread_bytes).into());
+        let is_at_end = skipped.and_then(|()| Ok(self.file.fill_buf()?.is_empty()));
+        if is_at_end.map_err(|error| Failure::on_path("read", &self.path, error))? {
+            return Ok(None);
+        }
+        let id: [u8; 32] = self.read_array()?;
+        let (number, length) =
+            (u32::from_le_bytes(self.read_array()?), u32::from_le_bytes(self.read_array()?));
+        let blob = str::from_utf8(&id).ok().and_then(|id| id.parse().ok());
+        let (Some(blob), true) = (blob, length as usize <= CHUNK_BYTES) else {
+            return Err(corruption_error(&self.path, "a chunk's header is invalid"));
+        };
+        self.unread_bytes = length;
+        Ok(Some(ChunkHeader { blob, number, length, sha256: self.read_array()? }))
+    }
+
+    /// The verified data of `header`, which [`next_header`](Self::next_header) has just returned.
+    pub(super) fn read_data(&mut self, header: &ChunkHeader) -> Result<Bytes, Failure> {
+        let mut data = vec![0; std::mem::take(&mut self.unread_bytes) as usize];
+        self.file.read_exact(&mut data).map_err(|error| corruption_error(&self.path, error))?;
+        if Sha256::digest(&data)[..] != header.sha256 {
+            let why = format!("chunk {} of blob {} is not what was written", header.number, header.blob);
+            return Err(corruption_error(&self.path, why));
+        }
+        Ok(data.into())
+    }
+
+    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], Failure> {
+        let mut bytes = [0; N];
+        self.file.read_exact(&mut bytes).map_err(|error| corruption_error(&self.path, error))?;
+        Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::parts::encode_hex;
+    use super::*;
+
+    const ID: &str = "000102030405060708090a0b0c0d0e0f";
+
+    fn read_all(path: &Path) -> Result<Vec<(u32, Bytes)>, Failure> {
+        let (mut pack, mut chunks) = (PackReader::open(path.to_owned())?, Vec::new());
+        while let Some(header) = pack.next_header()? {
+            chunks.push((header.number, pack.read_data(&header)?));
+        }
+        Ok(chunks)
+    }
+
+    /// A pack's layout does not change, and no flipped or missing byte yields other data.
+    #[test]
+    fn golden_pack_and_its_damage() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let mut packs = PackWriter::new(folder.path());
+        packs.append_chunk(ID.parse().expect("an id"), 7, b"abc").expect("written");
+        let path = folder.path().join(&packs.finish_packs().expect("written")[0].name);
+        let bytes = std::fs::read(&path).expect("a pack");
+        assert_eq!(bytes[..58], *format!("flotilla chunks 1\n{ID}\x07\0\0\0\x03\0\0\0").as_bytes());
+        let sha256 = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+        assert_eq!((encode_hex(&bytes[58..90]).as_str(), &bytes[90..]), (sha256, &b"abc"[..]));
+        assert_eq!(read_all(&path).expect("whole"), [(7, Bytes::from("abc"))]);
+        for at in 0..bytes.len() {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 0x81;
+            for damaged in [&flipped[..], &bytes[..at]] {
+                std::fs::write(&path, damaged).expect("written");
+                assert!(read_all(&path).unwrap_or_default().iter().all(|(_, data)| data == "abc"), "{at}");
+            }
+        }
+    }
+}

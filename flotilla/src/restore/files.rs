@@ -1,0 +1,154 @@
+//! Restores files, in an order in which the cluster's cleanup deletes nothing that is merely incomplete:
+//!
+//! 1. buckets and the blobs' records: an object without its bucket is deleted, as is a chunk without its record;
+//! 2. chunks, so that a file appears only once it can be read;
+//! 3. objects and parts, with all other keys;
+//! 4. uploads: the cleanup of an expired or closed upload would miss parts that arrive later.
+//!
+//! Files are never merged into a cluster that has some. A restored key could replace a newer file without releasing its blobs,
+//! and a blob that the cluster has released would be deleted after the restore had brought it back.
+
+use super::checkpoint::RestoreOwnershipClaim;
+use super::node_keys::NodeKeyFilter;
+use super::puts::{CHECKPOINT_INTERVAL, RestoreWriter};
+use crate::admin::{self, AdminConnectionArgs, AdminRequest};
+use crate::backup::{self, BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient, StoredBackup, StoredFiles};
+use crate::backup::{BackupEntryOrTombstone, FILES_SPACE, KeyOrSequenceValue, SortedEntrySource};
+use crate::kv::progress::progress_bar;
+use client::{Client, WritePrecondition};
+use futures_util::future::try_join_all;
+use kvserver::service::{SpaceJson, UpgradeJson};
+use proto::FormatLevel;
+use service_cli::nodes::REQUEST_TIMEOUT;
+use service_cli::{Failure, NodesFlag};
+use service_host::chunks;
+use tokio::task::coop::consume_budget;
+use tokio::time::Instant;
+
+/// The prefixes of buckets and uploads in [`FILES_SPACE`], whose layout is a stored format of `service-objects`.
+const BUCKETS: &[u8] = b"b/";
+const UPLOADS: &[u8] = b"u/";
+
+/// The format level from which a cluster stores chunks.
+const CHUNKS_LEVEL: FormatLevel = FormatLevel(3);
+
+/// Fails unless the cluster can store chunks and holds no files.
+pub(super) async fn check_cluster_takes_files(
+    client: &Client,
+    nodes: &NodesFlag,
+    own: &NodeKeyFilter,
+    spaces: &[SpaceJson],
+) -> Result<(), Failure> {
+    const ADVICE: &str = "--without-files restores everything else";
+    let admin = AdminConnectionArgs::for_nodes(nodes.clone(), REQUEST_TIMEOUT);
+    let upgrade: UpgradeJson =
+        admin::get_from_any_node(&admin, AdminRequest::new_get("/v1/cluster/upgrade")).await?;
+    if FormatLevel(upgrade.level) < CHUNKS_LEVEL {
+        return Err(Failure::Failed(format!(
+            "the backup has files, which this cluster cannot store before `flotilla upgrade finish`; {ADVICE}"
+        )));
+    }
+    for space in spaces.iter().filter(|space| backup::is_file_space(&space.name)) {
+        if !own.has_only_node_keys(client, &space.name).await? {
+            return Err(Failure::Failed(format!(
+                "the cluster has buckets or files, or deleted files that are not collected yet, and the backup's files cannot \
+                 be merged with them: restore into a new cluster and copy files from there; {ADVICE}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Restores the buckets, and the records and chunks of `files`, from the checkpoint on.
+pub(super) async fn restore_blobs(
+    (chain, files): (&[StoredBackup], &StoredFiles),
+    (client, nodes): (&Client, &NodesFlag),
+    run: &RestoreOwnershipClaim,
+) -> Result<(), Failure> {
+    let restored = match run.restored_chunks().await? {
+        Some(restored) => restored,
+        None => {
+            put_missing_keys(chain, client, |space, key, value| match space {
+                FILES_SPACE => key.starts_with(BUCKETS),
+                _ => chunks::parse_blob_record(key, value).is_some(),
+            })
+            .await?;
+            run.save_restored_chunks(0).await?;
+            0
+        }
+    };
+    put_chunks(files, &ChunkClient::new(client, nodes).await?, restored, run).await
+}
+
+/// Whether a key of [`FILES_SPACE`] is restored by this module, before or after the other keys.
+pub(super) fn is_restored_separately(key: &[u8]) -> bool {
+    key.starts_with(BUCKETS) || key.starts_with(UPLOADS)
+}
+
+/// Restores the records of uploads. Their parts must be there.
+pub(super) async fn restore_uploads(chain: &[StoredBackup], client: &Client) -> Result<(), Failure> {
+    put_missing_keys(chain, client, |space, key, _| space == FILES_SPACE && key.starts_with(UPLOADS)).await
+}
+
+/// Writes the keys that `is_wanted` accepts by their space, key and value, unless they exist.
+async fn put_missing_keys(
+    chain: &[StoredBackup],
+    client: &Client,
+    is_wanted: impl Fn(&str, &[u8], &[u8]) -> bool,
+) -> Result<(), Failure> {
+    let manifest = &chain[0].manifest;
+    let spaces = manifest.spaces.iter().filter(|space| backup::is_file_space(&space.name));
+    let homes: Vec<(&SpaceJson, Client)> = spaces.map(|space| (space, client.space(&space.name))).collect();
+    let (mut entries, mut puts) = (backup::merge_chain(chain)?, RestoreWriter::new(manifest.taken_ms));
+    while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
+        consume_budget().await;
+        if let Some(KeyOrSequenceValue::Key { value, stay, .. }) = held
+            && let Some((space, home)) = homes.iter().find(|(space, _)| space.id == place.space)
+            && is_wanted(&space.name, &place.key, &value)
+        {
+            puts.start_put(home, place, (value, stay), WritePrecondition::Absent).await?;
+        }
+    }
+    puts.flush().await.map(drop)
+}
+
+/// Writes all chunks but the first `restored`, which an earlier run has written.
+async fn put_chunks(
+    files: &StoredFiles,
+    client: &ChunkClient,
+    restored: u64,
+    run: &RestoreOwnershipClaim,
+) -> Result<(), Failure> {
+    let (progress, mut stored) = (progress_bar(Some(files.bytes()), "bytes"), files.chunks());
+    let (mut batch, mut bytes, mut count, mut saved) = (Vec::new(), 0, 0, Instant::now());
+    while let Some(header) = stored.next_header()? {
+        consume_budget().await;
+        progress.inc(header.length.into());
+        count += 1;
+        if count <= restored {
+            continue;
+        }
+        let data = stored.read_data(&header)?;
+        bytes += data.len();
+        batch.push(async move {
+            client.restore_chunk(header.blob, header.number, data).await.map_err(|why| {
+                Failure::Failed(format!(
+                    "cannot restore chunk {} of blob {}: {why}",
+                    header.number, header.blob
+                ))
+            })
+        });
+        if batch.len() < BATCH_CHUNKS_MAX && bytes < BATCH_BYTES_MAX {
+            continue;
+        }
+        try_join_all(std::mem::take(&mut batch)).await?;
+        bytes = 0;
+        if saved.elapsed() >= CHECKPOINT_INTERVAL {
+            run.save_restored_chunks(count).await?;
+            saved = Instant::now();
+        }
+    }
+    try_join_all(batch).await?;
+    progress.finish_and_clear();
+    run.save_restored_chunks(count).await
+}
