@@ -19,6 +19,8 @@ pub struct Route<H> {
     pub permission: RoutePermission,
     /// `None` keeps the route out of `/openapi.json`.
     pub doc: Option<RouteDoc>,
+    /// Whether the route carries bulk data, so that its handler may run for any length of time.
+    pub is_long_running: bool,
     /// Answers the request.
     pub handler: H,
 }
@@ -26,7 +28,8 @@ pub struct Route<H> {
 impl<H> Route<H> {
     /// An undocumented route.
     pub fn new(methods: &[Method], path: impl Into<String>, permission: RoutePermission, handler: H) -> Self {
-        Self { methods: methods.to_vec(), path: path.into(), permission, doc: None, handler }
+        let (methods, path) = (methods.to_vec(), path.into());
+        Self { methods, path, permission, doc: None, is_long_running: false, handler }
     }
 
     /// Documents the route.
@@ -37,8 +40,8 @@ impl<H> Route<H> {
 
     /// Wraps the handler.
     pub fn map_handler<T>(self, wrap: impl FnOnce(H) -> T) -> Route<T> {
-        let Self { methods, path, permission, doc, handler } = self;
-        Route { methods, path, permission, doc, handler: wrap(handler) }
+        let Self { methods, path, permission, doc, is_long_running, handler } = self;
+        Route { methods, path, permission, doc, is_long_running, handler: wrap(handler) }
     }
 
     fn accepts_method(&self, method: &Method) -> bool {

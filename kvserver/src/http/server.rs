@@ -180,7 +180,7 @@ impl Server {
         let local = listener.local_address().parse().map_err(unparsed)?;
         let (stop, stopped) = watch::channel(false);
         routes.extend(mounted.iter().flat_map(http_routes::routes_from_router));
-        let routes = routes.into_iter().map(|route| route.map_handler(service_handler::handler_from_router));
+        let routes = routes.into_iter().map(service_handler::adapt_service_route);
         let routes = Arc::new(RouteTable::new(api::routes(), routes.collect()));
         let server = Arc::new(HttpServerState::new(
             config,

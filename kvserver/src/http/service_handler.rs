@@ -1,5 +1,7 @@
 //! Calls a service's axum handler as the last step of the pipeline. The handler reads its body as a stream, and its response may
 //! be whole, a stream, or a switch to another protocol.
+//!
+//! A long-running route carries bulk data. Its handler has no deadline; a client that stops sending or reading still times out.
 
 use crate::audit::WriterIdentity;
 use crate::http::context::{Handler, RequestContext};
@@ -12,8 +14,8 @@ use axum::body::{Body, HttpBody};
 use axum::extract::{DefaultBodyLimit, Request};
 use axum::response::Response;
 use futures_util::future::Either;
-use http_routes::Problem;
-use hyper::header::CONTENT_LENGTH;
+use http_routes::{Problem, Route, ServiceRoute};
+use hyper::header::{CONTENT_LENGTH, HeaderValue};
 use hyper::{Method, StatusCode};
 use proto::{Code, Error, FailureOutcome};
 use std::sync::Arc;
@@ -24,10 +26,22 @@ use tower_service::Service;
 /// The most bytes of a body that an extractor buffers, unless its route sets another limit.
 const BODY_BYTES_MAX: usize = 2 << 20;
 
-/// The table's handler for a service's route.
-pub(crate) fn handler_from_router(router: Router) -> Handler {
+/// Marks a request for a long-running route, in its extensions.
+#[derive(Clone, Copy)]
+struct LongRunningMarker;
+
+/// The table's entry for a service's route.
+pub(crate) fn adapt_service_route(route: ServiceRoute) -> Route<Handler> {
+    let is_long_running = route.is_long_running;
+    route.map_handler(|router| handler_from_router(router, is_long_running))
+}
+
+fn handler_from_router(router: Router, is_long_running: bool) -> Handler {
     Arc::new(move |mut routed| {
         routed.request.extensions_mut().insert(router.clone());
+        if is_long_running {
+            routed.request.extensions_mut().insert(LongRunningMarker);
+        }
         Box::pin(pipeline::run_request_middleware(
             routed,
             InflightLimitKind::Services,
@@ -51,10 +65,12 @@ async fn handle_service_request(mut context: RequestContext<'_>) -> Result<Respo
     }
     let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let Some(bytes) = response.body().size_hint().exact().filter(|_| !is_upgrade) {
-        return Ok(ResponseWithPermit::Sized(
-            response,
-            server.reserve_response_memory(body_bytes_in_memory(bytes), outcome)?,
-        ));
+        if !is_long_running(&context) || bytes <= BODY_BYTES_MAX as u64 {
+            let permit = server.reserve_response_memory(body_bytes_in_memory(bytes), outcome)?;
+            return Ok(ResponseWithPermit::Sized(response, permit));
+        }
+        // A download is a stream, so that it ends when its token is revoked. It keeps its length.
+        response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(bytes));
     }
     let permit = context.acquire_stream_permit(outcome)?;
     Ok(match is_upgrade {
@@ -75,8 +91,9 @@ async fn call_service_router(
     let mut router: Router = head.extensions.remove().expect("the route's handler added its router");
     let body = context.body.take_as_stream(server.config.body_read_timeout());
     let full = || Error::new(Code::Overloaded, "bytes of bodies in flight have reached their limit");
-    let _memory = server
-        .bodies
+    let is_long_running = is_long_running(context);
+    let limiter = if is_long_running { &server.uploads } else { &server.bodies };
+    let _memory = limiter
         .try_acquire(body_bytes_in_memory(body.size_hint().exact().unwrap_or(u64::MAX)))
         .ok_or_else(full)?;
     head.headers.insert(REQUEST_ID, context.id.header_value());
@@ -89,12 +106,20 @@ async fn call_service_router(
         Some(context) => Either::Left(traces::with_trace_context(context, responding)),
         None => Either::Right(responding),
     };
+    if is_long_running {
+        let Ok(response) = responding.await;
+        return Ok(response);
+    }
     let Ok(Ok(response)) = timeout(Duration::from_millis(server.config.timeout_ms_max), responding).await
     else {
         let message = "the service did not begin to answer in time".into();
         return Err(Error { code: Code::Timeout, outcome, message }.into());
     };
     Ok(response)
+}
+
+fn is_long_running(context: &RequestContext<'_>) -> bool {
+    context.head.extensions.get::<LongRunningMarker>().is_some()
 }
 
 /// How many bytes of a body of this length are in memory at once: a longer one passes in pieces.

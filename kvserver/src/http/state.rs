@@ -63,6 +63,8 @@ pub(crate) struct HttpServerState {
     pub(crate) requests: CapacityLimiter,
     pub(crate) service_requests: CapacityLimiter,
     pub(crate) bodies: CapacityLimiter,
+    /// The bodies of long-running routes. Separate, so that slow uploads cannot crowd out writes of keys.
+    pub(crate) uploads: CapacityLimiter,
     pub(crate) answers: Arc<CapacityLimiter>,
     /// Streams hold their connections indefinitely, so they may use only some of them.
     pub(crate) streams: Arc<StreamQuota>,
@@ -92,6 +94,7 @@ impl HttpServerState {
             requests: CapacityLimiter::new(config.requests_in_flight_max),
             service_requests: CapacityLimiter::new(config.requests_in_flight_max),
             bodies: CapacityLimiter::new(config.body_bytes_in_flight_max),
+            uploads: CapacityLimiter::new(config.body_bytes_in_flight_max),
             answers: Arc::new(CapacityLimiter::new(ANSWER_BYTES_IN_FLIGHT_MAX)),
             streams: StreamQuota::new(streams_max, STREAMS_PER_FREE_STREAM),
             config,

@@ -91,6 +91,10 @@ impl ConnectionAuth {
         self.caller.borrow().clone().unwrap_or_default()
     }
 
+    pub(crate) fn policy(&self) -> &ListenerAccessPolicy {
+        &self.policy
+    }
+
     /// Identifies the caller of one request by its optional token.
     pub(crate) fn identify_request_caller(&self, token: Option<&str>) -> Result<Caller, Error> {
         self.policy.authenticate_and_authorize(token)

@@ -24,6 +24,8 @@ pub struct HostEnvironment {
     pub(crate) sockets: Arc<dyn Sockets>,
     /// `None` for the HTTP client of the node's context.
     pub(crate) transport: Option<Arc<dyn Transport>>,
+    /// `None` in a host without a disk.
+    pub(crate) chunk_storage: Option<chunks::Environment>,
 }
 
 impl HostEnvironment {
@@ -68,6 +70,12 @@ impl HostEnvironment {
     pub fn with_transport(self, transport: Arc<dyn Transport>) -> Self {
         Self { transport: Some(transport), ..self }
     }
+
+    /// Gives the services [`Host::chunks`](crate::Host::chunks), on the disk and the cluster of `chunk_storage`.
+    #[must_use]
+    pub fn with_chunk_storage(self, chunk_storage: chunks::Environment) -> Self {
+        Self { chunk_storage: Some(chunk_storage), ..self }
+    }
 }
 
 impl Default for HostEnvironment {
@@ -81,6 +89,7 @@ impl Default for HostEnvironment {
             clock_skew: SharedClockSkew::default(),
             sockets: Arc::new(SystemSockets),
             transport: None,
+            chunk_storage: None,
         }
     }
 }

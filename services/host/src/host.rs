@@ -6,23 +6,27 @@ pub use page::{ConsolePage, ConsolePageRequest, ServiceConsolePage};
 
 use crate::auth::{ListenerAccessPolicy, NodeAccessConfig, OWN_NAME};
 use crate::clock::ClusterClock;
+use crate::descriptors::ConnectionKind;
 use crate::environment::HostEnvironment;
 use crate::guard::Guard;
 use crate::log_tail::LogTail;
 use crate::pause::{PauseDetector, PausedError};
 use crate::playground::Playground;
 use crate::settings::{CustomSetting, ListenerSettings, Settings};
-use crate::sockets::Sockets;
+use crate::sockets::{DatagramSocket, Sockets};
 use access::Caller;
 use bytes::Bytes;
+use chunks::Chunks;
 use client::{Client, ClusterTime, Transport};
 use futures_util::future::BoxFuture;
 use http_routes::RoutePermission;
 use parking_lot::Mutex;
-use proto::{NodeId, Right};
+use proto::{Code, NodeId, Right};
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
 use std::fmt;
+use std::io;
+use std::net::SocketAddr;
 use std::str::FromStr;
 use std::sync::{Arc, OnceLock};
 use tls::Tls;
@@ -62,6 +66,7 @@ pub(crate) struct SharedNodeState {
     environment: HostEnvironment,
     pauses: Arc<PauseDetector>,
     clock: Arc<ClusterClock>,
+    chunks: Option<Chunks>,
     /// Set once all services have declared their parts.
     pages: OnceLock<Vec<ServiceConsolePage>>,
     /// Values shared between services, by type.
@@ -87,6 +92,16 @@ impl Host {
     /// keys under `tasks/`.
     pub fn space(&self) -> Client {
         self.node.context.founder.space(self.name())
+    }
+
+    /// Bulk storage on the nodes' disks.
+    ///
+    /// # Errors
+    /// [`Code::Unavailable`] in a host that was assembled without [chunk storage](HostEnvironment::with_chunk_storage).
+    pub fn chunks(&self) -> Result<&Chunks, proto::Error> {
+        self.node
+            .chunks()
+            .ok_or_else(|| proto::Error::new(Code::Unavailable, "this node has no disk for files"))
     }
 
     /// The cluster's time, for all expiry, retention and scheduling. It waits for the cluster only on first use, after 5 s
@@ -169,7 +184,8 @@ impl Host {
         self.node.context.access.authenticator.identify(Some(token))
     }
 
-    pub(crate) fn authenticator(&self) -> &access::Authenticator {
+    /// Identifies callers, for services whose protocol has its own form of credentials.
+    pub fn authenticator(&self) -> &access::Authenticator {
         &self.node.context.access.authenticator
     }
 
@@ -222,6 +238,15 @@ impl Host {
     /// A listener's configured address.
     pub fn door_address(&self, listener_name: &str) -> Option<&str> {
         self.listener_settings()?.address(listener_name)
+    }
+
+    /// Opens a UDP port for one client of a protocol that answers from a new port. Port 0 takes a free one.
+    ///
+    /// # Errors
+    /// The operating system's I/O error, or as [`ConnectionKind::admit`].
+    pub async fn bind_udp(&self, address: SocketAddr) -> io::Result<Box<dyn DatagramSocket>> {
+        ConnectionKind::ServiceClient.admit()?;
+        self.sockets().bind_udp(&address.to_string()).await
     }
 
     /// The value of type `T` that this node's services share, created on first use.
@@ -306,14 +331,20 @@ impl Host {
 }
 
 impl SharedNodeState {
-    pub(crate) fn new(mut context: NodeContext, environment: HostEnvironment) -> Arc<Self> {
+    pub(crate) fn new(mut context: NodeContext, mut environment: HostEnvironment) -> Arc<Self> {
         let pauses = Arc::new(PauseDetector::new(context.node, environment.wall_clock.clone()));
         let clients = (&context.client, &context.founder);
         let clock = ClusterClock::new(context.node, clients, &environment, pauses.clone());
         context.client = context.client.with_time_source(clock.clone());
         context.founder = context.founder.with_time_source(clock.clone());
+        let chunks =
+            environment.chunk_storage.take().map(|storage| Chunks::new(context.founder.clone(), storage));
         let (pages, shared) = Default::default();
-        Arc::new(Self { context, environment, pauses, clock, pages, shared })
+        Arc::new(Self { context, environment, pauses, clock, chunks, pages, shared })
+    }
+
+    pub(crate) fn chunks(&self) -> Option<&Chunks> {
+        self.chunks.as_ref()
     }
 
     pub(crate) fn clock(&self) -> &ClusterClock {

@@ -6,8 +6,10 @@ use crate::error::Failure;
 use crate::host::Host;
 use crate::listener::{Listener, ListenerRouteDoc};
 use crate::methods::method_filter;
+use crate::request_authorizer::RequestAuthorizer;
 use crate::routes::BODY_BYTES_MAX;
 use crate::supervisor::catch_panic;
+use crate::timeout_body::TimeoutBody;
 use access::{Caller, StreamPermit, StreamQuota, StreamQuotaKey};
 use axum::Router;
 use axum::body::{Body, HttpBody};
@@ -38,6 +40,9 @@ use tower_service::Service as _;
 /// The longest head of a request, in bytes.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
+/// The most that a self-authenticating listener reads at once, in bytes: its bodies are bulk data.
+const BULK_BUFFER_BYTES_MAX: usize = 512 << 10;
+
 /// A token may have this many requests in flight per free connection, so at most seven eighths of the listener's
 /// connections.
 const REQUESTS_PER_FREE_CONNECTION: usize = 7;
@@ -49,7 +54,7 @@ pub struct HttpPeer {
     pub peer: SocketAddr,
     /// The local address.
     pub local: SocketAddr,
-    /// The authenticated caller.
+    /// The authenticated caller; [`Caller::Nobody`] at a self-authenticating listener.
     pub caller: Caller,
 }
 
@@ -72,8 +77,29 @@ impl Listener {
 
     /// As [`http`](Self::http), with a summary and a link for each route in `/openapi.json`.
     pub fn documented_http(name: &'static str, needs: Right, routes: ListenerRoutes<()>) -> Self {
-        let router = routes.router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX));
-        let state = Arc::new(HttpListenerState { router, requests: OnceLock::new() });
+        let routes = routes.map_router(|router| router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX)));
+        Self::from_routes(name, needs, routes, false)
+    }
+
+    /// As [`documented_http`](Self::documented_http), for a protocol with its own authentication and bodies of any size. The
+    /// host neither identifies nor rejects callers: each handler must ask the request's [`RequestAuthorizer`]. A body fails if
+    /// nothing of it arrives within the message timeout.
+    pub fn self_authenticating_http(name: &'static str, needs: Right, routes: ListenerRoutes<()>) -> Self {
+        let routes = routes.map_router(|router| router.layer(DefaultBodyLimit::disable()));
+        Self::from_routes(name, needs, routes, true)
+    }
+
+    fn from_routes(
+        name: &'static str,
+        needs: Right,
+        routes: ListenerRoutes<()>,
+        is_self_authenticating: bool,
+    ) -> Self {
+        let state = Arc::new(HttpListenerState {
+            router: routes.router,
+            quota: Arc::default(),
+            is_self_authenticating,
+        });
         Self::tcp(name, needs, move |host, connection| serve_http_connection(host, connection, state.clone()))
             .with_request_auth(routes.docs)
     }
@@ -121,18 +147,21 @@ impl<S: Clone + Send + Sync + 'static> ListenerRoutes<S> {
 /// The state that an HTTP listener's connections share.
 struct HttpListenerState {
     router: Router,
-    /// Created by the first request, whose host has the listener's settings.
-    requests: OnceLock<Arc<StreamQuota>>,
+    quota: Arc<RequestQuota>,
+    is_self_authenticating: bool,
 }
 
-impl HttpListenerState {
+/// A listener's requests in flight, by token. The first request initializes it: its host has the listener's settings.
+#[derive(Default)]
+pub(crate) struct RequestQuota(OnceLock<Arc<StreamQuota>>);
+
+impl RequestQuota {
     /// Counts a request against its caller's token, so that the long polls of one token leave connections to others. Callers
     /// without a token are not counted.
-    fn count_request(&self, host: &Host, caller: &Caller) -> Result<Option<StreamPermit>, Error> {
+    pub(crate) fn count_request(&self, host: &Host, caller: &Caller) -> Result<Option<StreamPermit>, Error> {
         let (Caller::Holder(_), Some(settings)) = (caller, host.listener_settings()) else { return Ok(None) };
-        let quota = self
-            .requests
-            .get_or_init(|| StreamQuota::new(settings.connections_max, REQUESTS_PER_FREE_CONNECTION));
+        let quota =
+            self.0.get_or_init(|| StreamQuota::new(settings.connections_max, REQUESTS_PER_FREE_CONNECTION));
         quota.acquire_stream(StreamQuotaKey::new(caller, None, false)).map(Some)
     }
 }
@@ -145,9 +174,6 @@ async fn serve_http_connection(
     let pass = connection.pass();
     let visitor =
         HttpPeer { peer: connection.peer(), local: connection.local()?, caller: connection.caller() };
-    let header_timeout = host.listener_settings().map_or(Duration::MAX, |listener_settings| {
-        Duration::from_millis(listener_settings.message_timeout_ms)
-    });
     let answer = service_fn(|request: Request<Incoming>| {
         let (host, state, visitor, pass) = (host.clone(), state.clone(), visitor.clone(), pass.clone());
         async move { Ok::<Response, Infallible>(handle_traced(&host, &state, (visitor, pass), request).await) }
@@ -157,9 +183,17 @@ async fn serve_http_connection(
     server
         .half_close(true)
         .timer(TokioTimer::new())
-        .header_read_timeout(header_timeout)
+        .header_read_timeout(message_timeout(&host))
         .max_buf_size(HEAD_BYTES_MAX);
+    if state.is_self_authenticating {
+        server.max_buf_size(BULK_BUFFER_BYTES_MAX).max_header_size(HEAD_BYTES_MAX);
+    }
     Ok(server.serve_connection(TokioIo::new(connection), answer).with_upgrades().await?)
+}
+
+fn message_timeout(host: &Host) -> Duration {
+    host.listener_settings()
+        .map_or(Duration::MAX, |settings| Duration::from_millis(settings.message_timeout_ms))
 }
 
 /// An error as its status and message: other systems' clients read no problem documents.
@@ -197,11 +231,16 @@ async fn handle_request(
     {
         return reject_and_close((StatusCode::FORBIDDEN, why));
     }
+    if state.is_self_authenticating {
+        head.extensions.insert(HttpPeer { caller: Caller::Nobody, ..visitor });
+        let body = Body::new(TimeoutBody::new(body, message_timeout(host)));
+        return handle_unidentified(host, state, &pass, Request::from_parts(head, body)).await;
+    }
     visitor.caller = match identify_caller(&pass, &head) {
         Ok(caller) => caller,
         Err(error) => return reject_and_close(plain_text_error(error)),
     };
-    let _permit = match state.count_request(host, &visitor.caller) {
+    let _permit = match state.quota.count_request(host, &visitor.caller) {
         Ok(permit) => permit,
         Err(error) => return reject_and_close(plain_text_error(error)),
     };
@@ -223,13 +262,34 @@ async fn handle_request(
         Ok(Ok(stream)) => stream.map(|body| {
             Body::from_stream(body.into_data_stream().take_until(pass.wait_for_revocation(caller)))
         }),
-        Err(panic) => {
-            let (node, service) = (host.node(), host.name());
-            tracing::error!(%node, service, "request failed: {panic}");
-            (StatusCode::INTERNAL_SERVER_ERROR, "the service failed while handling this request")
-                .into_response()
-        }
+        Err(panic) => report_panic(host, &panic),
     }
+}
+
+/// Answers a request whose caller the service identifies.
+async fn handle_unidentified(
+    host: &Host,
+    state: &HttpListenerState,
+    pass: &ConnectionAuth,
+    mut request: Request,
+) -> Response {
+    let authorizer = RequestAuthorizer::new(
+        host.clone(),
+        pass.policy().clone(),
+        state.quota.clone(),
+        request.method().clone(),
+    );
+    request.extensions_mut().insert(authorizer.clone());
+    match catch_panic(async { Ok(state.router.clone().call(request).await) }).await {
+        Ok(Ok(response)) if authorizer.has_admitted() => response,
+        Ok(Ok(response)) => reject_and_close(response),
+        Err(panic) => report_panic(host, &panic),
+    }
+}
+
+fn report_panic(host: &Host, panic: &Failure) -> Response {
+    tracing::error!(node = %host.node(), service = host.name(), "request failed: {panic}");
+    (StatusCode::INTERNAL_SERVER_ERROR, "the service failed while handling this request").into_response()
 }
 
 /// A refusal that also closes the connection, so that a client without a token cannot hold a slot by repeating requests.

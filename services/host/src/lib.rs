@@ -38,6 +38,7 @@
 
 mod adapter;
 mod auth;
+mod chunk_routes;
 mod clock;
 mod command;
 mod connection;
@@ -55,6 +56,7 @@ mod log_tail;
 mod methods;
 mod pause;
 mod playground;
+mod request_authorizer;
 mod route_table;
 mod routes;
 mod service;
@@ -64,11 +66,13 @@ mod sockets;
 mod status;
 mod supervisor;
 mod task;
+mod timeout_body;
 mod unread_input;
 
 pub use access::{COOKIE, Caller, is_protected_space};
 pub use adapter::JsonBody;
 pub use auth::{ConnectionAuth, NodeAccessConfig};
+pub use chunks;
 pub use clock::{CLOCK_KEY, CLOCK_PATH, CLOCK_SKEW_MS_MAX, CLOCK_SPACE, NodeClockResponse, SharedClockSkew};
 pub use command::{Command, CommandOption, LinePrinter, ensure_service_space, send_change};
 pub use connection::Connection;
@@ -89,6 +93,7 @@ pub use maud::Markup;
 pub use pause::{PausedError, WallClock};
 pub use playground::{Action, NodeState, Playground, PlaygroundNode};
 pub use proto::{NodeId, PROGRAM_HEADER, Right};
+pub use request_authorizer::RequestAuthorizer;
 pub use routes::{BODY_BYTES_MAX, Routes};
 pub use service::{Parts, Service};
 pub use services::Services;

@@ -49,6 +49,7 @@ pub struct Listener {
     needs: Right,
     auth_method: AuthMethod,
     protocol: ProtocolHandler,
+    is_long_running: bool,
     pub(crate) http_routes: Vec<ListenerRouteDoc>,
 }
 
@@ -62,7 +63,7 @@ enum AuthMethod {
     FirstLine,
     /// The service authenticates them.
     ByService,
-    /// The host checks each HTTP request, and closes the connection after refusing one.
+    /// Each HTTP request is checked, and a refusal closes the connection.
     EachRequest,
     /// The protocol has no token: the listener is public or closed.
     Never,
@@ -94,6 +95,14 @@ impl Datagram {
     pub async fn reply(&self, bytes: &[u8]) -> io::Result<()> {
         self.socket.send(bytes, self.peer).await
     }
+
+    /// The listener's address, which may be a wildcard address.
+    ///
+    /// # Errors
+    /// The operating system's I/O error.
+    pub fn local_address(&self) -> io::Result<SocketAddr> {
+        self.socket.local_address()
+    }
 }
 
 /// An open port.
@@ -121,7 +130,14 @@ impl Listener {
     {
         let serve = move |host, connection| -> Served { Box::pin(serve(host, connection)) };
         let protocol = ProtocolHandler::Tcp(Arc::new(serve));
-        Self { name, needs, auth_method: AuthMethod::FirstLine, protocol, http_routes: Vec::new() }
+        Self {
+            name,
+            needs,
+            auth_method: AuthMethod::FirstLine,
+            protocol,
+            is_long_running: false,
+            http_routes: Vec::new(),
+        }
     }
 
     /// For protocols with their own authentication command: serve nothing else before
@@ -151,7 +167,21 @@ impl Listener {
     {
         let serve = move |host, datagram| -> Served { Box::pin(serve(host, datagram)) };
         let protocol = ProtocolHandler::Udp(Arc::new(serve));
-        Self { name, needs, auth_method: AuthMethod::Never, protocol, http_routes: Vec::new() }
+        Self {
+            name,
+            needs,
+            auth_method: AuthMethod::Never,
+            protocol,
+            is_long_running: false,
+            http_routes: Vec::new(),
+        }
+    }
+
+    /// For UDP protocols in which a datagram starts a session: the message timeout does not limit the handler, which must end
+    /// when its client falls silent. It holds one of the listener's slots until then.
+    #[must_use]
+    pub fn long_running(self) -> Self {
+        Self { is_long_running: true, ..self }
     }
 
     /// Whether the listener must stay closed: callers need a token, and its protocol cannot carry one.
@@ -188,6 +218,7 @@ impl Listener {
             settings: Arc::new(settings.clone()),
             access_policy: entrance,
             auth_method: self.auth_method,
+            is_long_running: self.is_long_running,
             slots: places,
         };
         let address = socket.address()?;
@@ -224,6 +255,7 @@ struct ListenerContext {
     settings: Arc<ListenerSettings>,
     access_policy: Arc<ListenerAccessPolicy>,
     auth_method: AuthMethod,
+    is_long_running: bool,
     slots: Arc<Semaphore>,
 }
 
@@ -368,6 +400,9 @@ impl ListenerContext {
     ) {
         let _open = self.part.track_connection();
         let answering = catch_panic(async { serve(self.host.clone(), datagram).await });
+        if self.is_long_running {
+            return self.log_outcome(answering.await);
+        }
         match timeout(Duration::from_millis(self.settings.message_timeout_ms), answering).await {
             Ok(answered) => self.log_outcome(answered),
             Err(_) => tracing::debug!(node = %self.host.node(), "datagram was not answered in time"),

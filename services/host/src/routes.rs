@@ -28,6 +28,7 @@ struct UnmountedRoute {
     methods: Vec<Method>,
     needs: Right,
     is_open: bool,
+    is_long_running: bool,
     adapter: RouteHandlerSettings,
     doc: RouteDoc,
     /// The body of a successful response.
@@ -120,7 +121,18 @@ impl Routes {
         doc.body = input.body.then_some((BodyContentDoc::BYTES, false));
         let adapter = RouteHandlerSettings { input, body_bytes_max: BODY_BYTES_MAX, status: StatusCode::OK };
         let (path, response, handler) = (path.to_owned(), ResponseBodyDoc::Unknown, on(filter, handler));
-        self.0.push(UnmountedRoute { path, methods, needs, is_open: false, adapter, doc, response, handler });
+        let (is_open, is_long_running) = (false, false);
+        self.0.push(UnmountedRoute {
+            path,
+            methods,
+            needs,
+            is_open,
+            is_long_running,
+            adapter,
+            doc,
+            response,
+            handler,
+        });
         self
     }
 
@@ -128,6 +140,13 @@ impl Routes {
     #[must_use]
     pub fn body_bytes_max(self, bytes: usize) -> Self {
         self.update_last_route(|route| route.adapter.body_bytes_max = bytes)
+    }
+
+    /// Lets the last route carry bulk data: it has no body limit and no deadline for its response. A client that stops sending
+    /// or reading still times out. The handler must read its body as a stream.
+    #[must_use]
+    pub fn long_running(self) -> Self {
+        self.body_bytes_max(usize::MAX).update_last_route(|route| route.is_long_running = true)
     }
 
     /// Opens the last route to callers without a token, as a sign-in page must be.
@@ -204,7 +223,9 @@ impl UnmountedRoute {
         };
         let doc = self.complete_doc(host.name(), permission, is_page);
         let handler = Router::new().route(&path, self.adapter.wrap_handler(self.handler, host));
-        ServiceRoute::new(&self.methods, path, permission, handler).with_doc(doc)
+        let mut route = ServiceRoute::new(&self.methods, path, permission, handler).with_doc(doc);
+        route.is_long_running = self.is_long_running;
+        route
     }
 
     fn complete_doc(&self, service: &'static str, permission: RoutePermission, is_page: bool) -> RouteDoc {

@@ -1,6 +1,7 @@
 //! Assembles, starts and stops the services of one node.
 
 use crate::auth::OWN_NAME;
+use crate::chunk_routes::chunk_routes;
 use crate::environment::HostEnvironment;
 use crate::guard::Guard;
 use crate::host::{Host, NodeContext, ServiceConsolePage, SharedNodeState};
@@ -16,6 +17,7 @@ use access::{Caller, PermissionTarget};
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::{Extension, Json, Router};
+use chunks::Chunks;
 use client::ClusterTime;
 use http_routes::{Problem, ServiceRoute, into_router};
 use parking_lot::Mutex;
@@ -40,8 +42,8 @@ pub struct Services {
     /// By the services' names.
     loaded_checks: Vec<(&'static str, LoadedCheck)>,
     node: Arc<SharedNodeState>,
-    /// Detects pauses and compares clocks, from the start on.
-    clock_task: Mutex<JoinSet<()>>,
+    /// Watch the clocks and maintain the chunks, from the start until all services have stopped.
+    node_tasks: Mutex<JoinSet<()>>,
 }
 
 /// A service whose routes are mounted.
@@ -147,25 +149,34 @@ impl Services {
         let own = Host::new(node.clone(), OWN_NAME, Settings::default(), false);
         let views = status_routes(parts.clone(), node.clone(), std::mem::take(&mut list.endpoints));
         table.extend(views.mount_routes(&format!("/v1/{OWN_NAME}"), &own));
+        table.extend(chunk_routes().mount_routes(&format!("/v1/{OWN_NAME}"), &own));
         table.iter().for_each(|route| list.add_route(route));
         own.shared::<OnceLock<RouteList>>().get_or_init(|| list);
         let required = assembled.iter().flat_map(MountedService::required_listeners).collect();
-        let (services, clock_task) = (assembled.into(), Mutex::default());
-        (Self { services, parts, required_listeners: required, loaded_checks, node, clock_task }, table)
+        let (services, node_tasks) = (assembled.into(), Mutex::default());
+        (Self { services, parts, required_listeners: required, loaded_checks, node, node_tasks }, table)
     }
 
     /// Starts the listeners and tasks that have not started yet, service by service. Afterwards every listener that can be
     /// opened is open.
     pub async fn start(&self) {
         {
-            let mut clock_task = self.clock_task.lock();
-            if clock_task.is_empty() {
-                clock_task.spawn(self.node.clone().watch_clocks());
+            let mut node_tasks = self.node_tasks.lock();
+            if node_tasks.is_empty() {
+                node_tasks.spawn(self.node.clone().watch_clocks());
+                if let Some(chunks) = self.chunks() {
+                    node_tasks.spawn(maintain_chunks(self.node.clone(), chunks.clone()));
+                }
             }
         }
         for service in &mut *self.services.lock().await {
             service.start_service_parts().await;
         }
+    }
+
+    /// The node's chunk storage, if its environment has one.
+    pub fn chunks(&self) -> Option<&Chunks> {
+        self.node.chunks()
     }
 
     /// The status of each part, in service order.
@@ -193,6 +204,8 @@ impl Services {
         for service in services.into_iter().rev() {
             service.join_or_abort(until).await;
         }
+        // A node that restarts in this process must not share its chunks with the tasks of this start.
+        self.node_tasks.into_inner().shutdown().await;
     }
 }
 
@@ -263,6 +276,13 @@ impl MountedService {
             self.running.shutdown().await;
         }
     }
+}
+
+/// Repairs, collects and scrubs chunks. Unlike a service's task, it continues after a pause.
+async fn maintain_chunks(node: Arc<SharedNodeState>, chunks: Chunks) {
+    let host = Host::new(node, OWN_NAME, Settings::default(), false);
+    let part = PartStatusTracker::new(OWN_NAME, "task", "chunks", None);
+    supervise(&part, &host, async || match chunks.run().await {}).await;
 }
 
 /// Lowercase letters and digits, starting with a letter: valid in both paths and settings.

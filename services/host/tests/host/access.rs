@@ -4,12 +4,14 @@ use crate::network::Network;
 use crate::rig::{Node, eventually};
 use access::{Authenticator, Grant, Role, SECRET_BYTES, StoredSecret, Token, TokenMode, TokenRecord};
 use axum::Router;
-use axum::body::Body;
+use axum::body::{Body, to_bytes};
+use axum::extract::RawQuery;
 use axum::http::{Request, StatusCode};
 use axum::routing::get;
 use futures_util::{FutureExt, stream};
 use service_host::{
-    Caller, Connection, Failure, Host, Listener, NodeAccessConfig, Parts, Right, Routes, Settings,
+    Caller, Connection, Failure, Host, Listener, ListenerRoutes, NodeAccessConfig, Parts, RequestAuthorizer,
+    Right, Routes, Settings,
 };
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -274,4 +276,44 @@ async fn routes_need_their_rights() {
     }
     let (status, to) = ask(None, "GET", "/v1/madeup?a=b", "text/html,*/*").await;
     assert_eq!((status, to.as_str()), (StatusCode::SEE_OTHER, "../sign-in?to=%2Fv1%2Fmadeup%3Fa%3Db"));
+}
+
+/// A self-authenticating listener passes every request to its handler, with a body of any size. It closes the connection after a
+/// request that was not admitted, and fails a body that stalls.
+#[tokio::test]
+async fn self_authenticating_listeners_leave_the_decision_to_the_handler() {
+    let parts = |host: &Host| {
+        let host = host.clone();
+        let count = async move |authorizer: RequestAuthorizer, RawQuery(token): RawQuery, body: Body| {
+            let admitted = match token {
+                Some(token) => host.identify(&token).and_then(|caller| authorizer.authorize(&caller)),
+                None => authorizer.anonymous().map(drop),
+            };
+            match admitted {
+                Ok(()) => to_bytes(body, usize::MAX)
+                    .await
+                    .map_or("[stalled]".into(), |body| format!("[{}]", body.len())),
+                Err(error) => format!("[{:?}]", error.code),
+            }
+        };
+        let routes = ListenerRoutes::new("").route("PUT /", count, "Counts bytes");
+        Parts::new().listener(Listener::self_authenticating_http("door", Right::Write, routes))
+    };
+    let mut settings = Settings { is_enabled: true, ..Settings::listening("127.0.0.1:0") };
+    settings.doors.as_mut().expect("it listens").message_timeout_ms = 2_000;
+    let node = Node::with_access(&Network::calm(), 1, settings, access(&[]), parts).await;
+    node.services.start().await;
+    let address = address(&node).await;
+    let head = |query: &str, length: usize| {
+        format!("PUT /{query} HTTP/1.1\r\nhost: a\r\ncontent-length: {length}\r\n\r\n")
+    };
+    let [good, other] = ["good", "other"].map(|name| format!("?{}", token(name).reveal()));
+    for (refused, why) in [("", "[Unauthorized]"), (&other, "[Forbidden]")] {
+        let requests = [head(&good, 3 << 20), "x".repeat(3 << 20), head(refused, 0), head(&good, 0)].concat();
+        let responses = send_and_read(&address, &requests).await;
+        assert!(responses.contains("[3145728]") && responses.ends_with(why), "{responses}");
+    }
+    let mut stream = TcpStream::connect(&address).await.expect("the door takes connections");
+    stream.write_all(head(&good, 1).as_bytes()).await.expect("done");
+    assert!(read_until(&mut stream, "]").await.ends_with("[stalled]"));
 }

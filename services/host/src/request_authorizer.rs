@@ -1,0 +1,96 @@
+//! Access control for HTTP listeners whose protocol has its own authentication, such as request signatures. The service
+//! identifies the caller; the host still decides what that caller may do.
+
+use crate::auth::ListenerAccessPolicy;
+use crate::host::Host;
+use crate::http::RequestQuota;
+use access::{Caller, StreamPermit};
+use axum::extract::rejection::ExtensionRejection;
+use axum::extract::{Extension, FromRequestParts};
+use axum::http::Method;
+use axum::http::request::Parts;
+use client::AuditPrincipal;
+use proto::{DEFAULT_SPACE, Error};
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+/// Authorizes one request at a [self-authenticating listener](crate::Listener::self_authenticating_http): an extractor, also
+/// in each request's extensions. Serve nothing before [`anonymous`](Self::anonymous) or [`authorize`](Self::authorize) has
+/// succeeded. If neither has, the host closes the connection after the response.
+#[derive(Clone)]
+pub struct RequestAuthorizer(Arc<AuthorizerState>);
+
+struct AuthorizerState {
+    host: Host,
+    policy: ListenerAccessPolicy,
+    quota: Arc<RequestQuota>,
+    method: Method,
+    /// Set once a caller is admitted, with the request's share of that caller's quota.
+    admission: OnceLock<Option<StreamPermit>>,
+}
+
+impl RequestAuthorizer {
+    pub(crate) fn new(
+        host: Host,
+        policy: ListenerAccessPolicy,
+        quota: Arc<RequestQuota>,
+        method: Method,
+    ) -> Self {
+        Self(Arc::new(AuthorizerState { host, policy, quota, method, admission: OnceLock::new() }))
+    }
+
+    /// Admits a request without credentials, if tokens are off or `access.public` names the service.
+    ///
+    /// # Errors
+    /// [`Code::Unauthorized`](proto::Code::Unauthorized) otherwise.
+    pub fn anonymous(&self) -> Result<Caller, Error> {
+        let caller = self.0.policy.authenticate_and_authorize(None)?;
+        self.admit(&caller).map(|()| caller)
+    }
+
+    /// Admits `caller`, whom the service has authenticated, if the token has the listener's right and covers the service.
+    ///
+    /// # Errors
+    /// [`Code::Unauthorized`](proto::Code::Unauthorized) or [`Code::Forbidden`](proto::Code::Forbidden) if it does not;
+    /// [`Code::Overloaded`](proto::Code::Overloaded) if the token has too many requests in flight.
+    pub fn authorize(&self, caller: &Caller) -> Result<(), Error> {
+        self.0.policy.permission.check_caller(caller, || DEFAULT_SPACE)?;
+        self.admit(caller)
+    }
+
+    /// Completes when the token of `caller` is revoked or expires. The service must end the request and its response then.
+    pub fn revoked(&self, caller: Caller) -> impl Future<Output = ()> + Send + use<> {
+        self.0.policy.access.authenticator.revoked(caller)
+    }
+
+    /// Runs `work` so that the write audit records its writes under the name of `caller`.
+    pub async fn run_as<F: Future>(&self, caller: &Caller, work: F) -> F::Output {
+        AuditPrincipal::run_as_principal(self.0.host.principal_of_request(caller, &self.0.method), work).await
+    }
+
+    pub(crate) fn has_admitted(&self) -> bool {
+        self.0.admission.get().is_some()
+    }
+
+    fn admit(&self, caller: &Caller) -> Result<(), Error> {
+        if !self.has_admitted() {
+            let permit = self.0.quota.count_request(&self.0.host, caller)?;
+            self.0.admission.get_or_init(|| permit);
+        }
+        Ok(())
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for RequestAuthorizer {
+    type Rejection = ExtensionRejection;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ExtensionRejection> {
+        Extension::from_request_parts(parts, state).await.map(|Extension(authorizer)| authorizer)
+    }
+}
+
+impl fmt::Debug for RequestAuthorizer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RequestAuthorizer").field("service", &self.0.policy.service).finish_non_exhaustive()
+    }
+}
