@@ -36,6 +36,7 @@ use kvserver::{JoinConfig, NodeConfig, http};
 use proto::{Limits, NodeId, SHARDS_DEFAULT, SHARDS_MAX};
 use raftstore::{RaftConfig, RaftMemberAddresses, StorageConfig, TransportConfig};
 use service_cli::Failure;
+use service_host::chunks;
 use shardctrler::bounds::{GROUPS_MAX, ZONE_BYTES_MAX};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -102,6 +103,8 @@ proto::settings! {
         pub(crate) raft: RaftConfig = RaftConfig::default(),
         /// The log and the snapshots on disk.
         pub(crate) storage: StorageConfig = StorageConfig::default(),
+        /// The chunks of files, in the folder `chunks` of the data directory.
+        pub(crate) chunks: chunks::Config = chunks::Config::default(),
         /// Timing and bounds of the connections between nodes.
         pub(crate) transport: TransportConfig = TransportConfig::default(),
         /// Bounds of the HTTP front end.

@@ -205,6 +205,7 @@ fn create_drivers(
         let surroundings = ServiceStartupContext {
             custom_settings: config.services.1,
             settings: config.services.0,
+            chunks: config.chunks,
             log: log.clone(),
             playground: Some(playground.clone()),
             access: NodeAccessConfig::default(),

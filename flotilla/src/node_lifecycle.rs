@@ -3,7 +3,7 @@
 use crate::descriptors::FdLimitedNetwork;
 use crate::peer_check::PeerProber;
 use crate::readiness::{ReadinessProbeState, StartupWaitTimers};
-use crate::services::{self, ServiceStartupContext};
+use crate::services::{self, ChunkStorageSlot, ServiceStartupContext};
 use crate::tls_network;
 use crate::trace_export::TraceExportHandle;
 use crate::unready_report;
@@ -70,6 +70,8 @@ pub(crate) fn check_addresses_bindable(addresses: &[(NodeId, &str)], advice: &st
 pub(crate) struct RunningNode {
     node: Node,
     services: Services,
+    /// The node's hooks refer to it weakly.
+    _chunk_storage: ChunkStorageSlot,
     exporting: TraceExportHandle,
     authenticator: Arc<Authenticator>,
     readiness: Arc<ReadinessProbeState>,
@@ -133,17 +135,23 @@ pub(crate) async fn start_node(
         .map_err(|error| Failure::Failed(format!("{node} cannot start a thread: {error}")))?;
     let (authenticator, tls) = (surroundings.access.authenticator.clone(), surroundings.tls.clone());
     let (tracer, exporting) = TraceExportHandle::start_exporter(surroundings.traces.clone(), &config)?;
-    let clock_skew = SharedClockSkew::default();
-    let (hooks, services) =
-        services::create_service_hooks(&config, surroundings, tracer.clone(), clock_skew.clone())?;
+    let (clock_skew, chunk_storage) = (SharedClockSkew::default(), ChunkStorageSlot::default());
+    let (hooks, services) = services::create_service_hooks(
+        &config,
+        surroundings,
+        tracer.clone(),
+        clock_skew.clone(),
+        &chunk_storage,
+    )?;
     // An operator may not know the working directory later.
     let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
     let NodeConfig { cluster, http_listen, peer_listen, .. } = &config;
     tracing::info!(%node, cluster, data = %data.display(), clients = http_listen, nodes = peer_listen, "node starts");
     let peer_check = PeerProber { config: config.clone(), network: parts.network.clone() };
-    let measured_tls = tls.clone();
+    let (measured_tls, measured_chunks) = (tls.clone(), chunk_storage.downgrade());
     let metrics: ExtraMetricsHook = Box::new(move |into| {
         tls_network::write_certificate_metrics(&measured_tls, into);
+        measured_chunks.write_metrics(into);
         let help = "By how much the node's clock is at least ahead of most nodes', in seconds; negative if it is behind.";
         into.single(
             "flotilla_clock_skew_seconds",
@@ -166,7 +174,16 @@ pub(crate) async fn start_node(
     let started = Node::start_with_services(config, parts, hooks).await;
     let node = started.map_err(|error| start_failure(node, error, &data, advice))?;
     let services = services.await.expect("a node that has started has asked for its services");
-    Ok(RunningNode { node, services, exporting, authenticator, readiness, peer_check, tls })
+    Ok(RunningNode {
+        node,
+        services,
+        _chunk_storage: chunk_storage,
+        exporting,
+        authenticator,
+        readiness,
+        peer_check,
+        tls,
+    })
 }
 
 /// Explains why `node` did not start in the directory `data`; `advice` applies if an address is in use.

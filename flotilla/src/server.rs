@@ -177,8 +177,16 @@ async fn serve_until_stopped(
     let peer_check = PeerProber { config: node_config.clone(), network: network.clone() };
     let parts = NodeDependencies { first_token, network, clients, ..NodeDependencies::default() };
     let traces = config.traces.export_config().map_err(|what| Failure::Usage(format!("traces.{what}")))?;
-    let surroundings =
-        ServiceStartupContext { settings, custom_settings, log, playground: None, access, tls, traces };
+    let surroundings = ServiceStartupContext {
+        settings,
+        custom_settings,
+        chunks: config.chunks.clone(),
+        log,
+        playground: None,
+        access,
+        tls,
+        traces,
+    };
     let node = tokio::select! {
         node = node_lifecycle::start_node(node_config, parts, surroundings, TAKEN_ADDRESS_ADVICE) => match node {
             Ok(node) => node,

@@ -1,17 +1,20 @@
 //! Mounts the [catalog](service_catalog)'s services in a node.
 
+mod chunk_storage;
 mod in_process;
 
+pub(crate) use chunk_storage::ChunkStorageSlot;
 pub(crate) use service_catalog::all_services;
 
 use crate::trace_export::TraceExportConfig;
+use chunk_storage::chunk_environment;
 use client::Credentials;
 use in_process::InProcessTransport;
-use kvserver::{NodeConfig, ServiceHttpHooks};
+use kvserver::{ChunkLane, NodeConfig, ServiceHttpHooks};
 use service_cli::Failure;
 use service_host::{
     CustomSetting, HostEnvironment, LogTail, NodeAccessConfig, NodeContext, Playground, Services, Settings,
-    SharedClockSkew,
+    SharedClockSkew, chunks,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,6 +29,8 @@ pub(crate) struct ServiceStartupContext {
     pub(crate) settings: BTreeMap<String, Settings>,
     /// Service-specific settings, by service name.
     pub(crate) custom_settings: BTreeMap<String, Vec<CustomSetting>>,
+    /// The settings of the node's chunk storage.
+    pub(crate) chunks: chunks::Config,
     /// The last lines of this process's log.
     pub(crate) log: Arc<LogTail>,
     /// In `flotilla dev`.
@@ -39,7 +44,8 @@ pub(crate) struct ServiceStartupContext {
 }
 
 /// Creates the hooks that serve the services' routes in the node. The receiver yields the services, not yet started, once
-/// the node is up. `tracer` traces their requests, and `clock_skew` reports the node's clock skew.
+/// the node is up. `tracer` traces their requests, and `clock_skew` reports the node's clock skew. The hooks fill
+/// `chunk_storage`, which must live as long as the node.
 ///
 /// # Errors
 /// If the HTTP client cannot be created.
@@ -48,8 +54,9 @@ pub(crate) fn create_service_hooks(
     surroundings: ServiceStartupContext,
     tracer: Tracer,
     clock_skew: SharedClockSkew,
+    chunk_storage: &ChunkStorageSlot,
 ) -> Result<(ServiceHttpHooks, oneshot::Receiver<Services>), Failure> {
-    let ServiceStartupContext { mut settings, custom_settings, log, playground, access, tls, .. } =
+    let ServiceStartupContext { mut settings, custom_settings, chunks, log, playground, access, tls, .. } =
         surroundings;
     let node = config.node;
     let refused = |error| Failure::Failed(format!("{node} cannot ask other nodes by HTTP: {error}"));
@@ -63,6 +70,9 @@ pub(crate) fn create_service_hooks(
         client::Config { seeds: own_node_dial_addresses(config), credentials, ..client::Config::default() };
     let http = client::Http::new(&client).map_err(refused)?;
     let http_config = config.http.clone();
+    let removal_hook = chunk_storage.downgrade().removal_hook();
+    let (lane, chunk_handler) = (ChunkLane::default(), Arc::new(chunk_storage.downgrade()));
+    let (chunks, chunk_storage) = (chunk_environment(config, chunks, lane.clone()), chunk_storage.clone());
     let (sender, receiver) = oneshot::channel();
     let mount = move |service: Arc<dyn kvserver::NodeApi>| {
         let guard = Arc::new(kvserver::OriginChecker::new(&http_config, service.clone()));
@@ -82,13 +92,16 @@ pub(crate) fn create_service_hooks(
             .with_tracer(tracer)
             .with_guard(guard)
             .with_clock_skew(clock_skew)
+            .with_chunk_storage(chunks)
             .with_custom_settings(custom_settings);
         let (services, routes) = Services::assemble_with(environment, context, wanted);
+        chunk_storage.fill(services.chunks().expect("the environment has chunk storage").clone());
         // An aborted start needs no services.
         drop(sender.send(services));
         routes
     };
-    Ok((ServiceHttpHooks::new(mount), receiver))
+    let hooks = ServiceHttpHooks::new(mount).with_chunk_lane(lane, chunk_handler);
+    Ok((hooks.with_removal_check(chunks::SPACE, removal_hook), receiver))
 }
 
 /// The addresses at which services reach their own node: first the advertised one, which its certificate names, then the

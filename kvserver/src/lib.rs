@@ -45,7 +45,10 @@ pub use config::{JoinConfig, NodeConfig};
 pub use error::{NodeStopReason, StartError};
 pub use http::{Config as HttpConfig, OriginChecker};
 pub use in_process::send_from_service;
-pub use node::{Node, NodeDependencies, ReadinessHook, RouterFactory, ServiceHttpHooks, memory_bound};
+pub use node::{
+    ChunkLane, Node, NodeDependencies, NodeRemovalHook, ReadinessHook, RouterFactory, ServiceHttpHooks,
+    memory_bound,
+};
 pub use service::{BatchWithDeadline, NodeApi};
 pub use stages::traced;
 pub use startup::member_list::fetch_configured_members;

@@ -1,5 +1,6 @@
 //! A node: disk, groups, router and front end, started and stopped in order.
 
+mod chunk_lane;
 mod dispatch;
 mod frontend;
 mod last_change;
@@ -43,8 +44,10 @@ use crate::watching;
 use crate::watching::dispatcher::{FILTERED_WATCH_SERVICE, WATCH_SERVICE};
 use access::{Authenticator, Token, TokenMode};
 use bytes::Bytes;
+use chunk_lane::CHUNK_SERVICE;
+pub use chunk_lane::ChunkLane;
 use frontend::NodeService;
-pub use frontend::ReadinessHook;
+pub use frontend::{NodeRemovalHook, ReadinessHook};
 use futures_util::future::{BoxFuture, FutureExt};
 use http_routes::ServiceRoute;
 use memory::MemoryMonitor;
@@ -88,18 +91,38 @@ pub type RouterFactory = Box<dyn FnOnce(Arc<dyn NodeApi>) -> axum::Router + Send
 pub struct ServiceHttpHooks {
     routes: Box<dyn FnOnce(Arc<dyn NodeApi>) -> Vec<ServiceRoute> + Send>,
     readiness: ReadinessHook,
+    chunks: Option<(ChunkLane, Arc<dyn PeerRequestHandler>)>,
+    removal: Option<(&'static str, NodeRemovalHook)>,
 }
 
 impl ServiceHttpHooks {
     /// `routes` is called once, with the node, before the node listens.
     pub fn new(routes: impl FnOnce(Arc<dyn NodeApi>) -> Vec<ServiceRoute> + Send + 'static) -> Self {
-        Self { routes: Box::new(routes), readiness: Arc::new(|readiness| readiness) }
+        Self {
+            routes: Box::new(routes),
+            readiness: Arc::new(|readiness| readiness),
+            removal: None,
+            chunks: None,
+        }
     }
 
     /// Lets `readiness` decide what `/readyz` answers.
     #[must_use]
     pub fn with_readiness(self, readiness: ReadinessHook) -> Self {
         Self { readiness, ..self }
+    }
+
+    /// Connects `lane` to the node, and lets `handler` answer the calls that other nodes make on theirs. The node owns
+    /// `handler`, so `handler` must not own the node's [`NodeApi`]: a stopped node would never release its disk.
+    #[must_use]
+    pub fn with_chunk_lane(self, lane: ChunkLane, handler: Arc<dyn PeerRequestHandler>) -> Self {
+        Self { chunks: Some((lane, handler)), ..self }
+    }
+
+    /// Lets `removal` refuse `DELETE /v1/cluster/nodes/{id}`. A cluster without `space`, which records the chunks, skips it.
+    #[must_use]
+    pub fn with_removal_check(self, space: &'static str, removal: NodeRemovalHook) -> Self {
+        Self { removal: Some((space, removal)), ..self }
     }
 }
 
@@ -348,7 +371,12 @@ impl Node {
         let leadership = LeaderTransferHandler::new(host.clone(), controller.clone(), replicas.clone());
         let (served, weak_controller) = (Arc::downgrade(&router), Arc::downgrade(&controller));
         let first_members = config.members.keys().copied().filter(|_| is_first).collect();
+        let (chunk_lane, chunks) = hooks.chunks.unzip();
+        if let Some(lane) = chunk_lane {
+            lane.attach(&router);
+        }
         let peers = PeerRpcHandler {
+            chunks,
             router: served,
             controller: weak_controller,
             source: source.clone(),
@@ -364,6 +392,7 @@ impl Node {
             is_renewed,
             more_metrics: metrics,
             readiness_hook: hooks.readiness,
+            removal_hook: hooks.removal,
             ..NodeService::new(
                 config,
                 router.clone(),
@@ -701,6 +730,7 @@ struct PeerRpcHandler {
     controller: Weak<ControllerHandle>,
     source: Arc<MoveSourceServer>,
     leadership: Weak<LeaderTransferHandler>,
+    chunks: Option<Arc<dyn PeerRequestHandler>>,
     /// The ids in `members`, on a first member that knew no cluster at its start.
     first_members: Vec<NodeId>,
 }
@@ -730,6 +760,9 @@ impl PeerRequestHandler for PeerRpcHandler {
             return std::future::ready(Err(CallRejection::Unavailable("the node has stopped".into())))
                 .boxed();
         };
+        if let (CHUNK_SERVICE, Some(chunks)) = (service, &self.chunks) {
+            return chunks.call(from, service, body, deadline);
+        }
         if service == MEMBER_LIST_SERVICE {
             let members =
                 if router.routes.cluster_map().is_ok() { Vec::new() } else { self.first_members.clone() };

@@ -26,6 +26,7 @@ const CORE: &[(&str, &[&str])] = &[
     ("traces", &["proto"]),
     ("raftstore", &["proto"]),
     ("flotilla-client", &["proto", "tls", "traces"]),
+    ("chunks", &["flotilla-client", "proto"]),
     ("shardctrler", &["raftstore", "proto"]),
     ("kvserver", &["access", "cluster-health", "http-routes", "raftstore", "shardctrler", "proto", "traces"]),
     ("bench", &["flotilla-client"]),

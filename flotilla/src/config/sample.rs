@@ -59,7 +59,7 @@ mod tests {
     const MARKER: &str = "<!-- generated: UPDATE_DOCS=1 cargo test -p flotilla reference_page -->\n";
 
     /// The page lists these without descriptions, which the sample has.
-    const TUNING_SECTIONS: [&str; 4] = ["raft", "storage", "transport", "http"];
+    const TUNING_SECTIONS: [&str; 5] = ["raft", "storage", "chunks", "transport", "http"];
 
     /// The sample loads as the default configuration.
     #[test]

@@ -193,6 +193,7 @@ macro_rules! sections {
 
 sections!(proto::Limits, raftstore::RaftConfig, raftstore::StorageConfig, raftstore::TransportConfig);
 sections!(kvserver::http::Config, super::TlsConfig, TracesConfig, super::AccessConfig, super::AuditConfig);
+sections!(service_host::chunks::Config);
 
 impl SettingVisitor<ServicesConfig> for SettingsWalker<'_> {
     fn visit_setting(&mut self, _: SettingDescriptor, ServicesConfig(common, custom): &mut ServicesConfig) {

@@ -9,7 +9,7 @@ const COMMAND_OVERHEAD: usize = 1 << 10;
 
 /// The message starts with the path of the offending field.
 pub(super) fn check_sections(
-    Config { limits, raft, storage, transport, http, .. }: &Config,
+    Config { limits, raft, storage, chunks, transport, http, .. }: &Config,
 ) -> Result<(), String> {
     check_limits(limits, raft).map_err(|what| format!("limits.{what}"))?;
     raft.validate().map_err(|error| match error {
@@ -17,6 +17,7 @@ pub(super) fn check_sections(
         other => format!("raft {other}"),
     })?;
     storage.validate().map_err(|what| format!("storage.{what}"))?;
+    chunks.validate().map_err(|what| format!("chunks.{what}"))?;
     transport.validate().map_err(|what| format!("transport.{what}"))?;
     http.validate_hosts().map_err(|what| format!("http.{what}"))?;
     http.validate(limits).map_err(|what| format!("http.{what}"))

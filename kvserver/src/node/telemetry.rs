@@ -123,6 +123,7 @@ pub(crate) fn write_node_metrics(
         ("heartbeat", stats.heartbeat),
         ("bulk", stats.bulk),
         ("request", stats.request),
+        ("chunks", router.host.chunk_lane_stats()),
     ];
     for (name, kind, help, value) in LANE {
         into.family(name, *kind, help);

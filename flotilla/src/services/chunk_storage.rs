@@ -1,0 +1,118 @@
+//! Connects [`Chunks`] to its node: the disk, the chunk lane in both directions, and the metrics page.
+//!
+//! `Chunks` owns a client of the node, so whatever the node owns refers to it weakly. Otherwise a stopped node would never release
+//! its data directory.
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt};
+use kvserver::service::{MetricKind, MetricsText};
+use kvserver::{ChunkLane, NodeConfig, NodeRemovalHook};
+use proto::NodeId;
+use raftstore::{CallRejection, PeerRequestHandler};
+use service_host::chunks::{self, Chunks, Cluster, Environment, LocalDisk, Membership};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+const _: () = assert!(chunks::MESSAGE_BYTES_MAX <= raftstore::CHUNK_MESSAGE_BYTES_MAX);
+
+/// Owns a node's chunk storage, from when its services are assembled.
+#[derive(Clone, Default)]
+pub(crate) struct ChunkStorageSlot(Arc<OnceLock<Chunks>>);
+
+impl ChunkStorageSlot {
+    pub(crate) fn fill(&self, chunks: Chunks) {
+        assert!(self.0.set(chunks).is_ok(), "a node has one chunk storage");
+    }
+
+    pub(crate) fn downgrade(&self) -> WeakChunkStorage {
+        WeakChunkStorage(Arc::downgrade(&self.0))
+    }
+}
+
+/// A node's chunk storage, for the hooks that the node owns.
+#[derive(Clone)]
+pub(crate) struct WeakChunkStorage(Weak<OnceLock<Chunks>>);
+
+impl WeakChunkStorage {
+    /// `None` while the node starts, and after it has stopped.
+    pub(crate) fn upgrade(&self) -> Option<Chunks> {
+        self.0.upgrade()?.get().cloned()
+    }
+
+    /// The check that keeps a node in the cluster while files depend on it.
+    pub(super) fn removal_hook(self) -> NodeRemovalHook {
+        Arc::new(move |node| {
+            let chunks = self.upgrade().ok_or("the node that was asked is starting or stopping");
+            async move { chunks?.check_removable(node).await.map_err(|error| error.message) }.boxed()
+        })
+    }
+
+    pub(crate) fn write_metrics(&self, into: &mut MetricsText) {
+        use MetricKind::{Counter, Gauge};
+        let Some(status) = self.upgrade().map(|chunks| chunks.status()) else { return };
+        for (name, kind, help, value) in [
+            ("stored", Gauge, "Chunks of files on this node's disk.", status.chunks),
+            ("stored_bytes", Gauge, "Bytes of those chunks.", status.bytes),
+            ("free_bytes", Gauge, "Bytes that this node can still take for chunks.", status.free_bytes),
+            ("missing", Gauge, "Chunks that this node still has to fetch.", status.missing_chunks),
+            ("surplus", Gauge, "Chunks that wait to be handed off to other nodes.", status.surplus_chunks),
+            (
+                "unchecked_slots",
+                Gauge,
+                "Placement slots that this node has yet to check.",
+                status.unchecked_slots,
+            ),
+            ("repaired_total", Counter, "Chunks fetched from other nodes.", status.repaired_chunks),
+            ("repaired_bytes_total", Counter, "Bytes of those chunks.", status.repaired_bytes),
+            ("corrupt_total", Counter, "Chunks that failed their checksum.", status.corrupt_chunks),
+            ("collected_total", Counter, "Unreferenced chunks deleted.", status.collected_chunks),
+            ("scrubbed_bytes_total", Counter, "Bytes that the scrub has verified.", status.scrubbed_bytes),
+        ] {
+            into.single(&format!("flotilla_chunks_{name}"), kind, help, value);
+        }
+    }
+}
+
+impl PeerRequestHandler for WeakChunkStorage {
+    fn call(
+        &self,
+        _: NodeId,
+        _: u8,
+        body: Bytes,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, CallRejection>> {
+        let chunks = self
+            .upgrade()
+            .ok_or_else(|| CallRejection::Unavailable("the node is starting or stopping".into()));
+        async move { Ok(chunks?.serve(body).await) }.boxed()
+    }
+}
+
+/// The dependencies of the chunk storage of `node`, which reaches the other nodes on `lane`.
+pub(super) fn chunk_environment(node: &NodeConfig, config: chunks::Config, lane: ChunkLane) -> Environment {
+    let disk = Arc::new(LocalDisk::new(node.data.join(raftstore::CHUNKS_FOLDER)));
+    Environment { node: node.node, config, disk, cluster: Arc::new(LaneCluster(lane)) }
+}
+
+/// The cluster as the node's chunk lane shows it.
+struct LaneCluster(ChunkLane);
+
+impl Cluster for LaneCluster {
+    fn membership(&self) -> Option<Membership> {
+        self.0.membership().map(|(epoch, level, nodes)| Membership { epoch, level, nodes })
+    }
+
+    fn log_entries(&self) -> u64 {
+        self.0.log_records()
+    }
+
+    fn call(
+        &self,
+        node: NodeId,
+        request: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, String>> {
+        let lane = self.0.clone();
+        async move { lane.call(node, request, timeout).await.map_err(|error| error.to_string()) }.boxed()
+    }
+}
