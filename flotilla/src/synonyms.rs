@@ -9,7 +9,7 @@ use service_cli::{escape, terminal};
 use std::ffi::OsString;
 
 /// The parent command, the foreign words, and our equivalents.
-const COMMANDS: [(&str, &[&str], &[&str]); 42] = [
+const COMMANDS: [(&str, &[&str], &[&str]); 49] = [
     ("", &["start", "up", "launch"], &["dev", "server"]),
     ("", &["serve", "daemon", "agent", "join"], &["server"]),
     ("", &["get", "read"], &["kv get"]),
@@ -51,6 +51,13 @@ const COMMANDS: [(&str, &[&str], &[&str]); 42] = [
     ("node", &["add", "join"], &["server --join"]),
     ("node", &["delete", "del", "rm", "forget"], &["node remove"]),
     ("node", &["evict", "cordon"], &["node drain"]),
+    ("", &["upload", "download", "cp"], &["file put", "file get"]),
+    ("", &["send", "receive"], &["file send", "file receive"]),
+    ("file", &["upload", "mb"], &["file put"]),
+    ("file", &["download", "cat"], &["file get"]),
+    ("file", &["cp", "copy", "sync"], &["file put", "file get"]),
+    ("file", &["list", "stat"], &["file ls"]),
+    ("file", &["delete", "del", "remove", "rb"], &["file rm"]),
     ("bench", &["run", "put", "get"], &["bench load"]),
 ];
 

@@ -56,6 +56,8 @@ fn help_has_examples_and_exit_codes() {
         &["bench", "move"],
         &["bench", "peers"],
         &["bench", "growth"],
+        &["file", "put"],
+        &["file", "ls"],
         &["sample"],
     ] {
         let help = stdout(&flotilla(&[command, &["--help"]].concat()));
@@ -74,6 +76,7 @@ fn help_groups_the_commands() {
             ("Keys", "kv"),
             ("Services", "lock"),
             ("Services", "web"),
+            ("Services", "file"),
             ("Jobs", "mapreduce"),
             ("Benchmarks", "bench"),
         ] {
@@ -101,6 +104,7 @@ fn commands_fail_fast_if_all_connections_are_refused() {
         &["shard", "map", "--timeout", "1m"],
         &["group", "add", "--timeout", "1m"],
         &["node", "list", "--timeout", "1m"],
+        &["file", "ls", "--timeout", "5m"],
         &["bench", "load"],
     ] {
         let refused = flotilla(&[command, &["--nodes", &nodes]].concat());

@@ -1,0 +1,178 @@
+//! `flotilla file`: its arguments, and the dispatch to one module per subcommand.
+//!
+//! The commands use only the routes of `/v1/files`, so they have exactly the permissions of their token. They keep no state of
+//! their own: `put` resumes from the parts that the cluster lists, and `get` from the partial file beside its target.
+
+mod api;
+mod code;
+mod connection;
+mod digest;
+mod download;
+mod error;
+mod list;
+mod local_target;
+mod partial_file;
+mod remote_path;
+mod remove;
+mod report;
+mod sources;
+mod transfer;
+mod upload;
+
+use api::FilesApi;
+use clap::{Args, Subcommand};
+use report::Report;
+use service_cli::arguments::parse_wait;
+use service_cli::output::OutputFormat;
+use service_cli::signals::ShutdownSignalReceiver;
+use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag};
+use std::time::Duration;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+const EXIT_CODES: &str = "Exit codes:
+  0  done
+  1  failed or incomplete; put, get and receive resume when you run them again
+  2  the command line is wrong
+  3  the file, folder, bucket or transfer does not exist
+  129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it";
+
+/// The commands of this service.
+pub fn commands() -> Vec<CliCommand> {
+    vec![CliCommand::new("file", CommandHelpGroup::Services, "Store, fetch and send files", run)]
+}
+
+/// Store, fetch and send files and folders.
+///
+/// A file's path in the cluster is BUCKET/KEY. Slashes in a key form folders.
+#[derive(Debug, Args)]
+#[command(after_help = EXIT_CODES)]
+struct FileArgs {
+    #[command(flatten)]
+    nodes: NodesFlag,
+    /// Output format
+    #[arg(long, global = true, value_enum, default_value_t)]
+    output: OutputFormat,
+    /// How long to retry a request that makes no progress. A node that hangs is left after a third of this
+    #[arg(long, global = true, value_name = "TIME", default_value = "30s", value_parser = parse_wait)]
+    timeout: Duration,
+    /// How many files, or parts of files, to work on at once; 1 to 64. A download needs 8 MiB of memory for each
+    #[arg(long, global = true, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..=64))]
+    parallel: u8,
+    #[command(subcommand)]
+    command: FileCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum FileCommand {
+    /// Store files and folders
+    ///
+    /// Replaces stored files of the same name, and skips those that already have the same SHA-256. After an interruption, the
+    /// same command sends only the missing parts. Inside folders, symbolic links, special files and empty folders are reported
+    /// and skipped, and a name that is not UTF-8 is an error. Permissions and times are not stored.
+    #[command(after_long_help = format!("Examples:
+  flotilla file put report.pdf docs              stores docs/report.pdf
+  flotilla file put photos docs/2026/            stores docs/2026/photos/...
+  tar c src | flotilla file put - docs/src.tar\n\n{EXIT_CODES}"))]
+    Put(upload::PutArgs),
+    /// Fetch a file or folder
+    ///
+    /// A file gets its name only after its checksum is verified. After an interruption, the same command continues from the
+    /// hidden partial file in the target folder.
+    #[command(after_long_help = format!("Examples:
+  flotilla file get docs/report.pdf              writes ./report.pdf
+  flotilla file get docs/2026/photos pictures    writes the folder's files to ./pictures
+  flotilla file get docs/src.tar - | tar x\n\n{EXIT_CODES}"))]
+    Get(download::GetArgs),
+    /// List buckets, or the files in a bucket or folder
+    Ls(list::ListArgs),
+    /// Delete files, folders and buckets
+    Rm(remove::RemoveArgs),
+    /// Store files for `receive` on another machine, and print their code
+    ///
+    /// The files expire after 24 hours. Anyone who may list the bucket `transfers` can read them without the code.
+    Send(transfer::SendArgs),
+    /// Fetch the files of a `send`, then delete them from the cluster
+    Receive(transfer::ReceiveArgs),
+}
+
+/// What the subcommands share.
+struct CommandContext {
+    api: FilesApi,
+    report: Report,
+    parallel: usize,
+    /// Bounds the requests that carry file data, across all files.
+    data_slots: Semaphore,
+}
+
+impl CommandContext {
+    async fn data_slot(&self) -> SemaphorePermit<'_> {
+        self.data_slots.acquire().await.expect("the semaphore is never closed")
+    }
+
+    /// Runs `work` and shows its progress. If a signal ends it, the message includes `how_to_resume`.
+    async fn run_resumable(
+        &self,
+        how_to_resume: &str,
+        work: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        let mut signals = ShutdownSignalReceiver::install_handlers()?;
+        let result = tokio::select! {
+            result = self.report.show_progress_during(work) => result,
+            signal = signals.recv() => {
+                Err(Failure::Interrupted(signal, format!("interrupted by {signal}; {how_to_resume}")))
+            }
+        };
+        self.report.clear_progress();
+        result
+    }
+}
+
+async fn run(args: FileArgs) -> Result<(), Failure> {
+    let report = Report::new(args.output);
+    let connection =
+        connection::Connection::open(&args.nodes, args.timeout, report.in_flight_bytes()).await?;
+    let parallel = usize::from(args.parallel);
+    let context = &CommandContext {
+        api: FilesApi::new(connection),
+        report,
+        parallel,
+        data_slots: Semaphore::new(parallel),
+    };
+    match args.command {
+        FileCommand::Put(args) => upload::put(context, args).await,
+        FileCommand::Get(args) => download::get(context, args).await,
+        FileCommand::Ls(args) => list::list(context, args).await,
+        FileCommand::Rm(args) => remove::remove(context, args).await,
+        FileCommand::Send(args) => transfer::send(context, args).await,
+        FileCommand::Receive(args) => transfer::receive(context, args).await,
+    }
+}
+
+/// Runs disk work or hashing on a thread of its own, so that other requests continue.
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+        Ok(value) => value,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down and will drop this task.
+        Err(Err(_)) => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::test_runner::{Config, RngSeed};
+
+    /// A fixed seed, unless `PROPTEST_RNG_SEED` selects another.
+    pub(super) fn seeded() -> Config {
+        let default = Config::default();
+        let rng_seed =
+            if default.rng_seed == RngSeed::Random { RngSeed::Fixed(0x5eed) } else { default.rng_seed };
+        Config { rng_seed, ..default }
+    }
+
+    /// The command's definition passes clap's checks.
+    #[test]
+    fn definition_is_well_formed() {
+        super::commands().into_iter().for_each(|command| command.definition.debug_assert());
+    }
+}

@@ -1,0 +1,178 @@
+//! The routes of `/v1/files` as typed calls.
+
+use super::connection::{Connection, Request, RequestBody};
+use super::error::Error;
+use super::remote_path::RemotePath;
+use crate::wire::{self, BucketInfo, BucketList, FileInfo, FileList, NewUpload, Sha256Digest, UploadInfo};
+use bytes::Bytes;
+use futures_util::{Stream, TryStreamExt, stream};
+use reqwest::{Method, StatusCode};
+use serde::de::DeserializeOwned;
+use service_cli::Failure;
+use std::ops::Range;
+use std::time::Duration;
+
+/// The slowest link for which we wait. The kernel may still hold much of a body that we have finished writing.
+const SEND_BYTES_PER_SECOND_MIN: u64 = 128 << 10;
+/// The slowest rate at which a node is expected to verify a completed upload.
+const VERIFY_BYTES_PER_SECOND_MIN: u64 = 4 << 20;
+
+/// Whether a listing descends into folders.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ListDepth {
+    OneLevel,
+    Recursive,
+}
+
+pub(super) struct FilesApi {
+    connection: Connection,
+}
+
+impl FilesApi {
+    pub(super) fn new(connection: Connection) -> Self {
+        Self { connection }
+    }
+
+    pub(super) async fn buckets(&self) -> Result<Vec<BucketInfo>, Error> {
+        let list: BucketList = self.json(Request::new(Method::GET, wire::ROOT_URL.to_owned())).await?;
+        Ok(list.buckets)
+    }
+
+    /// Returns the file at `path`. This lists one key, because a refused HEAD has no body that could say why.
+    pub(super) async fn stat(&self, path: &RemotePath) -> Result<Option<FileInfo>, Error> {
+        if path.key.is_empty() {
+            return Ok(None);
+        }
+        match self.json::<FileList>(Request::new(Method::GET, list_url(path) + "&limit=1")).await {
+            Ok(page) => Ok(page.files.into_iter().find(|file| file.path == path.to_string())),
+            Err(error) if error.has_status(StatusCode::NOT_FOUND) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Lists the keys that start with the key of `prefix`, page by page.
+    pub(super) fn pages(
+        &self,
+        prefix: &RemotePath,
+        depth: ListDepth,
+    ) -> impl Stream<Item = Result<FileList, Error>> {
+        let first = list_url(prefix) + if depth == ListDepth::OneLevel { "&delimiter=%2F" } else { "" };
+        stream::try_unfold(Some(first.clone()), move |url| {
+            let first = first.clone();
+            async move {
+                let Some(url) = url else { return Ok(None) };
+                let page: FileList = self.json(Request::new(Method::GET, url)).await?;
+                let next =
+                    page.next.as_ref().map(|after| format!("{first}&after={}", wire::percent_encode(after)));
+                Ok(Some((page, next)))
+            }
+        })
+    }
+
+    pub(super) async fn files_below(&self, folder: &RemotePath) -> Result<Vec<FileInfo>, Error> {
+        self.pages(folder, ListDepth::Recursive).map_ok(|page| page.files).try_concat().await
+    }
+
+    /// Reads a range that is not empty. Fails with 412 if the file has been replaced.
+    pub(super) async fn read(&self, file: &FileInfo, range: Range<u64>) -> Result<Bytes, Error> {
+        let headers = vec![
+            ("range", format!("bytes={}-{}", range.start, range.end - 1)),
+            ("if-match", file.etag.clone()),
+        ];
+        let reply_bytes = Some(range.end - range.start);
+        self.connection
+            .send(&Request { headers, reply_bytes, ..file_request(Method::GET, &file.path)? })
+            .await
+    }
+
+    /// Stores a whole file in one request.
+    pub(super) async fn put(
+        &self,
+        path: &RemotePath,
+        body: RequestBody,
+        sha256: &Sha256Digest,
+    ) -> Result<(), Error> {
+        self.send_data(file_request(Method::PUT, &path.to_string())?, body, (wire::REPR_DIGEST, sha256)).await
+    }
+
+    pub(super) async fn delete(&self, path: &str) -> Result<(), Error> {
+        self.delete_if_present(file_request(Method::DELETE, path)?).await
+    }
+
+    pub(super) async fn delete_bucket(&self, bucket: &str) -> Result<(), Error> {
+        self.delete_if_present(Request::new(Method::DELETE, wire::bucket_url(bucket))).await
+    }
+
+    /// Creates the upload, or returns the one that has its name.
+    pub(super) async fn open_upload(&self, upload: &NewUpload) -> Result<UploadInfo, Error> {
+        let body =
+            RequestBody::Memory(serde_json::to_vec(upload).expect("strings and numbers serialize").into());
+        let headers = vec![("content-type", "application/json".to_owned())];
+        self.json(Request { headers, body, ..Request::new(Method::POST, wire::UPLOADS_URL.to_owned()) }).await
+    }
+
+    pub(super) async fn put_part(
+        &self,
+        upload: &UploadInfo,
+        offset: u64,
+        body: RequestBody,
+        sha256: &Sha256Digest,
+    ) -> Result<(), Error> {
+        let request = Request::new(Method::PUT, format!("{}?offset={offset}", wire::upload_url(&upload.id)));
+        self.send_data(request, body, (wire::CONTENT_DIGEST, sha256)).await
+    }
+
+    pub(super) async fn complete_upload(&self, upload: &UploadInfo) -> Result<(), Error> {
+        let extra_wait = Duration::from_secs(upload.size / VERIFY_BYTES_PER_SECOND_MIN);
+        let request = Request { extra_wait, ..Request::new(Method::POST, wire::complete_url(&upload.id)) };
+        self.connection.send(&request).await.map(drop)
+    }
+
+    pub(super) async fn abort_upload(&self, upload: &UploadInfo) -> Result<(), Error> {
+        self.delete_if_present(Request::new(Method::DELETE, wire::upload_url(&upload.id))).await
+    }
+
+    async fn send_data(
+        &self,
+        request: Request,
+        body: RequestBody,
+        (header, sha256): (&'static str, &Sha256Digest),
+    ) -> Result<(), Error> {
+        let bytes = match &body {
+            RequestBody::Empty => 0,
+            RequestBody::Memory(bytes) => bytes.len() as u64,
+            RequestBody::File(_, range) => range.end - range.start,
+        };
+        let extra_wait = Duration::from_secs(bytes / SEND_BYTES_PER_SECOND_MIN);
+        let headers = vec![(header, wire::digest_header(sha256))];
+        self.connection.send(&Request { headers, body, extra_wait, ..request }).await.map(drop)
+    }
+
+    /// A retry after a lost reply finds nothing to delete, which is a success.
+    async fn delete_if_present(&self, request: Request) -> Result<(), Error> {
+        match self.connection.send(&request).await {
+            Err(error) if !error.has_status(StatusCode::NOT_FOUND) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    async fn json<T: DeserializeOwned>(&self, request: Request) -> Result<T, Error> {
+        serde_json::from_slice(&self.connection.send(&request).await?).map_err(|error| {
+            Error::Fatal(Failure::from_error(format!("the reply to {} is malformed: {error}", request.url)))
+        })
+    }
+}
+
+fn list_url(prefix: &RemotePath) -> String {
+    format!("{}?prefix={}", wire::bucket_url(&prefix.bucket), wire::percent_encode(&prefix.key))
+}
+
+/// Refuses the keys whose URL would be normalized to that of their bucket or of the bucket list.
+fn file_request(method: Method, path: &str) -> Result<Request, Error> {
+    match path.split_once('/') {
+        None | Some((_, "" | "." | "..")) => {
+            Err(Error::File("no URL can name this key; use an S3 client".to_owned()))
+        }
+        Some(_) => Ok(Request::new(method, wire::file_url(path))),
+    }
+}

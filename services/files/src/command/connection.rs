@@ -1,0 +1,376 @@
+//! Sends a request to one node after another until one answers. Every request must be safe to repeat.
+//!
+//! A transfer may take any time, so an attempt has no deadline. It ends when no bytes move and the node fails a health check,
+//! or when no bytes move for the whole timeout.
+
+use super::error::Error;
+use super::run_blocking;
+use bytes::Bytes;
+use client::Credentials;
+use futures_util::stream;
+use reqwest::{Method, Response, StatusCode};
+use serde_json::Value;
+use service_cli::cause::{RequestFailureCause, format_error_chain};
+use service_cli::nodes::NO_ANSWER_ADVICE;
+use service_cli::{ConnectionAdvice, Failure, NodesFlag, credentials};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The largest JSON reply. A page of 1,000 keys that consist of escapes stays below it.
+const JSON_BYTES_MAX: u64 = 16 << 20;
+/// How much of a file is read at once for a request's body.
+const BODY_PIECE_BYTES: u64 = 256 << 10;
+/// How many times an attempt is checked for progress within the timeout.
+const CHECKS_PER_TIMEOUT: u32 = 6;
+const RETRY_PAUSE_STEP: Duration = Duration::from_millis(50);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+pub(super) struct Request {
+    pub method: Method,
+    /// The path and query.
+    pub url: String,
+    pub headers: Vec<(&'static str, String)>,
+    pub body: RequestBody,
+    /// The exact length of a successful reply that carries file data.
+    pub reply_bytes: Option<u64>,
+    /// How much longer than the timeout a healthy node may stay silent.
+    pub extra_wait: Duration,
+}
+
+impl Request {
+    pub(super) fn new(method: Method, url: String) -> Self {
+        let body = RequestBody::Empty;
+        Self { method, url, headers: Vec::new(), body, reply_bytes: None, extra_wait: Duration::ZERO }
+    }
+}
+
+pub(super) enum RequestBody {
+    Empty,
+    Memory(Bytes),
+    /// Read again for each attempt, so that a part of any size needs little memory.
+    File(Arc<File>, Range<u64>),
+}
+
+pub(super) struct Connection {
+    http: reqwest::Client,
+    credentials: Credentials,
+    /// The given addresses, then those that the cluster advertises. The latter may be unreachable, as behind a tunnel.
+    nodes: Vec<String>,
+    /// The index of the node that gets all requests until one fails.
+    current: AtomicUsize,
+    timeout: Duration,
+    in_flight_bytes: Arc<AtomicU64>,
+    /// Until a node has answered, a refused connection means that no cluster is there.
+    has_connected: bool,
+}
+
+/// Why an attempt failed.
+enum AttemptError {
+    /// No connection could be made.
+    Unreachable(String),
+    /// The node hangs, is busy or has lost its quorum.
+    Unavailable(String),
+    /// The node is there, but could not deliver this file.
+    Unreadable(String),
+    Final(Error),
+}
+
+impl Connection {
+    /// Asks the given nodes for the addresses of the others. Attempts count their bytes in `in_flight_bytes` while they last.
+    pub(super) async fn open(
+        flag: &NodesFlag,
+        timeout: Duration,
+        in_flight_bytes: Arc<AtomicU64>,
+    ) -> Result<Self, Failure> {
+        let credentials = credentials::process_credentials();
+        let http = credentials.http().build();
+        let http = http.map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))?;
+        let (nodes, current) = (flag.seed_addresses()?, AtomicUsize::new(0));
+        let mut connection =
+            Self { http, credentials, nodes, current, timeout, in_flight_bytes, has_connected: false };
+        let cluster = connection.send(&Request::new(Method::GET, "/v1/cluster".to_owned())).await?;
+        let cluster: Value = serde_json::from_slice(&cluster).unwrap_or_default();
+        for address in
+            cluster["nodes"].as_array().into_iter().flatten().filter_map(|node| node["http"].as_str())
+        {
+            if !connection.nodes.iter().any(|known| known == address) {
+                connection.nodes.push(address.to_owned());
+            }
+        }
+        Ok(Self { has_connected: true, ..connection })
+    }
+
+    /// Returns the body of a successful reply. Gives up once every node has failed and the timeout has passed.
+    pub(super) async fn send(&self, request: &Request) -> Result<Bytes, Error> {
+        let mut causes = BTreeMap::new();
+        let (mut first_failure, mut pause) = (None, Duration::ZERO);
+        let (mut is_all_unreachable, mut is_unreadable) = (true, false);
+        let mut index = self.current.load(Relaxed);
+        loop {
+            let node = self.nodes[index].as_str();
+            let error = match self.attempt(node, request).await {
+                Ok(body) => {
+                    self.current.store(index, Relaxed);
+                    return Ok(body);
+                }
+                Err(error) => error,
+            };
+            is_all_unreachable &= matches!(error, AttemptError::Unreachable(_));
+            is_unreadable |= matches!(error, AttemptError::Unreadable(_));
+            let cause = match error {
+                AttemptError::Final(error) => {
+                    self.current.store(index, Relaxed);
+                    return Err(error);
+                }
+                AttemptError::Unreachable(cause)
+                | AttemptError::Unavailable(cause)
+                | AttemptError::Unreadable(cause) => cause,
+            };
+            tracing::debug!(node, url = request.url, cause, "a request failed");
+            causes.insert(index, format!("{node}: {cause}"));
+            let is_late = first_failure.get_or_insert_with(Instant::now).elapsed() >= self.timeout;
+            if causes.len() == self.nodes.len() && (is_late || (is_all_unreachable && !self.has_connected)) {
+                return Err(self.give_up(&Vec::from_iter(causes.into_values()).join("; "), is_unreadable));
+            }
+            index = (index + 1) % self.nodes.len();
+            sleep(pause).await;
+            pause = (pause + RETRY_PAUSE_STEP).min(RETRY_PAUSE_MAX);
+        }
+    }
+
+    fn give_up(&self, causes: &str, is_unreadable: bool) -> Error {
+        let advice =
+            if self.has_connected { "check the cluster with `flotilla doctor`" } else { NO_ANSWER_ADVICE };
+        let message = format!("no node completed the request: {causes}; {advice}");
+        if is_unreadable { Error::File(message) } else { Error::Fatal(Failure::from_error(message)) }
+    }
+
+    async fn attempt(&self, node: &str, request: &Request) -> Result<Bytes, AttemptError> {
+        let activity = Arc::new(AttemptActivity {
+            bytes: AtomicU64::new(0),
+            in_flight_bytes: Arc::clone(&self.in_flight_bytes),
+            read_error: OnceLock::new(),
+        });
+        let result = tokio::select! {
+            biased;
+            result = self.exchange(node, request, &activity) => result,
+            () = self.wait_for_stall(node, &activity, self.timeout + request.extra_wait) => {
+                Err(AttemptError::Unavailable("no answer in time".to_owned()))
+            }
+        };
+        match activity.read_error.get() {
+            Some(error) => Err(AttemptError::Final(Error::File(format!("cannot read the file: {error}")))),
+            None => result,
+        }
+    }
+
+    async fn exchange(
+        &self,
+        node: &str,
+        request: &Request,
+        activity: &Arc<AttemptActivity>,
+    ) -> Result<Bytes, AttemptError> {
+        let mut builder = self.http.request(request.method.clone(), self.credentials.url(node, &request.url));
+        for (name, value) in &request.headers {
+            builder = builder.header(*name, value);
+        }
+        builder = match &request.body {
+            RequestBody::Empty => builder,
+            RequestBody::Memory(bytes) => builder.body(bytes.clone()),
+            RequestBody::File(file, range) => builder
+                .header("content-length", range.end - range.start)
+                .body(file_body(Arc::clone(file), range.clone(), Arc::clone(activity))),
+        };
+        let response = match builder.send().await {
+            Ok(response) => response,
+            Err(error) => return Err(self.classify_transport_error(node, error).await),
+        };
+        let status = response.status();
+        if !status.is_success() {
+            let problem = read_body(response, JSON_BYTES_MAX, activity).await.unwrap_or_default();
+            return Err(classify_refusal(node, status, &problem));
+        }
+        let body = read_body(response, request.reply_bytes.unwrap_or(JSON_BYTES_MAX), activity).await;
+        match (body, request.reply_bytes) {
+            (Ok(body), Some(expected)) if body.len() as u64 != expected => {
+                Err(AttemptError::Unreadable(format!("sent {} bytes instead of {expected}", body.len())))
+            }
+            (Ok(body), _) => Ok(body),
+            (Err(cause), Some(_)) => Err(AttemptError::Unreadable(cause)),
+            (Err(cause), None) => Err(AttemptError::Unavailable(cause)),
+        }
+    }
+
+    async fn classify_transport_error(&self, node: &str, error: reqwest::Error) -> AttemptError {
+        // The diagnosis opens another connection, so it is not worth repeating once TLS is known to fit.
+        if !self.has_connected
+            && let Some(cause) = RequestFailureCause::from_tls_mismatch(&self.http, node, &error).await
+        {
+            return fatal(format!("{node}: {}", cause.with_advice()));
+        }
+        match error.is_connect() {
+            true => AttemptError::Unreachable(format_error_chain(error)),
+            false => AttemptError::Unavailable(format_error_chain(error)),
+        }
+    }
+
+    /// Returns when the attempt should be abandoned. It counts checks, not time, so that a suspended process blames no node.
+    async fn wait_for_stall(&self, node: &str, activity: &AttemptActivity, silence_max: Duration) {
+        let interval = self.timeout / CHECKS_PER_TIMEOUT;
+        let mut silence = Duration::ZERO;
+        while silence < silence_max {
+            let before = activity.bytes.load(Relaxed);
+            let has_moved = || activity.bytes.load(Relaxed) != before;
+            sleep(interval).await;
+            if has_moved() {
+                silence = Duration::ZERO;
+                continue;
+            }
+            let probe = self.http.get(self.credentials.url(node, "/healthz")).timeout(interval);
+            if probe.send().await.is_err() && !has_moved() {
+                return;
+            }
+            silence += interval;
+        }
+    }
+}
+
+/// What one attempt has moved, in either direction.
+struct AttemptActivity {
+    bytes: AtomicU64,
+    /// The sum of `bytes` over all live attempts.
+    in_flight_bytes: Arc<AtomicU64>,
+    /// The HTTP client reports a failed body as it does a failed connection; this tells them apart.
+    read_error: OnceLock<String>,
+}
+
+impl AttemptActivity {
+    fn record(&self, bytes: u64) {
+        self.bytes.fetch_add(bytes, Relaxed);
+        self.in_flight_bytes.fetch_add(bytes, Relaxed);
+    }
+}
+
+impl Drop for AttemptActivity {
+    fn drop(&mut self) {
+        self.in_flight_bytes.fetch_sub(*self.bytes.get_mut(), Relaxed);
+    }
+}
+
+fn file_body(file: Arc<File>, range: Range<u64>, activity: Arc<AttemptActivity>) -> reqwest::Body {
+    reqwest::Body::wrap_stream(stream::try_unfold(range, move |rest| {
+        let (file, activity) = (Arc::clone(&file), Arc::clone(&activity));
+        run_blocking(move || -> io::Result<_> {
+            let length = (rest.end - rest.start).min(BODY_PIECE_BYTES);
+            if length == 0 {
+                return Ok(None);
+            }
+            let mut piece = vec![0; length as usize];
+            file.read_exact_at(&mut piece, rest.start).inspect_err(|error| {
+                activity.read_error.get_or_init(|| error.to_string());
+            })?;
+            activity.record(length);
+            Ok(Some((piece, rest.start + length..rest.end)))
+        })
+    }))
+}
+
+async fn read_body(
+    mut response: Response,
+    bytes_max: u64,
+    activity: &AttemptActivity,
+) -> Result<Bytes, String> {
+    let mut body = Vec::with_capacity(response.content_length().unwrap_or(0).min(bytes_max) as usize);
+    while let Some(piece) = response.chunk().await.map_err(format_error_chain)? {
+        if (body.len() + piece.len()) as u64 > bytes_max {
+            return Err(format!("sent more than the expected {bytes_max} bytes"));
+        }
+        activity.record(piece.len() as u64);
+        body.extend_from_slice(&piece);
+    }
+    Ok(body.into())
+}
+
+fn classify_refusal(node: &str, status: StatusCode, body: &[u8]) -> AttemptError {
+    if let Some(cause) = RequestFailureCause::https_required(status, body) {
+        return fatal(format!("{node}: {}", cause.with_advice()));
+    }
+    let problem: Value = serde_json::from_slice(body).unwrap_or_default();
+    let detail = problem["detail"].as_str().map_or_else(|| format!("answered {status}"), str::to_owned);
+    if let Some(remedy) = ConnectionAdvice::for_status(status) {
+        return fatal(format!("{detail}; {}", remedy.advice()));
+    }
+    match status {
+        _ if problem["code"] == "unknown_path" => {
+            AttemptError::Unavailable("does not run the service `files` (services.files.enabled)".to_owned())
+        }
+        StatusCode::INSUFFICIENT_STORAGE => {
+            fatal(format!("{detail}; delete files or add disk space, then try again"))
+        }
+        StatusCode::INTERNAL_SERVER_ERROR => AttemptError::Unreadable(detail),
+        StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => AttemptError::Unavailable(detail),
+        _ if status.is_server_error() || problem["retryable"] == true => AttemptError::Unavailable(detail),
+        _ => AttemptError::Final(Error::Refused { status, detail }),
+    }
+}
+
+fn fatal(message: String) -> AttemptError {
+    AttemptError::Final(Error::Fatal(Failure::from_error(message)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    /// A node that accepts connections and never answers is left for the next one, which then gets the following requests.
+    #[tokio::test]
+    async fn a_hung_node_is_left() {
+        let hung = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let healthy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let nodes =
+            NodesFlag::from(format!("{},{}", hung.local_addr().unwrap(), healthy.local_addr().unwrap()));
+        let serve = async {
+            loop {
+                let (mut stream, _) = healthy.accept().await.unwrap();
+                if stream.read(&mut [0; 4096]).await.unwrap() > 0 {
+                    let reply = b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\n{}";
+                    stream.write_all(reply).await.unwrap();
+                }
+            }
+        };
+        tokio::select! {
+            () = serve => {}
+            opened = Connection::open(&nodes, Duration::from_secs(3), Arc::default()) => {
+                let connection = opened.unwrap();
+                assert_eq!(connection.current.load(Relaxed), 1);
+                assert_eq!(connection.in_flight_bytes.load(Relaxed), 0);
+            }
+        }
+    }
+
+    /// A refusal is retried only if another node or a later attempt may succeed, and ends the command if no file can succeed.
+    #[test]
+    fn refusals_are_classified() {
+        let classify = |status, body: &str| {
+            classify_refusal("n:1", StatusCode::from_u16(status).unwrap(), body.as_bytes())
+        };
+        for (status, body) in [(503, ""), (429, ""), (408, ""), (404, r#"{"code":"unknown_path"}"#)] {
+            assert!(matches!(classify(status, body), AttemptError::Unavailable(_)), "{status}");
+        }
+        for status in [400, 404, 409, 412] {
+            assert!(matches!(classify(status, "{}"), AttemptError::Final(Error::Refused { .. })), "{status}");
+        }
+        for status in [401, 403, 507] {
+            assert!(matches!(classify(status, "{}"), AttemptError::Final(Error::Fatal(_))), "{status}");
+        }
+    }
+}

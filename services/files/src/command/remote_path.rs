@@ -1,0 +1,100 @@
+//! `BUCKET/KEY` as a command-line argument.
+
+use std::fmt;
+use std::str::FromStr;
+
+/// A file, a folder, or with an empty key a whole bucket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct RemotePath {
+    pub bucket: String,
+    pub key: String,
+}
+
+impl RemotePath {
+    /// Whether this can only be a bucket or a folder.
+    pub(super) fn is_folder(&self) -> bool {
+        self.key.is_empty() || self.key.ends_with('/')
+    }
+
+    /// The prefix of the files in the folder of this name. `a` becomes `a/`, so that it does not match `ab`.
+    pub(super) fn as_folder(&self) -> Self {
+        self.join("")
+    }
+
+    pub(super) fn join(&self, name: &str) -> Self {
+        let separator = if self.is_folder() { "" } else { "/" };
+        Self { bucket: self.bucket.clone(), key: format!("{}{separator}{name}", self.key) }
+    }
+
+    /// The last segment, without a trailing slash.
+    pub(super) fn name(&self) -> &str {
+        self.key.rsplit('/').find(|segment| !segment.is_empty()).unwrap_or(&self.bucket)
+    }
+}
+
+impl FromStr for RemotePath {
+    type Err = String;
+
+    /// Catches local paths and URLs. The node has the last word on bucket names.
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (bucket, key) = text.split_once('/').unwrap_or((text, ""));
+        let is_alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+        let is_valid = (3..=63).contains(&bucket.len())
+            && bucket.starts_with(is_alphanumeric)
+            && bucket.ends_with(is_alphanumeric)
+            && bucket.chars().all(|c| is_alphanumeric(c) || matches!(c, '-' | '.'));
+        if !is_valid {
+            return Err("expected BUCKET or BUCKET/KEY; a bucket's name has 3 to 63 lowercase letters, digits, dots and \
+                        hyphens, and starts and ends with a letter or digit"
+                .to_owned());
+        }
+        Ok(Self { bucket: bucket.to_owned(), key: key.to_owned() })
+    }
+}
+
+impl fmt::Display for RemotePath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.bucket, self.key)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::tests::seeded;
+    use proptest::prelude::*;
+
+    /// Paths join with exactly one slash, and their name is the last segment.
+    #[test]
+    fn paths_join_and_have_names() {
+        for (text, joined, name) in [
+            ("docs", "docs/x", "docs"),
+            ("docs/", "docs/x", "docs"),
+            ("docs/a", "docs/a/x", "a"),
+            ("docs/a/b/", "docs/a/b/x", "b"),
+        ] {
+            let path: RemotePath = text.parse().unwrap();
+            assert_eq!((path.join("x").to_string().as_str(), path.name()), (joined, name));
+        }
+    }
+
+    /// Local paths, URLs and the reserved segment `-` are not buckets.
+    #[test]
+    fn other_paths_are_refused() {
+        for text in ["", "/docs/a", "./a", ".../a", "-/uploads", "s3://docs/a", "Docs/a"] {
+            assert!(text.parse::<RemotePath>().is_err(), "{text}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(seeded())]
+
+        /// Any text is refused, or parses to a path that survives printing.
+        #[test]
+        fn paths_survive_printing(text in "[a-c./-]{0,6}\\PC{0,6}") {
+            if let Ok(path) = text.parse::<RemotePath>() {
+                prop_assert_eq!(path.to_string().parse(), Ok(path));
+            }
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! `flotilla file rm`.
+
+use super::api::ListDepth;
+use super::error::{Error, not_found};
+use super::remote_path::RemotePath;
+use super::{CommandContext, run_blocking};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use reqwest::StatusCode;
+use serde_json::json;
+use service_cli::escape::escape_line;
+use service_cli::{Failure, terminal};
+use std::io::{self, IsTerminal};
+
+#[derive(Debug, clap::Args)]
+pub(super) struct RemoveArgs {
+    /// Files, folders or buckets. Without --recursive, a bucket must be empty
+    #[arg(required = true, value_name = "BUCKET[/KEY]")]
+    paths: Vec<RemotePath>,
+    /// Delete folders and buckets with all their files
+    #[arg(long, short)]
+    recursive: bool,
+    /// Do not ask for confirmation; --recursive needs this without a terminal
+    #[arg(long, short)]
+    yes: bool,
+}
+
+pub(super) async fn remove(context: &CommandContext, args: RemoveArgs) -> Result<(), Failure> {
+    if args.recursive && !args.yes {
+        confirm(&args.paths).await?;
+    }
+    for path in &args.paths {
+        if !path.is_folder() && context.api.stat(path).await?.is_some() {
+            context.api.delete(&path.to_string()).await?;
+            print_deleted(context, &path.to_string())?;
+        } else {
+            remove_folder(context, path, args.recursive).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn remove_folder(
+    context: &CommandContext,
+    path: &RemotePath,
+    is_recursive: bool,
+) -> Result<(), Failure> {
+    let folder = path.as_folder();
+    let mut pages = std::pin::pin!(context.api.pages(&folder, ListDepth::Recursive));
+    let mut has_files = false;
+    while let Some(page) = pages.try_next().await? {
+        has_files |= !page.files.is_empty();
+        if has_files && !is_recursive {
+            return Err(Failure::from_error(format!("{folder} contains files; --recursive deletes them")));
+        }
+        let deletes =
+            page.files.iter().map(|file| async move { (file, context.api.delete(&file.path).await) });
+        let mut results = stream::iter(deletes).buffer_unordered(context.parallel);
+        while let Some((file, result)) = results.next().await {
+            match result {
+                Ok(()) => print_deleted(context, &file.path)?,
+                Err(error) => context.report.failed(&file.path, error)?,
+            }
+        }
+    }
+    context.report.check_no_failures()?;
+    if !path.key.is_empty() {
+        return if has_files { Ok(()) } else { Err(not_found(format!("no such file or folder: {path}"))) };
+    }
+    match context.api.delete_bucket(&path.bucket).await {
+        Err(Error::Refused { status: StatusCode::CONFLICT, detail }) => {
+            Err(Failure::from_error(format!("{detail}; another client may still be writing to it")))
+        }
+        Err(error) => Err(error.into()),
+        Ok(()) => print_deleted(context, &path.to_string()),
+    }
+}
+
+fn print_deleted(context: &CommandContext, path: &str) -> Result<(), Failure> {
+    context.report.result(&format!("deleted {path}"), &json!({ "status": "deleted", "path": path }))
+}
+
+async fn confirm(paths: &[RemotePath]) -> Result<(), Failure> {
+    let names = escape_line(Vec::from_iter(paths.iter().map(RemotePath::to_string)).join(", "));
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Err(Failure::Usage(format!(
+            "this deletes everything in {names}: say --yes, since there is no terminal to ask on"
+        )));
+    }
+    terminal::print_stderr(&format!("Delete everything in {names}? [y/N] "));
+    let answer = run_blocking(|| io::stdin().lines().next().transpose()).await;
+    let answer = answer.map_err(|error| Failure::Failed(format!("cannot ask: {error}")))?;
+    match answer.unwrap_or_default().trim().to_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::Failed("nothing was deleted".to_owned())),
+    }
+}
