@@ -1,1 +1,74 @@
-//! Chunks.
+//! Bulk data as checksummed, replicated chunks on the nodes' disks.
+//!
+//! # The problem
+//! Values live in memory and pass through the Raft log, so they must be small. Files need disks, and must still be as durable
+//! as keys. This crate stores their bytes outside of Raft, and uses keys only to decide which bytes exist.
+//!
+//! # Vocabulary
+//! A **blob** is an immutable byte string with a random id. It is cut into **chunks** of 4 MiB; each is one file on three nodes,
+//! with a checksum for every **block** of 64 KiB. A chunk's name determines its **slot**, and the **placement** assigns each of
+//! the 256 slots to its **target** nodes. A **hint** asks a node to check a slot.
+//!
+//! # The life of a blob
+//! ```text
+//!  create ──▶ pending/… ── write: two nodes sync each chunk ──▶ the owner's transaction commits ──▶ blob/…
+//!                │ aborted, or its writer died                                                        │ release
+//!                ▼                                                                                    ▼
+//!            no record: each node deletes its chunks ◀── the grace period ends ──────────────── garbage/…
+//! ```
+//! Two rules keep acknowledged data safe:
+//! - A node deletes the chunks of a blob only after it has read that the blob has no record. A record is written before the
+//!   first chunk, and a commit requires it, so a blob without one can never be committed.
+//! - A node deletes a copy that it no longer needs to hold only after all targets have verified theirs.
+//!
+//! # Example
+//! ```no_run
+//! # async fn example(chunks: chunks::Chunks, client: client::Client) -> Result<(), proto::Error> {
+//! let mut writer = chunks.create(b"report", None).await?;
+//! writer.write("many bytes".into()).await?;
+//! let staged = writer.finish().await?;
+//! let naming = client.transaction().put("report", proto::encode(&staged.blob()));
+//! if staged.commit_in(naming).commit().await?.held {
+//!     staged.committed();
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # What is missing
+//! - Erasure coding: every byte is stored three times.
+//! - More than one disk per node.
+//! - A count of chunks that have lost every copy. Reading one fails, and so does a backup.
+
+mod blob;
+mod cluster;
+mod collector;
+mod config;
+mod disk;
+mod format;
+mod handle;
+mod message;
+mod node;
+mod pacing;
+mod placement;
+mod reader;
+mod records;
+mod removal;
+mod repair;
+mod replication;
+mod schedule;
+mod scrub;
+mod status;
+mod store;
+mod writer;
+
+pub use blob::{Blob, BlobId, CHUNK_BYTES, ParseBlobIdError};
+pub use cluster::{Cluster, Membership};
+pub use config::Config;
+pub use disk::{Disk, DiskFile, LocalDisk};
+pub use handle::Chunks;
+pub use message::MESSAGE_BYTES_MAX;
+pub use node::Environment;
+pub use records::{SPACE, parse_blob_record, parse_garbage_record};
+pub use status::ChunkStatus;
+pub use writer::{BlobWriter, StagedBlob};

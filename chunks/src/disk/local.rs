@@ -1,0 +1,158 @@
+//! The operating system's files, used from tokio's blocking threads.
+
+use super::{Disk, DiskFile};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// A directory of the local file system.
+#[derive(Clone, Debug)]
+pub struct LocalDisk {
+    root: PathBuf,
+}
+
+impl LocalDisk {
+    /// The disk at `root`, which is created on first use.
+    pub fn new(root: impl Into<PathBuf>) -> Self {
+        Self { root: root.into() }
+    }
+
+    fn run_at<T: Send + 'static>(
+        &self,
+        path: &str,
+        operation: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    ) -> BoxFuture<'static, io::Result<T>> {
+        let path = self.root.join(path);
+        run_blocking(move || operation(&path))
+    }
+}
+
+impl Disk for LocalDisk {
+    fn create_directories(&self, names: Vec<String>) -> BoxFuture<'static, io::Result<()>> {
+        self.run_at("", move |root| {
+            names.iter().try_for_each(|name| fs::create_dir_all(root.join(name)))?;
+            File::open(root)?.sync_all()?;
+            root.parent().map_or(Ok(()), |parent| File::open(parent.join("."))?.sync_all())
+        })
+    }
+
+    fn list(&self, directory: &str) -> BoxFuture<'static, io::Result<Vec<(String, u64)>>> {
+        self.run_at(directory, |directory| {
+            let mut entries = Vec::new();
+            for entry in unless_missing(fs::read_dir(directory))?.into_iter().flatten() {
+                let entry = entry?;
+                if let (Ok(name), Some(metadata)) =
+                    (entry.file_name().into_string(), unless_missing(entry.metadata())?)
+                {
+                    entries.push((name, metadata.len()));
+                }
+            }
+            Ok(entries)
+        })
+    }
+
+    fn create(&self, path: &str) -> BoxFuture<'static, io::Result<Box<dyn DiskFile>>> {
+        self.run_at(path, |path| Ok(Box::new(LocalFile(Arc::new(File::create(path)?))) as Box<dyn DiskFile>))
+    }
+
+    fn read(&self, path: &str, ranges: [Range<u64>; 2]) -> BoxFuture<'static, io::Result<[Bytes; 2]>> {
+        self.run_at(path, move |path| {
+            let (file, [first, second]) = (File::open(path)?, ranges);
+            Ok([read_range(&file, first)?, read_range(&file, second)?])
+        })
+    }
+
+    fn rename(&self, from: &str, to: &str) -> BoxFuture<'static, io::Result<Option<u64>>> {
+        let from = self.root.join(from);
+        self.run_at(to, move |to| {
+            let replaced = file_size(to)?;
+            fs::rename(from, to).map(|()| replaced)
+        })
+    }
+
+    fn sync_directory(&self, directory: &str) -> BoxFuture<'static, io::Result<()>> {
+        self.run_at(directory, |directory| File::open(directory)?.sync_all())
+    }
+
+    fn remove(&self, path: &str) -> BoxFuture<'static, io::Result<Option<u64>>> {
+        self.run_at(path, |path| {
+            let size = file_size(path)?;
+            Ok(unless_missing(fs::remove_file(path))?.and(size))
+        })
+    }
+
+    fn free_bytes(&self) -> BoxFuture<'static, io::Result<u64>> {
+        self.run_at("", |root| {
+            let stats = rustix::fs::statvfs(root)?;
+            Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+        })
+    }
+}
+
+struct LocalFile(Arc<File>);
+
+impl DiskFile for LocalFile {
+    fn append(&self, data: Bytes) -> BoxFuture<'static, io::Result<()>> {
+        let file = self.0.clone();
+        run_blocking(move || file.as_ref().write_all(&data))
+    }
+
+    fn sync(&self) -> BoxFuture<'static, io::Result<()>> {
+        let file = self.0.clone();
+        run_blocking(move || file.sync_data())
+    }
+}
+
+fn run_blocking<T: Send + 'static>(
+    operation: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> BoxFuture<'static, io::Result<T>> {
+    Box::pin(async move { tokio::task::spawn_blocking(operation).await? })
+}
+
+fn read_range(mut file: &File, range: Range<u64>) -> io::Result<Bytes> {
+    let length = range.end.saturating_sub(range.start);
+    let mut bytes = Vec::with_capacity(length as usize);
+    file.seek(SeekFrom::Start(range.start))?;
+    file.take(length).read_to_end(&mut bytes)?;
+    Ok(bytes.into())
+}
+
+fn file_size(path: &Path) -> io::Result<Option<u64>> {
+    Ok(unless_missing(fs::metadata(path))?.map(|metadata| metadata.len()))
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The local disk behaves as the trait says for missing files, short files and replaced files.
+    #[tokio::test]
+    async fn it_keeps_the_contract() {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = LocalDisk::new(folder.path().join("chunks"));
+        assert_eq!(disk.list("").await.unwrap(), []);
+        disk.create_directories(vec!["a".into()]).await.unwrap();
+        for (content, replaced) in [("old", None), ("0123456", Some(3))] {
+            let file = disk.create("t").await.unwrap();
+            file.append(content.into()).await.unwrap();
+            file.sync().await.unwrap();
+            assert_eq!(disk.rename("t", "a/f").await.unwrap(), replaced);
+        }
+        assert_eq!(disk.list("a").await.unwrap(), [("f".to_owned(), 7)]);
+        assert_eq!(disk.read("a/f", [1..3, 5..99]).await.unwrap(), ["12", "56"]);
+        assert_eq!((disk.remove("a/f").await.unwrap(), disk.remove("a/f").await.unwrap()), (Some(7), None));
+        assert_eq!(disk.read("a/f", [0..1, 0..1]).await.unwrap_err().kind(), ErrorKind::NotFound);
+        assert!(disk.free_bytes().await.unwrap() > 0);
+    }
+}

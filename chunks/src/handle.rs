@@ -1,0 +1,188 @@
+//! The interface of chunk storage, and the background tasks behind it.
+
+use crate::blob::{Blob, BlobId, CHUNK_BYTES, ChunkId};
+use crate::message::{self, ChunkError, Reply, WriteBuffer};
+use crate::node::{ChunkNode, Environment};
+use crate::records::without_effect;
+use crate::status::ChunkStatus;
+use crate::writer::BlobWriter;
+use crate::{collector, reader, removal, repair, replication, scrub};
+use bytes::Bytes;
+use client::{Client, Transaction};
+use futures_util::future::join_all;
+use futures_util::stream::BoxStream;
+use proto::{Code, Error, IntoError, NodeId};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use std::convert::Infallible;
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+/// How often an active node reads the placement and pings the other nodes.
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A node's chunk storage. Cheap to clone.
+#[derive(Clone)]
+pub struct Chunks {
+    node: Arc<ChunkNode>,
+}
+
+impl Chunks {
+    /// Does no I/O. `client` must create a missing space on first use, and read linearizably.
+    pub fn new(client: Client, environment: Environment) -> Self {
+        Self { node: Arc::new(ChunkNode::new(&client, environment, rand::make_rng())) }
+    }
+
+    /// As [`new`](Self::new), for simulations: `seed` determines the ids of blobs, so no two processes may share it.
+    pub fn with_seed(client: Client, environment: Environment, seed: u64) -> Self {
+        Self { node: Arc::new(ChunkNode::new(&client, environment, StdRng::seed_from_u64(seed))) }
+    }
+
+    /// Checks that the cluster can store chunks.
+    ///
+    /// # Errors
+    /// [`Code::Unavailable`] until an upgrade from a release without them is finished.
+    pub fn check_supported(&self) -> Result<(), Error> {
+        self.node.membership().map(drop)
+    }
+
+    /// Begins a blob. Its records go to the shard of `owner_key`, the key that will name it, so that its commit is one log entry.
+    ///
+    /// # Errors
+    /// [`Code::InsufficientStorage`] if `expected_bytes` cannot fit; [`Code::Unavailable`].
+    pub async fn create(&self, owner_key: &[u8], expected_bytes: Option<u64>) -> Result<BlobWriter, Error> {
+        BlobWriter::create(self.node.clone(), owner_key, expected_bytes).await
+    }
+
+    /// Reads `range` of a blob. Every byte is verified. The stream ends with [`Code::Unavailable`] if no node with a copy
+    /// answers, and with [`Code::Internal`] if there is no intact copy, as after the grace period of a released blob.
+    pub fn read(&self, blob: Blob, range: Range<u64>) -> BoxStream<'static, Result<Bytes, Error>> {
+        reader::read_blob(self.node.clone(), blob, range)
+    }
+
+    /// Adds one write to `transaction` that has these committed blobs deleted after the grace period. The transaction must be the
+    /// one that removes the last reference to them. Later calls on it refer to the space [`SPACE`](crate::SPACE).
+    ///
+    /// # Errors
+    /// If the cluster's time is unknown.
+    pub async fn release(
+        &self,
+        transaction: Transaction,
+        owner_key: &[u8],
+        blobs: &[Blob],
+    ) -> Result<Transaction, Error> {
+        let grace = Duration::from_millis(self.node.config.grace_ms);
+        self.node.records.release_in(transaction, owner_key, blobs, grace).await.map_err(without_effect)
+    }
+
+    /// Stores a chunk from a backup, replacing any copy that the targets have.
+    ///
+    /// # Errors
+    /// [`Code::BadRequest`] if the blob's record has not been restored; otherwise as [`BlobWriter::write`].
+    pub async fn restore_chunk(&self, blob: BlobId, number: u32, data: Bytes) -> Result<(), Error> {
+        if data.len() > CHUNK_BYTES {
+            return Err(Error::new(Code::ValueTooLarge, format!("a chunk has at most {CHUNK_BYTES} bytes")));
+        }
+        let (node, placement) = (self.node.clone(), self.node.placement().await?);
+        if !node.records.find_unreferenced([blob].into()).await.map_err(without_effect)?.is_empty() {
+            return Err(Error::new(
+                Code::BadRequest,
+                format!("blob {blob} has no record: restore that first"),
+            ));
+        }
+        let (chunk, mut buffer) = (ChunkId { blob, number }, WriteBuffer::with_capacity(data.len()));
+        buffer.extend(&data);
+        let (request, (durable, outcome)) = (buffer.seal(chunk, placement.store), oneshot::channel());
+        tokio::spawn(
+            async move { replication::replicate(&node, &placement, (chunk, request), durable).await },
+        );
+        outcome.await.map_err(|_| Error::new(Code::Unavailable, "the node is stopping"))?
+    }
+
+    /// Keeps the blobs that are released from now on readable for `ttl`. Another call with the same `holder` replaces the hold,
+    /// and a `ttl` of zero ends it.
+    ///
+    /// # Errors
+    /// If the hold was not stored.
+    pub async fn hold_collection(&self, holder: &str, ttl: Duration) -> Result<(), Error> {
+        self.check_supported()?;
+        self.node.records.hold_collection(holder, ttl).await.map_err(IntoError::into_error)
+    }
+
+    /// The state of this node's chunks.
+    pub fn status(&self) -> ChunkStatus {
+        self.node.status()
+    }
+
+    /// The state of every node's chunks; empty if the cluster [cannot store any](Self::check_supported).
+    pub async fn cluster_status(&self) -> Vec<(NodeId, Result<ChunkStatus, Error>)> {
+        removal::survey(&self.node).await
+    }
+
+    /// Checks that `node` has handed off its chunks, or that the others have replaced them.
+    ///
+    /// # Errors
+    /// [`Code::Unavailable`], with what is left to do.
+    pub async fn check_removable(&self, node: NodeId) -> Result<(), Error> {
+        removal::check_removable(&self.node, node).await
+    }
+
+    /// Answers a request that another node sent with [`Cluster::call`](crate::Cluster::call).
+    pub async fn serve(&self, request: Bytes) -> Bytes {
+        let (result, payload): (Result<Reply, ChunkError>, _) = match self.node.execute(request).await {
+            Ok((reply, payload)) => (Ok(reply), payload),
+            Err(error) => (Err(error), Bytes::new()),
+        };
+        message::encode(&result, &payload).into()
+    }
+
+    /// Repairs, collects and scrubs, from the time the cluster first stores a chunk. It is safe across pauses of the process.
+    pub async fn run(&self) -> Infallible {
+        let node = &self.node;
+        // If the disk cannot be read, the first check of a slot reports that.
+        if !node.store.was_used().await.unwrap_or(true) {
+            node.wait_until_active().await;
+        }
+        while let Err(error) = node.placement().await {
+            tracing::debug!(node = %node.id, %error, "the placement of chunks is not known yet");
+            sleep(SYNC_INTERVAL).await;
+        }
+        // The previous process may have died with hints undelivered.
+        collector::hint_all(node);
+        tokio::select! {
+            biased;
+            never = follow_placement(node) => never,
+            never = ping_nodes(node) => never,
+            never = repair::run(node) => never,
+            never = collector::run(node) => never,
+            never = scrub::run(node) => never,
+        }
+    }
+}
+
+async fn follow_placement(node: &ChunkNode) -> Infallible {
+    loop {
+        sleep(SYNC_INTERVAL).await;
+        if let Err(error) = node.refresh_placement().await {
+            tracing::debug!(node = %node.id, %error, "the placement of chunks was not refreshed");
+        }
+    }
+}
+
+async fn ping_nodes(node: &Arc<ChunkNode>) -> Infallible {
+    loop {
+        let nodes = node.cluster.membership().into_iter().flat_map(|membership| membership.nodes);
+        join_all(nodes.map(|view| node.ping(view.node))).await;
+        sleep(SYNC_INTERVAL).await;
+    }
+}
+
+impl fmt::Debug for Chunks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "chunks of {}", self.node.id)
+    }
+}

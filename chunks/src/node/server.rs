@@ -1,0 +1,144 @@
+//! Executes the requests of other nodes, and of this one.
+
+use super::ChunkNode;
+use crate::blob::{BlobId, CHUNK_BYTES, ChunkId};
+use crate::format::{ChunkHeader, HEADER_BYTES};
+use crate::message::{self, ChunkError, LIST_CHUNKS_MAX, Reply, Request};
+use bytes::Bytes;
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+impl ChunkNode {
+    pub(crate) async fn execute(self: &Arc<Self>, request: Bytes) -> Result<(Reply, Bytes), ChunkError> {
+        let (request, payload) = message::decode(request)?;
+        let reply = match request {
+            Request::Write => {
+                // A task of its own, so that the write cleans up after itself even if the caller gives up.
+                let writing = tokio::spawn(self.clone().accept_chunk(payload));
+                writing.await.map_err(|error| ChunkError::Failed(error.to_string()))??;
+                Reply::Done
+            }
+            Request::Read { chunk, start, end } => {
+                let (header, data) = self.read_local(chunk, start as usize..end as usize).await?;
+                return Ok((Reply::Data { chunk_length: header.length, store: header.store }, data));
+            }
+            Request::List { slot, after } => {
+                let chunks = self.store.list(slot).await?.into_keys();
+                Reply::Chunks(chunks.filter(|chunk| Some(*chunk) > after).take(LIST_CHUNKS_MAX).collect())
+            }
+            Request::Confirm { generation, chunks } => Reply::Chunks(self.confirm(generation, chunks).await?),
+            Request::Hint(slots) => {
+                self.placement().await?;
+                self.schedule.lock().request(slots);
+                self.store.open().await?;
+                self.store.measure_free_bytes().await?;
+                Reply::Status(self.status())
+            }
+            Request::Collect(blobs) => {
+                let unreferenced =
+                    self.records.find_unreferenced(blobs.iter().map(|blob| blob.id).collect()).await?;
+                let blobs = blobs.into_iter().filter(|blob| unreferenced.contains(&blob.id));
+                self.delete_unreferenced(blobs.flat_map(|blob| blob.chunks()).collect()).await?;
+                Reply::Done
+            }
+            Request::Status => Reply::Status(self.status()),
+        };
+        Ok((reply, Bytes::new()))
+    }
+
+    async fn accept_chunk(self: Arc<Self>, file: Bytes) -> Result<(), ChunkError> {
+        let damaged = |why| ChunkError::Failed(format!("the chunk arrived damaged: {why}"));
+        let header = ChunkHeader::decode(&file).map_err(damaged)?;
+        header.verify(0, CHUNK_BYTES, &file[HEADER_BYTES..]).map_err(damaged)?;
+        // Counted before the placement is read, so that a draining node either refuses the write or reports it.
+        self.writes_in_progress.fetch_add(1, SeqCst);
+        let written = async {
+            if !self.placement().await?.is_member(self.id) {
+                return Err(ChunkError::Failed("it is draining or counts as dead".into()));
+            }
+            self.store.write(header.chunk, file).await
+        };
+        let (written, slot) = (written.await, header.chunk.slot());
+        if self.cached_placement().is_none_or(|placement| !placement.targets(slot).contains(&self.id)) {
+            self.schedule.lock().request([slot]);
+        }
+        self.writes_in_progress.fetch_sub(1, SeqCst);
+        written
+    }
+
+    /// Reads verified bytes of this node's copy, and schedules the repair of one that is corrupt or missing.
+    pub(crate) async fn read_local(
+        &self,
+        chunk: ChunkId,
+        range: Range<usize>,
+    ) -> Result<(ChunkHeader, Bytes), ChunkError> {
+        let error = match self.store.read(chunk, range).await {
+            Ok(read) => return Ok(read),
+            Err(error) => error,
+        };
+        if error.kind() == ErrorKind::NotFound {
+            if self
+                .cached_placement()
+                .is_some_and(|placement| placement.targets(chunk.slot()).contains(&self.id))
+            {
+                self.schedule.lock().request([chunk.slot()]);
+            }
+            return Err(ChunkError::Missing);
+        }
+        let is_bad_sector = rustix::io::Errno::from_io_error(&error) == Some(rustix::io::Errno::IO);
+        if error.kind() != ErrorKind::InvalidData && !is_bad_sector {
+            return Err(error.into());
+        }
+        if self.store.mark_corrupt(chunk) {
+            tracing::warn!(node = %self.id, %chunk, "a chunk is corrupt and will be fetched again; check the disk: {error}");
+            self.counters.lock().corrupt_chunks += 1;
+            self.schedule.lock().request([chunk.slot()]);
+        }
+        Err(ChunkError::Corrupt)
+    }
+
+    /// Those of `chunks` that this node holds intact and durably, and keeps under `generation`.
+    async fn confirm(&self, generation: u64, chunks: Vec<ChunkId>) -> Result<Vec<ChunkId>, ChunkError> {
+        let placement = self.check_generation(generation)?;
+        let mut held = Vec::new();
+        for chunk in chunks.into_iter().filter(|chunk| placement.targets(chunk.slot()).contains(&self.id)) {
+            if self.read_local(chunk, 0..CHUNK_BYTES).await.is_ok() {
+                held.push(chunk);
+            }
+        }
+        // A file can be read before its name is durable.
+        for slot in held.iter().map(|chunk| chunk.slot()).collect::<BTreeSet<_>>() {
+            self.store.sync_slot(slot).await?;
+        }
+        Ok(held)
+    }
+
+    /// Deletes the copies of chunks whose blobs were found to have no record. Returns the blobs that it kept because their
+    /// records were in a space that has since been dropped.
+    pub(crate) async fn delete_unreferenced(
+        &self,
+        chunks: Vec<ChunkId>,
+    ) -> Result<BTreeSet<BlobId>, ChunkError> {
+        let mut kept = BTreeSet::new();
+        if chunks.is_empty() {
+            return Ok(kept);
+        }
+        // Read after the records, so that it is the id of the space that lacked them, or of a later one.
+        let store = self.refresh_placement().await?.store;
+        for chunk in chunks {
+            match self.store.read(chunk, 0..0).await {
+                Ok((header, _)) if header.store != store => kept.extend([chunk.blob]),
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) if error.kind() != ErrorKind::InvalidData => return Err(error.into()),
+                Ok(_) | Err(_) => {
+                    let was_there = self.store.remove(chunk).await?;
+                    self.counters.lock().collected_chunks += u64::from(was_there);
+                }
+            }
+        }
+        Ok(kept)
+    }
+}

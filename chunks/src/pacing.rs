@@ -1,0 +1,113 @@
+//! Keeps chunk traffic from delaying the Raft log, which shares the disk.
+//!
+//! A sync of the log waits for whatever the disk was given before it, so its delay grows with the size of a chunk's sync. While
+//! keys are being written, chunks are therefore synced in small steps, one at a time, with pauses in between.
+
+use crate::cluster::Cluster;
+use crate::disk::DiskFile;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// The bytes per sync while keys are being written, and otherwise. The latter includes a header.
+const BUSY_STEP_BYTES: usize = 256 << 10;
+const IDLE_STEP_BYTES: usize = 1_025 << 10;
+
+/// How often the log's activity is sampled.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The log entries that storing a chunk may cause: records of the blob, its part and its upload.
+const ENTRIES_PER_CHUNK: u64 = 4;
+
+/// From this many other entries per second on, keys count as being written. An idle cluster writes fewer.
+const BUSY_ENTRIES_PER_SECOND: f64 = 50.0;
+
+/// The longest pause, so that one stalled sync does not hold back all writes.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// Writes chunk files at a pace that depends on the log's activity.
+pub(crate) struct WritePacer {
+    cluster: Arc<dyn Cluster>,
+    yield_percent: u32,
+    sample: Mutex<LogSample>,
+    /// Held during a paced step and its pause.
+    turn: tokio::sync::Mutex<()>,
+}
+
+struct LogSample {
+    taken: Instant,
+    entries: u64,
+    chunks_since: u64,
+    is_busy: bool,
+}
+
+impl WritePacer {
+    pub(crate) fn new(cluster: Arc<dyn Cluster>, yield_percent: u64) -> Self {
+        let sample = LogSample { taken: Instant::now(), entries: 0, chunks_since: 0, is_busy: false };
+        Self {
+            cluster,
+            yield_percent: yield_percent as u32,
+            sample: Mutex::new(sample),
+            turn: tokio::sync::Mutex::new(()),
+        }
+    }
+
+    /// Appends `data` to `file` and syncs it.
+    pub(crate) async fn write(&self, file: &dyn DiskFile, mut data: Bytes) -> io::Result<()> {
+        self.sample.lock().chunks_since += 1;
+        while !data.is_empty() {
+            let turn = if self.is_log_busy() { Some(self.turn.lock().await) } else { None };
+            let step_bytes = if turn.is_some() { BUSY_STEP_BYTES } else { IDLE_STEP_BYTES };
+            // A short remainder does not get a sync of its own.
+            let step = data.split_to(if data.len() < step_bytes * 9 / 8 { data.len() } else { step_bytes });
+            let began = Instant::now();
+            file.append(step).await?;
+            file.sync().await?;
+            if turn.is_some() {
+                sleep((began.elapsed() * self.yield_percent / (100 - self.yield_percent)).min(PAUSE_MAX))
+                    .await;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_log_busy(&self) -> bool {
+        let mut sample = self.sample.lock();
+        let elapsed = sample.taken.elapsed();
+        if elapsed >= SAMPLE_INTERVAL {
+            let entries = self.cluster.log_entries();
+            let others = entries.saturating_sub(sample.entries + ENTRIES_PER_CHUNK * sample.chunks_since);
+            let is_busy = others as f64 >= BUSY_ENTRIES_PER_SECOND * elapsed.as_secs_f64();
+            *sample = LogSample { taken: Instant::now(), entries, chunks_since: 0, is_busy };
+        }
+        sample.is_busy && self.yield_percent > 0
+    }
+}
+
+/// Limits a flow of bytes, without bursts after idle times.
+pub(crate) struct RateLimiter {
+    bytes_per_second: u64,
+    free_at: Mutex<Instant>,
+}
+
+impl RateLimiter {
+    pub(crate) fn new(bytes_per_second: u64) -> Self {
+        Self { bytes_per_second, free_at: Mutex::new(Instant::now()) }
+    }
+
+    /// Waits until the bytes before these have had their time.
+    pub(crate) async fn acquire(&self, bytes: u64) {
+        let start = {
+            let mut free_at = self.free_at.lock();
+            let start = Instant::now().max(*free_at);
+            *free_at = start + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
+            start
+        };
+        if start > Instant::now() {
+            sleep_until(start).await;
+        }
+    }
+}

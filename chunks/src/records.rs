@@ -1,0 +1,285 @@
+//! The keys that decide which blobs exist. Their layout is part of the stored format.
+//!
+//! | Key | Value | Meaning |
+//! |---|---|---|
+//! | `pending/{tag}/<blob>` | deadline | being written; aborted after the deadline |
+//! | `blob/{tag}/<blob>` | length | committed |
+//! | `garbage/<due>/{tag}/<first blob>` | blobs | released; their records are deleted when it is due |
+//! | `nodes/placement` | [`Placement`] | |
+//! | `nodes/{hold}/<holder>` | deadline | no garbage is collected until then |
+//!
+//! The tag puts a record into the shard of the key that names the blob. Times are cluster time in ms.
+
+use crate::blob::{Blob, BlobId};
+use crate::cluster::Membership;
+use crate::format::StoreId;
+use crate::placement::Placement;
+use bincode::BorrowDecode;
+use client::{Client, Error, Operation, Range, Reply, Transaction, Value};
+use proto::request::item::Record;
+use proto::{Code, IntoError, WritePrecondition, encode};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::sync::OnceCell;
+
+/// The space of the records.
+pub const SPACE: &str = "flotilla-chunks";
+
+const PENDING: &str = "pending/";
+const COMMITTED: &str = "blob/";
+const GARBAGE: &str = "garbage/";
+const PLACEMENT: &str = "nodes/placement";
+const HOLDS: &str = "nodes/{hold}/";
+
+/// The most keys in one batch or transaction.
+const BATCH_KEYS: usize = 512;
+
+/// The blob that a key of [`SPACE`] records as committed, if it is such a key.
+pub fn parse_blob_record(key: &[u8], value: &[u8]) -> Option<Blob> {
+    Some(Blob { id: parse_id(key.strip_prefix(COMMITTED.as_bytes())?)?, length: proto::decode(value).ok()? })
+}
+
+/// The blobs that a key of [`SPACE`] records as released, if it is such a key. They may still have records of their own, but
+/// nothing names them, and their chunks may be gone.
+pub fn parse_garbage_record(key: &[u8], value: &[u8]) -> Option<Vec<Blob>> {
+    key.starts_with(GARBAGE.as_bytes()).then(|| proto::decode(value).ok())?
+}
+
+/// The error for a caller whose own write did not happen, whatever became of the record.
+pub(crate) fn without_effect(error: Error) -> proto::Error {
+    let error = error.into_error();
+    proto::Error::new(error.code, error.message)
+}
+
+fn parse_id(key: &[u8]) -> Option<BlobId> {
+    std::str::from_utf8(key).ok()?.rsplit('/').next()?.parse().ok()
+}
+
+fn key_of(prefix: &str, blob: BlobId) -> String {
+    format!("{prefix}{{{}}}/{blob}", blob.shard_tag())
+}
+
+fn decode<'a, T: BorrowDecode<'a, ()>>(key: &[u8], value: &'a [u8]) -> Result<T, Error> {
+    proto::decode(value).map_err(|error| unreadable(key, &error))
+}
+
+fn unreadable(key: &[u8], why: &dyn std::fmt::Display) -> Error {
+    let message = format!("the key {} of the space {SPACE} is unreadable: {why}", key.escape_ascii());
+    Error::Rejected { code: Code::Internal, message }
+}
+
+fn unchanged(record: &Record) -> WritePrecondition {
+    WritePrecondition::Exactly { version: record.version, revision: record.revision }
+}
+
+/// Reads and writes the records.
+pub(crate) struct Records {
+    client: Client,
+    /// A tag for each shard.
+    tags: OnceCell<Vec<u32>>,
+}
+
+impl Records {
+    pub(crate) fn new(client: &Client) -> Self {
+        Self { client: client.space(SPACE), tags: OnceCell::new() }
+    }
+
+    /// A tag that puts keys into the shard of `owner_key`.
+    pub(crate) async fn shard_tag(&self, owner_key: &[u8]) -> Result<u32, Error> {
+        let find = async || {
+            let keys = proto::keys_of_shards(self.client.cluster().await?.shards);
+            let tag = |key: &Vec<u8>| key.iter().fold(0, |tag, digit| 10 * tag + u32::from(digit - b'0'));
+            Ok::<_, Error>(keys.iter().map(tag).collect())
+        };
+        let tags: &Vec<u32> = self.tags.get_or_try_init(find).await?;
+        Ok(tags[proto::shard_of(owner_key, tags.len() as u32).0 as usize])
+    }
+
+    pub(crate) async fn now_ms(&self) -> Result<u64, Error> {
+        Ok(self.client.time().await?.earliest_ms())
+    }
+
+    async fn deadline_ms(&self, ttl: Duration) -> Result<u64, Error> {
+        Ok(self.client.time().await?.latest_ms().saturating_add(ttl.as_millis() as u64))
+    }
+
+    pub(crate) async fn begin(&self, blob: BlobId, ttl: Duration) -> Result<(), Error> {
+        let deadline = encode(&self.deadline_ms(ttl).await?);
+        self.client.put(key_of(PENDING, blob), deadline).await?;
+        Ok(())
+    }
+
+    /// Extends a pending blob's deadline; returns whether it is still pending.
+    pub(crate) async fn renew(&self, blob: BlobId, ttl: Duration) -> Result<bool, Error> {
+        let (key, deadline) = (key_of(PENDING, blob), encode(&self.deadline_ms(ttl).await?));
+        Ok(self
+            .client
+            .transaction()
+            .when(&key, WritePrecondition::Present)
+            .put(&key, deadline)
+            .commit()
+            .await?
+            .held)
+    }
+
+    /// Ensures that the blob is not committed later. It has no effect on one that is committed already.
+    pub(crate) async fn abort(&self, blob: BlobId) -> Result<(), Error> {
+        match self.client.delete(key_of(PENDING, blob)).await {
+            Ok(_) | Err(Error::NotFound) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(crate) fn commit_in(transaction: Transaction, blob: Blob) -> Transaction {
+        let pending = key_of(PENDING, blob.id);
+        let transaction = transaction.space(SPACE).when(&pending, WritePrecondition::Present);
+        transaction.delete(pending).put(key_of(COMMITTED, blob.id), encode(&blob.length))
+    }
+
+    pub(crate) async fn release_in(
+        &self,
+        transaction: Transaction,
+        owner_key: &[u8],
+        blobs: &[Blob],
+        grace: Duration,
+    ) -> Result<Transaction, Error> {
+        let Some(first) = blobs.first() else { return Ok(transaction.space(SPACE)) };
+        let (due_ms, tag) = (self.deadline_ms(grace).await?, self.shard_tag(owner_key).await?);
+        Ok(transaction
+            .space(SPACE)
+            .put(format!("{GARBAGE}{due_ms:016x}/{{{tag}}}/{}", first.id), encode(&blobs)))
+    }
+
+    /// Those of `blobs` that have no record, and so can never be committed.
+    pub(crate) async fn find_unreferenced(&self, blobs: BTreeSet<BlobId>) -> Result<BTreeSet<BlobId>, Error> {
+        let uncommitted = self.without_record(COMMITTED, blobs).await?;
+        // A commit may replace the pending record at any time, so the committed one is read again after it.
+        let not_pending = self.without_record(PENDING, uncommitted).await?;
+        self.without_record(COMMITTED, not_pending).await
+    }
+
+    /// Reads each key by itself, linearizably.
+    async fn without_record(&self, prefix: &str, blobs: BTreeSet<BlobId>) -> Result<BTreeSet<BlobId>, Error> {
+        let mut absent = BTreeSet::new();
+        for batch in Vec::from_iter(blobs).chunks(BATCH_KEYS) {
+            let gets: Vec<_> = batch.iter().map(|blob| Operation::get(key_of(prefix, *blob))).collect();
+            for (blob, reply) in batch.iter().zip(self.client.batch(gets).await) {
+                if matches!(reply?, Reply::Value(None)) {
+                    absent.insert(*blob);
+                }
+            }
+        }
+        Ok(absent)
+    }
+
+    /// Aborts the pending blobs whose writers have stopped renewing them; returns how many.
+    pub(crate) async fn abort_expired(&self) -> Result<usize, Error> {
+        let (now_ms, mut scan, mut aborted) =
+            (self.now_ms().await?, self.client.scan(Range::prefix(PENDING)), 0);
+        while let Some(page) = scan.next_page().await? {
+            for record in &page.records {
+                if decode::<u64>(&record.key, &record.value)? <= now_ms {
+                    aborted += usize::from(self.delete_unchanged(record).await?);
+                }
+            }
+        }
+        Ok(aborted)
+    }
+
+    async fn delete_unchanged(&self, record: &Record) -> Result<bool, Error> {
+        Ok(self
+            .client
+            .transaction()
+            .when(&record.key, unchanged(record))
+            .delete(&record.key)
+            .commit()
+            .await?
+            .held)
+    }
+
+    /// The oldest garbage records that are due, unless collection is on hold.
+    pub(crate) async fn due_garbage(&self) -> Result<Vec<Record>, Error> {
+        let now_ms = self.now_ms().await?;
+        let page = self.client.scan(Range::prefix(GARBAGE)).next_page().await?;
+        let end = format!("{GARBAGE}{now_ms:016x}");
+        let due: Vec<_> =
+            page.into_iter().flat_map(|page| page.records).filter(|record| record.key < end).collect();
+        // Holds are read last: whatever the scan found was released before any hold that this read misses.
+        let mut holds = self.client.scan(Range::prefix(HOLDS));
+        while let Some(page) = holds.next_page().await? {
+            for hold in &page.records {
+                if decode::<u64>(&hold.key, &hold.value)? > now_ms || !self.delete_unchanged(hold).await? {
+                    return Ok(Vec::new());
+                }
+            }
+        }
+        Ok(due)
+    }
+
+    /// Deletes a garbage record and the records of its blobs, and returns these.
+    pub(crate) async fn delete_garbage(&self, garbage: &Record) -> Result<Vec<Blob>, Error> {
+        let blobs: Vec<Blob> = decode(&garbage.key, &garbage.value)?;
+        let mut rest = &blobs[..];
+        loop {
+            let batch;
+            (batch, rest) = rest.split_at(rest.len().min(BATCH_KEYS));
+            let keys: BTreeSet<_> = batch.iter().map(|blob| key_of(COMMITTED, blob.id)).collect();
+            let transaction = self.client.transaction().when(&garbage.key, unchanged(garbage));
+            let transaction = keys.into_iter().fold(transaction, Transaction::delete);
+            if rest.is_empty() {
+                transaction.delete(&garbage.key).commit().await?;
+                return Ok(blobs);
+            }
+            transaction.commit().await?;
+        }
+    }
+
+    pub(crate) async fn hold_collection(&self, holder: &str, ttl: Duration) -> Result<(), Error> {
+        let deadline_ms = if ttl.is_zero() { 0 } else { self.deadline_ms(ttl).await? };
+        self.client.put(format!("{HOLDS}{holder}"), encode(&deadline_ms)).await?;
+        Ok(())
+    }
+
+    /// The stored placement, after bringing it up to `membership`. The first one gets the id `new_store`.
+    pub(crate) async fn update_placement(
+        &self,
+        membership: &Membership,
+        new_store: StoreId,
+    ) -> Result<Placement, Error> {
+        loop {
+            let found = self.client.get(PLACEMENT).await?;
+            let stored = found
+                .as_ref()
+                .map(|value| decode::<Placement>(PLACEMENT.as_bytes(), &value.bytes))
+                .transpose()?;
+            let placement = match stored {
+                Some(stored) if !stored.is_well_formed() => {
+                    return Err(unreadable(PLACEMENT.as_bytes(), &"it lacks slots"));
+                }
+                Some(stored) if !stored.is_outdated_by(membership) => return Ok(stored),
+                stored => Placement::new(stored.map_or(new_store, |stored| stored.store), membership),
+            };
+            let transaction = self.client.transaction().when(PLACEMENT, Value::unchanged(found.as_ref()));
+            if transaction.put(PLACEMENT, encode(&placement)).commit().await?.held {
+                return Ok(placement);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The keys and values of records are stable, and a backup recognises them.
+    #[test]
+    fn golden_records() {
+        let blob = Blob { id: BlobId::new(12, 1 << 32), length: 9 };
+        let key = key_of(COMMITTED, blob.id);
+        assert_eq!(key, "blob/{12}/0000000c000000000000000000000001");
+        assert_eq!(encode(&&[blob][..])[1..], [1, 0, 0, 0, 12, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 9]);
+        assert_eq!(parse_blob_record(key.as_bytes(), &encode(&9_u64)), Some(blob));
+        assert_eq!(parse_blob_record(key_of(PENDING, blob.id).as_bytes(), &encode(&9_u64)), None);
+        assert_eq!(parse_garbage_record(b"garbage/1", &encode(&vec![blob])), Some(vec![blob]));
+    }
+}

@@ -1,0 +1,215 @@
+//! This node's chunk files: `<slot>/<blob>.<number>`. A file gets that name only when it is complete and synced, and no byte
+//! leaves without its checksum being verified. Nothing here decides what to keep.
+
+use crate::blob::{CHUNK_BYTES, ChunkId, Slot};
+use crate::config::Config;
+use crate::disk::Disk;
+use crate::format::{BLOCK_BYTES, ChunkHeader, HEADER_BYTES};
+use crate::message::ChunkError;
+use crate::pacing::WritePacer;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use tokio::sync::OnceCell;
+
+/// The directory of files that are being written. Opening the store empties it.
+const TEMPORARY: &str = "tmp";
+
+/// The most bytes that wait for the disk. It bounds the memory of a node whose disk has stalled.
+const WRITE_BYTES_MAX: u64 = 512 << 20;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Usage {
+    pub(crate) chunks: u64,
+    pub(crate) bytes: u64,
+}
+
+pub(crate) struct ChunkStore {
+    disk: Arc<dyn Disk>,
+    config: Config,
+    pacer: WritePacer,
+    opened: OnceCell<()>,
+    /// A slot's lock is held while its files change or are counted.
+    slot_locks: Vec<tokio::sync::Mutex<()>>,
+    /// By slot. Too low after a start, until the slot has been counted.
+    usage: Mutex<Vec<Usage>>,
+    /// The disk's free bytes when they were last measured.
+    disk_free_bytes: AtomicU64,
+    writing_bytes: AtomicU64,
+    next_temporary: AtomicU64,
+    /// The chunks whose copies here are known to be corrupt.
+    corrupt: Mutex<BTreeSet<ChunkId>>,
+}
+
+impl ChunkStore {
+    pub(crate) fn new(disk: Arc<dyn Disk>, config: Config, pacer: WritePacer) -> Self {
+        Self {
+            disk,
+            config,
+            pacer,
+            opened: OnceCell::new(),
+            slot_locks: Slot::all().map(|_| tokio::sync::Mutex::new(())).collect(),
+            usage: Mutex::new(Slot::all().map(|_| Usage::default()).collect()),
+            disk_free_bytes: AtomicU64::new(0),
+            writing_bytes: AtomicU64::new(0),
+            next_temporary: AtomicU64::new(0),
+            corrupt: Mutex::default(),
+        }
+    }
+
+    /// Whether an earlier process has opened the store.
+    pub(crate) async fn was_used(&self) -> io::Result<bool> {
+        Ok(!self.disk.list("").await?.is_empty())
+    }
+
+    /// Creates the directories and removes what a crash left half-written; once per process.
+    pub(crate) async fn open(&self) -> io::Result<()> {
+        let open = async || {
+            for (name, _) in self.disk.list(TEMPORARY).await? {
+                self.disk.remove(&format!("{TEMPORARY}/{name}")).await?;
+            }
+            self.create_directories().await?;
+            self.measure_free_bytes().await
+        };
+        self.opened.get_or_try_init(open).await.copied()
+    }
+
+    fn create_directories(&self) -> impl Future<Output = io::Result<()>> + use<> {
+        self.disk
+            .create_directories(Slot::all().map(|slot| slot.to_string()).chain([TEMPORARY.into()]).collect())
+    }
+
+    pub(crate) async fn measure_free_bytes(&self) -> io::Result<()> {
+        let free_bytes = match self.disk.free_bytes().await {
+            // Somebody has deleted the whole store.
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                self.create_directories().await?;
+                self.disk.free_bytes().await?
+            }
+            measured => measured?,
+        };
+        self.disk_free_bytes.store(free_bytes, SeqCst);
+        Ok(())
+    }
+
+    /// The bytes that the store would still accept, if nothing were being written.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        let on_disk = self.disk_free_bytes.load(SeqCst).saturating_sub(self.config.reserve_bytes);
+        match self.config.bytes_max {
+            0 => on_disk,
+            bytes_max => on_disk.min(bytes_max.saturating_sub(self.usage().bytes)),
+        }
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        let add = |sum: Usage, slot: &Usage| Usage {
+            chunks: sum.chunks + slot.chunks,
+            bytes: sum.bytes + slot.bytes,
+        };
+        self.usage.lock().iter().fold(Usage::default(), add)
+    }
+
+    /// Stores a chunk's file durably, replacing any other copy. The caller must not drop the future.
+    pub(crate) async fn write(&self, chunk: ChunkId, file: Bytes) -> Result<(), ChunkError> {
+        let size = file.len() as u64;
+        let writing = self.writing_bytes.fetch_add(size, SeqCst) + size;
+        let written = async {
+            if writing > WRITE_BYTES_MAX {
+                return Err(ChunkError::Failed("too many chunks wait for its disk".into()));
+            }
+            self.open().await?;
+            self.measure_free_bytes().await?;
+            if writing > self.free_bytes() {
+                return Err(ChunkError::Full);
+            }
+            let temporary = format!("{TEMPORARY}/{}", self.next_temporary.fetch_add(1, SeqCst));
+            let Err(error) = self.write_and_rename(&temporary, chunk, file).await else { return Ok(()) };
+            self.disk.remove(&temporary).await?;
+            if error.kind() == ErrorKind::NotFound {
+                // Somebody has deleted a directory; the next write finds it again.
+                self.create_directories().await?;
+            }
+            Err(error.into())
+        };
+        let written = written.await;
+        self.writing_bytes.fetch_sub(size, SeqCst);
+        written
+    }
+
+    async fn write_and_rename(&self, temporary: &str, chunk: ChunkId, file: Bytes) -> io::Result<()> {
+        let (slot, size) = (chunk.slot(), file.len() as u64);
+        self.pacer.write(&*self.disk.create(temporary).await?, file).await?;
+        {
+            let _slot = self.slot_locks[slot.index()].lock().await;
+            let replaced = self.disk.rename(temporary, &path_of(chunk)).await?;
+            self.record_change(chunk, replaced, Some(size));
+        }
+        self.sync_slot(slot).await
+    }
+
+    /// Makes the names of a slot's files durable.
+    pub(crate) async fn sync_slot(&self, slot: Slot) -> io::Result<()> {
+        self.disk.sync_directory(&slot.to_string()).await
+    }
+
+    /// Returns whether there was a copy. After a crash the file may be back.
+    pub(crate) async fn remove(&self, chunk: ChunkId) -> io::Result<bool> {
+        let _slot = self.slot_locks[chunk.slot().index()].lock().await;
+        let removed = self.disk.remove(&path_of(chunk)).await?;
+        self.record_change(chunk, removed, None);
+        Ok(removed.is_some())
+    }
+
+    fn record_change(&self, chunk: ChunkId, old_size: Option<u64>, new_size: Option<u64>) {
+        self.corrupt.lock().remove(&chunk);
+        let usage = &mut self.usage.lock()[chunk.slot().index()];
+        usage.chunks =
+            (usage.chunks + u64::from(new_size.is_some())).saturating_sub(old_size.is_some().into());
+        usage.bytes = (usage.bytes + new_size.unwrap_or(0)).saturating_sub(old_size.unwrap_or(0));
+    }
+
+    /// A slot's chunks and the sizes of their files. Other files are ignored.
+    pub(crate) async fn list(&self, slot: Slot) -> io::Result<BTreeMap<ChunkId, u64>> {
+        let _slot = self.slot_locks[slot.index()].lock().await;
+        let entries = self.disk.list(&slot.to_string()).await?.into_iter();
+        let chunks = entries.filter_map(|(name, size)| Some((ChunkId::from_file_name(&name)?, size)));
+        let chunks: BTreeMap<_, _> = chunks.filter(|(chunk, _)| chunk.slot() == slot).collect();
+        self.usage.lock()[slot.index()] = Usage { chunks: chunks.len() as u64, bytes: chunks.values().sum() };
+        self.corrupt.lock().retain(|chunk| chunk.slot() != slot || chunks.contains_key(chunk));
+        Ok(chunks)
+    }
+
+    /// The header and the verified bytes of `range`, cut to the chunk's length. The error of a corrupt copy says what is wrong.
+    pub(crate) async fn read(&self, chunk: ChunkId, range: Range<usize>) -> io::Result<(ChunkHeader, Bytes)> {
+        let range = range.start.min(range.end).min(CHUNK_BYTES)..range.end.min(CHUNK_BYTES);
+        let (start, end) = (range.start / BLOCK_BYTES * BLOCK_BYTES, range.end.next_multiple_of(BLOCK_BYTES));
+        let in_file = |offset: usize| (HEADER_BYTES + offset) as u64;
+        let [header, data] =
+            self.disk.read(&path_of(chunk), [0..in_file(0), in_file(start)..in_file(end)]).await?;
+        let corrupt = |why| io::Error::new(ErrorKind::InvalidData, why);
+        let header = ChunkHeader::decode(&header).map_err(corrupt)?;
+        if header.chunk != chunk {
+            return Err(corrupt("it holds another chunk"));
+        }
+        header.verify(start, end, &data).map_err(corrupt)?;
+        let in_data = |offset: usize| (offset - start).min(data.len());
+        Ok((header, data.slice(in_data(range.start)..in_data(range.end))))
+    }
+
+    /// Returns whether this is news.
+    pub(crate) fn mark_corrupt(&self, chunk: ChunkId) -> bool {
+        self.corrupt.lock().insert(chunk)
+    }
+
+    pub(crate) fn is_corrupt(&self, chunk: ChunkId) -> bool {
+        self.corrupt.lock().contains(&chunk)
+    }
+}
+
+fn path_of(chunk: ChunkId) -> String {
+    format!("{}/{chunk}", chunk.slot())
+}
