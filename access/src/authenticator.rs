@@ -7,6 +7,7 @@ use crate::clock::TokenExpiryClock;
 use crate::grant::{CLUSTER, Grant, Role};
 use crate::record::TokenRecord;
 use crate::redaction::redact_audit_entry;
+use crate::s3_key::{S3Key, SigningKey, token_name_of};
 use crate::token::Token;
 use proto::{Code, Error};
 use std::collections::HashMap;
@@ -51,6 +52,7 @@ pub struct Authenticator {
     own: Option<(Token, Arc<TokenHolder>)>,
     /// `None` until the tokens have been loaded.
     known: RwLock<Option<TokenSecretTable>>,
+    signing_key: RwLock<SigningKeyState>,
     /// Counts the updates of the tokens.
     changes: watch::Sender<u64>,
     clock: TokenExpiryClock,
@@ -59,6 +61,16 @@ pub struct Authenticator {
     audit_sender: mpsc::Sender<AdminAuditEvent>,
     audit_receiver: Mutex<Option<mpsc::Receiver<AdminAuditEvent>>>,
     audited_spaces: Arc<AuditedSpaces>,
+}
+
+/// What this node knows of the cluster's signing key.
+#[derive(Debug, Default)]
+enum SigningKeyState {
+    #[default]
+    NotLoaded,
+    /// No S3 key was ever issued.
+    Absent,
+    Loaded(SigningKey),
 }
 
 /// The secrets of all tokens, and the time at which their expiry was last evaluated.
@@ -106,6 +118,7 @@ impl Authenticator {
             services: None,
             own: own.map(|own| (own.clone(), holder(&own))),
             known: RwLock::default(),
+            signing_key: RwLock::default(),
             changes: watch::Sender::new(0),
             clock: TokenExpiryClock::default(),
             clock_corrected: Notify::new(),
@@ -185,6 +198,34 @@ impl Authenticator {
             .find(|holder| holder.digest.is(&digest))
             .cloned()
             .ok_or_else(|| unknown_token_error(token.name()))
+    }
+
+    /// The valid S3 keys with this id, each with the caller whom its signature identifies: none if the id is unknown, and two
+    /// during a rotation.
+    ///
+    /// # Errors
+    /// [`Code::Unavailable`] if this node has not loaded the tokens and the signing key yet.
+    pub fn s3_keys(&self, access_key_id: &str) -> Result<Vec<(Caller, S3Key)>, Error> {
+        let signing_key = match &*self.signing_key.read().unwrap_or_else(PoisonError::into_inner) {
+            SigningKeyState::NotLoaded => return Err(tokens_not_loaded_error()),
+            SigningKeyState::Absent => return Ok(Vec::new()),
+            SigningKeyState::Loaded(key) => key.clone(),
+        };
+        let Some(name) = token_name_of(access_key_id) else { return Ok(Vec::new()) };
+        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        let holders = known.as_ref().ok_or_else(tokens_not_loaded_error)?.valid_holders(name);
+        let with_key = |holder: &Arc<TokenHolder>| {
+            (Caller::Holder(holder.clone()), signing_key.derive_s3_key(name, &holder.digest))
+        };
+        Ok(holders.map(with_key).collect())
+    }
+
+    /// Sets the cluster's signing key. `None` says that the cluster had none when it was read, and never replaces a key.
+    pub fn learn_signing_key(&self, key: Option<SigningKey>) {
+        let mut state = self.signing_key.write().unwrap_or_else(PoisonError::into_inner);
+        if !matches!(*state, SigningKeyState::Loaded(_)) {
+            *state = key.map_or(SigningKeyState::Absent, SigningKeyState::Loaded);
+        }
     }
 
     /// Stops callers without a token from managing tokens while tokens are optional: a token that they created would stay

@@ -78,6 +78,11 @@ impl Grant {
         !self.is_limited() || self.keys.iter().any(|keys| keys.space == ALL)
     }
 
+    /// The prefixes of the scopes that name `space`.
+    pub(crate) fn prefixes_in(&self, space: &str) -> impl Iterator<Item = &str> {
+        self.keys.iter().filter(move |keys| keys.space == space).map(|keys| keys.prefix.as_str())
+    }
+
     pub(crate) fn covers_service(&self, name: &str) -> bool {
         !self.is_limited() || self.services.iter().any(|service| service == name)
     }

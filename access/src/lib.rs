@@ -22,12 +22,14 @@ mod audited_spaces;
 mod authenticator;
 mod caller;
 mod clock;
+mod files;
 mod forbidden_message;
 mod grant;
 mod http_token;
 mod quota;
 mod record;
 mod redaction;
+mod s3_key;
 mod token;
 mod token_role;
 
@@ -41,6 +43,7 @@ pub use http_token::{COOKIE, token_from_headers};
 pub use quota::{StreamPermit, StreamQuota, StreamQuotaKey};
 pub use record::{StoredSecret, TokenRecord, is_last_admin};
 pub use redaction::{redact_audit_entry, redact_secrets};
+pub use s3_key::{S3Key, SIGNING_KEY_NAME, SIGNING_SPACE, SigningKey};
 pub use token::{Digest, SECRET_BYTES, Token, is_token_name};
 pub use token_role::AssignableTokenRole;
 
@@ -61,10 +64,15 @@ pub const NODE_PREFIX: &str = "node-";
 /// The spaces whose keys configure the cluster: the load balancer's routes, and the record of the cluster's clock.
 const CONFIGURATION_SPACES: [&str; 2] = ["balancer", "flotilla-clock"];
 
-/// Whether a write to `space` needs an admin and leaves an audit entry: it holds tokens or configures the cluster.
+/// The spaces that say which files exist and where their chunks are. A wrong key there would expose or delete any file.
+const FILE_SPACES: [&str; 2] = ["flotilla-chunks", "flotilla-files"];
+
+/// Whether a write to `space` needs an admin and leaves an audit entry: it holds tokens or files, or configures the cluster.
 ///
 /// Nodes write to the configuration spaces with their own tokens. A service that writes to a space of its caller's choice
 /// must therefore check the caller itself, or reject these spaces.
 pub fn is_protected_space(space: &str) -> bool {
-    space == SPACE || CONFIGURATION_SPACES.contains(&space)
+    [SPACE, SIGNING_SPACE].contains(&space)
+        || CONFIGURATION_SPACES.contains(&space)
+        || FILE_SPACES.contains(&space)
 }

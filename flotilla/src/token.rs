@@ -6,7 +6,9 @@ use crate::ownership::print_required_owner;
 use access::{AssignableTokenRole, Grant, KeyScope, NODE_PREFIX, is_token_name};
 use clap::Subcommand;
 use kvserver::fresh_token;
-use kvserver::service::{AuditEntryJson, AuditLogJson, IssuedTokenJson, TokenJson, TokensJson};
+use kvserver::service::{
+    AuditEntryJson, AuditLogJson, IssuedCredentialsJson, IssuedTokenJson, S3KeyJson, TokenJson, TokensJson,
+};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::{parse_duration, to_millis};
@@ -44,6 +46,9 @@ pub(crate) enum TokenCommand {
         /// How long it is valid: 12h, 90d; by default it never expires
         #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         lasts: Option<Duration>,
+        /// Also print the token as an S3 key, in the form of environment variables
+        #[arg(long)]
+        s3: bool,
         #[command(flatten)]
         goal: TokenOutputArgs,
     },
@@ -69,6 +74,9 @@ pub(crate) enum TokenCommand {
         /// How long the new secret is valid, 0 for ever; by default the old one's lifetime, counted from now
         #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         lasts: Option<Duration>,
+        /// Also print the new secret as an S3 key, in the form of environment variables
+        #[arg(long)]
+        s3: bool,
         #[command(flatten)]
         goal: TokenOutputArgs,
     },
@@ -113,9 +121,9 @@ fn parse_any_name(name: &str) -> Result<String, String> {
 pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Failure> {
     let AdminCommandArgs { admin, command } = args;
     match command {
-        TokenCommand::Create { name, role, keys, service: services, lasts, goal } => {
+        TokenCommand::Create { name, role, keys, service: services, lasts, s3, goal } => {
             let new = json!({"name": name, "role": role, "keys": keys, "services": services, "lasts_ms": lasts.map(to_millis)});
-            issue_token(&admin, AdminRequest::new_post("/v1/tokens", new), goal).await
+            issue_token(&admin, AdminRequest::new_post("/v1/tokens", new), s3, goal).await
         }
         TokenCommand::List => {
             admin::request_and_print(&admin, AdminRequest::new_get("/v1/tokens"), |response: &TokensJson| {
@@ -129,14 +137,14 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
             let asking = if yes { asking.with_param("last-admin", true) } else { asking };
             admin::request_and_confirm(&admin, asking, &format!("{name} is refused from now on")).await
         }
-        TokenCommand::Rotate { name, keep, lasts, goal } => {
+        TokenCommand::Rotate { name, keep, lasts, s3, goal } => {
             let asking = AdminRequest::new_post(format!("/v1/tokens/{name}/rotate"), None)
                 .with_param("keep", to_millis(keep));
             let asking = match lasts {
                 Some(lasts) => asking.with_param("lasts", to_millis(lasts)),
                 None => asking,
             };
-            issue_token(&admin, asking, goal).await
+            issue_token(&admin, asking, s3, goal).await
         }
         TokenCommand::First { name, goal } => {
             let token = format!("{}\n", fresh_token(&name).reveal());
@@ -159,23 +167,41 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
 async fn issue_token(
     admin: &AdminConnectionArgs,
     asking: AdminRequest,
+    wants_s3_key: bool,
     goal: TokenOutputArgs,
 ) -> Result<(), Failure> {
+    // Earlier builds do not know this parameter.
+    let asking = if wants_s3_key { asking.with_param("s3", true) } else { asking };
     let Some(file) = goal.to else {
-        return admin::request_and_print(admin, asking, |made: &IssuedTokenJson| format!("{}\n", made.token))
-            .await;
+        return admin::request_and_print(admin, asking, format_credentials).await;
     };
     let place =
         AtomicFile::create_replacement(&file, SECRET).map_err(|error| token_write_failure(&file, &error))?;
-    let IssuedTokenJson { token, about } = admin::get_from_any_node(admin, asking).await?;
-    let token = format!("{token}\n");
-    if let Err(error) = place.append_and_commit(&token) {
+    let credentials: IssuedCredentialsJson = admin::get_from_any_node(admin, asking).await?;
+    let IssuedTokenJson { token, about } = &credentials.issued;
+    if let Err(error) = place.append_and_commit(&format!("{token}\n")) {
         // The cluster reveals it only once.
-        print_text(&token)?;
+        print_text(&format_credentials(&credentials))?;
         return Err(Failure::Failed(format!("{}, and so was printed", token_write_failure(&file, &error))));
     }
-    let message = format!("{} is in {}\n", about.name, file.display());
-    admin::print_response(admin, &json!(about).to_string(), || Ok(message))
+    // The file holds only the token, as every reader of a token file expects.
+    let (json, text) = match &credentials.s3 {
+        Some(key) => (json!({"about": about, "s3": key}), format_s3_key(key)),
+        None => (json!(about), format!("{} is in {}\n", about.name, file.display())),
+    };
+    admin::print_response(admin, &json.to_string(), || Ok(text))
+}
+
+fn format_credentials(credentials: &IssuedCredentialsJson) -> String {
+    let token = &credentials.issued.token;
+    match &credentials.s3 {
+        Some(key) => format!("FLOTILLA_TOKEN={token}\n{}", format_s3_key(key)),
+        None => format!("{token}\n"),
+    }
+}
+
+fn format_s3_key(key: &S3KeyJson) -> String {
+    format!("AWS_ACCESS_KEY_ID={}\nAWS_SECRET_ACCESS_KEY={}\n", key.access_key_id, key.secret_access_key)
 }
 
 fn token_write_failure(file: &Path, error: &io::Error) -> Failure {

@@ -6,7 +6,9 @@
 
 use crate::service::NodeApi;
 use crate::tokens::LeaseOwnerKeyBuilder;
-use access::{AuditGuard, Authenticator, Caller, PermissionTarget, SPACE, TokenMode, is_protected_space};
+use access::{
+    AuditGuard, Authenticator, Caller, PermissionTarget, SIGNING_SPACE, SPACE, TokenMode, is_protected_space,
+};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::request::{
@@ -79,6 +81,7 @@ impl DeferredPermissionChecks {
 pub(crate) fn check_allowed_for_services(request: &Request<'_>) -> Result<(), Error> {
     let check_space = |space: &str| match space {
         SPACE => Err(Error::new(Code::Forbidden, "services have nothing to do with this space")),
+        SIGNING_SPACE => Err(signing_space_error()),
         _ => Ok(()),
     };
     check_space(request.space)?;
@@ -89,6 +92,13 @@ pub(crate) fn check_allowed_for_services(request: &Request<'_>) -> Result<(), Er
         | RequiredPermission::Lease(..) => Ok(()),
         RequiredPermission::Backup | RequiredPermission::Internal => Err(node_only_error()),
     })
+}
+
+fn signing_space_error() -> Error {
+    Error::new(
+        Code::Forbidden,
+        format!("the space {SIGNING_SPACE} holds a secret of the nodes, and is closed to all callers"),
+    )
 }
 
 impl<'a> CallerScopedService<'a> {
@@ -112,6 +122,7 @@ impl<'a> CallerScopedService<'a> {
         deferred: &mut DeferredPermissionChecks,
     ) -> Result<(), Error> {
         match need {
+            RequiredPermission::Keys(access) if access.space == SIGNING_SPACE => Err(signing_space_error()),
             RequiredPermission::Keys(access) => {
                 let what = if access.is_prefix { PermissionTarget::Keys } else { PermissionTarget::Key };
                 deferred.record_key_access(&access);
@@ -402,6 +413,7 @@ mod tests {
             }),
         ] {
             assert_eq!(code("s", operation.clone()), Ok(()));
+            assert_eq!(code(SIGNING_SPACE, operation.clone()), Err(Code::Forbidden));
             assert_eq!(code(SPACE, operation), Err(Code::Forbidden));
         }
         let place = QualifiedKey { space: Some(SPACE.to_owned()), key };

@@ -10,6 +10,7 @@
 //! disk.
 
 mod leases;
+mod signing;
 mod store;
 mod sync;
 

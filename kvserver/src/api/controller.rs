@@ -80,8 +80,8 @@ impl<'a> MapChangeOptions<'a> {
 
     /// Resolves a space's name; rejects spaces that cannot be changed.
     pub(super) async fn resolve_modifiable_space(&self, name: &str) -> Result<SpaceId, Problem> {
-        // Without the access space, no caller could authenticate.
-        if [DEFAULT_SPACE, access::SPACE].contains(&name) {
+        // Without the spaces of tokens and of the signing key, no caller could authenticate.
+        if [DEFAULT_SPACE, access::SPACE, access::SIGNING_SPACE].contains(&name) {
             return Err(Problem::bad_request(format!("the space {name} cannot be changed")));
         }
         let deadline = self.server.request_deadline(&self.query)?;

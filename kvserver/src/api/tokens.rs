@@ -10,12 +10,13 @@ use crate::http::route::{DELETE, GET, POST, Route, limited_handler};
 use crate::http::state::HttpServerState;
 use crate::json_integer::deserialize_optional_integer;
 use crate::service::{
-    AuditEntryJson, AuditLogJson, CreateTokenRequestJson, IssuedTokenJson, TokenJson, TokensJson,
+    AuditEntryJson, AuditLogJson, CreateTokenRequestJson, IssuedCredentialsJson, IssuedTokenJson, S3KeyJson,
+    TokenJson, TokensJson,
 };
 use crate::tokens::{IssuedToken, NAME_USED, NO_SUCH_TOKEN, StoredAuditEntry, TokenStore};
 use access::{
-    AssignableTokenRole, Authenticator, Caller, Grant, NODE_PREFIX, TokenMode, TokenRecord, is_token_name,
-    redact_audit_entry,
+    AssignableTokenRole, Authenticator, Caller, Grant, NODE_PREFIX, S3Key, SigningKey, TokenMode,
+    TokenRecord, is_token_name, redact_audit_entry,
 };
 use http_routes::RoutePermission::Cluster;
 use http_routes::{BodyContentDoc, ParameterDoc, Problem, ResponseDoc, RouteDoc};
@@ -37,7 +38,7 @@ const AUDIT_ENTRIES_DEFAULT: u64 = 100;
 const AUDIT_ENTRIES_MAX: u64 = 10_000;
 
 pub(super) fn routes() -> Vec<Route> {
-    let created = ResponseDoc::json::<IssuedTokenJson>(200, "The token. All nodes accept it shortly.");
+    let created = ResponseDoc::json::<IssuedCredentialsJson>(200, "The token. All nodes accept it shortly.");
     vec![
         Route::new(GET, "/v1/tokens", Cluster(Right::Admin), limited_handler(list_tokens)).with_doc(
             RouteDoc::new("listTokens", "List the tokens, without their secrets")
@@ -51,7 +52,7 @@ pub(super) fn routes() -> Vec<Route> {
                     "Only this response contains the secret: the cluster keeps a digest. While tokens are \
                      optional, a caller without a token may create the first admin token, and no further ones.",
                 )
-                .with_parameters(&[TIMEOUT])
+                .with_parameters(&[S3, TIMEOUT])
                 .with_required_body(BodyContentDoc::json_request_body::<CreateTokenRequestJson>())
                 .with_responses(&[created, TOKEN_NAME_USED])
                 .with_responses(GROUP_ERRORS),
@@ -68,7 +69,7 @@ pub(super) fn routes() -> Vec<Route> {
         ),
         Route::new(POST, "/v1/tokens/{name}/rotate", Cluster(Right::Admin), limited_handler(rotate_token)).with_doc(
             RouteDoc::new("rotateToken", "Give a token a new secret")
-                .with_parameters(&[NAME, KEEP, LASTS, TIMEOUT])
+                .with_parameters(&[NAME, KEEP, LASTS, S3, TIMEOUT])
                 .with_responses(&[created, NO_TOKEN])
                 .with_responses(GROUP_ERRORS),
         ),
@@ -97,6 +98,12 @@ const LASTS: ParameterDoc = ParameterDoc::optional_query(
     "lasts",
     "For how many milliseconds the new secret is good, 0 for ever; for as long as the old one was issued for, by default.",
     || json::integer_schema(0..=u64::MAX),
+);
+
+const S3: ParameterDoc = ParameterDoc::optional_query(
+    "s3",
+    "Also return the new secret as an S3 key.",
+    || json!({"type": "boolean", "default": false}),
 );
 
 const LAST_ADMIN: ParameterDoc = ParameterDoc::optional_query(
@@ -164,12 +171,13 @@ async fn create_token(mut context: RequestContext<'_>) -> Result<Response, Probl
     }
     let lasts = lasts_ms.map(Duration::from_millis);
     context.add_audit_detail(&format_grant_flags(&name, &grant, lasts));
+    let signing_key = requested_signing_key(&context, &store, deadline).await?;
     let made = store.create_token(&name, grant, lasts, deadline).await;
     let made = made.map_err(|error| match error.code {
         Code::VersionMismatch { .. } => Error { message: NAME_USED.to_owned(), ..error },
         _ => error,
     })?;
-    Ok(new_token_response(&context, made).await)
+    Ok(new_token_response(&context, made, signing_key).await)
 }
 
 async fn rotate_token(context: RequestContext<'_>) -> Result<Response, Problem> {
@@ -179,8 +187,9 @@ async fn rotate_token(context: RequestContext<'_>) -> Result<Response, Problem> 
     let time = |name| Ok::<_, Problem>(query.number(name, 0, u64::MAX)?.map(Duration::from_millis));
     let (keeps, lasts) = (time("keep")?.unwrap_or_default(), time("lasts")?);
     context.add_audit_detail(&format_lifetime_flag(lasts));
+    let signing_key = requested_signing_key(&context, &store, deadline).await?;
     let made = store.rotate(name, keeps, lasts, deadline).await.map_err(map_token_not_found)?;
-    Ok(new_token_response(&context, made).await)
+    Ok(new_token_response(&context, made, signing_key).await)
 }
 
 async fn revoke_token(context: RequestContext<'_>) -> Result<Response, Problem> {
@@ -282,14 +291,35 @@ fn audit_entry_json(StoredAuditEntry { at_ms, who, what, status }: StoredAuditEn
     AuditEntryJson { at_ms, who, what: redact_audit_entry(&what).into_owned(), status }
 }
 
+/// The cluster's signing key, if the request asks for an S3 key.
+async fn requested_signing_key(
+    context: &RequestContext<'_>,
+    store: &TokenStore,
+    deadline: Instant,
+) -> Result<Option<SigningKey>, Problem> {
+    if !context.parse_query()?.parse_bool_param("s3")? {
+        return Ok(None);
+    }
+    context.add_audit_detail(" --s3");
+    let key = store.ensure_signing_key(deadline).await?;
+    context.server.authenticator.learn_signing_key(Some(key.clone()));
+    Ok(Some(key))
+}
+
 /// Responds with the new secret once this node accepts it.
 async fn new_token_response(
     context: &RequestContext<'_>,
     IssuedToken { token, record }: IssuedToken,
+    signing_key: Option<SigningKey>,
 ) -> Response {
     let text = token.reveal();
     await_local_propagation(context, |authenticator| authenticator.identify(Some(&text)).is_ok()).await;
-    json::json_response(&IssuedTokenJson { token: text, about: token_json(token.name(), &record) })
+    let s3 = signing_key.map(|key| {
+        let S3Key { access_key_id, secret_access_key, .. } = key.derive_s3_key(token.name(), &token.digest());
+        S3KeyJson { access_key_id, secret_access_key }
+    });
+    let issued = IssuedTokenJson { token: text, about: token_json(token.name(), &record) };
+    json::json_response(&IssuedCredentialsJson { issued, s3 })
 }
 
 /// Waits until this node sees a token change, so that the caller reads its own write here. The change holds even on timeout.

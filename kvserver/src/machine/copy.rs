@@ -285,7 +285,7 @@ pub(super) struct MachineMetadata<'a> {
 pub(super) struct IncrementalCopyState {
     /// The one shard that is copied; `None` for the whole machine.
     only: Option<ShardId>,
-    /// Whether sessions and events are left out.
+    /// Whether sessions, events and the signing key are left out, as in a backup.
     keys_only: bool,
     reach: FirstPassProgress,
     /// The bytes that the first pass has emitted for its current shard.
@@ -479,7 +479,7 @@ impl IncrementalCopyState {
         }
         if let Some((space, from)) = keys {
             let from = from.as_ref().map(Vec::as_slice);
-            let (last, done) = emit_keys(id, shard, (space, from), piece);
+            let (last, done) = emit_keys(id, shard, (space, from), piece, self.keys_only);
             self.advance_first_pass(
                 id,
                 last.map(|(space, key)| CopyPositionInShard::Key(space, Cow::Owned(key.to_vec()))),
@@ -574,7 +574,8 @@ impl IncrementalCopyState {
             CopyPositionInShard::Tail => return self.emit_events_and_tail(id, shard, piece),
             CopyPositionInShard::Key(space, key) => {
                 let entry = shard.keys_in_space(*space).and_then(|keys| keys.get(key));
-                let (record, length) = match entry {
+                let (record, length) = match entry.filter(|_| !(self.keys_only && is_kept_from_backups(key)))
+                {
                     Some(entry) => (key_record(id, key, entry), key.len() + entry.value.len()),
                     None if self.resumed => (MachineStateRecord::KeyAbsent { shard: id, key }, key.len()),
                     None => (MachineStateRecord::KeyGone { shard: id, key }, key.len()),
@@ -661,6 +662,7 @@ fn emit_keys<'a>(
     shard: &'a Shard,
     (first, from): (SpaceId, Bound<&[u8]>),
     piece: &mut ChunkWriter,
+    is_backup: bool,
 ) -> (Option<(SpaceId, &'a [u8])>, bool) {
     let mut last = None;
     for (space, keys) in shard.key_maps_from_space(first) {
@@ -669,11 +671,18 @@ fn emit_keys<'a>(
             if !piece.has_capacity(key.len() + entry.value.len()) {
                 return (last, false);
             }
-            piece.push_key(space, &key_record(id, key, entry));
+            if !(is_backup && is_kept_from_backups(key)) {
+                piece.push_key(space, &key_record(id, key, entry));
+            }
             last = Some((space, &**key));
         }
     }
     (last, true)
+}
+
+/// Whether a key must not leave the nodes: with the signing key, the digests in a backup would yield every S3 key.
+fn is_kept_from_backups(key: &[u8]) -> bool {
+    key == access::SIGNING_KEY_NAME
 }
 
 /// Emits sessions in order; returns the last one emitted and whether none is left.

@@ -29,12 +29,35 @@ pub struct CreateTokenRequestJson {
 
 /// A new token. Its secret is returned only this once.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "MadeToken")]
 pub struct IssuedTokenJson {
     /// The full token, including its secret.
     pub token: String,
     /// What it allows.
     pub about: TokenJson,
+}
+
+/// A new token, with its S3 key if the request asked for one. The secrets are returned only this once.
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "MadeToken")]
+#[non_exhaustive]
+pub struct IssuedCredentialsJson {
+    /// The token.
+    #[serde(flatten)]
+    pub issued: IssuedTokenJson,
+    /// The same token for S3 clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub s3: Option<S3KeyJson>,
+}
+
+/// The credentials of an S3 client.
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "S3Key")]
+#[non_exhaustive]
+pub struct S3KeyJson {
+    /// The public part.
+    pub access_key_id: String,
+    /// The secret part.
+    pub secret_access_key: String,
 }
 
 /// A token without its secret.

@@ -70,21 +70,21 @@ impl TokenStore {
         self.authenticator.corrected_time_ms(self.clock.now_ms())
     }
 
-    /// Creates the space if it does not exist.
-    pub(super) async fn ensure_token_space(&self, deadline: Instant) -> Result<(), Error> {
+    /// Creates a space if it does not exist.
+    pub(super) async fn ensure_space(&self, name: &str, deadline: Instant) -> Result<(), Error> {
         let resolve = || {
-            self.service.execute_request(Request::new(SPACE, deadline, 0, request::Operation::ResolveSpace))
+            self.service.execute_request(Request::new(name, deadline, 0, request::Operation::ResolveSpace))
         };
         match resolve().await {
             Err(error) if error.code == Code::UnknownSpace => {}
             found => return found.map(drop),
         }
-        let space = Space { name: SPACE.to_owned(), ..Space::default() };
+        let space = Space { name: name.to_owned(), ..Space::default() };
         match self.service.change(None, ControllerChange::SpaceAdd(space), deadline).await {
             Ok(_) => Ok(()),
             // Another node created it first, or a later attempt will.
             Err(error) => {
-                tracing::debug!(%error, "the space of tokens was not created here");
+                tracing::debug!(space = name, %error, "the space was not created here");
                 resolve().await.map(drop)
             }
         }
@@ -121,7 +121,7 @@ impl TokenStore {
         lasts: Option<Duration>,
         deadline: Instant,
     ) -> Result<IssuedToken, Error> {
-        self.ensure_token_space(deadline).await?;
+        self.ensure_space(SPACE, deadline).await?;
         if self.list(deadline).await?.len() >= TOKENS_MAX {
             return Err(Error::new(
                 Code::BadRequest,
@@ -382,7 +382,7 @@ fn saturating_millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn random_request_id() -> u128 {
+pub(super) fn random_request_id() -> u128 {
     let mut random = raftstore::random();
     u128::from(random.next_u64()) << 64 | u128::from(random.next_u64())
 }

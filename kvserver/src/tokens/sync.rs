@@ -58,7 +58,37 @@ impl TokenSyncTask {
                 }
             }
         };
-        tokio::join!(self.sync_with_retry(), self.expire_secrets(), self.warn_if_no_admin(), noting);
+        tokio::join!(
+            self.sync_with_retry(),
+            self.load_signing_key(),
+            self.expire_secrets(),
+            self.warn_if_no_admin(),
+            noting
+        );
+    }
+
+    /// Reads the signing key until it exists. It is apart from the tokens' sync, so that its failure affects only S3 keys.
+    async fn load_signing_key(&self) {
+        self.authenticator.until(|tokens| tokens.knows_admin().is_ok()).await;
+        let (mut changes, mut map) = (self.authenticator.changes(), self.controller.map());
+        loop {
+            changes.mark_unchanged();
+            map.mark_unchanged();
+            match self.store.read_signing_key(request_deadline()).await {
+                Ok(key @ Some(_)) => return self.authenticator.learn_signing_key(key),
+                Ok(None) => self.authenticator.learn_signing_key(None),
+                Err(error) => {
+                    tracing::debug!(%error, "reading the signing key failed, retrying");
+                    sleep(PAUSE).await;
+                    continue;
+                }
+            }
+            // A token follows the key, but this node may learn of the key's space later. Both senders outlive this task.
+            tokio::select! {
+                _ = changes.changed() => {}
+                _ = map.changed() => {}
+            }
+        }
     }
 
     /// Logs a warning if tokens are required and no admin token exists.
@@ -105,7 +135,7 @@ impl TokenSyncTask {
 
     async fn watch_tokens(&self) -> Result<Infallible, Error> {
         self.wait_for_upgrade().await;
-        self.store.ensure_token_space(request_deadline()).await?;
+        self.store.ensure_space(SPACE, request_deadline()).await?;
         let mut map = self.controller.map();
         let mut is_written = self.try_register_tokens().await?;
         let watched = WatchTarget::Prefix(Bytes::from_static(TOKENS.as_bytes()));

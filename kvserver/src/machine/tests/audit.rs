@@ -83,6 +83,20 @@ fn copies_with_authors_have_a_version_of_their_own() {
     assert_eq!(piece.bytes[0], super::super::chunk::AUDIT_VERSION);
 }
 
+/// No chunk of a backup contains the signing key, whether it was written before the copy began or behind its first pass.
+#[test]
+fn backups_omit_the_signing_key() {
+    let mut rig = MachineHarness::new();
+    let holds = |piece: &[u8], value: &[u8]| piece.windows(value.len()).any(|window| window == value);
+    rig.machine.backup_begin(proto::ShardCopyId(1)).unwrap();
+    for (secret, other) in [(b"secret-1", b"public-1"), (b"secret-2", b"public-2")] {
+        rig.write(put(access::SIGNING_KEY_NAME, secret));
+        rig.write(put(b"k", other));
+        let piece = rig.machine.backup_next(proto::ShardCopyId(1), 1 << 20).unwrap();
+        assert!(holds(&piece.bytes, other) && !holds(&piece.bytes, secret));
+    }
+}
+
 /// A transaction is recorded in each shard and audited space that it changes, also where another command finishes it.
 #[test]
 fn transactions_keep_their_author() {
