@@ -1,0 +1,286 @@
+//! A simulated cluster: what a test does to its nodes, and what it can see of them.
+
+use crate::disk::{DiskState, SilentFault, SimulatedDisk};
+use crate::network::{Endpoint, Network};
+use crate::process::{Process, Victims, World};
+use crate::store::{Store, StoreConnection};
+use bytes::Bytes;
+use chunks::{Chunks, Config, Environment, Membership};
+use client::Client;
+use parking_lot::Mutex;
+use proto::{Epoch, FormatLevel, Incarnation, NodeId, NodeSpec, NodeState, NodeView};
+use rand::Rng;
+use service_objects::Objects;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::AbortHandle;
+use tokio::time::sleep;
+
+/// Runs `test` on one thread and in simulated time.
+///
+/// # Panics
+/// If the test does.
+pub fn run<T>(test: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.expect("a runtime needs only memory").block_on(test)
+}
+
+struct SimulatedNode {
+    process: Arc<Process>,
+    disk: Arc<Mutex<DiskState>>,
+    client: Client,
+    chunks: Chunks,
+    background: AbortHandle,
+}
+
+/// Nodes numbered from 1. Methods panic if given a node that never joined.
+pub struct SimulatedCluster {
+    world: Arc<World>,
+    config: Config,
+    store: Arc<Mutex<Store>>,
+    network: Arc<Mutex<Network>>,
+    nodes: Mutex<BTreeMap<u64, SimulatedNode>>,
+}
+
+impl SimulatedCluster {
+    /// A cluster whose grace period is 20 s. Periodic sweeps and scrubs are too rare to help: every repair must have a cause.
+    pub fn new(seed: u64, nodes: u64) -> Self {
+        Self::with_config(seed, nodes, Config { grace_ms: 20_000, ..Config::default() })
+    }
+
+    /// A cluster whose nodes have these settings.
+    pub fn with_config(seed: u64, nodes: u64, config: Config) -> Self {
+        let membership = Membership { epoch: Epoch(1), level: FormatLevel::LATEST, nodes: Vec::new() };
+        let network =
+            Arc::new(Mutex::new(Network { membership, servers: BTreeMap::new(), isolated: BTreeSet::new() }));
+        let cluster =
+            Self { world: World::new(seed), config, store: Arc::default(), network, nodes: Mutex::default() };
+        (1..=nodes).for_each(|node| cluster.start_with_empty_disk(node));
+        cluster
+    }
+
+    /// The chunk storage of a node's current process. Calls to it never return once that process is dead.
+    pub fn chunks(&self, node: u64) -> Chunks {
+        self.nodes.lock()[&node].chunks.clone()
+    }
+
+    /// The key/value client of a node's current process.
+    pub fn client(&self, node: u64) -> Client {
+        self.nodes.lock()[&node].client.clone()
+    }
+
+    /// The file namespace of a node's current process.
+    pub fn objects(&self, node: u64) -> Objects {
+        Objects::new(self.client(node), self.chunks(node))
+    }
+
+    /// The nodes in the shard map that are in `state`.
+    pub fn nodes_in(&self, state: NodeState) -> Vec<u64> {
+        self.network
+            .lock()
+            .membership
+            .nodes
+            .iter()
+            .filter(|view| view.state == state)
+            .map(|view| view.node.0)
+            .collect()
+    }
+
+    /// Joins a new node, or replaces the disk of an old one.
+    pub fn start_with_empty_disk(&self, node: u64) {
+        let incarnation = Incarnation(self.below(usize::MAX) as u128);
+        let spec = NodeSpec {
+            peer: String::new(),
+            http: String::new(),
+            zone: String::new(),
+            weight: 1,
+            incarnation,
+        };
+        self.change_map(|nodes| {
+            nodes.retain(|view| view.node.0 != node);
+            nodes.push(NodeView { node: NodeId(node), spec, state: NodeState::Up });
+            nodes.sort_by_key(|view| view.node);
+        });
+        self.start_process(node, Arc::default());
+    }
+
+    /// Changes what the shard map says about a node.
+    pub fn set_state(&self, node: u64, state: NodeState) {
+        self.change_map(|nodes| {
+            nodes.iter_mut().filter(|view| view.node.0 == node).for_each(|view| view.state = state)
+        });
+    }
+
+    /// Removes a node from the map, and destroys it with its disk.
+    pub fn remove(&self, node: u64) {
+        self.change_map(|nodes| nodes.retain(|view| view.node.0 != node));
+        self.kill(node);
+        self.nodes.lock().remove(&node);
+    }
+
+    fn change_map(&self, change: impl FnOnce(&mut Vec<NodeView>)) {
+        let membership = &mut self.network.lock().membership;
+        change(&mut membership.nodes);
+        membership.epoch.0 += 1;
+    }
+
+    /// Cuts a node's power.
+    pub fn kill(&self, node: u64) {
+        if let Some(node) = self.nodes.lock().get(&node) {
+            node.process.kill();
+            node.background.abort();
+        }
+    }
+
+    /// Lets `steps` steps happen, and kills at the next one.
+    pub fn kill_after_steps(&self, steps: u64, victims: Victims) {
+        *self.world.kill.lock() = Some((steps, victims));
+    }
+
+    /// Cancels [`kill_after_steps`](Self::kill_after_steps); returns the steps that were left, or `None` if the kill has happened.
+    pub fn cancel_kill(&self) -> Option<u64> {
+        self.world.kill.lock().take().map(|(left, _)| left)
+    }
+
+    /// Starts every killed node again, on what is left of its disk.
+    pub fn restart_killed(&self) {
+        let killed =
+            |(id, node): (&u64, &SimulatedNode)| (!node.process.is_alive()).then(|| (*id, node.disk.clone()));
+        let killed: Vec<_> = self.nodes.lock().iter().filter_map(killed).collect();
+        for (node, disk) in killed {
+            disk.lock().crash(&self.world);
+            self.start_process(node, disk);
+        }
+    }
+
+    fn start_process(&self, id: u64, disk: Arc<Mutex<DiskState>>) {
+        self.kill(id);
+        let (node, process) = (NodeId(id), Process::start(&self.world));
+        let client = StoreConnection { process: process.clone(), store: self.store.clone() }.into_client();
+        let environment = Environment {
+            node,
+            config: self.config.clone(),
+            disk: Arc::new(SimulatedDisk { process: process.clone(), state: disk.clone() }),
+            cluster: Arc::new(Endpoint { node, process: process.clone(), network: self.network.clone() }),
+        };
+        let chunks = Chunks::with_seed(client.clone(), environment, self.below(usize::MAX) as u64);
+        self.network.lock().servers.insert(node, (process.clone(), chunks.clone()));
+        let running = chunks.clone();
+        let background = tokio::spawn(async move { running.run().await }).abort_handle();
+        self.nodes.lock().insert(id, SimulatedNode { process, disk, client, chunks, background });
+    }
+
+    /// Stops everything that a node does, for a while.
+    pub fn pause(&self, node: u64, duration: Duration) {
+        self.nodes.lock()[&node].process.pause(duration);
+    }
+
+    /// Cuts the chunk traffic of these nodes, and restores that of all others.
+    pub fn isolate(&self, nodes: &[u64]) {
+        self.network.lock().isolated = nodes.iter().copied().map(NodeId).collect();
+    }
+
+    /// Makes this share of transactions report an unknown outcome; half of these take effect.
+    pub fn lose_replies(&self, percent: usize) {
+        self.store.lock().lost_percent = percent;
+    }
+
+    /// Makes writes to a node's disk fail once it holds this much.
+    pub fn set_disk_capacity(&self, node: u64, bytes: Option<u64>) {
+        self.nodes.lock()[&node].disk.lock().capacity_bytes = bytes;
+    }
+
+    /// Damages a file on a node's disk at `offset`.
+    pub fn damage(&self, node: u64, path: &str, fault: SilentFault, offset: usize) {
+        self.nodes.lock()[&node].disk.lock().damage(path, fault, offset);
+    }
+
+    /// Every file on any disk, and the nodes that have it.
+    pub fn files(&self) -> BTreeMap<String, Vec<u64>> {
+        let mut files = BTreeMap::<_, Vec<_>>::new();
+        for (id, node) in self.nodes.lock().iter() {
+            node.disk.lock().paths().into_iter().for_each(|path| files.entry(path).or_default().push(*id));
+        }
+        files
+    }
+
+    /// The content of a file on a node's disk.
+    pub fn file(&self, node: u64, path: &str) -> Option<Vec<u8>> {
+        self.nodes.lock()[&node].disk.lock().content(path)
+    }
+
+    /// The keys and values of a space.
+    pub fn keys(&self, space: &str) -> Vec<(String, Bytes)> {
+        let store = self.store.lock();
+        let keys = store.keys.iter().filter(|((of, _), _)| of == space);
+        keys.map(|((_, key), found)| (String::from_utf8_lossy(key).into_owned(), found.value.clone()))
+            .collect()
+    }
+
+    /// Deletes all keys of a space.
+    pub fn drop_space(&self, space: &str) {
+        self.store.lock().keys.retain(|(of, _), _| of != space);
+    }
+
+    /// A seeded number from 0 up to, but not including, `bound`.
+    pub fn below(&self, bound: usize) -> usize {
+        self.world.below(bound)
+    }
+
+    /// Seeded bytes.
+    pub fn random_bytes(&self, length: usize) -> Bytes {
+        let mut pattern = vec![0; length.min(4099)];
+        self.world.random.lock().fill_bytes(&mut pattern);
+        // A prime period is quick to make, and differs in every block.
+        Bytes::from(pattern.repeat(length.div_ceil(4099))).slice(..length)
+    }
+
+    /// Waits until `condition` holds.
+    ///
+    /// # Panics
+    /// After ten simulated minutes.
+    pub async fn wait_until(&self, what: &str, mut condition: impl AsyncFnMut() -> bool) {
+        for _ in 0..2_400 {
+            if condition().await {
+                return;
+            }
+            sleep(Duration::from_millis(250)).await;
+        }
+        let records: Vec<String> = self.keys(chunks::SPACE).into_iter().map(|(key, _)| key).collect();
+        panic!("waited in vain until {what}; files: {:?}; records: {records:?}", self.files());
+    }
+
+    /// Waits until no blob is pending or released, and the disks hold three copies of each committed chunk and nothing else.
+    /// Returns the number of committed blobs.
+    pub async fn settle(&self) -> usize {
+        let copies = self.nodes_in(NodeState::Up).len().min(3);
+        let mut blobs = Vec::new();
+        let is_settled = async || {
+            let records = self.keys(chunks::SPACE).into_iter().filter(|(key, _)| !key.starts_with("nodes/"));
+            let Some(committed) =
+                records.map(|(key, value)| chunks::parse_blob_record(key.as_bytes(), &value)).collect()
+            else {
+                return false;
+            };
+            blobs = committed;
+            let names = |blob: &chunks::Blob| {
+                (0..blob.chunk_count())
+                    .map(|number| (format!("{}.{number}", blob.id), copies))
+                    .collect::<Vec<_>>()
+            };
+            let on_disks =
+                self.files().into_iter().map(|(path, holders)| (path[3..].to_owned(), holders.len()));
+            on_disks.collect::<BTreeSet<_>>() == blobs.iter().flat_map(names).collect()
+        };
+        self.wait_until("the chunks match their records", is_settled).await;
+        blobs.len()
+    }
+}
+
+impl Drop for SimulatedCluster {
+    /// Breaks the cycle between the network and the nodes.
+    fn drop(&mut self) {
+        self.network.lock().servers.clear();
+    }
+}

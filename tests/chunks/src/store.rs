@@ -1,0 +1,250 @@
+//! A linearizable key/value store in memory, behind the real client. It can lose the replies of transactions.
+
+use crate::process::Process;
+use bytes::Bytes;
+use client::{
+    Client, ClusterTime, ClusterTimeSource, ClusterTopology, LocalTransport, TopologyGroup, TopologyNode,
+    Transport, TransportError,
+};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use proto::request::{
+    self, EncodedBatchReply, KeyAction, KeyCondition, KeyReadResult, QualifiedKey, Request, TransactionResult,
+};
+use proto::{
+    BatchReply, BatchRequest, Code, Error, GroupId, Limits, NodeId, Operation, Reply, Revision, Version,
+    WritePrecondition,
+};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::{fmt, iter};
+
+const SHARDS: u32 = 8;
+const ADDRESS: &str = "store:1";
+
+#[derive(Default)]
+pub(crate) struct Store {
+    /// By space and key.
+    pub(crate) keys: BTreeMap<(String, Bytes), KeyReadResult>,
+    revision: u64,
+    /// The share of transactions that report an unknown outcome; half of these take effect.
+    pub(crate) lost_percent: usize,
+    /// The answers to stamped writes, so that a retry takes effect once.
+    answers: BTreeMap<Vec<u8>, Result<Reply<'static>, Error>>,
+}
+
+impl Store {
+    fn put(&mut self, key: (String, Bytes), value: Bytes) -> Reply<'static> {
+        self.revision += 1;
+        let version = Version(self.keys.get(&key).map_or(1, |old| old.version.0 + 1));
+        let (revision, length) = (Revision(self.revision), value.len() as u64);
+        self.keys.insert(key, KeyReadResult { value, version, revision });
+        Reply::Written { version, revision, length }
+    }
+
+    fn check(&self, key: &(String, Bytes), expect: WritePrecondition) -> Result<(), Error> {
+        let found = self.keys.get(key);
+        let holds = match expect {
+            WritePrecondition::Any => true,
+            WritePrecondition::Absent => found.is_none(),
+            WritePrecondition::Present => found.is_some(),
+            WritePrecondition::Version(version) => found.is_some_and(|found| found.version == version),
+            WritePrecondition::Exactly { version, revision } => {
+                found.is_some_and(|found| (found.version, found.revision) == (version, revision))
+            }
+        };
+        let current = found.map_or(Version(0), |found| found.version);
+        if holds { Ok(()) } else { Err(Error::new(Code::VersionMismatch { current }, "the key has changed")) }
+    }
+
+    fn write(&mut self, space: &str, operation: &Operation<'_>) -> Result<Reply<'static>, Error> {
+        let (Operation::Put { key, expect, .. } | Operation::Delete { key, expect }) = operation else {
+            panic!("the simulated store lacks {operation:?}");
+        };
+        let key = (space.to_owned(), Bytes::copy_from_slice(key));
+        self.check(&key, *expect)?;
+        match operation {
+            Operation::Put { value, .. } => Ok(self.put(key, Bytes::copy_from_slice(value))),
+            _ => self
+                .keys
+                .remove(&key)
+                .map(|_| Reply::Deleted { revision: Revision(self.revision) })
+                .ok_or_else(not_found),
+        }
+    }
+
+    fn read(&self, space: &str, operation: &Operation<'_>) -> Result<Reply<'_>, Error> {
+        let at = |key: &[u8]| (space.to_owned(), Bytes::copy_from_slice(key));
+        match *operation {
+            Operation::Get { key } => {
+                let KeyReadResult { value, version, revision } =
+                    self.keys.get(&at(key)).ok_or_else(not_found)?;
+                Ok(Reply::Value { value, version: *version, revision: *revision })
+            }
+            Operation::Scan { prefix, after, start, limit, .. } => {
+                let from = self.keys.range(at(prefix.max(start).max(after.unwrap_or_default()))..);
+                let within = from.take_while(|((of, key), _)| of == space && key.starts_with(prefix));
+                let mut records =
+                    within.filter(|((_, key), _)| Some(&key[..]) != after).map(|((_, key), found)| {
+                        proto::Record {
+                            key,
+                            value: &found.value,
+                            version: found.version,
+                            revision: found.revision,
+                        }
+                    });
+                Ok(Reply::Page {
+                    records: records.by_ref().take(limit as usize).collect(),
+                    more: records.next().is_some(),
+                })
+            }
+            _ => panic!("the simulated store lacks {operation:?}"),
+        }
+    }
+
+    fn execute_batch(&mut self, space: &str, batch: &BatchRequest<'_>) -> Vec<u8> {
+        let mut write = |item: &proto::Item<'_>| {
+            let stamp = proto::encode(&(item.stamp?.client, item.stamp?.sequence));
+            let answer =
+                self.answers.get(&stamp).cloned().unwrap_or_else(|| self.write(space, &item.operation));
+            self.answers.insert(stamp, answer.clone());
+            Some(answer)
+        };
+        let written: Vec<_> = batch.items.iter().map(&mut write).collect();
+        let answers = iter::zip(&batch.items, written)
+            .map(|(item, written)| written.unwrap_or_else(|| self.read(space, &item.operation)));
+        proto::encode(&BatchReply { answers: answers.collect(), lag_ms: 0 })
+    }
+
+    fn execute_transaction(&mut self, space: &str, transaction: request::Transaction) -> TransactionResult {
+        let at = |key: &QualifiedKey| (key.space.as_deref().unwrap_or(space).to_owned(), key.key.clone());
+        let held = transaction.conditions.iter().all(|(key, condition)| match condition {
+            KeyCondition::Is(expect) => self.check(&at(key), *expect).is_ok(),
+            KeyCondition::Holds(value) => self.keys.get(&at(key)).is_some_and(|found| found.value == value),
+        });
+        let actions = if held { transaction.then } else { transaction.otherwise };
+        let read = |action: &KeyAction| {
+            if let KeyAction::Get(key) = action { self.keys.get(&at(key)).cloned() } else { None }
+        };
+        let results = actions.iter().map(read).collect();
+        for action in actions {
+            match action {
+                KeyAction::Put(key, value, _) => drop(self.put(at(&key), value)),
+                KeyAction::Delete(key) => drop(self.keys.remove(&at(&key))),
+                KeyAction::Get(_) => {}
+            }
+        }
+        TransactionResult { held, results }
+    }
+}
+
+fn not_found() -> Error {
+    Error::new(Code::NotFound, "no such key")
+}
+
+/// One process's connection to the store and its clock.
+pub(crate) struct StoreConnection {
+    pub(crate) process: Arc<Process>,
+    pub(crate) store: Arc<Mutex<Store>>,
+}
+
+impl StoreConnection {
+    pub(crate) fn into_client(self) -> Client {
+        let config = client::Config {
+            seeds: vec![ADDRESS.into()],
+            seed: Some(self.process.world.below(usize::MAX) as u64),
+            ..client::Config::default()
+        };
+        let connection = Arc::new(self);
+        let builder = Client::builder()
+            .config(config)
+            .transport(connection.clone())
+            .with_local_transport(connection.clone());
+        builder.start(topology()).expect("the topology is complete").with_time_source(connection)
+    }
+}
+
+fn topology() -> ClusterTopology {
+    ClusterTopology {
+        name: "simulated".into(),
+        epoch: 1,
+        shards: SHARDS,
+        limits: Limits::default(),
+        nodes: vec![TopologyNode { id: NodeId(1), http: ADDRESS.into() }],
+        groups: vec![TopologyGroup::new(1, Some(1), 1, &[1])],
+        shard_groups: vec![GroupId(1); SHARDS as usize],
+    }
+}
+
+impl LocalTransport for StoreConnection {
+    fn address(&self) -> &str {
+        ADDRESS
+    }
+
+    fn send<'a>(
+        &'a self,
+        request: Request<'a>,
+        _: &'a (dyn Fn() + Sync),
+    ) -> BoxFuture<'a, Result<request::Reply, Error>> {
+        Box::pin(async move {
+            self.process.wait_until_running().await;
+            let (reply, has_written) = match request.operation {
+                request::Operation::Cluster => (Ok(request::Reply::Cluster(topology())), false),
+                request::Operation::Batch { message, .. } => {
+                    let batch: BatchRequest<'_> =
+                        proto::decode(&message).expect("the client encodes its batches");
+                    let writes = batch.items.iter().any(|item| item.stamp.is_some());
+                    if writes {
+                        self.process.step().await;
+                    }
+                    let reply = self.store.lock().execute_batch(request.space, &batch).into();
+                    (
+                        Ok(request::Reply::Batch(EncodedBatchReply {
+                            reply,
+                            ..EncodedBatchReply::default()
+                        })),
+                        writes,
+                    )
+                }
+                request::Operation::Transaction(transaction) => {
+                    self.process.step().await;
+                    let (mut store, world) = (self.store.lock(), &self.process.world);
+                    let is_lost = world.below(100) < store.lost_percent;
+                    let result = (!is_lost || world.below(2) == 0)
+                        .then(|| store.execute_transaction(request.space, transaction));
+                    let reply = result.filter(|_| !is_lost).map(request::Reply::Transaction);
+                    (reply.ok_or_else(|| Error::unknown(Code::Timeout, "the reply was lost")), true)
+                }
+                other => panic!("the simulated store lacks {other:?}"),
+            };
+            if has_written {
+                self.process.step().await;
+            }
+            reply
+        })
+    }
+}
+
+impl Transport for StoreConnection {
+    fn send<'a>(&'a self, _: client::Request<'a>) -> BoxFuture<'a, Result<client::Response, TransportError>> {
+        Box::pin(async { Err(TransportError::NotSent("the simulation has no HTTP".into())) })
+    }
+}
+
+impl ClusterTimeSource for StoreConnection {
+    fn time_if_known(&self) -> Option<ClusterTime> {
+        Some(ClusterTime::from_exact_ms(
+            1_700_000_000_000 + self.process.world.began.elapsed().as_millis() as u64,
+        ))
+    }
+
+    fn fetch_time(&self) -> BoxFuture<'_, Result<ClusterTime, client::Error>> {
+        Box::pin(async { Ok(self.time_if_known().expect("the time is always known")) })
+    }
+}
+
+impl fmt::Debug for StoreConnection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the simulated store")
+    }
+}
