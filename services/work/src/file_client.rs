@@ -156,7 +156,24 @@ impl FileClient {
     /// # Errors
     /// As any method.
     pub async fn delete(&self, url: &FileUrl) -> Result<(), Error> {
-        self.delete_target(file_target(&url.path())).await
+        let response = self.0.send(FileRequest::new(Method::DELETE, file_target(&url.path()))).await?;
+        if response.status == StatusCode::NOT_FOUND { Ok(()) } else { response.into_body().map(drop) }
+    }
+
+    /// Checks that this client's token may read `url`, and that its bucket exists. Only a cluster that can store files has buckets.
+    ///
+    /// # Errors
+    /// The node's refusal.
+    pub async fn check_readable(&self, url: &FileUrl) -> Result<(), Error> {
+        let target = format!("{ROOT}/{}?prefix={}&limit=1", url.bucket(), escape(url.key()));
+        let response = self.0.send(FileRequest::new(Method::GET, target)).await?;
+        if response.status == StatusCode::NOT_FOUND {
+            return Err(bad_request(format!(
+                "there is no bucket {}; `flotilla file put` creates it",
+                url.bucket()
+            )));
+        }
+        response.into_body().map(drop)
     }
 
     /// Checks that this client's token may write to `folder`, and that the cluster can store files. It leaves no file.
@@ -203,7 +220,9 @@ impl FileClient {
     /// # Errors
     /// As any method.
     pub async fn abort_upload(&self, upload: &str) -> Result<(), Error> {
-        self.delete_target(upload_target(upload)).await
+        let response = self.0.send(FileRequest::new(Method::DELETE, upload_target(upload))).await?;
+        let is_closed = matches!(response.status, StatusCode::NOT_FOUND | StatusCode::CONFLICT);
+        if is_closed { Ok(()) } else { response.into_body().map(drop) }
     }
 
     async fn put_with_digest(&self, target: String, header: &'static str, body: Bytes) -> Result<(), Error> {
@@ -211,11 +230,6 @@ impl FileClient {
         request.headers = vec![(header, format!("sha-256=:{}:", STANDARD.encode(Sha256::digest(&body))))];
         request.body = body;
         self.0.send(request).await?.into_body().map(drop)
-    }
-
-    async fn delete_target(&self, target: String) -> Result<(), Error> {
-        let response = self.0.send(FileRequest::new(Method::DELETE, target)).await?;
-        if response.status == StatusCode::NOT_FOUND { Ok(()) } else { response.into_body().map(drop) }
     }
 }
 
