@@ -6,7 +6,8 @@
 
 use crate::SPACE;
 use crate::record::{
-    Counters, JobOutcome, JobPhase, JobRecord, JobState, MapOutputLocation, StagedOutputFile, TaskParams,
+    Counters, JobOutcome, JobPhase, JobRecord, JobState, MAP_FILES_KIND, MapOutputLocation,
+    REDUCE_FILES_KIND, StagedOutputFile, TaskParams,
 };
 use crate::scheduling::{CoordinatorAction, JobSnapshot, SchedulableTask, find_plan, next_actions};
 use crate::store::{JobStore, TaskOutputKind, WORK_PREFIX, work_job_name};
@@ -280,7 +281,12 @@ fn jobs_to_prune(jobs: &[(String, JobRecord)]) -> Vec<&(String, JobRecord)> {
 
 fn build_task_spec(id: &str, record: &JobRecord, name: String, what: TaskParams) -> TaskSpec {
     // The reduce executor also merges and renames files.
-    let kind = if matches!(what.step, JobPhase::Plan | JobPhase::Map) { "map" } else { "reduce" };
+    let kind = match (matches!(what.step, JobPhase::Plan | JobPhase::Map), record.uses_cluster_files()) {
+        (true, false) => "map",
+        (false, false) => "reduce",
+        (true, true) => MAP_FILES_KIND,
+        (false, true) => REDUCE_FILES_KIND,
+    };
     let runs_programs = matches!(what.step, JobPhase::Map | JobPhase::Reduce);
     let what = serde_json::to_value(what).expect("names and numbers are always JSON");
     TaskSpec {
@@ -320,7 +326,15 @@ mod tests {
             let (since_ms, cluster_ms) = (1_000 - number, (number > 0).then_some(number));
             (
                 number.to_string(),
-                JobRecord { job, secret: String::new(), since_ms, cluster_ms, is_whole: true, end },
+                JobRecord {
+                    job,
+                    secret: String::new(),
+                    since_ms,
+                    cluster_ms,
+                    pinned_inputs: [].into(),
+                    is_whole: true,
+                    end,
+                },
             )
         };
         let jobs: Vec<_> = (0..JOBS_KEPT_MAX as u64 + 2).rev().map(ended_job).collect();

@@ -25,6 +25,7 @@ pub(crate) mod run;
 pub(crate) mod skips;
 pub(crate) mod sort_buffer;
 pub(crate) mod sorter;
+pub(crate) mod source;
 pub(crate) mod split;
 pub(crate) mod tokenizer;
 pub(crate) mod words;

@@ -1,5 +1,6 @@
 //! The map and reduce executors that workers run, and the code that all phases share.
 
+mod cluster_output;
 mod finish;
 mod map;
 mod plan;
@@ -10,15 +11,19 @@ use crate::engine::error::Error;
 use crate::engine::keys::KeyFieldSettings;
 use crate::engine::program::UserProgram;
 use crate::engine::report::TaskReporter;
-use crate::record::{Counters, JobPhase, JobRecord, PhaseTaskResult, TIMED_OUT, TaskParams};
+use crate::engine::source::InputOpener;
+use crate::record::{
+    Counters, JobPhase, JobRecord, MAP_FILES_KIND, PhaseTaskResult, REDUCE_FILES_KIND, TIMED_OUT, TaskParams,
+};
 use crate::run_store::{self, MapOutputStore};
 use crate::store::{JobStore, parse_job_id};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
-use service_work::{AttemptContext, AttemptError, OutputStream, StopCause, TaskExecutor};
+use service_work::{AttemptContext, AttemptError, FileClient, OutputStream, StopCause, TaskExecutor};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
@@ -29,10 +34,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// as `10.0.0.7:0`; on a single machine, [`LOOPBACK`](service_work::LOOPBACK) is enough.
 pub fn executors(listen: &str) -> Vec<Arc<dyn TaskExecutor>> {
     let depot = Arc::new(MapOutputStore::new(listen.to_owned()));
-    vec![
-        Arc::new(MapReduceExecutor { kind: "map", run_store: depot.clone() }),
-        Arc::new(MapReduceExecutor { kind: "reduce", run_store: depot }),
-    ]
+    let executor =
+        |kind| Arc::new(MapReduceExecutor { kind, run_store: depot.clone() }) as Arc<dyn TaskExecutor>;
+    ["map", "reduce", MAP_FILES_KIND, REDUCE_FILES_KIND].map(executor).into()
 }
 
 struct MapReduceExecutor {
@@ -55,6 +59,7 @@ struct MapReduceAttempt {
     context: AttemptContext,
     run_store: Arc<MapOutputStore>,
     store: JobStore,
+    files: FileClient,
     id: String,
     /// The job's record, with the key-settings marker removed from its commands.
     record: Arc<JobRecord>,
@@ -94,6 +99,7 @@ async fn run_attempt(depot: Arc<MapOutputStore>, turn: AttemptContext) -> Result
         record.job = job;
     }
     let attempt = MapReduceAttempt {
+        files: FileClient::new(turn.client()),
         context: turn,
         run_store: depot,
         store,
@@ -184,6 +190,26 @@ impl MapReduceAttempt {
                 }
                 () = sleep(PROGRESS_INTERVAL) => self.context.progress(json!({ "part": report.progress() })),
             }
+        }
+    }
+
+    /// Like [`run_blocking`](Self::run_blocking), for work that reads the job's input.
+    async fn run_with_input<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&InputOpener, &TaskReporter, &CancelToken) -> Result<T, Error> + Send + 'static,
+    ) -> Result<(T, Counters), TaskExecutionError> {
+        let (files, runtime) = (self.files.clone(), Handle::current());
+        self.run_blocking(move |report, stop| {
+            work(&InputOpener::new(files, runtime, stop.clone()), report, stop)
+        })
+        .await
+    }
+
+    /// Where this attempt writes its output file. Output for the cluster's files is uploaded from the attempt's folder.
+    fn output_path(&self, name: &str) -> PathBuf {
+        match self.record.job.output_url() {
+            Some(_) => self.context.folder().join(format!("output-{name}")),
+            None => self.record.staging_folder().join(name),
         }
     }
 

@@ -8,10 +8,13 @@ pub(crate) use sample::sample_lines;
 use crate::engine::cancel::CancelToken;
 use crate::engine::error::Error;
 use crate::engine::format::InputFileFormat;
+use crate::engine::source::InputOpener;
 use crate::engine::split::InputSplit;
 use crate::json_bytes::JsonBytes;
+use crate::record::PinnedFile;
 use crate::skipped::SkippedFiles;
 use serde::{Deserialize, Serialize};
+use service_work::FileVersion;
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
@@ -53,6 +56,8 @@ pub(crate) struct KeyRangeSplit {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct InputFile {
     pub(crate) path: PathBuf,
+    /// The version to read, if `path` names a file of the cluster.
+    pub(crate) version: Option<FileVersion>,
     pub(crate) bytes: u64,
     pub(crate) format: InputFileFormat,
 }
@@ -70,6 +75,35 @@ impl DiscoveredInputFiles {
         if !path.ends_with("_SUCCESS") {
             self.skipped.add(path, "the name starts with . or _");
         }
+    }
+
+    /// Adds a file of the cluster that was listed at submission.
+    pub(crate) fn add_pinned(&mut self, opener: &InputOpener, file: &PinnedFile) -> Result<(), Error> {
+        let path = PathBuf::from(file.version.url());
+        if file.is_hidden {
+            self.skip_hidden(&path);
+            return Ok(());
+        }
+        self.add_file(opener, &path, Some(&file.version), file.version.size)
+    }
+
+    fn add_file(
+        &mut self,
+        opener: &InputOpener,
+        path: &Path,
+        version: Option<&FileVersion>,
+        bytes: u64,
+    ) -> Result<(), Error> {
+        if self.files.len() >= FILES_MAX {
+            return Err(Error::Permanent(format!("more than {FILES_MAX} files")));
+        }
+        // A reducer that got no key leaves an empty file.
+        if bytes == 0 && !path.file_name().is_some_and(|name| name.as_bytes().starts_with(b"part-")) {
+            self.skipped.add(path, "empty");
+        }
+        let format = InputFileFormat::detect(opener, path, version)?;
+        self.files.push(InputFile { path: path.to_owned(), version: version.cloned(), bytes, format });
+        Ok(())
     }
 }
 
@@ -126,19 +160,7 @@ fn add_path(
     if !about.is_file() {
         return Err(Error::Permanent(format!("not a regular file: {}", path.display())));
     }
-    if found.files.len() >= FILES_MAX {
-        return Err(Error::Permanent(format!("more than {FILES_MAX} files")));
-    }
-    // A reducer that got no key leaves an empty file.
-    if about.len() == 0 && !path.file_name().is_some_and(|name| name.as_bytes().starts_with(b"part-")) {
-        found.skipped.add(path, "empty");
-    }
-    found.files.push(InputFile {
-        path: path.to_owned(),
-        bytes: about.len(),
-        format: InputFileFormat::detect(path)?,
-    });
-    Ok(())
+    found.add_file(&InputOpener::default(), path, None, about.len())
 }
 
 /// Adds what a folder contains or a pattern matches. Broken links, sockets and the like are skipped there.
@@ -170,8 +192,13 @@ pub(crate) fn split_files(files: &[InputFile], split_bytes: u64) -> Vec<MapTaskI
         let count = if file.format.is_splittable() { file.bytes.div_ceil(split_bytes) } else { 1 };
         let at = |part: u64| (u128::from(file.bytes) * u128::from(part) / u128::from(count)) as u64;
         for part in 0..count {
-            let part =
-                InputSplit { path: file.path.clone(), begin: at(part), end: at(part + 1), is_keyed: false };
+            let part = InputSplit {
+                path: file.path.clone(),
+                version: file.version.clone(),
+                begin: at(part),
+                end: at(part + 1),
+                is_keyed: false,
+            };
             let length = part.end - part.begin;
             if !task.parts.is_empty() && (bytes + length > split_bytes || written > TASK_BYTES_MAX) {
                 splits.push(std::mem::take(&mut task));
@@ -179,7 +206,7 @@ pub(crate) fn split_files(files: &[InputFile], split_bytes: u64) -> Vec<MapTaskI
             }
             bytes += length;
             // A path that is not UTF-8 is serialised as numbers.
-            written += 4 * part.path.as_os_str().len() + 50;
+            written += 4 * part.path.as_os_str().len() + if part.version.is_some() { 150 } else { 50 };
             task.parts.push(part);
         }
     }
@@ -196,6 +223,7 @@ mod tests {
     fn input_file(name: &str, bytes: u64, is_gzip: bool) -> InputFile {
         InputFile {
             path: name.into(),
+            version: None,
             bytes,
             format: InputFileFormat { is_gzip, ..InputFileFormat::default() },
         }

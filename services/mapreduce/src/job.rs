@@ -3,6 +3,7 @@
 use crate::json_bytes::path;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use service_recipes::FileUrl;
 use service_work::UploadedFile;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -26,9 +27,10 @@ pub struct Job {
     /// The number of reducers, each of which writes one file; by default it depends on the input's size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reducers: Option<u32>,
-    /// Files, folders and patterns such as `logs/*`; `space:NAME/PREFIX` for keys; `job:ID` for an earlier job's output.
+    /// Files, folders and patterns such as `logs/*`; `files://BUCKET/KEY` for the cluster's files; `space:NAME/PREFIX` for
+    /// keys; `job:ID` for an earlier job's output.
     pub input: Vec<String>,
-    /// The output folder, which must be new or empty. Workers must be able to access it, like the input.
+    /// The output folder, which must be new or empty: `files://BUCKET/FOLDER`, or a path that all workers can access.
     #[serde(with = "path")]
     #[schemars(with = "String")]
     pub output: PathBuf,
@@ -121,5 +123,15 @@ impl Job {
             memory_bytes: default_memory_bytes(),
             split_bytes: default_split_bytes(),
         }
+    }
+
+    /// The output folder, if it is in the cluster's files.
+    pub(crate) fn output_url(&self) -> Option<FileUrl> {
+        Some(FileUrl::parse(self.output.to_str()?).ok()??.to_folder())
+    }
+
+    /// The output folder's absolute path, or its URL.
+    pub(crate) fn output_folder(&self) -> PathBuf {
+        if self.output_url().is_some() { self.output.clone() } else { self.folder.join(&self.output) }
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::engine::keys::KeyFieldSettings;
 use crate::job::Job;
+use crate::pinned_input::JobFileResolver;
 use crate::record::{Counters, JobOutcome, JobPhase, JobRecord, JobState, TIMED_OUT};
 use crate::scheduling::{SchedulableTask, find_plan, parse_task_name, plan_result};
 use crate::skipped::{SKIPPED_FILES, SkippedFiles};
@@ -9,8 +10,9 @@ use crate::store::{JobStore, work_job_name};
 use client::{Client, ClusterTime, Error};
 use schemars::JsonSchema;
 use serde::Serialize;
-use service_recipes::bad_request;
-use service_work::{AttemptOutput, LogLine, TaskInfo, TaskState as Task, WorkClient};
+use service_host::Caller;
+use service_recipes::{FileUrl, bad_request};
+use service_work::{AttemptOutput, FileClient, LogLine, TaskInfo, TaskState as Task, WorkClient};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -26,6 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub struct MapReduceClient {
     store: JobStore,
     orders: WorkClient,
+    files: FileClient,
+    submitter: Caller,
 }
 
 /// A job's current status.
@@ -69,7 +73,30 @@ pub struct PhaseProgress {
 impl MapReduceClient {
     /// A client for the cluster's jobs, regardless of the space of `client`.
     pub fn new(client: &Client) -> Self {
-        Self { store: JobStore::new(client), orders: WorkClient::new(client) }
+        Self {
+            store: JobStore::new(client),
+            orders: WorkClient::new(client),
+            files: FileClient::new(client),
+            submitter: Caller::Anybody,
+        }
+    }
+
+    /// Rejects jobs with files that `submitter` may not access. For routes, whose client has the node's token.
+    #[must_use]
+    pub fn on_behalf_of(self, submitter: Caller) -> Self {
+        Self { submitter, ..self }
+    }
+
+    /// Checks the permissions for a job's `files://` input and output, for a job that somebody else will submit later.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`], which names the missing right.
+    pub async fn check_file_access(&self, job: &Job) -> Result<(), Error> {
+        self.file_resolver().check_access(job).await
+    }
+
+    fn file_resolver(&self) -> JobFileResolver<'_> {
+        JobFileResolver { store: &self.store, files: &self.files, submitter: &self.submitter }
     }
 
     /// Submits a job and waits, without a timeout, until it ends. Submitting the same `id` twice creates one job; without an
@@ -90,6 +117,14 @@ impl MapReduceClient {
         job.validate()?;
         id.map_or(Ok(()), validate_job_id)?;
         self.store.ensure_space().await?;
+        // A repeated submission succeeds even if the input has gone since.
+        if let Some(id) = id
+            && self.store.get_job(id).await?.is_some()
+        {
+            return Ok(id.to_owned());
+        }
+        let pinned = self.file_resolver().pin_input(job).await?;
+        self.file_resolver().check_output(job).await?;
         let id = match id {
             Some(id) => id.to_owned(),
             None => self.store.next_job_number().await?.to_string(),
@@ -97,7 +132,19 @@ impl MapReduceClient {
         let secret = format!("{:032x}", rand::random::<u128>());
         let time = self.store.cluster_time().await?;
         let (since_ms, cluster_ms) = (time.agreed_unix_ms(), Some(time.latest_ms()));
-        let record = JobRecord { job: job.clone(), secret, since_ms, cluster_ms, is_whole: false, end: None };
+        let pinned_inputs = pinned.keys().copied().collect();
+        let record = JobRecord {
+            job: job.clone(),
+            secret,
+            since_ms,
+            cluster_ms,
+            pinned_inputs,
+            is_whole: false,
+            end: None,
+        };
+        for (input, files) in &pinned {
+            self.store.save_pinned_input(&id, &record, *input, files).await?;
+        }
         self.store.create_job(&id, &record).await?;
         Ok(id)
     }
@@ -271,6 +318,10 @@ fn validate_job_id(id: &str) -> Result<(), Error> {
 
 /// The output folder of job `next`: a sibling of job `id`'s, whose name may already end with its own id.
 fn sibling_output_folder(output: &Path, id: &str, next: &str) -> PathBuf {
+    if let Some(url) = output.to_str().filter(|output| output.starts_with(FileUrl::SCHEME)) {
+        let url = url.trim_end_matches('/');
+        return format!("{}-{next}", url.strip_suffix(&format!("-{id}")).unwrap_or(url)).into();
+    }
     // Strip a trailing slash.
     let output: PathBuf = output.components().collect();
     let name = output.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -285,7 +336,10 @@ impl Job {
     /// [`Error::Rejected`] with the reason.
     pub fn validate(&self) -> Result<(), Error> {
         const REDUCERS_MAX: u32 = 1_000;
-        let is_absolute = self.folder.join(&self.output).is_absolute();
+        for path in self.input.iter().map(String::as_str).chain(self.output.to_str()) {
+            FileUrl::parse(path).map_err(bad_request)?;
+        }
+        let is_absolute = self.output_url().is_some() || self.output_folder().is_absolute();
         let problem = if self.input.is_empty() {
             "a job needs input".to_owned()
         } else if self.output.as_os_str().is_empty() || !is_absolute {
@@ -376,6 +430,10 @@ mod tests {
         assert_eq!(next, Path::new("/a/out-8"));
         assert_eq!(sibling_output_folder(&next, "8", "19"), Path::new("/a/out-19"));
         assert_eq!(sibling_output_folder(Path::new("out"), "t", "8"), Path::new("out-8"));
+        assert_eq!(
+            sibling_output_folder(Path::new("files://a/out-7/"), "7", "8").to_str(),
+            Some("files://a/out-8")
+        );
     }
 
     /// Invalid jobs and ids are rejected at submission.
@@ -386,6 +444,7 @@ mod tests {
         for bad in [
             Job { input: Vec::new(), ..good.clone() },
             Job { output: "out".into(), ..good.clone() },
+            Job { output: "files:///out".into(), ..good.clone() },
             Job { reducers: Some(0), ..good.clone() },
             Job { split_bytes: 0, ..good.clone() },
             Job { reduce: None, combine: Some("cat".into()), ..good.clone() },

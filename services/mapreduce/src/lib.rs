@@ -33,7 +33,8 @@
 //! ```
 //!
 //! # What is missing
-//! - Workers must see the input and the output under the same paths: the cluster has no file system of its own.
+//! - Workers must see local input and output under the same paths. With `files://` they need not, but a task is not placed
+//!   near the chunks that it reads.
 //! - Reducers start only after all map tasks are done.
 
 mod command;
@@ -46,6 +47,7 @@ mod job;
 mod jobs;
 mod json_bytes;
 mod page;
+mod pinned_input;
 mod record;
 mod routes;
 mod run_store;

@@ -6,11 +6,21 @@ use crate::skipped::SkippedFiles;
 use client::ClusterTime;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use service_recipes::FileUrl;
+use service_work::FileVersion;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 /// The prefix of the failure reason of a task that exceeded `attempt_ms_max`.
 pub(crate) const TIMED_OUT: &str = "timed out";
+
+/// Hadoop's marker file for complete output.
+pub(crate) const SUCCESS_MARKER: &str = "_SUCCESS";
+
+/// The kinds of the map and reduce tasks of a job that uses the cluster's files. Workers of older releases would take
+/// `files://` for a local path, and never claim these kinds.
+pub(crate) const MAP_FILES_KIND: &str = "map-files";
+pub(crate) const REDUCE_FILES_KIND: &str = "reduce-files";
 
 /// Named counts that are summed over tasks.
 pub(crate) type Counters = BTreeMap<String, u64>;
@@ -26,11 +36,23 @@ pub(crate) struct JobRecord {
     /// The submission time in cluster time; older releases do not write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_ms: Option<u64>,
+    /// The indexes of the inputs whose [files](PinnedFile) were listed at submission.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) pinned_inputs: BTreeSet<usize>,
     /// Whether all output files have their final names. The job cannot be cancelled after that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_whole: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) end: Option<JobOutcome>,
+}
+
+/// An input file in the cluster, as it was when the job was submitted.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct PinnedFile {
+    pub(crate) version: FileVersion,
+    /// Whether a name on its path below the input folder starts with `.` or `_`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_hidden: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -90,14 +112,25 @@ impl JobRecord {
         self.end.as_ref().map_or(JobState::Running, |end| end.state)
     }
 
+    /// Whether the input or the output is in the cluster's files.
+    pub(crate) fn uses_cluster_files(&self) -> bool {
+        let has_url = self.job.input.iter().any(|input| input.starts_with(FileUrl::SCHEME));
+        has_url || !self.pinned_inputs.is_empty() || self.job.output_url().is_some()
+    }
+
     /// The output's folder.
     pub(crate) fn output_folder(&self) -> PathBuf {
-        self.job.folder.join(&self.job.output)
+        self.job.output_folder()
     }
 
     /// The staging folder for output files that are not yet renamed.
     pub(crate) fn staging_folder(&self) -> PathBuf {
-        self.output_folder().join(format!("_temporary-{}", &self.secret[..self.secret.len().min(8)]))
+        self.output_folder().join(self.staging_name())
+    }
+
+    /// The staging folder's name, which differs between submissions of one id.
+    pub(crate) fn staging_name(&self) -> String {
+        format!("_temporary-{}", &self.secret[..self.secret.len().min(8)])
     }
 }
 
@@ -139,7 +172,7 @@ pub(crate) struct MapOutputLocation {
 /// A complete output file that has not been renamed yet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct StagedOutputFile {
-    /// Its name in the [staging folder](JobRecord::staging_folder).
+    /// Its name in the [staging folder](JobRecord::staging_folder), or the id of its upload to the cluster's files.
     pub(crate) name: String,
     #[serde(default)]
     pub(crate) counters: Counters,

@@ -3,13 +3,13 @@
 use crate::job::Job;
 use crate::jobs::{JobStatus, MapReduceClient};
 use crate::store::JobStore;
-use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::response::NoContent;
+use axum::{Extension, Json};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
-use service_host::{Host, JsonBody, Problem, Routes};
+use service_host::{Caller, Host, JsonBody, Problem, Routes};
 use service_work::{LogLine, TaskInfo};
 
 #[derive(Serialize, JsonSchema)]
@@ -53,16 +53,25 @@ async fn list_jobs(State(host): State<Host>) -> Result<Json<JobList>, Problem> {
     Ok(Json(JobList { jobs: MapReduceClient::new(host.client()).list().await? }))
 }
 
-async fn submit_job(State(host): State<Host>, JsonBody(job): JsonBody<Job>) -> Result<Json<JobId>, Problem> {
-    Ok(Json(JobId { id: MapReduceClient::new(host.client()).hand_in(None, &job).await? }))
+async fn submit_job(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    JsonBody(job): JsonBody<Job>,
+) -> Result<Json<JobId>, Problem> {
+    Ok(Json(JobId {
+        id: MapReduceClient::new(host.client()).on_behalf_of(caller).hand_in(None, &job).await?,
+    }))
 }
 
 async fn put_job(
     State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
     JsonBody(job): JsonBody<Job>,
 ) -> Result<Json<JobId>, Problem> {
-    Ok(Json(JobId { id: MapReduceClient::new(host.client()).hand_in(Some(&id), &job).await? }))
+    Ok(Json(JobId {
+        id: MapReduceClient::new(host.client()).on_behalf_of(caller).hand_in(Some(&id), &job).await?,
+    }))
 }
 
 async fn get_job(State(host): State<Host>, Path(id): Path<String>) -> Result<Json<JobStatus>, Problem> {
@@ -98,6 +107,10 @@ async fn cancel_job(State(host): State<Host>, Path(id): Path<String>) -> Result<
     Ok(NoContent)
 }
 
-async fn rerun_job(State(host): State<Host>, Path(id): Path<String>) -> Result<Json<JobId>, Problem> {
-    Ok(Json(JobId { id: MapReduceClient::new(host.client()).again(&id).await? }))
+async fn rerun_job(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<String>,
+) -> Result<Json<JobId>, Problem> {
+    Ok(Json(JobId { id: MapReduceClient::new(host.client()).on_behalf_of(caller).again(&id).await? }))
 }

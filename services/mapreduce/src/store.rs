@@ -3,14 +3,15 @@
 //! | Key | Exists | Holds |
 //! |---|---|---|
 //! | `jobs/{mapreduce ID}` | until the job is deleted | the [`JobRecord`] |
-//! | `plans/{…}/ATTEMPT/TASK` | until the job ends | a map task's input |
+//! | `inputs/{…}/SUBMISSION/INPUT/PAGE` | until the job ends | the [`PinnedFile`]s of a `files://` input |
+//! | `plans/{…}/ATTEMPT/TASK` | likewise | a map task's input |
 //! | `plans/{…}/ATTEMPT/borders` | likewise, with range partitioning | the reducers' split points |
 //! | `maps/{…}/TASK` | likewise | the committed [`MapOutputLocation`] |
 //! | `outputs/{…}/TASK` | likewise | the committed [`StagedOutputFile`](crate::record::StagedOutputFile) |
 //! | `failures/{…}/NAME` | likewise | one byte per failure of the task |
 
 use crate::SPACE;
-use crate::record::{JobPlan, JobRecord, MapOutputLocation};
+use crate::record::{JobPlan, JobRecord, MapOutputLocation, PinnedFile};
 use client::{Client, ClusterTime, Code, Error, Operation, Range, Value, WritePrecondition};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,9 @@ const JOBS: &str = "jobs/";
 
 /// The number of keys written or deleted per request.
 const BATCH_KEYS_MAX: usize = 200;
+
+/// The number of pinned files per key.
+const PAGE_FILES_MAX: usize = 100;
 
 /// The delay before retrying a write whose outcome is unknown.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -73,6 +77,10 @@ fn job_key(id: &str) -> String {
 
 fn job_key_prefix(kind: &str, id: &str) -> String {
     format!("{kind}/{{{}}}/", work_job_name(id))
+}
+
+fn pinned_input_prefix(id: &str, record: &JobRecord, input: usize) -> String {
+    format!("{}{}/{input}/", job_key_prefix("inputs", id), record.staging_name())
 }
 
 impl TaskOutputKind {
@@ -175,6 +183,35 @@ impl JobStore {
         }
     }
 
+    /// Stores the files of one input. Call it before the job is created.
+    pub(crate) async fn save_pinned_input(
+        &self,
+        id: &str,
+        record: &JobRecord,
+        input: usize,
+        files: &[PinnedFile],
+    ) -> Result<(), Error> {
+        let prefix = pinned_input_prefix(id, record, input);
+        let pages = files.chunks(PAGE_FILES_MAX).enumerate();
+        let pages: Vec<_> =
+            pages.map(|(number, page)| (format!("{prefix}{number:05}"), to_json(&page))).collect();
+        self.put_all(&pages).await
+    }
+
+    /// Reads the files of one input.
+    pub(crate) async fn load_pinned_input(
+        &self,
+        id: &str,
+        record: &JobRecord,
+        input: usize,
+    ) -> Result<Vec<PinnedFile>, Error> {
+        let mut files = Vec::new();
+        for page in scan_prefix(&self.space, &pinned_input_prefix(id, record, input)).await? {
+            files.extend(decode_value::<Vec<PinnedFile>>(&page.value)?);
+        }
+        Ok(files)
+    }
+
     /// Stores each map task's input and the reducers' split points.
     pub(crate) async fn save_plan<T: Serialize>(
         &self,
@@ -187,6 +224,10 @@ impl JobStore {
         let task = |(number, task): (usize, &T)| (format!("{prefix}{number:05}"), to_json(task));
         let mut all: Vec<(String, String)> = tasks.iter().enumerate().map(task).collect();
         all.push((format!("{prefix}borders"), to_json(borders)));
+        self.put_all(&all).await
+    }
+
+    async fn put_all(&self, all: &[(String, String)]) -> Result<(), Error> {
         for some in all.chunks(BATCH_KEYS_MAX) {
             let puts = some.iter().map(|(key, value)| Operation::put(key, value, WritePrecondition::Any));
             for written in self.space.batch(puts).await {
@@ -321,7 +362,7 @@ impl JobStore {
 
     /// Deletes a job's temporary keys.
     pub(crate) async fn delete_temporary_keys(&self, id: &str, fence: &WriteFence) -> Result<(), Error> {
-        for kind in ["plans", "maps", "outputs", "failures"] {
+        for kind in ["inputs", "plans", "maps", "outputs", "failures"] {
             let mut pages = self.space.scan(Range::prefix(job_key_prefix(kind, id)));
             while let Some(page) = pages.next_page().await? {
                 for some in page.records.chunks(BATCH_KEYS_MAX) {

@@ -129,9 +129,11 @@ impl SchedulerClient {
         Ok(chain)
     }
 
-    /// Rejects a MapReduce job whose input is a missing space, or another job that has no output and will have none.
+    /// Rejects a MapReduce job whose input is a missing space, or another job that has no output and will have none, or
+    /// whose files this client's token may not access.
     async fn check_inputs(&self, target: &RunTarget) -> Result<(), Error> {
         let RunTarget::MapReduce(job) = target else { return Ok(()) };
+        MapReduceClient::new(&self.root).check_file_access(job).await?;
         for input in &job.input {
             if let Some(id) = input.strip_prefix("job:") {
                 use service_mapreduce::JobState::{Done, Running};

@@ -3,16 +3,17 @@
 use crate::clock;
 use crate::model::EndedRun;
 use crate::preview::SchedulePreview;
-use crate::schedule::Schedule;
+use crate::schedule::{RunTarget, Schedule};
 use crate::status::ScheduleStatus;
 use crate::store::SchedulerClient;
-use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse, NoContent, Response};
+use axum::{Extension, Json};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
-use service_host::{Host, JsonBody, Problem, ResponseDoc, Routes};
+use service_host::{Caller, Host, JsonBody, Problem, ResponseDoc, Routes};
+use service_mapreduce::MapReduceClient;
 use service_work::{LogLine, OutputStream, output_response};
 
 /// The maximum size of a schedule, in bytes.
@@ -122,9 +123,14 @@ async fn get_schedule(
 
 async fn put_schedule(
     State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     JsonBody(schedule): JsonBody<Schedule>,
 ) -> Result<NoContent, Problem> {
+    // A worker submits each run with its own token.
+    if let RunTarget::MapReduce(job) = &schedule.target {
+        MapReduceClient::new(host.client()).on_behalf_of(caller).check_file_access(job).await?;
+    }
     scheduler_client(&host).put(&name, &schedule).await?;
     Ok(NoContent)
 }

@@ -81,7 +81,7 @@ pub(super) fn report_outcome(ended: &JobStatus) -> Result<(), Failure> {
         JobState::Done => {
             let seconds =
                 ended.until_ms.unwrap_or(ended.since_ms).saturating_sub(ended.since_ms) as f64 / 1e3;
-            let folder = ended.job.folder.join(&ended.job.output);
+            let folder = ended.job.output_folder();
             Ok(write_text(&format!(
                 "job {id} done in {seconds:.1}s, its output is in {}\n",
                 folder.display()

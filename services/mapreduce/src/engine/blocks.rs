@@ -7,12 +7,12 @@
 use super::error::Error;
 use super::format::InputFileFormat;
 use super::skips::LineSkipBudget;
+use super::source::InputOpener;
 use super::split::InputSplit;
 use super::{RECORD_BYTES_MAX, words};
 use memchr::{memchr, memrchr};
 use service_work::TextEncoding;
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -50,12 +50,12 @@ pub(crate) struct BlockReader<'s> {
 }
 
 enum BlockSource {
-    Plain(File),
+    Plain(Box<dyn Read>),
     Decoded(Box<dyn Read>, Arc<AtomicU64>),
 }
 
 /// A file reader that counts the bytes read.
-struct CountingReader(File, Arc<AtomicU64>);
+struct CountingReader(Box<dyn Read>, Arc<AtomicU64>);
 
 impl Read for CountingReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -68,17 +68,21 @@ impl Read for CountingReader {
 impl<'s> BlockReader<'s> {
     /// Skips overlong lines as far as `skips` allows.
     pub(crate) fn open(
+        opener: &InputOpener,
         part: &InputSplit,
         cut: BlockBoundary,
         skips: &'s LineSkipBudget,
     ) -> Result<Self, Error> {
-        let path = part.path.clone();
-        let mut file = File::open(&path).map_err(Error::with_path(&path))?;
-        let format = if part.is_keyed { InputFileFormat::default() } else { InputFileFormat::detect(&path)? };
+        let (path, version) = (part.path.clone(), part.version.as_ref());
+        let format = if part.is_keyed {
+            InputFileFormat::default()
+        } else {
+            InputFileFormat::detect(opener, &path, version)?
+        };
         let is_whole = !format.is_splittable();
         // The preceding byte shows whether a line starts here.
         let at = part.begin.saturating_sub(1);
-        file.seek(SeekFrom::Start(at)).map_err(Error::with_path(&path))?;
+        let file = opener.open(&path, version, at)?;
         let source = if is_whole {
             let read = Arc::new(AtomicU64::new(0));
             BlockSource::Decoded(format.decoding_reader(CountingReader(file, read.clone())), read)
@@ -162,10 +166,8 @@ impl<'s> BlockReader<'s> {
     }
 
     fn fill_buffer(&mut self) -> Result<usize, Error> {
-        let read = match &mut self.source {
-            BlockSource::Plain(file) => file.take(BLOCK_BYTES as u64).read_to_end(&mut self.buffer),
-            BlockSource::Decoded(file, _) => file.take(BLOCK_BYTES as u64).read_to_end(&mut self.buffer),
-        };
+        let (BlockSource::Plain(file) | BlockSource::Decoded(file, _)) = &mut self.source;
+        let read = file.take(BLOCK_BYTES as u64).read_to_end(&mut self.buffer);
         read.map_err(Error::from_decode_error(&self.path))
     }
 
@@ -244,9 +246,15 @@ mod tests {
 
     fn read(path: &Path, ends: &[u64], cut: BlockBoundary) -> Vec<Vec<u8>> {
         let parts = ends.windows(2).map(|ends| {
-            let part = InputSplit { path: path.to_owned(), begin: ends[0], end: ends[1], is_keyed: false };
+            let part = InputSplit {
+                path: path.to_owned(),
+                begin: ends[0],
+                end: ends[1],
+                is_keyed: false,
+                version: None,
+            };
             let skips = LineSkipBudget::new(0);
-            let mut blocks = BlockReader::open(&part, cut, &skips).unwrap();
+            let mut blocks = BlockReader::open(&InputOpener::default(), &part, cut, &skips).unwrap();
             let mut all = Vec::new();
             while let Some(block) = blocks.next().unwrap() {
                 assert!(block.last().is_some_and(|last| words::is_space(*last)));
@@ -299,10 +307,10 @@ mod tests {
         let length = bytes.len() as u64;
         assert_eq!(read(&path, &[0, length], BlockBoundary::Lines), [b"one\ntwo\n"]);
         std::fs::write(&path, &bytes[..bytes.len() - 9]).unwrap();
-        let part = InputSplit { path: path.clone(), begin: 0, end: length, is_keyed: false };
+        let part = InputSplit { path: path.clone(), begin: 0, end: length, is_keyed: false, version: None };
         let failed = |part: &InputSplit| -> Result<(), Error> {
             let skips = LineSkipBudget::new(0);
-            let mut blocks = BlockReader::open(part, BlockBoundary::Lines, &skips)?;
+            let mut blocks = BlockReader::open(&InputOpener::default(), part, BlockBoundary::Lines, &skips)?;
             while blocks.next()?.is_some() {}
             Ok(())
         };
@@ -331,8 +339,12 @@ mod tests {
             assert!(parts.concat() == text.replace('\r', "").as_bytes());
         }
         std::fs::write(&path, b"\xff\xfea\0b").unwrap();
-        let (part, skips) = (InputSplit { path, begin: 0, end: 5, is_keyed: false }, LineSkipBudget::new(0));
-        let error = BlockReader::open(&part, BlockBoundary::Lines, &skips).unwrap().next().unwrap_err();
+        let (part, skips) =
+            (InputSplit { path, begin: 0, end: 5, is_keyed: false, version: None }, LineSkipBudget::new(0));
+        let error = BlockReader::open(&InputOpener::default(), &part, BlockBoundary::Lines, &skips)
+            .unwrap()
+            .next()
+            .unwrap_err();
         assert!(matches!(error, Error::Permanent(why) if why.ends_with("invalid UTF-16LE at byte 4")));
     }
 
@@ -345,10 +357,10 @@ mod tests {
         text.resize(RECORD_BYTES_MAX + 2 * BLOCK_BYTES, b'x');
         text.extend_from_slice(b"\nlast\n");
         std::fs::write(&path, &text).unwrap();
-        let part = InputSplit { path, begin: 0, end: text.len() as u64, is_keyed: false };
+        let part = InputSplit { path, begin: 0, end: text.len() as u64, is_keyed: false, version: None };
         let read = |skips_max| -> Result<(Vec<u8>, u64), Error> {
             let skips = LineSkipBudget::new(skips_max);
-            let mut blocks = BlockReader::open(&part, BlockBoundary::Lines, &skips)?;
+            let mut blocks = BlockReader::open(&InputOpener::default(), &part, BlockBoundary::Lines, &skips)?;
             let mut all = Vec::new();
             while let Some(block) = blocks.next()? {
                 all.extend_from_slice(block);

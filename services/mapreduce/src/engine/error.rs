@@ -18,9 +18,13 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    /// Wraps an I/O error with the file's path.
+    /// Wraps an I/O error with the file's path. An error of this type that a reader has passed on keeps its class.
     pub(crate) fn with_path(path: &Path) -> impl Fn(io::Error) -> Self {
-        move |error| Self::Retryable(format!("{}: {error}", path.display()))
+        move |error| {
+            error
+                .downcast::<Self>()
+                .unwrap_or_else(|error| Self::Retryable(format!("{}: {error}", path.display())))
+        }
     }
 
     /// Like [`with_path`](Self::with_path), for a compressed or transcoded file: invalid content is a permanent error.

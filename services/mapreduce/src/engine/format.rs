@@ -1,9 +1,9 @@
 //! The format of an input file: its compression and its encoding, both known from its first bytes and not from its name.
 
 use super::error::Error;
+use super::source::InputOpener;
 use flate2::read::MultiGzDecoder;
-use service_work::TextEncoding;
-use std::fs::File;
+use service_work::{FileVersion, TextEncoding};
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
@@ -28,8 +28,12 @@ pub(crate) struct InputFileFormat {
 impl InputFileFormat {
     /// # Errors
     /// [`Error::Permanent`] for a compression other than gzip.
-    pub(crate) fn detect(path: &Path) -> Result<Self, Error> {
-        let open = || File::open(path).map_err(Error::with_path(path));
+    pub(crate) fn detect(
+        opener: &InputOpener,
+        path: &Path,
+        version: Option<&FileVersion>,
+    ) -> Result<Self, Error> {
+        let open = || opener.open(path, version, 0);
         let mut head = read_head(open()?).map_err(Error::with_path(path))?;
         if let Some((_, by)) = UNSUPPORTED_FORMATS.iter().find(|(magic, _)| head.starts_with(magic)) {
             let path = path.display();

@@ -12,6 +12,7 @@ use super::program::UserProgram;
 use super::report::TaskReporter;
 use super::skips::LineSkipBudget;
 use super::sorter::{CombineStage, ExternalSorter};
+use super::source::InputOpener;
 use super::split::InputSplit;
 use super::tokenizer::tokenize;
 use super::words::split_words;
@@ -35,6 +36,7 @@ pub(crate) struct MapTask<'a> {
     /// The working directory and environment for programs; its command is unused.
     pub(crate) program: &'a UserProgram,
     pub(crate) combine: Option<&'a str>,
+    pub(crate) opener: &'a InputOpener,
     pub(crate) parts: &'a [InputSplit],
     pub(crate) partitioner: &'a Partitioner,
     pub(crate) partitions: u32,
@@ -128,7 +130,7 @@ impl MapTask<'_> {
         mut each: impl FnMut(&[u8]) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let (report, stop) = self.controls;
-        let mut blocks = BlockReader::open(part, cut, &self.skips)?;
+        let mut blocks = BlockReader::open(self.opener, part, cut, &self.skips)?;
         let mut lines = 0;
         while let Some(block) = blocks.next()? {
             stop.check_cancelled()?;

@@ -2,6 +2,7 @@
 
 use crate::json_bytes::path;
 use serde::{Deserialize, Serialize};
+use service_work::FileVersion;
 use std::path::PathBuf;
 
 /// A split of a file: the lines that start at or after `begin` and before `end`.
@@ -9,6 +10,9 @@ use std::path::PathBuf;
 pub(crate) struct InputSplit {
     #[serde(with = "path")]
     pub(crate) path: PathBuf,
+    /// The version to read, if `path` names a file of the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) version: Option<FileVersion>,
     pub(crate) begin: u64,
     pub(crate) end: u64,
     /// Whether the lines were exported from a space: each starts with its key and a tab.

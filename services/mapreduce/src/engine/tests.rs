@@ -11,6 +11,7 @@ use super::reduce::ReduceTask;
 use super::report::TaskReporter;
 use super::run::read_index;
 use super::skips::LineSkipBudget;
+use super::source::InputOpener;
 use super::split::InputSplit;
 use crate::job::{Map, Reduce};
 use rand::rngs::StdRng;
@@ -65,7 +66,8 @@ impl LocalJob<'_> {
                 map: &self.map,
                 program: &program,
                 combine: self.combine,
-                parts: &[InputSplit { path: path.clone(), begin, end, is_keyed: false }],
+                opener: &InputOpener::default(),
+                parts: &[InputSplit { path: path.clone(), begin, end, is_keyed: false, version: None }],
                 partitioner: &self.spread,
                 partitions: self.partitions,
                 memory: self.memory,
@@ -232,7 +234,7 @@ fn bad_lines_count_for_the_task() {
     let part = |(name, text): (&str, &str)| {
         let path = folder.path().join(name);
         std::fs::write(&path, text).unwrap();
-        InputSplit { path, begin: 0, end: text.len() as u64, is_keyed: false }
+        InputSplit { path, begin: 0, end: text.len() as u64, is_keyed: false, version: None }
     };
     let parts = [("first", "one\nbad\ntwo\n"), ("second", "bad\nthree\n")].map(part);
     let picky = "while read -r line; do echo reporter:counter:lines,read,1 >&2; [ $line != bad ] || exit 1; echo $line; done";
@@ -244,6 +246,7 @@ fn bad_lines_count_for_the_task() {
             map: &Map::Program(picky.to_owned()),
             program: &program,
             combine: None,
+            opener: &InputOpener::default(),
             parts: &parts,
             partitioner: &Partitioner::Hash,
             partitions: 1,

@@ -7,7 +7,9 @@
 use super::{MapReduceAttempt, TaskExecutionError};
 use crate::engine::cancel::CancelToken;
 use crate::engine::error::Error;
-use crate::record::{JobPlan, JobRecord, MapOutputLocation, PhaseTaskResult, StagedOutputFile};
+use crate::record::{
+    JobPlan, JobRecord, MapOutputLocation, PhaseTaskResult, SUCCESS_MARKER, StagedOutputFile,
+};
 use crate::run_store;
 use crate::store::TaskOutputKind;
 use std::collections::BTreeMap;
@@ -15,26 +17,32 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// Hadoop's marker file for complete output.
-const SUCCESS_MARKER: &str = "_SUCCESS";
-
 impl MapReduceAttempt {
     pub(super) async fn run_finish(&self) -> Result<PhaseTaskResult, TaskExecutionError> {
         let outputs =
             self.store.load_committed_outputs::<StagedOutputFile>(&self.id, TaskOutputKind::Outputs).await?;
         let runs =
             self.store.load_committed_outputs::<MapOutputLocation>(&self.id, TaskOutputKind::Maps).await?;
-        let record = self.record.clone();
-        self.run_blocking(move |_, stop| publish_outputs(&record, &outputs, stop)).await?;
+        let (record, cluster_folder) = (self.record.clone(), self.record.job.output_url());
+        if cluster_folder.is_none() {
+            self.run_blocking(move |_, stop| publish_outputs(&record, &outputs, stop)).await?;
+        } else if !record.is_whole {
+            self.complete_uploads(&outputs).await?;
+        }
         if !self.store.mark_output_complete(&self.id, || self.context.transaction()).await? {
             return Err(Error::Cancelled.into());
         }
+        if let Some(folder) = &cluster_folder {
+            self.mark_cluster_folder(folder).await?;
+        }
         let (record, id, attempt) = (self.record.clone(), self.id.clone(), self.context.folder().to_owned());
         self.run_blocking(move |_, _| {
-            let output = record.output_folder();
-            File::create(output.join(SUCCESS_MARKER)).map_err(Error::with_path(&output))?;
-            sync_folder(&output)?;
-            run_store::remove_folder(&record.staging_folder());
+            if cluster_folder.is_none() {
+                let output = record.output_folder();
+                File::create(output.join(SUCCESS_MARKER)).map_err(Error::with_path(&output))?;
+                sync_folder(&output)?;
+                run_store::remove_folder(&record.staging_folder());
+            }
             run_store::remove_job_data(&attempt, &id, &record);
             // Other workers on this machine may keep their folders elsewhere.
             runs.values().filter_map(|runs| runs.folder.parent()).for_each(run_store::remove_folder);
@@ -49,11 +57,16 @@ impl MapReduceAttempt {
         let (record, id, attempt) = (self.record.clone(), self.id.clone(), self.context.folder().to_owned());
         let files = self.params.plan.map_or(0, JobPlan::output_file_count);
         self.run_blocking(move |_, _| {
-            roll_back_output(&record, files);
+            if record.job.output_url().is_none() {
+                roll_back_output(&record, files);
+            }
             run_store::remove_job_data(&attempt, &id, &record);
             Ok(())
         })
         .await?;
+        if let Some(folder) = self.record.job.output_url() {
+            self.roll_back_cluster_folder(&folder).await?;
+        }
         Ok(PhaseTaskResult::default())
     }
 }
@@ -122,6 +135,7 @@ mod tests {
             secret: "0123456789".to_owned(),
             since_ms: 0,
             cluster_ms: None,
+            pinned_inputs: [].into(),
             is_whole: false,
             end: None,
         };

@@ -70,7 +70,7 @@ impl MapReduceAttempt {
 
     async fn map_to_output(&self, parts: Vec<InputSplit>) -> Result<PhaseTaskResult, TaskExecutionError> {
         let name = self.unique_name();
-        let path = self.record.staging_folder().join(&name);
+        let path = self.output_path(&name);
         let spread = self.keys.clone().map_or(Partitioner::Hash, Partitioner::KeyFields);
         let write = move |mapping: MapTask<'_>| {
             mapping.write_output(&path).map_err(|error| error.with_disk_full_path(&path))
@@ -88,11 +88,12 @@ impl MapReduceAttempt {
         run: impl FnOnce(MapTask<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<(T, Counters), TaskExecutionError> {
         let (record, program, memory) = (self.record.clone(), self.program_template(), self.memory_bytes());
-        self.run_blocking(move |report, stop| {
+        self.run_with_input(move |opener, report, stop| {
             run(MapTask {
                 map: &record.job.map,
                 program: &program,
                 combine: record.job.combine.as_deref(),
+                opener,
                 parts: &parts,
                 partitioner: &spread,
                 partitions,
@@ -109,14 +110,21 @@ impl MapReduceAttempt {
     /// finishes.
     pub(super) async fn commit_output(
         &self,
-        output: StagedOutputFile,
+        mut output: StagedOutputFile,
     ) -> Result<PhaseTaskResult, TaskExecutionError> {
+        let cluster_folder = self.record.job.output_url();
+        if let Some(folder) = &cluster_folder {
+            output.name = self.upload_output(folder, &self.output_path(&output.name)).await?;
+        }
         let turn = || self.context.transaction();
-        match self
+        let result = self
             .store
             .commit_output(&self.id, (TaskOutputKind::Outputs, self.params.number), &output, turn)
-            .await?
-        {
+            .await?;
+        if cluster_folder.is_some() && result != OutputCommitResult::Won {
+            self.discard_upload(&output.name).await;
+        }
+        match result {
             OutputCommitResult::Won => {}
             OutputCommitResult::Superseded(_) => self.context.say("another attempt was faster"),
             OutputCommitResult::ClaimLost => return Err(Error::Cancelled.into()),
@@ -153,6 +161,6 @@ impl MapReduceAttempt {
             }
         }
         let (_, end) = file.finish()?;
-        Ok(InputSplit { path, begin: 0, end, is_keyed: true })
+        Ok(InputSplit { path, version: None, begin: 0, end, is_keyed: true })
     }
 }

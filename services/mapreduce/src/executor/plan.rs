@@ -3,13 +3,15 @@
 use super::{MapReduceAttempt, TaskExecutionError};
 use crate::engine::error::Error;
 use crate::engine::partitioner::range_split_points;
+use crate::engine::source::InputOpener;
 use crate::input::{
     DiscoveredInputFiles, InputFile, KeyRangeSplit, MapTaskInput, find_input_files, sample_lines, split_files,
 };
 use crate::job::{Job, Map, Reduce};
 use crate::json_bytes::JsonBytes;
-use crate::record::{JobPlan, JobRecord, JobState, PhaseTaskResult};
+use crate::record::{JobPlan, JobRecord, JobState, PhaseTaskResult, PinnedFile};
 use client::{Code, Range};
+use service_recipes::FileUrl;
 use std::fs;
 use std::path::PathBuf;
 
@@ -24,10 +26,17 @@ const GZIP_RATIO: u64 = 4;
 const KEYS_STEP: usize = 100;
 const LINE_BYTES_MAX: usize = 64;
 
+/// Where the files of one input are.
+enum InputLocation {
+    /// A file, folder or pattern on the workers' machines.
+    Local(PathBuf),
+    Cluster(Vec<PinnedFile>),
+}
+
 /// A job's resolved input.
 #[derive(Default)]
 struct ResolvedInput {
-    paths: Vec<PathBuf>,
+    locations: Vec<InputLocation>,
     keys: Vec<KeyRangeSplit>,
     keys_bytes: u64,
     /// Lines sampled from keys and their values.
@@ -37,23 +46,38 @@ struct ResolvedInput {
 impl MapReduceAttempt {
     pub(super) async fn run_plan(&self) -> Result<PhaseTaskResult, TaskExecutionError> {
         let mut input = ResolvedInput::default();
-        for wanted in &self.record.job.input {
-            if let Some(id) = wanted.strip_prefix("job:") {
-                input.paths.push(self.earlier_job_output(id).await?);
+        for (index, wanted) in self.record.job.input.iter().enumerate() {
+            if self.record.pinned_inputs.contains(&index) {
+                let files = self.store.load_pinned_input(&self.id, &self.record, index).await?;
+                input.locations.push(InputLocation::Cluster(files));
+            } else if wanted.starts_with(FileUrl::SCHEME) {
+                return Err(not_pinned_error(wanted));
+            } else if let Some(id) = wanted.strip_prefix("job:") {
+                input.locations.push(InputLocation::Local(self.earlier_job_output(id).await?));
             } else if let Some(keys) = wanted.strip_prefix("space:") {
                 self.split_key_range(keys, &mut input).await?;
             } else {
-                input.paths.push(self.record.job.folder.join(wanted));
+                input.locations.push(InputLocation::Local(self.record.job.folder.join(wanted)));
             }
         }
-        let ResolvedInput { paths, keys, keys_bytes, sample } = input;
+        if let Some(folder) = self.record.job.output_url() {
+            self.claim_cluster_folder(&folder).await?;
+        }
+        let ResolvedInput { locations, keys, keys_bytes, sample } = input;
         let record = self.record.clone();
         let (((mut splits, reducers, borders), skipped), _) = self
-            .run_blocking(move |_, stop| {
-                prepare_output_folder(&record)?;
+            .run_with_input(move |opener, _, stop| {
+                if record.job.output_url().is_none() {
+                    prepare_output_folder(&record)?;
+                }
                 let mut found = DiscoveredInputFiles::default();
-                paths.iter().try_for_each(|path| find_input_files(path, stop, &mut found))?;
-                Ok((plan_tasks(&record.job, &found.files, keys_bytes, sample)?, found.skipped))
+                locations.iter().try_for_each(|location| match location {
+                    InputLocation::Local(path) => find_input_files(path, stop, &mut found),
+                    InputLocation::Cluster(files) => {
+                        files.iter().try_for_each(|file| found.add_pinned(opener, file))
+                    }
+                })?;
+                Ok((plan_tasks(opener, &record.job, &found.files, keys_bytes, sample)?, found.skipped))
             })
             .await?;
         splits.extend(
@@ -73,6 +97,7 @@ impl MapReduceAttempt {
     /// The output folder of an earlier job.
     async fn earlier_job_output(&self, id: &str) -> Result<PathBuf, TaskExecutionError> {
         match self.store.get_job(id).await? {
+            Some(record) if record.job.output_url().is_some() => Err(not_pinned_error(&format!("job:{id}"))),
             Some(record) if record.state() == JobState::Done => Ok(record.output_folder()),
             Some(record) => {
                 Err(Error::Permanent(format!("job {id} has no output: {}", record.state().word())).into())
@@ -130,6 +155,14 @@ impl MapReduceAttempt {
     }
 }
 
+/// An older release submits `files://` input without listing it.
+fn not_pinned_error(input: &str) -> TaskExecutionError {
+    Error::Permanent(format!(
+        "the input was not listed at submission; submit the job again with this release: {input}"
+    ))
+    .into()
+}
+
 /// Creates the output folder; fails if it is not empty.
 fn prepare_output_folder(record: &JobRecord) -> Result<(), Error> {
     let (output, aside) = (record.output_folder(), record.staging_folder());
@@ -150,6 +183,7 @@ fn prepare_output_folder(record: &JobRecord) -> Result<(), Error> {
 
 /// Computes the map tasks' splits, the number of reducers, and their range split points.
 fn plan_tasks(
+    opener: &InputOpener,
     job: &Job,
     files: &[InputFile],
     keys_bytes: u64,
@@ -164,7 +198,7 @@ fn plan_tasks(
     };
     let is_sorted = job.reduce == Some(Reduce::Lines) && matches!(job.map, Map::Lines | Map::Grep(_));
     let ranges = if is_sorted && reducers > 1 {
-        lines.extend(sample_lines(files)?);
+        lines.extend(sample_lines(opener, files)?);
         range_split_points(lines, reducers)
     } else {
         Vec::new()

@@ -39,7 +39,7 @@ impl MapReduceAttempt {
         let reduce = self.record.job.reduce.clone();
         let reduce = reduce.ok_or_else(|| Error::Permanent("the job has no reducer".to_owned()))?;
         let (program, memory, name) = (self.program_template(), self.memory_bytes(), self.unique_name());
-        let (path, folder) = (self.record.staging_folder().join(&name), folder.to_owned());
+        let (path, folder) = (self.output_path(&name), folder.to_owned());
         let keys = self.keys.clone();
         let (_, counters) = self
             .run_blocking(move |report, stop| {

@@ -2,8 +2,8 @@
 
 use super::InputFile;
 use crate::engine::error::Error;
-use std::fs::File;
-use std::io::{Read, Seek, SeekFrom};
+use crate::engine::source::InputOpener;
+use std::io::Read;
 
 /// The number of sample positions, and the bytes and lines read at each.
 const SAMPLE_POSITIONS: u64 = 256;
@@ -14,13 +14,13 @@ const LINES_MAX: usize = 16;
 const LINE_BYTES_MAX: usize = 64;
 
 /// Samples the files at deterministic positions.
-pub(crate) fn sample_lines(files: &[InputFile]) -> Result<Vec<Vec<u8>>, Error> {
+pub(crate) fn sample_lines(opener: &InputOpener, files: &[InputFile]) -> Result<Vec<Vec<u8>>, Error> {
     let total: u64 = files.iter().map(|file| file.bytes).sum();
     let step = (total / SAMPLE_POSITIONS).max(1);
     let (mut lines, mut next, mut before) = (Vec::new(), 0, 0);
     for file in files {
         while next < before + file.bytes {
-            sample_at(file, next - before, &mut lines)?;
+            sample_at(opener, file, next - before, &mut lines)?;
             // A compressed or decoded file is sampled only at its start.
             next =
                 if file.format.is_splittable() { next + step.max(SAMPLE_BYTES) } else { before + file.bytes };
@@ -30,14 +30,14 @@ pub(crate) fn sample_lines(files: &[InputFile]) -> Result<Vec<Vec<u8>>, Error> {
     Ok(lines)
 }
 
-fn sample_at(file: &InputFile, at: u64, lines: &mut Vec<Vec<u8>>) -> Result<(), Error> {
-    let mut source = File::open(&file.path).map_err(Error::with_path(&file.path))?;
+fn sample_at(opener: &InputOpener, file: &InputFile, at: u64, lines: &mut Vec<Vec<u8>>) -> Result<(), Error> {
+    let start = if file.format.is_splittable() { at } else { 0 };
+    let source = opener.open(&file.path, file.version.as_ref(), start)?;
     let mut text = Vec::new();
     if !file.format.is_splittable() {
         // The map task that reads the whole file reports any errors.
         drop(file.format.decoding_reader(source).take(SAMPLE_BYTES).read_to_end(&mut text));
     } else {
-        source.seek(SeekFrom::Start(at)).map_err(Error::with_path(&file.path))?;
         source.take(SAMPLE_BYTES).read_to_end(&mut text).map_err(Error::with_path(&file.path))?;
     }
     let is_amid = usize::from(at > 0);
@@ -59,11 +59,11 @@ mod tests {
         let path = folder.path().join("numbers");
         let text: String = (0..1_500_000).map(|number| format!("{number:07}\n")).collect();
         std::fs::write(&path, &text).unwrap();
-        let files = [InputFile { path, bytes: text.len() as u64, format: Default::default() }];
-        let lines = sample_lines(&files).unwrap();
+        let files = [InputFile { path, version: None, bytes: text.len() as u64, format: Default::default() }];
+        let lines = sample_lines(&InputOpener::default(), &files).unwrap();
         assert!((1_000..10_000).contains(&lines.len()), "{}", lines.len());
         let tenths: std::collections::BTreeSet<u8> = lines.iter().map(|line| line[1]).collect();
         assert_eq!(tenths.len(), 10);
-        assert!(sample_lines(&[]).unwrap().is_empty());
+        assert!(sample_lines(&InputOpener::default(), &[]).unwrap().is_empty());
     }
 }
