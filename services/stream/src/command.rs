@@ -2,12 +2,12 @@
 
 mod batch;
 
-use crate::KIND;
 use crate::description::{OneOrManyNames, StreamJobDescription};
 use crate::fields::value_text;
 use crate::jobs::{
     JobPartProgress, ProcessingMode, StreamJobClient, StreamJobError, StreamJobResults, StreamJobSummary,
 };
+use crate::plan::StreamJobPlan;
 use clap::{Args, Subcommand};
 use client::Client;
 use serde_json::{Map, Value, json};
@@ -16,6 +16,7 @@ use service_cli::output::{OutputFormat, write_line};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_note;
 use service_cli::{Failure, NodesFlag, escape};
+use service_recipes::FileUrl;
 use service_work::command::report_skipped;
 use service_work::{TextEncoding, UploadedFile, WorkClient};
 use std::path::{Path, PathBuf};
@@ -135,7 +136,10 @@ fn read_description(file: &Path) -> Result<StreamJobDescription, Failure> {
     let text = text.ok_or_else(|| wrong(format!("the file is not valid {encoding}")))?;
     let mut description = StreamJobDescription::parse(&text).map_err(wrong)?;
     let folder = std::path::absolute(parent_folder(file)).map_err(|error| wrong(error.to_string()))?;
-    let whole = |path: &String| folder.join(path).to_string_lossy().into_owned();
+    let whole = |path: &String| match path.starts_with(FileUrl::SCHEME) {
+        true => path.clone(),
+        false => folder.join(path).to_string_lossy().into_owned(),
+    };
     if !description.source.files.all().is_empty() {
         description.source.files =
             OneOrManyNames::Several(description.source.files.all().iter().map(whole).collect());
@@ -163,8 +167,9 @@ async fn start_stream(client: &Client, file: &Path, pace: ProcessingMode) -> Res
     ))?;
     // In a new cluster, workers register once the first task is there.
     jobs.has_worker(NOTICE_TIME).await?;
+    let kind = StreamJobPlan::compile(&description).map_err(Failure::Usage)?.task_kind();
     if let Some(reason) =
-        WorkClient::new(client).fetch_worker_roster().await?.blocking_reason(KIND, description.on.as_deref())
+        WorkClient::new(client).fetch_worker_roster().await?.blocking_reason(kind, description.on.as_deref())
     {
         print_note(&format!("{name}: {reason}"));
     }

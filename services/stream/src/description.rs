@@ -84,7 +84,7 @@ pub struct SourceConfig {
     /// The keys' space.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub space: Option<String>,
-    /// File paths or globs, such as `/var/log/shop/*.log`; each line is a record.
+    /// File paths or globs, such as `/var/log/shop/*.log`, or the cluster's files in `files://BUCKET/FOLDER/`; each line is a record.
     #[serde(skip_serializing_if = "OneOrManyNames::is_empty")]
     pub files: OneOrManyNames,
     /// `json` or `text`.
@@ -179,7 +179,7 @@ pub struct SinkConfig {
     /// A topic to publish results to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
-    /// A file to append results to, one line each.
+    /// A file to append results to, one line each; or `files://BUCKET/FOLDER/`, which gets a new file for each commit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
     /// `complete`, or `changed` to also write the results of open windows.

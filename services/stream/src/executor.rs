@@ -14,7 +14,7 @@ use client::Client;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use service_work::{AttemptContext, AttemptError, OutputStream, TaskExecutor};
+use service_work::{AttemptContext, AttemptError, FileClient, OutputStream, TaskExecutor};
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -44,6 +44,9 @@ const PROGRAM_RETRIES_MAX: u32 = 3;
 /// Executes the parts of stream jobs: tasks of the kind `stream`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StreamExecutor;
+
+/// Executes the parts of jobs that use the cluster's files.
+pub(crate) struct FileStreamExecutor;
 
 /// The task payload for one part of a job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -75,6 +78,16 @@ impl TaskExecutor for StreamExecutor {
     }
 }
 
+impl TaskExecutor for FileStreamExecutor {
+    fn kind(&self) -> &'static str {
+        crate::FILES_KIND
+    }
+
+    fn work(&self, turn: AttemptContext) -> BoxFuture<'static, Result<Value, AttemptError>> {
+        StreamExecutor.work(turn)
+    }
+}
+
 /// Runs the part, resuming from the last commit after each failure.
 async fn run_with_retries(
     turn: &AttemptContext,
@@ -102,6 +115,7 @@ struct StreamAttemptState<'r> {
     turn: &'r AttemptContext,
     plan: &'r StreamJobPlan,
     store: CheckpointStore<'r>,
+    files: FileClient,
     run: StreamProcessor,
     committed: Instant,
     /// When the source was last checked for being drained.
@@ -129,6 +143,7 @@ async fn process_from_checkpoint(
         turn,
         plan,
         store,
+        files: FileClient::new(client),
         run,
         committed: Instant::now(),
         idle_checked: None,
@@ -213,7 +228,11 @@ async fn initial_checkpoint(
         position_after_batch(&head.position)
     };
     let file_bytes = sink::sink_file_length(plan, what.part).await?;
-    Ok(StreamCheckpoint { file_bytes, life: rand::random(), ..StreamCheckpoint::new(position) })
+    Ok(StreamCheckpoint {
+        file_bytes,
+        life: sink::new_life(client, plan).await?,
+        ..StreamCheckpoint::new(position)
+    })
 }
 
 impl StreamAttemptState<'_> {
@@ -264,7 +283,7 @@ impl StreamAttemptState<'_> {
     }
 
     async fn flush_to_sink(&mut self) -> Result<(), AttemptError> {
-        sink::flush_outbox(self.turn, self.plan, &mut self.store, &mut self.run.checkpoint).await
+        sink::flush_outbox(self.turn, &self.files, self.plan, &mut self.store, &mut self.run.checkpoint).await
     }
 
     /// Finishes a batch: emits all results and makes them replace those of the previous batch.

@@ -14,9 +14,12 @@ use client::{Client, Code, Error, Range, Value};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json, json};
-use service_host::{Failure, ensure_service_space};
+use service_host::{Caller, Failure, Right, ensure_service_space};
 use service_recipes::{missing_space_as_empty, scan_prefix, to_json};
-use service_work::{AttemptError, TaskInfo, TaskSpec, TaskState, UploadedFile, WorkClient, shebang_problem};
+use service_work::{
+    AttemptError, FileClient, TaskInfo, TaskSpec, TaskState, UploadedFile, WorkClient, check_file_access,
+    shebang_problem,
+};
 use std::collections::BTreeMap;
 use std::path::{Component, Path};
 use std::time::Duration;
@@ -51,6 +54,7 @@ pub struct StreamJobClient {
     root: Client,
     space: Client,
     orders: WorkClient,
+    submitter: Caller,
 }
 
 /// The stored record of a job.
@@ -168,7 +172,17 @@ fn invalid_request(why: impl Into<String>) -> StreamJobError {
 impl StreamJobClient {
     /// Creates a job client for `client`'s cluster.
     pub fn new(client: &Client) -> Self {
-        Self { root: client.clone(), space: client.space(SPACE), orders: WorkClient::new(client) }
+        Self {
+            root: client.clone(),
+            space: client.space(SPACE),
+            orders: WorkClient::new(client),
+            submitter: Caller::Anybody,
+        }
+    }
+
+    /// Rejects jobs with files that `submitter` may not access. For routes, whose client has the node's token.
+    pub(crate) fn on_behalf_of(self, submitter: Caller) -> Self {
+        Self { submitter, ..self }
     }
 
     /// Whether a worker for stream jobs exists or registers within this time.
@@ -235,6 +249,7 @@ impl StreamJobClient {
         let plan = StreamJobPlan::compile(description).map_err(StreamJobError::Wrong)?;
         let name = &description.name;
         self.check_source(&plan).await?;
+        self.check_cluster_files(&plan).await?;
         if pace == ProcessingMode::Batch {
             self.check_spaces(&plan).await?;
         }
@@ -261,7 +276,7 @@ impl StreamJobClient {
                 ..TaskSpec::new(
                     keys::task_job_name(name),
                     format!("{kind}-{batch}.{part}"),
-                    KIND,
+                    plan.task_kind(),
                     json!(what),
                 )
             }
@@ -288,6 +303,20 @@ impl StreamJobClient {
             }
         }
         Ok(())
+    }
+
+    /// Rejects files that the submitter or this client's token may not access, and a cluster that cannot store files.
+    async fn check_cluster_files(&self, plan: &StreamJobPlan) -> Result<(), Error> {
+        let files = FileClient::new(&self.root);
+        if let SourcePlan::ClusterFiles(urls) = &plan.source {
+            for url in urls {
+                check_file_access(&self.submitter, Right::Read, url)?;
+                files.check_readable(url).await?;
+            }
+        }
+        let SinkPlan::ClusterFolder(folder) = &plan.sink else { return Ok(()) };
+        check_file_access(&self.submitter, Right::Write, folder)?;
+        files.check_writable(folder).await
     }
 
     async fn check_source(&self, plan: &StreamJobPlan) -> Result<(), StreamJobError> {
@@ -333,7 +362,7 @@ impl StreamJobClient {
                 let mut running = tasks.iter().filter(|task| !task.state.is_over());
                 let is_batch = |task: &TaskInfo| task.order.name.starts_with("batch");
                 // A file sink allows one writer at a time; with other sinks a batch may run beside its stream.
-                let is_alone = matches!(plan.sink, SinkPlan::File(_));
+                let is_alone = matches!(plan.sink, SinkPlan::File(_) | SinkPlan::ClusterFolder(_));
                 if running.any(|task| is_alone || is_batch(task) == (pace == ProcessingMode::Batch)) {
                     return Err(invalid_request(format!("{name} is already running: stop it first")));
                 }
@@ -565,7 +594,10 @@ impl StreamJobClient {
     /// # Errors
     /// [`StreamJobError::Wrong`] if there is nothing to resume.
     pub async fn go_on(&self, name: &str) -> Result<(), StreamJobError> {
-        self.get_job_record(name).await?;
+        let description = self.get_job_record(name).await?.description;
+        if let Ok(plan) = StreamJobPlan::compile(&description) {
+            self.check_cluster_files(&plan).await?;
+        }
         let tasks = self.tasks(name).await?;
         let (_, last) = current_start(&tasks);
         let ended = last

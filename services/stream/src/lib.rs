@@ -101,6 +101,10 @@ pub const SPACE: &str = "stream";
 /// The kind of task that [`StreamExecutor`] executes.
 pub const KIND: &str = "stream";
 
+/// The kind of the tasks of a job that uses the cluster's files. Workers of older releases would take `files://` for a local
+/// path, and never claim this kind.
+const FILES_KIND: &str = "stream-files";
+
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
     StreamService
@@ -138,7 +142,9 @@ impl Service for StreamService {
     }
 
     fn extension_for_dependency(&self) -> Option<Box<dyn Any>> {
-        Some(Box::<ExecutorFactory>::new(|_| vec![Arc::new(StreamExecutor)]))
+        Some(Box::<ExecutorFactory>::new(|_| {
+            vec![Arc::new(StreamExecutor), Arc::new(executor::FileStreamExecutor)]
+        }))
     }
 
     fn parts(&self, _host: &Host) -> Parts {

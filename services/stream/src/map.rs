@@ -44,7 +44,8 @@ pub(crate) async fn map_source_batch(
         SourceItem::Record(record) if record.order == 0 => Some((place, &record.bytes)),
         _ => None,
     });
-    if let (SourcePlan::Files(_), Some((place, line))) = (&plan.source, first_line)
+    if let (SourcePlan::Files(_) | SourcePlan::ClusterFiles(_), Some((place, line))) =
+        (&plan.source, first_line)
         && plan.format.is_header(line).map_err(AttemptError::Never)?
     {
         portion.items.remove(place);

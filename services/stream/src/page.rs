@@ -2,6 +2,7 @@
 
 use crate::fields::value_text;
 use crate::jobs::{JobPartProgress, StreamJobClient, StreamJobResults, StreamJobSummary};
+use crate::skipped::format_count_with_noun;
 use maud::html;
 use serde_json::Value;
 use service_host::html::{render_table, url_encode};
@@ -120,6 +121,9 @@ fn describe_position(position: &Value) -> String {
         let bytes: u64 = files.values().filter_map(|file| file["next"].as_u64()).sum();
         let files = if files.len() == 1 { "one file".to_owned() } else { format!("{} files", files.len()) };
         return format!("{bytes} bytes of {files}");
+    }
+    if let Some(finished) = position["cluster_files"]["finished"].as_array() {
+        return format!("{} read", format_count_with_noun(finished.len() as u64, "file"));
     }
     match position["keys"]["listing"].is_object() {
         true => "lists keys".to_owned(),

@@ -9,6 +9,7 @@ use crate::run::{MapStageOutput, ParsedRecord};
 use crate::steps::{BuiltinMapStep, RecordFilter};
 use crate::window::WindowKind;
 use regex_lite::Regex;
+use service_recipes::FileUrl;
 use std::sync::Arc;
 
 /// The maximum size of a group's result, in bytes: a commit holds it twice.
@@ -52,17 +53,27 @@ pub(crate) struct StreamJobPlan {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SourcePlan {
     Topic(String),
-    Keys { space: String, prefix: String },
+    Keys {
+        space: String,
+        prefix: String,
+    },
     Files(Vec<String>),
+    /// Files and folders of the cluster.
+    ClusterFiles(Vec<FileUrl>),
 }
 
 /// Where results go.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SinkPlan {
     Nowhere,
-    Keys { space: String, prefix: String },
+    Keys {
+        space: String,
+        prefix: String,
+    },
     Topic(String),
     File(String),
+    /// A folder of the cluster, which gets a file for each commit that has results.
+    ClusterFolder(FileUrl),
 }
 
 /// A step of the map.
@@ -217,6 +228,14 @@ impl StreamJobPlan {
         })
     }
 
+    /// The kind of the job's tasks.
+    pub(crate) fn task_kind(&self) -> &'static str {
+        match (&self.source, &self.sink) {
+            (SourcePlan::ClusterFiles(_), _) | (_, SinkPlan::ClusterFolder(_)) => crate::FILES_KIND,
+            _ => crate::KIND,
+        }
+    }
+
     /// The fields of the group key.
     pub(crate) fn key_fields(&self) -> &[String] {
         &self.key_fields
@@ -246,6 +265,9 @@ fn reads_own_output(origin: &SourcePlan, drain: &SinkPlan) -> bool {
             space == other && (written.starts_with(prefix) || prefix.starts_with(written))
         }
         (SourcePlan::Files(files), SinkPlan::File(file)) => files.contains(file),
+        (SourcePlan::ClusterFiles(urls), SinkPlan::ClusterFolder(folder)) => {
+            urls.iter().any(|url| url.relative_path(folder).is_some())
+        }
         _ => false,
     }
 }
@@ -273,6 +295,19 @@ fn parse_plain_format(format: Option<&str>) -> Result<RecordFormat, String> {
     }
 }
 
+fn compile_file_source(files: &[String]) -> Result<SourcePlan, String> {
+    let urls = files.iter().filter_map(|file| FileUrl::parse(file).transpose());
+    let urls = urls.collect::<Result<Vec<_>, _>>()?;
+    if let Some(url) = urls.iter().find(|url| url.key().contains(['*', '?'])) {
+        return Err(format!("files:// takes a file or a folder, not a pattern: {url}"));
+    }
+    match urls.len() {
+        0 => Ok(SourcePlan::Files(files.to_vec())),
+        count if count == files.len() => Ok(SourcePlan::ClusterFiles(urls)),
+        _ => Err("must be either all local or all files://".to_owned()),
+    }
+}
+
 impl SourceConfig {
     fn compile_source(&self) -> Result<(SourcePlan, RecordFormat), String> {
         let Self { topic, keys, space, files, format, fields, separator, pattern } = self;
@@ -284,7 +319,7 @@ impl SourceConfig {
             (None, Some(prefix), []) => {
                 SourcePlan::Keys { space: space_or_default(space.as_deref()), prefix: prefix.clone() }
             }
-            (None, None, files @ [_, ..]) => SourcePlan::Files(files.to_vec()),
+            (None, None, files @ [_, ..]) => with_field_context("source.files", compile_file_source(files))?,
             _ => return Err("source: must have one of topic, keys and files".to_owned()),
         };
         let format = match (format.as_deref(), fields.as_slice(), pattern) {
@@ -414,7 +449,10 @@ impl SinkConfig {
                 return Err("sink.keys: must be a key prefix, such as sales/".to_owned());
             }
             (None, Some(topic), None) => SinkPlan::Topic(validate_topic_name("sink.topic", topic)?),
-            (None, None, Some(file)) => SinkPlan::File(file.clone()),
+            (None, None, Some(file)) => match with_field_context("sink.file", FileUrl::parse(file))? {
+                Some(url) => SinkPlan::ClusterFolder(url.to_folder()),
+                None => SinkPlan::File(file.clone()),
+            },
             _ => return Err("sink: may have one of keys, topic and file".to_owned()),
         };
         match when.as_deref() {

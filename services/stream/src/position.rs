@@ -1,7 +1,9 @@
 //! A job's read position in its source. It is committed atomically with the state derived from the records.
 
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use service_work::FileVersion;
+use sha2::{Digest, Sha256};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The position of the next record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -10,6 +12,8 @@ pub(crate) enum SourcePosition {
     Topic(TopicPosition),
     Keys(KeySourcePosition),
     Files(FileSourcePosition),
+    #[serde(rename = "cluster_files")]
+    ClusterFiles(ClusterSourcePosition),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +65,30 @@ pub(crate) struct FileReadPosition {
     pub(crate) until: Option<u64>,
 }
 
+/// The position in the cluster's files.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClusterSourcePosition {
+    /// The files that are being read, by numbers that later files use again.
+    pub(crate) open: BTreeMap<u32, ClusterFilePosition>,
+    /// The [hashes](file_version_hash) of the files that were read to their end and still exist.
+    pub(crate) finished: BTreeSet<u64>,
+    /// Whether files that appear later are ignored.
+    pub(crate) is_closed: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClusterFilePosition {
+    pub(crate) version: FileVersion,
+    /// The first byte that was not read.
+    pub(crate) next: u64,
+}
+
+/// Stands for a version of a file in checkpoints, so it must never change.
+pub(crate) fn file_version_hash(file: &FileVersion) -> u64 {
+    let digest = Sha256::digest(format!("{}\n{}", file.etag, file.path));
+    digest.iter().take(8).fold(0, |hash, byte| (hash << 8) | u64::from(*byte))
+}
+
 /// A position update that a source emits between records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -95,6 +123,19 @@ pub(crate) enum PositionUpdate {
     Gone {
         file: u32,
     },
+    /// A file of the cluster is read from now on.
+    Opened {
+        file: u32,
+        at: ClusterFilePosition,
+    },
+    /// Nothing more is read from a file of the cluster, and its number is free.
+    Finished {
+        file: u32,
+    },
+    /// The finished files with these hashes no longer exist.
+    Forgotten(Vec<u64>),
+    /// A batch has opened its last file of the cluster.
+    Closed,
 }
 
 impl SourcePosition {
@@ -131,6 +172,23 @@ impl SourcePosition {
                 drop(at.files.insert(*file, found.clone()))
             }
             (Self::Files(at), PositionUpdate::Gone { file }) => drop(at.files.remove(file)),
+            (Self::ClusterFiles(at), PositionUpdate::Line { file, next }) => {
+                if let Some(file) = at.open.get_mut(file) {
+                    file.next = *next;
+                }
+            }
+            (Self::ClusterFiles(at), PositionUpdate::Opened { file, at: found }) => {
+                drop(at.open.insert(*file, found.clone()))
+            }
+            (Self::ClusterFiles(at), PositionUpdate::Finished { file }) => {
+                at.finished.extend(at.open.remove(file).map(|file| file_version_hash(&file.version)));
+            }
+            (Self::ClusterFiles(at), PositionUpdate::Forgotten(hashes)) => {
+                for hash in hashes {
+                    at.finished.remove(hash);
+                }
+            }
+            (Self::ClusterFiles(at), PositionUpdate::Closed) => at.is_closed = true,
             (position, mark) => panic!("position update does not match the source: {position:?}, {mark:?}"),
         }
     }

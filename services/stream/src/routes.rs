@@ -6,14 +6,14 @@ use crate::jobs::{
     ProcessingMode, RESULTS_LIMIT_DEFAULT, StartJobResponse, StreamJobClient, StreamJobError,
     StreamJobResults, StreamJobSummary,
 };
-use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::response::NoContent;
+use axum::{Extension, Json};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 use service_host::Right::{Read, Write};
-use service_host::{Host, Problem, Routes};
+use service_host::{Caller, Host, Problem, Routes};
 use std::time::Duration;
 
 /// A response has at most this many results.
@@ -98,11 +98,17 @@ impl ProcessingModeParams {
 
 async fn start_job(
     State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
     Query(query): Query<ProcessingModeParams>,
     body: String,
 ) -> Result<Json<StartJobResponse>, Problem> {
     let description = StreamJobDescription::parse(&body).map_err(Problem::bad_request)?;
-    Ok(Json(StreamJobClient::new(host.client()).begin(&description, query.processing_mode()?, &[]).await?))
+    Ok(Json(
+        StreamJobClient::new(host.client())
+            .on_behalf_of(caller)
+            .begin(&description, query.processing_mode()?, &[])
+            .await?,
+    ))
 }
 
 async fn get_job(
@@ -130,8 +136,12 @@ async fn stop_job(State(host): State<Host>, Path(job): Path<String>) -> Result<N
     Ok(NoContent)
 }
 
-async fn resume_job(State(host): State<Host>, Path(job): Path<String>) -> Result<NoContent, Problem> {
-    StreamJobClient::new(host.client()).go_on(&job).await?;
+async fn resume_job(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    Path(job): Path<String>,
+) -> Result<NoContent, Problem> {
+    StreamJobClient::new(host.client()).on_behalf_of(caller).go_on(&job).await?;
     Ok(NoContent)
 }
 

@@ -244,6 +244,13 @@ impl StreamProcessor {
             }
             // All changes up to here were applied, so any record that is still partial has been overwritten.
             (_, PositionUpdate::Token(_) | PositionUpdate::AllListed) => self.checkpoint.begun.clear(),
+            // The next file with this number must inherit nothing.
+            (_, PositionUpdate::Finished { file }) => {
+                self.machine.clock.remove_split(*file, self.disorder_ms);
+                self.checkpoint.begun.retain(
+                    |begun| !matches!(begun.before, PositionUpdate::Line { file: of, .. } if of == *file),
+                );
+            }
             _ => {}
         }
         self.checkpoint.position.advance(mark);

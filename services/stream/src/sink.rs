@@ -5,13 +5,17 @@
 //! Commits are fenced by the attempt's claim on its task, but a file is not: a stale attempt could write to it and truncate
 //! newer output. So a writer locks the file and then verifies its claim. The next attempt waits for that lock, and finds the
 //! results in the outbox.
+//!
+//! A folder of the cluster needs no lock. The outbox is emptied before the next commit, so the number of its first result
+//! determines its content. That number is in the file's name, and a repeated delivery writes the same bytes under the same name.
 
 use crate::keys::LayerKeyBuilder;
 use crate::plan::{SinkPlan, StreamJobPlan};
 use crate::run::StreamCheckpoint;
 use crate::store::{CheckpointStore, commit_conflict_error};
+use client::Client;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use service_work::{AttemptContext, AttemptError};
+use service_work::{AttemptContext, AttemptError, FileClient};
 use std::fs::TryLockError;
 use std::io::{ErrorKind, SeekFrom};
 use std::time::Duration;
@@ -40,6 +44,13 @@ pub(crate) async fn sink_file_length(plan: &StreamJobPlan, part: u32) -> Result<
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
         Err(error) => Err(sink_error(&path)(error)),
     }
+}
+
+/// A new layer's [id](StreamCheckpoint::life). It is part of the names in a folder of the cluster, where it starts with the
+/// time so that the names sort in the order of their results.
+pub(crate) async fn new_life(client: &Client, plan: &StreamJobPlan) -> Result<u64, AttemptError> {
+    let SinkPlan::ClusterFolder(_) = plan.sink else { return Ok(rand::random()) };
+    Ok((client.time().await?.agreed_unix_ms() << 16) | u64::from(rand::random::<u16>()))
 }
 
 /// A full disk is retryable; an invalid path is not.
@@ -77,6 +88,7 @@ async fn open_locked(path: &str, makes: bool) -> std::io::Result<File> {
 /// Delivers the results in the outbox.
 pub(crate) async fn flush_outbox(
     turn: &AttemptContext,
+    files: &FileClient,
     plan: &StreamJobPlan,
     store: &mut CheckpointStore<'_>,
     head: &mut StreamCheckpoint,
@@ -96,18 +108,30 @@ pub(crate) async fn flush_outbox(
         }
         SinkPlan::File(file) => {
             let path = sink_file_path(plan, file, store.keys.part);
-            let lines =
-                results.iter().flat_map(|(_, result)| result.iter().copied().chain([b'\n'])).collect();
             let failed = sink_error(&path);
             let file = open_locked(&path, true).await.map_err(&failed)?;
             if !turn.transaction().commit().await?.held {
                 return Err(commit_conflict_error());
             }
-            head.file_bytes = truncate_and_append(file, head.file_bytes, lines).await.map_err(failed)?;
+            head.file_bytes =
+                truncate_and_append(file, head.file_bytes, join_lines(&results)).await.map_err(failed)?;
+        }
+        SinkPlan::ClusterFolder(folder) => {
+            // A stale attempt may have read a later outbox, which does not belong under this name.
+            if !turn.transaction().commit().await?.held {
+                return Err(commit_conflict_error());
+            }
+            let LayerKeyBuilder { job, part, .. } = &store.keys;
+            let name = format!("{job}-{part:02}-{:016x}-{:012}.jsonl", head.life, head.outbox.0);
+            files.put(&folder.join(&name), join_lines(&results).into()).await?;
         }
         SinkPlan::Nowhere | SinkPlan::Keys { .. } => {}
     }
     store.acknowledge_outbox(head, results.len() as u64).await
+}
+
+fn join_lines(results: &[(u64, Vec<u8>)]) -> Vec<u8> {
+    results.iter().flat_map(|(_, result)| result.iter().copied().chain([b'\n'])).collect()
 }
 
 /// Publishes a result idempotently.

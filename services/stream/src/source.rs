@@ -4,15 +4,18 @@ mod files;
 mod keys;
 mod topic;
 
-pub(crate) use files::FileSourceReader;
+pub(crate) use files::{ClusterFileReader, FileSourceReader};
 pub(crate) use keys::KeySourceReader;
 pub(crate) use topic::{TopicSourceReader, is_durable_topic};
 
 use crate::plan::SourcePlan;
-use crate::position::{FileSourcePosition, KeySourcePosition, PositionUpdate, SourcePosition, TopicPosition};
+use crate::position::{
+    ClusterSourcePosition, FileSourcePosition, KeySourcePosition, PositionUpdate, SourcePosition,
+    TopicPosition,
+};
 use bytes::Bytes;
 use client::Client;
-use service_work::AttemptError;
+use service_work::{AttemptError, FileClient};
 use std::time::Duration;
 
 /// The maximum number of records per read.
@@ -27,6 +30,7 @@ pub(crate) enum SourceReader {
     Topic(TopicSourceReader),
     Keys(KeySourceReader),
     Files(FileSourceReader),
+    ClusterFiles(ClusterFileReader),
 }
 
 /// The result of one read, all from one split.
@@ -85,6 +89,7 @@ pub(crate) async fn initial_position(
             SourcePosition::Files(files::bounded_file_positions(patterns).await?)
         }
         SourcePlan::Files(_) => SourcePosition::Files(FileSourcePosition::default()),
+        SourcePlan::ClusterFiles(_) => SourcePosition::ClusterFiles(ClusterSourcePosition::default()),
     })
 }
 
@@ -94,6 +99,7 @@ pub(crate) fn position_after_batch(batch: &SourcePosition) -> SourcePosition {
     match &mut position {
         SourcePosition::Topic(at) => at.until = None,
         SourcePosition::Keys(_) => {}
+        SourcePosition::ClusterFiles(at) => at.is_closed = false,
         SourcePosition::Files(at) => {
             at.is_closed = false;
             at.files.values_mut().for_each(|file| file.until = None);
@@ -120,6 +126,9 @@ impl SourceReader {
             (SourcePlan::Files(patterns), SourcePosition::Files(at)) => {
                 Self::Files(FileSourceReader::new(patterns, at))
             }
+            (SourcePlan::ClusterFiles(urls), SourcePosition::ClusterFiles(at)) => {
+                Self::ClusterFiles(ClusterFileReader::new(FileClient::new(client), urls, at, is_batch))
+            }
             _ => unreachable!("a job's source never changes"),
         }
     }
@@ -130,6 +139,7 @@ impl SourceReader {
             Self::Topic(topic) => topic.next(timeout).await,
             Self::Keys(keys) => keys.next(timeout).await,
             Self::Files(files) => files.next(timeout).await,
+            Self::ClusterFiles(files) => files.next(timeout).await,
         }
     }
 
@@ -137,6 +147,7 @@ impl SourceReader {
     pub(crate) async fn describe_skipped(&mut self) -> Result<Vec<String>, AttemptError> {
         match self {
             Self::Files(files) => files.describe_skipped().await,
+            Self::ClusterFiles(files) => files.describe_skipped().await,
             Self::Topic(_) | Self::Keys(_) => Ok(Vec::new()),
         }
     }
@@ -149,6 +160,7 @@ impl SourceReader {
             Self::Keys(keys) => keys.is_drained().await,
             // The worker reads files locally, so no node can delay them.
             Self::Files(_) => true,
+            Self::ClusterFiles(files) => files.is_drained().await,
         }
     }
 
@@ -158,6 +170,7 @@ impl SourceReader {
             Self::Topic(topic) => topic.lag(client).await,
             Self::Keys(_) => None,
             Self::Files(files) => Some(files.lag()),
+            Self::ClusterFiles(files) => Some(files.lag()),
         }
     }
 }

@@ -321,7 +321,7 @@ impl<'t> CheckpointStore<'t> {
                     None => all.delete(key),
                 })
             }
-            SinkPlan::Topic(_) | SinkPlan::File(_) => {
+            SinkPlan::Topic(_) | SinkPlan::File(_) | SinkPlan::ClusterFolder(_) => {
                 emitted.into_iter().fold(transaction, |all, emitted| {
                     let number = head.outbox.1;
                     head.outbox.1 += 1;

@@ -51,6 +51,12 @@ impl WatermarkTracker {
         self.recompute_watermark(disorder_ms);
     }
 
+    /// Forgets a split that has ended, so that another can take its number.
+    pub(crate) fn remove_split(&mut self, split: u32, disorder_ms: i64) {
+        self.splits.remove(&split);
+        self.recompute_watermark(disorder_ms);
+    }
+
     /// Advances the watermark without records.
     pub(crate) fn advance_to(&mut self, time: i64) {
         self.mark = self.mark.max(Some(time));
