@@ -103,7 +103,7 @@ impl CachedBlobReader {
 
     /// Reads a chunk; `None` if it does not exist.
     pub(crate) async fn read_chunk(&self, hash: &str, piece: u64) -> Result<Option<Bytes>, Error> {
-        if let Some(bytes) = self.cache.lock().get_chunk(hash, piece) {
+        if let Some(bytes) = self.cached_chunk(hash, piece) {
             return Ok(Some(bytes));
         }
         let key = chunk_key(hash, piece);
@@ -114,9 +114,17 @@ impl CachedBlobReader {
             None => self.client.get(&key).await?,
         };
         let Some(found) = found else { return Ok(None) };
-        let mut kept = self.cache.lock();
-        kept.insert_chunk(hash, piece, found.bytes.clone(), CACHE_BYTES_MAX);
+        self.cache_chunk(hash, piece, found.bytes.clone());
         Ok(Some(found.bytes))
+    }
+
+    pub(crate) fn cached_chunk(&self, hash: &str, piece: u64) -> Option<Bytes> {
+        self.cache.lock().get_chunk(hash, piece)
+    }
+
+    /// Caches a chunk. `hash` may be any name whose content never changes.
+    pub(crate) fn cache_chunk(&self, hash: &str, piece: u64, bytes: Bytes) {
+        self.cache.lock().insert_chunk(hash, piece, bytes, CACHE_BYTES_MAX);
     }
 
     /// Reads a whole blob.

@@ -1,4 +1,11 @@
-//! Maps file extensions to content types.
+//! Maps file extensions to content types, and compresses the types that gain from it.
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use std::io::{self, Write};
+
+/// Shorter files are not worth compressing.
+pub(crate) const COMPRESSED_MIN: usize = 256;
 
 const UNKNOWN: &str = "application/octet-stream";
 
@@ -37,6 +44,12 @@ pub(crate) fn content_type_of(path: &str) -> String {
 pub(crate) fn is_compressible(kind: &str) -> bool {
     const PARTS: [&str; 8] = ["text/", "json", "xml", "yaml", "toml", "mpegurl", "wasm", "font/ttf"];
     PARTS.iter().any(|part| kind.contains(part)) || kind == "font/otf" || kind == "image/bmp"
+}
+
+pub(crate) fn gzip_compress(bytes: &[u8]) -> io::Result<Vec<u8>> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+    encoder.write_all(bytes)?;
+    encoder.finish()
 }
 
 #[cfg(test)]

@@ -1,11 +1,10 @@
 //! Serves a site directly from a local folder.
 
 use crate::routing::{RoutingDecision, route_request};
-use crate::rule_file::is_rule_file;
 use crate::rules::SiteRules;
 use crate::site::{ContentLocation, SiteFile};
 use crate::site_request::SiteRequest;
-use crate::walk::{is_backup, is_publishable};
+use crate::walk::is_servable_path;
 use crate::warnings::BoundedWarnings;
 use std::fs::{self, Metadata};
 use std::path::{Path, PathBuf};
@@ -45,13 +44,12 @@ impl FolderSite {
     }
 
     fn lookup_file(&self, path: &str) -> Option<SiteFile> {
-        let parts = || path.split('/').filter(|part| !part.is_empty());
-        let is_left_out = is_backup(parts().next_back()?) || is_rule_file(&path[1..]);
-        if path.ends_with('/') || is_left_out || !parts().all(is_publishable) {
+        if !is_servable_path(path) {
             return None;
         }
+        let parts = path.split('/').filter(|part| !part.is_empty());
         // A symlink may point anywhere, so its target must be within the folder.
-        let place = parts().fold(self.root.clone(), |place, part| place.join(part)).canonicalize().ok()?;
+        let place = parts.fold(self.root.clone(), |place, part| place.join(part)).canonicalize().ok()?;
         let metadata = fs::metadata(&place).ok().filter(Metadata::is_file)?;
         if !place.starts_with(&self.root) {
             return None;

@@ -1,6 +1,7 @@
 //! Deletes unreferenced chunks, on one node at a time. A lock makes collection and publishing mutually exclusive.
 
 use crate::blobs::{BLOBS, CachedBlobReader};
+use crate::public_folders::withdraw_unused;
 use crate::publish::{PUBLISHING, site_hashes};
 use crate::sites::{SITES, decode_site_record};
 use crate::versions::VERSIONS;
@@ -54,6 +55,7 @@ pub(crate) async fn run_gc_loop(host: Host) -> Result<(), Failure> {
 async fn collect_once(host: &Host) -> Result<usize, Failure> {
     let client = host.space();
     let held = RwLock::new(&client, PUBLISHING).write().await?;
+    withdraw_unused(host.client(), &shown_folders(&client).await?, held.lease()).await?;
     let needed = referenced_hashes(&client).await?;
     let own = host.listed().await?.ok_or("this node is not in the cluster's node list")?;
     let (mut cursor, mut removed) = (None::<String>, 0);
@@ -84,6 +86,12 @@ async fn collect_once(host: &Host) -> Result<usize, Failure> {
             return Ok(removed);
         }
     }
+}
+
+/// The folders of the cluster's files that hosts show now.
+async fn shown_folders(client: &Client) -> Result<HashSet<String>, Failure> {
+    let sites = client.scan(Range::prefix(SITES)).collect(usize::MAX).await?;
+    Ok(sites.iter().filter_map(|record| decode_site_record(record)?.1.folder).collect())
 }
 
 /// The hashes that current sites and retained versions reference.

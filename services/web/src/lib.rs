@@ -7,8 +7,13 @@
 //!                                 └──▶ a redirect, or the response of another origin
 //! ```
 //! A request sees one version of a site. Nodes cache immutable, content-addressed chunks.
+//!
+//! A host can also show a folder of the cluster's files, `files://BUCKET/FOLDER/`. Such a site has no manifest and changes file
+//! by file.
 
 mod blobs;
+mod cluster_files;
+mod cluster_folder;
 mod conditions;
 mod content_type;
 mod egress;
@@ -21,6 +26,7 @@ mod page;
 mod pattern;
 mod pattern_index;
 mod proxy;
+mod public_folders;
 mod publish;
 mod redirects;
 mod request_path;
@@ -110,7 +116,7 @@ impl Service for WebService {
             host.custom_setting(&PROXY_ALLOW),
             Some(host.client().clone()),
         )));
-        let sites = Arc::new(SiteCache::new(host.space()));
+        let sites = Arc::new(SiteCache::new(host));
         let answered = Arc::new(AtomicU64::new(0));
         let loading = sites.clone();
         let follow =
@@ -121,13 +127,17 @@ impl Service for WebService {
             serve_connection(source.clone(), proxy.clone(), counted.clone(), connection)
         });
         Parts::new()
-            .routes(Routes::new().route(
-                "GET /",
-                Right::Read,
-                list_sites,
-                "listSites",
-                "List the published sites",
-            ))
+            .routes(
+                Routes::new()
+                    .route("GET /", Right::Read, list_sites, "listSites", "List the published sites")
+                    .route(
+                        "POST /folders",
+                        Right::Write,
+                        public_folders::allow_folder,
+                        "allowFolder",
+                        "Allow sites to show a folder of files",
+                    ),
+            )
             .task(Task::on_every_node("follow", follow))
             .task(Task::on_every_node("sites", keep))
             .task(Task::on_one_node("garbage", garbage::run_gc_loop))

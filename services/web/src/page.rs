@@ -21,7 +21,8 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 pub(crate) const ABOUT: &str = "Publish and list web sites\n\n`publish FOLDER`, `back HOST` and `remove HOST` change a site; \
-                                `serve FOLDER` serves it from this machine.";
+                                `serve FOLDER` serves it from this machine. `publish files://BUCKET/FOLDER` shows \
+                                a folder of the cluster's files and follows its changes.";
 
 /// The default address for serving a folder.
 const LISTEN: &str = "127.0.0.1:8000";
@@ -41,8 +42,9 @@ pub(crate) async fn run_command(client: Client, words: Vec<String>) -> Result<St
     let publisher = SitePublisher::new(client.space(crate::SPACE));
     match *words {
         [] => {
-            let line = |SiteSummary { host, version, files, bytes }| {
-                format!("{host}  version {version}  {files} files  {bytes} bytes\n")
+            let line = |SiteSummary { host, version, files, bytes, folder }| {
+                let content = folder.unwrap_or_else(|| format!("{files} files  {bytes} bytes"));
+                format!("{host}  version {version}  {content}\n")
             };
             Ok(publisher.list_sites().await?.into_iter().map(line).collect())
         }
@@ -127,8 +129,12 @@ pub(crate) async fn render_page(sites: Arc<SiteCache>, answered: Arc<AtomicU64>)
             p.soft { "No site is published. " code { "flotilla web publish ./site" } " publishes one." }
         } @else {
             (render_table("Published sites", &["host", "version", "files", "bytes"], html! {
-                @for (host, (version, SiteRecord { files, bytes, .. })) in &hosts {
-                    tr { td { (host) } td { (version) } td { (files) } td { (bytes) } }
+                @for (host, (version, SiteRecord { files, bytes, folder, .. })) in &hosts {
+                    tr {
+                        td { (host) } td { (version) }
+                        @if let Some(folder) = folder { td colspan="2" { (folder) } }
+                        @else { td { (files) } td { (bytes) } }
+                    }
                 }
             }))
             p.soft { "This node has answered " (answered.load(Relaxed)) " requests since it started." }

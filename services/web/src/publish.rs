@@ -1,25 +1,24 @@
 //! Publishes, rolls back and removes sites. File chunks are uploaded first; one transaction then switches all hosts.
 
 use crate::blobs::{CHUNK_BYTES, CachedBlobReader, chunk_key, hex_digest, store_blob};
-use crate::content_type::{content_type_of, is_compressible};
+use crate::content_type::{COMPRESSED_MIN, content_type_of, gzip_compress, is_compressible};
 use crate::folder::mtime_seconds;
+use crate::public_folders::request_permission;
 use crate::rules::SiteRules;
 use crate::site::{CompressedBlob, ManifestEntry, SiteManifest};
 use crate::sites::{ANY, SITES, SiteRecord, decode_site_record};
-use crate::versions::SiteVersionStore;
+use crate::versions::{HostPublishResult, SiteVersionStore};
 use crate::walk::list_site_files;
 use crate::warnings::BoundedWarnings;
 use client::{Client, Error, Range};
-use flate2::Compression;
-use flate2::write::GzEncoder;
 use schemars::JsonSchema;
 use serde::Serialize;
 use service_host::Failure;
-use service_recipes::{RwLock, scan_prefix};
+use service_recipes::{FileUrl, RwLock, scan_prefix};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::path::Path;
 use std::time::Duration;
 
@@ -28,9 +27,6 @@ pub(crate) const PUBLISHING: &str = "publishing";
 
 /// A file up to this many bytes is read into memory, and compressed if that helps.
 const IN_MEMORY_BYTES_MAX: u64 = 32 << 20;
-
-/// Shorter files are not worth compressing.
-const COMPRESSED_MIN: usize = 256;
 
 /// The TTL of a publisher's lock.
 const LOCK_TTL: Duration = Duration::from_secs(30);
@@ -120,12 +116,6 @@ fn read_next_chunk(file: &mut File) -> io::Result<Option<Vec<u8>>> {
     Ok((!piece.is_empty()).then_some(piece))
 }
 
-fn gzip_compress(bytes: &[u8]) -> io::Result<Vec<u8>> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
-    encoder.write_all(bytes)?;
-    encoder.finish()
-}
-
 /// Manages published sites through a client of their space.
 pub(crate) struct SitePublisher {
     client: Client,
@@ -140,6 +130,9 @@ impl SitePublisher {
     pub(crate) async fn publish(&self, root: &Path, hosts: &[String]) -> Result<String, Failure> {
         let hosts =
             hosts.iter().map(|name| normalize_host(name)).collect::<Result<BTreeSet<String>, Failure>>()?;
+        if let Some(folder) = root.to_str().map_or(Ok(None), FileUrl::parse)? {
+            return self.publish_cluster_folder(&folder.to_folder(), &hosts).await;
+        }
         let mut warnings = BoundedWarnings::default();
         let rules = SiteRules::read_from_folder(root, &mut warnings)?;
         let files = list_site_files(root, &mut warnings)?;
@@ -150,7 +143,7 @@ impl SitePublisher {
         let held = RwLock::new(&self.client, PUBLISHING).ttl(LOCK_TTL).read().await?;
         let mut carrier =
             BlobUploader { client: &self.client, known: self.stored_hashes().await?, uploaded_bytes: 0 };
-        let mut manifest = SiteManifest { files: BTreeMap::new(), rules: rules.to_stored() };
+        let mut manifest = SiteManifest { files: BTreeMap::new(), rules: rules.to_stored(), folder: None };
         for (path, place) in files {
             let entry = carrier
                 .upload_file(&path, &place)
@@ -160,16 +153,32 @@ impl SitePublisher {
         }
         let versions = SiteVersionStore::new(&self.client).publish(&hosts, &manifest, held.lease()).await?;
         held.release().await?;
-        let mut output = format!(
-            "{warnings}{} files, {} bytes of them new\n",
-            manifest.files.len(),
-            carrier.uploaded_bytes
-        );
-        for (host, version) in hosts.iter().zip(versions) {
-            let unchanged = if version.is_new { "" } else { ", which has the same content" };
-            output += &format!("{host} shows version {}{unchanged}\n", version.number);
-        }
-        Ok(output)
+        let (files, bytes, shown) =
+            (manifest.files.len(), carrier.uploaded_bytes, describe_versions(&hosts, &versions));
+        Ok(format!("{warnings}{files} files, {bytes} bytes of them new\n{shown}"))
+    }
+
+    /// Makes `hosts` show a folder of the cluster's files, now and after it changes.
+    async fn publish_cluster_folder(
+        &self,
+        folder: &FileUrl,
+        hosts: &BTreeSet<String>,
+    ) -> Result<String, Failure> {
+        // Without the lock, garbage collection could withdraw the permission before a site uses it.
+        let held = RwLock::new(&self.client, PUBLISHING).ttl(LOCK_TTL).read().await?;
+        let published = async {
+            let warnings = request_permission(&self.client, &folder.to_string()).await?;
+            let manifest = SiteManifest { folder: Some(folder.to_string()), ..SiteManifest::default() };
+            let versions =
+                SiteVersionStore::new(&self.client).publish(hosts, &manifest, held.lease()).await?;
+            let shown = describe_versions(hosts, &versions);
+            Ok::<_, Failure>(format!(
+                "{warnings}the files in {folder} are public, including later ones\n{shown}"
+            ))
+        };
+        let published = published.await;
+        held.release().await?;
+        published
     }
 
     /// The hashes of the published sites, which need no upload.
@@ -191,6 +200,9 @@ impl SitePublisher {
         let held = RwLock::new(&self.client, PUBLISHING).ttl(LOCK_TTL).read().await?;
         let restored = async {
             let (before, manifest) = versions.find_rollback_target(&host, version).await?;
+            if let Some(folder) = &manifest.folder {
+                request_permission(&self.client, folder).await?;
+            }
             let shown = versions.publish(&BTreeSet::from([host.clone()]), &manifest, held.lease()).await?;
             Ok::<_, Failure>(format!("{host} shows version {}, which is {before} again\n", shown[0].number))
         };
@@ -213,9 +225,9 @@ impl SitePublisher {
     pub(crate) async fn list_sites(&self) -> Result<Vec<SiteSummary>, Error> {
         let sites = scan_prefix(&self.client, SITES).await?;
         let shown = sites.iter().filter_map(|record| {
-            let (version, SiteRecord { files, bytes, .. }) = decode_site_record(record)?;
+            let (version, SiteRecord { files, bytes, folder, .. }) = decode_site_record(record)?;
             let host = String::from_utf8_lossy(&record.key[SITES.len()..]).into_owned();
-            Some(SiteSummary { host, version, files, bytes })
+            Some(SiteSummary { host, version, files, bytes, folder })
         });
         Ok(shown.collect())
     }
@@ -229,6 +241,17 @@ pub(crate) struct SiteSummary {
     pub(crate) version: u64,
     pub(crate) files: u64,
     pub(crate) bytes: u64,
+    /// The folder of the cluster's files that the host shows. Its files and bytes are not counted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) folder: Option<String>,
+}
+
+fn describe_versions(hosts: &BTreeSet<String>, versions: &[HostPublishResult]) -> String {
+    let line = |(host, version): (&String, &HostPublishResult)| {
+        let unchanged = if version.is_new { "" } else { ", which has the same content" };
+        format!("{host} shows version {}{unchanged}\n", version.number)
+    };
+    hosts.iter().zip(versions).map(line).collect()
 }
 
 /// All hashes of a site, including its manifest's; `None` if the manifest is missing.
@@ -236,6 +259,9 @@ pub(crate) async fn site_hashes(
     blobs: &CachedBlobReader,
     published: &SiteRecord,
 ) -> Result<Option<Vec<String>>, Failure> {
+    if published.folder.is_some() {
+        return Ok(Some(Vec::new()));
+    }
     let Some(manifest) = blobs.read_blob(&published.manifest).await? else { return Ok(None) };
     let SiteManifest { files, .. } = serde_json::from_slice(&manifest)?;
     let of_files = files.into_values().flat_map(|entry| [Some(entry.hash), entry.gzip.map(|gzip| gzip.hash)]);

@@ -13,7 +13,7 @@ pub(crate) const HEADERS: &str = "_headers";
 pub(crate) const RULES_MAX: usize = 20_000;
 
 /// The longest rule file, in bytes.
-const FILE_BYTES_MAX: u64 = 16 << 20;
+pub(crate) const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// The longest line, in bytes.
 const LINE_BYTES_MAX: usize = 32 << 10;
@@ -53,14 +53,19 @@ pub(crate) fn read(root: &Path, name: &str, warnings: &mut BoundedWarnings) -> i
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(io::Error::other(format!("it is longer than {FILE_BYTES_MAX} bytes")));
     }
-    let encoding = encoding_of(&bytes);
-    let text = encoding.decode(&bytes).0.replace("\r\n", "\n").replace('\r', "\n");
+    Ok(decode(name, &bytes, warnings))
+}
+
+/// The text of the rule file `name` with these bytes.
+pub(crate) fn decode(name: &str, bytes: &[u8], warnings: &mut BoundedWarnings) -> String {
+    let encoding = encoding_of(bytes);
+    let text = encoding.decode(bytes).0.replace("\r\n", "\n").replace('\r', "\n");
     if encoding == WINDOWS_1252
         && let Some((number, _)) = content_lines(&text).find(|(_, line)| !line.is_ascii())
     {
         warnings.add(format!("{name}, line {number}: not UTF-8, so it is read as Windows-1252"));
     }
-    Ok(text)
+    text
 }
 
 fn encoding_of(bytes: &[u8]) -> &'static Encoding {

@@ -49,6 +49,11 @@ impl SiteRules {
         Ok(Self::parse(&files, warnings))
     }
 
+    /// The rules in the texts of the two files.
+    pub(crate) fn from_texts(redirects: String, headers: String, warnings: &mut BoundedWarnings) -> Self {
+        Self::parse(&AcceptedRuleLines { redirects, headers }, warnings)
+    }
+
     pub(crate) fn from_stored(stored: &StoredRules, warnings: &mut BoundedWarnings) -> Self {
         match &stored.rule_files {
             Some(files) => Self::parse(files, warnings),

@@ -1,14 +1,16 @@
 //! Serves the requests of one HTTP connection.
 
 use crate::blobs::CHUNK_BYTES;
+use crate::cluster_folder::ClusterFolderSite;
 use crate::folder::FolderSite;
 use crate::proxy::{OriginRequestHead, Proxy};
 use crate::response::{ResponseBodyRange, write_head, write_rejection};
 use crate::routing::{ResponseSource, RoutingDecision};
-use crate::site::ContentLocation;
+use crate::site::{ClusterFile, ContentLocation};
 use crate::site_request::SiteRequest;
-use crate::sites::SiteCache;
+use crate::sites::{SiteCache, SiteResolution};
 use bytes::{Buf, Bytes};
+use futures_util::TryStreamExt;
 use service_http1::{BufferedStream, Framing, HttpRejection, Request, empty_header_slots};
 use std::io::{self, SeekFrom};
 use std::net::IpAddr;
@@ -47,6 +49,8 @@ enum NextConnectionStep {
     Respond(Option<ResponseBodyRange>, bool),
     /// The request with this head must be resolved in the folder first.
     ResolveInFolder(Arc<FolderSite>, Vec<u8>),
+    /// The same for a folder of the cluster's files.
+    ResolveInClusterFolder(Arc<ClusterFolderSite>, Vec<u8>),
     /// Another origin answers. The request's body is still to be read.
     Proxy(Box<OriginRequestHead>),
     ReadMore,
@@ -118,6 +122,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
                     resolved = Some(resolve_in_folder(folder, head, self.peer).await?);
                     continue;
                 }
+                NextConnectionStep::ResolveInClusterFolder(folder, head) => {
+                    resolved = Some(Box::pin(resolve_in_cluster_folder(&folder, &head, self.peer)).await?);
+                    continue;
+                }
                 NextConnectionStep::Respond(part, goes_on) => {
                     self.answered.fetch_add(1, Relaxed);
                     self.send_response(part).await?;
@@ -154,7 +162,15 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
         };
         let resolved = match (resolved, self.source) {
             (Some(resolved), _) => resolved,
-            (None, SiteSource::Cluster(sites)) => sites.resolve_request(&visitor),
+            (None, SiteSource::Cluster(sites)) => match sites.resolve_request(&visitor) {
+                SiteResolution::Decided(resolved) => resolved,
+                SiteResolution::InFolder(folder) => {
+                    return NextConnectionStep::ResolveInClusterFolder(
+                        folder,
+                        self.reader.arrived()[..end].to_vec(),
+                    );
+                }
+            },
             (None, SiteSource::Folder(folder)) => {
                 return NextConnectionStep::ResolveInFolder(
                     folder.clone(),
@@ -192,6 +208,16 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
         };
         let (hash, sites) = match (&content, self.source) {
             (ContentLocation::Stored(hash), SiteSource::Cluster(sites)) => (hash, sites),
+            (ContentLocation::Memory(all), _) => {
+                return self.write_chunk(all.slice(from as usize..(from + bytes) as usize)).await;
+            }
+            (ContentLocation::Cluster(ClusterFile { objects, object }), _) => {
+                let mut pieces = objects.read(object, from..from + bytes);
+                while let Some(piece) = pieces.try_next().await.map_err(io::Error::other)? {
+                    self.write_chunk(piece).await?;
+                }
+                return Ok(());
+            }
             (ContentLocation::Disk(place), _) => {
                 let mut file = tokio::fs::File::open(place).await?;
                 file.seek(SeekFrom::Start(from)).await?;
@@ -258,6 +284,19 @@ async fn resolve_in_folder(
         Ok(folder.resolve_request(&visitor))
     };
     spawn_blocking(find).await?
+}
+
+/// Resolves the request with this head in a folder of the cluster's files.
+async fn resolve_in_cluster_folder(
+    folder: &ClusterFolderSite,
+    head: &[u8],
+    peer: ConnectionPeer,
+) -> io::Result<RoutingDecision> {
+    let mut room = empty_header_slots();
+    let read = Request::read(head, &mut room).map_err(io::Error::other)?;
+    let (request, _) = read.ok_or(io::ErrorKind::UnexpectedEof)?;
+    let visitor = SiteRequest::new(&request, peer.is_encrypted).map_err(io::Error::other)?;
+    Ok(folder.resolve_request(&visitor).await)
 }
 
 /// Refuses a request that a file cannot answer.

@@ -2,9 +2,12 @@
 
 use crate::content_type::content_type_of;
 use crate::rules::StoredRules;
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use service_objects::{Object, Objects};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The last second that an HTTP date can express, at the end of the year 9999.
@@ -17,13 +20,17 @@ pub(crate) struct SiteManifest {
     pub(crate) files: BTreeMap<String, ManifestEntry>,
     #[serde(flatten)]
     pub(crate) rules: StoredRules,
+    /// The folder of the cluster's files that replaces the files and rules. The host's record holds it.
+    #[serde(skip)]
+    pub(crate) folder: Option<String>,
 }
 
 impl SiteManifest {
     /// Whether both have the same paths with the same bytes, whatever their dates.
     pub(crate) fn has_same_files(&self, other: &Self) -> bool {
         let contents = self.files.iter().map(|(path, entry)| (path, &entry.hash));
-        contents.eq(other.files.iter().map(|(path, entry)| (path, &entry.hash)))
+        self.folder == other.folder
+            && contents.eq(other.files.iter().map(|(path, entry)| (path, &entry.hash)))
     }
 }
 
@@ -53,7 +60,24 @@ pub(crate) enum ContentLocation {
     /// In the cluster, by hash.
     Stored(String),
     Disk(PathBuf),
+    Cluster(ClusterFile),
+    Memory(Bytes),
 }
+
+/// One version of a file in the cluster's files, with the handle that reads it.
+#[derive(Clone, Debug)]
+pub(crate) struct ClusterFile {
+    pub(crate) objects: Objects,
+    pub(crate) object: Arc<Object>,
+}
+
+impl PartialEq for ClusterFile {
+    fn eq(&self, other: &Self) -> bool {
+        self.object.path == other.object.path && self.object.info == other.object.info
+    }
+}
+
+impl Eq for ClusterFile {}
 
 /// A file that can be served.
 #[derive(Clone, Debug, PartialEq, Eq)]

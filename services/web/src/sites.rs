@@ -1,6 +1,9 @@
 //! The sites that are published, as a node serves them.
 
 use crate::blobs::CachedBlobReader;
+use crate::cluster_files::ClusterFileReader;
+use crate::cluster_folder::ClusterFolderSite;
+use crate::public_folders::is_public;
 use crate::routing::{ResponseSource, RoutingDecision, route_request};
 use crate::rules::SiteRules;
 use crate::site::{ContentLocation, SiteFile, SiteManifest};
@@ -9,9 +12,9 @@ use crate::warnings::BoundedWarnings;
 use client::{Client, Error, Record};
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
-use service_host::Failure;
+use service_host::{Failure, Host};
 use service_http1::strip_port;
-use service_recipes::Mirror;
+use service_recipes::{FileUrl, Mirror};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,10 +30,14 @@ pub(crate) const ANY: &str = "*";
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The value stored under a host's key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SiteRecord {
-    /// The manifest's hash.
+    /// The manifest's hash. A site with a `folder` has none, so older releases ignore its record.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) manifest: String,
+    /// The URL of the folder of the cluster's files that the host shows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) folder: Option<String>,
     pub(crate) files: u64,
     pub(crate) bytes: u64,
     /// When the host began to show this version, in seconds of agreed wall time. It rises with each version, and no file of this or an
@@ -46,14 +53,28 @@ pub(crate) struct SiteRecord {
 #[derive(Debug)]
 struct LoadedSite {
     published: SiteRecord,
-    files: HashMap<String, Arc<SiteFile>>,
-    rules: SiteRules,
+    content: SiteContent,
+}
+
+#[derive(Debug)]
+enum SiteContent {
+    Manifest { files: HashMap<String, Arc<SiteFile>>, rules: Box<SiteRules> },
+    Folder(Arc<ClusterFolderSite>),
+}
+
+/// The result of resolving a request from memory.
+pub(crate) enum SiteResolution {
+    Decided(RoutingDecision),
+    /// The host shows this folder, which must be asked.
+    InFolder(Arc<ClusterFolderSite>),
 }
 
 /// A node's cache of published sites.
 #[derive(Debug)]
 pub(crate) struct SiteCache {
-    pub(crate) blobs: CachedBlobReader,
+    pub(crate) blobs: Arc<CachedBlobReader>,
+    client: Client,
+    cluster_files: Arc<ClusterFileReader>,
     published: Mirror<(u64, SiteRecord)>,
     sites: RwLock<Arc<HashMap<String, Arc<LoadedSite>>>>,
 }
@@ -64,9 +85,12 @@ pub(crate) fn decode_site_record(record: &Record) -> Option<(u64, SiteRecord)> {
 }
 
 impl SiteCache {
-    pub(crate) fn new(client: Client) -> Self {
+    pub(crate) fn new(host: &Host) -> Self {
+        let blobs = Arc::new(CachedBlobReader::new(host.space()));
         Self {
-            blobs: CachedBlobReader::new(client),
+            cluster_files: Arc::new(ClusterFileReader::new(host.clone(), blobs.clone())),
+            blobs,
+            client: host.client().clone(),
             published: Mirror::new(decode_site_record),
             sites: RwLock::default(),
         }
@@ -122,8 +146,23 @@ impl SiteCache {
     }
 
     async fn load_site(&self, published: &SiteRecord) -> Result<Option<LoadedSite>, Failure> {
+        let content = match &published.folder {
+            Some(folder) => self.load_folder(folder, published.shown_since.unwrap_or_default()).await?,
+            None => self.load_manifest(published).await?,
+        };
+        Ok(content.map(|content| LoadedSite { published: published.clone(), content }))
+    }
+
+    /// `None` unless the folder is [public](crate::public_folders).
+    async fn load_folder(&self, folder: &str, shown_since: u64) -> Result<Option<SiteContent>, Failure> {
+        let Ok(Some(url)) = FileUrl::parse(folder) else { return Ok(None) };
+        let site = Arc::new(ClusterFolderSite::new(self.cluster_files.clone(), url, shown_since));
+        Ok(is_public(&self.client, folder).await?.then_some(SiteContent::Folder(site)))
+    }
+
+    async fn load_manifest(&self, published: &SiteRecord) -> Result<Option<SiteContent>, Failure> {
         let Some(manifest) = self.blobs.read_blob(&published.manifest).await? else { return Ok(None) };
-        let SiteManifest { files, rules } = serde_json::from_slice(&manifest)?;
+        let SiteManifest { files, rules, .. } = serde_json::from_slice(&manifest)?;
         let mut warnings = BoundedWarnings::default();
         let rules = SiteRules::from_stored(&rules, &mut warnings);
         if !warnings.is_empty() {
@@ -140,16 +179,19 @@ impl SiteCache {
             (path, Arc::new(file))
         };
         let files = files.into_iter().map(file).collect();
-        Ok(Some(LoadedSite { published: published.clone(), files, rules }))
+        Ok(Some(SiteContent::Manifest { files, rules: Box::new(rules) }))
     }
 
     /// Resolves a request.
-    pub(crate) fn resolve_request(&self, visitor: &SiteRequest<'_>) -> RoutingDecision {
+    pub(crate) fn resolve_request(&self, visitor: &SiteRequest<'_>) -> SiteResolution {
         let sites = self.sites.read().clone();
         let named = sites.get(strip_port(visitor.request.host)).or_else(|| sites.get(&*visitor.host));
-        match named.or_else(|| sites.get(ANY)) {
-            Some(site) => route_request(&site.rules, visitor, &|path| site.files.get(path).cloned()),
-            None => ResponseSource::StatusOnly(404).into(),
+        match named.or_else(|| sites.get(ANY)).map(|site| &site.content) {
+            Some(SiteContent::Manifest { files, rules }) => {
+                SiteResolution::Decided(route_request(rules, visitor, &|path| files.get(path).cloned()))
+            }
+            Some(SiteContent::Folder(folder)) => SiteResolution::InFolder(folder.clone()),
+            None => SiteResolution::Decided(ResponseSource::StatusOnly(404).into()),
         }
     }
 }

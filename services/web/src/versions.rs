@@ -143,6 +143,13 @@ impl<'a> SiteVersionStore<'a> {
             *now = self.wall_time_seconds().await?;
         }
         let since = latest.map_or(*now, |latest| latest.saturating_add(1).max(*now));
+        if manifest.folder.is_some() {
+            return Ok(Some(SiteRecord {
+                folder: manifest.folder.clone(),
+                shown_since: Some(since),
+                ..SiteRecord::default()
+            }));
+        }
         let mut manifest = manifest.clone();
         if predecessors.is_empty() {
             manifest.files.values_mut().for_each(|entry| entry.modified = entry.modified.min(since));
@@ -157,6 +164,7 @@ impl<'a> SiteVersionStore<'a> {
         }
         Ok(Some(SiteRecord {
             manifest: hash,
+            folder: None,
             files: manifest.files.len() as u64,
             bytes: manifest.files.values().map(|entry| entry.bytes).sum(),
             shown_since: Some(since),
@@ -187,6 +195,9 @@ impl<'a> SiteVersionStore<'a> {
 
     /// `None` if it is missing, which must not keep a host from getting a new site.
     async fn load_manifest(&self, published: &SiteRecord) -> Result<Option<SiteManifest>, Failure> {
+        if published.folder.is_some() {
+            return Ok(Some(SiteManifest { folder: published.folder.clone(), ..SiteManifest::default() }));
+        }
         let bytes = self.blobs.read_blob(&published.manifest).await?;
         Ok(bytes.map(|bytes| serde_json::from_slice(&bytes)).transpose()?)
     }

@@ -15,15 +15,21 @@ const BACKUP_ENDINGS: [&str; 10] =
     ["~", ".bak", ".kate-swp", ".orig", ".rej", ".save", ".swo", ".swp", "___jb_old___", "___jb_tmp___"];
 
 /// Whether a file or folder is part of a site. Hidden ones are not, except `.well-known`.
-pub(crate) fn is_publishable(name: &str) -> bool {
+fn is_publishable(name: &str) -> bool {
     !name.starts_with('.') || name == ".well-known"
 }
 
 /// Whether a file is one that an editor left beside the file it worked on.
-pub(crate) fn is_backup(name: &str) -> bool {
+fn is_backup(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let is_autosave = name.len() > 1 && name.starts_with('#') && name.ends_with('#');
     is_autosave || name.starts_with("~$") || BACKUP_ENDINGS.iter().any(|ending| name.ends_with(ending))
+}
+
+/// Whether a site that is served straight from a folder may show the file at `path`, which starts with a slash.
+pub(crate) fn is_servable_path(path: &str) -> bool {
+    let name = path.rsplit('/').next().unwrap_or_default();
+    !name.is_empty() && !is_backup(name) && !is_rule_file(&path[1..]) && path.split('/').all(is_publishable)
 }
 
 /// The files of a site, by their paths there.

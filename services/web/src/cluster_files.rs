@@ -1,0 +1,133 @@
+//! Reads the cluster's files for sites. A file's metadata is cached for a second, and small content for as long as the chunk
+//! cache keeps it.
+
+use crate::blobs::CachedBlobReader;
+use crate::content_type::{COMPRESSED_MIN, gzip_compress, is_compressible};
+use crate::site::{ClusterFile, ContentLocation, SiteFile};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use service_host::{Failure, Host};
+use service_objects::{Error, INLINE_BYTES_MAX, Object, ObjectPath, Objects};
+use service_recipes::FileUrl;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout};
+
+/// How long a lookup is reused, and so how soon a site shows a change.
+const LOOKUP_TTL: Duration = Duration::from_secs(1);
+
+/// How long a request waits for the cluster before it uses an expired lookup.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The most cached lookups. Visitors choose the paths, and a lookup holds the content of a very small file.
+const LOOKUPS_MAX: usize = 4_096;
+
+/// Larger files are streamed from the disks.
+const CACHED_BYTES_MAX: u64 = 1 << 20;
+
+/// Larger files are not compressed, because the first visitor would wait too long.
+const COMPRESSED_BYTES_MAX: u64 = 4 << 20;
+
+/// The most files that are read into memory at a time.
+const LOADS_MAX: usize = 8;
+
+/// The chunk numbers under which the cache keeps a file's two representations.
+const PLAIN: u64 = 0;
+const GZIP: u64 = 1;
+
+/// A file, or the fact that it does not exist.
+pub(crate) type Lookup = Option<Arc<Object>>;
+
+/// A node's access to the files of all sites.
+#[derive(Debug)]
+pub(crate) struct ClusterFileReader {
+    host: Host,
+    cache: Arc<CachedBlobReader>,
+    /// By `BUCKET/KEY`, each with the time at which it was requested.
+    lookups: Mutex<HashMap<String, (Instant, Lookup)>>,
+    loads: Semaphore,
+}
+
+impl ClusterFileReader {
+    pub(crate) fn new(host: Host, cache: Arc<CachedBlobReader>) -> Self {
+        Self { host, cache, lookups: Mutex::default(), loads: Semaphore::new(LOADS_MAX) }
+    }
+
+    pub(crate) fn objects(&self) -> Result<Objects, Error> {
+        Objects::of(&self.host)
+    }
+
+    /// The current version of a file. While the cluster is unreachable, the last one that this node saw.
+    pub(crate) async fn lookup(&self, url: &FileUrl) -> Result<Lookup, Error> {
+        let Ok(path) = ObjectPath::new(url.bucket(), url.key()) else { return Ok(None) };
+        let (name, mut asked) = (url.path(), Instant::now());
+        let cached = self.lookups.lock().get(&name).cloned();
+        let found = match cached {
+            Some((at, found)) if at.elapsed() < LOOKUP_TTL => return Ok(found),
+            Some((_, stale)) => match timeout(REFRESH_TIMEOUT, self.fetch(&path)).await {
+                Ok(Ok(found)) => found,
+                Ok(Err(_)) | Err(_) => {
+                    asked = Instant::now();
+                    stale
+                }
+            },
+            None => self.fetch(&path).await?,
+        };
+        let mut lookups = self.lookups.lock();
+        if lookups.len() >= LOOKUPS_MAX {
+            lookups.clear();
+        }
+        // A slow lookup must not bring back a version that a later one has replaced.
+        if lookups.get(&name).is_none_or(|(at, _)| *at <= asked) {
+            lookups.insert(name, (asked, found.clone()));
+        }
+        Ok(found)
+    }
+
+    async fn fetch(&self, path: &ObjectPath) -> Result<Lookup, Error> {
+        match self.objects()?.get(path).await {
+            Ok(object) => Ok(Some(Arc::new(object))),
+            Err(Error::NoSuchKey | Error::NoSuchBucket) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// `file` with its content in memory and with a compressed copy, as far as its size and type allow.
+    pub(crate) async fn load_content(&self, file: &SiteFile) -> Result<SiteFile, Failure> {
+        let mut file = file.clone();
+        let ContentLocation::Cluster(stored) = file.content.clone() else { return Ok(file) };
+        let has_useful_size = (COMPRESSED_MIN as u64..=COMPRESSED_BYTES_MAX).contains(&file.bytes);
+        if has_useful_size && is_compressible(&file.content_type) {
+            let gzip = self.load_cached(&stored, GZIP).await?;
+            let bytes = gzip.len() as u64;
+            file.gzip = (bytes < file.bytes / 10 * 9).then_some((ContentLocation::Memory(gzip), bytes));
+        }
+        if (INLINE_BYTES_MAX as u64 + 1..=CACHED_BYTES_MAX).contains(&file.bytes) {
+            file.content = ContentLocation::Memory(self.load_cached(&stored, PLAIN).await?);
+        }
+        Ok(file)
+    }
+
+    async fn load_cached(&self, file: &ClusterFile, representation: u64) -> Result<Bytes, Failure> {
+        let ClusterFile { objects, object } = file;
+        // Not by ETag: a writer can choose content with another file's MD5.
+        let name = format!("{}/{}#{:x}", object.path.bucket(), object.path.key(), object.info.version);
+        if let Some(bytes) = self.cache.cached_chunk(&name, representation) {
+            return Ok(bytes);
+        }
+        let _permit = self.loads.acquire().await?;
+        // Another request may have loaded it meanwhile.
+        if let Some(bytes) = self.cache.cached_chunk(&name, representation) {
+            return Ok(bytes);
+        }
+        let mut bytes = objects.read_all(object, COMPRESSED_BYTES_MAX).await?;
+        if representation == GZIP {
+            bytes = spawn_blocking(move || gzip_compress(&bytes)).await??.into();
+        }
+        self.cache.cache_chunk(&name, representation, bytes.clone());
+        Ok(bytes)
+    }
+}

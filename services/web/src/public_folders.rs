@@ -1,0 +1,94 @@
+//! Which folders of the cluster's files may be served as sites.
+//!
+//! Any token that may publish can store any site record, and nodes read files with their own rights. So a record's word is not
+//! enough: a node serves a folder only if a key in a protected space says that it is public. Only the route here writes that key,
+//! after it has checked that its caller may read the folder.
+
+use crate::blobs::CachedBlobReader;
+use crate::cluster_files::ClusterFileReader;
+use crate::cluster_folder::ClusterFolderSite;
+use crate::warnings::BoundedWarnings;
+use access::PermissionTarget;
+use axum::extract::State;
+use axum::{Extension, Json};
+use client::{Client, Error, LeaseId};
+use reqwest::Method;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use service_host::{Caller, Failure, Host, JsonBody, Problem, Right, send_change};
+use service_recipes::{FileUrl, missing_space_as_empty, scan_prefix, to_hex};
+use sha2::{Digest, Sha256};
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// The prefix of the keys in the space of the files, which only admins and nodes write.
+const PUBLIC_FOLDERS: &str = "web/";
+
+/// A folder that a site is about to show.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct PublicFolderRequest {
+    /// `files://BUCKET/FOLDER/`.
+    pub(crate) folder: String,
+}
+
+/// The result of checking a folder.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct PublicFolderResponse {
+    /// The lines of `_redirects` and `_headers` that are skipped, one warning per line.
+    pub(crate) warnings: String,
+}
+
+/// The hash keeps the key short however long the folder's name is.
+fn public_folder_key(folder: &str) -> String {
+    format!("{PUBLIC_FOLDERS}{}", to_hex(&Sha256::digest(folder)))
+}
+
+/// `POST /v1/web/folders`.
+pub(crate) async fn allow_folder(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    JsonBody(request): JsonBody<PublicFolderRequest>,
+) -> Result<Json<PublicFolderResponse>, Problem> {
+    let folder = FileUrl::parse(&request.folder).map_err(Problem::bad_request)?;
+    let folder = folder.ok_or_else(|| Problem::bad_request("folder must start with files://"))?.to_folder();
+    caller.may(Right::Read, PermissionTarget::Service("files"))?;
+    caller.may_access_file(Right::Read, &folder.path())?;
+    host.chunks()?.check_supported()?;
+    let files = ClusterFileReader::new(host.clone(), Arc::new(CachedBlobReader::new(host.space())));
+    let site = ClusterFolderSite::new(Arc::new(files), folder.clone(), 0);
+    let mut warnings = BoundedWarnings::default();
+    site.check(&mut warnings).await?;
+    let folder = folder.to_string();
+    host.space().space(service_objects::SPACE).put(public_folder_key(&folder), &folder).await?;
+    Ok(Json(PublicFolderResponse { warnings: warnings.to_string() }))
+}
+
+/// Asks a node to allow `folder`, with the token of `client`. Returns the warnings about its rules.
+pub(crate) async fn request_permission(client: &Client, folder: &str) -> Result<String, Failure> {
+    let body = serde_json::to_vec(&PublicFolderRequest { folder: folder.to_owned() })?;
+    let response =
+        send_change(client, (Method::POST, crate::SPACE, "/folders"), body, "no site has changed").await?;
+    Ok(serde_json::from_value::<PublicFolderResponse>(response)?.warnings)
+}
+
+/// Whether somebody who may read `folder` has published it.
+pub(crate) async fn is_public(client: &Client, folder: &str) -> Result<bool, Error> {
+    let found = client.space(service_objects::SPACE).get(public_folder_key(folder)).await;
+    Ok(missing_space_as_empty(found)?.is_some())
+}
+
+/// Withdraws the permission of all folders but those `shown`. `lease` holds the lock that keeps publishers out.
+pub(crate) async fn withdraw_unused(
+    client: &Client,
+    shown: &HashSet<String>,
+    lease: LeaseId,
+) -> Result<(), Error> {
+    let space = client.space(service_objects::SPACE);
+    for record in scan_prefix(&space, PUBLIC_FOLDERS).await? {
+        if !shown.contains(&*String::from_utf8_lossy(&record.value)) {
+            space.transaction().while_alive(lease).delete(&record.key).commit().await?;
+        }
+    }
+    Ok(())
+}
