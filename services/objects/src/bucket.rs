@@ -37,6 +37,8 @@ impl Objects {
     /// [`Error::InvalidBucketName`] or [`Error::BucketExists`].
     pub async fn create_bucket(&self, name: &str) -> Result<Bucket, Error> {
         check_bucket_name(name)?;
+        // Earlier builds do not protect the space, so there are no files until all nodes are upgraded.
+        self.chunks.check_supported()?;
         let created_ms = self.client.time().await?.agreed_unix_ms();
         let record = BucketRecord { created_ms, is_deleting: false, attributes: BTreeMap::new() };
         match self.replace_bucket(name, WritePrecondition::Absent, &record).await? {
@@ -92,7 +94,7 @@ impl Objects {
         attribute: &str,
         value: Option<Vec<u8>>,
     ) -> Result<(), Error> {
-        let mut backoff = Backoff::new();
+        let mut backoff = Backoff::new(self);
         loop {
             let Stored { mut record, guard } = self.load_bucket(name).await?;
             match &value {
@@ -113,7 +115,7 @@ impl Objects {
     /// # Errors
     /// As [`bucket`](Self::bucket), and [`Error::BucketNotEmpty`].
     pub async fn delete_bucket(&self, name: &str) -> Result<(), Error> {
-        let mut backoff = Backoff::new();
+        let mut backoff = Backoff::new(self);
         let uploads = loop {
             let Stored { record, guard } = self.load_bucket(name).await?;
             self.check_empty(name).await?;
@@ -145,7 +147,7 @@ impl Objects {
     }
 
     async fn cancel_deletion_or_undo(&self, path: &ObjectPath) -> Result<(), Error> {
-        let mut backoff = Backoff::new();
+        let mut backoff = Backoff::new(self);
         loop {
             match self.load::<BucketRecord>(&keys::bucket(path.bucket())).await? {
                 Some(bucket) if !bucket.record.is_deleting => return Ok(()),

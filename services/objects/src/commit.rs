@@ -25,7 +25,8 @@ pub(crate) struct Stored<R> {
 }
 
 /// Random, growing pauses between the attempts of one change.
-pub(crate) struct Backoff {
+pub(crate) struct Backoff<'a> {
+    objects: &'a Objects,
     /// Set by the first conflict.
     deadline: Option<Instant>,
     pause_max: Duration,
@@ -46,9 +47,9 @@ pub(crate) fn guard_of_entry(entry: &client::Record) -> WritePrecondition {
     WritePrecondition::Exactly { version: entry.version, revision: entry.revision }
 }
 
-impl Backoff {
-    pub(crate) fn new() -> Self {
-        Self { deadline: None, pause_max: Duration::from_millis(4) }
+impl<'a> Backoff<'a> {
+    pub(crate) fn new(objects: &'a Objects) -> Self {
+        Self { objects, deadline: None, pause_max: Duration::from_millis(4) }
     }
 
     /// Waits before the next attempt, or fails if the change has taken too long.
@@ -58,7 +59,7 @@ impl Backoff {
                 "other writers kept changing the file, or its data expired before the commit; send it again";
             return Err(proto::Error::new(Code::Contended, why).into());
         }
-        tokio::time::sleep(self.pause_max.mul_f64(rand::random())).await;
+        tokio::time::sleep(self.pause_max.mul_f64(self.objects.random())).await;
         self.pause_max = BACKOFF_MAX.min(self.pause_max * 2);
         Ok(())
     }

@@ -43,7 +43,7 @@ impl Objects {
     ) -> Result<ObjectInfo, Error> {
         check_completion(upload, completion)?;
         let etag = multipart_etag(completion.parts.iter().map(|(_, md5)| md5));
-        let mut backoff = Backoff::new();
+        let mut backoff = Backoff::new(self);
         loop {
             let snapshot = self.load_snapshot(upload).await?;
             let info = match snapshot.open.record.upload.completed.clone() {
@@ -82,7 +82,7 @@ impl Objects {
         let sha256 = sha256.or(upload.sha256);
         // The bytes at an offset never change, so a retry need not read the same length again.
         let mut verified_size = None;
-        let mut backoff = Backoff::new();
+        let mut backoff = Backoff::new(self);
         loop {
             let snapshot = self.load_snapshot(upload).await?;
             let info = match snapshot.open.record.upload.completed.clone() {
@@ -95,7 +95,7 @@ impl Objects {
                     if let Some(sha256) = sha256 {
                         if verified_size.replace(assembly.size()) != Some(assembly.size()) {
                             self.verify(&snapshot.open, &assembly, sha256).await?;
-                            backoff = Backoff::new();
+                            backoff = Backoff::new(self);
                         }
                         assembly.sha256 = Some(sha256);
                     }
@@ -115,7 +115,12 @@ impl Objects {
     /// # Errors
     /// As [`create_upload`](Self::create_upload) and [`complete`](Self::complete); [`Error::Incomplete`] for a source that
     /// lacks bytes or has no size.
-    pub async fn concatenate(&self, request: NewUpload, sources: &[Upload]) -> Result<Upload, Error> {
+    pub async fn concatenate(
+        &self,
+        request: NewUpload,
+        sources: &[Upload],
+        condition: &Condition,
+    ) -> Result<Upload, Error> {
         let mut extents = Vec::new();
         for source in sources {
             let UploadSnapshot { open, parts, .. } = self.load_snapshot(source).await?;
@@ -135,7 +140,7 @@ impl Objects {
             let staged = self.stage_stream(&upload.path, Some(size), Hashes::Md5AndSha256, bytes).await?;
             self.put_part_at(&upload, 0, staged).await?;
         }
-        let info = self.complete(&upload, None, &Condition::NONE).await?;
+        let info = self.complete(&upload, None, condition).await?;
         Ok(Upload { received: size, completed: Some(info), ..upload })
     }
 
@@ -186,7 +191,7 @@ impl Objects {
             begun => begun?,
         };
         let Assembly { extents, etag, sha256, checksum, used } = assembly;
-        let info = ObjectInfo { size, modified_ms, version: rand::random(), etag, sha256, checksum };
+        let info = ObjectInfo { size, modified_ms, version: self.random(), etag, sha256, checksum };
         let attributes = record.upload.attributes.clone();
         let object = ObjectRecord { info: info.clone(), attributes, content: Content::Extents(extents) };
         record.state = UploadState::Completed(used);

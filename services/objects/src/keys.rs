@@ -9,6 +9,7 @@
 //! | `d/{TAG}ID/m` | the upload's change marker |
 //! | `d/{TAG}ID/p` 8 bytes | part, by its number or the offset of its end |
 //! | `d/{TAG}ID/s` 1 byte | stripe |
+//! | `web/HASH` | a folder that sites may show; the web service owns these keys |
 //!
 //! A key's shard follows from the CRC-32 of the text in its braces, or of the whole key if it has none. `KEY` is escaped to
 //! have none. `TAG` is five bytes with the CRC-32 of the object's key, so everything about one object is in one shard. An

@@ -70,8 +70,13 @@ pub use upload::{Completion, NewUpload, Part, Upload, UploadId, UploadKind};
 
 use chunks::Chunks;
 use client::Client;
+use parking_lot::Mutex;
+use rand::distr::{Distribution, StandardUniform};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use service_host::Host;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The protected space that holds buckets, objects and uploads.
@@ -111,12 +116,20 @@ pub struct Objects {
     /// In [`SPACE`].
     client: Client,
     chunks: Chunks,
+    /// Only in a simulation.
+    seeded: Option<Arc<Mutex<StdRng>>>,
 }
 
 impl Objects {
     /// The namespace as `client` and `chunks` reach it. The client must create missing spaces, or [`SPACE`] must exist.
     pub fn new(client: Client, chunks: Chunks) -> Self {
-        Self { client: client.space(SPACE), chunks }
+        Self { client: client.space(SPACE), chunks, seeded: None }
+    }
+
+    /// For simulations: `seed` determines ids, versions and pauses, so no two handles may be given the same one.
+    #[must_use]
+    pub fn with_seed(self, seed: u64) -> Self {
+        Self { seeded: Some(Arc::new(Mutex::new(StdRng::seed_from_u64(seed)))), ..self }
     }
 
     /// The namespace of a service's cluster.
@@ -125,6 +138,13 @@ impl Objects {
     /// [`Error::Store`] in a host without a disk.
     pub fn of(host: &Host) -> Result<Self, Error> {
         Ok(Self::new(host.space(), host.chunks()?.clone()))
+    }
+
+    fn random<T>(&self) -> T
+    where
+        StandardUniform: Distribution<T>,
+    {
+        self.seeded.as_ref().map_or_else(rand::random, |seeded| seeded.lock().random())
     }
 }
 

@@ -39,7 +39,7 @@ impl Objects {
         staged.check(&upload.path)?;
         let staged = self.spill(staged).await?;
         let key = keys::part(upload.id, number.into());
-        let mut backoff = Backoff::new();
+        let mut backoff = Backoff::new(self);
         loop {
             let ((mut open, time), earlier) =
                 try_join(self.reload_upload(upload), self.load::<PartRecord>(&key)).await?;
@@ -70,7 +70,7 @@ impl Objects {
         staged.check(&upload.path)?;
         let staged = self.spill(staged).await?;
         let mut compared = Vec::new();
-        let mut backoff = Backoff::new();
+        let mut backoff = Backoff::new(self);
         loop {
             let (mut open, time) = self.reload_upload(upload).await?;
             check_position(&open.record, offset, staged.size())?;

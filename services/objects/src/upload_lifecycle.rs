@@ -26,10 +26,10 @@ impl Objects {
         if !request.is_partial {
             self.bucket(request.path.bucket()).await?;
         }
-        let mut backoff = Backoff::new();
+        let mut backoff = Backoff::new(self);
         loop {
             let time = self.client.time().await?;
-            let record = new_record(&request, time);
+            let record = new_record(&request, new_id(&request, time, self.random()), time);
             let Upload { id, kind, created_ms, .. } = record.upload;
             let key = keys::upload(id);
             if request.name.is_some()
@@ -68,7 +68,7 @@ impl Objects {
     pub async fn set_upload_size(&self, upload: &Upload, size: u64) -> Result<Upload, Error> {
         check_size(size)?;
         let key = keys::upload(upload.id);
-        let mut backoff = Backoff::new();
+        let mut backoff = Backoff::new(self);
         loop {
             let (Stored { mut record, guard }, time) = self.reload_upload(upload).await?;
             let current = &mut record.upload;
@@ -92,7 +92,7 @@ impl Objects {
     /// # Errors
     /// [`Error::NoSuchUpload`] or [`Error::UploadCompleted`].
     pub async fn abort_upload(&self, id: UploadId) -> Result<(), Error> {
-        let mut backoff = Backoff::new();
+        let mut backoff = Backoff::new(self);
         loop {
             let (stored, _) = self.load_upload(id).await?;
             stored.record.check_open()?;
@@ -170,11 +170,11 @@ pub(crate) fn check_size(size: u64) -> Result<(), Error> {
     if size > OBJECT_BYTES_MAX { Err(Error::TooLarge { limit: OBJECT_BYTES_MAX }) } else { Ok(()) }
 }
 
-fn new_record(request: &NewUpload, time: ClusterTime) -> UploadRecord {
+fn new_record(request: &NewUpload, id: UploadId, time: ClusterTime) -> UploadRecord {
     let NewUpload { path, kind, attributes, size, sha256, note, ttl, is_partial, .. } = request.clone();
     let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     let upload = Upload {
-        id: new_id(request, time),
+        id,
         path,
         kind,
         attributes,
@@ -190,8 +190,8 @@ fn new_record(request: &NewUpload, time: ClusterTime) -> UploadRecord {
     UploadRecord { upload, ttl_ms, appended_parts: 0, state: UploadState::Open }
 }
 
-fn new_id(request: &NewUpload, time: ClusterTime) -> UploadId {
-    let mut id: [u8; 16] = rand::random();
+fn new_id(request: &NewUpload, time: ClusterTime, random: [u8; 16]) -> UploadId {
+    let mut id = random;
     id[..4].copy_from_slice(&keys::shard_hash(&request.path).to_be_bytes());
     match &request.name {
         Some(name) => id[4..].copy_from_slice(&Sha256::digest(format!("{}\0{name}", request.path))[..12]),

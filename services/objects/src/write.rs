@@ -33,13 +33,13 @@ impl Objects {
         let info = ObjectInfo {
             size: staged.size(),
             modified_ms: 0,
-            version: rand::random(),
+            version: self.random(),
             etag: ETag { md5: staged.md5(), parts: 0 },
             sha256: staged.sha256(),
             checksum: staged.checksum.take(),
         };
         let (key, mut record) = (keys::object(path), ObjectRecord { info, attributes, content });
-        let mut backoff = Backoff::new();
+        let mut backoff = Backoff::new(self);
         loop {
             let (transaction, now_ms) = self.begin_replacement(path, condition).await?;
             record.info.modified_ms = now_ms;
@@ -138,7 +138,7 @@ impl Objects {
     /// [`Error::NoSuchBucket`] or [`Error::PreconditionFailed`].
     pub async fn delete(&self, path: &ObjectPath, condition: &Condition) -> Result<bool, Error> {
         let key = keys::object(path);
-        let mut backoff = Backoff::new();
+        let mut backoff = Backoff::new(self);
         loop {
             let Some(current) = self.load::<ObjectRecord>(&key).await? else {
                 return self.bucket(path.bucket()).await.map(|_| false);
@@ -184,7 +184,7 @@ impl Objects {
         change: impl Fn(&mut ObjectRecord) -> Result<(), Error>,
     ) -> Result<Object, Error> {
         let key = keys::object(path);
-        let mut backoff = Backoff::new();
+        let mut backoff = Backoff::new(self);
         loop {
             let Stored { mut record, guard } = self.load_object(path).await?;
             change(&mut record)?;
