@@ -120,7 +120,9 @@ impl Chunks {
 
     /// The state of every node's chunks; empty if the cluster [cannot store any](Self::check_supported).
     pub async fn cluster_status(&self) -> Vec<(NodeId, Result<ChunkStatus, Error>)> {
-        removal::survey(&self.node).await
+        let unavailable = |error: ChunkError| Error::new(Code::Unavailable, error.to_string());
+        let statuses = removal::survey(&self.node).await.into_iter();
+        statuses.map(|(node, status)| (node, status.map_err(unavailable))).collect()
     }
 
     /// Checks that `node` has handed off its chunks, or that the others have replaced them.

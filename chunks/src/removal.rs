@@ -8,7 +8,7 @@ use proto::{Code, Error, NodeId, NodeState, NodeView};
 use std::sync::Arc;
 
 /// The status of every node. Dead nodes are not asked. Empty in a cluster whose nodes may not know the request.
-pub(crate) async fn survey(node: &Arc<ChunkNode>) -> Vec<(NodeId, Result<ChunkStatus, Error>)> {
+pub(crate) async fn survey(node: &Arc<ChunkNode>) -> Vec<(NodeId, Result<ChunkStatus, ChunkError>)> {
     let ask = async |view: NodeView| {
         let status = match view.state {
             NodeState::Dead if view.node != node.id => Err(ChunkError::Unreachable("it is dead".into())),
@@ -18,15 +18,18 @@ pub(crate) async fn survey(node: &Arc<ChunkNode>) -> Vec<(NodeId, Result<ChunkSt
                 Err(error) => Err(error),
             },
         };
-        (view.node, status.map_err(|error| Error::new(Code::Unavailable, error.to_string())))
+        (view.node, status)
     };
     join_all(node.membership().into_iter().flat_map(|membership| membership.nodes).map(ask)).await
 }
 
 pub(crate) async fn check_removable(node: &Arc<ChunkNode>, leaver: NodeId) -> Result<(), Error> {
     let statuses = survey(node).await;
-    let stores_chunks =
-        statuses.iter().any(|(_, status)| status.as_ref().is_ok_and(|status| status.generation > 0));
+    let stores_chunks = statuses.iter().any(|(_, status)| match status {
+        Ok(status) => status.generation > 0,
+        // Only a node that has chunks can answer with an error.
+        Err(error) => !matches!(error, ChunkError::Unreachable(_)),
+    });
     let Some((_, own_status)) = statuses.iter().find(|(id, _)| *id == leaver).filter(|_| stores_chunks)
     else {
         return Ok(());

@@ -44,7 +44,13 @@ impl ChunkNode {
                 self.delete_unreferenced(blobs.flat_map(|blob| blob.chunks()).collect()).await?;
                 Reply::Done
             }
-            Request::Status => Reply::Status(self.status()),
+            Request::Status => {
+                // A node that has just restarted must not look like one that has no chunks.
+                if self.cached_placement().is_none() && self.store.was_used().await? {
+                    self.placement().await?;
+                }
+                Reply::Status(self.status())
+            }
         };
         Ok((reply, Bytes::new()))
     }

@@ -72,7 +72,7 @@ impl SimulatedCluster {
 
     /// The file namespace of a node's current process.
     pub fn objects(&self, node: u64) -> Objects {
-        Objects::new(self.client(node), self.chunks(node))
+        Objects::new(self.client(node), self.chunks(node)).with_seed(self.below(usize::MAX) as u64)
     }
 
     /// The nodes in the shard map that are in `state`.
@@ -184,6 +184,16 @@ impl SimulatedCluster {
     /// Makes this share of transactions report an unknown outcome; half of these take effect.
     pub fn lose_replies(&self, percent: usize) {
         self.store.lock().lost_percent = percent;
+    }
+
+    /// Makes reads of keys take a few milliseconds, which lets writers overtake each other between two reads.
+    pub fn delay_reads(&self) {
+        self.store.lock().delays_reads = true;
+    }
+
+    /// How many transactions so far had keys in several shards.
+    pub fn cross_shard_transactions(&self) -> usize {
+        self.store.lock().cross_shard_transactions
     }
 
     /// Makes writes to a node's disk fail once it holds this much.

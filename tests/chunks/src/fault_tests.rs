@@ -200,8 +200,11 @@ fn other_nodes_stand_in_for_unreachable_targets() {
         cluster.isolate(&[4, 5]);
         for name in 0..20 {
             assert!(model.write(&cluster, 1, &name.to_string(), Some(5_000)).await);
+            model.check_read(
+                &name.to_string(),
+                read(&cluster, 2, &name.to_string()).await.unwrap().as_deref(),
+            );
         }
-        model.check_objects(&cluster).await;
         cluster.isolate(&[]);
         model.check_settled(&cluster).await;
     });

@@ -21,6 +21,8 @@ mod crash_tests;
 mod fault_tests;
 #[cfg(test)]
 mod model;
+#[cfg(test)]
+mod objects_tests;
 
 pub use cluster::{SimulatedCluster, run};
 pub use disk::SilentFault;

@@ -66,7 +66,6 @@ impl Model {
         };
         let is_acknowledged = matches!(timeout(Duration::from_secs(25), writing).await, Ok(Ok(())));
         if is_acknowledged {
-            // Earlier writes were conditional on a revision that is gone, unless the object was absent then and is again.
             let mut names = self.0.lock();
             let (acknowledged, unknown) = names.get_mut(name).unwrap();
             *acknowledged = content;

@@ -15,8 +15,9 @@ use proto::{
     BatchReply, BatchRequest, Code, Error, GroupId, Limits, NodeId, Operation, Reply, Revision, Version,
     WritePrecondition,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, iter};
 
 const SHARDS: u32 = 8;
@@ -29,6 +30,10 @@ pub(crate) struct Store {
     revision: u64,
     /// The share of transactions that report an unknown outcome; half of these take effect.
     pub(crate) lost_percent: usize,
+    /// Whether reads take time, so that other nodes can write between two of them.
+    pub(crate) delays_reads: bool,
+    /// The transactions whose keys were in several shards.
+    pub(crate) cross_shard_transactions: usize,
     /// The answers to stamped writes, so that a retry takes effect once.
     answers: BTreeMap<Vec<u8>, Result<Reply<'static>, Error>>,
 }
@@ -123,6 +128,14 @@ impl Store {
             KeyCondition::Holds(value) => self.keys.get(&at(key)).is_some_and(|found| found.value == value),
         });
         let actions = if held { transaction.then } else { transaction.otherwise };
+        let keys = transaction
+            .conditions
+            .iter()
+            .map(|(key, _)| key)
+            .chain(actions.iter().map(KeyAction::qualified_key));
+        let shards: BTreeSet<_> = keys.map(|key| proto::shard_of(&key.key, SHARDS)).collect();
+        self.cross_shard_transactions += usize::from(shards.len() > 1);
+        assert!(actions.len().max(transaction.conditions.len()) <= 1_024, "a node rejects this transaction");
         let read = |action: &KeyAction| {
             if let KeyAction::Get(key) = action { self.keys.get(&at(key)).cloned() } else { None }
         };
@@ -196,6 +209,8 @@ impl LocalTransport for StoreConnection {
                     let writes = batch.items.iter().any(|item| item.stamp.is_some());
                     if writes {
                         self.process.step().await;
+                    } else if self.store.lock().delays_reads {
+                        tokio::time::sleep(Duration::from_millis(self.process.world.below(4) as u64)).await;
                     }
                     let reply = self.store.lock().execute_batch(request.space, &batch).into();
                     (
