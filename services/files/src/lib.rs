@@ -1,1 +1,70 @@
-//! Files.
+//! Files over HTTP, tus and the command line.
+//!
+//! `service_objects` holds the one namespace of `BUCKET/KEY` paths, which S3 and TFTP share. This crate checks each caller's
+//! permission for a path and translates between HTTP and that namespace. A node keeps no state of its own, so any node can
+//! continue any upload.
+//!
+//! ```text
+//!   curl, generated clients ──▶ file, bucket ──┐
+//!   flotilla file (command) ──▶ parallel ──────┼──▶ service_objects ──▶ keys and chunks
+//!   tus clients, console page ─▶ tus ──────────┘
+//! ```
+//!
+//! docs/files.md has examples.
+//!
+//! # What is missing
+//! - A request gets at most one range.
+//! - The node sends no CORS headers, so a browser's tus client must reach it through the page's own origin.
+//! - tus's concatenation copies the bytes, and its extensions `checksum-trailer` and `concatenation-unfinished` are absent.
+
+mod bucket;
+mod command;
+mod conditions;
+mod expiry;
+mod file;
+mod media_type;
+mod page;
+mod parallel;
+mod request;
+mod routes;
+#[cfg(test)]
+mod testing;
+mod tus;
+pub mod wire;
+
+use service_cli::CliCommand;
+use service_host::{ConsolePage, CustomSetting, Host, Parts, Service, Task};
+use service_objects::Objects;
+
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    Files
+}
+
+struct Files;
+
+impl Service for Files {
+    fn name(&self) -> &'static str {
+        "files"
+    }
+
+    fn description(&self) -> &'static str {
+        "Files of any size on the nodes' disks, under /v1/files: for curl, tus clients and `flotilla file`."
+    }
+
+    fn custom_settings(&self) -> Vec<CustomSetting> {
+        vec![expiry::TRANSFER_TTL_MS]
+    }
+
+    fn commands(&self) -> Vec<CliCommand> {
+        command::commands()
+    }
+
+    fn parts(&self, _host: &Host) -> Parts {
+        Parts::new()
+            .routes(routes::routes())
+            .task(Objects::sweeper_task())
+            .task(Task::on_one_node("expire-transfers", expiry::expire_transfers))
+            .page(ConsolePage::new("Files", page::render))
+    }
+}

@@ -1,0 +1,85 @@
+//! Lists buckets and their files, and deletes empty buckets. A caller sees only what its token covers.
+
+use crate::file::file_info;
+use crate::wire::{BucketInfo, BucketList, FileList, LIST_LIMIT_MAX, ListQuery};
+use axum::extract::{Path, Query, State};
+use axum::response::NoContent;
+use axum::{Extension, Json};
+use service_host::{Caller, Host, Problem, Right};
+use service_objects::{ListRequest, Objects, check_bucket_name};
+
+/// How many buckets are in memory with their attributes at once.
+const BUCKETS_PER_READ: usize = 256;
+
+pub(crate) async fn list_buckets(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+) -> Result<Json<BucketList>, Problem> {
+    Ok(Json(BucketList { buckets: visible_buckets(&host, &caller, "", usize::MAX).await? }))
+}
+
+pub(crate) async fn list_files(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    Path(bucket): Path<String>,
+    Query(query): Query<ListQuery>,
+) -> Result<Json<FileList>, Problem> {
+    visible_files(&host, &caller, &bucket, &query).await.map(Json)
+}
+
+pub(crate) async fn delete(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    Path(bucket): Path<String>,
+) -> Result<NoContent, Problem> {
+    caller.may_access_file(Right::Write, &bucket)?;
+    Objects::of(&host)?.delete_bucket(&bucket).await?;
+    Ok(NoContent)
+}
+
+/// Returns the first `limit` buckets after the name `after` that `caller` may see.
+pub(crate) async fn visible_buckets(
+    host: &Host,
+    caller: &Caller,
+    after: &str,
+    limit: usize,
+) -> Result<Vec<BucketInfo>, Problem> {
+    let objects = Objects::of(host)?;
+    let (mut visible, mut after) = (Vec::new(), Some(after.to_owned()));
+    while let Some(name) = after.filter(|_| visible.len() < limit) {
+        let page = objects.list_buckets(&name, BUCKETS_PER_READ).await?;
+        after = page.get(BUCKETS_PER_READ - 1).map(|last| last.name.clone());
+        let permitted = page.into_iter().filter(|bucket| caller.may_see_bucket(&bucket.name).is_ok());
+        visible
+            .extend(permitted.map(|bucket| BucketInfo { name: bucket.name, created_ms: bucket.created_ms }));
+    }
+    visible.truncate(limit);
+    Ok(visible)
+}
+
+/// Returns one page of a bucket, if `caller` may read every file with the query's prefix.
+pub(crate) async fn visible_files(
+    host: &Host,
+    caller: &Caller,
+    bucket: &str,
+    query: &ListQuery,
+) -> Result<FileList, Problem> {
+    let [prefix, delimiter, after] =
+        [&query.prefix, &query.delimiter, &query.after].map(|text| text.as_deref().unwrap_or_default());
+    caller.may_access_file(Right::Read, &format!("{bucket}/{prefix}"))?;
+    check_bucket_name(bucket)?;
+    let limit = query.limit.unwrap_or(LIST_LIMIT_MAX);
+    if !(1..=LIST_LIMIT_MAX).contains(&limit) {
+        return Err(Problem::bad_request(format!("limit must be from 1 to {LIST_LIMIT_MAX}, not {limit}")));
+    }
+    let page = Objects::of(host)?.list(bucket, &ListRequest { prefix, delimiter, after, limit }).await?;
+    Ok(FileList {
+        files: page
+            .entries
+            .iter()
+            .map(|file| file_info(format!("{bucket}/{}", file.key), &file.info))
+            .collect(),
+        folders: page.prefixes.iter().map(|prefix| format!("{bucket}/{prefix}")).collect(),
+        next: page.next,
+    })
+}

@@ -1,0 +1,56 @@
+//! Deletes old files from the bucket of `flotilla file send`.
+
+use crate::wire::TRANSFERS_BUCKET;
+use proto::Code;
+use service_host::{CustomSetting, Failure, Host};
+use service_objects::{Condition, Error, ListRequest, ObjectPath, Objects};
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+pub(crate) const TRANSFER_TTL_MS: CustomSetting = CustomSetting::new::<NonZeroU64>(
+    "transfer_ttl_ms",
+    "86400000",
+    "How long a file stays in the bucket `transfers`, which `flotilla file send` writes to.",
+);
+
+/// The bounds of the pause between sweeps, which is otherwise the files' lifetime.
+const SWEEP_INTERVAL_MS_MIN: u64 = 200;
+const SWEEP_INTERVAL_MS_MAX: u64 = 60_000;
+
+/// Runs on one node at a time.
+pub(crate) async fn expire_transfers(host: Host) -> Result<(), Failure> {
+    let Ok(chunks) = host.chunks() else { return Ok(()) };
+    // This client creates no space, so a cluster without files gets none.
+    let objects = Objects::new(host.client().clone(), chunks.clone());
+    let ttl_ms = host.custom_setting::<NonZeroU64>(&TRANSFER_TTL_MS).get();
+    loop {
+        tokio::time::sleep(Duration::from_millis(ttl_ms.clamp(SWEEP_INTERVAL_MS_MIN, SWEEP_INTERVAL_MS_MAX)))
+            .await;
+        match sweep(&host, &objects, ttl_ms).await {
+            Ok(())
+            | Err(Error::NoSuchBucket | Error::Store(proto::Error { code: Code::UnknownSpace, .. })) => {}
+            Err(error) => tracing::warn!(%error, "cannot delete expired transfers; retrying later"),
+        }
+    }
+}
+
+async fn sweep(host: &Host, objects: &Objects, ttl_ms: u64) -> Result<(), Error> {
+    let mut next = Some(String::new());
+    while let Some(after) = next {
+        let page =
+            objects.list(TRANSFERS_BUCKET, &ListRequest { after: &after, ..ListRequest::default() }).await?;
+        let time = host.cluster_time().await?;
+        for file in
+            page.entries.iter().filter(|file| time.has_passed(file.info.modified_ms.saturating_add(ttl_ms)))
+        {
+            let path = ObjectPath::new(TRANSFERS_BUCKET, &file.key)?;
+            match objects.delete(&path, &Condition::unchanged(&file.info)).await {
+                // A file that was written again since the listing starts a new lifetime.
+                Ok(_) | Err(Error::PreconditionFailed) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        next = page.next;
+    }
+    Ok(())
+}

@@ -1,0 +1,112 @@
+//! Uploads whose parts any number of clients write by offset, at any nodes. Every request is safe to repeat.
+
+use crate::file::{attributes, authorized_path, file_info};
+use crate::request::{BodyReader, stated_digest};
+use crate::wire::{self, CONTENT_DIGEST, FileInfo, PartInfo, PartQuery, UploadInfo, sha256_from_hex, to_hex};
+use axum::body::Body;
+use axum::extract::{Path, Query, State};
+use axum::http::HeaderMap;
+use axum::response::NoContent;
+use axum::{Extension, Json};
+use service_host::{Caller, Host, JsonBody, Problem, Right};
+use service_objects::{Condition, Error, NewUpload, Objects, Upload, UploadKind};
+
+pub(crate) async fn create(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    JsonBody(request): JsonBody<wire::NewUpload>,
+) -> Result<Json<UploadInfo>, Problem> {
+    let (objects, path) = (Objects::of(&host)?, authorized_path(&caller, Right::Write, &request.path)?);
+    let parse =
+        |hex| sha256_from_hex(hex).ok_or_else(|| Problem::bad_request("sha256 must be 64 hex digits"));
+    let mut new = NewUpload::new(path, UploadKind::Offset);
+    new.sha256 = request.sha256.as_deref().map(parse).transpose()?;
+    new.size = Some(request.size);
+    new.attributes = attributes(&new.path, None);
+    // The prefix keeps these names apart from those that tus chooses.
+    new.name = request.name.map(|name| format!("parallel:{name}"));
+    objects.ensure_bucket(new.path.bucket()).await?;
+    describe(&objects, objects.create_upload(new).await?).await
+}
+
+pub(crate) async fn get(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<String>,
+) -> Result<Json<UploadInfo>, Problem> {
+    let objects = Objects::of(&host)?;
+    describe(&objects, load(&objects, &caller, Right::Read, &id).await?).await
+}
+
+pub(crate) async fn put_part(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<String>,
+    Query(PartQuery { offset }): Query<PartQuery>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<PartInfo>, Problem> {
+    let objects = Objects::of(&host)?;
+    let upload = load(&objects, &caller, Right::Write, &id).await?;
+    if upload.completed.is_some() {
+        return Err(Error::UploadCompleted.into());
+    }
+    let room = upload.size.unwrap_or(u64::MAX).saturating_sub(offset);
+    let digests = [stated_digest(&headers, CONTENT_DIGEST)?];
+    let staged = BodyReader::new(&headers, body, room)?.stage(&objects, &upload.path, &digests).await?;
+    let part = part_info(offset, staged.size(), staged.sha256());
+    objects.put_part_at(&upload, offset, staged).await?;
+    Ok(Json(part))
+}
+
+pub(crate) async fn complete(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<String>,
+) -> Result<Json<FileInfo>, Problem> {
+    let objects = Objects::of(&host)?;
+    let upload = load(&objects, &caller, Right::Write, &id).await?;
+    let info = objects.complete(&upload, None, &Condition::NONE).await?;
+    Ok(Json(file_info(upload.path.to_string(), &info)))
+}
+
+pub(crate) async fn abort(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<String>,
+) -> Result<NoContent, Problem> {
+    let objects = Objects::of(&host)?;
+    objects.abort_upload(load(&objects, &caller, Right::Write, &id).await?.id).await?;
+    Ok(NoContent)
+}
+
+/// Finds only uploads of this interface: those of S3 are of another kind, and those of tus have a note.
+async fn load(objects: &Objects, caller: &Caller, needs: Right, id: &str) -> Result<Upload, Problem> {
+    let upload = objects.upload(id.parse()?).await?;
+    if upload.kind != UploadKind::Offset || !upload.note.is_empty() {
+        return Err(Error::NoSuchUpload.into());
+    }
+    caller.may_access_file(needs, &upload.path.to_string())?;
+    Ok(upload)
+}
+
+async fn describe(objects: &Objects, upload: Upload) -> Result<Json<UploadInfo>, Problem> {
+    let (parts, completed) = match objects.parts(&upload).await {
+        Ok(parts) => (parts, false),
+        Err(Error::UploadCompleted) => (Vec::new(), true),
+        Err(error) => return Err(error.into()),
+    };
+    Ok(Json(UploadInfo {
+        id: upload.id.to_string(),
+        path: upload.path.to_string(),
+        size: upload.size.unwrap_or_default(),
+        sha256: upload.sha256.map(|digest| to_hex(&digest)),
+        expires_ms: upload.expires_ms,
+        completed,
+        parts: parts.iter().map(|part| part_info(part.offset, part.size, part.sha256)).collect(),
+    }))
+}
+
+fn part_info(offset: u64, length: u64, sha256: Option<wire::Sha256Digest>) -> PartInfo {
+    PartInfo { offset, length, sha256: sha256.map(|digest| to_hex(&digest)).unwrap_or_default() }
+}
