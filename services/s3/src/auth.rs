@@ -1,0 +1,211 @@
+//! Identifies the caller of a request by its signature.
+//!
+//! A client signs with an S3 key, which derives from a token (see `access::SigningKey`), so a valid signature yields the same
+//! [`Caller`] as the token would. This module checks the request's head. The body is checked by `payload`, and the rights
+//! for a bucket or key by each operation.
+
+mod post_policy;
+#[cfg(test)]
+pub(crate) mod tests;
+mod v2;
+mod v4;
+
+pub(crate) use post_policy::authenticate_post_policy;
+pub(crate) use v4::ChunkVerifier;
+
+use crate::error::{ErrorCode, S3Error};
+use crate::query::Query;
+use access::{Caller, TokenMode};
+use axum::http::header::AUTHORIZATION;
+use axum::http::request::Parts;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, pending};
+use service_host::{Host, RequestAuthorizer};
+use std::ops::RangeInclusive;
+
+/// How far a client's clock may be from the cluster's, in seconds.
+const CLOCK_SKEW_S_MAX: i64 = 15 * 60;
+
+/// The sender of a request, whose token covers this service.
+pub(crate) struct Authenticated {
+    pub(crate) caller: Caller,
+    /// `None` if no signature was checked.
+    authorizer: Option<RequestAuthorizer>,
+    /// Continues the request's signature through the chunks of its body.
+    chunk_verifier: Option<ChunkVerifier>,
+}
+
+/// A signature that is parsed but not verified.
+struct Claim {
+    access_key_id: String,
+    validity: Validity,
+    proof: Proof,
+}
+
+enum Proof {
+    V2(v2::Proof),
+    V4(v4::Proof),
+}
+
+/// When a signature is valid, in Unix seconds.
+enum Validity {
+    /// A signature in a header, made at this time.
+    Around(i64),
+    /// A presigned URL or a form.
+    During(RangeInclusive<i64>),
+}
+
+/// Authenticates a request as it arrived, before any header is added or changed. `host_bucket` is the bucket that its `Host`
+/// header names.
+pub(crate) async fn authenticate(
+    host: &Host,
+    head: &Parts,
+    host_bucket: Option<&str>,
+) -> Result<Authenticated, S3Error> {
+    let claim = match host.authenticator().mode() {
+        TokenMode::Off => None,
+        TokenMode::Optional | TokenMode::Required => Claim::parse(head, host_bucket)?,
+    };
+    admit(host, head, claim).await
+}
+
+/// Verifies `claim`, and checks the caller against the listener's policy.
+async fn admit(host: &Host, head: &Parts, claim: Option<Claim>) -> Result<Authenticated, S3Error> {
+    let authorizer = head.extensions.get::<RequestAuthorizer>();
+    let authorizer = authorizer.expect("a self-authenticating listener adds an authorizer to each request");
+    let Some(claim) = claim else {
+        let caller = authorizer.anonymous().map_err(|error| match error.code {
+            proto::Code::Unauthorized => {
+                access_denied("sign the request with a key from `flotilla token create --s3`")
+            }
+            _ => error.into(),
+        })?;
+        return Ok(Authenticated { caller, authorizer: None, chunk_verifier: None });
+    };
+    let keys = host.authenticator().s3_keys(&claim.access_key_id)?;
+    if keys.is_empty() {
+        // The message does not repeat the id, because users put secrets there by mistake.
+        let why = "the access key id is unknown, or its token was revoked or has expired";
+        return Err(S3Error::new(ErrorCode::InvalidAccessKeyId, why));
+    }
+    let signer = keys.into_iter().find(|(_, key)| claim.proof.is_signed_with(&key.secret_access_key));
+    let (caller, key) = signer.ok_or_else(|| claim.proof.mismatch_error())?;
+    claim.validity.check(now_s(host).await?)?;
+    authorizer.authorize(&caller)?;
+    let chunk_verifier = claim.proof.into_chunk_verifier(&key.secret_access_key);
+    Ok(Authenticated { caller, authorizer: Some(authorizer.clone()), chunk_verifier })
+}
+
+async fn now_s(host: &Host) -> Result<i64, S3Error> {
+    let unavailable = |error| {
+        S3Error::new(ErrorCode::ServiceUnavailable, format!("cannot check the signature's time: {error}"))
+    };
+    let now_ms = host.cluster_time().await.map_err(unavailable)?.agreed_unix_ms();
+    Ok(i64::try_from(now_ms / 1_000).unwrap_or(i64::MAX))
+}
+
+impl Authenticated {
+    /// Completes when the caller's token is revoked or expires, with the error that ends the request.
+    pub(crate) fn revoked(&self) -> BoxFuture<'static, S3Error> {
+        let Some(authorizer) = &self.authorizer else { return pending().boxed() };
+        let error = |()| access_denied("the token was revoked or has expired during the request");
+        authorizer.revoked(self.caller.clone()).map(error).boxed()
+    }
+
+    /// `None` if the request has no Signature Version 4 that was verified.
+    pub(crate) fn chunk_verifier(&self) -> Option<ChunkVerifier> {
+        self.chunk_verifier.clone()
+    }
+}
+
+impl Claim {
+    /// `None` for an anonymous request.
+    fn parse(head: &Parts, host_bucket: Option<&str>) -> Result<Option<Self>, S3Error> {
+        let query = Query::parse(head.uri.query().unwrap_or_default())?;
+        let has_any = |names: [&str; 2]| names.iter().any(|name| query.get(name).is_some());
+        let header = head.headers.get(AUTHORIZATION).map(|value| value.to_str().unwrap_or_default());
+        let claim = match (
+            header,
+            has_any(["X-Amz-Algorithm", "X-Amz-Signature"]),
+            has_any(["AWSAccessKeyId", "Signature"]),
+        ) {
+            (None, false, false) => return Ok(None),
+            (None, true, false) => v4::parse_url(head, &query),
+            (None, false, true) => v2::parse_url(head, &query, host_bucket),
+            (Some(header), false, false) => match header.split_once(' ') {
+                Some((v4::ALGORITHM, fields)) => v4::parse_header(head, &query, fields),
+                Some(("AWS", credentials)) => v2::parse_header(head, &query, host_bucket, credentials),
+                _ => Err(S3Error::new(
+                    ErrorCode::InvalidArgument,
+                    "the Authorization header must be of type AWS4-HMAC-SHA256 or AWS",
+                )),
+            },
+            _ => Err(S3Error::new(ErrorCode::InvalidArgument, "a request can have only one signature")),
+        };
+        claim.map(Some)
+    }
+}
+
+impl Proof {
+    fn is_signed_with(&self, secret: &str) -> bool {
+        match self {
+            Self::V2(proof) => proof.is_signed_with(secret),
+            Self::V4(proof) => proof.is_signed_with(secret),
+        }
+    }
+
+    fn into_chunk_verifier(self, secret: &str) -> Option<ChunkVerifier> {
+        match self {
+            Self::V2(_) => None,
+            Self::V4(proof) => Some(proof.into_chunk_verifier(secret)),
+        }
+    }
+
+    /// Like S3's, it shows what the server signed, for comparison with the client's debug log.
+    fn mismatch_error(&self) -> S3Error {
+        let why = "the signature is wrong: check the secret key, and that no proxy changes the request or its Host header";
+        let error = S3Error::new(ErrorCode::SignatureDoesNotMatch, why);
+        match self {
+            Self::V2(proof) => proof.add_details(error),
+            Self::V4(proof) => proof.add_details(error),
+        }
+    }
+}
+
+impl Validity {
+    fn check(&self, now_s: i64) -> Result<(), S3Error> {
+        match self {
+            Self::Around(signed_s) if (signed_s - now_s).abs() > CLOCK_SKEW_S_MAX => {
+                let why = format!(
+                    "the client's clock is {} s from the cluster's; at most {CLOCK_SKEW_S_MAX} s are allowed",
+                    signed_s - now_s
+                );
+                Err(S3Error::new(ErrorCode::RequestTimeTooSkewed, why))
+            }
+            Self::During(period) if now_s < *period.start() => {
+                Err(access_denied("the request is not valid yet"))
+            }
+            // Clients look for this sentence of S3's.
+            Self::During(period) if now_s > *period.end() => Err(access_denied("Request has expired")),
+            Self::Around(_) | Self::During(_) => Ok(()),
+        }
+    }
+}
+
+fn access_denied(why: impl Into<String>) -> S3Error {
+    S3Error::new(ErrorCode::AccessDenied, why.into())
+}
+
+/// The text of a header, unless it is missing or not ASCII.
+fn header_text<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
+    head.headers.get(name)?.to_str().ok()
+}
+
+/// Parses an HTTP date, or one with a numeric zone as s3cmd sends it, to Unix seconds.
+fn parse_http_date(text: &str) -> Option<i64> {
+    jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok().map(jiff::Timestamp::as_second)
+}
+
+fn missing_date_error() -> S3Error {
+    access_denied("a signed request needs a valid x-amz-date or Date header")
+}

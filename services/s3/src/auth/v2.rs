@@ -1,0 +1,154 @@
+//! AWS Signature Version 2, with which boto3 and s3cmd presign URLs by default.
+//!
+//! It covers neither the body, nor the host, nor query parameters other than subresources and `x-amz-*`.
+
+use super::{Claim, Validity, access_denied, header_text, missing_date_error, parse_http_date};
+use crate::error::{ErrorCode, S3Error};
+use crate::query::Query;
+use axum::http::request::Parts;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use sha1::{Digest, Sha1};
+use std::collections::BTreeMap;
+use subtle::ConstantTimeEq;
+
+/// The query parameters that belong to the signed resource, besides those that begin with `response-`.
+const SUBRESOURCES: &str = "accelerate acl analytics cors delete inventory lifecycle location logging metrics notification \
+    object-lock partNumber policy replication requestPayment restore select select-type tagging torrent uploadId uploads \
+    versionId versioning versions website";
+
+const SHA1_BLOCK_BYTES: usize = 64;
+
+pub(super) struct Proof {
+    /// The client may have signed any of these; there is at least one.
+    strings_to_sign: Vec<Vec<u8>>,
+    signature: String,
+}
+
+/// Parses what follows `AWS` in an `Authorization` header.
+pub(super) fn parse_header(
+    head: &Parts,
+    query: &Query,
+    host_bucket: Option<&str>,
+    credentials: &str,
+) -> Result<Claim, S3Error> {
+    let malformed = || {
+        S3Error::new(
+            ErrorCode::InvalidArgument,
+            "the Authorization header must have the form AWS ID:SIGNATURE",
+        )
+    };
+    let (access_key_id, signature) = credentials.split_once(':').ok_or_else(malformed)?;
+    let (date, date_line) = match header_text(head, "x-amz-date") {
+        Some(date) => (date, ""),
+        None => header_text(head, "date").map(|date| (date, date)).unwrap_or_default(),
+    };
+    Ok(Claim {
+        access_key_id: access_key_id.to_owned(),
+        validity: Validity::Around(parse_http_date(date).ok_or_else(missing_date_error)?),
+        proof: request_proof(head, query, host_bucket, date_line, signature),
+    })
+}
+
+pub(super) fn parse_url(head: &Parts, query: &Query, host_bucket: Option<&str>) -> Result<Claim, S3Error> {
+    let parameter =
+        |name: &str| query.get(name).ok_or_else(|| access_denied(format!("the URL lacks {name}")));
+    let expires = parameter("Expires")?;
+    let expires_s =
+        expires.parse().map_err(|_| access_denied("Expires must be a time in seconds since 1970"))?;
+    // Some clients leave the plus signs of base64 unescaped, and those decode to spaces.
+    let signature = parameter("Signature")?.replace(' ', "+");
+    Ok(Claim {
+        access_key_id: parameter("AWSAccessKeyId")?.to_owned(),
+        validity: Validity::During(i64::MIN..=expires_s),
+        proof: request_proof(head, query, host_bucket, expires, &signature),
+    })
+}
+
+/// The signature of a form's policy.
+pub(super) fn form_proof(policy: &str, signature: &str) -> Proof {
+    Proof { strings_to_sign: vec![policy.into()], signature: signature.to_owned() }
+}
+
+fn request_proof(
+    head: &Parts,
+    query: &Query,
+    host_bucket: Option<&str>,
+    date: &str,
+    signature: &str,
+) -> super::Proof {
+    let header = |name| header_text(head, name).unwrap_or_default();
+    let start = format!("{}\n{}\n{}\n{date}\n", head.method, header("content-md5"), header("content-type"));
+    let (amz_headers, subresources) = (canonical_amz_headers(head, query), canonical_subresources(query));
+    let path = match host_bucket {
+        Some(bucket) => format!("/{bucket}{}", head.uri.path()),
+        None => head.uri.path().to_owned(),
+    };
+    // boto3 requests `/bucket` and signs `/bucket/`.
+    let is_bare_bucket = path.len() > 1 && path.rfind('/') == Some(0);
+    let slashes: &[&str] = if is_bare_bucket { &["", "/"] } else { &[""] };
+    let string_to_sign =
+        |slash| [start.as_bytes(), &amz_headers, format!("{path}{slash}{subresources}").as_bytes()].concat();
+    super::Proof::V2(Proof {
+        strings_to_sign: slashes.iter().map(string_to_sign).collect(),
+        signature: signature.to_owned(),
+    })
+}
+
+/// The `x-amz-*` headers, and query parameters of such names, which the operations treat as headers.
+fn canonical_amz_headers(head: &Parts, query: &Query) -> Vec<u8> {
+    let mut headers = BTreeMap::<String, Vec<&[u8]>>::new();
+    for (name, value) in head.headers.iter().filter(|(name, _)| name.as_str().starts_with("x-amz-")) {
+        headers.entry(name.as_str().to_owned()).or_default().push(value.as_bytes().trim_ascii());
+    }
+    for (name, value) in query.iter().map(|(name, value)| (name.to_ascii_lowercase(), value)) {
+        let is_repeated_header = head.headers.get(&name).is_some_and(|header| header == value);
+        if name.starts_with("x-amz-") && !is_repeated_header {
+            headers.entry(name).or_default().push(value.as_bytes().trim_ascii());
+        }
+    }
+    headers
+        .iter()
+        .flat_map(|(name, values)| [name.as_bytes(), b":", &values.join(&b','), b"\n"].concat())
+        .collect()
+}
+
+fn canonical_subresources(query: &Query) -> String {
+    let is_signed =
+        |name: &str| name.starts_with("response-") || SUBRESOURCES.split(' ').any(|known| known == name);
+    let mut subresources: Vec<_> = query.iter().filter(|(name, _)| is_signed(name)).collect();
+    subresources.sort_by_key(|(name, _)| *name);
+    let format = |(index, (name, value)): (usize, (&str, &str))| {
+        format!(
+            "{}{name}{}{value}",
+            if index == 0 { '?' } else { '&' },
+            if value.is_empty() { "" } else { "=" }
+        )
+    };
+    subresources.into_iter().enumerate().map(format).collect()
+}
+
+impl Proof {
+    /// Compares in constant time.
+    pub(super) fn is_signed_with(&self, secret: &str) -> bool {
+        let expected =
+            self.strings_to_sign.iter().map(|string| BASE64.encode(hmac_sha1(secret.as_bytes(), string)));
+        expected.fold(false, |found, expected| {
+            found | bool::from(expected.as_bytes().ct_eq(self.signature.as_bytes()))
+        })
+    }
+
+    pub(super) fn add_details(&self, error: S3Error) -> S3Error {
+        error.with_detail("StringToSign", String::from_utf8_lossy(&self.strings_to_sign[0]))
+    }
+}
+
+/// RFC 2104. The crate `hmac` needs a later `sha1` than the workspace's.
+fn hmac_sha1(key: &[u8], message: &[u8]) -> [u8; 20] {
+    assert!(key.len() <= SHA1_BLOCK_BYTES, "a secret key fits into one block");
+    let pad = |byte: u8| -> [u8; SHA1_BLOCK_BYTES] {
+        std::array::from_fn(|index| key.get(index).unwrap_or(&0) ^ byte)
+    };
+    let inner = Sha1::new_with_prefix(pad(0x36)).chain_update(message).finalize();
+    Sha1::new_with_prefix(pad(0x5c)).chain_update(inner).finalize().into()
+}
