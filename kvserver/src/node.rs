@@ -346,7 +346,8 @@ impl Node {
             false => None,
         };
         let settings = controller_settings(config, host, known.as_ref());
-        let (controller, mut tasks) = ControllerHandle::start(host.clone(), group.clone(), settings);
+        let start = if is_first { ControllerHandle::start_forming } else { ControllerHandle::start };
+        let (controller, mut tasks) = start(host.clone(), group.clone(), settings);
         controller.suppose(vouched);
         tasks.spawn(level::persist_cluster_level(disk.clone(), controller.clone().found_level()));
         let replicas = Arc::new(LocalReplicas::default());

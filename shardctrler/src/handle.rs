@@ -116,6 +116,8 @@ struct OwnMembershipState {
     named: Epoch,
     /// Whether its membership is persisted on disk.
     is_remembered: bool,
+    /// Whether the other initial members have yet to accept it as one.
+    is_forming: bool,
     /// Why the controller last rejected its join or bootstrap.
     join_rejection: Option<String>,
     /// When the controller's leader last acknowledged a heartbeat.
@@ -129,7 +131,27 @@ impl ControllerHandle {
         group: Option<Group<ControllerMachine>>,
         settings: ControllerHandleConfig,
     ) -> (Arc<Self>, JoinSet<()>) {
+        Self::start_with(host, group, settings, false)
+    }
+
+    /// As [`start`](Self::start), for a node that is configured as an initial member. If the map lacks it, it does not join before
+    /// [`formation_ended`](Self::formation_ended): a node that is about to be refused must not leave its disk in the map.
+    pub fn start_forming(
+        host: Arc<Host>,
+        group: Option<Group<ControllerMachine>>,
+        settings: ControllerHandleConfig,
+    ) -> (Arc<Self>, JoinSet<()>) {
+        Self::start_with(host, group, settings, true)
+    }
+
+    fn start_with(
+        host: Arc<Host>,
+        group: Option<Group<ControllerMachine>>,
+        settings: ControllerHandleConfig,
+        is_forming: bool,
+    ) -> (Arc<Self>, JoinSet<()>) {
         let standing = Mutex::new(OwnMembershipState {
+            is_forming,
             named: settings.named,
             is_remembered: settings.named > Epoch(0),
             join_rejection: None,
@@ -194,6 +216,11 @@ impl ControllerHandle {
     /// The epoch of the latest map that named this node; 0 where none did.
     pub fn named(&self) -> Epoch {
         self.lock_own_membership().named
+    }
+
+    /// Records that the cluster has accepted this node as an initial member, or as one that lost its disk.
+    pub fn formation_ended(&self) {
+        self.lock_own_membership().is_forming = false;
     }
 
     /// Records that this node's membership is persisted on disk.

@@ -29,8 +29,9 @@ pub(crate) async fn init_controller_members(
         }
         formed => formed,
     };
-    if let Err(fatal) = formed {
-        host.fail(fatal);
+    match formed {
+        Ok(()) => controller.formation_ended(),
+        Err(fatal) => host.fail(fatal),
     }
 }
 

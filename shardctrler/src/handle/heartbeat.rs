@@ -110,12 +110,15 @@ impl ControllerHandle {
 
     /// The map's epoch, if the map omits this node or has an outdated spec. A removed node does not rejoin by itself, and
     /// maps from before the join are ignored.
-    fn pending_join_epoch(&self) -> Option<Epoch> {
+    pub(super) fn pending_join_epoch(&self) -> Option<Epoch> {
         let map = self.map.borrow();
         let map = map.as_ref()?;
         let joins = match self.own_node_view(map) {
             Some(view) => view.spec != self.settings.spec,
-            None => self.named() == Epoch(0),
+            None => {
+                let own = self.lock_own_membership();
+                own.named == Epoch(0) && !own.is_forming
+            }
         };
         joins.then_some(map.shard_map.epoch)
     }
