@@ -1,1 +1,96 @@
-//! S3.
+//! The S3 API for the cluster's files, so that S3's clients and SDKs work at their defaults.
+//!
+//! Buckets, objects and uploads are those of `service_objects`; this crate keeps no state. It translates requests:
+//!
+//! ```text
+//!   request ──▶ target, query ──▶ operation ──▶ auth ──▶ headers ──▶ permission ──▶ service_objects ──▶ xml
+//!               bucket and key    by method     signature  refuses what   for the key        ▲
+//!                                 and query                is unsupported                    │
+//!   body ──────────────────────────────▶ payload: aws-chunked, signatures, checksums ────────┘
+//! ```
+//!
+//! `dispatch.rs` is that path, and names the function of each operation. A body streams to the chunk store while it is
+//! verified, and gets its name only afterwards.
+//!
+//! What is missing: versioning, ACLs and policies, encryption, lifecycle rules, object lock, notifications and replication.
+//! A request for any of them fails; none is accepted and ignored.
+
+mod acl;
+mod attributes;
+mod auth;
+mod buckets;
+mod checksum;
+mod completion;
+mod conditions;
+mod copy;
+mod cors;
+mod delete;
+mod dispatch;
+mod error;
+mod form;
+mod headers;
+mod keep_alive;
+mod listing;
+mod multipart;
+mod operation;
+mod payload;
+mod post;
+mod query;
+mod range;
+mod read;
+mod request;
+mod tagging;
+mod target;
+#[cfg(test)]
+mod testing;
+mod write;
+mod xml;
+
+use dispatch::{Endpoint, handle};
+use service_host::{CustomSetting, Host, Listener, ListenerRoutes, Parts, Right, Service, Settings};
+use service_objects::Objects;
+use std::sync::Arc;
+use target::Domain;
+
+const API_REFERENCE: &str = "https://docs.aws.amazon.com/AmazonS3/latest/API/";
+
+const DOMAIN: CustomSetting = CustomSetting::new::<Domain>(
+    "domain",
+    "",
+    "Host name whose subdomains name buckets, as \"s3.internal\" for photos.s3.internal. If empty, the path names the bucket.",
+);
+
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    S3Service
+}
+
+struct S3Service;
+
+impl Service for S3Service {
+    fn name(&self) -> &'static str {
+        "s3"
+    }
+
+    fn description(&self) -> &'static str {
+        "The S3 API for the cluster's files."
+    }
+
+    fn settings(&self) -> Settings {
+        Settings::listening("127.0.0.1:9000")
+    }
+
+    fn custom_settings(&self) -> Vec<CustomSetting> {
+        vec![DOMAIN]
+    }
+
+    fn parts(&self, host: &Host) -> Parts {
+        let endpoint = Arc::new(Endpoint { host: host.clone(), domain: host.custom_setting(&DOMAIN) });
+        let routes = ListenerRoutes::new(API_REFERENCE)
+            .route("ANY /", handle, "List the buckets, or call an S3 operation on the host's bucket")
+            .route("ANY /{*path}", handle, "Call an S3 operation on a bucket or an object")
+            .map_router(|router| router.with_state(endpoint));
+        // Each operation that writes checks that right itself.
+        Parts::new().listener(Listener::self_authenticating_http("http", Right::Read, routes)).task(Objects::sweeper_task())
+    }
+}

@@ -1,0 +1,119 @@
+//! DeleteObject and DeleteObjects. Deleting a key that does not exist succeeds, whatever the conditions.
+
+use crate::buckets::read_bucket;
+use crate::conditions::{parse_http_date, write_condition};
+use crate::error::S3Error;
+use crate::request::{S3Request, check_version_id};
+use crate::xml::{Element, XmlWriter, malformed_xml};
+use axum::body::Body;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use futures_util::{StreamExt, stream};
+use service_host::Right;
+use service_objects::{Condition, Error};
+use std::sync::Arc;
+
+/// The most keys in one request.
+const KEYS_MAX: usize = 1_000;
+
+/// The deletions of one request that are in flight at once; concurrent ones share a sync of the log.
+const CONCURRENT_DELETIONS: usize = 64;
+
+/// A key to delete, and what must hold for its object.
+struct Deletion {
+    key: String,
+    version_id: Option<String>,
+    condition: Condition,
+    size: Option<u64>,
+    modified_s: Option<u64>,
+}
+
+pub(crate) async fn delete_object(request: &S3Request) -> Result<Response, S3Error> {
+    const SIZE: &str = "x-amz-if-match-size";
+    const TIME: &str = "x-amz-if-match-last-modified-time";
+    let parse_size =
+        |text: &str| text.parse().map_err(|_| S3Error::invalid_argument(SIZE, "must be a number"));
+    let deletion = Deletion {
+        key: request.target.key.clone(),
+        version_id: None,
+        condition: write_condition(&request.head.headers)?,
+        size: request.header(SIZE)?.map(parse_size).transpose()?,
+        modified_s: request.header(TIME)?.map(|text| parse_time(TIME, text)).transpose()?,
+    };
+    deletion.execute(request).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+pub(crate) async fn delete_objects(request: &Arc<S3Request>, body: Body) -> Result<Response, S3Error> {
+    read_bucket(request).await?;
+    let document = Element::parse(&request.read_document(body).await?, "Delete")?;
+    document.allow_only(&["Object", "Quiet"])?;
+    let is_quiet = document.optional("Quiet")?.map(Element::value).transpose()?.unwrap_or(false);
+    let deletions = document.children("Object").map(Deletion::parse).collect::<Result<Vec<_>, _>>()?;
+    if !(1..=KEYS_MAX).contains(&deletions.len()) {
+        return Err(malformed_xml(format_args!("it must name between 1 and {KEYS_MAX} objects")));
+    }
+    request.respond_when_done(delete_all(request.clone(), deletions, is_quiet)).await
+}
+
+async fn delete_all(
+    request: Arc<S3Request>,
+    deletions: Vec<Deletion>,
+    is_quiet: bool,
+) -> Result<XmlWriter, S3Error> {
+    let request = &*request;
+    let execute = |deletion: Deletion| async move { (deletion.execute(request).await, deletion) };
+    let mut results = stream::iter(deletions).map(execute).buffered(CONCURRENT_DELETIONS);
+    let mut xml = XmlWriter::new("DeleteResult");
+    while let Some((result, Deletion { key, version_id, .. })) = results.next().await {
+        match result {
+            Ok(()) if is_quiet => continue,
+            Ok(()) => xml.element("Deleted", |xml| xml.text("Key", &key).optional("VersionId", version_id)),
+            Err(error) => xml.element("Error", |xml| {
+                xml.text("Key", &key).optional("VersionId", version_id);
+                xml.text("Code", error.code.name()).text("Message", &error.message)
+            }),
+        };
+    }
+    Ok(xml)
+}
+
+impl Deletion {
+    fn parse(object: &Element) -> Result<Self, S3Error> {
+        object.allow_only(&["Key", "VersionId", "ETag", "Size", "LastModifiedTime"])?;
+        let text = |name| object.optional(name).map(|child| child.map(Element::text));
+        Ok(Self {
+            key: object.required("Key")?.text().to_owned(),
+            version_id: text("VersionId")?.filter(|id| !id.is_empty()).map(str::to_owned),
+            condition: Condition::from_headers(text("ETag")?, None),
+            size: object.optional("Size")?.map(Element::value).transpose()?,
+            modified_s: text("LastModifiedTime")?
+                .map(|text| parse_time("LastModifiedTime", text))
+                .transpose()?,
+        })
+    }
+
+    async fn execute(&self, request: &S3Request) -> Result<(), S3Error> {
+        let path = request.path_of(Right::Write, &request.target.bucket, &self.key)?;
+        check_version_id(self.version_id.as_deref())?;
+        let mut condition = self.condition.clone();
+        if self.size.is_some() || self.modified_s.is_some() {
+            let info = match request.objects.get(&path).await {
+                Err(Error::NoSuchKey) => return Ok(()),
+                found => found?.info,
+            };
+            if self.size.is_some_and(|size| size != info.size)
+                || self.modified_s.is_some_and(|modified_s| modified_s != info.modified_ms / 1_000)
+            {
+                return Err(Error::PreconditionFailed.into());
+            }
+            condition.version = Some(info.version);
+        }
+        request.objects.delete(&path, &condition).await?;
+        Ok(())
+    }
+}
+
+fn parse_time(name: &str, text: &str) -> Result<u64, S3Error> {
+    parse_http_date(text).ok_or_else(|| S3Error::invalid_argument(name, "must be an HTTP date"))
+}
