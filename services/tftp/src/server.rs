@@ -1,0 +1,71 @@
+//! Checks a request that arrives at the listener, and runs its transfer.
+
+use crate::download::send_file;
+use crate::error::TransferError;
+use crate::file_name::key_for_file_name;
+use crate::netascii::TransferMode;
+use crate::packet::{ErrorCode, Packet, TransferRequest};
+use crate::settings::{BUCKET, BucketName, Switch, WRITABLE};
+use crate::transfer_port::{TransferPort, TransferTable};
+use crate::upload::{receive_file, repeat_last_ack};
+use service_host::{Datagram, Host, Right};
+use service_objects::{ObjectPath, Objects};
+use tokio::sync::Semaphore;
+
+/// The most writes at once on a node. Each may hold 24 MiB.
+const WRITES_MAX: usize = 8;
+
+/// The state that a node's transfers share.
+pub(crate) struct TftpServer {
+    bucket: String,
+    is_writable: bool,
+    transfers: TransferTable,
+    writes: Semaphore,
+}
+
+impl TftpServer {
+    pub(crate) fn new(host: &Host) -> Self {
+        let (BucketName(bucket), Switch(is_writable)) =
+            (host.custom_setting(&BUCKET), host.custom_setting(&WRITABLE));
+        Self { bucket, is_writable, transfers: TransferTable::default(), writes: Semaphore::new(WRITES_MAX) }
+    }
+
+    /// Serves the transfer that `datagram` requests, to its end. Anything but a request gets no answer.
+    pub(crate) async fn serve_request(&self, host: &Host, datagram: &Datagram) -> Result<(), TransferError> {
+        let Some(Packet::Request(request)) = Packet::parse(&datagram.bytes) else { return Ok(()) };
+        let Some(registration) = self.transfers.register(datagram) else { return Ok(()) };
+        let mut port = TransferPort::open(host, datagram, registration).await?;
+        let outcome = self.run_transfer(host, datagram, &request, &mut port).await;
+        if let Some(packet) = outcome.as_ref().err().and_then(TransferError::to_packet) {
+            port.send(&packet).await?;
+        }
+        outcome
+    }
+
+    async fn run_transfer(
+        &self,
+        host: &Host,
+        datagram: &Datagram,
+        request: &TransferRequest<'_>,
+        port: &mut TransferPort<'_>,
+    ) -> Result<(), TransferError> {
+        let mode = TransferMode::parse(request.mode)
+            .ok_or(TransferError::refused(ErrorCode::IllegalOperation, "mode must be octet or netascii"))?;
+        let path = ObjectPath::new(&self.bucket, &key_for_file_name(request.file_name)?)?;
+        let right = if request.is_write { Right::Write } else { Right::Read };
+        let denied = |_| TransferError::refused(ErrorCode::AccessViolation, "access denied");
+        datagram.caller.may_access_file(right, &path.to_string()).map_err(denied)?;
+        let objects = Objects::of(host)?;
+        if !request.is_write {
+            return send_file(&objects, &path, request, mode, port).await;
+        }
+        if !self.is_writable {
+            return Err(TransferError::refused(ErrorCode::AccessViolation, "server is read-only"));
+        }
+        let busy = |_| TransferError::refused(ErrorCode::Other, "too many writes; try again");
+        let permit = self.writes.try_acquire().map_err(busy)?;
+        let receiver = receive_file(&objects, &path, request, mode, port).await?;
+        drop(permit);
+        repeat_last_ack(receiver, port).await
+    }
+}
