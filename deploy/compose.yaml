@@ -1,5 +1,5 @@
-# Three nodes with all services and a worker, their data in named volumes. The nodes answer at http://127.0.0.1:7101 to 7103, and
-# the services at the ports that `flotilla dev` uses (docs/reference/deployment.md lists them):
+# Three nodes with a worker and all services except TFTP, their data in named volumes. The nodes answer at http://127.0.0.1:7101
+# to 7103, and the services at the ports that `flotilla dev` uses (docs/reference/deployment.md lists them):
 #
 #   docker compose -f deploy/compose.yaml up -d --wait
 #   docker compose -f deploy/compose.yaml down             stops them; `down -v` deletes their data, too
@@ -45,6 +45,8 @@ x-settings: &settings
   FLOTILLA_SERVICES_PUBSUB_LISTEN: 0.0.0.0:7304
   FLOTILLA_SERVICES_REDIS_ENABLED: "true"
   FLOTILLA_SERVICES_REDIS_LISTEN: 0.0.0.0:6379
+  FLOTILLA_SERVICES_S3_ENABLED: "true"
+  FLOTILLA_SERVICES_S3_LISTEN: 0.0.0.0:9000
   FLOTILLA_SERVICES_SAMPLE_ENABLED: "true"
   FLOTILLA_SERVICES_SAMPLE_LISTEN: 0.0.0.0:7301
   FLOTILLA_SERVICES_WEB_ENABLED: "true"
@@ -73,6 +75,7 @@ services:
       - 127.0.0.1:7171:6379 # redis
       - 127.0.0.1:7181:7304 # pubsub
       - 127.0.0.1:7191:7305 # chat
+      - 127.0.0.1:7211:9000 # s3
     volumes: ["n1:/var/lib/flotilla"]
   n2:
     <<: *node
@@ -89,6 +92,7 @@ services:
       - 127.0.0.1:7172:6379
       - 127.0.0.1:7182:7304
       - 127.0.0.1:7192:7305
+      - 127.0.0.1:7212:9000
     volumes: ["n2:/var/lib/flotilla"]
   n3:
     <<: *node
@@ -105,6 +109,7 @@ services:
       - 127.0.0.1:7173:6379
       - 127.0.0.1:7183:7304
       - 127.0.0.1:7193:7305
+      - 127.0.0.1:7213:9000
     volumes: ["n3:/var/lib/flotilla"]
 
   # Runs programs, schedules, MapReduce jobs and streams. Programs see this container, not the host.

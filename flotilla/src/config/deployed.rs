@@ -81,12 +81,14 @@ fn compose_runs_a_cluster() {
 
 /// The port mappings that publish a node's listeners where `flotilla dev` has them.
 fn ports_as_in_dev(config: &Config) -> BTreeSet<String> {
+    // TFTP answers from new ports, which a port mapping does not forward.
+    let mapped: Vec<String> = config.services.0.keys().filter(|name| *name != "tftp").cloned().collect();
     let dev = crate::dev::services::dev_services_config(
         7100 + u16::try_from(config.node).expect("a small number"),
-        &[],
+        &mapped,
     );
     let mut ports = BTreeSet::from([format!("127.0.0.1:710{}:7101", config.node)]);
-    assert!(config.services.0.values().all(|service| service.is_enabled));
+    assert!(config.services.0.iter().all(|(name, service)| service.is_enabled == mapped.contains(name)));
     for ((name, outside), (_, inside)) in dev.listen_addresses().zip(config.services.listen_addresses()) {
         let port =
             inside.strip_prefix("0.0.0.0:").expect("published ports arrive at the container's address");

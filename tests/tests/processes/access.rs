@@ -250,7 +250,9 @@ async fn every_listener_needs_a_token() {
                 .expect("a gentle end");
             answers += &String::from_utf8_lossy(&answer);
         }
-        let is_refusal = ["unauthorized", "NOAUTH", "HTTP/1.1 401"].iter().any(|word| answers.contains(word));
+        let is_refusal = ["unauthorized", "NOAUTH", "HTTP/1.1 401", "AccessDenied"]
+            .iter()
+            .any(|word| answers.contains(word));
         assert!(
             is_refusal && !answers.contains("PONG") && !answers.contains("200 OK"),
             "{listener}: {answers}"
