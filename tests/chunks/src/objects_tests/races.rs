@@ -9,6 +9,7 @@ use crate::run;
 use futures_util::future::join_all;
 use service_objects::{Attributes, Completion, Condition, Error, UploadKind};
 use std::collections::BTreeSet;
+use std::time::Duration;
 use tokio::join;
 
 /// Fifty unconditional writers of one key all succeed, and only the last one's blob stays.
@@ -142,14 +143,17 @@ fn one_append_wins() {
 /// A put and the deletion of its bucket never both succeed, and the loser leaves nothing behind.
 #[test]
 fn put_races_with_bucket_deletion() {
-    let race = async |seed| {
+    let race = async |seed: u64| {
         let cluster = start(seed).await;
         let (writer, deleter, path) = (cluster.objects(1), cluster.objects(2), path("a"));
         let bytes = cluster.random_bytes(BLOB_BYTES);
         let staged = stage(&writer, &path, &bytes).await.unwrap();
-        let (written, deleted) = join!(
+        // In half of the runs the deleter stalls somewhere, for longer than the whole put takes.
+        let stall = async { cluster.pause(2, Duration::from_millis(seed % 2 * 100)) };
+        let (written, deleted, ()) = join!(
             within(&cluster, 20, writer.put(&path, staged, Attributes::default(), &Condition::NONE)),
             deleter.delete_bucket("bucket"),
+            within(&cluster, 20, stall),
         );
         let outcome = (written.map(drop), deleted, read(&cluster, 3, "a").await);
         let allowed = [
@@ -161,7 +165,7 @@ fn put_races_with_bucket_deletion() {
         check_nothing_remains(&cluster).await;
         (outcome.0.is_ok(), was_undone)
     };
-    let outcomes: BTreeSet<_> = (0..40).map(|seed| run(race(seed))).collect();
+    let outcomes: BTreeSet<_> = (0..60).map(|seed| run(race(seed))).collect();
     assert_eq!(
         outcomes,
         [(true, false), (false, false), (false, true)].into(),
