@@ -4,14 +4,13 @@ use crate::backup::{ask, within};
 use reqwest::Method;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
-use tests::{Cluster, Shape, eventually, http};
+use tests::{Cluster, Shape, eventually, http, run};
 
 const MIB: usize = 1 << 20;
 
 /// A cluster that collects deleted files within a second.
 async fn start(nodes: u16, setting: &str) -> Cluster {
-    let settings =
-        ["services.files.enabled=true", "chunks.grace_ms=300", "chunks.sweep_interval_ms=200", setting];
+    let settings = ["services.files.enabled=true", "chunks.grace_ms=300", setting];
     let settings = settings.map(str::to_owned).into();
     Cluster::start(Shape { nodes, settings, ..Shape::default() }.with_fast_elections()).await
 }
@@ -164,7 +163,8 @@ async fn files_are_backed_up_and_restored() {
     let pack = Path::new(&tuesday).join("chunks-00001");
     let packed = std::fs::read(&pack).expect("a pack");
     assert_eq!(packed.len() / MIB, 17, "only the new file is copied");
-    assert!(printed(&source, &["backup", "check", &tuesday]).await.contains("18.0 MiB of files"));
+    let checked = run(["backup", "check", &tuesday]).await;
+    assert!(String::from_utf8_lossy(&checked.stdout).contains("18.0 MiB of files"), "{}", checked.stderr);
     std::fs::write(&pack, &packed[1..]).expect("the test's own file");
     assert!(ask(&target, 1, &["restore", &tuesday]).await.stderr.contains("chunks-00001 is damaged"));
     std::fs::write(&pack, packed).expect("the test's own file");
