@@ -182,27 +182,28 @@ async fn check_site(fixture: &Fixture) {
 }
 
 async fn check_permissions(fixture: &Fixture) {
-    let services = ["files", "mapreduce", "stream", "web", "work"];
-    let scoped =
-        json!({"name": "scoped", "role": "write", "keys": ["*", "files/data/www/"], "services": services});
+    let no_files =
+        json!({"name": "jobs", "role": "write", "keys": ["*"], "services": ["mapreduce", "stream", "work"]});
+    let no_files = fixture.secured.create_token(no_files).await;
+    let scoped = json!({"name": "site", "role": "write", "keys": ["web", "files/data/www/"], "services": ["files", "web"]});
     let token = fixture.secured.create_token(scoped).await;
-    let stream = |source: &str, sink: &str| json!({"name": "no", "source": {"files": source}, "aggregate": {"n": "count"}, "sink": {"file": sink}});
-    let (allowed, other) = ("files://data/www/blog/", "files://data/books/");
-    for (line, body) in [
-        (
-            "POST /v1/mapreduce/jobs",
-            json!({"map": "lines", "input": [other], "output": "files://data/www/out"}),
-        ),
-        ("POST /v1/mapreduce/jobs", json!({"map": "lines", "input": ["files://data/www/"], "output": other})),
-        ("POST /v1/stream/jobs", stream(other, allowed)),
-        ("POST /v1/stream/jobs", stream(allowed, other)),
-        ("POST /v1/web/folders", json!({"folder": other})),
+    let stream = |source: &str, sink: &str| {
+        let (source, sink) = (json!({"files": source}), json!({"file": sink}));
+        json!({"name": "no", "source": source, "aggregate": {"n": "count"}, "sink": sink})
+    };
+    let other = "files://data/books/";
+    for (token, line, body) in [
+        (&no_files, "POST /v1/mapreduce/jobs", json!({"map": "lines", "input": [other], "output": "/out"})),
+        (&no_files, "POST /v1/mapreduce/jobs", json!({"map": "lines", "input": ["/in"], "output": other})),
+        (&no_files, "POST /v1/stream/jobs", stream(other, "/out")),
+        (&no_files, "POST /v1/stream/jobs", stream("/in", other)),
+        (&token, "POST /v1/web/folders", json!({"folder": other})),
     ] {
-        let response = fixture.secured.request(1, &token, line, &body.to_string()).await;
+        let response = fixture.secured.request(1, token, line, &body.to_string()).await;
         assert_eq!(response.status(), 403, "{line} {body}");
     }
-    let command = format!("flotilla mapreduce run sort -i {other} -o stolen");
-    fixture.expect_failure(&token, &command, "may not read files/data/books/").await;
+    let command = format!("flotilla mapreduce run sort -i {other} -o sorted");
+    fixture.expect_failure(&no_files, &command, "may not read from the service files").await;
 
     // A record that was written as a key is not served. The later site shows that node 1 has seen it.
     let record = json!({"folder": other, "files": 0, "bytes": 0}).to_string();
