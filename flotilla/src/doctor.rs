@@ -88,7 +88,7 @@ pub(crate) async fn check_cluster(args: DoctorArgs) -> Result<ExitCode, Failure>
     findings.extend(examined.into_iter().filter(|finding| has_groups || finding.check != "groups"));
     let storage = chunk_storage::fetch(reader, &survey).await;
     findings.extend(
-        chunk_storage::problems(&storage).map(|(saw, advice)| DoctorFinding::warning("files", saw, advice)),
+        chunk_storage::problems(&storage).map(|(saw, advice)| DoctorFinding::warning("chunks", saw, advice)),
     );
     print_findings(&findings, args.output)
 }

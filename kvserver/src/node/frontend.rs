@@ -66,6 +66,9 @@ impl DiskUsageCache {
 /// missing. It must not block.
 pub type ReadinessHook = Arc<dyn Fn(Result<(), String>) -> Result<(), String> + Send + Sync>;
 
+/// Checks that the chunks of files keep their copies without a node; the error says what is still to be copied.
+pub type NodeRemovalHook = Arc<dyn Fn(NodeId) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+
 /// The parts of a node that requests reach.
 pub(crate) struct NodeService {
     pub(super) router: Arc<GroupRequestRouter>,
@@ -86,6 +89,7 @@ pub(crate) struct NodeService {
     pub(super) is_renewed: bool,
     pub(super) more_metrics: Option<ExtraMetricsHook>,
     pub(super) readiness_hook: ReadinessHook,
+    pub(super) removal_hook: Option<(&'static str, NodeRemovalHook)>,
 }
 
 impl NodeService {
@@ -114,6 +118,7 @@ impl NodeService {
             is_renewed: false,
             more_metrics: None,
             readiness_hook: Arc::new(|readiness| readiness),
+            removal_hook: None,
         }
     }
 
@@ -302,6 +307,16 @@ impl NodeApi for NodeService {
 
     fn readiness(&self) -> Result<(), String> {
         (self.readiness_hook)(self.replica_readiness())
+    }
+
+    fn check_node_removable(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let Some((space, check)) = &self.removal_hook else { return Ok(()) };
+            match self.resolve_space(space, deadline).await {
+                Err(Error { code: proto::Code::UnknownSpace, .. }) => Ok(()),
+                _ => check(node).await,
+            }
+        })
     }
 
     fn metrics(&self, into: &mut MetricsText) {
