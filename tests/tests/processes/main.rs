@@ -66,6 +66,7 @@ mod rolling;
 mod routing;
 mod rust_client_page;
 mod rust_transactions;
+mod s3;
 mod secured;
 mod services;
 mod shards;

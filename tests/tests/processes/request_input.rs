@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use tests::http;
 
 /// Routes whose body is not JSON: a value, a message, a file, a form or a format of their own.
-const OTHER_BODIES: [&str; 16] = [
+const OTHER_BODIES: [&str; 24] = [
     "PUT /v1/kv/{key}",
     "POST /v1/kv/{key}",
     "POST /v1/sequences/{key}",
@@ -19,6 +19,14 @@ const OTHER_BODIES: [&str; 16] = [
     "POST /v1/spaces/{space}/sequences/{key}",
     "POST /v1/backup",
     "POST /v1/bus/feeds/{feed}",
+    "PUT /v1/files/{bucket}/{*key}",
+    "PUT /v1/files/-/uploads/{id}",
+    "POST /v1/files/-/tus",
+    "POST /v1/files/-/tus/",
+    "HEAD /v1/files/-/tus/{id}",
+    "PATCH /v1/files/-/tus/{id}",
+    "POST /v1/files/-/tus/{id}",
+    "DELETE /v1/files/-/tus/{id}",
     "POST /v1/members/gossip/{name}",
     "POST /v1/pubsub/topics/{topic}",
     "POST /v1/registry/{service}/{instance}/checks/{check}/{status}",
