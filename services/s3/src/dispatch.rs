@@ -14,7 +14,7 @@ use crate::{
 };
 use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
-use axum::http::header::CONNECTION;
+use axum::http::header::{CONNECTION, EXPECT};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method};
 use axum::response::Response;
@@ -42,6 +42,10 @@ pub(crate) async fn handle(State(endpoint): State<Arc<Endpoint>>, request: Reque
     let (head, body) = request.into_parts();
     let has_body = !body.is_end_stream();
     let mut headers = HeaderMap::new();
+    // hyper sends no `100 Continue` for an empty body. The AWS CLI 1 then misreads the next response on the connection.
+    if !has_body && head.headers.contains_key(EXPECT) {
+        headers.insert(CONNECTION, HeaderValue::from_static("close"));
+    }
     let mut response = endpoint.serve(&id, head, body, &mut headers).await.unwrap_or_else(|error| {
         // hyper closes a connection whose request was not read to its end, so the client must not reuse it.
         if has_body {
