@@ -40,13 +40,22 @@ impl FilesApi {
 
     /// Returns the file at `path`. This lists one key, because a refused HEAD has no body that could say why.
     pub(super) async fn stat(&self, path: &RemotePath) -> Result<Option<FileInfo>, Error> {
-        if path.key.is_empty() {
-            return Ok(None);
-        }
         match self.json::<FileList>(Request::new(Method::GET, list_url(path) + "&limit=1")).await {
             Ok(page) => Ok(page.files.into_iter().find(|file| file.path == path.to_string())),
             Err(error) if error.has_status(StatusCode::NOT_FOUND) => Ok(None),
             Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the file that an argument names, or `None` if the caller should try it as a folder. A token for `a/` may not look
+    /// at `a`; if it may not list the folder either, that reports the refusal.
+    pub(super) async fn stat_unless_folder(&self, path: &RemotePath) -> Result<Option<FileInfo>, Error> {
+        if path.is_folder() {
+            return Ok(None);
+        }
+        match self.stat(path).await {
+            Err(Error::Denied(_)) => Ok(None),
+            result => result,
         }
     }
 
@@ -61,7 +70,12 @@ impl FilesApi {
             let first = first.clone();
             async move {
                 let Some(url) = url else { return Ok(None) };
-                let page: FileList = self.json(Request::new(Method::GET, url)).await?;
+                let page: FileList = match self.json(Request::new(Method::GET, url)).await {
+                    Err(Error::Refused { status, detail }) => {
+                        Err(Error::Refused { status, detail: format!("{detail}: {}", prefix.bucket) })
+                    }
+                    page => page,
+                }?;
                 let next =
                     page.next.as_ref().map(|after| format!("{first}&after={}", wire::percent_encode(after)));
                 Ok(Some((page, next)))

@@ -305,7 +305,7 @@ fn classify_refusal(node: &str, status: StatusCode, body: &[u8]) -> AttemptError
     let problem: Value = serde_json::from_slice(body).unwrap_or_default();
     let detail = problem["detail"].as_str().map_or_else(|| format!("answered {status}"), str::to_owned);
     if let Some(remedy) = ConnectionAdvice::for_status(status) {
-        return fatal(format!("{detail}; {}", remedy.advice()));
+        return AttemptError::Final(Error::Denied(format!("{detail}; {}", remedy.advice())));
     }
     match status {
         _ if problem["code"] == "unknown_path" => {
@@ -369,8 +369,9 @@ mod tests {
         for status in [400, 404, 409, 412] {
             assert!(matches!(classify(status, "{}"), AttemptError::Final(Error::Refused { .. })), "{status}");
         }
-        for status in [401, 403, 507] {
-            assert!(matches!(classify(status, "{}"), AttemptError::Final(Error::Fatal(_))), "{status}");
+        for status in [401, 403] {
+            assert!(matches!(classify(status, "{}"), AttemptError::Final(Error::Denied(_))), "{status}");
         }
+        assert!(matches!(classify(507, "{}"), AttemptError::Final(Error::Fatal(_))));
     }
 }

@@ -47,11 +47,13 @@ pub(super) struct Download {
 
 pub(super) async fn get(context: &CommandContext, args: GetArgs) -> Result<(), Failure> {
     let GetArgs { source, target, force } = args;
-    let file = if source.is_folder() { None } else { context.api.stat(&source).await? };
+    let file = context.api.stat_unless_folder(&source).await?;
     let is_inside_target = target.as_os_str().as_bytes().ends_with(b"/") || target.file_name().is_none();
     let downloads = match file {
         Some(file) if target.as_os_str() == "-" => return write_to_stdout(context, &file).await,
         None if target.as_os_str() == "-" => {
+            // Fails if the token may not read it.
+            context.api.stat(&source).await?;
             return Err(not_found(format!(
                 "no such file, and a folder cannot go to standard output: {source}"
             )));

@@ -14,6 +14,8 @@ pub(super) enum Error {
     Refused { status: StatusCode, detail: String },
     /// This file cannot be copied, but others may.
     File(String),
+    /// The token does not allow the request. This ends the command too.
+    Denied(String),
     /// No other file would fare better.
     Fatal(Failure),
 }
@@ -33,7 +35,9 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         match error {
             Error::Refused { status: StatusCode::NOT_FOUND, detail } => not_found(detail),
-            Error::Refused { detail, .. } | Error::File(detail) => Self::from_error(detail),
+            Error::Refused { detail, .. } | Error::File(detail) | Error::Denied(detail) => {
+                Self::from_error(detail)
+            }
             Error::Fatal(failure) => failure,
         }
     }

@@ -24,7 +24,7 @@ pub(super) struct ListArgs {
 pub(super) async fn list(context: &CommandContext, args: ListArgs) -> Result<(), Failure> {
     let depth = if args.recursive { ListDepth::Recursive } else { ListDepth::OneLevel };
     let Some(path) = args.path else { return list_buckets(context, depth).await };
-    let file = if path.is_folder() { None } else { context.api.stat(&path).await? };
+    let file = context.api.stat_unless_folder(&path).await?;
     if let Some(file) = &file {
         ListRow::file(file).print(context)?;
     }

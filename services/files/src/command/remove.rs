@@ -29,7 +29,7 @@ pub(super) async fn remove(context: &CommandContext, args: RemoveArgs) -> Result
         confirm(&args.paths).await?;
     }
     for path in &args.paths {
-        if !path.is_folder() && context.api.stat(path).await?.is_some() {
+        if context.api.stat_unless_folder(path).await?.is_some() {
             context.api.delete(&path.to_string()).await?;
             print_deleted(context, &path.to_string())?;
         } else {

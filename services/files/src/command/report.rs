@@ -105,7 +105,7 @@ impl Report {
     /// Reports the failure of the file `name`. Returns an error only if the command cannot continue.
     pub(super) fn failed(&self, name: &str, error: Error) -> Result<(), Failure> {
         match error {
-            Error::Fatal(failure) => return Err(failure),
+            Error::Fatal(_) | Error::Denied(_) => return Err(error.into()),
             Error::Refused { detail, .. } | Error::File(detail) => self.note(&format!("{name}: {detail}")),
         }
         self.failed_files.update(|count| count + 1);
