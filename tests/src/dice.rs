@@ -28,6 +28,11 @@ impl Dice {
         Self(seed)
     }
 
+    /// A generator for a task of its own, seeded by a [`draw`](Self::draw) from the test's generator.
+    pub fn from_seed(seed: u64) -> Self {
+        Self(seed)
+    }
+
     /// 64 random bits.
     pub fn draw(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -1,0 +1,151 @@
+//! Five nodes are killed, paused and partitioned while 20 clients upload through S3 and tus.
+//!
+//! `FLOTILLA_TEST_FAULT_SECONDS` makes the faults last longer; the nodes then need about 10 MB of disk per second.
+
+mod network;
+mod uploader;
+
+use futures_util::{StreamExt, stream};
+use network::Network;
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
+use std::iter;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+use tests::{Cluster, Dice, Ports, Shape, eventually, http};
+use tokio::time::{Instant, sleep};
+use uploader::{BUCKET, Endpoint, History, POOL_BYTES, Protocol, Uploader, Workload};
+
+const NODES: u64 = 5;
+const CLIENTS: u64 = 20;
+
+/// The faults go on until each protocol has this many acknowledged uploads, so a slow machine tests as much as a fast one.
+const ACKNOWLEDGED_MIN: usize = 30;
+
+/// The uploads of each protocol that must succeed before the next fault, so that it hits a cluster at work.
+const PROGRESS: usize = 5;
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Kill,
+    Pause,
+    Partition,
+}
+
+/// Every acknowledged file reads back byte for byte, even with one more node down, and every other file is absent or whole.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_acknowledged_file_is_lost() {
+    let mut dice = Dice::roll("no_acknowledged_file_is_lost");
+    let seconds = std::env::var("FLOTILLA_TEST_FAULT_SECONDS").map_or(Ok(14), |text| text.parse());
+    let duration = Duration::from_secs(seconds.expect("FLOTILLA_TEST_FAULT_SECONDS is a whole number"));
+    let (mut cluster, network, endpoints) = start_cluster().await;
+    let workload = Arc::new(Workload {
+        endpoints,
+        pool: dice.bytes(POOL_BYTES).into(),
+        acknowledged: Protocol::ALL.map(|_| AtomicUsize::new(0)),
+        is_over: AtomicBool::new(false),
+    });
+    let start_client = |id| tokio::spawn(Uploader::new(id, dice.draw(), workload.clone()).run());
+    let clients: Vec<_> = (0..CLIENTS).map(start_client).collect();
+
+    let end = Instant::now() + duration;
+    let acknowledged = || workload.acknowledged.each_ref().map(|count| count.load(Ordering::Relaxed));
+    while Instant::now() < end || acknowledged().iter().any(|count| *count < ACKNOWLEDGED_MIN) {
+        for fault in [Fault::Kill, Fault::Pause, Fault::Partition] {
+            let before = acknowledged();
+            let has_progressed =
+                || iter::zip(acknowledged(), before).all(|(now, before)| now >= before + PROGRESS);
+            eventually("uploads of every protocol succeed", || ready(has_progressed().then_some(()))).await;
+            let victims: BTreeSet<u64> = (0..dice.within(1..3)).map(|_| dice.within(1..NODES + 1)).collect();
+            let duration = Duration::from_millis(dice.within(1000..2600));
+            println!("{fault:?} of {victims:?} for {duration:?}");
+            inject(fault, victims, duration, &mut cluster, &network).await;
+        }
+    }
+    workload.is_over.store(true, Ordering::Relaxed);
+    let mut files = BTreeMap::new();
+    for client in clients {
+        files.extend(client.await.expect("the client got only valid responses"));
+    }
+    let failed: usize = files.values().map(|history| history.unacknowledged.len()).sum();
+    println!("acknowledged for {:?}: {:?}; failed: {failed}", Protocol::ALL, acknowledged());
+
+    // An acknowledged file is on two nodes, so the loss of any one must not matter.
+    let victim = dice.within(1..NODES + 1);
+    cluster.node(victim).kill().await;
+    let survivors = workload.endpoints.iter().zip(1..).filter(|(_, node)| *node != victim);
+    let checks = stream::iter(files.iter().zip(survivors.cycle()));
+    checks
+        .for_each_concurrent(8, |((key, history), (endpoint, _))| check(endpoint, key, history, &workload))
+        .await;
+}
+
+async fn start_cluster() -> (Cluster, Network, Vec<Endpoint>) {
+    let settings = vec!["services.s3.enabled=true".to_owned()];
+    let shape = Shape { nodes: NODES as u16, groups: 2, settings, ..Shape::default() };
+    let mut cluster = Cluster::prepare(&shape);
+    let network = Network::interpose(&mut cluster).await;
+    let mut endpoints = Vec::new();
+    for id in 1..=NODES {
+        let (node, s3) = (cluster.node(id), Ports::take(1).address(0));
+        node.set(&format!("services.s3.listen={s3}"));
+        endpoints.push(Endpoint { http: format!("http://{}", node.http()), s3: format!("http://{s3}") });
+    }
+    cluster.start_all().await;
+    eventually("the bucket exists", || async {
+        let status = http().put(format!("{}/{BUCKET}", endpoints[0].s3)).send().await.ok()?.status();
+        (status.is_success() || status == 409).then_some(())
+    })
+    .await;
+    (cluster, network, endpoints)
+}
+
+/// Applies `fault` to `victims` for `duration`, and ends it.
+async fn inject(
+    fault: Fault,
+    victims: BTreeSet<u64>,
+    duration: Duration,
+    cluster: &mut Cluster,
+    network: &Network,
+) {
+    match fault {
+        Fault::Kill => {
+            for &victim in &victims {
+                cluster.node(victim).kill().await;
+            }
+            sleep(duration).await;
+            cluster.start_all().await;
+        }
+        Fault::Pause => {
+            victims.iter().for_each(|&victim| cluster.node(victim).signal("STOP"));
+            sleep(duration).await;
+            victims.iter().for_each(|&victim| cluster.node(victim).signal("CONT"));
+        }
+        Fault::Partition => {
+            network.separate(victims);
+            sleep(duration).await;
+            network.separate(BTreeSet::new());
+        }
+    }
+}
+
+/// The file has the bytes of its last acknowledged upload, or of one whose outcome is unknown.
+async fn check(endpoint: &Endpoint, key: &str, history: &History, workload: &Workload) {
+    let stored = eventually(&format!("{key} can be read"), || async {
+        let response = http().get(format!("{}/{BUCKET}/{key}", endpoint.s3)).send().await.ok()?;
+        match response.status().as_u16() {
+            200 => response.bytes().await.ok().map(Some),
+            404 => Some(None),
+            _ => None,
+        }
+    })
+    .await;
+    let Some(stored) = stored else {
+        assert!(history.acknowledged.is_none(), "{key} was acknowledged and is gone: {history:?}");
+        return;
+    };
+    let mut allowed = history.acknowledged.iter().chain(&history.unacknowledged);
+    let is_allowed = allowed.any(|range| workload.pool[range.clone()] == stored);
+    assert!(is_allowed, "{key} has {} bytes that match none of {history:?}", stored.len());
+}
