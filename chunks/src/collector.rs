@@ -9,7 +9,7 @@ use crate::node::{ChunkNode, DISK_TIMEOUT};
 use client::Error;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use proto::NodeId;
+use proto::{NodeId, NodeState};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,18 +53,15 @@ async fn collect(node: &Arc<ChunkNode>) -> Result<(), Error> {
     }
 }
 
-fn all_nodes(node: &ChunkNode) -> Vec<NodeId> {
-    node.cluster
-        .membership()
-        .into_iter()
-        .flat_map(|membership| membership.nodes)
-        .map(|view| view.node)
-        .collect()
+/// Dead nodes are left out: they check all slots when they return.
+fn live_nodes(node: &ChunkNode) -> Vec<NodeId> {
+    let nodes = node.cluster.membership().into_iter().flat_map(|membership| membership.nodes);
+    nodes.filter(|view| view.state != NodeState::Dead).map(|view| view.node).collect()
 }
 
 /// Makes every node check every slot.
 pub(crate) fn hint_all(node: &ChunkNode) {
-    all_nodes(node).into_iter().for_each(|other| node.hint(other, Slot::all()));
+    live_nodes(node).into_iter().for_each(|other| node.hint(other, Slot::all()));
 }
 
 /// Asks every node to delete the chunks of `blobs` if they have no record. A node that does not answer gets hints.
@@ -81,5 +78,5 @@ pub(crate) async fn collect_blobs(node: &Arc<ChunkNode>, blobs: &[Blob]) {
             }
         }
     };
-    join_all(all_nodes(node).into_iter().map(collect_at)).await;
+    join_all(live_nodes(node).into_iter().map(collect_at)).await;
 }

@@ -1,7 +1,7 @@
-//! The layout of a chunk's file. The node that receives an upload computes the checksums, and every copy keeps them.
+//! The layout of a chunk's file. The node that receives an upload computes the checksums, so they cover the way to the disks too.
 //!
 //! ```text
-//! magic "flchunk" · version u8 · blob [16] · number u32 · length u32 · store u64 · 64 × block CRC-32 · header CRC-32 · data
+//! magic "flchunk" · version u8 · blob [16] · number u32 · length u32 · space u64 · 64 × block CRC-32 · header CRC-32 · data
 //! ```
 //! Numbers are little-endian. The header names its chunk, so a write that reached the wrong file is detected too.
 
@@ -22,25 +22,25 @@ const MAGIC: &[u8; 8] = b"flchunk\x01";
 /// The identity of the space that holds a chunk's records. A space that was dropped and created again has another one, so the
 /// records that it lacks prove nothing about older chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct StoreId(pub(crate) u64);
+pub(crate) struct SpaceIncarnation(pub(crate) u64);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ChunkHeader {
     pub(crate) chunk: ChunkId,
     /// Of the data; at most [`CHUNK_BYTES`].
     pub(crate) length: u32,
-    pub(crate) store: StoreId,
+    pub(crate) space: SpaceIncarnation,
     checksums: [u32; BLOCKS],
 }
 
 impl ChunkHeader {
-    pub(crate) fn new(chunk: ChunkId, store: StoreId, data: &[u8]) -> Self {
+    pub(crate) fn new(chunk: ChunkId, space: SpaceIncarnation, data: &[u8]) -> Self {
         assert!(data.len() <= CHUNK_BYTES, "a chunk has at most {CHUNK_BYTES} bytes");
         let mut checksums = [0; BLOCKS];
         for (checksum, block) in checksums.iter_mut().zip(data.chunks(BLOCK_BYTES)) {
             *checksum = crc32fast::hash(block);
         }
-        Self { chunk, length: data.len() as u32, store, checksums }
+        Self { chunk, length: data.len() as u32, space, checksums }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -49,7 +49,7 @@ impl ChunkHeader {
         bytes.put_slice(&self.chunk.blob.0);
         bytes.put_u32_le(self.chunk.number);
         bytes.put_u32_le(self.length);
-        bytes.put_u64_le(self.store.0);
+        bytes.put_u64_le(self.space.0);
         self.checksums.iter().for_each(|checksum| bytes.put_u32_le(*checksum));
         bytes.put_u32_le(crc32fast::hash(&bytes));
         bytes
@@ -64,11 +64,11 @@ impl ChunkHeader {
         }
         let mut fields = fields.strip_prefix(MAGIC).ok_or("its format is unknown")?;
         let chunk = ChunkId { blob: BlobId(fields.get_u128().to_be_bytes()), number: fields.get_u32_le() };
-        let (length, store) = (fields.get_u32_le(), StoreId(fields.get_u64_le()));
+        let (length, space) = (fields.get_u32_le(), SpaceIncarnation(fields.get_u64_le()));
         if length as usize > CHUNK_BYTES {
             return Err("it is too long");
         }
-        Ok(Self { chunk, length, store, checksums: std::array::from_fn(|_| fields.get_u32_le()) })
+        Ok(Self { chunk, length, space, checksums: std::array::from_fn(|_| fields.get_u32_le()) })
     }
 
     /// Checks that `data` is the chunk's bytes from `start` to `end`, which are block boundaries; `end` may exceed the chunk.
@@ -94,7 +94,7 @@ mod tests {
     /// The header's layout is stable. The checksum of "123456789" is CRC-32's check value.
     #[test]
     fn golden_header() {
-        let header = ChunkHeader::new(chunk(), StoreId(5), b"123456789");
+        let header = ChunkHeader::new(chunk(), SpaceIncarnation(5), b"123456789");
         let bytes = header.encode();
         assert_eq!(bytes.len(), 300);
         assert_eq!(
@@ -107,7 +107,7 @@ mod tests {
     /// Any flipped bit and any truncation of the header is detected.
     #[test]
     fn damaged_headers_are_rejected() {
-        let bytes = ChunkHeader::new(chunk(), StoreId(5), b"data").encode();
+        let bytes = ChunkHeader::new(chunk(), SpaceIncarnation(5), b"data").encode();
         for bit in 0..8 * bytes.len() {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn blocks_are_verified_separately() {
         let mut data: Vec<u8> = (0..2 * BLOCK_BYTES + 9).map(|at| (at % 251) as u8).collect();
-        let header = ChunkHeader::new(chunk(), StoreId(5), &data);
+        let header = ChunkHeader::new(chunk(), SpaceIncarnation(5), &data);
         assert_eq!(header.verify(0, CHUNK_BYTES, &data), Ok(()));
         assert!(header.verify(0, CHUNK_BYTES, &data[..2 * BLOCK_BYTES]).is_err());
         data[BLOCK_BYTES] ^= 1;

@@ -96,14 +96,14 @@ impl Chunks {
         }
         let (chunk, mut buffer) = (ChunkId { blob, number }, WriteBuffer::with_capacity(data.len()));
         buffer.extend(&data);
-        let (request, (durable, outcome)) = (buffer.seal(chunk, placement.store), oneshot::channel());
+        let (request, (durable, outcome)) = (buffer.seal(chunk, placement.space), oneshot::channel());
         tokio::spawn(
             async move { replication::replicate(&node, &placement, (chunk, request), durable).await },
         );
         outcome.await.map_err(|_| Error::new(Code::Unavailable, "the node is stopping"))?
     }
 
-    /// Keeps the blobs that are released from now on readable for `ttl`. Another call with the same `holder` replaces the hold,
+    /// Stops collection for `ttl`, so that every blob that is in use now stays readable. Another call with the same `holder` replaces the hold,
     /// and a `ttl` of zero ends it.
     ///
     /// # Errors

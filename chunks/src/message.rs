@@ -3,10 +3,10 @@
 //! ```text
 //! message   length u32 · the encoded request or result · payload
 //! ```
-//! The payload is a chunk's file or a part of its data; it is passed on without being copied or parsed.
+//! The payload is a chunk's file or a part of its data. All targets of a write share one buffer.
 
 use crate::blob::{Blob, CHUNK_BYTES, ChunkId, Slot};
-use crate::format::{ChunkHeader, HEADER_BYTES, StoreId};
+use crate::format::{ChunkHeader, HEADER_BYTES, SpaceIncarnation};
 use crate::status::ChunkStatus;
 use bincode::{BorrowDecode, Decode, Encode};
 use bytes::{Buf, BufMut, Bytes};
@@ -42,7 +42,7 @@ pub(crate) enum Reply {
     /// The bytes are in the payload.
     Data {
         chunk_length: u32,
-        store: StoreId,
+        space: SpaceIncarnation,
     },
     Chunks(Vec<ChunkId>),
     Status(ChunkStatus),
@@ -137,8 +137,8 @@ impl WriteBuffer {
     }
 
     /// The finished request.
-    pub(crate) fn seal(mut self, chunk: ChunkId, store: StoreId) -> Bytes {
-        let header = ChunkHeader::new(chunk, store, &self.message[self.data_start..]).encode();
+    pub(crate) fn seal(mut self, chunk: ChunkId, space: SpaceIncarnation) -> Bytes {
+        let header = ChunkHeader::new(chunk, space, &self.message[self.data_start..]).encode();
         self.message[self.data_start - HEADER_BYTES..self.data_start].copy_from_slice(&header);
         self.message.into()
     }

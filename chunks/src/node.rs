@@ -10,7 +10,7 @@ use crate::blob::{ChunkId, Slot};
 use crate::cluster::{Cluster, Membership};
 use crate::config::Config;
 use crate::disk::Disk;
-use crate::format::StoreId;
+use crate::format::SpaceIncarnation;
 use crate::message::{self, ChunkError, Reply, Request};
 use crate::pacing::WritePacer;
 use crate::placement::Placement;
@@ -128,9 +128,9 @@ impl ChunkNode {
 
     /// Reads the placement, updates it if this node's map is newer, and returns what it read.
     pub(crate) async fn refresh_placement(&self) -> Result<Arc<Placement>, Error> {
-        let new_store = StoreId(self.random() as u64);
+        let new_space = SpaceIncarnation(self.random() as u64);
         let placement = Arc::new(
-            self.records.update_placement(&self.membership()?, new_store).await.map_err(without_effect)?,
+            self.records.update_placement(&self.membership()?, new_space).await.map_err(without_effect)?,
         );
         let is_news = |known: Option<Arc<Placement>>| {
             known.is_none_or(|known| known != placement && known.generation <= placement.generation)

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// The bytes per sync while keys are being written, and otherwise. The latter includes a header.
 const BUSY_STEP_BYTES: usize = 256 << 10;
@@ -28,12 +28,15 @@ const BUSY_ENTRIES_PER_SECOND: f64 = 50.0;
 /// The longest pause, so that one stalled sync does not hold back all writes.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
+/// A chunk that has waited this long for its turn is written unpaced. Otherwise uploads to a slow disk would time out.
+const TURN_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Writes chunk files at a pace that depends on the log's activity.
 pub(crate) struct WritePacer {
     cluster: Arc<dyn Cluster>,
     yield_percent: u32,
     sample: Mutex<LogSample>,
-    /// Held during a paced step and its pause.
+    /// Held while a chunk is written in paced steps.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -58,8 +61,8 @@ impl WritePacer {
     /// Appends `data` to `file` and syncs it.
     pub(crate) async fn write(&self, file: &dyn DiskFile, mut data: Bytes) -> io::Result<()> {
         self.sample.lock().chunks_since += 1;
+        let turn = if self.is_log_busy() { timeout(TURN_TIMEOUT, self.turn.lock()).await.ok() } else { None };
         while !data.is_empty() {
-            let turn = if self.is_log_busy() { Some(self.turn.lock().await) } else { None };
             let step_bytes = if turn.is_some() { BUSY_STEP_BYTES } else { IDLE_STEP_BYTES };
             // A short remainder does not get a sync of its own.
             let step = data.split_to(if data.len() < step_bytes * 9 / 8 { data.len() } else { step_bytes });

@@ -5,7 +5,7 @@
 
 use crate::blob::{SLOTS, Slot};
 use crate::cluster::Membership;
-use crate::format::StoreId;
+use crate::format::SpaceIncarnation;
 use bincode::{Decode, Encode};
 use proto::{Incarnation, NodeId, NodeState};
 
@@ -27,7 +27,7 @@ struct Member {
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Placement {
-    pub(crate) store: StoreId,
+    pub(crate) space: SpaceIncarnation,
     /// The epoch of the shard map that it was computed from.
     pub(crate) generation: u64,
     /// The copies that a chunk should have. Dead nodes count: their absence must not lower the durability of writes.
@@ -38,10 +38,10 @@ pub(crate) struct Placement {
 }
 
 impl Placement {
-    pub(crate) fn new(store: StoreId, membership: &Membership) -> Self {
+    pub(crate) fn new(space: SpaceIncarnation, membership: &Membership) -> Self {
         let (members, copies) = members_and_copies(membership);
         let targets = Slot::all().map(|slot| choose_targets(&members, slot)).collect();
-        Self { store, generation: membership.epoch.0, copies, members, targets }
+        Self { space, generation: membership.epoch.0, copies, members, targets }
     }
 
     /// Whether `membership` is newer, and calls for another placement.
@@ -135,7 +135,7 @@ mod tests {
             }
         };
         let nodes = (1..).zip(nodes).map(view).collect();
-        Placement::new(StoreId(1), &Membership { epoch: Epoch(1), level: FormatLevel(3), nodes })
+        Placement::new(SpaceIncarnation(1), &Membership { epoch: Epoch(1), level: FormatLevel(3), nodes })
     }
 
     fn slots_of(placement: &Placement, node: u64) -> usize {

@@ -1,7 +1,7 @@
 //! Reads a blob from whichever nodes have intact copies of it.
 
 use crate::blob::{Blob, CHUNK_BYTES, ChunkId};
-use crate::format::{BLOCK_BYTES, StoreId};
+use crate::format::{BLOCK_BYTES, SpaceIncarnation};
 use crate::message::{ChunkError, Reply, Request};
 use crate::node::{ChunkNode, DISK_TIMEOUT, PING_TIMEOUT};
 use bytes::{Bytes, BytesMut};
@@ -20,7 +20,7 @@ const READAHEAD_PIECES: usize = 3;
 /// Verified bytes of a chunk, and what its header says.
 pub(crate) struct ChunkData {
     pub(crate) chunk_length: u32,
-    pub(crate) store: StoreId,
+    pub(crate) space: SpaceIncarnation,
     pub(crate) bytes: Bytes,
 }
 
@@ -91,8 +91,8 @@ pub(crate) async fn read_chunk(
     if !failures.iter().any(|(_, error)| *error == ChunkError::Corrupt) {
         return Err(read_error(chunk, &failures));
     }
-    let is_reachable = |source: &NodeId| failures.contains(&(*source, ChunkError::Corrupt));
-    let holders: Vec<NodeId> = sources.iter().copied().filter(is_reachable).collect();
+    let has_corrupt_copy = |source: &NodeId| failures.contains(&(*source, ChunkError::Corrupt));
+    let holders: Vec<NodeId> = sources.iter().copied().filter(has_corrupt_copy).collect();
     let blocks = stream::iter(split(range, BLOCK_BYTES as u64))
         .then(|block| read_from_any(node, &holders, chunk, block));
     let blocks: Vec<ChunkData> = blocks.try_collect().await.map_err(|_| read_error(chunk, &failures))?;
@@ -114,11 +114,11 @@ async fn read_from_any(
         failures.clear();
         for &source in sources {
             match node.call(source, &request, timeout).await {
-                Ok((Reply::Data { chunk_length, store }, bytes))
+                Ok((Reply::Data { chunk_length, space }, bytes))
                     if bytes.len() as u64
                         == range.end.min(chunk_length.into()).saturating_sub(range.start) =>
                 {
-                    return Ok(ChunkData { chunk_length, store, bytes });
+                    return Ok(ChunkData { chunk_length, space, bytes });
                 }
                 Ok(_) => failures.push((source, ChunkError::unexpected_reply())),
                 Err(error) => failures.push((source, error)),

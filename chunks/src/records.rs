@@ -10,15 +10,15 @@
 //!
 //! The tag puts a record into the shard of the key that names the blob. Times are cluster time in ms.
 
-use crate::blob::{Blob, BlobId};
+use crate::blob::{Blob, BlobId, ChunkId, Slot};
 use crate::cluster::Membership;
-use crate::format::StoreId;
+use crate::format::SpaceIncarnation;
 use crate::placement::Placement;
 use bincode::BorrowDecode;
 use client::{Client, Error, Operation, Range, Reply, Transaction, Value};
 use proto::request::item::Record;
 use proto::{Code, IntoError, WritePrecondition, encode};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::OnceCell;
 
@@ -30,6 +30,9 @@ const COMMITTED: &str = "blob/";
 const GARBAGE: &str = "garbage/";
 const PLACEMENT: &str = "nodes/placement";
 const HOLDS: &str = "nodes/{hold}/";
+
+/// The deadline for reading blobs' records. It is short, because a group without a quorum must not stop the repair of other blobs.
+const READ_DEADLINE: Duration = Duration::from_secs(3);
 
 /// The most keys in one batch or transaction.
 const BATCH_KEYS: usize = 512;
@@ -160,16 +163,28 @@ impl Records {
 
     /// Reads each key by itself, linearizably.
     async fn without_record(&self, prefix: &str, blobs: BTreeSet<BlobId>) -> Result<BTreeSet<BlobId>, Error> {
-        let mut absent = BTreeSet::new();
+        let (client, mut absent) = (self.client.with_deadline(READ_DEADLINE)?, BTreeSet::new());
         for batch in Vec::from_iter(blobs).chunks(BATCH_KEYS) {
             let gets: Vec<_> = batch.iter().map(|blob| Operation::get(key_of(prefix, *blob))).collect();
-            for (blob, reply) in batch.iter().zip(self.client.batch(gets).await) {
+            for (blob, reply) in batch.iter().zip(client.batch(gets).await) {
                 if matches!(reply?, Reply::Value(None)) {
                     absent.insert(*blob);
                 }
             }
         }
         Ok(absent)
+    }
+
+    /// The chunks of all committed blobs, by slot.
+    pub(crate) async fn committed_chunks(&self) -> Result<BTreeMap<Slot, Vec<ChunkId>>, Error> {
+        let (mut scan, mut slots) =
+            (self.client.scan(Range::prefix(COMMITTED)), BTreeMap::<_, Vec<_>>::new());
+        while let Some(page) = scan.next_page().await? {
+            let blobs =
+                page.records.iter().filter_map(|record| parse_blob_record(&record.key, &record.value));
+            blobs.flat_map(Blob::chunks).for_each(|chunk| slots.entry(chunk.slot()).or_default().push(chunk));
+        }
+        Ok(slots)
     }
 
     /// Aborts the pending blobs whose writers have stopped renewing them; returns how many.
@@ -240,11 +255,11 @@ impl Records {
         Ok(())
     }
 
-    /// The stored placement, after bringing it up to `membership`. The first one gets the id `new_store`.
+    /// The stored placement, after bringing it up to `membership`. The first one gets the id `new_space`.
     pub(crate) async fn update_placement(
         &self,
         membership: &Membership,
-        new_store: StoreId,
+        new_space: SpaceIncarnation,
     ) -> Result<Placement, Error> {
         loop {
             let found = self.client.get(PLACEMENT).await?;
@@ -257,7 +272,7 @@ impl Records {
                     return Err(unreadable(PLACEMENT.as_bytes(), &"it lacks slots"));
                 }
                 Some(stored) if !stored.is_outdated_by(membership) => return Ok(stored),
-                stored => Placement::new(stored.map_or(new_store, |stored| stored.store), membership),
+                stored => Placement::new(stored.map_or(new_space, |stored| stored.space), membership),
             };
             let transaction = self.client.transaction().when(PLACEMENT, Value::unchanged(found.as_ref()));
             if transaction.put(PLACEMENT, encode(&placement)).commit().await?.held {

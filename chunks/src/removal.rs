@@ -1,10 +1,15 @@
 //! Decides whether a node may leave the cluster without costing a chunk a copy.
 
+use crate::blob::{ChunkId, Slot};
 use crate::message::{ChunkError, Reply, Request};
 use crate::node::{ChunkNode, PING_TIMEOUT};
+use crate::placement::Placement;
+use crate::records::without_effect;
 use crate::status::ChunkStatus;
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use proto::{Code, Error, NodeId, NodeState, NodeView};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The status of every node. Dead nodes are not asked. Empty in a cluster whose nodes may not know the request.
@@ -24,42 +29,80 @@ pub(crate) async fn survey(node: &Arc<ChunkNode>) -> Vec<(NodeId, Result<ChunkSt
 }
 
 pub(crate) async fn check_removable(node: &Arc<ChunkNode>, leaver: NodeId) -> Result<(), Error> {
+    if node.cluster.membership().is_none() {
+        return refuse(format!("{} has no shard map yet", node.id));
+    }
     let statuses = survey(node).await;
-    let stores_chunks = statuses.iter().any(|(_, status)| match status {
+    let stores_chunks = statuses.iter().any(|(other, status)| match status {
         Ok(status) => status.generation > 0,
-        // Only a node that has chunks can answer with an error.
-        Err(error) => !matches!(error, ChunkError::Unreachable(_)),
+        // A node without chunks answers at once, and never with an error.
+        Err(error) => *other == node.id || !matches!(error, ChunkError::Unreachable(_)),
     });
-    let Some((_, own_status)) = statuses.iter().find(|(id, _)| *id == leaver).filter(|_| stores_chunks)
+    let Some((_, leaver_status)) = statuses.iter().find(|(id, _)| *id == leaver).filter(|_| stores_chunks)
     else {
         return Ok(());
     };
-    let refuse = |why: String| Err(Error::new(Code::Unavailable, why));
     let placement = node.refresh_placement().await?;
     if placement.is_member(leaver) {
         return refuse(format!("{leaver} is assigned chunks of files: drain it first"));
     }
-    let is_current = |status: &ChunkStatus| status.generation == placement.generation;
-    match own_status {
-        Ok(status) if is_current(status) && status.unchecked_slots == 0 && status.surplus_chunks == 0 => {
-            Ok(())
+    let is_done =
+        |status: &ChunkStatus| status.generation == placement.generation && status.unchecked_slots == 0;
+    match leaver_status {
+        Ok(status) if is_done(status) && status.surplus_chunks == 0 => return Ok(()),
+        // A routine sweep must not make a drained node look busy. It accepts no chunks, so empty slots stay empty.
+        Ok(status)
+            if status.generation == placement.generation
+                && status.chunks + status.surplus_chunks == 0
+                && is_empty(node, leaver).await =>
+        {
+            return Ok(());
         }
+        Ok(ChunkStatus { chunks, bytes, .. }) => {
+            return refuse(format!(
+                "{leaver} still hands off its chunks: {chunks} chunks of {bytes} bytes are left"
+            ));
+        }
+        Err(_) => {}
+    }
+    statuses.iter().filter(|(id, _)| *id != leaver).try_for_each(|(other, status)| match status {
+        Ok(status) if is_done(status) => Ok(()),
         Ok(status) => refuse(format!(
-            "{leaver} still hands off its chunks: {} chunks of {} bytes are left",
-            status.chunks, status.bytes
+            "{other} still copies the chunks of {leaver}: {} of 256 slots are left",
+            status.unchecked_slots.max(1)
         )),
-        // Every acknowledged chunk had a second copy. With all other nodes done, it is on its new targets.
-        Err(_) => {
-            statuses.iter().filter(|(id, _)| *id != leaver).try_for_each(|(other, status)| match status {
-                Ok(status) if is_current(status) && status.unchecked_slots == 0 => Ok(()),
-                Ok(status) => refuse(format!(
-                    "{other} still copies the chunks of {leaver}: {} of 256 slots are left",
-                    status.unchecked_slots.max(1)
-                )),
-                Err(_) => refuse(format!(
-                    "neither {leaver} nor {other} answers, and they may hold the only copies of some chunks"
-                )),
-            })
+        Err(_) => refuse(format!(
+            "neither {leaver} nor {other} answers, and they may hold the only copies of some chunks"
+        )),
+    })?;
+    // The others have copied all that they could find, but the silent node may have had the only copy.
+    match count_lost_blobs(node, &placement).await? {
+        0 => Ok(()),
+        lost => {
+            refuse(format!("{leaver} does not answer, and may hold the only copies of {lost} files or parts"))
         }
     }
+}
+
+async fn is_empty(node: &Arc<ChunkNode>, other: NodeId) -> bool {
+    let is_slot_empty =
+        |slot| async move { node.list_remote(other, slot).await.is_ok_and(|chunks| chunks.is_empty()) };
+    stream::iter(Slot::all()).all(is_slot_empty).await
+}
+
+/// The committed blobs with a chunk that none of its targets lists.
+async fn count_lost_blobs(node: &Arc<ChunkNode>, placement: &Placement) -> Result<usize, Error> {
+    let mut lost = BTreeSet::new();
+    for (slot, chunks) in node.records.committed_chunks().await.map_err(without_effect)? {
+        let listings =
+            join_all(placement.targets(slot).iter().map(|target| node.list_remote(*target, slot))).await;
+        let is_listed = |chunk: &ChunkId| listings.iter().flatten().any(|listing| listing.contains(chunk));
+        lost.extend(chunks.iter().filter(|chunk| !is_listed(chunk)).map(|chunk| chunk.blob));
+    }
+    let collected_meanwhile = node.records.find_unreferenced(lost.clone()).await.map_err(without_effect)?;
+    Ok(lost.len() - collected_meanwhile.len())
+}
+
+fn refuse(why: String) -> Result<(), Error> {
+    Err(Error::new(Code::Unavailable, why))
 }

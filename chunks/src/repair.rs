@@ -5,8 +5,8 @@
 
 use crate::blob::{CHUNK_BYTES, ChunkId, Slot};
 use crate::format::{ChunkHeader, HEADER_BYTES};
-use crate::message::{ChunkError, LIST_CHUNKS_MAX, Reply, Request};
-use crate::node::{ChunkNode, DISK_TIMEOUT};
+use crate::message::{ChunkError, Request};
+use crate::node::ChunkNode;
 use crate::pacing::RateLimiter;
 use crate::placement::Placement;
 use crate::reader::{read_chunk, sources};
@@ -79,20 +79,27 @@ impl SlotCheck<'_> {
         let node = self.node;
         node.store.open().await?;
         let mut local = node.store.list(self.slot).await?;
+        // Copying goes on if the records cannot be read: it is most urgent when nodes have failed.
+        let collected = self.delete_garbage(&mut local).await;
+        match self.placement.targets(self.slot).contains(&node.id) {
+            true => self.fetch_missing(&local, collected.is_ok()).await.and(collected),
+            false => self.hand_off(&local).await.and(collected),
+        }
+    }
+
+    /// Deletes the chunks that have no record, and takes them out of `local`.
+    async fn delete_garbage(&mut self, local: &mut BTreeMap<ChunkId, u64>) -> Result<(), ChunkError> {
         let unreferenced =
-            node.records.find_unreferenced(local.keys().map(|chunk| chunk.blob).collect()).await?;
+            self.node.records.find_unreferenced(local.keys().map(|chunk| chunk.blob).collect()).await?;
         let garbage =
             local.extract_if(.., |chunk, _| unreferenced.contains(&chunk.blob)).map(|(chunk, _)| chunk);
-        if let Some(blob) = node.delete_unreferenced(garbage.collect()).await?.first() {
+        if let Some(blob) = self.node.delete_unreferenced(garbage.collect()).await?.first() {
             self.warning = Some(format!(
                 "chunks such as those of blob {blob} are kept although they have no record, because they belong to another \
                  cluster or to a dropped space: restore a backup, or delete their files"
             ));
         }
-        match self.placement.targets(self.slot).contains(&node.id) {
-            true => self.fetch_missing(&local).await,
-            false => self.hand_off(&local).await,
-        }
+        Ok(())
     }
 
     fn set_backlog(&self, missing: usize, surplus: usize) {
@@ -100,21 +107,29 @@ impl SlotCheck<'_> {
             Backlog { missing: missing as u64, surplus: surplus as u64 };
     }
 
-    async fn fetch_missing(&mut self, local: &BTreeMap<ChunkId, u64>) -> Result<(), ChunkError> {
+    async fn fetch_missing(
+        &mut self,
+        local: &BTreeMap<ChunkId, u64>,
+        can_read_records: bool,
+    ) -> Result<(), ChunkError> {
         let node = self.node;
         let nodes = node.membership()?.nodes.into_iter();
-        // A dead node that returns starts a new generation.
+        // A dead node that returns starts a new generation, or hands its chunks off.
         let others: Vec<NodeId> = nodes
             .filter(|view| view.state != NodeState::Dead && view.node != node.id)
             .map(|view| view.node)
             .collect();
-        let listings = join_all(others.iter().map(|other| self.list_remote(*other))).await;
+        let listings = join_all(others.iter().map(|other| node.list_remote(*other, self.slot))).await;
         let elsewhere = listings.iter().flatten().flatten().filter(|chunk| !local.contains_key(chunk));
         let corrupt = local.keys().filter(|chunk| node.store.is_corrupt(**chunk));
         let mut missing: BTreeSet<ChunkId> = elsewhere.chain(corrupt).copied().collect();
-        let unreferenced =
-            node.records.find_unreferenced(missing.iter().map(|chunk| chunk.blob).collect()).await?;
-        missing.retain(|chunk| !unreferenced.contains(&chunk.blob));
+        let mut unread = Ok(());
+        if can_read_records {
+            match node.records.find_unreferenced(missing.iter().map(|chunk| chunk.blob).collect()).await {
+                Ok(unreferenced) => missing.retain(|chunk| !unreferenced.contains(&chunk.blob)),
+                Err(error) => unread = Err(error.into()),
+            }
+        }
         let mut left = missing.len();
         self.set_backlog(left, 0);
         let mut failure = None;
@@ -134,13 +149,13 @@ impl SlotCheck<'_> {
             ));
             return Err(error);
         }
-        listings.into_iter().try_for_each(|listing| listing.map(drop))
+        listings.into_iter().try_for_each(|listing| listing.map(drop)).and(unread)
     }
 
     async fn fetch(&self, chunk: ChunkId) -> Result<(), ChunkError> {
         let node = self.node;
         node.store.measure_free_bytes().await?;
-        if node.store.free_bytes() == 0 {
+        if node.store.free_bytes() < (HEADER_BYTES + CHUNK_BYTES) as u64 {
             return Err(ChunkError::Full);
         }
         let mut sources = sources(node, chunk).await?;
@@ -148,7 +163,7 @@ impl SlotCheck<'_> {
         sources.retain(|source| *source != node.id || node.store.is_corrupt(chunk));
         let data = read_chunk(node, &sources, chunk, 0..CHUNK_BYTES as u64).await?;
         self.limiter.acquire(data.bytes.len() as u64).await;
-        let header = ChunkHeader::new(chunk, data.store, &data.bytes).encode();
+        let header = ChunkHeader::new(chunk, data.space, &data.bytes).encode();
         node.store.write(chunk, [&header[..], &data.bytes].concat().into()).await?;
         let mut counters = node.counters.lock();
         counters.repaired_chunks += 1;
@@ -164,7 +179,7 @@ impl SlotCheck<'_> {
         if left == 0 {
             return Ok(());
         }
-        let listings = join_all(targets.iter().map(|target| self.list_remote(*target))).await;
+        let listings = join_all(targets.iter().map(|target| node.list_remote(*target, self.slot))).await;
         let lists = |listing: &Result<BTreeSet<ChunkId>, _>, chunk: &ChunkId| {
             listing.as_ref().is_ok_and(|listed| listed.contains(chunk))
         };
@@ -187,7 +202,7 @@ impl SlotCheck<'_> {
                 .await;
             let request = Request::Confirm { generation, chunks: batch.to_vec() };
             let confirmed =
-                try_join_all(targets.iter().map(|target| self.request_chunks(*target, &request))).await?;
+                try_join_all(targets.iter().map(|target| node.request_chunks(*target, &request))).await?;
             for &chunk in batch {
                 if confirmed.iter().all(|held| held.contains(&chunk)) {
                     node.remove_surplus(chunk, generation).await?;
@@ -200,30 +215,6 @@ impl SlotCheck<'_> {
             Ok(())
         } else {
             Err(ChunkError::Failed(format!("{left} chunks have not reached their targets")))
-        }
-    }
-
-    async fn list_remote(&self, other: NodeId) -> Result<BTreeSet<ChunkId>, ChunkError> {
-        if self.node.peers.is_suspect(other) {
-            return Err(ChunkError::Unreachable(format!("{other} does not answer")));
-        }
-        let mut chunks = BTreeSet::new();
-        loop {
-            let page = self
-                .request_chunks(other, &Request::List { slot: self.slot, after: chunks.last().copied() })
-                .await?;
-            let is_last = page.len() < LIST_CHUNKS_MAX;
-            chunks.extend(page);
-            if is_last {
-                return Ok(chunks);
-            }
-        }
-    }
-
-    async fn request_chunks(&self, other: NodeId, request: &Request) -> Result<Vec<ChunkId>, ChunkError> {
-        match self.node.call(other, request, DISK_TIMEOUT).await? {
-            (Reply::Chunks(chunks), _) => Ok(chunks),
-            _ => Err(ChunkError::unexpected_reply()),
         }
     }
 }

@@ -27,7 +27,7 @@ pub struct BlobWriter {
     blob: Blob,
     expected_bytes: Option<u64>,
     buffer: Option<WriteBuffer>,
-    /// A permit for each chunk with a copy in flight.
+    /// A permit for each chunk with a copy in flight. Closed once the pending record is gone.
     window: Arc<Semaphore>,
     /// The outcomes of the chunks that are not known to be durable, oldest first.
     outcomes: VecDeque<oneshot::Receiver<Result<(), Error>>>,
@@ -126,7 +126,9 @@ impl BlobWriter {
         let Some(buffer) = self.buffer.take() else { return Ok(()) };
         self.wait_for_outcomes(WINDOW_CHUNKS as usize - 1).await?;
         let (node, bytes) = (self.node.clone(), buffer.data_bytes());
-        let in_window = self.window.clone().acquire_owned().await.expect("the semaphore is never closed");
+        let expired =
+            |_| Error::new(Code::Unavailable, "the upload expired while its node was paused or cut off");
+        let in_window = self.window.clone().acquire_owned().await.map_err(expired)?;
         let memory = node
             .upload_memory
             .clone()
@@ -140,7 +142,7 @@ impl BlobWriter {
         let (durable, outcome) = oneshot::channel();
         self.outcomes.push_back(outcome);
         tokio::spawn(async move {
-            replicate(&node, &placement, (chunk, buffer.seal(chunk, placement.store)), durable).await;
+            replicate(&node, &placement, (chunk, buffer.seal(chunk, placement.space)), durable).await;
             drop((in_window, memory));
         });
         Ok(())
@@ -205,8 +207,13 @@ async fn supervise_pending(
             Ok(Err(_)) => return,
             Err(_) => {
                 // If the record expires, the commit fails.
-                if let Err(error) = node.records.renew(id, ttl).await {
-                    tracing::debug!(node = %node.id, blob = %id, %error, "a pending blob was not renewed");
+                match node.records.renew(id, ttl).await {
+                    Ok(true) => {}
+                    // The writer need not send the rest.
+                    Ok(false) => window.close(),
+                    Err(error) => {
+                        tracing::debug!(node = %node.id, blob = %id, %error, "a pending blob was not renewed")
+                    }
                 }
             }
         }

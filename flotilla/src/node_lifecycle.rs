@@ -3,7 +3,7 @@
 use crate::descriptors::FdLimitedNetwork;
 use crate::peer_check::PeerProber;
 use crate::readiness::{ReadinessProbeState, StartupWaitTimers};
-use crate::services::{self, ChunkStorageSlot, ServiceStartupContext};
+use crate::services::{self, ChunkStorageCell, ServiceStartupContext};
 use crate::tls_network;
 use crate::trace_export::TraceExportHandle;
 use crate::unready_report;
@@ -71,7 +71,7 @@ pub(crate) struct RunningNode {
     node: Node,
     services: Services,
     /// The node's hooks refer to it weakly.
-    _chunk_storage: ChunkStorageSlot,
+    _chunk_storage: ChunkStorageCell,
     exporting: TraceExportHandle,
     authenticator: Arc<Authenticator>,
     readiness: Arc<ReadinessProbeState>,
@@ -135,7 +135,7 @@ pub(crate) async fn start_node(
         .map_err(|error| Failure::Failed(format!("{node} cannot start a thread: {error}")))?;
     let (authenticator, tls) = (surroundings.access.authenticator.clone(), surroundings.tls.clone());
     let (tracer, exporting) = TraceExportHandle::start_exporter(surroundings.traces.clone(), &config)?;
-    let (clock_skew, chunk_storage) = (SharedClockSkew::default(), ChunkStorageSlot::default());
+    let (clock_skew, chunk_storage) = (SharedClockSkew::default(), ChunkStorageCell::default());
     let (hooks, services) = services::create_service_hooks(
         &config,
         surroundings,

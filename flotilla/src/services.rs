@@ -3,7 +3,7 @@
 mod chunk_storage;
 mod in_process;
 
-pub(crate) use chunk_storage::ChunkStorageSlot;
+pub(crate) use chunk_storage::ChunkStorageCell;
 pub(crate) use service_catalog::all_services;
 
 use crate::trace_export::TraceExportConfig;
@@ -54,7 +54,7 @@ pub(crate) fn create_service_hooks(
     surroundings: ServiceStartupContext,
     tracer: Tracer,
     clock_skew: SharedClockSkew,
-    chunk_storage: &ChunkStorageSlot,
+    chunk_storage: &ChunkStorageCell,
 ) -> Result<(ServiceHttpHooks, oneshot::Receiver<Services>), Failure> {
     let ServiceStartupContext { mut settings, custom_settings, chunks, log, playground, access, tls, .. } =
         surroundings;

@@ -1,9 +1,9 @@
 //! What this node knows of the others, and the hints that it owes them. A restart loses both, and makes up for that by hinting
 //! every slot to every node.
 
-use super::{ChunkNode, PING_TIMEOUT};
-use crate::blob::Slot;
-use crate::message::Request;
+use super::{ChunkNode, DISK_TIMEOUT, PING_TIMEOUT};
+use crate::blob::{ChunkId, Slot};
+use crate::message::{ChunkError, LIST_CHUNKS_MAX, Reply, Request};
 use crate::placement::Placement;
 use crate::status::ChunkStatus;
 use parking_lot::Mutex;
@@ -60,6 +60,38 @@ impl Peers {
 }
 
 impl ChunkNode {
+    /// The chunks that `other` has in `slot`.
+    pub(crate) async fn list_remote(
+        self: &Arc<Self>,
+        other: NodeId,
+        slot: Slot,
+    ) -> Result<BTreeSet<ChunkId>, ChunkError> {
+        if self.peers.is_suspect(other) {
+            return Err(ChunkError::Unreachable(format!("{other} does not answer")));
+        }
+        let mut chunks = BTreeSet::new();
+        loop {
+            let page =
+                self.request_chunks(other, &Request::List { slot, after: chunks.last().copied() }).await?;
+            let is_last = page.len() < LIST_CHUNKS_MAX;
+            chunks.extend(page);
+            if is_last {
+                return Ok(chunks);
+            }
+        }
+    }
+
+    pub(crate) async fn request_chunks(
+        self: &Arc<Self>,
+        other: NodeId,
+        request: &Request,
+    ) -> Result<Vec<ChunkId>, ChunkError> {
+        match self.call(other, request, DISK_TIMEOUT).await? {
+            (Reply::Chunks(chunks), _) => Ok(chunks),
+            _ => Err(ChunkError::unexpected_reply()),
+        }
+    }
+
     /// Pings a node, which activates it, and delivers the hints that it is owed.
     pub(crate) async fn ping(self: &Arc<Self>, node: NodeId) {
         let slots = std::mem::take(&mut self.peers.0.lock().entry(node).or_default().hints);

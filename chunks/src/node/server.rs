@@ -6,7 +6,7 @@ use crate::format::{ChunkHeader, HEADER_BYTES};
 use crate::message::{self, ChunkError, LIST_CHUNKS_MAX, Reply, Request};
 use bytes::Bytes;
 use std::collections::BTreeSet;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -23,7 +23,7 @@ impl ChunkNode {
             }
             Request::Read { chunk, start, end } => {
                 let (header, data) = self.read_local(chunk, start as usize..end as usize).await?;
-                return Ok((Reply::Data { chunk_length: header.length, store: header.store }, data));
+                return Ok((Reply::Data { chunk_length: header.length, space: header.space }, data));
             }
             Request::List { slot, after } => {
                 let chunks = self.store.list(slot).await?.into_keys();
@@ -94,8 +94,7 @@ impl ChunkNode {
             }
             return Err(ChunkError::Missing);
         }
-        let is_bad_sector = rustix::io::Errno::from_io_error(&error) == Some(rustix::io::Errno::IO);
-        if error.kind() != ErrorKind::InvalidData && !is_bad_sector {
+        if !is_corruption(&error) {
             return Err(error.into());
         }
         if self.store.mark_corrupt(chunk) {
@@ -133,12 +132,12 @@ impl ChunkNode {
             return Ok(kept);
         }
         // Read after the records, so that it is the id of the space that lacked them, or of a later one.
-        let store = self.refresh_placement().await?.store;
+        let space = self.refresh_placement().await?.space;
         for chunk in chunks {
             match self.store.read(chunk, 0..0).await {
-                Ok((header, _)) if header.store != store => kept.extend([chunk.blob]),
+                Ok((header, _)) if header.space != space => kept.extend([chunk.blob]),
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
-                Err(error) if error.kind() != ErrorKind::InvalidData => return Err(error.into()),
+                Err(error) if !is_corruption(&error) => return Err(error.into()),
                 Ok(_) | Err(_) => {
                     let was_there = self.store.remove(chunk).await?;
                     self.counters.lock().collected_chunks += u64::from(was_there);
@@ -147,4 +146,10 @@ impl ChunkNode {
         }
         Ok(kept)
     }
+}
+
+/// Whether a read failed on a checksum or a bad sector, rather than for a passing reason such as a lack of descriptors.
+fn is_corruption(error: &io::Error) -> bool {
+    error.kind() == ErrorKind::InvalidData
+        || rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::IO)
 }

@@ -17,9 +17,9 @@ const _: () = assert!(chunks::MESSAGE_BYTES_MAX <= raftstore::CHUNK_MESSAGE_BYTE
 
 /// Owns a node's chunk storage, from when its services are assembled.
 #[derive(Clone, Default)]
-pub(crate) struct ChunkStorageSlot(Arc<OnceLock<Chunks>>);
+pub(crate) struct ChunkStorageCell(Arc<OnceLock<Chunks>>);
 
-impl ChunkStorageSlot {
+impl ChunkStorageCell {
     pub(crate) fn fill(&self, chunks: Chunks) {
         assert!(self.0.set(chunks).is_ok(), "a node has one chunk storage");
     }

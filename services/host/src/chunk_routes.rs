@@ -105,7 +105,7 @@ async fn removal(
 }
 
 async fn check_removable(host: &Host, node: NodeId) -> Result<(), Error> {
-    let Some(storage) = host.chunks().ok().filter(|storage| storage.check_supported().is_ok()) else {
+    let Ok(storage) = host.chunks() else {
         return Ok(());
     };
     // Only the error matters: a cluster without files need not wait for nodes that are down.

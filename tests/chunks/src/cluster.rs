@@ -196,6 +196,11 @@ impl SimulatedCluster {
         self.store.lock().cross_shard_transactions
     }
 
+    /// Makes reads of the keys with this prefix fail, and restores all others.
+    pub fn make_unavailable(&self, prefix: Option<&'static str>) {
+        self.store.lock().unavailable_prefix = prefix;
+    }
+
     /// Makes writes to a node's disk fail once it holds this much.
     pub fn set_disk_capacity(&self, node: u64, bytes: Option<u64>) {
         self.nodes.lock()[&node].disk.lock().capacity_bytes = bytes;

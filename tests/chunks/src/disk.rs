@@ -11,7 +11,9 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Damage that the disk does not report.
+const EIO: i32 = 5;
+
+/// Damage that the disk does not report when it happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SilentFault {
     /// One bit is flipped.
@@ -20,6 +22,8 @@ pub enum SilentFault {
     Torn,
     /// A write never reached the platter: its range holds zeros.
     Lost,
+    /// Reading it fails with an I/O error.
+    Unreadable,
     /// The whole file is gone.
     Deleted,
 }
@@ -28,6 +32,7 @@ pub enum SilentFault {
 struct Inode {
     data: Vec<u8>,
     synced_bytes: usize,
+    is_unreadable: bool,
 }
 
 type Directory = BTreeMap<String, Arc<Mutex<Inode>>>;
@@ -53,7 +58,7 @@ impl DiskState {
         self.files = paths.into_iter().filter_map(survivor).collect();
         self.durable_files = self.files.clone();
         for inode in self.files.values() {
-            let Inode { data, synced_bytes } = &mut *inode.lock();
+            let Inode { data, synced_bytes, .. } = &mut *inode.lock();
             let intact = *synced_bytes + world.below(data.len() - *synced_bytes + 1);
             match world.below(2) {
                 0 => data.truncate(intact),
@@ -74,8 +79,9 @@ impl DiskState {
     /// Damages the file at `offset`, which must lie within it.
     pub(crate) fn damage(&mut self, path: &str, fault: SilentFault, offset: usize) {
         let inode = self.files[path].clone();
-        let Inode { data, synced_bytes } = &mut *inode.lock();
+        let Inode { data, synced_bytes, is_unreadable } = &mut *inode.lock();
         match fault {
+            SilentFault::Unreadable => *is_unreadable = true,
             SilentFault::Flipped => data[offset] ^= 4,
             SilentFault::Torn => data.truncate(offset),
             SilentFault::Lost => data[offset..].iter_mut().take(4096).for_each(|byte| *byte = 0),
@@ -154,7 +160,11 @@ impl Disk for SimulatedDisk {
     fn read(&self, path: &str, ranges: [Range<u64>; 2]) -> BoxFuture<'static, io::Result<[Bytes; 2]>> {
         let path = path.to_owned();
         self.operate(false, move |disk| {
-            let data = &disk.files.get(&path).ok_or(ErrorKind::NotFound)?.lock().data;
+            let Inode { data, is_unreadable, .. } =
+                &*disk.files.get(&path).ok_or(ErrorKind::NotFound)?.lock();
+            if *is_unreadable {
+                return Err(io::Error::from_raw_os_error(EIO));
+            }
             let within = |offset: u64| data.len().min(offset as usize);
             Ok(ranges.map(|range| Bytes::copy_from_slice(&data[within(range.start)..within(range.end)])))
         })

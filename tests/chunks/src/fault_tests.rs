@@ -210,6 +210,49 @@ fn other_nodes_stand_in_for_unreachable_targets() {
     });
 }
 
+/// Repair goes on while the blobs' records cannot be read, and deletes nothing.
+#[test]
+fn repair_does_not_wait_for_records() {
+    run(async {
+        let cluster = SimulatedCluster::new(1, 3);
+        let (model, path) = with_one_object(&cluster).await;
+        cluster.make_unavailable(Some("blob/"));
+        cluster.start_with_empty_disk(3);
+        cluster.wait_until("the copy is back", async || cluster.files()[&path] == [1, 2, 3]).await;
+        cluster.make_unavailable(None);
+        model.check_settled(&cluster).await;
+    });
+}
+
+/// A chunk on a bad sector is collected like any other.
+#[test]
+fn an_unreadable_chunk_is_collected() {
+    run(async {
+        let cluster = SimulatedCluster::new(1, 3);
+        let (model, path) = with_one_object(&cluster).await;
+        cluster.damage(2, &path, SilentFault::Unreadable, 0);
+        assert!(model.write(&cluster, 1, "a", None).await);
+        assert_eq!(cluster.settle().await, 0);
+    });
+}
+
+/// A dead node cannot be removed while it has the only copy of a chunk, as after a cluster has grown from one node.
+#[test]
+fn the_only_holder_is_not_removable() {
+    run(async {
+        let cluster = SimulatedCluster::new(1, 1);
+        with_one_object(&cluster).await;
+        cluster.kill(1);
+        cluster.set_state(1, NodeState::Dead);
+        (2..=4).for_each(|node| cluster.start_with_empty_disk(node));
+        // As the first request for a file would, this starts the new nodes' chunk storage.
+        read(&cluster, 2, "a").await.unwrap_err();
+        wait(10).await;
+        let refusal = cluster.chunks(2).check_removable(NodeId(1)).await.unwrap_err();
+        assert!(refusal.message.contains("the only copies of 1 files"), "{refusal}");
+    });
+}
+
 /// Injects one random fault, and ends it.
 async fn inject_fault(cluster: &SimulatedCluster) {
     let (node, seconds) = (1 + cluster.below(5) as u64, 1 + cluster.below(12) as u64);

@@ -30,6 +30,8 @@ pub(crate) struct Store {
     revision: u64,
     /// The share of transactions that report an unknown outcome; half of these take effect.
     pub(crate) lost_percent: usize,
+    /// Reads of keys with this prefix fail, as if their group had no quorum.
+    pub(crate) unavailable_prefix: Option<&'static str>,
     /// Whether reads take time, so that other nodes can write between two of them.
     pub(crate) delays_reads: bool,
     /// The transactions whose keys were in several shards.
@@ -81,6 +83,11 @@ impl Store {
     fn read(&self, space: &str, operation: &Operation<'_>) -> Result<Reply<'_>, Error> {
         let at = |key: &[u8]| (space.to_owned(), Bytes::copy_from_slice(key));
         match *operation {
+            Operation::Get { key }
+                if self.unavailable_prefix.is_some_and(|prefix| key.starts_with(prefix.as_bytes())) =>
+            {
+                Err(Error::new(Code::NoLeader, "the group has no quorum"))
+            }
             Operation::Get { key } => {
                 let KeyReadResult { value, version, revision } =
                     self.keys.get(&at(key)).ok_or_else(not_found)?;
