@@ -17,7 +17,7 @@ pub(crate) const TRANSFER_TTL_MS: CustomSetting = CustomSetting::new::<NonZeroU6
 const SWEEP_INTERVAL_MS_MIN: u64 = 200;
 const SWEEP_INTERVAL_MS_MAX: u64 = 60_000;
 
-/// Runs on one node at a time.
+/// Safe on several nodes at once: each deletion is conditional.
 pub(crate) async fn expire_transfers(host: Host) -> Result<(), Failure> {
     let Ok(chunks) = host.chunks() else { return Ok(()) };
     // This client creates no space, so a cluster without files gets none.

@@ -64,7 +64,7 @@ impl Service for Files {
         Parts::new()
             .routes(routes::routes())
             .task(Objects::sweeper_task())
-            .task(Task::on_one_node("expire-transfers", expiry::expire_transfers))
+            .task(Task::on_every_node("expire-transfers", expiry::expire_transfers))
             .page(ConsolePage::new("Files", page::render))
     }
 }

@@ -3,7 +3,8 @@
 //! A bucket and its objects are in different shards, and a put must stay a transaction in one shard. So the deleter marks the
 //! bucket, scans for objects, and deletes the bucket if the mark is untouched; a writer reads the bucket after its commit and
 //! removes any mark. Either the scan sees the object, or the writer sees the mark or that the bucket is gone. In the last case
-//! the object is an *orphan*: the writer deletes it, or the sweeper does if the writer died.
+//! the object is an *orphan*: the writer deletes it. If the writer dies, the object appears when the bucket is created again.
+//! Nothing sweeps orphans, because the loss of one bucket key would then delete all files of that bucket.
 
 use crate::commit::{Backoff, Stored};
 use crate::object::check_length;
@@ -166,7 +167,7 @@ impl Objects {
 
     /// Deletes an object if its bucket does not exist; returns whether the object is gone. This rare transaction spans two
     /// shards, so that it cannot hit an object in a new bucket of the same name.
-    pub(crate) async fn delete_orphan(&self, path: &ObjectPath) -> Result<bool, Error> {
+    async fn delete_orphan(&self, path: &ObjectPath) -> Result<bool, Error> {
         let key = keys::object(path);
         let Some(orphan) = self.load::<ObjectRecord>(&key).await? else { return Ok(true) };
         let transaction = self.begin_release(path, Some(&orphan)).await?.delete(key);

@@ -22,7 +22,7 @@
 //! | uploads | `create_upload`, `upload`, `set_upload_size`, `abort_upload` | `upload_lifecycle.rs` |
 //! | parts | `put_part`, `put_part_at`, `parts` | `parts.rs` |
 //! | completion | `complete_parts`, `complete`, `concatenate` | `completion.rs` |
-//! | cleanup | `sweeper_task`, `run_sweeper`, `sweep` | `sweeper.rs` |
+//! | cleanup | `sweeper_task`, `sweep` | `sweeper.rs` |
 //!
 //! ```no_run
 //! # async fn example(host: &service_host::Host) -> Result<(), service_objects::Error> {

@@ -1,11 +1,11 @@
-//! Cleanup: removes the parts of closed uploads, expired uploads, and objects whose bucket is gone.
+//! Cleanup: removes the parts of closed uploads, and expired uploads.
 //!
 //! Every step is a transaction that requires what it read to be unchanged, so a step may be interrupted, repeated, or run by
 //! several nodes at once.
 
 use crate::commit::Stored;
 use crate::record::{self, PartRecord, UploadRecord, UploadState};
-use crate::{Error, ObjectPath, Objects, UploadId, keys};
+use crate::{Error, Objects, UploadId, keys};
 use client::Range;
 use proto::Code;
 use service_host::{Host, Task};
@@ -19,9 +19,10 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 const BATCH_KEYS: usize = 500;
 
 impl Objects {
-    /// The one-node task that runs the sweeper. Every service that creates uploads adds it.
+    /// The task that runs the sweeper. Every service that creates uploads adds it. It runs on every node, because electing one
+    /// would write keys in clusters that have no files.
     pub fn sweeper_task() -> Task {
-        Task::on_one_node("sweep-uploads", |host: Host| async move {
+        Task::on_every_node("sweep-uploads", |host: Host| async move {
             match host.chunks() {
                 // This client creates no space, so a cluster without files gets none.
                 Ok(chunks) => match Self::new(host.client().clone(), chunks.clone()).run_sweeper().await {},
@@ -31,7 +32,7 @@ impl Objects {
     }
 
     /// Sweeps once a minute.
-    pub async fn run_sweeper(&self) -> Infallible {
+    async fn run_sweeper(&self) -> Infallible {
         loop {
             tokio::time::sleep(SWEEP_INTERVAL).await;
             match self.sweep().await {
@@ -41,7 +42,7 @@ impl Objects {
         }
     }
 
-    /// Aborts expired uploads, finishes the cleanup of closed ones, and deletes objects whose bucket is gone.
+    /// Aborts expired uploads, and finishes the cleanup of closed ones.
     ///
     /// # Errors
     /// The first error; an upload that fails does not keep the others from being swept.
@@ -53,7 +54,7 @@ impl Objects {
                 result = result.and(self.sweep_upload(entry).await);
             }
         }
-        result.and(self.sweep_orphans().await)
+        result
     }
 
     async fn sweep_upload(&self, entry: &client::Record) -> Result<(), Error> {
@@ -123,21 +124,6 @@ impl Objects {
             if is_last || !held {
                 return Ok(());
             }
-        }
-    }
-
-    /// Visits the first object of each bucket, and all objects of a bucket that does not exist.
-    async fn sweep_orphans(&self) -> Result<(), Error> {
-        let mut after = None;
-        loop {
-            let first = self.client.scan(Range { after, ..Range::prefix(keys::OBJECTS) }).collect(1).await?;
-            let Some(entry) = first.first() else { return Ok(()) };
-            let path: ObjectPath = keys::unescape(&entry.key[keys::OBJECTS.len()..]).parse()?;
-            after = Some(match self.bucket(path.bucket()).await {
-                Ok(_) => keys::behind(keys::in_bucket(keys::OBJECTS, path.bucket(), "")).into(),
-                Err(Error::NoSuchBucket) => self.delete_orphan(&path).await.map(|_| entry.key.clone())?,
-                Err(error) => return Err(error),
-            });
         }
     }
 }

@@ -73,9 +73,9 @@ fn abort_survives_a_kill_at_each_step() {
     });
 }
 
-/// A writer that dies after its commit into a deleted bucket leaves an orphan, which the sweeper deletes.
+/// A writer that dies after its commit into a deleted bucket leaves an orphan, which belongs to the next bucket of that name.
 #[test]
-fn the_sweeper_deletes_orphans() {
+fn an_orphan_joins_the_next_bucket() {
     let leaves_orphan = async |seed| {
         let cluster = start(seed).await;
         let (writer, path) = (cluster.objects(1), path("a"));
@@ -94,6 +94,9 @@ fn the_sweeper_deletes_orphans() {
         cluster.cancel_kill();
         cluster.restart_killed();
         let has_orphan = is_deleted && !cluster.keys(service_objects::SPACE).is_empty();
+        cluster.objects(2).sweep().await.unwrap();
+        cluster.objects(2).ensure_bucket("bucket").await.unwrap();
+        assert!(!has_orphan || cluster.objects(2).get(&path).await.is_ok());
         check_nothing_remains(&cluster).await;
         has_orphan
     };
