@@ -44,7 +44,8 @@ pub(crate) type Lookup = Option<Arc<Object>>;
 /// A node's access to the files of all sites.
 #[derive(Debug)]
 pub(crate) struct ClusterFileReader {
-    host: Host,
+    /// Not the host: the console page holds this reader, and the host owns its pages.
+    objects: Result<Objects, Error>,
     cache: Arc<CachedBlobReader>,
     /// By `BUCKET/KEY`, each with the time at which it was requested.
     lookups: Mutex<HashMap<String, (Instant, Lookup)>>,
@@ -52,12 +53,17 @@ pub(crate) struct ClusterFileReader {
 }
 
 impl ClusterFileReader {
-    pub(crate) fn new(host: Host, cache: Arc<CachedBlobReader>) -> Self {
-        Self { host, cache, lookups: Mutex::default(), loads: Semaphore::new(LOADS_MAX) }
+    pub(crate) fn new(host: &Host, cache: Arc<CachedBlobReader>) -> Self {
+        Self {
+            objects: Objects::of(host),
+            cache,
+            lookups: Mutex::default(),
+            loads: Semaphore::new(LOADS_MAX),
+        }
     }
 
     pub(crate) fn objects(&self) -> Result<Objects, Error> {
-        Objects::of(&self.host)
+        self.objects.clone()
     }
 
     /// The current version of a file. While the cluster is unreachable, the last one that this node saw.

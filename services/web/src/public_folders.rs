@@ -55,7 +55,7 @@ pub(crate) async fn allow_folder(
     caller.may(Right::Read, PermissionTarget::Service("files"))?;
     caller.may_access_file(Right::Read, &folder.path())?;
     host.chunks()?.check_supported()?;
-    let files = ClusterFileReader::new(host.clone(), Arc::new(CachedBlobReader::new(host.space())));
+    let files = ClusterFileReader::new(&host, Arc::new(CachedBlobReader::new(host.space())));
     let site = ClusterFolderSite::new(Arc::new(files), folder.clone(), 0);
     let mut warnings = BoundedWarnings::default();
     site.check(&mut warnings).await?;

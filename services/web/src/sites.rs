@@ -88,7 +88,7 @@ impl SiteCache {
     pub(crate) fn new(host: &Host) -> Self {
         let blobs = Arc::new(CachedBlobReader::new(host.space()));
         Self {
-            cluster_files: Arc::new(ClusterFileReader::new(host.clone(), blobs.clone())),
+            cluster_files: Arc::new(ClusterFileReader::new(host, blobs.clone())),
             blobs,
             client: host.client().clone(),
             published: Mirror::new(decode_site_record),
