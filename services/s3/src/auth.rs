@@ -135,6 +135,9 @@ impl Claim {
             (Some(header), false, false) => match header.split_once(' ') {
                 Some((v4::ALGORITHM, fields)) => v4::parse_header(head, &query, fields),
                 Some(("AWS", credentials)) => v2::parse_header(head, &query, host_bucket, credentials),
+                Some(("Bearer", _)) => {
+                    Err(access_denied("S3 takes no token; sign with a key from `flotilla token create --s3`"))
+                }
                 _ => Err(S3Error::new(
                     ErrorCode::InvalidArgument,
                     "the Authorization header must be of type AWS4-HMAC-SHA256 or AWS",
@@ -203,7 +206,8 @@ fn header_text<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
 
 /// Parses an HTTP date, or one with a numeric zone as s3cmd sends it, to Unix seconds.
 fn parse_http_date(text: &str) -> Option<i64> {
-    jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok().map(jiff::Timestamp::as_second)
+    let parser = jiff::fmt::rfc2822::DateTimeParser::new().relaxed_weekday(true);
+    parser.parse_timestamp(text).ok().map(jiff::Timestamp::as_second)
 }
 
 fn missing_date_error() -> S3Error {

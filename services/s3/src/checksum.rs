@@ -127,7 +127,7 @@ impl Checksum {
         };
         parse().ok_or_else(|| {
             let why = format!("the value of {} is not such a checksum in base64", algorithm.header_name());
-            S3Error::new(ErrorCode::InvalidRequest, why)
+            S3Error::new(ErrorCode::BadDigest, why)
         })
     }
 

@@ -77,7 +77,10 @@ pub(crate) fn add_headers_from_query(headers: &mut HeaderMap, query: &Query) -> 
 }
 
 pub(crate) fn refuse_unsupported_headers(headers: &HeaderMap) -> Result<(), S3Error> {
-    for (name, value) in headers.iter().filter(|(name, _)| name.as_str().starts_with("x-amz-")) {
+    // Some clients send an empty header for an option that is not set.
+    let options =
+        headers.iter().filter(|(name, value)| name.as_str().starts_with("x-amz-") && !value.is_empty());
+    for (name, value) in options {
         let is_supported = match name.as_str() {
             // All buckets and objects have one owner, so these three mean the same.
             "x-amz-acl" => {

@@ -97,9 +97,14 @@ pub(crate) async fn upload_part(request: &S3Request, body: Body) -> Result<Respo
 
 /// A payload that computes the upload's checksum even if the client sends none, and refuses one of another algorithm.
 fn part_payload(request: &S3Request, upload: &Upload, body: Body) -> Result<Payload, S3Error> {
+    const ALGORITHM: &str = "x-amz-sdk-checksum-algorithm";
     let mut head = request.head.clone();
-    if let Some(checksum) = UploadChecksum::of(upload) {
-        set_header(&mut head.headers, "x-amz-sdk-checksum-algorithm", checksum.algorithm.name())?;
+    if let Some(UploadChecksum { algorithm, .. }) = UploadChecksum::of(upload) {
+        if request.header(ALGORITHM)?.is_some_and(|name| !name.eq_ignore_ascii_case(algorithm.name())) {
+            let why = format!("the upload was created for {} checksums", algorithm.name());
+            return Err(S3Error::new(ErrorCode::InvalidRequest, why));
+        }
+        set_header(&mut head.headers, ALGORITHM, algorithm.name())?;
     }
     Payload::new(&head, body, &request.authenticated)
 }

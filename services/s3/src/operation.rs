@@ -57,12 +57,13 @@ type Route = (&'static str, &'static str, Operation, &'static [&'static str]);
 const SERVICE_ROUTES: &[Route] =
     &[("GET", "", Operation::ListBuckets, &["prefix", "max-buckets", "continuation-token", "bucket-region"])];
 
+/// `metadata` is a hint of MinIO's clients, which expect other servers to ignore it.
 #[rustfmt::skip]
 const BUCKET_ROUTES: &[Route] = {
     use Operation::*;
     &[
-        ("GET", "list-type", ListObjectsV2, &["prefix", "delimiter", "encoding-type", "max-keys", "continuation-token", "start-after", "fetch-owner"]),
-        ("GET", "versions", ListObjectVersions, &["prefix", "delimiter", "encoding-type", "max-keys", "key-marker", "version-id-marker"]),
+        ("GET", "list-type", ListObjectsV2, &["prefix", "delimiter", "encoding-type", "max-keys", "continuation-token", "start-after", "fetch-owner", "metadata"]),
+        ("GET", "versions", ListObjectVersions, &["prefix", "delimiter", "encoding-type", "max-keys", "key-marker", "version-id-marker", "metadata"]),
         ("GET", "uploads", ListMultipartUploads, &["prefix", "delimiter", "encoding-type", "max-uploads", "key-marker", "upload-id-marker"]),
         ("GET", "location", GetBucketLocation, &[]),
         ("GET", "versioning", GetBucketVersioning, &[]),

@@ -95,8 +95,8 @@ impl Policy {
         let document: Value = json
             .and_then(|json| serde_json::from_slice(&json).ok())
             .ok_or_else(|| invalid_policy("it must be JSON in base64"))?;
-        let expiration =
-            document["expiration"].as_str().and_then(|text| text.parse::<jiff::Timestamp>().ok());
+        let expiration = document["expiration"].as_str().filter(|text| text.contains('T'));
+        let expiration = expiration.and_then(|text| text.parse::<jiff::Timestamp>().ok());
         let expiration = expiration
             .ok_or_else(|| invalid_policy("it needs an expiration such as 2030-01-01T00:00:00Z"))?;
         let conditions = document["conditions"]

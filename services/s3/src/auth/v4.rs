@@ -94,9 +94,10 @@ pub(super) fn parse_url(head: &Parts, query: &Query) -> Result<Claim, S3Error> {
     }
     let time = parse_time(parameter("X-Amz-Date")?)
         .ok_or_else(|| invalid("X-Amz-Date must look like 20130524T000000Z"))?;
-    let expires_s =
-        parameter("X-Amz-Expires")?.parse().ok().filter(|seconds| (0..=EXPIRES_S_MAX).contains(seconds));
-    let expires_s: i64 = expires_s.ok_or_else(|| invalid("X-Amz-Expires must be 0 to 604800 seconds"))?;
+    // A negative lifetime is well formed: such a URL has expired.
+    let expires_s = parameter("X-Amz-Expires")?.parse::<i32>().ok().map(i64::from);
+    let expires_s = expires_s.filter(|seconds| *seconds <= EXPIRES_S_MAX);
+    let expires_s = expires_s.ok_or_else(|| invalid("X-Amz-Expires must be at most 604800 seconds"))?;
     let fields = SignatureFields {
         credential: parameter("X-Amz-Credential")?,
         signed_headers: parameter("X-Amz-SignedHeaders")?,

@@ -1,0 +1,100 @@
+"""Runs ceph/s3-tests against a cluster that requires tokens.
+
+S3_TESTS=CHECKOUT python s3_suite.py FLOTILLA [--port PORT] [--nodes COUNT] [PYTEST OPTION...]
+
+No package registry has the suite, so S3_TESTS names a checkout of https://github.com/ceph/s3-tests at COMMIT. Without it,
+the run is skipped. The tests in s3.left-out need a feature that flotilla lacks, and do not run. Those in s3.failures run
+and must fail, so that list can only shrink. All others must pass.
+"""
+
+from __future__ import annotations
+
+import argparse
+import configparser
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from left_out import leave_out
+from s3_cluster import Cluster, running_cluster
+
+COMMIT = "8f0ae7b404a3a2fcf7038bf1e6bf29544fe9b6a3"
+HERE = Path(__file__).resolve().parent
+
+# The suite's other files test IAM, STS, SNS and S3 Select.
+FILES = ["s3tests/functional/test_s3.py", "s3tests/functional/test_headers.py"]
+
+# The suite's marks for features that flotilla lacks.
+LEFT_OUT_MARKS = {
+    "bucket_encryption",
+    "bucket_logging",
+    "bucket_policy",
+    "cloud_restore",
+    "cloud_transition",
+    "encryption",
+    "lifecycle",
+    "sse_s3",
+}
+
+# Every bucket and object has this owner.
+OWNER = "flotilla"
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    marked = [item for item in items if any(mark.name in LEFT_OUT_MARKS for mark in item.iter_markers())]
+    items[:] = [item for item in items if item not in marked]
+    config.hook.pytest_deselected(items=marked)
+    leave_out(config, items, "s3.left-out")
+    by_name = {item.nodeid.rsplit("/", 1)[-1]: item for item in items}
+    for line in (HERE / "s3.failures").read_text(encoding="utf-8").splitlines():
+        if line and not line.startswith("#"):
+            name, reason = line.split(maxsplit=1)
+            if name not in by_name:
+                raise pytest.UsageError(f"s3.failures names a test that does not run: {name}")
+            by_name[name].add_marker(pytest.mark.xfail(reason=reason, strict=True))
+
+
+def write_configuration(cluster: Cluster) -> Path:
+    """Writes the suite's configuration. It demands a section for each of its users, also those of tests that do not run."""
+    configuration = configparser.RawConfigParser()
+    configuration["DEFAULT"] = {"host": "127.0.0.1", "port": str(cluster.s3_port), "is_secure": "False"}
+    configuration["fixtures"] = {"bucket prefix": "suite-{random}-"}
+    for section in ("s3 main", "s3 alt", "s3 tenant", "iam", "iam root", "iam alt root"):
+        key = cluster.create_key(section.replace(" ", "-"), "--role", "write", "--service", "s3")
+        configuration[section] = {
+            "access_key": key.access_key,
+            "secret_key": key.secret_key,
+            "user_id": OWNER,
+            "display_name": OWNER,
+            "email": "nobody@example.com",
+            "tenant": "tenant",
+            "api_name": "us-east-1",
+        }
+    path = cluster.folder / "s3tests.conf"
+    with path.open("w", encoding="utf-8") as file:
+        configuration.write(file)
+    return path
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
+    parser.add_argument("binary", type=Path)
+    parser.add_argument("--port", type=int, default=8730, help="the first of 30 ports")
+    parser.add_argument("--nodes", type=int, default=3)
+    arguments, pytest_options = parser.parse_known_args()
+    checkout = os.environ.get("S3_TESTS")
+    if not checkout:
+        print(f"s3-tests: skipped; set S3_TESTS to a checkout of https://github.com/ceph/s3-tests at {COMMIT}")
+        return 0
+    with running_cluster(arguments.binary, arguments.port, arguments.nodes) as cluster:
+        environment = cluster.client_environment() | {"S3TEST_CONF": str(write_configuration(cluster)), "PYTHONPATH": str(HERE)}
+        command = [sys.executable, "-m", "pytest", "--quiet", "--tb=short", "--timeout=300", "-W", "ignore"]
+        command += ["-p", "no:cacheprovider", "-p", "s3_suite", *pytest_options, *FILES]
+        return subprocess.run(command, cwd=checkout, env=environment, check=False).returncode
+
+
+if __name__ == "__main__":
+    sys.exit(main())

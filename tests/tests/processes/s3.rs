@@ -1,0 +1,228 @@
+//! The S3 endpoint of a real node, with unsigned requests: the response to each bad input that docs/s3.md lists. Stock
+//! clients and ceph/s3-tests run from `tests/clients`.
+
+use reqwest::Method;
+use reqwest::header::HeaderMap;
+use tests::{Cluster, Ports, Shape, eventually, http};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+/// The smallest part that is not the last.
+const PART_BYTES_MIN: usize = 5 << 20;
+
+struct Endpoint {
+    address: String,
+}
+
+#[derive(Debug)]
+struct Answer {
+    status: u16,
+    headers: HeaderMap,
+    body: String,
+}
+
+impl Answer {
+    fn header(&self, name: &str) -> &str {
+        self.headers.get(name).map_or("", |value| value.to_str().expect("text"))
+    }
+
+    fn element(&self, name: &str) -> &str {
+        let text = self.body.split_once(&format!("<{name}>")).and_then(|(_, rest)| rest.split_once('<'));
+        text.map_or("", |(text, _)| text)
+    }
+
+    /// The status, followed by the error code if there is one.
+    fn outcome(&self) -> String {
+        format!("{} {}", self.status, self.element("Code")).trim_end().to_owned()
+    }
+}
+
+impl Endpoint {
+    /// Sends a request such as `GET /bucket/key`.
+    async fn send(&self, line: &str, headers: &[(&str, &str)], body: impl Into<reqwest::Body>) -> Answer {
+        let (method, path) = line.split_once(' ').expect("a method and a path");
+        let method: Method = method.parse().expect("a method");
+        let request = http().request(method, format!("http://{}{path}", self.address)).body(body);
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let response = request.send().await.expect("answered");
+        let (status, headers) = (response.status().as_u16(), response.headers().clone());
+        Answer { status, headers, body: response.text().await.expect("a body") }
+    }
+
+    async fn outcome(&self, line: &str) -> String {
+        self.send(line, &[], "").await.outcome()
+    }
+
+    /// Sends what an HTTP client would not, closes the sending side, and reads the answer.
+    async fn send_raw(&self, line: &str, headers: &str, body: &[u8]) -> Answer {
+        let mut stream = TcpStream::connect(&self.address).await.expect("connected");
+        let head = format!("{line} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n{headers}\r\n", self.address);
+        stream.write_all(&[head.as_bytes(), body].concat()).await.expect("sent");
+        stream.shutdown().await.expect("closed");
+        let mut body = String::new();
+        stream.read_to_string(&mut body).await.expect("answered");
+        let status = body.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
+        Answer { status, headers: HeaderMap::new(), body }
+    }
+}
+
+/// Each bad input gets its documented response and stores nothing.
+#[tokio::test(flavor = "multi_thread")]
+async fn bad_input_gets_the_documented_response() {
+    let ports = Ports::take(1);
+    let address = ports.address(0);
+    let settings = [
+        "services.s3.enabled=true",
+        &format!("services.s3.listen={address}"),
+        "services.s3.domain=s3.localhost",
+        "http.allowed_hosts=app.example",
+        "chunks.grace_ms=500",
+        "chunks.sweep_interval_ms=100",
+    ];
+    let settings = settings.map(str::to_owned).into();
+    let cluster = Cluster::start(Shape { nodes: 1, settings, ..Shape::default() }).await;
+    eventually("a bucket can be created", || async {
+        let response = http().put(format!("http://{address}/pail")).send().await.ok()?;
+        response.status().is_success().then_some(())
+    })
+    .await;
+    let s3 = Endpoint { address };
+    check_damaged_bodies(&s3).await;
+    check_abandoned_upload(&s3, &cluster).await;
+    check_unsupported_requests(&s3).await;
+    check_documents(&s3).await;
+    assert_eq!(s3.send("GET /pail?list-type=2", &[], "").await.element("KeyCount"), "0");
+    check_keys(&s3).await;
+    check_parts(&s3).await;
+    check_cors(&s3).await;
+}
+
+async fn check_damaged_bodies(s3: &Endpoint) {
+    let zeros = "0".repeat(64);
+    for (header, expected) in [
+        (("content-md5", "AAAAAAAAAAAAAAAAAAAAAA=="), "400 BadDigest"),
+        (("content-md5", "short"), "400 InvalidDigest"),
+        (("x-amz-checksum-crc32", "AAAAAA=="), "400 BadDigest"),
+        (("x-amz-content-sha256", &zeros), "400 XAmzContentSHA256Mismatch"),
+    ] {
+        assert_eq!(s3.send("PUT /pail/damaged", &[header], "hello").await.outcome(), expected, "{header:?}");
+    }
+    for (length, trailer, expected) in [
+        ("5", "x-amz-checksum-crc32:AAAAAA==\r\n", "400 BadDigest"),
+        ("5", "", "400 MalformedTrailerError"),
+        ("6", "x-amz-checksum-crc32:NhCmhg==\r\n", "400 IncompleteBody"),
+    ] {
+        let headers = [
+            ("content-encoding", "aws-chunked"),
+            ("x-amz-content-sha256", "STREAMING-UNSIGNED-PAYLOAD-TRAILER"),
+            ("x-amz-trailer", "x-amz-checksum-crc32"),
+            ("x-amz-decoded-content-length", length),
+        ];
+        let body = format!("5\r\nhello\r\n0\r\n{trailer}\r\n");
+        assert_eq!(s3.send("PUT /pail/damaged", &headers, body).await.outcome(), expected, "{trailer}");
+    }
+}
+
+/// A client stops after more than one chunk.
+async fn check_abandoned_upload(s3: &Endpoint, cluster: &Cluster) {
+    let headers = format!("content-length: {}\r\n", 2 * PART_BYTES_MIN);
+    let answer = s3.send_raw("PUT /pail/abandoned", &headers, &vec![b'a'; PART_BYTES_MIN]).await;
+    assert_eq!(answer.outcome(), "400 IncompleteBody");
+    assert_eq!(s3.outcome("GET /pail/abandoned").await, "404 NoSuchKey");
+    eventually("its chunks are deleted", || async {
+        let status = cluster.nodes()[0].get_json("/v1/services/chunks/local").await?;
+        (status["chunks"] == 0).then_some(())
+    })
+    .await;
+}
+
+/// The refusals come instead of `100 Continue`, so the client never sends its body.
+async fn check_unsupported_requests(s3: &Endpoint) {
+    for (line, headers, expected) in [
+        ("PUT /absent/key", "content-length: 9999", "404 NoSuchBucket"),
+        ("PUT /pail/key", "content-length: 9999999999999999", "400 EntityTooLarge"),
+        ("PUT /pail/key", "content-length: 1\r\nx-amz-server-side-encryption: AES256", "501 NotImplemented"),
+        ("PUT /pail/key", "content-length: 1\r\nx-amz-acl: public-read", "501 NotImplemented"),
+        ("PUT /pail/key?retention", "content-length: 1", "501 NotImplemented"),
+        ("PUT /pail?versioning", "content-length: 1", "501 NotImplemented"),
+        ("DELETE /pail/key?versionId=3", "content-length: 1", "400 InvalidArgument"),
+    ] {
+        let answer = s3.send_raw(line, &format!("expect: 100-continue\r\n{headers}\r\n"), b"").await;
+        assert_eq!(answer.outcome(), expected, "{line} {headers}");
+    }
+}
+
+async fn check_documents(s3: &Endpoint) {
+    let entity = "<!DOCTYPE Delete [<!ENTITY e \"key\">]><Delete><Object><Key>&e;</Key></Object></Delete>";
+    let too_many = format!("<Delete>{}</Delete>", "<Object><Key>a</Key></Object>".repeat(1_001));
+    for document in [entity.to_owned(), "<Delete>".repeat(10_000), too_many] {
+        assert_eq!(s3.send("POST /pail?delete", &[], document).await.outcome(), "400 MalformedXML");
+    }
+    let answer = s3.send_raw("POST /pail?delete", "content-length: 99999999\r\n", b"").await;
+    assert_eq!(answer.outcome(), "400 MaxMessageLengthExceeded");
+}
+
+/// Keys that look like paths are ordinary keys.
+async fn check_keys(s3: &Endpoint) {
+    let longest = "k".repeat(1_024);
+    let keys = ["../up", "/a//b", "a/./b", &longest];
+    for key in keys {
+        assert_eq!(s3.send_raw(&format!("PUT /pail/{key}"), "content-length: 1\r\n", b"x").await.status, 200);
+    }
+    let listing = s3.send("GET /", &[("host", "pail.s3.localhost")], "").await.body;
+    let listed: Vec<&str> =
+        listing.split("<Key>").skip(1).filter_map(|rest| rest.split('<').next()).collect();
+    assert_eq!(listed, keys);
+    assert_eq!(s3.outcome(&format!("PUT /pail/{longest}k")).await, "400 KeyTooLongError");
+    assert_eq!(s3.outcome("PUT /pail/a%00b").await, "400 InvalidArgument");
+    assert_eq!(s3.outcome("PUT /pail/%ff").await, "400 InvalidURI");
+    assert_eq!(s3.outcome("PUT /Pail").await, "400 InvalidBucketName");
+    assert_eq!(s3.outcome("DELETE /pail").await, "409 BucketNotEmpty");
+}
+
+/// A refused completion leaves the upload as it was.
+async fn check_parts(s3: &Endpoint) {
+    let created = s3.send("POST /pail/joined?uploads", &[], "").await;
+    let path = format!("/pail/joined?uploadId={}", created.element("UploadId"));
+    let mut etags = Vec::new();
+    for (number, body) in [(1, "a".repeat(PART_BYTES_MIN)), (2, "b".to_owned()), (3, "c".to_owned())] {
+        etags.push(
+            s3.send(&format!("PUT {path}&partNumber={number}"), &[], body).await.header("etag").to_owned(),
+        );
+    }
+    assert_eq!(s3.outcome(&format!("PUT {path}&partNumber=10001")).await, "400 InvalidArgument");
+    for (parts, expected) in [
+        (&[(2, 2), (1, 1)][..], "400 InvalidPartOrder"),
+        (&[(1, 1), (2, 2), (3, 3)], "400 EntityTooSmall"),
+        (&[(1, 1), (2, 3)], "400 InvalidPart"),
+        (&[(1, 1), (4, 3)], "400 InvalidPart"),
+        (&[(1, 1), (3, 3)], "200"),
+        // The client repeats its request because the response was lost.
+        (&[(1, 1), (3, 3)], "200"),
+    ] {
+        let part = |(number, etag_of): &(usize, usize)| {
+            format!("<Part><PartNumber>{number}</PartNumber><ETag>{}</ETag></Part>", etags[etag_of - 1])
+        };
+        let list: String = parts.iter().map(part).collect();
+        let document = format!("<CompleteMultipartUpload>{list}</CompleteMultipartUpload>");
+        assert_eq!(s3.send(&format!("POST {path}"), &[], document).await.outcome(), expected, "{parts:?}");
+    }
+    assert_eq!(s3.send("GET /pail/joined", &[("range", "bytes=-2")], "").await.body, "ac");
+    assert_eq!(s3.outcome(&format!("PUT {path}&partNumber=1")).await, "404 NoSuchUpload");
+}
+
+/// A page of another origin needs both a rule of the bucket and the operator's consent.
+async fn check_cors(s3: &Endpoint) {
+    let preflight = async |origin| {
+        s3.send("OPTIONS /pail/key", &[("origin", origin), ("access-control-request-method", "GET")], "")
+            .await
+    };
+    assert_eq!(preflight("https://app.example").await.outcome(), "403 AccessForbidden");
+    let rule = "<AllowedOrigin>https://*.example</AllowedOrigin><AllowedMethod>GET</AllowedMethod>";
+    let document = format!("<CORSConfiguration><CORSRule>{rule}</CORSRule></CORSConfiguration>");
+    assert_eq!(s3.send("PUT /pail?cors", &[], document).await.status, 200);
+    assert_eq!(preflight("https://app.example").await.header("access-control-allow-methods"), "GET");
+    assert_eq!(preflight("https://other.example").await.status, 403);
+    let answer = s3.send("GET /pail/absent", &[("origin", "https://app.example")], "").await;
+    assert_eq!((answer.status, answer.header("access-control-allow-origin")), (404, "https://app.example"));
+}
