@@ -114,7 +114,7 @@ fn entries(
                 let shard = number as u32;
                 (!at.seen.contains_key(&shard), PositionUpdate::Changed { shard, revision: 1 })
             }
-            SourcePosition::Files(_) => panic!("files are not tried here"),
+            SourcePosition::Files(_) | SourcePosition::ClusterFiles(_) => panic!("files are not tried here"),
         };
         if is_left {
             left.push(of_message.chain([MapStageOutput::Position(mark)]).collect::<Vec<_>>());
