@@ -122,6 +122,11 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
     let AdminCommandArgs { admin, command } = args;
     match command {
         TokenCommand::Create { name, role, keys, service: services, lasts, s3, goal } => {
+            if keys_leave_files_open(&keys, &services) {
+                terminal::print_note(
+                    "warning: this token reaches all files; to confine it, add --keys files/BUCKET/PREFIX",
+                );
+            }
             let new = json!({"name": name, "role": role, "keys": keys, "services": services, "lasts_ms": lasts.map(to_millis)});
             issue_token(&admin, AdminRequest::new_post("/v1/tokens", new), s3, goal).await
         }
@@ -160,6 +165,16 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
             }
         }
     }
+}
+
+/// Whether a token looks confined by its keys, although one of its services gives it every file.
+fn keys_leave_files_open(keys: &[KeyScope], services: &[String]) -> bool {
+    let names_files = |scope: &KeyScope| {
+        let scope = scope.to_string();
+        scope == "*" || scope == "files" || scope.starts_with("files/")
+    };
+    let serves_files = services.iter().any(|service| matches!(service.as_str(), "files" | "s3" | "tftp"));
+    serves_files && !keys.is_empty() && !keys.iter().any(names_files)
 }
 
 /// Requests a new secret and prints or stores it. The file is opened first, so that no secret is created that cannot be
@@ -252,4 +267,20 @@ fn format_audit_log(deeds: &[AuditEntryJson]) -> String {
 fn format_timestamp(ms: u64) -> String {
     let seconds = i64::try_from(ms / 1_000).unwrap_or(i64::MAX);
     jiff::Timestamp::from_second(seconds).map_or_else(|_| "never".to_owned(), |time| time.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_of_other_spaces_do_not_confine_files() {
+        for (scope, service, warns) in
+            [("photos", "s3", true), ("files/photos", "s3", false), ("photos", "web", false)]
+        {
+            let keys: [KeyScope; 1] = [scope.parse().unwrap()];
+            assert_eq!(keys_leave_files_open(&keys, &[service.to_owned()]), warns, "{scope} {service}");
+        }
+        assert!(!keys_leave_files_open(&[], &["files".to_owned()]));
+    }
 }

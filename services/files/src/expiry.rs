@@ -1,6 +1,7 @@
 //! Deletes old files from the bucket of `flotilla file send`.
 
 use crate::wire::TRANSFERS_BUCKET;
+use client::ClusterTime;
 use proto::Code;
 use service_host::{CustomSetting, Failure, Host};
 use service_objects::{Condition, Error, ListRequest, ObjectPath, Objects};
@@ -40,9 +41,7 @@ async fn sweep(host: &Host, objects: &Objects, ttl_ms: u64) -> Result<(), Error>
         let page =
             objects.list(TRANSFERS_BUCKET, &ListRequest { after: &after, ..ListRequest::default() }).await?;
         let time = host.cluster_time().await?;
-        for file in
-            page.entries.iter().filter(|file| time.has_passed(file.info.modified_ms.saturating_add(ttl_ms)))
-        {
+        for file in page.entries.iter().filter(|file| has_expired(time, file.info.modified_ms, ttl_ms)) {
             let path = ObjectPath::new(TRANSFERS_BUCKET, &file.key)?;
             match objects.delete(&path, &Condition::unchanged(&file.info)).await {
                 // A file that was written again since the listing starts a new lifetime.
@@ -53,4 +52,23 @@ async fn sweep(host: &Host, objects: &Objects, ttl_ms: u64) -> Result<(), Error>
         next = page.next;
     }
     Ok(())
+}
+
+/// `modified_ms` is Unix time, which differs from cluster time.
+fn has_expired(time: ClusterTime, modified_ms: u64, ttl_ms: u64) -> bool {
+    time.has_passed(time.to_cluster_ms(modified_ms).saturating_add(ttl_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lifetime_does_not_depend_on_the_wall_offset() {
+        for offset_ms in [-5_000, 0, 5_000] {
+            let time = ClusterTime::new(10_000, 10_000, offset_ms);
+            let modified_ms = time.agreed_unix_ms() - 100;
+            assert!(has_expired(time, modified_ms, 100) && !has_expired(time, modified_ms, 101));
+        }
+    }
 }

@@ -70,7 +70,7 @@ pub(crate) async fn put(
     };
     let condition = write_condition(&headers, current.as_ref())?;
     // `curl -T -` has no file name to append to such a URL. An empty file is how S3's clients mark a folder.
-    if path.key().ends_with('/') && !body.is_empty().await? {
+    if path.key().ends_with('/') && !body.read_expecting_end().await? {
         return Err(Problem::bad_request("the URL ends with a slash: add the file's name"));
     }
     let staged = body.stage(&objects, &path, &digests).await?;
@@ -144,7 +144,10 @@ fn validators(info: &ObjectInfo) -> Validators {
 }
 
 /// Checks a write's conditions against `current`, and returns what must still hold when the write commits.
-fn write_condition(headers: &HeaderMap, current: Option<&ObjectInfo>) -> Result<Condition, Problem> {
+pub(crate) fn write_condition(
+    headers: &HeaderMap,
+    current: Option<&ObjectInfo>,
+) -> Result<Condition, Problem> {
     if !permits_write(headers, current.map(validators).as_ref()) {
         return Err(Error::PreconditionFailed.into());
     }

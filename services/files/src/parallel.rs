@@ -1,6 +1,7 @@
 //! Uploads whose parts any number of clients write by offset, at any nodes. Every request is safe to repeat.
 
-use crate::file::{attributes, authorized_path, file_info};
+use crate::conditions::is_conditional_write;
+use crate::file::{attributes, authorized_path, file_info, write_condition};
 use crate::request::{BodyReader, stated_digest};
 use crate::wire::{self, CONTENT_DIGEST, FileInfo, PartInfo, PartQuery, UploadInfo, sha256_from_hex, to_hex};
 use axum::body::Body;
@@ -9,7 +10,7 @@ use axum::http::HeaderMap;
 use axum::response::NoContent;
 use axum::{Extension, Json};
 use service_host::{Caller, Host, JsonBody, Problem, Right};
-use service_objects::{Condition, Error, NewUpload, Objects, Upload, UploadKind};
+use service_objects::{Condition, Error, NewUpload, ObjectInfo, Objects, Upload, UploadKind};
 
 pub(crate) async fn create(
     State(host): State<Host>,
@@ -63,11 +64,51 @@ pub(crate) async fn complete(
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
+    headers: HeaderMap,
 ) -> Result<Json<FileInfo>, Problem> {
     let objects = Objects::of(&host)?;
     let upload = load(&objects, &caller, Right::Write, &id).await?;
-    let info = objects.complete(&upload, None, &Condition::NONE).await?;
+    let info = match is_conditional_write(&headers) {
+        true => complete_conditionally(&objects, &upload, &headers).await?,
+        false => objects.complete(&upload, None, &Condition::NONE).await?,
+    };
     Ok(Json(file_info(upload.path.to_string(), &info)))
+}
+
+async fn complete_conditionally(
+    objects: &Objects,
+    upload: &Upload,
+    headers: &HeaderMap,
+) -> Result<ObjectInfo, Problem> {
+    let current = match objects.get(&upload.path).await {
+        Ok(object) => Some(object.info),
+        Err(Error::NoSuchKey) => None,
+        Err(error) => return Err(error.into()),
+    };
+    let result = match write_condition(headers, current.as_ref()) {
+        Ok(condition) => objects.complete(upload, None, &condition).await.map_err(Problem::from),
+        Err(problem) => Err(problem),
+    };
+    match result {
+        // A repeated request must not fail on the file that the first one wrote.
+        Err(problem) => {
+            reload_if_completed(objects, upload).await?.and_then(|upload| upload.completed).ok_or(problem)
+        }
+        result => result,
+    }
+}
+
+/// The current state of `upload`, if any request has completed it.
+pub(crate) async fn reload_if_completed(objects: &Objects, upload: &Upload) -> Result<Option<Upload>, Error> {
+    match objects.upload(upload.id).await {
+        Ok(current) if current.created_ms == upload.created_ms && current.completed.is_some() => {
+            // The other request may not have confirmed the bucket yet. This repeats only that step.
+            objects.complete(&current, None, &Condition::NONE).await?;
+            Ok(Some(current))
+        }
+        Ok(_) | Err(Error::NoSuchUpload) => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 pub(crate) async fn abort(
@@ -76,18 +117,25 @@ pub(crate) async fn abort(
     Path(id): Path<String>,
 ) -> Result<NoContent, Problem> {
     let objects = Objects::of(&host)?;
-    objects.abort_upload(load(&objects, &caller, Right::Write, &id).await?.id).await?;
+    objects.abort_upload(&load(&objects, &caller, Right::Write, &id).await?).await?;
     Ok(NoContent)
 }
 
 /// Finds only uploads of this interface: those of S3 are of another kind, and those of tus have a note.
 async fn load(objects: &Objects, caller: &Caller, needs: Right, id: &str) -> Result<Upload, Problem> {
-    let upload = objects.upload(id.parse()?).await?;
-    if upload.kind != UploadKind::Offset || !upload.note.is_empty() {
+    let (stored_id, _) = id.split_once('-').ok_or(Error::NoSuchUpload)?;
+    let upload = objects.upload(stored_id.parse()?).await?;
+    if public_id(&upload) != id || upload.kind != UploadKind::Offset || !upload.note.is_empty() {
         return Err(Error::NoSuchUpload.into());
     }
     caller.may_access_file(needs, &upload.path.to_string())?;
     Ok(upload)
+}
+
+/// The id in URLs. Uploads of one name share the stored id, so the creation time keeps the writers of an aborted upload away
+/// from its successor.
+fn public_id(upload: &Upload) -> String {
+    format!("{}-{:x}", upload.id, upload.created_ms)
 }
 
 async fn describe(objects: &Objects, upload: Upload) -> Result<Json<UploadInfo>, Problem> {
@@ -97,7 +145,7 @@ async fn describe(objects: &Objects, upload: Upload) -> Result<Json<UploadInfo>,
         Err(error) => return Err(error.into()),
     };
     Ok(Json(UploadInfo {
-        id: upload.id.to_string(),
+        id: public_id(&upload),
         path: upload.path.to_string(),
         size: upload.size.unwrap_or_default(),
         sha256: upload.sha256.map(|digest| to_hex(&digest)),

@@ -69,7 +69,7 @@ impl BodyReader {
     }
 
     /// Whether the body has no bytes. It may consume some if there are any.
-    pub(crate) async fn is_empty(&mut self) -> Result<bool, Problem> {
+    pub(crate) async fn read_expecting_end(&mut self) -> Result<bool, Problem> {
         Ok(self.declared_bytes.unwrap_or(0) == 0 && self.next().await?.is_none())
     }
 

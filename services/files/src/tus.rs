@@ -77,7 +77,7 @@ pub(crate) async fn serve_upload(
             let upload = upload.complete_if_full(&objects).await?;
             return Ok((upload.progress_headers(), upload.description_headers(), ()).into_response());
         }
-        match objects.abort_upload(upload.state.id).await {
+        match objects.abort_upload(&upload.state).await {
             // The file of a completed upload stays.
             Ok(()) | Err(Error::UploadCompleted) => Ok(StatusCode::NO_CONTENT.into_response()),
             Err(error) => Err(error.into()),
@@ -119,7 +119,7 @@ fn method_not_allowed(allowed: &'static str) -> Response {
 }
 
 async fn expect_no_body(headers: &HeaderMap, body: Body) -> Result<(), Problem> {
-    match BodyReader::new(headers, body, u64::MAX)?.is_empty().await? {
+    match BodyReader::new(headers, body, u64::MAX)?.read_expecting_end().await? {
         true => Ok(()),
         false => Err(Problem::bad_request("this request takes no body")),
     }

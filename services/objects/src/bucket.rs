@@ -9,7 +9,9 @@
 use crate::commit::{Backoff, Stored};
 use crate::object::check_length;
 use crate::record::{self, BucketRecord, ObjectRecord};
-use crate::{BUCKET_ATTRIBUTE_BYTES_MAX, Error, ListRequest, ObjectPath, Objects, check_bucket_name, keys};
+use crate::{
+    BUCKET_ATTRIBUTE_BYTES_MAX, Error, ListRequest, ObjectPath, Objects, UploadId, check_bucket_name, keys,
+};
 use client::{Range, WritePrecondition};
 use std::collections::BTreeMap;
 
@@ -121,7 +123,7 @@ impl Objects {
             let Stored { record, guard } = self.load_bucket(name).await?;
             self.check_empty(name).await?;
             // Listed before the deletion: afterwards they could belong to a new bucket of this name.
-            let uploads = self.list_uploads(name, &ListRequest::default(), None).await?.entries;
+            let uploads = self.list_all_uploads(name).await?;
             let marked = BucketRecord { is_deleting: true, ..record };
             if let Some(mark) = self.replace_bucket(name, guard, &marked).await? {
                 // A mark that stays behind is harmless: the next put removes it.
@@ -134,16 +136,28 @@ impl Objects {
             }
             backoff.wait().await?;
         };
-        for upload in uploads {
-            if let Err(error) = self.abort_upload(upload.id).await {
+        for (id, created_ms) in uploads {
+            if let Err(error) = self.abort_upload_created_at(id, created_ms).await {
                 tracing::debug!(%error, "an upload of a deleted bucket was not aborted; it will expire");
             }
         }
         Ok(())
     }
 
+    /// The id and creation time of every open upload in a bucket.
+    async fn list_all_uploads(&self, name: &str) -> Result<Vec<(UploadId, u64)>, Error> {
+        let (mut uploads, mut next) = (Vec::new(), Some(String::new()));
+        while let Some(after) = next {
+            let request = ListRequest { after: &after, ..ListRequest::default() };
+            let page = self.list_uploads(name, &request, uploads.last().map(|&(id, _)| id)).await?;
+            uploads.extend(page.entries.iter().map(|upload| (upload.id, upload.created_ms)));
+            next = page.next;
+        }
+        Ok(uploads)
+    }
+
     /// The writer's half of the protocol, after it has committed the object at `path`.
-    pub(crate) async fn confirm_bucket(&self, path: &ObjectPath) -> Result<(), Error> {
+    pub(crate) async fn keep_bucket_or_undo_put(&self, path: &ObjectPath) -> Result<(), Error> {
         self.cancel_deletion_or_undo(path).await.map_err(Error::after_commit)
     }
 

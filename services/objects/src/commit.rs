@@ -93,7 +93,7 @@ impl Objects {
     }
 
     /// Adds the release of `blobs`, which were staged for `path`, to a transaction that drops their owners.
-    pub(crate) async fn release(
+    pub(crate) async fn add_blob_release(
         &self,
         transaction: Transaction,
         path: &ObjectPath,

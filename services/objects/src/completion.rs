@@ -213,7 +213,7 @@ impl Objects {
 
     /// Also runs for a repeated call, because the first may have died right after its commit.
     async fn finish_completion(&self, upload: &Upload) -> Result<(), Error> {
-        self.confirm_bucket(&upload.path).await?;
+        self.keep_bucket_or_undo_put(&upload.path).await?;
         self.clean_or_leave_to_sweeper(upload.id).await;
         Ok(())
     }

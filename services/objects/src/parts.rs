@@ -37,7 +37,7 @@ impl Objects {
             return Err(Error::TooManyParts);
         }
         staged.check(&upload.path)?;
-        let staged = self.spill(staged).await?;
+        let staged = self.move_inline_to_blob(staged).await?;
         let key = keys::part(upload.id, number.into());
         let mut backoff = Backoff::new(self);
         loop {
@@ -46,10 +46,10 @@ impl Objects {
             let transaction =
                 self.begin_part(&mut open, time)?.when(&key, Stored::guard_of(earlier.as_ref()));
             let replaced = earlier.and_then(|earlier| earlier.record.blob).into_iter().collect();
-            let transaction = self.release(transaction, &upload.path, replaced).await?;
+            let transaction = self.add_blob_release(transaction, &upload.path, replaced).await?;
             let record = new_part(&staged, number, 0, time);
             if self.commit_put(staged.commit_in(transaction), &key, &proto::encode(&record)).await? {
-                staged.committed();
+                staged.mark_committed();
                 return Ok(record.part);
             }
             backoff.wait().await?;
@@ -68,7 +68,7 @@ impl Objects {
             return Err(Error::InvalidRequest("the parts of this upload are addressed by number"));
         }
         staged.check(&upload.path)?;
-        let staged = self.spill(staged).await?;
+        let staged = self.move_inline_to_blob(staged).await?;
         let mut compared = Vec::new();
         let mut backoff = Backoff::new(self);
         loop {
@@ -83,7 +83,7 @@ impl Objects {
             let Some(transaction) = transaction else { return Ok(open.record.into_upload(time)) };
             let key = keys::part(upload.id, new.part.end());
             if self.commit_put(staged.commit_in(transaction), &key, &proto::encode(&new)).await? {
-                staged.committed();
+                staged.mark_committed();
                 return Ok(open.record.into_upload(time));
             }
             backoff.wait().await?;
@@ -182,7 +182,7 @@ impl Objects {
                 contained.extend(blob);
             }
         }
-        self.release(transaction, &open.record.upload.path, contained).await.map(Some)
+        self.add_blob_release(transaction, &open.record.upload.path, contained).await.map(Some)
     }
 
     /// The stripes by key; each counts the parts that have started in it.

@@ -83,7 +83,7 @@ impl Objects {
     }
 
     /// Moves inline bytes to a blob, because an object lists its parts as blobs. An empty part needs none.
-    pub(crate) async fn spill(&self, mut staged: Staged) -> Result<Staged, Error> {
+    pub(crate) async fn move_inline_to_blob(&self, mut staged: Staged) -> Result<Staged, Error> {
         if !staged.inline.is_empty() {
             let mut blob = self.chunks.create(&keys::blob_owner(&staged.path), Some(staged.size)).await?;
             blob.write(std::mem::take(&mut staged.inline).into()).await?;
@@ -179,7 +179,7 @@ impl Staged {
         }
     }
 
-    pub(crate) fn committed(self) {
+    pub(crate) fn mark_committed(self) {
         if let Some(blob) = self.blob {
             blob.committed();
         }

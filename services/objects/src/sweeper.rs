@@ -120,7 +120,7 @@ impl Objects {
             } else if is_last {
                 transaction = transaction.delete(&upload_key);
             }
-            let held = self.release(transaction, &upload.path, unused).await?.commit().await?.held;
+            let held = self.add_blob_release(transaction, &upload.path, unused).await?.commit().await?.held;
             if is_last || !held {
                 return Ok(());
             }

@@ -87,14 +87,21 @@ impl Objects {
         }
     }
 
-    /// Aborts an upload and releases its parts.
+    /// Aborts an upload and releases its parts. A later upload of the same name is not affected.
     ///
     /// # Errors
     /// [`Error::NoSuchUpload`] or [`Error::UploadCompleted`].
-    pub async fn abort_upload(&self, id: UploadId) -> Result<(), Error> {
+    pub async fn abort_upload(&self, upload: &Upload) -> Result<(), Error> {
+        self.abort_upload_created_at(upload.id, upload.created_ms).await
+    }
+
+    pub(crate) async fn abort_upload_created_at(&self, id: UploadId, created_ms: u64) -> Result<(), Error> {
         let mut backoff = Backoff::new(self);
         loop {
             let (stored, _) = self.load_upload(id).await?;
+            if stored.record.upload.created_ms != created_ms {
+                return Err(Error::NoSuchUpload);
+            }
             stored.record.check_open()?;
             if self.close_as_aborted(stored).await? {
                 self.clean_or_leave_to_sweeper(id).await;

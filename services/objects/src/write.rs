@@ -48,8 +48,8 @@ impl Objects {
             }
             backoff.wait().await?;
         }
-        staged.committed();
-        self.confirm_bucket(path).await?;
+        staged.mark_committed();
+        self.keep_bucket_or_undo_put(path).await?;
         Ok(Object::new(path.clone(), record))
     }
 
@@ -174,7 +174,8 @@ impl Objects {
     ) -> Result<Transaction, Error> {
         let transaction = self.client.transaction().when(keys::object(path), Stored::guard_of(current));
         let extents = current.map_or(&[][..], |current| current.record.content.extents());
-        self.release(transaction, path, extents.iter().filter_map(|extent| extent.blob).collect()).await
+        self.add_blob_release(transaction, path, extents.iter().filter_map(|extent| extent.blob).collect())
+            .await
     }
 
     /// Rewrites an object's record. `change` must keep its content.

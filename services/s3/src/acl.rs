@@ -54,10 +54,10 @@ fn is_private(policy: &Element) -> Result<bool, S3Error> {
 /// Checks that the bucket or object exists, and that the caller has the right.
 async fn check_target(request: &S3Request, needs: Right) -> Result<(), S3Error> {
     if request.target.key.is_empty() {
-        request.bucket(needs, "")?;
+        request.authorized_bucket(needs, "")?;
         read_bucket(request).await?;
     } else {
-        request.objects.get(&request.path(needs)?).await?;
+        request.objects.get(&request.authorized_path(needs)?).await?;
     }
     Ok(())
 }

@@ -36,7 +36,7 @@ pub(crate) struct Authenticated {
 }
 
 /// A signature that is parsed but not verified.
-struct Claim {
+struct UnverifiedSignature {
     access_key_id: String,
     validity: Validity,
     proof: Proof,
@@ -64,13 +64,17 @@ pub(crate) async fn authenticate(
 ) -> Result<Authenticated, S3Error> {
     let claim = match host.authenticator().mode() {
         TokenMode::Off => None,
-        TokenMode::Optional | TokenMode::Required => Claim::parse(head, host_bucket)?,
+        TokenMode::Optional | TokenMode::Required => UnverifiedSignature::parse(head, host_bucket)?,
     };
     admit(host, head, claim).await
 }
 
 /// Verifies `claim`, and checks the caller against the listener's policy.
-async fn admit(host: &Host, head: &Parts, claim: Option<Claim>) -> Result<Authenticated, S3Error> {
+async fn admit(
+    host: &Host,
+    head: &Parts,
+    claim: Option<UnverifiedSignature>,
+) -> Result<Authenticated, S3Error> {
     let authorizer = head.extensions.get::<RequestAuthorizer>();
     let authorizer = authorizer.expect("a self-authenticating listener adds an authorizer to each request");
     let Some(claim) = claim else {
@@ -118,7 +122,7 @@ impl Authenticated {
     }
 }
 
-impl Claim {
+impl UnverifiedSignature {
     /// `None` for an anonymous request.
     fn parse(head: &Parts, host_bucket: Option<&str>) -> Result<Option<Self>, S3Error> {
         let query = Query::parse(head.uri.query().unwrap_or_default())?;

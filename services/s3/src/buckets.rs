@@ -68,7 +68,7 @@ async fn find_visible_buckets(request: &S3Request, count: usize) -> Result<Vec<(
 }
 
 pub(crate) async fn create_bucket(request: &S3Request, body: Body) -> Result<Response, S3Error> {
-    let name = match request.bucket(Right::Write, "") {
+    let name = match request.authorized_bucket(Right::Write, "") {
         Ok(name) => name,
         // rclone creates its bucket before it writes, also with a token for one prefix, and accepts only this error.
         Err(_) if read_bucket(request).await.is_ok() => return Err(Error::BucketExists.into()),
@@ -93,12 +93,15 @@ pub(crate) async fn head_bucket(request: &S3Request) -> Result<Response, S3Error
 }
 
 pub(crate) async fn delete_bucket(request: &S3Request) -> Result<Response, S3Error> {
-    request.objects.delete_bucket(request.bucket(Right::Write, "")?).await?;
+    request.objects.delete_bucket(request.authorized_bucket(Right::Write, "")?).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// An empty document, which means `us-east-1` for the location and "never enabled" for versioning.
-pub(crate) async fn get_default(request: &S3Request, root: &'static str) -> Result<Response, S3Error> {
+pub(crate) async fn get_empty_configuration(
+    request: &S3Request,
+    root: &'static str,
+) -> Result<Response, S3Error> {
     read_bucket(request).await?;
     Ok(XmlWriter::new(root).into_response())
 }
@@ -119,7 +122,10 @@ pub(crate) async fn get_attribute(
 }
 
 pub(crate) async fn delete_attribute(request: &S3Request, attribute: &str) -> Result<Response, S3Error> {
-    request.objects.set_bucket_attribute(request.bucket(Right::Write, "")?, attribute, None).await?;
+    request
+        .objects
+        .set_bucket_attribute(request.authorized_bucket(Right::Write, "")?, attribute, None)
+        .await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

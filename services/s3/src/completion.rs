@@ -35,7 +35,7 @@ struct ObjectClaims {
 }
 
 pub(crate) async fn complete_upload(request: &Arc<S3Request>, body: Body) -> Result<Response, S3Error> {
-    request.path(Right::Write)?;
+    request.authorized_path(Right::Write)?;
     let listed = parse_parts(&request.read_document(body).await?)?;
     request.respond_when_done(complete(request.clone(), listed)).await
 }

@@ -6,7 +6,7 @@ use crate::attributes::{
 use crate::checksum::{Algorithm, Hasher};
 use crate::conditions::{ConditionHeaders, write_condition};
 use crate::error::{ErrorCode, S3Error};
-use crate::multipart::{UploadChecksum, open_upload, required_part_number};
+use crate::multipart::{UploadChecksum, find_open_upload, required_part_number};
 use crate::query::Query;
 use crate::range::parse_copy_range;
 use crate::request::{S3Request, check_version_id};
@@ -21,8 +21,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 pub(crate) async fn copy_object(request: &Arc<S3Request>) -> Result<Response, S3Error> {
-    let (objects, path) = (request.objects.clone(), request.path(Right::Write)?);
-    let condition = write_condition(&request.head.headers)?;
+    let (objects, path) = (request.objects.clone(), request.authorized_path(Right::Write)?);
+    let mut condition = write_condition(&request.head.headers)?;
     let algorithm = request.header("x-amz-checksum-algorithm")?.map(Algorithm::parse).transpose()?;
     if request.header("x-amz-copy-source-range")?.is_some() {
         return Err(S3Error::invalid_argument("x-amz-copy-source-range", "applies only to UploadPartCopy"));
@@ -45,6 +45,10 @@ pub(crate) async fn copy_object(request: &Arc<S3Request>) -> Result<Response, S3
     check_destination(&objects, &path, &condition).await?;
     let operation = async move {
         let copy = if algorithm.is_some() {
+            if source.path == path {
+                // Otherwise the old bytes could replace a write that was acknowledged during the copy.
+                condition.version = Some(source.info.version);
+            }
             let staged = stage_copy(&objects, &source, 0..source.info.size, &path, algorithm).await?;
             objects.put(&path, staged, attributes, &condition).await?
         } else {
@@ -60,7 +64,7 @@ pub(crate) async fn copy_object(request: &Arc<S3Request>) -> Result<Response, S3
 
 pub(crate) async fn upload_part_copy(request: &Arc<S3Request>) -> Result<Response, S3Error> {
     let number = required_part_number(&request.query)?;
-    let upload = open_upload(request, Right::Write).await?;
+    let upload = find_open_upload(request, Right::Write).await?;
     let source = read_source(request).await?;
     let range = match request.header("x-amz-copy-source-range")? {
         Some(range) => parse_copy_range(range, source.info.size)?,

@@ -35,7 +35,7 @@ pub(crate) async fn get_bucket_cors(request: &S3Request) -> Result<Response, S3E
 }
 
 pub(crate) async fn put_bucket_cors(request: &S3Request, body: Body) -> Result<Response, S3Error> {
-    let bucket = request.bucket(Right::Write, "")?;
+    let bucket = request.authorized_bucket(Right::Write, "")?;
     let document = normalize(&request.read_document(body).await?)?;
     request.objects.set_bucket_attribute(bucket, ATTRIBUTE, Some(document.into_bytes())).await?;
     Ok(().into_response())

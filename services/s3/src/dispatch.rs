@@ -117,8 +117,12 @@ fn start(
         Operation::CreateBucket => buckets::create_bucket(request, body).boxed(),
         Operation::HeadBucket => buckets::head_bucket(request).boxed(),
         Operation::DeleteBucket => buckets::delete_bucket(request).boxed(),
-        Operation::GetBucketLocation => buckets::get_default(request, "LocationConstraint").boxed(),
-        Operation::GetBucketVersioning => buckets::get_default(request, "VersioningConfiguration").boxed(),
+        Operation::GetBucketLocation => {
+            buckets::get_empty_configuration(request, "LocationConstraint").boxed()
+        }
+        Operation::GetBucketVersioning => {
+            buckets::get_empty_configuration(request, "VersioningConfiguration").boxed()
+        }
         Operation::GetAbsentConfiguration(code) => buckets::get_absent(request, code).boxed(),
         Operation::GetBucketAcl | Operation::GetObjectAcl => acl::get_acl(request).boxed(),
         Operation::PutBucketAcl | Operation::PutObjectAcl => acl::put_acl(request, body).boxed(),

@@ -61,8 +61,12 @@ pub(crate) fn header_name(name: &str) -> Result<HeaderName, S3Error> {
     name.parse().map_err(|_| S3Error::invalid_argument(name, "is not a valid header name"))
 }
 
-/// Turns `x-amz-*` query parameters into headers: SDKs move them to the query when they presign a URL.
+/// Turns `x-amz-*` and `content-md5` query parameters into headers: SDKs move them to the query when they presign a URL.
 pub(crate) fn add_headers_from_query(headers: &mut HeaderMap, query: &Query) -> Result<(), S3Error> {
+    // The header wins, because signature version 2 covers it and not the parameter.
+    if let Some(md5) = query.non_empty("content-md5").filter(|_| !headers.contains_key("content-md5")) {
+        set_header(headers, "content-md5", md5)?;
+    }
     for (name, value) in query.iter().filter(|(name, _)| is_amz_parameter(name)) {
         let name = header_name(name)?;
         let suffix = name.as_str().trim_start_matches("x-amz-");

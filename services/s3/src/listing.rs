@@ -147,7 +147,7 @@ impl<'a> PageRequest<'a> {
     fn parse(request: &'a S3Request, limit_name: &str, after: &'a str) -> Result<Self, S3Error> {
         let query = &request.query;
         let prefix = query.get("prefix").unwrap_or_default();
-        let bucket = request.bucket(Right::Read, prefix)?;
+        let bucket = request.authorized_bucket(Right::Read, prefix)?;
         let limit = query.number(limit_name)?.unwrap_or(PAGE_ENTRIES_MAX).min(PAGE_ENTRIES_MAX) as usize;
         let list =
             ListRequest { prefix, delimiter: query.get("delimiter").unwrap_or_default(), after, limit };

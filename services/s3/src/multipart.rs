@@ -58,7 +58,7 @@ impl UploadChecksum {
 }
 
 pub(crate) async fn create_upload(request: &S3Request) -> Result<Response, S3Error> {
-    let mut upload = NewUpload::new(request.path(Right::Write)?, UploadKind::Numbered);
+    let mut upload = NewUpload::new(request.authorized_path(Right::Write)?, UploadKind::Numbered);
     upload.attributes = parse_attributes(&request.head.headers)?;
     let mut headers = HeaderMap::new();
     match (request.header("x-amz-checksum-algorithm")?, request.header("x-amz-checksum-type")?) {
@@ -84,7 +84,7 @@ pub(crate) async fn create_upload(request: &S3Request) -> Result<Response, S3Err
 
 pub(crate) async fn upload_part(request: &S3Request, body: Body) -> Result<Response, S3Error> {
     let number = required_part_number(&request.query)?;
-    let upload = open_upload(request, Right::Write).await?;
+    let upload = find_open_upload(request, Right::Write).await?;
     let payload = part_payload(request, &upload, body)?;
     let writer =
         request.objects.stage(&upload.path, announced_length(request, &payload)?, Hashes::Md5).await?;
@@ -113,7 +113,7 @@ pub(crate) async fn list_parts(request: &S3Request) -> Result<Response, S3Error>
     let encoding = KeyEncoding::parse(&request.query)?;
     let marker = request.query.number("part-number-marker")?.unwrap_or(0);
     let limit = request.query.number("max-parts")?.unwrap_or(PAGE_PARTS_MAX).min(PAGE_PARTS_MAX);
-    let upload = open_upload(request, Right::Read).await?;
+    let upload = find_open_upload(request, Right::Read).await?;
     let mut parts = request.objects.parts(&upload).await?;
     parts.retain(|part| part.number > marker);
     let is_truncated = limit > 0 && parts.len() > limit as usize;
@@ -142,20 +142,20 @@ pub(crate) async fn list_parts(request: &S3Request) -> Result<Response, S3Error>
 }
 
 pub(crate) async fn abort_upload(request: &S3Request) -> Result<Response, S3Error> {
-    let upload = open_upload(request, Right::Write).await?;
-    request.objects.abort_upload(upload.id).await?;
+    let upload = find_open_upload(request, Right::Write).await?;
+    request.objects.abort_upload(&upload).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// The request's upload, open or recently completed. It must belong to the request's key, for which the right is checked.
 pub(crate) async fn find_upload(request: &S3Request, needs: Right) -> Result<Upload, S3Error> {
-    let path = request.path(needs)?;
+    let path = request.authorized_path(needs)?;
     let upload = request.objects.upload(request.query.get("uploadId").unwrap_or_default().parse()?).await?;
     let is_ours = upload.path == path && upload.kind == UploadKind::Numbered;
     if is_ours { Ok(upload) } else { Err(Error::NoSuchUpload.into()) }
 }
 
-pub(crate) async fn open_upload(request: &S3Request, needs: Right) -> Result<Upload, S3Error> {
+pub(crate) async fn find_open_upload(request: &S3Request, needs: Right) -> Result<Upload, S3Error> {
     let upload = find_upload(request, needs).await?;
     if upload.completed.is_none() { Ok(upload) } else { Err(Error::UploadCompleted.into()) }
 }

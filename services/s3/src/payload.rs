@@ -74,6 +74,12 @@ impl Payload {
                 "x-amz-trailer needs a STREAMING- form in x-amz-content-sha256",
             ));
         }
+        if decoder.is_none() && announces_chunk_framing(head) {
+            return Err(S3Error::new(
+                ErrorCode::InvalidRequest,
+                "an aws-chunked body needs a STREAMING- form in x-amz-content-sha256",
+            ));
+        }
         let (algorithm, checksum) = announced_checksum(head, trailer)?;
         let length_header = if decoder.is_some() { "x-amz-decoded-content-length" } else { "content-length" };
         let invalid_length = |_| {
@@ -207,6 +213,14 @@ impl Payload {
         self.checksum = Some(computed);
         Ok(())
     }
+}
+
+/// `Content-Encoding: aws-chunked` alone does not tell, because S3 also accepts it with a plain body.
+fn announces_chunk_framing(head: &Parts) -> bool {
+    let lists = head.headers.get_all("content-encoding").iter().filter_map(|list| list.to_str().ok());
+    let mut encodings = lists.flat_map(|list| list.split(','));
+    head.headers.contains_key("x-amz-decoded-content-length")
+        && encodings.any(|encoding| encoding.trim().eq_ignore_ascii_case("aws-chunked"))
 }
 
 /// The algorithm of the body's checksum, and its value if a header has it.

@@ -13,7 +13,9 @@ use crate::range::parse_read_range;
 use crate::request::S3Request;
 use crate::xml::XmlWriter;
 use axum::body::Body;
-use axum::http::header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, ETAG, X_CONTENT_TYPE_OPTIONS};
+use axum::http::header::{
+    ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_SECURITY_POLICY, ETAG, X_CONTENT_TYPE_OPTIONS,
+};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -32,7 +34,7 @@ struct Selection {
 }
 
 pub(crate) async fn get_object(request: &S3Request) -> Result<Response, S3Error> {
-    let object = request.objects.get(&request.path(Right::Read)?).await?;
+    let object = request.objects.get(&request.authorized_path(Right::Read)?).await?;
     let info = &object.info;
     let mut headers = HeaderMap::with_capacity(16);
     add_validators(&mut headers, info)?;
@@ -62,6 +64,8 @@ pub(crate) async fn get_object(request: &S3Request) -> Result<Response, S3Error>
     }
     headers.insert(CONTENT_LENGTH, (range.end - range.start).into());
     headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
+    // Cookies ignore ports, so an uploaded page could otherwise act with the console's cookie.
+    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox; default-src 'none'"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     let body = if request.head.method == Method::HEAD {
         Body::empty()
@@ -122,7 +126,7 @@ async fn read_body(request: &S3Request, object: &Object, range: Range<u64>) -> R
 
 pub(crate) async fn get_object_attributes(request: &S3Request) -> Result<Response, S3Error> {
     const SELECTOR: &str = "x-amz-object-attributes";
-    let object = request.objects.get(&request.path(Right::Read)?).await?;
+    let object = request.objects.get(&request.authorized_path(Right::Read)?).await?;
     let info = &object.info;
     let mut headers = HeaderMap::new();
     add_validators(&mut headers, info)?;

@@ -41,13 +41,13 @@ impl S3Request {
     }
 
     /// The bucket's name, if the caller has this right for all of its keys that begin with `prefix`.
-    pub(crate) fn bucket(&self, needs: Right, prefix: &str) -> Result<&str, S3Error> {
+    pub(crate) fn authorized_bucket(&self, needs: Right, prefix: &str) -> Result<&str, S3Error> {
         self.authenticated.caller.may_access_file(needs, &format!("{}/{prefix}", self.target.bucket))?;
         Ok(&self.target.bucket)
     }
 
     /// The path of the request's object, if the caller has this right for it.
-    pub(crate) fn path(&self, needs: Right) -> Result<ObjectPath, S3Error> {
+    pub(crate) fn authorized_path(&self, needs: Right) -> Result<ObjectPath, S3Error> {
         self.path_of(needs, &self.target.bucket, &self.target.key)
     }
 

@@ -22,12 +22,12 @@ const VALUE_CHARACTERS_MAX: usize = 256;
 type Tags = BTreeMap<String, String>;
 
 pub(crate) async fn get_object_tagging(request: &S3Request) -> Result<Response, S3Error> {
-    let object = request.objects.get(&request.path(Right::Read)?).await?;
+    let object = request.objects.get(&request.authorized_path(Right::Read)?).await?;
     Ok(tagging_document(&object.attributes.tags).into_response())
 }
 
 pub(crate) async fn put_object_tagging(request: &S3Request, body: Body) -> Result<Response, S3Error> {
-    let path = request.path(Right::Write)?;
+    let path = request.authorized_path(Right::Write)?;
     let tags = parse_object_tagging(&request.read_document(body).await?)?;
     request.objects.set_attributes(&path, |attributes| attributes.tags.clone_from(&tags)).await?;
     Ok(().into_response())
@@ -36,7 +36,7 @@ pub(crate) async fn put_object_tagging(request: &S3Request, body: Body) -> Resul
 pub(crate) async fn delete_object_tagging(request: &S3Request) -> Result<Response, S3Error> {
     request
         .objects
-        .set_attributes(&request.path(Right::Write)?, |attributes| attributes.tags.clear())
+        .set_attributes(&request.authorized_path(Right::Write)?, |attributes| attributes.tags.clear())
         .await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
@@ -46,7 +46,7 @@ pub(crate) async fn get_bucket_tagging(request: &S3Request) -> Result<Response, 
 }
 
 pub(crate) async fn put_bucket_tagging(request: &S3Request, body: Body) -> Result<Response, S3Error> {
-    let bucket = request.bucket(Right::Write, "")?;
+    let bucket = request.authorized_bucket(Right::Write, "")?;
     let tags = parse_tagging(&request.read_document(body).await?, BUCKET_TAGS_MAX)?;
     let document = (!tags.is_empty()).then(|| tagging_document(&tags).finish().into_bytes());
     request.objects.set_bucket_attribute(bucket, ATTRIBUTE, document).await?;

@@ -21,7 +21,7 @@ use service_objects::{
 };
 
 pub(crate) async fn put_object(request: &S3Request, body: Body) -> Result<Response, S3Error> {
-    let (objects, path) = (&request.objects, request.path(Right::Write)?);
+    let (objects, path) = (&request.objects, request.authorized_path(Right::Write)?);
     let attributes = parse_attributes(&request.head.headers)?;
     let condition = write_condition(&request.head.headers)?;
     let payload = Payload::new(&request.head, body, &request.authenticated)?;

@@ -69,16 +69,13 @@ impl ClusterFileReader {
     /// The current version of a file. While the cluster is unreachable, the last one that this node saw.
     pub(crate) async fn lookup(&self, url: &FileUrl) -> Result<Lookup, Error> {
         let Ok(path) = ObjectPath::new(url.bucket(), url.key()) else { return Ok(None) };
-        let (name, mut asked) = (url.path(), Instant::now());
+        let (name, asked) = (url.path(), Instant::now());
         let cached = self.lookups.lock().get(&name).cloned();
         let found = match cached {
             Some((at, found)) if at.elapsed() < LOOKUP_TTL => return Ok(found),
             Some((_, stale)) => match timeout(REFRESH_TIMEOUT, self.fetch(&path)).await {
                 Ok(Ok(found)) => found,
-                Ok(Err(_)) | Err(_) => {
-                    asked = Instant::now();
-                    stale
-                }
+                Ok(Err(_)) | Err(_) => return Ok(renew(&mut self.lookups.lock(), &name).unwrap_or(stale)),
             },
             None => self.fetch(&path).await?,
         };
@@ -135,5 +132,26 @@ impl ClusterFileReader {
         }
         self.cache.cache_chunk(&name, representation, bytes.clone());
         Ok(bytes)
+    }
+}
+
+/// Renews and returns the entry that is cached now, which may be newer than the one that a failed lookup began with.
+fn renew<T: Clone>(lookups: &mut HashMap<String, (Instant, T)>, name: &str) -> Option<T> {
+    let (at, found) = lookups.get_mut(name)?;
+    *at = Instant::now();
+    Some(found.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_lookup_keeps_the_cached_version() {
+        let mut lookups = HashMap::from([("b/a".to_owned(), (Instant::now(), "newer"))]);
+        let before = Instant::now();
+        assert_eq!(renew(&mut lookups, "b/a"), Some("newer"));
+        assert!(lookups["b/a"].0 >= before);
+        assert_eq!(renew(&mut lookups, "b/evicted"), None);
     }
 }

@@ -30,6 +30,7 @@ async fn files_are_written_and_read_at_any_node() {
         listings_page(&one, &two),
         parallel_writers_meet(&one, &two, &data),
         overlapping_writers_have_one_winner(&one, &two),
+        stale_writers_and_conditions_are_refused(&one),
         scopes_confine_a_token(&cluster, &one),
         transfers_expire(&one),
         tus::bad_requests_change_nothing(&one),
@@ -184,6 +185,24 @@ async fn parallel_writers_meet(one: &Api, two: &Api, data: &[u8]) {
     one.send(&format!("PUT {upload}?offset=0"), &[], "abd").await.expect(200);
     one.send(&format!("POST {upload}/complete"), &[], "").await.expect(422);
     one.send("GET /parallel/wrong", &[], "").await.expect(404);
+}
+
+async fn stale_writers_and_conditions_are_refused(api: &Api) {
+    let request = json!({"path": "rerun/file", "size": 3, "name": "job"});
+    let old = create_upload(api, request.clone()).await;
+    let existing = api.send("PUT /rerun/file", &[], "old").await.expect(201);
+    api.send(&format!("DELETE {old}"), &[], "").await.expect(204);
+    let new = create_upload(api, request).await;
+    api.send(&format!("PUT {old}?offset=0"), &[], "bad").await.expect(404);
+    api.send(&format!("DELETE {old}"), &[], "").await.expect(404);
+    api.send(&format!("PUT {new}?offset=0"), &[], "new").await.expect(200);
+    let complete = format!("POST {new}/complete");
+    api.send(&complete, &[("if-none-match", "*")], "").await.expect(412);
+    // The repetition succeeds although the first request has changed the ETag.
+    for _ in 0..2 {
+        api.send(&complete, &[("if-match", existing.header("etag"))], "").await.expect(200);
+    }
+    api.assert_stored("/rerun/file", b"new").await;
 }
 
 async fn overlapping_writers_have_one_winner(one: &Api, two: &Api) {

@@ -95,6 +95,7 @@ async fn bad_input_gets_the_documented_response() {
     check_keys(&s3).await;
     check_parts(&s3).await;
     check_cors(&s3).await;
+    check_page_and_self_copy(&s3).await;
 }
 
 async fn check_damaged_bodies(s3: &Endpoint) {
@@ -107,6 +108,8 @@ async fn check_damaged_bodies(s3: &Endpoint) {
     ] {
         assert_eq!(s3.send("PUT /pail/damaged", &[header], "hello").await.outcome(), expected, "{header:?}");
     }
+    let in_query = "PUT /pail/damaged?content-md5=AAAAAAAAAAAAAAAAAAAAAA%3D%3D";
+    assert_eq!(s3.send(in_query, &[], "hello").await.outcome(), "400 BadDigest");
     for (length, trailer, expected) in [
         ("5", "x-amz-checksum-crc32:AAAAAA==\r\n", "400 BadDigest"),
         ("5", "", "400 MalformedTrailerError"),
@@ -225,4 +228,18 @@ async fn check_cors(s3: &Endpoint) {
     assert_eq!(preflight("https://other.example").await.status, 403);
     let answer = s3.send("GET /pail/absent", &[("origin", "https://app.example")], "").await;
     assert_eq!((answer.status, answer.header("access-control-allow-origin")), (404, "https://app.example"));
+}
+
+/// A page is served in a sandbox, and a copy onto itself never undoes a concurrent write.
+async fn check_page_and_self_copy(s3: &Endpoint) {
+    let put = "PUT /pail/page";
+    assert_eq!(s3.send(put, &[("content-type", "text/html")], "a".repeat(1 << 20)).await.status, 200);
+    let page = s3.send("GET /pail/page", &[], "").await;
+    assert!(page.header("content-security-policy").starts_with("sandbox;"));
+    assert_eq!(page.header("x-content-type-options"), "nosniff");
+    let copy = [("x-amz-copy-source", "/pail/page"), ("x-amz-checksum-algorithm", "CRC32")];
+    assert_eq!(s3.send(put, &copy, "").await.outcome(), "200");
+    let (_, written) = tokio::join!(s3.send(put, &copy, ""), s3.send(put, &[], "new"));
+    assert_eq!(written.status, 200);
+    assert!(s3.send("GET /pail/page", &[], "").await.body == "new");
 }

@@ -29,7 +29,7 @@ const COMMIT_INTERVAL: Duration = Duration::from_secs(5);
 const CHECKSUM_MISMATCH: u16 = 460;
 
 /// A request's mark as the newest writer of an upload.
-pub(super) struct Claim {
+pub(super) struct WriterClaim {
     client: Client,
     key: String,
     token: [u8; 16],
@@ -79,7 +79,7 @@ pub(super) async fn append(
     upload: &mut Upload,
     headers: &HeaderMap,
     mut body: BodyReader,
-    claim: Option<&Claim>,
+    claim: Option<&WriterClaim>,
 ) -> Result<(), Problem> {
     let mut verifier = header_text(headers, &UPLOAD_CHECKSUM)?.map(ChecksumVerifier::parse).transpose()?;
     loop {
@@ -122,7 +122,7 @@ async fn write(
     let offset = offset.ok_or_else(|| Problem::bad_request("the header upload-offset is missing"))?;
     let size = stated_size(upload, headers)?;
     // Before the offset is compared: if the old request has just moved it, that must not happen again.
-    let claim = Claim::take(host, upload).await?;
+    let claim = WriterClaim::take(host, upload).await?;
     *upload = objects.upload(upload.id).await?;
     if offset != upload.received {
         return Err(Error::OffsetMismatch { received: upload.received }.into());
@@ -192,7 +192,7 @@ fn checksum_mismatch() -> Problem {
     )
 }
 
-impl Claim {
+impl WriterClaim {
     async fn take(host: &Host, upload: &Upload) -> Result<Self, Problem> {
         // No bucket is called `-`, so a token's scope for files does not cover this key of the service's space.
         let claim = Self { client: host.space(), key: format!("-/tus/{}", upload.id), token: rand::random() };

@@ -9,6 +9,7 @@ use super::headers::{
 };
 use super::upload::{TusNote, TusUpload, UPLOAD_TTL, discard, name_taken};
 use crate::file::{attributes, authorized_path};
+use crate::parallel::reload_if_completed;
 use crate::request::{BodyReader, header_text};
 use axum::body::Body;
 use axum::http::header::LOCATION;
@@ -32,7 +33,7 @@ pub(super) async fn create(
     let (request, note) = parse_request(caller, headers, concat.as_ref())?;
     let mut body = BodyReader::new(headers, body, request.size.unwrap_or(u64::MAX))?;
     let upload = match concat {
-        Some(Concat::Final(_)) if !body.is_empty().await? => {
+        Some(Concat::Final(_)) if !body.read_expecting_end().await? => {
             return Err(Problem::bad_request("a final upload takes no body"));
         }
         Some(Concat::Final(ids)) => concatenate(objects, caller, request, note, &ids).await?,
@@ -107,7 +108,7 @@ async fn start(
     mut body: BodyReader,
 ) -> Result<TusUpload, Problem> {
     if let Err(problem) = check_content_type(headers)
-        && !body.is_empty().await?
+        && !body.read_expecting_end().await?
     {
         return Err(problem);
     }
@@ -145,6 +146,11 @@ async fn concatenate(
         None => Err(Problem::bad_request(
             "a partial upload does not exist; it may have been used or have expired",
         )),
+    };
+    let result = match result {
+        // A repeated request may race with the first, which then takes the name and frees the partial uploads.
+        Err(problem) => reload_if_completed(objects, &earlier).await?.ok_or(problem),
+        result => result,
     };
     // After a server error the upload stays, because the client's retry may already be writing to it.
     if result.as_ref().is_err_and(|problem| problem.status.is_client_error()) {

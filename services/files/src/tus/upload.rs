@@ -108,7 +108,7 @@ impl TusUpload {
 
 /// Frees an upload that nobody needs any more, without failing the request.
 pub(super) async fn discard(objects: &Objects, upload: &Upload) {
-    if let Err(error) = objects.abort_upload(upload.id).await {
+    if let Err(error) = objects.abort_upload(upload).await {
         tracing::debug!(%error, "an upload was not discarded; it will expire");
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The signature covers only the policy, so the policy must have a condition for every field.
 
-use super::{Authenticated, Claim, Proof, Validity, access_denied, admit, now_s, v2, v4};
+use super::{Authenticated, Proof, UnverifiedSignature, Validity, access_denied, admit, now_s, v2, v4};
 use crate::error::{ErrorCode, S3Error};
 use access::TokenMode;
 use axum::http::request::Parts;
@@ -58,7 +58,9 @@ pub(crate) async fn authenticate_post_policy(
 }
 
 /// `None` for a form without credentials.
-pub(super) fn parse_signature(fields: &BTreeMap<String, String>) -> Result<Option<Claim>, S3Error> {
+pub(super) fn parse_signature(
+    fields: &BTreeMap<String, String>,
+) -> Result<Option<UnverifiedSignature>, S3Error> {
     let field = |name: &str| {
         fields.get(name).ok_or_else(|| {
             S3Error::new(ErrorCode::InvalidArgument, format!("a signed form needs the field {name}"))
@@ -82,7 +84,7 @@ pub(super) fn parse_signature(fields: &BTreeMap<String, String>) -> Result<Optio
         return Ok(None);
     };
     // The policy has the expiry. It is parsed only once it is known to be authentic.
-    Ok(Some(Claim { access_key_id, validity: Validity::During(i64::MIN..=i64::MAX), proof }))
+    Ok(Some(UnverifiedSignature { access_key_id, validity: Validity::During(i64::MIN..=i64::MAX), proof }))
 }
 
 fn invalid_policy(why: &str) -> S3Error {

@@ -45,14 +45,14 @@ pub(crate) fn head(request: &str) -> Parts {
 
 /// The sender of a request that is unsigned, or signed with the examples' key.
 pub(crate) fn sender(head: &Parts) -> Authenticated {
-    let claim = Claim::parse(head, None).unwrap();
+    let claim = UnverifiedSignature::parse(head, None).unwrap();
     assert!(claim.as_ref().is_none_or(|claim| claim.proof.is_signed_with(SECRET)));
     let chunk_verifier = claim.and_then(|claim| claim.proof.into_chunk_verifier(SECRET));
     Authenticated { caller: Caller::Anybody, authorizer: None, chunk_verifier }
 }
 
 fn verify(request: &str, host_bucket: Option<&str>) -> Result<Validity, ErrorCode> {
-    let claim = Claim::parse(&head(request), host_bucket).map_err(|error| error.code)?.unwrap();
+    let claim = UnverifiedSignature::parse(&head(request), host_bucket).map_err(|error| error.code)?.unwrap();
     assert!(!claim.proof.is_signed_with("another secret"));
     if claim.proof.is_signed_with(SECRET) {
         Ok(claim.validity)
@@ -195,7 +195,7 @@ proptest! {
         if let Some(query) = head.uri.query() {
             head.uri = format!("/a?{}", splice(query)).parse().unwrap();
         }
-        if let Ok(Some(claim)) = Claim::parse(&head, None) {
+        if let Ok(Some(claim)) = UnverifiedSignature::parse(&head, None) {
             drop((claim.proof.is_signed_with(SECRET), claim.validity.check(SIGNED_S)));
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! It covers neither the body, nor the host, nor query parameters other than subresources and `x-amz-*`.
 
-use super::{Claim, Validity, access_denied, header_text, missing_date_error, parse_http_date};
+use super::{UnverifiedSignature, Validity, access_denied, header_text, missing_date_error, parse_http_date};
 use crate::error::{ErrorCode, S3Error};
 use crate::query::Query;
 use axum::http::request::Parts;
@@ -31,7 +31,7 @@ pub(super) fn parse_header(
     query: &Query,
     host_bucket: Option<&str>,
     credentials: &str,
-) -> Result<Claim, S3Error> {
+) -> Result<UnverifiedSignature, S3Error> {
     let malformed = || {
         S3Error::new(
             ErrorCode::InvalidArgument,
@@ -43,14 +43,18 @@ pub(super) fn parse_header(
         Some(date) => (date, ""),
         None => header_text(head, "date").map(|date| (date, date)).unwrap_or_default(),
     };
-    Ok(Claim {
+    Ok(UnverifiedSignature {
         access_key_id: access_key_id.to_owned(),
         validity: Validity::Around(parse_http_date(date).ok_or_else(missing_date_error)?),
         proof: request_proof(head, query, host_bucket, date_line, signature),
     })
 }
 
-pub(super) fn parse_url(head: &Parts, query: &Query, host_bucket: Option<&str>) -> Result<Claim, S3Error> {
+pub(super) fn parse_url(
+    head: &Parts,
+    query: &Query,
+    host_bucket: Option<&str>,
+) -> Result<UnverifiedSignature, S3Error> {
     let parameter =
         |name: &str| query.get(name).ok_or_else(|| access_denied(format!("the URL lacks {name}")));
     let expires = parameter("Expires")?;
@@ -58,7 +62,7 @@ pub(super) fn parse_url(head: &Parts, query: &Query, host_bucket: Option<&str>) 
         expires.parse().map_err(|_| access_denied("Expires must be a time in seconds since 1970"))?;
     // Some clients leave the plus signs of base64 unescaped, and those decode to spaces.
     let signature = parameter("Signature")?.replace(' ', "+");
-    Ok(Claim {
+    Ok(UnverifiedSignature {
         access_key_id: parameter("AWSAccessKeyId")?.to_owned(),
         validity: Validity::During(i64::MIN..=expires_s),
         proof: request_proof(head, query, host_bucket, expires, &signature),

@@ -4,7 +4,8 @@
 //! accepted: a cluster has none, and its keys are valid nowhere else.
 
 use super::{
-    CLOCK_SKEW_S_MAX, Claim, Validity, access_denied, header_text, missing_date_error, parse_http_date,
+    CLOCK_SKEW_S_MAX, UnverifiedSignature, Validity, access_denied, header_text, missing_date_error,
+    parse_http_date,
 };
 use crate::error::{ErrorCode, S3Error};
 use crate::payload::{CONTENT_SHA256, UNSIGNED_PAYLOAD, encode_hex};
@@ -62,7 +63,11 @@ struct SignatureFields<'a> {
 }
 
 /// Parses what follows the algorithm in an `Authorization` header.
-pub(super) fn parse_header(head: &Parts, query: &Query, fields: &str) -> Result<Claim, S3Error> {
+pub(super) fn parse_header(
+    head: &Parts,
+    query: &Query,
+    fields: &str,
+) -> Result<UnverifiedSignature, S3Error> {
     let malformed = ErrorCode::AuthorizationHeaderMalformed;
     let field = |name: &str| {
         let value = fields.split(',').find_map(|field| field.trim().strip_prefix(name)?.strip_prefix('='));
@@ -81,10 +86,10 @@ pub(super) fn parse_header(head: &Parts, query: &Query, fields: &str) -> Result<
         )
     })?;
     let fields = SignatureFields { credential, signed_headers, signature, time, payload_hash, malformed };
-    fields.to_claim(head, query, Validity::Around(time.as_second()))
+    fields.to_unverified_signature(head, query, Validity::Around(time.as_second()))
 }
 
-pub(super) fn parse_url(head: &Parts, query: &Query) -> Result<Claim, S3Error> {
+pub(super) fn parse_url(head: &Parts, query: &Query) -> Result<UnverifiedSignature, S3Error> {
     let malformed = ErrorCode::AuthorizationQueryParametersError;
     let invalid = |why: &'static str| S3Error::new(malformed, why);
     let parameter =
@@ -107,7 +112,7 @@ pub(super) fn parse_url(head: &Parts, query: &Query) -> Result<Claim, S3Error> {
         malformed,
     };
     let period = time.as_second() - CLOCK_SKEW_S_MAX..=time.as_second() + expires_s;
-    fields.to_claim(head, query, Validity::During(period))
+    fields.to_unverified_signature(head, query, Validity::During(period))
 }
 
 /// Parses the signature of a form's policy. Returns the access key id with it.
@@ -150,13 +155,18 @@ fn parse_credential(
 }
 
 impl SignatureFields<'_> {
-    fn to_claim(&self, head: &Parts, query: &Query, validity: Validity) -> Result<Claim, S3Error> {
+    fn to_unverified_signature(
+        &self,
+        head: &Parts,
+        query: &Query,
+        validity: Validity,
+    ) -> Result<UnverifiedSignature, S3Error> {
         let (access_key_id, scope) = parse_credential(self.credential, self.time, self.malformed)?;
         self.check_signed_headers(head)?;
         let canonical_request = self.canonical_request(head, query)?;
         let string_to_sign = scope.string_to_sign("", &encode_hex(&Sha256::digest(&canonical_request)));
         let proof = Proof { scope, canonical_request, string_to_sign, signature: self.signature.to_owned() };
-        Ok(Claim { access_key_id, validity, proof: super::Proof::V4(proof) })
+        Ok(UnverifiedSignature { access_key_id, validity, proof: super::Proof::V4(proof) })
     }
 
     /// An unsigned `x-amz-copy-source` would let the holder of a URL for one upload read every file of its signer.

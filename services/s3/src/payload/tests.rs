@@ -120,6 +120,10 @@ fn plain_bodies_match_their_headers() {
         assert_eq!(read(&request, "123456789", 2).unwrap().0, "123456789");
         assert_eq!(read(&request, "12345678", 2).err(), Some(code), "{header}");
     }
+    let encoded = "PUT /b/k\ncontent-encoding: gzip, aws-chunked";
+    assert_eq!(read(encoded, "plain", 2).unwrap().0, "plain");
+    let framed = format!("{encoded}\nx-amz-decoded-content-length: 9");
+    assert_eq!(read(&framed, UNSIGNED_BODY, 2).err(), Some(InvalidRequest));
     assert_eq!(
         read("POST /b/k?uploadId=1\nx-amz-checksum-crc32: y/Q5Jg==-2", "<a/>", 2),
         Ok(("<a/>".into(), None))

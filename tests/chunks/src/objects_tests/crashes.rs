@@ -66,7 +66,7 @@ fn abort_survives_a_kill_at_each_step() {
         let objects = cluster.objects(1);
         let upload = create(&objects, "a", UploadKind::Offset).await;
         put_at(&objects, &upload, 5, b"part").await.unwrap();
-        let has_ended = interrupt(cluster, step, objects.abort_upload(upload.id)).await;
+        let has_ended = interrupt(cluster, step, objects.abort_upload(&upload)).await;
         assert_eq!(read_after_collection(cluster, "a").await, None);
         assert_eq!(cluster.settle().await, usize::from(any_node(cluster).upload(upload.id).await.is_ok()));
         has_ended

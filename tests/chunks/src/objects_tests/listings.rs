@@ -66,7 +66,8 @@ fn uploads_are_listed_in_order() {
             open.push((name.to_owned(), create(&objects, name, UploadKind::Numbered).await.id));
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
-        objects.abort_upload(open.remove(3).1).await.unwrap();
+        let aborted = objects.upload(open.remove(3).1).await.unwrap();
+        objects.abort_upload(&aborted).await.unwrap();
         open.sort_by(|one, other| one.0.cmp(&other.0));
         let mut listed = Vec::<(String, _)>::new();
         loop {
@@ -83,5 +84,20 @@ fn uploads_are_listed_in_order() {
         let request = ListRequest { delimiter: "/", after: "a", ..ListRequest::default() };
         let page = objects.list_uploads("bucket", &request, None).await.unwrap();
         assert_eq!((page.prefixes, page.entries.len()), (vec!["a/".to_owned()], 1));
+    });
+}
+
+/// Deleting a bucket aborts its uploads beyond the first page, too.
+#[test]
+fn bucket_deletion_aborts_every_upload() {
+    for_seeds(1, async |cluster| {
+        let objects = cluster.objects(1);
+        for _ in 0..=ListRequest::default().limit {
+            create(&objects, "a", UploadKind::Numbered).await;
+        }
+        objects.delete_bucket("bucket").await.unwrap();
+        objects.create_bucket("bucket").await.unwrap();
+        let page = objects.list_uploads("bucket", &ListRequest::default(), None).await.unwrap();
+        assert!(page.entries.is_empty(), "{:?}", page.entries);
     });
 }

@@ -75,7 +75,7 @@ fn abort_races_with_completion() {
             Completion::new(vec![(1, put_part(&nodes[0], &upload, 1, &bytes).await.unwrap().md5)]);
         let (completed, aborted, _) = join!(
             within(cluster, 30, nodes[0].complete_parts(&upload, &completion)),
-            within(cluster, 40, nodes[1].abort_upload(upload.id)),
+            within(cluster, 40, nodes[1].abort_upload(&upload)),
             put_part(&nodes[2], &upload, 2, &bytes),
         );
         let outcome = (completed.map(drop), aborted, read_after_collection(cluster, "a").await);

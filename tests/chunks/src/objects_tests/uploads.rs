@@ -122,7 +122,7 @@ fn partial_uploads_concatenate() {
         assert_eq!(objects.set_upload_size(&sources[1], 2).await, Err(Error::UploadMismatch));
         objects.set_upload_size(&sources[1], 3).await.unwrap();
         objects.concatenate(request(), &sources, &Condition::NONE).await.unwrap();
-        try_join_all(sources.iter().map(|source| objects.abort_upload(source.id))).await.unwrap();
+        try_join_all(sources.iter().map(|source| objects.abort_upload(source))).await.unwrap();
         assert_eq!(read_after_collection(cluster, "a").await.unwrap(), "abxaby");
     });
 }

@@ -169,7 +169,8 @@ pub async fn concatenation_is_repeatable(one: &Api, two: &Api) {
     let headers = [("upload-concat", concat.as_str()), ("upload-metadata", "filename am9pbmVk")];
     post(one, &headers, "").await.expect(400);
     patch(one, &back, 0, &[], "c").await.expect(204);
-    let upload = create(one, &headers, "").await;
+    let (upload, racing) = tokio::join!(create(one, &headers, ""), create(two, &headers, ""));
+    assert_eq!(racing, upload);
     assert_eq!(create(two, &headers, "").await, upload);
     two.assert_stored("/uploads/joined", b"abcab").await;
     let state = head(two, &upload).await.expect(200);
