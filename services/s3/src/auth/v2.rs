@@ -39,14 +39,17 @@ pub(super) fn parse_header(
         )
     };
     let (access_key_id, signature) = credentials.split_once(':').ok_or_else(malformed)?;
-    let (date, date_line) = match header_text(head, "x-amz-date") {
-        Some(date) => (date, ""),
-        None => header_text(head, "date").map(|date| (date, date)).unwrap_or_default(),
+    let standard_date = header_text(head, "date").unwrap_or_default();
+    let (date, date_lines): (_, &[&str]) = match header_text(head, "x-amz-date") {
+        // The line should then be empty, but boto3 signs `Date` as well.
+        Some(date) => (date, &["", standard_date]),
+        None => (standard_date, &[standard_date]),
     };
+    let signed_s = parse_http_date(date).filter(|seconds| *seconds >= 0).ok_or_else(missing_date_error)?;
     Ok(UnverifiedSignature {
         access_key_id: access_key_id.to_owned(),
-        validity: Validity::Around(parse_http_date(date).ok_or_else(missing_date_error)?),
-        proof: request_proof(head, query, host_bucket, date_line, signature),
+        validity: Validity::Around(signed_s),
+        proof: request_proof(head, query, host_bucket, date_lines, signature),
     })
 }
 
@@ -65,7 +68,7 @@ pub(super) fn parse_url(
     Ok(UnverifiedSignature {
         access_key_id: parameter("AWSAccessKeyId")?.to_owned(),
         validity: Validity::During(i64::MIN..=expires_s),
-        proof: request_proof(head, query, host_bucket, expires, &signature),
+        proof: request_proof(head, query, host_bucket, &[expires], &signature),
     })
 }
 
@@ -78,11 +81,11 @@ fn request_proof(
     head: &Parts,
     query: &Query,
     host_bucket: Option<&str>,
-    date: &str,
+    date_lines: &[&str],
     signature: &str,
 ) -> super::Proof {
     let header = |name| header_text(head, name).unwrap_or_default();
-    let start = format!("{}\n{}\n{}\n{date}\n", head.method, header("content-md5"), header("content-type"));
+    let start = format!("{}\n{}\n{}\n", head.method, header("content-md5"), header("content-type"));
     let (amz_headers, subresources) = (canonical_amz_headers(head, query), canonical_subresources(query));
     let path = match host_bucket {
         Some(bucket) => format!("/{bucket}{}", head.uri.path()),
@@ -91,12 +94,14 @@ fn request_proof(
     // boto3 requests `/bucket` and signs `/bucket/`.
     let is_bare_bucket = path.len() > 1 && path.rfind('/') == Some(0);
     let slashes: &[&str] = if is_bare_bucket { &["", "/"] } else { &[""] };
-    let string_to_sign =
-        |slash| [start.as_bytes(), &amz_headers, format!("{path}{slash}{subresources}").as_bytes()].concat();
-    super::Proof::V2(Proof {
-        strings_to_sign: slashes.iter().map(string_to_sign).collect(),
-        signature: signature.to_owned(),
-    })
+    let mut strings_to_sign = Vec::new();
+    for date in date_lines {
+        for slash in slashes {
+            let (lines, resource) = (format!("{start}{date}\n"), format!("{path}{slash}{subresources}"));
+            strings_to_sign.push([lines.as_bytes(), &amz_headers, resource.as_bytes()].concat());
+        }
+    }
+    super::Proof::V2(Proof { strings_to_sign, signature: signature.to_owned() })
 }
 
 /// The `x-amz-*` headers, and query parameters of such names, which the operations treat as headers.
