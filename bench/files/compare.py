@@ -225,10 +225,15 @@ def measure_latency(cluster: Cluster) -> Readings:
     end = time.monotonic() + 2 * cluster.options.seconds
     idle_ms = p99_ms(lambda: time.monotonic() > end)
     with Connection(cluster.port) as connection, ThreadPoolExecutor() as pool:
-        upload = pool.submit(connection.put, "/bench/beside", cluster.options.large_mib * MIB)
+        upload = pool.submit(timed, lambda: connection.put("/bench/beside", cluster.options.large_mib * MIB))
         busy_ms = p99_ms(upload.done)
-        upload.result()
-    return {"key/value put p99, idle, ms": idle_ms, "key/value put p99 during a put, ms": busy_ms, "p99, busy / idle": busy_ms / idle_ms}
+        rate = cluster.options.large_mib / upload.result()
+    return {
+        "key/value put p99, idle, ms": idle_ms,
+        "key/value put p99 during a put, ms": busy_ms,
+        "p99, busy / idle": busy_ms / idle_ms,
+        "put beside key/value puts, MiB/s": rate,
+    }
 
 
 # In the order in which they run: the growth of memory is measured before other parts have caused it.
