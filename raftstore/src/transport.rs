@@ -8,7 +8,9 @@
 //! ```
 //!
 //! A **lane** is a connection for one kind of traffic, so that a snapshot never delays an entry and an entry never delays a
-//! heartbeat. A fifth lane carries file chunks; see [`chunk_call`]. A **call** is one request with one reply; a **stream** is a sequence of appends answered in order; a
+//! heartbeat. A fifth lane carries file chunks; see [`chunk_call`].
+//!
+//! A **call** is one request with one reply; a **stream** is a sequence of appends answered in order; a
 //! **transfer** is a snapshot. Each has an id that the process never reuses, and none outlives the connection that carried
 //! any of it, so replies cannot be mixed up. Everything queued in a lane when the writer is free is sent in one write.
 //!
@@ -23,6 +25,7 @@ mod append;
 mod batch;
 mod call;
 mod chunk_call;
+mod chunk_limits;
 mod config;
 mod dial;
 #[cfg(feature = "mutations")]
@@ -53,7 +56,7 @@ mod window;
 
 pub(crate) use append::ReplicationLogFloor;
 pub use call::CallError;
-pub use chunk_call::CHUNK_MESSAGE_BYTES_MAX;
+pub use chunk_limits::CHUNK_MESSAGE_BYTES_MAX;
 pub use config::TransportConfig;
 pub use handshake_error::{HandshakeError, HandshakeRejection};
 pub use inbound::CallRejection;

@@ -6,16 +6,13 @@
 use super::config::TransportConfig;
 use super::frame::{FrameKind, HEADER, ReceivedFrame};
 use super::inbound::CallRejection;
-use super::message::{encode_service_request, encode_truncated_text};
+use super::message::{REQUEST_OVERHEAD, encode_service_request, encode_truncated_text};
 use super::queue::{LaneCallQueue, ReplyResult};
 use crate::codec::{DecodeError, decode_string, take_u8};
 use bytes::{BufMut, Bytes};
 use proto::GroupId;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The bytes of a request before its body.
-pub(super) const REQUEST_OVERHEAD: usize = 1 + 4;
 
 /// Why a call has no reply, split by whether it may have been executed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

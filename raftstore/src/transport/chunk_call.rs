@@ -1,12 +1,13 @@
 //! Calls that carry file chunks, on a lane of their own so that they delay neither Raft nor forwarded requests.
 //!
 //! They are framed as other calls, with two differences. A caller waits for room instead of failing, because no other node can
-//! take its chunk. And the body is written from where it is, without a copy. The limits are part of the protocol, so that
-//! nodes with different settings still exchange chunks.
+//! take its chunk. And the body is written from where it is, without a copy.
 
-use super::call::{CallError, REQUEST_OVERHEAD, decode_call_result};
+use super::call::{CallError, decode_call_result};
+use super::chunk_limits::{CHUNK_FRAME_BYTES_MAX, CHUNK_MESSAGE_BYTES_MAX, WINDOW_BYTES, WINDOW_CALLS};
 use super::frame::HEADER;
 use super::inbound::CallRejection;
+use super::message::REQUEST_OVERHEAD;
 use super::queue::LaneCallQueue;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -14,19 +15,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The largest body of a request or a reply on the chunk lane, in bytes.
-pub const CHUNK_MESSAGE_BYTES_MAX: usize = (4 << 20) + (64 << 10);
-
-pub(super) const CHUNK_FRAME_BYTES_MAX: usize = HEADER + REQUEST_OVERHEAD + CHUNK_MESSAGE_BYTES_MAX;
-
-/// The most calls in flight to one peer, and the most bytes of their requests.
-const WINDOW_CALLS: usize = 32;
-const WINDOW_BYTES: usize = 8 * CHUNK_FRAME_BYTES_MAX;
-
-/// The same for one connection at the receiver. They exceed the window, because a cancelled call leaves the window at once but
-/// keeps running there. The number of calls also bounds the replies that wait to be written.
-pub(super) const CHUNK_CALLS_IN_PROGRESS_MAX: usize = WINDOW_CALLS + 8;
-pub(super) const CHUNK_BYTES_IN_PROGRESS_MAX: usize = WINDOW_BYTES + 2 * CHUNK_FRAME_BYTES_MAX;
+const _: () = assert!(HEADER + REQUEST_OVERHEAD + CHUNK_MESSAGE_BYTES_MAX <= CHUNK_FRAME_BYTES_MAX);
 
 /// The pause before a call is sent again to a receiver that had no room.
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(50);

@@ -1,6 +1,6 @@
 //! The kinds of traffic between two nodes, each with a connection of its own.
 
-use super::chunk_call::CHUNK_FRAME_BYTES_MAX;
+use super::chunk_limits::CHUNK_FRAME_BYTES_MAX;
 use super::config::TransportConfig;
 
 /// A connection's purpose; traffic queued on one lane never delays another.

@@ -282,6 +282,9 @@ pub(crate) fn decode_vote_payload(mut from: Bytes) -> DecodeResult<Vote> {
     expect_end(&from, "vote", vote)
 }
 
+/// The bytes of a request before its body.
+pub(super) const REQUEST_OVERHEAD: usize = 1 + 4;
+
 pub(crate) fn encode_service_request(into: &mut Vec<u8>, service: u8, deadline_ms: u32, body: &Bytes) {
     into.put_u8(service);
     into.put_u32_le(deadline_ms);

@@ -5,12 +5,12 @@
 //! an await.
 
 use super::batch::{CapacityPermit, FrameBatch, OutgoingFrame};
-use super::call::REQUEST_OVERHEAD;
-use super::chunk_call::{CHUNK_BYTES_IN_PROGRESS_MAX, CHUNK_CALLS_IN_PROGRESS_MAX};
+
+use super::chunk_limits::{CHUNK_BYTES_IN_PROGRESS_MAX, CHUNK_CALLS_IN_PROGRESS_MAX};
 use super::config::{STREAM_REQUESTS_MAX, TransportConfig};
 use super::frame::{FrameKind, ReceivedFrame, encode_frame, encode_frame_head};
 use super::lane_kind::LaneKind;
-use super::message::encode_service_request;
+use super::message::{REQUEST_OVERHEAD, encode_service_request};
 use super::stats::{LaneCounters, TransportCounters, add_to_counter};
 use crate::locks::lock_mutex;
 use bytes::Bytes;

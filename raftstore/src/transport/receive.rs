@@ -8,7 +8,7 @@
 
 use super::batch::{self, CapacityPermit};
 use super::call::{encode_rejection, encode_reply_too_large};
-use super::chunk_call::{CHUNK_BYTES_IN_PROGRESS_MAX, CHUNK_CALLS_IN_PROGRESS_MAX};
+use super::chunk_limits::{CHUNK_BYTES_IN_PROGRESS_MAX, CHUNK_CALLS_IN_PROGRESS_MAX};
 use super::config::{STREAM_REQUESTS_MAX, TransportConfig};
 use super::frame::{FrameKind, FrameReader, HEADER, ReceivedFrame};
 use super::handshake::HelloMessage;

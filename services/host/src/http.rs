@@ -7,10 +7,11 @@ use crate::host::Host;
 use crate::listener::{Listener, ListenerRouteDoc};
 use crate::methods::method_filter;
 use crate::request_authorizer::RequestAuthorizer;
+use crate::request_quota::RequestQuota;
 use crate::routes::BODY_BYTES_MAX;
 use crate::supervisor::catch_panic;
 use crate::timeout_body::TimeoutBody;
-use access::{Caller, StreamPermit, StreamQuota, StreamQuotaKey};
+use access::Caller;
 use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::extract::rejection::ExtensionRejection;
@@ -32,7 +33,7 @@ use proto::{Error, Right};
 use serde_json::json;
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tower_service::Service as _;
@@ -42,10 +43,6 @@ const HEAD_BYTES_MAX: usize = 64 << 10;
 
 /// The most that a self-authenticating listener reads at once, in bytes: its bodies are bulk data.
 const BULK_BUFFER_BYTES_MAX: usize = 512 << 10;
-
-/// A token may have this many requests in flight per free connection, so at most seven eighths of the listener's
-/// connections.
-const REQUESTS_PER_FREE_CONNECTION: usize = 7;
 
 /// The client of an HTTP listener: an extractor, also in each request's extensions.
 #[derive(Clone, Debug)]
@@ -149,21 +146,6 @@ struct HttpListenerState {
     router: Router,
     quota: Arc<RequestQuota>,
     is_self_authenticating: bool,
-}
-
-/// A listener's requests in flight, by token. The first request initializes it: its host has the listener's settings.
-#[derive(Default)]
-pub(crate) struct RequestQuota(OnceLock<Arc<StreamQuota>>);
-
-impl RequestQuota {
-    /// Counts a request against its caller's token, so that the long polls of one token leave connections to others. Callers
-    /// without a token are not counted.
-    pub(crate) fn count_request(&self, host: &Host, caller: &Caller) -> Result<Option<StreamPermit>, Error> {
-        let (Caller::Holder(_), Some(settings)) = (caller, host.listener_settings()) else { return Ok(None) };
-        let quota =
-            self.0.get_or_init(|| StreamQuota::new(settings.connections_max, REQUESTS_PER_FREE_CONNECTION));
-        quota.acquire_stream(StreamQuotaKey::new(caller, None, false)).map(Some)
-    }
 }
 
 async fn serve_http_connection(

@@ -57,6 +57,7 @@ mod methods;
 mod pause;
 mod playground;
 mod request_authorizer;
+mod request_quota;
 mod route_table;
 mod routes;
 mod service;

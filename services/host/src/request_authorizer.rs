@@ -3,7 +3,7 @@
 
 use crate::auth::ListenerAccessPolicy;
 use crate::host::Host;
-use crate::http::RequestQuota;
+use crate::request_quota::RequestQuota;
 use access::{Caller, StreamPermit};
 use axum::extract::rejection::ExtensionRejection;
 use axum::extract::{Extension, FromRequestParts};

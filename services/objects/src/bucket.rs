@@ -7,7 +7,7 @@
 //! Nothing sweeps orphans, because the loss of one bucket key would then delete all files of that bucket.
 
 use crate::commit::{Backoff, Stored};
-use crate::object::check_length;
+use crate::metadata::check_length;
 use crate::record::{self, BucketRecord, ObjectRecord};
 use crate::{
     BUCKET_ATTRIBUTE_BYTES_MAX, Error, ListRequest, ObjectPath, Objects, UploadId, check_bucket_name, keys,

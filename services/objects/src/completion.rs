@@ -3,7 +3,7 @@
 
 use crate::commit::{Backoff, Stored};
 use crate::digest::hash_stream;
-use crate::object::check_length;
+use crate::metadata::check_length;
 use crate::record::{Content, Extent, ObjectRecord, PartRecord, UploadRecord, UploadState, UsedParts};
 use crate::upload_lifecycle::check_size;
 use crate::{

@@ -1,7 +1,7 @@
 //! Staging: hashes a writer's bytes and makes them durable, without giving them a name.
 
 use crate::digest::{Digests, Hasher};
-use crate::object::check_length;
+use crate::metadata::check_length;
 use crate::{
     CHECKSUM_BYTES_MAX, Error, Hashes, INLINE_BYTES_MAX, OBJECT_BYTES_MAX, ObjectPath, Objects, keys,
 };

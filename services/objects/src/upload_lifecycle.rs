@@ -4,7 +4,7 @@
 //! record to be unchanged, so the parts are final once the upload is closed, and cleanup can take its time.
 
 use crate::commit::{Backoff, Stored};
-use crate::object::check_length;
+use crate::metadata::check_length;
 use crate::record::{ObjectRecord, UploadIndexRecord, UploadRecord, UploadState};
 use crate::{
     ATTRIBUTE_BYTES_MAX, Error, NewUpload, OBJECT_BYTES_MAX, Objects, Upload, UploadId, UploadKind, keys,

@@ -4,22 +4,15 @@
 
 use crate::buckets::read_bucket;
 use crate::error::S3Error;
+use crate::owner::{OWNER, write_owner};
 use crate::request::S3Request;
 use crate::xml::{Element, XmlWriter};
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use service_host::Right;
 
-/// The id and display name of the owner of everything.
-pub(crate) const OWNER: &str = "flotilla";
-
 const GRANTEE_START_TAG: &str =
     "<Grantee xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" xsi:type=\"CanonicalUser\">";
-
-/// Writes the content of an `Owner` or `Initiator` element.
-pub(crate) fn write_owner(xml: &mut XmlWriter) -> &mut XmlWriter {
-    xml.text("ID", OWNER).text("DisplayName", OWNER)
-}
 
 pub(crate) async fn get_acl(request: &S3Request) -> Result<Response, S3Error> {
     check_target(request, Right::Read).await?;

@@ -7,7 +7,6 @@ use crate::tagging::parse_tagging_header;
 use crate::xml::XmlWriter;
 use axum::http::header::{CONTENT_TYPE, ETAG, LAST_MODIFIED};
 use axum::http::{HeaderMap, HeaderValue};
-use jiff::Timestamp;
 use service_objects::{Attributes, ETag, ObjectInfo};
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
@@ -107,12 +106,6 @@ pub(crate) fn part_etag(md5: [u8; 16]) -> String {
     quoted(ETag { md5, parts: 0 })
 }
 
-/// A time in an XML document. Like S3's it has whole seconds, so that it equals `Last-Modified`.
-pub(crate) fn iso_time(unix_ms: u64) -> String {
-    let time = Timestamp::from_second((unix_ms / 1_000).cast_signed()).unwrap_or(Timestamp::MAX);
-    format!("{time:.3}")
-}
-
 /// The stored form of a checksum: the algorithm's name, a colon and S3's text form, as in `CRC32:NhCmhg==`.
 pub(crate) fn encode_checksum(checksum: &Checksum) -> Vec<u8> {
     format!("{}:{checksum}", checksum.algorithm.name()).into_bytes()
@@ -187,6 +180,6 @@ mod tests {
 
     #[test]
     fn times_have_whole_seconds() {
-        assert_eq!(iso_time(1_000_000_000_999), "2001-09-09T01:46:40.000Z");
+        assert_eq!(crate::xml::iso_time(1_000_000_000_999), "2001-09-09T01:46:40.000Z");
     }
 }

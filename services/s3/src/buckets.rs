@@ -1,10 +1,9 @@
 //! Operations on buckets, and the fixed answers for configurations that no bucket here can change.
 
-use crate::acl::write_owner;
-use crate::attributes::iso_time;
 use crate::error::{ErrorCode, S3Error};
+use crate::owner::write_owner;
 use crate::request::S3Request;
-use crate::xml::{Element, XmlWriter, xml_response};
+use crate::xml::{Element, XmlWriter, iso_time, xml_response};
 use axum::body::Body;
 use axum::http::StatusCode;
 use axum::http::header::LOCATION;

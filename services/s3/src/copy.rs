@@ -1,7 +1,7 @@
 //! CopyObject and UploadPartCopy. Both copy the bytes of one version of the source, which can take long.
 
 use crate::attributes::{
-    encode_checksum, iso_time, parse_attributes, part_etag, quoted, write_checksum, write_object_checksum,
+    encode_checksum, parse_attributes, part_etag, quoted, write_checksum, write_object_checksum,
 };
 use crate::checksum::{Algorithm, Hasher};
 use crate::conditions::{ConditionHeaders, write_condition};
@@ -12,7 +12,7 @@ use crate::range::parse_copy_range;
 use crate::request::{S3Request, check_version_id};
 use crate::target::Target;
 use crate::write::check_destination;
-use crate::xml::XmlWriter;
+use crate::xml::{XmlWriter, iso_time};
 use axum::response::Response;
 use futures_util::TryStreamExt;
 use service_host::Right;

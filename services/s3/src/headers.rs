@@ -2,9 +2,9 @@
 //!
 //! A client that asks for encryption or a retention period must not be told that its object was stored as requested.
 
-use crate::acl::OWNER;
 use crate::error::{ErrorCode, S3Error};
 use crate::operation::is_amz_parameter;
+use crate::owner::OWNER;
 use crate::query::Query;
 use axum::http::header::IntoHeaderName;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};

@@ -33,6 +33,7 @@ mod keep_alive;
 mod listing;
 mod multipart;
 mod operation;
+mod owner;
 mod payload;
 mod post;
 mod query;
@@ -91,6 +92,8 @@ impl Service for S3Service {
             .route("ANY /{*path}", handle, "Call an S3 operation on a bucket or an object")
             .map_router(|router| router.with_state(endpoint));
         // Each operation that writes checks that right itself.
-        Parts::new().listener(Listener::self_authenticating_http("http", Right::Read, routes)).task(Objects::sweeper_task())
+        Parts::new()
+            .listener(Listener::self_authenticating_http("http", Right::Read, routes))
+            .task(Objects::sweeper_task())
     }
 }

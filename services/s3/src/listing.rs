@@ -1,13 +1,13 @@
 //! The four listings of a bucket: objects in both versions of the API, object versions, and multipart uploads. They
 //! share their parameters and differ in how they name the position from which a page continues.
 
-use crate::acl::write_owner;
-use crate::attributes::{checksum_type, decode_checksum, iso_time, quoted};
+use crate::attributes::{checksum_type, decode_checksum, quoted};
 use crate::error::S3Error;
 use crate::headers::STORAGE_CLASS;
+use crate::owner::write_owner;
 use crate::query::{Query, url_encode};
 use crate::request::{S3Request, check_version_id};
-use crate::xml::XmlWriter;
+use crate::xml::{XmlWriter, iso_time};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;

@@ -1,18 +1,16 @@
 //! Multipart uploads up to their completion: create, upload a part, list the parts, abort.
 
-use crate::acl::write_owner;
-use crate::attributes::{
-    add_checksum_header, checksum_type, iso_time, parse_attributes, part_etag, write_checksum,
-};
+use crate::attributes::{add_checksum_header, checksum_type, parse_attributes, part_etag, write_checksum};
 use crate::checksum::Algorithm;
 use crate::error::{ErrorCode, S3Error};
 use crate::headers::{STORAGE_CLASS, set_header};
 use crate::listing::KeyEncoding;
+use crate::owner::write_owner;
 use crate::payload::Payload;
 use crate::query::Query;
 use crate::request::S3Request;
 use crate::write::{announced_length, stage_payload};
-use crate::xml::XmlWriter;
+use crate::xml::{XmlWriter, iso_time};
 use axum::body::Body;
 use axum::http::header::ETAG;
 use axum::http::{HeaderMap, StatusCode};
