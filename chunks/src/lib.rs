@@ -23,7 +23,7 @@
 //!
 //! # Example
 //! ```no_run
-//! # async fn example(chunks: chunks::Chunks, client: client::Client) -> Result<(), proto::Error> {
+//! # async fn example(chunks: chunks::Chunks, client: client::Client) -> Result<(), Box<dyn std::error::Error>> {
 //! let mut writer = chunks.create(b"report", None).await?;
 //! writer.write("many bytes".into()).await?;
 //! let staged = writer.finish().await?;
