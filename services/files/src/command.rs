@@ -160,16 +160,6 @@ async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 
 #[cfg(test)]
 mod tests {
-    use proptest::test_runner::{Config, RngSeed};
-
-    /// A fixed seed, unless `PROPTEST_RNG_SEED` selects another.
-    pub(super) fn seeded() -> Config {
-        let default = Config::default();
-        let rng_seed =
-            if default.rng_seed == RngSeed::Random { RngSeed::Fixed(0x5eed) } else { default.rng_seed };
-        Config { rng_seed, ..default }
-    }
-
     /// The command's definition passes clap's checks.
     #[test]
     fn definition_is_well_formed() {

@@ -12,7 +12,9 @@
 //!
 //! In JSON, a SHA-256 is 64 hex digits. In the headers [`REPR_DIGEST`] and [`CONTENT_DIGEST`] it has the form of RFC 9530.
 
-use std::fmt::Write;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+pub use service_recipes::to_hex;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -182,24 +184,8 @@ pub fn complete_url(id: &str) -> String {
 
 /// Escapes every byte but the unreserved characters of RFC 3986.
 pub fn percent_encode(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            write!(encoded, "%{byte:02X}").expect("writing to a string cannot fail");
-        }
-    }
-    encoded
-}
-
-/// Returns `bytes` as lowercase hex digits.
-pub fn to_hex(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 /// Parses 64 hex digits.

@@ -16,7 +16,7 @@
 //! |---|---|---|
 //! | buckets | `create_bucket`, `ensure_bucket`, `bucket`, `list_buckets`, `set_bucket_attribute`, `delete_bucket` | `bucket.rs` |
 //! | staging | `stage`, `stage_stream` | `staging.rs` |
-//! | writes | `put`, `put_bytes`, `put_stream`, `copy`, `set_attributes`, `delete` | `write.rs` |
+//! | writes | `put`, `put_bytes`, `copy`, `set_attributes`, `delete` | `write.rs` |
 //! | reads | `get`, `read`, `read_all` | `read.rs` |
 //! | listings | `list`, `list_uploads` | `listing.rs` |
 //! | uploads | `create_upload`, `upload`, `set_upload_size`, `abort_upload` | `upload_lifecycle.rs` |

@@ -9,7 +9,7 @@ use crate::{
 use bytes::Bytes;
 use client::Transaction;
 use futures_util::future::{ready, try_join3};
-use futures_util::{Stream, TryFutureExt, stream};
+use futures_util::{TryFutureExt, stream};
 use proto::Code;
 
 impl Objects {
@@ -63,21 +63,8 @@ impl Objects {
         data: Bytes,
         attributes: Attributes,
     ) -> Result<Object, Error> {
-        self.put_stream(path, Some(data.len() as u64), stream::once(ready(Ok(data))), attributes).await
-    }
-
-    /// Writes all of `data` as an object, with its SHA-256 and without a condition. If the stream fails, nothing changes.
-    ///
-    /// # Errors
-    /// As [`stage_stream`](Self::stage_stream) and [`put`](Self::put).
-    pub async fn put_stream(
-        &self,
-        path: &ObjectPath,
-        expected_bytes: Option<u64>,
-        data: impl Stream<Item = Result<Bytes, Error>>,
-        attributes: Attributes,
-    ) -> Result<Object, Error> {
-        let staged = self.stage_stream(path, expected_bytes, Hashes::Md5AndSha256, data).await?;
+        let (length, data) = (data.len() as u64, stream::once(ready(Ok(data))));
+        let staged = self.stage_stream(path, Some(length), Hashes::Md5AndSha256, data).await?;
         self.put(path, staged, attributes, &Condition::NONE).await
     }
 

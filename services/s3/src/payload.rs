@@ -21,6 +21,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use md5::Md5;
+use service_recipes::to_hex;
 use sha2::{Digest, Sha256};
 use std::error::Error as _;
 use std::io;
@@ -199,7 +200,7 @@ impl Payload {
         if self.expected_bytes.is_some_and(|expected| self.received_bytes < expected) {
             return Err(S3Error::new(ErrorCode::IncompleteBody, "the body is shorter than announced"));
         }
-        if self.sha256.take().is_some_and(|(claimed, sha256)| claimed != encode_hex(&sha256.finalize())) {
+        if self.sha256.take().is_some_and(|(claimed, sha256)| claimed != to_hex(&sha256.finalize())) {
             return Err(S3Error::new(
                 ErrorCode::XAmzContentSHA256Mismatch,
                 "the body does not match x-amz-content-sha256",
@@ -258,9 +259,4 @@ pub(crate) fn body_error(error: axum::Error) -> S3Error {
         }
         _ => S3Error::new(ErrorCode::IncompleteBody, "the connection ended before the body"),
     }
-}
-
-pub(crate) fn encode_hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-    digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
 }

@@ -65,7 +65,7 @@ impl fmt::Display for TransferCode {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::tests::seeded;
+    use crate::testing::seeded;
     use proptest::prelude::*;
 
     /// Each value of a byte has a word of its own.

@@ -113,7 +113,7 @@ fn open_subfolder(parent: &File, name: &str) -> Result<File, Errno> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::tests::seeded;
+    use crate::testing::seeded;
     use proptest::prelude::*;
     use std::os::unix::fs::symlink;
     use std::path::Component;

@@ -61,7 +61,7 @@ impl fmt::Display for RemotePath {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::tests::seeded;
+    use crate::testing::seeded;
     use proptest::prelude::*;
 
     /// Paths join with exactly one slash, and their name is the last segment.

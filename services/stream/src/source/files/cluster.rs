@@ -208,8 +208,11 @@ impl ClusterFileReader {
 
     /// Whether a new listing shows no unread file.
     pub(crate) async fn is_drained(&self) -> bool {
+        if !self.open.is_empty() {
+            return false;
+        }
         let listed = self.list(&mut SkipReasonCounts::default()).await;
-        self.open.is_empty() && listed.is_ok_and(|listed| listed.iter().all(|file| self.is_known(file)))
+        listed.is_ok_and(|listed| listed.iter().all(|file| self.is_known(file)))
     }
 
     /// How many bytes were not read yet.
