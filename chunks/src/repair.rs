@@ -10,7 +10,7 @@ use crate::node::ChunkNode;
 use crate::pacing::RateLimiter;
 use crate::placement::Placement;
 use crate::reader::{read_chunk, sources};
-use crate::schedule::Backlog;
+use crate::schedule::RepairBacklog;
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, stream};
 use proto::{NodeId, NodeState};
@@ -104,7 +104,7 @@ impl SlotCheck<'_> {
 
     fn set_backlog(&self, missing: usize, surplus: usize) {
         *self.node.schedule.lock().backlog_mut(self.slot) =
-            Backlog { missing: missing as u64, surplus: surplus as u64 };
+            RepairBacklog { missing: missing as u64, surplus: surplus as u64 };
     }
 
     async fn fetch_missing(

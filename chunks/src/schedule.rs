@@ -10,7 +10,7 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// What a check of a slot has yet to do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Backlog {
+pub(crate) struct RepairBacklog {
     pub(crate) missing: u64,
     pub(crate) surplus: u64,
 }
@@ -24,7 +24,7 @@ struct SlotState {
     /// From the beginning of a check until one has finished.
     retry_at: Option<Instant>,
     backoff: Duration,
-    backlog: Backlog,
+    backlog: RepairBacklog,
 }
 
 pub(crate) struct RepairSchedule([SlotState; SLOTS]);
@@ -52,7 +52,7 @@ impl RepairSchedule {
         true
     }
 
-    pub(crate) fn backlog_mut(&mut self, slot: Slot) -> &mut Backlog {
+    pub(crate) fn backlog_mut(&mut self, slot: Slot) -> &mut RepairBacklog {
         &mut self.0[slot.index()].backlog
     }
 
@@ -73,9 +73,9 @@ impl RepairSchedule {
         self.0.iter().filter(is_unchecked).count() as u64
     }
 
-    pub(crate) fn total_backlog(&self) -> Backlog {
-        let sum = |field: fn(&Backlog) -> u64| self.0.iter().map(|state| field(&state.backlog)).sum();
-        Backlog { missing: sum(|backlog| backlog.missing), surplus: sum(|backlog| backlog.surplus) }
+    pub(crate) fn total_backlog(&self) -> RepairBacklog {
+        let sum = |field: fn(&RepairBacklog) -> u64| self.0.iter().map(|state| field(&state.backlog)).sum();
+        RepairBacklog { missing: sum(|backlog| backlog.missing), surplus: sum(|backlog| backlog.surplus) }
     }
 }
 

@@ -19,7 +19,7 @@ const CHUNK_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The response to `GET /v1/services/chunks/nodes/{id}`.
 #[derive(Deserialize)]
-struct ChunkRemoval {
+struct NodeRemovability {
     /// What is still to be copied; `None` if the node is removable.
     reason: Option<String>,
 }
@@ -77,7 +77,7 @@ pub(crate) async fn wait_until_drained(
 /// Why files still depend on `node`, or why that is not known; `None` if they do not.
 async fn pending_chunks(admin: &AdminConnectionArgs, node: u64) -> Result<Option<String>, Failure> {
     let asking = AdminRequest::new_get(format!("/v1/services/chunks/nodes/{node}"));
-    match admin::get_if_served::<ChunkRemoval>(admin, asking).await {
+    match admin::get_if_served::<NodeRemovability>(admin, asking).await {
         Ok(removal) => Ok(removal.and_then(|removal| removal.reason)),
         Err(Failure::Failed(why)) => Ok(Some(why)),
         Err(failure) => Err(failure),

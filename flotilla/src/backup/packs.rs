@@ -81,7 +81,7 @@ impl PackWriter {
 
 /// What precedes a chunk's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ChunkHeader {
+pub(crate) struct PackEntryHeader {
     pub(crate) blob: BlobId,
     pub(crate) number: u32,
     pub(crate) length: u32,
@@ -107,7 +107,7 @@ impl PackReader {
     }
 
     /// Skips to the next chunk; `None` at the end.
-    pub(super) fn next_header(&mut self) -> Result<Option<ChunkHeader>, Failure> {
+    pub(super) fn next_header(&mut self) -> Result<Option<PackEntryHeader>, Failure> {
         let skipped = self.file.seek_relative(std::mem::take(&mut self.unread_bytes).into());
         let is_at_end = skipped.and_then(|()| Ok(self.file.fill_buf()?.is_empty()));
         if is_at_end.map_err(|error| Failure::on_path("read", &self.path, error))? {
@@ -121,11 +121,11 @@ impl PackReader {
             return Err(corruption_error(&self.path, "a chunk's header is invalid"));
         };
         self.unread_bytes = length;
-        Ok(Some(ChunkHeader { blob, number, length, sha256: self.read_array()? }))
+        Ok(Some(PackEntryHeader { blob, number, length, sha256: self.read_array()? }))
     }
 
     /// The verified data of `header`, which [`next_header`](Self::next_header) has just returned.
-    pub(super) fn read_data(&mut self, header: &ChunkHeader) -> Result<Bytes, Failure> {
+    pub(super) fn read_data(&mut self, header: &PackEntryHeader) -> Result<Bytes, Failure> {
         let mut data = vec![0; std::mem::take(&mut self.unread_bytes) as usize];
         self.file.read_exact(&mut data).map_err(|error| corruption_error(&self.path, error))?;
         if Sha256::digest(&data)[..] != header.sha256 {

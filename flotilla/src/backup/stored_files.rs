@@ -7,7 +7,7 @@ use super::files::{FILES_SPACE, find_space_id, recorded_blob};
 use super::manifest::StoredBackup;
 use super::merge::SortedEntrySource;
 use super::merge_chain;
-use super::packs::{ChunkHeader, PackReader};
+use super::packs::{PackEntryHeader, PackReader};
 use bytes::Bytes;
 use service_cli::Failure;
 use service_host::chunks::{self, Blob, BlobId};
@@ -86,7 +86,7 @@ pub(crate) struct StoredChunks<'a> {
 
 impl StoredChunks<'_> {
     /// Advances to the next chunk; `None` at the end.
-    pub(crate) fn next_header(&mut self) -> Result<Option<ChunkHeader>, Failure> {
+    pub(crate) fn next_header(&mut self) -> Result<Option<PackEntryHeader>, Failure> {
         loop {
             let pack = match &mut self.open {
                 Some(pack) => pack,
@@ -104,11 +104,11 @@ impl StoredChunks<'_> {
     }
 
     /// The verified data of `header`, which [`next_header`](Self::next_header) has just returned.
-    pub(crate) fn read_data(&mut self, header: &ChunkHeader) -> Result<Bytes, Failure> {
+    pub(crate) fn read_data(&mut self, header: &PackEntryHeader) -> Result<Bytes, Failure> {
         self.open.as_mut().expect("the header's pack is still open").read_data(header)
     }
 
-    fn take_if_wanted(&mut self, header: &ChunkHeader) -> bool {
+    fn take_if_wanted(&mut self, header: &PackEntryHeader) -> bool {
         if self.wanted.get(&header.blob) != Some(&header.number) {
             return false;
         }

@@ -130,7 +130,7 @@ impl CommandContext {
 async fn run(args: FileArgs) -> Result<(), Failure> {
     let report = Report::new(args.output);
     let connection =
-        connection::Connection::open(&args.nodes, args.timeout, report.in_flight_bytes()).await?;
+        connection::FailoverClient::open(&args.nodes, args.timeout, report.in_flight_bytes()).await?;
     let parallel = usize::from(args.parallel);
     let context = &CommandContext {
         api: FilesApi::new(connection),

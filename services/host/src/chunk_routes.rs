@@ -76,7 +76,7 @@ async fn local_status(State(host): State<Host>) -> Result<Json<ChunkStatus>, Pro
 }
 
 #[derive(Serialize, JsonSchema)]
-struct ChunkRemoval {
+struct NodeRemovability {
     /// Whether every chunk keeps its copies without the node.
     removable: bool,
     /// What is still to be done.
@@ -95,13 +95,13 @@ async fn removal(
     State(host): State<Host>,
     Path(id): Path<u64>,
     Query(query): Query<RemovalQuery>,
-) -> Result<Json<ChunkRemoval>, Problem> {
+) -> Result<Json<NodeRemovability>, Problem> {
     let time_max = query.timeout.map_or(REMOVAL_CHECK_TIMEOUT, |ms| Duration::from_millis(ms.into()));
     let reason = match timeout(time_max, check_removable(&host, NodeId(id))).await {
         Ok(checked) => checked.err().map(|error| error.message),
         Err(_) => Some("the nodes did not report their chunks in time".to_owned()),
     };
-    Ok(Json(ChunkRemoval { removable: reason.is_none(), reason }))
+    Ok(Json(NodeRemovability { removable: reason.is_none(), reason }))
 }
 
 async fn check_removable(host: &Host, node: NodeId) -> Result<(), Error> {

@@ -4,11 +4,11 @@
 use crate::commit::{Backoff, Stored};
 use crate::digest::hash_stream;
 use crate::metadata::check_length;
-use crate::record::{Content, Extent, ObjectRecord, PartRecord, UploadRecord, UploadState, UsedParts};
+use crate::record::{Extent, ObjectContent, ObjectRecord, PartRecord, UploadRecord, UploadState, UsedParts};
 use crate::upload_lifecycle::check_size;
 use crate::{
-    CHECKSUM_BYTES_MAX, COMPLETED_UPLOAD_TTL, Completion, Condition, ETag, Error, Hashes, NewUpload,
-    ObjectInfo, Objects, Upload, UploadKind, keys,
+    CHECKSUM_BYTES_MAX, COMPLETED_UPLOAD_TTL, CompleteUploadRequest, Condition, ETag, Error, Hashes,
+    NewUpload, ObjectInfo, Objects, Upload, UploadKind, keys,
 };
 use client::{ClusterTime, Value, WritePrecondition};
 use md5::{Digest, Md5};
@@ -22,7 +22,7 @@ struct UploadSnapshot {
 }
 
 /// The content that an upload's parts add up to.
-struct Assembly {
+struct AssembledParts {
     extents: Vec<Extent>,
     etag: ETag,
     sha256: Option<[u8; 32]>,
@@ -39,7 +39,7 @@ impl Objects {
     pub async fn complete_parts(
         &self,
         upload: &Upload,
-        completion: &Completion,
+        completion: &CompleteUploadRequest,
     ) -> Result<ObjectInfo, Error> {
         check_completion(upload, completion)?;
         let etag = multipart_etag(completion.parts.iter().map(|(_, md5)| md5));
@@ -156,7 +156,7 @@ impl Objects {
     async fn verify(
         &self,
         open: &Stored<UploadRecord>,
-        assembly: &Assembly,
+        assembly: &AssembledParts,
         expected: [u8; 32],
     ) -> Result<(), Error> {
         let actual = match assembly.sha256 {
@@ -176,7 +176,7 @@ impl Objects {
     async fn commit_completion(
         &self,
         snapshot: UploadSnapshot,
-        assembly: Assembly,
+        assembly: AssembledParts,
         condition: &Condition,
     ) -> Result<Option<ObjectInfo>, Error> {
         let UploadSnapshot { open: Stored { mut record, guard }, marker, time, .. } = snapshot;
@@ -190,10 +190,11 @@ impl Objects {
             }
             begun => begun?,
         };
-        let Assembly { extents, etag, sha256, checksum, used } = assembly;
+        let AssembledParts { extents, etag, sha256, checksum, used } = assembly;
         let info = ObjectInfo { size, modified_ms, version: self.random(), etag, sha256, checksum };
         let attributes = record.upload.attributes.clone();
-        let object = ObjectRecord { info: info.clone(), attributes, content: Content::Extents(extents) };
+        let object =
+            ObjectRecord { info: info.clone(), attributes, content: ObjectContent::Extents(extents) };
         record.state = UploadState::Completed(used);
         record.upload = Upload {
             size: Some(size),
@@ -222,13 +223,13 @@ impl Objects {
 /// Bounds the memory of a concatenation, which may name one source many times.
 const CONCATENATED_PARTS_MAX: usize = 100_000;
 
-impl Assembly {
+impl AssembledParts {
     fn size(&self) -> u64 {
         self.extents.iter().map(Extent::length).sum()
     }
 }
 
-fn check_completion(upload: &Upload, completion: &Completion) -> Result<(), Error> {
+fn check_completion(upload: &Upload, completion: &CompleteUploadRequest) -> Result<(), Error> {
     if upload.kind != UploadKind::Numbered {
         return Err(Error::InvalidRequest("the parts of this upload are addressed by offset"));
     }
@@ -246,7 +247,11 @@ fn multipart_etag<'a>(parts: impl ExactSizeIterator<Item = &'a [u8; 16]>) -> ETa
     ETag { md5: parts.fold(Md5::new(), Md5::chain_update).finalize().into(), parts: count }
 }
 
-fn assemble_numbered(stored: &[PartRecord], completion: &Completion, etag: ETag) -> Result<Assembly, Error> {
+fn assemble_numbered(
+    stored: &[PartRecord],
+    completion: &CompleteUploadRequest,
+    etag: ETag,
+) -> Result<AssembledParts, Error> {
     let find = |&(number, md5): &(u32, [u8; 16])| {
         let index = stored.binary_search_by_key(&number, |record| record.part.number).ok();
         index
@@ -259,7 +264,7 @@ fn assemble_numbered(stored: &[PartRecord], completion: &Completion, etag: ETag)
     if let Some(small) = all_but_last.iter().find(|record| record.part.size < completion.part_bytes_min) {
         return Err(Error::PartTooSmall { number: small.part.number });
     }
-    Ok(Assembly {
+    Ok(AssembledParts {
         extents: chosen.iter().map(|record| record.extent(0)).collect(),
         etag,
         sha256: None,
@@ -269,7 +274,7 @@ fn assemble_numbered(stored: &[PartRecord], completion: &Completion, etag: ETag)
 }
 
 /// Uses every part, each from where the one before it ends.
-fn assemble_by_offset(parts: &[PartRecord], size: Option<u64>) -> Result<Assembly, Error> {
+fn assemble_by_offset(parts: &[PartRecord], size: Option<u64>) -> Result<AssembledParts, Error> {
     let (mut extents, mut end) = (Vec::with_capacity(parts.len()), 0);
     for record in parts {
         let skip = u64::checked_sub(end, record.part.offset).ok_or(Error::Incomplete { offset: end })?;
@@ -284,5 +289,5 @@ fn assemble_by_offset(parts: &[PartRecord], size: Option<u64>) -> Result<Assembl
         [only] => (ETag { md5: only.part.md5, parts: 0 }, only.part.sha256),
         _ => (multipart_etag(parts.iter().map(|record| &record.part.md5)), None),
     };
-    Ok(Assembly { extents, etag, sha256, checksum: None, used: UsedParts::All })
+    Ok(AssembledParts { extents, etag, sha256, checksum: None, used: UsedParts::All })
 }

@@ -68,7 +68,7 @@ pub use object::{Object, ObjectPart};
 pub use path::{ObjectPath, check_bucket_name};
 pub use read::ByteStream;
 pub use staging::{ObjectWriter, Staged};
-pub use upload::{Completion, NewUpload, Part, Upload, UploadId, UploadKind};
+pub use upload::{CompleteUploadRequest, NewUpload, Part, Upload, UploadId, UploadKind};
 
 use chunks::Chunks;
 use client::Client;

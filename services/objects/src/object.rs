@@ -1,6 +1,6 @@
 //! An object as callers see it.
 
-use crate::record::{Content, ObjectRecord};
+use crate::record::{ObjectContent, ObjectRecord};
 use crate::{Attributes, ObjectInfo, ObjectPath};
 use std::ops::Range;
 
@@ -15,7 +15,7 @@ pub struct Object {
     pub info: ObjectInfo,
     /// What its writer attached.
     pub attributes: Attributes,
-    pub(crate) content: Content,
+    pub(crate) content: ObjectContent,
 }
 
 /// A part of an object that was assembled from parts.

@@ -1,7 +1,7 @@
 //! Reads objects. A read follows the extents of the version that it was given, so it never mixes two versions.
 
 use crate::commit::Stored;
-use crate::record::{Content, Extent, ObjectRecord};
+use crate::record::{Extent, ObjectContent, ObjectRecord};
 use crate::{Error, Object, ObjectPath, Objects, keys};
 use bytes::{Bytes, BytesMut};
 use chunks::Blob;
@@ -27,11 +27,11 @@ impl Objects {
         let range = range.start..range.end.min(object.info.size);
         match &object.content {
             _ if range.is_empty() => stream::empty().boxed(),
-            Content::Inline(bytes) => {
+            ObjectContent::Inline(bytes) => {
                 let bytes = Bytes::copy_from_slice(&bytes[range.start as usize..range.end as usize]);
                 stream::once(ready(Ok(bytes))).boxed()
             }
-            Content::Extents(extents) => self.read_extents(extents, range),
+            ObjectContent::Extents(extents) => self.read_extents(extents, range),
         }
     }
 

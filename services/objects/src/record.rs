@@ -21,11 +21,11 @@ pub(crate) struct ObjectRecord {
     /// First, so that a listing decodes nothing else.
     pub(crate) info: ObjectInfo,
     pub(crate) attributes: Attributes,
-    pub(crate) content: Content,
+    pub(crate) content: ObjectContent,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Content {
+pub(crate) enum ObjectContent {
     Inline(Vec<u8>),
     /// One for each part. No blob appears twice.
     Extents(Vec<Extent>),
@@ -98,7 +98,7 @@ fn unreadable(error: proto::DecodeError) -> Error {
     Error::internal(format!("cannot read a file's record; a later build may have written it: {error}"))
 }
 
-impl Content {
+impl ObjectContent {
     pub(crate) fn extents(&self) -> &[Extent] {
         match self {
             Self::Inline(_) => &[],
@@ -181,21 +181,21 @@ mod tests {
         Some(Blob { id: "07".repeat(16).parse().unwrap(), length })
     }
 
-    fn object(content: Content) -> ObjectRecord {
+    fn object(content: ObjectContent) -> ObjectRecord {
         ObjectRecord { info: info(), attributes: Attributes::default(), content }
     }
 
     /// Objects keep their bytes, and a listing reads their start.
     #[test]
     fn golden_objects() {
-        let mut inline = object(Content::Inline(b"hi".to_vec()));
+        let mut inline = object(ObjectContent::Inline(b"hi".to_vec()));
         inline.attributes = Attributes::with_content_type("a/b");
         inline.attributes.tags.insert("k".into(), "v".into());
         let golden = [&[1], INFO, b"\x01\x0ccontent-type\x03a/b\0\x01\x01k\x01v", b"\0\x02hi"].concat();
         assert_eq!(proto::encode(&inline), golden);
         assert_eq!((decode(&golden), decode_object_info(&golden)), (Ok(inline), Ok(info())));
 
-        let extents = object(Content::Extents(vec![Extent { blob: blob(9), skip: 8, checksum: None }]));
+        let extents = object(ObjectContent::Extents(vec![Extent { blob: blob(9), skip: 8, checksum: None }]));
         assert_eq!(proto::encode(&extents), [&[1], INFO, &[0, 0, 0, 1, 1, 1], &[7; 16], &[9, 8, 0]].concat());
         assert!(decode_object_info(&[&[2], INFO].concat()).is_err());
     }
@@ -241,7 +241,7 @@ mod tests {
     fn largest_object_fits_the_default_limits() {
         let checksum = Some(vec![0; CHECKSUM_BYTES_MAX]);
         let extent = Extent { blob: blob(OBJECT_BYTES_MAX), skip: 0, checksum };
-        let value = proto::encode(&object(Content::Extents(vec![extent; PARTS_MAX as usize])));
+        let value = proto::encode(&object(ObjectContent::Extents(vec![extent; PARTS_MAX as usize])));
         // Each name or value of one byte needs another for its length.
         let attributes = 2 * ATTRIBUTE_BYTES_MAX;
         let released = proto::encode(&vec![blob(OBJECT_BYTES_MAX).unwrap(); PARTS_MAX as usize]);
@@ -254,8 +254,11 @@ mod tests {
     /// A damaged value is an error or another record, never a panic.
     #[test]
     fn damaged_values_do_not_panic() {
-        let value =
-            proto::encode(&object(Content::Extents(vec![Extent { blob: blob(9), skip: 0, checksum: None }])));
+        let value = proto::encode(&object(ObjectContent::Extents(vec![Extent {
+            blob: blob(9),
+            skip: 0,
+            checksum: None,
+        }])));
         let mut random = StdRng::seed_from_u64(1);
         for _ in 0..5_000 {
             let mut damaged = value.clone();

@@ -104,7 +104,7 @@ pub struct Part {
 /// The request to complete a numbered upload.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
-pub struct Completion {
+pub struct CompleteUploadRequest {
     /// The number and MD5 of each part of the object, in ascending order. Other parts are discarded.
     pub parts: Vec<(u32, [u8; 16])>,
     /// The least size of every part but the last.
@@ -139,7 +139,7 @@ impl Part {
     }
 }
 
-impl Completion {
+impl CompleteUploadRequest {
     /// An unconditional completion with these parts, of any size.
     pub fn new(parts: Vec<(u32, [u8; 16])>) -> Self {
         Self { parts, ..Self::default() }

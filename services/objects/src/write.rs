@@ -2,7 +2,7 @@
 //! so the blobs that it releases are exactly those of the object that it replaces.
 
 use crate::commit::{Backoff, Stored};
-use crate::record::{Content, Extent, ObjectRecord};
+use crate::record::{Extent, ObjectContent, ObjectRecord};
 use crate::{
     Attributes, Condition, ETag, Error, Hashes, Object, ObjectInfo, ObjectPath, Objects, Staged, keys,
 };
@@ -27,8 +27,8 @@ impl Objects {
         staged.check(path)?;
         attributes.check()?;
         let content = match staged.blob() {
-            Some(blob) => Content::Extents(vec![Extent { blob: Some(blob), skip: 0, checksum: None }]),
-            None => Content::Inline(std::mem::take(&mut staged.inline)),
+            Some(blob) => ObjectContent::Extents(vec![Extent { blob: Some(blob), skip: 0, checksum: None }]),
+            None => ObjectContent::Inline(std::mem::take(&mut staged.inline)),
         };
         let info = ObjectInfo {
             size: staged.size(),

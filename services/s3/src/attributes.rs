@@ -1,6 +1,6 @@
 //! Translates between S3's headers and what is stored with an object: attributes, checksum, entity tag and time.
 
-use crate::checksum::{Algorithm, Checksum};
+use crate::checksum::{Checksum, ChecksumAlgorithm};
 use crate::error::{ErrorCode, S3Error};
 use crate::headers::{header, header_name, header_value, set_header};
 use crate::tagging::parse_tagging_header;
@@ -114,7 +114,7 @@ pub(crate) fn encode_checksum(checksum: &Checksum) -> Vec<u8> {
 /// `None` if there is no checksum, or one of an algorithm that this release does not know.
 pub(crate) fn decode_checksum(stored: Option<&[u8]>) -> Option<Checksum> {
     let (name, text) = str::from_utf8(stored?).ok()?.split_once(':')?;
-    Checksum::parse(Algorithm::parse(name).ok()?, text).ok()
+    Checksum::parse(ChecksumAlgorithm::parse(name).ok()?, text).ok()
 }
 
 /// The value of `ChecksumType`.

@@ -11,7 +11,7 @@ mod v2;
 mod v4;
 
 pub(crate) use post_policy::authenticate_post_policy;
-pub(crate) use v4::ChunkVerifier;
+pub(crate) use v4::ChunkSignatureVerifier;
 
 use crate::error::{ErrorCode, S3Error};
 use crate::query::Query;
@@ -27,12 +27,12 @@ use std::ops::RangeInclusive;
 const CLOCK_SKEW_S_MAX: i64 = 15 * 60;
 
 /// The sender of a request, whose token covers this service.
-pub(crate) struct Authenticated {
+pub(crate) struct AuthenticatedCaller {
     pub(crate) caller: Caller,
     /// `None` if no signature was checked.
     authorizer: Option<RequestAuthorizer>,
     /// Continues the request's signature through the chunks of its body.
-    chunk_verifier: Option<ChunkVerifier>,
+    chunk_verifier: Option<ChunkSignatureVerifier>,
 }
 
 /// A signature that is parsed but not verified.
@@ -61,7 +61,7 @@ pub(crate) async fn authenticate(
     host: &Host,
     head: &Parts,
     host_bucket: Option<&str>,
-) -> Result<Authenticated, S3Error> {
+) -> Result<AuthenticatedCaller, S3Error> {
     let claim = match host.authenticator().mode() {
         TokenMode::Off => None,
         TokenMode::Optional | TokenMode::Required => UnverifiedSignature::parse(head, host_bucket)?,
@@ -74,7 +74,7 @@ async fn admit(
     host: &Host,
     head: &Parts,
     claim: Option<UnverifiedSignature>,
-) -> Result<Authenticated, S3Error> {
+) -> Result<AuthenticatedCaller, S3Error> {
     let authorizer = head.extensions.get::<RequestAuthorizer>();
     let authorizer = authorizer.expect("a self-authenticating listener adds an authorizer to each request");
     let Some(claim) = claim else {
@@ -84,7 +84,7 @@ async fn admit(
             }
             _ => error.into(),
         })?;
-        return Ok(Authenticated { caller, authorizer: None, chunk_verifier: None });
+        return Ok(AuthenticatedCaller { caller, authorizer: None, chunk_verifier: None });
     };
     let keys = host.authenticator().s3_keys(&claim.access_key_id)?;
     if keys.is_empty() {
@@ -97,7 +97,7 @@ async fn admit(
     claim.validity.check(now_s(host).await?)?;
     authorizer.authorize(&caller)?;
     let chunk_verifier = claim.proof.into_chunk_verifier(&key.secret_access_key);
-    Ok(Authenticated { caller, authorizer: Some(authorizer.clone()), chunk_verifier })
+    Ok(AuthenticatedCaller { caller, authorizer: Some(authorizer.clone()), chunk_verifier })
 }
 
 async fn now_s(host: &Host) -> Result<i64, S3Error> {
@@ -108,7 +108,7 @@ async fn now_s(host: &Host) -> Result<i64, S3Error> {
     Ok(i64::try_from(now_ms / 1_000).unwrap_or(i64::MAX))
 }
 
-impl Authenticated {
+impl AuthenticatedCaller {
     /// Completes when the caller's token is revoked or expires, with the error that ends the request.
     pub(crate) fn revoked(&self) -> BoxFuture<'static, S3Error> {
         let Some(authorizer) = &self.authorizer else { return pending().boxed() };
@@ -117,7 +117,7 @@ impl Authenticated {
     }
 
     /// `None` if the request has no Signature Version 4 that was verified.
-    pub(crate) fn chunk_verifier(&self) -> Option<ChunkVerifier> {
+    pub(crate) fn chunk_verifier(&self) -> Option<ChunkSignatureVerifier> {
         self.chunk_verifier.clone()
     }
 }
@@ -161,7 +161,7 @@ impl Proof {
         }
     }
 
-    fn into_chunk_verifier(self, secret: &str) -> Option<ChunkVerifier> {
+    fn into_chunk_verifier(self, secret: &str) -> Option<ChunkSignatureVerifier> {
         match self {
             Self::V2(_) => None,
             Self::V4(proof) => Some(proof.into_chunk_verifier(secret)),

@@ -12,7 +12,7 @@ use std::fmt;
 const OPTION_HEADERS: [&str; 3] = ["x-amz-checksum-algorithm", "x-amz-checksum-mode", "x-amz-checksum-type"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Algorithm {
+pub(crate) enum ChecksumAlgorithm {
     Crc32,
     Crc32c,
     Crc64Nvme,
@@ -23,7 +23,7 @@ pub(crate) enum Algorithm {
 /// A checksum. Its text form is base64, with `-N` appended if it is a checksum of N parts' checksums.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Checksum {
-    pub(crate) algorithm: Algorithm,
+    pub(crate) algorithm: ChecksumAlgorithm,
     /// Big-endian, and as long as the algorithm's digests.
     digest: Vec<u8>,
     part_count: Option<u32>,
@@ -31,7 +31,7 @@ pub(crate) struct Checksum {
 
 /// Computes a checksum piece by piece.
 pub(crate) struct Hasher {
-    algorithm: Algorithm,
+    algorithm: ChecksumAlgorithm,
     state: HasherState,
 }
 
@@ -41,7 +41,7 @@ enum HasherState {
     Sha256(sha2::Sha256),
 }
 
-impl Algorithm {
+impl ChecksumAlgorithm {
     pub(crate) const ALL: [Self; 5] = [Self::Crc32, Self::Crc32c, Self::Crc64Nvme, Self::Sha1, Self::Sha256];
 
     /// Parses a name such as `CRC32`, in either case.
@@ -115,7 +115,7 @@ fn unsupported_algorithm() -> S3Error {
 
 impl Checksum {
     /// Parses the text form.
-    pub(crate) fn parse(algorithm: Algorithm, text: &str) -> Result<Self, S3Error> {
+    pub(crate) fn parse(algorithm: ChecksumAlgorithm, text: &str) -> Result<Self, S3Error> {
         let parse = || {
             let (digest, part_count) = match text.split_once('-') {
                 Some((digest, count)) => (digest, Some(count.parse().ok()?)),
@@ -143,12 +143,13 @@ impl Checksum {
                 "a request can have only one x-amz-checksum- header",
             ));
         }
-        Self::parse(Algorithm::from_header_name(name.as_str())?, value.to_str().unwrap_or_default()).map(Some)
+        Self::parse(ChecksumAlgorithm::from_header_name(name.as_str())?, value.to_str().unwrap_or_default())
+            .map(Some)
     }
 
     /// The checksum of the parts' checksums: S3's type `COMPOSITE`. `None` if a part has another algorithm.
     pub(crate) fn composite<'a>(
-        algorithm: Algorithm,
+        algorithm: ChecksumAlgorithm,
         parts: impl IntoIterator<Item = &'a Self>,
     ) -> Option<Self> {
         let (mut hasher, mut count) = (Hasher::new(algorithm), 0);
@@ -162,7 +163,7 @@ impl Checksum {
     /// The CRC of the concatenated parts, from each one's CRC and length: S3's type `FULL_OBJECT`. `None` if `algorithm` is
     /// not a CRC, or a part has another.
     pub(crate) fn combine<'a>(
-        algorithm: Algorithm,
+        algorithm: ChecksumAlgorithm,
         parts: impl IntoIterator<Item = (&'a Self, u64)>,
     ) -> Option<Self> {
         let (crc, mut whole) = (algorithm.crc()?, 0);
@@ -185,11 +186,11 @@ impl Checksum {
             && (claimed.part_count.is_none() || claimed.part_count == self.part_count)
     }
 
-    fn digest_for(&self, algorithm: Algorithm) -> Option<&[u8]> {
+    fn digest_for(&self, algorithm: ChecksumAlgorithm) -> Option<&[u8]> {
         (self.algorithm == algorithm).then_some(&self.digest)
     }
 
-    fn from_crc(algorithm: Algorithm, crc: u64) -> Self {
+    fn from_crc(algorithm: ChecksumAlgorithm, crc: u64) -> Self {
         Self {
             algorithm,
             digest: crc.to_be_bytes()[8 - algorithm.digest_bytes()..].to_vec(),
@@ -206,10 +207,10 @@ impl fmt::Display for Checksum {
 }
 
 impl Hasher {
-    pub(crate) fn new(algorithm: Algorithm) -> Self {
+    pub(crate) fn new(algorithm: ChecksumAlgorithm) -> Self {
         let state = match algorithm.crc() {
             Some(crc) => HasherState::Crc(Box::new(crc_fast::Digest::new(crc))),
-            None if algorithm == Algorithm::Sha1 => HasherState::Sha1(sha1::Sha1::default()),
+            None if algorithm == ChecksumAlgorithm::Sha1 => HasherState::Sha1(sha1::Sha1::default()),
             None => HasherState::Sha256(sha2::Sha256::default()),
         };
         Self { algorithm, state }
@@ -239,7 +240,7 @@ mod tests {
     use crate::testing::seeded;
     use proptest::prelude::*;
 
-    fn checksum(algorithm: Algorithm, data: &[u8]) -> Checksum {
+    fn checksum(algorithm: ChecksumAlgorithm, data: &[u8]) -> Checksum {
         let mut hasher = Hasher::new(algorithm);
         hasher.update(data);
         hasher.finish()
@@ -255,24 +256,24 @@ mod tests {
             "98O8HYCOBHMq32eZZczDTKeuNEE=",
             "FeKw08M4keuw8e9gnsQZQgwg4yDOlMZfvIwzEkSOsiU=",
         ];
-        for (algorithm, text) in Algorithm::ALL.into_iter().zip(expected) {
+        for (algorithm, text) in ChecksumAlgorithm::ALL.into_iter().zip(expected) {
             let computed = checksum(algorithm, b"123456789");
             assert_eq!(computed.to_string(), text);
             assert_eq!(Checksum::parse(algorithm, text).unwrap(), computed);
-            assert_eq!(Algorithm::parse(&algorithm.name().to_lowercase()).unwrap(), algorithm);
+            assert_eq!(ChecksumAlgorithm::parse(&algorithm.name().to_lowercase()).unwrap(), algorithm);
         }
     }
 
     /// A composite checksum hashes the parts' digests and carries their number.
     #[test]
     fn composite_checksums_count_their_parts() {
-        let parts = [b"a", b"b"].map(|data| checksum(Algorithm::Sha1, data));
-        let whole = Checksum::composite(Algorithm::Sha1, &parts).unwrap();
-        let bare = checksum(Algorithm::Sha1, &[&parts[0].digest[..], &parts[1].digest].concat());
+        let parts = [b"a", b"b"].map(|data| checksum(ChecksumAlgorithm::Sha1, data));
+        let whole = Checksum::composite(ChecksumAlgorithm::Sha1, &parts).unwrap();
+        let bare = checksum(ChecksumAlgorithm::Sha1, &[&parts[0].digest[..], &parts[1].digest].concat());
         assert_eq!(whole.to_string(), format!("{bare}-2"));
-        let matches = |text: String| whole.matches(&Checksum::parse(Algorithm::Sha1, &text).unwrap());
+        let matches = |text: String| whole.matches(&Checksum::parse(ChecksumAlgorithm::Sha1, &text).unwrap());
         assert!(matches(format!("{bare}")) && matches(format!("{bare}-2")) && !matches(format!("{bare}-3")));
-        assert_eq!(Checksum::composite(Algorithm::Crc32, &parts), None);
+        assert_eq!(Checksum::composite(ChecksumAlgorithm::Crc32, &parts), None);
     }
 
     /// A checksum that cannot be verified is refused, not ignored.
@@ -297,7 +298,7 @@ mod tests {
 
         #[test]
         fn the_crcs_of_parts_combine(parts in prop::collection::vec(any::<Vec<u8>>(), 0..4), index in 0..3_usize) {
-            let algorithm = Algorithm::ALL[index];
+            let algorithm = ChecksumAlgorithm::ALL[index];
             let checksums: Vec<_> = parts.iter().map(|part| checksum(algorithm, part)).collect();
             let lengths = parts.iter().map(|part| part.len() as u64);
             let combined = Checksum::combine(algorithm, checksums.iter().zip(lengths));

@@ -4,7 +4,7 @@
 //! A part that is replaced in between therefore fails the request instead of giving the object a wrong checksum.
 
 use crate::attributes::{decode_checksum, encode_checksum, quoted, write_object_checksum};
-use crate::checksum::{Algorithm, Checksum};
+use crate::checksum::{Checksum, ChecksumAlgorithm};
 use crate::conditions::write_condition;
 use crate::error::{ErrorCode, S3Error};
 use crate::multipart::{UploadChecksum, find_upload};
@@ -13,7 +13,7 @@ use crate::xml::{Element, XmlWriter, malformed_xml};
 use axum::body::Body;
 use axum::response::Response;
 use service_host::Right;
-use service_objects::{Completion, Error, Part, Upload};
+use service_objects::{CompleteUploadRequest, Error, Part, Upload};
 use std::sync::Arc;
 
 /// The smallest part that is not the last.
@@ -43,7 +43,8 @@ pub(crate) async fn complete_upload(request: &Arc<S3Request>, body: Body) -> Res
 async fn complete(request: Arc<S3Request>, listed: Vec<ListedPart>) -> Result<XmlWriter, S3Error> {
     let upload = find_upload(&request, Right::Write).await?;
     let claims = ObjectClaims::parse(&request, &upload)?;
-    let mut completion = Completion::new(listed.iter().map(|part| (part.number, part.md5)).collect());
+    let mut completion =
+        CompleteUploadRequest::new(listed.iter().map(|part| (part.number, part.md5)).collect());
     completion.part_bytes_min = PART_BYTES_MIN;
     completion.condition = write_condition(&request.head.headers)?;
     if claims.method.is_some() || claims.size.is_some() || listed.iter().any(|part| part.checksum.is_some()) {
@@ -81,7 +82,7 @@ impl ListedPart {
         for child in part.all_children().iter().filter(|child| !child.text().is_empty()) {
             match child.name().strip_prefix("Checksum") {
                 Some(name) if checksum.is_none() => {
-                    checksum = Some(Checksum::parse(Algorithm::parse(name)?, child.text().trim())?);
+                    checksum = Some(Checksum::parse(ChecksumAlgorithm::parse(name)?, child.text().trim())?);
                 }
                 None if ["PartNumber", "ETag"].contains(&child.name()) => {}
                 _ => {

@@ -3,7 +3,7 @@
 use crate::attributes::{
     encode_checksum, parse_attributes, part_etag, quoted, write_checksum, write_object_checksum,
 };
-use crate::checksum::{Algorithm, Hasher};
+use crate::checksum::{ChecksumAlgorithm, Hasher};
 use crate::conditions::{ConditionHeaders, write_condition};
 use crate::error::{ErrorCode, S3Error};
 use crate::multipart::{UploadChecksum, find_open_upload, required_part_number};
@@ -23,7 +23,7 @@ use std::sync::Arc;
 pub(crate) async fn copy_object(request: &Arc<S3Request>) -> Result<Response, S3Error> {
     let (objects, path) = (request.objects.clone(), request.authorized_path(Right::Write)?);
     let mut condition = write_condition(&request.head.headers)?;
-    let algorithm = request.header("x-amz-checksum-algorithm")?.map(Algorithm::parse).transpose()?;
+    let algorithm = request.header("x-amz-checksum-algorithm")?.map(ChecksumAlgorithm::parse).transpose()?;
     if request.header("x-amz-copy-source-range")?.is_some() {
         return Err(S3Error::invalid_argument("x-amz-copy-source-range", "applies only to UploadPartCopy"));
     }
@@ -112,7 +112,7 @@ async fn stage_copy(
     source: &Object,
     range: Range<u64>,
     destination: &ObjectPath,
-    algorithm: Option<Algorithm>,
+    algorithm: Option<ChecksumAlgorithm>,
 ) -> Result<Staged, Error> {
     let (length, mut hasher) = (range.end - range.start, algorithm.map(Hasher::new));
     let pieces = objects.read(source, range).inspect_ok(|piece| {

@@ -20,7 +20,7 @@ const KEYS_MAX: usize = 1_000;
 const CONCURRENT_DELETIONS: usize = 64;
 
 /// A key to delete, and what must hold for its object.
-struct Deletion {
+struct DeleteObjectsEntry {
     key: String,
     version_id: Option<String>,
     condition: Condition,
@@ -33,7 +33,7 @@ pub(crate) async fn delete_object(request: &S3Request) -> Result<Response, S3Err
     const TIME: &str = "x-amz-if-match-last-modified-time";
     let parse_size =
         |text: &str| text.parse().map_err(|_| S3Error::invalid_argument(SIZE, "must be a number"));
-    let deletion = Deletion {
+    let deletion = DeleteObjectsEntry {
         key: request.target.key.clone(),
         version_id: None,
         condition: write_condition(&request.head.headers)?,
@@ -49,7 +49,8 @@ pub(crate) async fn delete_objects(request: &Arc<S3Request>, body: Body) -> Resu
     let document = Element::parse(&request.read_document(body).await?, "Delete")?;
     document.allow_only(&["Object", "Quiet"])?;
     let is_quiet = document.optional("Quiet")?.map(Element::value).transpose()?.unwrap_or(false);
-    let deletions = document.children("Object").map(Deletion::parse).collect::<Result<Vec<_>, _>>()?;
+    let deletions =
+        document.children("Object").map(DeleteObjectsEntry::parse).collect::<Result<Vec<_>, _>>()?;
     if !(1..=KEYS_MAX).contains(&deletions.len()) {
         return Err(malformed_xml(format_args!("it must name between 1 and {KEYS_MAX} objects")));
     }
@@ -58,14 +59,14 @@ pub(crate) async fn delete_objects(request: &Arc<S3Request>, body: Body) -> Resu
 
 async fn delete_all(
     request: Arc<S3Request>,
-    deletions: Vec<Deletion>,
+    deletions: Vec<DeleteObjectsEntry>,
     is_quiet: bool,
 ) -> Result<XmlWriter, S3Error> {
     let request = &*request;
-    let execute = |deletion: Deletion| async move { (deletion.execute(request).await, deletion) };
+    let execute = |deletion: DeleteObjectsEntry| async move { (deletion.execute(request).await, deletion) };
     let mut results = stream::iter(deletions).map(execute).buffered(CONCURRENT_DELETIONS);
     let mut xml = XmlWriter::new("DeleteResult");
-    while let Some((result, Deletion { key, version_id, .. })) = results.next().await {
+    while let Some((result, DeleteObjectsEntry { key, version_id, .. })) = results.next().await {
         match result {
             Ok(()) if is_quiet => continue,
             Ok(()) => xml.element("Deleted", |xml| xml.text("Key", &key).optional("VersionId", version_id)),
@@ -78,7 +79,7 @@ async fn delete_all(
     Ok(xml)
 }
 
-impl Deletion {
+impl DeleteObjectsEntry {
     fn parse(object: &Element) -> Result<Self, S3Error> {
         object.allow_only(&["Key", "VersionId", "ETag", "Size", "LastModifiedTime"])?;
         let text = |name| object.optional(name).map(|child| child.map(Element::text));

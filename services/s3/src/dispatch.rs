@@ -8,7 +8,7 @@ use crate::headers::{add_headers_from_query, header, refuse_unsupported_headers}
 use crate::operation::Operation;
 use crate::query::Query;
 use crate::request::{S3Request, check_version_id};
-use crate::target::{Domain, Target};
+use crate::target::{Target, VirtualHostDomain};
 use crate::{
     acl, auth, buckets, completion, copy, cors, delete, listing, multipart, post, read, tagging, write,
 };
@@ -27,7 +27,7 @@ use std::sync::Arc;
 /// What all requests to a node share.
 pub(crate) struct Endpoint {
     pub(crate) host: Host,
-    pub(crate) domain: Domain,
+    pub(crate) domain: VirtualHostDomain,
 }
 
 /// A request's body after authentication.

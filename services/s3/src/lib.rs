@@ -51,11 +51,11 @@ use dispatch::{Endpoint, handle};
 use service_host::{CustomSetting, Host, Listener, ListenerRoutes, Parts, Right, Service, Settings};
 use service_objects::Objects;
 use std::sync::Arc;
-use target::Domain;
+use target::VirtualHostDomain;
 
 const API_REFERENCE: &str = "https://docs.aws.amazon.com/AmazonS3/latest/API/";
 
-const DOMAIN: CustomSetting = CustomSetting::new::<Domain>(
+const DOMAIN: CustomSetting = CustomSetting::new::<VirtualHostDomain>(
     "domain",
     "",
     "Host name whose subdomains name buckets, as \"s3.internal\" for photos.s3.internal. If empty, the path names the bucket.",

@@ -1,7 +1,7 @@
 //! Multipart uploads up to their completion: create, upload a part, list the parts, abort.
 
 use crate::attributes::{add_checksum_header, checksum_type, parse_attributes, part_etag, write_checksum};
-use crate::checksum::Algorithm;
+use crate::checksum::ChecksumAlgorithm;
 use crate::error::{ErrorCode, S3Error};
 use crate::headers::{STORAGE_CLASS, set_header};
 use crate::listing::KeyEncoding;
@@ -24,14 +24,14 @@ pub(crate) const PAGE_PARTS_MAX: u32 = 1_000;
 /// How an object's checksum follows from those of its parts. An upload keeps it as its note: `CRC32 COMPOSITE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct UploadChecksum {
-    pub(crate) algorithm: Algorithm,
+    pub(crate) algorithm: ChecksumAlgorithm,
     pub(crate) is_composite: bool,
 }
 
 impl UploadChecksum {
     /// `type_name` is the value of `x-amz-checksum-type`.
-    pub(crate) fn new(algorithm: Algorithm, type_name: Option<&str>) -> Result<Self, S3Error> {
-        let can_be_composite = algorithm != Algorithm::Crc64Nvme;
+    pub(crate) fn new(algorithm: ChecksumAlgorithm, type_name: Option<&str>) -> Result<Self, S3Error> {
+        let can_be_composite = algorithm != ChecksumAlgorithm::Crc64Nvme;
         let is_composite = match type_name {
             None => can_be_composite,
             Some("COMPOSITE") if can_be_composite => true,
@@ -47,7 +47,7 @@ impl UploadChecksum {
 
     pub(crate) fn of(upload: &Upload) -> Option<Self> {
         let (algorithm, type_name) = upload.note.split_once(' ')?;
-        Self::new(Algorithm::parse(algorithm).ok()?, Some(type_name)).ok()
+        Self::new(ChecksumAlgorithm::parse(algorithm).ok()?, Some(type_name)).ok()
     }
 
     pub(crate) fn type_name(self) -> &'static str {
@@ -61,7 +61,7 @@ pub(crate) async fn create_upload(request: &S3Request) -> Result<Response, S3Err
     let mut headers = HeaderMap::new();
     match (request.header("x-amz-checksum-algorithm")?, request.header("x-amz-checksum-type")?) {
         (Some(algorithm), type_name) => {
-            let checksum = UploadChecksum::new(Algorithm::parse(algorithm)?, type_name)?;
+            let checksum = UploadChecksum::new(ChecksumAlgorithm::parse(algorithm)?, type_name)?;
             upload.note = format!("{} {}", checksum.algorithm.name(), checksum.type_name());
             set_header(&mut headers, "x-amz-checksum-algorithm", checksum.algorithm.name())?;
             set_header(&mut headers, "x-amz-checksum-type", checksum.type_name())?;

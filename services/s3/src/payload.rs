@@ -7,11 +7,11 @@ mod aws_chunked;
 #[cfg(test)]
 mod tests;
 
-use crate::auth::Authenticated;
-use crate::checksum::{Algorithm, Checksum, Hasher};
+use crate::auth::AuthenticatedCaller;
+use crate::checksum::{Checksum, ChecksumAlgorithm, Hasher};
 use crate::error::{ErrorCode, S3Error};
 use crate::query::Query;
-use aws_chunked::ChunkDecoder;
+use aws_chunked::AwsChunkedDecoder;
 use axum::body::{Body, BodyDataStream};
 use axum::http::Method;
 use axum::http::request::Parts;
@@ -34,7 +34,7 @@ pub(crate) struct Payload {
     revoked: BoxFuture<'static, S3Error>,
     state: PayloadState,
     /// `None` unless the body is in the aws-chunked encoding.
-    decoder: Option<ChunkDecoder>,
+    decoder: Option<AwsChunkedDecoder>,
     expected_bytes: Option<u64>,
     received_bytes: u64,
     /// The value of `x-amz-content-sha256`, and the hash so far.
@@ -53,13 +53,17 @@ enum PayloadState {
 }
 
 impl Payload {
-    pub(crate) fn new(head: &Parts, body: Body, authenticated: &Authenticated) -> Result<Self, S3Error> {
+    pub(crate) fn new(
+        head: &Parts,
+        body: Body,
+        authenticated: &AuthenticatedCaller,
+    ) -> Result<Self, S3Error> {
         let header = |name| head.headers.get(name).map(|value| value.to_str().unwrap_or_default());
-        let trailer = header("x-amz-trailer").map(Algorithm::from_header_name).transpose()?;
+        let trailer = header("x-amz-trailer").map(ChecksumAlgorithm::from_header_name).transpose()?;
         let (decoder, sha256) = match header(CONTENT_SHA256).unwrap_or(UNSIGNED_PAYLOAD) {
             UNSIGNED_PAYLOAD => (None, None),
             form if form.starts_with("STREAMING-") => {
-                (Some(ChunkDecoder::new(form, trailer, authenticated.chunk_verifier())?), None)
+                (Some(AwsChunkedDecoder::new(form, trailer, authenticated.chunk_verifier())?), None)
             }
             digest if digest.len() == 64 && digest.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
                 (None, Some((digest.to_ascii_lowercase(), Sha256::new())))
@@ -166,7 +170,8 @@ impl Payload {
 
     async fn next_decoded(&mut self) -> Result<Option<Bytes>, S3Error> {
         loop {
-            if let Some(data) = self.decoder.as_mut().map(ChunkDecoder::next_data).transpose()?.flatten() {
+            if let Some(data) = self.decoder.as_mut().map(AwsChunkedDecoder::next_data).transpose()?.flatten()
+            {
                 return Ok(Some(data));
             }
             let piece = tokio::select! {
@@ -196,7 +201,7 @@ impl Payload {
     }
 
     fn verify(&mut self) -> Result<(), S3Error> {
-        let trailing_checksum = self.decoder.take().map(ChunkDecoder::finish).transpose()?.flatten();
+        let trailing_checksum = self.decoder.take().map(AwsChunkedDecoder::finish).transpose()?.flatten();
         if self.expected_bytes.is_some_and(|expected| self.received_bytes < expected) {
             return Err(S3Error::new(ErrorCode::IncompleteBody, "the body is shorter than announced"));
         }
@@ -227,8 +232,8 @@ fn announces_chunk_framing(head: &Parts) -> bool {
 /// The algorithm of the body's checksum, and its value if a header has it.
 fn announced_checksum(
     head: &Parts,
-    trailer: Option<Algorithm>,
-) -> Result<(Option<Algorithm>, Option<Checksum>), S3Error> {
+    trailer: Option<ChecksumAlgorithm>,
+) -> Result<(Option<ChecksumAlgorithm>, Option<Checksum>), S3Error> {
     // In CompleteMultipartUpload the header describes the object, not the list of parts in the body.
     if head.method == Method::POST
         && Query::parse(head.uri.query().unwrap_or_default())?.get("uploadId").is_some()
@@ -237,7 +242,7 @@ fn announced_checksum(
     }
     let checksum = Checksum::from_headers(&head.headers)?;
     let named = head.headers.get("x-amz-sdk-checksum-algorithm");
-    let named = named.map(|name| Algorithm::parse(name.to_str().unwrap_or_default())).transpose()?;
+    let named = named.map(|name| ChecksumAlgorithm::parse(name.to_str().unwrap_or_default())).transpose()?;
     let algorithm = checksum.as_ref().map(|checksum| checksum.algorithm).or(trailer).or(named);
     if (checksum.is_some() && trailer.is_some()) || (named.is_some() && named != algorithm) {
         return Err(S3Error::new(ErrorCode::InvalidRequest, "the headers announce more than one checksum"));

@@ -2,8 +2,8 @@
 //! policy. As in S3, fields after the file are ignored.
 
 use crate::attributes::{STORED_HEADERS, encode_checksum, parse_attributes, quoted};
-use crate::auth::{Authenticated, authenticate_post_policy};
-use crate::checksum::{Algorithm, Checksum, Hasher};
+use crate::auth::{AuthenticatedCaller, authenticate_post_policy};
+use crate::checksum::{Checksum, ChecksumAlgorithm, Hasher};
 use crate::error::{ErrorCode, S3Error};
 use crate::form::{FormEvent, FormParser, malformed_form};
 use crate::headers::{header, header_name, refuse_unsupported_headers, set_header};
@@ -55,7 +55,7 @@ pub(crate) async fn authenticate(
     head: &Parts,
     target: &Target,
     body: Body,
-) -> Result<(Authenticated, Form), S3Error> {
+) -> Result<(AuthenticatedCaller, Form), S3Error> {
     let parser = FormParser::new(header(&head.headers, "content-type")?.unwrap_or_default())?;
     let mut reader = FormReader { body: body.into_data_stream(), parser, received_bytes: 0 };
     let late = |_| S3Error::new(ErrorCode::RequestTimeout, "the form's fields did not arrive in time");
@@ -123,7 +123,7 @@ impl Form {
     /// Stages the file, and checks its length and digests.
     async fn stage_file(&mut self, mut writer: ObjectWriter, headers: &HeaderMap) -> Result<Staged, S3Error> {
         let claimed = Checksum::from_headers(headers)?;
-        let named = header(headers, "x-amz-checksum-algorithm")?.map(Algorithm::parse).transpose()?;
+        let named = header(headers, "x-amz-checksum-algorithm")?.map(ChecksumAlgorithm::parse).transpose()?;
         let mut hasher = claimed.as_ref().map(|checksum| checksum.algorithm).or(named).map(Hasher::new);
         while let FormEvent::Data(data) = self.reader.next_event(usize::MAX).await? {
             if writer.size() + data.len() as u64 > *self.length_range.end() {

@@ -1,6 +1,6 @@
 //! An authenticated request, and the permission checks through which an operation gets at its bucket or object.
 
-use crate::auth::Authenticated;
+use crate::auth::AuthenticatedCaller;
 use crate::error::S3Error;
 use crate::headers::header;
 use crate::keep_alive::respond_when_done;
@@ -26,7 +26,7 @@ pub(crate) struct S3Request {
     pub(crate) head: Parts,
     pub(crate) target: Target,
     pub(crate) query: Query,
-    pub(crate) authenticated: Authenticated,
+    pub(crate) authenticated: AuthenticatedCaller,
 }
 
 impl S3Request {

@@ -31,9 +31,9 @@ impl Target {
 
 /// The domain whose subdomains name buckets; empty for path style only.
 #[derive(Clone, Debug)]
-pub(crate) struct Domain(String);
+pub(crate) struct VirtualHostDomain(String);
 
-impl FromStr for Domain {
+impl FromStr for VirtualHostDomain {
     type Err = &'static str;
 
     fn from_str(name: &str) -> Result<Self, Self::Err> {
@@ -47,7 +47,7 @@ impl FromStr for Domain {
     }
 }
 
-impl Domain {
+impl VirtualHostDomain {
     /// The bucket that a `Host` header names.
     pub(crate) fn bucket_of<'a>(&self, host: &'a str) -> Option<&'a str> {
         let name = host.split_once(':').map_or(host, |(name, _port)| name);
@@ -70,12 +70,12 @@ mod tests {
 
     #[test]
     fn only_subdomains_name_buckets() {
-        let domain: Domain = "s3.internal".parse().unwrap();
+        let domain: VirtualHostDomain = "s3.internal".parse().unwrap();
         assert_eq!(domain.bucket_of("my.bucket.S3.internal:9000"), Some("my.bucket"));
         for host in ["s3.internal", "xs3.internal", "127.0.0.1:9000", "[::1]:9000"] {
             assert_eq!(domain.bucket_of(host), None, "{host}");
         }
-        assert_eq!("".parse::<Domain>().unwrap().bucket_of("example."), None);
-        assert!("s3.internal:9000".parse::<Domain>().is_err());
+        assert_eq!("".parse::<VirtualHostDomain>().unwrap().bucket_of("example."), None);
+        assert!("s3.internal:9000".parse::<VirtualHostDomain>().is_err());
     }
 }

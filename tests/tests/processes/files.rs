@@ -4,7 +4,7 @@ mod api;
 mod tus;
 
 use crate::secured::SecuredCluster;
-use api::{Api, Reply};
+use api::{FilesApiClient, Reply};
 use futures_util::future::join_all;
 use serde_json::json;
 use std::path::Path;
@@ -20,7 +20,8 @@ async fn files_are_written_and_read_at_any_node() {
     let settings = vec!["services.files.transfer_ttl_ms=500".to_owned()];
     let mut cluster = SecuredCluster::prepare(&Shape { settings, ..Shape::default() }).await;
     cluster.start().await;
-    let [one, two] = [0, 1].map(|index| Api::new(cluster.cluster.nodes()[index].http(), &cluster.admin));
+    let [one, two] =
+        [0, 1].map(|index| FilesApiClient::new(cluster.cluster.nodes()[index].http(), &cluster.admin));
     // More than one chunk.
     let data = Dice::roll("files").bytes((4 << 20) + 70_001);
     tokio::join!(
@@ -41,7 +42,7 @@ async fn files_are_written_and_read_at_any_node() {
     );
 }
 
-async fn curl(api: &Api, directory: &Path, arguments: &str) {
+async fn curl(api: &FilesApiClient, directory: &Path, arguments: &str) {
     let script =
         format!("curl --silent --show-error --fail --noproxy '*' --oauth2-bearer \"$TOKEN\" {arguments}");
     let mut command = Command::new("sh");
@@ -50,7 +51,7 @@ async fn curl(api: &Api, directory: &Path, arguments: &str) {
     assert!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-async fn curl_writes_and_resumes(one: &Api, two: &Api, directory: &Path, data: &[u8]) {
+async fn curl_writes_and_resumes(one: &FilesApiClient, two: &FilesApiClient, directory: &Path, data: &[u8]) {
     std::fs::write(directory.join("data.bin"), data).expect("written");
     curl(one, directory, "-T data.bin $FILES/curl/folder/").await;
     curl(one, directory, "-T - $FILES/curl/piped < data.bin").await;
@@ -68,7 +69,7 @@ async fn curl_writes_and_resumes(one: &Api, two: &Api, directory: &Path, data: &
     assert_eq!(head.header("content-length"), data.len().to_string());
 }
 
-async fn conditions_hold(one: &Api, two: &Api) {
+async fn conditions_hold(one: &FilesApiClient, two: &FilesApiClient) {
     let (put, get) = ("PUT /conditions/a.html", "GET /conditions/a.html");
     let created =
         one.send(put, &[("if-none-match", "*"), ("repr-digest", ABC_DIGEST)], "abc").await.expect(201);
@@ -107,7 +108,7 @@ fn assert_one_winner((first, second): &(Reply, Reply), lost: u16) -> bool {
     first.status == 200
 }
 
-async fn refused_writes_leave_nothing(api: &Api) {
+async fn refused_writes_leave_nothing(api: &FilesApiClient) {
     let long_key = format!("PUT /refused/{}", "k".repeat(1025));
     for line in
         ["PUT /No_Bucket/a", "PUT /refused/a%00", "PUT /refused/%FF", "PUT /refused/folder/", &long_key]
@@ -131,7 +132,7 @@ async fn refused_writes_leave_nothing(api: &Api) {
     assert_eq!(api.send("GET /refused", &[], "").await.expect(404).json()["code"], "no_such_bucket");
 }
 
-async fn listings_page(one: &Api, two: &Api) {
+async fn listings_page(one: &FilesApiClient, two: &FilesApiClient) {
     for key in ["a", "b/1", "b/2", "c%2F..%2F%7Bd%7D", "e"] {
         one.send(&format!("PUT /listed/{key}"), &[], "").await.expect(201);
     }
@@ -147,12 +148,12 @@ async fn listings_page(one: &Api, two: &Api) {
 }
 
 /// Returns the upload's path.
-async fn create_upload(api: &Api, request: serde_json::Value) -> String {
+async fn create_upload(api: &FilesApiClient, request: serde_json::Value) -> String {
     let upload = api.send("POST /-/uploads", &[], request.to_string()).await.expect(200).json();
     format!("/-/uploads/{}", upload["id"].as_str().expect("an id"))
 }
 
-async fn parallel_writers_meet(one: &Api, two: &Api, data: &[u8]) {
+async fn parallel_writers_meet(one: &FilesApiClient, two: &FilesApiClient, data: &[u8]) {
     const PART: usize = 1_100_000;
     let sha256 = one.send("PUT /parallel/whole", &[], data).await.expect(201).json()["sha256"].take();
     let request = json!({"path": "parallel/joined", "size": data.len(), "sha256": sha256, "name": "job"});
@@ -187,7 +188,7 @@ async fn parallel_writers_meet(one: &Api, two: &Api, data: &[u8]) {
     one.send("GET /parallel/wrong", &[], "").await.expect(404);
 }
 
-async fn stale_writers_and_conditions_are_refused(api: &Api) {
+async fn stale_writers_and_conditions_are_refused(api: &FilesApiClient) {
     let request = json!({"path": "rerun/file", "size": 3, "name": "job"});
     let old = create_upload(api, request.clone()).await;
     let existing = api.send("PUT /rerun/file", &[], "old").await.expect(201);
@@ -205,7 +206,7 @@ async fn stale_writers_and_conditions_are_refused(api: &Api) {
     api.assert_stored("/rerun/file", b"new").await;
 }
 
-async fn overlapping_writers_have_one_winner(one: &Api, two: &Api) {
+async fn overlapping_writers_have_one_winner(one: &FilesApiClient, two: &FilesApiClient) {
     for _ in 0..5 {
         let upload = create_upload(one, json!({"path": "overlap/file", "size": 6})).await;
         let (front, back) = (format!("PUT {upload}?offset=0"), format!("PUT {upload}?offset=2"));
@@ -221,10 +222,10 @@ async fn overlapping_writers_have_one_winner(one: &Api, two: &Api) {
     }
 }
 
-async fn scopes_confine_a_token(cluster: &SecuredCluster, admin: &Api) {
+async fn scopes_confine_a_token(cluster: &SecuredCluster, admin: &FilesApiClient) {
     let description =
         json!({"name": "scoped", "role": "write", "services": ["files"], "keys": ["files/scoped/own/"]});
-    let scoped = Api::new(&admin.address, &cluster.create_token(description).await);
+    let scoped = FilesApiClient::new(&admin.address, &cluster.create_token(description).await);
     admin.send("PUT /hidden/a", &[], "x").await.expect(201);
     scoped.send("PUT /scoped/own/a", &[], "x").await.expect(201);
     scoped.send("GET /scoped?prefix=own/", &[], "").await.expect(200);
@@ -241,7 +242,7 @@ async fn scopes_confine_a_token(cluster: &SecuredCluster, admin: &Api) {
     tus::scopes_apply(admin, &scoped).await;
 }
 
-async fn transfers_expire(api: &Api) {
+async fn transfers_expire(api: &FilesApiClient) {
     api.send("PUT /kept/a", &[], "x").await.expect(201);
     api.send("PUT /transfers/code/a", &[], "x").await.expect(201);
     let is_gone = async || (api.send("GET /transfers/code/a", &[], "").await.status == 404).then_some(());

@@ -15,13 +15,13 @@ struct Endpoint {
 }
 
 #[derive(Debug)]
-struct Answer {
+struct S3Response {
     status: u16,
     headers: HeaderMap,
     body: String,
 }
 
-impl Answer {
+impl S3Response {
     fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", |value| value.to_str().expect("text"))
     }
@@ -39,14 +39,14 @@ impl Answer {
 
 impl Endpoint {
     /// Sends a request such as `GET /bucket/key`.
-    async fn send(&self, line: &str, headers: &[(&str, &str)], body: impl Into<reqwest::Body>) -> Answer {
+    async fn send(&self, line: &str, headers: &[(&str, &str)], body: impl Into<reqwest::Body>) -> S3Response {
         let (method, path) = line.split_once(' ').expect("a method and a path");
         let method: Method = method.parse().expect("a method");
         let request = http().request(method, format!("http://{}{path}", self.address)).body(body);
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         let response = request.send().await.expect("answered");
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
-        Answer { status, headers, body: response.text().await.expect("a body") }
+        S3Response { status, headers, body: response.text().await.expect("a body") }
     }
 
     async fn outcome(&self, line: &str) -> String {
@@ -54,7 +54,7 @@ impl Endpoint {
     }
 
     /// Sends what an HTTP client would not, closes the sending side, and reads the answer.
-    async fn send_raw(&self, line: &str, headers: &str, body: &[u8]) -> Answer {
+    async fn send_raw(&self, line: &str, headers: &str, body: &[u8]) -> S3Response {
         let mut stream = TcpStream::connect(&self.address).await.expect("connected");
         let head = format!("{line} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n{headers}\r\n", self.address);
         stream.write_all(&[head.as_bytes(), body].concat()).await.expect("sent");
@@ -62,7 +62,7 @@ impl Endpoint {
         let mut body = String::new();
         stream.read_to_string(&mut body).await.expect("answered");
         let status = body.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
-        Answer { status, headers: HeaderMap::new(), body }
+        S3Response { status, headers: HeaderMap::new(), body }
     }
 }
 

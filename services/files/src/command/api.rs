@@ -1,6 +1,6 @@
 //! The routes of `/v1/files` as typed calls.
 
-use super::connection::{Connection, Request, RequestBody};
+use super::connection::{FailoverClient, Request, RequestBody};
 use super::error::Error;
 use super::remote_path::RemotePath;
 use crate::wire::{self, BucketInfo, BucketList, FileInfo, FileList, NewUpload, Sha256Digest, UploadInfo};
@@ -25,11 +25,11 @@ pub(super) enum ListDepth {
 }
 
 pub(super) struct FilesApi {
-    connection: Connection,
+    connection: FailoverClient,
 }
 
 impl FilesApi {
-    pub(super) fn new(connection: Connection) -> Self {
+    pub(super) fn new(connection: FailoverClient) -> Self {
         Self { connection }
     }
 

@@ -58,7 +58,7 @@ pub(super) enum RequestBody {
     File(Arc<File>, Range<u64>),
 }
 
-pub(super) struct Connection {
+pub(super) struct FailoverClient {
     http: reqwest::Client,
     credentials: Credentials,
     /// The given addresses, then those that the cluster advertises. The latter may be unreachable, as behind a tunnel.
@@ -82,7 +82,7 @@ enum AttemptError {
     Final(Error),
 }
 
-impl Connection {
+impl FailoverClient {
     /// Asks the given nodes for the addresses of the others. Attempts count their bytes in `in_flight_bytes` while they last.
     pub(super) async fn open(
         flag: &NodesFlag,
@@ -153,7 +153,7 @@ impl Connection {
     }
 
     async fn attempt(&self, node: &str, request: &Request) -> Result<Bytes, AttemptError> {
-        let activity = Arc::new(AttemptActivity {
+        let activity = Arc::new(AttemptProgress {
             bytes: AtomicU64::new(0),
             in_flight_bytes: Arc::clone(&self.in_flight_bytes),
             read_error: OnceLock::new(),
@@ -175,7 +175,7 @@ impl Connection {
         &self,
         node: &str,
         request: &Request,
-        activity: &Arc<AttemptActivity>,
+        activity: &Arc<AttemptProgress>,
     ) -> Result<Bytes, AttemptError> {
         let mut builder = self.http.request(request.method.clone(), self.credentials.url(node, &request.url));
         for (name, value) in &request.headers {
@@ -222,7 +222,7 @@ impl Connection {
     }
 
     /// Returns when the attempt should be abandoned. It counts checks, not time, so that a suspended process blames no node.
-    async fn wait_for_stall(&self, node: &str, activity: &AttemptActivity, silence_max: Duration) {
+    async fn wait_for_stall(&self, node: &str, activity: &AttemptProgress, silence_max: Duration) {
         let interval = self.timeout / CHECKS_PER_TIMEOUT;
         let mut silence = Duration::ZERO;
         while silence < silence_max {
@@ -243,7 +243,7 @@ impl Connection {
 }
 
 /// What one attempt has moved, in either direction.
-struct AttemptActivity {
+struct AttemptProgress {
     bytes: AtomicU64,
     /// The sum of `bytes` over all live attempts.
     in_flight_bytes: Arc<AtomicU64>,
@@ -251,20 +251,20 @@ struct AttemptActivity {
     read_error: OnceLock<String>,
 }
 
-impl AttemptActivity {
+impl AttemptProgress {
     fn record(&self, bytes: u64) {
         self.bytes.fetch_add(bytes, Relaxed);
         self.in_flight_bytes.fetch_add(bytes, Relaxed);
     }
 }
 
-impl Drop for AttemptActivity {
+impl Drop for AttemptProgress {
     fn drop(&mut self) {
         self.in_flight_bytes.fetch_sub(*self.bytes.get_mut(), Relaxed);
     }
 }
 
-fn file_body(file: Arc<File>, range: Range<u64>, activity: Arc<AttemptActivity>) -> reqwest::Body {
+fn file_body(file: Arc<File>, range: Range<u64>, activity: Arc<AttemptProgress>) -> reqwest::Body {
     reqwest::Body::wrap_stream(stream::try_unfold(range, move |rest| {
         let (file, activity) = (Arc::clone(&file), Arc::clone(&activity));
         run_blocking(move || -> io::Result<_> {
@@ -285,7 +285,7 @@ fn file_body(file: Arc<File>, range: Range<u64>, activity: Arc<AttemptActivity>)
 async fn read_body(
     mut response: Response,
     bytes_max: u64,
-    activity: &AttemptActivity,
+    activity: &AttemptProgress,
 ) -> Result<Bytes, String> {
     let mut body = Vec::with_capacity(response.content_length().unwrap_or(0).min(bytes_max) as usize);
     while let Some(piece) = response.chunk().await.map_err(format_error_chain)? {
@@ -349,7 +349,7 @@ mod tests {
         };
         tokio::select! {
             () = serve => {}
-            opened = Connection::open(&nodes, Duration::from_secs(3), Arc::default()) => {
+            opened = FailoverClient::open(&nodes, Duration::from_secs(3), Arc::default()) => {
                 let connection = opened.unwrap();
                 assert_eq!(connection.current.load(Relaxed), 1);
                 assert_eq!(connection.in_flight_bytes.load(Relaxed), 0);

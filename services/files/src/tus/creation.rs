@@ -5,7 +5,7 @@
 
 use super::append::{append, check_content_type};
 use super::headers::{
-    Concat, Metadata, UPLOAD_CONCAT, UPLOAD_DEFER_LENGTH, UPLOAD_LENGTH, UPLOAD_METADATA, parse_number,
+    Metadata, UPLOAD_CONCAT, UPLOAD_DEFER_LENGTH, UPLOAD_LENGTH, UPLOAD_METADATA, UploadConcat, parse_number,
 };
 use super::upload::{TusNote, TusUpload, UPLOAD_TTL, discard, name_taken};
 use crate::file::{attributes, authorized_path};
@@ -29,14 +29,14 @@ pub(super) async fn create(
     body: Body,
     location_prefix: &str,
 ) -> Result<Response, Problem> {
-    let concat = header_text(headers, &UPLOAD_CONCAT)?.map(Concat::parse).transpose()?;
+    let concat = header_text(headers, &UPLOAD_CONCAT)?.map(UploadConcat::parse).transpose()?;
     let (request, note) = parse_request(caller, headers, concat.as_ref())?;
     let mut body = BodyReader::new(headers, body, request.size.unwrap_or(u64::MAX))?;
     let upload = match concat {
-        Some(Concat::Final(_)) if !body.read_expecting_end().await? => {
+        Some(UploadConcat::Final(_)) if !body.read_expecting_end().await? => {
             return Err(Problem::bad_request("a final upload takes no body"));
         }
-        Some(Concat::Final(ids)) => concatenate(objects, caller, request, note, &ids).await?,
+        Some(UploadConcat::Final(ids)) => concatenate(objects, caller, request, note, &ids).await?,
         _ => start(objects, request, note, headers, body).await?,
     };
     let location = [(LOCATION, format!("{location_prefix}{}", upload.state.id))];
@@ -46,16 +46,16 @@ pub(super) async fn create(
 fn parse_request(
     caller: &Caller,
     headers: &HeaderMap,
-    concat: Option<&Concat>,
+    concat: Option<&UploadConcat>,
 ) -> Result<(NewUpload, TusNote), Problem> {
     let metadata_header = header_text(headers, &UPLOAD_METADATA)?.filter(|header| !header.is_empty());
     let metadata = Metadata::parse(metadata_header.unwrap_or_default())?;
     let random_name = format!("{:032x}", rand::random::<u128>());
     let path = match concat {
         // This path only spreads partial uploads over the shards.
-        Some(Concat::Partial) => ObjectPath::new(DEFAULT_BUCKET, &random_name)?,
+        Some(UploadConcat::Partial) => ObjectPath::new(DEFAULT_BUCKET, &random_name)?,
         // A repeated request must arrive at the same name.
-        Some(Concat::Final(ids)) => target_path(caller, &metadata, &ids[0])?,
+        Some(UploadConcat::Final(ids)) => target_path(caller, &metadata, &ids[0])?,
         None => target_path(caller, &metadata, &random_name)?,
     };
     let note = TusNote {
@@ -69,8 +69,8 @@ fn parse_request(
     }
     let mut request = NewUpload::new(path, UploadKind::Sequential);
     request.attributes = attributes(&request.path, content_type);
-    request.size = parse_size(headers, matches!(concat, Some(Concat::Final(_))))?;
-    request.is_partial = concat == Some(&Concat::Partial);
+    request.size = parse_size(headers, matches!(concat, Some(UploadConcat::Final(_))))?;
+    request.is_partial = concat == Some(&UploadConcat::Partial);
     request.note = note.to_json();
     request.ttl = UPLOAD_TTL;
     Ok((request, note))

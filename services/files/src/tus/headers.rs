@@ -40,7 +40,7 @@ pub(super) struct Metadata(BTreeMap<String, Vec<u8>>);
 
 /// The value of `Upload-Concat`.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Concat {
+pub(super) enum UploadConcat {
     Partial,
     /// The ids of the partial uploads, in order.
     Final(Vec<String>),
@@ -92,7 +92,7 @@ impl Metadata {
     }
 }
 
-impl Concat {
+impl UploadConcat {
     /// Only the last segment of each URL counts: clients know this node under any name and prefix.
     pub(super) fn parse(header: &str) -> Result<Self, Problem> {
         if header == "partial" {
@@ -167,9 +167,12 @@ mod tests {
     #[test]
     fn concatenation() {
         let ids = vec!["a".to_owned(), "b".to_owned()];
-        assert_eq!(Concat::parse("final; http://n/v1/files/-/tus/a  tus/b"), Ok(Concat::Final(ids)));
+        assert_eq!(
+            UploadConcat::parse("final; http://n/v1/files/-/tus/a  tus/b"),
+            Ok(UploadConcat::Final(ids))
+        );
         for bad in ["", "final", "final;", "Partial", &format!("final;{}", "a ".repeat(101))] {
-            assert!(Concat::parse(bad).is_err(), "{bad}");
+            assert!(UploadConcat::parse(bad).is_err(), "{bad}");
         }
     }
 
@@ -207,7 +210,7 @@ mod tests {
         /// No header makes a parser panic.
         #[test]
         fn parsers_do_not_panic(header in "(final;|sha1 |sha-256=:)?[a-cä=,;:/ ]{0,60}") {
-            drop((Metadata::parse(&header), Concat::parse(&header), ChecksumVerifier::parse(&header)));
+            drop((Metadata::parse(&header), UploadConcat::parse(&header), ChecksumVerifier::parse(&header)));
             drop(crate::wire::parse_digest_header(&header));
         }
     }

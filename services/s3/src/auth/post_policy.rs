@@ -2,7 +2,7 @@
 //!
 //! The signature covers only the policy, so the policy must have a condition for every field.
 
-use super::{Authenticated, Proof, UnverifiedSignature, Validity, access_denied, admit, now_s, v2, v4};
+use super::{AuthenticatedCaller, Proof, UnverifiedSignature, Validity, access_denied, admit, now_s, v2, v4};
 use crate::error::{ErrorCode, S3Error};
 use access::TokenMode;
 use axum::http::request::Parts;
@@ -18,18 +18,18 @@ const EXEMPT_FIELDS: [&str; 5] = ["awsaccesskeyid", "file", "policy", "signature
 
 /// What a form may upload.
 pub(crate) struct PostPermission {
-    pub(crate) authenticated: Authenticated,
+    pub(crate) authenticated: AuthenticatedCaller,
     /// The allowed lengths of the file, in bytes.
     pub(crate) length_range: RangeInclusive<u64>,
 }
 
 pub(super) struct Policy {
     expiration_s: i64,
-    conditions: Vec<Condition>,
+    conditions: Vec<PolicyCondition>,
     pub(super) length_range: RangeInclusive<u64>,
 }
 
-struct Condition {
+struct PolicyCondition {
     /// In lowercase, without `$`.
     field: String,
     value: String,
@@ -132,7 +132,7 @@ impl Policy {
             }
             _ => return None,
         };
-        self.conditions.push(Condition {
+        self.conditions.push(PolicyCondition {
             field: field.to_ascii_lowercase(),
             value: value.as_str()?.to_owned(),
             is_prefix,
@@ -178,7 +178,7 @@ impl Policy {
     }
 }
 
-impl Condition {
+impl PolicyCondition {
     fn holds_for(&self, value: &str) -> bool {
         match (self.is_prefix, self.field.as_str()) {
             (false, _) => value == self.value,

@@ -44,11 +44,11 @@ pub(crate) fn head(request: &str) -> Parts {
 }
 
 /// The sender of a request that is unsigned, or signed with the examples' key.
-pub(crate) fn sender(head: &Parts) -> Authenticated {
+pub(crate) fn sender(head: &Parts) -> AuthenticatedCaller {
     let claim = UnverifiedSignature::parse(head, None).unwrap();
     assert!(claim.as_ref().is_none_or(|claim| claim.proof.is_signed_with(SECRET)));
     let chunk_verifier = claim.and_then(|claim| claim.proof.into_chunk_verifier(SECRET));
-    Authenticated { caller: Caller::Anybody, authorizer: None, chunk_verifier }
+    AuthenticatedCaller { caller: Caller::Anybody, authorizer: None, chunk_verifier }
 }
 
 fn verify(request: &str, host_bucket: Option<&str>) -> Result<Validity, ErrorCode> {

@@ -38,7 +38,7 @@ pub(super) struct Proof {
 
 /// Verifies the signatures of a body's chunks. Each covers the one before it, so chunks cannot be dropped or reordered.
 #[derive(Clone)]
-pub(crate) struct ChunkVerifier {
+pub(crate) struct ChunkSignatureVerifier {
     scope: SigningScope,
     signing_key: [u8; 32],
     previous_signature: String,
@@ -241,8 +241,8 @@ impl Proof {
         is_signature(&self.signature, &self.scope.signing_key(secret), &self.string_to_sign)
     }
 
-    pub(super) fn into_chunk_verifier(self, secret: &str) -> ChunkVerifier {
-        ChunkVerifier {
+    pub(super) fn into_chunk_verifier(self, secret: &str) -> ChunkSignatureVerifier {
+        ChunkSignatureVerifier {
             signing_key: self.scope.signing_key(secret),
             scope: self.scope,
             previous_signature: self.signature,
@@ -257,7 +257,7 @@ impl Proof {
     }
 }
 
-impl ChunkVerifier {
+impl ChunkSignatureVerifier {
     /// Verifies the next chunk, given the SHA-256 of its data.
     pub(crate) fn verify_chunk(&mut self, sha256: &[u8], signature: &str) -> Result<(), S3Error> {
         self.verify("-PAYLOAD", &format!("{EMPTY_SHA256}\n{}", to_hex(sha256)), signature)

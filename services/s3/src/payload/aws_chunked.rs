@@ -8,8 +8,8 @@
 //!   \r\n
 //! ```
 
-use crate::auth::ChunkVerifier;
-use crate::checksum::{Algorithm, Checksum};
+use crate::auth::ChunkSignatureVerifier;
+use crate::checksum::{Checksum, ChecksumAlgorithm};
 use crate::error::{ErrorCode, S3Error};
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
@@ -17,13 +17,13 @@ use sha2::{Digest, Sha256};
 /// The limit for a chunk's header, and for all trailers together.
 const FRAMING_BYTES_MAX: usize = 1 << 10;
 
-pub(super) struct ChunkDecoder {
+pub(super) struct AwsChunkedDecoder {
     input: Bytes,
     position: Position,
     /// The part of a chunk's header, or of the trailers, that has arrived.
     framing: Vec<u8>,
     /// The trailer that `x-amz-trailer` announced.
-    trailer: Option<Algorithm>,
+    trailer: Option<ChecksumAlgorithm>,
     /// `None` if the chunks are unsigned, or no signatures are checked.
     signatures: Option<SignatureCheck>,
 }
@@ -38,7 +38,7 @@ enum Position {
 }
 
 struct SignatureCheck {
-    verifier: ChunkVerifier,
+    verifier: ChunkSignatureVerifier,
     /// From the current chunk's header.
     signature: String,
     /// Of the current chunk's data.
@@ -49,12 +49,12 @@ fn malformed(why: &str) -> S3Error {
     S3Error::new(ErrorCode::IncompleteBody, format!("the body is not valid aws-chunked: {why}"))
 }
 
-impl ChunkDecoder {
+impl AwsChunkedDecoder {
     /// `form` is the value of `x-amz-content-sha256`.
     pub(super) fn new(
         form: &str,
-        trailer: Option<Algorithm>,
-        verifier: Option<ChunkVerifier>,
+        trailer: Option<ChecksumAlgorithm>,
+        verifier: Option<ChunkSignatureVerifier>,
     ) -> Result<Self, S3Error> {
         let verifier = match form {
             "STREAMING-UNSIGNED-PAYLOAD-TRAILER" => None,

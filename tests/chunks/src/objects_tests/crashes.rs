@@ -6,7 +6,7 @@ use super::{
 };
 use crate::model::{path, read};
 use crate::{SimulatedCluster, Victims, run};
-use service_objects::{Attributes, Completion, Condition, Error, UploadKind};
+use service_objects::{Attributes, CompleteUploadRequest, Condition, Error, UploadKind};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -46,7 +46,7 @@ fn completion_survives_a_kill_at_each_step() {
         let [old, new] = [(); 2].map(|()| cluster.random_bytes(BLOB_BYTES));
         put(&objects, "a", &old, &Condition::NONE).await.unwrap();
         let upload = create(&objects, "a", UploadKind::Numbered).await;
-        let mut completion = Completion::default();
+        let mut completion = CompleteUploadRequest::default();
         for (number, bytes) in [(1, &new[..100]), (9, &new[100..])] {
             completion.parts.push((number, put_part(&objects, &upload, number, bytes).await.unwrap().md5));
         }

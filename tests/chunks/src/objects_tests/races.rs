@@ -7,7 +7,7 @@ use super::{
 use crate::model::{path, read};
 use crate::run;
 use futures_util::future::join_all;
-use service_objects::{Attributes, Completion, Condition, Error, UploadKind};
+use service_objects::{Attributes, CompleteUploadRequest, Condition, Error, UploadKind};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::join;
@@ -55,7 +55,7 @@ fn parts_race_with_completion() {
             let written = within(cluster, 30, put_part(&objects, &upload, number, &bytes)).await;
             assert!(matches!(written, Ok(_) | Err(Error::UploadCompleted)), "{written:?}");
         };
-        let completion = Completion::new(vec![(1, part.md5)]);
+        let completion = CompleteUploadRequest::new(vec![(1, part.md5)]);
         let complete =
             async || within(cluster, 50, any_node(cluster).complete_parts(&upload, &completion)).await;
         let (_, first, second) = join!(join_all([1, 1, 1, 2, 3].map(write)), complete(), complete());
@@ -72,7 +72,7 @@ fn abort_races_with_completion() {
         let upload = create(&nodes[0], "a", UploadKind::Numbered).await;
         let bytes = cluster.random_bytes(100);
         let completion =
-            Completion::new(vec![(1, put_part(&nodes[0], &upload, 1, &bytes).await.unwrap().md5)]);
+            CompleteUploadRequest::new(vec![(1, put_part(&nodes[0], &upload, 1, &bytes).await.unwrap().md5)]);
         let (completed, aborted, _) = join!(
             within(cluster, 30, nodes[0].complete_parts(&upload, &completion)),
             within(cluster, 40, nodes[1].abort_upload(&upload)),

@@ -4,7 +4,7 @@ use super::{BLOB_BYTES, create, for_seeds, put, put_at, put_part, read_after_col
 use crate::model::path;
 use futures_util::TryStreamExt;
 use futures_util::future::try_join_all;
-use service_objects::{Attributes, Completion, Condition, Error, NewUpload, UploadKind};
+use service_objects::{Attributes, CompleteUploadRequest, Condition, Error, NewUpload, UploadKind};
 use sha2::{Digest, Sha256};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -25,7 +25,7 @@ fn numbered_parts_become_an_object() {
         }
         assert_eq!(put_part(&objects, &upload, 10_001, b"x").await, Err(Error::TooManyParts));
         let complete = async |parts: &[_], part_bytes_min| {
-            let mut completion = Completion::new(parts.to_vec());
+            let mut completion = CompleteUploadRequest::new(parts.to_vec());
             completion.part_bytes_min = part_bytes_min;
             objects.complete_parts(&upload, &completion).await
         };
@@ -59,7 +59,7 @@ fn many_parts_are_cleaned_in_batches() {
         let parts =
             try_join_all((1..=1_100).map(|number| put_part(&objects, &upload, number, bytes(number))));
         let used = parts.await.unwrap().into_iter().filter(|part| part.number % 200 == 0);
-        let completion = Completion::new(used.map(|part| (part.number, part.md5)).collect());
+        let completion = CompleteUploadRequest::new(used.map(|part| (part.number, part.md5)).collect());
         objects.complete_parts(&upload, &completion).await.unwrap();
         assert_eq!(cluster.keys(service_objects::SPACE).len(), 3, "the bucket, the object and the upload");
         assert_eq!(read_after_collection(cluster, "a").await.unwrap(), "xxxxx");

@@ -8,7 +8,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-pub struct Api {
+pub struct FilesApiClient {
     pub address: String,
     pub token: String,
 }
@@ -22,7 +22,7 @@ pub struct Reply {
 /// A request that has sent its head with `Expect: 100-continue`.
 pub struct OpenRequest(BufReader<TcpStream>);
 
-impl Api {
+impl FilesApiClient {
     pub fn new(address: &str, token: &str) -> Self {
         Self { address: address.to_owned(), token: token.to_owned() }
     }

@@ -1,6 +1,6 @@
 //! What stock tus clients do not exercise: bad requests, broken connections and competing requests.
 
-use super::api::{Api, OpenRequest, Reply};
+use super::api::{FilesApiClient, OpenRequest, Reply};
 use tests::eventually;
 
 const VERSION: (&str, &str) = ("tus-resumable", "1.0.0");
@@ -8,25 +8,25 @@ const BYTES: (&str, &str) = ("content-type", "application/offset+octet-stream");
 const ABC_CHECKSUM: (&str, &str) = ("upload-checksum", "sha1 qZk+NkcGgWq6PiVxeFDCbJzQ2J0=");
 const PARTIAL: (&str, &str) = ("upload-concat", "partial");
 
-async fn post(api: &Api, headers: &[(&str, &str)], body: &str) -> Reply {
+async fn post(api: &FilesApiClient, headers: &[(&str, &str)], body: &str) -> Reply {
     api.send("POST /-/tus", &[&[VERSION], headers].concat(), body).await
 }
 
 /// Returns the new upload's path.
-async fn create(api: &Api, headers: &[(&str, &str)], body: &str) -> String {
+async fn create(api: &FilesApiClient, headers: &[(&str, &str)], body: &str) -> String {
     format!("/-/{}", post(api, headers, body).await.expect(201).header("location"))
 }
 
-async fn head(api: &Api, upload: &str) -> Reply {
+async fn head(api: &FilesApiClient, upload: &str) -> Reply {
     api.send(&format!("HEAD {upload}"), &[VERSION], "").await
 }
 
-async fn offset(api: &Api, upload: &str) -> usize {
+async fn offset(api: &FilesApiClient, upload: &str) -> usize {
     head(api, upload).await.expect(200).header("upload-offset").parse().expect("a number")
 }
 
 async fn patch(
-    api: &Api,
+    api: &FilesApiClient,
     upload: &str,
     offset: usize,
     headers: &[(&str, &str)],
@@ -42,7 +42,7 @@ async fn patch(
 }
 
 async fn open_patch(
-    api: &Api,
+    api: &FilesApiClient,
     upload: &str,
     bytes: std::ops::Range<usize>,
     headers: &[(&str, &str)],
@@ -52,7 +52,7 @@ async fn open_patch(
     api.open(&format!("PATCH {upload}"), &headers, Some(bytes.len() as u64)).await
 }
 
-pub async fn bad_requests_change_nothing(api: &Api) {
+pub async fn bad_requests_change_nothing(api: &FilesApiClient) {
     let server = api.send("OPTIONS /-/tus", &[], "").await.expect(204);
     assert!(
         server.header("tus-extension").contains("concatenation") && server.header("tus-version") == "1.0.0"
@@ -100,7 +100,7 @@ pub async fn bad_requests_change_nothing(api: &Api) {
     assert!(!head(api, &upload).await.expect(404).headers.contains_key("upload-offset"));
 }
 
-pub async fn the_newest_request_wins(one: &Api, two: &Api, data: &[u8]) {
+pub async fn the_newest_request_wins(one: &FilesApiClient, two: &FilesApiClient, data: &[u8]) {
     const COMMITTED: usize = 2 << 20;
     let (size, length) = (data.len(), data.len().to_string());
     // The metadata names `tus/resumed`.
@@ -131,7 +131,7 @@ pub async fn the_newest_request_wins(one: &Api, two: &Api, data: &[u8]) {
 }
 
 /// A chunked request that stalls after the last byte leaves the same state as a node that dies there.
-pub async fn head_completes_a_full_upload(one: &Api, two: &Api, data: &[u8]) {
+pub async fn head_completes_a_full_upload(one: &FilesApiClient, two: &FilesApiClient, data: &[u8]) {
     let upload = create(one, &[("upload-length", &data.len().to_string())], "").await;
     let mut stalled =
         one.open(&format!("PATCH {upload}"), &[VERSION, BYTES, ("upload-offset", "0")], None).await;
@@ -144,7 +144,7 @@ pub async fn head_completes_a_full_upload(one: &Api, two: &Api, data: &[u8]) {
     two.assert_stored(&format!("/{}", full.header("flotilla-file")), data).await;
 }
 
-pub async fn names_are_not_taken_over(one: &Api, two: &Api) {
+pub async fn names_are_not_taken_over(one: &FilesApiClient, two: &FilesApiClient) {
     // The metadata names `image.jpg`.
     let headers = [("upload-length", "3"), ("upload-metadata", "filename aW1hZ2UuanBn")];
     let (first, second) = (create(one, &headers, "").await, create(two, &headers, "").await);
@@ -161,7 +161,7 @@ pub async fn names_are_not_taken_over(one: &Api, two: &Api) {
     one.assert_stored("/uploads/image.jpg", b"new").await;
 }
 
-pub async fn concatenation_is_repeatable(one: &Api, two: &Api) {
+pub async fn concatenation_is_repeatable(one: &FilesApiClient, two: &FilesApiClient) {
     let front = create(one, &[PARTIAL, ("upload-length", "2"), BYTES], "ab").await;
     let back = create(two, &[PARTIAL, ("upload-length", "1")], "").await;
     let concat = format!("final;{} /v1/files{back} {}", one.url(&front), two.url(&front));
@@ -184,7 +184,7 @@ pub async fn concatenation_is_repeatable(one: &Api, two: &Api) {
 }
 
 /// `scoped` may write only below `scoped/own/`.
-pub async fn scopes_apply(admin: &Api, scoped: &Api) {
+pub async fn scopes_apply(admin: &FilesApiClient, scoped: &FilesApiClient) {
     let length = ("upload-length", "1");
     post(scoped, &[length], "").await.expect(403);
     let foreign = create(admin, &[length], "").await;
