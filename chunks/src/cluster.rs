@@ -37,6 +37,6 @@ pub struct Membership {
 impl Membership {
     /// Whether every node runs a build that stores chunks.
     pub(crate) fn supports_chunks(&self) -> bool {
-        self.level >= FormatLevel(3)
+        self.level >= FormatLevel::CHUNKS
     }
 }

@@ -22,7 +22,7 @@ const CONCURRENCY: usize = 16;
 const REQUEST_BLOBS_MAX: usize = 256;
 
 pub(crate) async fn run(node: &Arc<ChunkNode>) -> Infallible {
-    let interval = Duration::from_millis((node.config.grace_ms / 10).clamp(200, 30_000));
+    let interval = Duration::from_millis((node.config.grace_ms / 10).clamp(200, 5_000));
     loop {
         sleep(interval).await;
         let is_first =

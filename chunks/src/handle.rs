@@ -75,7 +75,21 @@ impl Chunks {
         owner_key: &[u8],
         blobs: &[Blob],
     ) -> Result<Transaction, Error> {
-        let grace = Duration::from_millis(self.node.config.grace_ms);
+        self.release_within(transaction, owner_key, blobs, Duration::MAX).await
+    }
+
+    /// As [`release`](Self::release), with a grace period of at most `grace_max`, for owners whose readers finish quickly.
+    ///
+    /// # Errors
+    /// If the cluster's time is unknown.
+    pub async fn release_within(
+        &self,
+        transaction: Transaction,
+        owner_key: &[u8],
+        blobs: &[Blob],
+        grace_max: Duration,
+    ) -> Result<Transaction, Error> {
+        let grace = Duration::from_millis(self.node.config.grace_ms).min(grace_max);
         self.node.records.release_in(transaction, owner_key, blobs, grace).await.map_err(without_effect)
     }
 

@@ -29,6 +29,9 @@ impl FormatLevel {
     /// Writes that carry their author, and each key's record of its last change.
     pub const AUDIT: Self = Self(3);
 
+    /// Chunks on the nodes' disks, and with them files and the partitioned log.
+    pub const CHUNKS: Self = Self(3);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::AUDIT;
 }

@@ -1,0 +1,1 @@
+//! The Kafka protocol for the partitioned log.
