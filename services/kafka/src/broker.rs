@@ -1,0 +1,85 @@
+//! This node as a Kafka broker, and the rule that assigns partitions, groups and transactional ids to brokers.
+//!
+//! The assignment only saves network hops and keeps a group's members at one node. Nodes may briefly disagree about it, so
+//! nothing may rely on it for safety. Coordinators keep their state in `host.shared()`, so that this file needs none of them.
+
+use crate::error_code::ErrorCode;
+use client::ClusterTopology;
+use parking_lot::RwLock;
+use proto::NodeId;
+use service_host::Host;
+use service_partitions::Log;
+use service_recipes::stable_hash;
+use std::sync::Arc;
+
+/// What the connections and tasks of a node share.
+pub(crate) struct Broker {
+    pub(crate) host: Host,
+    pub(crate) log: Log,
+    /// `None` until the first view of the cluster has arrived.
+    view: RwLock<Option<Arc<BrokerView>>>,
+}
+
+/// A broker as clients reach it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct BrokerInfo {
+    pub(crate) id: i32,
+    pub(crate) host: String,
+    pub(crate) port: i32,
+}
+
+/// The cluster as this node last saw it.
+#[derive(Debug)]
+pub(crate) struct BrokerView {
+    pub(crate) topology: ClusterTopology,
+    /// The brokers that clients should know, by id.
+    pub(crate) brokers: Vec<BrokerInfo>,
+    /// Whether this node reaches the cluster. If not, it leads and coordinates nothing, and `brokers` is out of date.
+    pub(crate) is_connected: bool,
+}
+
+/// A node's broker id; -1, which is Kafka's "no broker", for a node whose id does not fit.
+pub(crate) fn broker_id(node: NodeId) -> i32 {
+    i32::try_from(node.0).unwrap_or(-1)
+}
+
+impl Broker {
+    pub(crate) fn new(host: &Host) -> Self {
+        Self { host: host.clone(), log: Log::of(host), view: RwLock::default() }
+    }
+
+    pub(crate) fn id(&self) -> i32 {
+        broker_id(self.host.node())
+    }
+
+    pub(crate) fn view(&self) -> Option<Arc<BrokerView>> {
+        self.view.read().clone()
+    }
+
+    pub(crate) fn set_view(&self, view: BrokerView) {
+        *self.view.write() = Some(Arc::new(view));
+    }
+
+    /// The broker that coordinates the group or transactional id whose state is at `key`.
+    pub(crate) fn coordinator_of(&self, key: &[u8]) -> Result<BrokerInfo, ErrorCode> {
+        self.view().and_then(|view| view.leader_of(key).cloned()).ok_or(ErrorCode::CoordinatorNotAvailable)
+    }
+
+    pub(crate) fn is_coordinator_of(&self, key: &[u8]) -> bool {
+        self.view().is_some_and(|view| view.leader_of(key).is_some_and(|leader| leader.id == self.id()))
+    }
+}
+
+impl BrokerView {
+    /// The leader of the key's shard if it is a live broker, and otherwise a live broker on which all nodes agree.
+    pub(crate) fn leader_of(&self, key: &[u8]) -> Option<&BrokerInfo> {
+        if !self.is_connected {
+            return None;
+        }
+        let shard = self.topology.shard_of(key);
+        let leader = self.topology.group(self.topology.group_of(shard)).and_then(|group| group.leader);
+        let rank = |broker: &&BrokerInfo| stable_hash(&shard.0.to_be_bytes(), broker.id as u64);
+        let leader = self.brokers.iter().find(|broker| Some(broker.id) == leader.map(broker_id));
+        leader.or_else(|| self.brokers.iter().max_by_key(rank))
+    }
+}

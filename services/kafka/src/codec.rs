@@ -1,0 +1,188 @@
+//! Kafka's wire encoding, and the macro [`message!`] that declares a request or response in all its versions.
+//!
+//! An API's *classic* versions prefix strings, bytes and arrays with a fixed-size length. Its *flexible* versions use a varint
+//! of the length plus one, and end every struct with tagged fields. All tagged fields of our versions are optional hints, so
+//! the decoder skips them and the encoder writes none.
+
+mod decoder;
+mod encoder;
+
+pub(crate) use decoder::{DecodeError, Decoder};
+pub(crate) use encoder::Encoder;
+
+use bytes::Bytes;
+
+/// A type that can be a field of a message. `Option` is the nullable form of a string, bytes or an array.
+pub(crate) trait Wire: Sized {
+    fn decode(decoder: &mut Decoder) -> Result<Self, DecodeError>;
+    fn encode(&self, encoder: &mut Encoder);
+}
+
+/// Declares structs that implement [`Wire`] and `Default`.
+///
+/// A field is `name: Type [versions] = default`. Without `[versions]` it is in all versions; a version that lacks it decodes
+/// it as its default, which is the type's unless one is given.
+macro_rules! message {
+    ($(
+        $(#[$attribute:meta])*
+        $visibility:vis struct $name:ident {
+            $($(#[$field_attribute:meta])* $field:ident: $type:ty $([$versions:pat])? $(= $default:expr)?),+ $(,)?
+        }
+    )+) => {$(
+        $(#[$attribute])*
+        #[derive(Clone, Debug, PartialEq)]
+        pub(crate) struct $name {
+            $($(#[$field_attribute])* pub(crate) $field: $type,)+
+        }
+
+        impl Default for $name {
+            fn default() -> Self {
+                Self { $($field: $crate::codec::message!(@default $($default)?),)+ }
+            }
+        }
+
+        impl $crate::codec::Wire for $name {
+            fn decode(decoder: &mut $crate::codec::Decoder) -> Result<Self, $crate::codec::DecodeError> {
+                let message = Self {$(
+                    $field: if $crate::codec::message!(@has decoder $($versions)?) {
+                        $crate::codec::Wire::decode(decoder)?
+                    } else {
+                        $crate::codec::message!(@default $($default)?)
+                    },
+                )+};
+                decoder.skip_tagged_fields()?;
+                Ok(message)
+            }
+
+            fn encode(&self, encoder: &mut $crate::codec::Encoder) {
+                $(if $crate::codec::message!(@has encoder $($versions)?) {
+                    $crate::codec::Wire::encode(&self.$field, encoder);
+                })+
+                encoder.put_no_tagged_fields();
+            }
+        }
+    )+};
+    (@default) => { Default::default() };
+    (@default $default:expr) => { $default };
+    (@has $coder:ident) => { true };
+    (@has $coder:ident $versions:pat) => { matches!($coder.version(), $versions) };
+}
+pub(crate) use message;
+
+macro_rules! big_endian {
+    ($($type:ty),+) => {$(
+        impl Wire for $type {
+            fn decode(decoder: &mut Decoder) -> Result<Self, DecodeError> {
+                decoder.take_fixed().map(Self::from_be_bytes)
+            }
+
+            fn encode(&self, encoder: &mut Encoder) {
+                encoder.put_slice(&self.to_be_bytes());
+            }
+        }
+    )+};
+}
+big_endian!(i8, i16, i32, i64);
+
+impl Wire for bool {
+    fn decode(decoder: &mut Decoder) -> Result<Self, DecodeError> {
+        Ok(i8::decode(decoder)? != 0)
+    }
+
+    fn encode(&self, encoder: &mut Encoder) {
+        i8::from(*self).encode(encoder);
+    }
+}
+
+macro_rules! length_prefixed {
+    ($([$($generics:tt)*] $type:ty: $take:ident, $put:ident;)+) => {$(
+        impl<$($generics)*> Wire for Option<$type> {
+            fn decode(decoder: &mut Decoder) -> Result<Self, DecodeError> {
+                decoder.$take()
+            }
+
+            fn encode(&self, encoder: &mut Encoder) {
+                encoder.$put(self.as_ref().map(|value| value as _));
+            }
+        }
+
+        impl<$($generics)*> Wire for $type {
+            fn decode(decoder: &mut Decoder) -> Result<Self, DecodeError> {
+                decoder.$take()?.ok_or(DecodeError::UnexpectedNull)
+            }
+
+            fn encode(&self, encoder: &mut Encoder) {
+                encoder.$put(Some(self));
+            }
+        }
+    )+};
+}
+length_prefixed! {
+    [] String: take_string, put_string;
+    [] Bytes: take_bytes, put_bytes;
+    [T: Wire] Vec<T>: take_array, put_array;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    message! {
+        struct Outer { name: String, timeout_ms: i32 [1..] = -1, items: Option<Vec<Inner>>, old: bool [..=1] }
+        struct Inner { payload: Option<Bytes> }
+    }
+
+    fn sample() -> Outer {
+        let items = vec![Inner { payload: Some(Bytes::from_static(b"xy")) }, Inner { payload: None }];
+        Outer { name: "a".into(), timeout_ms: 7, items: Some(items), old: true }
+    }
+
+    fn encode(message: &impl Wire, version: i16) -> Vec<Bytes> {
+        let mut encoder = Encoder::new(version, version >= 2);
+        message.encode(&mut encoder);
+        encoder.into_segments()
+    }
+
+    fn decode<T: Wire>(bytes: &[u8], version: i16) -> Result<T, DecodeError> {
+        T::decode(&mut Decoder::new(Bytes::copy_from_slice(bytes), version, version >= 2))
+    }
+
+    /// Each version has its own fields and length prefixes, and absent fields decode as their defaults.
+    #[test]
+    fn golden_bytes() {
+        let classic = b"\0\x01a\0\0\0\x02\0\0\0\x02xy\xff\xff\xff\xff\x01";
+        assert_eq!(encode(&sample(), 0).concat(), classic);
+        assert_eq!(decode(classic, 0), Ok(Outer { timeout_ms: -1, ..sample() }));
+        let flexible = b"\x02a\0\0\0\x07\x03\x03xy\0\0\0\0";
+        assert_eq!(encode(&sample(), 2).concat(), flexible);
+        assert_eq!(decode(flexible, 2), Ok(Outer { old: false, ..sample() }));
+    }
+
+    /// Unknown tagged fields are skipped.
+    #[test]
+    fn tagged_fields_are_skipped() {
+        let two = decode::<Vec<Inner>>(b"\x03\0\x02\x00\x01z\x81\x01\x02zz\x02q\0", 2).unwrap();
+        assert_eq!(two, [Inner { payload: None }, Inner { payload: Some(Bytes::from_static(b"q")) }]);
+    }
+
+    /// A claimed length allocates nothing, and a request cannot grow without bound when it is decoded.
+    #[test]
+    fn lengths_are_not_trusted() {
+        assert_eq!(decode::<Vec<i64>>(b"\x7f\xff\xff\xff", 0), Err(DecodeError::Truncated));
+        assert_eq!(decode::<Bytes>(b"\xff\xff\xff\xff\x07", 2), Err(DecodeError::Truncated));
+        assert_eq!(decode::<Bytes>(b"\xff\xff\xff\xff\xff\x01", 2), Err(DecodeError::InvalidLength));
+        assert_eq!(decode::<String>(b"\xff\xfe", 0), Err(DecodeError::InvalidLength));
+        assert_eq!(decode::<String>(b"\xff\xff", 0), Err(DecodeError::UnexpectedNull));
+        let empty_strings = encode(&vec![String::new(); 100_000], 2).concat();
+        assert_eq!(decode::<Vec<String>>(&empty_strings, 2), Err(DecodeError::TooManyElements));
+    }
+
+    /// A large payload is passed on without a copy, and a string is cut to what its length prefix can hold.
+    #[test]
+    fn large_values() {
+        let payload = Bytes::from(vec![1; 100_000]);
+        assert_eq!(encode(&payload, 0)[1].as_ptr(), payload.as_ptr());
+        let cut: String = decode(&encode(&"é".repeat(20_000), 0).concat(), 0).unwrap();
+        assert_eq!(cut, "é".repeat(16_383));
+    }
+}

@@ -1,0 +1,82 @@
+//! Writes a response as a list of segments, so that record batches reach the socket without a copy.
+
+use super::Wire;
+use bytes::{BufMut, Bytes, BytesMut};
+
+/// Bytes of this length or more become a segment of their own.
+const SHARED_BYTES_MIN: usize = 4 << 10;
+
+/// A message of one version, as far as it has been written.
+pub(crate) struct Encoder {
+    segments: Vec<Bytes>,
+    /// What follows `segments`.
+    tail: BytesMut,
+    version: i16,
+    is_flexible: bool,
+}
+
+impl Encoder {
+    pub(crate) fn new(version: i16, is_flexible: bool) -> Self {
+        Self { segments: Vec::new(), tail: BytesMut::new(), version, is_flexible }
+    }
+
+    pub(crate) fn version(&self) -> i16 {
+        self.version
+    }
+
+    pub(crate) fn into_segments(mut self) -> Vec<Bytes> {
+        self.segments.push(self.tail.freeze());
+        self.segments
+    }
+
+    pub(crate) fn put_no_tagged_fields(&mut self) {
+        if self.is_flexible {
+            self.tail.put_u8(0);
+        }
+    }
+
+    pub(super) fn put_slice(&mut self, bytes: &[u8]) {
+        self.tail.put_slice(bytes);
+    }
+
+    /// Cuts the string at the protocol's limit, which only an error message that quotes a request can reach.
+    pub(super) fn put_string(&mut self, text: Option<&String>) {
+        let text = text.map(|text| {
+            let end = (0..=text.len().min(i16::MAX as usize)).rfind(|end| text.is_char_boundary(*end));
+            &text[..end.unwrap_or_default()]
+        });
+        self.put_length(text.map(str::len), size_of::<i16>());
+        self.put_slice(text.unwrap_or_default().as_bytes());
+    }
+
+    pub(super) fn put_bytes(&mut self, bytes: Option<&Bytes>) {
+        self.put_length(bytes.map(Bytes::len), size_of::<i32>());
+        match bytes {
+            Some(bytes) if bytes.len() >= SHARED_BYTES_MIN => {
+                self.segments.extend([self.tail.split().freeze(), bytes.clone()]);
+            }
+            Some(bytes) => self.put_slice(bytes),
+            None => {}
+        }
+    }
+
+    pub(super) fn put_array<T: Wire>(&mut self, elements: Option<&Vec<T>>) {
+        self.put_length(elements.map(Vec::len), size_of::<i32>());
+        for element in elements.into_iter().flatten() {
+            element.encode(self);
+        }
+    }
+
+    /// A length prefix; `None` is null.
+    fn put_length(&mut self, length: Option<usize>, classic_bytes: usize) {
+        if !self.is_flexible {
+            return self.tail.put_int(length.map_or(-1, |length| length as i64), classic_bytes);
+        }
+        let mut rest = length.map_or(0, |length| length + 1);
+        while rest >= 0x80 {
+            self.tail.put_u8(rest as u8 | 0x80);
+            rest >>= 7;
+        }
+        self.tail.put_u8(rest as u8);
+    }
+}

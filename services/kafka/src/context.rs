@@ -1,0 +1,35 @@
+//! What a handler knows about its request besides the body: the broker, the version and the client.
+
+use crate::broker::Broker;
+use crate::error_code::ErrorCode;
+use service_host::{Caller, Right};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The circumstances of one request.
+pub(crate) struct RequestContext {
+    pub(crate) broker: Arc<Broker>,
+    /// The version of the request, and so of the response.
+    pub(crate) version: i16,
+    pub(crate) caller: Caller,
+    /// The name that the client gives itself; empty if it gives none.
+    pub(crate) client_id: String,
+    pub(crate) peer: SocketAddr,
+    /// The connection drops the sender when its input ends.
+    pub(crate) input_open: watch::Receiver<()>,
+}
+
+impl RequestContext {
+    /// Checks that the caller has `right` for the topic, whether or not it exists.
+    pub(crate) fn authorize_topic(&self, right: Right, topic: &str) -> Result<(), ErrorCode> {
+        self.caller.may_access_topic(right, topic).map_err(|_| ErrorCode::TopicAuthorizationFailed)
+    }
+
+    /// Completes when the client has closed the connection or the node stops. Handlers run to their end even then, so one
+    /// that waits long should also wait for this.
+    pub(crate) async fn closed(&self) {
+        let mut input_open = self.input_open.clone();
+        while input_open.changed().await.is_ok() {}
+    }
+}

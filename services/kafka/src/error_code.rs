@@ -1,0 +1,144 @@
+//! Kafka's error codes, and the code for each error of the log. The code decides whether a client retries, refreshes its
+//! metadata or gives up.
+
+use crate::codec::{DecodeError, Decoder, Encoder, Wire};
+use proto::Code;
+use service_partitions::{BatchError, Error};
+
+macro_rules! error_codes {
+    ($($name:ident = $code:literal,)+) => {
+        /// An error code, under Kafka's name for it.
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+        #[repr(i16)]
+        pub(crate) enum ErrorCode {
+            #[default]
+            None = 0,
+            $($name = $code,)+
+        }
+
+        impl Wire for ErrorCode {
+            fn decode(decoder: &mut Decoder) -> Result<Self, DecodeError> {
+                Ok(match i16::decode(decoder)? {
+                    0 => Self::None,
+                    $($code => Self::$name,)+
+                    _ => Self::UnknownServerError,
+                })
+            }
+
+            fn encode(&self, encoder: &mut Encoder) {
+                (*self as i16).encode(encoder);
+            }
+        }
+    };
+}
+
+error_codes! {
+    UnknownServerError = -1,
+    OffsetOutOfRange = 1,
+    CorruptMessage = 2,
+    UnknownTopicOrPartition = 3,
+    LeaderNotAvailable = 5,
+    NotLeaderOrFollower = 6,
+    RequestTimedOut = 7,
+    BrokerNotAvailable = 8,
+    MessageTooLarge = 10,
+    OffsetMetadataTooLarge = 12,
+    CoordinatorLoadInProgress = 14,
+    CoordinatorNotAvailable = 15,
+    NotCoordinator = 16,
+    InvalidTopicException = 17,
+    InvalidRequiredAcks = 21,
+    IllegalGeneration = 22,
+    InconsistentGroupProtocol = 23,
+    InvalidGroupId = 24,
+    UnknownMemberId = 25,
+    InvalidSessionTimeout = 26,
+    RebalanceInProgress = 27,
+    InvalidCommitOffsetSize = 28,
+    TopicAuthorizationFailed = 29,
+    GroupAuthorizationFailed = 30,
+    ClusterAuthorizationFailed = 31,
+    InvalidTimestamp = 32,
+    UnsupportedSaslMechanism = 33,
+    IllegalSaslState = 34,
+    UnsupportedVersion = 35,
+    TopicAlreadyExists = 36,
+    InvalidPartitions = 37,
+    InvalidReplicationFactor = 38,
+    InvalidReplicaAssignment = 39,
+    InvalidConfig = 40,
+    NotController = 41,
+    InvalidRequest = 42,
+    UnsupportedForMessageFormat = 43,
+    PolicyViolation = 44,
+    OutOfOrderSequenceNumber = 45,
+    InvalidProducerEpoch = 47,
+    InvalidTxnState = 48,
+    InvalidProducerIdMapping = 49,
+    InvalidTransactionTimeout = 50,
+    ConcurrentTransactions = 51,
+    TransactionalIdAuthorizationFailed = 53,
+    SecurityDisabled = 54,
+    OperationNotAttempted = 55,
+    KafkaStorageError = 56,
+    SaslAuthenticationFailed = 58,
+    UnknownProducerId = 59,
+    NonEmptyGroup = 68,
+    GroupIdNotFound = 69,
+    FetchSessionIdNotFound = 70,
+    FencedLeaderEpoch = 74,
+    UnknownLeaderEpoch = 75,
+    UnsupportedCompressionType = 76,
+    MemberIdRequired = 79,
+    GroupMaxSizeReached = 81,
+    FencedInstanceId = 82,
+    GroupSubscribedToTopic = 86,
+    InvalidRecord = 87,
+    UnstableOffsetCommit = 88,
+    ProducerFenced = 90,
+    TransactionalIdNotFound = 105,
+}
+
+impl From<&BatchError> for ErrorCode {
+    fn from(error: &BatchError) -> Self {
+        match error {
+            BatchError::Corrupt(_) => Self::CorruptMessage,
+            BatchError::UnsupportedCompression(_) => Self::UnsupportedCompressionType,
+            BatchError::TooLarge(_) => Self::MessageTooLarge,
+            _ => Self::InvalidRecord,
+        }
+    }
+}
+
+/// The codes of the APIs that address partitions. A coordinator has its own codes for a failure of the store.
+impl From<&Error> for ErrorCode {
+    fn from(error: &Error) -> Self {
+        match error {
+            Error::UnknownTopic(_) | Error::UnknownPartition { .. } => Self::UnknownTopicOrPartition,
+            Error::TopicExists(_) => Self::TopicAlreadyExists,
+            Error::InvalidName(_) => Self::InvalidTopicException,
+            Error::InvalidPartitions(_) => Self::InvalidPartitions,
+            Error::InvalidConfig(_) => Self::InvalidConfig,
+            Error::Batch(error) => error.into(),
+            Error::OffsetOutOfRange { .. } => Self::OffsetOutOfRange,
+            Error::OutOfOrderSequence(_) => Self::OutOfOrderSequenceNumber,
+            Error::FencedProducer(_) => Self::InvalidProducerEpoch,
+            Error::NotInTransaction(_) => Self::InvalidTxnState,
+            Error::Store(error) => match error.code {
+                Code::InsufficientStorage => Self::KafkaStorageError,
+                // Clients take this code to mean that a write may have taken effect.
+                Code::Timeout => Self::RequestTimedOut,
+                Code::BadRequest => Self::InvalidRequest,
+                // Clients refresh their metadata and retry, perhaps at another node.
+                _ => Self::NotLeaderOrFollower,
+            },
+            _ => Self::UnknownServerError,
+        }
+    }
+}
+
+impl From<Error> for ErrorCode {
+    fn from(error: Error) -> Self {
+        Self::from(&error)
+    }
+}
