@@ -1,0 +1,363 @@
+//! A record batch: how it is accepted from a producer, built, read and rewritten by compaction.
+
+use crate::compression::{Compression, DECOMPRESSED_BYTES_MAX};
+use crate::error::BatchError;
+use crate::header::{
+    self, BatchHeader, CODEC, CONTROL, DELETE_HORIZON, HEADER_BYTES, LENGTH_AT, LOG_APPEND_TIME, MAGIC_AT,
+    TRANSACTIONAL,
+};
+use crate::record::{self, EncodedRecord, Record, RecordSummary};
+use bytes::{BufMut, Bytes, BytesMut};
+use std::ops::RangeInclusive;
+
+/// The most records in a producer's batch, and the most headers. Decoded, each takes many times the few
+/// bytes that it needs in a batch.
+const ITEMS_MAX: usize = 1 << 20;
+
+/// An idempotent or transactional producer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Producer {
+    /// Assigned by the cluster; not negative.
+    pub id: i64,
+    /// A higher epoch fences the lower ones of the same id.
+    pub epoch: i16,
+}
+
+/// One batch in Kafka's format. Clones share its bytes.
+#[derive(Clone, Debug)]
+pub struct RecordBatch {
+    /// The whole batch, beginning with the encoding of `header`.
+    bytes: Bytes,
+    header: BatchHeader,
+}
+
+impl RecordBatch {
+    /// Accepts exactly one batch from a producer. Checks the header and the CRC, but not the records.
+    pub fn parse(bytes: Bytes) -> Result<Self, BatchError> {
+        let (header, size) = BatchHeader::read(&bytes)?;
+        header::verify_checksum(&bytes[..size])?;
+        let fault = if size < bytes.len() {
+            "a request may have only one batch for each partition"
+        } else if i64::from(header.record_count) != i64::from(header.last_offset_delta) + 1 {
+            "the number of records disagrees with the last offset delta"
+        } else if header.has(CONTROL | DELETE_HORIZON | LOG_APPEND_TIME) {
+            "it has an attribute that only a broker may set"
+        } else if header.has(TRANSACTIONAL) && header.producer_id < 0 {
+            "it is transactional and has no producer id"
+        } else if header.producer_id >= 0 && (header.producer_epoch < 0 || header.base_sequence < 0) {
+            "it has a producer id and a negative epoch or sequence"
+        } else {
+            let batch = Self { bytes, header };
+            return batch.compression().map(|_| batch);
+        };
+        Err(BatchError::invalid(fault))
+    }
+
+    /// Checks a producer's records: their structure, number and offsets, and that each has a key if
+    /// `requires_keys`. Decompresses them to do so.
+    pub fn validate_records(&self, requires_keys: bool) -> Result<(), BatchError> {
+        self.validated(requires_keys).map(|_| ())
+    }
+
+    /// Like [`Self::validate_records`], and returns the batch to store and the range of its timestamps.
+    ///
+    /// Some clients leave the header's maximum timestamp unset. Retention and the search by time rely on it,
+    /// so this corrects it, as Kafka does.
+    pub fn validated(&self, requires_keys: bool) -> Result<(Self, RangeInclusive<i64>), BatchError> {
+        let (mut count, mut header_count) = (0, 0);
+        let (mut earliest, mut latest) = (i64::MAX, i64::MIN);
+        self.walk(&self.body()?, |record| {
+            if record.offset_delta as usize != count {
+                return Err(BatchError::invalid(format!("record {count} has the wrong offset delta")));
+            }
+            if requires_keys && record.key.is_none() {
+                return Err(BatchError::invalid(format!("a compacted topic needs a key in record {count}")));
+            }
+            count += 1;
+            header_count += record.header_count;
+            if count.max(header_count) > ITEMS_MAX {
+                return Err(BatchError::TooLarge(format!("it has over {ITEMS_MAX} records or headers")));
+            }
+            let timestamp_ms = self.timestamp_of(&record);
+            (earliest, latest) = (earliest.min(timestamp_ms), latest.max(timestamp_ms));
+            Ok(())
+        })?;
+        let batch = if latest == self.header.max_timestamp_ms {
+            self.clone()
+        } else {
+            self.with_header(BatchHeader { max_timestamp_ms: latest, ..self.header })
+        };
+        Ok((batch, earliest..=latest))
+    }
+
+    /// The batches that lie back to back in `stored`, without copying them or checking their CRCs. The
+    /// iterator ends after an error.
+    pub fn split(mut stored: Bytes) -> impl Iterator<Item = Result<Self, BatchError>> {
+        std::iter::from_fn(move || {
+            if stored.is_empty() {
+                return None;
+            }
+            let next = BatchHeader::read(&stored);
+            if next.is_err() {
+                stored.clear();
+            }
+            Some(next.map(|(header, size)| Self { bytes: stored.split_to(size), header }))
+        })
+    }
+
+    /// An uncompressed batch without a producer.
+    ///
+    /// # Panics
+    /// If `records` is empty, or takes 2 GiB.
+    pub fn encode(records: &[Record]) -> Self {
+        let base_timestamp_ms = records.first().expect("a batch has at least one record").timestamp_ms;
+        let record_count = i32::try_from(records.len()).expect("a batch is smaller than 2 GiB");
+        let (mut body, mut fields) = (Vec::new(), Vec::new());
+        let mut max_timestamp_ms = base_timestamp_ms;
+        for (offset_delta, record) in (0..record_count).zip(records) {
+            fields.clear();
+            record::write_fields(record, &mut fields);
+            let timestamp_delta = record.timestamp_ms.wrapping_sub(base_timestamp_ms);
+            record::write_record(timestamp_delta, offset_delta, &fields, &mut body);
+            max_timestamp_ms = max_timestamp_ms.max(record.timestamp_ms);
+        }
+        let header = BatchHeader {
+            base_offset: 0,
+            attributes: 0,
+            last_offset_delta: record_count - 1,
+            base_timestamp_ms,
+            max_timestamp_ms,
+            producer_id: -1,
+            producer_epoch: -1,
+            base_sequence: -1,
+            record_count,
+        };
+        Self { bytes: header.write(&body), header }
+    }
+
+    /// The control batch that commits or aborts the producer's transaction in a partition.
+    pub fn marker(producer: Producer, commit: bool, timestamp_ms: i64) -> Self {
+        // The key is a version and the marker's type. The value is a version and the coordinator's epoch.
+        let key = Bytes::copy_from_slice(&[0, 0, 0, u8::from(commit)]);
+        let value = Bytes::from_static(&[0; 6]);
+        let plain =
+            Self::encode(&[Record { key: Some(key), value: Some(value), headers: vec![], timestamp_ms }]);
+        plain.with_header(BatchHeader {
+            attributes: CONTROL | TRANSACTIONAL,
+            producer_id: producer.id,
+            producer_epoch: producer.epoch,
+            ..plain.header
+        })
+    }
+
+    /// A copy in which every record has the broker's timestamp.
+    pub fn with_log_append_time(&self, timestamp_ms: i64) -> Self {
+        let attributes = self.header.attributes | LOG_APPEND_TIME;
+        self.with_header(BatchHeader { attributes, max_timestamp_ms: timestamp_ms, ..self.header })
+    }
+
+    /// A copy as an idempotent or transactional producer would send it.
+    pub fn with_producer(&self, producer: Producer, base_sequence: i32, is_transactional: bool) -> Self {
+        let transactional = if is_transactional { TRANSACTIONAL } else { 0 };
+        self.with_header(BatchHeader {
+            attributes: (self.header.attributes & !TRANSACTIONAL) | transactional,
+            producer_id: producer.id,
+            producer_epoch: producer.epoch,
+            base_sequence,
+            ..self.header
+        })
+    }
+
+    /// A copy whose records are compressed with `compression`.
+    pub fn with_compression(&self, compression: Compression) -> Result<Self, BatchError> {
+        Ok(Self::from_records(self.header, self.body()?.into(), compression))
+    }
+
+    /// The whole batch.
+    pub fn as_bytes(&self) -> &Bytes {
+        &self.bytes
+    }
+
+    /// Appends a copy that has this base offset and the partition leader epoch 0.
+    pub fn write_at(&self, base_offset: u64, out: &mut BytesMut) {
+        out.reserve(self.bytes.len());
+        out.put_u64(base_offset);
+        out.put_slice(&self.bytes[LENGTH_AT..LENGTH_AT + size_of::<i32>()]);
+        out.put_i32(0);
+        out.put_slice(&self.bytes[MAGIC_AT..]);
+    }
+
+    /// The first offset that the batch covers.
+    pub fn base_offset(&self) -> u64 {
+        self.header.base_offset.cast_unsigned()
+    }
+
+    /// How many offsets the batch covers. Compaction does not change it.
+    pub fn offset_count(&self) -> u64 {
+        u64::from(self.header.last_offset_delta.cast_unsigned()) + 1
+    }
+
+    /// The offset after the last that the batch covers.
+    pub fn end_offset(&self) -> u64 {
+        self.base_offset() + self.offset_count()
+    }
+
+    /// How many records the header announces.
+    pub fn record_count(&self) -> usize {
+        self.header.record_count.cast_unsigned() as usize
+    }
+
+    /// The latest timestamp of the records, according to the header.
+    pub fn max_timestamp_ms(&self) -> i64 {
+        self.header.max_timestamp_ms
+    }
+
+    /// The producer, if it is idempotent or transactional.
+    pub fn producer(&self) -> Option<Producer> {
+        let BatchHeader { producer_id: id, producer_epoch: epoch, .. } = self.header;
+        (id >= 0).then_some(Producer { id, epoch })
+    }
+
+    /// The producer's sequence number for the first record, or -1.
+    pub fn base_sequence(&self) -> i32 {
+        self.header.base_sequence
+    }
+
+    /// Whether the batch is part of a transaction. A marker is.
+    pub fn is_transactional(&self) -> bool {
+        self.header.has(TRANSACTIONAL)
+    }
+
+    /// Whether the batch is a marker, which consumers do not deliver.
+    pub fn is_control(&self) -> bool {
+        self.header.has(CONTROL)
+    }
+
+    /// Whether reading the records requires decompression.
+    pub fn is_compressed(&self) -> bool {
+        self.header.has(CODEC)
+    }
+
+    /// The codec of the records.
+    pub fn compression(&self) -> Result<Compression, BatchError> {
+        Compression::from_number((self.header.attributes & CODEC) as u8)
+    }
+
+    /// The time from which compaction may remove this batch's tombstones, or this marker.
+    pub fn delete_horizon_ms(&self) -> Option<i64> {
+        self.header.has(DELETE_HORIZON).then_some(self.header.base_timestamp_ms)
+    }
+
+    /// The records with their offsets.
+    pub fn records(&self) -> Result<Vec<(u64, Record)>, BatchError> {
+        let body = self.body()?;
+        let mut records = Vec::new();
+        self.walk(&body, |record| {
+            records
+                .push((self.summary_of(&record).offset, record.decode(&body, self.timestamp_of(&record))?));
+            Ok(())
+        })?;
+        Ok(records)
+    }
+
+    /// Visits the records in order, without allocating for each.
+    pub fn for_each_summary(&self, mut visit: impl FnMut(RecordSummary<'_>)) -> Result<(), BatchError> {
+        self.walk(&self.body()?, |record| {
+            visit(self.summary_of(&record));
+            Ok(())
+        })
+    }
+
+    /// The batch with only the records that `keep` selects, or `None` if it selects none. Offsets,
+    /// timestamps, the producer and the codec stay as they are.
+    ///
+    /// If tombstones remain or the batch is a marker, it gets `delete_horizon_ms` unless it has a horizon.
+    pub fn retain(
+        &self,
+        delete_horizon_ms: Option<i64>,
+        mut keep: impl FnMut(RecordSummary<'_>) -> bool,
+    ) -> Result<Option<Self>, BatchError> {
+        let body = self.body()?;
+        let mut kept = Vec::new();
+        self.walk(&body, |record| {
+            if keep(self.summary_of(&record)) {
+                kept.push(record);
+            }
+            Ok(())
+        })?;
+        let Some(max_timestamp_ms) = kept.iter().map(|record| self.timestamp_of(record)).max() else {
+            return Ok(None);
+        };
+        let expires = self.is_control() || kept.iter().any(|record| record.value.is_none());
+        let new_horizon_ms = delete_horizon_ms.filter(|_| expires && self.delete_horizon_ms().is_none());
+        if kept.len() == self.record_count() && new_horizon_ms.is_none() {
+            return Ok(Some(self.clone()));
+        }
+        let mut header = BatchHeader { record_count: kept.len() as i32, max_timestamp_ms, ..self.header };
+        if let Some(horizon_ms) = new_horizon_ms {
+            header.attributes |= DELETE_HORIZON;
+            header.base_timestamp_ms = horizon_ms;
+        }
+        let mut records = Vec::new();
+        for record in &kept {
+            let timestamp_delta = self.timestamp_of(record).wrapping_sub(header.base_timestamp_ms);
+            record::write_record(timestamp_delta, record.offset_delta, record.fields, &mut records);
+        }
+        // Longer timestamp deltas can push a batch over the limit, and then nobody could read it.
+        let compression =
+            if records.len() > DECOMPRESSED_BYTES_MAX { Compression::None } else { self.compression()? };
+        Ok(Some(Self::from_records(header, records, compression)))
+    }
+
+    fn from_records(mut header: BatchHeader, records: Vec<u8>, compression: Compression) -> Self {
+        header.attributes = (header.attributes & !CODEC) | compression as u16;
+        Self { bytes: header.write(&compression.compress(records)), header }
+    }
+
+    fn with_header(&self, header: BatchHeader) -> Self {
+        Self { bytes: header.write(&self.bytes[HEADER_BYTES..]), header }
+    }
+
+    /// The records, decompressed.
+    fn body(&self) -> Result<Bytes, BatchError> {
+        self.compression()?.decompress(self.bytes.slice(HEADER_BYTES..), DECOMPRESSED_BYTES_MAX)
+    }
+
+    /// Visits the records of `body`. Fails unless they are as many as announced, and their offsets rise
+    /// within the batch's range.
+    fn walk<'a>(
+        &self,
+        mut body: &'a [u8],
+        mut visit: impl FnMut(EncodedRecord<'a>) -> Result<(), BatchError>,
+    ) -> Result<(), BatchError> {
+        let mut previous_delta = -1;
+        for _ in 0..self.header.record_count {
+            if body.is_empty() {
+                return Err(BatchError::invalid("it has fewer records than its header announces"));
+            }
+            let record = EncodedRecord::read(&mut body)?;
+            if record.offset_delta <= previous_delta || record.offset_delta > self.header.last_offset_delta {
+                return Err(BatchError::invalid("a record's offset delta is out of order"));
+            }
+            previous_delta = record.offset_delta;
+            visit(record)?;
+        }
+        if !body.is_empty() {
+            return Err(BatchError::invalid("it has more records than its header announces"));
+        }
+        Ok(())
+    }
+
+    fn timestamp_of(&self, record: &EncodedRecord<'_>) -> i64 {
+        if self.header.has(LOG_APPEND_TIME) {
+            self.header.max_timestamp_ms
+        } else {
+            self.header.base_timestamp_ms.wrapping_add(record.timestamp_delta)
+        }
+    }
+
+    fn summary_of<'a>(&self, record: &EncodedRecord<'a>) -> RecordSummary<'a> {
+        let offset = self.base_offset() + u64::from(record.offset_delta.cast_unsigned());
+        RecordSummary { offset, key: record.key, is_tombstone: record.value.is_none() }
+    }
+}

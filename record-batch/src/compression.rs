@@ -1,0 +1,189 @@
+//! The codecs that compress a batch's records.
+//!
+//! Decompression stops at a fixed size, whatever the input claims. It also refuses a stream that is
+//! truncated or has bytes after its end, because such a batch would stop every consumer of its partition.
+
+use crate::error::BatchError;
+use bytes::{BufMut, Bytes};
+use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
+use ruzstd::encoding::CompressionLevel;
+use std::fmt::Display;
+use std::io::{self, Read, Write};
+
+/// The most that the records of one compressed batch may expand to.
+pub const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
+
+/// The window of zstd's highest level, and the largest that consumers accept by default. The decoder's
+/// buffer grows with its output, not with the window.
+const ZSTD_WINDOW_BYTES_MAX: u64 = 128 << 20;
+/// The densest element of Snappy copies 64 bytes and takes three.
+const SNAPPY_RATIO_MAX: usize = 22;
+/// Java clients frame Snappy as the xerial library does: this, two versions, then blocks with their lengths.
+const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
+const XERIAL_VERSIONS: [u8; 8] = [0, 0, 0, 1, 0, 0, 0, 1];
+const XERIAL_BLOCK_BYTES: usize = 32 << 10;
+
+/// A codec, with its number in a batch's attributes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Compression {
+    /// No compression.
+    None = 0,
+    /// One gzip member.
+    Gzip = 1,
+    /// One raw Snappy block, or blocks in xerial's framing.
+    Snappy = 2,
+    /// One LZ4 frame.
+    Lz4 = 3,
+    /// Zstandard frames.
+    Zstd = 4,
+}
+
+impl Compression {
+    /// Every codec, in the order of their numbers.
+    pub const ALL: [Self; 5] = [Self::None, Self::Gzip, Self::Snappy, Self::Lz4, Self::Zstd];
+
+    pub(crate) fn from_number(number: u8) -> Result<Self, BatchError> {
+        Self::ALL.get(usize::from(number)).copied().ok_or(BatchError::UnsupportedCompression(number))
+    }
+
+    /// Fails rather than produce more than `bytes_max` bytes from compressed input.
+    pub(crate) fn decompress(self, input: Bytes, bytes_max: usize) -> Result<Bytes, BatchError> {
+        let output = match self {
+            Self::None => return Ok(input),
+            Self::Gzip => decompress_gzip(&input, bytes_max),
+            Self::Snappy => decompress_snappy(&input, bytes_max),
+            Self::Lz4 => decompress_lz4(&input, bytes_max),
+            Self::Zstd => decompress_zstd(&input, bytes_max),
+        };
+        output.map(Bytes::from)
+    }
+
+    pub(crate) fn compress(self, input: Vec<u8>) -> Vec<u8> {
+        let output = match self {
+            Self::None => return input,
+            Self::Gzip => compress_gzip(&input),
+            Self::Snappy => compress_snappy(&input),
+            Self::Lz4 => compress_lz4(&input),
+            Self::Zstd => Ok(ruzstd::encoding::compress_to_vec(&input[..], CompressionLevel::Fastest)),
+        };
+        output.expect("compression into memory has no step that can fail")
+    }
+}
+
+fn decompress_gzip(mut input: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
+    let output = read_bounded(flate2::bufread::GzDecoder::new(&mut input), bytes_max)?;
+    if !input.is_empty() {
+        return Err(undecodable("bytes follow the gzip member"));
+    }
+    Ok(output)
+}
+
+fn decompress_snappy(input: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
+    let mut output = Vec::new();
+    let Some(framed) = input.strip_prefix(XERIAL_MAGIC) else {
+        decompress_snappy_block(input, bytes_max, &mut output)?;
+        return Ok(output);
+    };
+    let truncated = || undecodable("a Snappy block is truncated");
+    let mut blocks = framed.get(XERIAL_VERSIONS.len()..).ok_or_else(truncated)?;
+    while !blocks.is_empty() {
+        let (length, rest) = blocks.split_first_chunk().ok_or_else(truncated)?;
+        let (block, rest) =
+            rest.split_at_checked(u32::from_be_bytes(*length) as usize).ok_or_else(truncated)?;
+        decompress_snappy_block(block, bytes_max, &mut output)?;
+        blocks = rest;
+    }
+    Ok(output)
+}
+
+fn decompress_snappy_block(block: &[u8], bytes_max: usize, output: &mut Vec<u8>) -> Result<(), BatchError> {
+    let length = snap::raw::decompress_len(block).map_err(undecodable)?;
+    if length > block.len().saturating_mul(SNAPPY_RATIO_MAX) {
+        return Err(undecodable("a Snappy block claims more than it can hold"));
+    }
+    let start = output.len();
+    if length > bytes_max - start {
+        return Err(too_large(bytes_max));
+    }
+    output.resize(start + length, 0);
+    snap::raw::Decoder::new().decompress(block, &mut output[start..]).map_err(undecodable)?;
+    Ok(())
+}
+
+fn decompress_lz4(mut input: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
+    // The decoder takes the end of its input for the end of a frame. With an impossible block length behind
+    // the input, it fails instead.
+    const GUARD: [u8; 4] = [0xff; 4];
+    let mut guard = &GUARD[..];
+    let decoder = lz4_flex::frame::FrameDecoder::new(Read::chain(&mut input, &mut guard));
+    let output = read_bounded(decoder, bytes_max)?;
+    if !input.is_empty() || guard.len() < GUARD.len() {
+        return Err(undecodable("the LZ4 frame does not end where the batch does"));
+    }
+    Ok(output)
+}
+
+fn decompress_zstd(mut input: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
+    let mut output = Vec::new();
+    while !input.is_empty() {
+        // A decoder that is used again reserves the whole window.
+        let mut decoder = FrameDecoder::new();
+        decoder.set_max_window_size(ZSTD_WINDOW_BYTES_MAX);
+        decoder.init(&mut input).map_err(undecodable)?;
+        let room = bytes_max - output.len();
+        decoder.decode_blocks(&mut input, BlockDecodingStrategy::UptoBytes(room + 1)).map_err(undecodable)?;
+        if !decoder.is_finished() || decoder.can_collect() > room {
+            return Err(too_large(bytes_max));
+        }
+        decoder.collect_to_writer(&mut output).map_err(undecodable)?;
+        let stated = decoder.get_checksum_from_data();
+        if stated.is_some() && stated != decoder.get_calculated_checksum() {
+            return Err(undecodable("a zstd frame has the wrong checksum"));
+        }
+    }
+    Ok(output)
+}
+
+fn read_bounded(decoder: impl Read, bytes_max: usize) -> Result<Vec<u8>, BatchError> {
+    let mut output = Vec::new();
+    decoder.take(bytes_max as u64 + 1).read_to_end(&mut output).map_err(undecodable)?;
+    if output.len() > bytes_max {
+        return Err(too_large(bytes_max));
+    }
+    Ok(output)
+}
+
+fn compress_gzip(input: &[u8]) -> io::Result<Vec<u8>> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+    encoder.write_all(input)?;
+    encoder.finish()
+}
+
+fn compress_snappy(input: &[u8]) -> io::Result<Vec<u8>> {
+    let mut output = [XERIAL_MAGIC, &XERIAL_VERSIONS].concat();
+    let mut encoder = snap::raw::Encoder::new();
+    for block in input.chunks(XERIAL_BLOCK_BYTES) {
+        let block = encoder.compress_vec(block)?;
+        output.put_u32(block.len() as u32);
+        output.put_slice(&block);
+    }
+    Ok(output)
+}
+
+fn compress_lz4(input: &[u8]) -> io::Result<Vec<u8>> {
+    use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
+    // Java clients read only independent blocks.
+    let frame = FrameInfo::new().block_size(BlockSize::Max64KB).block_mode(BlockMode::Independent);
+    let mut encoder = FrameEncoder::with_frame_info(frame, Vec::new());
+    encoder.write_all(input)?;
+    Ok(encoder.finish()?)
+}
+
+fn undecodable(reason: impl Display) -> BatchError {
+    BatchError::corrupt(format!("its records cannot be decompressed: {reason}"))
+}
+
+fn too_large(bytes_max: usize) -> BatchError {
+    BatchError::TooLarge(format!("its records expand to more than {bytes_max} bytes"))
+}
