@@ -4,15 +4,11 @@
 //! reaches all files if it covers all keys or a service for files, and none otherwise.
 
 use crate::caller::{Caller, PermissionTarget};
-use crate::forbidden_message::{describe_token_limits, display_key};
-use crate::grant::Grant;
-use proto::{Code, Error, Right};
+use crate::forbidden_message::display_key;
+use crate::resource_scope::ResourceScope;
+use proto::{Error, Right};
 
-/// The name that stands for files in a key scope.
-const FILES_SCOPE: &str = "files";
-
-/// The services that serve files.
-const FILE_SERVICES: [&str; 3] = ["files", "s3", "tftp"];
+const FILES: ResourceScope = ResourceScope { name: "files", services: &["files", "s3", "tftp"] };
 
 impl Caller {
     /// Checks that the caller has the right `needs` for a file, or for all files with a prefix. `path` is `bucket/key`;
@@ -24,10 +20,11 @@ impl Caller {
         self.may(needs, PermissionTarget::Anything)?;
         let (bucket, key) = split_path(path);
         let verb = if needs == Right::Read { "read" } else { "write" };
-        self.check_file_scopes(
-            |(scope_bucket, prefix)| scope_bucket == bucket && key.starts_with(prefix),
-            || format!("{verb} {FILES_SCOPE}/{}", display_key(path.as_bytes())),
-        )
+        let covers = |scope: &str| {
+            let (scope_bucket, prefix) = split_path(scope);
+            scope_bucket == bucket && key.starts_with(prefix)
+        };
+        FILES.check(self, covers, || format!("{verb} {}/{}", FILES.name, display_key(path.as_bytes())))
     }
 
     /// Checks that the caller may read some files of `bucket`, and may therefore know that it exists.
@@ -36,32 +33,12 @@ impl Caller {
     /// As [`may`](Self::may).
     pub fn may_see_bucket(&self, bucket: &str) -> Result<(), Error> {
         self.may(Right::Read, PermissionTarget::Anything)?;
-        self.check_file_scopes(
-            |(scope_bucket, _)| scope_bucket == bucket,
+        FILES.check(
+            self,
+            |scope| split_path(scope).0 == bucket,
             || format!("see the bucket {}", display_key(bucket.as_bytes())),
         )
     }
-
-    fn check_file_scopes(
-        &self,
-        covers: impl Fn((&str, &str)) -> bool,
-        action: impl FnOnce() -> String,
-    ) -> Result<(), Error> {
-        let Self::Holder(holder) = self else { return Ok(()) };
-        let grant = &holder.grant;
-        if covers_all_files(grant) || grant.prefixes_in(FILES_SCOPE).map(split_path).any(covers) {
-            return Ok(());
-        }
-        let why =
-            format!("the token {} may not {}: {}", holder.token, action(), describe_token_limits(grant));
-        Err(Error::new(Code::Forbidden, why))
-    }
-}
-
-fn covers_all_files(grant: &Grant) -> bool {
-    let has_file_scope = grant.prefixes_in(FILES_SCOPE).next().is_some();
-    grant.covers_key_prefix(FILES_SCOPE, b"")
-        || (!has_file_scope && FILE_SERVICES.iter().any(|service| grant.covers_service(service)))
 }
 
 /// Buckets are compared whole, so that the scope `files/app` does not reach the bucket `app-secrets`.
@@ -72,15 +49,9 @@ fn split_path(path: &str) -> (&str, &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Role, Token, TokenHolder};
-    use std::sync::Arc;
-
-    fn holder(role: Role, keys: &[&str], services: &[&str]) -> Caller {
-        let keys = keys.iter().map(|keys| keys.parse().expect("keys")).collect();
-        let services = services.iter().map(|name| (*name).to_owned()).collect();
-        let (grant, digest) = (Grant { role, keys, services }, Token::new("t", [0; 32]).digest());
-        Caller::Holder(Arc::new(TokenHolder { token: "t".into(), grant, digest }))
-    }
+    use crate::Role;
+    use crate::resource_scope::holder;
+    use proto::Code;
 
     /// A token with file scopes reaches only those, whatever services it covers.
     #[test]

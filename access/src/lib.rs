@@ -29,9 +29,11 @@ mod http_token;
 mod quota;
 mod record;
 mod redaction;
+mod resource_scope;
 mod s3_key;
 mod token;
 mod token_role;
+mod topics;
 
 pub use audit_guard::{AuditGuard, UNANSWERED};
 pub use audited_spaces::AuditedSpaces;
@@ -64,15 +66,21 @@ pub const NODE_PREFIX: &str = "node-";
 /// The spaces whose keys configure the cluster: the load balancer's routes, and the record of the cluster's clock.
 const CONFIGURATION_SPACES: [&str; 2] = ["balancer", "flotilla-clock"];
 
-/// The spaces that say which files exist and where their chunks are. A wrong key there would expose or delete any file.
-const FILE_SPACES: [&str; 2] = ["flotilla-chunks", "flotilla-files"];
+/// The spaces whose keys name chunks: those of files and of the partitioned log. They are useless without the chunks, and a
+/// wrong key there would expose or delete any file or record.
+pub const SPACES_NAMING_CHUNKS: [&str; 2] = ["flotilla-files", "flotilla-log"];
 
-/// Whether a write to `space` needs an admin and leaves an audit entry: it holds tokens or files, or configures the cluster.
+/// The spaces that say where chunks are, and what Kafka's groups and transactions have decided.
+const BOOKKEEPING_SPACES: [&str; 2] = ["flotilla-chunks", "flotilla-kafka"];
+
+/// Whether a write to `space` needs an admin and leaves an audit entry: it holds tokens, files or the partitioned log, or
+/// configures the cluster.
 ///
 /// Nodes write to the configuration spaces with their own tokens. A service that writes to a space of its caller's choice
 /// must therefore check the caller itself, or reject these spaces.
 pub fn is_protected_space(space: &str) -> bool {
     [SPACE, SIGNING_SPACE].contains(&space)
         || CONFIGURATION_SPACES.contains(&space)
-        || FILE_SPACES.contains(&space)
+        || SPACES_NAMING_CHUNKS.contains(&space)
+        || BOOKKEEPING_SPACES.contains(&space)
 }

@@ -88,7 +88,11 @@ impl fmt::Debug for Digest {
 }
 
 pub(crate) fn encode_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    let mut text = String::with_capacity(2 * bytes.len());
+    let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
+    text.extend(nibbles.map(|nibble| char::from(DIGITS[usize::from(nibble)])));
+    text
 }
 
 /// Decodes 64 hexadecimal digits. Only lowercase is accepted, so that a token has one spelling.

@@ -2,6 +2,7 @@
 //! range and sequence that the draft read is unchanged. Otherwise the caller's closure runs again on a new draft.
 
 mod commit;
+mod log;
 mod scan;
 mod sequence;
 mod state;

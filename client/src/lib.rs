@@ -59,6 +59,9 @@
 //! [`Client::lease`] grants a lease, which expires unless it is renewed. Attached keys expire with it, and a write that is
 //! conditional on it takes effect only while it is alive.
 //!
+//! ## The partitioned log
+//! [`log`] produces and reads records, and commits offsets, keys and records in one transaction.
+//!
 //! ## Time
 //! [`Client::time`] reads the cluster's clock, which is the same for all nodes and clients whatever their wall clocks say.
 //!
@@ -98,6 +101,7 @@ mod http;
 mod lane;
 mod last_change;
 mod lease;
+pub mod log;
 mod operation;
 mod principal;
 mod random;

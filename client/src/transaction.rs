@@ -3,6 +3,7 @@
 
 use crate::failover::RetryAndTimeoutPolicy;
 use crate::fence::Fence;
+use crate::log::{self, InboxWriteBuffer};
 use crate::operation::copy_to_bytes;
 use crate::space::{SelectedSpaceName, check_name};
 use crate::{Client, Error, Value};
@@ -22,6 +23,8 @@ pub struct Transaction {
     request: request::Transaction,
     /// Whether subsequent actions belong to the else branch.
     in_else_branch: bool,
+    /// Records for topics, which become actions just before the commit.
+    produced: InboxWriteBuffer,
 }
 
 /// A key with its space.
@@ -55,7 +58,8 @@ impl Client {
     /// ```
     pub fn transaction(&self) -> Transaction {
         let (space, request) = (self.options.space.clone(), request::Transaction::default());
-        Transaction { client: self.clone(), space, request, in_else_branch: false }
+        let produced = InboxWriteBuffer::default();
+        Transaction { client: self.clone(), space, request, in_else_branch: false, produced }
     }
 
     /// Sends a transaction; returns whether its conditions held, and the whole reply.
@@ -172,12 +176,35 @@ impl Transaction {
         self
     }
 
+    /// Appends a record to a topic if the conditions hold, as [`Draft::produce`](crate::Draft::produce) does. The records of
+    /// a partition take one action, or more if they are large; these actions follow all others.
+    ///
+    /// # Errors
+    /// As [`Draft::produce`](crate::Draft::produce), and [`Error::Rejected`] after [`otherwise`](Self::otherwise).
+    pub fn produce(mut self, topic: &log::Topic, record: log::Record) -> Result<Self, Error> {
+        if self.in_else_branch {
+            return Err(Error::rejected(
+                Code::BadRequest,
+                "the else branch of a transaction cannot produce records",
+            ));
+        }
+        self.produced.push(&self.client, topic, &record)?;
+        Ok(self)
+    }
+
     /// Executes the transaction atomically.
     ///
     /// # Errors
     /// [`Error::Indeterminate`] if it may have taken effect; [`Error::Unavailable`] or [`Error::Rejected`] if it did not.
-    pub async fn commit(self) -> Result<TransactionCommitResult, Error> {
+    pub async fn commit(mut self) -> Result<TransactionCommitResult, Error> {
         let deadline = self.client.options.deadline_from_now();
+        if !self.produced.is_empty() {
+            for (key, value) in self.produced.into_writes(&self.client).await? {
+                let key =
+                    self.client.omit_own_space(Key { space: SelectedSpaceName::named(log::SPACE), key });
+                self.request.then.push(KeyAction::Put(key, value, KeyExpiry::Forever));
+            }
+        }
         let (_, reply) = self.client.send_transaction(self.request, deadline).await?;
         let request::TransactionResult { held, results } =
             reply.try_into().map_err(Error::malformed_reply)?;

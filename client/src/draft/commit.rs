@@ -105,20 +105,21 @@ impl Draft {
     /// Applies the writes if everything that the draft read is unchanged; false after a conflict.
     async fn try_commit(&self, deadline: Instant) -> Result<bool, Error> {
         let (transaction, preconditions) = loop {
-            let unread: Vec<Key> = {
-                let state = lock_ignoring_poison(&self.state);
+            let (unread, produced) = {
+                let mut state = lock_ignoring_poison(&self.state);
                 if has_nothing_to_commit(&state) {
                     return Ok(true);
                 }
                 // Appends need the stored value.
-                let unread: Vec<_> =
+                let unread: Vec<Key> =
                     state.writes.keys().filter(|key| state.visible_value(key).is_none()).cloned().collect();
-                if unread.is_empty() {
+                if unread.is_empty() && state.produced.is_empty() {
                     break (self.build_transaction(&state), state.preconditions.clone());
                 }
-                unread
+                (unread, std::mem::take(&mut state.produced))
             };
             try_join_all(unread.iter().map(|key| self.read_into_read_set(key))).await?;
+            self.buffer_inbox_writes(produced).await?;
         };
         let (held, _) = self.client.send_transaction(transaction, deadline).await?;
         if !held {
@@ -182,6 +183,7 @@ impl Draft {
 
 /// Whether there is nothing to commit: a single read is a snapshot by itself.
 fn has_nothing_to_commit(state: &DraftState) -> bool {
-    let DraftState { reads, ranges, writes, preconditions, leases, .. } = state;
-    reads.len() < 2 && ranges.is_empty() && writes.is_empty() && preconditions.is_empty() && leases.is_empty()
+    let DraftState { reads, ranges, writes, produced, preconditions, leases, .. } = state;
+    let has_writes = !writes.is_empty() || !produced.is_empty();
+    reads.len() < 2 && ranges.is_empty() && !has_writes && preconditions.is_empty() && leases.is_empty()
 }

@@ -2,6 +2,7 @@
 
 use crate::Error;
 use crate::fence::Fence;
+use crate::log::InboxWriteBuffer;
 use crate::operation::{Value, copy_to_bytes};
 use crate::space::SelectedSpaceName;
 use crate::transaction::Key;
@@ -18,6 +19,8 @@ pub(super) struct DraftState {
     /// By prefix. `next` advances as the draft takes numbers.
     pub(super) sequences: BTreeMap<Key, SequenceCounterState>,
     pub(super) writes: BTreeMap<Key, BufferedWrite>,
+    /// Records for topics, which become `writes` just before the commit.
+    pub(super) produced: InboxWriteBuffer,
     pub(super) preconditions: Vec<DraftPrecondition>,
     pub(super) leases: BTreeSet<LeaseId>,
     /// Whether a read returned an error to the closure.

@@ -1,0 +1,49 @@
+//! Key scopes that stand for resources other than keys, as `--keys files/photos` does for files.
+
+use crate::caller::Caller;
+use crate::forbidden_message::describe_token_limits;
+use crate::grant::Grant;
+use proto::{Code, Error};
+
+/// A kind of resource that key scopes can limit.
+pub(crate) struct ResourceScope {
+    /// What stands for these resources in a key scope, in place of a space.
+    pub(crate) name: &'static str,
+    /// The services that serve them. A token for one of these reaches all resources, unless it has such a scope.
+    pub(crate) services: &'static [&'static str],
+}
+
+impl ResourceScope {
+    /// Checks that the caller reaches all resources, or has a scope whose prefix `covers` accepts. The caller's role must
+    /// have been checked before.
+    pub(crate) fn check(
+        &self,
+        caller: &Caller,
+        covers: impl Fn(&str) -> bool,
+        action: impl FnOnce() -> String,
+    ) -> Result<(), Error> {
+        let Caller::Holder(holder) = caller else { return Ok(()) };
+        let grant = &holder.grant;
+        if self.is_fully_covered_by(grant) || grant.prefixes_in(self.name).any(covers) {
+            return Ok(());
+        }
+        let why =
+            format!("the token {} may not {}: {}", holder.token, action(), describe_token_limits(grant));
+        Err(Error::new(Code::Forbidden, why))
+    }
+
+    fn is_fully_covered_by(&self, grant: &Grant) -> bool {
+        let has_scope = grant.prefixes_in(self.name).next().is_some();
+        grant.covers_key_prefix(self.name, b"")
+            || (!has_scope && self.services.iter().any(|service| grant.covers_service(service)))
+    }
+}
+
+/// A caller whose token has these limits.
+#[cfg(test)]
+pub(crate) fn holder(role: crate::grant::Role, keys: &[&str], services: &[&str]) -> Caller {
+    let keys = keys.iter().map(|keys| keys.parse().expect("keys")).collect();
+    let services = services.iter().map(|name| (*name).to_owned()).collect();
+    let (grant, digest) = (Grant { role, keys, services }, crate::token::Token::new("t", [0; 32]).digest());
+    Caller::Holder(std::sync::Arc::new(crate::caller::TokenHolder { token: "t".into(), grant, digest }))
+}

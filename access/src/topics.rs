@@ -1,0 +1,78 @@
+//! Which topics of the partitioned log a caller may reach. Every interface to the log asks here, after it has checked its
+//! own service.
+//!
+//! The scope `--keys topics/orders` reaches the topics whose names start with `orders`, and `--keys topics/orders/` only
+//! that one. As key scopes, both also cover the inboxes of those topics. A token without such a scope reaches all topics if
+//! it covers all keys or a service for topics, and none otherwise.
+
+use crate::caller::{Caller, PermissionTarget};
+use crate::forbidden_message::display_key;
+use crate::resource_scope::ResourceScope;
+use proto::{Error, Right};
+
+const TOPICS: ResourceScope = ResourceScope { name: "topics", services: &["topics", "kafka", "pubsub"] };
+
+impl Caller {
+    /// Checks that the caller has the right `needs` for a topic. The empty name means all topics.
+    ///
+    /// # Errors
+    /// As [`may`](Self::may).
+    pub fn may_access_topic(&self, needs: Right, name: &str) -> Result<(), Error> {
+        self.may(needs, PermissionTarget::Anything)?;
+        let verb = match needs {
+            Right::Read => "read",
+            Right::Write => "write to",
+            Right::Admin => "administer",
+        };
+        TOPICS.check(
+            self,
+            |prefix| name.starts_with(prefix) || prefix.strip_suffix('/') == Some(name),
+            || format!("{verb} the topic {}", display_key(name.as_bytes())),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Role;
+    use crate::resource_scope::holder;
+
+    /// A token with topic scopes reaches only those, whatever services it covers.
+    #[test]
+    fn scopes_limit_topics() {
+        let caller = holder(Role::Write, &["topics/app.", "topics/orders/"], &["kafka"]);
+        let names = ["app.a", "orders", "app", "orders2", "order", ""];
+        let reaches = names.map(|name| caller.may_access_topic(Right::Write, name).is_ok());
+        assert_eq!(reaches, [true, true, false, false, false, false]);
+    }
+
+    /// Without a topic scope, a token reaches all topics or none; its role still applies.
+    #[test]
+    fn other_tokens_reach_all_topics_or_none() {
+        for (keys, services, is_allowed) in [
+            (&[][..], &[][..], true),
+            (&["topics"], &[], true),
+            (&["app"], &["kafka"], true),
+            (&["files"], &["s3"], false),
+        ] {
+            let caller = holder(Role::Read, keys, services);
+            assert_eq!(
+                caller.may_access_topic(Right::Read, "t").is_ok(),
+                is_allowed,
+                "{keys:?} {services:?}"
+            );
+            assert!(caller.may_access_topic(Right::Write, "t").is_err());
+        }
+    }
+
+    /// Only admins and nodes write to the spaces behind topics.
+    #[test]
+    fn the_spaces_of_the_log_are_protected() {
+        for space in ["flotilla-log", "flotilla-kafka"] {
+            assert!(
+                holder(Role::Write, &[], &[]).may(Right::Write, PermissionTarget::SomeKeys(space)).is_err()
+            );
+        }
+    }
+}
