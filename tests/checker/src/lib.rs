@@ -19,7 +19,7 @@
 //! ```
 //!
 //! [`check`] judges histories of flotilla's keys. [`search`] below it knows no keys; it holds operations
-//! against any [`Model`].
+//! against any [`Model`]. [`partitioned_log`] judges histories of Kafka's producers and consumers.
 //!
 //! # An example
 //!
@@ -54,6 +54,7 @@ mod limits;
 pub mod lists;
 mod memo;
 mod model;
+pub mod partitioned_log;
 mod recorder;
 pub mod register;
 mod search;
