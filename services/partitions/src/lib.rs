@@ -1,1 +1,63 @@
-//! The partitioned log that all topic interfaces share.
+//! The partitioned log that all topic interfaces share: Kafka, HTTP, pub/sub and jobs.
+//!
+//! A **topic** has **partitions**, each a sequence of records with consecutive offsets. All keys of a partition are in one shard.
+//! Its **head** says where the log ends, its **tail** where it starts, and its **entries** cover the offsets between them without
+//! gaps. An entry holds record batches, or names a blob that does.
+//!
+//! ```text
+//!  append ─► queue ─┬─ small ───────────────┬─► one commit: head, entry, producers' sequences
+//!                   └─ large: write a blob ─┘
+//!  maintenance ─► sealing: many small entries become one blob; retention; compaction   (one commit each: tail, entries)
+//! ```
+//! Every append is conditional on the head, and every other change on the tail. Any node may therefore append to and maintain
+//! any partition, and a node that was paused or cut off can do no harm. There is no leader to elect apart from Raft's.
+//!
+//! ```no_run
+//! # async fn example(host: &service_host::Host) -> Result<(), service_partitions::Error> {
+//! use service_partitions::{Log, Partition, Record, RecordBatch, TopicConfig};
+//! let log = Log::of(host);
+//! let partition = Partition::new(log.create_topic("orders", 1, TopicConfig::default()).await?, 0)?;
+//! let record = Record { value: Some("two tins of paint".into()), ..Record::default() };
+//! let appended = log.append(&partition, RecordBatch::encode(&[record])).await?;
+//! assert_eq!(log.read(&partition, appended.base_offset, 1, 1 << 20).await?.records.len(), 1);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # What is missing
+//! This crate checks no permissions and knows no consumer groups. Appends to one partition at several nodes take turns; they
+//! are not forwarded to one node.
+
+mod append_plan;
+mod append_request;
+mod append_watch;
+mod appender;
+mod catalog;
+mod committer;
+mod config;
+mod entry;
+mod error;
+mod keys;
+mod log;
+mod maintenance;
+mod producer;
+mod purge;
+mod reader;
+mod retention;
+mod sealing;
+mod segments;
+mod state;
+mod store;
+mod topic;
+
+pub use append_request::{Appended, PendingAppend};
+pub use append_watch::AppendWatch;
+pub use config::*;
+pub use error::Error;
+pub use keys::SPACE;
+pub use log::Log;
+pub use producer::TransactionId;
+pub use reader::{AbortedTransaction, FetchedBatches, Isolation, RecordPage};
+pub use record_batch::*;
+pub use state::PartitionBounds;
+pub use topic::{PARTITIONS_MAX, Partition, TOPIC_NAME_BYTES_MAX, Topic, check_topic_name};

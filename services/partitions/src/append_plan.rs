@@ -1,0 +1,264 @@
+//! Decides, without I/O, which requests of a group enter the log, at which offsets, and which keys that changes.
+
+use crate::append_request::{AppendPayload, Appended};
+use crate::entry::{Entry, EntryHeader, LARGE_ENTRY_BYTES};
+use crate::error::Error;
+use crate::keys;
+use crate::producer::{
+    PRODUCER_TTL, ProducerState, SequenceCheck, SequencedBatch, TransactionId, TransactionRegistration,
+    check_sequence,
+};
+use crate::state::{AbortRecord, OpenTransaction, PartitionHead};
+use crate::store::decode;
+use crate::topic::Partition;
+use bincode::{BorrowDecode, Decode, Encode};
+use bytes::{Bytes, BytesMut};
+use chunks::Blob;
+use client::{ClusterTime, Transaction};
+use record_batch::{Producer, RecordBatch};
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+/// The most open transactions in one partition. They are part of its head, which every append rewrites.
+const OPEN_TRANSACTIONS_MAX: usize = 1_000;
+
+/// The values of keys that have been read, `None` for absent ones.
+pub(crate) type KnownValues = HashMap<String, Option<Bytes>>;
+
+/// The keys that planning `payload` reads. Those of producers change only with the head, so they may be cached with it.
+pub(crate) fn keys_to_read(
+    partition: &Partition,
+    head: &PartitionHead,
+    payload: &AppendPayload,
+) -> Vec<String> {
+    let (producer, needs_registration) = match payload {
+        AppendPayload::Marker { transaction, .. } => (Some(transaction.producer), true),
+        _ => payload.batch().map_or((None, false), |batch| (batch.producer(), batch.is_transactional())),
+    };
+    let mut wanted = Vec::from_iter(producer.map(|producer| keys::producer(partition, producer.id)));
+    let is_open =
+        |producer: &Producer| payload.batch().is_some() && head.open_transactions.contains_key(&producer.id);
+    let unopened = producer.filter(|producer| needs_registration && !is_open(producer));
+    wanted.extend(unopened.map(|producer| keys::transaction(partition, producer.id)));
+    if let AppendPayload::BatchOnce { key, .. } = payload {
+        wanted.push(key.clone());
+    }
+    wanted
+}
+
+/// The effect of a group of requests on a partition.
+pub(crate) struct AppendPlan<'a> {
+    partition: &'a Partition,
+    known: &'a KnownValues,
+    time: ClusterTime,
+    pub(crate) head: PartitionHead,
+    header: EntryHeader,
+    inline: BytesMut,
+    /// Where the next request's batch is in the blob.
+    blob_position: usize,
+    /// New values with their TTLs; `None` deletes the key.
+    writes: BTreeMap<String, Option<(Bytes, Option<Duration>)>>,
+}
+
+impl<'a> AppendPlan<'a> {
+    /// `blob`, if any, holds the batches of all requests that will be added, in order.
+    pub(crate) fn new(
+        partition: &'a Partition,
+        (head, known): (&PartitionHead, &'a KnownValues),
+        time: ClusterTime,
+        blob: Option<Blob>,
+    ) -> Self {
+        let head = PartitionHead::clone(head);
+        let appended_ms = head.appended_ms.max(time.latest_ms());
+        let header = EntryHeader {
+            base_offset: head.end_offset,
+            first_appended_ms: appended_ms,
+            last_appended_ms: appended_ms,
+            has_offsets: blob.is_none(),
+            blob,
+            ..EntryHeader::default()
+        };
+        Self {
+            partition,
+            known,
+            time,
+            head,
+            header,
+            inline: BytesMut::new(),
+            blob_position: 0,
+            writes: BTreeMap::new(),
+        }
+    }
+
+    /// Adds a request. One that is refused changes nothing.
+    pub(crate) fn add(&mut self, payload: &AppendPayload) -> Result<Appended, Error> {
+        let result = match payload {
+            AppendPayload::Batch(batch) | AppendPayload::BatchWith(batch, _) => self.add_batch(batch),
+            AppendPayload::BatchOnce { batch, key, window } => self.add_batch_once(batch, key, *window),
+            AppendPayload::Marker { transaction, epoch, commit } => {
+                self.add_marker(*transaction, *epoch, *commit)
+            }
+        };
+        self.blob_position += payload.bytes();
+        result
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.header.runs.is_empty()
+    }
+
+    /// Adds the writes to `transaction`. Returns it with the new head, and the keys whose values have changed.
+    pub(crate) fn finish(
+        mut self,
+        commit_id: u64,
+        transaction: Transaction,
+    ) -> (Transaction, PartitionHead, KnownValues) {
+        self.header.end_offset = self.head.end_offset;
+        let mut entry = Entry { header: self.header, inline: self.inline.freeze() };
+        entry.header.is_sealed = entry.header.blob.is_some() && entry.bytes() >= LARGE_ENTRY_BYTES;
+        self.head.appended_bytes += entry.bytes();
+        self.head.appended_unsealed_bytes += entry.unsealed_bytes();
+        self.head.appended_ms = entry.header.last_appended_ms;
+        self.head.record_commit(commit_id);
+        let transaction = transaction.put(keys::head(self.partition), proto::encode(&self.head));
+        let mut transaction =
+            transaction.put(keys::entry(self.partition, self.head.end_offset), entry.encode());
+        for (key, write) in &self.writes {
+            transaction = match write {
+                Some((value, Some(ttl))) => transaction.put_for(key, value, *ttl),
+                Some((value, None)) => transaction.put(key, value),
+                None => transaction.delete(key),
+            };
+        }
+        let changed = self.writes.into_iter().map(|(key, write)| (key, write.map(|(value, _)| value)));
+        (transaction, self.head, changed.collect())
+    }
+
+    fn get<T: Decode<()> + for<'b> BorrowDecode<'b, ()>>(&self, key: &str) -> Result<Option<T>, Error> {
+        let value = match self.writes.get(key) {
+            Some(write) => write.as_ref().map(|(value, _)| value),
+            None => self.known.get(key).and_then(Option::as_ref),
+        };
+        value.map(|value| decode(key, value)).transpose()
+    }
+
+    fn put(&mut self, key: String, value: &impl Encode, ttl: Option<Duration>) {
+        self.writes.insert(key, Some((proto::encode(value).into(), ttl)));
+    }
+
+    fn add_batch_once(
+        &mut self,
+        batch: &RecordBatch,
+        key: &str,
+        window: Duration,
+    ) -> Result<Appended, Error> {
+        if let Some(base_offset) = self.get(key)? {
+            return Ok(Appended { base_offset, is_duplicate: true });
+        }
+        let appended = self.add_batch(batch)?;
+        self.put(key.to_owned(), &appended.base_offset, Some(window));
+        Ok(appended)
+    }
+
+    fn add_batch(&mut self, batch: &RecordBatch) -> Result<Appended, Error> {
+        let Some(producer) = batch.producer() else { return Ok(self.place(batch)) };
+        let (key, base_offset) = (keys::producer(self.partition, producer.id), self.head.end_offset);
+        let sequenced =
+            SequencedBatch { base_sequence: batch.base_sequence(), count: batch.offset_count(), base_offset };
+        let expired_ms = self.time.latest_ms().saturating_sub(PRODUCER_TTL.as_millis() as u64);
+        let remembers_since_ms = expired_ms.max(self.head.predecessor_deleted_ms);
+        match check_sequence(self.get(&key)?.as_ref(), producer, sequenced, remembers_since_ms)? {
+            SequenceCheck::Duplicate(base_offset) => Ok(Appended { base_offset, is_duplicate: true }),
+            SequenceCheck::Next(state) => {
+                self.join_transaction(producer, batch.is_transactional())?;
+                self.put(key, &state, Some(PRODUCER_TTL));
+                Ok(self.place(batch))
+            }
+        }
+    }
+
+    /// Checks that the producer's next batch fits its transaction, and opens that with its first batch.
+    fn join_transaction(
+        &mut self,
+        Producer { id, epoch }: Producer,
+        is_transactional: bool,
+    ) -> Result<(), Error> {
+        let refuse =
+            |why: &str| Err(Error::NotInTransaction(format!("producer {id} with epoch {epoch} {why}")));
+        match self.head.open_transactions.get(&id) {
+            Some(open) if is_transactional && open.epoch == epoch => return Ok(()),
+            Some(_) => return refuse("has an open transaction that this batch is not part of"),
+            None if !is_transactional => return Ok(()),
+            None => {}
+        }
+        let number = match self.get::<TransactionRegistration>(&keys::transaction(self.partition, id))? {
+            Some(registered) if registered.epoch == epoch => registered.number,
+            Some(registered) if registered.epoch > epoch => {
+                return Err(Error::FencedProducer(format!(
+                    "producer {id} has epoch {}, not {epoch}",
+                    registered.epoch
+                )));
+            }
+            _ => return refuse("has not added the partition to a transaction"),
+        };
+        if self.head.open_transactions.len() >= OPEN_TRANSACTIONS_MAX {
+            return Err(Error::unavailable(format!(
+                "the partition has {OPEN_TRANSACTIONS_MAX} open transactions"
+            )));
+        }
+        self.head
+            .open_transactions
+            .insert(id, OpenTransaction { epoch, number, first_offset: self.head.end_offset });
+        Ok(())
+    }
+
+    fn add_marker(
+        &mut self,
+        transaction: TransactionId,
+        epoch: i16,
+        commit: bool,
+    ) -> Result<Appended, Error> {
+        let (id, marker_offset) = (transaction.producer.id, self.head.end_offset);
+        let (registration_key, producer_key) =
+            (keys::transaction(self.partition, id), keys::producer(self.partition, id));
+        let registered = self.get::<TransactionRegistration>(&registration_key)?;
+        let known_epoch = self.get::<ProducerState>(&producer_key)?.map(|state| state.epoch);
+        let is_registered = registered.is_some_and(|registered| registered.number == transaction.number);
+        let open =
+            self.head.open_transactions.get(&id).copied().filter(|open| open.number == transaction.number);
+        if open.is_none() && !is_registered {
+            return Ok(Appended { base_offset: marker_offset, is_duplicate: true });
+        }
+        let timestamp_ms = self.time.agreed_unix_ms() as i64;
+        let appended = self.place(&RecordBatch::marker(Producer { id, epoch }, commit, timestamp_ms));
+        if is_registered {
+            self.writes.insert(registration_key, None);
+        }
+        if epoch > known_epoch.unwrap_or(transaction.producer.epoch) {
+            self.put(producer_key, &ProducerState::new(epoch), Some(PRODUCER_TTL));
+        }
+        if let Some(OpenTransaction { first_offset, .. }) = open {
+            self.head.open_transactions.remove(&id);
+            if !commit {
+                let stable_offset = self.head.stable_offset();
+                let record = AbortRecord { producer_id: id, first_offset, marker_offset, stable_offset };
+                self.put(keys::aborted_transaction(self.partition, marker_offset), &record, None);
+                self.head.aborts_end_offset = self.head.end_offset;
+            }
+        }
+        Ok(appended)
+    }
+
+    /// Gives a batch the next offsets.
+    fn place(&mut self, batch: &RecordBatch) -> Appended {
+        let base_offset = self.head.end_offset;
+        if self.header.blob.is_some() {
+            self.header.index_batch(batch, base_offset, self.blob_position);
+        } else {
+            self.header.index_batch(batch, base_offset, self.inline.len());
+            batch.write_at(base_offset, &mut self.inline);
+        }
+        self.head.end_offset += batch.offset_count();
+        Appended { base_offset, is_duplicate: false }
+    }
+}

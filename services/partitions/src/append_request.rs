@@ -1,0 +1,89 @@
+//! What a caller asks of a partition's appender, and how it gets the result.
+
+use crate::error::Error;
+use crate::producer::TransactionId;
+use client::Transaction;
+use proto::{Code, FailureOutcome};
+use record_batch::RecordBatch;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// A batch that is in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Appended {
+    /// The offset of its first record.
+    pub base_offset: u64,
+    /// Whether an earlier request has appended it.
+    pub is_duplicate: bool,
+}
+
+/// The result of an append that is queued. Dropping it does not cancel the append.
+#[derive(Debug)]
+#[must_use = "the append may fail"]
+pub struct PendingAppend(oneshot::Receiver<Result<Appended, Error>>);
+
+impl Future for PendingAppend {
+    type Output = Result<Appended, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let stopped = |_| {
+            let error = proto::Error::new(Code::Unavailable, "the node is stopping");
+            Err(Error::Store(proto::Error { outcome: FailureOutcome::Unknown, ..error }))
+        };
+        Pin::new(&mut self.0).poll(context).map(|result| result.unwrap_or_else(stopped))
+    }
+}
+
+pub(crate) type ExtendTransaction = dyn Fn(Transaction) -> Transaction + Send + Sync;
+
+pub(crate) enum AppendPayload {
+    Batch(RecordBatch),
+    /// A batch that is skipped if `key` exists.
+    BatchOnce {
+        batch: RecordBatch,
+        key: String,
+        window: Duration,
+    },
+    /// A batch with the caller's conditions and writes. It is committed alone.
+    BatchWith(RecordBatch, Box<ExtendTransaction>),
+    Marker {
+        transaction: TransactionId,
+        epoch: i16,
+        commit: bool,
+    },
+}
+
+impl AppendPayload {
+    /// The producer's batch. A marker's is made when it is committed.
+    pub(crate) fn batch(&self) -> Option<&RecordBatch> {
+        match self {
+            Self::Batch(batch) | Self::BatchOnce { batch, .. } | Self::BatchWith(batch, _) => Some(batch),
+            Self::Marker { .. } => None,
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.batch().map_or(0, |batch| batch.as_bytes().len())
+    }
+}
+
+pub(crate) struct AppendRequest {
+    pub(crate) payload: AppendPayload,
+    reply: oneshot::Sender<Result<Appended, Error>>,
+}
+
+impl AppendRequest {
+    pub(crate) fn new(payload: AppendPayload) -> (Self, PendingAppend) {
+        let (reply, pending) = oneshot::channel();
+        (Self { payload, reply }, PendingAppend(pending))
+    }
+
+    pub(crate) fn reply(self, result: Result<Appended, Error>) {
+        if let Err(Err(error)) = self.reply.send(result) {
+            tracing::debug!(%error, "an append failed after its caller had left");
+        }
+    }
+}

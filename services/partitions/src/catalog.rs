@@ -1,0 +1,165 @@
+//! Creates, changes and deletes topics. Each is one transaction over the topic's record and its partitions' heads and tails.
+
+use crate::config::TopicConfig;
+use crate::error::Error;
+use crate::keys;
+use crate::producer::PRODUCER_TTL;
+use crate::state::{PartitionHead, PartitionTail};
+use crate::store::{LogStore, decode};
+use crate::topic::{PARTITIONS_MAX, Partition, Topic, check_name_length};
+use client::{Transaction, Value, WritePrecondition};
+use serde::{Deserialize, Serialize};
+use service_recipes::{missing_space_as_empty, scan_prefix, to_json};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a node uses a topic's record without reading it again.
+const CACHE_TTL: Duration = Duration::from_secs(1);
+
+/// The cache is emptied when it has this many topics.
+const CACHED_TOPICS_MAX: usize = 100_000;
+
+/// How often a change is tried while others change the same topic.
+const ATTEMPTS_MAX: usize = 32;
+
+#[derive(Serialize, Deserialize)]
+struct TopicRecord {
+    id: u64,
+    partitions: u32,
+    config: TopicConfig,
+}
+
+fn encode_topic(topic: &Topic) -> String {
+    to_json(&TopicRecord { id: topic.id, partitions: topic.partitions, config: topic.config.clone() })
+}
+
+fn decode_topic(name: &str, value: &[u8]) -> Result<Arc<Topic>, Error> {
+    let TopicRecord { id, partitions, config } = serde_json::from_slice(value)
+        .map_err(|error| Error::unreadable(keys::topic(name).as_bytes(), error))?;
+    Ok(Arc::new(Topic { name: name.to_owned(), id, partitions, config }))
+}
+
+/// Reads a topic, with the condition that it stays as it is.
+async fn read_topic(store: &LogStore, name: &str) -> Result<(Arc<Topic>, WritePrecondition), Error> {
+    let value = match check_name_length(name) {
+        Ok(()) => missing_space_as_empty(store.reader.get(keys::topic(name)).await)?,
+        Err(_) => None,
+    };
+    let Some(value) = value else {
+        store.topic_cache.lock().remove(name);
+        return Err(Error::UnknownTopic(name.to_owned()));
+    };
+    Ok((decode_topic(name, &value.bytes)?, Value::unchanged(Some(&value))))
+}
+
+pub(crate) async fn fresh_topic(store: &LogStore, name: &str) -> Result<Arc<Topic>, Error> {
+    let began = Instant::now();
+    let (topic, _) = read_topic(store, name).await?;
+    let mut cache = store.topic_cache.lock();
+    if cache.len() >= CACHED_TOPICS_MAX {
+        cache.clear();
+    }
+    cache.insert(name.to_owned(), (began, topic.clone()));
+    Ok(topic)
+}
+
+pub(crate) async fn cached_topic(store: &LogStore, name: &str) -> Result<Arc<Topic>, Error> {
+    let cached = store.topic_cache.lock().get(name).cloned();
+    match cached {
+        Some((read, topic)) if read.elapsed() < CACHE_TTL => Ok(topic),
+        _ => fresh_topic(store, name).await,
+    }
+}
+
+pub(crate) async fn list_topics(store: &LogStore) -> Result<Vec<Arc<Topic>>, Error> {
+    let records = scan_prefix(&store.reader, keys::TOPICS).await?;
+    let topic = |record: &client::Record| {
+        decode_topic(&String::from_utf8_lossy(&record.key[keys::TOPICS.len()..]), &record.value)
+    };
+    records.iter().map(topic).collect()
+}
+
+fn check_partition_count(partitions: u32) -> Result<(), Error> {
+    if !(1..=PARTITIONS_MAX).contains(&partitions) {
+        return Err(Error::InvalidPartitions(format!(
+            "a topic has 1 to {PARTITIONS_MAX} partitions: {partitions}"
+        )));
+    }
+    Ok(())
+}
+
+/// A transaction that creates the partitions of `topic` from `first` on.
+async fn create_partitions(store: &LogStore, topic: &Arc<Topic>, first: u32) -> Result<Transaction, Error> {
+    let key = keys::deleted(&topic.name);
+    let deleted = store.client.get(&key).await?;
+    let deleted_ms = deleted.as_ref().map(|value| decode(&key, &value.bytes)).transpose()?.unwrap_or(0);
+    let head = proto::encode(&PartitionHead::new(topic.id, deleted_ms));
+    let sealed_ms = store.client.time().await?.latest_ms();
+    let tail = proto::encode(&PartitionTail { topic_id: topic.id, sealed_ms, ..PartitionTail::default() });
+    let create = |transaction: Transaction, partition: Partition| {
+        transaction.put(keys::head(&partition), &head).put(keys::tail(&partition), &tail)
+    };
+    Ok(topic.all_partitions().skip(first as usize).fold(store.client.transaction(), create))
+}
+
+pub(crate) async fn create_topic(
+    store: &LogStore,
+    name: &str,
+    partitions: u32,
+    config: TopicConfig,
+) -> Result<Arc<Topic>, Error> {
+    check_name_length(name)?;
+    check_partition_count(partitions)?;
+    let topic =
+        Arc::new(Topic { name: name.to_owned(), id: (store.random() >> 11).max(1), partitions, config });
+    let key = keys::topic(name);
+    let transaction = create_partitions(store, &topic, 0).await?.when(&key, WritePrecondition::Absent);
+    let held = transaction.put(&key, encode_topic(&topic)).commit().await?.held;
+    store.topic_cache.lock().remove(name);
+    if held { Ok(topic) } else { Err(Error::TopicExists(name.to_owned())) }
+}
+
+/// Replaces a topic's record by the result of `change`, and creates the partitions that this adds.
+pub(crate) async fn change_topic(
+    store: &LogStore,
+    name: &str,
+    change: impl Fn(&Topic) -> Result<Topic, Error>,
+) -> Result<Arc<Topic>, Error> {
+    let key = keys::topic(name);
+    for _ in 0..ATTEMPTS_MAX {
+        let (old, unchanged) = read_topic(store, name).await?;
+        let new = Arc::new(change(&old)?);
+        check_partition_count(new.partitions)?;
+        let transaction = create_partitions(store, &new, old.partitions).await?.when(&key, unchanged);
+        if transaction.put(&key, encode_topic(&new)).commit().await?.held {
+            store.topic_cache.lock().remove(name);
+            return Ok(new);
+        }
+    }
+    Err(contended(name))
+}
+
+pub(crate) async fn delete_topic(store: &LogStore, name: &str) -> Result<(), Error> {
+    let key = keys::topic(name);
+    for _ in 0..ATTEMPTS_MAX {
+        let (topic, unchanged) = read_topic(store, name).await?;
+        let now_ms = store.client.time().await?.latest_ms();
+        let delete = |transaction: Transaction, partition: Partition| {
+            transaction.delete(keys::head(&partition)).delete(keys::tail(&partition))
+        };
+        let transaction = topic.all_partitions().fold(store.client.transaction(), delete);
+        let transaction = transaction.when(&key, unchanged).delete(&key);
+        let transaction = transaction.put(keys::purge(topic.id), proto::encode(&topic.id));
+        if transaction.put_for(keys::deleted(name), proto::encode(&now_ms), PRODUCER_TTL).commit().await?.held
+        {
+            store.topic_cache.lock().remove(name);
+            return Ok(());
+        }
+    }
+    Err(contended(name))
+}
+
+fn contended(name: &str) -> Error {
+    Error::unavailable(format!("others keep changing the topic {name}"))
+}

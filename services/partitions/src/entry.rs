@@ -1,0 +1,121 @@
+//! An entry: the batches of a range of offsets, in a key or in a blob, with a sparse index.
+
+use crate::error::Error;
+use bincode::{Decode, Encode};
+use bytes::{Bytes, BytesMut};
+use chunks::Blob;
+use record_batch::RecordBatch;
+
+/// From this size on, an entry is not merged with others. It bounds the memory that a stored byte costs.
+pub(crate) const LARGE_ENTRY_BYTES: u64 = 512 << 10;
+
+/// A run of the index ends when it has this size.
+const RUN_BYTES: u32 = 128 << 10;
+
+/// Roughly what a key costs in memory beyond its batches.
+const KEY_OVERHEAD_BYTES: u64 = 256;
+
+/// The batches from `base_offset` to `end_offset`. After compaction, some offsets have no record.
+#[derive(Clone, Debug, Default, Encode, Decode)]
+pub(crate) struct EntryHeader {
+    pub(crate) base_offset: u64,
+    pub(crate) end_offset: u64,
+    /// When the first and the last batch were appended, in cluster time.
+    pub(crate) first_appended_ms: u64,
+    pub(crate) last_appended_ms: u64,
+    /// `None` if the batches are in the key.
+    pub(crate) blob: Option<Blob>,
+    /// A producer's blob is written before its offsets are known. Readers then count them from each run's first.
+    pub(crate) has_offsets: bool,
+    /// Whether sealing need not rewrite it.
+    pub(crate) is_sealed: bool,
+    /// In order. Bytes outside of them belong to batches that were refused.
+    pub(crate) runs: Vec<BatchRun>,
+}
+
+/// Adjacent batches: the unit in which an entry is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct BatchRun {
+    pub(crate) base_offset: u64,
+    pub(crate) position: u32,
+    pub(crate) length: u32,
+    pub(crate) max_timestamp_ms: i64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Entry {
+    pub(crate) header: EntryHeader,
+    /// The batches, unless the header names a blob.
+    pub(crate) inline: Bytes,
+}
+
+impl EntryHeader {
+    /// Adds a batch at `position` to the index.
+    pub(crate) fn index_batch(&mut self, batch: &RecordBatch, base_offset: u64, position: usize) {
+        let (position, length) = (position as u32, batch.as_bytes().len() as u32);
+        let max_timestamp_ms = batch.max_timestamp_ms();
+        match self.runs.last_mut() {
+            Some(run) if run.position + run.length == position && run.length < RUN_BYTES => {
+                run.length += length;
+                run.max_timestamp_ms = run.max_timestamp_ms.max(max_timestamp_ms);
+            }
+            _ => self.runs.push(BatchRun { base_offset, position, length, max_timestamp_ms }),
+        }
+    }
+
+    /// The runs from the one that holds `offset`, or would.
+    pub(crate) fn runs_from(&self, offset: u64) -> &[BatchRun] {
+        &self.runs[self.runs.partition_point(|run| run.base_offset <= offset).saturating_sub(1)..]
+    }
+}
+
+impl Entry {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        proto::encode(&(&self.header, &self.inline[..]))
+    }
+
+    pub(crate) fn decode(key: &[u8], value: &Bytes) -> Result<Self, Error> {
+        let (header, inline): (EntryHeader, &[u8]) =
+            proto::decode(value).map_err(|error| Error::unreadable(key, error))?;
+        Ok(Self { header, inline: value.slice_ref(inline) })
+    }
+
+    /// The size of its batches.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.header.runs.iter().map(|run| u64::from(run.length)).sum()
+    }
+
+    /// How much it adds to the work that sealing has to do.
+    pub(crate) fn unsealed_bytes(&self) -> u64 {
+        if self.header.is_sealed { 0 } else { self.bytes() + KEY_OVERHEAD_BYTES }
+    }
+}
+
+/// Copies the batches of a producer's blob, and gives them consecutive offsets.
+pub(crate) fn assign_offsets(batches: Bytes, mut offset: u64) -> Result<Bytes, Error> {
+    let mut assigned = BytesMut::with_capacity(batches.len());
+    for batch in RecordBatch::split(batches) {
+        let batch = batch?;
+        batch.write_at(offset, &mut assigned);
+        offset += batch.offset_count();
+    }
+    Ok(assigned.freeze())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use record_batch::Record;
+
+    #[test]
+    fn a_refused_batch_or_a_full_run_starts_another_run() {
+        let record = Record { value: Some(vec![0; 100 << 10].into()), ..Record::default() };
+        let batch = RecordBatch::encode(&[record]);
+        let mut header = EntryHeader::default();
+        for (offset, place) in [(10, 0), (11, 2), (12, 3), (13, 4)] {
+            header.index_batch(&batch, offset, place * batch.as_bytes().len());
+        }
+        let firsts = |offset| Vec::from_iter(header.runs_from(offset).iter().map(|run| run.base_offset));
+        assert_eq!([firsts(9), firsts(12), firsts(13)], [vec![10, 11, 13], vec![11, 13], vec![13]]);
+    }
+}

@@ -1,0 +1,103 @@
+//! The layout of the log's keys, which is part of the stored format.
+//!
+//! | Key | Value |
+//! |---|---|
+//! | `topic/{topics}/<name>` | the topic's id, partition count and settings, as JSON |
+//! | `head/{tag}`, `tail/{tag}` | where a partition ends and starts |
+//! | `data/<topic id>/{tag}/entry/<end offset>` | record batches, or the blob that holds them |
+//! | `data/<topic id>/{tag}/aborted/<marker offset>` | an aborted transaction |
+//! | `data/<topic id>/{tag}/producer/<id>` | a producer's epoch and last sequences; expires |
+//! | `data/<topic id>/{tag}/transaction/<producer id>` | a transaction that may write to the partition; expires |
+//! | `data/<topic id>/{tag}/once/<idempotency key>` | the offset that an append got; expires |
+//! | `data/<topic id>/{tag}/conflict` | the last append that lost against another node's; expires |
+//! | `purge/{topics}/<topic id>` | a deleted topic whose data is not gone yet |
+//! | `deleted/{topics}/<name>` | when a topic of this name was last deleted; expires |
+//! | `producer-id/<id>` | a recently issued producer id; expires |
+//!
+//! The tag is `<name>/<partition>`. Numbers that are scanned have 16 hexadecimal digits, so that they sort.
+
+use crate::topic::Partition;
+
+/// The space of the log's keys.
+pub const SPACE: &str = "flotilla-log";
+
+pub(crate) const TOPICS: &str = "topic/{topics}/";
+pub(crate) const PURGES: &str = "purge/{topics}/";
+pub(crate) const HEADS: &str = "head/";
+
+/// What every key of an entry contains after its tag.
+const ENTRY: &str = "/entry/";
+
+pub(crate) fn topic(name: &str) -> String {
+    format!("{TOPICS}{name}")
+}
+
+pub(crate) fn purge(topic_id: u64) -> String {
+    format!("{PURGES}{topic_id:016x}")
+}
+
+pub(crate) fn deleted(name: &str) -> String {
+    format!("deleted/{{topics}}/{name}")
+}
+
+pub(crate) fn producer_id(id: i64) -> String {
+    format!("producer-id/{id}")
+}
+
+pub(crate) fn head(partition: &Partition) -> String {
+    format!("{HEADS}{}", partition.routing_key())
+}
+
+pub(crate) fn tail(partition: &Partition) -> String {
+    format!("tail/{}", partition.routing_key())
+}
+
+pub(crate) fn topic_data(topic_id: u64) -> String {
+    format!("data/{topic_id:016x}/")
+}
+
+fn data(partition: &Partition) -> String {
+    topic_data(partition.topic.id) + &partition.routing_key()
+}
+
+pub(crate) fn entries(partition: &Partition) -> String {
+    data(partition) + ENTRY
+}
+
+pub(crate) fn entry(partition: &Partition, end_offset: u64) -> String {
+    format!("{}{end_offset:016x}", entries(partition))
+}
+
+/// Splits a key under [`topic_data`] into the prefix that its partition's keys share, and whether it is an entry.
+pub(crate) fn parse_data(key: &[u8]) -> (&[u8], bool) {
+    let (partition, rest) = key.split_at(key.iter().position(|&byte| byte == b'}').map_or(0, |at| at + 1));
+    (partition, rest.starts_with(ENTRY.as_bytes()))
+}
+
+pub(crate) fn aborted_transactions(partition: &Partition) -> String {
+    data(partition) + "/aborted/"
+}
+
+pub(crate) fn aborted_transaction(partition: &Partition, marker_offset: u64) -> String {
+    format!("{}{marker_offset:016x}", aborted_transactions(partition))
+}
+
+pub(crate) fn producers(partition: &Partition) -> String {
+    data(partition) + "/producer/"
+}
+
+pub(crate) fn producer(partition: &Partition, producer_id: i64) -> String {
+    format!("{}{producer_id}", producers(partition))
+}
+
+pub(crate) fn transaction(partition: &Partition, producer_id: i64) -> String {
+    format!("{}/transaction/{producer_id}", data(partition))
+}
+
+pub(crate) fn idempotency(partition: &Partition, key: &str) -> String {
+    format!("{}/once/{key}", data(partition))
+}
+
+pub(crate) fn conflict(partition: &Partition) -> String {
+    data(partition) + "/conflict"
+}

@@ -1,0 +1,288 @@
+//! The interface of the log.
+
+use crate::append_request::{AppendPayload, PendingAppend};
+use crate::append_watch::{AppendWatch, AppendWatchers};
+use crate::appender::PartitionAppenders;
+use crate::config::TopicConfig;
+use crate::error::Error;
+use crate::keys::{self, SPACE};
+use crate::maintenance::{self, MaintenanceQueue};
+use crate::producer::{self, PRODUCER_TTL, TransactionId, TransactionRegistration};
+use crate::reader::{self, FetchedBatches, Isolation, RecordPage};
+use crate::state::PartitionBounds;
+use crate::store::LogStore;
+use crate::topic::{Partition, Topic};
+use crate::{catalog, retention};
+use chunks::Chunks;
+use client::{Client, Transaction};
+use proto::NodeId;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use record_batch::RecordBatch;
+use service_host::Host;
+use std::convert::Infallible;
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// A node's access to all topics. Cheap to clone.
+///
+/// Every method that reaches the cluster can fail with [`Error::Store`], and every one that names a topic with
+/// [`Error::UnknownTopic`].
+#[derive(Clone)]
+pub struct Log {
+    store: Arc<LogStore>,
+    appenders: Arc<PartitionAppenders>,
+    watchers: Arc<AppendWatchers>,
+    maintenance: Arc<MaintenanceQueue>,
+}
+
+impl Log {
+    /// The log that the services of this node share. In a host without a disk, all records stay in keys.
+    pub fn of(host: &Host) -> Self {
+        let create = || Self::new(&host.space(), host.client(), host.chunks().ok().cloned());
+        host.shared::<OnceLock<Self>>().get_or_init(create).clone()
+    }
+
+    /// Does no I/O. `client` must create a missing space on first use; `reader` must not.
+    pub fn new(client: &Client, reader: &Client, chunks: Option<Chunks>) -> Self {
+        Self::with_store(LogStore::new(client, reader, chunks, rand::make_rng()))
+    }
+
+    /// As [`new`](Self::new), for simulations: `seed` determines ids, so no two processes may share it.
+    pub fn with_seed(client: &Client, reader: &Client, chunks: Option<Chunks>, seed: u64) -> Self {
+        Self::with_store(LogStore::new(client, reader, chunks, StdRng::seed_from_u64(seed)))
+    }
+
+    fn with_store(store: LogStore) -> Self {
+        let (store, maintenance) = (Arc::new(store), Arc::new(MaintenanceQueue::default()));
+        let watchers = Arc::new(AppendWatchers::new(store.clone()));
+        let appenders =
+            Arc::new(PartitionAppenders::new(store.clone(), watchers.clone(), maintenance.clone()));
+        Self { store, appenders, watchers, maintenance }
+    }
+
+    /// Checks that the cluster can store topics, which it cannot until an upgrade from a release without them is finished.
+    pub fn check_supported(&self) -> Result<(), Error> {
+        Ok(self.store.chunks.as_ref().map_or(Ok(()), Chunks::check_supported)?)
+    }
+
+    /// Creates a topic. Its name may be any text of up to 249 bytes; see [`check_topic_name`](crate::check_topic_name).
+    ///
+    /// # Errors
+    /// [`Error::TopicExists`], [`Error::InvalidName`], [`Error::InvalidPartitions`].
+    pub async fn create_topic(
+        &self,
+        name: &str,
+        partitions: u32,
+        config: TopicConfig,
+    ) -> Result<Arc<Topic>, Error> {
+        self.check_supported()?;
+        catalog::create_topic(&self.store, name, partitions, config).await
+    }
+
+    /// A topic as it was at most a second ago. Its absence is never cached.
+    pub async fn topic(&self, name: &str) -> Result<Arc<Topic>, Error> {
+        catalog::cached_topic(&self.store, name).await
+    }
+
+    /// A topic as it is now.
+    pub async fn fresh_topic(&self, name: &str) -> Result<Arc<Topic>, Error> {
+        catalog::fresh_topic(&self.store, name).await
+    }
+
+    /// Finds a partition.
+    ///
+    /// # Errors
+    /// [`Error::UnknownPartition`].
+    pub async fn partition(&self, topic: &str, index: u32) -> Result<Partition, Error> {
+        match Partition::new(self.topic(topic).await?, index) {
+            Ok(partition) => Ok(partition),
+            // The topic may just have grown.
+            Err(_) => Partition::new(self.fresh_topic(topic).await?, index),
+        }
+    }
+
+    /// All topics, by name.
+    pub async fn list_topics(&self) -> Result<Vec<Arc<Topic>>, Error> {
+        catalog::list_topics(&self.store).await
+    }
+
+    /// Raises a topic's number of partitions to `partitions`.
+    ///
+    /// # Errors
+    /// [`Error::InvalidPartitions`] if it has as many already.
+    pub async fn grow_topic(&self, name: &str, partitions: u32) -> Result<Arc<Topic>, Error> {
+        let grow = |topic: &Topic| {
+            if partitions <= topic.partitions {
+                let why =
+                    format!("the topic has {} partitions, and that number can only grow", topic.partitions);
+                return Err(Error::InvalidPartitions(format!("{why}: {partitions}")));
+            }
+            Ok(Topic { partitions, ..topic.clone() })
+        };
+        catalog::change_topic(&self.store, name, grow).await
+    }
+
+    /// Changes a topic's settings. `change` runs again if somebody else was faster.
+    pub async fn update_config(
+        &self,
+        name: &str,
+        change: impl Fn(&TopicConfig) -> Result<TopicConfig, Error>,
+    ) -> Result<Arc<Topic>, Error> {
+        let configure = move |topic: &Topic| Ok(Topic { config: change(&topic.config)?, ..topic.clone() });
+        catalog::change_topic(&self.store, name, configure).await
+    }
+
+    /// Deletes a topic. Its name is free at once, and maintenance removes its data.
+    pub async fn delete_topic(&self, name: &str) -> Result<(), Error> {
+        catalog::delete_topic(&self.store, name).await
+    }
+
+    /// Queues a batch, behind those of earlier calls. The caller has validated its records, and bounds the bytes in flight.
+    ///
+    /// The result is an error if the batch is too large for the topic, or does not fit its producer's epoch, sequence or transaction.
+    pub fn append(&self, partition: &Partition, batch: RecordBatch) -> PendingAppend {
+        self.appenders.enqueue(partition, AppendPayload::Batch(batch))
+    }
+
+    /// As [`append`](Self::append), unless the partition got a batch with this key within the last `window`.
+    pub fn append_once(
+        &self,
+        partition: &Partition,
+        batch: RecordBatch,
+        idempotency_key: &str,
+        window: Duration,
+    ) -> PendingAppend {
+        let key = keys::idempotency(partition, idempotency_key);
+        self.appenders.enqueue(partition, AppendPayload::BatchOnce { batch, key, window })
+    }
+
+    /// As [`append`](Self::append), in one transaction with the conditions and writes that `extend` adds after it has chosen a space.
+    /// It must add no read and no else branch. If a condition does not hold, the result is [`Error::ConditionFailed`].
+    pub fn append_with(
+        &self,
+        partition: &Partition,
+        batch: RecordBatch,
+        extend: impl Fn(Transaction) -> Transaction + Send + Sync + 'static,
+    ) -> PendingAppend {
+        self.appenders.enqueue(partition, AppendPayload::BatchWith(batch, Box::new(extend)))
+    }
+
+    /// Adds one write to a coordinator's `transaction` that lets the producer's transaction `id` append to the partition. The
+    /// producer's previous transaction must have ended there. Later calls on `transaction` refer to the space [`SPACE`].
+    pub fn register_transaction(
+        &self,
+        transaction: Transaction,
+        partition: &Partition,
+        id: TransactionId,
+    ) -> Transaction {
+        let registration =
+            proto::encode(&TransactionRegistration { epoch: id.producer.epoch, number: id.number });
+        transaction.space(SPACE).put_for(
+            keys::transaction(partition, id.producer.id),
+            registration,
+            PRODUCER_TTL,
+        )
+    }
+
+    /// Appends the marker of a transaction that is registered or open in the partition. Otherwise the result is a duplicate, so a
+    /// late call cannot end a later transaction. A `marker_epoch` above the producer's fences it.
+    pub fn end_transaction(
+        &self,
+        partition: &Partition,
+        id: TransactionId,
+        marker_epoch: i16,
+        commit: bool,
+    ) -> PendingAppend {
+        self.appenders
+            .enqueue(partition, AppendPayload::Marker { transaction: id, epoch: marker_epoch, commit })
+    }
+
+    /// Issues an id for an idempotent producer.
+    pub async fn new_producer_id(&self) -> Result<i64, Error> {
+        self.check_supported()?;
+        producer::new_producer_id(&self.store).await
+    }
+
+    /// A partition's current bounds.
+    pub async fn bounds(&self, partition: &Partition) -> Result<PartitionBounds, Error> {
+        Ok(self.store.state(partition).await?.bounds())
+    }
+
+    /// The current bounds of several partitions, in few requests.
+    pub async fn bounds_of(&self, partitions: &[Partition]) -> Vec<Result<PartitionBounds, Error>> {
+        self.store.states(partitions).await.into_iter().map(|state| Ok(state?.bounds())).collect()
+    }
+
+    /// Reads whole batches from `offset` within `bounds`: one if there is any, and more up to `bytes_max`.
+    ///
+    /// # Errors
+    /// [`Error::OffsetOutOfRange`].
+    pub async fn fetch(
+        &self,
+        partition: &Partition,
+        bounds: PartitionBounds,
+        offset: u64,
+        bytes_max: usize,
+        isolation: Isolation,
+    ) -> Result<FetchedBatches, Error> {
+        reader::fetch(&self.store, partition, bounds, offset, bytes_max, isolation).await
+    }
+
+    /// Reads committed records from `offset`. A page may be short or empty before the end, but it always advances. Only its first
+    /// record may exceed `bytes_max`.
+    ///
+    /// # Errors
+    /// [`Error::OffsetOutOfRange`].
+    pub async fn read(
+        &self,
+        partition: &Partition,
+        offset: u64,
+        records_max: usize,
+        bytes_max: usize,
+    ) -> Result<RecordPage, Error> {
+        reader::read_records(&self.store, partition, offset, records_max, bytes_max).await
+    }
+
+    /// The offset and timestamp of the first record whose timestamp is at least `timestamp_ms`.
+    pub async fn offset_for_time(
+        &self,
+        partition: &Partition,
+        timestamp_ms: i64,
+        isolation: Isolation,
+    ) -> Result<Option<(u64, i64)>, Error> {
+        reader::offset_for_time(&self.store, partition, timestamp_ms, isolation).await
+    }
+
+    /// Deletes the records below the offset `before`, and returns the partition's start.
+    ///
+    /// # Errors
+    /// [`Error::OffsetOutOfRange`] if `before` is beyond the end.
+    pub async fn delete_records(&self, partition: &Partition, before: u64) -> Result<u64, Error> {
+        let start_offset = retention::advance_start(&self.store, partition, before).await?;
+        self.maintenance.push(partition, false);
+        Ok(start_offset)
+    }
+
+    /// Watches for appends at any node. Call it before reading the partitions' bounds.
+    pub fn watch(&self, partitions: &[Partition]) -> AppendWatch {
+        self.watchers.watch(partitions)
+    }
+
+    /// Does the retention, sealing and compaction that is due in a partition.
+    pub async fn maintain(&self, partition: &Partition) -> Result<(), Error> {
+        maintenance::maintain(&self.store, partition).await
+    }
+
+    /// Maintains the partitions that `node`, this node, leads or appends to, and purges deleted topics.
+    pub async fn run_maintenance(&self, node: NodeId) -> Infallible {
+        maintenance::run(&self.store, &self.maintenance, node).await
+    }
+}
+
+impl fmt::Debug for Log {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Log").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,137 @@
+//! Schedules retention, sealing, compaction and the purge of deleted topics.
+//!
+//! A node maintains the partitions that it has appended to within a second. It also sweeps those whose shard it leads. Two nodes
+//! that work on one partition only waste effort, because every change is conditional on the tail.
+
+use crate::catalog::{fresh_topic, list_topics};
+use crate::error::Error;
+use crate::keys;
+use crate::purge::purge_deleted_topics;
+use crate::retention::enforce_retention;
+use crate::sealing::seal;
+use crate::store::LogStore;
+use crate::topic::{Partition, PartitionId};
+use client::ClusterTopology;
+use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
+use proto::{Code, NodeId};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+const APPENDED_INTERVAL: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The pause after each partition of a sweep, which bounds its load however many there are.
+const SWEEP_PAUSE: Duration = Duration::from_millis(5);
+
+/// The partitions that are sealed at once. Each needs up to two chunks of memory.
+const CONCURRENCY: usize = 4;
+
+/// The partitions that this node has appended to since their last maintenance.
+#[derive(Default)]
+pub(crate) struct MaintenanceQueue {
+    appended: Mutex<BTreeMap<PartitionId, Partition>>,
+    urgent: Notify,
+}
+
+impl MaintenanceQueue {
+    pub(crate) fn push(&self, partition: &Partition, is_urgent: bool) {
+        self.appended.lock().insert(partition.id(), partition.clone());
+        if is_urgent {
+            self.urgent.notify_one();
+        }
+    }
+}
+
+/// Enforces retention and seals. Returns the partition with its topic's current settings.
+async fn trim_and_seal(store: &LogStore, partition: &Partition) -> Result<Partition, Error> {
+    // The time comes first: what is too old by it and by later settings has been too old at some moment, even after a pause.
+    let time = store.client.time().await?;
+    let mut state = store.state(partition).await?;
+    let partition =
+        Partition { topic: fresh_topic(store, &partition.topic.name).await?, index: partition.index };
+    if partition.topic.id != state.head.topic_id {
+        return Err(store.topic_is_gone(&partition));
+    }
+    enforce_retention(store, &partition, &mut state, time).await?;
+    seal(store, &partition, &mut state, time.latest_ms()).await?;
+    Ok(partition)
+}
+
+pub(crate) async fn maintain(store: &LogStore, partition: &Partition) -> Result<(), Error> {
+    // Compaction goes here, with the returned partition.
+    trim_and_seal(store, partition).await.map(drop)
+}
+
+pub(crate) async fn run(store: &LogStore, queue: &MaintenanceQueue, node: NodeId) -> Infallible {
+    let sweep_forever = async {
+        loop {
+            sleep(SWEEP_INTERVAL).await;
+            if let Err(error) = sweep(store, node).await {
+                tracing::debug!(%node, %error, "the sweep of partitions is retried");
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        never = maintain_appended(store, queue) => never,
+        never = sweep_forever => never,
+    }
+}
+
+async fn maintain_appended(store: &LogStore, queue: &MaintenanceQueue) -> Infallible {
+    loop {
+        let is_urgent = timeout(APPENDED_INTERVAL, queue.urgent.notified()).await.is_ok();
+        let appended = std::mem::take(&mut *queue.appended.lock());
+        let maintain = |partition: Partition| async move {
+            let result = trim_and_seal(store, &partition).await;
+            result.inspect_err(|error| report(&partition, error)).is_err()
+        };
+        let failures: Vec<bool> =
+            stream::iter(appended.into_values()).map(maintain).buffer_unordered(CONCURRENCY).collect().await;
+        if is_urgent && failures.contains(&true) {
+            sleep(APPENDED_INTERVAL).await;
+        }
+    }
+}
+
+fn leads(topology: &ClusterTopology, node: NodeId, key: &str) -> bool {
+    let group = topology.shard_groups[proto::shard_of(key.as_bytes(), topology.shards).0 as usize];
+    topology.groups.iter().any(|each| each.id == group && each.leader == Some(node))
+}
+
+async fn sweep(store: &LogStore, node: NodeId) -> Result<(), Error> {
+    let topology = store.reader.cluster().await?;
+    if leads(&topology, node, keys::PURGES)
+        && let Err(error) = purge_deleted_topics(store).await
+    {
+        tracing::debug!(%node, %error, "the purge of deleted topics is retried");
+    }
+    let topics = list_topics(store).await?;
+    let partitions = topics.into_iter().flat_map(|topic| topic.all_partitions());
+    let led: Vec<_> =
+        partitions.filter(|partition| leads(&topology, node, &partition.routing_key())).collect();
+    for partition in led {
+        if let Err(error) = maintain(store, &partition).await {
+            report(&partition, &error);
+        }
+        sleep(SWEEP_PAUSE).await;
+    }
+    Ok(())
+}
+
+fn report(partition: &Partition, error: &Error) {
+    let (topic, partition) = (&partition.topic.name, partition.index);
+    let needs_operator = match error {
+        Error::Store(error) => matches!(error.code, Code::InsufficientStorage | Code::Internal),
+        other => matches!(other, Error::Batch(_)),
+    };
+    if needs_operator {
+        tracing::warn!(topic, partition, %error, "a partition's maintenance failed");
+    } else {
+        tracing::debug!(topic, partition, %error, "a partition's maintenance is retried");
+    }
+}

@@ -1,0 +1,229 @@
+//! Access to the log's keys and chunks, which all other parts share.
+
+use crate::entry::{BatchRun, Entry, assign_offsets};
+use crate::error::Error;
+use crate::keys::{self, SPACE};
+use crate::state::{PartitionHead, PartitionState, PartitionTail};
+use crate::topic::{Partition, Topic};
+use bincode::Decode;
+use bytes::{Bytes, BytesMut};
+use chunks::{Blob, Chunks, StagedBlob};
+use client::{Client, Consistency, Operation, Range, Reply, Transaction};
+use futures_util::TryStreamExt;
+use parking_lot::Mutex;
+use rand::RngExt;
+use rand::rngs::StdRng;
+use record_batch::RecordBatch;
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a released blob stays readable. A reader that is slower looks the entry up again.
+const BLOB_GRACE: Duration = Duration::from_secs(10);
+
+/// The most keys that one request reads or one transaction deletes.
+pub(crate) const BATCH_KEYS: usize = 500;
+
+pub(crate) struct LogStore {
+    /// Creates the space on first use.
+    pub(crate) client: Client,
+    /// For reads in a cluster that may have no topics.
+    pub(crate) reader: Client,
+    pub(crate) chunks: Option<Chunks>,
+    /// By name, with the time at which the read began.
+    pub(crate) topic_cache: Mutex<HashMap<String, (Instant, Arc<Topic>)>>,
+    random: Mutex<StdRng>,
+}
+
+pub(crate) fn decode<T: Decode<()> + for<'a> bincode::BorrowDecode<'a, ()>>(
+    key: impl AsRef<[u8]>,
+    value: &[u8],
+) -> Result<T, Error> {
+    proto::decode(value).map_err(|error| Error::unreadable(key.as_ref(), error))
+}
+
+impl LogStore {
+    pub(crate) fn new(client: &Client, reader: &Client, chunks: Option<Chunks>, random: StdRng) -> Self {
+        let in_space = |client: &Client| client.space(SPACE).with_consistency(Consistency::Linearizable);
+        let (client, reader, random) = (in_space(client), in_space(reader), Mutex::new(random));
+        Self { client, reader, chunks, topic_cache: Mutex::default(), random }
+    }
+
+    pub(crate) fn random(&self) -> u64 {
+        self.random.lock().random()
+    }
+
+    /// Reads keys, in few requests.
+    pub(crate) async fn get_all(&self, keys: &[String]) -> Vec<Result<Option<Bytes>, Error>> {
+        let mut values = Vec::with_capacity(keys.len());
+        for batch in keys.chunks(BATCH_KEYS) {
+            let gets: Vec<_> = batch.iter().map(Operation::get).collect();
+            values.extend(self.client.batch(gets).await.into_iter().map(|reply| match reply? {
+                Reply::Value(value) => Ok(value.map(|value| value.bytes)),
+                _ => unreachable!("a get is answered with a value"),
+            }));
+        }
+        values
+    }
+
+    /// The error for a partition whose topic turns out to be deleted.
+    pub(crate) fn topic_is_gone(&self, partition: &Partition) -> Error {
+        self.topic_cache.lock().remove(&partition.topic.name);
+        Error::UnknownTopic(partition.topic.name.clone())
+    }
+
+    pub(crate) fn decode_head(
+        &self,
+        partition: &Partition,
+        value: Option<Bytes>,
+    ) -> Result<PartitionHead, Error> {
+        let head: Option<PartitionHead> = value.map(|value| decode(keys::HEADS, &value)).transpose()?;
+        head.filter(|head| head.topic_id == partition.topic.id).ok_or_else(|| self.topic_is_gone(partition))
+    }
+
+    pub(crate) async fn states(&self, partitions: &[Partition]) -> Vec<Result<PartitionState, Error>> {
+        let keys: Vec<_> = partitions.iter().flat_map(|each| [keys::tail(each), keys::head(each)]).collect();
+        let values = self.get_all(&keys).await;
+        let state = |(partition, values): (&Partition, &[Result<Option<Bytes>, Error>])| {
+            let head = self.decode_head(partition, values[1].clone()?)?;
+            let tail = values[0].clone()?.map(|value| decode::<PartitionTail>("tail", &value)).transpose()?;
+            let tail = tail.filter(|tail| tail.topic_id == head.topic_id);
+            Ok(PartitionState { head, tail: tail.ok_or_else(|| self.topic_is_gone(partition))? })
+        };
+        partitions.iter().zip(values.chunks(2)).map(state).collect()
+    }
+
+    pub(crate) async fn state(&self, partition: &Partition) -> Result<PartitionState, Error> {
+        self.states(std::slice::from_ref(partition)).await.remove(0)
+    }
+
+    /// Commits `transaction` together with a new tail, unless the stored tail differs from that of `state`. Returns whether it did,
+    /// and then updates `state`.
+    pub(crate) async fn commit_tail(
+        &self,
+        partition: &Partition,
+        state: &mut PartitionState,
+        mut tail: PartitionTail,
+        transaction: Transaction,
+    ) -> Result<bool, Error> {
+        tail.generation += 1;
+        let key = keys::tail(partition);
+        let transaction = transaction.space(SPACE).when_value(&key, proto::encode(&state.tail));
+        let held = transaction.put(&key, proto::encode(&tail)).commit().await?.held;
+        if held {
+            state.tail = tail;
+        }
+        Ok(held)
+    }
+
+    fn chunks(&self) -> Result<&Chunks, Error> {
+        self.chunks.as_ref().ok_or_else(|| Error::unavailable("this node has no disk for topics"))
+    }
+
+    /// Writes `pieces` as one blob that a key of the partition can commit.
+    pub(crate) async fn stage_blob(
+        &self,
+        partition: &Partition,
+        pieces: Vec<Bytes>,
+    ) -> Result<StagedBlob, Error> {
+        let bytes = pieces.iter().map(|piece| piece.len() as u64).sum();
+        let mut writer = self.chunks()?.create(partition.routing_key().as_bytes(), Some(bytes)).await?;
+        for piece in pieces {
+            writer.write(piece).await?;
+        }
+        Ok(writer.finish().await?)
+    }
+
+    /// Adds the release of `blobs`, which keys in the shard of `owner_key` have named.
+    pub(crate) async fn release_blobs(
+        &self,
+        transaction: Transaction,
+        owner_key: &[u8],
+        blobs: &[Blob],
+    ) -> Result<Transaction, Error> {
+        if blobs.is_empty() {
+            return Ok(transaction);
+        }
+        Ok(self.chunks()?.release_within(transaction, owner_key, blobs, BLOB_GRACE).await?.space(SPACE))
+    }
+
+    /// Reads adjacent runs of an entry. The batches have their offsets.
+    pub(crate) async fn read_runs(
+        &self,
+        entry: &Entry,
+        runs: &[BatchRun],
+    ) -> Result<Vec<RecordBatch>, Error> {
+        let (Some(first), Some(last)) = (runs.first(), runs.last()) else { return Ok(Vec::new()) };
+        let (start, end) = (first.position as usize, (last.position + last.length) as usize);
+        let stored = match entry.header.blob {
+            None => entry.inline.slice(start.min(entry.inline.len())..end.min(entry.inline.len())),
+            Some(blob) => {
+                concatenate(self.chunks()?.read(blob, start as u64..end as u64).try_collect().await?)
+            }
+        };
+        if stored.len() != end - start {
+            return Err(Error::unreadable(b"entry", "its index points beyond its batches"));
+        }
+        let mut batches = Vec::new();
+        for run in runs {
+            let at = run.position as usize - start;
+            let bytes = stored.slice(at..at + run.length as usize);
+            let bytes =
+                if entry.header.has_offsets { bytes } else { assign_offsets(bytes, run.base_offset)? };
+            for batch in RecordBatch::split(bytes) {
+                batches.push(batch?);
+            }
+        }
+        Ok(batches)
+    }
+
+    /// Reads all batches of an entry.
+    pub(crate) async fn read_entry(&self, entry: &Entry) -> Result<Vec<RecordBatch>, Error> {
+        self.read_runs(entry, &entry.header.runs).await
+    }
+
+    /// Lists a partition's entries, from the first that ends after `offset`.
+    pub(crate) fn scan_entries<'a>(&'a self, partition: &'a Partition, offset: u64) -> EntryScan<'a> {
+        EntryScan { store: self, partition, offset, page: VecDeque::new(), page_records: 4 }
+    }
+}
+
+/// Joins pieces, without a copy if there is one.
+pub(crate) fn concatenate(mut pieces: Vec<Bytes>) -> Bytes {
+    if pieces.len() == 1 {
+        return pieces.swap_remove(0);
+    }
+    let mut joined = BytesMut::with_capacity(pieces.iter().map(Bytes::len).sum());
+    pieces.iter().for_each(|piece| joined.extend_from_slice(piece));
+    joined.freeze()
+}
+
+/// A scan of entries. Maintenance may run between its pages: an entry then overlaps the previous one, or leaves a gap after it.
+pub(crate) struct EntryScan<'a> {
+    store: &'a LogStore,
+    partition: &'a Partition,
+    offset: u64,
+    page: VecDeque<client::Record>,
+    /// It grows, because a reader needs either a few large entries or many small ones.
+    page_records: u32,
+}
+
+impl EntryScan<'_> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Entry>, Error> {
+        if self.page.is_empty() {
+            let range = Range {
+                after: Some(keys::entry(self.partition, self.offset).into()),
+                page_records: self.page_records,
+                ..Range::prefix(keys::entries(self.partition))
+            };
+            let page = self.store.client.scan(range).next_page().await?;
+            self.page = page.map(|page| page.records).unwrap_or_default().into();
+            self.page_records = (self.page_records * 8).min(BATCH_KEYS as u32);
+        }
+        let Some(record) = self.page.pop_front() else { return Ok(None) };
+        let entry = Entry::decode(&record.key, &record.value)?;
+        self.offset = entry.header.end_offset;
+        Ok(Some(entry))
+    }
+}

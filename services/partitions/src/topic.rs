@@ -1,0 +1,114 @@
+//! Topics, partitions and their names.
+
+use crate::config::TopicConfig;
+use crate::error::Error;
+use std::sync::Arc;
+
+/// The most partitions of one topic. One transaction creates or deletes them all.
+pub const PARTITIONS_MAX: u32 = 1_000;
+
+/// The longest name of a topic, as in Kafka.
+pub const TOPIC_NAME_BYTES_MAX: usize = 249;
+
+/// A topic, as it was when it was read.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Topic {
+    /// Its name.
+    pub name: String,
+    /// Tells it from deleted topics of the same name. It is below 2^53, so JSON carries it exactly.
+    pub id: u64,
+    /// The number of its partitions.
+    pub partitions: u32,
+    /// Its settings.
+    pub config: TopicConfig,
+}
+
+impl Topic {
+    /// Its partitions, in order.
+    pub fn all_partitions(self: &Arc<Self>) -> impl Iterator<Item = Partition> + use<> {
+        let topic = self.clone();
+        (0..topic.partitions).map(move |index| Partition { topic: topic.clone(), index })
+    }
+}
+
+/// One partition of a topic. Operations on it fail once that topic is deleted, even if another has its name.
+#[derive(Clone, Debug)]
+pub struct Partition {
+    /// Its topic.
+    pub topic: Arc<Topic>,
+    /// Its number, from 0.
+    pub index: u32,
+}
+
+impl Partition {
+    /// Selects a partition of `topic`.
+    ///
+    /// # Errors
+    /// [`Error::UnknownPartition`].
+    pub fn new(topic: Arc<Topic>, index: u32) -> Result<Self, Error> {
+        if index >= topic.partitions {
+            return Err(Error::UnknownPartition { topic: topic.name.clone(), partition: index });
+        }
+        Ok(Self { topic, index })
+    }
+
+    /// A key of the partition's shard: its tag, as in `{orders/3}`.
+    pub fn routing_key(&self) -> String {
+        // A brace in the name would end the tag.
+        let name = self.topic.name.replace('%', "%25").replace('{', "%7B").replace('}', "%7D");
+        format!("{{{name}/{}}}", self.index)
+    }
+
+    pub(crate) fn id(&self) -> PartitionId {
+        (self.topic.id, self.index)
+    }
+}
+
+/// A topic's id and a partition's index.
+pub(crate) type PartitionId = (u64, u32);
+
+/// Checks a name by Kafka's rule.
+///
+/// # Errors
+/// [`Error::InvalidName`].
+pub fn check_topic_name(name: &str) -> Result<(), Error> {
+    check_name_length(name)?;
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if name == "." || name == ".." || !name.bytes().all(is_allowed) {
+        let rule =
+            "a topic's name consists of ASCII letters, digits, '.', '_' and '-', and is not '.' or '..'";
+        return Err(Error::InvalidName(format!("{rule}: {}", name.escape_debug())));
+    }
+    Ok(())
+}
+
+pub(crate) fn check_name_length(name: &str) -> Result<(), Error> {
+    if !(1..=TOPIC_NAME_BYTES_MAX).contains(&name.len()) {
+        let why =
+            format!("a topic's name has 1 to {TOPIC_NAME_BYTES_MAX} bytes, this one has {}", name.len());
+        return Err(Error::InvalidName(why));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_follow_kafkas_rule() {
+        for name in ["a", "orders.eu-1_b", "...", &"x".repeat(249)] {
+            assert!(check_topic_name(name).is_ok(), "{name}");
+        }
+        for name in ["", ".", "..", "a b", "a/b", "{a}", "ä", &"x".repeat(250)] {
+            assert!(check_topic_name(name).is_err(), "{name}");
+        }
+    }
+
+    #[test]
+    fn braces_in_a_name_do_not_end_the_tag() {
+        let topic = Topic { name: "a}%{".to_owned(), id: 1, partitions: 4, config: TopicConfig::default() };
+        assert_eq!(Partition::new(Arc::new(topic), 3).unwrap().routing_key(), "{a%7D%25%7B/3}");
+    }
+}
