@@ -2,18 +2,16 @@
 //!
 //! `FLOTILLA_TEST_FAULT_SECONDS` makes the faults last longer; the nodes then need about 10 MB of disk per second.
 
-mod network;
 mod uploader;
 
 use futures_util::{StreamExt, stream};
-use network::Network;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
-use tests::{Cluster, Dice, Ports, Shape, eventually, http};
+use tests::{Cluster, Dice, Fault, Network, Ports, Shape, eventually, http};
 use tokio::time::{Instant, sleep};
 use uploader::{BUCKET, Endpoint, History, POOL_BYTES, Protocol, Uploader, Workload};
 
@@ -26,19 +24,11 @@ const ACKNOWLEDGED_MIN: usize = 30;
 /// The uploads of each protocol that must succeed before the next fault, so that it hits a cluster at work.
 const PROGRESS: usize = 5;
 
-#[derive(Clone, Copy, Debug)]
-enum Fault {
-    Kill,
-    Pause,
-    Partition,
-}
-
 /// Every acknowledged file reads back byte for byte, even with one more node down, and every other file is absent or whole.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_acknowledged_file_is_lost() {
     let mut dice = Dice::roll("no_acknowledged_file_is_lost");
-    let seconds = std::env::var("FLOTILLA_TEST_FAULT_SECONDS").map_or(Ok(14), |text| text.parse());
-    let duration = Duration::from_secs(seconds.expect("FLOTILLA_TEST_FAULT_SECONDS is a whole number"));
+    let duration = Fault::test_duration(14);
     let (mut cluster, network, endpoints) = start_cluster().await;
     let workload = Arc::new(Workload {
         endpoints,
@@ -52,7 +42,7 @@ async fn no_acknowledged_file_is_lost() {
     let end = Instant::now() + duration;
     let acknowledged = || workload.acknowledged.each_ref().map(|count| count.load(Ordering::Relaxed));
     while Instant::now() < end || acknowledged().iter().any(|count| *count < ACKNOWLEDGED_MIN) {
-        for fault in [Fault::Kill, Fault::Pause, Fault::Partition] {
+        for fault in Fault::ALL {
             let before = acknowledged();
             let has_progressed =
                 || iter::zip(acknowledged(), before).all(|(now, before)| now >= before + PROGRESS);
@@ -60,7 +50,7 @@ async fn no_acknowledged_file_is_lost() {
             let victims: BTreeSet<u64> = (0..dice.within(1..3)).map(|_| dice.within(1..NODES + 1)).collect();
             let duration = Duration::from_millis(dice.within(1000..2600));
             println!("{fault:?} of {victims:?} for {duration:?}");
-            inject(fault, victims, duration, &mut cluster, &network).await;
+            fault.inject(&victims, &mut cluster, &network, async || sleep(duration).await).await;
         }
     }
     workload.is_over.store(true, Ordering::Relaxed);
@@ -99,35 +89,6 @@ async fn start_cluster() -> (Cluster, Network, Vec<Endpoint>) {
     })
     .await;
     (cluster, network, endpoints)
-}
-
-/// Applies `fault` to `victims` for `duration`, and ends it.
-async fn inject(
-    fault: Fault,
-    victims: BTreeSet<u64>,
-    duration: Duration,
-    cluster: &mut Cluster,
-    network: &Network,
-) {
-    match fault {
-        Fault::Kill => {
-            for &victim in &victims {
-                cluster.node(victim).kill().await;
-            }
-            sleep(duration).await;
-            cluster.start_all().await;
-        }
-        Fault::Pause => {
-            victims.iter().for_each(|&victim| cluster.node(victim).signal("STOP"));
-            sleep(duration).await;
-            victims.iter().for_each(|&victim| cluster.node(victim).signal("CONT"));
-        }
-        Fault::Partition => {
-            network.separate(victims);
-            sleep(duration).await;
-            network.separate(BTreeSet::new());
-        }
-    }
 }
 
 /// The file has the bytes of its last acknowledged upload, or of one whose outcome is unknown.

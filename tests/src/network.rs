@@ -1,9 +1,9 @@
 //! Partitions without privileges: a proxy at each node's peer address holds the bytes that would cross the partition, as TCP
 //! does while packets are dropped.
 
+use crate::{Cluster, Ports};
 use std::collections::BTreeSet;
 use std::io;
-use tests::{Cluster, Ports};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -14,11 +14,16 @@ const CALLER_OFFSET: usize = 26 + 8 + 2 + 1;
 /// The nodes on one side of the partition; all others are on the other side.
 type Minority = BTreeSet<u64>;
 
-pub(super) struct Network(watch::Sender<Minority>);
+/// The links between a cluster's nodes. Clients still reach every node.
+#[derive(Debug)]
+pub struct Network(watch::Sender<Minority>);
 
 impl Network {
     /// Moves each node of a cluster that is not started yet behind a proxy. The proxies end with the test's runtime.
-    pub(super) async fn interpose(cluster: &mut Cluster) -> Self {
+    ///
+    /// # Panics
+    /// If another process has taken a node's peer port.
+    pub async fn interpose(cluster: &mut Cluster) -> Self {
         let minority = watch::Sender::default();
         for node in 1..=cluster.nodes().len() as u64 {
             let (advertised, hidden) = (cluster.peer(node).to_owned(), Ports::take(1).address(0));
@@ -36,7 +41,7 @@ impl Network {
     }
 
     /// Cuts `minority` off from the other nodes; an empty set heals the partition.
-    pub(super) fn separate(&self, minority: Minority) {
+    pub(crate) fn separate(&self, minority: Minority) {
         self.0.send_replace(minority);
     }
 }
