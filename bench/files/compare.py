@@ -18,82 +18,36 @@ the page cache. The parts:
 
 from __future__ import annotations
 
-import argparse
 import math
 import re
-import signal
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
 import urllib.parse
-from collections import defaultdict
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
-from load import Connection, generate
+sys.path.append(str(Path(__file__).resolve().parents[1]))
 
-NODES = 3
-MIB = 1 << 20
-# Offsets from --port.
-S3, HTTP, PEER, MASTER, FILER, VOLUME, GRPC = 0, 3, 6, 9, 10, 11, 20
+from comparison.cluster import CLIENT, HTTP, MIB, NODES, Cluster, Options, new_cluster
+from comparison.load import Connection, generate
+from comparison.rounds import Comparison, Readings, absolute_path, argument_parser, clean_up_on_sigterm, timed
 
-Options = argparse.Namespace
-Readings = dict[str, float]
+# SeaweedFS's offsets from --port.
+MASTER, FILER, VOLUME, GRPC = 9, 10, 11, 20
 
 
-class Cluster:
-    """The processes of one system. They are killed, and their data deleted, when `stack` closes."""
-
-    def __init__(self, options: Options, stack: ExitStack) -> None:
-        self.options, self.stack, self.port = options, stack, options.port + S3
-        self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=options.data)))
-        self.pids: list[int] = []
-
-    def start(self, *command: str) -> None:
-        log = self.stack.enter_context((self.folder / "log").open("ab"))
-        process = self.stack.enter_context(subprocess.Popen(command, cwd=self.folder, stdout=log, stderr=log))
-        self.stack.callback(process.kill)
-        self.pids.append(process.pid)
-
-    def wait_for(self, port: int, request: Callable[[Connection], object]) -> None:
-        deadline = time.monotonic() + 60
-        while True:
-            try:
-                with Connection(port) as connection:
-                    request(connection)
-                return
-            except OSError as error:
-                if time.monotonic() > deadline:
-                    sys.exit(f"{(self.folder / 'log').read_text()[-3000:]}\nport {port} is not ready: {error}")
-                time.sleep(0.1)
-
-    def create_bucket(self) -> None:
-        self.wait_for(self.port, lambda connection: connection.put("/bench", 0))
-        self.wait_for(self.port, lambda connection: connection.put("/bench/first", MIB))
-
-    def memory_bytes(self, field: str) -> list[int]:
-        """A field of each process's /proc/PID/status."""
-        return [int(Path(f"/proc/{pid}/status").read_text().split(f"{field}:")[1].split()[0]) << 10 for pid in self.pids]
+def create_bucket(cluster: Cluster) -> None:
+    cluster.wait_for(cluster.port, lambda connection: connection.put("/bench", 0))
+    cluster.wait_for(cluster.port, lambda connection: connection.put("/bench/first", MIB))
 
 
 def start_flotilla(cluster: Cluster) -> None:
-    options = cluster.options
-
-    def address(offset: int) -> str:
-        return f"127.0.0.1:{options.port + offset}"
-
-    members = ",".join(f"{n + 1}={address(PEER + n)}/{address(HTTP + n)}" for n in range(NODES))
-    for n in range(NODES):
-        settings = ["services.s3.enabled=true", f"services.s3.listen={address(S3 + n)}", *options.set]
-        places = ["--data", f"n{n}", "--http-listen", address(HTTP + n), "--peer-listen", address(PEER + n)]
-        cluster.start(options.binary, "server", "--node", str(n + 1), "--members", members, *places, *(f"--set={s}" for s in settings))
-    for n in range(NODES):
-        cluster.wait_for(options.port + HTTP + n, lambda connection: connection.get_text("/readyz"))
-    cluster.create_bucket()
+    cluster.start_flotilla({"s3": CLIENT})
 
 
 def start_seaweedfs(cluster: Cluster) -> None:
@@ -116,28 +70,21 @@ def start_seaweedfs(cluster: Cluster) -> None:
     usage = subprocess.run([weed, "s3", "-h"], capture_output=True, text=True).stderr
     closed = [f"{flag}=0" for flag in re.findall(r"^  (-port\.\w+) int", usage, re.MULTILINE) if flag != "-port.grpc"]
     (cluster.folder / "s3.json").write_text('{"identities": [{"name": "anonymous", "actions": ["Admin", "Read", "Write", "List"]}]}')
-    start("s3", S3, filer, "-config=s3.json", f"-localSocket={cluster.folder}/s3.sock", *closed)
-    cluster.wait_for(port + S3, lambda connection: connection.get_text("/"))
+    start("s3", CLIENT, filer, "-config=s3.json", f"-localSocket={cluster.folder}/s3.sock", *closed)
+    cluster.wait_for(port + CLIENT, lambda connection: connection.get_text("/"))
     shell = [weed, "shell", master, filer]
     configure = "fs.configure -locationPrefix=/buckets/bench/ -replication=002 -fsync -apply\n"
     configured = subprocess.run(shell, input=configure, cwd=cluster.folder, capture_output=True, text=True, timeout=60)
     if not re.search(r'"fsync":\s+true', configured.stdout):
         sys.exit(f"cannot enable fsync in SeaweedFS: {configured.stdout}{configured.stderr}")
-    cluster.create_bucket()
 
 
 @contextmanager
 def running(start: Callable[[Cluster], None], options: Options) -> Iterator[Cluster]:
-    with ExitStack() as stack:
-        cluster = Cluster(options, stack)
+    with new_cluster(options) as cluster:
         start(cluster)
+        create_bucket(cluster)
         yield cluster
-
-
-def timed(action: Callable[[], object]) -> float:
-    start = time.monotonic()
-    action()
-    return time.monotonic() - start
 
 
 def fill(cluster: Cluster, prefix: str, size: int, count: int) -> None:
@@ -145,22 +92,15 @@ def fill(cluster: Cluster, prefix: str, size: int, count: int) -> None:
 
 
 def measure_syncs(cluster: Cluster) -> Readings:
-    puts, readings = 20, {}
-    for name, size in ("4 KiB", 4 << 10), ("1 MiB", MIB):
-        trace = cluster.folder / "trace"
-        command = ["strace", "-f", "-o", str(trace), "-e", "trace=fsync,fdatasync", *(f"--attach={pid}" for pid in cluster.pids)]
-        with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as strace, Connection(cluster.port) as connection:
-            try:
-                for _, line in zip(cluster.pids, strace.stderr or []):
-                    if "attached" not in line:
-                        sys.exit(line)
-                for n in range(puts):
-                    connection.put(f"/bench/synced/{size}-{n}", size)
-            finally:
-                strace.send_signal(signal.SIGINT)
-                strace.communicate()
-        readings[f"syncs per put of {name}"] = trace.read_text().count("sync(") / puts
-    return readings
+    puts = 20
+
+    def put_all(size: int) -> None:
+        with Connection(cluster.port) as connection:
+            for n in range(puts):
+                connection.put(f"/bench/synced/{size}-{n}", size)
+
+    sizes = {"4 KiB": 4 << 10, "1 MiB": MIB}
+    return {f"syncs per put of {name}": cluster.count_syncs(partial(put_all, size)) / puts for name, size in sizes.items()}
 
 
 def measure_rates(cluster: Cluster, name: str, size: int, connections: int) -> Readings:
@@ -247,33 +187,16 @@ PARTS: dict[str, Callable[[Cluster], Readings]] = {
 
 
 def compare(options: Options) -> None:
-    systems = [start_flotilla, start_seaweedfs] if options.weed else [start_flotilla]
-    results: dict[str, list[list[float]]] = defaultdict(lambda: [[] for _ in systems])
-
-    def record(side: int, readings: Readings) -> None:
-        for name, value in readings.items():
-            results[name][side].append(value)
-            print(f"{('flotilla', 'SeaweedFS')[side]}: {name}: {value:,.2f}", file=sys.stderr)
-
-    deadline = time.monotonic() + options.budget
+    comparison = Comparison(options, ["flotilla", "SeaweedFS"] if options.weed else ["flotilla"])
     if "latency" in options.parts:
         with running(start_flotilla, options) as cluster:
-            record(0, measure_latency(cluster))
-    for number in range(options.rounds):
-        start = time.monotonic()
-        parts = [part for part in PARTS if part in options.parts and (number == 0 or part not in ("listing", "syncs"))]
-        for side in sorted(range(len(systems)), reverse=number % 2 == 1) if parts else []:
-            with running(systems[side], options) as cluster:
+            comparison.record(0, measure_latency(cluster))
+    for number, side in comparison.turns():
+        if parts := [part for part in PARTS if part in options.parts and (number == 0 or part not in ("listing", "syncs"))]:
+            with running((start_flotilla, start_seaweedfs)[side], options) as cluster:
                 for part in parts:
-                    record(side, PARTS[part](cluster))
-        if 2 * time.monotonic() - start > deadline:
-            break
-    print("measure | rounds | flotilla | SeaweedFS | ratio within a round (range)")
-    for name, sides in results.items():
-        row = [name, str(len(sides[0])), *(f"{statistics.median(values):,.2f}" for values in sides if values)]
-        if ratios := sorted(ours / theirs for values in sides[1:] for ours, theirs in zip(sides[0], values) if theirs):
-            row.append(f"{statistics.median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})")
-        print(" | ".join(row))
+                    comparison.record(side, PARTS[part](cluster))
+    comparison.print_medians()
 
 
 def measure_object_memory(options: Options) -> None:
@@ -291,23 +214,15 @@ def measure_object_memory(options: Options) -> None:
 
 def main() -> None:
     parts = [*PARTS, "latency"]
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("binary", type=lambda path: str(Path(path).resolve()), help="flotilla, fully optimised")
-    parser.add_argument("--weed", type=lambda path: str(Path(path).resolve()), help="SeaweedFS's program; without it only flotilla runs")
+    parser = argument_parser(__doc__)
+    parser.add_argument("--weed", type=absolute_path, help="SeaweedFS's program; without it only flotilla runs")
     parser.add_argument("--parts", nargs="+", choices=parts, default=parts)
-    parser.add_argument("--set", action="append", default=[], metavar="SETTING=VALUE", help="for each flotilla node")
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--budget", type=float, default=225, help="no further round starts that would end after this many seconds")
-    parser.add_argument("--seconds", type=float, default=2, help="of each rate")
     parser.add_argument("--large-mib", type=int, default=1024)
     parser.add_argument("--keys", type=int, default=10_000)
     parser.add_argument("--objects", type=int, help="measure only the memory per object, with this many")
     parser.add_argument("--object-bytes", type=int, default=1, help="for --objects; up to 4096 they are stored in memory")
-    parser.add_argument("--data", type=Path, help="a folder on the disk to measure; default the temporary folder")
-    parser.add_argument("--port", type=int, default=8800, help="the first of 40 ports")
     options = parser.parse_args()
-    # Stops the servers and deletes their data.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    clean_up_on_sigterm()
     (measure_object_memory if options.objects else compare)(options)
 
 

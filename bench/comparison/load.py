@@ -1,4 +1,4 @@
-"""A minimal HTTP client and load generator for compare.py. An SDK would use more processor time than the servers."""
+"""A minimal HTTP client and load generator. An SDK would use more processor time than the servers."""
 
 from __future__ import annotations
 
