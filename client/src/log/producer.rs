@@ -1,7 +1,7 @@
 //! Appends records outside a transaction. Each call has its own idempotency key, so it can fail over without duplicates.
 
 use super::record::{Record, RecordJson};
-use super::topic::Topic;
+use super::topic::{Topic, name_missing_topic};
 use crate::failover::RetryAndTimeoutPolicy;
 use crate::{Client, Error};
 use serde::{Deserialize, Serialize};
@@ -46,7 +46,8 @@ impl Client {
         }
         let body = serde_json::to_vec(&RecordListJson { records }).expect("records can be written as JSON");
         let path = format!("{}&idempotency_key={call_id:032x}", topic.path_of("batch"));
-        let answer = self.send_http(&path, Some(body.into()), RetryAndTimeoutPolicy::Idempotent).await?;
+        let answer = self.send_http(&path, Some(body.into()), RetryAndTimeoutPolicy::Idempotent).await;
+        let answer = answer.map_err(|error| name_missing_topic(error, &topic.name))?;
         let RecordListJson { records } = serde_json::from_slice(&answer).map_err(Error::malformed_reply)?;
         Ok(records)
     }

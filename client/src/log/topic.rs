@@ -65,7 +65,8 @@ impl Client {
     /// [`Error::Rejected`], with [`Code::NotFound`] if there is no such topic; [`Error::Unavailable`].
     pub async fn describe_topic(&self, name: &str) -> Result<Topic, Error> {
         let path = format!("/v1/topics/{}?groups=false", url_escape(name));
-        let answer = self.send_http(&path, None, RetryAndTimeoutPolicy::Safe).await?;
+        let answer = self.send_http(&path, None, RetryAndTimeoutPolicy::Safe).await;
+        let answer = answer.map_err(|error| name_missing_topic(error, name))?;
         serde_json::from_slice(&answer).map_err(Error::malformed_reply)
     }
 }
@@ -111,5 +112,13 @@ impl Topic {
     /// A path below the topic, whose query makes the node refuse another topic of the same name.
     pub(super) fn path_of(&self, resource: &str) -> String {
         format!("/v1/topics/{}/{resource}?topic_id={}", url_escape(&self.name), self.id)
+    }
+}
+
+/// [`Error::NotFound`] speaks of a key; this names the topic instead.
+pub(super) fn name_missing_topic(error: Error, name: &str) -> Error {
+    match error {
+        Error::NotFound => Error::rejected(Code::NotFound, format!("the topic {name} does not exist")),
+        other => other,
     }
 }
