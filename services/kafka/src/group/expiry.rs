@@ -1,0 +1,76 @@
+//! The task that removes unused groups. An offset expires once its group has been empty, and the offset unchanged, for the
+//! retention time. An empty group goes with its last offset. Offsets of a group that no Kafka client has used never expire.
+
+use super::coordinator::with_group;
+use super::offsets::{OffsetStore, StoredOffset};
+use super::record::GroupRecord;
+use super::settings::GroupSettings;
+use super::store::{GroupFence, GroupStore, routing_key, store_failure};
+use crate::broker::Broker;
+use crate::error_code::ErrorCode;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Kafka's default for `offsets.retention.check.interval.ms`.
+const SWEEP_INTERVAL_MS_MAX: u64 = 10 * 60_000;
+
+/// Runs on every node, for the groups that the node coordinates.
+pub(crate) async fn expire_forever(broker: &Arc<Broker>) -> Infallible {
+    let retention_ms = GroupSettings::of(&broker.host).offsets_retention_ms;
+    loop {
+        sleep(Duration::from_millis(SWEEP_INTERVAL_MS_MAX.min(retention_ms / 4))).await;
+        if let Err(error) = sweep(broker, retention_ms).await {
+            tracing::debug!(%error, "cannot list the consumer groups to expire");
+        }
+    }
+}
+
+async fn sweep(broker: &Arc<Broker>, retention_ms: u64) -> Result<(), client::Error> {
+    let mut scan = GroupStore::of(&broker.host).scan();
+    while let Some(records) = scan.next_page().await? {
+        for record in records {
+            if broker.is_coordinator_of(routing_key(&record.group_id).as_bytes())
+                && let Err(code) = visit(broker, &record, retention_ms).await
+            {
+                tracing::debug!(group = record.group_id, ?code, "cannot expire a consumer group yet");
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn visit(broker: &Arc<Broker>, record: &GroupRecord, retention_ms: u64) -> Result<(), ErrorCode> {
+    if record.members.is_empty() {
+        return expire_empty_group(broker, record, retention_ms).await.map_err(store_failure);
+    }
+    // If the members died with their coordinator, nothing else loads the group and ends their sessions.
+    with_group(broker, &record.group_id, |_| Ok(())).await.map(drop)
+}
+
+async fn expire_empty_group(
+    broker: &Broker,
+    record: &GroupRecord,
+    retention_ms: u64,
+) -> Result<(), client::Error> {
+    let (group, now) = (record.group_id.as_str(), broker.host.cluster_time().await?);
+    if !now.has_passed(record.written_ms + retention_ms.min(SWEEP_INTERVAL_MS_MAX)) {
+        return Ok(());
+    }
+    let store = OffsetStore::of(&broker.host);
+    let offsets = store.read_all(group).await?;
+    let has_expired = |stored: &&StoredOffset| {
+        let committed_ms = stored.decode().map_or(0, |offset| now.to_cluster_ms(offset.committed_ms));
+        now.has_passed(committed_ms.max(record.written_ms).saturating_add(retention_ms))
+    };
+    let expired: Vec<_> = offsets.iter().filter(has_expired).map(StoredOffset::to_deletion).collect();
+    let fence = GroupFence::of(group, Some(record));
+    if store.write(&fence, &expired).await?
+        && expired.len() == offsets.len()
+        && GroupStore::of(&broker.host).delete(&fence, group).await?
+    {
+        tracing::info!(group, offsets = expired.len(), "removed an unused consumer group");
+    }
+    Ok(())
+}

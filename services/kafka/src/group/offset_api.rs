@@ -1,0 +1,314 @@
+//! OffsetCommit, OffsetFetch and OffsetDelete. Each needs the right to read the offsets' topics.
+
+use super::access::{check_group_id, with_authorized_group};
+use super::coordinator::LoadedGroup;
+use super::machine::MemberClaim;
+use super::offsets::{OffsetChange, OffsetStore};
+use super::record::GroupState;
+use super::store::{space_client, store_failure};
+use super::subscription::{ANY_TOPIC, CONSUMER, subscribed_topics};
+use crate::codec::message;
+use crate::context::RequestContext;
+use crate::error_code::ErrorCode;
+use crate::pending_offsets::unstable_partitions;
+use client::log::{CommittedOffset, offset_key};
+use service_host::Right;
+use service_partitions::Error;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Kafka's default for `offset.metadata.max.bytes`.
+const METADATA_BYTES_MAX: usize = 4096;
+
+/// How often a commit checks its member, when the group keeps changing between the check and the write.
+const COMMIT_ATTEMPTS_MAX: usize = 5;
+
+message! {
+    struct OffsetCommitRequest {
+        group_id: String,
+        generation_id: i32,
+        member_id: String,
+        group_instance_id: Option<String> [7..],
+        /// Ignored, as by Kafka from version 5 on: the node's setting applies.
+        retention_time_ms: i64 [..=4] = -1,
+        topics: Vec<CommitTopic>,
+    }
+    struct CommitTopic { name: String, partitions: Vec<CommitPartition> }
+    struct CommitPartition { index: i32, offset: i64, leader_epoch: i32 [6..] = -1, metadata: Option<String> }
+    struct OffsetCommitResponse { throttle_time_ms: i32 [3..], topics: Vec<TopicErrors> }
+    struct TopicErrors { name: String, partitions: Vec<PartitionError> }
+    struct PartitionError { index: i32, error_code: ErrorCode }
+
+    struct OffsetFetchRequest { group_id: String, topics: Option<Vec<TopicIndexes>>, require_stable: bool [7..] }
+    struct TopicIndexes { name: String, indexes: Vec<i32> }
+    struct OffsetFetchResponse { throttle_time_ms: i32 [3..], topics: Vec<TopicOffsets>, error_code: ErrorCode [2..] }
+    struct TopicOffsets { name: String, partitions: Vec<PartitionOffset> }
+    struct PartitionOffset {
+        index: i32,
+        offset: i64 = -1,
+        leader_epoch: i32 [5..] = -1,
+        metadata: String,
+        error_code: ErrorCode,
+    }
+
+    struct OffsetDeleteRequest { group_id: String, topics: Vec<TopicIndexes> }
+    struct OffsetDeleteResponse { error_code: ErrorCode, throttle_time_ms: i32, topics: Vec<TopicErrors> }
+}
+
+pub(crate) async fn offset_commit(
+    context: &RequestContext,
+    request: OffsetCommitRequest,
+) -> OffsetCommitResponse {
+    let (mut topics, mut accepted) = (Vec::new(), BTreeMap::new());
+    let mut lookup = FreshTopicLookup::new(context);
+    for CommitTopic { name, partitions } in request.topics {
+        let mut results = Vec::new();
+        for CommitPartition { index, offset, leader_epoch, metadata } in partitions {
+            let metadata = metadata.unwrap_or_default();
+            let error_code = match lookup.partition(&name, index).await {
+                Err(error_code) => error_code,
+                Ok(_) if metadata.len() > METADATA_BYTES_MAX => ErrorCode::OffsetMetadataTooLarge,
+                Ok((topic_id, index)) => {
+                    let offset =
+                        CommittedOffset { offset, topic_id, metadata, leader_epoch, committed_ms: 0 };
+                    accepted.insert((name.clone(), index), offset);
+                    ErrorCode::None
+                }
+            };
+            results.push(PartitionError { index, error_code });
+        }
+        topics.push(TopicErrors { name, partitions: results });
+    }
+    let claim = MemberClaim {
+        member_id: request.member_id,
+        instance_id: request.group_instance_id,
+        generation: request.generation_id,
+    };
+    if !accepted.is_empty()
+        && let Err(error_code) = commit(context, &request.group_id, &claim, accepted).await
+    {
+        let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+        partitions
+            .filter(|each| each.error_code == ErrorCode::None)
+            .for_each(|each| each.error_code = error_code);
+    }
+    OffsetCommitResponse { throttle_time_ms: 0, topics }
+}
+
+async fn commit(
+    context: &RequestContext,
+    group_id: &str,
+    claim: &MemberClaim,
+    offsets: BTreeMap<(String, u32), CommittedOffset>,
+) -> Result<(), ErrorCode> {
+    let host = &context.broker.host;
+    let committed_ms = host.cluster_time().await.map_err(store_failure)?.agreed_unix_ms();
+    let topics: BTreeSet<_> = offsets.keys().map(|(topic, _)| topic.clone()).collect();
+    let put = |((topic, index), offset): ((String, u32), CommittedOffset)| {
+        OffsetChange::Put(
+            offset_key(group_id, &topic, index),
+            CommittedOffset { committed_ms, ..offset }.encode(),
+        )
+    };
+    let changes: Vec<_> = offsets.into_iter().map(put).collect();
+    for _ in 0..COMMIT_ATTEMPTS_MAX {
+        let (claim, topics) = (claim.clone(), topics.clone());
+        let admit =
+            move |loaded: &mut LoadedGroup| loaded.group.admit_commit(&claim, topics, false, loaded.now_ms);
+        let ((), fence) = with_authorized_group(context, group_id, admit).await?;
+        if OffsetStore::of(host).write(&fence, &changes).await.map_err(store_failure)? {
+            return Ok(());
+        }
+    }
+    Err(ErrorCode::CoordinatorLoadInProgress)
+}
+
+/// Finds the topics of one request, if its caller may read them. It reads each once, and not from the cache: an offset that is
+/// stored or judged with the id of a deleted topic would be lost.
+struct FreshTopicLookup<'a> {
+    context: &'a RequestContext,
+    /// Ids and partition counts; `None` for a topic that does not exist.
+    found: BTreeMap<String, Option<(u64, u32)>>,
+    /// A failure of the store answers for the rest of the request, since each further one could take a timeout.
+    has_outage: bool,
+}
+
+impl<'a> FreshTopicLookup<'a> {
+    fn new(context: &'a RequestContext) -> Self {
+        let has_outage = context.broker.view().is_none_or(|view| !view.is_connected);
+        Self { context, found: BTreeMap::new(), has_outage }
+    }
+
+    /// The topic's id and the partition's index.
+    async fn partition(&mut self, topic: &str, index: i32) -> Result<(u64, u32), ErrorCode> {
+        let (topic_id, count) = self.topic(topic).await?;
+        let index = u32::try_from(index).ok().filter(|index| *index < count);
+        Ok((topic_id, index.ok_or(ErrorCode::UnknownTopicOrPartition)?))
+    }
+
+    /// The topic's id and partition count.
+    async fn topic(&mut self, name: &str) -> Result<(u64, u32), ErrorCode> {
+        self.context.authorize_topic(Right::Read, name)?;
+        if !self.has_outage && !self.found.contains_key(name) {
+            match self.context.broker.log.fresh_topic(name).await {
+                Err(Error::Store(_)) => self.has_outage = true,
+                read => drop(
+                    self.found.insert(name.to_owned(), read.ok().map(|topic| (topic.id, topic.partitions))),
+                ),
+            }
+        }
+        self.found.get(name).ok_or(ErrorCode::NotCoordinator)?.ok_or(ErrorCode::UnknownTopicOrPartition)
+    }
+}
+
+/// Any node answers: the offsets are read from the store.
+pub(crate) async fn offset_fetch(
+    context: &RequestContext,
+    request: OffsetFetchRequest,
+) -> OffsetFetchResponse {
+    match fetch(context, &request).await {
+        Ok(topics) => OffsetFetchResponse { topics, ..OffsetFetchResponse::default() },
+        Err(error_code) => {
+            // Version 1 has error codes only for partitions.
+            let topics = request.topics.filter(|_| context.version < 2).unwrap_or_default();
+            let topics =
+                topics.into_iter().map(|topic| without_offsets(topic.name, topic.indexes, error_code));
+            OffsetFetchResponse { throttle_time_ms: 0, topics: topics.collect(), error_code }
+        }
+    }
+}
+
+fn without_offsets(
+    name: String,
+    indexes: impl IntoIterator<Item = i32>,
+    error_code: ErrorCode,
+) -> TopicOffsets {
+    let partition = |index| PartitionOffset { index, error_code, ..PartitionOffset::default() };
+    TopicOffsets { name, partitions: indexes.into_iter().map(partition).collect() }
+}
+
+async fn fetch(
+    context: &RequestContext,
+    request: &OffsetFetchRequest,
+) -> Result<Vec<TopicOffsets>, ErrorCode> {
+    let (host, group_id) = (&context.broker.host, request.group_id.as_str());
+    check_group_id(group_id)?;
+    let unstable = match request.require_stable {
+        true => unstable_partitions(&space_client(host.client(), crate::SPACE), group_id)
+            .await
+            .map_err(store_failure)?,
+        false => BTreeSet::new(),
+    };
+    let mut wanted: BTreeMap<String, BTreeSet<i32>> = BTreeMap::new();
+    for topic in request.topics.iter().flatten() {
+        wanted.entry(topic.name.clone()).or_default().extend(&topic.indexes);
+    }
+    if request.topics.is_none() {
+        for stored in OffsetStore::of(host).read_all(group_id).await.map_err(store_failure)? {
+            wanted.entry(stored.key.topic).or_default().insert(stored.key.partition.cast_signed());
+        }
+    }
+    let (mut lookup, mut topics) = (FreshTopicLookup::new(context), Vec::new());
+    for (name, indexes) in wanted {
+        topics.push(fetch_topic(&mut lookup, group_id, name, indexes, &unstable).await?);
+    }
+    if request.topics.is_none() {
+        let is_shown =
+            |each: &PartitionOffset| each.offset >= 0 || each.error_code == ErrorCode::UnstableOffsetCommit;
+        topics.iter_mut().for_each(|topic| topic.partitions.retain(is_shown));
+        topics.retain(|topic| !topic.partitions.is_empty());
+    }
+    Ok(topics)
+}
+
+/// A partition without an offset is no error, even if it does not exist.
+async fn fetch_topic(
+    lookup: &mut FreshTopicLookup<'_>,
+    group_id: &str,
+    name: String,
+    indexes: BTreeSet<i32>,
+    unstable: &BTreeSet<(String, u32)>,
+) -> Result<TopicOffsets, ErrorCode> {
+    let (topic_id, count) = match lookup.topic(&name).await {
+        Ok(found) => found,
+        Err(ErrorCode::UnknownTopicOrPartition) => {
+            return Ok(without_offsets(name, indexes, ErrorCode::None));
+        }
+        Err(error_code @ ErrorCode::TopicAuthorizationFailed) => {
+            return Ok(without_offsets(name, indexes, error_code));
+        }
+        Err(error_code) => return Err(error_code),
+    };
+    let existing: Vec<_> =
+        indexes.iter().map(|index| index.cast_unsigned()).filter(|index| *index < count).collect();
+    let offsets = OffsetStore::of(&lookup.context.broker.host)
+        .read(group_id, &name, &existing)
+        .await
+        .map_err(store_failure)?;
+    let mut offsets: BTreeMap<_, _> = existing.into_iter().zip(offsets).collect();
+    let mut topic = without_offsets(name, indexes, ErrorCode::None);
+    for partition in &mut topic.partitions {
+        let index = partition.index.cast_unsigned();
+        if unstable.contains(&(topic.name.clone(), index)) {
+            partition.error_code = ErrorCode::UnstableOffsetCommit;
+        } else if let Some(stored) =
+            offsets.remove(&index).flatten().filter(|stored| stored.topic_id == topic_id)
+        {
+            partition.offset = stored.offset;
+            partition.leader_epoch = stored.leader_epoch;
+            partition.metadata = stored.metadata;
+        }
+    }
+    Ok(topic)
+}
+
+pub(crate) async fn offset_delete(
+    context: &RequestContext,
+    request: OffsetDeleteRequest,
+) -> OffsetDeleteResponse {
+    match delete(context, request).await {
+        Ok(topics) => OffsetDeleteResponse { topics, ..OffsetDeleteResponse::default() },
+        Err(error_code) => OffsetDeleteResponse { error_code, ..OffsetDeleteResponse::default() },
+    }
+}
+
+async fn delete(
+    context: &RequestContext,
+    request: OffsetDeleteRequest,
+) -> Result<Vec<TopicErrors>, ErrorCode> {
+    let (store, group_id) = (OffsetStore::of(&context.broker.host), request.group_id.as_str());
+    let (subscribed, fence) = with_authorized_group(context, group_id, current_subscriptions).await?;
+    if !fence.is_stored() && store.read_all(group_id).await.map_err(store_failure)?.is_empty() {
+        return Err(ErrorCode::GroupIdNotFound);
+    }
+    let (mut topics, mut keys) = (Vec::new(), BTreeSet::new());
+    let mut lookup = FreshTopicLookup::new(context);
+    for TopicIndexes { name, indexes } in request.topics {
+        let mut partitions = Vec::new();
+        for index in indexes {
+            let error_code = match lookup.partition(&name, index).await {
+                Err(error_code) => error_code,
+                Ok(_) if subscribed.contains(&name) || subscribed.contains(ANY_TOPIC) => {
+                    ErrorCode::GroupSubscribedToTopic
+                }
+                Ok((_, index)) => {
+                    keys.insert(offset_key(group_id, &name, index));
+                    ErrorCode::None
+                }
+            };
+            partitions.push(PartitionError { index, error_code });
+        }
+        topics.push(TopicErrors { name, partitions });
+    }
+    let deletions: Vec<_> = keys.into_iter().map(OffsetChange::Delete).collect();
+    let is_deleted = store.write(&fence, &deletions).await.map_err(store_failure)?;
+    if is_deleted { Ok(topics) } else { Err(ErrorCode::CoordinatorLoadInProgress) }
+}
+
+/// The topics whose offsets the group's members are using.
+fn current_subscriptions(loaded: &mut LoadedGroup) -> Result<BTreeSet<String>, ErrorCode> {
+    let summary = loaded.group.summary();
+    if summary.state != GroupState::Empty && summary.protocol_type != CONSUMER {
+        return Err(ErrorCode::NonEmptyGroup);
+    }
+    Ok(loaded.group.members().flat_map(|member| subscribed_topics(CONSUMER, &member.protocols)).collect())
+}

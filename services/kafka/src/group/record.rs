@@ -1,0 +1,144 @@
+//! The stored form of a group: all that another coordinator needs to continue without a rebalance. It is one value, in the
+//! encoding of [`proto::encode`], so the order of fields and variants is a format.
+
+use bincode::{Decode, Encode};
+use std::collections::BTreeSet;
+
+/// The most bytes of members and assignments. With the topics and the group's own names, a record stays below 1 MiB.
+pub(super) const GROUP_BYTES_MAX: usize = 960 << 10;
+
+/// The part of [`GROUP_BYTES_MAX`] that members may fill by joining; the rest is left for their assignments.
+pub(super) const MEMBERS_BYTES_MAX: usize = 704 << 10;
+
+/// An upper bound for the encoding of a length or a timeout.
+const NUMBER_BYTES_MAX: usize = 5;
+
+/// The phases of the classic group protocol, as Kafka names them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) enum GroupState {
+    /// The group has no members, but may have offsets.
+    #[default]
+    Empty,
+    /// The coordinator waits for every member's `JoinGroup`.
+    PreparingRebalance,
+    /// The coordinator waits for the leader's `SyncGroup`.
+    CompletingRebalance,
+    /// Every member has an assignment.
+    Stable,
+}
+
+impl GroupState {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Empty => "Empty",
+            Self::PreparingRebalance => "PreparingRebalance",
+            Self::CompletingRebalance => "CompletingRebalance",
+            Self::Stable => "Stable",
+        }
+    }
+}
+
+/// What a group is apart from its members.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) struct GroupSummary {
+    pub state: GroupState,
+    pub generation: i32,
+    /// `consumer` for consumers; empty if the group has only ever committed offsets.
+    pub protocol_type: String,
+    /// The protocol of this generation, which for consumers is the assignor.
+    pub protocol: Option<String>,
+    pub leader: Option<String>,
+    /// The topics that a token must be able to read to use the group.
+    pub topics: BTreeSet<String>,
+}
+
+/// A protocol that a member supports, with what the leader needs to know about the member to run it.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(super) struct MemberProtocol {
+    pub name: String,
+    pub metadata: Vec<u8>,
+}
+
+/// A member as it described itself in its last `JoinGroup`, and its assignment.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) struct MemberRecord {
+    pub id: String,
+    /// Set for a static member, which keeps its assignment when it restarts.
+    pub instance_id: Option<String>,
+    pub client_id: String,
+    pub client_host: String,
+    pub session_timeout_ms: u32,
+    pub rebalance_timeout_ms: u32,
+    /// In the member's order of preference.
+    pub protocols: Vec<MemberProtocol>,
+    /// Empty unless the group is stable.
+    pub assignment: Vec<u8>,
+}
+
+impl MemberRecord {
+    pub(super) fn metadata(&self, protocol: &str) -> Option<&[u8]> {
+        self.protocols.iter().find(|each| each.name == protocol).map(|each| each.metadata.as_slice())
+    }
+
+    /// An upper bound for the encoded size without the assignment's bytes.
+    pub(super) fn joined_bytes(&self) -> usize {
+        let names = [&self.id, &self.client_id, &self.client_host].into_iter().chain(&self.instance_id);
+        let protocol_bytes =
+            |protocol: &MemberProtocol| protocol.name.len() + protocol.metadata.len() + 2 * NUMBER_BYTES_MAX;
+        names.map(String::len).sum::<usize>()
+            + self.protocols.iter().map(protocol_bytes).sum::<usize>()
+            + 9 * NUMBER_BYTES_MAX
+    }
+}
+
+/// The value of a group's key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) struct GroupRecord {
+    pub group_id: String,
+    /// A value that no other write of this group has. The group's fence key holds the same.
+    pub fencing_token: String,
+    /// The cluster time of the write. An empty group expires counting from here.
+    pub written_ms: u64,
+    pub summary: GroupSummary,
+    pub members: Vec<MemberRecord>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Nodes of other releases read these bytes.
+    #[test]
+    fn golden_record() {
+        let member = MemberRecord {
+            id: "m".into(),
+            instance_id: Some("i".into()),
+            client_id: "c".into(),
+            client_host: "h".into(),
+            session_timeout_ms: 7,
+            rebalance_timeout_ms: 8,
+            protocols: vec![MemberProtocol { name: "r".into(), metadata: vec![9] }],
+            assignment: vec![10],
+        };
+        assert!(proto::encode(&member).len() <= member.joined_bytes());
+        let summary = GroupSummary {
+            state: GroupState::Stable,
+            generation: 2,
+            protocol_type: "p".into(),
+            protocol: Some("r".into()),
+            leader: Some("m".into()),
+            topics: ["t".to_owned()].into(),
+        };
+        let record = GroupRecord {
+            group_id: "g".into(),
+            fencing_token: "f".into(),
+            written_ms: 5,
+            summary,
+            members: vec![member],
+        };
+        let golden = b"\x01\x01g\x01f\x05\x03\x04\x01p\x01\x01r\x01\x01m\x01\x01t\
+            \x01\x01m\x01\x01i\x01c\x01h\x07\x08\x01\x01r\x01\x09\x01\x0a";
+        assert_eq!(proto::encode(&record), golden);
+        assert_eq!(proto::decode(golden), Ok(record));
+    }
+}

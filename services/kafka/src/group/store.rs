@@ -1,0 +1,128 @@
+//! Groups in the store. `groups/{GROUP}` holds a [`GroupRecord`], and `group-fences/{GROUP}` that record's fencing token alone,
+//! so that a heartbeat or a commit can check it without moving the record. Both share a shard with the group's offsets, and
+//! change together, on condition of the old token.
+
+use super::record::GroupRecord;
+use crate::SPACE;
+use crate::error_code::ErrorCode;
+use client::{Client, Code, Consistency, Error, Range, Scan, Transaction, WritePrecondition};
+use service_host::Host;
+use service_recipes::missing_space_as_empty;
+use std::time::Duration;
+
+const RECORDS: &str = "groups/";
+const FENCES: &str = "group-fences/";
+
+/// Long enough for an election, and short enough for a member to find another coordinator within its session.
+const DEADLINE: Duration = Duration::from_secs(4);
+
+/// The key that decides which broker coordinates a group.
+pub(crate) fn routing_key(group_id: &str) -> String {
+    key(RECORDS, group_id)
+}
+
+fn key(prefix: &str, group_id: &str) -> String {
+    let offsets = client::log::group_offsets_prefix(group_id);
+    format!("{prefix}{{{}}}", String::from_utf8_lossy(proto::hashed_part(offsets.as_bytes())))
+}
+
+/// A linearizable client for `space`, with the deadline of all requests for groups.
+pub(super) fn space_client(client: &Client, space: &str) -> Client {
+    let client = client.space(space).with_consistency(Consistency::Linearizable);
+    client.with_deadline(DEADLINE).expect("the deadline is within the client's limit")
+}
+
+/// The code that makes a client look for the coordinator again and retry.
+pub(super) fn store_failure(error: Error) -> ErrorCode {
+    match error {
+        Error::Rejected { .. } => tracing::warn!(%error, "the store refused a request for a consumer group"),
+        _ => tracing::debug!(%error, "the store did not answer a request for a consumer group"),
+    }
+    ErrorCode::NotCoordinator
+}
+
+/// One stored state of a group. A write that it guards takes effect only while the group has the same generation, members and
+/// coordinator.
+#[derive(Clone, Debug)]
+pub(crate) struct GroupFence {
+    key: String,
+    /// `None` for a group that is not stored.
+    token: Option<String>,
+}
+
+impl GroupFence {
+    pub(super) fn of(group_id: &str, record: Option<&GroupRecord>) -> Self {
+        Self { key: key(FENCES, group_id), token: record.map(|record| record.fencing_token.clone()) }
+    }
+
+    pub(super) fn is_stored(&self) -> bool {
+        self.token.is_some()
+    }
+
+    /// Adds the fence's condition, and leaves the transaction in the space of groups.
+    pub(crate) fn guard(&self, transaction: Transaction) -> Transaction {
+        match &self.token {
+            Some(token) => transaction.space(SPACE).when_value(&self.key, token),
+            None => transaction.space(SPACE).when(&self.key, WritePrecondition::Absent),
+        }
+    }
+}
+
+/// Reads and writes group records. Only a write creates their space.
+pub(super) struct GroupStore {
+    reader: Client,
+    writer: Client,
+}
+
+impl GroupStore {
+    pub(super) fn of(host: &Host) -> Self {
+        Self { reader: space_client(host.client(), SPACE), writer: space_client(&host.space(), SPACE) }
+    }
+
+    pub(super) async fn load(&self, group_id: &str) -> Result<Option<GroupRecord>, Error> {
+        let value = missing_space_as_empty(self.reader.get(key(RECORDS, group_id)).await)?;
+        value.map(|value| decode(&value.bytes)).transpose()
+    }
+
+    pub(super) async fn is_current(&self, fence: &GroupFence) -> Result<bool, Error> {
+        let value = missing_space_as_empty(self.reader.get(&fence.key).await)?;
+        Ok(value.as_ref().map(|value| &value.bytes[..]) == fence.token.as_ref().map(String::as_bytes))
+    }
+
+    /// A transaction that `fence` guards.
+    pub(super) fn transaction(&self, fence: &GroupFence) -> Transaction {
+        fence.guard(self.writer.transaction())
+    }
+
+    /// Replaces the state that `fence` stands for; false if another has replaced it before.
+    pub(super) async fn save(&self, fence: &GroupFence, record: &GroupRecord) -> Result<bool, Error> {
+        let transaction = self.transaction(fence).put(&fence.key, &record.fencing_token);
+        Ok(transaction.put(key(RECORDS, &record.group_id), proto::encode(record)).commit().await?.held)
+    }
+
+    /// Deletes the state that `fence` stands for; false if another has replaced it.
+    pub(super) async fn delete(&self, fence: &GroupFence, group_id: &str) -> Result<bool, Error> {
+        Ok(self.transaction(fence).delete(&fence.key).delete(key(RECORDS, group_id)).commit().await?.held)
+    }
+
+    pub(super) fn scan(&self) -> GroupScan {
+        GroupScan(self.reader.scan(Range::prefix(RECORDS)))
+    }
+}
+
+/// The records of all groups, page by page.
+pub(super) struct GroupScan(Scan);
+
+impl GroupScan {
+    pub(super) async fn next_page(&mut self) -> Result<Option<Vec<GroupRecord>>, Error> {
+        let page = missing_space_as_empty(self.0.next_page().await)?;
+        page.map(|page| page.records.iter().map(|record| decode(&record.value)).collect()).transpose()
+    }
+}
+
+fn decode(bytes: &[u8]) -> Result<GroupRecord, Error> {
+    proto::decode(bytes).map_err(|error| Error::Rejected {
+        code: Code::Internal,
+        message: format!("the record of a consumer group is unreadable: {error}"),
+    })
+}

@@ -1,0 +1,87 @@
+//! The topics that a group uses, which decide who may use the group. Consumers name theirs at the start of their protocol
+//! metadata: a version of two bytes, a count of four, and each name behind a length of two.
+
+use super::record::MemberProtocol;
+use std::collections::BTreeSet;
+
+/// The protocol type of consumers.
+pub(super) const CONSUMER: &str = "consumer";
+
+/// Stands for topics that the coordinator cannot tell. Tokens are limited by prefix, so only one that reads all topics reads
+/// the empty name.
+pub(super) const ANY_TOPIC: &str = "";
+
+/// The most bytes of a group's stored topic names; a group with more needs a token for all topics.
+const TOPICS_BYTES_MAX: usize = 48 << 10;
+
+/// The topics that a member subscribes to in any of its protocols.
+pub(super) fn subscribed_topics(protocol_type: &str, protocols: &[MemberProtocol]) -> BTreeSet<String> {
+    let topics_of = |protocol: &MemberProtocol| {
+        let topics = (protocol_type == CONSUMER).then(|| parse_topics(&protocol.metadata)).flatten();
+        topics.unwrap_or_else(|| vec![ANY_TOPIC.to_owned()])
+    };
+    protocols.iter().flat_map(topics_of).collect()
+}
+
+/// Adds to a group's topics, within the bound of their size.
+pub(super) fn add_topics(topics: &mut BTreeSet<String>, added: impl IntoIterator<Item = String>) {
+    topics.extend(added);
+    if topics.contains(ANY_TOPIC)
+        || topics.iter().map(|name| name.len() + 3).sum::<usize>() > TOPICS_BYTES_MAX
+    {
+        *topics = [ANY_TOPIC.to_owned()].into();
+    }
+}
+
+fn parse_topics(metadata: &[u8]) -> Option<Vec<String>> {
+    let (count, mut rest) = metadata.get(2..)?.split_first_chunk()?;
+    let mut topics = Vec::new();
+    for _ in 0..u32::from_be_bytes(*count) {
+        let (length, after_length) = rest.split_first_chunk()?;
+        let (name, after_name) = after_length.split_at_checked(u16::from_be_bytes(*length).into())?;
+        topics.push(str::from_utf8(name).ok()?.to_owned());
+        rest = after_name;
+    }
+    Some(topics)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    fn topics(protocol_type: &str, metadata: &[u8]) -> Vec<String> {
+        let protocols = [MemberProtocol { name: "range".into(), metadata: metadata.to_vec() }];
+        subscribed_topics(protocol_type, &protocols).into_iter().collect()
+    }
+
+    /// Later versions only add fields behind the topics. Metadata that cannot be read may name any topic.
+    #[test]
+    fn topics_are_read_from_consumers_only() {
+        let metadata = b"\0\x09\0\0\0\x02\0\x01b\0\x01a and more";
+        assert_eq!(topics(CONSUMER, metadata), ["a", "b"]);
+        assert_eq!(topics("connect", metadata), [ANY_TOPIC]);
+        assert_eq!(topics(CONSUMER, &metadata[..11]), [ANY_TOPIC]);
+        assert_eq!(topics(CONSUMER, b"\0\0\xff\xff\xff\xff"), [ANY_TOPIC]);
+    }
+
+    /// Too many topics make the rule stricter, never laxer.
+    #[test]
+    fn many_topics_become_any_topic() {
+        let mut topics = BTreeSet::new();
+        add_topics(&mut topics, (0..50_000).map(|number| number.to_string()));
+        add_topics(&mut topics, ["more".to_owned()]);
+        assert_eq!(topics, [ANY_TOPIC.to_owned()].into());
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        /// No metadata panics, or yields more than it holds.
+        #[test]
+        fn any_metadata_is_safe(metadata in prop::collection::vec(prop_oneof![4 => 0..3_u8, 1 => any::<u8>()], 0..40)) {
+            prop_assert!(topics(CONSUMER, &metadata).concat().len() <= metadata.len());
+        }
+    }
+}
