@@ -37,7 +37,8 @@ pub(crate) enum TokenCommand {
         /// The role: read, write, admin, or backup (take backups, change nothing)
         #[arg(long, value_name = "ROLE")]
         role: AssignableTokenRole,
-        /// Restrict it to these keys: a space, a space and key prefix such as default/users/, or *; may be repeated
+        /// Restrict it to these keys: a space, a space and key prefix such as default/users/, or *. files/BUCKET/PREFIX names
+        /// files, topics/PREFIX topics, and topics/NAME/ one topic; may be repeated
         #[arg(long, value_name = "KEYS")]
         keys: Vec<KeyScope>,
         /// Restrict it to this service, besides the keys; cluster covers the cluster's own status; may be repeated
@@ -122,10 +123,10 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
     let AdminCommandArgs { admin, command } = args;
     match command {
         TokenCommand::Create { name, role, keys, service: services, lasts, s3, goal } => {
-            if keys_leave_files_open(&keys, &services) {
-                terminal::print_note(
-                    "warning: this token reaches all files; to confine it, add --keys files/BUCKET/PREFIX",
-                );
+            for (resource, scope) in resources_left_open(&keys, &services) {
+                terminal::print_note(&format!(
+                    "warning: this token reaches all {resource}; to confine it, add --keys {resource}/{scope}"
+                ));
             }
             let new = json!({"name": name, "role": role, "keys": keys, "services": services, "lasts_ms": lasts.map(to_millis)});
             issue_token(&admin, AdminRequest::new_post("/v1/tokens", new), s3, goal).await
@@ -167,14 +168,18 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
     }
 }
 
-/// Whether a token looks confined by its keys, although one of its services gives it every file.
-fn keys_leave_files_open(keys: &[KeyScope], services: &[String]) -> bool {
-    let names_files = |scope: &KeyScope| {
-        let scope = scope.to_string();
-        scope == "*" || scope == "files" || scope.starts_with("files/")
-    };
-    let serves_files = services.iter().any(|service| matches!(service.as_str(), "files" | "s3" | "tftp"));
-    serves_files && !keys.is_empty() && !keys.iter().any(names_files)
+/// What a token reaches in full through one of its services although its keys seem to confine it, with the form of a scope.
+fn resources_left_open(keys: &[KeyScope], services: &[String]) -> Vec<(&'static str, &'static str)> {
+    let resources: [(_, _, &[&str]); 2] =
+        [("files", "BUCKET/PREFIX", &["files", "s3", "tftp"]), ("topics", "PREFIX", &["topics", "kafka"])];
+    let open = resources.into_iter().filter(|(resource, _, served_by)| {
+        let names_it = |scope: &KeyScope| {
+            scope.to_string().split('/').next().is_some_and(|space| space == "*" || space == *resource)
+        };
+        let is_served = services.iter().any(|service| served_by.contains(&service.as_str()));
+        is_served && !keys.is_empty() && !keys.iter().any(names_it)
+    });
+    open.map(|(resource, scope, _)| (resource, scope)).collect()
 }
 
 /// Requests a new secret and prints or stores it. The file is opened first, so that no secret is created that cannot be
@@ -274,13 +279,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_of_other_spaces_do_not_confine_files() {
-        for (scope, service, warns) in
-            [("photos", "s3", true), ("files/photos", "s3", false), ("photos", "web", false)]
-        {
+    fn keys_of_other_spaces_do_not_confine_files_or_topics() {
+        for (scope, service, warns) in [
+            ("photos", "s3", true),
+            ("files/photos", "s3", false),
+            ("photos", "web", false),
+            ("files", "kafka", true),
+            ("topics/a", "kafka", false),
+        ] {
             let keys: [KeyScope; 1] = [scope.parse().unwrap()];
-            assert_eq!(keys_leave_files_open(&keys, &[service.to_owned()]), warns, "{scope} {service}");
+            assert_eq!(
+                !resources_left_open(&keys, &[service.to_owned()]).is_empty(),
+                warns,
+                "{scope} {service}"
+            );
         }
-        assert!(!keys_leave_files_open(&[], &["files".to_owned()]));
+        assert!(resources_left_open(&[], &["files".to_owned()]).is_empty());
     }
 }

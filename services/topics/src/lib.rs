@@ -1,1 +1,68 @@
 //! The partitioned log over HTTP, in the console and on the command line.
+//!
+//! `service_partitions` stores the topics, which Kafka clients and pub/sub share. This crate checks each caller's permission
+//! for a topic and translates between HTTP and that log. It also runs the log's maintenance, and moves the records of
+//! transactions from their inboxes into their partitions.
+//!
+//! ```text
+//!   curl, flotilla topic ──▶ admin, produce ───────────┐
+//!   polls, events, WebSockets ──▶ consume, socket ──▶ cursor ──▶ service_partitions
+//!   a program's transaction ──▶ space `topics` ──▶ inbox ──┘
+//! ```
+//! A reader holds its own offsets, so any node can continue any read. docs/topics.md has examples.
+//!
+//! # What is missing
+//! - Readers over HTTP do not share a group's partitions among themselves: each names the partitions that it reads.
+//! - A topic's description finds its groups by scanning the offsets of all topics.
+//! - A deleted topic's offsets stay, although they no longer count.
+
+mod admin;
+mod command;
+mod consume;
+mod cursor;
+mod groups;
+mod inbox;
+mod lookup;
+mod page;
+mod produce;
+mod record;
+mod routes;
+mod socket;
+
+use service_cli::CliCommand;
+use service_host::{ConsolePage, Failure, Host, Parts, Service, Task};
+use service_partitions::Log;
+
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    Topics
+}
+
+struct Topics;
+
+impl Service for Topics {
+    fn name(&self) -> &'static str {
+        client::log::SPACE
+    }
+
+    fn description(&self) -> &'static str {
+        "The partitioned log under /v1/topics and as `flotilla topic`. It also applies retention and compaction, so keep \
+         it on wherever Kafka clients or persistent topics are used."
+    }
+
+    fn commands(&self) -> Vec<CliCommand> {
+        command::commands()
+    }
+
+    fn parts(&self, _host: &Host) -> Parts {
+        Parts::new()
+            .routes(routes::routes())
+            .task(Task::on_every_node("maintain-partitions", maintain_partitions))
+            .task(Task::on_every_node("deliver-inboxes", inbox::deliver_inboxes))
+            .page(ConsolePage::new("Topics", page::render))
+    }
+}
+
+async fn maintain_partitions(host: Host) -> Result<(), Failure> {
+    match Log::of(&host).run_maintenance(host.node()).await {}
+}

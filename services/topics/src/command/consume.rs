@@ -1,0 +1,114 @@
+//! `flotilla topic consume`. With a group, it commits each page after printing it, so a record is printed at least once.
+
+use super::api::{change, get_json, topic_path};
+use crate::groups::{GroupOffsets, OffsetCommit};
+use crate::record::{StoredRecord, to_log_record};
+use axum::http::Method;
+use clap::Args;
+use client::Client;
+use client::log::{ConsumedRecord, ReadStart};
+use service_cli::Failure;
+use service_cli::output::{OutputFormat, escape_field, write_bytes};
+use service_cli::terminal::print_note;
+use service_host::html::url_encode;
+use service_recipes::to_json;
+use std::time::Duration;
+
+const PAGE_RECORDS: u64 = 5_000;
+
+/// How long one poll waits with `--follow`.
+const POLL_WAIT: Duration = Duration::from_secs(20);
+
+#[derive(Debug, Args)]
+pub(super) struct ConsumeArgs {
+    /// The topic's name
+    topic: String,
+    /// Read only this partition
+    #[arg(long, value_name = "N")]
+    partition: Option<u32>,
+    /// Where to start: start, end, an offset, time:UNIX_MS, or offsets by partition as in 0:42,1:7
+    #[arg(long, value_name = "POSITION", default_value_t)]
+    from: ReadStart,
+    /// Continue at this group's offsets, and commit what was printed. Two commands with one group do not share the work
+    #[arg(long, value_name = "NAME", conflicts_with = "from")]
+    group: Option<String>,
+    /// Wait for new records instead of ending after the last one
+    #[arg(long, short)]
+    follow: bool,
+    /// End after this many records
+    #[arg(long, value_name = "COUNT")]
+    count: Option<u64>,
+    /// Print each record's key and this text before its value
+    #[arg(long, value_name = "TEXT")]
+    key_separator: Option<String>,
+}
+
+pub(super) async fn consume(client: &Client, args: ConsumeArgs, output: OutputFormat) -> Result<(), Failure> {
+    if output == OutputFormat::Json && args.key_separator.is_some() {
+        return Err(Failure::Usage("--key-separator is for text; JSON always has the key".to_owned()));
+    }
+    let topic = client.describe_topic(&args.topic).await?;
+    let group_path =
+        args.group.map(|group| format!("{}/groups/{}", topic_path(&topic.name), url_encode(&group)));
+    let mut reader = client.read_topic(&topic).from(match &group_path {
+        Some(path) => {
+            let GroupOffsets { offsets, .. } = get_json(client, path).await?;
+            ReadStart::Offsets(
+                offsets.iter().map(|committed| (committed.partition, committed.offset)).collect(),
+            )
+        }
+        None => args.from,
+    });
+    if let Some(partition) = args.partition {
+        reader = reader.partition(partition);
+    }
+    let (wait, mut left) =
+        (if args.follow { POLL_WAIT } else { Duration::ZERO }, args.count.unwrap_or(u64::MAX));
+    while left > 0 {
+        reader = reader.records_max(left.min(PAGE_RECORDS) as u32);
+        let page = match reader.next_page(wait).await {
+            Err(error) if args.follow && error.retryable() => {
+                print_note(&format!("still trying: {error}"));
+                continue;
+            }
+            page => page?,
+        };
+        match (page.records.len(), page.lost) {
+            (0, 0) if args.follow => continue,
+            (0, 0) => break,
+            (count, lost) => {
+                left = left.saturating_sub(count as u64);
+                if lost > 0 {
+                    print_note(&format!("warning: retention removed {lost} offsets before they were read"));
+                }
+            }
+        }
+        let lines = page
+            .records
+            .into_iter()
+            .map(|record| format_record(record, args.key_separator.as_deref(), output));
+        write_bytes(&lines.collect::<Vec<_>>().concat())?;
+        if let Some(path) = &group_path {
+            let commit = OffsetCommit {
+                next: ReadStart::Offsets(page.next_offsets).to_string(),
+                topic_id: Some(topic.id),
+            };
+            change(client, Method::PUT, path, to_json(&commit)).await?;
+        }
+    }
+    Ok(())
+}
+
+fn format_record(consumed: ConsumedRecord, key_separator: Option<&str>, output: OutputFormat) -> Vec<u8> {
+    let ConsumedRecord { partition, offset, record, .. } = consumed;
+    if output == OutputFormat::Json {
+        return (to_json(&StoredRecord::new(partition, offset, to_log_record(record, -1))) + "\n")
+            .into_bytes();
+    }
+    let [key, value] =
+        [&record.key, &record.value].map(|bytes| escape_field(bytes.as_deref().unwrap_or_default()));
+    match key_separator {
+        Some(separator) => [&key[..], separator.as_bytes(), &value[..], b"\n"].concat(),
+        None => [&value[..], b"\n"].concat(),
+    }
+}

@@ -1,0 +1,224 @@
+//! A reader's position in one or all partitions of a topic. It reads committed records, waits for appends, and follows the
+//! topic as it grows. It moves only when it returns a page, so a dropped call loses nothing.
+
+use crate::lookup::{check_topic_id, read_bounds, to_problem};
+use client::log::ReadStart;
+use futures_util::future::try_join_all;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use service_host::Problem;
+use service_partitions::{AppendWatch, Error, Isolation, Log, Partition, PartitionBounds, Record, Topic};
+use service_recipes::stable_hash;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// A page takes no further partition's records once it has this many bytes.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// The most partitions that are read at once, and so the most in one page.
+const CONCURRENT_READS_MAX: usize = 8;
+
+/// How often a waiting reader checks whether its topic has grown or was deleted.
+const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(crate) struct TopicCursor {
+    log: Log,
+    /// Never empty. If the cursor reads all partitions, they are here by index.
+    partitions: Vec<Partition>,
+    /// The next offset in each of `partitions`.
+    offsets: Vec<u64>,
+    reads_all: bool,
+    /// Covers `partitions`; made on the first wait.
+    watch: Option<AppendWatch>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct CursorPage {
+    /// Records with their partitions and offsets.
+    pub(crate) records: Vec<(u32, u64, Record)>,
+    /// How many offsets retention removed before the cursor reached them.
+    pub(crate) lost: u64,
+}
+
+/// What one partition adds to a page.
+struct PartitionRead {
+    records: Vec<(u64, Record)>,
+    next_offset: u64,
+    lost: u64,
+}
+
+impl TopicCursor {
+    pub(crate) async fn open(
+        log: Log,
+        topic: Arc<Topic>,
+        partition: Option<u32>,
+        from: &ReadStart,
+    ) -> Result<Self, Problem> {
+        let partitions = match partition {
+            Some(index) => vec![Partition::new(topic.clone(), index).map_err(to_problem)?],
+            None => topic.all_partitions().collect(),
+        };
+        if let ReadStart::Offsets(offsets) = from
+            && let Some((highest, _)) = offsets.last_key_value()
+        {
+            Partition::new(topic, *highest).map_err(to_problem)?;
+        }
+        let reads_all = partition.is_none();
+        let starts = partitions.iter().zip(read_bounds(&log, &partitions).await?);
+        let starts: Vec<_> =
+            starts.map(|(partition, bounds)| find_start(&log, partition, bounds, from, reads_all)).collect();
+        let offsets = stream::iter(starts).buffered(CONCURRENT_READS_MAX).try_collect().await?;
+        Ok(Self { log, partitions, offsets, reads_all, watch: None })
+    }
+
+    /// The `from` that continues after the last page.
+    pub(crate) fn position(&self) -> String {
+        let indexes = self.partitions.iter().map(|partition| partition.index);
+        ReadStart::Offsets(indexes.zip(self.offsets.iter().copied()).collect::<BTreeMap<_, _>>()).to_string()
+    }
+
+    /// The next records, or a loss. The page is empty only if neither came before `deadline`; without one it waits for ever.
+    pub(crate) async fn next_page(
+        &mut self,
+        records_max: usize,
+        deadline: Option<Instant>,
+    ) -> Result<CursorPage, Problem> {
+        loop {
+            match self.read_page(records_max).await? {
+                Some(page) if page.records.is_empty() && page.lost == 0 => continue,
+                Some(page) => return Ok(page),
+                None if deadline.is_some_and(|deadline| Instant::now() >= deadline) => {
+                    return Ok(CursorPage::default());
+                }
+                None => {}
+            }
+            match &self.watch {
+                // The watch must exist before the read that finds nothing.
+                None => self.watch = Some(self.log.watch(&self.partitions)),
+                Some(watch) => {
+                    let check_at = Instant::now() + TOPIC_CHECK_INTERVAL;
+                    // A timeout and an append both lead to the next read.
+                    drop(
+                        timeout_at(
+                            deadline.map_or(check_at, |deadline| deadline.min(check_at)),
+                            watch.changed(),
+                        )
+                        .await,
+                    );
+                }
+            }
+        }
+    }
+
+    /// `None` if the cursor is at the end of all its partitions. A page may be empty, because markers and aborted records
+    /// take offsets too.
+    async fn read_page(&mut self, records_max: usize) -> Result<Option<CursorPage>, Problem> {
+        self.follow_topic().await?;
+        let bounds = read_bounds(&self.log, &self.partitions).await?;
+        let mut behind: Vec<usize> =
+            (0..bounds.len()).filter(|at| self.offsets[*at] < bounds[*at].stable_offset).collect();
+        if behind.is_empty() {
+            return Ok(None);
+        }
+        // Polls keep no state between them, so the position decides which partitions go first. None starves.
+        let progress = self.offsets.iter().fold(0_u64, |sum, offset| sum.wrapping_add(*offset));
+        let first = stable_hash(b"", progress) as usize % behind.len();
+        behind.rotate_left(first);
+        behind.truncate(CONCURRENT_READS_MAX.min(records_max));
+        let share = (records_max / behind.len(), PAGE_BYTES / behind.len());
+        let reads: Vec<_> = behind
+            .iter()
+            .map(|at| read_partition(&self.log, &self.partitions[*at], self.offsets[*at], share))
+            .collect();
+        let reads = try_join_all(reads).await?;
+        let (mut page, mut bytes) = (CursorPage::default(), 0);
+        for (at, read) in behind.into_iter().zip(reads) {
+            if bytes >= PAGE_BYTES {
+                break;
+            }
+            bytes += read.records.iter().map(|(_, record)| record_bytes(record)).sum::<usize>();
+            let index = self.partitions[at].index;
+            page.records.extend(read.records.into_iter().map(|(offset, record)| (index, offset, record)));
+            page.lost += read.lost;
+            self.offsets[at] = read.next_offset;
+        }
+        Ok(Some(page))
+    }
+
+    /// Fails if the topic is gone, and adds its new partitions.
+    async fn follow_topic(&mut self) -> Result<(), Problem> {
+        let known = self.partitions[0].topic.clone();
+        let topic = match self.log.topic(&known.name).await {
+            Ok(topic) if topic.id == known.id => topic,
+            // The cache may be older than the cursor.
+            _ => self.log.fresh_topic(&known.name).await.map_err(to_problem)?,
+        };
+        check_topic_id(&topic, Some(known.id))?;
+        if self.reads_all && topic.partitions > known.partitions {
+            (self.partitions, self.watch) = (topic.all_partitions().collect(), None);
+            self.offsets.resize(self.partitions.len(), 0);
+        }
+        Ok(())
+    }
+}
+
+async fn find_start(
+    log: &Log,
+    partition: &Partition,
+    bounds: PartitionBounds,
+    from: &ReadStart,
+    reads_all: bool,
+) -> Result<u64, Problem> {
+    let offset = match from {
+        ReadStart::End => bounds.stable_offset,
+        // One number for all partitions cannot suit each.
+        ReadStart::Offset(offset) if reads_all => bounds.end_offset.min(*offset),
+        ReadStart::Offset(offset) => *offset,
+        ReadStart::Offsets(offsets) => offsets.get(&partition.index).copied().unwrap_or(bounds.start_offset),
+        ReadStart::Time(unix_ms) => {
+            let unix_ms = i64::try_from(*unix_ms).unwrap_or(i64::MAX);
+            let found = log
+                .offset_for_time(partition, unix_ms, Isolation::ReadCommitted)
+                .await
+                .map_err(to_problem)?;
+            return Ok(found.map_or(bounds.stable_offset, |(offset, _)| offset));
+        }
+        _ => bounds.start_offset,
+    };
+    if offset > bounds.end_offset {
+        let (index, end) = (partition.index, bounds.end_offset);
+        return Err(Problem::bad_request(format!(
+            "partition {index} ends at offset {end}, so a read cannot start at {offset}"
+        )));
+    }
+    Ok(offset)
+}
+
+async fn read_partition(
+    log: &Log,
+    partition: &Partition,
+    offset: u64,
+    (records_max, bytes_max): (usize, usize),
+) -> Result<PartitionRead, Problem> {
+    let mut from = offset;
+    loop {
+        match log.read(partition, from, records_max, bytes_max).await {
+            Ok(page) => {
+                return Ok(PartitionRead {
+                    records: page.records,
+                    next_offset: page.next_offset,
+                    lost: from - offset,
+                });
+            }
+            Err(Error::OffsetOutOfRange { start_offset, .. }) if from < start_offset => from = start_offset,
+            Err(error) => return Err(to_problem(error)),
+        }
+    }
+}
+
+fn record_bytes(record: &Record) -> usize {
+    let values =
+        [&record.key, &record.value].into_iter().chain(record.headers.iter().map(|(_, value)| value));
+    values.flatten().map(|bytes| bytes.len()).chain(record.headers.iter().map(|(name, _)| name.len())).sum()
+}

@@ -1,0 +1,249 @@
+//! Appends the records of a request. All are checked before any is appended; each partition's records are one batch, and
+//! therefore atomic.
+
+use crate::lookup::{check_topic_id, to_problem};
+use crate::record::{NewRecord, RefusedBatch, encode_batch, to_log_record};
+use axum::extract::{Path, Query, State};
+use axum::http::HeaderMap;
+use axum::{Extension, Json};
+use bytes::Bytes;
+use client::log::{Record, partition_for_key};
+use futures_util::future::join_all;
+use proto::request::IdempotencyKey;
+use proto::{Code, FailureOutcome};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use service_host::{Caller, Host, JsonBody, Problem, Right};
+use service_partitions::{Log, Partition, RecordBatch, Topic};
+use service_recipes::{stable_hash, to_hex};
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a partition remembers an idempotency key: twice the longest deadline of the Rust client.
+const IDEMPOTENCY_WINDOW: Duration = Duration::from_secs(600);
+
+/// The most records of one request. An empty record takes far more memory, and response, than JSON.
+const RECORDS_MAX: usize = 100_000;
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RecordQuery {
+    /// The record's key, which selects its partition.
+    key: Option<String>,
+    /// The partition, whatever the key.
+    partition: Option<u32>,
+}
+
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct BatchQuery {
+    /// Refuses the records unless the topic has this id.
+    topic_id: Option<u64>,
+    /// Stands for the header `Idempotency-Key`.
+    idempotency_key: Option<String>,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewRecords {
+    /// Records without a key or a partition all go to one partition.
+    records: Vec<NewRecord>,
+}
+
+/// Where a record was appended.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct RecordLocation {
+    partition: u32,
+    offset: u64,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct AppendedRecords {
+    /// In the order of the request.
+    records: Vec<RecordLocation>,
+}
+
+pub(crate) async fn produce_record(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    Path(name): Path<String>,
+    Query(query): Query<RecordQuery>,
+    headers: HeaderMap,
+    value: Bytes,
+) -> Result<Json<RecordLocation>, Problem> {
+    caller.may_access_topic(Right::Write, &name)?;
+    let mut record = Record::default();
+    (record.key, record.value, record.partition) = (query.key.map(Bytes::from), Some(value), query.partition);
+    let mut locations = produce(&host, &name, &BatchQuery::default(), &headers, vec![record]).await?;
+    Ok(Json(locations.pop().expect("each record has a location")))
+}
+
+pub(crate) async fn produce_batch(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    Path(name): Path<String>,
+    Query(query): Query<BatchQuery>,
+    headers: HeaderMap,
+    JsonBody(NewRecords { records }): JsonBody<NewRecords>,
+) -> Result<Json<AppendedRecords>, Problem> {
+    caller.may_access_topic(Right::Write, &name)?;
+    if records.len() > RECORDS_MAX {
+        return Err(Problem::bad_request(format!(
+            "a request has at most {RECORDS_MAX} records: {}",
+            records.len()
+        )));
+    }
+    let records = records.into_iter().map(NewRecord::decode).collect::<Result<_, _>>()?;
+    Ok(Json(AppendedRecords { records: produce(&host, &name, &query, &headers, records).await? }))
+}
+
+async fn produce(
+    host: &Host,
+    name: &str,
+    query: &BatchQuery,
+    headers: &HeaderMap,
+    records: Vec<Record>,
+) -> Result<Vec<RecordLocation>, Problem> {
+    let log = Log::of(host);
+    let request_id = idempotency_key(query, headers)?.map(|key| digest_request(key, &records));
+    let topic = find_topic(&log, name, query.topic_id, &records).await?;
+    // A repeated request must reach the partition that remembers it.
+    let spin = request_id.as_ref().map_or_else(rand::random, |id| stable_hash(id.as_bytes(), 0) as u32);
+    let by_key = |record: &Record| {
+        record.key.as_ref().map_or(spin % topic.partitions, |key| partition_for_key(key, topic.partitions))
+    };
+    let indexes: Vec<u32> =
+        records.iter().map(|record| record.partition.unwrap_or_else(|| by_key(record))).collect();
+    let now_ms = host.cluster_time().await?.agreed_unix_ms().cast_signed();
+    let batches = encode_batches(&topic, indexes.iter().copied().zip(records), now_ms)?;
+    let appends = batches.into_iter().map(|(partition, batch)| {
+        let append = match &request_id {
+            Some(id) => log.append_once(&partition, batch, id, IDEMPOTENCY_WINDOW),
+            None => log.append(&partition, batch),
+        };
+        async move { append.await.map(|appended| (partition.index, appended.base_offset)).map_err(to_problem) }
+    });
+    let mut next_offsets = merge_results(join_all(appends.collect::<Vec<_>>()).await, request_id.is_some())?;
+    let locate = |partition| {
+        let next = next_offsets.get_mut(&partition).expect("each partition has a result");
+        *next += 1;
+        RecordLocation { partition, offset: *next - 1 }
+    };
+    Ok(indexes.into_iter().map(locate).collect())
+}
+
+/// The cached topic saves a read, unless the request shows that it is out of date.
+async fn find_topic(
+    log: &Log,
+    name: &str,
+    id: Option<u64>,
+    records: &[Record],
+) -> Result<Arc<Topic>, Problem> {
+    let highest = records.iter().filter_map(|record| record.partition).max().unwrap_or(0);
+    let topic = match log.topic(name).await {
+        Ok(topic) if highest < topic.partitions && id.is_none_or(|id| id == topic.id) => topic,
+        Err(error @ service_partitions::Error::Store(_)) => return Err(to_problem(error)),
+        _ => log.fresh_topic(name).await.map_err(to_problem)?,
+    };
+    check_topic_id(&topic, id).map(|()| topic)
+}
+
+fn encode_batches(
+    topic: &Arc<Topic>,
+    records: impl Iterator<Item = (u32, Record)>,
+    now_ms: i64,
+) -> Result<Vec<(Partition, RecordBatch)>, Problem> {
+    let (allowed, mut by_partition) = (topic.config.allowed_timestamps(now_ms), BTreeMap::<_, Vec<_>>::new());
+    for (index, record) in records {
+        if let Some(time_ms) =
+            record.timestamp_ms.filter(|time_ms| *time_ms < 0 || !allowed.contains(time_ms))
+        {
+            let (min, max) = (*allowed.start().max(&0), allowed.end());
+            return Err(Problem::bad_request(format!(
+                "timestamp_ms must be {min} to {max} in this topic: {time_ms}"
+            )));
+        }
+        by_partition.entry(index).or_default().push(to_log_record(record, now_ms));
+    }
+    let encode = |(index, records): (u32, Vec<_>)| {
+        let partition = Partition::new(topic.clone(), index).map_err(to_problem)?;
+        let batch = encode_batch(&records, &topic.config, now_ms).map_err(|refused| match refused {
+            RefusedBatch::MissingKey => proto::Error::new(Code::BadRequest, refused.to_string()),
+            RefusedBatch::TooLarge { .. } => proto::Error::new(Code::ValueTooLarge, refused.to_string()),
+        })?;
+        Ok((partition, batch))
+    };
+    by_partition.into_iter().map(encode).collect()
+}
+
+/// The base offset of each partition, or the first failure with the outcome of the request as a whole.
+fn merge_results(
+    results: Vec<Result<(u32, u64), Problem>>,
+    is_idempotent: bool,
+) -> Result<BTreeMap<u32, u64>, Problem> {
+    let has_no_effect = |result: &Result<_, Problem>| {
+        result.as_ref().is_err_and(|problem| problem.outcome == FailureOutcome::None)
+    };
+    let may_have_effect = !results.iter().all(has_no_effect);
+    results.into_iter().collect::<Result<_, _>>().map_err(|mut problem| {
+        if may_have_effect {
+            problem.outcome = FailureOutcome::Unknown;
+            problem.retryable &= is_idempotent;
+        }
+        problem
+    })
+}
+
+fn idempotency_key<'a>(query: &'a BatchQuery, headers: &'a HeaderMap) -> Result<Option<&'a [u8]>, Problem> {
+    let in_headers = headers.get_all("idempotency-key").into_iter().map(|value| value.as_bytes());
+    let mut keys = in_headers.chain(query.idempotency_key.as_deref().map(str::as_bytes));
+    match (keys.next(), keys.next()) {
+        (_, Some(_)) => Err(Problem::bad_request("the idempotency key is given twice")),
+        (Some(key), _) if IdempotencyKey::new(key).is_none() => {
+            Err(Problem::bad_request("idempotency-key must be 1 to 128 visible ascii characters"))
+        }
+        (key, None) => Ok(key),
+    }
+}
+
+/// Identifies a request by its idempotency key and its records, so that a reused key never drops other records.
+fn digest_request(key: &[u8], records: &[Record]) -> String {
+    let mut digest = Sha256::new();
+    let mut add = |bytes: Option<&[u8]>| {
+        digest.update(bytes.map_or(u64::MAX, |bytes| bytes.len() as u64).to_be_bytes());
+        digest.update(bytes.unwrap_or_default());
+    };
+    add(Some(key));
+    for record in records {
+        let numbers =
+            [record.timestamp_ms, record.partition.map(i64::from), Some(record.headers.len() as i64)];
+        add(Some(numbers.map(|number| number.unwrap_or(-1).to_be_bytes()).as_flattened()));
+        add(record.key.as_deref());
+        add(record.value.as_deref());
+        for (name, value) in &record.headers {
+            add(Some(name.as_bytes()));
+            add(value.as_deref());
+        }
+    }
+    to_hex(&digest.finalize()[..16])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Once any partition may have taken its records, only an idempotent request may be repeated.
+    #[test]
+    fn a_partial_failure_has_an_unknown_outcome() {
+        let failed = || Err(Problem::from(proto::Error::new(Code::Overloaded, "full")));
+        let verdict = |results, is_idempotent| {
+            let problem = merge_results(results, is_idempotent).unwrap_err();
+            (problem.outcome, problem.retryable)
+        };
+        assert_eq!(verdict(vec![failed(), failed()], false), (FailureOutcome::None, true));
+        assert_eq!(verdict(vec![failed(), Ok((1, 7))], false), (FailureOutcome::Unknown, false));
+        assert_eq!(verdict(vec![failed(), Ok((1, 7))], true), (FailureOutcome::Unknown, true));
+    }
+}
